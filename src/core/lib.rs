@@ -27,7 +27,7 @@ pub mod quota;
 
 pub mod proxies;
 
-pub mod admin;
+pub mod inspect;
 
 pub mod services;
 

@@ -3,8 +3,6 @@
 use std::sync::Arc;
 
 use crate::access::{PasswordHasher, PolicyCache, RbacManager, StrictMode};
-use crate::admin::readiness::NodeHealth;
-use crate::admin::system_info::SystemInfo;
 use crate::cluster::call::RequestTracker;
 use crate::cluster::keyring::Keyring;
 use crate::cluster::leader::clock::{GuardedClock, SystemClock};
@@ -17,6 +15,8 @@ use crate::cluster::proposer::Proposer;
 use crate::cluster::raft_node::RaftNode;
 use crate::cluster::relay::Relay;
 use crate::config::{Config, LiveConfig, SecurityConfig};
+use crate::inspect::readiness::NodeHealth;
+use crate::inspect::system_info::SystemInfo;
 use crate::nodes::StrayCallers;
 use crate::nodes::milvus_channel::MilvusCluster;
 use crate::process::metrics::Metrics;

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, Command, CommandFactory};
-use roost_core::admin::testing;
+use roost_admin::testing;
 
 use super::*;
 use page::{assert_generated, assert_no_mismatches, is_placeholder, pages, replace_generated_tail, words};

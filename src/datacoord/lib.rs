@@ -43,7 +43,6 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use prometheus_client::registry::Registry;
-use roost_core::admin::system_info::SystemInfo;
 use roost_core::client::data::collection_snapshots_server::CollectionSnapshotsServer;
 use roost_core::client::data::data_server::DataServer;
 use roost_core::cluster::leader::LeaderTask;
@@ -51,6 +50,7 @@ use roost_core::cluster::leader::clock::GuardedClock;
 use roost_core::cluster::metastore::Metastore;
 use roost_core::cluster::method_table::MethodTable;
 use roost_core::config::{Config, LiveConfig, ObjectStoreConfig};
+use roost_core::inspect::system_info::SystemInfo;
 use roost_core::pb::data::data_coord_server::DataCoordServer;
 use roost_core::process::series::RequestCounts;
 use roost_core::process::shutdown::Shutdown;

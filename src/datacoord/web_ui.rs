@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use roost_core::admin::system_info::SYSTEM_INFO;
-use roost_core::admin::webui::{MetricsQuery, ROWS_MAX, check_row_limit, format_ids, format_time, segment_json};
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::lookup::all_databases;
+use roost_core::inspect::system_info::SYSTEM_INFO;
+use roost_core::inspect::webui::{MetricsQuery, ROWS_MAX, check_row_limit, format_ids, format_time, segment_json};
 use roost_core::pb::common::IndexState;
 use roost_core::pb::milvus::{GetMetricsRequest, GetMetricsResponse};
 use roost_core::pb::store::{self, ImportStage, TaskKind, WorkerRole};

@@ -49,7 +49,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use prometheus_client::registry::Registry;
-use roost_core::admin::system_info::SystemInfo;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::leader::LeaderTask;
 use roost_core::cluster::lookup::require_collection;
@@ -57,6 +56,7 @@ use roost_core::cluster::metastore::Metastore;
 use roost_core::cluster::method_table::MethodTable;
 use roost_core::config::Config;
 use roost_core::error::Rejection;
+use roost_core::inspect::system_info::SystemInfo;
 use roost_core::pb::query::query_coord_server::QueryCoordServer;
 use roost_core::pb::serving::serving_server::ServingServer;
 use roost_core::pb::store;

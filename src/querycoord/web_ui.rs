@@ -2,9 +2,9 @@
 
 use std::io;
 
-use roost_core::admin::system_info::SYSTEM_INFO;
-use roost_core::admin::webui::{MetricsQuery, ROWS_MAX, check_row_limit, format_ids, segment_json};
 use roost_core::cluster::call_error::CallError;
+use roost_core::inspect::system_info::SYSTEM_INFO;
+use roost_core::inspect::webui::{MetricsQuery, ROWS_MAX, check_row_limit, format_ids, segment_json};
 use roost_core::pb::milvus::{GetMetricsRequest, GetMetricsResponse};
 use roost_core::pb::store::{self, WorkerRole};
 use roost_core::rpc::handler::CallContext;

@@ -23,9 +23,10 @@
 //! | `roost::pb::streaming` | `StreamingCode` |
 #![cfg_attr(not(test), warn(clippy::too_many_lines))]
 
+pub use roost_admin as admin;
 pub use roost_core::{
-    MILVUS_VERSION, VERSION, access, admin, client, cluster, config, error, nodes, objects, pb, process, proxies,
-    quota, rpc, schema, services, state, tls, vault,
+    MILVUS_VERSION, VERSION, access, client, cluster, config, error, nodes, objects, pb, process, proxies, quota, rpc,
+    schema, services, state, tls, vault,
 };
 pub use roost_datacoord as datacoord;
 pub use roost_querycoord as querycoord;

@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use futures::TryFutureExt;
 use roost_core::access::{PolicyCache, RbacManager, Visibility};
-use roost_core::admin::readiness::NodeHealth;
-use roost_core::admin::system_info::SystemInfo;
-use roost_core::admin::webui::MetricsQuery;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::leader::tso::TsoAllocator;
 use roost_core::cluster::method_table::ApiKind;
+use roost_core::inspect::readiness::NodeHealth;
+use roost_core::inspect::system_info::SystemInfo;
+use roost_core::inspect::webui::MetricsQuery;
 use roost_core::pb::internal::{
     BackupEzkRequest, BackupEzkResponse, ChannelTimeTickMsg, CredentialInfo, GetQuotaMetricsRequest,
     GetQuotaMetricsResponse, GetStatisticsChannelRequest, GetTimeTickChannelRequest, ListPolicyRequest,

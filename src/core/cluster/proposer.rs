@@ -89,7 +89,7 @@ impl Proposer {
     }
 
     /// Waits until the clock is verified for `term`. Returns at once for a past term, whose proposals fail anyway.
-    pub(crate) async fn wait_clock_verified(&self, term: u64) {
+    pub async fn wait_clock_verified(&self, term: u64) {
         if self.clock.verified_term() < term {
             self.clock.wait_verified(term).await;
         }

@@ -14,6 +14,7 @@ mod calls;
 mod changes;
 mod connection;
 mod dropped_names;
+pub mod gc_ticket;
 mod invalidation;
 mod registry;
 pub mod report;

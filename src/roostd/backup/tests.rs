@@ -3,7 +3,7 @@
 use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
-use roost_core::admin::SnapshotSource;
+use roost_admin::SnapshotSource;
 use roost_core::pb::store::{Backup, BackupBook};
 use roost_core::testing::SoloRaftNode;
 use roost_core::vault::{self, BackupStore, newest, verify};

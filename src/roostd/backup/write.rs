@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 
 use prost::Message;
-use roost_core::admin::SnapshotSource;
+use roost_admin::SnapshotSource;
 use roost_core::cluster::leader::Leader;
 use roost_core::pb::store::Backup;
 use roost_core::state::View;

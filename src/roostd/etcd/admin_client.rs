@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use roost_core::admin::REASON_KEY;
+use roost_admin::REASON_KEY;
 use roost_core::cluster::peers::{AuthInterceptor, Peers};
 use roost_core::cluster::raft_node::RaftNode;
 use roost_core::limits;

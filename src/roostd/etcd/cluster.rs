@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use roost_core::admin::MemberClient;
+use roost_admin::MemberClient;
 use roost_core::cluster::call::Call;
 use roost_core::cluster::method_table::{ApiKind, MethodSpec, MethodTable};
 use roost_core::cluster::peers::MemberAddress;

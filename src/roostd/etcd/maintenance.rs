@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use roost_core::admin::{self, AdminNode};
+use roost_admin::AdminNode;
 use roost_core::cluster::call::Call;
 use roost_core::cluster::method_table::{ApiKind, MethodSpec, MethodTable};
 use roost_core::limits;
@@ -178,7 +178,7 @@ impl Maintenance for MaintenanceService {
         let header = self.header();
         let message =
             move |blob| SnapshotResponse { header, blob, version: VERSION.to_owned(), ..SnapshotResponse::default() };
-        let blobs = admin::stream(permit, message, move |chunks| {
+        let blobs = roost_admin::stream(permit, message, move |chunks| {
             let mut writer = SealWriter::new(chunks);
             (source.write)(&mut writer)?;
             writer.finish()

@@ -15,8 +15,8 @@ mod service;
 use std::sync::Arc;
 
 use roost_core::access::{PolicyCache, RbacManager, Visibility};
-use roost_core::admin::readiness::NodeHealth;
-use roost_core::admin::system_info::SystemInfo;
+use roost_core::inspect::readiness::NodeHealth;
+use roost_core::inspect::system_info::SystemInfo;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::leader::tso::TsoAllocator;
 use roost_core::pb::common::{self, ServerInfo};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use roost_core::admin::{MemberFinding, member_findings};
+use roost_admin::{MemberFinding, member_findings};
 use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::leader::Leader;

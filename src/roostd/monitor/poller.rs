@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use parking_lot::Mutex;
-use roost_core::admin::{MemberFinding, member_findings};
+use roost_admin::{MemberFinding, member_findings};
 use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::peers::MemberAddress;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use prometheus_client::registry::Registry;
-use roost_core::admin::AdminNode as OperatedNode;
+use roost_admin::AdminNode as OperatedNode;
 use roost_core::cluster::keyring::Keyring;
 use roost_core::cluster::leader::LeaderTask;
 use roost_core::cluster::lessor::Lessor;

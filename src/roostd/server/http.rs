@@ -8,7 +8,7 @@ use axum::extract::{Query, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use roost_core::admin::readiness::NodeHealth;
+use roost_core::inspect::readiness::NodeHealth;
 use roost_core::process::metrics::Metrics;
 use serde_json::json;
 

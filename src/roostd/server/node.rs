@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use crate::backup::BackupService;
+use roost_admin::{AdminNode, AdminService, invariant_series};
 use roost_core::access::{AccessGuard, PasswordHasher};
-use roost_core::admin::{self, AdminService};
 use roost_core::cluster::leader::clock::SystemClock;
 use roost_core::cluster::method_table::{ApiKind, MethodTable};
 use roost_core::cluster::relay::RelayService;
@@ -61,7 +61,7 @@ impl ServerNode {
         services: NodeServices,
         config: &Config,
         etcd: EtcdSettings,
-        host: Arc<dyn admin::AdminNode>,
+        host: Arc<dyn AdminNode>,
         base: &BaseConfig,
     ) -> Result<Self, MethodTableError> {
         let settings = SettingsUpdater::new(&services, base.clone());
@@ -85,7 +85,7 @@ impl ServerNode {
         components.extend(others);
         metrics.register(|registry| {
             let raft = raft.clone();
-            on_scrape(registry, move || admin::invariant_series(raft.as_ref()));
+            on_scrape(registry, move || invariant_series(raft.as_ref()));
             components.iter().for_each(|component| component.register_metrics(registry));
         });
         let clients = ClientListenerDeps {
@@ -146,7 +146,7 @@ impl ServerNode {
 fn build_coordinators(
     services: &NodeServices,
     config: &Config,
-    host: Arc<dyn admin::AdminNode>,
+    host: Arc<dyn AdminNode>,
     extensions: &Extensions,
     settings: &Arc<SettingsUpdater>,
 ) -> Result<(Vec<Arc<dyn Component>>, Gateway), MethodTableError> {

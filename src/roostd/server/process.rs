@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use clap::{CommandFactory, FromArgMatches};
 use futures::FutureExt;
+use roost_admin::{HostNode, VitalsSource, address_change};
 use roost_core::VERSION;
-use roost_core::admin::{HostNode, VitalsSource, address_change};
 use roost_core::cluster::data_dir;
 use roost_core::cluster::keyring::Keyring;
 use roost_core::cluster::raft_node::{HostRaftNode, RaftNode, log_when_removed};

@@ -18,7 +18,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
-use roost_core::admin::readiness::NodeHealth;
 use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::{CallError, to_grpc};
 use roost_core::cluster::metastore::{Metastore, reply};
@@ -26,6 +25,7 @@ use roost_core::cluster::method_table::{ApiKind, MethodSpec, MethodTable};
 use roost_core::cluster::peers::Peers;
 use roost_core::config::ConfigOverrides;
 use roost_core::error::Rejection;
+use roost_core::inspect::readiness::NodeHealth;
 use roost_core::pb::settings::settings_server::{self, SettingsServer};
 use roost_core::pb::settings::{
     ChangeSettingsRequest, ChangeSettingsResponse, GetMilvusValuesRequest, GetMilvusValuesResponse, NodeSettings,

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use roost_core::admin::system_info::SystemInfo;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::keyring::Keyring;
 use roost_core::cluster::raft_node::RaftNode;
@@ -13,6 +12,7 @@ use roost_core::config::{
     Config, ConfigError, ConfigOverrides, ConfigSources, Debouncer, LiveConfig, ObjectStoreConfig, SECRET_POLL_INTERVAL,
 };
 use roost_core::error::Rejection;
+use roost_core::inspect::system_info::SystemInfo;
 use roost_core::nodes::wal_kind;
 use roost_core::pb::settings::Ignored;
 use roost_core::process::shutdown::Shutdown;

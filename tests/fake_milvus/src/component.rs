@@ -8,8 +8,8 @@ use tonic::{Request, Response, Status};
 use super::manager::check_target;
 use super::node::Node;
 use super::wal::LOGICAL_BITS;
-use roost_core::admin::system_info::check_metric;
 use roost_core::error::ok_status;
+use roost_core::inspect::system_info::check_metric;
 use roost_core::pb::common::StateCode;
 use roost_core::pb::internal::{ShowConfigurationsRequest, ShowConfigurationsResponse};
 use roost_core::pb::milvus::{

@@ -5,8 +5,7 @@ use super::*;
 /// Sources of values that differ between nodes: tasks, randomness, clocks, and the order of a hash table.
 const IMPURE: [&str; 7] = ["tokio", "rand", "RandomState", "Instant", "SystemTime", "HashMap", "HashSet"];
 /// The generated modules of the gRPC services that `core` implements. This list may only shrink.
-const SERVICES_IN_CORE: [&str; 5] =
-    ["access_server", "admin_server", "relay_server", "session_server", "timestamp_server"];
+const SERVICES_IN_CORE: [&str; 4] = ["access_server", "relay_server", "session_server", "timestamp_server"];
 
 #[test]
 fn the_state_machine_is_deterministic() {
@@ -83,8 +82,11 @@ fn the_other_programs_do_not_wait_for_the_server() {
     let mut found = Vec::new();
     for dir in ["src/ctl", "tests/fake_milvus"] {
         let manifest = fs::read_to_string(repo_root().join(dir).join("Cargo.toml")).unwrap();
+        // Their tests may run the admin service.
+        let (product, tests) = manifest.split_once("[dev-dependencies]").unwrap_or((manifest.as_str(), ""));
+        let lines = || product.lines().chain(tests.lines().filter(|line| !line.starts_with("roost-admin")));
         let upper = CRATES[2..].iter().map(|name| format!("roost-{name}")).chain(["roostd".to_owned()]);
-        let used = upper.filter(|name| manifest.lines().any(|line| line.starts_with(name.as_str())));
+        let used = upper.filter(|name| lines().any(|line| line.starts_with(name.as_str())));
         found.extend(used.map(|name| format!("{dir} uses {name}")));
     }
     assert_none(found, "roostctl and roost-sim use only core, so that they are compiled beside the coordinators");

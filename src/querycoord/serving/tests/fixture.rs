@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use prost::Message;
-use roost_core::admin::system_info::SystemInfo;
 use roost_core::cluster::leader::LeaderTask;
 use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};
 use roost_core::cluster::leader::tso::{PeerClocks, TsoAllocator, WindowExtender};
@@ -14,6 +13,7 @@ use roost_core::cluster::peers::Peers;
 use roost_core::cluster::proposer::Proposer;
 use roost_core::cluster::raft_node::RaftNode;
 use roost_core::config::{Config, LiveConfig, QueryConfig};
+use roost_core::inspect::system_info::SystemInfo;
 use roost_core::pb::common::{SegmentLevel, SegmentState, WalName};
 use roost_core::pb::etcd::api::PutRequest;
 use roost_core::pb::msg::MsgPosition;

@@ -2,10 +2,10 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use roost_core::admin::gc_ticket;
 use roost_core::client::data::{ListGarbageRunsRequest, ListGarbageRunsResponse};
 use roost_core::pb::common::KeyValuePair;
 use roost_core::pb::data::{GcCommand, GcControlRequest};
+use roost_core::proxies::gc_ticket;
 use serde_json::json;
 
 use super::{RouteContext, RouteError, RouteResult};

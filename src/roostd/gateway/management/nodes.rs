@@ -1,7 +1,7 @@
 //! Query nodes: their list, their state, and the segments and channels that they hold.
 
-use roost_core::admin::webui::format_ids;
 use roost_core::error::Rejection;
+use roost_core::inspect::webui::format_ids;
 use roost_core::pb::query::{
     CheckQueryNodeDistributionRequest, GetQueryNodeDistributionRequest, GetQueryNodeDistributionResponse,
     ListQueryNodeRequest, ListQueryNodeResponse, NodeInfo, ResumeNodeRequest, SuspendNodeRequest,

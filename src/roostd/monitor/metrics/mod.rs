@@ -15,11 +15,11 @@ pub(crate) mod sampler;
 use std::sync::Arc;
 
 use prometheus_client::registry::Registry;
-use roost_core::admin::readiness::NodeHealth;
 use roost_core::cluster::leader::LeaderTask;
 use roost_core::cluster::leader::clock::GuardedClock;
 use roost_core::cluster::metastore::Metastore;
 use roost_core::cluster::method_table::MethodTable;
+use roost_core::inspect::readiness::NodeHealth;
 use roost_core::process::series::on_scrape;
 use roost_core::rpc::component::Component;
 use roost_core::services::NodeServices;

@@ -1,7 +1,7 @@
 //! Per-node metrics: readiness, build information and a configuration hash.
 
-use roost_core::admin::readiness::NodeHealth;
 use roost_core::config::Config;
+use roost_core::inspect::readiness::NodeHealth;
 use roost_core::process::series::Series;
 use roost_core::{MILVUS_VERSION, VERSION};
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use roost_core::admin::MemberFinding;
+use roost_admin::MemberFinding;
 use roost_core::pb::admin::{Alarm, ClusterStatusResponse, MemberReport, Role};
 use roost_core::pb::monitor::Problem;
 

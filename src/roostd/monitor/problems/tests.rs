@@ -6,7 +6,7 @@ mod page;
 
 use std::collections::BTreeMap;
 
-use roost_core::admin::member_findings;
+use roost_admin::member_findings;
 use roost_core::pb::admin::{Alarm, ClusterStatusResponse, Disk, Member, MemberReport, NodeStatus, Role};
 use roost_core::pb::serving::Load;
 use roost_core::pb::store::WorkerRole;

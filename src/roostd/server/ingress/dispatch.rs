@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Version};
 use roost_core::access::{AccessGuard, AccessRules, AuthenticatedOperator};
-use roost_core::admin::readiness::NodeHealth;
 use roost_core::cluster::call::{self, Call, OpenRequest, RequestTracker};
 use roost_core::cluster::peers::Peers;
 use roost_core::cluster::raft_node::RaftNode;
 use roost_core::cluster::retry;
 use roost_core::error::Rejection;
+use roost_core::inspect::readiness::NodeHealth;
 use roost_core::process::metrics::{MethodSeries, Metrics};
 use roost_core::process::shutdown::Shutdown;
 use roost_core::quota::RateLimiter;

@@ -1,7 +1,7 @@
 //! End-to-end tests of the etcd v3 API on a three-node cluster.
 
-use roost_core::admin::AdminNode as _;
-use roost_core::admin::testing::MemoryNode;
+use roost_admin::AdminNode as _;
+use roost_admin::testing::MemoryNode;
 use roost_core::pb::etcd::api::auth_client::AuthClient;
 use roost_core::pb::etcd::api::cluster_client::ClusterClient;
 use roost_core::pb::etcd::api::kv_client::KvClient;
@@ -245,11 +245,11 @@ async fn members_are_listed_and_changed_by_the_leader() {
 
     let new = MemoryNode::new_leader();
     new.change(|status| {
-        (status.node_id, status.address) = (4, Some(roost_core::admin::testing::address(4)));
+        (status.node_id, status.address) = (4, Some(roost_admin::testing::address(4)));
         status.members.clear();
         status.cluster_id.clear();
     });
-    let at = roost_core::admin::testing::serve(new.clone()).await;
+    let at = roost_admin::testing::serve(new.clone()).await;
     let added = client.member_add(add(&format!("http://{at}"))).await.unwrap().into_inner();
     let member = added.member.unwrap();
     assert!(member.id == 4 && !member.is_learner && added.members.len() == 4, "{member:?}");
@@ -316,7 +316,7 @@ async fn a_saved_snapshot_is_accepted_by_both_tools() {
     let mut blobs = client.snapshot(SnapshotRequest {}).await.unwrap().into_inner();
     let mut file = Vec::new();
     while let Some(part) = blobs.message().await.unwrap() {
-        assert!(part.blob.len() <= limits::SNAPSHOT_CHUNK_BYTES);
+        assert!(part.blob.len() <= roost_admin::limits::SNAPSHOT_CHUNK_BYTES);
         file.extend(part.blob);
     }
     assert_eq!(file.len() % 512, 32);

@@ -32,7 +32,7 @@ use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use prost::Message;
-use roost_core::admin::testing::MemoryNode;
+use roost_admin::testing::MemoryNode;
 use roost_core::cluster::method_table::MethodTable;
 use roost_core::cluster::peers::secret_proof;
 use roost_core::cluster::raft_node::ClusterMember;
@@ -66,7 +66,7 @@ const SECRET: &str = "one for all";
 struct TestNode {
     raft: Arc<SoloRaftNode>,
     config: LiveConfig,
-    health: Arc<roost_core::admin::readiness::NodeHealth>,
+    health: Arc<roost_core::inspect::readiness::NodeHealth>,
     client: String,
     internal: String,
     peer: String,

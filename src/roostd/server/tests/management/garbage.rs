@@ -43,7 +43,7 @@ async fn a_ticket_ends_its_own_pause_at_any_node() {
 #[test]
 fn a_ticket_has_the_form_of_a_proxy() {
     use base64::prelude::{BASE64_STANDARD, Engine};
-    use roost_core::admin::gc_ticket;
+    use roost_core::proxies::gc_ticket;
 
     let of_proxy = BASE64_STANDARD.encode(r#"{"collection_id":"7","token":"t"}"#);
     assert_eq!(gc_ticket::collection_id(&of_proxy).unwrap(), "7");

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use parking_lot::Mutex;
+use roost_core::cluster::peers::MemberAddress;
+use roost_core::pb::admin::*;
 use roost_raft::apply::StateHash;
 use roost_raft::kv::{MemTables, Space, Txn};
 use roost_raft::snapshot::{SnapshotHeader, write_snapshot};
 use tonic::transport::Server;
 
-use crate::admin::{AdminError, AdminNode, AdminService, MemberClient, SnapshotSource};
-use crate::cluster::peers::MemberAddress;
-use crate::pb::admin::*;
+use crate::{AdminError, AdminNode, AdminService, MemberClient, SnapshotSource};
 
 /// A node whose membership changes as requested and whose learners catch up at once.
 pub struct MemoryNode {

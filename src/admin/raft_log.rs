@@ -1,16 +1,16 @@
 //! Handlers for the `LogTail` and `StateHash` admin RPCs, which expose the Raft log and the hash of the applied state.
 
 use std::sync::Arc;
+use std::time::Duration;
 use std::time::Instant;
 
+use roost_core::pb::admin::{HashPoint, LogEntry, LogTailRequest, NodeStatus, StateHashRequest, StateHashResponse};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::sleep;
 use tonic::Status;
 
 use super::{AdminError, AdminNode};
 use crate::limits;
-use crate::pb::admin::{HashPoint, LogEntry, LogTailRequest, NodeStatus, StateHashRequest, StateHashResponse};
-use std::time::Duration;
 
 /// Number of entries that `log tail` reads at once.
 const LOG_TAIL_BATCH: usize = 256;

@@ -2,13 +2,15 @@
 
 use std::io::{self, Write};
 
+use roost_core::pb::admin::snapshot_save_chunk::Part;
+use roost_core::pb::admin::{
+    NodeStatus, SnapshotEnd, SnapshotSaveChunk, SnapshotStatusResponse, SnapshotTriggerResponse,
+};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tonic::Status;
 
 use super::node::SnapshotSource;
 use super::{AdminError, AdminNode, chunks};
-use crate::pb::admin::snapshot_save_chunk::Part;
-use crate::pb::admin::{NodeStatus, SnapshotEnd, SnapshotSaveChunk, SnapshotStatusResponse, SnapshotTriggerResponse};
 
 /// Starts to stream the snapshot that `source` pins. The permit is held as long as the pin.
 pub fn save(source: SnapshotSource, permit: OwnedSemaphorePermit) -> mpsc::Receiver<Result<SnapshotSaveChunk, Status>> {

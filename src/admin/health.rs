@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use roost_core::pb::admin::{
+    Alarm, ClusterStatusResponse, HealthResponse, MemberReport, NodeState, NodeStatus, Verdict,
+};
+use roost_core::state::invariant;
 use roost_raft::system::AlarmKind;
 
 use super::status::{find_leader, is_voter};
-use crate::pb::admin::{Alarm, ClusterStatusResponse, HealthResponse, MemberReport, NodeState, NodeStatus, Verdict};
-use crate::state::invariant;
 
 /// A member that lags further than this is reported. Under typical load, this is more than one second of entries.
 const HEALTHY_LAG_ENTRIES_MAX: u64 = 10_000;
@@ -263,8 +265,9 @@ fn check_sync_latency(node: u64, status: &NodeStatus) -> Option<MemberFinding> {
 
 #[cfg(test)]
 mod tests {
+    use roost_core::pb::admin::{Member, Role};
+
     use super::*;
-    use crate::pb::admin::{Member, Role};
 
     fn report(id: u64, leader: Option<u64>) -> MemberReport {
         let member = Member { id, role: Role::Voter.into(), ..Default::default() };

@@ -4,17 +4,17 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use roost_core::cluster::method_table::{ApiKind, MethodSpec, MethodTable};
+use roost_core::pb::admin::admin_server::{Admin, AdminServer};
+use roost_core::pb::admin::*;
+use roost_core::rpc::component::Component;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 
 use super::{AdminError, AdminNode, MemberClient, health, leader, member, raft_log, replace, snapshot, status};
-use crate::cluster::method_table::{ApiKind, MethodSpec, MethodTable};
 use crate::limits;
-use crate::pb::admin::admin_server::{Admin, AdminServer};
-use crate::pb::admin::*;
-use crate::rpc::component::Component;
 
 /// Maximum number of concurrent Raft log tails. A tail in follow mode runs until its caller disconnects.
 const LOG_TAILS_MAX: usize = 16;
@@ -82,7 +82,7 @@ fn try_acquire(permits: &Arc<Semaphore>, what: &str) -> Result<OwnedSemaphorePer
 
 /// Returns the caller's deadline, within the server's limits.
 fn deadline<T>(request: &Request<T>) -> Instant {
-    let timeout: Duration = crate::cluster::call::effective_timeout(request.metadata().as_ref());
+    let timeout: Duration = roost_core::cluster::call::effective_timeout(request.metadata().as_ref());
     Instant::now() + timeout
 }
 

@@ -1,6 +1,8 @@
 //! Handler for the `MemberReplace` admin RPC: add a learner, wait for it, swap it in, remove the old member. Each step
 //! is derived from the current membership, so a repeated call resumes after any interruption, even on a new leader.
 
+use roost_core::cluster::peers::MemberAddress;
+use roost_core::pb::admin::{Address, Member, MemberReplaceProgress, MemberReplaceRequest, NodeStatus, ReplacePhase};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 use tonic::Status;
@@ -9,9 +11,7 @@ use super::leader::{ensure_leader, step_down};
 use super::member::{ensure_address_unused, ensure_caught_up, validate_address};
 use super::status::{find_member, is_voter};
 use super::{AdminError, AdminNode, MemberClient};
-use crate::cluster::peers::MemberAddress;
 use crate::limits;
-use crate::pb::admin::{Address, Member, MemberReplaceProgress, MemberReplaceRequest, NodeStatus, ReplacePhase};
 
 /// The next step for the current membership.
 #[derive(Debug, PartialEq, Eq)]
@@ -162,8 +162,9 @@ fn disconnected_error() -> AdminError {
 
 #[cfg(test)]
 mod tests {
+    use roost_core::pb::admin::Role;
+
     use super::*;
-    use crate::pb::admin::Role;
 
     fn address(id: u64) -> Address {
         Address { peer: format!("h:{id}1"), client: format!("h:{id}2"), internal: format!("h:{id}3") }

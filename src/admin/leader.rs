@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use roost_core::pb::admin::{LeaderShowResponse, LeaderTransferRequest, LeaderTransferResponse, NodeStatus};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::status::{find_member, is_voter, member_address};
 use super::{AdminError, AdminNode};
 use crate::limits;
-use crate::pb::admin::{LeaderShowResponse, LeaderTransferRequest, LeaderTransferResponse, NodeStatus};
 
 /// How long a leader transfer waits for its outcome, unless the caller sets a timeout.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);

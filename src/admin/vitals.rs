@@ -3,11 +3,11 @@
 use std::fs;
 use std::sync::Arc;
 
-use super::readiness::NodeHealth;
-use crate::VERSION;
-use crate::config::LiveConfig;
-use crate::pb::admin;
-use crate::tls::TlsLinks;
+use roost_core::VERSION;
+use roost_core::config::LiveConfig;
+use roost_core::inspect::readiness::NodeHealth;
+use roost_core::pb::admin;
+use roost_core::tls::TlsLinks;
 
 /// Reads the vitals of this process.
 pub struct VitalsSource {

@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
+use roost_core::pb::admin::admin_client::AdminClient;
+use roost_core::pb::admin::snapshot_save_chunk::Part;
+use roost_core::pb::admin::*;
 use tokio_stream::StreamExt;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
 use super::testing::{MemoryNode, address, member, serve};
 use super::*;
-use crate::pb::admin::admin_client::AdminClient;
-use crate::pb::admin::snapshot_save_chunk::Part;
-use crate::pb::admin::*;
 
 async fn client(node: Arc<MemoryNode>) -> AdminClient<Channel> {
     let address = serve(node).await;

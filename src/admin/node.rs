@@ -3,8 +3,9 @@
 use std::io;
 use std::time::Instant;
 
+use roost_core::pb::admin::{Address, Alarm, HashPoint, LogEntry, NodeStatus, SnapshotBegin};
+
 use super::AdminError;
-use crate::pb::admin::{Address, Alarm, HashPoint, LogEntry, NodeStatus, SnapshotBegin};
 
 /// Writes a whole snapshot in the file format. The call blocks.
 pub type WriteSnapshot = Box<dyn FnOnce(&mut dyn io::Write) -> io::Result<()> + Send>;

@@ -3,27 +3,24 @@
 //! `service` dispatches each RPC to the module for its subject, such as `member` or `snapshot`. These modules access
 //! the Raft host through the `AdminNode` trait, so that the API can be tested without disks or sockets. `host` holds
 //! the production implementation.
+#![cfg_attr(not(test), warn(clippy::too_many_lines))]
 
 pub mod address_change;
 mod chunks;
 mod error;
-pub mod gc_ticket;
 mod health;
 mod host;
 mod invariant;
 mod leader;
+pub mod limits;
 mod member;
 mod member_client;
 mod node;
-mod other_members;
 mod raft_log;
-pub mod readiness;
 mod replace;
 mod service;
 mod snapshot;
 mod status;
-pub mod system_info;
-pub mod webui;
 
 #[cfg(any(test, feature = "testing"))]
 #[allow(clippy::unwrap_used, clippy::panic, reason = "only tests use it")]

@@ -4,6 +4,12 @@ use std::io;
 use std::sync::Arc;
 use std::time::Instant;
 
+use roost_core::cluster::leader::tso::{TsoAllocator, TsoError};
+use roost_core::cluster::proposer::Proposer;
+use roost_core::cluster::raft_node::removal_message;
+use roost_core::pb::admin;
+use roost_core::state::Command;
+use roost_core::state::invariant::{ALARM, DisarmAlarm};
 use roost_raft::Host;
 use roost_raft::apply::StateHash;
 use roost_raft::error::MembershipError;
@@ -15,13 +21,7 @@ use roost_raft::types::Member;
 use super::node::{AdminNode, SnapshotSource};
 use super::vitals::VitalsSource;
 use super::{AdminError, invariant};
-use crate::cluster::leader::tso::{TsoAllocator, TsoError};
-use crate::cluster::proposer::Proposer;
-use crate::cluster::raft_node::removal_message;
 use crate::limits;
-use crate::pb::admin;
-use crate::state::Command;
-use crate::state::invariant::{ALARM, DisarmAlarm};
 
 /// The local node, backed by the Raft host.
 pub struct HostNode<M: Machine> {
@@ -290,8 +290,9 @@ fn hash_bytes(hash: &StateHash) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use roost_raft::kv::Space;
+
+    use super::*;
 
     #[test]
     fn a_hash_looks_the_same_everywhere() {

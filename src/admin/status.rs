@@ -2,9 +2,10 @@
 
 use std::time::Instant;
 
+use roost_core::cluster::peers::MemberAddress;
+use roost_core::pb::admin::{Address, ClusterStatusResponse, Member, MemberReport, NodeStatus, Role};
+
 use super::{AdminError, AdminNode, MemberClient};
-use crate::cluster::peers::MemberAddress;
-use crate::pb::admin::{Address, ClusterStatusResponse, Member, MemberReport, NodeStatus, Role};
 
 /// Queries all members that `node` has in its membership, concurrently and for at most a second each.
 pub async fn cluster_status(

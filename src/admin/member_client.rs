@@ -1,11 +1,11 @@
 //! The client that fetches the status of another cluster member.
 
+use roost_core::cluster::peers::{MemberAddress, Peers};
+use roost_core::pb::admin::admin_client::AdminClient;
+use roost_core::pb::admin::{NodeStatus, StatusRequest};
 use tonic::Request;
 
-use crate::cluster::peers::{MemberAddress, Peers};
 use crate::limits;
-use crate::pb::admin::admin_client::AdminClient;
-use crate::pb::admin::{NodeStatus, StatusRequest};
 
 /// Queries the other members. This is a trait, so that tests need no network.
 #[tonic::async_trait]
