@@ -16,6 +16,7 @@ pub mod trace;
 pub mod cluster;
 pub mod rpc;
 
+pub mod budget;
 pub mod objects;
 pub mod vault;
 

@@ -25,20 +25,18 @@
 
 pub use roost_admin as admin;
 pub use roost_core::{
-    MILVUS_VERSION, VERSION, access, client, cluster, config, error, nodes, objects, pb, process, proxies, quota, rpc,
-    schema, services, state, tls, vault,
+    MILVUS_VERSION, VERSION, access, budget, client, cluster, config, error, nodes, objects, pb, process, proxies,
+    quota, rpc, schema, services, state, tls, vault,
 };
 pub use roost_datacoord as datacoord;
+pub use roost_etcd as etcd;
 pub use roost_querycoord as querycoord;
 pub use roost_rootcoord as rootcoord;
 pub use roost_streamingcoord as streamingcoord;
 
 pub mod limits;
 
-pub mod budget;
-
 pub mod backup;
-pub mod etcd;
 pub mod settings;
 
 pub mod monitor;

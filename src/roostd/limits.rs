@@ -1,10 +1,9 @@
-//! Limits of the listeners and of the etcd v3 API, with their reasons. Where etcd has a default, the same value is
-//! used, so that clients see no difference.
+//! Limits of the listeners, with their reasons.
 
 use std::time::Duration;
 
-// Limits that several crates share.
-pub use roost_core::limits::*;
+// The etcd API's limits, and those that several crates share.
+pub use roost_etcd::limits::*;
 
 /// Maximum size of the headers of one call.
 pub const HEADER_BYTES_MAX: u32 = 16 << 10;
@@ -18,18 +17,3 @@ pub const WATCHES_PER_REFLECTION: u32 = 64;
 pub const LISTINGS_IN_PROGRESS_MAX: usize = 4;
 /// Time that a stopping node gives open calls to finish.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Maximum size of an encoded request that is written to the Raft log (etcd's `--max-request-bytes`).
-pub const ETCD_REQUEST_BYTES_MAX: usize = 1536 << 10;
-/// Maximum size of a message: the largest request and the margin that etcd adds to it.
-pub const ETCD_MESSAGE_BYTES_MAX: usize = ETCD_REQUEST_BYTES_MAX + (512 << 10);
-/// Maximum size of a reply. Several times the Range reply for a Milvus with 65,536 collections and a key for every
-/// field and partition. etcd has no limit, and its clients accept any size.
-pub const ETCD_REPLY_BYTES_MAX: usize = 256 << 20;
-/// Concurrent unary calls of etcd clients on one node. Lock and Campaign may wait for other clients for any time, so
-/// these calls are limited separately from Milvus' calls.
-pub const ETCD_CALLS_MAX: usize = 16_384;
-/// Maximum number of watch and keep-alive streams per node, ample for 10,000 clients that open one of each.
-pub const ETCD_STREAMS_MAX: usize = 65_536;
-/// Requests that a stream reads before it checks its watchers again.
-pub const WATCH_REQUEST_BATCH: usize = 64;

@@ -10,7 +10,8 @@ use std::path::{Path, PathBuf};
 const LINE_WIDTH_MAX: usize = 120;
 const FILE_LINES_MAX: usize = 400;
 /// The library crates in `src/`, in the order of their layers.
-const CRATES: [&str; 7] = ["state_machine", "core", "admin", "streamingcoord", "datacoord", "querycoord", "rootcoord"];
+const CRATES: [&str; 8] =
+    ["state_machine", "core", "admin", "etcd", "streamingcoord", "datacoord", "querycoord", "rootcoord"];
 /// Each marker is split in two, because this file would otherwise break its own rule.
 const UNFINISHED_MARKERS: [&str; 5] = [
     concat!("TO", "DO"),

@@ -71,7 +71,7 @@ fn a_limit_of_a_single_other_crate_is_found() {
         source("src/core/rpc/mod.rs", "limits::A // limits::C"),
         source("src/ctl/main.rs", "limits::B"),
         source("src/ctl/tests.rs", "limits::C"),
-        source("src/roostd/etcd/kv.rs", "limits::B + limits::C"),
+        source("src/roostd/backup/mod.rs", "limits::B + limits::C"),
         source("src/roostd/server/mod.rs", "limits::C"),
     ];
     assert_eq!(misplaced_limits(&sources), [r#"src/state_machine/limits/mod.rs:3: C is used by {"roostd"}"#]);

@@ -12,6 +12,7 @@ mod requests;
 use std::collections::{HashMap, VecDeque};
 
 use futures::{FutureExt, StreamExt};
+use roost_core::budget::MemoryCharge;
 use roost_core::pb::etcd::api::{WatchRequest, WatchResponse};
 use tokio::sync::watch;
 use tokio::time::{Interval, MissedTickBehavior};
@@ -24,9 +25,8 @@ use super::metrics::StreamMetrics;
 use super::queue::{Dequeued, EventMatches, WatchGap, WatchItem};
 use super::selector::KeySelector;
 use super::{Inbound, change::WatchChange};
-use crate::budget::MemoryCharge;
-use crate::etcd::{HeaderBuilder, error};
 use crate::limits;
+use crate::{HeaderBuilder, error};
 
 /// The watch id in the responses for rejected watchers and progress requests.
 const NO_WATCH_ID: i64 = -1;

@@ -18,10 +18,11 @@ use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use parking_lot::Mutex;
-use roost_core::config::Config;
-use roost_core::process::host_stats::HostStats;
-use roost_core::process::series::Series;
-use roost_core::process::supervisor::open_files_limit;
+
+use crate::config::Config;
+use crate::process::host_stats::HostStats;
+use crate::process::series::Series;
+use crate::process::supervisor::open_files_limit;
 
 pub use account::{CallGuard, MemoryAccount, MemoryCharge, WriteGuard};
 

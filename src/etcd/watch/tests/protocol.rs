@@ -1,7 +1,7 @@
 //! Checks Watch responses against the behavior of a real etcd.
 
 use super::*;
-use crate::etcd::watch::SubscriptionError;
+use crate::watch::SubscriptionError;
 
 #[tokio::test]
 async fn ids_are_given_chosen_and_refused() {

@@ -100,7 +100,7 @@ pub struct WatchRegistration {
 }
 
 impl WatchHub {
-    /// Creates a hub, which is idle until [`WatchHub::run`]. Its queues are sized by the [budget](crate::budget).
+    /// Creates a hub, which is idle until [`WatchHub::run`]. Its queues are sized by the [budget](roost_core::budget).
     pub fn new(raft: Arc<dyn RaftNode>, budget_bytes: usize) -> Arc<Self> {
         let all_queues_bytes = WATCH_QUEUES_BYTES_MAX.min(budget_bytes / 8);
         Self::with_limits(raft, WatchLimits { all_queues_bytes, ..WatchLimits::default() })

@@ -194,13 +194,13 @@ mod tests {
 
     use roost_core::pb::etcd::api::lease_client::LeaseClient;
     use roost_core::pb::etcd::api::lease_server::LeaseServer;
+    use roost_core::testing::call;
     use tonic::Code;
     use tonic::service::interceptor::InterceptedService;
     use tonic::transport::{Channel, Server};
 
     use super::*;
-    use crate::etcd::testing;
-    use roost_core::testing::call;
+    use crate::testing;
 
     /// Starts the service of a leading node behind a real socket.
     async fn start_server() -> (LeaseClient<Channel>, EtcdKeyspace) {

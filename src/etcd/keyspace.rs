@@ -70,7 +70,7 @@ fn seed_wal_id_from_clock(request: &mut api::TxnRequest) {
 }
 
 impl EtcdKeyspace {
-    /// `budget_bytes` is the size of the [budget](crate::budget), which a reply must fit.
+    /// `budget_bytes` is the size of the [budget](roost_core::budget), which a reply must fit.
     pub fn new(raft: Arc<dyn RaftNode>, relay: Arc<Relay>, headers: HeaderBuilder, budget_bytes: usize) -> Self {
         let semaphore = |limit| Arc::new(Semaphore::new(limit));
         let (scans, hashes) = (semaphore(ETCD_SCANS_MAX), semaphore(ETCD_HASHES_MAX));
@@ -313,7 +313,7 @@ mod tests {
     use roost_core::testing::call;
 
     use super::*;
-    use crate::etcd::testing;
+    use crate::testing;
 
     #[tokio::test(flavor = "multi_thread")]
     async fn hashes_and_scans_do_not_delay_each_other() {

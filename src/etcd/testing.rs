@@ -11,7 +11,7 @@ use roost_core::cluster::relay::Relay;
 use roost_core::process::metrics::Metrics;
 use roost_core::testing::SoloRaftNode;
 
-use crate::etcd::{EtcdKeyspace, HeaderBuilder};
+use crate::{EtcdKeyspace, HeaderBuilder};
 
 /// Creates the key space of a leader and its relay. Must be called within a tokio runtime.
 pub fn keyspace() -> (EtcdKeyspace, Arc<Relay>) {

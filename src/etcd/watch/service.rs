@@ -9,6 +9,7 @@ use std::task::{Context, Poll};
 use futures::Stream;
 use futures::future::BoxFuture;
 use http_body::Body as HttpBody;
+use roost_core::budget::{MemoryAccount, MemoryCharge};
 use roost_core::cluster::method_table::{ApiKind, MethodSpec, MethodTable};
 use roost_core::pb::etcd::api::WatchRequest;
 use roost_core::rpc::encoded::PassthroughCodec;
@@ -22,8 +23,7 @@ use tower::Service;
 use super::deliver::WatchFrame;
 use super::hub::WatchHub;
 use super::stream::WatchStream;
-use crate::budget::{MemoryAccount, MemoryCharge};
-use crate::etcd::{HeaderBuilder, error};
+use crate::{HeaderBuilder, error};
 
 /// Maximum size of a client's message on a Watch stream: a key and a range end of etcd's largest request.
 const WATCH_REQUEST_BYTES_MAX: usize = 2 << 20;

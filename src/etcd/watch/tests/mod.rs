@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use futures::FutureExt;
 use prost::Message;
+use roost_core::budget::{CallGuard, CallerGroup, MemoryBudget, MemoryCharge};
 use roost_core::cluster::raft_node::{Proposal, RaftNode};
 use roost_core::pb::etcd::api::request_op::Request as Op;
 use roost_core::pb::etcd::api::watch_request::RequestUnion;
@@ -27,8 +28,7 @@ use tonic::Status;
 
 use super::hub::{WatchHub, WatchLimits};
 use super::stream::WatchStream;
-use crate::budget::{CallGuard, CallerGroup, MemoryBudget, MemoryCharge};
-use crate::etcd::HeaderBuilder;
+use crate::HeaderBuilder;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 

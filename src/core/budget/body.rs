@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
-use roost_core::error::Rejection;
-use roost_core::rpc::fields::FRAME_HEADER_LEN;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
 use super::{MemoryAccount, MemoryCharge};
+use crate::error::Rejection;
 use crate::limits;
+use crate::rpc::fields::FRAME_HEADER_LEN;
 
 /// No socket read is this large, so a chunk of this size is a decompressed message that owns its buffer.
 const ZERO_COPY_BYTES_MIN: usize = 1 << 20;

@@ -1,5 +1,6 @@
 //! The etcd v3 API over the replicated key space. Any etcd client can use a node as if it were etcd. Each service
 //! validates as etcd does, reads on this node after a barrier, and writes through the relay to the leader.
+#![cfg_attr(not(test), warn(clippy::too_many_lines))]
 
 pub mod access;
 mod admin_client;
@@ -12,6 +13,7 @@ mod history;
 mod keyspace;
 mod kv;
 mod lease;
+pub mod limits;
 mod lock;
 mod lock_queue;
 mod maintenance;

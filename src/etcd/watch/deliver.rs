@@ -12,7 +12,7 @@ use roost_raft::mutation;
 
 use super::change::{HEADER_FIELD, encode_header};
 use super::queue::{EventMatches, WatchItem};
-use crate::etcd::HeaderBuilder;
+use crate::HeaderBuilder;
 
 /// Size up to which several revisions are combined in one response.
 const WATCH_RESPONSE_BYTES: usize = 256 << 10;
