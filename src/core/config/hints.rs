@@ -1,6 +1,6 @@
 //! "Did you mean" hints for unknown keys and environment variables: a similar key, or the equivalent of a Milvus key.
 
-use super::milvus_keys::{self, Key, KeyEffect};
+use super::milvus_keys::{self, KeyEffect, KeySpec};
 use super::reader::KeyKind;
 use super::schema;
 use super::tree::{Yaml, join_key};
@@ -45,11 +45,11 @@ fn did_you_mean(key: &str) -> String {
     format!("did you mean `{key}`?")
 }
 
-fn mapped_setting(spec: &Key) -> Option<&'static str> {
+fn mapped_setting(spec: &KeySpec) -> Option<&'static str> {
     if let KeyEffect::Mapped { setting, .. } = spec.effect { Some(setting) } else { None }
 }
 
-fn milvus_hint(spec: &Key) -> String {
+fn milvus_hint(spec: &KeySpec) -> String {
     match mapped_setting(spec) {
         Some(setting) => format!("Milvus' `{}` is `{setting}` here, or give its file to --milvus-config", spec.name),
         None => format!("`{}` belongs in Milvus' own file, which --milvus-config reads", spec.name),
@@ -57,14 +57,14 @@ fn milvus_hint(spec: &Key) -> String {
 }
 
 /// Finds a Milvus key at or below `key`, preferring one that maps to a Roost setting.
-fn find_milvus_key(key: &str, node: &Yaml) -> Option<&'static Key> {
+fn find_milvus_key(key: &str, node: &Yaml) -> Option<&'static KeySpec> {
     let Yaml::Map(fields) = node else { return milvus_keys::find(key) };
     let specs = fields.iter().filter_map(|field| find_milvus_key(&join_key(key, &field.name), &field.node));
     specs.min_by_key(|spec| mapped_setting(spec).is_none())
 }
 
 /// Finds a Milvus key whose last component is `name` and that maps to a setting in `section`.
-fn find_by_leaf_name(section: &str, name: &str) -> Option<&'static Key> {
+fn find_by_leaf_name(section: &str, name: &str) -> Option<&'static KeySpec> {
     let prefix = join_key(section, "");
     milvus_keys::all().find(|spec| {
         let leaf = spec.name.rsplit('.').next().unwrap_or_default();

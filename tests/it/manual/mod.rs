@@ -9,7 +9,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use roost::config::milvus_keys::{self, Key, KeyEffect};
+use roost::config::milvus_keys::{self, KeyEffect, KeySpec};
 use roost::config::{Config, ConfigError, RoostdArgs, SettingScope};
 use serde_json::Value;
 
@@ -152,7 +152,7 @@ fn regenerate_row(line: &str) -> String {
     }
     let mut scopes: Vec<&str> = row_keys.iter().map(|key| SettingScope::for_key(key).unwrap().name()).collect();
     scopes.dedup();
-    let sets = |key: &Key, name: &str| matches!(key.effect, KeyEffect::Mapped { setting, .. } if setting == name);
+    let sets = |key: &KeySpec, name: &str| matches!(key.effect, KeyEffect::Mapped { setting, .. } if setting == name);
     let milvus_keys = row_keys.iter().flat_map(|name| milvus_keys::all().filter(move |key| sets(key, name)));
     let milvus_keys: Vec<String> = milvus_keys.map(|key| key.name.replace('*', "\\*")).collect();
     format!("| {names} | {default} | {} | {meaning} | {} |", scopes.join(", "), milvus_keys.join(", "))

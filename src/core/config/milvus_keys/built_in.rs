@@ -1,6 +1,6 @@
 //! The defaults compiled into Milvus, which apply to keys that no configuration file sets.
 
-use super::Key;
+use super::KeySpec;
 
 /// The mapped keys whose compiled-in default differs in meaning from the value in the shipped milvus.yaml.
 pub(super) const BUILT_IN: &[(&str, &str)] = &[
@@ -11,6 +11,6 @@ pub(super) const BUILT_IN: &[(&str, &str)] = &[
     ("common.bloomFilterApplyBatchSize", "10000"),
 ];
 
-pub(super) fn value(key: &Key) -> &'static str {
+pub(super) fn value(key: &KeySpec) -> &'static str {
     BUILT_IN.iter().find(|(name, _)| *name == key.name).map_or(key.shipped, |(_, value)| *value)
 }

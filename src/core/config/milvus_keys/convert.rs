@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 
 use serde_json::Value;
 
-use super::{Format, Key, KeyLookup};
+use super::{Format, KeyLookup, KeySpec};
 use crate::config::Config;
 
 /// Earlier Roost releases accept any value for this boolean key, so an invalid value is only a warning.
@@ -26,7 +26,7 @@ pub(super) fn default_value(setting: &str) -> &'static Value {
 
 /// Converts a Milvus value to the value of `setting`. Returns `None` to leave the setting unchanged.
 pub(super) fn to_setting(
-    key: &Key,
+    key: &KeySpec,
     setting: &str,
     format: Format,
     value: &str,
@@ -46,7 +46,7 @@ pub(super) fn to_setting(
 }
 
 /// Returns a warning if the value does not have the type of the key's shipped default.
-pub(super) fn lint_type(key: &Key, value: &str) -> Option<&'static str> {
+pub(super) fn lint_type(key: &KeySpec, value: &str) -> Option<&'static str> {
     if is_bool(key) {
         return parse_bool(canonical(key, value)).is_none().then_some(NOT_BOOL);
     }
@@ -55,7 +55,7 @@ pub(super) fn lint_type(key: &Key, value: &str) -> Option<&'static str> {
 }
 
 /// Converts a setting back to the unit of its Milvus key, if that is known. Durations stay in milliseconds.
-pub(in crate::config) fn to_milvus_value(key: &Key, setting: &str, format: Format, text: &str) -> Option<String> {
+pub(in crate::config) fn to_milvus_value(key: &KeySpec, setting: &str, format: Format, text: &str) -> Option<String> {
     match format {
         Format::Time(unit) | Format::Size(unit) => parse_f64(text).map(|number| (number / unit as f64).to_string()),
         // A custom conversion has no inverse. Treat it as the identity only if both defaults agree.
@@ -72,7 +72,7 @@ pub(in crate::config) fn to_milvus_value(key: &Key, setting: &str, format: Forma
 }
 
 /// Normalizes the value of a boolean key to `true` or `false`. Helm charts write an empty value for false.
-pub(super) fn canonical<'a>(key: &Key, value: &'a str) -> &'a str {
+pub(super) fn canonical<'a>(key: &KeySpec, value: &'a str) -> &'a str {
     match parse_bool(value) {
         _ if !is_bool(key) => value,
         Some(true) => "true",
@@ -83,7 +83,7 @@ pub(super) fn canonical<'a>(key: &Key, value: &'a str) -> &'a str {
 }
 
 /// Whether a value is equivalent to the default in the shipped milvus.yaml.
-pub(super) fn is_shipped(key: &Key, value: &str) -> bool {
+pub(super) fn is_shipped(key: &KeySpec, value: &str) -> bool {
     is_equivalent(canonical(key, value), key.shipped)
 }
 
@@ -104,7 +104,7 @@ pub(super) fn parse_int(value: &str) -> Result<i128, String> {
     value.parse::<i64>().map(i128::from).map_err(|_| NOT_INTEGER.to_owned())
 }
 
-fn is_bool(key: &Key) -> bool {
+fn is_bool(key: &KeySpec) -> bool {
     matches!(key.shipped, "true" | "false")
 }
 
@@ -179,8 +179,9 @@ mod tests {
 
     #[test]
     fn units_are_those_of_milvus() {
-        let read =
-            |format, value| to_setting(&Key::for_nodes("a", "1"), "tso.window_ms", format, value, &|_| String::new());
+        let read = |format, value| {
+            to_setting(&KeySpec::for_nodes("a", "1"), "tso.window_ms", format, value, &|_| String::new())
+        };
         for (format, value, text) in [
             (Format::AsIs, "+7", "7"),
             (Format::SECONDS, "3", "3000"),

@@ -1,177 +1,187 @@
 //! Maps Milvus' DataCoord keys for segments, compaction and garbage collection to Roost settings.
 
-use super::{Format, Key, KeyLookup};
+use super::{Format, KeyLookup, KeySpec};
 
 const OBSOLETE: &str = "Milvus 2.6.20 does not use it either";
 const NO_VECTOR_CLUSTERING: &str = "Roost does not cluster by a vector field";
 const STREAMING_SEALS: &str = "streaming nodes allocate and seal segments, and do not read this key";
 
-pub(super) const KEYS: &[Key] = &[
-    Key::as_is("dataCoord.enableCompaction", "true", "compaction.enabled"),
-    Key::as_is("dataCoord.compaction.enableAutoCompaction", "true", "compaction.automatic"),
-    Key::as_is("dataCoord.compaction.indexBasedCompaction", "true", "compaction.only_indexed"),
-    Key::mapped("dataCoord.compaction.mix.triggerInterval", "60", "compaction.interval_ms", Format::SECONDS),
-    Key::mapped("dataCoord.segment.maxSize", "1024", "compaction.segment_bytes", Format::MIB),
-    Key::mapped("dataCoord.segment.diskSegmentMaxSize", "2048", "compaction.disk_segment_bytes", Format::MIB),
-    Key::as_is("dataCoord.segment.smallProportion", "0.5", "compaction.small_ratio"),
-    Key::as_is("dataCoord.segment.compactableProportion", "0.85", "compaction.full_ratio"),
-    Key::as_is("dataCoord.segment.expansionRate", "1.25", "compaction.expansion_ratio"),
-    Key::as_is("dataCoord.compaction.min.segment", "3", "compaction.min_segments"),
-    Key::as_is("dataCoord.compaction.single.ratio.threshold", "0.2", "compaction.rewrite_ratio"),
-    Key::as_is("dataCoord.compaction.single.deltalog.maxnum", "200", "compaction.rewrite_delete_logs"),
-    Key::mapped(
+pub(super) const KEYS: &[KeySpec] = &[
+    KeySpec::as_is("dataCoord.enableCompaction", "true", "compaction.enabled"),
+    KeySpec::as_is("dataCoord.compaction.enableAutoCompaction", "true", "compaction.automatic"),
+    KeySpec::as_is("dataCoord.compaction.indexBasedCompaction", "true", "compaction.only_indexed"),
+    KeySpec::mapped("dataCoord.compaction.mix.triggerInterval", "60", "compaction.interval_ms", Format::SECONDS),
+    KeySpec::mapped("dataCoord.segment.maxSize", "1024", "compaction.segment_bytes", Format::MIB),
+    KeySpec::mapped("dataCoord.segment.diskSegmentMaxSize", "2048", "compaction.disk_segment_bytes", Format::MIB),
+    KeySpec::as_is("dataCoord.segment.smallProportion", "0.5", "compaction.small_ratio"),
+    KeySpec::as_is("dataCoord.segment.compactableProportion", "0.85", "compaction.full_ratio"),
+    KeySpec::as_is("dataCoord.segment.expansionRate", "1.25", "compaction.expansion_ratio"),
+    KeySpec::as_is("dataCoord.compaction.min.segment", "3", "compaction.min_segments"),
+    KeySpec::as_is("dataCoord.compaction.single.ratio.threshold", "0.2", "compaction.rewrite_ratio"),
+    KeySpec::as_is("dataCoord.compaction.single.deltalog.maxnum", "200", "compaction.rewrite_delete_logs"),
+    KeySpec::mapped(
         "dataCoord.compaction.single.deltalog.maxsize",
         "16777216",
         "compaction.rewrite_delete_bytes",
         Format::Size(1),
     ),
-    Key::mapped(
+    KeySpec::mapped(
         "dataCoord.compaction.single.expiredlog.maxsize",
         "10485760",
         "compaction.rewrite_expired_bytes",
         Format::Size(1),
     ),
-    Key::mapped(
+    KeySpec::mapped(
         "dataCoord.compaction.expiry.tolerance",
         "-1",
         "compaction.rewrite_expired_after_ms",
         Format::Custom(expiry_tolerance),
     ),
-    Key::mapped(
+    KeySpec::mapped(
         "dataCoord.compaction.levelzero.triggerInterval",
         "10",
         "compaction.level0_interval_ms",
         Format::SECONDS,
     ),
-    Key::as_is("dataCoord.compaction.levelzero.forceTrigger.deltalogMinNum", "10", "compaction.level0_min_logs"),
-    Key::as_is("dataCoord.compaction.levelzero.forceTrigger.deltalogMaxNum", "1000", "compaction.level0_max_logs"),
-    Key::mapped(
+    KeySpec::as_is("dataCoord.compaction.levelzero.forceTrigger.deltalogMinNum", "10", "compaction.level0_min_logs"),
+    KeySpec::as_is("dataCoord.compaction.levelzero.forceTrigger.deltalogMaxNum", "1000", "compaction.level0_max_logs"),
+    KeySpec::mapped(
         "dataCoord.compaction.levelzero.forceTrigger.minSize",
         "8388608",
         "compaction.level0_min_bytes",
         Format::Size(1),
     ),
-    Key::mapped(
+    KeySpec::mapped(
         "dataCoord.compaction.levelzero.forceTrigger.maxSize",
         "67108864",
         "compaction.level0_max_bytes",
         Format::Size(1),
     ),
-    Key::mapped("dataCoord.compaction.clustering.enable", "true", "compaction.clustering", Format::Custom(if_false)),
-    Key::mapped(
+    KeySpec::mapped(
+        "dataCoord.compaction.clustering.enable",
+        "true",
+        "compaction.clustering",
+        Format::Custom(if_false),
+    ),
+    KeySpec::mapped(
         "dataCoord.compaction.clustering.autoEnable",
         "false",
         "compaction.clustering",
         Format::Custom(auto_clustering),
     ),
-    Key::mapped(
+    KeySpec::mapped(
         "dataCoord.compaction.clustering.minInterval",
         "3600",
         "compaction.clustering_min_interval_ms",
         Format::SECONDS,
     ),
-    Key::mapped(
+    KeySpec::mapped(
         "dataCoord.compaction.clustering.maxInterval",
         "259200",
         "compaction.clustering_max_interval_ms",
         Format::SECONDS,
     ),
-    Key::mapped(
+    KeySpec::mapped(
         "dataCoord.compaction.clustering.newDataSizeThreshold",
         "512m",
         "compaction.clustering_new_bytes",
         Format::SizeWithUnit,
     ),
-    Key::as_is(
+    KeySpec::as_is(
         "dataCoord.compaction.clustering.preferSegmentSizeRatio",
         "0.8",
         "compaction.clustering_preferred_ratio",
     ),
-    Key::as_is("dataCoord.compaction.clustering.maxSegmentSizeRatio", "1", "compaction.clustering_max_ratio"),
-    Key::as_is("dataCoord.compaction.forceMerge.dataNodeMemoryFactor", "4.0", "compaction.data_node_memory_factor"),
-    Key::as_is("dataCoord.compaction.forceMerge.queryNodeMemoryFactor", "4.0", "compaction.query_node_memory_factor"),
-    Key::as_is("dataCoord.compaction.storageVersion.enabled", "false", "compaction.storage_upgrade"),
-    Key::as_is("dataCoord.compaction.storageVersion.rateLimitTokens", "3", "compaction.storage_upgrade_segments"),
-    Key::mapped(
+    KeySpec::as_is("dataCoord.compaction.clustering.maxSegmentSizeRatio", "1", "compaction.clustering_max_ratio"),
+    KeySpec::as_is("dataCoord.compaction.forceMerge.dataNodeMemoryFactor", "4.0", "compaction.data_node_memory_factor"),
+    KeySpec::as_is(
+        "dataCoord.compaction.forceMerge.queryNodeMemoryFactor",
+        "4.0",
+        "compaction.query_node_memory_factor",
+    ),
+    KeySpec::as_is("dataCoord.compaction.storageVersion.enabled", "false", "compaction.storage_upgrade"),
+    KeySpec::as_is("dataCoord.compaction.storageVersion.rateLimitTokens", "3", "compaction.storage_upgrade_segments"),
+    KeySpec::mapped(
         "dataCoord.compaction.storageVersion.rateLimitInterval",
         "120",
         "compaction.storage_upgrade_interval_ms",
         Format::SECONDS,
     ),
-    Key::mapped("dataCoord.compaction.channelMaxCPLag", "900", "compaction.checkpoint_lag_max_ms", Format::SECONDS),
-    Key::as_is("dataCoord.enableGarbageCollection", "true", "object_storage.gc_enabled"),
-    Key::mapped("dataCoord.gc.interval", "3600", "object_storage.gc_interval_ms", Format::SECONDS),
-    Key::mapped("dataCoord.gc.scanInterval", "168", "object_storage.gc_scan_interval_ms", Format::HOURS),
-    Key::mapped("dataCoord.gc.missingTolerance", "86400", "object_storage.gc_missing_tolerance_ms", Format::SECONDS),
-    Key::mapped("dataCoord.gc.dropTolerance", "10800", "object_storage.gc_drop_tolerance_ms", Format::SECONDS),
-    Key::unused("dataCoord.gc.removeConcurrent", "0", "object_storage.gc_files_per_s limits deletions"),
-    Key::unused("dataCoord.gc.slowDownCPUUsageThreshold", "0.6", "object_storage.gc_files_per_s limits deletions"),
-    Key::unused(
+    KeySpec::mapped("dataCoord.compaction.channelMaxCPLag", "900", "compaction.checkpoint_lag_max_ms", Format::SECONDS),
+    KeySpec::as_is("dataCoord.enableGarbageCollection", "true", "object_storage.gc_enabled"),
+    KeySpec::mapped("dataCoord.gc.interval", "3600", "object_storage.gc_interval_ms", Format::SECONDS),
+    KeySpec::mapped("dataCoord.gc.scanInterval", "168", "object_storage.gc_scan_interval_ms", Format::HOURS),
+    KeySpec::mapped(
+        "dataCoord.gc.missingTolerance",
+        "86400",
+        "object_storage.gc_missing_tolerance_ms",
+        Format::SECONDS,
+    ),
+    KeySpec::mapped("dataCoord.gc.dropTolerance", "10800", "object_storage.gc_drop_tolerance_ms", Format::SECONDS),
+    KeySpec::unused("dataCoord.gc.removeConcurrent", "0", "object_storage.gc_files_per_s limits deletions"),
+    KeySpec::unused("dataCoord.gc.slowDownCPUUsageThreshold", "0.6", "object_storage.gc_files_per_s limits deletions"),
+    KeySpec::unused(
         "dataCoord.compaction.clustering.triggerInterval",
         "600",
         "every round of compaction.interval_ms looks for clusterings",
     ),
-    Key::unused("dataCoord.compaction.clustering.maxTrainSizeRatio", "0.8", NO_VECTOR_CLUSTERING),
-    Key::unused("dataCoord.compaction.clustering.maxCentroidsNum", "10240", NO_VECTOR_CLUSTERING),
-    Key::unused("dataCoord.compaction.clustering.minCentroidsNum", "16", NO_VECTOR_CLUSTERING),
-    Key::unused("dataCoord.compaction.clustering.minClusterSizeRatio", "0.01", NO_VECTOR_CLUSTERING),
-    Key::unused("dataCoord.compaction.clustering.maxClusterSizeRatio", "10", NO_VECTOR_CLUSTERING),
-    Key::unused("dataCoord.compaction.clustering.maxClusterSize", "5g", NO_VECTOR_CLUSTERING),
-    Key::unused("dataCoord.slot.analyzeTaskSlotUsage", "65535", NO_VECTOR_CLUSTERING),
-    Key::unused(
+    KeySpec::unused("dataCoord.compaction.clustering.maxTrainSizeRatio", "0.8", NO_VECTOR_CLUSTERING),
+    KeySpec::unused("dataCoord.compaction.clustering.maxCentroidsNum", "10240", NO_VECTOR_CLUSTERING),
+    KeySpec::unused("dataCoord.compaction.clustering.minCentroidsNum", "16", NO_VECTOR_CLUSTERING),
+    KeySpec::unused("dataCoord.compaction.clustering.minClusterSizeRatio", "0.01", NO_VECTOR_CLUSTERING),
+    KeySpec::unused("dataCoord.compaction.clustering.maxClusterSizeRatio", "10", NO_VECTOR_CLUSTERING),
+    KeySpec::unused("dataCoord.compaction.clustering.maxClusterSize", "5g", NO_VECTOR_CLUSTERING),
+    KeySpec::unused("dataCoord.slot.analyzeTaskSlotUsage", "65535", NO_VECTOR_CLUSTERING),
+    KeySpec::unused(
         "dataCoord.compaction.levelzero.forceSelectAllSegments",
         "false",
         "deletes always reach all segments from before a migration",
     ),
-    Key::unused(
+    KeySpec::unused(
         "dataCoord.compaction.maxFullSegmentThreshold",
         "100",
         "a merge with a target size groups any number of segments in one way",
     ),
-    Key::unused("dataCoord.compaction.taskPrioritizer", "level", "sorts and compactions of level 0 always go first"),
-    Key::unused(
+    KeySpec::unused(
+        "dataCoord.compaction.taskPrioritizer",
+        "level",
+        "sorts and compactions of level 0 always go first",
+    ),
+    KeySpec::unused(
         "dataCoord.compaction.taskQueueCapacity",
         "100000",
         "the queue is on disk, and a partition has at most 16 automatic merges on each shard",
     ),
-    Key::unused(
+    KeySpec::unused(
         "dataCoord.compaction.dropTolerance",
         "3600",
         "the record of a requested compaction is kept for a day, and others have none",
     ),
-    Key::unused(
+    KeySpec::unused(
         "dataCoord.compaction.gcInterval",
         "1800",
         "old records of compactions are deleted when new ones are made",
     ),
-    Key::unused(
+    KeySpec::unused(
         "dataCoord.dataview.forceAllIndexReady",
         "false",
         "a new segment replaces its inputs as soon as its vectors are indexed",
     ),
-    Key::unused("dataCoord.sortCompaction.enable", "true", "every flushed segment is sorted")
+    KeySpec::unused("dataCoord.sortCompaction.enable", "true", "every flushed segment is sorted")
         .or(&["dataCoord.statsTask.enable"]),
-    Key::unused("dataCoord.segment.assignmentExpiration", "2000", STREAMING_SEALS),
-    Key::unused("dataCoord.segment.allocLatestExpireAttempt", "200", STREAMING_SEALS),
-    Key::unused("dataCoord.sealPolicy.channel.growingSegmentsMemSize", "4096", STREAMING_SEALS),
-    Key::unused("dataCoord.segmentFlushInterval", "2", STREAMING_SEALS),
-    Key::unused("dataCoord.compaction.rpcTimeout", "10", OBSOLETE),
-    Key::unused("dataCoord.compaction.maxParallelTaskNum", "-1", OBSOLETE),
-    Key::unused("dataCoord.compaction.timeout", "900", OBSOLETE),
-    Key::unused("dataCoord.compaction.clustering.timeout", "3600", OBSOLETE),
-    Key::unused("dataCoord.compaction.check.interval", "3", OBSOLETE),
-    Key::unused("dataCoord.compaction.global.interval", "60", OBSOLETE),
-    Key::unused("dataCoord.syncSegmentsInterval", "300", OBSOLETE),
-    Key::unused("dataCoord.channel.watchTimeoutInterval", "300", OBSOLETE),
-    Key::unused("dataCoord.channel.notifyChannelOperationTimeout", "5", OBSOLETE),
-    Key::for_nodes("dataCoord.segment.sealProportion", "0.12"),
-    Key::for_nodes("dataCoord.segment.sealProportionJitter", "0.1"),
-    Key::for_nodes("dataCoord.segment.maxLife", "86400"),
-    Key::for_nodes("dataCoord.segment.maxIdleTime", "600"),
-    Key::for_nodes("dataCoord.segment.minSizeFromIdleToSealed", "16"),
-    Key::for_nodes("dataCoord.segment.maxBinlogFileNumber", "32"),
-    Key::for_nodes("dataCoord.sealPolicy.channel.blockingL0EntryNum", "5000000"),
-    Key::for_nodes("dataCoord.sealPolicy.channel.blockingL0SizeInMB", "64"),
+    KeySpec::unused("dataCoord.segment.assignmentExpiration", "2000", STREAMING_SEALS),
+    KeySpec::unused("dataCoord.segment.allocLatestExpireAttempt", "200", STREAMING_SEALS),
+    KeySpec::unused("dataCoord.sealPolicy.channel.growingSegmentsMemSize", "4096", STREAMING_SEALS),
+    KeySpec::unused("dataCoord.segmentFlushInterval", "2", STREAMING_SEALS),
+    KeySpec::unused("dataCoord.compaction.rpcTimeout", "10", OBSOLETE),
+    KeySpec::unused("dataCoord.compaction.maxParallelTaskNum", "-1", OBSOLETE),
+    KeySpec::unused("dataCoord.compaction.timeout", "900", OBSOLETE),
+    KeySpec::unused("dataCoord.compaction.clustering.timeout", "3600", OBSOLETE),
+    KeySpec::unused("dataCoord.compaction.check.interval", "3", OBSOLETE),
+    KeySpec::unused("dataCoord.compaction.global.interval", "60", OBSOLETE),
+    KeySpec::unused("dataCoord.syncSegmentsInterval", "300", OBSOLETE),
+    KeySpec::unused("dataCoord.channel.watchTimeoutInterval", "300", OBSOLETE),
+    KeySpec::unused("dataCoord.channel.notifyChannelOperationTimeout", "5", OBSOLETE),
 ];
 
 /// Converts hours to milliseconds. A negative value disables the rule.

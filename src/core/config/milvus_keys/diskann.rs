@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::{Map, Value};
 
 use super::convert::{NOT_NUMBER, parse_f64};
-use super::{Key, KeyLookup};
+use super::{KeyLookup, KeySpec};
 use crate::config::DiskAnnConfig;
 
 const RATIO_KEYS: [&str; 3] = [
@@ -35,7 +35,7 @@ fn choose_ratio(value: &str, extra_ratio: Option<f64>) -> SettingResult {
 }
 
 /// Whether `key` is a ratio key that Milvus ignores in favor of `autoIndex.params.extra`.
-pub(super) fn is_superseded(key: &Key, lookup: &KeyLookup<'_>) -> bool {
+pub(super) fn is_superseded(key: &KeySpec, lookup: &KeyLookup<'_>) -> bool {
     RATIO_KEYS.contains(&key.name) && extra_ratios(lookup).is_some()
 }
 

@@ -3,7 +3,7 @@
 use serde_json::{Map, Value};
 
 use super::convert::default_value;
-use super::{Format, Key, KeyLookup, diskann};
+use super::{Format, KeyLookup, KeySpec, diskann};
 
 const AUTO_FLOAT: &str = concat!(
     r#"{"M": 18, "efConstruction": 240, "index_type": "HNSW_SQ", "sq_type": "SQ4U", "refine": true, "#,
@@ -18,57 +18,48 @@ const AUTO_SCALAR: &str = concat!(
     r#""geometry": "RTREE", "timestamptz": "STL_SORT"}"#
 );
 
-pub(super) const KEYS: &[Key] = &[
-    Key::as_is("autoIndex.enable", "false", "index.auto_always"),
-    Key::as_is("autoIndex.params.build", AUTO_FLOAT, "index.auto_float"),
-    Key::as_is("autoIndex.params.int8.build", AUTO_INT8, "index.auto_int8"),
-    Key::as_is("autoIndex.params.binary.build", AUTO_BINARY, "index.auto_binary"),
-    Key::as_is("autoIndex.params.sparse.build", AUTO_SPARSE, "index.auto_sparse"),
-    Key::as_is("autoIndex.params.deduplicate.build", AUTO_DEDUPLICATE, "index.auto_deduplicate"),
-    Key::as_is("scalarAutoIndex.enable", "false", "index.auto_scalar_always"),
-    Key::mapped("scalarAutoIndex.params.build", AUTO_SCALAR, "index.auto_scalar", Format::Custom(scalar_types)),
-    Key::as_is("scalarAutoIndex.params.bitmapCardinalityLimit", "100", "index.bitmap_cardinality_limit"),
-    Key::as_is("dataCoord.index.hybridIndex.lowCardinalityIndexType", "BITMAP", "index.hybrid_low_type"),
-    Key::as_is("dataCoord.index.hybridIndex.highCardinalityIndexType", "STL_SORT", "index.hybrid_high_type"),
-    Key::as_is("indexCoord.segment.minSegmentNumRowsToEnableIndex", "1024", "index.min_segment_rows"),
-    Key::as_is("common.materializedView.enabled", "true", "index.materialized_view"),
-    Key::as_is("dataCoord.autoUpgradeSegmentIndex", "false", "index.auto_upgrade"),
-    Key::as_is("dataCoord.targetVecIndexVersion", "-1", "index.vector_version"),
-    Key::as_is("dataCoord.forceRebuildSegmentIndex", "false", "index.rebuild_vectors"),
-    Key::as_is("dataCoord.targetScalarIndexVersion", "-1", "index.scalar_version"),
-    Key::as_is("dataCoord.forceRebuildScalarSegmentIndex", "false", "index.rebuild_scalars"),
-    Key::as_is("knowhere.enable", "true", "index.use_engine_params"),
-    Key::as_is("knowhere.*", "", "index.engine_params"),
-    Key::as_is("common.DiskIndex.MaxDegree", "56", "index.diskann.max_degree"),
-    Key::as_is("common.DiskIndex.SearchListSize", "100", "index.diskann.search_list_size"),
-    Key::mapped(
+pub(super) const KEYS: &[KeySpec] = &[
+    KeySpec::as_is("autoIndex.enable", "false", "index.auto_always"),
+    KeySpec::as_is("autoIndex.params.build", AUTO_FLOAT, "index.auto_float"),
+    KeySpec::as_is("autoIndex.params.int8.build", AUTO_INT8, "index.auto_int8"),
+    KeySpec::as_is("autoIndex.params.binary.build", AUTO_BINARY, "index.auto_binary"),
+    KeySpec::as_is("autoIndex.params.sparse.build", AUTO_SPARSE, "index.auto_sparse"),
+    KeySpec::as_is("autoIndex.params.deduplicate.build", AUTO_DEDUPLICATE, "index.auto_deduplicate"),
+    KeySpec::as_is("scalarAutoIndex.enable", "false", "index.auto_scalar_always"),
+    KeySpec::mapped("scalarAutoIndex.params.build", AUTO_SCALAR, "index.auto_scalar", Format::Custom(scalar_types)),
+    KeySpec::as_is("scalarAutoIndex.params.bitmapCardinalityLimit", "100", "index.bitmap_cardinality_limit"),
+    KeySpec::as_is("dataCoord.index.hybridIndex.lowCardinalityIndexType", "BITMAP", "index.hybrid_low_type"),
+    KeySpec::as_is("dataCoord.index.hybridIndex.highCardinalityIndexType", "STL_SORT", "index.hybrid_high_type"),
+    KeySpec::as_is("indexCoord.segment.minSegmentNumRowsToEnableIndex", "1024", "index.min_segment_rows"),
+    KeySpec::as_is("common.materializedView.enabled", "true", "index.materialized_view"),
+    KeySpec::as_is("dataCoord.autoUpgradeSegmentIndex", "false", "index.auto_upgrade"),
+    KeySpec::as_is("dataCoord.targetVecIndexVersion", "-1", "index.vector_version"),
+    KeySpec::as_is("dataCoord.forceRebuildSegmentIndex", "false", "index.rebuild_vectors"),
+    KeySpec::as_is("dataCoord.targetScalarIndexVersion", "-1", "index.scalar_version"),
+    KeySpec::as_is("dataCoord.forceRebuildScalarSegmentIndex", "false", "index.rebuild_scalars"),
+    KeySpec::as_is("knowhere.enable", "true", "index.use_engine_params"),
+    KeySpec::as_is("knowhere.*", "", "index.engine_params"),
+    KeySpec::as_is("common.DiskIndex.MaxDegree", "56", "index.diskann.max_degree"),
+    KeySpec::as_is("common.DiskIndex.SearchListSize", "100", "index.diskann.search_list_size"),
+    KeySpec::mapped(
         "common.DiskIndex.PQCodeBudgetGBRatio",
         "0.125",
         "index.diskann.pq_code_ratio",
         Format::Custom(diskann::pq_code_ratio),
     ),
-    Key::mapped(
+    KeySpec::mapped(
         "common.DiskIndex.BuildNumThreadsRatio",
         "1",
         "index.diskann.build_threads_ratio",
         Format::Custom(diskann::build_threads_ratio),
     ),
-    Key::mapped(
+    KeySpec::mapped(
         "common.DiskIndex.SearchCacheBudgetGBRatio",
         "0.1",
         "index.diskann.search_cache_ratio",
         Format::Custom(diskann::search_cache_ratio),
     ),
-    Key::mapped("autoIndex.params.extra", "", "index.diskann.search_cache_ratio", Format::Custom(diskann::extra)),
-    Key::for_nodes("common.DiskIndex.LoadNumThreadRatio", "8"),
-    Key::for_nodes("common.DiskIndex.BeamWidthRatio", "4"),
-    Key::for_nodes("autoIndex.optimize", "true"),
-    Key::for_nodes("autoIndex.resultLimitCheck", "true"),
-    Key::for_nodes("autoIndex.type", ""),
-    Key::for_nodes("autoIndex.params.prepare", ""),
-    Key::for_nodes("autoIndex.params.load", ""),
-    Key::for_nodes("autoindex.params.search", ""),
-    Key::for_nodes("autoindex.params.tuning.*", ""),
+    KeySpec::mapped("autoIndex.params.extra", "", "index.diskann.search_cache_ratio", Format::Custom(diskann::extra)),
 ];
 
 /// Drops unknown field types, such as those from older Milvus versions, because Milvus ignores them too.

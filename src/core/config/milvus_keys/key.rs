@@ -2,7 +2,7 @@
 
 /// A Milvus configuration key and its effect on Roost.
 #[derive(Clone, Copy, Debug)]
-pub struct Key {
+pub struct KeySpec {
     /// The name as spelled in milvus.yaml. A name that ends with `.*` is a group and matches all keys below it.
     pub name: &'static str,
     /// The default in the milvus.yaml that Milvus ships, or the compiled-in default if that file lacks the key.
@@ -53,29 +53,29 @@ impl Format {
     pub const GIB: Format = Format::Size(1 << 30);
 }
 
-impl Key {
+impl KeySpec {
     /// A key that maps to a Roost setting without unit conversion.
-    pub const fn as_is(name: &'static str, shipped: &'static str, setting: &'static str) -> Key {
-        Key::mapped(name, shipped, setting, Format::AsIs)
+    pub const fn as_is(name: &'static str, shipped: &'static str, setting: &'static str) -> KeySpec {
+        KeySpec::mapped(name, shipped, setting, Format::AsIs)
     }
 
-    pub const fn mapped(name: &'static str, shipped: &'static str, setting: &'static str, format: Format) -> Key {
-        Key { name, shipped, fallbacks: &[], effect: KeyEffect::Mapped { setting, format } }
+    pub const fn mapped(name: &'static str, shipped: &'static str, setting: &'static str, format: Format) -> KeySpec {
+        KeySpec { name, shipped, fallbacks: &[], effect: KeyEffect::Mapped { setting, format } }
     }
 
-    pub const fn for_nodes(name: &'static str, shipped: &'static str) -> Key {
-        Key { name, shipped, fallbacks: &[], effect: KeyEffect::ForNodes }
+    pub const fn for_nodes(name: &'static str, shipped: &'static str) -> KeySpec {
+        KeySpec { name, shipped, fallbacks: &[], effect: KeyEffect::ForNodes }
     }
 
-    pub const fn unused(name: &'static str, shipped: &'static str, reason: &'static str) -> Key {
-        Key { name, shipped, fallbacks: &[], effect: KeyEffect::Unused(reason) }
+    pub const fn unused(name: &'static str, shipped: &'static str, reason: &'static str) -> KeySpec {
+        KeySpec { name, shipped, fallbacks: &[], effect: KeyEffect::Unused(reason) }
     }
 
-    pub const fn refused(name: &'static str, shipped: &'static str, reason: &'static str) -> Key {
-        Key { name, shipped, fallbacks: &[], effect: KeyEffect::Refused(reason) }
+    pub const fn refused(name: &'static str, shipped: &'static str, reason: &'static str) -> KeySpec {
+        KeySpec { name, shipped, fallbacks: &[], effect: KeyEffect::Refused(reason) }
     }
 
-    pub const fn or(self, fallbacks: &'static [&'static str]) -> Key {
-        Key { fallbacks, ..self }
+    pub const fn or(self, fallbacks: &'static [&'static str]) -> KeySpec {
+        KeySpec { fallbacks, ..self }
     }
 }

@@ -11,8 +11,6 @@ mod index;
 mod key;
 mod milvus_3;
 mod nodes;
-mod nodes_common;
-mod nodes_wal;
 mod not_honored;
 mod protections;
 mod query;
@@ -31,12 +29,12 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 pub(super) use convert::to_milvus_value;
-pub use key::{Format, Key, KeyEffect, KeyLookup};
+pub use key::{Format, KeyEffect, KeyLookup, KeySpec};
 pub use read::MilvusConfig;
 pub use report::{ChangedKey, KeyOutcome};
 pub use translate::TranslatedSettings;
 
-const TABLE: &[&[Key]] = &[
+const TABLE: &[&[KeySpec]] = &[
     shared::KEYS,
     tls::KEYS,
     trace::KEYS,
@@ -48,34 +46,29 @@ const TABLE: &[&[Key]] = &[
     index::KEYS,
     query::KEYS,
     streaming::KEYS,
-    nodes_common::KEYS,
-    nodes_wal::KEYS,
-    nodes::KEYS,
-    not_honored::KEYS,
-    milvus_3::KEYS,
 ];
 
 /// Milvus does not normalize keys with this prefix, because they contain index parameter names.
 const KNOWHERE_PREFIX: &str = "knowhere.";
 
 /// The table indexed by normalized name and fallback name. A primary name wins over another key's fallback.
-static BY_NAME: LazyLock<BTreeMap<String, &'static Key>> = LazyLock::new(|| {
+static BY_NAME: LazyLock<BTreeMap<String, &'static KeySpec>> = LazyLock::new(|| {
     let plain_keys = || all().filter(|key| group_prefix(key).is_none());
     let fallbacks = plain_keys().flat_map(|key| key.fallbacks.iter().map(move |name| (normalize(name), key)));
-    let mut by_name: BTreeMap<String, &'static Key> = fallbacks.collect();
+    let mut by_name: BTreeMap<String, &'static KeySpec> = fallbacks.collect();
     by_name.extend(plain_keys().map(|key| (normalize(key.name), key)));
     by_name
 });
 
-/// Returns all keys in the table.
-pub fn all() -> impl Iterator<Item = &'static Key> {
-    TABLE.iter().copied().flatten()
+/// Returns all keys. If several have the same fallback name, `find` returns the last.
+pub fn all() -> impl Iterator<Item = &'static KeySpec> {
+    TABLE.iter().copied().flatten().chain(nodes::KEYS.iter()).chain(not_honored::KEYS).chain(milvus_3::KEYS)
 }
 
 /// Looks up a key in any spelling or by a legacy name. Falls back to the most specific `.*` group that contains it.
-pub fn find(name: &str) -> Option<&'static Key> {
+pub fn find(name: &str) -> Option<&'static KeySpec> {
     let name = normalize(name);
-    let contains = |key: &&Key| group_prefix(key).is_some_and(|prefix| name.starts_with(&normalize(prefix)));
+    let contains = |key: &&KeySpec| group_prefix(key).is_some_and(|prefix| name.starts_with(&normalize(prefix)));
     BY_NAME.get(&name).copied().or_else(|| all().filter(contains).max_by_key(|key| key.name.len()))
 }
 
@@ -88,7 +81,7 @@ pub fn normalize(name: &str) -> String {
 }
 
 /// Returns `a.b.` for the group `a.b.*`, and `None` for a plain key.
-fn group_prefix(key: &Key) -> Option<&'static str> {
+fn group_prefix(key: &KeySpec) -> Option<&'static str> {
     key.name.strip_suffix('*')
 }
 

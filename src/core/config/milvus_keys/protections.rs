@@ -4,7 +4,7 @@
 //! Roost gets the same effect by placing the high watermark just above the low one.
 
 use super::quota::{parse_fraction, parse_number, ratio};
-use super::{Format, Key, KeyLookup, convert};
+use super::{Format, KeyLookup, KeySpec, convert};
 
 /// Default watermarks, which replace invalid values.
 #[derive(Clone, Copy)]
@@ -18,22 +18,22 @@ const GROWING: Watermarks = Watermarks { low: 0.2, high: 0.4 };
 /// The gap used when the high watermark is placed just above the low one.
 const MIN_GAP: f64 = 0.000_001;
 
-pub(super) const KEYS: &[Key] = &[
-    Key::as_is("quotaAndLimits.limitWriting.ttProtection.enabled", "false", "quota.protections.time_tick.enabled"),
-    Key::mapped(
+pub(super) const KEYS: &[KeySpec] = &[
+    KeySpec::as_is("quotaAndLimits.limitWriting.ttProtection.enabled", "false", "quota.protections.time_tick.enabled"),
+    KeySpec::mapped(
         "quotaAndLimits.limitWriting.ttProtection.maxTimeTickDelay",
         "1200",
         "quota.protections.time_tick.max_delay_ms",
         Format::Custom(max_delay),
     ),
-    Key::as_is("quotaAndLimits.limitWriting.memProtection.enabled", "true", "quota.protections.memory.enabled"),
-    Key::mapped(
+    KeySpec::as_is("quotaAndLimits.limitWriting.memProtection.enabled", "true", "quota.protections.memory.enabled"),
+    KeySpec::mapped(
         "quotaAndLimits.limitWriting.memProtection.dataNodeMemoryLowWaterLevel",
         "0.85",
         "quota.protections.memory.data_node_low",
         Format::Custom(|value, _| low_level(value, MEMORY)),
     ),
-    Key::mapped(
+    KeySpec::mapped(
         "quotaAndLimits.limitWriting.memProtection.dataNodeMemoryHighWaterLevel",
         "0.95",
         "quota.protections.memory.data_node_high",
@@ -41,13 +41,13 @@ pub(super) const KEYS: &[Key] = &[
             high_level(value, &limit_writing(lookup, "memProtection.dataNodeMemoryLowWaterLevel"), MEMORY)
         }),
     ),
-    Key::mapped(
+    KeySpec::mapped(
         "quotaAndLimits.limitWriting.memProtection.queryNodeMemoryLowWaterLevel",
         "0.85",
         "quota.protections.memory.query_node_low",
         Format::Custom(|value, _| low_level(value, MEMORY)),
     ),
-    Key::mapped(
+    KeySpec::mapped(
         "quotaAndLimits.limitWriting.memProtection.queryNodeMemoryHighWaterLevel",
         "0.95",
         "quota.protections.memory.query_node_high",
@@ -55,24 +55,24 @@ pub(super) const KEYS: &[Key] = &[
             high_level(value, &limit_writing(lookup, "memProtection.queryNodeMemoryLowWaterLevel"), MEMORY)
         }),
     ),
-    Key::as_is(
+    KeySpec::as_is(
         "quotaAndLimits.limitWriting.growingSegmentsSizeProtection.enabled",
         "false",
         "quota.protections.growing_segments.enabled",
     ),
-    Key::mapped(
+    KeySpec::mapped(
         "quotaAndLimits.limitWriting.growingSegmentsSizeProtection.minRateRatio",
         "0.5",
         "quota.protections.growing_segments.min_ratio",
         Format::Custom(|value, _| ratio(value, 0.5)),
     ),
-    Key::mapped(
+    KeySpec::mapped(
         "quotaAndLimits.limitWriting.growingSegmentsSizeProtection.lowWaterLevel",
         "0.2",
         "quota.protections.growing_segments.low",
         Format::Custom(|value, _| low_level(value, GROWING)),
     ),
-    Key::mapped(
+    KeySpec::mapped(
         "quotaAndLimits.limitWriting.growingSegmentsSizeProtection.highWaterLevel",
         "0.4",
         "quota.protections.growing_segments.high",
@@ -80,18 +80,18 @@ pub(super) const KEYS: &[Key] = &[
             high_level(value, &limit_writing(lookup, "growingSegmentsSizeProtection.lowWaterLevel"), GROWING)
         }),
     ),
-    Key::as_is(
+    KeySpec::as_is(
         "quotaAndLimits.limitWriting.l0SegmentsRowCountProtection.enabled",
         "false",
         "quota.protections.level0_rows.enabled",
     ),
-    Key::mapped(
+    KeySpec::mapped(
         "quotaAndLimits.limitWriting.l0SegmentsRowCountProtection.lowWaterLevel",
         "30000000",
         "quota.protections.level0_rows.low",
         Format::Custom(low_count),
     ),
-    Key::mapped(
+    KeySpec::mapped(
         "quotaAndLimits.limitWriting.l0SegmentsRowCountProtection.highWaterLevel",
         "50000000",
         "quota.protections.level0_rows.high",
@@ -99,18 +99,18 @@ pub(super) const KEYS: &[Key] = &[
             high_count(value, &limit_writing(lookup, "l0SegmentsRowCountProtection.lowWaterLevel"))
         }),
     ),
-    Key::as_is(
+    KeySpec::as_is(
         "quotaAndLimits.limitWriting.deleteBufferRowCountProtection.enabled",
         "false",
         "quota.protections.deleted_rows.enabled",
     ),
-    Key::mapped(
+    KeySpec::mapped(
         "quotaAndLimits.limitWriting.deleteBufferRowCountProtection.lowWaterLevel",
         "32768",
         "quota.protections.deleted_rows.low",
         Format::Custom(low_count),
     ),
-    Key::mapped(
+    KeySpec::mapped(
         "quotaAndLimits.limitWriting.deleteBufferRowCountProtection.highWaterLevel",
         "65536",
         "quota.protections.deleted_rows.high",
@@ -118,18 +118,18 @@ pub(super) const KEYS: &[Key] = &[
             high_count(value, &limit_writing(lookup, "deleteBufferRowCountProtection.lowWaterLevel"))
         }),
     ),
-    Key::as_is(
+    KeySpec::as_is(
         "quotaAndLimits.limitWriting.deleteBufferSizeProtection.enabled",
         "false",
         "quota.protections.deleted_bytes.enabled",
     ),
-    Key::mapped(
+    KeySpec::mapped(
         "quotaAndLimits.limitWriting.deleteBufferSizeProtection.lowWaterLevel",
         "134217728",
         "quota.protections.deleted_bytes.low",
         Format::Custom(low_count),
     ),
-    Key::mapped(
+    KeySpec::mapped(
         "quotaAndLimits.limitWriting.deleteBufferSizeProtection.highWaterLevel",
         "268435456",
         "quota.protections.deleted_bytes.high",
@@ -137,22 +137,22 @@ pub(super) const KEYS: &[Key] = &[
             high_count(value, &limit_writing(lookup, "deleteBufferSizeProtection.lowWaterLevel"))
         }),
     ),
-    Key::as_is("quotaAndLimits.limitWriting.diskProtection.enabled", "true", "quota.protections.disk.enabled"),
-    Key::as_is("quotaAndLimits.limitWriting.diskProtection.diskQuota", "-1", "quota.protections.disk.cluster"),
-    Key::as_is("quotaAndLimits.limitWriting.diskProtection.loadedDiskQuota", "-1", "quota.protections.disk.loaded"),
-    Key::mapped(
+    KeySpec::as_is("quotaAndLimits.limitWriting.diskProtection.enabled", "true", "quota.protections.disk.enabled"),
+    KeySpec::as_is("quotaAndLimits.limitWriting.diskProtection.diskQuota", "-1", "quota.protections.disk.cluster"),
+    KeySpec::as_is("quotaAndLimits.limitWriting.diskProtection.loadedDiskQuota", "-1", "quota.protections.disk.loaded"),
+    KeySpec::mapped(
         "quotaAndLimits.limitWriting.diskProtection.diskQuotaPerDB",
         "-1",
         "quota.protections.disk.database",
         Format::Custom(disk_quota),
     ),
-    Key::mapped(
+    KeySpec::mapped(
         "quotaAndLimits.limitWriting.diskProtection.diskQuotaPerCollection",
         "-1",
         "quota.protections.disk.collection",
         Format::Custom(disk_quota),
     ),
-    Key::mapped(
+    KeySpec::mapped(
         "quotaAndLimits.limitWriting.diskProtection.diskQuotaPerPartition",
         "-1",
         "quota.protections.disk.partition",

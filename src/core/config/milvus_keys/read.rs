@@ -6,7 +6,7 @@ use std::path::Path;
 
 use super::built_in::{self, BUILT_IN};
 use super::files::{self, ConfigFile, ConfigFiles};
-use super::{BY_NAME, KNOWHERE_PREFIX, Key, KeyEffect, find, group_prefix, normalize};
+use super::{BY_NAME, KNOWHERE_PREFIX, KeyEffect, KeySpec, find, group_prefix, normalize};
 use crate::config::{ConfigError, ConfigProblem};
 
 /// The optional prefix of Milvus' environment variables.
@@ -77,7 +77,7 @@ impl MilvusConfig {
     }
 
     /// Returns the effective entry for a key. A legacy name applies only while the key has its compiled-in default.
-    pub(super) fn entry(&self, key: &Key) -> Option<&Entry> {
+    pub(super) fn entry(&self, key: &KeySpec) -> Option<&Entry> {
         let primary = self.entries.get(&normalize(key.name));
         if primary.map_or(key.shipped, |entry| entry.value.as_str()) != built_in::value(key) {
             return primary;

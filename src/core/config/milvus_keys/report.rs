@@ -3,7 +3,7 @@
 use super::convert::{self, default_value};
 use super::read::Entry;
 use super::translate::{CLUSTER_SOURCE, canonical_name, key_problem, member_name, quote_value};
-use super::{Format, Key, KeyEffect, MilvusConfig, all, find, group_prefix, normalize};
+use super::{Format, KeyEffect, KeySpec, MilvusConfig, all, find, group_prefix, normalize};
 use crate::config::ConfigProblem;
 
 /// Maximum edit distance for a "did you mean" hint.
@@ -47,7 +47,7 @@ impl MilvusConfig {
     /// Returns a warning for each changed key that is unknown, or that Milvus' coordinators would have used.
     pub fn no_effect_warnings(&self) -> Vec<ConfigProblem> {
         let warn = |entry: &Entry| match find(&entry.name) {
-            Some(key @ Key { effect: KeyEffect::Unused(reason), .. }) if is_changed(key, entry) => {
+            Some(key @ KeySpec { effect: KeyEffect::Unused(reason), .. }) if is_changed(key, entry) => {
                 Some(key_problem(key, entry, &format!("no effect on Roost: {reason}")))
             }
             Some(_) => None,
@@ -75,7 +75,7 @@ impl MilvusConfig {
         (actual != port.value).then(|| key_problem(key, port, "Milvus ignores it, because minio.address has a port"))
     }
 
-    fn outcome(&self, key: &Key, entry: &Entry) -> KeyOutcome {
+    fn outcome(&self, key: &KeySpec, entry: &Entry) -> KeyOutcome {
         let is_fallback = group_prefix(key).is_none() && normalize(&entry.name) != normalize(key.name);
         let is_effective = self.entry(key).is_some_and(|winner| winner.name == entry.name);
         match key.effect {
@@ -93,7 +93,7 @@ impl MilvusConfig {
     }
 }
 
-fn is_changed(key: &Key, entry: &Entry) -> bool {
+fn is_changed(key: &KeySpec, entry: &Entry) -> bool {
     match key.effect {
         KeyEffect::Mapped { setting, .. } if group_prefix(key).is_some() => {
             let shipped = default_value(setting).get(member_name(key, entry));
@@ -108,7 +108,7 @@ fn lint_entry(entry: &Entry) -> Option<ConfigProblem> {
     Some(key_problem(key, entry, lint_reason(key, entry)?))
 }
 
-fn lint_reason(key: &Key, entry: &Entry) -> Option<&'static str> {
+fn lint_reason(key: &KeySpec, entry: &Entry) -> Option<&'static str> {
     let is_number = convert::parse_f64(key.shipped).is_some();
     let is_string = !is_number && !matches!(key.shipped, "true" | "false");
     match key.effect {

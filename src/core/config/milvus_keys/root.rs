@@ -1,6 +1,6 @@
 //! Maps Milvus' RootCoord keys, RBAC keys and the proxy's catalog limits to Roost settings.
 
-use super::{Format, Key, KeyLookup, convert};
+use super::{Format, KeyLookup, KeySpec, convert};
 use crate::config::milvus::WRITE_BEFORE_KEY;
 use crate::config::validate::LIMIT_MAX;
 use crate::limits::BCRYPT_BYTES_MAX;
@@ -16,130 +16,127 @@ const BUILT_IN: &str = "(built in)";
 const FIXED_GRPC_LIMITS: &str = "Roost's servers and clients have fixed limits for messages";
 const FIXED_DESCRIPTION: &str = "proxies check it, but Roost allows at most 1024 bytes";
 
-pub(super) const KEYS: &[Key] = &[
-    Key::mapped("rootCoord.maxPartitionNum", "1024", "limits.max_partitions", LIMIT),
-    Key::mapped("rootCoord.maxDatabaseNum", "64", "limits.max_databases", LIMIT),
-    Key::mapped("rootCoord.maxGeneralCapacity", "65536", "limits.max_general_capacity", Format::Custom(capacity)),
-    Key::unused("rootCoord.minSegmentSizeToEnableIndex", "1024", "Milvus only shows it in its metrics"),
-    Key::unused("rootCoord.enableActiveStandby", "false", "every Roost node can take over"),
-    Key::unused("rootCoord.gracefulStopTimeout", "5", "Milvus 2.6 has no RootCoord of its own to stop"),
-    Key::unused("rootCoord.useLockScheduler", "true", "the Raft log orders all changes"),
-    Key::unused("rootCoord.defaultDBProperties", "{}", "set the default database's properties with AlterDatabase"),
-    Key::unused("rootCoord.ip", "", "Milvus' processes reach Roost at advertise.internal"),
-    Key::unused("rootCoord.port", "22125", "Roost listens at listen.internal, and publishes that port"),
-    Key::unused("rootCoord.grpc.serverMaxSendSize", "536870912", FIXED_GRPC_LIMITS),
-    Key::unused("rootCoord.grpc.serverMaxRecvSize", "268435456", FIXED_GRPC_LIMITS),
-    Key::for_nodes("rootCoord.grpc.clientMaxSendSize", "268435456"),
-    Key::for_nodes("rootCoord.grpc.clientMaxRecvSize", "536870912"),
-    Key::as_is("common.defaultPartitionName", "_default", "milvus.default_partition_name"),
-    Key::for_nodes("common.defaultIndexName", "_default_idx"),
-    Key::mapped("common.entityExpiration", "-1", "compaction.default_ttl_ms", Format::Custom(expiration)),
-    Key::unused("common.namespace.enabled", "false", "Roost rejects collections with namespaces"),
-    Key::unused("common.cluster.name", "", "Milvus passes it to its catalogue, which ignores it"),
-    Key::unused("common.enablePosixMode", "false", "Roost does not delete the cache folders of departed nodes"),
-    Key::for_nodes("proxy.timeTickInterval", "200"),
-    Key::mapped(WRITE_BEFORE_KEY, "auto", "milvus.write_before_materialization", Format::Custom(auto_bool)),
+pub(super) const KEYS: &[KeySpec] = &[
+    KeySpec::mapped("rootCoord.maxPartitionNum", "1024", "limits.max_partitions", LIMIT),
+    KeySpec::mapped("rootCoord.maxDatabaseNum", "64", "limits.max_databases", LIMIT),
+    KeySpec::mapped("rootCoord.maxGeneralCapacity", "65536", "limits.max_general_capacity", Format::Custom(capacity)),
+    KeySpec::unused("rootCoord.minSegmentSizeToEnableIndex", "1024", "Milvus only shows it in its metrics"),
+    KeySpec::unused("rootCoord.enableActiveStandby", "false", "every Roost node can take over"),
+    KeySpec::unused("rootCoord.gracefulStopTimeout", "5", "Milvus 2.6 has no RootCoord of its own to stop"),
+    KeySpec::unused("rootCoord.useLockScheduler", "true", "the Raft log orders all changes"),
+    KeySpec::unused("rootCoord.defaultDBProperties", "{}", "set the default database's properties with AlterDatabase"),
+    KeySpec::unused("rootCoord.ip", "", "Milvus' processes reach Roost at advertise.internal"),
+    KeySpec::unused("rootCoord.port", "22125", "Roost listens at listen.internal, and publishes that port"),
+    KeySpec::unused("rootCoord.grpc.serverMaxSendSize", "536870912", FIXED_GRPC_LIMITS),
+    KeySpec::unused("rootCoord.grpc.serverMaxRecvSize", "268435456", FIXED_GRPC_LIMITS),
+    KeySpec::as_is("common.defaultPartitionName", "_default", "milvus.default_partition_name"),
+    KeySpec::mapped("common.entityExpiration", "-1", "compaction.default_ttl_ms", Format::Custom(expiration)),
+    KeySpec::unused("common.namespace.enabled", "false", "Roost rejects collections with namespaces"),
+    KeySpec::unused("common.cluster.name", "", "Milvus passes it to its catalogue, which ignores it"),
+    KeySpec::unused("common.enablePosixMode", "false", "Roost does not delete the cache folders of departed nodes"),
+    KeySpec::mapped(WRITE_BEFORE_KEY, "auto", "milvus.write_before_materialization", Format::Custom(auto_bool)),
     // Limits
-    Key::mapped("quotaAndLimits.limits.maxCollectionNum", "65536", "limits.max_collections", LIMIT),
-    Key::mapped("quotaAndLimits.limits.maxCollectionNumPerDB", "65536", "limits.max_collections_per_database", LIMIT),
-    Key::unused("quotaAndLimits.limits.maxResourceGroupNumOfQueryNode", "1024", "Roost allows 1024 resource groups"),
-    Key::for_nodes("quotaAndLimits.limits.topK", "16384").or(&["common.topKLimit"]),
-    Key::for_nodes("quotaAndLimits.limits.largeTopK", "1000000"),
-    Key::for_nodes("quotaAndLimits.limits.nq", "16384"),
-    Key::for_nodes("quotaAndLimits.limits.maxQueryResultWindow", "16384"),
-    Key::for_nodes("quotaAndLimits.limits.largeMaxQueryResultWindow", "1000000"),
-    Key::for_nodes("quotaAndLimits.limits.maxOutputSize", "104857600"),
-    Key::for_nodes("quotaAndLimits.limits.maxInsertSize", "-1"),
-    Key::for_nodes("quotaAndLimits.limits.maxGroupSize", "10"),
-    Key::for_nodes("quotaAndLimits.limits.allocRetryTimes", "15"),
-    Key::for_nodes("quotaAndLimits.limits.allocWaitInterval", "1000"),
-    Key::for_nodes("quotaAndLimits.limits.complexDeleteLimitEnable", "false"),
-    Key::as_is("proxy.maxNameLength", "255", "limits.max_name_bytes"),
-    Key::mapped("proxy.maxCollectionDescriptionLength", "1024", "limits.max_description_bytes", LIMIT),
-    Key::mapped("proxy.maxFieldNum", "64", "limits.max_fields", LIMIT),
-    Key::mapped("proxy.maxVectorFieldNum", "10", "limits.max_vector_fields", Format::Custom(vector_fields)),
-    Key::mapped("proxy.maxShardNum", "16", "limits.max_shards", LIMIT),
-    Key::mapped("proxy.maxDimension", "32768", "limits.max_dimension", LIMIT),
-    Key::mapped("proxy.maxVarCharLength", "65535", "limits.max_varchar_length", LIMIT),
-    Key::mapped("proxy.maxTextLength", "2097152", "limits.max_text_length", LIMIT),
-    Key::mapped("proxy.maxArrayCapacity", "4096", "limits.max_array_capacity", Format::Custom(array_capacity)),
-    Key::mapped("proxy.maxUserNum", "100", "limits.max_users", LIMIT),
-    Key::mapped("proxy.maxRoleNum", "10", "limits.max_roles", LIMIT),
-    Key::as_is("proxy.maxUsernameLength", "32", "limits.max_username_bytes"),
-    Key::as_is("proxy.minPasswordLength", "6", "limits.min_password_bytes"),
-    Key::mapped("proxy.maxPasswordLength", "72", "limits.max_password_bytes", Format::Custom(max_password)),
-    Key::as_is("proxy.roleNameValidation.allowedChars", "$", "limits.role_name_chars"),
-    Key::as_is("proxy.nameValidation.allowedChars", "$", "limits.name_chars"),
-    Key::mapped("proxy.mustUsePartitionKey", "false", "limits.require_partition_key", Format::Custom(lenient_bool)),
-    Key::unused("proxy.maxUserDescriptionLength", "1024", FIXED_DESCRIPTION),
-    Key::unused("proxy.maxRoleDescriptionLength", "1024", FIXED_DESCRIPTION),
+    KeySpec::mapped("quotaAndLimits.limits.maxCollectionNum", "65536", "limits.max_collections", LIMIT),
+    KeySpec::mapped(
+        "quotaAndLimits.limits.maxCollectionNumPerDB",
+        "65536",
+        "limits.max_collections_per_database",
+        LIMIT,
+    ),
+    KeySpec::unused(
+        "quotaAndLimits.limits.maxResourceGroupNumOfQueryNode",
+        "1024",
+        "Roost allows 1024 resource groups",
+    ),
+    KeySpec::as_is("proxy.maxNameLength", "255", "limits.max_name_bytes"),
+    KeySpec::mapped("proxy.maxCollectionDescriptionLength", "1024", "limits.max_description_bytes", LIMIT),
+    KeySpec::mapped("proxy.maxFieldNum", "64", "limits.max_fields", LIMIT),
+    KeySpec::mapped("proxy.maxVectorFieldNum", "10", "limits.max_vector_fields", Format::Custom(vector_fields)),
+    KeySpec::mapped("proxy.maxShardNum", "16", "limits.max_shards", LIMIT),
+    KeySpec::mapped("proxy.maxDimension", "32768", "limits.max_dimension", LIMIT),
+    KeySpec::mapped("proxy.maxVarCharLength", "65535", "limits.max_varchar_length", LIMIT),
+    KeySpec::mapped("proxy.maxTextLength", "2097152", "limits.max_text_length", LIMIT),
+    KeySpec::mapped("proxy.maxArrayCapacity", "4096", "limits.max_array_capacity", Format::Custom(array_capacity)),
+    KeySpec::mapped("proxy.maxUserNum", "100", "limits.max_users", LIMIT),
+    KeySpec::mapped("proxy.maxRoleNum", "10", "limits.max_roles", LIMIT),
+    KeySpec::as_is("proxy.maxUsernameLength", "32", "limits.max_username_bytes"),
+    KeySpec::as_is("proxy.minPasswordLength", "6", "limits.min_password_bytes"),
+    KeySpec::mapped("proxy.maxPasswordLength", "72", "limits.max_password_bytes", Format::Custom(max_password)),
+    KeySpec::as_is("proxy.roleNameValidation.allowedChars", "$", "limits.role_name_chars"),
+    KeySpec::as_is("proxy.nameValidation.allowedChars", "$", "limits.name_chars"),
+    KeySpec::mapped("proxy.mustUsePartitionKey", "false", "limits.require_partition_key", Format::Custom(lenient_bool)),
+    KeySpec::unused("proxy.maxUserDescriptionLength", "1024", FIXED_DESCRIPTION),
+    KeySpec::unused("proxy.maxRoleDescriptionLength", "1024", FIXED_DESCRIPTION),
     // Users, roles and grants
-    Key::as_is("common.security.authorizationEnabled", "false", "security.authorization_enabled"),
-    Key::as_is("common.security.superUsers", "", "security.super_users"),
-    Key::as_is("common.security.defaultRootPassword", "Milvus", "security.default_root_password"),
-    Key::as_is("common.security.rootShouldBindRole", "false", "security.root_should_bind_role"),
-    Key::as_is("common.security.enablePublicPrivilege", "true", "security.public_privileges_enabled")
+    KeySpec::as_is("common.security.authorizationEnabled", "false", "security.authorization_enabled"),
+    KeySpec::as_is("common.security.superUsers", "", "security.super_users"),
+    KeySpec::as_is("common.security.defaultRootPassword", "Milvus", "security.default_root_password"),
+    KeySpec::as_is("common.security.rootShouldBindRole", "false", "security.root_should_bind_role"),
+    KeySpec::as_is("common.security.enablePublicPrivilege", "true", "security.public_privileges_enabled")
         .or(&["proxy.enablePublicPrivilege"]),
-    Key::for_nodes("common.security.exprEnabled", "false"),
-    Key::mapped(
+    KeySpec::mapped(
         "common.security.rbac.cluster.readonly.privileges",
         BUILT_IN,
         "security.privilege_groups.cluster_read_only",
         GROUP,
     ),
-    Key::mapped(
+    KeySpec::mapped(
         "common.security.rbac.cluster.readwrite.privileges",
         BUILT_IN,
         "security.privilege_groups.cluster_read_write",
         GROUP,
     ),
-    Key::mapped(
+    KeySpec::mapped(
         "common.security.rbac.cluster.admin.privileges",
         BUILT_IN,
         "security.privilege_groups.cluster_admin",
         GROUP,
     ),
-    Key::mapped(
+    KeySpec::mapped(
         "common.security.rbac.database.readonly.privileges",
         BUILT_IN,
         "security.privilege_groups.database_read_only",
         GROUP,
     ),
-    Key::mapped(
+    KeySpec::mapped(
         "common.security.rbac.database.readwrite.privileges",
         BUILT_IN,
         "security.privilege_groups.database_read_write",
         GROUP,
     ),
-    Key::mapped(
+    KeySpec::mapped(
         "common.security.rbac.database.admin.privileges",
         BUILT_IN,
         "security.privilege_groups.database_admin",
         GROUP,
     ),
-    Key::mapped(
+    KeySpec::mapped(
         "common.security.rbac.collection.readonly.privileges",
         BUILT_IN,
         "security.privilege_groups.collection_read_only",
         GROUP,
     ),
-    Key::mapped(
+    KeySpec::mapped(
         "common.security.rbac.collection.readwrite.privileges",
         BUILT_IN,
         "security.privilege_groups.collection_read_write",
         GROUP,
     ),
-    Key::mapped(
+    KeySpec::mapped(
         "common.security.rbac.collection.admin.privileges",
         BUILT_IN,
         "security.privilege_groups.collection_admin",
         GROUP,
     ),
-    Key::mapped("common.security.readonly.privileges", "", "security.privilege_groups.read_only", V1_GROUP),
-    Key::mapped("common.security.readwrite.privileges", "", "security.privilege_groups.read_write", V1_GROUP),
-    Key::mapped("common.security.admin.privileges", "", "security.privilege_groups.admin", V1_GROUP),
-    Key::refused("builtinRoles.enable", "false", "Roost creates no roles from settings: create and grant them once"),
-    Key::unused("builtinRoles.roles", "{}", "it counts only with builtinRoles.enable"),
+    KeySpec::mapped("common.security.readonly.privileges", "", "security.privilege_groups.read_only", V1_GROUP),
+    KeySpec::mapped("common.security.readwrite.privileges", "", "security.privilege_groups.read_write", V1_GROUP),
+    KeySpec::mapped("common.security.admin.privileges", "", "security.privilege_groups.admin", V1_GROUP),
+    KeySpec::refused(
+        "builtinRoles.enable",
+        "false",
+        "Roost creates no roles from settings: create and grant them once",
+    ),
+    KeySpec::unused("builtinRoles.roles", "{}", "it counts only with builtinRoles.enable"),
 ];
 
 /// Operators write huge numbers to mean "unlimited", so clamp them to Roost's maximum, which has the same effect.

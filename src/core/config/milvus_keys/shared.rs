@@ -1,7 +1,7 @@
 //! Maps the Milvus keys on which Roost and the Milvus nodes must agree: object store, etcd root path and channel names.
 //! Also covers the coordinator process keys for logging, ports and the metastore.
 
-use super::{Format, Key, KeyLookup};
+use super::{Format, KeyLookup, KeySpec};
 use crate::config::cloud::clean_path;
 use crate::config::object_storage::CA_PLACEHOLDER;
 
@@ -11,89 +11,99 @@ const TO_STDERR: &str = "Roost logs to the standard error stream";
 const HELM_ONLY: &str = "the Helm chart sets it, but Milvus 2.6 does not read it";
 const PROXY_ONLY: &str = "only proxies have a second port";
 
-pub(super) const KEYS: &[Key] = &[
-    Key::as_is("common.storageType", "remote", "object_storage.kind"),
-    Key::mapped("minio.address", "localhost:9000", "object_storage.address", Format::Custom(address)),
-    Key::mapped("minio.port", "9000", "object_storage.address", Format::Custom(port)),
-    Key::mapped("minio.bucketName", "a-bucket", "object_storage.bucket", Format::Custom(required)),
-    Key::mapped("minio.rootPath", "files", "object_storage.root_path", Format::Custom(remote_root)),
-    Key::mapped("localStorage.path", "/var/lib/milvus/data/", "object_storage.root_path", Format::Custom(local_root)),
-    Key::as_is("minio.accessKeyID", "minioadmin", "object_storage.access_key_id"),
-    Key::as_is("minio.secretAccessKey", "minioadmin", "object_storage.secret_access_key"),
-    Key::as_is("minio.gcpCredentialJSON", "", "object_storage.gcp_credential"),
-    Key::as_is("minio.useSSL", "false", "object_storage.ssl"),
-    Key::mapped("minio.ssl.tlsCACert", CA_PLACEHOLDER, "object_storage.ssl_ca_cert", Format::Custom(certificate)),
-    Key::mapped("minio.ssl.tlsMinVersion", "default", "object_storage.ssl_min_version", Format::Custom(tls_version)),
-    Key::as_is("minio.ssl.useCRC32C", "false", "object_storage.crc32c"),
-    Key::as_is("minio.useIAM", "false", "object_storage.iam"),
-    Key::as_is("minio.iamEndpoint", "", "object_storage.iam_endpoint"),
-    Key::as_is("minio.cloudProvider", "aws", "object_storage.cloud_provider"),
-    Key::as_is("minio.region", "", "object_storage.region"),
-    Key::as_is("minio.useVirtualHost", "false", "object_storage.virtual_host"),
-    Key::as_is("minio.requestTimeoutMs", "10000", "object_storage.request_timeout_ms"),
-    Key::as_is("minio.listObjectsMaxKeys", "0", "object_storage.list_page_keys"),
-    Key::mapped("etcd.rootPath", "by-dev", "etcd.root_path", Format::Custom(etcd_root)),
-    Key::refused("etcd.metaSubPath", "meta", "Roost looks for the sessions of Milvus' nodes below meta"),
-    Key::unused("etcd.kvSubPath", "kv", OWN_METASTORE),
-    Key::unused(
+pub(super) const KEYS: &[KeySpec] = &[
+    KeySpec::as_is("common.storageType", "remote", "object_storage.kind"),
+    KeySpec::mapped("minio.address", "localhost:9000", "object_storage.address", Format::Custom(address)),
+    KeySpec::mapped("minio.port", "9000", "object_storage.address", Format::Custom(port)),
+    KeySpec::mapped("minio.bucketName", "a-bucket", "object_storage.bucket", Format::Custom(required)),
+    KeySpec::mapped("minio.rootPath", "files", "object_storage.root_path", Format::Custom(remote_root)),
+    KeySpec::mapped(
+        "localStorage.path",
+        "/var/lib/milvus/data/",
+        "object_storage.root_path",
+        Format::Custom(local_root),
+    ),
+    KeySpec::as_is("minio.accessKeyID", "minioadmin", "object_storage.access_key_id"),
+    KeySpec::as_is("minio.secretAccessKey", "minioadmin", "object_storage.secret_access_key"),
+    KeySpec::as_is("minio.gcpCredentialJSON", "", "object_storage.gcp_credential"),
+    KeySpec::as_is("minio.useSSL", "false", "object_storage.ssl"),
+    KeySpec::mapped("minio.ssl.tlsCACert", CA_PLACEHOLDER, "object_storage.ssl_ca_cert", Format::Custom(certificate)),
+    KeySpec::mapped(
+        "minio.ssl.tlsMinVersion",
+        "default",
+        "object_storage.ssl_min_version",
+        Format::Custom(tls_version),
+    ),
+    KeySpec::as_is("minio.ssl.useCRC32C", "false", "object_storage.crc32c"),
+    KeySpec::as_is("minio.useIAM", "false", "object_storage.iam"),
+    KeySpec::as_is("minio.iamEndpoint", "", "object_storage.iam_endpoint"),
+    KeySpec::as_is("minio.cloudProvider", "aws", "object_storage.cloud_provider"),
+    KeySpec::as_is("minio.region", "", "object_storage.region"),
+    KeySpec::as_is("minio.useVirtualHost", "false", "object_storage.virtual_host"),
+    KeySpec::as_is("minio.requestTimeoutMs", "10000", "object_storage.request_timeout_ms"),
+    KeySpec::as_is("minio.listObjectsMaxKeys", "0", "object_storage.list_page_keys"),
+    KeySpec::mapped("etcd.rootPath", "by-dev", "etcd.root_path", Format::Custom(etcd_root)),
+    KeySpec::refused("etcd.metaSubPath", "meta", "Roost looks for the sessions of Milvus' nodes below meta"),
+    KeySpec::unused("etcd.kvSubPath", "kv", OWN_METASTORE),
+    KeySpec::unused(
         "metastore.type",
         "etcd",
         "Roost keeps the metadata itself, but with tikv the streaming nodes keep their checkpoints outside its backups",
     ),
-    Key::unused("metastore.paginationSize", "100000", OWN_METASTORE),
-    Key::unused("metastore.readConcurrency", "32", OWN_METASTORE),
-    Key::unused("tikv.endpoints", "127.0.0.1:2389", OWN_METASTORE),
-    Key::unused("tikv.rootPath", "by-dev", OWN_METASTORE),
-    Key::unused("tikv.metaSubPath", "meta", OWN_METASTORE),
-    Key::unused("tikv.kvSubPath", "kv", OWN_METASTORE),
-    Key::unused("tikv.requestTimeout", "10000", OWN_METASTORE),
-    Key::unused("tikv.snapshotScanSize", "256", OWN_METASTORE),
-    Key::unused("tikv.ssl.enabled", "false", OWN_METASTORE),
-    Key::unused("tikv.ssl.tlsCert", "", OWN_METASTORE),
-    Key::unused("tikv.ssl.tlsKey", "", OWN_METASTORE),
-    Key::unused("tikv.ssl.tlsCACert", "", OWN_METASTORE),
-    Key::mapped("msgChannel.chanNamePrefix.cluster", "by-dev", "milvus.cluster_name", Format::Custom(required))
+    KeySpec::unused("metastore.paginationSize", "100000", OWN_METASTORE),
+    KeySpec::unused("metastore.readConcurrency", "32", OWN_METASTORE),
+    KeySpec::unused("tikv.endpoints", "127.0.0.1:2389", OWN_METASTORE),
+    KeySpec::unused("tikv.rootPath", "by-dev", OWN_METASTORE),
+    KeySpec::unused("tikv.metaSubPath", "meta", OWN_METASTORE),
+    KeySpec::unused("tikv.kvSubPath", "kv", OWN_METASTORE),
+    KeySpec::unused("tikv.requestTimeout", "10000", OWN_METASTORE),
+    KeySpec::unused("tikv.snapshotScanSize", "256", OWN_METASTORE),
+    KeySpec::unused("tikv.ssl.enabled", "false", OWN_METASTORE),
+    KeySpec::unused("tikv.ssl.tlsCert", "", OWN_METASTORE),
+    KeySpec::unused("tikv.ssl.tlsKey", "", OWN_METASTORE),
+    KeySpec::unused("tikv.ssl.tlsCACert", "", OWN_METASTORE),
+    KeySpec::mapped("msgChannel.chanNamePrefix.cluster", "by-dev", "milvus.cluster_name", Format::Custom(required))
         .or(&["common.chanNamePrefix.cluster"]),
-    Key::mapped(
+    KeySpec::mapped(
         "msgChannel.chanNamePrefix.rootCoordDml",
         "rootcoord-dml",
         "milvus.dml_channel_prefix",
         Format::Custom(required),
     )
     .or(&["common.chanNamePrefix.rootCoordDml"]),
-    Key::unused("msgChannel.chanNamePrefix.rootCoordTimeTick", "rootcoord-timetick", UNUSED_TOPIC)
+    KeySpec::unused("msgChannel.chanNamePrefix.rootCoordTimeTick", "rootcoord-timetick", UNUSED_TOPIC)
         .or(&["common.chanNamePrefix.rootCoordTimeTick"]),
-    Key::unused("msgChannel.chanNamePrefix.rootCoordStatistics", "rootcoord-statistics", UNUSED_TOPIC)
+    KeySpec::unused("msgChannel.chanNamePrefix.rootCoordStatistics", "rootcoord-statistics", UNUSED_TOPIC)
         .or(&["common.chanNamePrefix.rootCoordStatistics"]),
-    Key::unused("msgChannel.chanNamePrefix.replicateMsg", "replicate-msg", UNUSED_TOPIC)
+    KeySpec::unused("msgChannel.chanNamePrefix.replicateMsg", "replicate-msg", UNUSED_TOPIC)
         .or(&["common.chanNamePrefix.replicateMsg"]),
-    Key::unused("msgChannel.chanNamePrefix.queryTimeTick", "queryTimeTick", UNUSED_TOPIC)
+    KeySpec::unused("msgChannel.chanNamePrefix.queryTimeTick", "queryTimeTick", UNUSED_TOPIC)
         .or(&["common.chanNamePrefix.queryTimeTick"]),
-    Key::unused("msgChannel.chanNamePrefix.dataCoordTimeTick", "datacoord-timetick-channel", UNUSED_TOPIC)
+    KeySpec::unused("msgChannel.chanNamePrefix.dataCoordTimeTick", "datacoord-timetick-channel", UNUSED_TOPIC)
         .or(&["common.chanNamePrefix.dataCoordTimeTick"]),
-    Key::unused("msgChannel.chanNamePrefix.dataCoordSegmentInfo", "segment-info-channel", UNUSED_TOPIC)
+    KeySpec::unused("msgChannel.chanNamePrefix.dataCoordSegmentInfo", "segment-info-channel", UNUSED_TOPIC)
         .or(&["common.chanNamePrefix.dataCoordSegmentInfo"]),
-    Key::unused("msgChannel.subNamePrefix.dataCoordSubNamePrefix", "dataCoord", "Roost subscribes to no channel")
+    KeySpec::unused("msgChannel.subNamePrefix.dataCoordSubNamePrefix", "dataCoord", "Roost subscribes to no channel")
         .or(&["common.subNamePrefix.dataCoordSubNamePrefix"]),
-    Key::as_is("proxy.port", "19530", "milvus.proxy_client_port"),
-    Key::as_is("proxy.http.port", "", "milvus.proxy_http_port"),
-    Key::mapped("log.level", "info", "log.level", Format::Custom(log_level)),
-    Key::mapped("log.format", "text", "log.format", Format::Custom(log_format)),
-    Key::unused("log.stdout", "true", TO_STDERR),
-    Key::unused("log.file.rootPath", "", TO_STDERR),
-    Key::unused("mixCoord.enableActiveStandby", "false", "every Roost node can take over"),
-    Key::unused("rootCoord.internalPort", "19529", PROXY_ONLY),
-    Key::unused("queryCoord.internalPort", "19529", PROXY_ONLY),
-    Key::unused("dataCoord.internalPort", "19529", PROXY_ONLY),
-    Key::unused("messageQueue", "", HELM_ONLY),
-    Key::unused("rootCoord.address", "", HELM_ONLY),
-    Key::unused("queryCoord.address", "", HELM_ONLY),
-    Key::unused("dataCoord.address", "", HELM_ONLY),
-    Key::unused("indexCoord.address", "", HELM_ONLY),
-    Key::unused("indexCoord.port", "31000", HELM_ONLY),
-    Key::unused("indexCoord.enableActiveStandby", "false", HELM_ONLY),
-    Key::unused("indexNode.port", "21121", HELM_ONLY),
-    Key::unused("indexNode.enableDisk", "true", HELM_ONLY),
+    KeySpec::as_is("proxy.port", "19530", "milvus.proxy_client_port"),
+    KeySpec::as_is("proxy.http.port", "", "milvus.proxy_http_port"),
+    KeySpec::mapped("log.level", "info", "log.level", Format::Custom(log_level)),
+    KeySpec::mapped("log.format", "text", "log.format", Format::Custom(log_format)),
+    KeySpec::unused("log.stdout", "true", TO_STDERR),
+    KeySpec::unused("log.file.rootPath", "", TO_STDERR),
+    KeySpec::unused("mixCoord.enableActiveStandby", "false", "every Roost node can take over"),
+    KeySpec::unused("rootCoord.internalPort", "19529", PROXY_ONLY),
+    KeySpec::unused("queryCoord.internalPort", "19529", PROXY_ONLY),
+    KeySpec::unused("dataCoord.internalPort", "19529", PROXY_ONLY),
+    KeySpec::unused("messageQueue", "", HELM_ONLY),
+    KeySpec::unused("rootCoord.address", "", HELM_ONLY),
+    KeySpec::unused("queryCoord.address", "", HELM_ONLY),
+    KeySpec::unused("dataCoord.address", "", HELM_ONLY),
+    KeySpec::unused("indexCoord.address", "", HELM_ONLY),
+    KeySpec::unused("indexCoord.port", "31000", HELM_ONLY),
+    KeySpec::unused("indexCoord.enableActiveStandby", "false", HELM_ONLY),
+    KeySpec::unused("indexNode.port", "21121", HELM_ONLY),
+    KeySpec::unused("indexNode.enableDisk", "true", HELM_ONLY),
 ];
 
 type SettingResult = Result<Option<String>, String>;

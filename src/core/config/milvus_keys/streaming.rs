@@ -1,112 +1,98 @@
 //! Maps Milvus' keys for StreamingCoord, streaming nodes, pchannels and the WAL backend to Roost settings.
 
-use super::{Format, Key, KeyLookup};
+use super::{Format, KeyLookup, KeySpec};
 
 const BACKOFF: &str = "Roost retries each channel by itself, after 10 ms to 5 s";
 
-pub(super) const KEYS: &[Key] = &[
+pub(super) const KEYS: &[KeySpec] = &[
     // Channels and the WAL backend.
-    Key::as_is("rootCoord.dmlChannelNum", "16", "streaming.pchannels"),
-    Key::mapped("common.preCreatedTopic.names", "", "streaming.topics", Format::Custom(topics_by_names)),
-    Key::mapped("common.preCreatedTopic.enabled", "false", "streaming.topics", Format::Custom(topics_by_flag)),
-    Key::unused("common.preCreatedTopic.timeticker", "", "Milvus 2.6 does not read it either"),
-    Key::unused("common.topicNames", "", "Milvus 2.6 does not read it either: the key is common.preCreatedTopic.names"),
-    Key::mapped("mq.type", "default", "streaming.wal", Format::Custom(wal)),
+    KeySpec::as_is("rootCoord.dmlChannelNum", "16", "streaming.pchannels"),
+    KeySpec::mapped("common.preCreatedTopic.names", "", "streaming.topics", Format::Custom(topics_by_names)),
+    KeySpec::mapped("common.preCreatedTopic.enabled", "false", "streaming.topics", Format::Custom(topics_by_flag)),
+    KeySpec::unused("common.preCreatedTopic.timeticker", "", "Milvus 2.6 does not read it either"),
+    KeySpec::unused(
+        "common.topicNames",
+        "",
+        "Milvus 2.6 does not read it either: the key is common.preCreatedTopic.names",
+    ),
+    KeySpec::mapped("mq.type", "default", "streaming.wal", Format::Custom(wal)),
     // Resource groups.
-    Key::as_is("streaming.primaryResourceGroup", "", "streaming.primary_resource_group"),
-    Key::as_is("streaming.strictResourceGroupIsolation.enabled", "false", "query.strict_group_isolation"),
+    KeySpec::as_is("streaming.primaryResourceGroup", "", "streaming.primary_resource_group"),
+    KeySpec::as_is("streaming.strictResourceGroupIsolation.enabled", "false", "query.strict_group_isolation"),
     // The balancer.
-    Key::unused(
+    KeySpec::unused(
         "streaming.walBalancer.triggerInterval",
         "1m",
         "Roost plans after each event, and checks nodes more often: streaming.balancer_check_interval_ms",
     ),
-    Key::unused("streaming.walBalancer.backoffInitialInterval", "10ms", BACKOFF),
-    Key::unused("streaming.walBalancer.backoffMultiplier", "2", BACKOFF),
-    Key::unused("streaming.walBalancer.backoffMaxInterval", "5s", BACKOFF),
-    Key::mapped(
+    KeySpec::unused("streaming.walBalancer.backoffInitialInterval", "10ms", BACKOFF),
+    KeySpec::unused("streaming.walBalancer.backoffMultiplier", "2", BACKOFF),
+    KeySpec::unused("streaming.walBalancer.backoffMaxInterval", "5s", BACKOFF),
+    KeySpec::mapped(
         "streaming.walBalancer.operationTimeout",
         "30m",
         "streaming.balancer_operation_timeout_ms",
         Format::Duration,
     ),
-    Key::unused(
+    KeySpec::unused(
         "streaming.walBalancer.expectedInitialStreamingNodeNum",
         "0",
         "it serves upgrades from Milvus 2.5, whose nodes Roost does not support",
     ),
-    Key::as_is("streaming.walBalancer.balancePolicy.name", "vchannelFair", "streaming.balancer_policy"),
-    Key::as_is("streaming.walBalancer.balancePolicy.allowRebalance", "true", "streaming.auto_balance"),
-    Key::mapped(
+    KeySpec::as_is("streaming.walBalancer.balancePolicy.name", "vchannelFair", "streaming.balancer_policy"),
+    KeySpec::as_is("streaming.walBalancer.balancePolicy.allowRebalance", "true", "streaming.auto_balance"),
+    KeySpec::mapped(
         "streaming.walBalancer.balancePolicy.minRebalanceIntervalThreshold",
         "5m",
         "streaming.balancer_min_interval_ms",
         Format::Duration,
     ),
-    Key::mapped(
+    KeySpec::mapped(
         "streaming.walBalancer.balancePolicy.allowRebalanceRecoveryLagThreshold",
         "1s",
         "streaming.balancer_max_recovery_lag_ms",
         Format::Duration,
     ),
-    Key::as_is(
+    KeySpec::as_is(
         "streaming.walBalancer.balancePolicy.vchannelFair.pchannelWeight",
         "0.4",
         "streaming.balancer_weights.pchannels",
     ),
-    Key::as_is(
+    KeySpec::as_is(
         "streaming.walBalancer.balancePolicy.vchannelFair.vchannelWeight",
         "0.3",
         "streaming.balancer_weights.vchannels",
     ),
-    Key::as_is(
+    KeySpec::as_is(
         "streaming.walBalancer.balancePolicy.vchannelFair.antiAffinityWeight",
         "0.01",
         "streaming.balancer_weights.affinity",
     ),
-    Key::as_is(
+    KeySpec::as_is(
         "streaming.walBalancer.balancePolicy.vchannelFair.rebalanceTolerance",
         "0.01",
         "streaming.balancer_rebalance_threshold",
     ),
-    Key::as_is("streaming.walBalancer.balancePolicy.vchannelFair.rebalanceMaxStep", "3", "streaming.balancer_max_step"),
+    KeySpec::as_is(
+        "streaming.walBalancer.balancePolicy.vchannelFair.rebalanceMaxStep",
+        "3",
+        "streaming.balancer_max_step",
+    ),
     // Broadcasts.
-    Key::unused("streaming.walBroadcaster.concurrencyRatio", "4", "Roost needs no thread for each broadcast"),
-    Key::mapped(
+    KeySpec::unused("streaming.walBroadcaster.concurrencyRatio", "4", "Roost needs no thread for each broadcast"),
+    KeySpec::mapped(
         "streaming.walBroadcaster.tombstone.checkInternal",
         "5m",
         "broadcast.sweep_interval_ms",
         Format::Duration,
     ),
-    Key::as_is("streaming.walBroadcaster.tombstone.maxCount", "8192", "broadcast.tombstone_max_count"),
-    Key::mapped(
+    KeySpec::as_is("streaming.walBroadcaster.tombstone.maxCount", "8192", "broadcast.tombstone_max_count"),
+    KeySpec::mapped(
         "streaming.walBroadcaster.tombstone.maxLifetime",
         "24h",
         "broadcast.tombstone_lifetime_ms",
         Format::Duration,
     ),
-    // Keys for streaming nodes, and for proxies that receive replicated messages.
-    Key::for_nodes("streaming.delegator.emptyTimeTick.maxFilterInterval", "2s"),
-    Key::for_nodes("streaming.flush.emptyTimeTick.maxFilterInterval", "1s"),
-    Key::for_nodes("streaming.flush.growingSegmentBytesHwmThreshold", "0.2"),
-    Key::for_nodes("streaming.flush.growingSegmentBytesLwmThreshold", "0.1"),
-    Key::for_nodes("streaming.flush.l0.maxLifetime", "10m"),
-    Key::for_nodes("streaming.flush.l0.maxRowNum", "500000"),
-    Key::for_nodes("streaming.flush.l0.maxSize", "32m"),
-    Key::for_nodes("streaming.flush.memoryThreshold", "0.6"),
-    Key::for_nodes("streaming.logging.appendSlowThreshold", "1s"),
-    Key::for_nodes("streaming.replication.skipMessageTypes", "AlterResourceGroup,DropResourceGroup"),
-    Key::for_nodes("streaming.replication.useLocalReplicaConfig", "true"),
-    Key::for_nodes("streaming.txn.defaultKeepaliveTimeout", "10s"),
-    Key::for_nodes("streaming.walReadAheadBuffer.length", "128"),
-    Key::for_nodes("streaming.walRecovery.gracefulCloseTimeout", "3s"),
-    Key::for_nodes("streaming.walRecovery.maxDirtyMessage", "100"),
-    Key::for_nodes("streaming.walRecovery.persistInterval", "10s"),
-    Key::for_nodes("streaming.walRecovery.schemaExpirationTolerance", "24h"),
-    Key::for_nodes("streaming.walScanner.oldVersionLastConfirmedWindowSize", "30"),
-    Key::for_nodes("streaming.walScanner.pauseConsumption", "false"),
-    Key::for_nodes("streaming.walWriteAheadBuffer.capacity", "64m"),
-    Key::for_nodes("streaming.walWriteAheadBuffer.keepalive", "30s"),
 ];
 
 fn topics_by_names(names: &str, lookup: &KeyLookup<'_>) -> Result<Option<String>, String> {

@@ -1,6 +1,6 @@
 //! Maps Milvus' TLS keys. Roost acts as the coordinator towards Milvus nodes, and as a proxy towards clients.
 
-use super::{Format, Key, KeyLookup, MilvusConfig};
+use super::{Format, KeyLookup, KeySpec, MilvusConfig};
 
 const INTERNAL: &str = "common.security.internaltlsEnabled";
 const EXTERNAL: &str = "common.security.tlsMode";
@@ -8,16 +8,16 @@ const CERTIFICATE: &str = "configs/cert/server.pem";
 const KEY: &str = "configs/cert/server.key";
 const CA_CERT: &str = "configs/cert/ca.pem";
 
-pub(super) const KEYS: &[Key] = &[
-    Key::mapped(INTERNAL, "false", "tls.milvus.mode", Format::Custom(|_, lookup| if_internal("require", lookup))),
-    Key::mapped("internaltls.serverPemPath", CERTIFICATE, "tls.internal.certificate", Format::Custom(if_internal)),
-    Key::mapped("internaltls.serverKeyPath", KEY, "tls.internal.key", Format::Custom(if_internal)),
-    Key::mapped("internaltls.caPemPath", CA_CERT, "tls.milvus.authority", Format::Custom(if_internal)),
-    Key::as_is("internaltls.sni", "localhost", "tls.milvus.server_name"),
-    Key::mapped(EXTERNAL, "0", "tls.proxy.mode", Format::Custom(proxy_mode)),
-    Key::mapped("tls.serverPemPath", CERTIFICATE, "tls.client.certificate", Format::Custom(if_external)),
-    Key::mapped("tls.serverKeyPath", KEY, "tls.client.key", Format::Custom(if_external)),
-    Key::mapped("tls.caPemPath", CA_CERT, "tls.proxy.authority", Format::Custom(proxy_ca)),
+pub(super) const KEYS: &[KeySpec] = &[
+    KeySpec::mapped(INTERNAL, "false", "tls.milvus.mode", Format::Custom(|_, lookup| if_internal("require", lookup))),
+    KeySpec::mapped("internaltls.serverPemPath", CERTIFICATE, "tls.internal.certificate", Format::Custom(if_internal)),
+    KeySpec::mapped("internaltls.serverKeyPath", KEY, "tls.internal.key", Format::Custom(if_internal)),
+    KeySpec::mapped("internaltls.caPemPath", CA_CERT, "tls.milvus.authority", Format::Custom(if_internal)),
+    KeySpec::as_is("internaltls.sni", "localhost", "tls.milvus.server_name"),
+    KeySpec::mapped(EXTERNAL, "0", "tls.proxy.mode", Format::Custom(proxy_mode)),
+    KeySpec::mapped("tls.serverPemPath", CERTIFICATE, "tls.client.certificate", Format::Custom(if_external)),
+    KeySpec::mapped("tls.serverKeyPath", KEY, "tls.client.key", Format::Custom(if_external)),
+    KeySpec::mapped("tls.caPemPath", CA_CERT, "tls.proxy.authority", Format::Custom(proxy_ca)),
 ];
 
 type SettingResult = Result<Option<String>, String>;

@@ -1,18 +1,17 @@
 //! Maps Milvus' tracing keys. Milvus starts without tracing if they are unusable, so Roost does not fail either.
 
 use super::convert::parse_f64;
-use super::{Format, Key, KeyLookup};
+use super::{Format, KeyLookup, KeySpec};
 use crate::config::trace;
 
-pub(super) const KEYS: &[Key] = &[
-    Key::mapped("trace.exporter", "noop", "trace.endpoint", Format::Custom(endpoint)),
-    Key::mapped("trace.otlp.endpoint", "", "trace.endpoint", Format::Custom(endpoint)),
-    Key::mapped("trace.otlp.method", "", "trace.protocol", Format::Custom(protocol)),
-    Key::as_is("trace.otlp.secure", "true", "trace.tls"),
-    Key::mapped("trace.otlp.headers", "", "trace.headers", Format::Custom(headers)),
-    Key::mapped("trace.sampleFraction", "0", "trace.sample_fraction", Format::Custom(fraction)),
-    Key::unused("trace.jaeger.url", "", "Roost exports traces only by OTLP, which Jaeger accepts too"),
-    Key::for_nodes("trace.initTimeoutSeconds", "10"),
+pub(super) const KEYS: &[KeySpec] = &[
+    KeySpec::mapped("trace.exporter", "noop", "trace.endpoint", Format::Custom(endpoint)),
+    KeySpec::mapped("trace.otlp.endpoint", "", "trace.endpoint", Format::Custom(endpoint)),
+    KeySpec::mapped("trace.otlp.method", "", "trace.protocol", Format::Custom(protocol)),
+    KeySpec::as_is("trace.otlp.secure", "true", "trace.tls"),
+    KeySpec::mapped("trace.otlp.headers", "", "trace.headers", Format::Custom(headers)),
+    KeySpec::mapped("trace.sampleFraction", "0", "trace.sample_fraction", Format::Custom(fraction)),
+    KeySpec::unused("trace.jaeger.url", "", "Roost exports traces only by OTLP, which Jaeger accepts too"),
 ];
 
 type SettingResult = Result<Option<String>, String>;

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::convert::{self, default_value};
 use super::read::Entry;
-use super::{Format, KNOWHERE_PREFIX, Key, KeyEffect, MilvusConfig, all, diskann, find, group_prefix, normalize};
+use super::{Format, KNOWHERE_PREFIX, KeyEffect, KeySpec, MilvusConfig, all, diskann, find, group_prefix, normalize};
 use crate::config::redact::is_secret_setting;
 use crate::config::{ConfigProblem, RawSetting, ValueOrigin};
 
@@ -108,7 +108,7 @@ impl MilvusConfig {
 
     fn add_setting(
         &self,
-        key: &Key,
+        key: &KeySpec,
         setting: &str,
         text: Result<Option<String>, String>,
         cause: Option<&Entry>,
@@ -137,7 +137,7 @@ impl MilvusConfig {
         translated.values.push(RawSetting { key: setting.to_owned(), text, origin });
     }
 
-    pub(super) fn compute(&self, key: &Key, setting: &str, format: Format) -> Conversion<'_> {
+    pub(super) fn compute(&self, key: &KeySpec, setting: &str, format: Format) -> Conversion<'_> {
         let inputs = self.entries_for(key);
         if group_prefix(key).is_some() {
             return Conversion { text: Ok(Some(self.group_to_json(key, setting, &inputs))), inputs };
@@ -153,7 +153,7 @@ impl MilvusConfig {
     }
 
     /// Whether Milvus ignores this key in favor of another key.
-    pub(super) fn is_superseded(&self, key: &Key) -> bool {
+    pub(super) fn is_superseded(&self, key: &KeySpec) -> bool {
         diskann::is_superseded(key, &|name| self.effective_value(name))
     }
 
@@ -167,7 +167,7 @@ impl MilvusConfig {
     }
 
     /// Returns the effective entry of a plain key, or all entries of a `.*` group.
-    fn entries_for(&self, key: &Key) -> Vec<&Entry> {
+    fn entries_for(&self, key: &KeySpec) -> Vec<&Entry> {
         let Some(prefix) = group_prefix(key).map(normalize) else { return self.entry(key).into_iter().collect() };
         let matching = self.entries.iter().filter(|(name, _)| name.starts_with(&prefix));
         let members = matching.filter(|(name, _)| find(name).is_some_and(|spec| spec.name == key.name));
@@ -175,7 +175,7 @@ impl MilvusConfig {
     }
 
     /// Returns a group's entries as a JSON object, on top of the setting's default, which mirrors the shipped file.
-    fn group_to_json(&self, key: &Key, setting: &str, members: &[&Entry]) -> String {
+    fn group_to_json(&self, key: &KeySpec, setting: &str, members: &[&Entry]) -> String {
         let shipped = default_value(setting).as_object().filter(|_| !self.replaces_shipped);
         let mut mapping = shipped.cloned().unwrap_or_default();
         for entry in members {
@@ -186,13 +186,13 @@ impl MilvusConfig {
 }
 
 /// Returns an entry's name without its group prefix.
-pub(super) fn member_name(group: &Key, entry: &Entry) -> String {
+pub(super) fn member_name(group: &KeySpec, entry: &Entry) -> String {
     let suffix = entry.name.get(group_prefix(group).map_or(0, str::len)..).unwrap_or_default();
     if entry.name.starts_with(KNOWHERE_PREFIX) { suffix.to_owned() } else { suffix.to_lowercase() }
 }
 
 /// Returns the key's name as the table spells it.
-pub(super) fn canonical_name(key: &Key, entry: &Entry) -> String {
+pub(super) fn canonical_name(key: &KeySpec, entry: &Entry) -> String {
     let mut names = key.fallbacks.iter().copied().chain([key.name]);
     names.find(|name| normalize(name) == normalize(&entry.name)).unwrap_or(&entry.name).to_owned()
 }
@@ -205,7 +205,7 @@ pub(super) fn quote_value(entry: &Entry) -> String {
     format!("{:?}", entry.value)
 }
 
-pub(super) fn key_problem(key: &Key, entry: &Entry, reason: &str) -> ConfigProblem {
+pub(super) fn key_problem(key: &KeySpec, entry: &Entry, reason: &str) -> ConfigProblem {
     ConfigProblem {
         key: canonical_name(key, entry),
         reason: format!("{} from {}: {reason}", quote_value(entry), entry.source),
