@@ -1,5 +1,5 @@
 //! The top-level enum of all commands in the Raft log. Each command is defined, formatted and applied in the module of
-//! its domain. Its static properties are in `command_properties` and `long_running`.
+//! its domain. Its static properties are in `command_properties`.
 
 use std::fmt;
 

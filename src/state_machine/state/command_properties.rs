@@ -1,5 +1,5 @@
 //! The static properties of each command. No match here has a wildcard, so a new command does not compile until it is
-//! listed. `long_running` decides in the same way which commands are applied off the Raft thread.
+//! listed.
 
 use super::collection::ConditionalChange;
 use super::collection_snapshot::{self, SnapshotCommand};
@@ -8,6 +8,9 @@ use super::command::{
     ImportCommand, IndexCommand, KeyspaceCommand, LoadCommand, MigrationCommand, PChannelCommand, SegmentCommand,
     ServingCommand, TaskCommand, WorkerCommand,
 };
+
+/// A command that lists more objects than this is long-running.
+const MAX_INLINE_OBJECTS: usize = 32;
 
 impl Command {
     /// Returns the apply version that all members need before this command may be proposed.
@@ -31,6 +34,14 @@ impl Command {
         properties(self).is_sent_to_secondaries
     }
 
+    /// Whether the command must be applied off the Raft thread, where it could delay heartbeats and cause an election.
+    ///
+    /// A command is long-running if the rows it touches grow with the state, beyond a few dozen. Switching threads
+    /// costs only microseconds, so when in doubt, a rare command counts as long-running.
+    pub fn is_long_running(&self) -> bool {
+        properties(self).is_long_running
+    }
+
     /// Whether the command may be a step of a worker's registration, which must succeed even while the disks are full.
     pub fn is_registration(&self) -> bool {
         match self {
@@ -48,6 +59,7 @@ struct Properties {
     frees_space: bool,
     is_sent_to_secondaries: bool,
     is_registration: bool,
+    is_long_running: bool,
 }
 
 /// Returns the default properties of a command introduced in this apply version.
@@ -68,6 +80,14 @@ impl Properties {
         Properties { is_sent_to_secondaries: true, ..self }
     }
 
+    fn long_running(self) -> Self {
+        Properties { is_long_running: true, ..self }
+    }
+
+    fn long_running_if_many(self, objects: usize) -> Self {
+        Properties { is_long_running: objects > MAX_INLINE_OBJECTS, ..self }
+    }
+
     fn registration(self) -> Self {
         Properties { is_registration: true, ..self }
     }
@@ -75,27 +95,28 @@ impl Properties {
 
 fn properties(command: &Command) -> Properties {
     match command {
-        Command::CreateDatabase(_)
-        | Command::CreateCollection(_)
-        | Command::CreatePartition(_)
-        | Command::AlterCollectionProperties(_) => since(1).sent_to_secondaries(),
-        Command::DropDatabase(_) | Command::DropCollection(_) | Command::DropPartition(_) => {
-            since(1).sent_to_secondaries().frees_space()
+        Command::CreateDatabase(_) | Command::CreatePartition(_) => since(1).sent_to_secondaries(),
+        Command::AlterCollectionProperties(_) => since(1).sent_to_secondaries(),
+        Command::CreateCollection(create) => {
+            since(1).sent_to_secondaries().long_running_if_many(create.partitions.len())
         }
+        Command::DropDatabase(_) => since(1).sent_to_secondaries().frees_space().long_running(),
+        Command::DropCollection(_) => since(1).sent_to_secondaries().frees_space().long_running(),
+        Command::DropPartition(_) => since(1).sent_to_secondaries().frees_space().long_running(),
         Command::AllocId(_) | Command::ExtendTso(_) => since(1),
         Command::AlterDatabase(_) => since(4).sent_to_secondaries(),
         Command::Disarm(_) => since(10).frees_space(),
         // A settings change may be needed to recover from full disks.
-        Command::Settings(_) => since(super::settings::SINCE).frees_space(),
+        Command::Settings(_) => since(super::settings::SINCE).frees_space().long_running(),
         // Full disks must not prevent granting or revoking an operator's access.
-        Command::Operator(_) => since(super::operator::SINCE).frees_space(),
-        Command::FileResource(_) => since(super::file_resource::SINCE),
+        Command::Operator(_) => since(super::operator::SINCE).frees_space().long_running(),
+        Command::FileResource(_) => since(super::file_resource::SINCE).long_running(),
         Command::Keyspace(command) => keyspace(command),
         Command::Collection(command) => collection(command),
-        Command::Conditional(command) => conditional(&command.change),
+        Command::Conditional(command) => conditional(&command.change).long_running(),
         Command::Alias(command) => alias(command),
         Command::Index(command) => index(command),
-        Command::Load(command) => load(command),
+        Command::Load(command) => load(command).long_running(),
         Command::Access(command) => access(command),
         Command::Worker(command) => worker(command),
         Command::PChannel(command) => pchannel(command),
@@ -105,9 +126,9 @@ fn properties(command: &Command) -> Properties {
         Command::Serving(command) => serving(command),
         Command::Import(command) => import(command),
         Command::Garbage(command) => garbage(command),
-        Command::CollectionSnapshot(command) => snapshot(command),
+        Command::CollectionSnapshot(command) => snapshot(command).long_running(),
         Command::Backup(command) => backup(command),
-        Command::Migration(command) => migration(command),
+        Command::Migration(command) => migration(command).long_running(),
         Command::RewindClock(_) => since(11).idempotent().frees_space(),
     }
 }
@@ -115,20 +136,25 @@ fn properties(command: &Command) -> Properties {
 fn keyspace(command: &KeyspaceCommand) -> Properties {
     use KeyspaceCommand::*;
     match command {
-        Put(_) | Txn(_) | GrantLease { .. } => since(2),
-        DeleteRange(_) | Compact { .. } | ReclaimHistory => since(2).frees_space(),
-        RevokeLease { .. } | ExpireLeases { .. } | CheckpointLeases { .. } => since(2).frees_space(),
+        Put(_) | GrantLease { .. } => since(2),
+        Txn(_) => since(2).long_running(),
+        DeleteRange(_) | ReclaimHistory => since(2).frees_space().long_running(),
+        Compact { .. } => since(2).frees_space(),
+        RevokeLease { .. } | ExpireLeases { .. } | CheckpointLeases { .. } => since(2).frees_space().long_running(),
     }
 }
 
 fn collection(command: &CollectionChange) -> Properties {
     use CollectionChange::*;
     match command {
-        Rename(_) | Settings(_) | Truncate(_) => since(4).sent_to_secondaries(),
-        AddField(_) | EnableDynamicField(_) | AlterField(_) | Function(_) => since(4).sent_to_secondaries(),
-        Erase(_) => since(4).frees_space(),
-        Undrop(_) | DropField(_) | AddStructField(_) => since(10).sent_to_secondaries(),
-        AdvanceDropped(_) => since(10).frees_space(),
+        Rename(_) | Truncate(_) => since(4).sent_to_secondaries().long_running(),
+        AddField(_) | AlterField(_) | Function(_) | Settings(_) => since(4).sent_to_secondaries(),
+        EnableDynamicField(_) => since(4).sent_to_secondaries().long_running(),
+        Erase(_) => since(4).frees_space().long_running(),
+        // Dropping a field also drops its indexes.
+        Undrop(_) | DropField(_) => since(10).sent_to_secondaries().long_running(),
+        AddStructField(_) => since(10).sent_to_secondaries(),
+        AdvanceDropped(_) => since(10).frees_space().long_running(),
     }
 }
 
@@ -151,8 +177,9 @@ fn alias(command: &AliasCommand) -> Properties {
 fn index(command: &IndexCommand) -> Properties {
     use IndexCommand::*;
     match command {
-        Create(_) | Alter(_) => since(4).sent_to_secondaries(),
-        Drop(_) => since(4).sent_to_secondaries().frees_space(),
+        // A collection has up to 1,024 indexes.
+        Create(_) | Alter(_) => since(4).sent_to_secondaries().long_running(),
+        Drop(_) => since(4).sent_to_secondaries().frees_space().long_running(),
     }
 }
 
@@ -172,9 +199,11 @@ fn access(command: &AccessCommand) -> Properties {
     match command {
         CreateRoot(_) => since(4),
         CreateUser(_) | UpdateUser(_) | CreateRole(_) | AlterRole(_) | BindRole(_) => since(4).sent_to_secondaries(),
-        Grant(_) | SetCondition(_) | CreateGroup(_) | ChangeGroup(_) | Restore(_) => since(4).sent_to_secondaries(),
-        DropUser(_) | DropRole(_) | Revoke(_) | DropGroup(_) => since(4).sent_to_secondaries().frees_space(),
-        Sweep => since(7).frees_space(),
+        Grant(_) | SetCondition(_) => since(4).sent_to_secondaries(),
+        CreateGroup(_) | ChangeGroup(_) | Restore(_) => since(4).sent_to_secondaries().long_running(),
+        DropUser(_) | DropRole(_) | DropGroup(_) => since(4).sent_to_secondaries().frees_space().long_running(),
+        Revoke(_) => since(4).sent_to_secondaries().frees_space(),
+        Sweep => since(7).frees_space().long_running(),
         LimitCollections { .. } => since(9).sent_to_secondaries(),
     }
 }
@@ -182,29 +211,36 @@ fn access(command: &AccessCommand) -> Properties {
 fn worker(command: &WorkerCommand) -> Properties {
     use WorkerCommand::*;
     match command {
-        SetPrefix { .. } | Drain { .. } | Freeze { .. } => since(6),
+        SetPrefix { .. } | Freeze { .. } => since(6).long_running(),
+        Drain { .. } => since(6),
         Register(_) => since(6).registration(),
-        Leave { .. } => since(6).frees_space(),
-        Configure { .. } => since(10),
+        Leave { .. } => since(6).frees_space().long_running(),
+        Configure { .. } => since(10).long_running(),
     }
 }
 
 fn pchannel(command: &PChannelCommand) -> Properties {
     use PChannelCommand::*;
     match command {
-        Add { .. } | Assign { .. } | AssignDone { .. } | MarkUnavailable { .. } | SetPolicy(_) | Pin { .. } => since(6),
+        Add { .. } | Assign { .. } | AssignDone { .. } | MarkUnavailable { .. } => since(6).long_running(),
+        SetPolicy(_) => since(6).long_running(),
+        Pin { .. } => since(6),
         SetPrefix { .. } => since(9),
-        SetChannels { .. } => since(10).idempotent(),
+        SetChannels { .. } => since(10).idempotent().long_running(),
     }
 }
 
 fn broadcast(command: &BroadcastCommand) -> Properties {
     use BroadcastCommand::*;
     match command {
-        Submit(_) | Replicate(_) => since(6),
-        Begin { .. } | Acked(_) | Finish { .. } | Abandon { .. } | Sweep { .. } => since(6).frees_space(),
-        Replicated(_) => since(7),
-        Announce { .. } => since(9),
+        Submit(_) => since(6),
+        Replicate(_) => since(6).long_running(),
+        Begin { ids } => since(6).frees_space().long_running_if_many(ids.len()),
+        // Acknowledging a truncation drops segments.
+        Acked(_) | Finish { .. } | Sweep { .. } => since(6).frees_space().long_running(),
+        Abandon { .. } => since(6).frees_space(),
+        Replicated(_) => since(7).long_running(),
+        Announce { .. } => since(9).long_running(),
     }
 }
 
@@ -214,18 +250,21 @@ fn segment(command: &SegmentCommand) -> Properties {
         Alloc(_) => since(9).idempotent(),
         AllocWithDetails(..) => since(10).idempotent(),
         // A streaming node exits if it cannot save its segments, and its WAL keeps growing.
-        Save(_) | Checkpoints(_) | DropChannel { .. } | SetState(_) => since(9).idempotent().frees_space(),
-        SweepPartition { .. } | SweepChannel { .. } => since(9).idempotent().frees_space(),
+        Save(_) => since(9).idempotent().frees_space(),
+        // A checkpoint that passes a truncation drops segments.
+        Checkpoints(_) | DropChannel { .. } | SetState(_) => since(9).idempotent().frees_space().long_running(),
+        SweepPartition { .. } | SweepChannel { .. } => since(9).idempotent().frees_space().long_running(),
     }
 }
 
 fn task(command: &TaskCommand) -> Properties {
     use TaskCommand::*;
     match command {
-        Assign(_) | Finish(_) | Fail { .. } | Abandon { .. } => since(9),
-        Start { .. } | Compact(_) | BeginCompaction { .. } => since(9),
-        FailAttempt(_) | Statistics { .. } | EndClustering(_) | Configure(_) => since(10),
-        UseNewIndexVersion => since(10),
+        // A task has up to 4,096 inputs, and deletes apply to all segments of their partition.
+        Assign(_) | Finish(_) | Fail { .. } | Abandon { .. } => since(9).long_running(),
+        Start { .. } | Compact(_) | BeginCompaction { .. } => since(9).long_running(),
+        FailAttempt(_) | Statistics { .. } | EndClustering(_) => since(10).long_running(),
+        Configure(_) | UseNewIndexVersion => since(10),
         DeferCompaction(_) | EndDeferral { .. } => since(super::task::DEFERRED_SINCE),
     }
 }
@@ -233,11 +272,15 @@ fn task(command: &TaskCommand) -> Properties {
 fn serving(command: &ServingCommand) -> Properties {
     use ServingCommand::*;
     match command {
-        CreateGroup { .. } | UpdateGroups { .. } | DropGroup { .. } | TransferNodes { .. } | PlaceNodes => since(9),
-        Record(_) | ChangeReplicas(_) | SetBalance { .. } => since(9),
-        ConfigureLoads { .. } => since(9).idempotent(),
+        // These read all groups, nodes or loads.
+        CreateGroup { .. } | UpdateGroups { .. } | DropGroup { .. } | TransferNodes { .. } => since(9).long_running(),
+        PlaceNodes => since(9).long_running(),
+        Record(_) | SetBalance { .. } => since(9),
+        ChangeReplicas(_) => since(9).long_running(),
+        ConfigureLoads { .. } => since(9).idempotent().long_running(),
         SetClusterReplicas(_) => since(10),
-        CompleteReplicas { .. } | TransferReplicas(_) => since(11),
+        CompleteReplicas { .. } => since(11),
+        TransferReplicas(_) => since(11).long_running(),
         SetSlowSwitches { .. } => since(super::SLOW_SWITCHES_SINCE),
     }
 }
@@ -245,11 +288,13 @@ fn serving(command: &ServingCommand) -> Properties {
 fn import(command: &ImportCommand) -> Properties {
     use ImportCommand::*;
     match command {
-        Submit(_) | Assign(_) | Scan { .. } | Advance { .. } | Write(_) => since(9),
-        Release { .. } | Complete { .. } | Drop { .. } | Purge { .. } => since(9),
-        Fail { .. } => since(9).frees_space(),
-        Size { .. } | Retry { .. } => since(10),
-        SubmitInTwoPhases(_) | Commit { .. } => since(10),
+        Submit(_) | Assign(_) | Scan { .. } | Write(_) => since(9).long_running(),
+        Advance { .. } => since(9),
+        Release { .. } | Complete { .. } | Drop { .. } | Purge { .. } => since(9).long_running(),
+        Fail { .. } => since(9).frees_space().long_running(),
+        Size { .. } => since(10),
+        Retry { .. } => since(10).long_running(),
+        SubmitInTwoPhases(_) | Commit { .. } => since(10).long_running(),
         Abort { .. } => since(10).frees_space(),
     }
 }
@@ -259,7 +304,8 @@ fn garbage(command: &GarbageCommand) -> Properties {
     match command {
         // Garbage collection keeps running while the disks are full, so operators must be able to control it.
         Resume { .. } | Pause { .. } | Request { .. } | Hold { .. } | Release => since(9).frees_space(),
-        Begin(_) | Step(_) | End { .. } | Discard(_) | Purge(_) => since(9).frees_space(),
+        Begin(_) | End { .. } => since(9).frees_space(),
+        Step(_) | Discard(_) | Purge(_) => since(9).frees_space().long_running(),
         RecordFindings(_) | Adopt => since(10).frees_space(),
         Skipped { .. } => since(11).frees_space(),
     }

@@ -194,7 +194,6 @@ pub mod journal;
 pub mod keyspace;
 pub mod limits;
 mod load;
-mod long_running;
 pub mod memory;
 pub mod migration;
 pub mod name;
