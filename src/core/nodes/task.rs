@@ -35,15 +35,6 @@ pub struct SessionTask {
     publisher: Option<Publisher>,
 }
 
-/// Clears the reported loads when the term ends, for whatever reason.
-struct ClearOnDrop<'a>(&'a WorkerLoads);
-
-impl Drop for ClearOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.clear();
-    }
-}
-
 impl SessionTask {
     pub fn new(
         lessor: Arc<Lessor>,
@@ -164,7 +155,8 @@ impl LeaderTask for SessionTask {
     }
 
     async fn run(&self, leader: &Leader) {
-        let _guard = ClearOnDrop(&self.loads);
+        // Clears the reported loads when the term ends, for whatever reason.
+        scopeguard::defer! { self.loads.clear(); }
         self.loads.clear();
         let mut changes = leader.changes();
         while let Err(error) = self.configure(leader).await {

@@ -69,15 +69,6 @@ struct Waiter {
     tx: oneshot::Sender<DataNode>,
 }
 
-/// Removes a task from the queue when it no longer waits.
-struct QueueGuard<'n>(&'n DataNodes, QueueKey);
-
-impl Drop for QueueGuard<'_> {
-    fn drop(&mut self) {
-        self.0.queue.lock().remove(&self.1);
-    }
-}
-
 impl DataNodes {
     pub(crate) fn new(raft: Arc<dyn RaftNode>, cluster: MilvusCluster) -> Arc<Self> {
         let (clients, queue, failed_at, abandoned) = Default::default();
@@ -91,7 +82,8 @@ impl DataNodes {
         loop {
             let (tx, rx) = oneshot::channel();
             let key = self.enqueue(ticket, Waiter { collection_id, is_retry, slots, tx });
-            let _guard = QueueGuard(self, key);
+            // Removes a task from the queue when it no longer waits.
+            scopeguard::defer! { self.queue.lock().remove(&key); }
             self.enqueued.notify_one();
             if let Ok(node) = rx.await {
                 return node;

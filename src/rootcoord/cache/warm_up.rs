@@ -34,7 +34,7 @@ pub(super) async fn run(cache: &Arc<MetadataCache>) {
         Ok(cursor) => Arc::new(cursor),
         Err(error) => return tracing::warn!(%error, "cannot fill the cache"),
     };
-    let _guard = StopOnDrop(&cursor);
+    scopeguard::defer! { cursor.stop(); }
     let threads = (0..cache.settings.warm_up_threads).map(|_| {
         let (cache, cursor) = (cache.clone(), cursor.clone());
         tokio::task::spawn_blocking(move || run_worker(&cache, &cursor))
@@ -51,14 +51,6 @@ pub(super) async fn run(cache: &Arc<MetadataCache>) {
     // Collections that changed during the read are not cached.
     let (cached, scanned) = (cache.metrics.warmed.get(), cursor.0.lock().scanned);
     tracing::info!(cached, scanned, ?elapsed, "cache filled");
-}
-
-struct StopOnDrop<'c>(&'c Cursor);
-
-impl Drop for StopOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.stop();
-    }
 }
 
 impl Cursor {

@@ -50,15 +50,6 @@ impl ExitMonitor {
     }
 }
 
-/// Clears the node's exited flag on drop.
-struct ExitedGuard<'n>(&'n StreamingNodeClients, i64);
-
-impl Drop for ExitedGuard<'_> {
-    fn drop(&mut self) {
-        self.0.set_exited(self.1, false);
-    }
-}
-
 /// Watches one node.
 struct Watcher {
     nodes: Arc<StreamingNodeClients>,
@@ -77,7 +68,7 @@ impl Watcher {
             if self.nodes.status(&self.node).await.is_ok() {
                 continue;
             }
-            let guard = ExitedGuard(&self.nodes, id);
+            let guard = scopeguard::guard(&self.nodes, |nodes| nodes.set_exited(id, false));
             if self.supports_fencing() {
                 tracing::warn!(node = id, "streaming node has exited; moving its channels");
                 self.nodes.set_exited(id, true);

@@ -209,18 +209,6 @@ impl Balancer {
     }
 }
 
-/// Closes the operator request queue when the leader's term ends, even if the task is cancelled.
-struct CloseOnDrop<'a>(&'a Balancer);
-
-impl Drop for CloseOnDrop<'_> {
-    fn drop(&mut self) {
-        *self.0.requests.lock() = None;
-        self.0.metrics.unresponsive_nodes.set(0);
-        // Only the leader needs connections to all streaming nodes.
-        self.0.nodes.retain(&BTreeSet::new());
-    }
-}
-
 async fn wait_closed(closed: &mut watch::Receiver<bool>) {
     // This cannot fail, because the balancer holds the sender.
     let _ = closed.wait_for(|closed| *closed).await;
@@ -237,7 +225,13 @@ impl LeaderTask for Balancer {
         if *closed.borrow() {
             return std::future::pending().await;
         }
-        let guard = CloseOnDrop(self);
+        // Closes the operator request queue when the leader's term ends, even if the task is cancelled.
+        let guard = scopeguard::guard((), |()| {
+            *self.requests.lock() = None;
+            self.metrics.unresponsive_nodes.set(0);
+            // Only the leader needs connections to all streaming nodes.
+            self.nodes.retain(&BTreeSet::new());
+        });
         // The queue outlives a restart of the control loop, so that requests wait for the next run.
         let (sender, mut requests) = mpsc::channel(QUEUED_REQUESTS_MAX);
         *self.requests.lock() = Some(sender);

@@ -31,12 +31,6 @@ struct Tasks {
     abandoning: Vec<i64>,
 }
 
-/// Removes an id from `Tasks::abandoning` on drop, so that a cancelled proposal is cleaned up too.
-struct AbandonGuard<'b> {
-    progress: &'b BroadcastProgress,
-    id: i64,
-}
-
 /// The progress of one broadcast under this leader.
 #[derive(Default)]
 struct TaskProgress {
@@ -119,7 +113,15 @@ impl BroadcastProgress {
         proposal: impl Future<Output = Result<bool, E>>,
     ) -> Result<bool, E> {
         self.tasks.lock().abandoning.push(id);
-        let _guard = AbandonGuard { progress: self, id };
+        // Also runs if the proposal is cancelled.
+        scopeguard::defer! {
+            let mut tasks = self.tasks.lock();
+            if let Some(index) = tasks.abandoning.iter().position(|other| *other == id) {
+                tasks.abandoning.swap_remove(index);
+            }
+            drop(tasks);
+            self.notify();
+        }
         let abandoned = proposal.await?;
         if abandoned {
             self.update(id, |progress| progress.abandon_reason = Some(reason.to_owned()));
@@ -168,17 +170,6 @@ impl BroadcastProgress {
 
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
-    }
-}
-
-impl Drop for AbandonGuard<'_> {
-    fn drop(&mut self) {
-        let mut tasks = self.progress.tasks.lock();
-        if let Some(index) = tasks.abandoning.iter().position(|id| *id == self.id) {
-            tasks.abandoning.swap_remove(index);
-        }
-        drop(tasks);
-        self.progress.notify();
     }
 }
 

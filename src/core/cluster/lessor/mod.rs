@@ -83,16 +83,6 @@ impl LeaderState {
     }
 }
 
-/// Drops the deadlines when the term ends, for whatever reason.
-struct CloseOnDrop<'a>(&'a Lessor);
-
-impl Drop for CloseOnDrop<'_> {
-    fn drop(&mut self) {
-        *self.0.state.lock() = None;
-        self.0.cleared.send_replace(());
-    }
-}
-
 #[tonic::async_trait]
 impl LeaderTask for Lessor {
     fn name(&self) -> &'static str {
@@ -100,7 +90,11 @@ impl LeaderTask for Lessor {
     }
 
     async fn run(&self, leader: &Leader) {
-        let _guard = CloseOnDrop(self);
+        // Drops the deadlines when the term ends, for whatever reason.
+        scopeguard::defer! {
+            *self.state.lock() = None;
+            self.cleared.send_replace(());
+        }
         let changes = self.load_with_retry(leader).await;
         tokio::select! {
             () = self.follow_changes(leader, changes) => {}

@@ -73,7 +73,8 @@ impl LoadCollector {
 
     /// Collects while any protection is on. Changed settings start a round at once.
     async fn collect(&self, leader: &Leader, config_changes: &mut watch::Receiver<()>) {
-        let _clear = ClearOnDrop(&self.loads);
+        // Clears the published load when the term ends or the protections are turned off.
+        scopeguard::defer! { self.loads.publish(None); }
         let mut nodes = Nodes::new();
         let mut last = RateFactors::new();
         let mut disk = DiskUsageTracker::new(leader.raft().clone());
@@ -186,15 +187,6 @@ impl LeaderTask for LoadCollector {
             self.collect(leader, &mut config_changes).await;
             _ = config_changes.changed().await;
         }
-    }
-}
-
-/// Clears the published load when the term ends or the protections are turned off.
-struct ClearOnDrop<'b>(&'b NodeLoads);
-
-impl Drop for ClearOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.publish(None);
     }
 }
 

@@ -120,18 +120,12 @@ enum Completion {
     Proposed { collection: i64 },
 }
 
-/// Clears the shared state when the leader's term ends, however it ends.
-struct ClearOnDrop<'t>(&'t ServingTask);
-
-impl Drop for ClearOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.cache.clear();
-        self.0.metrics.clear();
-    }
-}
-
 pub(super) async fn run(task: &ServingTask, leader: &Leader) {
-    let _guard = ClearOnDrop(task);
+    // Clears the shared state when the leader's term ends, however it ends.
+    scopeguard::defer! {
+        task.cache.clear();
+        task.metrics.clear();
+    }
     let mut changes = leader.changes();
     let mut settings = task.config.subscribe();
     let (callback_tx, mut callback_rx) = mpsc::channel(CALLBACKS_MAX);

@@ -57,15 +57,6 @@ pub struct InventoryService {
     summary: Arc<Mutex<Option<Arc<InventorySummary>>>>,
 }
 
-/// Clears the summary when the term ends.
-struct TermGuard<'i>(&'i InventoryService);
-
-impl Drop for TermGuard<'_> {
-    fn drop(&mut self) {
-        *self.0.summary.lock() = None;
-    }
-}
-
 impl InventoryService {
     pub const METHODS: MethodTable = MethodTable {
         service: "roost.inventory.v1.Inventory",
@@ -165,7 +156,8 @@ impl LeaderTask for InventoryService {
     }
 
     async fn run(&self, leader: &Leader) {
-        let _guard = TermGuard(self);
+        // Clears the summary when the term ends.
+        scopeguard::defer! { *self.summary.lock() = None; }
         if let Err(error) = self.run_loop(leader).await {
             tracing::warn!(%error, "could not count the collections");
         }

@@ -143,15 +143,6 @@ pub struct StatsSampler {
     pub(super) task_latency: TaskLatency,
 }
 
-/// Clears the samples when the term ends.
-struct TermGuard<'s>(&'s StatsSampler);
-
-impl Drop for TermGuard<'_> {
-    fn drop(&mut self) {
-        *self.0.caches.lock() = Arc::default();
-    }
-}
-
 impl StatsSampler {
     pub fn new(services: &NodeServices, datacoord: DataCoord, querycoord: QueryCoord) -> Arc<Self> {
         Arc::new(StatsSampler {
@@ -223,7 +214,8 @@ impl LeaderTask for StatsSampler {
     }
 
     async fn run(&self, leader: &Leader) {
-        let _guard = TermGuard(self);
+        // Clears the samples when the term ends.
+        scopeguard::defer! { *self.caches.lock() = Arc::default(); }
         let caches = self.caches();
         tokio::join!(
             repeat(|| caches.basics.get_or_read(SMALL_TABLES, self.basics(leader))),

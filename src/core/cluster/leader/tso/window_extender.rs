@@ -59,15 +59,6 @@ enum ExtendError {
     UnexpectedReply,
 }
 
-/// Closes the window when the term ends, for whatever reason.
-struct CloseOnDrop<'a>(&'a TsoAllocator, u64);
-
-impl Drop for CloseOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.close(self.1);
-    }
-}
-
 #[tonic::async_trait]
 impl LeaderTask for WindowExtender {
     fn name(&self) -> &'static str {
@@ -80,7 +71,8 @@ impl LeaderTask for WindowExtender {
     }
 
     async fn run(&self, leader: &Leader) {
-        let _guard = CloseOnDrop(&self.oracle, leader.term());
+        // Closes the window when the term ends, for whatever reason.
+        let _guard = scopeguard::guard(leader.term(), |term| self.oracle.close(term));
         let window = self.open_with_retry(leader).await;
         let interval = Duration::from_millis((self.oracle.window_ms / 8).max(1));
         let mut last_check: Option<Instant> = None;
