@@ -239,7 +239,10 @@ pub struct RunArgs {
     /// The address that a node registers instead of its own, as behind a forwarder; repeatable, from the first node on
     #[arg(long = "advertise", value_name = "IP:PORT")]
     pub advertised: Vec<SocketAddr>,
-    /// The logs are Pulsar's instead of Woodpecker's: they accept appends under terms that are over
+    /// Streaming nodes save all buffers and advance idle checkpoints this often, like dataNode.segment.syncPeriod
+    #[arg(long, value_name = "SECONDS")]
+    pub sync_period: Option<u64>,
+    /// The WALs are Pulsar's instead of Woodpecker's: they accept appends under terms that are over
     #[arg(long)]
     pub unfenced: bool,
     /// A deliberate error: the logs are Woodpecker's, but accept such appends

@@ -7,8 +7,10 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use super::message::new_message;
 use super::wal::{Wal, WalError, Wals};
 use crate::limits;
+use roost_core::pb::messages::MessageType;
 use roost_core::pb::streaming::{PChannelAccessMode, PChannelInfo, StreamingCode};
 
 /// The pchannels that a streaming node serves or has served under one server id.
@@ -46,6 +48,12 @@ impl OpenChannel {
     pub async fn closed(&self) {
         // The sender lives as long as `self`.
         let _ = self.serving.subscribe().wait_for(|serving| !*serving).await;
+    }
+
+    pub fn append_time_tick(&self) {
+        let tick = new_message(MessageType::TimeTick, "", &(), Vec::new());
+        // If the WAL is fenced, its new owner appends the next time tick.
+        let _ = self.wal.append(self.info.term, self.server_id, tick);
     }
 
     pub fn is_read_only(&self) -> bool {

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval};
 use tonic::Status;
 
 use super::channels::OpenChannel;
@@ -77,7 +77,9 @@ impl Flusher {
         };
         tokio::select! {
             () = pchannel.closed() => {}
-            Err(status) = flusher.flush_loop() => tracing::warn!(pchannel = pchannel.wal.name(), %status, "nothing is flushed"),
+            Err(status) = flusher.flush_loop() => {
+                tracing::warn!(pchannel = pchannel.wal.name(), %status, "nothing is flushed");
+            }
         }
     }
 
@@ -96,6 +98,7 @@ impl Flusher {
         let mut end = self.pchannel.wal.end_offset();
         let mut ticker = interval(CHECKPOINT_INTERVAL);
         ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut synced_at = Instant::now();
         loop {
             end.mark_unchanged();
             loop {
@@ -112,6 +115,10 @@ impl Flusher {
             tokio::select! {
                 _ = end.changed() => {}
                 _ = ticker.tick() => {
+                    if self.node.world.sync_period.is_some_and(|period| synced_at.elapsed() >= period) {
+                        synced_at = Instant::now();
+                        self.pchannel.append_time_tick();
+                    }
                     self.report_checkpoints().await?;
                     if self.channels.len() > FAST_REPORT_VCHANNELS_MAX {
                         ticker.reset_after(MILVUS_CHECKPOINT_INTERVAL);
@@ -187,9 +194,10 @@ impl Flusher {
         if kind == MessageType::CommitImport {
             return self.report_commit(&vchannel, record).await;
         }
-        if kind == MessageType::FlushAll {
+        if matches!(kind, MessageType::FlushAll | MessageType::TimeTick) {
             self.advance(record, 0);
             for vchannel in self.channels.keys().cloned().collect::<Vec<_>>() {
+                self.save_buffers(&vchannel, 1).await?;
                 self.save_deletes(&vchannel).await?;
             }
             return self.report_checkpoints().await;
@@ -225,7 +233,7 @@ impl Flusher {
                     buffer.add(&position, message::rows(record));
                 }
                 channel.last = position;
-                self.save_full(&vchannel).await?;
+                self.save_buffers(&vchannel, limits::BUFFER_ROWS).await?;
             }
             MessageType::Delete => {
                 channel.first_delete.get_or_insert_with(|| position.clone());
@@ -297,11 +305,11 @@ impl Flusher {
         Ok(())
     }
 
-    /// Saves the segments whose buffers are full, without sealing them.
-    async fn save_full(&mut self, vchannel: &str) -> Result<(), Status> {
+    /// Saves the segments that buffer at least `rows_min` rows, without sealing them.
+    async fn save_buffers(&mut self, vchannel: &str, rows_min: usize) -> Result<(), Status> {
         let Some(channel) = self.channels.get(vchannel) else { return Ok(()) };
         let last = channel.last.clone();
-        let full = channel.segments.iter().filter(|(_, buffer)| buffer.unsaved_rows() >= limits::BUFFER_ROWS);
+        let full = channel.segments.iter().filter(|(_, buffer)| buffer.unsaved_rows() >= rows_min);
         for segment_id in full.map(|(id, _)| *id).collect::<Vec<_>>() {
             self.save(vchannel, segment_id, &last, SaveMode::Growing).await?;
         }

@@ -125,7 +125,8 @@ async fn simulate(args: RunArgs) -> io::Result<()> {
     }
     let wals = Arc::new(Wals::new(!args.unfenced && !args.broken_fence));
     let store = SimStore::new(args.names.store_root.clone(), args.store.clone());
-    let world = World::new(wals.clone(), store, args.endpoints.clone(), args.secret.as_deref());
+    let sync_period = args.sync_period.map(std::time::Duration::from_secs);
+    let world = World::new(wals.clone(), store, args.endpoints.clone(), args.secret.as_deref(), sync_period);
     let clients = SessionClients::new(&args);
     let tls = args.tls.as_deref().map_or(Ok(None), wire::acceptor)?;
     let mut nodes = Vec::new();

@@ -55,7 +55,7 @@ impl Fixture {
         let api = SessionApi::Sessions(Coordinators::new(Vec::new(), None));
         let registration = Registration { role: Role::StreamingNode, ..Registration::default() };
         let registrar = Registrar { registration, api };
-        let world = World::new(self.wals.clone(), crate::store::SimStore::default(), Vec::new(), None);
+        let world = World::new(self.wals.clone(), crate::store::SimStore::default(), Vec::new(), None, None);
         let node = Arc::new(Node::new(1, address, world, registrar));
         tokio::spawn(node.clone().serve(listener));
         node.begin_incarnation(server_id);

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use tonic::Status;
 
@@ -24,6 +25,7 @@ pub struct World {
     pub fields: FieldStore,
     pub coordinator: CoordinatorClient,
     pub acks: BroadcastAcker,
+    pub sync_period: Option<Duration>,
     nodes: OnceLock<Vec<Arc<Node>>>,
     /// The half-open range of allocated ids that are still unused.
     ids: tokio::sync::Mutex<(i64, i64)>,
@@ -31,11 +33,17 @@ pub struct World {
 
 impl World {
     /// `endpoints` are the internal addresses of the Roost nodes. Must be called within a Tokio runtime.
-    pub fn new(wals: Arc<Wals>, store: SimStore, endpoints: Vec<String>, secret: Option<&str>) -> Arc<Self> {
+    pub fn new(
+        wals: Arc<Wals>,
+        store: SimStore,
+        endpoints: Vec<String>,
+        secret: Option<&str>,
+        sync_period: Option<Duration>,
+    ) -> Arc<Self> {
         let acks = BroadcastAcker::new(endpoints.clone(), secret);
         let coordinator = CoordinatorClient::new(endpoints, secret);
         let (nodes, ids) = (OnceLock::new(), tokio::sync::Mutex::new((0, 0)));
-        Arc::new(World { wals, store, fields: FieldStore::default(), coordinator, acks, nodes, ids })
+        Arc::new(World { wals, store, fields: FieldStore::default(), coordinator, acks, sync_period, nodes, ids })
     }
 
     /// Lets the nodes find each other. Call it once.

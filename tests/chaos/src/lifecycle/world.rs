@@ -13,6 +13,7 @@ use tokio::task::JoinSet;
 
 use super::TestEnv;
 use super::checks::{self, Promise};
+use super::runner::is_simulated;
 use super::serving::TrackedPartition;
 use super::site::{Site, StorageDirs};
 use super::snapshots::TrackedSnapshot;
@@ -235,6 +236,8 @@ fn start_workers(site: &Site, program: &Path, home: &Path) -> Result<Sim> {
     let ttl = if checks::uses_default_timeouts() { "--ttl=15" } else { "--ttl=3" };
     let roles = ["--nodes=2", "--query-nodes=2", "--data-nodes=1", "--register=etcd", ttl];
     let mut args = roles.map(str::to_owned).to_vec();
+    // Half of Milvus' period, because the timer restarts when a channel moves.
+    args.extend(is_simulated().then(|| "--sync-period=300".to_owned()));
     args.extend(site.indexes().map(|node| format!("--endpoint={}", site.addrs(node).internal)));
     args.extend(site.indexes().map(|node| format!("--etcd-endpoint={}", site.addrs(node).client)));
     args.extend(["store", "store-root"].map(|option| format!("--{option}={}", site.dirs.store.display())));
