@@ -14,7 +14,7 @@ pub use rows::{RowKey, RowMap};
 pub struct Space(pub u8);
 
 impl Space {
-    /// Node-local metadata: marker, vote and applied position. It is neither replicated nor included in snapshots.
+    /// Node-local metadata: disk identity, vote and applied position. It is neither replicated nor in snapshots.
     pub const META: Space = Space(0);
     /// The Raft log. Never in a snapshot.
     pub const LOG: Space = Space(1);
@@ -23,11 +23,11 @@ impl Space {
     /// The application's replicated, typed tables.
     pub const STATE: Space = Space(3);
 
-    /// The current rows of the application's replicated key space.
+    /// The current rows of the application's replicated, etcd-style key space.
     pub const KEYS: Space = Space(4);
     /// Replicated, not hashed: the key space's history in the order of its revisions.
     pub const REVISIONS: Space = Space(5);
-    /// Replicated, not hashed: the key space's history in the order of its keys, and texts that may differ by node.
+    /// Replicated, not hashed: the key space's history in key order, and message texts that may differ by node.
     pub const VERSIONS: Space = Space(6);
 
     /// Every space, in the order of its number.
@@ -135,7 +135,7 @@ impl Batch {
     }
 
     /// Deletes `from..to`; takes effect before every put of the same batch.
-    pub fn clear(&mut self, space: Space, from: impl Into<Vec<u8>>, to: impl Into<Vec<u8>>) {
+    pub fn delete_range(&mut self, space: Space, from: impl Into<Vec<u8>>, to: impl Into<Vec<u8>>) {
         self.range_deletes.push((space, from.into(), Some(to.into())));
     }
 
@@ -161,8 +161,8 @@ pub struct Txn<'a> {
     is_suspect: bool,
 }
 
-/// The memory that a write uses in a [`Txn`] on top of its bytes. It affects which commands of a batched entry are
-/// executed (see `ENTRY_WRITE_BYTES_MAX` in `roost-raft`), so changing it needs a new apply version.
+/// Memory overhead per write in a [`Txn`]. It affects which commands of a batched entry are executed (see
+/// `ENTRY_WRITE_BYTES_MAX` in `roost-raft`), so changing it needs a new apply version (cluster-wide feature version).
 const ROW_OVERHEAD: usize = 128;
 
 /// A point in a [`Txn`] to roll back to.
@@ -203,8 +203,7 @@ impl<'a> Txn<'a> {
         self.undo.push(((space, key), old));
     }
 
-    /// Returns the approximate memory that the writes take. It depends only on the writes, so it is the same on every
-    /// node.
+    /// Returns the approximate memory used by the writes. The result is the same on every node.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
@@ -265,7 +264,6 @@ impl<'a> Txn<'a> {
         result
     }
 
-    /// Returns the rows to write.
     pub fn into_rows(self) -> RowMap {
         self.rows
     }
@@ -345,7 +343,6 @@ impl MemTables {
         };
     }
 
-    /// Returns the number of rows in `space`.
     pub fn len(&self, space: Space) -> usize {
         self.rows.range(space, KeyRange::ALL).count()
     }

@@ -1,4 +1,4 @@
-//! The interface between an application and the host: a deterministic `apply`.
+//! The interface between an application and the Raft host that runs it: a deterministic `apply`.
 
 use std::io;
 
@@ -14,7 +14,7 @@ pub struct ApplyContext {
     pub term: u64,
     /// The leader that appended the entry.
     pub leader: NodeId,
-    /// The replicated apply version. It selects the behaviour of commands whose meaning has changed.
+    /// The cluster-wide feature version. It selects the behaviour of commands whose meaning has changed.
     pub apply_version: u32,
 }
 

@@ -1,4 +1,4 @@
-//! Reads the apply version from the host's replicated rows. Only the host writes them.
+//! Reads the apply version, the cluster-wide feature version, from the system rows that the Raft host writes.
 
 use std::io;
 

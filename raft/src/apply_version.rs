@@ -1,5 +1,5 @@
-//! The apply version that this process offers to its cluster: the newest one that its state machine supports. With the
-//! feature `failpoints`, a test can set `ROOST_OFFER_APPLY_VERSION` to offer an older one, as an older binary would.
+//! The newest apply version (cluster-wide feature version) that this process supports. With the feature `failpoints`, a
+//! test can set `ROOST_OFFER_APPLY_VERSION` to offer an older one, as an older binary would.
 
 use crate::machine::Machine;
 

@@ -23,8 +23,8 @@ const MEMBERSHIP: u8 = 3;
 const APP_BATCH: u8 = 4;
 const HEADER_BYTES: usize = 1 + 8 + 8 + 1;
 
-/// Encodes a log entry: version, term, index and tag. Commands add the fence term, the proposer and the payload. The
-/// payload's bytes are copied, never re-encoded.
+/// Encodes a log entry: version, term, index and tag. Commands add the term in which they were proposed, the proposer
+/// and the payload. The payload's bytes are copied, never re-encoded.
 pub fn encode_entry(entry: &LogEntry) -> io::Result<Vec<u8>> {
     let mut out = Vec::new();
     encode_entry_into(entry, &mut out)?;

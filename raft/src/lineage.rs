@@ -1,5 +1,6 @@
 //! Distinguishes a cluster from its copies. All restores of one backup with the same members share a cluster id, so the
-//! first leader also picks a random epoch. A restored or recovered cluster records its ancestors, so it can fence them.
+//! first leader also picks a random epoch. A restored cluster records its ancestors, so that their surviving nodes
+//! stop.
 
 use std::io;
 
@@ -9,7 +10,7 @@ use crate::codec;
 use crate::kv::{Batch, Read, Space, Txn};
 use crate::storage::marker::ClusterId;
 
-/// The first apply version in which clusters have a lineage.
+/// The first apply version (cluster-wide feature version) in which clusters have a lineage.
 pub const LINEAGE_SINCE: u32 = 11;
 /// How many ancestors are kept. Older clusters are assumed to be long gone.
 const ANCESTORS_MAX: usize = 16;
@@ -31,7 +32,7 @@ pub struct Ancestor {
 pub struct Lineage {
     /// A random number.
     pub epoch: u64,
-    /// Whether the cluster was restored or recovered. A trial restore sets this too, but has no ancestors.
+    /// Whether the cluster was restored or recovered. A trial restore, which supersedes no cluster, sets this too.
     pub is_restored: bool,
     /// The superseded clusters, starting with the direct parent.
     pub ancestors: Vec<Ancestor>,

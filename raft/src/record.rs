@@ -1,6 +1,6 @@
 //! Stable on-disk and wire formats for openraft's types, which may change with each openraft release. openraft's
 //! `serde` feature is off, so that serializing a type without a format here fails to compile. A format may change only
-//! with an apply version, because other builds run in the same cluster, and read this build's disk after a rollback.
+//! with a new apply version (cluster-wide feature version), because of mixed-version clusters and downgrades.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -24,12 +24,10 @@ pub trait StableFormat: Sized {
     fn from_record(record: Self::Record) -> io::Result<Self>;
 }
 
-/// Encodes a value's record with [`codec::encode`].
 pub fn encode<T: StableFormat>(value: &T) -> io::Result<Vec<u8>> {
     codec::encode(&value.to_record())
 }
 
-/// Decodes the output of [`encode`].
 pub fn decode<T: StableFormat>(bytes: &[u8]) -> io::Result<T> {
     T::from_record(codec::decode(bytes)?)
 }

@@ -22,6 +22,7 @@ use crate::storage::rocks::{RocksBudget, RocksEngine};
 use crate::storage::wal::WalSyncer;
 use crate::types::{Member, NodeId};
 
+/// The file that records how far the Raft log was synced, so that lost writes can be detected.
 const MARK_FILE: &str = "synced.mark";
 
 /// The state of a node after its last entry.

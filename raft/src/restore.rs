@@ -1,9 +1,9 @@
 //! Creates a node's data directory for a new cluster from a snapshot file, offline.
 //!
-//! Every node of the new cluster restores the same file with the same members and gets the same state. The result
-//! therefore contains nothing of this run or machine except the disk's incarnation. The cluster id is new, so that
-//! nodes of the old cluster, which may still run, are rejected. Log indexes, which are the events' revisions, skip
-//! ahead. A new revision therefore never equals one that the old cluster issued after the backup.
+//! Every node of the new cluster restores the same file with the same members and gets the same state. Only the disk's
+//! random id differs between them. The cluster id is new, so that nodes of the old cluster, which may still run, are
+//! rejected. Log indexes, which are the events' revisions, skip ahead. A new revision therefore never equals one that
+//! the old cluster issued after the backup.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, OpenOptions};
@@ -61,7 +61,7 @@ pub fn restore_survivor(
 }
 
 /// Whether `members` reuse a majority of the old voters' addresses. If not, the restore may be a trial on a spare
-/// machine, and must not fence the original cluster.
+/// machine, and must not make the original cluster's nodes stop as superseded.
 fn reuses_most_addresses(old: &SnapshotHeader, members: &BTreeMap<NodeId, Member>) -> bool {
     let voters: Vec<&Member> = old.membership.voter_ids().filter_map(|id| old.membership.get_node(&id)).collect();
     voters.iter().filter(|voter| members.values().any(|new| new.peer == voter.peer)).count() > voters.len() / 2

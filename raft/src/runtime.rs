@@ -9,7 +9,6 @@ use rand::rngs::SmallRng;
 
 use crate::random;
 
-/// openraft's own Tokio adapter, with election timeouts that a simulation can seed.
 #[derive(Debug)]
 pub struct RaftRuntime(TokioRuntime);
 

@@ -1,5 +1,5 @@
-//! The host's own replicated state: each node's disk, the apply version that all nodes support, and alarms. It is
-//! stored in `Space::SYSTEM`, included in snapshots and covered by the state hash.
+//! The Raft host's own replicated state: each node's disk id, the apply version (cluster-wide feature version), and
+//! alarms. It is stored in `Space::SYSTEM`, included in snapshots and covered by the state hash.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -51,7 +51,7 @@ pub struct Alarm {
 /// The cluster's record of a node, except its address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberRecord {
-    /// The disk that the node runs on. Another disk under this id is rejected.
+    /// The random id of the node's disk. Any other disk under this node id is rejected.
     pub incarnation: u64,
     /// The highest apply version that the node's binary can execute.
     pub apply_version: u32,
@@ -100,7 +100,7 @@ pub enum SystemCommand {
         node: NodeId,
         enrolment: Enrolment,
     },
-    /// Stores the lineage unless one exists. Requires apply version [`crate::lineage::LINEAGE_SINCE`].
+    /// Stores, once, what tells this cluster from restored copies of it. See [`crate::lineage::LINEAGE_SINCE`].
     RecordLineage(Lineage),
 }
 
@@ -144,7 +144,6 @@ fn alarm_key(alarm: Alarm) -> Vec<u8> {
     [ALARM_PREFIX, &[alarm.kind as u8], &alarm.node.to_be_bytes()].concat()
 }
 
-/// Returns the cluster's record of `node`.
 pub fn member_record(read: &dyn Read, node: NodeId) -> io::Result<Option<MemberRecord>> {
     read.get(Space::SYSTEM, &node_key(node))?.map(|bytes| codec::decode(&bytes)).transpose()
 }
@@ -181,7 +180,6 @@ pub(crate) fn delete_nodes(txn: &mut Txn<'_>) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns every raised alarm.
 pub fn alarms(read: &dyn Read) -> io::Result<Vec<Alarm>> {
     let mut alarms = Vec::new();
     read.scan_prefix(Space::SYSTEM, ALARM_PREFIX, &mut |_, value| {
@@ -191,7 +189,6 @@ pub fn alarms(read: &dyn Read) -> io::Result<Vec<Alarm>> {
     Ok(alarms)
 }
 
-/// Executes one system command.
 pub fn apply(command: &SystemCommand, txn: &mut Txn<'_>) -> io::Result<SystemReply> {
     match command {
         SystemCommand::Announce { node, incarnation, apply_version } => {
@@ -278,14 +275,13 @@ mod tests {
 
     #[test]
     fn a_cluster_knows_whether_it_began_with_a_version_or_was_upgraded_to_it() {
-        for (raises, is_founded) in
-            [(&[][..], true), (&[10], true), (&[10, 11], true), (&[9], false), (&[9, 10], false)]
+        for (raises, expected) in [(&[][..], true), (&[10], true), (&[10, 11], true), (&[9], false), (&[9, 10], false)]
         {
             let mut tables = MemTables::default();
             for version in raises {
                 run(&mut tables, SystemCommand::RaiseApplyVersion { version: *version });
             }
-            assert_eq!(is_created_since(&tables, 10).unwrap(), is_founded, "{raises:?}");
+            assert_eq!(is_created_since(&tables, 10).unwrap(), expected, "{raises:?}");
         }
     }
 

@@ -30,13 +30,13 @@ pub async fn publish_addresses(node: Arc<dyn AdminNode>, peers: Arc<Peers>, loca
         if let (Some(status), Some(stored)) = (status, stored) {
             if stored == local {
                 if last_log.is_some() {
-                    tracing::info!(addresses = %format_addrs(&local), "the cluster has recorded this node's new addresses");
+                    tracing::info!(addresses = %describe(&local), "the cluster has recorded this node's new addresses");
                 }
                 return;
             }
             if last_log.is_none() {
                 tracing::warn!(
-                    known = %format_addrs(&stored), configured = %format_addrs(&local),
+                    known = %describe(&stored), configured = %describe(&local),
                     "this node has moved: its configured addresses are new to the cluster; reporting them to the leader"
                 );
                 last_log = Some((String::new(), Instant::now()));
@@ -45,7 +45,7 @@ pub async fn publish_addresses(node: Arc<dyn AdminNode>, peers: Arc<Peers>, loca
                 && last_log.as_ref().is_none_or(|(last, at)| *last != reason || at.elapsed() > LOG_REPEAT_INTERVAL)
             {
                 tracing::error!(
-                    known = %format_addrs(&stored), configured = %format_addrs(&local), reason,
+                    known = %describe(&stored), configured = %describe(&local), reason,
                     "the leader rejects the new addresses, so others still use the old ones; correct advertise or \
                      cluster.initial_members on this node"
                 );
@@ -56,7 +56,7 @@ pub async fn publish_addresses(node: Arc<dyn AdminNode>, peers: Arc<Peers>, loca
     }
 }
 
-fn format_addrs(address: &Address) -> String {
+fn describe(address: &Address) -> String {
     format!("client {}, internal {}, peer {}", address.client, address.internal, address.peer)
 }
 

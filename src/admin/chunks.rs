@@ -12,7 +12,7 @@ use super::AdminError;
 use crate::limits;
 use std::time::Duration;
 
-/// The stream is aborted if its reader accepts nothing for this long, so that the pinned view is released.
+/// The stream is aborted if its reader accepts nothing for this long, which releases the storage snapshot.
 const READER_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A writer that splits its input into chunks, and sends each chunk as one message.

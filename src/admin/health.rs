@@ -13,8 +13,8 @@ use super::status::{find_leader, is_voter};
 
 /// A member that lags further than this is reported. Under typical load, this is more than one second of entries.
 const HEALTHY_LAG_ENTRIES_MAX: u64 = 10_000;
-/// A tenth of the shortest default election timeout. Slower syncs make leases and elections unreliable.
-const HEALTHY_WAL_SYNC_US_MAX: u64 = 30_000;
+/// A tenth of the shortest default election timeout. Slower Raft log syncs make leases and elections unreliable.
+const HEALTHY_SYNC_US_MAX: u64 = 30_000;
 const CPU_STARVED_PERCENT: u32 = 90;
 
 /// A problem with the cluster's members. Its `Display` text becomes a reason in the health response.
@@ -30,6 +30,7 @@ pub enum MemberFinding {
     },
     /// A CORRUPT alarm, or an unknown alarm raised by a newer version.
     FatalAlarm(Alarm),
+    /// The voters with free disk space are not a majority. `LowSpace` is the alarm of a single member.
     OutOfSpace,
     LowSpace(Alarm),
     Unresponsive {
@@ -121,7 +122,6 @@ impl fmt::Display for MemberFinding {
     }
 }
 
-/// Evaluates the cluster's health from a `ClusterStatus` response.
 pub fn evaluate(cluster: &ClusterStatusResponse) -> HealthResponse {
     let (findings, voters) = (member_findings(cluster), voters(cluster));
     let reachable = voters.iter().filter(|report| report.status.is_some()).count();
@@ -253,7 +253,7 @@ fn check_member(report: &MemberReport, leader: Option<&NodeStatus>) -> Vec<Membe
 /// Attributes slow syncs to the disk or to the CPU: a thread that is starved of CPU also returns late from a sync.
 fn check_sync_latency(node: u64, status: &NodeStatus) -> Option<MemberFinding> {
     let vitals = status.vitals.clone().unwrap_or_default();
-    let max_us = vitals.sync_limit_us.max(HEALTHY_WAL_SYNC_US_MAX);
+    let max_us = vitals.sync_limit_us.max(HEALTHY_SYNC_US_MAX);
     if status.wal_sync_p99_us <= max_us {
         return None;
     }

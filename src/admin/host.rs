@@ -23,7 +23,6 @@ use super::vitals::VitalsSource;
 use super::{AdminError, invariant};
 use crate::limits;
 
-/// The local node, backed by the Raft host.
 pub struct HostNode<M: Machine> {
     host: Arc<Host<M>>,
     oracle: Arc<TsoAllocator>,
@@ -44,11 +43,12 @@ impl<M: Machine> HostNode<M> {
         HostNode { host, oracle, proposer, advertised, vitals }
     }
 
+    /// Clears the alarm of a command that was rolled back because it broke a state machine invariant.
     async fn disarm_invariant(&self, command: String) -> Result<(), AdminError> {
         let term = self.host.leadership().borrow().term;
-        let verified =
-            tokio::time::timeout(limits::CLOCK_SETTLE_TIMEOUT, self.proposer.wait_clock_verified(term)).await;
-        verified.map_err(|_| AdminError::NotLeader("this node has only just begun to lead".into()))?;
+        // A new leader may propose only after it has checked that its wall clock has not jumped ahead.
+        let ready = tokio::time::timeout(limits::CLOCK_VERIFY_TIMEOUT, self.proposer.wait_clock_verified(term)).await;
+        ready.map_err(|_| AdminError::NotLeader("this node has only just begun to lead".into()))?;
         let result = self.proposer.propose_internal(term, Command::Disarm(DisarmAlarm { command })).await;
         result.map(drop).map_err(|error| AdminError::Failed(error.to_string()))
     }
@@ -300,8 +300,8 @@ mod tests {
         hash.add(Space::STATE, b"key", b"value");
         let bytes = hash_bytes(&hash);
         assert_eq!(bytes.len(), 32);
-        let shown: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-        assert_eq!(shown, hash.to_string());
+        let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+        assert_eq!(hex, hash.to_string());
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Exposes broken-invariant alarms to operators, through the admin API and as a metric.
+//! Exposes the alarms of commands that broke a state machine invariant, through the admin API and as a metric.
 
 use std::io;
 

@@ -51,8 +51,7 @@ pub async fn add(
     }
 }
 
-/// Adds the node at a peer address. Only a node that has an id reports its status, so any other node is invited to
-/// join.
+/// Adds the node at a peer address. A node without an id yet answers no status request, so it is invited to join.
 async fn add_by_address(
     node: &dyn AdminNode,
     client: &dyn MemberClient,

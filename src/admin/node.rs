@@ -25,7 +25,7 @@ pub trait AdminNode: Send + Sync + 'static {
     /// Returns the approximate size of the replicated tables on this node, in bytes.
     fn stored_bytes(&self) -> u64;
 
-    /// Returns the hashes at recent applied indexes, newest first, without the one in `status`.
+    /// Returns the state hashes at recent applied indexes, newest first, except the current hash in `status`.
     fn recent_hashes(&self) -> Vec<HashPoint>;
 
     /// Gives an empty node its first membership and returns the cluster's id.
@@ -36,7 +36,6 @@ pub trait AdminNode: Send + Sync + 'static {
     /// Admits a node that was started with `cluster.join` and waits at this peer address. It is promoted automatically.
     async fn invite(&self, peer: &str) -> Result<(), AdminError>;
 
-    /// Records the new addresses of a member.
     async fn move_member(&self, id: u64, address: Address) -> Result<u64, AdminError>;
 
     /// Promotes a learner to a voter. Here and in `swap` and `remove`, `force` applies the change even if the reachable

@@ -13,7 +13,6 @@ use super::status::{find_member, is_voter};
 use super::{AdminError, AdminNode, MemberClient};
 use crate::limits;
 
-/// The next step for the current membership.
 #[derive(Debug, PartialEq, Eq)]
 enum Step {
     Add,
@@ -79,8 +78,7 @@ fn next_step(status: &NodeStatus, old: u64, new: u64, address: &Address) -> Resu
             return Err(AdminError::NotFound(format!("neither {old} nor {new} is a member")));
         };
         ensure_voter(old_member)?;
-        // The new node may use the address of the old one. Calls name their target, so neither receives calls for the
-        // other.
+        // The new node may reuse the old node's address, because each peer RPC carries its target's id.
         return ensure_address_unused(status, address, Some(old)).map(|()| Step::Add);
     };
     if new_member.address.as_ref() != Some(address) {
@@ -134,11 +132,11 @@ fn build_progress(step: &Step, status: &NodeStatus, old: u64, new: u64) -> Membe
 async fn explain_wait(
     progress: &mut MemberReplaceProgress,
     client: &dyn MemberClient,
-    at: &Address,
+    address: &Address,
     new: u64,
     cluster: &str,
 ) {
-    let peer = &at.peer;
+    let peer = &address.peer;
     let reason = match client.status(MemberAddress::Peer(peer)).await {
         Ok(remote) if remote.node_id != new => format!("{peer}: node {} answers there", remote.node_id),
         Ok(remote) if !["", cluster].contains(&remote.cluster_id.as_str()) => "it belongs to another cluster".into(),
@@ -188,16 +186,16 @@ mod tests {
     #[test]
     fn each_membership_has_its_next_step() {
         use Role::{Learner, Voter};
-        let one = (1, Voter, Some(0));
-        assert_eq!(step(&[one, (3, Voter, None)]), Ok(Step::Add));
-        assert_eq!(step(&[one, (3, Voter, None), (4, Learner, None)]), Ok(Step::Wait));
-        assert_eq!(step(&[one, (3, Voter, None), (4, Learner, Some(9999))]), Ok(Step::Wait));
-        assert_eq!(step(&[one, (3, Voter, None), (4, Learner, Some(3))]), Ok(Step::Swap));
-        assert_eq!(step(&[one, (3, Learner, None), (4, Voter, Some(3))]), Ok(Step::Remove));
-        assert_eq!(step(&[one, (4, Voter, Some(3))]), Ok(Step::Done));
-        assert_eq!(step(&[one, (4, Learner, Some(3))]), Ok(Step::Promote));
-        assert!(matches!(step(&[one]), Err(AdminError::NotFound(_))));
-        assert!(matches!(step(&[one, (3, Learner, None)]), Err(AdminError::Invalid(_))));
+        let leader = (1, Voter, Some(0));
+        assert_eq!(step(&[leader, (3, Voter, None)]), Ok(Step::Add));
+        assert_eq!(step(&[leader, (3, Voter, None), (4, Learner, None)]), Ok(Step::Wait));
+        assert_eq!(step(&[leader, (3, Voter, None), (4, Learner, Some(9999))]), Ok(Step::Wait));
+        assert_eq!(step(&[leader, (3, Voter, None), (4, Learner, Some(3))]), Ok(Step::Swap));
+        assert_eq!(step(&[leader, (3, Learner, None), (4, Voter, Some(3))]), Ok(Step::Remove));
+        assert_eq!(step(&[leader, (4, Voter, Some(3))]), Ok(Step::Done));
+        assert_eq!(step(&[leader, (4, Learner, Some(3))]), Ok(Step::Promote));
+        assert!(matches!(step(&[leader]), Err(AdminError::NotFound(_))));
+        assert!(matches!(step(&[leader, (3, Learner, None)]), Err(AdminError::Invalid(_))));
     }
 
     #[test]

@@ -22,7 +22,6 @@ const LOG_TAILS_MAX: usize = 16;
 type RpcResult<T> = Result<Response<T>, Status>;
 type Stream<T> = ReceiverStream<Result<T, Status>>;
 
-/// The admin API of one node.
 #[derive(Clone)]
 pub struct AdminService {
     node: Arc<dyn AdminNode>,
@@ -44,14 +43,12 @@ impl AdminService {
         }
     }
 
-    /// Returns the service for a tonic router, with its limits.
     pub fn into_server(self) -> AdminServer<Self> {
         AdminServer::new(self)
             .max_decoding_message_size(limits::ADMIN_MESSAGE_BYTES_MAX)
             .max_encoding_message_size(limits::ADMIN_MESSAGE_BYTES_MAX)
     }
 
-    /// Collects the status of every member.
     pub async fn collect_status(&self) -> Result<ClusterStatusResponse, AdminError> {
         status::cluster_status(self.node.as_ref(), self.client.as_ref()).await
     }

@@ -1,4 +1,4 @@
-//! Collects a node's health indicators other than its Raft status. The problems that `roostctl` lists derive from them.
+//! Collects a node's vitals: its health indicators beyond the Raft status, from which `roostctl` derives problems.
 
 use std::fs;
 use std::sync::Arc;
@@ -9,7 +9,6 @@ use roost_core::inspect::readiness::NodeHealth;
 use roost_core::pb::admin;
 use roost_core::tls::TlsLinks;
 
-/// Reads the vitals of this process.
 pub struct VitalsSource {
     pub config: LiveConfig,
     pub tls: TlsLinks,
@@ -17,6 +16,7 @@ pub struct VitalsSource {
 }
 
 impl VitalsSource {
+    /// `unreached` lists the members that do not respond to this node's peer RPCs.
     pub(super) fn read(&self, recent_elections: usize, unreached: Vec<u64>) -> admin::Vitals {
         let config = self.config.get();
         let (certificate, expiry_s) = self.tls.earliest_expiry().unwrap_or_default();

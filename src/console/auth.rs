@@ -1,4 +1,4 @@
-//! Authenticates console users. Anyone who may use `roostctl` may use the console, with the same permissions.
+//! Authenticates console users by an operator (administrator) account or the cluster secret, just as for `roostctl`.
 
 use std::convert::Infallible;
 use std::sync::LazyLock;
@@ -26,7 +26,7 @@ use super::{ConsoleDeps, origin};
 
 /// The name in the audit log for a user who is not logged in as an operator.
 const ANONYMOUS_USER: &str = "console";
-/// Signs tokens if the cluster has no secret. The password hash alone is not enough, because every backup contains it.
+/// Replaces a missing cluster secret in signing keys. A password hash alone is not secret: every backup contains it.
 static FALLBACK_SECRET: LazyLock<String> = LazyLock::new(|| rand::random::<u128>().to_string());
 
 #[derive(Deserialize)]
@@ -56,7 +56,7 @@ impl ConsoleDeps {
                 let token = format!("{operator}:{password}").into_bytes();
                 let credential = Credential { user: operator, password: password.into_bytes(), token };
                 let result = self.operators.log_in(&credential, peer.remote_addr()).await;
-                (credential.user, result.map(|operator| self.key(operator.password_hash())))
+                (credential.user, result.map(|operator| self.token_key(operator.password_hash())))
             }
             LoginBody::Secret { secret } => (String::new(), self.key_for_secret(secret.trim())),
         };
@@ -92,11 +92,11 @@ impl ConsoleDeps {
     async fn verify_token(&self, token: &str, connection: TcpConnectInfo) -> Result<Option<ConsoleUser>, Status> {
         let (Some(token), now) = (LoginToken::parse(token), SystemTime::now()) else { return Ok(None) };
         if token.operator.is_empty() {
-            let is_valid = token.is_valid(&self.key(""), now);
+            let is_valid = token.is_valid(&self.token_key(""), now);
             return Ok(is_valid.then_some(ConsoleUser { connection, proof: AuthProof::Secret, operator: None }));
         }
         let account = self.operators.find(&token.operator).await?;
-        let operator = account.filter(|operator| token.is_valid(&self.key(operator.password_hash()), now));
+        let operator = account.filter(|operator| token.is_valid(&self.token_key(operator.password_hash()), now));
         Ok(operator.map(|account| ConsoleUser {
             connection,
             proof: AuthProof::Password,
@@ -107,11 +107,11 @@ impl ConsoleDeps {
     /// Accepts only the primary (first) secret. A token issued for a secret that is being rotated out would outlive it.
     fn key_for_secret(&self, secret: &str) -> Result<SigningKey, Status> {
         let key = SigningKey::derive(&secret_proof(secret), "");
-        let is_primary = key == self.key("");
+        let is_primary = key == self.token_key("");
         is_primary.then_some(key).ok_or_else(|| Status::unauthenticated("the cluster's secret is wrong"))
     }
 
-    fn key(&self, password_hash: &str) -> SigningKey {
+    fn token_key(&self, password_hash: &str) -> SigningKey {
         SigningKey::derive(
             &self.secret.as_ref().map_or_else(|| FALLBACK_SECRET.clone(), SharedSecret::token),
             password_hash,

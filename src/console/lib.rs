@@ -60,19 +60,19 @@ pub struct ConsoleDeps {
     pub operators: Arc<OperatorGuard>,
     /// The cluster secret, if one is configured.
     pub secret: Option<SharedSecret>,
-    /// Whether `roostctl` needs no login on this machine.
+    /// Whether clients on this machine need no login, because the internal listener requires no secret either.
     pub is_open_on_loopback: bool,
     pub on_denied: DenialHook,
 }
 
 pub struct Console {
-    node: ConsoleDeps,
+    deps: ConsoleDeps,
     permits: Arc<Semaphore>,
 }
 
 impl Console {
-    pub fn new(node: ConsoleDeps) -> Self {
-        Console { node, permits: Arc::new(Semaphore::new(COMMANDS_MAX)) }
+    pub fn new(deps: ConsoleDeps) -> Self {
+        Console { deps, permits: Arc::new(Semaphore::new(COMMANDS_MAX)) }
     }
 
     /// Handles a request whose path starts with [`PATH`].
@@ -80,14 +80,14 @@ impl Console {
         let (request, body) = request.into_parts();
         let path = request.uri.path().strip_prefix(PATH).unwrap_or_default();
         let result = match (&request.method, path.strip_prefix("/api/")) {
-            (&Method::POST, Some(endpoint)) => self.endpoint(endpoint, &request, body, connection).await,
+            (&Method::POST, Some(endpoint)) => self.handle_api(endpoint, &request, body, connection).await,
             (&Method::GET | &Method::HEAD, None) => files::serve(path, &request.headers),
             _ => Err(HttpError::new(StatusCode::METHOD_NOT_ALLOWED, "files take GET, and the API takes POST")),
         };
         reply::with_security_headers(result.unwrap_or_else(HttpError::into_response))
     }
 
-    async fn endpoint(
+    async fn handle_api(
         &self,
         name: &str,
         request: &Parts,
@@ -95,16 +95,16 @@ impl Console {
         connection: TcpConnectInfo,
     ) -> Result<Response<Body>, HttpError> {
         if let Err(reason) = origin::check(&request.headers) {
-            (self.node.on_denied)("", connection.remote_addr(), request.uri.path(), &Status::permission_denied(reason));
+            (self.deps.on_denied)("", connection.remote_addr(), request.uri.path(), &Status::permission_denied(reason));
             return Err(HttpError::new(StatusCode::FORBIDDEN, reason));
         }
         let text = match name {
             "login" => {
-                json!({ "token": self.node.log_in(read_json(body).await?, request, &connection).await? }).to_string()
+                json!({ "token": self.deps.log_in(read_json(body).await?, request, &connection).await? }).to_string()
             }
-            "visitor" => self.user_json(&self.node.authenticate(request, connection).await?),
+            "visitor" => self.user_json(&self.deps.authenticate(request, connection).await?),
             "run" => {
-                let user = self.node.authenticate(request, connection).await?;
+                let user = self.deps.authenticate(request, connection).await?;
                 outcome_json(&self.run(read_json(body).await?, user).await?)
             }
             _ => return Err(HttpError::new(StatusCode::NOT_FOUND, "the console has no such call")),
@@ -114,13 +114,13 @@ impl Console {
 
     fn user_json(&self, user: &ConsoleUser) -> String {
         let (name, role) = (user.name(), user.role().name());
-        json!({ "name": name, "role": role, "node": self.node.id, "version": env!("CARGO_PKG_VERSION") }).to_string()
+        json!({ "name": name, "role": role, "node": self.deps.id, "version": env!("CARGO_PKG_VERSION") }).to_string()
     }
 
     async fn run(&self, line: CommandLine, user: ConsoleUser) -> Result<CommandOutput, HttpError> {
         let busy = |_| HttpError::new(StatusCode::TOO_MANY_REQUESTS, "too many commands are running on this node");
         let permit = self.permits.clone().try_acquire_owned().map_err(busy)?;
-        let (node, services) = (format!("node {}", self.node.id), user.services(self.node.internal.clone()));
+        let (node, services) = (format!("node {}", self.deps.id), user.services(self.deps.internal.clone()));
         let task = tokio::task::spawn_blocking(move || {
             let _permit = permit;
             embedded::run(&line, &node, services, &Handle::current())

@@ -44,7 +44,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_marked_request_of_the_same_origin_passes() {
+    fn only_same_origin_requests_with_the_csrf_header_pass() {
         assert!(check(&headers(&[(CSRF_HEADER, "1")])).is_ok());
         assert!(check(&headers(&[(CSRF_HEADER, "1"), ("sec-fetch-site", "same-origin")])).is_ok());
         assert!(check(&headers(&[(CSRF_HEADER, "1"), ("sec-fetch-site", "same-site")])).is_err(), "another port");
@@ -59,8 +59,8 @@ mod tests {
         for host in ["rebound.example:9091", "127.0.0.1.example", "localhost.example", "10.0.0.7", ""] {
             assert!(!is_loopback(&headers(&[("host", host)])), "{host}");
         }
-        for of_proxy in [("origin", "https://roost.example"), ("origin", "null"), ("x-forwarded-for", "10.0.0.7")] {
-            assert!(!is_loopback(&headers(&[("host", "127.0.0.1:9091"), of_proxy])), "{of_proxy:?}");
+        for proxied in [("origin", "https://roost.example"), ("origin", "null"), ("x-forwarded-for", "10.0.0.7")] {
+            assert!(!is_loopback(&headers(&[("host", "127.0.0.1:9091"), proxied])), "{proxied:?}");
         }
     }
 }

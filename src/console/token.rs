@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_ends_with_its_time_its_password_and_the_secret() {
+    fn expiry_or_a_new_password_or_secret_invalidates_a_token() {
         let (key, now) = (SigningKey::derive("secret", "hash"), SystemTime::now());
         let token = LoginToken::parse(&LoginToken::issue("ol.ga", &key, now)).unwrap();
         assert_eq!(token.operator, "ol.ga");
@@ -75,9 +75,9 @@ mod tests {
     fn no_changed_character_gives_another_valid_token() {
         let (key, now) = (SigningKey::derive("secret", "hash"), SystemTime::now());
         let text = LoginToken::issue("vera", &key, now);
-        for (at, _) in text.char_indices() {
-            for other in ["", "9", "Z", ".", "é"].into_iter().filter(|other| *other != &text[at..=at]) {
-                let changed = format!("{}{other}{}", &text[..at], &text[at + 1..]);
+        for (pos, _) in text.char_indices() {
+            for other in ["", "9", "Z", ".", "é"].into_iter().filter(|other| *other != &text[pos..=pos]) {
+                let changed = format!("{}{other}{}", &text[..pos], &text[pos + 1..]);
                 assert!(!LoginToken::parse(&changed).is_some_and(|token| token.is_valid(&key, now)), "{changed}");
             }
         }

@@ -44,10 +44,10 @@ pub struct NodeServices {
     /// The loads that the leader collects for quotas.
     pub node_loads: Arc<NodeLoads>,
     pub proxies: Arc<ProxyRegistry>,
+    /// Milvus processes that call with the wrong cluster name or root path.
     pub strays: Arc<StrayCallers>,
     pub security: Arc<SecurityConfig>,
     pub strictness: Arc<StrictMode>,
-    /// Hashes new passwords.
     pub hasher: PasswordHasher,
     pub accounts: Arc<RbacManager>,
     pub policy: Arc<PolicyCache>,

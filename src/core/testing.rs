@@ -37,7 +37,7 @@ pub struct SoloRaftNode {
     pub outdated: AtomicBool,
     /// Number of proposals that were rejected because of `outdated`.
     pub rejected_count: AtomicU64,
-    /// The apply version of the oldest member. Newer commands are rejected.
+    /// The apply version (feature version) of the oldest member. Commands that need a newer one are rejected.
     pub apply_version_max: AtomicU32,
     /// While set, this node has been deposed without knowing it. The value counts the leadership checks that failed.
     pub deposed: Mutex<Option<u64>>,

@@ -97,29 +97,28 @@ fn print_done(ctx: &Context, name: &str, done: &'static str) -> Result<(), CtlEr
 async fn list(ctx: &Context, db_name: String, collection_name: String) -> Result<(), CtlError> {
     let session = ctx.dialer.any_node().await?;
     let request = ListAliasesRequest { db_name, collection_name, ..Default::default() };
-    let aliases =
-        session.call_rootcoord(request, async |mut client, req| client.list_aliases(req).await).await?.aliases;
+    let aliases = session.call_root(request, async |mut client, req| client.list_aliases(req).await).await?.aliases;
     ctx.output.print(&Aliases { aliases })
 }
 
 async fn describe(ctx: &Context, db_name: String, alias: String) -> Result<(), CtlError> {
     let session = ctx.dialer.any_node().await?;
     let request = DescribeAliasRequest { db_name, alias, ..Default::default() };
-    let response = session.call_rootcoord(request, async |mut client, req| client.describe_alias(req).await).await?;
+    let response = session.call_root(request, async |mut client, req| client.describe_alias(req).await).await?;
     ctx.output.print(&Alias { alias: response.alias, database: response.db_name, collection: response.collection })
 }
 
 async fn create(ctx: &Context, db_name: String, collection_name: String, alias: &str) -> Result<(), CtlError> {
     let session = ctx.dialer.with_leader().await?;
     let request = CreateAliasRequest { db_name, collection_name, alias: alias.to_owned(), ..Default::default() };
-    session.call_rootcoord(request, async |mut client, req| client.create_alias(req).await).await?;
+    session.call_root(request, async |mut client, req| client.create_alias(req).await).await?;
     print_done(ctx, alias, "created")
 }
 
 async fn alter(ctx: &Context, db_name: String, collection_name: String, alias: &str) -> Result<(), CtlError> {
     let session = ctx.dialer.with_leader().await?;
     let request = AlterAliasRequest { db_name, collection_name, alias: alias.to_owned(), ..Default::default() };
-    session.call_rootcoord(request, async |mut client, req| client.alter_alias(req).await).await?;
+    session.call_root(request, async |mut client, req| client.alter_alias(req).await).await?;
     print_done(ctx, alias, "altered")
 }
 
@@ -127,7 +126,7 @@ async fn drop(ctx: &Context, db_name: String, alias: &str) -> Result<(), CtlErro
     confirm(ctx.yes, &format!("Drop alias {alias} of database {db_name}?"))?;
     let session = ctx.dialer.with_leader().await?;
     let request = DropAliasRequest { db_name, alias: alias.to_owned(), ..Default::default() };
-    session.call_rootcoord(request, async |mut client, req| client.drop_alias(req).await).await?;
+    session.call_root(request, async |mut client, req| client.drop_alias(req).await).await?;
     print_done(ctx, alias, "dropped")
 }
 

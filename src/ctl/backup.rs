@@ -155,6 +155,7 @@ async fn list_backups(ctx: &Context) -> Result<ListBackupsResponse, CtlError> {
     call_with_retry(ctx, ListBackupsRequest {}, async |mut client, req| client.list_backups(req).await).await
 }
 
+/// Starts a backup and polls for it. A backup's name holds a per-cluster tag (`series`) and a sequence number.
 async fn backup_now(ctx: &Context) -> Result<BackupView, CtlError> {
     let request = StartBackupRequest {};
     let min_number =
@@ -169,6 +170,7 @@ async fn backup_now(ctx: &Context) -> Result<BackupView, CtlError> {
         if state.failed_number >= min_number && !state.failure.is_empty() {
             return Err(to_error(format!("the backup has failed: {}", state.failure)));
         }
+        // `wanted` is the backup number that an operator waits for, or 0 once no request is pending.
         if state.wanted == 0 {
             return Err(to_error("the backup was removed at once".to_owned()));
         }
@@ -176,6 +178,7 @@ async fn backup_now(ctx: &Context) -> Result<BackupView, CtlError> {
     }
 }
 
+/// Polls until the verification ends. The random `ticket` makes all polls refer to the same verification.
 async fn verify_on_leader(ctx: &Context, name: Option<String>) -> Result<Verification, CtlError> {
     let request = VerifyBackupRequest { name: name.unwrap_or_default(), ticket: random() };
     loop {

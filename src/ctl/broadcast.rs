@@ -85,7 +85,9 @@ struct BroadcastView {
     id: i64,
     r#type: String,
     state: String,
+    // Whether a leader may already have appended the message to the WAL.
     begun: bool,
+    // Whether the broadcast stems from a catalog change rather than from an RPC caller.
     own: bool,
     channels: u32,
     acked: u32,
@@ -96,19 +98,19 @@ struct BroadcastView {
 }
 
 impl From<Broadcast> for BroadcastView {
-    fn from(row: Broadcast) -> Self {
+    fn from(proto: Broadcast) -> Self {
         BroadcastView {
-            id: row.id,
-            r#type: row.r#type,
-            state: row.state,
-            begun: row.begun,
-            own: row.own,
-            channels: row.channels,
-            acked: row.acked,
-            waits_for: Some(row.waits_for).filter(|id| *id != 0),
-            bytes: row.bytes,
-            created_ms: row.created_ms,
-            finished_ms: Some(row.finished_ms).filter(|ms| *ms != 0),
+            id: proto.id,
+            r#type: proto.r#type,
+            state: proto.state,
+            begun: proto.begun,
+            own: proto.own,
+            channels: proto.channels,
+            acked: proto.acked,
+            waits_for: Some(proto.waits_for).filter(|id| *id != 0),
+            bytes: proto.bytes,
+            created_ms: proto.created_ms,
+            finished_ms: Some(proto.finished_ms).filter(|ms| *ms != 0),
         }
     }
 }

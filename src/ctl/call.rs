@@ -91,6 +91,7 @@ struct UserStats {
     counts: Counts,
 }
 
+/// Calls by outcome. `refused`: invalid or conflicting; `denied`: not authorized; `retry`: may succeed later.
 #[derive(Debug, Serialize)]
 struct Counts {
     calls: u64,
@@ -113,9 +114,9 @@ impl Counts {
     fn new(tally: Option<Tally>, series: Vec<u64>) -> Self {
         let tally = tally.unwrap_or_default();
         let failures = count_failures(&tally);
-        let Tally { ok, refused, denied: err, retry, error, p50_ms, p99_ms, last_error, .. } = tally;
+        let Tally { ok, refused, denied, retry, error, p50_ms, p99_ms, last_error, .. } = tally;
         let last_error = (failures > 0).then_some(last_error);
-        Counts { calls: ok + failures, ok, refused, denied: err, retry, error, p50_ms, p99_ms, last_error, series }
+        Counts { calls: ok + failures, ok, refused, denied, retry, error, p50_ms, p99_ms, last_error, series }
     }
 
     fn row(&self, name: String) -> Vec<String> {
@@ -135,20 +136,19 @@ impl From<ListCallsResponse> for CallStats {
             p50_ms: steps.iter().map(|step| step.p50_ms).collect(),
             p99_ms: steps.iter().map(|step| step.p99_ms).collect(),
         };
-        let method_stats = |Group { name, service, tally, series }| MethodStats {
+        let method = |Group { name, service, tally, series }| MethodStats {
             method: name,
             service,
             counts: Counts::new(tally, series),
         };
-        let user_stats =
-            |Group { name, tally, series, .. }| UserStats { user: name, counts: Counts::new(tally, series) };
-        let methods = methods.into_iter().map(method_stats).collect();
-        let users = users.into_iter().map(user_stats).collect();
+        let user = |Group { name, tally, series, .. }| UserStats { user: name, counts: Counts::new(tally, series) };
+        let methods = methods.into_iter().map(method).collect();
+        let users = users.into_iter().map(user).collect();
         CallStats { step_ms, end_ms, nodes, missing, in_flight, series, methods, users, slow }
     }
 }
 
-fn format_user(name: &str) -> String {
+fn user_cell(name: &str) -> String {
     or_dash((!name.is_empty()).then(|| one_line(name)))
 }
 
@@ -160,7 +160,7 @@ fn slow_row(call: &SlowCall) -> Vec<String> {
         call.method.clone(),
         format_time(call.time_ms),
         node,
-        format_user(&call.user),
+        user_cell(&call.user),
         call.outcome.clone(),
         took,
         phases,
@@ -183,10 +183,7 @@ impl Report for CallStats {
                 stats.counts.row(format!("{service}/{}", stats.method))
             });
             parts.push(table(&header("METHOD"), methods));
-            parts.push(table(
-                &header("USER"),
-                self.users.iter().map(|stats| stats.counts.row(format_user(&stats.user))),
-            ));
+            parts.push(table(&header("USER"), self.users.iter().map(|stats| stats.counts.row(user_cell(&stats.user)))));
         }
         if !self.slow.is_empty() {
             parts.push(table(&SLOW_HEADER, self.slow.iter().take(SLOW_CALLS_MAX).map(slow_row)));

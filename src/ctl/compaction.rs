@@ -1,4 +1,5 @@
-//! `roostctl compaction list|show|run`: inspects compactions and starts manual ones.
+//! `roostctl compaction list|show|run`: inspects and starts compactions. A manual request consists of `parts`, which
+//! are individual compactions.
 
 use clap::Subcommand;
 use serde::Serialize;
@@ -171,9 +172,9 @@ mod tests {
         let part = Compaction { id: 8, kind: "merge".into(), partition_id: 5, node: 3, ..request.clone() };
         let response =
             DescribeCompactionResponse { compaction: Some(request), parts: vec![part], ..Default::default() };
-        let people = CompactionDetails::from(response).table();
-        assert!(people.contains("replaces:     1 2\nnew segments: -"), "{people}");
-        assert!(people.ends_with("8   merge  running  0           5          3     0        2        0"), "{people}");
+        let text = CompactionDetails::from(response).table();
+        assert!(text.contains("replaces:     1 2\nnew segments: -"), "{text}");
+        assert!(text.ends_with("8   merge  running  0           5          3     0        2        0"), "{text}");
     }
 
     #[test]
@@ -184,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn the_json_has_the_released_form() {
+    fn the_json_format_is_stable() {
         let list = ListCompactionsResponse { compactions: vec![Compaction::default()], next: String::new() };
         let expected = concat!(
             r#"{"compactions":[{"id":0,"kind":null,"state":"","collection_id":0,"partition_id":null,"#,

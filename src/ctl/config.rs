@@ -114,7 +114,7 @@ async fn show(ctx: &Context, pattern: Option<&str>, changed: bool, node: Option<
         return Err(CtlError::Failed(format!("node {}: {reason}", node.unwrap_or(0))));
     };
     if let Some(pattern) = pattern {
-        member.settings.retain(|setting| matches(pattern, &setting.key));
+        member.settings.retain(|setting| key_matches(pattern, &setting.key));
         if member.settings.is_empty() {
             return Err(CtlError::Failed(format!("no setting matches {}", one_line(pattern))));
         }
@@ -140,7 +140,7 @@ pub fn display_name(key: &str) -> &str {
     spellings.find(|spelling| normalize(spelling) == name).map_or(name, |spelling| spelling)
 }
 
-fn matches(pattern: &str, key: &str) -> bool {
+fn key_matches(pattern: &str, key: &str) -> bool {
     let effect = milvus_keys::find(pattern).map(|row| row.effect);
     normalize(key).contains(&normalize(pattern))
         || matches!(effect, Some(KeyEffect::Mapped { setting, .. }) if setting == key)
@@ -245,7 +245,7 @@ impl SettingDiff {
     /// Returns `None` if all nodes have the default.
     fn new(by_node: &[(u64, &Setting)], node_count: usize) -> Option<Self> {
         let (_, first) = by_node.first()?;
-        // Older versions send no fingerprints.
+        // Credentials are compared by fingerprint. Older Roost versions send an empty one.
         let fingerprints: BTreeSet<&str> = by_node.iter().map(|(_, setting)| setting.fingerprint.as_str()).collect();
         let secrets_differ = fingerprints.iter().filter(|hash| !hash.is_empty()).count() > 1;
         let display = |setting: &Setting| match secrets_differ {
@@ -317,8 +317,8 @@ mod tests {
     #[test]
     fn a_name_of_milvus_finds_its_setting_and_its_key() {
         for key in ["limits.max_partitions", "config/rootcoordmaxpartitionnum"] {
-            assert!(matches("rootCoord.maxPartitionNum", key), "{key}");
+            assert!(key_matches("rootCoord.maxPartitionNum", key), "{key}");
         }
-        assert!(!matches("rootCoord.maxPartitionNum", "limits.max_shards"));
+        assert!(!key_matches("rootCoord.maxPartitionNum", "limits.max_shards"));
     }
 }

@@ -91,7 +91,7 @@ impl fmt::Display for Endpoint {
     }
 }
 
-/// Parses a time with a unit, or seconds.
+/// Parses a duration. A number without a unit means seconds.
 fn parse_timeout(text: &str) -> Result<Duration, String> {
     let time = option::parse_duration(text, Duration::from_secs(1))?;
     if !(Duration::from_millis(1)..=CTL_TIMEOUT_MAX).contains(&time) {
@@ -104,7 +104,6 @@ fn timeout_message(endpoint: &Endpoint) -> String {
     format!("{endpoint}: no answer in time")
 }
 
-/// Opens sessions with nodes.
 pub struct CtlDialer {
     endpoints: Vec<Endpoint>,
     /// Adds the cluster's secret to each call, as the nodes do among themselves.
@@ -222,9 +221,7 @@ impl CtlDialer {
         let mut node_error = None;
         loop {
             let next = untried.next();
-            probes.extend(
-                next.map(|(index, endpoint)| self.probe(endpoint, deadline).map(move |result| (index, result))),
-            );
+            probes.extend(next.map(|(index, endpoint)| self.probe(endpoint, deadline).map(move |res| (index, res))));
             let next_probe_at = Instant::now() + time_slice.min(limits::CTL_PROBE_TIMEOUT);
             match timeout_at(next_probe_at, probes.next()).await {
                 Ok(Some((_, Ok((session, response))))) if accept(&response) => return Ok((session, response)),
@@ -234,7 +231,7 @@ impl CtlDialer {
                 Ok(Some((index, Err(CtlError::Unreachable(reason))))) => unreachable[index] = reason,
                 // An error response is more informative than an unreachable node.
                 Ok(Some((_, Err(failure)))) => node_error = node_error.or(Some(failure)),
-                // Wait for slow probes only if no node has responded: a node that has may do better on a retry.
+                // Wait for slow probes only if no node has responded. Otherwise fail now, so the caller can retry.
                 Err(_) if next.is_some() || node_error.is_none() => {}
                 Ok(None) | Err(_) => return Err(node_error.unwrap_or(CtlError::Unreachable(unreachable.join("; ")))),
             }
@@ -288,8 +285,8 @@ mod tests {
         for good in ["127.0.0.1:22125", "node-1.example:1", "[::1]:22125", "http://a:1", " a:1/ "] {
             assert!(good.parse::<Endpoint>().is_ok(), "{good}");
         }
-        for written in ["http://a:1/", "HTTP://a:1", "tcp://a:1", "\"a:1\"\r"] {
-            assert_eq!(written.parse(), Ok(Endpoint { address: "a:1".to_owned(), needs_tls: false }), "{written}");
+        for input in ["http://a:1/", "HTTP://a:1", "tcp://a:1", "\"a:1\"\r"] {
+            assert_eq!(input.parse(), Ok(Endpoint { address: "a:1".to_owned(), needs_tls: false }), "{input}");
         }
         for bad in ["", "host", ":22125", "host:0", "host:99999", "a b:1", "u@h:1", "ftp://a:1"] {
             assert!(bad.parse::<Endpoint>().is_err(), "{bad}");

@@ -45,7 +45,6 @@ impl ListArgs {
     }
 }
 
-/// Returns a client for the data admin service.
 pub fn client(channel: AuthChannel) -> DataClient<AuthChannel> {
     DataClient::new(channel).max_decoding_message_size(limits::REPLY_BYTES_MAX)
 }
@@ -91,7 +90,7 @@ pub fn with_page_hint(table: String, next: &str) -> String {
     if next.is_empty() { table } else { format!("{table}\nmore with --after {next}") }
 }
 
-/// Reasons why a segment, index or job is waiting.
+/// The reasons why a segment has not reached a state yet. `Cause::lacks` names the state, such as "indexed".
 #[derive(Debug, Serialize)]
 pub struct WaitCauses {
     pub id: i64,

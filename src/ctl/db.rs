@@ -68,19 +68,18 @@ fn print_done(ctx: &Context, name: &str, done: &'static str) -> Result<(), CtlEr
 
 async fn list(ctx: &Context) -> Result<(), CtlError> {
     let session = ctx.dialer.any_node().await?;
-    let rpc = session
-        .call_rootcoord(ListDatabasesRequest::default(), async |mut client, req| client.list_databases(req).await);
+    let rpc =
+        session.call_root(ListDatabasesRequest::default(), async |mut client, req| client.list_databases(req).await);
     let list = rpc.await?;
     let rows = list.db_names.into_iter().zip(list.db_ids).zip(list.created_timestamp);
-    let databases =
-        rows.map(|((name, id), created_timestamp)| DatabaseSummary { name, id, created_timestamp }).collect();
+    let databases = rows.map(|((name, id), created_timestamp)| DbSummary { name, id, created_timestamp }).collect();
     ctx.output.print(&Databases { databases })
 }
 
 async fn describe(ctx: &Context, name: String) -> Result<(), CtlError> {
     let session = ctx.dialer.any_node().await?;
     let request = DescribeDatabaseRequest { db_name: name, ..Default::default() };
-    let response = session.call_rootcoord(request, async |mut client, req| client.describe_database(req).await).await?;
+    let response = session.call_root(request, async |mut client, req| client.describe_database(req).await).await?;
     ctx.output.print(&Database {
         name: response.db_name,
         id: response.db_id,
@@ -92,7 +91,7 @@ async fn describe(ctx: &Context, name: String) -> Result<(), CtlError> {
 async fn create(ctx: &Context, name: &str, properties: Vec<KeyValuePair>) -> Result<(), CtlError> {
     let session = ctx.dialer.with_leader().await?;
     let request = CreateDatabaseRequest { db_name: name.to_owned(), properties, ..Default::default() };
-    session.call_rootcoord(request, async |mut client, req| client.create_database(req).await).await?;
+    session.call_root(request, async |mut client, req| client.create_database(req).await).await?;
     print_done(ctx, name, "created")
 }
 
@@ -100,7 +99,7 @@ async fn alter(ctx: &Context, name: &str, set: Vec<KeyValuePair>, unset: Vec<Str
     let session = ctx.dialer.with_leader().await?;
     let request =
         AlterDatabaseRequest { db_name: name.to_owned(), properties: set, delete_keys: unset, ..Default::default() };
-    session.call_rootcoord(request, async |mut client, req| client.alter_database(req).await).await?;
+    session.call_root(request, async |mut client, req| client.alter_database(req).await).await?;
     print_done(ctx, name, "altered")
 }
 
@@ -108,17 +107,17 @@ async fn drop(ctx: &Context, name: &str) -> Result<(), CtlError> {
     confirm(ctx.yes, &format!("Drop database {name}?"))?;
     let session = ctx.dialer.with_leader().await?;
     let request = DropDatabaseRequest { db_name: name.to_owned(), ..Default::default() };
-    session.call_rootcoord(request, async |mut client, req| client.drop_database(req).await).await?;
+    session.call_root(request, async |mut client, req| client.drop_database(req).await).await?;
     print_done(ctx, name, "dropped")
 }
 
 #[derive(Debug, Serialize)]
 struct Databases {
-    databases: Vec<DatabaseSummary>,
+    databases: Vec<DbSummary>,
 }
 
 #[derive(Debug, Serialize)]
-struct DatabaseSummary {
+struct DbSummary {
     name: String,
     id: i64,
     created_timestamp: u64,
@@ -126,9 +125,8 @@ struct DatabaseSummary {
 
 impl Report for Databases {
     fn table(&self) -> String {
-        let row = |entry: &DatabaseSummary| {
-            vec![entry.name.clone(), entry.id.to_string(), format_ts(entry.created_timestamp)]
-        };
+        let row =
+            |entry: &DbSummary| vec![entry.name.clone(), entry.id.to_string(), format_ts(entry.created_timestamp)];
         table(&["NAME", "ID", "CREATED"], self.databases.iter().map(row))
     }
 }

@@ -24,8 +24,8 @@ pub async fn run(ctx: &Context) -> Result<(), CtlError> {
     ensure_consistent(&response)
 }
 
-/// Returns an extra output line with the row counts, or an empty string if all are zero.
-fn format_row_counts(resp: &CheckTablesResponse) -> String {
+/// Formats the numbers of user data rows as an extra line. Returns an empty string if all are zero.
+fn row_counts(resp: &CheckTablesResponse) -> String {
     match [resp.rows_in_collections, resp.rows_in_snapshots, resp.rows_in_dropped_collections] {
         [0, 0, 0] => String::new(),
         [live, saved, dropped] => {
@@ -53,11 +53,7 @@ impl Report for CheckTablesResponse {
     fn table(&self) -> String {
         if self.findings.is_empty() {
             let caveat = if self.complete { "" } else { ", as far as they were checked" };
-            return format!(
-                "the tables of node {} agree with each other{caveat}{}",
-                self.node_id,
-                format_row_counts(self)
-            );
+            return format!("the tables of node {} agree with each other{caveat}{}", self.node_id, row_counts(self));
         }
         let row = |item: &TableFinding| vec![one_line(&item.table), one_line(&item.key), one_line(&item.problem)];
         let text = table(&["TABLE", "KEY", "PROBLEM"], self.findings.iter().map(row));

@@ -87,7 +87,7 @@ const ALLOWED_COMMANDS: &[(&str, &[&str], Duration)] = &[
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct CommandLine {
-    /// The noun and its verb, such as `load start`.
+    /// The full command name, such as `load start`, and not just its verb.
     pub verb: String,
     /// The options by long name. A flag has no value.
     pub options: BTreeMap<String, Option<String>>,
@@ -114,17 +114,12 @@ pub fn run(line: &CommandLine, node: &str, services: AuthChannel, runtime: &Hand
         runtime.block_on(start(&ctx, line)?)
     });
     let exit_code = result.as_ref().err().map_or(0, CtlError::exit_code);
-    CommandOutput {
-        documents: captured.take(),
-        notes,
-        error: result.err().map(|failure| failure.to_string()),
-        exit_code,
-    }
+    CommandOutput { documents: captured.take(), notes, error: result.err().map(|err| err.to_string()), exit_code }
 }
 
 type CommandFuture<'a> = LocalBoxFuture<'a, Result<(), CtlError>>;
 
-/// Builds the parser for the given noun only. Building the whole CLI would take longer than most calls.
+/// Parses and starts the command. Builds only this subcommand's parser, as the whole CLI's is slower than most calls.
 fn start<'a>(ctx: &'a Context, line: &CommandLine) -> Result<CommandFuture<'a>, CtlError> {
     Ok(match line.verb.split(' ').next().unwrap_or_default() {
         "alarm" => alarm::run(ctx, line.parse_subcommand()?).boxed_local(),
@@ -161,10 +156,14 @@ fn start<'a>(ctx: &'a Context, line: &CommandLine) -> Result<CommandFuture<'a>, 
 impl CommandLine {
     /// Checks that the command and all its options are allowed, and returns the command's timeout.
     fn validate(&self) -> Result<Duration, CtlError> {
-        let (verb, options, timeout) =
-            ALLOWED_COMMANDS.iter().find(|(verb, ..)| *verb == self.verb).ok_or_else(|| self.unknown_command())?;
+        let (command, options, timeout) = ALLOWED_COMMANDS
+            .iter()
+            .find(|(command, ..)| *command == self.verb)
+            .ok_or_else(|| self.unknown_command())?;
         match self.options.keys().find(|name| !options.contains(&name.as_str())) {
-            Some(name) => Err(CtlError::Usage(format!("`{verb}` has no option --{} in the console", one_line(name)))),
+            Some(name) => {
+                Err(CtlError::Usage(format!("`{command}` has no option --{} in the console", one_line(name))))
+            }
             None => Ok(*timeout),
         }
     }
@@ -254,7 +253,7 @@ mod tests {
         let backup::Command::Verify { name, files } = parsed else { panic!("{parsed:?}") };
         assert_eq!((name.as_deref(), files.is_set()), (Some("--config=/etc/passwd"), false));
         let parsed = line("load release", &[("db", "--help")], &["a b"]).parse_subcommand().unwrap();
-        let load::Command::Release(of) = parsed else { panic!("{parsed:?}") };
-        assert_eq!((of.scope.db.as_str(), of.collection.as_str()), ("--help", "a b"));
+        let load::Command::Release(target) = parsed else { panic!("{parsed:?}") };
+        assert_eq!((target.scope.db.as_str(), target.collection.as_str()), ("--help", "a b"));
     }
 }

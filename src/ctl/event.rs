@@ -173,9 +173,9 @@ impl NameResolver {
 
 async fn fetch_name(session: &CtlSession, id: i64) -> Option<(i64, String)> {
     let request = InspectCollectionRequest { collection_id: id, ..Default::default() };
-    let response =
-        session.call_catalog(request, async |mut client, info| client.inspect_collection(info).await).await.ok()?;
-    let (database, name) = response.description.map(|info| (info.db_name, info.collection_name))?;
+    let resp =
+        session.call_catalog(request, async |mut client, req| client.inspect_collection(req).await).await.ok()?;
+    let (database, name) = resp.description.map(|req| (req.db_name, req.collection_name))?;
     Some((id, if [DEFAULT_DATABASE, ""].contains(&database.as_str()) { name } else { format!("{database}.{name}") }))
 }
 

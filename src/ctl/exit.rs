@@ -26,7 +26,6 @@ Exit codes:
 
 Data goes to stdout, everything else to stderr.";
 
-/// Every error that ends a command early.
 #[derive(Debug, thiserror::Error)]
 pub enum CtlError {
     #[error("{0}")]
@@ -47,7 +46,6 @@ pub enum CtlError {
 }
 
 impl CtlError {
-    /// Returns the process's exit code.
     pub fn exit_code(&self) -> u8 {
         match self {
             CtlError::StdoutClosed => 0,
@@ -60,7 +58,6 @@ impl CtlError {
         }
     }
 
-    /// Returns whether there is no message for stderr.
     pub fn is_silent(&self) -> bool {
         matches!(self, CtlError::StdoutClosed)
     }
@@ -92,14 +89,13 @@ impl CtlError {
         })
     }
 
-    /// Converts a Milvus status. Code 2 means that no leader was available in time, unless the change was committed.
+    /// Converts a Milvus status. `UNAVAILABLE` means no leader, unless the reason says that the change was committed.
     pub fn from_milvus(node: &str, status: &common::Status) -> Self {
         let text = format!("{node}: {}", one_line(&status.reason));
         let has_no_leader = status.code == UNAVAILABLE && !status.reason.ends_with(UNFINISHED_SUFFIX);
         if has_no_leader { CtlError::NoLeader(text) } else { CtlError::Failed(text) }
     }
 
-    /// Returns the error for a call that took longer than its caller could wait.
     pub fn timed_out(node: &str, waited: Duration) -> Self {
         let waited_s = waited.as_secs_f64();
         CtlError::Failed(format!("{node}: no answer within {waited_s:.1} s; the outcome is unknown"))
@@ -130,7 +126,6 @@ pub fn is_transient(status: &Status) -> bool {
     busy || is_transport(status) || status.code() == Code::Unavailable || is_no_leader(status)
 }
 
-/// Returns the server's `roost-reason`, if there is one.
 fn reason(status: &Status) -> Option<&str> {
     status.metadata().get(REASON_KEY)?.to_str().ok()
 }
@@ -184,13 +179,13 @@ mod tests {
 
     #[test]
     fn milvus_errors_are_failures_unless_there_is_no_leader() {
-        let refused = |code, reason: &str| {
+        let convert = |code, reason: &str| {
             let status = common::Status { code, reason: reason.into(), ..common::Status::default() };
             let failure = CtlError::from_milvus("n:1", &status);
             (failure.exit_code(), failure.to_string())
         };
-        assert_eq!(refused(800, "database not\nfound"), (1, "n:1: database not found".to_owned()));
-        assert_eq!(refused(2, "service unavailable").0, 4);
+        assert_eq!(convert(800, "database not\nfound"), (1, "n:1: database not found".to_owned()));
+        assert_eq!(convert(2, "service unavailable").0, 4);
     }
 
     #[test]

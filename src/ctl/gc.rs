@@ -1,4 +1,5 @@
-//! `roostctl gc list|show|run|pause|resume|release`: controls garbage collection in the object store.
+//! `roostctl gc list|show|run|pause|resume|release`: controls garbage collection in the object store. A pause expires
+//! by itself. A hold (`held`), as after a restore, lasts until an operator reviews a dry run and releases it.
 
 use std::time::Duration;
 
@@ -84,7 +85,6 @@ pub struct PauseScope {
 }
 
 impl PauseScope {
-    /// Returns the name for messages.
     fn name(&self) -> String {
         self.collection.clone().unwrap_or_else(|| "all collections".to_owned())
     }
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn the_json_has_the_released_form() {
+    fn the_json_format_is_stable() {
         let list = ListGarbageRunsResponse {
             pauses: vec![GarbagePause::default()],
             runs: vec![GarbageRun::default()],

@@ -170,7 +170,7 @@ async fn operate_privilege(
     };
     let request = OperatePrivilegeRequest { entity: Some(entity), r#type: operation.into(), version, base: None };
     let session = ctx.dialer.with_leader().await?;
-    session.call_rootcoord(request, async |mut client, req| client.operate_privilege(req).await).await?;
+    session.call_root(request, async |mut client, req| client.operate_privilege(req).await).await?;
     Ok(())
 }
 
@@ -208,6 +208,7 @@ struct GrantView {
     #[serde(skip_serializing_if = "String::is_empty")]
     grantor: String,
     condition: Option<String>,
+    // Whether the grant's condition evaluated to true. Only `grant explain` sets this.
     #[serde(skip_serializing_if = "Option::is_none")]
     holds: Option<bool>,
 }

@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn the_json_has_the_released_form() {
+    fn the_json_format_is_stable() {
         let list = ListImportJobsResponse { jobs: vec![ImportJob::default()], next: String::new() };
         let expected = concat!(
             r#"{"jobs":[{"id":0,"database":null,"collection":"","collection_id":0,"state":"","reason":null,"#,

@@ -167,12 +167,12 @@ mod tests {
     #[test]
     fn progress_is_a_fraction() {
         let index = Index { id: 4, name: "v".into(), segments: 3, indexed_segments: 1, ..Index::default() };
-        let lines = ListIndexesResponse { indexes: vec![index], next: String::new() };
-        assert!(lines.table().contains("1/3"), "{}", lines.table());
+        let list = ListIndexesResponse { indexes: vec![index], next: String::new() };
+        assert!(list.table().contains("1/3"), "{}", list.table());
     }
 
     #[test]
-    fn the_json_has_the_released_form() {
+    fn the_json_format_is_stable() {
         let list = ListIndexesResponse { indexes: vec![Index::default()], next: String::new() };
         let expected = concat!(
             r#"{"indexes":[{"id":0,"name":"","database":"","collection":"","collection_id":0,"field_id":0,"#,

@@ -123,7 +123,7 @@ mod tests {
     use super::*;
     use roost_core::pb::admin::Address;
 
-    fn reachable(term: u64, leader: Option<u64>) -> (Endpoint, Result<LeaderShowResponse, CtlError>) {
+    fn reply(term: u64, leader: Option<u64>) -> (Endpoint, Result<LeaderShowResponse, CtlError>) {
         let address = leader.map(|id| Address { client: format!("c{id}:1"), ..Default::default() });
         ("n:1".parse().unwrap(), Ok(LeaderShowResponse { leader, term, address }))
     }
@@ -134,18 +134,16 @@ mod tests {
 
     #[test]
     fn an_isolated_former_leader_is_outvoted_by_its_term() {
-        let leader =
-            latest_leader(vec![reachable(3, Some(1)), unreachable(), reachable(4, Some(2)), reachable(4, None)])
-                .unwrap();
+        let leader = latest_leader(vec![reply(3, Some(1)), unreachable(), reply(4, Some(2)), reply(4, None)]).unwrap();
         assert_eq!((leader.leader, leader.term), (Some(2), 4));
         assert_eq!(leader.address.unwrap().client, "c2:1");
     }
 
     #[test]
     fn the_documented_json() {
-        let leader = latest_leader(vec![reachable(9, None)]).unwrap();
+        let leader = latest_leader(vec![reply(9, None)]).unwrap();
         assert_eq!(serde_json::to_string(&leader).unwrap(), r#"{"leader":null,"term":9,"address":null}"#);
-        let leader = latest_leader(vec![reachable(9, Some(3))]).unwrap();
+        let leader = latest_leader(vec![reply(9, Some(3))]).unwrap();
         assert_eq!(
             serde_json::to_string(&leader).unwrap(),
             r#"{"leader":3,"term":9,"address":{"peer":"","client":"c3:1","internal":""}}"#
@@ -155,7 +153,7 @@ mod tests {
     #[test]
     fn no_answer_is_unreachable_and_a_refusal_wins() {
         assert_eq!(latest_leader(vec![unreachable(), unreachable()]).unwrap_err().exit_code(), 3);
-        let others = ("n:2".parse().unwrap(), Err(CtlError::Failed("n:2: wrong secret".into())));
-        assert_eq!(latest_leader(vec![unreachable(), others]).unwrap_err().exit_code(), 1);
+        let rejected = ("n:2".parse().unwrap(), Err(CtlError::Failed("n:2: wrong secret".into())));
+        assert_eq!(latest_leader(vec![unreachable(), rejected]).unwrap_err().exit_code(), 1);
     }
 }

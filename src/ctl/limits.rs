@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-// Limits that several crates share.
 pub use roost_core::limits::*;
 
 /// Maximum time for an endpoint to answer a probe before the next one is tried.

@@ -99,7 +99,7 @@ async fn call<Q, A>(
 ) -> Result<A, CtlError> {
     let session = ctx.dialer.with_leader().await?;
     let mut client = OperatorsClient::new(session.channel.clone());
-    session.await_response(rpc(&mut client, session.request(message))).await
+    session.await_reply(rpc(&mut client, session.request(message))).await
 }
 
 async fn list(ctx: &Context) -> Result<(), CtlError> {

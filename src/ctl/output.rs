@@ -29,7 +29,6 @@ pub trait Report: Serialize {
 /// Writes a string, followed by a newline.
 pub type OutputSink = Arc<dyn Fn(&str) -> Result<(), CtlError> + Send + Sync>;
 
-/// The documents that a capturing printer has collected.
 #[derive(Clone, Default)]
 pub struct CapturedOutput(Arc<Mutex<Vec<String>>>);
 
@@ -39,7 +38,6 @@ impl CapturedOutput {
     }
 }
 
-/// How a command's data is printed, and where.
 #[derive(Clone)]
 pub struct Printer {
     pub format: OutputFormat,
@@ -114,7 +112,6 @@ pub fn note(text: &str) {
     let _ = writeln!(io::stderr().lock(), "{}", terminal::escape_output(text));
 }
 
-/// Prints a non-fatal warning on stderr.
 pub fn warn(text: &str) {
     note(&format!("roostctl: warning: {}", one_line(text)));
 }
@@ -196,7 +193,6 @@ pub fn format_entities(header: [&str; 3], entities: &[(&str, &[String], &str)]) 
     table(&header, entities.iter().map(row))
 }
 
-/// Returns the text of a value, or a dash if the value is missing.
 pub fn or_dash<T: ToString>(value: Option<T>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }

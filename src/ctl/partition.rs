@@ -70,7 +70,7 @@ pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
 async fn fetch_all(ctx: &Context, db_name: String, collection_name: String) -> Result<Vec<Partition>, CtlError> {
     let session = ctx.dialer.any_node().await?;
     let request = ShowPartitionsRequest { db_name, collection_name, ..Default::default() };
-    let list = session.call_rootcoord(request, async |mut client, req| client.show_partitions(req).await).await?;
+    let list = session.call_root(request, async |mut client, req| client.show_partitions(req).await).await?;
     let rows = list.partition_names.into_iter().zip(list.partition_i_ds).zip(list.created_timestamps);
     Ok(rows.map(|((name, id), created_timestamp)| Partition { name, id, created_timestamp }).collect())
 }
@@ -79,7 +79,7 @@ async fn create(ctx: &Context, db_name: String, collection_name: String, name: &
     let session = ctx.dialer.with_leader().await?;
     let partition_name = name.to_owned();
     let request = CreatePartitionRequest { db_name, collection_name, partition_name, ..Default::default() };
-    session.call_rootcoord(request, async |mut client, req| client.create_partition(req).await).await?;
+    session.call_root(request, async |mut client, req| client.create_partition(req).await).await?;
     ctx.output.print(&DoneReport { kind: "partition", name, done: "created" })
 }
 
@@ -88,7 +88,7 @@ async fn drop(ctx: &Context, db_name: String, collection_name: String, name: &st
     let session = ctx.dialer.with_leader().await?;
     let partition_name = name.to_owned();
     let request = DropPartitionRequest { db_name, collection_name, partition_name, ..Default::default() };
-    session.call_rootcoord(request, async |mut client, req| client.drop_partition(req).await).await?;
+    session.call_root(request, async |mut client, req| client.drop_partition(req).await).await?;
     ctx.output.print(&DoneReport { kind: "partition", name, done: "dropped" })
 }
 

@@ -195,7 +195,7 @@ mod tests {
 
     #[test]
     fn values_get_the_form_that_milvus_reads() {
-        for (key, given, sent) in [
+        for (key, input, expected) in [
             (TTL_SECONDS, "60", "60"),
             (TTL_SECONDS, "-1", "-1"),
             (TTL_SECONDS, "60.0", "60"),
@@ -206,8 +206,8 @@ mod tests {
             (MMAP, "False", "False"),
             ("shop.enabled", "yes", "yes"),
         ] {
-            let pair = KeyValuePair { key: key.into(), value: given.into() };
-            assert_eq!(normalize(vec![pair])[0].value, sent, "{key}={given}");
+            let pair = KeyValuePair { key: key.into(), value: input.into() };
+            assert_eq!(normalize(vec![pair])[0].value, expected, "{key}={input}");
         }
     }
 
@@ -221,8 +221,8 @@ mod tests {
             ("database.max.collections", "many", "not a number"),
         ] {
             assert!(convert_value(key, value).unwrap_err().contains(reason), "{key}={value}");
-            let given = vec![KeyValuePair { key: key.into(), value: value.into() }];
-            assert_eq!(normalize(given.clone()), given);
+            let pairs = vec![KeyValuePair { key: key.into(), value: value.into() }];
+            assert_eq!(normalize(pairs.clone()), pairs);
         }
     }
 }

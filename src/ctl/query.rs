@@ -28,9 +28,8 @@ impl CollectionArg {
         let (db_name, collection_name) = (self.scope.db.clone(), self.collection.clone());
         let request = InspectCollectionRequest { db_name, collection_name, collection_id: 0 };
         let session = ctx.dialer.any_node().await?;
-        let response =
-            session.call_catalog(request, async |mut client, req| client.inspect_collection(req).await).await?;
-        Ok((response.description.unwrap_or_default().collection_id, response.load_percent.is_some()))
+        let resp = session.call_catalog(request, async |mut client, req| client.inspect_collection(req).await).await?;
+        Ok((resp.description.unwrap_or_default().collection_id, resp.load_percent.is_some()))
     }
 
     /// Returns the collection's id, or an error if the collection is not loaded.
@@ -46,7 +45,6 @@ impl CollectionArg {
     }
 }
 
-/// Makes one call to Milvus' QueryCoord service.
 pub async fn call_querycoord<Q, A: MilvusResponse>(
     ctx: &Context,
     message: Q,
@@ -54,7 +52,7 @@ pub async fn call_querycoord<Q, A: MilvusResponse>(
 ) -> Result<A, CtlError> {
     let session = ctx.dialer.with_leader().await?;
     let mut client = QueryCoordClient::new(session.channel.clone()).max_decoding_message_size(limits::REPLY_BYTES_MAX);
-    session.check_status(session.await_response(rpc(&mut client, session.request(message))).await?)
+    session.check_status(session.await_reply(rpc(&mut client, session.request(message))).await?)
 }
 
 /// Calls the Serving service, which is the admin API for loaded collections.
@@ -65,7 +63,7 @@ pub async fn call_serving<Q, A>(
 ) -> Result<A, CtlError> {
     let session = ctx.dialer.with_leader().await?;
     let mut client = ServingClient::new(session.channel.clone()).max_decoding_message_size(limits::REPLY_BYTES_MAX);
-    session.await_response(rpc(&mut client, session.request(message))).await
+    session.await_reply(rpc(&mut client, session.request(message))).await
 }
 
 /// Joins the items with commas into one table cell, or returns a dash if there are none.

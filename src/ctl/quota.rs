@@ -34,7 +34,7 @@ pub enum Command {
 pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
     let session = ctx.dialer.with_leader().await?;
     let rpc = session
-        .call_rootcoord(GetQuotaMetricsRequest::default(), async |mut client, req| client.get_quota_metrics(req).await);
+        .call_root(GetQuotaMetricsRequest::default(), async |mut client, req| client.get_quota_metrics(req).await);
     let json = rpc.await?.metrics_info;
     let report: QuotaReport = serde_json::from_str(&json)
         .map_err(|error| CtlError::Failed(format!("{} sent an invalid report: {error}", session.node)))?;
@@ -81,6 +81,7 @@ impl Report for QuotaReport {
             parts.push(table(&["DENIED", "RATE", "DATABASE", "REASON"], self.denials.iter().map(denial)));
         }
         let proxy = |line: &ProxyStatus| {
+            // `stale` counts pending cache invalidations. `rates_set`: the proxy has the current leader's rates.
             let ProxyStatus { id, address, version, stale, rates_set, error } = line;
             let error = or_dash(error.as_deref().map(one_line));
             vec![id.to_string(), address.clone(), version.clone(), stale.to_string(), rates_set.to_string(), error]
@@ -154,7 +155,7 @@ mod tests {
         assert!(programs.contains(r#"{"rate_type":"DDLFlush","level":"collection","limit":0.1,"#), "{programs}");
         assert_eq!(serde_json::from_str::<QuotaReport>(&programs).unwrap(), report);
         let counts = vec![ObjectCount { what: "collections".into(), database: "a".into(), used: 2, limit: 9 }];
-        let shown = Counts { counts }.table();
-        assert_eq!(shown, "WHAT         DATABASE  USED  LIMIT\ncollections  a         2     9");
+        let text = Counts { counts }.table();
+        assert_eq!(text, "WHAT         DATABASE  USED  LIMIT\ncollections  a         2     9");
     }
 }

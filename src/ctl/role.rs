@@ -67,7 +67,7 @@ async fn fetch_roles(ctx: &Context, name: Option<String>) -> Result<Vec<Role>, C
     let role = name.map(|name| RoleEntity { name, description: String::new() });
     let request = SelectRoleRequest { role, include_user_info: true, ..SelectRoleRequest::default() };
     let session = ctx.dialer.any_node().await?;
-    let reply = session.call_rootcoord(request, async |mut client, req| client.select_role(req).await).await?;
+    let reply = session.call_root(request, async |mut client, req| client.select_role(req).await).await?;
     let role = |result: RoleResult| {
         let RoleEntity { name, description } = result.role.unwrap_or_default();
         Role { name, description, users: result.users.into_iter().map(|user| user.name).collect() }
@@ -79,7 +79,7 @@ async fn create(ctx: &Context, name: String, description: String) -> Result<(), 
     let entity = Some(RoleEntity { name: name.clone(), description });
     let request = CreateRoleRequest { entity, ..CreateRoleRequest::default() };
     let session = ctx.dialer.with_leader().await?;
-    session.call_rootcoord(request, async |mut client, req| client.create_role(req).await).await?;
+    session.call_root(request, async |mut client, req| client.create_role(req).await).await?;
     ctx.output.print(&DoneReport { kind: "role", name: &name, done: "created" })
 }
 
@@ -88,17 +88,12 @@ async fn drop(ctx: &Context, name: String, force: bool) -> Result<(), CtlError> 
     confirm(ctx.yes, &format!("Drop role {name}{suffix}?"))?;
     let request = DropRoleRequest { role_name: name.clone(), force_drop: force, ..DropRoleRequest::default() };
     let session = ctx.dialer.with_leader().await?;
-    session.call_rootcoord(request, async |mut client, req| client.drop_role(req).await).await?;
+    session.call_root(request, async |mut client, req| client.drop_role(req).await).await?;
     ctx.output.print(&DoneReport { kind: "role", name: &name, done: "dropped" })
 }
 
-async fn operate_role(
-    ctx: &Context,
-    role: String,
-    user: String,
-    operation: OperateUserRoleType,
-) -> Result<(), CtlError> {
-    let (done, message) = match operation {
+async fn operate_role(ctx: &Context, role: String, user: String, op: OperateUserRoleType) -> Result<(), CtlError> {
+    let (done, message) = match op {
         OperateUserRoleType::AddUserToRole => ("given", format!("user {user} now has the role {role}")),
         OperateUserRoleType::RemoveUserFromRole => ("taken", format!("user {user} no longer has the role {role}")),
     };
@@ -106,11 +101,11 @@ async fn operate_role(
     let request = OperateUserRoleRequest {
         username: user,
         role_name: role,
-        r#type: operation.into(),
+        r#type: op.into(),
         ..OperateUserRoleRequest::default()
     };
     let session = ctx.dialer.with_leader().await?;
-    session.call_rootcoord(request, async |mut client, req| client.operate_user_role(req).await).await?;
+    session.call_root(request, async |mut client, req| client.operate_user_role(req).await).await?;
     ctx.output.print(&DoneReport { kind: "role", name: &name, done }.with_text(message))
 }
 

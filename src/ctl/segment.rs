@@ -144,12 +144,12 @@ mod tests {
 
     #[test]
     fn a_list_says_how_to_continue() {
-        let mut lines = ListSegmentsResponse { segments: vec![segment()], next: "6.7".into() };
+        let mut list = ListSegmentsResponse { segments: vec![segment()], next: "6.7".into() };
         let rows = "ID  COLLECTION  PARTITION  STATE    LEVEL  VISIBLE  ROWS  BYTES\n\
                     7   5           6          flushed  L1     yes      3     0";
-        assert_eq!(lines.table(), format!("{rows}\nmore with --after 6.7"));
-        lines.next.clear();
-        assert_eq!(lines.table(), rows);
+        assert_eq!(list.table(), format!("{rows}\nmore with --after 6.7"));
+        list.next.clear();
+        assert_eq!(list.table(), rows);
     }
 
     #[test]
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn the_json_has_the_released_form() {
+    fn the_json_format_is_stable() {
         let response = DescribeSegmentResponse {
             segment: Some(segment()),
             indexes: vec![SegmentIndex::default()],

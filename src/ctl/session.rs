@@ -43,7 +43,6 @@ pub(super) fn admin_client(channel: AuthChannel) -> AdminApi {
 }
 
 impl CtlSession {
-    /// Returns the time left until the deadline.
     pub fn remaining(&self) -> Duration {
         self.deadline.saturating_duration_since(Instant::now())
     }
@@ -53,15 +52,11 @@ impl CtlSession {
     where
         F: Future<Output = Result<Response<A>, Status>>,
     {
-        self.await_response(rpc(admin_client(self.channel.clone()), self.request(msg))).await
+        self.await_reply(rpc(admin_client(self.channel.clone()), self.request(msg))).await
     }
 
     /// Calls RootCoord, and also checks the Milvus status in the response.
-    pub async fn call_rootcoord<Q, A, F>(
-        &self,
-        msg: Q,
-        rpc: impl FnOnce(RootApi, Request<Q>) -> F,
-    ) -> Result<A, CtlError>
+    pub async fn call_root<Q, A, F>(&self, msg: Q, rpc: impl FnOnce(RootApi, Request<Q>) -> F) -> Result<A, CtlError>
     where
         A: MilvusResponse,
         F: Future<Output = Result<Response<A>, Status>>,
@@ -69,7 +64,7 @@ impl CtlSession {
         let client = RootCoordClient::new(self.channel.clone())
             .max_decoding_message_size(limits::REPLY_BYTES_MAX)
             .max_encoding_message_size(limits::MESSAGE_BYTES_MAX);
-        self.check_status(self.await_response(rpc(client, self.request(msg))).await?)
+        self.check_status(self.await_reply(rpc(client, self.request(msg))).await?)
     }
 
     /// Calls Roost's Catalog service, and also checks the Milvus status in the response.
@@ -85,7 +80,7 @@ impl CtlSession {
         let client = CatalogClient::new(self.channel.clone())
             .max_decoding_message_size(limits::REPLY_BYTES_MAX)
             .max_encoding_message_size(limits::MESSAGE_BYTES_MAX);
-        self.check_status(self.await_response(rpc(client, self.request(msg))).await?)
+        self.check_status(self.await_reply(rpc(client, self.request(msg))).await?)
     }
 
     pub fn check_status<A: MilvusResponse>(&self, response: A) -> Result<A, CtlError> {
@@ -106,7 +101,7 @@ impl CtlSession {
         F: Future<Output = Result<Response<A>, Status>>,
     {
         let client = AccessClient::new(self.channel.clone()).max_decoding_message_size(limits::REPLY_BYTES_MAX);
-        self.await_response(rpc(client, self.request(msg))).await
+        self.await_reply(rpc(client, self.request(msg))).await
     }
 
     /// Calls any other service. `rpc` builds the client from the channel.
@@ -114,7 +109,7 @@ impl CtlSession {
     where
         F: Future<Output = Result<Response<A>, Status>>,
     {
-        self.await_response(rpc(self.channel.clone(), self.request(msg))).await
+        self.await_reply(rpc(self.channel.clone(), self.request(msg))).await
     }
 
     pub fn request<Q>(&self, msg: Q) -> Request<Q> {
@@ -123,10 +118,7 @@ impl CtlSession {
         request
     }
 
-    pub async fn await_response<A>(
-        &self,
-        rpc: impl Future<Output = Result<Response<A>, Status>>,
-    ) -> Result<A, CtlError> {
+    pub async fn await_reply<A>(&self, rpc: impl Future<Output = Result<Response<A>, Status>>) -> Result<A, CtlError> {
         match timeout_at(self.deadline, rpc).await {
             Ok(Ok(response)) => Ok(response.into_inner()),
             Ok(Err(status)) => Err(CtlError::from_status(&self.node, &status)),
@@ -156,7 +148,6 @@ impl CtlSession {
     }
 }
 
-/// A Milvus API response, which may contain a status.
 pub trait MilvusResponse {
     fn status(&self) -> Option<&common::Status>;
 }
@@ -212,7 +203,6 @@ impl From<StreamError> for CtlError {
     }
 }
 
-/// A response stream with an optional idle timeout.
 pub struct ResponseStream<A> {
     stream: Streaming<A>,
     node: String,
@@ -224,13 +214,10 @@ impl<A> ResponseStream<A> {
     pub async fn next(&mut self) -> Result<Option<A>, StreamError> {
         let msg = match self.idle_timeout {
             None => self.stream.message().await,
-            Some(idle_timeout) => match tokio::time::timeout(idle_timeout, self.stream.message()).await {
+            Some(limit) => match tokio::time::timeout(limit, self.stream.message()).await {
                 Ok(msg) => msg,
                 Err(_) => {
-                    return Err(StreamError {
-                        failure: CtlError::timed_out(&self.node, idle_timeout),
-                        retryable: true,
-                    });
+                    return Err(StreamError { failure: CtlError::timed_out(&self.node, limit), retryable: true });
                 }
             },
         };

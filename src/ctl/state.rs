@@ -1,4 +1,4 @@
-//! `roostctl state hash`: checks that the members have the same state, row for row.
+//! `roostctl state hash`: compares state machine hashes to check that the members have not diverged.
 
 use std::collections::BTreeMap;
 

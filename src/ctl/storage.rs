@@ -92,10 +92,8 @@ impl Report for ListStorageResponse {
                 "{count} of {matched} shown; in all {rows} rows, {data} data, {indexes} indexes, {garbage} garbage"
             ),
         ];
-        let retained = (total.snapshot_bytes > 0).then(|| format_size(total.snapshot_bytes));
-        lines.extend(
-            retained.map(|retained| format!("{retained} stay for snapshots; see `roostctl collection-snapshot list`")),
-        );
+        let size = (total.snapshot_bytes > 0).then(|| format_size(total.snapshot_bytes));
+        lines.extend(size.map(|size| format!("{size} stay for snapshots; see `roostctl collection-snapshot list`")));
         lines.extend(self.counted_ms.is_none().then(|| "the leader is still counting indexes and garbage".to_owned()));
         lines.join("\n")
     }

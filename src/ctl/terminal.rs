@@ -40,8 +40,8 @@ mod tests {
         assert_eq!(escape_cell("a\x1b[31mb\nFORGED é"), r"a\u001b[31mb\nFORGED é");
         let text = "a\u{9b}2J\u{202e}\x7f\n";
         let document = serde_json::to_string_pretty(&[text]).unwrap();
-        let escape_char = escape_output(&document);
-        assert!(escape_char.is_ascii() && !escape_char.contains('\x7f'), "{escape_char}");
-        assert_eq!(serde_json::from_str::<[String; 1]>(&escape_char).unwrap(), [text]);
+        let escaped = escape_output(&document);
+        assert!(escaped.is_ascii() && !escaped.contains('\x7f'), "{escaped}");
+        assert_eq!(serde_json::from_str::<[String; 1]>(&escaped).unwrap(), [text]);
     }
 }

@@ -405,7 +405,7 @@ fn command_lines_of_the_manual_parse() {
                 continue;
             }
             seen += 1;
-            // In the text, a verb may appear without its arguments.
+            // In the manual's prose, a command may appear without its arguments.
             let is_allowed = |kind| match kind {
                 ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => true,
                 ErrorKind::MissingRequiredArgument | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => !complete,

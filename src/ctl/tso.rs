@@ -1,5 +1,4 @@
-//! `roostctl tso now|decode`. A timestamp is 64 bits: milliseconds since 1970 shifted left by 18, then a logical
-//! counter.
+//! `roostctl tso now|decode`. A 64-bit hybrid timestamp is Unix milliseconds followed by an 18-bit logical counter.
 
 use clap::Subcommand;
 use serde::Serialize;

@@ -76,6 +76,7 @@ struct DroppedList {
 struct DroppedView {
     name: String,
     id: i64,
+    // `kept` (recoverable), or `returning` while an undrop is running.
     state: &'static str,
     dropped_ms: u64,
     kept_until_ms: u64,
@@ -108,9 +109,8 @@ impl Report for DroppedList {
         let header = ["NAME", "ID", "STATE", "DROPPED", "KEPT UNTIL", "SEGMENTS", "ROWS"];
         let mut lines = vec![table(&header, self.collections.iter().map(row))];
         for entry in &self.collections {
-            let format_failure =
-                |reason: &String| format!("the last undrop of {} failed: {}", entry.id, one_line(reason));
-            lines.extend(entry.failure.as_ref().map(format_failure));
+            let line = |reason: &String| format!("the last undrop of {} failed: {}", entry.id, one_line(reason));
+            lines.extend(entry.failure.as_ref().map(line));
         }
         lines.join("\n")
     }

@@ -18,7 +18,7 @@ const JSON_HELP: &str = "JSON: {\"users\": [{\"name\", \"roles\", \"description\
 const DONE_JSON: &str = "JSON: {\"kind\": \"user\" or \"password\", \"name\", \"done\"}";
 /// Longer input is a mistake, not a password.
 const INPUT_BYTES_MAX: u64 = 1024;
-/// The password lengths that bcrypt supports.
+/// The accepted password lengths in bytes. bcrypt reads at most 72.
 const PASSWORD_LEN_RANGE: std::ops::RangeInclusive<usize> = 6..=72;
 /// The server's default.
 const BCRYPT_COST: u32 = 10;
@@ -91,7 +91,7 @@ async fn fetch_users(ctx: &Context, name: Option<String>) -> Result<Vec<User>, C
     let user = name.map(|name| UserEntity { name });
     let request = SelectUserRequest { user, include_role_info: true, ..SelectUserRequest::default() };
     let session = ctx.dialer.any_node().await?;
-    let reply = session.call_rootcoord(request, async |mut client, req| client.select_user(req).await).await?;
+    let reply = session.call_root(request, async |mut client, req| client.select_user(req).await).await?;
     let user = |result: roost_core::pb::milvus::UserResult| User {
         name: result.user.unwrap_or_default().name,
         roles: result.roles.into_iter().map(|role| role.name).collect(),
@@ -108,7 +108,7 @@ async fn create(ctx: &Context, name: String, source: &PasswordArgs, description:
         ..CredentialInfo::default()
     };
     let session = ctx.dialer.with_leader().await?;
-    session.call_rootcoord(request, async |mut client, req| client.create_credential(req).await).await?;
+    session.call_root(request, async |mut client, req| client.create_credential(req).await).await?;
     ctx.output.print(&DoneReport { kind: "user", name: &name, done: "created" })
 }
 
@@ -116,7 +116,7 @@ async fn set_password(ctx: &Context, name: String, source: &PasswordArgs) -> Res
     let encrypted_password = hash_password(source)?;
     let request = CredentialInfo { username: name.clone(), encrypted_password, ..CredentialInfo::default() };
     let session = ctx.dialer.with_leader().await?;
-    session.call_rootcoord(request, async |mut client, req| client.update_credential(req).await).await?;
+    session.call_root(request, async |mut client, req| client.update_credential(req).await).await?;
     let message = format!("user {name} has a new password");
     ctx.output.print(&DoneReport { kind: "password", name: &name, done: "set" }.with_text(message))
 }
@@ -143,7 +143,7 @@ async fn drop(ctx: &Context, name: String) -> Result<(), CtlError> {
     confirm(ctx.yes, &format!("Drop user {name}?"))?;
     let request = DeleteCredentialRequest { username: name.clone(), ..DeleteCredentialRequest::default() };
     let session = ctx.dialer.with_leader().await?;
-    session.call_rootcoord(request, async |mut client, req| client.delete_credential(req).await).await?;
+    session.call_root(request, async |mut client, req| client.delete_credential(req).await).await?;
     ctx.output.print(&DoneReport { kind: "user", name: &name, done: "dropped" })
 }
 
@@ -219,8 +219,8 @@ mod tests {
     #[test]
     fn one_user_is_shown_by_lines_and_many_by_rows() {
         let user = |name: &str| User { name: name.into(), roles: vec!["admin".into()], description: String::new() };
-        let u = Users { users: vec![user("alice")] };
-        assert!(u.table().starts_with("user:        alice\nroles:       admin"));
+        let single = Users { users: vec![user("alice")] };
+        assert!(single.table().starts_with("user:        alice\nroles:       admin"));
         let two = Users { users: vec![user("alice"), user("bob")] };
         assert_eq!(two.table(), "USER   ROLES  DESCRIPTION\nalice  admin\nbob    admin");
     }

@@ -31,9 +31,8 @@ pub async fn run(ctx: &Context) -> Result<(), CtlError> {
 
 async fn fetch_versions(ctx: &Context) -> Result<Vec<NodeVersion>, CtlError> {
     let session = ctx.dialer.any_node().await?;
-    let response =
-        session.call_admin(ClusterStatusRequest {}, async |mut api, req| api.cluster_status(req).await).await?;
-    let nodes = response.reports.into_iter().map(|report| NodeVersion {
+    let resp = session.call_admin(ClusterStatusRequest {}, async |mut api, req| api.cluster_status(req).await).await?;
+    let nodes = resp.reports.into_iter().map(|report| NodeVersion {
         id: report.member.unwrap_or_default().id,
         version: report.status.map(|status| status.version),
     });

@@ -14,6 +14,7 @@ pub struct MemberView {
     pub name: Option<String>,
     pub role: &'static str,
     pub address: admin::Address,
+    /// Identifies the member's disk, so that another disk under the same node id is rejected.
     pub incarnation: String,
     pub matched_index: Option<u64>,
     pub lag_entries: Option<u64>,
@@ -91,7 +92,6 @@ pub fn alarm_table(alarms: &[AlarmView]) -> String {
     table(&["KIND", "NODE", "MESSAGE"], rows)
 }
 
-/// Returns the bytes in lower-case hex.
 pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().fold(String::with_capacity(bytes.len() * 2), |mut text, byte| {
         // Writing into a String cannot fail.
@@ -116,8 +116,8 @@ mod tests {
     fn alarms_on_one_line_each() {
         let alarm =
             admin::Alarm { kind: "NOSPACE".into(), node_id: 2, message: "disk\nfull".into(), ..Default::default() };
-        let shown = alarm_table(&[alarm.into()]);
-        assert_eq!(shown, "KIND     NODE  MESSAGE\nNOSPACE  2     disk full");
+        let text = alarm_table(&[alarm.into()]);
+        assert_eq!(text, "KIND     NODE  MESSAGE\nNOSPACE  2     disk full");
     }
 
     #[test]

@@ -21,9 +21,9 @@ pub enum DataCoordFinding {
     },
     SaveRejected(RejectedSave),
     Store(StoreFault),
-    /// Recorded files are missing from the object store. The text says how many, and which.
+    /// Files that the metadata references are missing from the object store. The text says how many, and which.
     FilesMissing(String),
-    /// GC is on hold. `blocker` must be resolved before a release. `is_reviewed`: a dry run has finished since.
+    /// GC is suspended until an operator releases it, which requires a dry run (`is_reviewed`) and no `blocker`.
     GcHeld {
         reason: String,
         blocker: Option<String>,

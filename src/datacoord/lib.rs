@@ -75,15 +75,17 @@ pub use segments::RejectedSave;
 pub struct DataCoord {
     metastore: Metastore,
     wal: WalWriter,
-    operations: Arc<SystemInfo>,
+    system: Arc<SystemInfo>,
     config: LiveConfig,
     /// The object store of Milvus' nodes. The `gc_*` settings can change at runtime, so read them from `config`.
     storage: Arc<ObjectStoreConfig>,
     probe: Arc<StoreProbe>,
-    imported_files: Arc<gc::MigratedFilesCheck>,
+    migrated_files: Arc<gc::MigratedFilesCheck>,
+    /// After a restore, delays channel assignment until the old cluster's streaming nodes have exited.
     quarantine: Arc<QuarantineTask>,
     resources: Arc<file_resources::ResourceSync>,
-    tolerated_imports: Arc<import::ToleratedPath>,
+    /// The last import path that was accepted although it is outside the allowed directories.
+    tolerated_path: Arc<import::ToleratedPath>,
     loops: Arc<LeaderLoops>,
     rejected_saves: segments::RejectedSaves,
     index_requests: RequestCounts,
@@ -102,14 +104,14 @@ impl DataCoord {
         DataCoord {
             metastore: services.metastore.clone(),
             wal,
-            operations: services.system_info.clone(),
+            system: services.system_info.clone(),
             config: services.config.clone(),
             probe: StoreProbe::new(services.config.clone()),
-            imported_files: gc::MigratedFilesCheck::new(services.config.clone()),
+            migrated_files: gc::MigratedFilesCheck::new(services.config.clone()),
             quarantine: QuarantineTask::new(storage.clone()),
             resources: file_resources::ResourceSync::new(services.milvus.clone()),
             storage,
-            tolerated_imports: Arc::default(),
+            tolerated_path: Arc::default(),
             rejected_saves: Default::default(),
             index_requests,
             task_ages: Arc::default(),
@@ -135,7 +137,7 @@ impl Component for DataCoord {
         let dropped = undrop::DroppedCollectionTask { config: self.config.clone() };
         let mut tasks = self.loops.leader_tasks();
         tasks.push(self.probe.clone());
-        tasks.push(self.imported_files.clone());
+        tasks.push(self.migrated_files.clone());
         tasks.push(self.quarantine.clone());
         tasks.push(self.resources.clone());
         tasks.push(Arc::new(segments::SegmentSweeper));

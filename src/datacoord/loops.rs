@@ -17,7 +17,7 @@ pub(crate) struct LeaderLoops {
     cluster: MilvusCluster,
     config: LiveConfig,
     pub(crate) round_metrics: compaction::RoundMetrics,
-    pub(crate) waiting_deletes: Arc<compaction::DeleteBacklog>,
+    pub(crate) delete_backlog: Arc<compaction::DeleteBacklog>,
     /// Weak, so that the data node connections close when the term's last loop exits.
     context: Mutex<Weak<TermContext>>,
 }
@@ -29,7 +29,7 @@ impl LeaderLoops {
             cluster,
             config,
             round_metrics,
-            waiting_deletes: Arc::default(),
+            delete_backlog: Arc::default(),
             context: Mutex::default(),
         })
     }
@@ -97,7 +97,7 @@ impl LeaderTask for LeaderLoop {
             LoopKind::DataNodes => ctx.nodes.run().await,
             LoopKind::Tasks => task::run(&ctx).await,
             LoopKind::Compaction => {
-                compaction::run(&ctx, self.loops.round_metrics.clone(), self.loops.waiting_deletes.clone()).await
+                compaction::run(&ctx, self.loops.round_metrics.clone(), self.loops.delete_backlog.clone()).await
             }
             LoopKind::Import => import::run(&ctx).await,
             LoopKind::GarbageCollection => gc::run(&ctx).await,

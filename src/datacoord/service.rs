@@ -7,8 +7,8 @@ use roost_core::rpc::handler::{service, unsupported};
 use super::DataCoord;
 
 service! {
-    // Even reads run on the leader, because they use state that is not replicated. The RPCs of streaming nodes are
-    // safe to retry, because these nodes exit on any response other than a success or a retryable error.
+    // Reads are also routed as `write`, to the leader, because they use state that is not replicated. Streaming nodes
+    // exit on any response but a success or a retryable error, so their RPCs must be `idempotent` (safe to retry).
     impl data::data_coord_server::DataCoord for DataCoord;
     name = "milvus.proto.data.DataCoord";
     api = ApiKind::Internal;
@@ -32,7 +32,7 @@ service! {
     get_partition_statistics(data::GetPartitionStatisticsRequest) -> data::GetPartitionStatisticsResponse:
         write("GetPartitionStatistics").unaudited() => |this, request| this.partition_statistics(request);
     get_segment_info_channel(data::GetSegmentInfoChannelRequest) -> milvus::StringResponse:
-        write("GetSegmentInfoChannel").unaudited() => |this, _| this.operations.segment_info_channel();
+        write("GetSegmentInfoChannel").unaudited() => |this, _| this.system.segment_info_channel();
     save_binlog_paths(data::SaveBinlogPathsRequest) -> common::Status:
         write("SaveBinlogPaths").unaudited().idempotent() => |this, request| this.save_binlog_paths(request);
     get_recovery_info(data::GetRecoveryInfoRequest) -> data::GetRecoveryInfoResponse:
@@ -49,7 +49,7 @@ service! {
     get_flush_all_state(milvus::GetFlushAllStateRequest) -> milvus::GetFlushAllStateResponse:
         write("GetFlushAllState").unaudited() => |this, request| this.get_flush_all_state(request);
     show_configurations(internal::ShowConfigurationsRequest) -> internal::ShowConfigurationsResponse:
-        write("ShowConfigurations").unaudited() => |this, request| this.operations.show_configurations(request);
+        write("ShowConfigurations").unaudited() => |this, request| this.system.show_configurations(request);
     get_metrics(milvus::GetMetricsRequest) -> milvus::GetMetricsResponse:
         write("GetMetrics").unaudited() => |this, request| this.metrics(request);
     manual_compaction(milvus::ManualCompactionRequest) -> milvus::ManualCompactionResponse:

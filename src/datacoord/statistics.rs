@@ -17,7 +17,7 @@ use serde_json::json;
 use super::{DataCoord, DataCoordFinding};
 
 /// Maximum number of lagging checkpoints that are reported.
-const REASONS_MAX: usize = 16;
+const LAGS_MAX: usize = 16;
 
 fn ok() -> Option<common::Status> {
     Some(common::Status::default())
@@ -74,7 +74,7 @@ impl DataCoord {
             "PartitionsBinlogSize": partitions,
             "CollectionL0RowCount": deleted,
         });
-        self.operations.data_metrics(request, &quota)
+        self.system.data_metrics(request, &quota)
     }
 
     pub async fn health<T>(&self, request: &CallContext<T>) -> Result<CheckHealthResponse, CallError> {
@@ -97,7 +97,7 @@ impl DataCoord {
             let lag_ms = now_ms.saturating_sub(checkpoint_ms);
             (lag_ms > lag_max_ms).then_some(DataCoordFinding::CheckpointLag { vchannel, checkpoint_ms, lag_ms })
         };
-        checkpoints.filter_map(lag).take(REASONS_MAX).collect()
+        checkpoints.filter_map(lag).take(LAGS_MAX).collect()
     }
 
     /// Returns a finding if any segment has a storage format that Roost cannot compact.
@@ -108,7 +108,7 @@ impl DataCoord {
     }
 }
 
-/// Returns the checkpoint time of each live vchannel, and the current time of the replicated clock.
+/// Returns each live vchannel's checkpoint time (none before the first channel assignment), and the replicated clock.
 fn checkpoint_times(view: &View<'_>) -> Result<(Vec<(u64, String)>, u64), CallError> {
     let all = if view.streaming()?.ever_enabled { view.segments().checkpoints()? } else { Default::default() };
     let live = all.into_iter().filter(|(_, position)| !is_dropped(position));

@@ -1,4 +1,5 @@
-//! The JSON that DataCoord returns from GetMetrics for Milvus' web UI.
+//! The JSON that DataCoord returns from GetMetrics for Milvus' web UI. In a task record, node 0 means unassigned,
+//! `given_ms` is the assignment time, and `writes` tells an import task that writes segments from one that scans files.
 
 use std::collections::BTreeMap;
 
@@ -18,17 +19,16 @@ use super::DataCoord;
 type RowsResult = Result<Vec<Value>, CallError>;
 
 impl DataCoord {
-    /// Handles GetMetrics.
     pub async fn metrics(&self, ctx: &CallContext<GetMetricsRequest>) -> Result<GetMetricsResponse, CallError> {
         let request = MetricsQuery::parse(&ctx.message.request)?;
         let page = match (request.metric.as_str(), request.scope.as_str()) {
             (SYSTEM_INFO, _) => return self.quota_metrics(ctx).await,
             ("sync_tasks" | "channels", _) | ("segments", "dn") => {
-                self.operations.collect_worker_rows(WorkerRole::DataNode, &ctx.message.request).await?
+                self.system.collect_worker_rows(WorkerRole::DataNode, &ctx.message.request).await?
             }
             _ => self.metastore.list(&ctx.call, move |view| render_page(view, &request)).await?,
         };
-        Ok(self.operations.reply("datacoord", &page))
+        Ok(self.system.reply("datacoord", &page))
     }
 }
 
@@ -61,18 +61,19 @@ fn each_collection(view: &View<'_>, request: &MetricsQuery, read: fn(&View<'_>, 
 fn segments(view: &View<'_>, collection: i64) -> RowsResult {
     let (rows, indexes) = (view.segments().by_collection(collection, None)?, view.indexes(collection)?);
     check_row_limit(rows.len())?;
-    let field = |build: store::SegmentIndex| {
-        let index = indexes.iter().find(|index| index.id == build.index_id && build.state() == IndexState::Finished)?;
+    let field = |builds: store::SegmentIndex| {
+        let index =
+            indexes.iter().find(|index| index.id == builds.index_id && builds.state() == IndexState::Finished)?;
         Some(json!({
             "field_id": index.field_id.to_string(),
             "index_id": index.id.to_string(),
-            "build_id": build.build_id.to_string(),
-            "index_size": build.disk_bytes.to_string(),
+            "build_id": builds.build_id.to_string(),
+            "index_size": builds.disk_bytes.to_string(),
         }))
     };
     let entry = |row: &store::Segment| {
-        let (mut entry, build) = (segment_json(row), view.tasks().indexes(row.id)?);
-        let fields: Vec<Value> = build.into_iter().filter_map(field).collect();
+        let (mut entry, builds) = (segment_json(row), view.tasks().indexes(row.id)?);
+        let fields: Vec<Value> = builds.into_iter().filter_map(field).collect();
         entry["is_indexed"] = (!fields.is_empty()).into();
         entry["index_fields"] = fields.into();
         Ok(entry)

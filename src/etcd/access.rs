@@ -25,9 +25,9 @@ const TOKEN_KEYS: [&str; 2] = ["token", "authorization"];
 pub struct EtcdGuard {
     /// If `None`, every caller is accepted.
     keyring: Option<Arc<Keyring>>,
-    /// Set on loopback, where an upgraded cluster may still accept every caller.
+    /// Set on loopback, where an upgraded cluster accepts callers without a token until `security.strict` is set.
     strict_mode: Option<Arc<StrictMode>>,
-    settings: Option<SettingKeys>,
+    protected_keys: Option<SettingKeys>,
 }
 
 /// Why a caller is accepted.
@@ -43,7 +43,7 @@ pub enum EtcdAdmission<'a> {
 impl EtcdGuard {
     /// Creates a guard that accepts every caller, for a loopback listener.
     pub fn open() -> Self {
-        EtcdGuard { keyring: None, strict_mode: None, settings: None }
+        EtcdGuard { keyring: None, strict_mode: None, protected_keys: None }
     }
 
     pub fn new(keyring: Arc<Keyring>) -> Self {
@@ -64,7 +64,7 @@ impl EtcdGuard {
 
     /// Prevents callers that use `milvus.password` from changing the settings under this root path.
     pub fn protect_settings(self, root: &str) -> Self {
-        EtcdGuard { settings: Some(SettingKeys::new(root)), ..self }
+        EtcdGuard { protected_keys: Some(SettingKeys::new(root)), ..self }
     }
 
     fn lenient_mode(&self) -> Option<&StrictMode> {
@@ -107,9 +107,9 @@ impl EtcdGuard {
 impl Interceptor for EtcdGuard {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         if let EtcdAdmission::Token(AuthProof::Milvus) = self.admit(request.metadata().as_ref())?
-            && let Some(settings) = &self.settings
+            && let Some(protected_keys) = &self.protected_keys
         {
-            request.extensions_mut().insert(settings.clone());
+            request.extensions_mut().insert(protected_keys.clone());
         }
         Ok(request)
     }
@@ -143,20 +143,20 @@ mod tests {
         for wrong in ["", "One for all", token.as_str()] {
             assert_eq!(guard.authenticate(wrong), Err(AUTH_FAILED), "{wrong}");
         }
-        let shown = |key: &'static str, token: &str| {
+        let metadata_with = |key: &'static str, token: &str| {
             let mut metadata = MetadataMap::new();
             metadata.insert(key, MetadataValue::try_from(token).unwrap());
             metadata
         };
-        let with = |token: &str| shown("token", token);
-        assert_eq!(guard.check(&with(&token)), Ok(()));
-        assert_eq!(guard.check(&shown("authorization", &token)), Ok(()));
-        assert_eq!(guard.check(&shown("roost-secret", &token)), Err(USER_EMPTY));
+        let with_token = |token: &str| metadata_with("token", token);
+        assert_eq!(guard.check(&with_token(&token)), Ok(()));
+        assert_eq!(guard.check(&metadata_with("authorization", &token)), Ok(()));
+        assert_eq!(guard.check(&metadata_with("roost-secret", &token)), Err(USER_EMPTY));
         assert_eq!(guard.check(&MetadataMap::new()), Err(USER_EMPTY));
         for wrong in ["", "one for all", &token[1..]] {
-            assert_eq!(guard.check(&with(wrong)), Err(INVALID_AUTH_TOKEN), "{wrong}");
+            assert_eq!(guard.check(&with_token(wrong)), Err(INVALID_AUTH_TOKEN), "{wrong}");
         }
-        assert_eq!(EtcdGuard::with_secret("another").check(&with(&token)), Err(INVALID_AUTH_TOKEN));
+        assert_eq!(EtcdGuard::with_secret("another").check(&with_token(&token)), Err(INVALID_AUTH_TOKEN));
         assert!(!format!("{guard:?}").contains(&token));
     }
 

@@ -1,5 +1,5 @@
-//! etcd's Auth service. It issues tokens to callers that know the cluster secret, and reports a single root account.
-//! Accounts are not stored in the key space, so all account changes are rejected.
+//! etcd's Auth service. It exchanges a valid password for a token, and reports a single root account. Accounts are not
+//! stored in the key space, so all account changes are rejected.
 
 use roost_core::cluster::method_table::{ApiKind, MethodSpec, MethodTable};
 use roost_core::pb::etcd::api::auth_server::Auth;
@@ -15,7 +15,6 @@ const ROOT: &str = "root";
 
 type RpcResult<T> = Result<Response<T>, Status>;
 
-/// Implements etcd's Auth service.
 #[derive(Clone)]
 pub struct AuthService {
     keyspace: EtcdKeyspace,

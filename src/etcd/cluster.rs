@@ -22,7 +22,6 @@ use super::error::{self, MEMBER_BAD_URLS, MEMBER_EXISTS, MEMBER_NOT_FOUND, MEMBE
 
 type RpcResult<T> = Result<Response<T>, Status>;
 
-/// Implements etcd's Cluster service.
 #[derive(Clone)]
 pub struct ClusterService {
     raft: Arc<dyn RaftNode>,
@@ -101,7 +100,7 @@ impl ClusterService {
             MethodSpec::local("MemberAdd"),
             MethodSpec::local("MemberRemove"),
             MethodSpec::local("MemberUpdate"),
-            MethodSpec::local("MemberList").unaudited().for_milvus(),
+            MethodSpec::local("MemberList").unaudited().allow_milvus_nodes(),
             MethodSpec::local("MemberPromote"),
         ],
     };
@@ -211,15 +210,15 @@ impl UrlSchemes {
         }
     }
 
-    fn convert_peers(self, convert_peers: Vec<ClusterMember>) -> Vec<Member> {
-        convert_peers.iter().map(|peer| self.to_member(peer.id, peer.voter, &peer.peer, &peer.client)).collect()
+    fn convert_peers(self, peers: Vec<ClusterMember>) -> Vec<Member> {
+        peers.iter().map(|peer| self.to_member(peer.id, peer.voter, &peer.peer, &peer.client)).collect()
     }
 
-    fn convert_members(self, convert_members: Vec<admin::Member>) -> Vec<Member> {
+    fn convert_members(self, members: Vec<admin::Member>) -> Vec<Member> {
         let member = |member: admin::Member| {
             let address = member.address.clone().unwrap_or_default();
             self.to_member(member.id, member.role() == admin::Role::Voter, &address.peer, &address.client)
         };
-        convert_members.into_iter().map(member).collect()
+        members.into_iter().map(member).collect()
     }
 }

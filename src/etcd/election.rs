@@ -23,7 +23,6 @@ const NOT_LEADER: &str = "election: not leader";
 const NO_LEADER: &str = "election: no leader";
 const MISSING_LEADER: &str = "\"leader\" field must be provided";
 
-/// Implements etcd's Election service.
 #[derive(Clone)]
 pub struct ElectionService {
     locks: LockQueue,
@@ -52,11 +51,11 @@ impl ElectionService {
         service: "v3electionpb.Election",
         api: ApiKind::Etcd,
         methods: &[
-            MethodSpec::local("Campaign").unaudited().blocking().for_milvus(),
-            MethodSpec::local("Proclaim").unaudited().for_milvus(),
-            MethodSpec::local("Leader").unaudited().for_milvus(),
-            MethodSpec::local("Observe").unaudited().for_milvus(),
-            MethodSpec::local("Resign").unaudited().for_milvus(),
+            MethodSpec::local("Campaign").unaudited().blocking().allow_milvus_nodes(),
+            MethodSpec::local("Proclaim").unaudited().allow_milvus_nodes(),
+            MethodSpec::local("Leader").unaudited().allow_milvus_nodes(),
+            MethodSpec::local("Observe").unaudited().allow_milvus_nodes(),
+            MethodSpec::local("Resign").unaudited().allow_milvus_nodes(),
         ],
     };
 }

@@ -67,10 +67,11 @@ pub const NOT_LEADER: EtcdError = define(Code::FailedPrecondition, "etcdserver: 
 pub const BAD_TRANSFEREE: EtcdError = define(Code::FailedPrecondition, "etcdserver: bad leader transferee");
 pub const STOPPED: EtcdError = define(Code::Unavailable, "etcdserver: server stopped");
 pub const TIMEOUT: EtcdError = define(Code::Unavailable, "etcdserver: request timed out");
-/// The only error on which etcd's Go client retries a write, so the call must have had no effect. Unlike [`NO_LEADER`],
-/// it does not permanently end that client's watches.
+/// The only error on which etcd's Go client retries a write, so return it only if the call had no effect. Unlike
+/// [`NO_LEADER`], it does not permanently end that client's watches.
 pub const NO_CONNECTION: EtcdError = define(Code::Unavailable, "there is no connection available");
-/// etcd has no such error. Clients retry the call.
+/// Rejects WAL metadata writes after a restore, until the old streaming nodes have exited. Specific to Roost;
+/// retriable.
 pub const QUARANTINE: EtcdError =
     define(Code::Unavailable, "etcdserver: the cluster was restored, and streaming nodes may not write yet");
 
@@ -80,7 +81,7 @@ pub const ROLE_NOT_FOUND: EtcdError = define(Code::FailedPrecondition, "etcdserv
 pub const AUTH_FAILED: EtcdError =
     define(Code::InvalidArgument, "etcdserver: authentication failed, invalid user ID or password");
 pub const AUTH_NOT_ENABLED: EtcdError = define(Code::FailedPrecondition, "etcdserver: authentication is not enabled");
-pub const NOT_FOR_MILVUS: EtcdError = define(
+pub const SECRET_REQUIRED: EtcdError = define(
     Code::PermissionDenied,
     "etcdserver: permission denied: this call needs cluster.secret, not milvus.password",
 );
@@ -144,22 +145,22 @@ mod tests {
 
     #[test]
     fn failures_become_etcds_errors() {
-        let told = |failure: CallError| {
+        let convert = |failure: CallError| {
             let status = status(failure);
             (status.code(), status.message().to_owned())
         };
-        let from_raft_error = |error: RaftNodeError| told(CallError::Retry(error));
+        let from_raft_error = |error: RaftNodeError| convert(CallError::Retry(error));
         assert_eq!(from_raft_error(RaftNodeError::NotLeader), (Code::Unavailable, "etcdserver: no leader".into()));
         let timed_out = (Code::Unavailable, "etcdserver: request timed out".to_owned());
         assert_eq!(from_raft_error(RaftNodeError::Unknown("x".into())), timed_out);
         assert_eq!(from_raft_error(RaftNodeError::NoQuorum("x".into())), timed_out);
-        assert_eq!(told(CallError::Committed(Rejection::OutcomeUnknown { detail: "x".into() })), timed_out);
+        assert_eq!(convert(CallError::Committed(Rejection::OutcomeUnknown { detail: "x".into() })), timed_out);
         let busy = (Code::ResourceExhausted, "etcdserver: too many requests".to_owned());
-        assert_eq!(told(RaftNodeError::Busy.into()), busy);
+        assert_eq!(convert(RaftNodeError::Busy.into()), busy);
         let full = (Code::ResourceExhausted, "etcdserver: mvcc: database space exceeded".to_owned());
-        assert_eq!(told(RaftNodeError::DiskFull("x".into()).into()), full);
+        assert_eq!(convert(RaftNodeError::DiskFull("x".into()).into()), full);
         let large = (Code::InvalidArgument, "etcdserver: request is too large".to_owned());
-        assert_eq!(told(RaftNodeError::TooLarge("x".into()).into()), large);
+        assert_eq!(convert(RaftNodeError::TooLarge("x".into()).into()), large);
         assert_eq!(keyspace_status(KeyspaceError::Compacted).code(), Code::OutOfRange);
     }
 }

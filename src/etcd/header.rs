@@ -27,13 +27,12 @@ impl HeaderBuilder {
         HeaderBuilder { inner: Arc::new(Inner { raft, leadership, cluster_id: OnceLock::new() }) }
     }
 
-    /// Returns the header of a reply that shows the key space at `revision`. Other replies use 0.
+    /// Builds a header. Responses that do not read the key space pass 0 as `revision`.
     pub fn build(&self, revision: i64) -> api::ResponseHeader {
         let raft_term = self.inner.leadership.borrow().term;
         api::ResponseHeader { cluster_id: self.cluster_id(), member_id: self.member_id(), revision, raft_term }
     }
 
-    /// Returns the id of this member, which is the id of its node.
     pub fn member_id(&self) -> u64 {
         self.inner.raft.node_id()
     }

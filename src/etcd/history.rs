@@ -1,5 +1,5 @@
-//! The leader task that bounds MVCC history by auto-compaction, if enabled. Before apply version 10, it also deletes
-//! compacted rows through Raft, a bounded batch per entry. From version 10 on, each node deletes them locally.
+//! The leader task that auto-compacts MVCC history, if enabled. Below apply version (cluster feature version) 10, it
+//! also deletes compacted rows through Raft, a bounded batch per entry. From 10 on, each node deletes them locally.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -17,7 +17,6 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// was written since, because a watcher may reconnect that late.
 const COMPACT_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Reclaims and compacts the history while this node leads.
 pub struct HistoryCompactor {
     /// Number of revisions that automatic compaction keeps; 0 turns it off.
     keep_revisions: u64,
@@ -109,7 +108,7 @@ mod tests {
 
     use super::*;
 
-    const SOON: Duration = Duration::from_millis(1);
+    const TICK: Duration = Duration::from_millis(1);
 
     struct Fixture {
         raft: Arc<SoloRaftNode>,
@@ -132,7 +131,7 @@ mod tests {
             clock.mark_verified(1);
             let proposer = Proposer::new(raft.clone(), clock);
             raft.lead(1);
-            let task = HistoryCompactor::with_intervals(revisions, SOON, SOON);
+            let task = HistoryCompactor::with_intervals(revisions, TICK, TICK);
             let tasks = tokio::spawn(roost_core::cluster::leader::run(proposer.clone(), vec![task]));
             Fixture { raft, proposer, tasks }
         }
@@ -158,7 +157,7 @@ mod tests {
                     if (space.compacted, space.reclaimed) == (revision, revision) {
                         return;
                     }
-                    tokio::time::sleep(SOON).await;
+                    tokio::time::sleep(TICK).await;
                 }
             };
             tokio::time::timeout(Duration::from_secs(20), waiting).await.unwrap();
@@ -167,40 +166,40 @@ mod tests {
 
     #[tokio::test]
     async fn only_compacted_history_is_reclaimed() {
-        let bench = Fixture::with_retention(0);
-        bench.put(20).await;
+        let fixture = Fixture::with_retention(0);
+        fixture.put(20).await;
         for revision in [5, 21] {
-            bench.execute(KeyspaceCommand::Compact { revision }).await;
-            bench.wait_reclaimed(revision).await;
+            fixture.execute(KeyspaceCommand::Compact { revision }).await;
+            fixture.wait_reclaimed(revision).await;
         }
-        let before = bench.raft.read_barrier(Instant::now()).await.unwrap();
-        tokio::time::sleep(20 * SOON).await;
-        assert_eq!(bench.raft.read_barrier(Instant::now()).await.unwrap(), before, "it rests when all is done");
+        let before = fixture.raft.read_barrier(Instant::now()).await.unwrap();
+        tokio::time::sleep(20 * TICK).await;
+        assert_eq!(fixture.raft.read_barrier(Instant::now()).await.unwrap(), before, "it rests when all is done");
     }
 
     #[tokio::test]
     async fn automatic_compaction_keeps_the_newest_revisions() {
-        let bench = Fixture::with_retention(10);
-        bench.put(20).await;
-        bench.wait_reclaimed(11).await;
-        bench.put(5).await;
-        bench.wait_reclaimed(16).await;
+        let fixture = Fixture::with_retention(10);
+        fixture.put(20).await;
+        fixture.wait_reclaimed(11).await;
+        fixture.put(5).await;
+        fixture.wait_reclaimed(16).await;
     }
 
     #[tokio::test]
     async fn recently_current_revisions_are_kept_despite_later_writes() {
-        let mut bench = Fixture::with_retention(10);
-        bench.tasks.abort();
+        let mut fixture = Fixture::with_retention(10);
+        fixture.tasks.abort();
         let task = HistoryCompactor::new(10);
-        let leader = Leader::new(bench.proposer.clone(), 1);
+        let leader = Leader::new(fixture.proposer.clone(), 1);
         let mut prev_revision = 0;
         let mut compacted = Vec::new();
         for puts in [30, 200, 0] {
-            bench.put(puts).await;
+            fixture.put(puts).await;
             task.compact(&leader, &mut prev_revision).await.unwrap();
             compacted.push(keyspace::revisions(leader.view().unwrap().as_ref()).unwrap().compacted);
         }
         assert_eq!(compacted, [0, 31, 221]);
-        bench.tasks = tokio::spawn(async {});
+        fixture.tasks = tokio::spawn(async {});
     }
 }

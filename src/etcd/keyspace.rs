@@ -26,7 +26,7 @@ const ETCD_REQUEST_ENVELOPE_BYTES: usize = 18;
 const ETCD_SCANS_MAX: usize = 4;
 /// A read whose reply exceeds this size is restarted as a large read. Large reads run one at a time.
 const NORMAL_REPLY_BYTES_MAX: usize = 8 << 20;
-/// Maximum number of concurrent hashes over the whole history. A second one would only be slower.
+/// Maximum number of concurrent hashes over the whole history. Running more in parallel would only slow them down.
 const ETCD_HASHES_MAX: usize = 1;
 
 /// The key space as one node serves it. Cheap to clone.
@@ -61,8 +61,9 @@ impl ReadCost {
     }
 }
 
-/// Woodpecker names a WAL's directory after its ID and restarts IDs at 0 when it finds no keys. A cluster that lost its
-/// disks would then overwrite the WAL that its restore needs, so start the IDs at the current time instead.
+/// Woodpecker, Milvus' WAL, names each WAL's directory after its ID and restarts IDs at 0 if it finds no keys. A
+/// cluster that lost its disks would then overwrite the WAL that its restore needs, so start the IDs at the current
+/// time.
 fn seed_wal_id_from_clock(request: &mut api::TxnRequest) {
     if let Some(put) = woodpecker::first_log_id(request) {
         put.value = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis().to_string().into_bytes();
@@ -70,7 +71,7 @@ fn seed_wal_id_from_clock(request: &mut api::TxnRequest) {
 }
 
 impl EtcdKeyspace {
-    /// `budget_bytes` is the size of the [budget](roost_core::budget), which a reply must fit.
+    /// `budget_bytes` is the node's [memory budget](roost_core::budget). One reply may use a third of it.
     pub fn new(raft: Arc<dyn RaftNode>, relay: Arc<Relay>, headers: HeaderBuilder, budget_bytes: usize) -> Self {
         let semaphore = |limit| Arc::new(Semaphore::new(limit));
         let (scans, hashes) = (semaphore(ETCD_SCANS_MAX), semaphore(ETCD_HASHES_MAX));
@@ -153,7 +154,7 @@ impl EtcdKeyspace {
         Ok(api::CompactionResponse { header: Some(self.headers.build(revision)) })
     }
 
-    /// Depending on the apply version, either Raft commands or the local sweeper delete the rows, so wait for both.
+    /// Depending on the cluster's feature version, Raft commands or a local sweeper delete the rows, so wait for both.
     async fn delete_compacted(&self, call: &Call) -> Result<(), Status> {
         while let KeyspaceReply::HistoryReclaimed { more: true } =
             self.submit(call, KeyspaceCommand::ReclaimHistory).await?
@@ -191,8 +192,8 @@ impl EtcdKeyspace {
         }
     }
 
-    /// Reads one view. If `barrier` is set, the view shows everything that was acknowledged before. A read that may
-    /// touch many keys does not run on the threads that serve calls.
+    /// Runs `query` on a consistent view. With `barrier`, the read is linearizable. A read that may touch many keys
+    /// runs on a blocking thread.
     pub async fn read<T, Q>(&self, call: &Call, barrier: bool, cost: ReadCost, query: Q) -> Result<T, Status>
     where
         T: Send + 'static,
@@ -225,8 +226,8 @@ impl EtcdKeyspace {
         read.map_err(query_status)
     }
 
-    /// Rejects writes to WAL metadata keys while a restored cluster is in quarantine. A stale read is safe: a restored
-    /// cluster starts in quarantine, so a lagging node only rejects writes for longer.
+    /// Rejects WAL metadata writes during the quarantine that fences off old streaming nodes after a restore. A stale
+    /// read is safe: a restored cluster starts in quarantine, so a lagging node only rejects writes for longer.
     fn check_quarantine(&self, key: &[u8]) -> Result<(), Status> {
         if !quarantine::may_block_write(key) {
             return Ok(());
@@ -320,15 +321,15 @@ mod tests {
         let (keyspace, _) = testing::keyspace();
         let all = api::RangeRequest { key: b"a".into(), range_end: b"b".into(), ..Default::default() };
         for (slow, quick) in [(ReadCost::History, ReadCost::Scan), (ReadCost::Scan, ReadCost::History)] {
-            let (ends, end) = mpsc::channel::<()>();
-            let end = Arc::new(parking_lot::Mutex::new(end));
-            let (started, mut begun) = tokio::sync::mpsc::unbounded_channel();
+            let (stop_tx, stop_rx) = mpsc::channel::<()>();
+            let stop_rx = Arc::new(parking_lot::Mutex::new(stop_rx));
+            let (started, mut started_rx) = tokio::sync::mpsc::unbounded_channel();
             let busy: Vec<_> = (0..ETCD_SCANS_MAX + 1)
                 .map(|_| {
-                    let (keyspace, end, started) = (keyspace.clone(), end.clone(), started.clone());
+                    let (keyspace, stop_rx, started) = (keyspace.clone(), stop_rx.clone(), started.clone());
                     let wait = move |_: &dyn Read| {
                         let _ = started.send(());
-                        let _ = end.lock().recv();
+                        let _ = stop_rx.lock().recv();
                         Ok(())
                     };
                     tokio::spawn(async move { keyspace.read(&call(), false, slow, wait).await })
@@ -336,17 +337,17 @@ mod tests {
                 .collect();
             let at_once = if slow == ReadCost::History { ETCD_HASHES_MAX } else { ETCD_SCANS_MAX };
             for _ in 0..at_once {
-                begun.recv().await.unwrap();
+                started_rx.recv().await.unwrap();
             }
-            let within = Duration::from_secs(10);
+            let timeout = Duration::from_secs(10);
             let call = call();
             let other = keyspace.read(&call, false, quick, |read| keyspace::hash(read, 0));
-            tokio::time::timeout(within, other).await.expect("it does not wait for the others").unwrap();
+            tokio::time::timeout(timeout, other).await.expect("it does not wait for the others").unwrap();
             if slow == ReadCost::History {
-                tokio::time::timeout(within, keyspace.range(&call, all.clone())).await.unwrap().unwrap();
+                tokio::time::timeout(timeout, keyspace.range(&call, all.clone())).await.unwrap().unwrap();
             }
-            assert!(begun.try_recv().is_err(), "{slow:?}: no more than {at_once} at once");
-            drop(ends);
+            assert!(started_rx.try_recv().is_err(), "{slow:?}: no more than {at_once} at once");
+            drop(stop_tx);
             assert!(join_all(busy).await.into_iter().all(|result| result.unwrap().is_ok()));
         }
     }

@@ -14,10 +14,10 @@ use super::setting_keys;
 
 type RpcResult<T> = Result<Response<T>, Status>;
 
-/// Implements etcd's KV service.
 #[derive(Clone)]
 pub struct KvService {
     keyspace: EtcdKeyspace,
+    /// Detects Milvus processes that look for their coordinator under the wrong root path.
     strays: Arc<StrayCallers>,
 }
 
@@ -32,11 +32,11 @@ impl KvService {
         service: "etcdserverpb.KV",
         api: ApiKind::Etcd,
         methods: &[
-            MethodSpec::local("Range").unaudited().for_milvus(),
-            MethodSpec::local("Put").unaudited().for_milvus(),
-            MethodSpec::local("DeleteRange").unaudited().for_milvus(),
-            MethodSpec::local("Txn").unaudited().for_milvus(),
-            MethodSpec::local("Compact").unaudited().for_milvus(),
+            MethodSpec::local("Range").unaudited().allow_milvus_nodes(),
+            MethodSpec::local("Put").unaudited().allow_milvus_nodes(),
+            MethodSpec::local("DeleteRange").unaudited().allow_milvus_nodes(),
+            MethodSpec::local("Txn").unaudited().allow_milvus_nodes(),
+            MethodSpec::local("Compact").unaudited().allow_milvus_nodes(),
         ],
     };
 }

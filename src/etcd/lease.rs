@@ -32,7 +32,6 @@ const NO_TTL: i64 = -1;
 
 type RpcResult<T> = Result<Response<T>, Status>;
 
-/// Implements etcd's Lease service.
 #[derive(Clone)]
 pub struct LeaseService {
     keyspace: EtcdKeyspace,
@@ -69,11 +68,11 @@ impl LeaseService {
         service: "etcdserverpb.Lease",
         api: ApiKind::Etcd,
         methods: &[
-            MethodSpec::local("LeaseGrant").unaudited().for_milvus(),
-            MethodSpec::local("LeaseRevoke").unaudited().for_milvus(),
-            MethodSpec::local("LeaseKeepAlive").unaudited().allow_detached().for_milvus(),
-            MethodSpec::local("LeaseTimeToLive").unaudited().for_milvus(),
-            MethodSpec::local("LeaseLeases").unaudited().for_milvus(),
+            MethodSpec::local("LeaseGrant").unaudited().allow_milvus_nodes(),
+            MethodSpec::local("LeaseRevoke").unaudited().allow_milvus_nodes(),
+            MethodSpec::local("LeaseKeepAlive").unaudited().allow_detached().allow_milvus_nodes(),
+            MethodSpec::local("LeaseTimeToLive").unaudited().allow_milvus_nodes(),
+            MethodSpec::local("LeaseLeases").unaudited().allow_milvus_nodes(),
         ],
     };
 }
@@ -206,20 +205,20 @@ mod tests {
     async fn start_server() -> (LeaseClient<Channel>, EtcdKeyspace) {
         let (keyspace, relay) = testing::keyspace();
         let service = LeaseServer::new(LeaseService::new(keyspace.clone(), relay));
-        let stamped = InterceptedService::new(service, |mut request: Request<()>| {
+        let intercepted = InterceptedService::new(service, |mut request: Request<()>| {
             request.extensions_mut().insert(call());
             Ok(request)
         });
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let incoming = tokio_stream::wrappers::TcpListenerStream::new(listener);
-        tokio::spawn(Server::builder().add_service(stamped).serve_with_incoming(incoming));
+        tokio::spawn(Server::builder().add_service(intercepted).serve_with_incoming(incoming));
         let channel = Channel::from_shared(format!("http://{address}")).unwrap().connect().await.unwrap();
         (LeaseClient::new(channel), keyspace)
     }
 
-    fn error_of<T: std::fmt::Debug>(answer: Result<Response<T>, Status>) -> (Code, String) {
-        let status = answer.unwrap_err();
+    fn error_of<T: std::fmt::Debug>(result: Result<Response<T>, Status>) -> (Code, String) {
+        let status = result.unwrap_err();
         (status.code(), status.message().to_owned())
     }
 
@@ -228,8 +227,8 @@ mod tests {
         let (mut client, keyspace) = start_server().await;
         let granted = client.lease_grant(LeaseGrantRequest { ttl: -5, id: 0 }).await.unwrap().into_inner();
         assert!(granted.id > 0 && granted.ttl == 2 && granted.header.unwrap().revision == 1);
-        let asked = client.lease_grant(LeaseGrantRequest { ttl: 100, id: 7 }).await.unwrap().into_inner();
-        assert_eq!((asked.id, asked.ttl, asked.error.as_str()), (7, 100, ""));
+        let with_id = client.lease_grant(LeaseGrantRequest { ttl: 100, id: 7 }).await.unwrap().into_inner();
+        assert_eq!((with_id.id, with_id.ttl, with_id.error.as_str()), (7, 100, ""));
         let again = client.lease_grant(LeaseGrantRequest { ttl: 100, id: 7 }).await;
         assert_eq!(error_of(again), (Code::FailedPrecondition, "etcdserver: lease already exists".into()));
         let eternal = client.lease_grant(LeaseGrantRequest { ttl: 9_000_000_001, id: 0 }).await;
@@ -240,11 +239,11 @@ mod tests {
             let put = PutRequest { key: key.into(), lease: 7, ..PutRequest::default() };
             keyspace.put(&call(), put).await.unwrap();
         }
-        let shown = client.lease_time_to_live(LeaseTimeToLiveRequest { id: 7, keys: true }).await.unwrap().into_inner();
-        assert!((98..=100).contains(&shown.ttl) && shown.granted_ttl == 100);
-        assert_eq!((shown.keys, shown.header.unwrap().revision), (vec![b"a".to_vec(), b"b".to_vec()], 3));
-        let shown = client.lease_time_to_live(LeaseTimeToLiveRequest { id: 7, keys: false }).await.unwrap();
-        assert_eq!(shown.into_inner().keys, Vec::<Vec<u8>>::new());
+        let info = client.lease_time_to_live(LeaseTimeToLiveRequest { id: 7, keys: true }).await.unwrap().into_inner();
+        assert!((98..=100).contains(&info.ttl) && info.granted_ttl == 100);
+        assert_eq!((info.keys, info.header.unwrap().revision), (vec![b"a".to_vec(), b"b".to_vec()], 3));
+        let info = client.lease_time_to_live(LeaseTimeToLiveRequest { id: 7, keys: false }).await.unwrap();
+        assert_eq!(info.into_inner().keys, Vec::<Vec<u8>>::new());
         let keys = client.lease_leases(LeaseLeasesRequest {}).await.unwrap().into_inner().leases;
         let ids: Vec<i64> = keys.into_iter().map(|lease| lease.id).collect();
         assert_eq!(ids, [7, 8, granted.id]);
@@ -265,11 +264,11 @@ mod tests {
             client.lease_grant(LeaseGrantRequest { ttl: 100 + id, id }).await.unwrap();
         }
         let request = futures::stream::iter((1..=count + 1).map(|id| LeaseKeepAliveRequest { id }));
-        let mut answers = client.lease_keep_alive(request).await.unwrap().into_inner();
+        let mut responses = client.lease_keep_alive(request).await.unwrap().into_inner();
         let mut ttls = BTreeMap::new();
-        while let Some(answer) = answers.message().await.unwrap() {
-            assert_eq!(answer.header.unwrap().revision, 1);
-            ttls.insert(answer.id, answer.ttl);
+        while let Some(response) = responses.message().await.unwrap() {
+            assert_eq!(response.header.unwrap().revision, 1);
+            ttls.insert(response.id, response.ttl);
         }
         let mut expected: BTreeMap<i64, i64> = (1..=count).map(|id| (id, 100 + id)).collect();
         expected.insert(count + 1, 0);

@@ -1,5 +1,5 @@
 //! The etcd v3 API over the replicated key space. Any etcd client can use a node as if it were etcd. Each service
-//! validates as etcd does, reads on this node after a barrier, and writes through the relay to the leader.
+//! validates requests as etcd does, serves reads locally after a read barrier, and forwards writes to the leader.
 #![cfg_attr(not(test), warn(clippy::too_many_lines))]
 
 pub mod access;

@@ -11,10 +11,10 @@ pub const ETCD_MESSAGE_BYTES_MAX: usize = ETCD_REQUEST_BYTES_MAX + (512 << 10);
 /// Maximum size of a reply. Several times the Range reply for a Milvus with 65,536 collections and a key for every
 /// field and partition. etcd has no limit, and its clients accept any size.
 pub const ETCD_REPLY_BYTES_MAX: usize = 256 << 20;
-/// Concurrent unary calls of etcd clients on one node. Lock and Campaign may wait for other clients for any time, so
-/// these calls are limited separately from Milvus' calls.
+/// Maximum number of concurrent unary etcd calls per node. Lock and Campaign may block indefinitely, so etcd calls are
+/// limited separately from Milvus' coordinator calls.
 pub const ETCD_CALLS_MAX: usize = 16_384;
 /// Maximum number of watch and keep-alive streams per node, ample for 10,000 clients that open one of each.
 pub const ETCD_STREAMS_MAX: usize = 65_536;
-/// Requests that a stream reads before it checks its watchers again.
+/// Maximum number of requests that a watch stream handles before it delivers events again.
 pub const WATCH_REQUEST_BATCH: usize = 64;

@@ -13,7 +13,6 @@ use super::setting_keys;
 /// The error for a waiter whose own key is gone, because its lease ended.
 const EXPIRED: &str = "mutex: session is expired";
 
-/// Implements etcd's Lock service.
 #[derive(Clone)]
 pub struct LockService {
     locks: LockQueue,
@@ -30,8 +29,8 @@ impl LockService {
         service: "v3lockpb.Lock",
         api: ApiKind::Etcd,
         methods: &[
-            MethodSpec::local("Lock").unaudited().blocking().for_milvus(),
-            MethodSpec::local("Unlock").unaudited().for_milvus(),
+            MethodSpec::local("Lock").unaudited().blocking().allow_milvus_nodes(),
+            MethodSpec::local("Unlock").unaudited().allow_milvus_nodes(),
         ],
     };
 }

@@ -67,7 +67,7 @@ impl LockQueue {
         LockQueue { keyspace, hub, waiters: Arc::new(Semaphore::new(LOCK_WAITERS_MAX)) }
     }
 
-    /// Returns `lease`, or a new lease of 60 s if it is 0.
+    /// Returns `lease`, or grants a new lease with the default session TTL if `lease` is 0.
     pub async fn lease(&self, call: &Call, lease: i64) -> Result<i64, Status> {
         if lease != 0 {
             return Ok(lease);
@@ -94,8 +94,8 @@ impl LockQueue {
         Ok(QueuedKey { key, revision, header: response.header, existing })
     }
 
-    /// Waits until no older key is left under the prefix. Returns the header of the read that showed this, or `None` if
-    /// the call did not have to wait, as etcd does.
+    /// Waits until no older key is left under the prefix. As in etcd, returns the header of the final read, or `None`
+    /// if the call did not have to wait.
     pub async fn wait(
         &self,
         call: &Call,
@@ -164,7 +164,7 @@ impl LockQueue {
         self.keyspace.range(&sub_call(call), request).await.map_err(strip_code)
     }
 
-    /// Executes `then` if the key is still the one that `revision` created.
+    /// Executes `then` if the key's create revision still equals `revision`.
     pub async fn txn_if_created(
         &self,
         call: &Call,
@@ -261,7 +261,7 @@ fn prefix(name: &[u8]) -> Vec<u8> {
     [name, b"/"].concat()
 }
 
-/// Returns the first key after all those that begin with the prefix.
+/// Returns the exclusive range end of the prefix: `0` is the byte after `/`.
 fn prefix_end(name: &[u8]) -> Vec<u8> {
     [name, b"0"].concat()
 }

@@ -18,7 +18,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use super::admin_client::{AdminStub, LeaderAdmin, to_etcd};
-use super::error::NOT_FOR_MILVUS;
+use super::error::SECRET_REQUIRED;
 use super::error::{BAD_TRANSFEREE, NOT_LEADER, TOO_MANY_REQUESTS};
 use super::keyspace::{EtcdKeyspace, ReadCost};
 
@@ -30,7 +30,6 @@ const STORAGE_VERSION: &str = "3.5";
 
 type RpcResult<T> = Result<Response<T>, Status>;
 
-/// Implements etcd's Maintenance service.
 #[derive(Clone)]
 pub struct MaintenanceService {
     node: Arc<dyn AdminNode>,
@@ -75,8 +74,8 @@ impl MaintenanceService {
         service: "etcdserverpb.Maintenance",
         api: ApiKind::Etcd,
         methods: &[
-            MethodSpec::local("Alarm").for_milvus(),
-            MethodSpec::local("Status").unaudited().for_milvus(),
+            MethodSpec::local("Alarm").allow_milvus_nodes(),
+            MethodSpec::local("Status").unaudited().allow_milvus_nodes(),
             MethodSpec::local("Defragment"),
             MethodSpec::local("Hash").unaudited(),
             MethodSpec::local("HashKV").unaudited(),
@@ -121,7 +120,7 @@ impl Maintenance for MaintenanceService {
         }
         let alarms = match AlarmAction::try_from(request.action) {
             Ok(AlarmAction::Get) => self.matching_alarms(&request),
-            Ok(_) if is_milvus => return Err(NOT_FOR_MILVUS.into()),
+            Ok(_) if is_milvus => return Err(SECRET_REQUIRED.into()),
             Ok(AlarmAction::Activate) => {
                 return Err(Status::failed_precondition(
                     "etcdserver: Roost's nodes raise alarms by themselves; they can be disarmed, not activated",
@@ -155,7 +154,7 @@ impl Maintenance for MaintenanceService {
         Ok(Response::new(HashResponse { header: Some(self.keyspace.header()?), hash }))
     }
 
-    /// Returns a hash of the key space's history at a revision. There is no barrier, so it shows what this member has.
+    /// Hashes the MVCC history up to a revision. It takes no read barrier, so the hash reflects this member's state.
     async fn hash_kv(&self, request: Request<HashKvRequest>) -> RpcResult<HashKvResponse> {
         let call = Call::from_request(&request)?;
         let revision = request.get_ref().revision;
@@ -171,7 +170,7 @@ impl Maintenance for MaintenanceService {
 
     type SnapshotStream = ReceiverStream<Result<SnapshotResponse, Status>>;
 
-    /// Streams this member's state in Roost's sealed snapshot format.
+    /// Streams this member's state in Roost's snapshot format, followed by the checksum that etcd's clients verify.
     async fn snapshot(&self, _: Request<SnapshotRequest>) -> RpcResult<Self::SnapshotStream> {
         let permit = self.snapshot_permits.clone().try_acquire_owned().map_err(|_| TOO_MANY_REQUESTS.status())?;
         let source = self.node.pin_snapshot().await.map_err(|error| to_etcd(error.into()))?;
@@ -215,7 +214,7 @@ fn to_etcd_alarm(kind: &str, member_id: u64) -> Option<AlarmMember> {
     Some(AlarmMember { member_id, alarm: AlarmType::from_str_name(kind)?.into() })
 }
 
-/// Returns the name that an alarm has in both Roost and etcd, or an empty string for all kinds.
+/// Returns the alarm's name, which Roost shares with etcd. `AlarmType::None` yields "", which matches every alarm.
 fn alarm_name(alarm: i32) -> &'static str {
     match AlarmType::try_from(alarm) {
         Ok(AlarmType::None) | Err(_) => "",

@@ -6,7 +6,7 @@ use roost_core::process::series::Series;
 use super::watch::WatchHub;
 
 pub fn key_space_series(hub: &WatchHub, lessor: &Lessor) -> Vec<Series> {
-    // If the tables cannot be read, the node stops.
+    // A storage read error stops the node anyway, so it needs no handling here.
     let Ok(revisions) = hub.revisions() else { return Vec::new() };
     let gauges = [
         ("key_space_revision", "Newest revision of the key space on this node", revisions.current as f64),

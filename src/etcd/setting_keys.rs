@@ -1,5 +1,5 @@
-//! Denies callers that use `milvus.password` writes under `<root>/config/`. Roost applies those keys as settings, so a
-//! write could do anything that `config/alter` can, such as expiring rows or disabling the audit log.
+//! Prevents callers that use `milvus.password` from writing under `<root>/config/`. Roost applies those keys as
+//! settings, so such a write could, for example, expire users' data or disable the audit log.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use roost_core::pb::etcd::election::{CampaignRequest, ProclaimRequest, ResignReq
 use roost_core::pb::etcd::lock::{LockRequest, UnlockRequest};
 use tonic::Request;
 
-use super::error::{EtcdError, NOT_FOR_MILVUS};
+use super::error::{EtcdError, SECRET_REQUIRED};
 
 /// Exempt because Milvus' coordinator writes it at startup. Roost reads `streaming.wal` only from a node's files.
 const WRITTEN_BY_MILVUS: &[u8] = b"mqtype";
@@ -27,7 +27,7 @@ impl SettingKeys {
         key.starts_with(&self.0)
     }
 
-    /// The keys of a lock or an election are below its name.
+    /// Whether a lock or election with this name would create protected keys. Its keys are stored under `<name>/`.
     fn contains_queue(&self, name: &[u8]) -> bool {
         self.contains(&[name, b"/"].concat())
     }
@@ -35,7 +35,7 @@ impl SettingKeys {
 
 pub(super) fn check(request: &Request<impl WriteRequest>) -> Result<(), EtcdError> {
     match request.extensions().get::<SettingKeys>() {
-        Some(keys) if request.get_ref().touches(keys) => Err(NOT_FOR_MILVUS),
+        Some(keys) if request.get_ref().touches(keys) => Err(SECRET_REQUIRED),
         _ => Ok(()),
     }
 }

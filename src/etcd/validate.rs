@@ -11,8 +11,8 @@ use super::error::{
     VALUE_PROVIDED,
 };
 
-/// Maximum number of compares, or of operations in one branch, of a transaction (etcd's `--max-txn-ops`). A nested
-/// transaction may use the rest.
+/// Maximum number of compares, or of operations per branch, in a transaction (etcd's `--max-txn-ops`). A nested
+/// transaction may use whatever its parent leaves of this limit.
 const ETCD_TXN_OPERATIONS_MAX: usize = 128;
 
 pub fn range(request: &RangeRequest) -> Result<(), EtcdError> {
@@ -67,9 +67,9 @@ struct WriteSet<'a> {
     deleted: Intervals,
 }
 
-/// Rejects a key that is put twice, or put and deleted, in one execution. The rule and its order are etcd's. This
-/// level's deletes count for every put of the level and of nested transactions. The deletes of a nested transaction
-/// count for everything after it. Its two branches may touch the same keys, because only one is executed.
+/// Rejects a key that one execution would put twice, or both put and delete, following etcd's rules. A delete at this
+/// level conflicts with any put at this level or below. A delete in a nested transaction conflicts with the puts
+/// checked after it. The two branches of a transaction may touch the same keys, because only one runs.
 fn check_duplicates(ops: &[RequestOp]) -> Result<WriteSet<'_>, EtcdError> {
     let mut writes = WriteSet::default();
     for op in ops {
@@ -236,18 +236,18 @@ mod tests {
         assert_eq!(validate(vec![delete("c", "a"), put_op("b")]), Ok(()));
         assert_eq!(validate(vec![delete("a", "b"), put_op("b")]), Ok(()));
 
-        let (a, gone) = (|| put_op("a"), || delete("a", ""));
+        let (a, del) = (|| put_op("a"), || delete("a", ""));
         assert_eq!(validate(vec![txn_op(vec![a()], vec![a()])]), Ok(()));
         assert_eq!(validate(vec![a(), nested(vec![a()])]), refused);
         assert_eq!(validate(vec![a(), txn_op(vec![], vec![a()])]), refused);
         assert_eq!(validate(vec![nested(vec![a()]), txn_op(vec![], vec![a()])]), refused);
-        assert_eq!(validate(vec![a(), txn_op(vec![], vec![gone()])]), refused);
-        assert_eq!(validate(vec![nested(vec![gone()]), a()]), refused);
-        assert_eq!(validate(vec![gone(), nested(vec![a()])]), refused);
-        assert_eq!(validate(vec![nested(vec![gone()]), nested(vec![a()])]), refused);
-        assert_eq!(validate(vec![nested(vec![a()]), nested(vec![gone()])]), Ok(()), "etcd looks back only");
-        assert_eq!(validate(vec![txn_op(vec![a()], vec![gone()])]), Ok(()));
-        assert_eq!(validate(vec![txn_op(vec![gone()], vec![a()])]), Ok(()));
+        assert_eq!(validate(vec![a(), txn_op(vec![], vec![del()])]), refused);
+        assert_eq!(validate(vec![nested(vec![del()]), a()]), refused);
+        assert_eq!(validate(vec![del(), nested(vec![a()])]), refused);
+        assert_eq!(validate(vec![nested(vec![del()]), nested(vec![a()])]), refused);
+        assert_eq!(validate(vec![nested(vec![a()]), nested(vec![del()])]), Ok(()), "etcd looks back only");
+        assert_eq!(validate(vec![txn_op(vec![a()], vec![del()])]), Ok(()));
+        assert_eq!(validate(vec![txn_op(vec![del()], vec![a()])]), Ok(()));
         assert_eq!(validate(vec![txn_op(vec![nested(vec![a()])], vec![delete("a", "b")])]), Ok(()));
     }
 

@@ -1,4 +1,4 @@
-//! Errors that abort an import or export. If the run can continue past a key, it reports a refusal instead.
+//! Errors that abort an import or export at once. Other blocking problems are collected in the report's `refusals`.
 
 use std::fmt::Display;
 use std::io;

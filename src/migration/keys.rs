@@ -39,7 +39,6 @@ impl<'a> MetaKv<'a> {
         MetaKv { keys, root_path }
     }
 
-    /// Returns the full key for a relative path.
     pub fn key(&self, path: &str) -> String {
         meta_key(self.root_path, path)
     }
@@ -99,7 +98,7 @@ impl KvEntry {
         Ok(ids)
     }
 
-    /// Decodes the value. Unknown fields are ignored here, because the `survey` pass reports them.
+    /// Decodes the value. Unknown fields are ignored here, because an earlier scan (`survey`) reports them.
     pub fn decode<M: Message + Default>(&self) -> Result<M> {
         M::decode(self.value.as_slice()).map_err(|error| self.damaged(error))
     }
@@ -125,7 +124,6 @@ impl<'a> KvSink<'a> {
         self.put_key(meta_key(self.root_path, path).into_bytes(), value)
     }
 
-    /// Writes a full key.
     pub fn put_key(&mut self, key: Vec<u8>, value: Vec<u8>) -> Result<()> {
         Ok((self.write)((key, value))?)
     }

@@ -14,7 +14,7 @@ pub struct MigrationReport {
     pub moved: BTreeMap<&'static str, u64>,
     /// The number of objects skipped because the destination does not need them, by kind and reason.
     pub left: BTreeMap<&'static str, u64>,
-    /// The row counts in the imported segment metadata, by outcome. Includes deleted rows.
+    /// The number of data rows in the imported segments, by outcome. Includes deleted rows.
     pub rows: BTreeMap<&'static str, u64>,
     /// Operations that were in progress, and their outcomes.
     pub unfinished: ReportLines,
@@ -28,7 +28,7 @@ pub struct MigrationReport {
     pub needs: ImportRequirements,
 }
 
-/// What an imported cluster needs outside its metadata.
+/// What the imported cluster needs besides its metadata: its WALs and its files in storage.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ImportRequirements {
     pub pchannels: BTreeSet<String>,

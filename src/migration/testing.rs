@@ -64,7 +64,6 @@ pub(crate) fn message<M: Message + Default>(keys: &KeyMap, path: &str) -> M {
     M::decode(value.unwrap().as_slice()).unwrap()
 }
 
-/// Returns the paths that begin with `prefix`.
 pub(crate) fn paths(keys: &KeyMap, prefix: &str) -> Vec<String> {
     let meta_prefix = key("");
     let paths = keys.keys().filter_map(|key| key.strip_prefix(meta_prefix.as_slice()));

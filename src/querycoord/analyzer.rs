@@ -127,7 +127,7 @@ async fn validate_on_node(
     call: &Call,
     request: &ValidateAnalyzerRequest,
 ) -> Result<ValidateAnalyzerResponse, CallError> {
-    // Leave half of the remaining time for the change that follows validation.
+    // Leave half of the remaining time for the schema change that follows validation.
     let half_remaining = call.deadline.saturating_duration_since(Instant::now()) / 2;
     let deadline = wait_deadline(call, Some(half_remaining.min(limits::QUERY_RPC_TIMEOUT)));
     call_any_node!(metastore, cluster, call, deadline, validate_analyzer(request))
@@ -210,8 +210,8 @@ impl QueryCoord {
         collection_id: i64,
         request: RunAnalyzerRequest,
     ) -> Result<RunAnalyzerResponse, CallError> {
-        let leaders = GetShardLeadersRequest { collection_id, ..GetShardLeadersRequest::default() };
-        let shards = self.shard_leaders(&ctx.with_message(leaders)).await?.shards;
+        let get_leaders = GetShardLeadersRequest { collection_id, ..GetShardLeadersRequest::default() };
+        let shards = self.shard_leaders(&ctx.with_message(get_leaders)).await?.shards;
         let mut reason = "no delegator is there".to_owned();
         let delegators = shards.iter().flat_map(|shard| {
             let channel = |node: &i64| (shard.channel_name.clone(), *node);

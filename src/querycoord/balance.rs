@@ -62,8 +62,8 @@ impl QueryCoord {
         self.start_transfers(vec![DataTransfer { collection, source, targets, segments: segments.clone(), channels }])
             .await?;
         let all_moved = || {
-            let distribution = cache.dist(collection);
-            segments.retain(|segment| distribution.position(*segment, source).is_some());
+            let dist = cache.dist(collection);
+            segments.retain(|segment| dist.position(*segment, source).is_some());
             segments.is_empty()
         };
         if cache.wait(wait_deadline(&request.call, None), all_moved).await {
@@ -131,9 +131,8 @@ impl QueryCoord {
         self.ensure_ready().await?;
         let cache = &self.serving.cache;
         let transfer = |collection| {
-            let (distribution, targets) = (cache.dist(collection), target.into_iter().collect());
-            let (segments, channels) =
-                (distribution.segments_on(source).collect(), distribution.channels_on(source).collect());
+            let (dist, targets) = (cache.dist(collection), target.into_iter().collect());
+            let (segments, channels) = (dist.segments_on(source).collect(), dist.channels_on(source).collect());
             DataTransfer { collection, source, targets, segments, channels }
         };
         Ok(cache.collections().into_iter().filter(|id| cache.target(*id).is_some()).map(transfer).collect())
@@ -146,7 +145,7 @@ impl QueryCoord {
         self.serving.with_state(move |state| state.transfer(transfers)).await?.map(|()| has_work)
     }
 
-    /// Fails with the retryable `NotLeader` unless this node is the leader and has finished its first check round.
+    /// Fails with the retryable `NotLeader` unless this node is the leader and has checked every collection once.
     async fn ensure_ready(&self) -> Result<(), CallError> {
         match self.serving.with_state(|state| state.first_round_done).await? {
             true => Ok(()),

@@ -7,11 +7,11 @@ use roost_core::error::Rejection;
 use roost_core::pb::store::WorkerRole;
 use roost_core::state::View;
 
-/// `groups` contains the resource group of each replica, which must exist. `is_new` means that the replicas do not
-/// exist yet.
+/// `groups` lists each replica's resource group, which must exist. Node counts are enforced only for new loads
+/// (`is_new`), and only if the cluster has ever had a streaming node: until then, loads complete without any nodes.
 pub(super) fn check(view: &View<'_>, groups: &[String], is_new: bool) -> Result<(), CallError> {
-    let needs_nodes = is_new && view.streaming()?.ever_enabled;
-    if needs_nodes {
+    let enforce_node_counts = is_new && view.streaming()?.ever_enabled;
+    if enforce_node_counts {
         let streamers = view.workers()?;
         let streamers = streamers.iter().filter(|node| node.role() == WorkerRole::StreamingNode && !node.draining);
         let (replicas, nodes) = (to_u64(groups.len()), to_u64(streamers.count()));
@@ -25,7 +25,7 @@ pub(super) fn check(view: &View<'_>, groups: &[String], is_new: bool) -> Result<
     for (group, required) in required {
         let not_found = || Rejection::ResourceGroupNotFound { group: group.clone() };
         let nodes = to_u64(existing.get(group).ok_or_else(not_found)?.nodes.len());
-        if needs_nodes && required > nodes {
+        if enforce_node_counts && required > nodes {
             return Err(Rejection::TooFewNodes { group: group.clone(), nodes, wanted: required }.into());
         }
     }

@@ -52,7 +52,7 @@ async fn reconcile(leader: &Leader, desired: ClusterReplicas) -> Result<(), Call
         return Ok(());
     }
     let record = Command::Serving(ServingCommand::SetClusterReplicas(desired.clone()));
-    // Older apply versions do not record whether a load request specified its replica count.
+    // Older apply versions (cluster-wide feature versions) do not record whether a replica count was explicit.
     if leader.view()?.apply_version()? < record.min_apply_version() {
         return Err(Rejection::NotSupported { detail: "some members are not upgraded yet".to_owned() }.into());
     }
@@ -69,7 +69,7 @@ async fn reconcile(leader: &Leader, desired: ClusterReplicas) -> Result<(), Call
     leader.propose(record).await.map(drop)
 }
 
-/// Returns the loaded collections without an explicit replica count, or all of them if `forced`.
+/// Returns the loaded collections without an explicit replica count (`numbered`), or all of them if `forced`.
 fn affected_collections(view: &View<'_>, forced: bool) -> io::Result<Vec<i64>> {
     let loads = view.loads(None, usize::MAX)?.into_iter();
     Ok(loads.filter(|load| forced || !load.numbered).map(|load| load.collection_id).collect())

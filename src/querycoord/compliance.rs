@@ -16,7 +16,7 @@ use super::serving::{ServingCache, live_nodes};
 use super::{QueryCoord, collection_percent};
 
 impl QueryCoord {
-    /// Must run on the leader.
+    /// Returns the first violation as `obstacle`, which is empty if there is none. Must run on the leader.
     pub(super) async fn check_compliance(
         &self,
         request: &CallContext<CheckReplicasRequest>,
@@ -70,7 +70,7 @@ fn first_violation(view: &View<'_>, cache: &ServingCache, desired: &ClusterRepli
     Ok(None)
 }
 
-/// Compares the replicas with the cluster settings. An explicit replica count is exempt unless they are forced.
+/// Compares a load with the cluster settings. An explicit replica count (`numbered`) is exempt unless they are forced.
 fn find_mismatch(load: &store::Load, desired: &ClusterReplicas) -> Option<String> {
     if load.numbered && !desired.forced {
         return None;
@@ -115,9 +115,9 @@ fn find_leaked_data(
         let (workers, streamers) = replica_members(load, replica, serving, groups, nodes);
         member_ids.extend(workers.into_iter().chain(streamers));
     }
-    let distribution = cache.dist(load.collection_id);
-    let segments = distribution.copies.iter().filter(|copy| !member_ids.contains(&copy.node)).count();
-    let channels = distribution.delegators.iter().filter(|delegator| !member_ids.contains(&delegator.node)).count();
+    let dist = cache.dist(load.collection_id);
+    let segments = dist.copies.iter().filter(|copy| !member_ids.contains(&copy.node)).count();
+    let channels = dist.delegators.iter().filter(|delegator| !member_ids.contains(&delegator.node)).count();
     (segments + channels > 0)
         .then(|| format!("resources not fully released (leaked segments={segments}, channels={channels})"))
 }
@@ -143,13 +143,13 @@ mod tests {
         ] {
             let settings = LoadSettings { replicas, groups: groups.iter().map(|group| (*group).to_owned()).collect() };
             let mut desired = ClusterReplicas { settings, forced: false };
-            let found = find_mismatch(&load(&["a", "b"]), &desired);
-            assert_eq!(found.is_none(), cause.is_empty(), "{found:?}");
-            assert!(found.as_deref().unwrap_or_default().starts_with(cause), "{found:?}");
-            let chosen = store::Load { numbered: true, ..load(&["a", "b"]) };
-            assert_eq!(find_mismatch(&chosen, &desired), None);
+            let mismatch = find_mismatch(&load(&["a", "b"]), &desired);
+            assert_eq!(mismatch.is_none(), cause.is_empty(), "{mismatch:?}");
+            assert!(mismatch.as_deref().unwrap_or_default().starts_with(cause), "{mismatch:?}");
+            let explicit = store::Load { numbered: true, ..load(&["a", "b"]) };
+            assert_eq!(find_mismatch(&explicit, &desired), None);
             desired.forced = true;
-            assert_eq!(find_mismatch(&chosen, &desired), found);
+            assert_eq!(find_mismatch(&explicit, &desired), mismatch);
         }
     }
 

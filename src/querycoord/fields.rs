@@ -31,8 +31,7 @@ pub(super) fn select_by_name(
     Ok(selected.into_iter().map(|field| field.field_id).collect())
 }
 
-/// Returns the fields that a proxy requests by id, or all loadable ones. System fields are always loaded and not
-/// listed.
+/// Returns the requested field ids, or all loadable ones. System fields are always loaded, so they are omitted.
 pub(super) fn select_by_id(schema: &CollectionSchema, ids: &[i64]) -> Vec<i64> {
     let mut seen = BTreeSet::new();
     let ids: Vec<i64> = ids.iter().copied().filter(|id| *id >= FIRST_USER_ID && seen.insert(*id)).collect();

@@ -19,7 +19,7 @@ use roost_core::state::{
 
 use super::QueryCoord;
 
-/// Maximum number of loads that one command changes.
+/// Maximum number of loaded collections that one command reconfigures.
 pub(super) const LOAD_BATCH_SIZE: usize = 128;
 
 /// Memory limit for one group's labels and transfer lists, because every node decodes all groups on each change.
@@ -29,8 +29,9 @@ impl QueryCoord {
     /// Validates a group name as the cluster's proxies do. The name of an existing group is always accepted.
     fn check_group_name(&self, group: &str) -> Result<(), Rejection> {
         unless_exists(name::check_resource_group(group), &self.metastore, |view| {
-            let has_hyphens = !group.starts_with('-') && name::check_resource_group(&group.replace('-', "_")).is_ok();
-            let is_allowed = has_hyphens && PatchChange::HyphensInResourceGroups.is_in_any_node(view.as_ref())?;
+            let is_valid = !group.starts_with('-') && name::check_resource_group(&group.replace('-', "_")).is_ok();
+            // Only some Milvus patch releases allow hyphens.
+            let is_allowed = is_valid && PatchChange::HyphensInResourceGroups.is_in_any_node(view.as_ref())?;
             Ok(is_allowed || view.resource_groups()?.contains_key(group))
         })
     }
@@ -318,13 +319,13 @@ mod tests {
 
     #[test]
     fn empty_labels_count_for_the_size_of_a_configuration() {
-        let with = |labels: usize| ResourceGroupConfig {
+        let config = |labels: usize| ResourceGroupConfig {
             requests: Some(ResourceGroupLimit::default()),
             limits: Some(ResourceGroupLimit::default()),
             node_filter: Some(ResourceGroupNodeFilter { node_labels: vec![Default::default(); labels] }),
             ..Default::default()
         };
-        assert!(parse_config("g", &with(100)).is_ok());
-        assert!(matches!(parse_config("g", &with(10_000)), Err(Rejection::ParameterTooLarge { .. })));
+        assert!(parse_config("g", &config(100)).is_ok());
+        assert!(matches!(parse_config("g", &config(10_000)), Err(Rejection::ParameterTooLarge { .. })));
     }
 }

@@ -10,8 +10,7 @@ use roost_core::rpc::handler::CallContext;
 use super::{LoadProgress, QueryCoord};
 
 impl QueryCoord {
-    /// Returns one entry for each vchannel. All lists of an entry have the same length, because a proxy crashes
-    /// otherwise.
+    /// Returns one entry per vchannel. The lists of an entry must have equal lengths, or the proxy crashes.
     pub(super) async fn shard_leaders(
         &self,
         request: &CallContext<GetShardLeadersRequest>,
@@ -22,6 +21,7 @@ impl QueryCoord {
             let (collection, detail) = (collection.to_string(), String::new());
             return Err(Rejection::CollectionNotLoaded { collection, detail }.into());
         };
+        // `target_version` is 0 until the first load completes. `waiting` counts the partitions still loading.
         let is_loading =
             progress.serving.as_ref().is_some_and(|serving| serving.target_version == 0 || serving.waiting > 0);
         if is_loading && !with_unserviceable_shards {

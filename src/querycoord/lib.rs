@@ -73,7 +73,7 @@ use tonic::service::Routes;
 pub struct QueryCoord {
     metastore: Metastore,
     serving: Arc<ServingTask>,
-    operations: Arc<SystemInfo>,
+    system_info: Arc<SystemInfo>,
     proxies: Arc<ProxyRegistry>,
     load_requests: RequestCounts,
 }
@@ -82,18 +82,17 @@ impl QueryCoord {
     pub fn new(services: &NodeServices, config: &Config) -> Self {
         let cluster = &services.milvus;
         let storage_root = config.object_storage.root();
-        let live = services.config.clone();
-        let serving = ServingTask::new(services.raft.clone(), &config.etcd.root_path, cluster, storage_root, live);
+        let settings = services.config.clone();
+        let serving = ServingTask::new(services.raft.clone(), &config.etcd.root_path, cluster, storage_root, settings);
         let load_requests = RequestCounts::default();
         services.metrics.register_unprefixed(|registry| {
             load_requests.register(registry, "milvus_querycoord_load_req_count", "Requests to load");
         });
-        let (metastore, operations) = (services.metastore.clone(), services.system_info.clone());
-        QueryCoord { metastore, serving, operations, proxies: services.proxies.clone(), load_requests }
+        let (metastore, system_info) = (services.metastore.clone(), services.system_info.clone());
+        QueryCoord { metastore, serving, system_info, proxies: services.proxies.clone(), load_requests }
     }
 
-    /// Returns the segments that query nodes have loaded or will load. Their files must not be deleted. Must run on the
-    /// leader.
+    /// Returns the segments that are or will be loaded, whose files must not be deleted. Must run on the leader.
     pub fn loaded_segments(&self) -> BTreeSet<i64> {
         self.serving.cache.segments()
     }
@@ -108,7 +107,7 @@ impl QueryCoord {
         self.serving.with_state(|state| state.counts()).await
     }
 
-    /// Reads a collection from one view. Fails if it does not exist.
+    /// Calls `read` with a collection's record and the view that it came from. Fails if the collection is missing.
     async fn read_collection<T, R>(
         &self,
         request: &CallContext<T>,
@@ -121,7 +120,6 @@ impl QueryCoord {
         read(&view, row)
     }
 
-    /// Reads a collection by id from one view. Fails if it does not exist.
     async fn read_collection_by_id<T, R>(
         &self,
         request: &CallContext<T>,
@@ -133,7 +131,6 @@ impl QueryCoord {
         read(&view, row)
     }
 
-    /// Returns the collection, or an error if it does not exist.
     async fn collection<T>(
         &self,
         request: &CallContext<T>,

@@ -21,7 +21,7 @@ use roost_core::state::{
 use super::progress::{LoadProgress, partition_ids};
 use super::{QueryCoord, capacity, fields};
 
-/// The first apply version that records whether a load request specified its replica count.
+/// The first apply version (cluster-wide feature version) that records whether a replica count was explicit.
 const EXPLICIT_REPLICAS_SINCE: u32 = 10;
 
 /// A validated load request.
@@ -30,8 +30,9 @@ struct LoadSpec {
     /// `None` means all partitions, including those that are created later.
     partitions: Option<Vec<i64>>,
     fields: Vec<i64>,
+    /// The resource group of each replica.
     replicas: Vec<String>,
-    /// Whether the request specified the replica count explicitly.
+    /// Whether the request specified the replica count. The `Numbered*` commands record this.
     explicit: bool,
     /// A refresh leaves the load unchanged and only picks up new data, for example from an import.
     refresh: bool,

@@ -65,9 +65,9 @@ impl QueryCoord {
         }
         let (mut channels, mut segments) = (BTreeSet::new(), BTreeSet::new());
         let cache = &self.serving.cache;
-        for distribution in cache.collections().into_iter().map(|id| cache.dist(id)) {
-            channels.extend(distribution.channels_on(node));
-            segments.extend(distribution.segments_on(node));
+        for dist in cache.collections().into_iter().map(|id| cache.dist(id)) {
+            channels.extend(dist.channels_on(node));
+            segments.extend(dist.segments_on(node));
         }
         Ok((channels, segments))
     }
@@ -121,7 +121,12 @@ impl QueryCoord {
     }
 
     /// Suspends or resumes a node. A suspended node is drained of its segments and is assigned no new ones.
-    pub(super) async fn suspend<T>(&self, request: &CallContext<T>, id: i64, draining: bool) -> Result<(), CallError> {
+    pub(super) async fn set_suspended<T>(
+        &self,
+        request: &CallContext<T>,
+        id: i64,
+        draining: bool,
+    ) -> Result<(), CallError> {
         if self.live_node(request, id).await?.is_embedded() {
             let detail = format!("node {id} is a streaming node, which is in no resource group");
             return Err(Rejection::invalid(detail).into());

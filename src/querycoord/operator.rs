@@ -52,10 +52,10 @@ impl QueryCoord {
         self.metastore.list(call, read).await
     }
 
-    /// Returns all loads, each with the result of its last check.
+    /// Returns all loads, each with its number of serving replicas (`answering`) as of the last check.
     async fn loads_with_health(&self, call: &Call) -> Result<ListLoadsResponse, CallError> {
         let mut loads = self.loads(call, None).await?;
-        // The control loop does not run during an import from Milvus, so the health may be unavailable.
+        // The control loop does not run during a migration from Milvus, so the health may be unavailable.
         let (health_by_id, _) = self.collection_health().await.unwrap_or_default();
         for load in &mut loads {
             let Some(health) = health_by_id.get(&load.collection_id) else { continue };
@@ -67,7 +67,7 @@ impl QueryCoord {
         Ok(ListLoadsResponse { loads })
     }
 
-    /// Must run on the leader.
+    /// Returns the ongoing and recent recoveries of failed or draining query nodes. Must run on the leader.
     pub async fn recoveries(&self) -> Result<Vec<Recovery>, CallError> {
         self.serving.with_state(|state| state.recoveries()).await
     }

@@ -25,7 +25,7 @@ impl QueryCoord {
     ) -> Result<(), CallError> {
         let SyncNewCreatedPartitionRequest { collection_id, partition_id, .. } = request.message;
         let load = self.metastore.view(&request.call).await?.load(collection_id)?;
-        // The partition existed and was not loaded, or it was created under an older apply version.
+        // The load may lack a partition that already existed, or that was created before the cluster was upgraded.
         if let Some(load) = load.filter(|load| !load.includes(partition_id)) {
             let command = LoadPartitions {
                 collection_id,
@@ -43,18 +43,18 @@ impl QueryCoord {
     /// Waits until every search covers this partition. Returns immediately if the partition is not part of the load.
     /// Must run on the leader, after the creation has been applied.
     pub async fn wait_for_partition(&self, call: &Call, collection: i64, partition: i64) -> Result<(), CallError> {
-        let is_missed = || -> Result<bool, CallError> {
+        let may_miss = || -> Result<bool, CallError> {
             Ok(may_miss_partition(&self.metastore.local_view()?, collection, partition)?)
         };
-        let is_done = || !self.serving.is_leader() || !is_missed().unwrap_or(false);
+        let is_done = || !self.serving.is_leader() || !may_miss().unwrap_or(false);
         self.serving
             .cache
             .wait(call.reply_deadline().min(Instant::now() + limits::SERVING_CHANGE_TIMEOUT), is_done)
             .await;
-        if !is_missed()? {
-            // A proxy's cache may still list a delegator that lacks the partition.
+        if !may_miss()? {
+            // Proxies may have cached a delegator that lacks the partition. The wait returns any lagging proxy.
             let unconfirmed = |proxy| CallError::unfinished(format!("proxy {proxy} has not confirmed it"), proxy);
-            self.proxies.wait_processed(call.reply_deadline()).await.map(unconfirmed).map_or(Ok(()), Err)
+            self.proxies.wait_and_find_lagging(call.reply_deadline()).await.map(unconfirmed).map_or(Ok(()), Err)
         } else if self.serving.is_leader() {
             let detail = format!("partition {partition} exists, but cannot be searched yet");
             Err(CallError::unfinished(detail, partition))

@@ -1,5 +1,5 @@
-//! The load progress of collections and partitions, in percent. The leader records the progress of query nodes. In a
-//! cluster without a data plane everything counts as loaded at once.
+//! Computes the load progress of collections and partitions, in percent, from the state that the leader commits. In a
+//! cluster that has never had a streaming node, every load is complete immediately.
 
 use std::io;
 
@@ -19,10 +19,10 @@ use super::QueryCoord;
 
 const COMPLETE: i64 = 100;
 
-/// The progress of a collection that is being loaded.
 pub struct LoadProgress {
     pub(super) load: store::Load,
-    /// The committed serving state; `None` if there are no nodes that could load anything.
+    /// The committed serving state; `None` if no node could load anything. Its `target_version` is 0 until the first
+    /// load completes, and `waiting` counts the requested partitions that are still loading.
     pub(super) serving: Option<store::Serving>,
 }
 
@@ -72,7 +72,6 @@ impl LoadProgress {
         })
     }
 
-    /// Returns the ids of the loaded fields.
     pub fn fields(&self) -> &[i64] {
         &self.load.fields
     }

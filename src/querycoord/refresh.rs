@@ -21,24 +21,23 @@ impl QueryCoord {
         Ok(())
     }
 
-    /// Waits until no delegator searches a segment that is dropped by now. Must run on the leader, after it has applied
-    /// the change.
+    /// Waits until no delegator searches a truncated segment. Must run on the leader, after the truncation is applied.
     pub async fn wait_for_truncation(&self, call: &Call, collection: i64) -> Result<(), CallError> {
-        self.switch_all(call, collection).await.map_err(|failure| match failure {
+        self.switch_delegators(call, collection).await.map_err(|failure| match failure {
             CallError::Rejected(_) | CallError::Committed(Rejection::Unfinished { .. }) => failure,
             // Not `NotLeader`, which would tell the caller that nothing was done.
             other => CallError::Retry(RaftNodeError::Unknown(other.to_string())),
         })
     }
 
-    async fn switch_all(&self, call: &Call, collection: i64) -> Result<(), CallError> {
+    async fn switch_delegators(&self, call: &Call, collection: i64) -> Result<(), CallError> {
         let term = self.serving.with_state(|state| state.term()).await?;
         let Some(version) = self.new_target(call, collection).await? else { return Ok(()) };
         if let Some(node) = self.wait_for_delegators(call, collection, version).await? {
             let detail = format!("the rows are deleted, but searches may find them until node {node} has heard of it");
             return Err(CallError::unfinished(detail, node));
         }
-        // Losing leadership also clears the reports, so verify that the term is unchanged.
+        // Losing leadership clears the cached distribution, which also ends the wait, so recheck the term.
         if self.serving.with_state(|state| state.term()).await? != term {
             return Err(RaftNodeError::NotLeader.into());
         }
@@ -57,10 +56,10 @@ impl QueryCoord {
         }
         let cache = &self.serving.cache;
         let lagging = || {
-            let distribution = cache.target(collection).map(|_| cache.dist(collection))?;
+            let dist = cache.target(collection).map(|_| cache.dist(collection))?;
             // A delegator started with this target reports `version - 1`, and may never become serviceable.
             let is_behind = |target: i64, is_serviceable: bool| target < version - i64::from(!is_serviceable);
-            distribution.delegators.iter().find(|d| is_behind(d.shard.target, d.shard.serviceable)).map(|d| d.node)
+            dist.delegators.iter().find(|d| is_behind(d.shard.target, d.shard.serviceable)).map(|d| d.node)
         };
         cache.wait(wait_deadline(call, None), || lagging().is_none()).await;
         Ok(lagging())

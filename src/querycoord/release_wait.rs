@@ -36,16 +36,16 @@ impl ReleasedData {
 
     /// Returns how many delegators and segments remain, or 0 if a later call has loaded the data again.
     fn remaining(&self, view: &View<'_>, cache: &ServingCache) -> io::Result<usize> {
-        let distribution = cache.dist(self.collection);
+        let dist = cache.dist(self.collection);
         Ok(match view.load(self.collection)? {
             None => {
-                let reported = distribution.copies.len() + distribution.delegators.len();
-                // An in-flight load appears in no report yet, so an unsettled collection counts as at least 1.
+                let reported = dist.copies.len() + dist.delegators.len();
+                // Nodes do not report in-flight loads, so count at least 1 until the control loop has no work left.
                 reported.max(usize::from(!cache.is_settled(self.collection)))
             }
             Some(load) if self.partitions.is_empty() || self.partitions.iter().any(|id| load.includes(*id)) => 0,
             Some(_) => {
-                let copies = distribution.copies.iter().filter(|copy| self.segments.contains(&copy.segment));
+                let copies = dist.copies.iter().filter(|copy| self.segments.contains(&copy.segment));
                 copies.count() + cache.count_searchers(self.collection, &self.partitions)
             }
         })
@@ -60,7 +60,7 @@ impl QueryCoord {
         collection: i64,
         partitions: Vec<i64>,
     ) -> Result<(), CallError> {
-        if let Some(proxy) = self.proxies.wait_processed(call.reply_deadline()).await {
+        if let Some(proxy) = self.proxies.wait_and_find_lagging(call.reply_deadline()).await {
             return Err(CallError::unfinished(format!("proxy {proxy} has not confirmed the release"), proxy));
         }
         if !self.metastore.local_view()?.streaming()?.ever_enabled {
@@ -68,8 +68,8 @@ impl QueryCoord {
         }
         match self.wait_for_unload(call, collection, partitions).await {
             Ok(None) => Ok(()),
-            Ok(Some((reason, step))) => {
-                Err(CallError::unfinished(format!("the release continues, but {reason}"), step))
+            Ok(Some((reason, remaining))) => {
+                Err(CallError::unfinished(format!("the release continues, but {reason}"), remaining))
             }
             // Not `NotLeader`, which would tell the caller that nothing was done.
             Err(failure) => Err(CallError::Retry(RaftNodeError::Unknown(failure.to_string()))),
@@ -103,7 +103,7 @@ impl QueryCoord {
             }
             remaining = count()?;
         }
-        // Losing leadership also clears the reports, so verify that the term is unchanged.
+        // Losing leadership clears the cached distribution, which also ends the wait, so recheck the term.
         let (current, unreported) =
             self.serving.with_state(move |state| (state.term(), state.unreported_delegator(collection))).await?;
         if current != term {

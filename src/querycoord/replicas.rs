@@ -123,9 +123,9 @@ impl QueryCoord {
         } else {
             requested.iter().copied().collect()
         };
-        let distribution = cache.dist(collection);
+        let dist = cache.dist(collection);
         let mut holders = BTreeMap::<i64, Vec<i64>>::new();
-        for copy in distribution.copies.iter().filter(|copy| selected.contains(&copy.segment)) {
+        for copy in dist.copies.iter().filter(|copy| selected.contains(&copy.segment)) {
             holders.entry(copy.segment).or_default().push(copy.node);
         }
         if let Some(missing) = requested.iter().find(|id| !holders.contains_key(id)) {
@@ -137,7 +137,7 @@ impl QueryCoord {
         let info = |info: roost_core::pb::data::SegmentInfo| {
             let indexes = built_indexes.get(&info.id).map(Vec::as_slice).unwrap_or_default();
             let is_loaded = |index: &&IndexFilePathInfo| {
-                distribution.copies_of(info.id).any(|(_, copy)| copy.parts.has_index(index.index_id))
+                dist.copies_of(info.id).any(|(_, copy)| copy.parts.has_index(index.index_id))
             };
             let index_infos: Vec<_> = indexes.iter().filter(is_loaded).map(super::serving::index_info).collect();
             let last = index_infos.last();

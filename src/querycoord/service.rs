@@ -9,7 +9,7 @@ use roost_core::rpc::handler::service;
 use super::QueryCoord;
 
 service! {
-    // Even reads run on the leader, because they use in-memory state that is not replicated.
+    // Reads are declared as `write` too, so that they run on the leader: they use its unreplicated in-memory state.
     impl query::query_coord_server::QueryCoord for QueryCoord;
     name = "milvus.proto.query.QueryCoord";
     api = ApiKind::Internal;
@@ -39,7 +39,7 @@ service! {
     transfer_channel(query::TransferChannelRequest) -> common::Status:
         write("TransferChannel").operator() => |this, request| this.move_channels(request);
     show_configurations(internal::ShowConfigurationsRequest) -> internal::ShowConfigurationsResponse:
-        write("ShowConfigurations").unaudited() => |this, request| this.operations.show_configurations(request);
+        write("ShowConfigurations").unaudited() => |this, request| this.system_info.show_configurations(request);
     get_metrics(milvus::GetMetricsRequest) -> milvus::GetMetricsResponse:
         write("GetMetrics").unaudited() => |this, request| this.metrics(request);
     get_replicas(milvus::GetReplicasRequest) -> milvus::GetReplicasResponse:
@@ -82,9 +82,9 @@ service! {
     check_balance_status(query::CheckBalanceStatusRequest) -> query::CheckBalanceStatusResponse:
         write("CheckBalanceStatus").unaudited().viewer() => |this, request| this.balance_status(request);
     suspend_node(query::SuspendNodeRequest) -> common::Status:
-        write("SuspendNode").operator() => |this, request| this.suspend(request, request.message.node_id, true);
+        write("SuspendNode").operator() => |this, request| this.set_suspended(request, request.message.node_id, true);
     resume_node(query::ResumeNodeRequest) -> common::Status:
-        write("ResumeNode").operator() => |this, request| this.suspend(request, request.message.node_id, false);
+        write("ResumeNode").operator() => |this, request| this.set_suspended(request, request.message.node_id, false);
     check_query_node_distribution(query::CheckQueryNodeDistributionRequest) -> common::Status:
         write("CheckQueryNodeDistribution").unaudited().viewer() => |this, request| this.check_distribution(request);
     update_load_config(query::UpdateLoadConfigRequest) -> common::Status:

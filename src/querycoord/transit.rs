@@ -30,7 +30,8 @@ impl QueryCoord {
             .collect()
     }
 
-    /// Counts, by collection, the nodes that have left a group and those that have joined it.
+    /// Counts, by collection, the outbound nodes of this group's replicas (outgoing), and the nodes of this group that
+    /// still serve another group's replica (incoming).
     pub(super) fn count_transit(&self, view: &View<'_>, info: &mut query::ResourceGroupInfo) -> io::Result<()> {
         let groups = view.resource_groups()?;
         for id in self.serving.cache.collections() {

@@ -24,16 +24,16 @@ impl QueryCoord {
             self.serving.with_state(|_| ()).await?;
         }
         let page = match (query.metric.as_str(), query.scope.as_str()) {
-            (SYSTEM_INFO, _) => self.operations.query_topology().await?,
+            (SYSTEM_INFO, _) => self.system_info.query_topology().await?,
             ("tasks_all", _) => {
                 self.serving.with_state(|state| state.actions(ROWS_MAX)).await?.iter().map(task_json).collect()
             }
             ("channels", _) | ("segments", "" | "qn") => {
-                self.operations.collect_worker_rows(WorkerRole::QueryNode, &request.message.request).await?
+                self.system_info.collect_worker_rows(WorkerRole::QueryNode, &request.message.request).await?
             }
             _ => self.metastore.list(&request.call, move |view| build_page(view, &cache, &query)).await?,
         };
-        Ok(self.operations.reply("querycoord", &page))
+        Ok(self.system_info.reply("querycoord", &page))
     }
 }
 
@@ -60,11 +60,11 @@ fn distribution_json(view: &View<'_>, cache: &ServingCache, loads: &[store::Load
     check_row_limit(loads.iter().map(|load| cache.dist(load.collection_id).copies.len()).sum())?;
     let (mut segments, mut channels, mut views) = (Vec::new(), Vec::new(), Vec::new());
     for load in loads {
-        let (distribution, id) = (cache.dist(load.collection_id), load.collection_id.to_string());
-        for copy in &distribution.copies {
+        let (dist, id) = (cache.dist(load.collection_id), load.collection_id.to_string());
+        for copy in &dist.copies {
             segments.push(loaded_segment_json(view, copy.segment, copy.node)?);
         }
-        for d in &distribution.delegators {
+        for d in &dist.delegators {
             let (node, name, version) = (d.node, &*d.channel, d.shard.version.to_string());
             let route = |(segment, node): (&i64, &i64)| json!({ "segment_id": segment.to_string(), "node_id": node });
             channels.push(json!({ "node_id": node, "version": version, "collection_id": id, "channel_name": name }));

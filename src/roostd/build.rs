@@ -1,5 +1,5 @@
-//! Finds the commit that is built, for `--version`. A build from an archive can name it in `ROOST_COMMIT`.
-//! Only the two programs run this script, so that a new commit does not compile the crates below them again.
+//! Embeds the Git commit for `--version`. A build from a source archive can set it in `ROOST_COMMIT`. Only the
+//! binaries' two crates run this script, so that a new commit does not recompile their dependencies.
 
 use std::path::Path;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! Limits of the listeners, with their reasons.
+//! Size, concurrency and time limits of the listeners.
 
 use std::time::Duration;
 

@@ -50,7 +50,6 @@ impl Catalog {
         self.metastore.propose(&request.call, Command::Alias(command), extract).await
     }
 
-    /// Returns the collection that an alias points to.
     pub async fn describe_alias(
         &self,
         request: &CallContext<DescribeAliasRequest>,

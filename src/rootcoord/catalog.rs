@@ -86,7 +86,6 @@ impl Catalog {
         validate_analyzers(&self.metastore, &self.cluster, call, collect_analyzers(fields)).await
     }
 
-    /// Returns an error with code 800 if the database does not exist.
     pub async fn require_database(&self, call: &Call, database: &str) -> Result<(), CallError> {
         let view = self.metastore.view(call).await?;
         require_database(&view, database)?;

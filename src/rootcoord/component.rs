@@ -43,7 +43,7 @@ impl RootCoordService {
             oracle: services.oracle.clone(),
             health: services.health.clone(),
             quota,
-            operations: services.system_info.clone(),
+            system: services.system_info.clone(),
             proxies: services.proxies.clone(),
             datacoord,
             querycoord,

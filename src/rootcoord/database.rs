@@ -79,7 +79,7 @@ impl Catalog {
         let ids =
             self.metastore.list(call, move |view| Ok(view.collection_ids(database_id, None, usize::MAX)?)).await?;
         match configure_loads(&self.metastore, call, ids, None).await {
-            // Until the last member is upgraded, properties apply only to later loads.
+            // During a rolling upgrade of Roost, the properties apply only to later loads.
             Err(CallError::Rejected(Rejection::NotSupported { .. })) => Ok(()),
             result => result,
         }
@@ -101,13 +101,12 @@ impl Catalog {
         Ok(list)
     }
 
-    /// Always fails, with the error that Milvus returns when no cipher plugin is installed.
+    /// Backs up an encryption zone key. Always fails, as Milvus does when no cipher plugin is installed.
     pub async fn backup_ezk(&self, request: &CallContext<BackupEzkRequest>) -> Result<BackupEzkResponse, CallError> {
         self.require_database(&request.call, request.database(&request.message.db_name)).await?;
         Err(Rejection::NotSupported { detail: "cipher plugin is missing".to_owned() }.into())
     }
 
-    /// Returns a database, which must exist.
     pub async fn describe_database(&self, call: &Call, name: &str) -> Result<store::Database, CallError> {
         let view = self.metastore.view(call).await?;
         require_database(&view, name)

@@ -55,14 +55,12 @@ pub fn push_collection(list: &mut ShowCollectionsResponse, row: store::Collectio
     list.shards_num.push(shards_num(row.shards));
 }
 
-/// Adds a loaded collection to a listing.
 pub fn push_loaded(list: &mut ShowCollectionsResponse, row: store::CollectionLine, percent: i64) {
     push_collection(list, row);
     list.in_memory_percentages.push(percent);
     list.query_service_available.push(true);
 }
 
-/// Adds a partition to a listing.
 pub fn push_partition(list: &mut ShowPartitionsResponse, row: store::Partition) {
     list.partition_names.push(row.name);
     list.partition_i_ds.push(row.id);

@@ -42,7 +42,7 @@ impl Middleware for ListingLayer {
                 Ok(collected) => collected.to_bytes(),
                 Err(error) => return body_error_status(&*error).into_http(),
             };
-            if let Some(ctx) = ctx(&parts, &body)
+            if let Some(ctx) = decode_request(&parts, &body)
                 && let Some(listing) = source.listing(&ctx).await
             {
                 return grpc_reply(listing.frame());
@@ -52,7 +52,6 @@ impl Middleware for ListingLayer {
     }
 }
 
-/// Converts a failure to read the request body into a gRPC status.
 fn body_error_status(error: &(dyn std::error::Error + 'static)) -> tonic::Status {
     match error.is::<LengthLimitError>() {
         true => tonic::Status::out_of_range("the request is too large"),
@@ -61,7 +60,7 @@ fn body_error_status(error: &(dyn std::error::Error + 'static)) -> tonic::Status
 }
 
 /// Returns `None` unless the body is exactly one valid message, leaving error reporting to the generated server.
-fn ctx(parts: &http::request::Parts, body: &Bytes) -> Option<CallContext<ShowCollectionsRequest>> {
+fn decode_request(parts: &http::request::Parts, body: &Bytes) -> Option<CallContext<ShowCollectionsRequest>> {
     let message = ShowCollectionsRequest::decode(roost_core::rpc::fields::unframe(body)?).ok()?;
     let metadata = MetadataMap::from_headers(parts.headers.clone());
     CallContext::from_request(tonic::Request::from_parts(metadata, parts.extensions.clone(), message)).ok()

@@ -54,7 +54,6 @@ use roost_querycoord::QueryCoord;
 use super::{Catalog, DroppedCollectionGc, EncodedListing, ListingSource, LookupScope, MetadataCache, allocate_after};
 use crate::visibility::Reader;
 
-/// The RootCoord gRPC service. Cheap to clone.
 #[derive(Clone)]
 pub struct RootCoordService {
     pub catalog: Arc<Catalog>,
@@ -63,7 +62,7 @@ pub struct RootCoordService {
     pub oracle: Arc<TsoAllocator>,
     pub health: Arc<NodeHealth>,
     pub quota: Arc<QuotaReporter>,
-    pub operations: Arc<SystemInfo>,
+    pub system: Arc<SystemInfo>,
     pub proxies: Arc<ProxyRegistry>,
     pub datacoord: DataCoord,
     pub querycoord: QueryCoord,
@@ -82,7 +81,7 @@ impl RootCoordService {
         match MetricsQuery::parse(&request.message.request)?.role.as_str() {
             "datacoord" => self.datacoord.metrics(request).await,
             "querycoord" => self.querycoord.metrics(request).await,
-            _ => self.operations.coordinator_metrics(request).await,
+            _ => self.system.coordinator_metrics(request).await,
         }
     }
 
@@ -91,7 +90,7 @@ impl RootCoordService {
         Ok(self.proxies.invalidate(request.message.clone())?)
     }
 
-    /// As in Milvus, visibility is not checked for requests by id.
+    /// As in Milvus, a request by id skips the check that the user may see the collection.
     async fn describe(
         &self,
         request: &CallContext<DescribeCollectionRequest>,
@@ -119,7 +118,7 @@ impl RootCoordService {
         Ok(list)
     }
 
-    /// Lists all partitions for any type, like Milvus' RootCoord.
+    /// Lists all partitions regardless of the requested `ShowType`, like Milvus' RootCoord.
     async fn partitions(
         &self,
         request: &CallContext<ShowPartitionsRequest>,
@@ -181,15 +180,15 @@ service! {
     get_component_states(GetComponentStatesRequest) -> ComponentStates:
         local("GetComponentStates").unaudited() => raw |this, _| this.health.component_states("rootcoord");
     show_configurations(ShowConfigurationsRequest) -> ShowConfigurationsResponse:
-        local("ShowConfigurations").unaudited() => |this, request| this.operations.show_configurations(request);
+        local("ShowConfigurations").unaudited() => |this, request| this.system.show_configurations(request);
     get_metrics(GetMetricsRequest) -> GetMetricsResponse:
         local("GetMetrics").unaudited() => |this, request| this.metrics(request);
     get_time_tick_channel(GetTimeTickChannelRequest) -> StringResponse:
-        local("GetTimeTickChannel").unaudited() => |this, _| this.operations.time_tick_channel();
+        local("GetTimeTickChannel").unaudited() => |this, _| this.system.time_tick_channel();
     get_statistics_channel(GetStatisticsChannelRequest) -> StringResponse:
-        local("GetStatisticsChannel").unaudited() => |this, _| this.operations.statistics_channel();
+        local("GetStatisticsChannel").unaudited() => |this, _| this.system.statistics_channel();
     update_channel_time_tick(ChannelTimeTickMsg) -> common::Status:
-        local("UpdateChannelTimeTick").unaudited() => |this, request| this.operations.time_tick(request);
+        local("UpdateChannelTimeTick").unaudited() => |this, request| this.system.time_tick(request);
     // Only the leader has the list of proxies.
     invalidate_collection_meta_cache(InvalidateCollMetaCacheRequest) -> common::Status:
         leader("InvalidateCollectionMetaCache").unaudited() => |this, request| this.invalidate(request);
@@ -257,7 +256,7 @@ service! {
         write("DropPartition") => |this, request| this.catalog.drop_partition(request);
     has_partition(HasPartitionRequest) -> BoolResponse:
         local("HasPartition").unaudited() => |this, request| this.catalog.has_partition(request);
-    // Not marked as a listing: it waits for the WALs and must not hold a listing permit meanwhile.
+    // Not `.listing()`: this call waits for the WALs, and would hold one of the few permits for large reads.
     show_partitions(ShowPartitionsRequest) -> ShowPartitionsResponse:
         local("ShowPartitions").unaudited().viewer() => |this, request| this.partitions(request, LookupScope::Existing);
     show_partitions_internal(ShowPartitionsRequest) -> ShowPartitionsResponse:

@@ -1,7 +1,7 @@
 //! Hides a collection change from readers until it has been broadcast to the WALs. Roost commits a change before
-//! broadcasting it, and a proxy writes rows based on the metadata it has read. A streaming node rejects rows of an
-//! unknown partition, and its engine crashes on an unknown field. Rows that precede a truncation in the WAL are
-//! deleted. Any other alteration is safe to see early, so readers wait for it only briefly.
+//! broadcasting it, so a proxy that saw it early could write rows ahead of its WAL message. A streaming node rejects
+//! rows of an unknown partition, crashes on an unknown field, and would lose acknowledged rows to a truncation message
+//! that arrives after them. Any other alteration is safe to see early, so readers wait for it only briefly.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -31,7 +31,8 @@ const PARTITION_TIMEOUT: Duration = Duration::from_secs(3);
 /// shared by all collections, which one stuck WAL would otherwise exhaust.
 const STUCK_AGE_MS: u64 = 10_000;
 
-/// How long after a change a 3.0 proxy's describe call may block. Shorter than the change's wait for invalidation.
+/// How long after a change a Milvus 3.0 proxy's describe call may block. The proxy accepts no cache invalidation
+/// meanwhile, so the call must end before the DDL call stops waiting for that proxy.
 const V3_PROXY_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The kind of caller that reads a collection's metadata.
@@ -45,7 +46,8 @@ pub(crate) enum Reader {
 }
 
 impl Catalog {
-    /// Returns the value from `read` once the collection's pending changes are in the WALs. `read` also returns its id.
+    /// Calls `read`, which returns a collection id and a value, and waits for that collection's changes to reach the
+    /// WALs. On timeout, returns the value anyway, unless `reader` must not see the pending change.
     pub(crate) async fn read_after_wal<T, F>(
         &self,
         call: &Call,
@@ -66,7 +68,7 @@ impl Catalog {
         if !wait(collection_id).await? {
             return Ok(value);
         }
-        // The acks have changed the collection, so read it again. Retry only once, since changes could keep coming.
+        // The WAL acks have updated the collection, so read it again, but only once: changes could keep coming.
         let (collection_id, value) = read().await?;
         if wait(collection_id).await? {
             // Fail if the collection was dropped meanwhile, or the proxy would cache it after the drop's invalidation.
@@ -79,7 +81,8 @@ impl Catalog {
         Ok(value)
     }
 
-    /// Returns the partitions that a proxy may see. Waits for the WALs only if [`hidden_partitions`] is not active yet.
+    /// Returns the partitions that a proxy may see. If the apply version (the cluster-wide feature version) is too old
+    /// for [`hidden_partitions`], waits for the WALs instead.
     pub(crate) async fn visible_partitions(
         &self,
         request: &CallContext<ShowPartitionsRequest>,
@@ -93,7 +96,7 @@ impl Catalog {
         Ok(read().await?.1)
     }
 
-    /// Waits until these partitions are visible to proxies, because a client may write to any partition it sees.
+    /// Waits, with a timeout, until proxies can see these partitions: a client may write to any partition it sees.
     pub(crate) async fn wait_for_partitions(&self, call: &Call, collection_id: i64, ids: &[i64]) -> io::Result<()> {
         let select = |view: &View<'_>| {
             let mut hidden = hidden_partitions(view, collection_id)?;

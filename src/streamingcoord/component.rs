@@ -26,7 +26,6 @@ use crate::broadcast::{
 use crate::discovery::{AssignmentPublisher, DiscoveryService, ErrorReportQueue, listener_series};
 use crate::service::{BalancePolicyApi, StreamingService};
 
-/// The StreamingCoord component of one node.
 pub struct StreamingCoord {
     discovery: DiscoveryService,
     admin: StreamingService,

@@ -39,8 +39,7 @@ pub struct BalancePolicyApi {
 }
 
 impl BalancePolicyApi {
-    /// Changes the configuration if the mask names it, and freezes and unfreezes the given nodes. Must run on the
-    /// leader.
+    /// Must run on the leader. Updates the configuration if the mask names it, and freezes or unfreezes nodes.
     pub async fn update(
         &self,
         call: &Call,
@@ -153,6 +152,7 @@ fn channel_to_proto(view: &View<'_>, row: store::PChannel) -> Result<Channel, Ca
     })
 }
 
+/// `ordered_ms` is when the channel was assigned to the node, and `assigned_ms` is when the node opened it.
 fn term_to_proto(row: store::PChannelTerm) -> Term {
     let node = row.node.unwrap_or_default();
     Term {

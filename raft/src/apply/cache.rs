@@ -154,13 +154,13 @@ mod tests {
             let (cache, mut engine) = (RowCache::default(), MemTables::default());
             for (number, (space, key, write)) in steps.into_iter().enumerate() {
                 let (space, key) = ([Space::SYSTEM, Space::STATE, Space::KEYS][space], vec![key]);
-                let present = engine.get(space, &key).unwrap();
+                let stored = engine.get(space, &key).unwrap();
                 let Some(length) = write else {
-                    prop_assert!(cache.reader(&engine).get(space, &key).unwrap() == present);
+                    prop_assert!(cache.reader(&engine).get(space, &key).unwrap() == stored);
                     continue;
                 };
                 let row = length.map(|length| vec![number as u8; length]);
-                prop_assert!(cache.replace(&engine, space, &key, row.as_deref()).unwrap() == present);
+                prop_assert!(cache.replace(&engine, space, &key, row.as_deref()).unwrap() == stored);
                 engine.commit([((space, key), row)].into_iter().collect());
             }
             let cache = cache.0.lock();

@@ -26,8 +26,8 @@ use crate::types::{LogId, TypeConfig};
 const EVENTS_MAX: usize = 4096;
 /// How many recent hashes are kept, so that nodes can be compared at a common index while they keep applying.
 const RECENT_HASHES_MAX: usize = 1024;
-/// How many hash checkpoints are kept. A checkpoint is the index just before a system entry, where every node ends a
-/// batch. There is one per minute, plus a few for each cluster change.
+/// How many hash checkpoints are kept. A checkpoint is the index just before one of the host's own (system) entries,
+/// where every node ends a batch. There is one per minute, plus a few for each cluster change.
 const CHECKPOINTS_MAX: usize = 64;
 
 /// The events of one applied entry; `index` is their revision. An empty list means that a snapshot of that index
@@ -163,13 +163,12 @@ impl<M: Machine> SharedState<M> {
         *old_rows = None;
     }
 
-    /// Returns the number of snapshots installed so far.
     pub fn generation(&self) -> u64 {
         self.generation.load(Ordering::SeqCst)
     }
 
-    /// Writes a sweeper's deletions. Returns `false` instead if a snapshot install has begun since `generation`:
-    /// applied to another node's rows, the same deletions could expose a dead row.
+    /// Writes the deletions of a `RowSweeper` (local garbage collection), or returns `false` if a snapshot install has
+    /// begun since `generation`: in the snapshot's rows, the same deletions could expose an obsolete row.
     pub fn delete_dead_rows(&self, batch: Batch, generation: u64) -> io::Result<bool> {
         let is_sweepable = |space: &Space| Space::REPLICATED.contains(space) && !space.is_hashed();
         let is_allowed = batch.range_deletes.iter().all(|(space, ..)| is_sweepable(space))
@@ -196,8 +195,8 @@ impl<M: Machine> SharedState<M> {
         self.visible_index.fetch_max(applied.map_or(0, |id| id.index()), Ordering::SeqCst);
     }
 
-    /// Returns a snapshot of the current state. Entries applied between the sync and the pin are committed, so they are
-    /// on a quorum's disks.
+    /// Syncs the engine and pins a Raft snapshot of the current state. Entries applied between the two steps may be
+    /// unsynced here, but they are committed, and so durable on a quorum.
     pub async fn snapshot(&self) -> io::Result<Snapshot> {
         self.wal.barrier().await?;
         let view = self.view();
@@ -211,7 +210,6 @@ impl<M: Machine> SharedState<M> {
         Ok(Snapshot { meta, snapshot: SnapshotData::Pinned { rows: view.rows(), header: Arc::new(header) } })
     }
 
-    /// Returns the current apply version and the active alarms.
     pub fn system(&self) -> Arc<SystemState> {
         self.system.read().clone()
     }

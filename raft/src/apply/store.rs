@@ -1,9 +1,9 @@
 //! Implements `RaftStateMachine`: applies batches, publishes events after the write, then replies to the proposers.
 //! Also builds and installs snapshots.
 //!
-//! Apply does not sync. Every applied entry is durable in a quorum's logs, and the position is in the same batch as the
-//! rows. A log purge always comes later in the same write-ahead log. So a crash merely causes some entries to be
-//! applied again, with exactly the same result.
+//! Apply does not fsync. Every applied entry is durable in a quorum's logs, and the applied position is written
+//! atomically with the rows. A Raft log purge always follows that write in RocksDB's WAL. So a crash merely causes some
+//! entries to be applied again, with exactly the same result.
 
 use std::io;
 use std::path::PathBuf;
@@ -33,11 +33,11 @@ use crate::types::{CommandKind, EntryOutcome, LogEntry, LogId, Payload, Snapshot
 const BATCH_ENTRIES_MAX: usize = 1024;
 /// Command bytes after which a batch is closed.
 const BATCH_BYTES_MAX: usize = 4 << 20;
-/// A write is closed once its rows and replies take this much memory, because a short command may write a lot.
+/// A batch is split once its rows and replies take this much memory, because a short command may write a lot.
 const WRITE_BYTES_MAX: usize = 32 << 20;
-/// Once an entry's commands have produced this many bytes of writes and replies, its remaining commands are skipped.
-/// The result of an entry must not depend on the binary, so changing this constant, or how [`Txn::bytes`] counts, needs
-/// a new apply version.
+/// Once an entry's commands have produced this many bytes of writes and replies, the rest are left for the proposer to
+/// resend. The result of an entry must not depend on the binary, so changing this constant, or how [`Txn::bytes`]
+/// counts, needs a new apply version (the cluster-wide feature version).
 const ENTRY_WRITE_BYTES_MAX: usize = 16 << 20;
 /// Larger batches are applied as blocking work, or they would stall the Raft core on the same worker thread.
 const INLINE_COMMANDS_MAX: usize = 256;
@@ -51,7 +51,7 @@ pub struct StateStore<M: Machine> {
 }
 
 impl<M: Machine> StateStore<M> {
-    /// Opens the state, and finishes an installation that a crash interrupted.
+    /// Opens the state, and finishes any snapshot installation that a crash interrupted.
     pub fn open(engine: Arc<dyn Engine>, wal: WalSyncer, snapshot_dir: PathBuf, machine: M) -> io::Result<Self> {
         snapshot::resume_install(engine.as_ref(), &snapshot_dir)?;
         check_apply_version::<M>(engine.as_ref())?;

@@ -1,5 +1,5 @@
-//! Handles join requests from empty nodes. The leader assigns an id and adds a learner, which `promotion` then
-//! promotes.
+//! Handles join requests from nodes with an empty disk (applicants). The leader assigns an id, records the node's name
+//! and the members that it replaces (its enrolment), and adds it as a learner, which `promotion` later makes a voter.
 
 use std::io;
 use std::sync::Arc;
@@ -46,6 +46,7 @@ impl<M: Machine> JoinHandler for HostCore<M> {
         let founders = disk::founders(self.shared.engine.as_ref()).map_err(|error| error.to_string())?;
         let leader = self.leadership.borrow().leader;
         let leader = leader.and_then(|leader| self.member(leader)).map(|member| member.peer);
+        // A joining node keeps a ticket on its disk until it is first ready to serve.
         let can_serve = self.has_join_ticket().is_ok_and(|has_ticket| !has_ticket);
         Ok(JoinState::Member {
             identity: MemberIdentity { cluster, node: self.node_id(), founders },

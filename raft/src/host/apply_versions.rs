@@ -1,5 +1,5 @@
-//! The leader raises the apply version once every member runs a binary that supports it. The leader queries the members
-//! first, because one may have been rolled back to an older binary since it announced its version.
+//! The leader raises the apply version (the cluster-wide feature version) once every member's binary supports it. The
+//! leader queries the members first, because one may have been downgraded since it announced its version.
 
 use std::io;
 use std::time::Duration;

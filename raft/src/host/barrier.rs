@@ -229,18 +229,18 @@ mod tests {
         [i128::from(GAP_NS.load(Ordering::SeqCst)); 2]
     }
 
-    /// Regression: an abandoned transfer never counted as begun, which disabled the lease in all later terms.
+    /// Regression: a transfer whose caller was cancelled stayed pending, which disabled the lease in all later terms.
     #[tokio::test]
     async fn an_abandoned_transfer_revokes_only_the_lease_of_its_own_term() {
         let transfers = Arc::new(TransferTracker::default());
         assert!(transfers.is_lease_usable(1));
-        let (taken, trigger) = oneshot::channel();
-        let prepare_transfer = transfers.prepare();
-        let mut waiters = Box::pin(prepare_transfer.begin(async { trigger.await.map_err(|_| ()) }));
-        assert!(futures::poll!(&mut waiters).is_pending());
-        drop(waiters);
+        let (tx, rx) = oneshot::channel();
+        let transfer = transfers.prepare();
+        let mut caller = Box::pin(transfer.begin(async { rx.await.map_err(|_| ()) }));
+        assert!(futures::poll!(&mut caller).is_pending());
+        drop(caller);
         assert!(!transfers.is_lease_usable(9), "Raft may begin it at any moment");
-        taken.send(7_u64).unwrap();
+        tx.send(7_u64).unwrap();
         let begun = async {
             while transfers.pending.load(Ordering::SeqCst) > 0 {
                 tokio::task::yield_now().await;

@@ -177,10 +177,10 @@ pub(super) async fn run<M: Machine>(core: Arc<HostCore<M>>) {
         let Ok(permit) = core.batcher.slots.clone().acquire_owned().await else { return };
         // Commands that arrive during this wait join the entry.
         core.leader_checks.wait_for_quorum_ack().await;
-        let batches = &core.batcher;
-        let (batch, wait, rest) = batches.collect_batch(first, &mut receiver).await;
+        let batcher = &core.batcher;
+        let (batch, wait, rest) = batcher.collect_batch(first, &mut receiver).await;
         overflow = rest;
-        let slot = batches.start_entry(permit, batch.len(), wait);
+        let slot = batcher.start_entry(permit, batch.len(), wait);
         send(&core, batch, slot).await;
     }
 }
@@ -252,102 +252,102 @@ mod tests {
     type Queue = mpsc::UnboundedReceiver<QueuedProposal>;
     const LATENCY: Duration = Duration::from_millis(4);
 
-    fn batches(limits: BatchLimits) -> (Arc<ProposalBatcher>, Queue) {
-        let batches = ProposalBatcher::new(limits);
-        let proposal = batches.receiver.lock().take().unwrap();
-        (Arc::new(batches), proposal)
+    fn new_batcher(limits: BatchLimits) -> (Arc<ProposalBatcher>, Queue) {
+        let batcher = ProposalBatcher::new(limits);
+        let queue = batcher.receiver.lock().take().unwrap();
+        (Arc::new(batcher), queue)
     }
 
-    fn enqueue(batches: &ProposalBatcher, bytes: usize) {
+    fn enqueue(batcher: &ProposalBatcher, bytes: usize) {
         let permit = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
-        let (answer, _) = oneshot::channel();
-        batches.enqueue(QueuedProposal { command: vec![0; bytes].into(), term: None, _permit: permit, tx: answer });
+        let (tx, _) = oneshot::channel();
+        batcher.enqueue(QueuedProposal { command: vec![0; bytes].into(), term: None, _permit: permit, tx });
     }
 
     /// Sends an entry of `commands` commands that takes [`LATENCY`], while no other command is queued.
-    async fn send_entry(batches: &ProposalBatcher, commands: usize) {
-        let permit = batches.slots.clone().acquire_owned().await.unwrap();
-        let slot = batches.start_entry(permit, commands, WaitOutcome::Skipped);
+    async fn send_entry(batcher: &ProposalBatcher, commands: usize) {
+        let permit = batcher.slots.clone().acquire_owned().await.unwrap();
+        let slot = batcher.start_entry(permit, commands, WaitOutcome::Skipped);
         tokio::time::advance(LATENCY).await;
         drop(slot);
     }
 
     /// Returns how many commands were sent together, and after what time.
-    async fn next_batch(batches: &ProposalBatcher, receiver: &mut Queue) -> (usize, Duration) {
+    async fn next_batch(batcher: &ProposalBatcher, receiver: &mut Queue) -> (usize, Duration) {
         let first = receiver.recv().await.unwrap();
         let sent_at = Instant::now();
-        let (batch, _, overflow) = batches.collect_batch(first, receiver).await;
+        let (batch, _, overflow) = batcher.collect_batch(first, receiver).await;
         assert!(overflow.is_none());
         (batch.len(), sent_at.elapsed())
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_lone_command_is_sent_at_once_unless_others_wait() {
-        let (batches, mut proposal) = batches(BatchLimits::default());
-        send_entry(&batches, 1).await;
-        let slot = batches.try_acquire_slot().expect("there is no other caller");
-        assert!(batches.try_acquire_slot().is_none(), "an entry is in flight");
-        enqueue(&batches, 1);
+        let (batcher, mut queue) = new_batcher(BatchLimits::default());
+        send_entry(&batcher, 1).await;
+        let slot = batcher.try_acquire_slot().expect("there is no other caller");
+        assert!(batcher.try_acquire_slot().is_none(), "an entry is in flight");
+        enqueue(&batcher, 1);
         drop(slot);
-        assert!(batches.try_acquire_slot().is_none(), "another command waits");
-        assert_eq!(next_batch(&batches, &mut proposal).await, (1, Duration::ZERO));
-        send_entry(&batches, 1).await;
-        assert!(batches.try_acquire_slot().is_some());
+        assert!(batcher.try_acquire_slot().is_none(), "another command waits");
+        assert_eq!(next_batch(&batcher, &mut queue).await, (1, Duration::ZERO));
+        send_entry(&batcher, 1).await;
+        assert!(batcher.try_acquire_slot().is_some());
     }
 
     #[tokio::test(start_paused = true)]
     async fn an_entry_is_sent_as_soon_as_nearly_all_callers_are_back() {
-        let (batches, mut proposal) = batches(BatchLimits::default());
-        send_entry(&batches, 20).await;
-        assert!(batches.try_acquire_slot().is_none(), "the first command of a returning group is not sent alone");
-        let coming = batches.clone();
+        let (batcher, mut queue) = new_batcher(BatchLimits::default());
+        send_entry(&batcher, 20).await;
+        assert!(batcher.try_acquire_slot().is_none(), "the first command of a returning group is not sent alone");
+        let producer = batcher.clone();
         tokio::spawn(async move {
             for _ in 0..4 {
-                (0..5).for_each(|_| enqueue(&coming, 1));
+                (0..5).for_each(|_| enqueue(&producer, 1));
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         });
-        let (overflow, after) = next_batch(&batches, &mut proposal).await;
-        assert_eq!(overflow, 20, "18 commands are enough, and all that wait are sent");
-        assert!(after < LATENCY, "{after:?}");
+        let (size, elapsed) = next_batch(&batcher, &mut queue).await;
+        assert_eq!(size, 20, "18 commands are enough, and all that wait are sent");
+        assert!(elapsed < LATENCY, "{elapsed:?}");
     }
 
     #[tokio::test(start_paused = true)]
     async fn callers_that_do_not_return_are_not_waited_for_twice() {
-        let (batches, mut proposal) = batches(BatchLimits::default());
-        send_entry(&batches, 20).await;
-        enqueue(&batches, 1);
-        let (overflow, after) = next_batch(&batches, &mut proposal).await;
-        assert_eq!(overflow, 1);
-        assert!(after >= LATENCY && after <= LATENCY * (WAIT_FACTOR + 1), "{after:?}");
-        send_entry(&batches, overflow).await;
-        assert!(batches.try_acquire_slot().is_some(), "callers that are gone delay nothing");
+        let (batcher, mut queue) = new_batcher(BatchLimits::default());
+        send_entry(&batcher, 20).await;
+        enqueue(&batcher, 1);
+        let (size, elapsed) = next_batch(&batcher, &mut queue).await;
+        assert_eq!(size, 1);
+        assert!(elapsed >= LATENCY && elapsed <= LATENCY * (WAIT_FACTOR + 1), "{elapsed:?}");
+        send_entry(&batcher, size).await;
+        assert!(batcher.try_acquire_slot().is_some(), "callers that are gone delay nothing");
     }
 
     /// Proposes `per_round_trip` commands per [`LATENCY`], evenly spaced, until `entries` entries are sent. Returns how
     /// many entries waited, and their average wait.
     async fn run_open_loop(entries: usize, per_round_trip: u32) -> (usize, Duration) {
-        let (batches, mut proposal) = batches(BatchLimits::default());
-        let (pace, proposing) = (LATENCY / per_round_trip, batches.clone());
-        let proposing = tokio::spawn(async move {
+        let (batcher, mut queue) = new_batcher(BatchLimits::default());
+        let (pace, producer) = (LATENCY / per_round_trip, batcher.clone());
+        let producer = tokio::spawn(async move {
             loop {
-                enqueue(&proposing, 1);
+                enqueue(&producer, 1);
                 tokio::time::sleep(pace).await;
             }
         });
         let (mut waits, mut waited) = (0, Duration::ZERO);
         for _ in 0..entries {
-            let first = proposal.recv().await.unwrap();
-            let permit = batches.slots.clone().acquire_owned().await.unwrap();
+            let first = queue.recv().await.unwrap();
+            let permit = batcher.slots.clone().acquire_owned().await.unwrap();
             let sent_at = Instant::now();
-            let (batch, wait, _) = batches.collect_batch(first, &mut proposal).await;
+            let (batch, wait, _) = batcher.collect_batch(first, &mut queue).await;
             waits += usize::from(wait != WaitOutcome::Skipped);
             waited += sent_at.elapsed();
-            let slot = batches.start_entry(permit, batch.len(), wait);
+            let slot = batcher.start_entry(permit, batch.len(), wait);
             tokio::time::sleep(LATENCY).await;
             drop(slot);
         }
-        proposing.abort();
+        producer.abort();
         (waits, waited / u32::try_from(entries).unwrap())
     }
 
@@ -360,35 +360,35 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn returning_callers_are_waited_for_again_after_others_did_not_return() {
-        let (batches, mut proposal) = batches(BatchLimits::default());
+        let (batcher, mut queue) = new_batcher(BatchLimits::default());
         // No caller proposes again, until the backoff reaches its maximum.
         for _ in 0..500 {
-            send_entry(&batches, 20).await;
-            enqueue(&batches, 1);
-            let first = proposal.recv().await.unwrap();
-            let (batch, wait, _) = batches.collect_batch(first, &mut proposal).await;
-            let permit = batches.slots.clone().acquire_owned().await.unwrap();
-            drop(batches.start_entry(permit, batch.len(), wait));
+            send_entry(&batcher, 20).await;
+            enqueue(&batcher, 1);
+            let first = queue.recv().await.unwrap();
+            let (batch, wait, _) = batcher.collect_batch(first, &mut queue).await;
+            let permit = batcher.slots.clone().acquire_owned().await.unwrap();
+            drop(batcher.start_entry(permit, batch.len(), wait));
         }
-        assert_eq!(batches.estimator.backoff.load(Ordering::Relaxed), BACKOFF_MAX);
+        assert_eq!(batcher.estimator.backoff.load(Ordering::Relaxed), BACKOFF_MAX);
         // From now on all twenty callers propose again shortly after their reply.
         let mut sizes = Vec::new();
         for _ in 0..2 * BACKOFF_MAX {
-            send_entry(&batches, 20).await;
-            enqueue(&batches, 1);
-            let coming = batches.clone();
+            send_entry(&batcher, 20).await;
+            enqueue(&batcher, 1);
+            let producer = batcher.clone();
             let rest = tokio::spawn(async move {
                 tokio::time::sleep(LATENCY / 4).await;
-                (0..19).for_each(|_| enqueue(&coming, 1));
+                (0..19).for_each(|_| enqueue(&producer, 1));
             });
-            let first = proposal.recv().await.unwrap();
-            let (batch, wait, _) = batches.collect_batch(first, &mut proposal).await;
+            let first = queue.recv().await.unwrap();
+            let (batch, wait, _) = batcher.collect_batch(first, &mut queue).await;
             sizes.push(batch.len());
-            let permit = batches.slots.clone().acquire_owned().await.unwrap();
-            drop(batches.start_entry(permit, batch.len(), wait));
+            let permit = batcher.slots.clone().acquire_owned().await.unwrap();
+            drop(batcher.start_entry(permit, batch.len(), wait));
             rest.await.unwrap();
-            while proposal.try_recv().is_ok() {
-                batches.estimator.queued.fetch_sub(1, Ordering::Relaxed);
+            while queue.try_recv().is_ok() {
+                batcher.estimator.queued.fetch_sub(1, Ordering::Relaxed);
             }
         }
         assert!(sizes.iter().rev().take(8).all(|size| *size == 20), "{sizes:?}");
@@ -397,23 +397,23 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn settings_bound_the_wait_and_the_size() {
         let limits = BatchLimits { commands_max: 5, wait_max: Duration::ZERO };
-        let (batches, mut proposal) = batches(limits);
-        send_entry(&batches, 20).await;
-        (0..7).for_each(|_| enqueue(&batches, 1));
-        assert_eq!(next_batch(&batches, &mut proposal).await.0, 5);
-        let (overflow, after) = next_batch(&batches, &mut proposal).await;
-        assert_eq!(overflow, 2);
+        let (batcher, mut queue) = new_batcher(limits);
+        send_entry(&batcher, 20).await;
+        (0..7).for_each(|_| enqueue(&batcher, 1));
+        assert_eq!(next_batch(&batcher, &mut queue).await.0, 5);
+        let (size, elapsed) = next_batch(&batcher, &mut queue).await;
+        assert_eq!(size, 2);
         // The timer's own granularity.
-        assert!(after <= Duration::from_millis(1), "{after:?}");
+        assert!(elapsed <= Duration::from_millis(1), "{elapsed:?}");
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_command_that_does_not_fit_begins_the_next_entry() {
-        let (batches, mut proposal) = batches(BatchLimits::default());
-        (0..3).for_each(|_| enqueue(&batches, BATCH_BYTES_MAX / 2));
-        let first = proposal.recv().await.unwrap();
-        let (batch, _, overflow) = batches.collect_batch(first, &mut proposal).await;
+        let (batcher, mut queue) = new_batcher(BatchLimits::default());
+        (0..3).for_each(|_| enqueue(&batcher, BATCH_BYTES_MAX / 2));
+        let first = queue.recv().await.unwrap();
+        let (batch, _, overflow) = batcher.collect_batch(first, &mut queue).await;
         assert_eq!((batch.len(), overflow.is_some()), (2, true));
-        assert_eq!(batches.estimator.queued.load(Ordering::Relaxed), 1);
+        assert_eq!(batcher.estimator.queued.load(Ordering::Relaxed), 1);
     }
 }

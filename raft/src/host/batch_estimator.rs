@@ -88,7 +88,6 @@ impl BatchEstimator {
         self.backoff_remaining.store(backoff, Ordering::Relaxed);
     }
 
-    /// Records the completion of an entry with `commands` commands.
     pub fn record_entry(&self, wait: WaitOutcome, commands: usize, elapsed: Duration) {
         self.metrics.commands.observe(commands as f64);
         self.metrics.seconds.observe(elapsed.as_secs_f64());

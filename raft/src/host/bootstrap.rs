@@ -1,4 +1,5 @@
-//! Turns a node with an empty disk into a member: initializes a configured new cluster, and announces the disk.
+//! Initializes a statically configured new cluster, and announces this node: the cluster records its incarnation (the
+//! random id of its disk) and the highest apply version (cluster-wide feature version) that it supports.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +16,6 @@ use crate::system::{self, MemberRecord, SystemCommand, SystemReply};
 
 const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(300);
 
-/// Initializes the node if it is an initial member of a new cluster, then announces its disk and apply version.
 pub(super) async fn run<M: Machine>(core: Arc<HostCore<M>>) {
     if core.config.initial_members.contains_key(&core.identity.node_id) && core.log.is_pristine() {
         if let Some(reason) = core.detect_wiped_disk().await {

@@ -35,18 +35,19 @@ impl<M: Machine> HostCore<M> {
         Ok(self.has_join_ticket()? || (self.enrolment()?.awaits_vote && !self.voters().contains(&self.node_id())))
     }
 
+    /// The join ticket is a record that stays on a joining node's disk until the node is first ready to serve.
     pub(super) fn has_join_ticket(&self) -> io::Result<bool> {
         disk::has_ticket(self.shared.engine.as_ref())
     }
 
     /// Waits until this node has applied all committed entries. `on_wait` is called with the reason for the delay.
     pub async fn catch_up(&self, on_wait: impl Fn(&str)) {
-        const COPYING: &str = "this node needs the cluster's state from the leader";
-        on_wait(COPYING);
+        const NEEDS_STATE: &str = "this node needs the cluster's state from the leader";
+        on_wait(NEEDS_STATE);
         let mut last_request = Instant::now();
         while !self.is_caught_up().await {
             if last_request.elapsed() >= REJOIN_INTERVAL {
-                on_wait(self.resend_join().await.err().as_deref().unwrap_or(COPYING));
+                on_wait(self.resend_join().await.err().as_deref().unwrap_or(NEEDS_STATE));
                 last_request = Instant::now();
             }
             tokio::time::sleep(self.retry_delay).await;
@@ -84,6 +85,7 @@ impl<M: Machine> HostCore<M> {
         Ok(())
     }
 
+    /// Returns this node's replicated join record: its name, and whether it awaits promotion (`awaits_vote`).
     fn enrolment(&self) -> io::Result<Enrolment> {
         Ok(system::enrolments(self.shared.engine.as_ref())?.remove(&self.node_id()).unwrap_or_default())
     }

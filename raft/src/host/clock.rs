@@ -1,4 +1,4 @@
-//! Detects suspensions of the machine, which stop CLOCK_MONOTONIC and with it every lease.
+//! Detects system suspends and VM pauses. They stop CLOCK_MONOTONIC, so an expired leader lease would still look valid.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -14,8 +14,7 @@ const TOLERANCE_MAX: Duration = Duration::from_millis(50);
 /// system suspend, the second a paused VM. A wall-clock step also counts as a jump, which costs one quorum round.
 pub type ClockOffsets = [i128; 2];
 
-/// The clock source that KVM stops together with the machine, including the wall clock. No clock jumps then, and old
-/// acknowledgements look fresh.
+/// With this clock source, a VM pause stops every clock, including the wall clock, so the pause cannot be detected.
 const KVM_CLOCK: &str = "kvm-clock";
 
 #[cfg(target_os = "linux")]

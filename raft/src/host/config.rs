@@ -44,11 +44,12 @@ pub struct HostConfig {
     pub batches: BatchLimits,
     /// Whether the clocks can be trusted to reveal a VM pause. With `None`, the clock source decides.
     pub trust_clock: Option<bool>,
-    /// The highest apply version that this node lets its cluster use. `None`: the highest that the binary supports.
+    /// Caps the apply version (cluster-wide feature version). `None` means the highest that the binary supports.
     pub apply_version_max: Option<u32>,
-    /// How often the nodes' states are compared.
+    /// How often the nodes' state hashes are compared.
     pub compare_interval: Duration,
     pub min_free_bytes: u64,
+    /// The size of a reserve file that is deleted to free space when the disk is nearly full.
     pub ballast_bytes: u64,
     pub budget: RocksBudget,
     /// The settings for joining by address, or `None` for a node without a name.
@@ -88,7 +89,6 @@ impl HostConfig {
         }
     }
 
-    /// Returns the highest apply version that this node lets its cluster use.
     pub fn offered_version<M: Machine>(&self) -> u32 {
         let supported = apply_version::supported::<M>();
         self.apply_version_max.map_or(supported, |max| supported.min(max))

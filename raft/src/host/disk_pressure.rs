@@ -44,6 +44,7 @@ pub(super) struct DiskPressure {
 #[derive(Clone, Copy, Debug, Default)]
 struct PeerDisk {
     is_low: bool,
+    /// The peer reports that the whole cluster is out of space: see [`HostCore::is_out_of_space`].
     is_out_of_space: bool,
     misses: u32,
 }

@@ -45,7 +45,7 @@ impl<M: Machine> HostCore<M> {
         Ok(local.is_some_and(|local| local.as_bytes()[..] != reply.common_digest[..]))
     }
 
-    /// Fails, and fences this node, if any of the leader's `entries` conflicts with an applied entry.
+    /// Fails if a leader's entry conflicts with an applied one, and fences this node: it stops and may not restart.
     pub(crate) fn check_history(&self, vote: &Vote, mut entries: impl Iterator<Item = LogId>) -> Result<(), String> {
         // Either leader may be the one with the stale disk, so `peer_check` decides which node stops.
         if self.stored_vote().is_some_and(|local| are_rival_leaders(&local, vote)) {

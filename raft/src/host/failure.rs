@@ -78,7 +78,7 @@ impl<M: Machine> HostCore<M> {
     }
 }
 
-/// Fails the node when Raft ends: a server must not continue without its state machine.
+/// Fails the node when the Raft task exits: a server must not continue without its state machine.
 pub(super) async fn watch_failure<M: Machine>(core: Arc<HostCore<M>>) {
     let mut metrics = core.raft.metrics();
     loop {

@@ -1,7 +1,7 @@
 //! Detects corruption by comparing state hashes. Once a minute the leader commits an entry with its hash at an earlier
-//! index, and every node compares its own hash at that index. On a mismatch the node fetches the hashes of all voters.
-//! If a majority agrees on a different hash, the node steps down and stops. A node never declares another node corrupt,
-//! and never stops unless a majority disagrees with it.
+//! checkpoint (an index at which every node records its hash), and every node compares its own. On a mismatch the node
+//! fetches the hashes of all voters. If a majority agrees on a different hash, the node steps down and stops. A node
+//! never declares another node corrupt, and never stops unless a majority disagrees with it.
 //!
 //! A node whose state machine finds inconsistent rows compares immediately: if no other node has those rows, it has
 //! rejected a command that the others executed.

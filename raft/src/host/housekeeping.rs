@@ -1,5 +1,5 @@
-//! Periodic checks of a node: free space, the size of its log, the speed of its disk. The leader also raises the apply
-//! version, and records the cluster's lineage.
+//! Periodic checks of a node: free space, Raft log size and disk speed. The leader also raises the apply version (the
+//! cluster-wide feature version), and records the lineage, which tells the cluster from restored copies of it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -75,6 +75,7 @@ impl<M: Machine> HostCore<M> {
         }
     }
 
+    /// The ballast is a reserve file that is deleted to free space when the disk is nearly full.
     fn check_ballast(&self) -> std::io::Result<()> {
         let needs_space = self.disk.state()?.free < self.config.min_free_bytes / 4;
         if needs_space { self.disk.drop_ballast() } else { self.disk.ensure_ballast() }

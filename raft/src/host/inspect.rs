@@ -23,7 +23,7 @@ const BUILD_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct LogLine {
     pub index: u64,
     pub term: u64,
-    /// `blank`, `membership`, `system` or `command`.
+    /// `blank`, `membership`, `system`, `batch` or `command`.
     pub kind: &'static str,
     pub text: String,
 }
@@ -44,7 +44,6 @@ impl<M: Machine> HostCore<M> {
         Space::REPLICATED.into_iter().map(|space| self.shared.engine.size(space)).sum()
     }
 
-    /// Returns the guard of the data directory's free space.
     pub fn disk(&self) -> &DiskGuard {
         &self.disk
     }

@@ -1,4 +1,4 @@
-//! Opens a node's marker, WAL, Raft log and state, and refuses a disk that is damaged or incomplete.
+//! Opens a node's storage at startup, and refuses a disk that is damaged or incomplete.
 
 use std::sync::Arc;
 
@@ -16,11 +16,12 @@ use crate::storage::marker::{self, DiskError, DiskMarker};
 use crate::storage::wal::{SyncMode, WalSyncer};
 
 pub(super) struct OpenedDisk<M: Machine> {
+    /// The disk's identity: the node and cluster that it belongs to.
     pub marker: DiskMarker,
     pub wal: WalSyncer,
     pub log: LogStore,
     pub store: StateStore<M>,
-    /// The first row check, whose startup phase has already run.
+    /// The scrub that verifies all rows against the state hash. It begins at startup and continues in the background.
     pub row_check: RowCheck,
 }
 
@@ -31,18 +32,21 @@ impl<M: Machine> OpenedDisk<M> {
         sync_mode: &SyncMode,
         machine: M,
     ) -> Result<Self, HostStartError> {
+        // A node that was superseded, or whose history conflicts with its cluster's, has left a file that blocks
+        // restarts.
         fence::check(&config.data_dir)?;
         let mut marker = DiskMarker::open(engine.as_ref(), config.node_id)?;
         // A restored or joined disk already has a cluster id, so the configured initial members no longer matter.
         if let (None, Some(cluster_id)) = (marker.cluster_id, config.cluster_id()) {
             marker.join(engine.as_ref(), cluster_id)?;
         }
-        let mark_path = config.data_dir.join("synced.mark");
-        let wal = WalSyncer::start_with(sync_mode, engine.clone(), &mark_path)?;
+        let watermark_path = config.data_dir.join("synced.mark");
+        let wal = WalSyncer::start_with(sync_mode, engine.clone(), &watermark_path)?;
         let log = LogStore::open(engine.clone(), wal.clone());
         if matches!(log, Err(LogOpenError::NoMark)) {
-            // Remove the mark that was just created, or the next start would trust it.
-            std::fs::remove_file(&mark_path)?;
+            // The file that records how far the log was synced was missing. Remove the new one, or a restart would
+            // trust it.
+            std::fs::remove_file(&watermark_path)?;
         }
         let log = log?;
         remove_partial_snapshots(&config.snapshot_dir())?;

@@ -1,5 +1,7 @@
-//! Every second, a node asks the other members for their identity and their record of this node. This is how it learns
-//! that its disk or its cluster has been superseded. A restarted node runs this check before it votes.
+//! Every second, a node asks the other members for their identity and their record of this node (the `your_*` fields).
+//! This is how it learns that its disk or its cluster has been superseded. A restarted node checks before it votes. A
+//! cluster's lineage holds a random epoch, which tells restores of one backup apart, and the clusters it was restored
+//! from.
 //!
 //! A single member's reply stops a node only if it is proof: a cluster restored from this one has elected a leader, or
 //! this node lacks entries that it has acknowledged. Any other claim needs a majority.
@@ -26,11 +28,12 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// This node's own state, read after the replies have arrived.
 struct LocalInfo {
     cluster: Ancestor,
-    /// The disk was restored and has not seen a leader yet, so it cannot be told from earlier restores of its backup.
+    /// The disk was restored and has no epoch yet, so it is indistinguishable from earlier restores of its backup.
     awaits_lineage: bool,
-    disk: u64,
+    /// The random id of this node's disk.
+    incarnation: u64,
     term: u64,
-    entries: u64,
+    log_len: u64,
 }
 
 /// The reply that was received from a member's address.
@@ -89,13 +92,13 @@ impl PeerReport {
         // A node that was removed before it announced itself is recorded with incarnation 0.
         self.ids_match(local)
             && !recorded.trim_start_matches('0').is_empty()
-            && *recorded != format!("{:016x}", local.disk)
+            && *recorded != format!("{:016x}", local.incarnation)
     }
 
     /// A later leader may have truncated the log, so only an acknowledgement in this node's term or later counts.
     fn shows_lost_entries(&self, local: &LocalInfo) -> bool {
         let is_member = self.ids_match(local) && !self.is_sibling_of(local) && !self.expects_other_disk(local);
-        is_member && self.reply.your_term >= local.term && self.reply.your_entries > local.entries
+        is_member && self.reply.your_term >= local.term && self.reply.your_entries > local.log_len
     }
 }
 
@@ -224,7 +227,7 @@ impl<M: Machine> HostCore<M> {
         let term = self.log.term();
         let entries = last.map_or(0, |last| last.index() + 1);
         let (cluster, awaits_lineage) = (Ancestor { cluster, epoch }, self.awaits_lineage()?);
-        Ok(Some(LocalInfo { cluster, awaits_lineage, disk: self.identity.incarnation, term, entries }))
+        Ok(Some(LocalInfo { cluster, awaits_lineage, incarnation: self.identity.incarnation, term, log_len: entries }))
     }
 }
 
@@ -236,9 +239,9 @@ mod tests {
     const LOCAL: LocalInfo = LocalInfo {
         cluster: Ancestor { cluster: ClusterId(7), epoch: Some(1) },
         awaits_lineage: false,
-        disk: 5,
+        incarnation: 5,
         term: 3,
-        entries: 100,
+        log_len: 100,
     };
 
     fn report(node: NodeId, cluster: u128, epoch: u64, ancestors: &[Ancestor]) -> PeerReport {
@@ -262,8 +265,8 @@ mod tests {
     #[test]
     fn one_descendant_suffices_unless_its_ancestor_has_another_epoch() {
         assert_eq!(find_stop_reason(&LOCAL, &[report(2, 8, 2, &[LOCAL.cluster])], 3), Some(StopReason::Descendant(2)));
-        let namesake = Ancestor { epoch: Some(9), ..LOCAL.cluster };
-        assert_eq!(find_stop_reason(&LOCAL, &[report(2, 8, 2, &[namesake]), report(3, 8, 2, &[])], 3), None);
+        let other_epoch = Ancestor { epoch: Some(9), ..LOCAL.cluster };
+        assert_eq!(find_stop_reason(&LOCAL, &[report(2, 8, 2, &[other_epoch]), report(3, 8, 2, &[])], 3), None);
     }
 
     #[test]
@@ -288,9 +291,9 @@ mod tests {
         assert_eq!(find_stop_reason(&LOCAL, &[sibling(2), PeerReport { is_voter: false, ..sibling(4) }], 3), None);
         assert_eq!(find_stop_reason(&LOCAL, &[sibling(2), sibling(3)], 3), Some(StopReason::Sibling));
 
-        let accuser = |node| member_report(node, |reply| reply.your_incarnation = format!("{:016x}", 6));
-        assert_eq!(find_stop_reason(&LOCAL, &[accuser(2)], 3), None);
-        assert_eq!(find_stop_reason(&LOCAL, &[accuser(2), accuser(3)], 3), Some(StopReason::OtherDisk));
+        let other_disk = |node| member_report(node, |reply| reply.your_incarnation = format!("{:016x}", 6));
+        assert_eq!(find_stop_reason(&LOCAL, &[other_disk(2)], 3), None);
+        assert_eq!(find_stop_reason(&LOCAL, &[other_disk(2), other_disk(3)], 3), Some(StopReason::OtherDisk));
     }
 
     #[test]

@@ -34,7 +34,8 @@ pub(super) async fn run<M: Machine>(core: Arc<HostCore<M>>, founders: Founders) 
     while leadership.wait_for(|leadership| leadership.is_self).await.is_ok() {
         core.record_heartbeats();
         let registry = core.registry().unwrap_or_default();
-        // Announce on behalf of the founders, or one that dies before announcing would block the apply version forever.
+        // Register the initial voters' disks and versions, or one that dies before doing so would block upgrades
+        // forever.
         for (node, founder) in founders.with_ids().filter(|(node, _)| !registry.records.contains_key(node)) {
             if core.committed_registry().await.is_ok_and(|registry| !registry.records.contains_key(&node)) {
                 core.try_submit(&announce_command(node, founder)).await;
@@ -51,7 +52,7 @@ pub(super) async fn run<M: Machine>(core: Arc<HostCore<M>>, founders: Founders) 
     }
 }
 
-/// Returns a member's enrolment if its promotion, or the removal of a member that it replaces, is still pending.
+/// Returns a member's join record if its promotion (`awaits_vote`), or the removal of a predecessor, is pending.
 fn pending_enrolment(registry: &MemberRegistry, node: NodeId) -> Option<&Enrolment> {
     let is_member = |id: &NodeId| registry.members.contains_key(id);
     let enrolment = registry.enrolments.get(&node).filter(|_| is_member(&node))?;

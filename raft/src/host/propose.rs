@@ -22,7 +22,7 @@ const PROPOSAL_BYTES_MIN: usize = 1024;
 pub struct Proposal {
     /// The encoded command of the state machine.
     pub command: Bytes,
-    /// The apply version that the command needs.
+    /// The lowest apply version (cluster-wide feature version) that supports the command.
     pub min_apply_version: u32,
     /// Accepted while the cluster is out of space, because it frees space or the cluster cannot run without it.
     pub urgent: bool,
@@ -74,7 +74,6 @@ impl<M: Machine> HostCore<M> {
         }
     }
 
-    /// Returns an error if the proposal cannot be made now.
     fn check_proposal(&self, proposal: &Proposal) -> Result<(), ProposeError> {
         let bytes = proposal.command.len();
         if bytes > PROPOSAL_BYTES_MAX {
@@ -151,7 +150,7 @@ impl<M: Machine> HostCore<M> {
     }
 }
 
-/// An entry that was executed, or skipped because it was fenced by term.
+/// An entry that was executed, or skipped because it was appended in another term than it was proposed in.
 #[derive(Clone, Debug)]
 pub(super) struct AppliedEntry {
     pub index: u64,

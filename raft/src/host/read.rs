@@ -161,7 +161,7 @@ mod tests {
 
     #[tokio::test]
     async fn many_readers_share_few_requests_and_never_an_older_one() {
-        let checks = ReadIndexBatcher::default();
+        let batcher = ReadIndexBatcher::default();
         let started = AtomicU64::new(0);
         let read_index = || {
             let started = &started;
@@ -171,10 +171,10 @@ mod tests {
                 Ok(number)
             }
         };
-        let answers = futures::future::join_all((0..30).map(|_| checks.read_index(read_index))).await;
+        let results = futures::future::join_all((0..30).map(|_| batcher.read_index(read_index))).await;
         assert_eq!(started.load(Ordering::SeqCst), 1, "readers that arrive together share one request");
         let before = started.load(Ordering::SeqCst);
-        assert!(answers.iter().all(|receiver| receiver.clone().is_ok()));
-        assert_eq!(checks.read_index(read_index).await, Ok(before + 1), "a later reader gets a later request");
+        assert!(results.iter().all(|result| result.clone().is_ok()));
+        assert_eq!(batcher.read_index(read_index).await, Ok(before + 1), "a later reader gets a later request");
     }
 }

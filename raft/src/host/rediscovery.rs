@@ -51,7 +51,8 @@ impl<M: Machine> HostCore<M> {
         }
     }
 
-    /// Returns the id of the node that sent `reply`, if it belongs to this cluster.
+    /// Returns the id of the node that sent `reply`, if it belongs to this cluster. Restores of one backup may share a
+    /// cluster id, so their random epochs are compared too.
     fn member_id(&self, reply: &HelloReply) -> Option<NodeId> {
         let remote = codec::decode::<Lineage>(&reply.lineage).ok().map(|lineage| lineage.epoch);
         let local = self.lineage().ok()?.map(|lineage| lineage.epoch);

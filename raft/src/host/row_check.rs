@@ -42,13 +42,13 @@ pub(super) enum CheckStatus {
     Damaged(String),
 }
 
-/// One pass through one view.
+/// One scrub pass over a consistent view.
 pub(super) struct RowCheck {
     view: StateView,
     /// The index of the current space in [`SPACES`], and the last key that was read in it.
     space_index: usize,
     last_key: Option<Vec<u8>>,
-    /// The last purged entry. The rows up to it are not used.
+    /// The index of the last purged Raft log entry. The check skips the log up to it.
     purged: Option<u64>,
     hash: StateHash,
     status: CheckStatus,
@@ -136,7 +136,7 @@ pub(super) async fn run<M: Machine>(core: Arc<HostCore<M>>, first: RowCheck) {
 }
 
 impl<M: Machine> HostCore<M> {
-    /// Whether the rows have been verified against the state hash since startup. Until then, a missing row may be lost.
+    /// Whether the rows have matched the state hash since startup. Until then, an absent row may mean data loss.
     pub fn has_checked_rows(&self) -> bool {
         self.rows_checked.load(Ordering::Acquire) && self.failure.borrow().is_none()
     }

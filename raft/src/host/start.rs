@@ -304,9 +304,8 @@ impl<M: Machine> HostCore<M> {
         self.leadership.clone()
     }
 
-    /// Subscribes to events, skipping entries that have only routine ones (see [`Machine::is_routine`]). A receiver that
-    /// falls behind gets `Lagged` and must reread the state. It must also do so after an empty batch, which means that
-    /// a snapshot was installed.
+    /// Subscribes to events, skipping entries that have only routine ones (see [`Machine::is_routine`]). A receiver
+    /// must reread the state after `Lagged`, and after an empty batch, which means that a snapshot was installed.
     pub fn events(&self) -> broadcast::Receiver<Arc<AppliedEvents<M::Event>>> {
         self.shared.events.subscribe()
     }

@@ -34,7 +34,7 @@ pub struct MemberStatus {
     pub name: Option<String>,
     pub voter: bool,
     pub member: Member,
-    /// The disk that the member announced.
+    /// The random id of the member's disk, once the member has announced it.
     pub incarnation: Option<u64>,
     pub matched_index: Option<u64>,
     pub lag_entries: Option<u64>,
@@ -58,13 +58,13 @@ pub struct HostStatus {
     pub snapshot_term: u64,
     /// The first index that is still in the log.
     pub first_log_index: u64,
+    /// The cluster-wide feature version.
     pub apply_version: u32,
     pub apply_version_supported: u32,
     pub members: Vec<MemberStatus>,
     pub alarms: Vec<Alarm>,
     pub wal_sync_p99: Duration,
     pub uptime: Duration,
-    /// Bytes of log since the newest snapshot.
     pub log_bytes_since_snapshot: u64,
 }
 

@@ -1,4 +1,4 @@
-//! Runs the state machine's [`RowSweeper`], which deletes dead rows concurrently with apply.
+//! Runs the state machine's [`RowSweeper`], which deletes dead (no longer readable) rows concurrently with apply.
 //!
 //! The deletions are ordinary writes, so a view that was pinned earlier keeps the rows. In the write-ahead log they
 //! follow the entries that made the rows dead, so they survive a crash only if those entries do.

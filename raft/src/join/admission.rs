@@ -15,11 +15,12 @@ pub struct MemberRegistry {
     pub members: BTreeMap<NodeId, Member>,
     pub voters: BTreeSet<NodeId>,
     pub records: BTreeMap<NodeId, MemberRecord>,
+    /// Each node's name, the members that it replaces, and whether it awaits promotion to voter (`awaits_vote`).
     pub enrolments: BTreeMap<NodeId, Enrolment>,
 }
 
 impl MemberRegistry {
-    /// Returns the id that an earlier attempt gave to this disk, or else one that was never used.
+    /// Returns the node id that an earlier attempt gave to this disk id (incarnation), or else an unused one.
     pub fn id_for(&self, disk: u64) -> Option<NodeId> {
         let assigned = self.records.iter().find(|(_, record)| record.incarnation == disk && !record.retired);
         let last = self.records.keys().chain(self.members.keys()).max();

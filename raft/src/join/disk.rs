@@ -13,7 +13,8 @@ use crate::storage::marker::{ClusterId, DiskError, DiskMarker, FORMAT};
 use crate::storage::rocks::{RocksBudget, RocksEngine};
 use crate::types::NodeId;
 
-/// The join ticket holds the disk's incarnation and the promised cluster. It exists until the node is first ready.
+/// The join ticket holds the disk's random id (incarnation) and the cluster that the node has promised to form, if any.
+/// It exists until the node is first ready to serve.
 const TICKET_KEY: &[u8] = b"join/ticket";
 const FOUNDERS_KEY: &[u8] = b"join/founders";
 
@@ -69,7 +70,7 @@ impl JoinDisk {
     }
 }
 
-/// Returns the cluster's founders, or an empty list if this node is not one of them.
+/// Returns the cluster's initial voters, or an empty list if this node is not one of them.
 pub(crate) fn founders(read: &dyn Read) -> io::Result<Founders> {
     read.get(Space::META, FOUNDERS_KEY)?.map_or_else(|| Ok(Founders::default()), |bytes| codec::decode(&bytes))
 }

@@ -1,5 +1,5 @@
-//! Runs a node with an empty disk until it has an id. Raft is not started yet, so it cannot vote or acknowledge
-//! entries.
+//! Runs a node with an empty disk until it has an id. Either a leader admits it, or all listed nodes durably promise to
+//! form the same new cluster (see `founding`). Raft is not started yet, so the node cannot vote or acknowledge entries.
 
 use std::io;
 use std::sync::Arc;

@@ -35,7 +35,7 @@ pub struct NodeProfile {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Applicant {
     pub profile: NodeProfile,
-    /// The incarnation of its disk.
+    /// The random id (incarnation) of the node's disk.
     pub disk: u64,
     pub apply_version: u32,
     /// The cluster that the node has promised to form. It may not be a founder of any other.
@@ -59,7 +59,7 @@ pub(crate) struct MemberIdentity {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum JoinState {
     Empty(Applicant),
-    /// `seat` is the member's identity, and `leader` is the leader's peer address.
+    /// `leader` is the leader's peer address.
     Member {
         identity: MemberIdentity,
         leader: Option<String>,

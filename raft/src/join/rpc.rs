@@ -27,6 +27,7 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 #[tonic::async_trait]
 pub(crate) trait JoinHandler: Send + Sync {
     fn join_state(&self) -> Result<JoinState, String>;
+    /// Durably promises to form a new cluster only with these initial voters.
     fn promise(&self, founders: &Founders) -> Result<(), String>;
     async fn admit(self: Arc<Self>, applicant: Applicant) -> Result<MemberIdentity, String>;
 }

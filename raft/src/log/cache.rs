@@ -30,8 +30,7 @@ impl LogCache {
         }
     }
 
-    /// Returns the entries of `start..end`, at least one and up to `bytes_max`. Returns `None` if `start` is not
-    /// cached.
+    /// Returns the entries of `start..end`, at least one and up to `bytes_max`, or `None` if `start` is not cached.
     pub fn range(&self, start: u64, end: u64, bytes_max: usize) -> Option<Vec<LogEntry>> {
         let first = self.entries.front()?.0.log_id.index();
         let last = self.entries.back()?.0.log_id.index();
@@ -49,7 +48,6 @@ impl LogCache {
         Some(limited.map(|(entry, _)| entry.clone()).collect())
     }
 
-    /// Removes the entries after `index`.
     pub fn truncate_after(&mut self, index: u64) {
         while self.entries.back().is_some_and(|(entry, _)| entry.log_id.index() > index) {
             if let Some((_, size)) = self.entries.pop_back() {

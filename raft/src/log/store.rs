@@ -1,5 +1,6 @@
-//! Implements `RaftLogStorage`. Appends are written unsynced and complete with the WAL's group commit. All other writes
-//! rely on the WAL's ordering. Only a vote waits for its sync, because it must be durable before it is sent.
+//! Implements `RaftLogStorage`. Appends are written unsynced and complete with the group commit of RocksDB's WAL. Other
+//! writes rely on that WAL's ordering. Only a vote waits for its sync, because it must be durable before it is sent.
+//! The file `synced.mark` records how far the log was synced, so that lost writes are detected at startup.
 
 use std::fmt::Debug;
 use std::io;
@@ -128,7 +129,7 @@ impl LogStore {
         self.state.lock().purged
     }
 
-    /// Stores this run's lease duration. Returns the previous run's, which a leader may still rely on.
+    /// Stores this process's leader lease duration. Returns the one before the restart, which a leader may still use.
     pub fn swap_lease(&self, lease: Duration) -> io::Result<Duration> {
         let previous: Option<u64> = read_meta(self.engine.as_ref(), LEASE_KEY)?;
         let lease_ms = u64::try_from(lease.as_millis()).unwrap_or(u64::MAX);
@@ -141,13 +142,11 @@ impl LogStore {
         Ok(Duration::from_millis(previous.unwrap_or(0)))
     }
 
-    /// Returns the bytes of log after `index`.
     pub fn bytes_after(&self, index: u64) -> u64 {
         self.state.lock().growth.bytes_after(index)
     }
 
-    /// Returns how far the log may be purged. At least `keep_bytes` bytes or `keep_entries` entries stay, whichever is
-    /// less.
+    /// Returns how far the log may be purged while keeping `keep_bytes` or `keep_entries`, whichever is less.
     pub fn purge_point(&self, keep_bytes: u64, keep_entries: u64) -> Option<u64> {
         let state = self.state.lock();
         let by_bytes = state.growth.purge_point(keep_bytes);
@@ -339,7 +338,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         if last.saturating_sub(first) < POINT_DELETES_MAX {
             (first..=last).for_each(|index| batch.delete(Space::LOG, log_key(index)));
         } else {
-            batch.clear(Space::LOG, log_key(first), log_key(u64::MAX));
+            batch.delete_range(Space::LOG, log_key(first), log_key(u64::MAX));
         }
         self.engine.write(batch)?;
         failpoint::point("log.truncated");

@@ -26,7 +26,7 @@ pub enum ChannelKind {
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(1);
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 const KEEP_ALIVE: Duration = Duration::from_millis(1000);
-/// Unacknowledged bytes older than this break the connection.
+/// TCP_USER_TIMEOUT: the kernel closes a connection whose data stays unacknowledged for this long.
 #[cfg(target_os = "linux")]
 const USER_TIMEOUT_MS: u32 = 2000;
 

@@ -101,7 +101,7 @@ impl RaftNetworkFactory<TypeConfig> for PeerTransport {
         self.client(target, member)
     }
 
-    /// Like every client, it has its own connection for appends: large ones must not delay a heartbeat.
+    /// Every client has its own append connection, so large appends do not delay heartbeats.
     async fn new_heartbeat_client(&mut self, target: NodeId, member: &Member) -> PeerClient {
         self.client(target, member)
     }

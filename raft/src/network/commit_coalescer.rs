@@ -179,80 +179,80 @@ mod tests {
         }
 
         /// Returns the append that is sent at this moment.
-        fn now(&mut self) -> Option<(u64, u64, u64)> {
+        fn index(&mut self) -> Option<(u64, u64, u64)> {
             self.sent.next().now_or_never().flatten().map(|append| summary(&append))
         }
 
         /// Sends two entries in quick succession. The first one is committed.
         async fn busy() -> Self {
-            let mut line = Fixture::new();
-            line.put(0, 1, 0);
-            assert_eq!(line.now(), Some((0, 1, 0)));
+            let mut peer = Fixture::new();
+            peer.put(0, 1, 0);
+            assert_eq!(peer.index(), Some((0, 1, 0)));
             sleep(Duration::from_millis(1)).await;
-            line.put(1, 1, 1);
-            assert_eq!(line.now(), Some((1, 1, 1)));
-            line
+            peer.put(1, 1, 1);
+            assert_eq!(peer.index(), Some((1, 1, 1)));
+            peer
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn the_commit_of_a_lone_entry_is_announced_at_once() {
-        let mut line = Fixture::new();
-        line.put(0, 1, 0);
-        assert_eq!(line.now(), Some((0, 1, 0)));
-        line.put(1, 0, 1);
-        assert_eq!(line.now(), Some((1, 0, 1)));
+        let mut peer = Fixture::new();
+        peer.put(0, 1, 0);
+        assert_eq!(peer.index(), Some((0, 1, 0)));
+        peer.put(1, 0, 1);
+        assert_eq!(peer.index(), Some((1, 0, 1)));
         sleep(BUSY_GAP_MAX * 2).await;
-        line.put(1, 1, 1);
-        assert_eq!(line.now(), Some((1, 1, 1)));
-        line.put(2, 0, 2);
-        assert_eq!(line.now(), Some((2, 0, 2)), "it follows a long gap");
+        peer.put(1, 1, 1);
+        assert_eq!(peer.index(), Some((1, 1, 1)));
+        peer.put(2, 0, 2);
+        assert_eq!(peer.index(), Some((2, 0, 2)), "it follows a long gap");
     }
 
     #[tokio::test(start_paused = true)]
     async fn the_next_entry_replaces_the_message_for_a_commit() {
-        let mut line = Fixture::busy().await;
-        line.put(2, 0, 2);
-        assert_eq!(line.now(), None);
-        assert_eq!(line.commits.announced(), 1, "a commit that is held back is not announced");
+        let mut peer = Fixture::busy().await;
+        peer.put(2, 0, 2);
+        assert_eq!(peer.index(), None);
+        assert_eq!(peer.commits.announced(), 1, "a commit that is held back is not announced");
         sleep(Duration::from_millis(1)).await;
-        line.put(2, 3, 2);
-        assert_eq!(line.now(), Some((2, 3, 2)));
-        assert_eq!((line.now(), line.commits.announced()), (None, 2));
+        peer.put(2, 3, 2);
+        assert_eq!(peer.index(), Some((2, 3, 2)));
+        assert_eq!((peer.index(), peer.commits.announced()), (None, 2));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_commit_is_held_back_briefly_and_the_latest_is_announced() {
-        let mut line = Fixture::busy().await;
-        line.put(2, 0, 1);
-        assert_eq!(line.now(), None);
+        let mut peer = Fixture::busy().await;
+        peer.put(2, 0, 1);
+        assert_eq!(peer.index(), None);
         let since = Instant::now();
         sleep(DELAY_MAX / 2).await;
-        line.put(2, 0, 2);
-        assert_eq!(line.now(), None);
-        assert_eq!(line.sent.next().await.map(|append| summary(&append)), Some((2, 0, 2)));
+        peer.put(2, 0, 2);
+        assert_eq!(peer.index(), None);
+        assert_eq!(peer.sent.next().await.map(|append| summary(&append)), Some((2, 0, 2)));
         assert!(since.elapsed() <= DELAY_MAX + Duration::from_millis(1), "{:?}", since.elapsed());
         sleep(BUSY_GAP_MAX).await;
-        line.put(2, 0, 2);
-        assert_eq!(line.now(), Some((2, 0, 2)), "no entries follow one another any more");
+        peer.put(2, 0, 2);
+        assert_eq!(peer.index(), Some((2, 0, 2)), "no entries follow one another any more");
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_commit_that_a_reader_waits_for_is_announced_at_once() {
-        let mut line = Fixture::busy().await;
-        line.put(2, 0, 2);
-        assert_eq!(line.now(), None);
-        line.commits.expedite(1);
-        assert_eq!(line.now(), None, "that index was announced before");
-        line.commits.expedite(2);
-        assert_eq!(line.now(), Some((2, 0, 2)));
-        line.put(2, 1, 2);
-        assert_eq!(line.now(), Some((2, 1, 2)));
-        line.commits.expedite(3);
-        line.put(3, 0, 3);
-        assert_eq!(line.now(), Some((3, 0, 3)), "a reader was already waiting for it");
-        line.put(3, 0, 3);
-        assert_eq!(line.now(), None);
+        let mut peer = Fixture::busy().await;
+        peer.put(2, 0, 2);
+        assert_eq!(peer.index(), None);
+        peer.commits.expedite(1);
+        assert_eq!(peer.index(), None, "that index was announced before");
+        peer.commits.expedite(2);
+        assert_eq!(peer.index(), Some((2, 0, 2)));
+        peer.put(2, 1, 2);
+        assert_eq!(peer.index(), Some((2, 1, 2)));
+        peer.commits.expedite(3);
+        peer.put(3, 0, 3);
+        assert_eq!(peer.index(), Some((3, 0, 3)), "a reader was already waiting for it");
+        peer.put(3, 0, 3);
+        assert_eq!(peer.index(), None);
     }
 
     #[tokio::test(start_paused = true)]
@@ -288,32 +288,32 @@ mod tests {
         ) {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
             runtime.unwrap().block_on(async {
-                let mut line = Fixture::new();
+                let mut peer = Fixture::new();
                 let (mut last, mut commit) = (0, 0);
                 let (mut received, mut announced) = (0, 0);
-                let mut pending_since = None;
+                let mut held_since = None;
                 for step in steps {
                     match step {
                         Step::Append(entries, more) => {
                             commit = last.min(commit + more);
-                            line.put(last, entries, commit);
+                            peer.put(last, entries, commit);
                             last += entries;
                         }
-                        Step::WaitFor(index) => line.commits.expedite(index.min(commit)),
+                        Step::WaitFor(index) => peer.commits.expedite(index.min(commit)),
                         Step::Sleep(micros) => sleep(Duration::from_micros(micros)).await,
                     }
-                    while let Some((prev, entries, now)) = line.now() {
+                    while let Some((prev, entries, index)) = peer.index() {
                         prop_assert_eq!(prev, received, "no entry is missing");
-                        prop_assert!(now >= announced, "a commit goes back");
-                        (received, announced) = (received + entries, now);
+                        prop_assert!(index >= announced, "a commit goes back");
+                        (received, announced) = (received + entries, index);
                     }
                     prop_assert_eq!(received, last, "an entry is late");
-                    prop_assert_eq!(announced, line.commits.announced());
-                    let read_index = line.commits.read_index.load(Ordering::SeqCst);
+                    prop_assert_eq!(announced, peer.commits.announced());
+                    let read_index = peer.commits.read_index.load(Ordering::SeqCst);
                     prop_assert!(announced >= read_index, "{} is waited for", read_index);
-                    pending_since = (announced < commit).then(|| pending_since.unwrap_or_else(Instant::now));
+                    held_since = (announced < commit).then(|| held_since.unwrap_or_else(Instant::now));
                     // The timer counts whole milliseconds.
-                    let late = pending_since.is_some_and(|since| since.elapsed() > DELAY_MAX + Duration::from_millis(2));
+                    let late = held_since.is_some_and(|since| since.elapsed() > DELAY_MAX + Duration::from_millis(2));
                     prop_assert!(!late, "commit {} is not announced", commit);
                 }
                 Ok::<(), TestCaseError>(())

@@ -176,9 +176,9 @@ mod tests {
 
     impl Listener {
         fn connect(&self) -> DuplexStream {
-            let (ours, theirs) = duplex(1 << 16);
-            self.0.send(Ok(theirs)).unwrap();
-            ours
+            let (client, server) = duplex(1 << 16);
+            self.0.send(Ok(server)).unwrap();
+            client
         }
     }
 
@@ -192,8 +192,8 @@ mod tests {
         let (listener, calls) = listen();
         let mut calls = Box::pin(calls);
         let _silent = listener.connect();
-        let mut into_frames = listener.connect();
-        into_frames.write_all(b"\0\0\0\x01").await.unwrap();
+        let mut appends = listener.connect();
+        appends.write_all(b"\0\0\0\x01").await.unwrap();
         let mut http = listener.connect();
         http.write_all(b"PRI * HT").await.unwrap();
         let mut call = calls.next().await.unwrap().unwrap();
@@ -204,7 +204,7 @@ mod tests {
         call.write_all(b"answer").await.unwrap();
         http.read_exact(&mut received[..6]).await.unwrap();
         assert_eq!(&received[..6], b"answer");
-        into_frames.read_exact(&mut received[..4]).await.unwrap();
+        appends.read_exact(&mut received[..4]).await.unwrap();
         assert_eq!(&received[..4], b"\0\0\0\x01");
         // A connection that ends without data is not a call.
         drop(listener.connect());
@@ -215,13 +215,13 @@ mod tests {
     async fn dropping_the_stream_ends_the_append_connections() {
         let (listener, calls) = listen();
         let mut calls = Box::pin(calls);
-        let mut into_frames = listener.connect();
-        into_frames.write_all(b"\0").await.unwrap();
+        let mut appends = listener.connect();
+        appends.write_all(b"\0").await.unwrap();
         let mut http = listener.connect();
         http.write_all(b"P").await.unwrap();
         let _call = calls.next().await.unwrap().unwrap();
-        assert_eq!(into_frames.read_u8().await.unwrap(), 0);
+        assert_eq!(appends.read_u8().await.unwrap(), 0);
         drop(calls);
-        assert_eq!(into_frames.read(&mut [0]).await.unwrap(), 0, "it has ended");
+        assert_eq!(appends.read(&mut [0]).await.unwrap(), 0, "it has ended");
     }
 }

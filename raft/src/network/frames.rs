@@ -12,8 +12,7 @@ use super::channel::BoxedIo;
 use crate::codec::{self, corrupt};
 
 const LENGTH_BYTES: usize = 4;
-/// Size of a read buffer. Data decoded from a frame keeps its whole buffer alive, so the buffer must not be much
-/// larger.
+/// Size of a read buffer. It is small because data decoded from a frame keeps the whole buffer alive.
 const READ_BYTES: usize = 16 << 10;
 /// A new buffer is allocated if less room than this is left.
 const READ_BYTES_MIN: usize = 2 << 10;
@@ -37,7 +36,6 @@ impl FramedIo {
         FramedIo { socket, input, output: Vec::new(), sent: 0, bytes_max }
     }
 
-    /// Changes the maximum size of a frame.
     pub fn set_bytes_max(&mut self, bytes_max: usize) {
         self.bytes_max = bytes_max;
     }
@@ -131,12 +129,10 @@ impl FramedIo {
         frame
     }
 
-    /// Waits for [`FramedIo::poll_send`].
     pub async fn send(&mut self) -> io::Result<()> {
         std::future::poll_fn(|context| self.poll_send(context)).await
     }
 
-    /// Waits for [`FramedIo::poll_frame`].
     pub async fn next_frame(&mut self) -> io::Result<Option<Bytes>> {
         std::future::poll_fn(|context| self.poll_frame(context)).await
     }
@@ -167,7 +163,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_frame_has_the_length_that_it_begins_with() {
-        let (mut other, socket) = duplex(100);
+        let (mut peer, socket) = duplex(100);
         let mut ours = frames(socket, 5);
         put(&mut ours, b"abc").unwrap();
         put(&mut ours, b"").unwrap();
@@ -175,7 +171,7 @@ mod tests {
         assert!(ours.put(|_| Err(io::ErrorKind::Other.into())).is_err());
         ours.send().await.unwrap();
         let mut sent = [0; 11];
-        other.read_exact(&mut sent).await.unwrap();
+        peer.read_exact(&mut sent).await.unwrap();
         assert_eq!(&sent, b"\0\0\0\x03abc\0\0\0\0");
         assert_eq!(ours.unsent_bytes(), 0, "nothing of the rejected frame remains");
     }
@@ -188,18 +184,18 @@ mod tests {
             (b"\0\0\0\x05abcd", io::ErrorKind::UnexpectedEof),
             (b"\0\0\0", io::ErrorKind::UnexpectedEof),
         ] {
-            let (mut other, socket) = duplex(100);
-            other.write_all(bytes).await.unwrap();
-            drop(other);
+            let (mut peer, socket) = duplex(100);
+            peer.write_all(bytes).await.unwrap();
+            drop(peer);
             assert_eq!(frames(socket, 5).next_frame().await.unwrap_err().kind(), kind, "{bytes:?}");
         }
     }
 
     #[tokio::test]
     async fn bytes_read_earlier_come_first_and_an_end_between_frames_is_not_an_error() {
-        let (mut other, socket) = duplex(100);
-        other.write_all(b"\x02ab\0\0\0\x01c").await.unwrap();
-        drop(other);
+        let (mut peer, socket) = duplex(100);
+        peer.write_all(b"\x02ab\0\0\0\x01c").await.unwrap();
+        drop(peer);
         let mut ours = FramedIo::new(Box::new(socket), BytesMut::from(&b"\0\0\0"[..]), 5);
         assert_eq!(ours.next_frame().await.unwrap().as_deref(), Some(&b"ab"[..]));
         assert_eq!(ours.next_frame().await.unwrap().as_deref(), Some(&b"c"[..]));
@@ -208,15 +204,15 @@ mod tests {
 
     #[tokio::test]
     async fn a_large_buffer_is_not_kept() {
-        let (one, other) = duplex(64 << 20);
-        let (mut one, mut other) = (frames(one, 4 << 20), frames(other, 4 << 20));
-        put(&mut one, &vec![7; 3 << 20]).unwrap();
-        put(&mut one, b"more").unwrap();
-        one.send().await.unwrap();
-        assert_eq!(other.next_frame().await.unwrap().map(|frame| frame.len()), Some(3 << 20));
-        assert_eq!(other.next_frame().await.unwrap().as_deref(), Some(&b"more"[..]));
-        assert!(other.input.capacity() <= RETAINED_BYTES_MAX, "{}", other.input.capacity());
-        assert!(one.output.capacity() <= RETAINED_BYTES_MAX, "{}", one.output.capacity());
+        let (sender, peer) = duplex(64 << 20);
+        let (mut sender, mut peer) = (frames(sender, 4 << 20), frames(peer, 4 << 20));
+        put(&mut sender, &vec![7; 3 << 20]).unwrap();
+        put(&mut sender, b"more").unwrap();
+        sender.send().await.unwrap();
+        assert_eq!(peer.next_frame().await.unwrap().map(|frame| frame.len()), Some(3 << 20));
+        assert_eq!(peer.next_frame().await.unwrap().as_deref(), Some(&b"more"[..]));
+        assert!(peer.input.capacity() <= RETAINED_BYTES_MAX, "{}", peer.input.capacity());
+        assert!(sender.output.capacity() <= RETAINED_BYTES_MAX, "{}", sender.output.capacity());
     }
 
     proptest! {
@@ -225,28 +221,28 @@ mod tests {
             sent in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..3000), 1..20),
             pipe in 1..5000_usize,
         ) {
-            let (one, other) = duplex(pipe);
-            let (mut one, mut other) = (frames(one, 3000), frames(other, 3000));
-            let mut got = Vec::new();
+            let (sender, peer) = duplex(pipe);
+            let (mut sender, mut peer) = (frames(sender, 3000), frames(peer, 3000));
+            let mut received = Vec::new();
             let mut waiting = sent.iter();
-            while got.len() < sent.len() {
+            while received.len() < sent.len() {
                 if let Some(bytes) = waiting.next() {
-                    put(&mut one, bytes).unwrap();
+                    put(&mut sender, bytes).unwrap();
                 }
-                let _ = one.send().now_or_never();
-                while let Some(frame) = other.next_frame().now_or_never() {
-                    got.push(frame.unwrap().unwrap());
-                    let _ = one.send().now_or_never();
+                let _ = sender.send().now_or_never();
+                while let Some(frame) = peer.next_frame().now_or_never() {
+                    received.push(frame.unwrap().unwrap());
+                    let _ = sender.send().now_or_never();
                 }
             }
-            prop_assert_eq!(got, sent);
+            prop_assert_eq!(received, sent);
         }
 
         #[test]
         fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
-            let (mut other, socket) = duplex(200);
-            other.write_all(&bytes).now_or_never().unwrap().unwrap();
-            drop(other);
+            let (mut peer, socket) = duplex(200);
+            peer.write_all(&bytes).now_or_never().unwrap().unwrap();
+            drop(peer);
             let mut ours = frames(socket, 100);
             while let Some(Ok(Some(frame))) = ours.next_frame().now_or_never() {
                 prop_assert!(frame.len() <= 100);

@@ -21,7 +21,8 @@ pub const FIRST_BYTE: u8 = 0;
 /// Acceptance, or the code and message of a gRPC status.
 type HandshakeReply = Result<(), (i32, String)>;
 
-/// Appending the epoch is backward compatible, because a cluster gets one only once all members can decode it.
+/// The epoch is a random id that tells restores of one backup apart. Appending it is backward compatible, because a
+/// cluster gets an epoch only once all members can decode it.
 fn encode(claims: &PeerClaims, out: &mut Vec<u8>) -> io::Result<()> {
     match claims.epoch {
         Some(epoch) => codec::encode_into(&(APPEND_PROTOCOL, claims, epoch), out),
@@ -94,58 +95,59 @@ mod tests {
 
     #[tokio::test]
     async fn an_accepted_caller_may_send_larger_frames() {
-        let (one, two) = duplex(1 << 20);
-        let (mut one, mut two) = (frames(one), frames(two));
+        let (client, server) = duplex(1 << 20);
+        let (mut client, mut server) = (frames(client), frames(server));
         let expected = claims();
-        let called = accept_handshake(&mut two, |shown| {
-            assert!(*shown == expected);
+        let accept = accept_handshake(&mut server, |sent| {
+            assert!(*sent == expected);
             Ok(())
         });
-        let shown = claims();
-        let (accepted, heard) = tokio::join!(send_handshake(&mut one, &shown), called);
-        assert!(accepted.is_ok() && heard.unwrap());
-        one.put(|out| {
-            out.extend_from_slice(&[0; HANDSHAKE_BYTES_MAX * 2]);
-            Ok(())
-        })
-        .unwrap();
-        one.send().await.unwrap();
-        assert_eq!(two.next_frame().await.unwrap().map(|frame| frame.len()), Some(HANDSHAKE_BYTES_MAX * 2));
+        let sent = claims();
+        let (result, is_accepted) = tokio::join!(send_handshake(&mut client, &sent), accept);
+        assert!(result.is_ok() && is_accepted.unwrap());
+        client
+            .put(|out| {
+                out.extend_from_slice(&[0; HANDSHAKE_BYTES_MAX * 2]);
+                Ok(())
+            })
+            .unwrap();
+        client.send().await.unwrap();
+        assert_eq!(server.next_frame().await.unwrap().map(|frame| frame.len()), Some(HANDSHAKE_BYTES_MAX * 2));
     }
 
     #[tokio::test]
     async fn a_refusal_comes_with_its_code_and_text() {
-        let (one, two) = duplex(1 << 16);
-        let (mut one, mut two) = (frames(one), frames(two));
+        let (client, server) = duplex(1 << 16);
+        let (mut client, mut server) = (frames(client), frames(server));
         let claims = claims();
-        let called = accept_handshake(&mut two, |_| Err(Status::permission_denied("not you")));
-        let (refused, heard) = tokio::join!(send_handshake(&mut one, &claims), called);
-        let refused = refused.unwrap_err();
-        assert_eq!((refused.code(), refused.message()), (Code::PermissionDenied, "not you"));
-        assert!(!heard.unwrap());
+        let accept = accept_handshake(&mut server, |_| Err(Status::permission_denied("not you")));
+        let (error, is_accepted) = tokio::join!(send_handshake(&mut client, &claims), accept);
+        let error = error.unwrap_err();
+        assert_eq!((error.code(), error.message()), (Code::PermissionDenied, "not you"));
+        assert!(!is_accepted.unwrap());
     }
 
     #[tokio::test]
     async fn an_invalid_handshake_is_not_answered() {
-        let of_another_build = codec::encode(&("roost.append.0", claims())).unwrap();
-        let length = u32::try_from(of_another_build.len()).unwrap().to_be_bytes();
-        for bytes in [&[&length[..], &of_another_build].concat()[..], b"\0\0\0\x03abc", b"\0\xff\0\0", b"\0\0\0\0"] {
+        let foreign = codec::encode(&("roost.append.0", claims())).unwrap();
+        let length = u32::try_from(foreign.len()).unwrap().to_be_bytes();
+        for bytes in [&[&length[..], &foreign].concat()[..], b"\0\0\0\x03abc", b"\0\xff\0\0", b"\0\0\0\0"] {
             let (mut other, socket) = duplex(1 << 16);
             other.write_all(bytes).await.unwrap();
-            let mut called = frames(socket);
-            assert!(accept_handshake(&mut called, |_| panic!("it was read")).await.is_err(), "{bytes:?}");
-            assert_eq!(called.unsent_bytes(), 0);
+            let mut server = frames(socket);
+            assert!(accept_handshake(&mut server, |_| panic!("it was read")).await.is_err(), "{bytes:?}");
+            assert_eq!(server.unsent_bytes(), 0);
         }
     }
 
     #[tokio::test]
     async fn a_peer_that_hangs_up_or_sends_invalid_data_is_unavailable() {
         for bytes in [&b""[..], b"\0\0\0\x02ab", b"HTTP/1.1 400"] {
-            let (one, mut other) = duplex(1 << 16);
+            let (client, mut other) = duplex(1 << 16);
             other.write_all(bytes).await.unwrap();
             other.shutdown().await.unwrap();
-            let refused = send_handshake(&mut frames(one), &claims()).await.unwrap_err();
-            assert_eq!(refused.code(), Code::Unavailable, "{bytes:?}");
+            let error = send_handshake(&mut frames(client), &claims()).await.unwrap_err();
+            assert_eq!(error.code(), Code::Unavailable, "{bytes:?}");
         }
     }
 }

@@ -25,7 +25,7 @@ const TO_KEY: &str = "roost-to";
 const FROM_DISK_KEY: &str = "roost-from-disk";
 const TO_DISK_KEY: &str = "roost-to-disk";
 const LEASE_KEY: &str = "roost-lease-ms";
-/// Set on a rejection if the caller was removed: the removal time in milliseconds since the epoch, or 0 if unknown.
+/// Set on a rejection if the caller was removed: the removal time in Unix milliseconds, or 0 if unknown.
 const REMOVED_KEY: &str = "roost-removed-ms";
 
 /// A caller's claims about itself and about the node that it calls. Missing values are empty or `None`.
@@ -37,11 +37,11 @@ pub struct PeerClaims {
     pub lease_ms: Option<u64>,
     pub from: Option<NodeId>,
     pub to: Option<NodeId>,
-    /// The incarnation of the caller's disk.
+    /// The incarnation of the caller's disk: a random id that changes when the disk is wiped.
     pub from_disk: Option<u64>,
     /// The disk that the caller's cluster has on record for the called node.
     pub to_disk: Option<u64>,
-    /// The epoch of the caller's cluster. A handshake encodes it after the other claims, and only if it is set.
+    /// A random id that tells restores of one backup apart. A handshake appends it to the other claims, if it is set.
     #[serde(skip)]
     pub epoch: Option<u64>,
 }
@@ -162,7 +162,7 @@ impl NodeIdentity {
         }
     }
 
-    /// Signs a call to `target`.
+    /// Builds a request to `target` with this node's claims as metadata.
     pub fn sign<T>(&self, target: NodeId, message: T) -> Request<T> {
         let mut request = Request::new(message);
         self.claims(target).write_to(request.metadata_mut());
@@ -280,44 +280,44 @@ mod tests {
 
     #[test]
     fn only_calls_of_the_same_cluster_to_this_node_pass() {
-        let (one, _) = identity(1, Some(7), "secret");
-        let (two, _) = identity(2, Some(7), "secret");
-        let (stranger, _) = identity(3, Some(8), "secret");
-        let (spy, _) = identity(3, Some(7), "guess");
-        assert_eq!(two.check(&one.claims(2), false).ok().map(|caller| caller.node_id), Some(1));
-        assert!(error_message(two.check(&one.claims(3), false)).contains("meant for node 3"));
-        assert!(error_message(two.check(&stranger.claims(2), false)).contains("belongs to cluster"));
-        assert!(error_message(two.check(&spy.claims(2), false)).contains("secret"));
-        assert!(error_message(two.check(&PeerClaims::from_metadata(&MetadataMap::new()), false)).contains("secret"));
+        let (node1, _) = identity(1, Some(7), "secret");
+        let (node2, _) = identity(2, Some(7), "secret");
+        let (foreign, _) = identity(3, Some(8), "secret");
+        let (impostor, _) = identity(3, Some(7), "guess");
+        assert_eq!(node2.check(&node1.claims(2), false).ok().map(|caller| caller.node_id), Some(1));
+        assert!(error_message(node2.check(&node1.claims(3), false)).contains("meant for node 3"));
+        assert!(error_message(node2.check(&foreign.claims(2), false)).contains("belongs to cluster"));
+        assert!(error_message(node2.check(&impostor.claims(2), false)).contains("secret"));
+        assert!(error_message(node2.check(&PeerClaims::from_metadata(&MetadataMap::new()), false)).contains("secret"));
     }
 
     #[test]
     fn claims_travel_as_metadata() {
-        let (one, engine) = identity(1, Some(7), "secret");
+        let (node1, engine) = identity(1, Some(7), "secret");
         record(&engine, 2, 0x2b);
-        let claims = one.claims(2);
+        let claims = node1.claims(2);
         assert_eq!(claims.to_disk, Some(0x2b));
-        assert!(PeerClaims::from_metadata(one.sign(2, ()).metadata()) == claims);
+        assert!(PeerClaims::from_metadata(node1.sign(2, ()).metadata()) == claims);
         let (fresh, _) = identity(4, None, "secret");
         assert!(PeerClaims::from_metadata(fresh.sign(2, ()).metadata()) == fresh.claims(2));
     }
 
     #[test]
     fn a_fresh_node_joins_the_first_cluster_that_appends_to_it() {
-        let (one, _) = identity(1, Some(7), "secret");
+        let (node1, _) = identity(1, Some(7), "secret");
         let (fresh, _) = identity(4, None, "secret");
-        fresh.check(&one.claims(4), false).ok().unwrap();
+        fresh.check(&node1.claims(4), false).ok().unwrap();
         assert_eq!(fresh.cluster_id(), None);
-        fresh.check(&one.claims(4), true).ok().unwrap();
+        fresh.check(&node1.claims(4), true).ok().unwrap();
         assert_eq!(fresh.cluster_id(), Some(ClusterId(7)));
     }
 
     #[test]
     fn a_wiped_disk_is_refused_in_both_directions() {
-        let (one, engine) = identity(1, Some(7), "secret");
+        let (node1, engine) = identity(1, Some(7), "secret");
         let (wiped, _) = identity(2, Some(7), "secret");
         record(&engine, 2, wiped.incarnation.wrapping_add(1));
-        assert!(matches!(wiped.check(&one.claims(2), false), Err(IdentityError::DiskMismatch(_))));
-        assert!(error_message(one.check(&wiped.claims(1), false)).contains("another disk"));
+        assert!(matches!(wiped.check(&node1.claims(2), false), Err(IdentityError::DiskMismatch(_))));
+        assert!(error_message(node1.check(&wiped.claims(1), false)).contains("another disk"));
     }
 }

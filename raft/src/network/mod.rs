@@ -35,6 +35,5 @@ pub use secret::{SECRET_KEY, SharedSecret};
 pub use service::PeerService;
 pub(crate) use snapshot::remove_partial_snapshots;
 
-/// The largest message that a peer accepts. One read of the log (2 MiB) or one entry with the largest proposal fits
-/// easily.
+/// The largest message that a peer accepts. It easily fits one log read (2 MiB) or the largest proposal.
 pub const MESSAGE_BYTES_MAX: usize = 32 << 20;

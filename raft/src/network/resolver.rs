@@ -147,7 +147,7 @@ mod tests {
 
     const NAME: &str = "peer:1";
 
-    /// Each look-up waits for the answer that the test sends.
+    /// Each lookup waits for the result that the test sends.
     fn scripted_resolver() -> (Resolver, mpsc::Sender<io::Result<Vec<SocketAddr>>>) {
         let (sender, answers) = mpsc::channel();
         let answers = Mutex::new(answers);
@@ -170,7 +170,7 @@ mod tests {
         for host in [1, 2] {
             dns.send(Ok(addresses_of(host))).unwrap();
             wait_for_lookup(&resolver).await;
-            // These start one look-up, which gets no answer yet.
+            // These calls start one lookup, which stays pending.
             assert_eq!(resolver.resolve(NAME).await.unwrap(), addresses_of(host));
             assert_eq!(resolver.resolve(NAME).await.unwrap(), addresses_of(host));
         }

@@ -11,8 +11,8 @@ use tonic::metadata::MetadataMap;
 pub const SECRET_KEY: &str = "roost-secret";
 const CLUSTER_CONTEXT: &str = "roost 2026 shared secret v1";
 
-/// The tokens of a secret's current values. The first is sent, and all are accepted. They are derived, so that the
-/// configured text itself is never sent. Clones share the tokens, and read them without a lock.
+/// A secret with one or more values (several during a rotation). The first is sent, and all are accepted. Only tokens
+/// derived from the values are sent, never the configured text. Clones share the tokens, and read them without a lock.
 #[derive(Clone)]
 pub struct SharedSecret {
     context: &'static str,

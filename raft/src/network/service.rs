@@ -151,6 +151,7 @@ impl<M: Machine> Peer for PeerService<M> {
         reply(codec::encode(&hash.ok_or_else(|| Status::not_found("this node has no state hash at that index"))?))
     }
 
+    /// Reports this node's identity and state. The `your_*` fields hold its record of the caller's disk id and acks.
     async fn hello(&self, request: Request<HelloRequest>) -> Result<Response<HelloReply>, Status> {
         // Check only the secret: a caller with a wiped disk needs this reply to detect the mismatch.
         if !self.host.identity.secret().is_in(request.metadata()) {

@@ -6,8 +6,8 @@
 //! 2  u64 rows, 32 bytes BLAKE3 of everything before this record                                   once, at the end
 //! ```
 //!
-//! Up to 511 zeros may follow (see `sealed`). Integers are big-endian. Data is used only after its checksum was
-//! verified.
+//! Up to 511 zeros may follow, as padding for etcdctl (see `sealed`). Integers are big-endian. Data is used only after
+//! its checksum has been verified.
 
 use std::io::{self, Read as _, Write};
 use std::ops::ControlFlow;

@@ -1,4 +1,4 @@
-//! Snapshots. A snapshot is a pinned view until it is streamed, then a checksummed file. Backups have the same format.
+//! Raft snapshots. A snapshot is a pinned view until it is streamed, then a checksummed file. Backups use this format.
 
 mod format;
 mod install;
@@ -78,7 +78,7 @@ impl Drop for TemporaryFile {
 }
 
 impl SnapshotFile {
-    /// Reads the whole file and checks every checksum, the row count and the state hash. The file may be sealed.
+    /// Reads the whole file and checks all checksums, the row count and the state hash. An etcdctl trailer is allowed.
     pub fn verify(path: &Path) -> io::Result<Self> {
         let mut reader = SnapshotReader::open(open_content(path)?)?;
         while reader.next_chunk()?.is_some() {}

@@ -1,5 +1,5 @@
-//! Distinguishes data corruption from other disk errors. Damaged data is lost, so the node may replace itself. After
-//! any other error, such as running out of file descriptors or space, the data may still be intact.
+//! Distinguishes data corruption from other disk errors. Damaged data is lost, so the node may discard its disk and
+//! rejoin. After any other error, such as running out of file descriptors or space, the data may still be intact.
 
 use std::fs::File;
 use std::io;

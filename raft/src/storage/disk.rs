@@ -13,7 +13,6 @@ pub struct DiskGuard {
     ballast: u64,
 }
 
-/// The state of the disk at one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskState {
     pub free: u64,

@@ -17,9 +17,8 @@ pub trait Engine: Read + 'static {
     /// Returns a consistent view of this moment, which later writes do not change. Holding it delays compaction.
     fn pin(&self) -> Arc<dyn Read>;
 
-    /// Frees the disk space of obsolete rows up to and including `to`. Rows that cannot be dropped cheaply stay until a
-    /// later call. The deletion bypasses the write-ahead log, so the writes that made the rows obsolete are synced
-    /// first.
+    /// Frees the disk space of obsolete rows in `from..=to`. Rows that cannot be dropped cheaply stay until a later
+    /// call. The deletion bypasses the WAL, so the writes that made the rows obsolete are synced first.
     fn reclaim(&self, space: Space, from: &[u8], to: &[u8]) -> io::Result<()>;
 
     /// Starts flushing the space's memtable. Range deletions free no disk space until they are flushed.

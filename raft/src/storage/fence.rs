@@ -1,4 +1,4 @@
-//! The fence file, which prevents a node from starting after another cluster history has superseded its own.
+//! The fence file, which stops a node from starting once a restored cluster or a conflicting Raft log supersedes it.
 //!
 //! The disk itself is healthy, and may hold the only copy of some writes. So `cluster recover` accepts it, and an
 //! operator who wants to keep this history deletes the file.
@@ -20,7 +20,6 @@ pub(crate) fn create(data_dir: &Path, reason: &str) -> io::Result<()> {
     File::open(data_dir)?.sync_all()
 }
 
-/// Fails if the disk is fenced.
 pub(crate) fn check(data_dir: &Path) -> Result<(), DiskError> {
     match fs::read(data_dir.join(FENCE_FILE)) {
         Ok(reason) => Err(DiskError::Fenced(String::from_utf8_lossy(&reason).trim().to_owned())),

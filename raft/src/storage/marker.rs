@@ -53,8 +53,7 @@ impl std::str::FromStr for ClusterId {
 pub struct DiskMarker {
     pub format: u32,
     pub node_id: NodeId,
-    /// A random id, generated when the disk is first used. A wiped disk gets a new one, so peers reject it under the
-    /// old node id.
+    /// A random id, generated on first use. A wiped disk gets a new one, so peers reject it under the old node id.
     pub incarnation: u64,
     /// `None` until the node belongs to a cluster.
     pub cluster_id: Option<ClusterId>,
@@ -99,7 +98,6 @@ pub fn mark_unusable(engine: &dyn Engine, reason: &str) -> io::Result<()> {
 }
 
 impl DiskMarker {
-    /// Reads the marker that belongs to a view, if the disk has one.
     pub fn read(view: &dyn Read) -> io::Result<Option<Self>> {
         view.get(Space::META, KEY)?.map(|bytes| codec::decode(&bytes)).transpose()
     }

@@ -161,7 +161,7 @@ impl Engine for MemEngine {
     fn reclaim(&self, space: Space, from: &[u8], to: &[u8]) -> io::Result<()> {
         self.sync()?;
         let mut batch = Batch::default();
-        batch.clear(space, from, to);
+        batch.delete_range(space, from, to);
         batch.delete(space, to);
         self.write(batch)
     }
@@ -190,18 +190,18 @@ mod tests {
             batch.put(Space::STATE, [value], *b"");
             engine.write(batch).unwrap();
         };
-        let held = || engine.get(Space::META, b"k").unwrap().map(|value| value[0]);
+        let get = || engine.get(Space::META, b"k").unwrap().map(|value| value[0]);
         put(1);
         engine.sync().unwrap();
         (2..=4).for_each(put);
-        assert_eq!((engine.unsynced(), held()), (3, Some(4)), "reads include unsynced writes");
+        assert_eq!((engine.unsynced(), get()), (3, Some(4)), "reads include unsynced writes");
         let before = engine.pin();
         engine.lose_after(2);
-        assert_eq!((engine.unsynced(), held()), (0, Some(3)));
+        assert_eq!((engine.unsynced(), get()), (0, Some(3)));
         assert_eq!(engine.get(Space::STATE, &[4]).unwrap(), None);
         assert_eq!(before.get(Space::META, b"k").unwrap(), Some(vec![4]), "a view does not change");
         put(5);
         engine.lose_unsynced();
-        assert_eq!(held(), Some(3));
+        assert_eq!(get(), Some(3));
     }
 }

@@ -100,7 +100,7 @@ impl RocksEngine {
         let cache = Cache::new_lru_cache_opts(&cache_options);
         let buffers = WriteBufferManager::new_write_buffer_manager(budget.write_buffer_bytes, false);
         check_current_file(dir)?;
-        // With WAL tracking, RocksDB refuses a database that crashed during creation. `synced.mark` detects real loss.
+        // WAL tracking would refuse a database that crashed during creation. `wal.rs` still detects real data loss.
         let is_unfinished = dir.join("CURRENT").try_exists()? && !has_file(dir, &["log"])?;
         let tracking = if is_unfinished { "" } else { TRACK_WALS };
         let mut options = Options::default().get_options_from_string(tracking).map_err(to_io_error)?;

@@ -1,4 +1,4 @@
-//! Group commit: one long-lived thread syncs the write-ahead log for all callers that wait.
+//! Group commit: one long-lived thread syncs RocksDB's write-ahead log for all waiting callers.
 //!
 //! Writers first write their rows to the engine, then queue a `Job`. The thread takes all queued jobs, syncs once and
 //! completes them in order, so N concurrent writers cost one fsync. A failed sync aborts the process. The kernel may
@@ -172,8 +172,8 @@ impl WalSyncer {
         wait.await.map_err(|_| stopped_error())
     }
 
-    /// Records durably that the log is about to be truncated to `index`. Must be called after [`WalSyncer::barrier`] and with
-    /// no append queued, because a queued append would raise the mark again.
+    /// Records durably that the Raft log is about to be truncated to `index`. Must be called after [`Self::barrier`]
+    /// and with no append queued, because a queued append would raise the mark again.
     pub fn lower_mark(&self, index: u64) -> io::Result<()> {
         let mut mark = self.mark.lock();
         if mark.value.index > index {
@@ -213,7 +213,6 @@ fn stopped_error() -> io::Error {
     io::Error::other("the WAL sync thread has stopped")
 }
 
-/// The state that a sync needs.
 struct SyncWorker {
     engine: Arc<dyn Engine>,
     mark: Arc<Mutex<MarkFile>>,
@@ -374,8 +373,8 @@ mod tests {
         engine.write(batch).unwrap();
         block_on(wal.barrier()).unwrap();
         engine.lose_unsynced();
-        let kept = crate::kv::Read::get(&engine, crate::kv::Space::META, b"k").unwrap();
-        assert_eq!(kept.as_deref(), Some(&b"v"[..]));
+        let value = crate::kv::Read::get(&engine, crate::kv::Space::META, b"k").unwrap();
+        assert_eq!(value.as_deref(), Some(&b"v"[..]));
     }
 
     #[test]

@@ -53,8 +53,7 @@ fn files(dir: &Path, extension: &str) -> Vec<PathBuf> {
     entries.filter(|path| path.extension().is_some_and(|found| found == extension)).collect()
 }
 
-/// Flips one bit at `steps` positions of every such file, one at a time. Returns the number of positions, and all
-/// refusals.
+/// Flips a bit at `steps` positions of each matching file, one at a time. Returns the flip count and all errors.
 fn flip_everywhere(disk: &Path, extension: &str, steps: u64) -> (u64, Vec<String>) {
     let (mut places, mut refusals) = (0, Vec::new());
     for original in files(disk, extension) {

@@ -143,7 +143,7 @@ fn a_truncated_or_damaged_file_is_refused_at_every_byte_and_changes_nothing() {
         bytes[at] ^= 1 << (at % 8);
         refuse(&bytes, format!("a flipped bit in byte {at}"));
     }
-    // Some zeros may follow, as they do before a seal.
+    // Trailing zeros are valid padding for etcdctl, so append a non-zero byte.
     refuse(&[&whole[..], &[1]].concat(), "a trailing byte".into());
     refuse(&[&whole[..], &[0; 512]].concat(), "a block of zeros".into());
 }

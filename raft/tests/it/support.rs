@@ -22,7 +22,6 @@ use roost_raft::types::{CommandKind, CommittedLeaderId, LogCommand, LogEntry, Lo
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TestMachine;
 
-/// The commands of the machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Op {
     Put(Vec<u8>, Vec<u8>),
@@ -122,7 +121,6 @@ impl Machine for TestMachine {
     }
 }
 
-/// Returns a log entry of `term` with `op`.
 pub fn entry(term: u64, index: u64, op: &Op) -> LogEntry {
     let command = LogCommand { kind: CommandKind::App, term, proposer: 1, data: op.encode() };
     LogEntry { log_id: log_id(term, index), payload: Payload::Normal(command) }
@@ -187,7 +185,6 @@ pub async fn apply(state: &mut StateStore<TestMachine>, entries: Vec<LogEntry>) 
     RaftStateMachine::apply(state, stream::iter(items)).await
 }
 
-/// Returns every row of `space`.
 pub fn rows(view: &dyn Read, space: Space) -> Vec<Pair> {
     scan_rows(view, space, KeyRange::ALL, false, usize::MAX)
 }
@@ -218,7 +215,6 @@ pub fn full_hash(view: &dyn Read) -> StateHash {
     hash
 }
 
-/// Returns the position of the state on `view`.
 pub fn position(view: &dyn Read) -> AppliedPosition {
     AppliedPosition::read(view).unwrap()
 }

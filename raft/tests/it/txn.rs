@@ -59,7 +59,7 @@ pub fn range<'a>(from: &'a Bound<Vec<u8>>, to: &'a Bound<Vec<u8>>) -> KeyRange<'
     KeyRange { from: from.as_ref().map(Vec::as_slice), to: to.as_ref().map(Vec::as_slice) }
 }
 
-fn model_rows(model: &Model, space: Space, filter: impl Fn(&[u8]) -> bool) -> Vec<Pair> {
+fn select(model: &Model, space: Space, filter: impl Fn(&[u8]) -> bool) -> Vec<Pair> {
     let rows = model.iter().filter(|((at, key), _)| *at == space && filter(key));
     rows.map(|((_, key), value)| (key.clone(), value.clone())).collect()
 }
@@ -97,7 +97,7 @@ proptest! {
         }
         for (space, key, from, to, reverse, limit) in looks {
             prop_assert_eq!(txn.get(space, &key).unwrap(), model.get(&(space, key.clone())).cloned());
-            let mut expected = model_rows(&model, space, |key| is_in_range(key, &from, &to));
+            let mut expected = select(&model, space, |key| is_in_range(key, &from, &to));
             if reverse {
                 expected.reverse();
             }
@@ -109,12 +109,12 @@ proptest! {
                 prefixed.push((key.to_vec(), value.to_vec()));
                 Ok(ControlFlow::Continue(()))
             }).unwrap();
-            prop_assert_eq!(prefixed, model_rows(&model, space, |other| other.starts_with(&key)));
+            prop_assert_eq!(prefixed, select(&model, space, |other| other.starts_with(&key)));
         }
         let rows = txn.into_rows();
         tables.commit(rows);
         for space in Space::ALL {
-            prop_assert_eq!(scan_rows(&tables, space, KeyRange::ALL, false, usize::MAX), model_rows(&model, space, |_| true));
+            prop_assert_eq!(scan_rows(&tables, space, KeyRange::ALL, false, usize::MAX), select(&model, space, |_| true));
         }
     }
 

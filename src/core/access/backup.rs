@@ -41,7 +41,7 @@ impl RbacManager {
             groups: Vec::new(),
         };
         for RoleEntity { name, description } in &meta.roles {
-            names::validate_role(name, &self.metastore.config().limits)?;
+            names::role(name, &self.metastore.config().limits)?;
             restore.roles.push((name.clone(), description.clone()));
         }
         for group in &meta.privilege_groups {

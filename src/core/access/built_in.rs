@@ -61,7 +61,7 @@ impl BuiltInGroup {
     }
 }
 
-/// Returns the privileges of a v1 group (ReadOnly, ReadWrite or Admin), or `None` for any other name.
+/// Returns the privileges of a group from Milvus' v1 grant API (ReadOnly, ReadWrite or Admin), or else `None`.
 pub fn legacy_group(stored_name: &str) -> Option<PrivilegeSet> {
     let read_only = PrivilegeSet::from_names(READ_ONLY);
     let read_write = read_only.union(PrivilegeSet::from_names(READ_WRITE));

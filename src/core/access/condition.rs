@@ -241,21 +241,21 @@ mod tests {
 
     #[test]
     fn invalid_conditions_are_rejected() {
-        let refused = |source: &str| Condition::compile(source).map(|_| ()).unwrap_err();
+        let error_for = |source: &str| Condition::compile(source).map(|_| ()).unwrap_err();
         for source in ["", "user ==", "user = 'a'", "((", "'a", "@"] {
-            assert!(matches!(refused(source), ConditionError::Syntax(_)), "{source}: {:?}", refused(source));
+            assert!(matches!(error_for(source), ConditionError::Syntax(_)), "{source}: {:?}", error_for(source));
         }
-        assert_eq!(refused("usr == 'a'"), ConditionError::UnknownVariable("usr".into()));
+        assert_eq!(error_for("usr == 'a'"), ConditionError::UnknownVariable("usr".into()));
         for source in ["user", "1 + 1", "user + 1 == 2", "nonsense(user)", "user.nonsense()"] {
-            assert!(matches!(refused(source), ConditionError::NotBool(_)), "{source}: {:?}", refused(source));
+            assert!(matches!(error_for(source), ConditionError::NotBool(_)), "{source}: {:?}", error_for(source));
         }
-        assert_eq!(refused("[1, 2].all(x, x > 0)"), ConditionError::Loop);
-        assert_eq!(refused(&format!("user == '{}'", "x".repeat(1024))), ConditionError::TooLong);
-        assert_eq!(refused(&format!("{}true{}", "(".repeat(100), ")".repeat(100))), ConditionError::TooDeep);
-        assert_eq!(refused(&format!("{}true", "!".repeat(100))), ConditionError::TooDeep);
+        assert_eq!(error_for("[1, 2].all(x, x > 0)"), ConditionError::Loop);
+        assert_eq!(error_for(&format!("user == '{}'", "x".repeat(1024))), ConditionError::TooLong);
+        assert_eq!(error_for(&format!("{}true{}", "(".repeat(100), ")".repeat(100))), ConditionError::TooDeep);
+        assert_eq!(error_for(&format!("{}true", "!".repeat(100))), ConditionError::TooDeep);
         // Brackets and prefix operators add up.
         let alternating = |times: usize| format!("{}true{}", "!(".repeat(times), ")".repeat(times));
-        assert_eq!(refused(&alternating(DEPTH_MAX / 2 + 1)), ConditionError::TooDeep);
+        assert_eq!(error_for(&alternating(DEPTH_MAX / 2 + 1)), ConditionError::TooDeep);
         assert!(Condition::compile(&alternating(DEPTH_MAX / 2)).is_ok());
         assert!(Condition::compile(&vec!["!(user == 'a')"; DEPTH_MAX - 1].join("||")).is_ok());
     }
@@ -285,8 +285,8 @@ mod tests {
     /// Nodes compile conditions on runtime threads, where a stack overflow ends the process.
     #[test]
     fn chains_as_long_as_a_condition_may_be_fit_a_threads_stack() {
-        let stack = |work: fn()| std::thread::Builder::new().stack_size(2 << 20).spawn(work).unwrap().join();
-        let compiled = stack(|| {
+        let run_in_thread = |work: fn()| std::thread::Builder::new().stack_size(2 << 20).spawn(work).unwrap().join();
+        let compiled = run_in_thread(|| {
             for (first, repeated, last) in [
                 ("1", "+1", " == 2"),
                 ("user", ".a", ""),
@@ -295,8 +295,8 @@ mod tests {
                 ("1", "<1", ""),
             ] {
                 let times = (MAX_CONDITION_BYTES - first.len() - last.len()) / repeated.len();
-                let refused = Condition::compile(&format!("{first}{}{last}", repeated.repeat(times))).unwrap_err();
-                assert_eq!(refused, ConditionError::TooDeep, "{repeated}");
+                let error = Condition::compile(&format!("{first}{}{last}", repeated.repeat(times))).unwrap_err();
+                assert_eq!(error, ConditionError::TooDeep, "{repeated}");
             }
             assert!(Condition::compile_strict(&format!("1{} == 121", "+1".repeat(120))).is_ok());
             assert!(holds(&format!("true{}", "&&true".repeat(150))));

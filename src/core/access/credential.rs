@@ -1,8 +1,8 @@
 //! Parses the caller's credential from the `authorization` header, and caches verified tokens.
 //!
-//! bcrypt takes tens of milliseconds, so a verified token is cached by a keyed hash, together with the generation of
-//! its password. A changed password has a new generation, and so has a user that was dropped and created again; old
-//! cache entries then no longer match.
+//! bcrypt takes tens of milliseconds, so a verified token is cached by a keyed hash, together with its password's
+//! generation (a version number that is never reused). Changing the password, or dropping and recreating the user,
+//! starts a new generation, so old cache entries no longer match.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -76,7 +76,6 @@ fn malformed_token() -> Status {
     Status::unauthenticated("invalid token format")
 }
 
-/// A cache of verified tokens.
 pub struct TokenCache {
     /// Randomly generated at startup, so the cached hashes are useless outside this process.
     key: [u8; 32],
@@ -166,8 +165,8 @@ mod tests {
         let root = parse(Some(&encoded(b"root:Mil:vus"))).unwrap();
         assert_eq!((root.user.as_str(), root.password.as_slice()), ("root", &b"Mil:vus"[..]));
         assert_eq!(parse(None).unwrap_err(), "missing authorization in header");
-        for auth_failure in [&b"!!!"[..], b"root:Milvus", &encoded(b"\xff:x"), b"\xff"] {
-            assert_eq!(parse(Some(auth_failure)).unwrap_err(), "invalid token format");
+        for token in [&b"!!!"[..], b"root:Milvus", &encoded(b"\xff:x"), b"\xff"] {
+            assert_eq!(parse(Some(token)).unwrap_err(), "invalid token format");
         }
         for key in [&encoded(b"some-api-key")[..], b""] {
             assert_eq!(parse(Some(key)).unwrap_err(), "auth check failure, please check api key is correct");

@@ -1,5 +1,5 @@
-//! Validates grants and revocations, with the same checks in the same order as Milvus' RootCoord. The checks read the
-//! current roles, users and groups; the state machine rechecks a grant's preconditions on apply.
+//! Validates grants and revocations, with the same checks in the same order as Milvus' RootCoord; the state machine
+//! rechecks the preconditions on apply. "v1" and "v2" are Milvus' OperatePrivilege and OperatePrivilegeV2 APIs.
 
 use super::built_in::BuiltInGroup;
 use super::grants::{is_above_collection, privilege_name, role_name, stored_name};
@@ -86,7 +86,7 @@ fn find_imported_grant(
             return Ok(Some(key));
         }
     }
-    // Imports before apply version 11 did not record the original keys of the grants that they rewrote.
+    // Migrations from Milvus before apply version 11 (the cluster-wide feature version) lost rewritten grants' keys.
     let global_key = GrantKey { object_type: ObjectType::Global, object: ANY.to_owned(), ..exact_key.clone() };
     if !is_v2 && exact_key.privilege == ANY && view.has_grant(&global_key)? {
         return Err(Rejection::invalid(format!(

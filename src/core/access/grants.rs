@@ -186,6 +186,7 @@ impl RbacManager {
             // Grants on database `*` are listed for every database.
             grants.retain(|(key, _)| database == ANY || key.database == ANY || key.database == database);
             if let Some((object_type, object)) = object_filter {
+                // `origins` lists the objects that an imported grant referred to in Milvus, before it was rewritten.
                 let request = store::GrantOrigin { object_type: object_type as i32, object };
                 grants.retain(|(key, row)| key.origin() == request || row.origins.contains(&request));
             }

@@ -113,7 +113,6 @@ impl RbacManager {
         }
     }
 
-    /// Returns the built-in and the custom groups.
     pub async fn list_privilege_groups(
         &self,
         request: &CallContext<ListPrivilegeGroupsRequest>,

@@ -41,7 +41,6 @@ const NEW_DATABASE_FIELD: u32 = 5;
 /// The field number of `target_db_name` in RestoreSnapshotRequest.
 const TARGET_DATABASE_FIELD: u32 = 6;
 
-/// Authenticates and authorizes clients' calls.
 pub struct AccessGuard {
     raft: Arc<dyn RaftNode>,
     policies: Arc<PolicyCache>,
@@ -140,7 +139,7 @@ impl AccessGuard {
             .ok_or_else(credential::auth_failure)
     }
 
-    /// Returns the generation of the user's password if the credential matches it.
+    /// Returns the generation (the unique version number) of the user's password if the credential matches it.
     async fn check_password(
         &self,
         credential: &Credential,
@@ -179,7 +178,7 @@ impl AccessGuard {
         let policy = self.policy()?;
         let current = policy.user(&caller.name).filter(|user| user.generation == caller.generation);
         let Some(user) = current else { return Err(credential::auth_failure()) };
-        let Some(requirement) = access.rule.requirement else { return Ok(()) };
+        let Some(requirement) = access.rule.required else { return Ok(()) };
         if &*caller.name == ROOT && !self.security.root_should_bind_role {
             return Ok(());
         }
@@ -318,7 +317,7 @@ impl<'a> AccessRequest<'a> {
 
     /// Returns the id of the collection, if the request identifies it by id instead of by name.
     pub fn collection_id(&self) -> Result<Option<i64>, MalformedMessage> {
-        let object = self.rule.requirement.map(|requirement| requirement.object);
+        let object = self.rule.required.map(|requirement| requirement.object);
         let (Some(ObjectField::Text { number, repeated: false }), Some(id)) = (object, self.rule.collection_id_field)
         else {
             return Ok(None);

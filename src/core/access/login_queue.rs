@@ -67,15 +67,15 @@ mod tests {
 
     #[test]
     fn a_full_queue_delays_only_its_own_address() {
-        let owner = LoginQueues::default();
+        let queues = LoginQueues::default();
         let mut flood: Vec<_> =
-            (0..QUEUE_LENGTH_MAX).map(|_| Box::pin(owner.run("10.0.0.1", pending::<u8>()))).collect();
+            (0..QUEUE_LENGTH_MAX).map(|_| Box::pin(queues.run("10.0.0.1", pending::<u8>()))).collect();
         assert!(flood.iter_mut().all(|check| check.now_or_never().is_none()));
-        assert_eq!(owner.run("10.0.0.1", ready(1)).now_or_never(), Some(None));
-        assert_eq!(owner.run("10.0.0.2", ready(2)).now_or_never(), Some(Some(2)));
+        assert_eq!(queues.run("10.0.0.1", ready(1)).now_or_never(), Some(None));
+        assert_eq!(queues.run("10.0.0.2", ready(2)).now_or_never(), Some(Some(2)));
         flood.truncate(1);
-        assert_eq!(owner.run("10.0.0.1", ready(3)).now_or_never(), None, "it waits for its turn");
+        assert_eq!(queues.run("10.0.0.1", ready(3)).now_or_never(), None, "it waits for its turn");
         drop(flood);
-        assert!(owner.queues.lock().is_empty());
+        assert!(queues.queues.lock().is_empty());
     }
 }

@@ -101,7 +101,7 @@ impl RbacManager {
         self.propose(call, command).await.map_err(|error| with_legacy_code(error.map(add_context), code))
     }
 
-    /// See [`Metastore::reject`].
+    /// Rejects the call without proposing, unless it is a retry of a call that was already applied.
     async fn reject(&self, call: &Call, reason: Rejection) -> Result<(), CallError> {
         self.metastore.reject(call, reason, reply!(Reply::AccessChanged => ())).await
     }

@@ -20,20 +20,20 @@ impl RbacManager {
 
 impl NameValidator<'_> {
     pub fn check_user(self, name: &str) -> Result<(), Rejection> {
-        self.unless_exists(names::validate_user(name, &self.0.config().limits), |view| Ok(view.user(name)?.is_some()))
+        self.allow_existing(names::validate_user(name, &self.0.config().limits), |view| Ok(view.user(name)?.is_some()))
     }
 
     pub fn check_role(self, name: &str) -> Result<(), Rejection> {
-        self.unless_exists(names::validate_role(name, &self.0.config().limits), |view| Ok(view.role(name)?.is_some()))
+        self.allow_existing(names::role(name, &self.0.config().limits), |view| Ok(view.role(name)?.is_some()))
     }
 
     pub fn check_group(self, name: &str) -> Result<(), Rejection> {
-        self.unless_exists(names::validate_group(name), |view| Ok(view.group(name)?.is_some()))
+        self.allow_existing(names::validate_group(name), |view| Ok(view.group(name)?.is_some()))
     }
 
     /// Checks the name of a privilege or a privilege group.
     pub fn check_privilege(self, name: &str) -> Result<(), Rejection> {
-        self.unless_exists(names::validate_privilege(name, &self.0.config().limits), |view| {
+        self.allow_existing(names::validate_privilege(name, &self.0.config().limits), |view| {
             Ok(view.group(name)?.is_some())
         })
     }
@@ -43,27 +43,27 @@ impl NameValidator<'_> {
     }
 
     pub fn check_object(self, role: &str, name: &str) -> Result<(), Rejection> {
-        self.unless_granted(names::validate_object(name, &self.0.config().limits), role, |key| key.object == name)
+        self.allow_granted(names::validate_object(name, &self.0.config().limits), role, |key| key.object == name)
     }
 
     pub fn check_collection(self, role: &str, name: &str) -> Result<(), Rejection> {
-        self.unless_granted(names::validate_collection(name, &self.0.config().limits), role, |key| key.object == name)
+        self.allow_granted(names::collection(name, &self.0.config().limits), role, |key| key.object == name)
     }
 
     pub fn check_database(self, role: &str, name: &str) -> Result<(), Rejection> {
-        if name == ANY { Ok(()) } else { self.unless_granted(check_database(name), role, |key| key.database == name) }
+        if name == ANY { Ok(()) } else { self.allow_granted(check_database(name), role, |key| key.database == name) }
     }
 
-    fn unless_granted(
+    fn allow_granted(
         self,
         result: Result<(), Rejection>,
         role: &str,
         has_name: impl Fn(&GrantKey) -> bool,
     ) -> Result<(), Rejection> {
-        self.unless_exists(result, |view| Ok(view.role_grants(role)?.iter().any(|(key, _)| has_name(key))))
+        self.allow_existing(result, |view| Ok(view.role_grants(role)?.iter().any(|(key, _)| has_name(key))))
     }
 
-    fn unless_exists(
+    fn allow_existing(
         self,
         result: Result<(), Rejection>,
         exists: impl FnOnce(AccessView<'_>) -> io::Result<bool>,

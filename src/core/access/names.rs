@@ -83,7 +83,7 @@ pub fn validate_role_description(text: &str) -> Result<(), Rejection> {
     }
 }
 
-pub fn validate_role(name: &str, limits: &Limits) -> Result<(), Rejection> {
+pub fn role(name: &str, limits: &Limits) -> Result<(), Rejection> {
     validate_name("role name", name, &limits.role_name_chars)
 }
 
@@ -104,7 +104,7 @@ pub fn validate_privilege(name: &str, limits: &Limits) -> Result<(), Rejection> 
 }
 
 /// Validates the collection name of a grant, which may be `*`.
-pub fn validate_collection(name: &str, limits: &Limits) -> Result<(), Rejection> {
+pub fn collection(name: &str, limits: &Limits) -> Result<(), Rejection> {
     if name == ANY { Ok(()) } else { validate_name("collection name", name, &limits.name_chars) }
 }
 
@@ -220,10 +220,10 @@ mod tests {
     #[test]
     fn descriptions_are_short() {
         let text = "d".repeat(1025);
-        let validate_user = validate_user_description(&text).unwrap_err().reason();
+        let reason = validate_user_description(&text).unwrap_err().reason();
         assert!(
-            validate_user.starts_with("invalid user description with length 1025, the length of user description"),
-            "{validate_user}"
+            reason.starts_with("invalid user description with length 1025, the length of user description"),
+            "{reason}"
         );
         assert_eq!(
             validate_role_description(&text).unwrap_err().reason(),
@@ -236,44 +236,42 @@ mod tests {
     #[test]
     fn roles_objects_and_groups() {
         let limits = Limits::default();
-        let validate_role = |name: &str| super::validate_role(name, &limits);
-        let validate_collection = |name: &str| super::validate_collection(name, &limits);
+        let role = |name: &str| super::role(name, &limits);
+        let collection = |name: &str| super::collection(name, &limits);
         for name in ["r", "_r", "r$1", " r "] {
-            assert_eq!(validate_role(name), Ok(()), "{name}");
+            assert_eq!(role(name), Ok(()), "{name}");
         }
-        let said = |result: Result<(), Rejection>| {
+        let error_of = |result: Result<(), Rejection>| {
             let error = result.unwrap_err();
             (error.code(), error.reason())
         };
         let first = "the first character of role name must be an underscore or letter";
-        assert_eq!(said(validate_role("1r")), (1100, format!("{first}: invalid parameter[expected=95][actual=49]")));
+        assert_eq!(error_of(role("1r")), (1100, format!("{first}: invalid parameter[expected=95][actual=49]")));
         assert_eq!(
-            said(validate_role("")).1,
+            error_of(role("")).1,
             "role name should be not empty: invalid parameter[expected=not empty][actual=]"
         );
         assert!(
-            said(validate_role("a-b"))
+            error_of(role("a-b"))
                 .1
                 .starts_with("role name can only contain numbers, letters, underscores, and allowed")
         );
         assert!(
-            said(validate_role(&"r".repeat(256)))
-                .1
-                .starts_with("the length of role name must be not greater than limit")
+            error_of(role(&"r".repeat(256))).1.starts_with("the length of role name must be not greater than limit")
         );
         assert_eq!((validate_object("*", &limits), validate_privilege("*", &limits)), (Ok(()), Ok(())));
-        assert!(said(validate_role("a b")).1.ends_with("characters ($), found  at 1: invalid parameter"));
+        assert!(error_of(role("a b")).1.ends_with("characters ($), found  at 1: invalid parameter"));
         let empty = "collection name should be not empty: invalid parameter[expected=not empty][actual=]";
-        assert_eq!((said(validate_collection("")).1.as_str(), validate_collection("*")), (empty, Ok(())));
+        assert_eq!((error_of(collection("")).1.as_str(), collection("*")), (empty, Ok(())));
         assert_eq!((validate_group("g_1"), validate_group(" g ").is_err()), (Ok(()), true));
         let invalid = "invalid privilege group name[privilegeGroup=";
-        assert_eq!(said(validate_group("")), (1402, format!("{invalid}privilege group name should not be empty]")));
+        assert_eq!(error_of(validate_group("")), (1402, format!("{invalid}privilege group name should not be empty]")));
         let first = "the first character of a privilege group name %s must be an underscore or letter";
-        assert_eq!(said(validate_group("1")), (1402, format!("1: {invalid}{first}]")));
+        assert_eq!(error_of(validate_group("1")), (1402, format!("1: {invalid}{first}]")));
         let long = "g".repeat(256);
         let length = "the length of a privilege group name %s must be less than %s characters";
-        assert_eq!(said(validate_group(&long)), (1402, format!("{long}->255: {invalid}{length}]")));
-        assert_eq!(said(validate_group("a$")).0, 1100);
-        assert!(said(validate_role("é")).1.ends_with("[actual=195]"));
+        assert_eq!(error_of(validate_group(&long)), (1402, format!("{long}->255: {invalid}{length}]")));
+        assert_eq!(error_of(validate_group("a$")).0, 1100);
+        assert!(error_of(role("é")).1.ends_with("[actual=195]"));
     }
 }

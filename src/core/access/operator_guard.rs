@@ -84,7 +84,7 @@ impl OperatorGuard {
         hash: Option<&str>,
         source: Option<SocketAddr>,
     ) -> Result<bool, CallError> {
-        // Each hash has its own salt, so it serves as the generation of its password.
+        // The token cache needs a number that changes with the password. Derive it from the salted hash.
         let generation = hash.and_then(|hash| blake3::hash(hash.as_bytes()).as_bytes().first_chunk().copied());
         let generation = generation.map(u64::from_be_bytes);
         let is_cached = || generation.is_some() && self.token_cache.generation(&credential.token) == generation;

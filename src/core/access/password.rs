@@ -27,7 +27,6 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
 const PADDED_BASE64: GeneralPurpose =
     GeneralPurpose::new(&alphabet::STANDARD, GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true));
 
-/// Returns `None` if the text is not base64.
 pub fn decode_base64(text: &str) -> Option<Vec<u8>> {
     BASE64.decode(text.trim()).ok()
 }
@@ -140,8 +139,8 @@ mod tests {
     async fn calls_are_rejected_when_too_many_wait() {
         let hasher = PasswordHasher::new(4);
         let all = hasher.waiting.clone().acquire_many_owned(QUEUED_HASHES_MAX as u32).await.unwrap();
-        let refused = hasher.hash(b"password".to_vec()).await.unwrap_err();
-        assert!(matches!(refused, CallError::Rejected(Rejection::TooManyRequests { .. })));
+        let error = hasher.hash(b"password".to_vec()).await.unwrap_err();
+        assert!(matches!(error, CallError::Rejected(Rejection::TooManyRequests { .. })));
         drop(all);
         assert!(hasher.hash(b"password".to_vec()).await.is_ok());
     }

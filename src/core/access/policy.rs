@@ -110,7 +110,7 @@ pub struct RolePolicy {
 #[derive(Debug)]
 pub struct UserPolicy {
     pub password_hash: Arc<str>,
-    /// Unique for every password that was ever set.
+    /// The password's version number, which is never reused.
     pub generation: u64,
     /// The roles granted to the user, without `public`.
     pub roles: Vec<Arc<RolePolicy>>,
@@ -182,7 +182,7 @@ impl UserPolicy {
         self.roles.iter().any(|role| role.databases.contains(ANY) || role.databases.contains(database))
     }
 
-    /// Whether any of the user's roles allows this. `holds` is called only if no grant without a condition allows it.
+    /// Whether any of the user's roles has the permission. `holds` evaluates the condition of a matching grant.
     pub fn allows(
         &self,
         required: &Permission<'_>,

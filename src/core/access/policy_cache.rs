@@ -47,7 +47,6 @@ impl AccessPolicy {
     }
 }
 
-/// Compiles the policy from the tables and keeps it up to date.
 pub struct PolicyCache {
     raft: Arc<dyn RaftNode>,
     settings: PrivilegeGroups,
@@ -58,7 +57,7 @@ pub struct PolicyCache {
 
 struct Feed {
     changes: ChangeFeed,
-    /// Set until the tables have been read, and after events were missed.
+    /// Set while a full reload is needed: initially, and after a failed read.
     stale: bool,
 }
 
@@ -68,6 +67,7 @@ struct PendingChanges {
     users: BTreeSet<String>,
     roles: BTreeSet<String>,
     groups: bool,
+    /// A Milvus node registered, changed or left, so the supported privileges may differ.
     workers: bool,
     reload_all: bool,
     aliases: Vec<Event>,

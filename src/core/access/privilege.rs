@@ -55,7 +55,7 @@ impl Privilege {
         }
     }
 
-    /// Whether a v1 grant may combine this privilege with the object type.
+    /// Whether Milvus' v1 grant API accepts this privilege with the object type.
     pub fn belongs_to(self, object_type: ObjectType) -> bool {
         let name = self.name();
         match object_type {
@@ -81,8 +81,8 @@ impl Privilege {
     pub fn level(self) -> Option<PrivilegeLevel> {
         let name = self.name();
         let group = BUILT_IN_GROUPS.iter().find(|group| group.name == name || group.added.contains(&name));
-        let patch_level = || (name == IMPORT_BINLOG).then_some(PrivilegeLevel::Cluster);
-        group.map(|group| group.level).or_else(|| milvus_3::level(name)).or_else(patch_level)
+        let binlog_level = || (name == IMPORT_BINLOG).then_some(PrivilegeLevel::Cluster);
+        group.map(|group| group.level).or_else(|| milvus_3::level(name)).or_else(binlog_level)
     }
 
     /// This privilege and those that it implies.

@@ -20,7 +20,7 @@ impl RbacManager {
     pub async fn create_role(&self, request: &CallContext<CreateRoleRequest>) -> Result<(), CallError> {
         let RoleEntity { name, description } = request.message.entity.clone().unwrap_or_default();
         let config = self.metastore.config();
-        names::validate_role(&name, &config.limits)?;
+        names::role(&name, &config.limits)?;
         crate::schema::check_name_len("role", &name, &config.limits)?;
         names::validate_role_description(&description)?;
         let max_roles = config.limits.max_roles;

@@ -12,10 +12,9 @@ use crate::config::SecurityConfig;
 use crate::state::Command;
 use crate::state::access::{ANY, AccessCommand, CreateRoot, Grant, GrantKey, ObjectType, PUBLIC, ROOT};
 
-/// During a rolling upgrade, attempts fail until the last member is upgraded.
+/// During a rolling upgrade of Roost, the proposal fails until the last member is upgraded.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// Creates the user `root` if it does not exist.
 pub struct RootUserTask {
     hasher: PasswordHasher,
     /// Computed once, because attempts may fail for minutes during an upgrade.

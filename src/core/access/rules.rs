@@ -35,7 +35,7 @@ const SUBJECT_FIELDS: [&str; 7] =
 #[derive(Clone, Debug)]
 pub struct AccessRule {
     /// `None` if every user may call it.
-    pub requirement: Option<PrivilegeRequirement>,
+    pub required: Option<PrivilegeRequirement>,
     pub database_field: Option<u32>,
     /// Whether the privilege is checked in the connection's database instead of the named one.
     pub use_connection_db: bool,
@@ -98,7 +98,7 @@ impl AccessRules {
                 let request = messages.get(&method.input).copied();
                 let mut rule = AccessRule::new(request, &method.name);
                 if internal {
-                    rule.requirement = None;
+                    rule.required = None;
                 }
                 by_path.insert(format!("/{package}.{}/{}", service.name, method.name), rule);
             }
@@ -124,7 +124,7 @@ impl AccessRule {
             let (requirement, database_field, collection_id_field, subject_field) = (None, None, None, None);
             let (use_connection_db, default_db_only, collection_fields) = (false, false, Vec::new());
             return AccessRule {
-                requirement,
+                required: requirement,
                 database_field,
                 use_connection_db,
                 default_db_only,
@@ -148,7 +148,7 @@ impl AccessRule {
             _ => &[],
         };
         AccessRule {
-            requirement,
+            required: requirement,
             collection_fields: collection_fields.iter().filter_map(|name| text(name)).collect(),
             database_field: text("db_name"),
             use_connection_db: CONNECTION_DB_METHODS.contains(&method),
@@ -293,19 +293,19 @@ mod tests {
     fn requirements_match_the_annotations() {
         let rules = AccessRules::load().unwrap();
         let rule = |method: &str| rules.get(&format!("/{MILVUS_PACKAGE}.{MILVUS_SERVICE}/{method}")).unwrap();
-        let requirement = |method: &str| rule(method).requirement.unwrap();
+        let required = |method: &str| rule(method).required.unwrap();
         let text = |number| ObjectField::Text { number, repeated: false };
-        let create = requirement("CreateCollection");
+        let create = required("CreateCollection");
         assert_eq!((create.object_type, create.privilege.name()), (ObjectType::Global, "CreateCollection"));
         assert_eq!(create.object, ObjectField::Any);
         assert_eq!(rule("CreateCollection").database_field, Some(2));
-        let insert = requirement("Insert");
+        let insert = required("Insert");
         assert_eq!((insert.object_type, insert.privilege.name()), (ObjectType::Collection, "Insert"));
         assert_eq!(insert.object, text(3));
         // A collection-level privilege applies to the named collection, or to that of the named alias.
-        assert_eq!(requirement("DescribeCollection").object, text(3));
+        assert_eq!(required("DescribeCollection").object, text(3));
         assert_eq!(
-            (requirement("DescribeAlias").object, requirement("DropAlias").object, requirement("AlterAlias").object),
+            (required("DescribeAlias").object, required("DropAlias").object, required("AlterAlias").object),
             (text(3), text(3), text(3))
         );
         for (method, use_connection_db) in
@@ -318,13 +318,13 @@ mod tests {
             );
         }
         assert_eq!(
-            (requirement("UpdateCredential").object_type, requirement("UpdateCredential").object),
+            (required("UpdateCredential").object_type, required("UpdateCredential").object),
             (ObjectType::User, text(2))
         );
-        assert_eq!(requirement("SelectUser").object, ObjectField::User(2));
-        assert_eq!(requirement("SelectGrant").grant_field, Some(2));
-        for free in ["Connect", "GetVersion", "CheckHealth", "AllocTimestamp", "HasCollection", "ShowCollections"] {
-            assert_eq!(rule(free).requirement, None, "{free}");
+        assert_eq!(required("SelectUser").object, ObjectField::User(2));
+        assert_eq!(required("SelectGrant").grant_field, Some(2));
+        for method in ["Connect", "GetVersion", "CheckHealth", "AllocTimestamp", "HasCollection", "ShowCollections"] {
+            assert_eq!(rule(method).required, None, "{method}");
         }
         for method in STATELESS_METHODS {
             assert!(!rule(method).reads_state, "{method}");
@@ -336,22 +336,18 @@ mod tests {
         let internal = |method: &str| rules.get(&format!("/milvus.proto.rootcoord.RootCoord/{method}")).unwrap();
         assert_eq!((internal("AllocID").subject_field, internal("AllocID").database_field), (None, None));
         assert_eq!(
-            (internal("CreateCollection").requirement, internal("CreateCollection").subject_field),
+            (internal("CreateCollection").required, internal("CreateCollection").subject_field),
             (None, Some(3))
         );
         assert_eq!(
-            (internal("CreateCredential").requirement, internal("CreateCredential").subject_field),
+            (internal("CreateCredential").required, internal("CreateCredential").subject_field),
             (None, Some(1))
         );
         for method in ["CreateCollection", "AlterCollection", "DropCollection"] {
             let rule = rules.get(&format!("/roost.catalog.v1.Catalog/{method}")).unwrap();
-            assert_eq!(
-                (rule.requirement, rule.database_field, rule.subject_field),
-                (None, Some(1), Some(2)),
-                "{method}"
-            );
+            assert_eq!((rule.required, rule.database_field, rule.subject_field), (None, Some(1), Some(2)), "{method}");
         }
-        assert!(rules.iter().filter(|(_, rule)| rule.requirement.is_some()).count() > 20);
+        assert!(rules.iter().filter(|(_, rule)| rule.required.is_some()).count() > 20);
     }
 
     #[test]

@@ -28,7 +28,7 @@ use crate::state::access::{ANY, AccessCommand, AccessView, GrantKey, ObjectType,
 
 #[derive(Clone)]
 pub struct GrantService {
-    pub accounts: Arc<RbacManager>,
+    pub rbac: Arc<RbacManager>,
     pub policy: Arc<PolicyCache>,
     pub raft: Arc<dyn RaftNode>,
     pub security: Arc<SecurityConfig>,
@@ -40,7 +40,7 @@ impl GrantService {
             let limit = view.user(&user)?.ok_or_else(|| Rejection::invalid("user not found"))?.max_collections;
             Ok(CollectionUse { collections: view.user_collection_count(&user)?, user, limit })
         };
-        self.accounts.read(call, read).await
+        self.rbac.read(call, read).await
     }
 
     async fn set_collection_limit(
@@ -49,7 +49,7 @@ impl GrantService {
         request: LimitCollectionsRequest,
     ) -> Result<CollectionUse, CallError> {
         let LimitCollectionsRequest { user, limit } = request;
-        self.accounts.propose(call, AccessCommand::LimitCollections { user: user.clone(), limit }).await?;
+        self.rbac.propose(call, AccessCommand::LimitCollections { user: user.clone(), limit }).await?;
         self.collection_usage(call, user).await
     }
 
@@ -66,7 +66,7 @@ impl GrantService {
             }
             Ok(ListGrantsResponse { grants })
         };
-        self.accounts.read(call, read).await
+        self.rbac.read(call, read).await
     }
 
     /// Must run on the leader.
@@ -82,7 +82,7 @@ impl GrantService {
             let invalid = |error| Rejection::invalid(format!("the condition is refused: {error}"));
             Condition::compile_strict(&condition).map_err(invalid)?;
         }
-        self.accounts.propose(call, AccessCommand::SetCondition(SetCondition { key, condition })).await?;
+        self.rbac.propose(call, AccessCommand::SetCondition(SetCondition { key, condition })).await?;
         Ok(SetConditionResponse {})
     }
 

@@ -1,5 +1,5 @@
-//! Decides whether callers on loopback or in a trusted network need the cluster secret. Older versions did not require
-//! it, so an upgraded cluster admits these callers with a warning until `security.strict` is set.
+//! Decides whether callers on loopback or in a trusted network need the cluster secret. A legacy cluster (created by
+//! Roost 0.2 or older, which did not require it) admits these callers with a warning until `security.strict` is set.
 
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
@@ -21,7 +21,7 @@ pub struct StrictMode {
     setting: Option<bool>,
     /// Whether strict mode has any effect with this configuration.
     is_relevant: bool,
-    is_upgraded: OnceLock<bool>,
+    is_legacy: OnceLock<bool>,
     warnings: LogThrottle<(IpAddr, &'static str)>,
     last_warning: Mutex<Option<(IpAddr, &'static str, Instant)>>,
 }
@@ -35,19 +35,19 @@ impl StrictMode {
             raft,
             setting: config.security.strict,
             is_relevant: has_trusted_networks || on_loopback && config.needs_secret_on_loopback(),
-            is_upgraded: OnceLock::new(),
+            is_legacy: OnceLock::new(),
             warnings: LogThrottle::new(WARNING_PERIOD, 1, WARNINGS_MAX),
             last_warning: Mutex::default(),
         })
     }
 
     pub fn is_strict(&self) -> bool {
-        self.setting.unwrap_or_else(|| !self.is_upgraded())
+        self.setting.unwrap_or_else(|| !self.is_legacy())
     }
 
-    /// A node with an empty state cannot tell yet whether its cluster was upgraded, and is strict until it can.
-    fn is_upgraded(&self) -> bool {
-        if let Some(cached) = self.is_upgraded.get() {
+    /// A node with an empty state cannot tell yet which version created its cluster, and is strict until it can.
+    fn is_legacy(&self) -> bool {
+        if let Some(cached) = self.is_legacy.get() {
             return *cached;
         }
         let read = || -> std::io::Result<Option<bool>> {
@@ -55,7 +55,7 @@ impl StrictMode {
             let is_initialized = apply_version(view.as_ref())? > FIRST_APPLY_VERSION;
             is_initialized.then(|| view.has_old_defaults()).transpose()
         };
-        read().ok().flatten().is_some_and(|value| *self.is_upgraded.get_or_init(|| value))
+        read().ok().flatten().is_some_and(|value| *self.is_legacy.get_or_init(|| value))
     }
 
     /// Whether it is time to warn about this caller. An operator who has set `security.strict` gets no warnings.
@@ -71,7 +71,7 @@ impl StrictMode {
 
     /// Returns the problem that `health` reports until the operator sets `security.strict`.
     pub fn health_problem(&self) -> Option<String> {
-        if !self.is_relevant || self.setting.is_some() || !self.is_upgraded() {
+        if !self.is_relevant || self.setting.is_some() || !self.is_legacy() {
             return None;
         }
         let last = self.last_warning.lock().map_or_else(String::new, |(caller, api, at)| {

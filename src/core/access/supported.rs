@@ -8,7 +8,7 @@ use super::milvus_3;
 use super::privilege::Privilege;
 use crate::state::access::AccessView;
 
-/// A cluster-level privilege that was introduced in patch releases.
+/// A cluster-level privilege that Milvus added in patch releases, so it is tracked separately from the major version.
 pub(super) const IMPORT_BINLOG: &str = "ImportBinlog";
 const CLUSTER_ADMIN: &str = "ClusterAdmin";
 

@@ -16,7 +16,6 @@ impl CleanupTask for GrantSweeper {
         "grant sweeper"
     }
 
-    /// Runs until no work is left.
     async fn clean(&self, leader: &Leader) -> Result<(), CallError> {
         while leader.view()?.access().totals()?.sweeps > 0 {
             leader.propose(Command::Access(AccessCommand::Sweep)).await?;
@@ -37,7 +36,7 @@ mod tests {
     use crate::state::access::{CreateRole, DropRole, Grant, GrantKey, ObjectType, ROOT};
     use crate::state::limits::GRANT_BATCH;
 
-    async fn access(proposer: &Proposer, command: AccessCommand) {
+    async fn propose(proposer: &Proposer, command: AccessCommand) {
         proposer.propose_internal(1, Command::Access(command)).await.unwrap();
     }
 
@@ -46,7 +45,7 @@ mod tests {
         let fixture = fixture(auth_enabled()).await;
         let proposer = fixture.proposer.clone();
         let role = || CreateRole { name: "r".into(), description: String::new(), max_roles: 10 };
-        access(&proposer, AccessCommand::CreateRole(role())).await;
+        propose(&proposer, AccessCommand::CreateRole(role())).await;
         let before = fixture.raft.view().unwrap().access().totals().unwrap().grants;
         for number in 0..3 * GRANT_BATCH {
             let key = GrantKey {
@@ -56,10 +55,10 @@ mod tests {
                 object: format!("c{number}"),
                 privilege: "PrivilegeLoad".into(),
             };
-            access(&proposer, AccessCommand::Grant(Grant { key, grantor: ROOT.into(), of_group: false })).await;
+            propose(&proposer, AccessCommand::Grant(Grant { key, grantor: ROOT.into(), of_group: false })).await;
         }
-        access(&proposer, AccessCommand::DropRole(DropRole { name: "r".into(), force: true })).await;
-        access(&proposer, AccessCommand::CreateRole(role())).await;
+        propose(&proposer, AccessCommand::DropRole(DropRole { name: "r".into(), force: true })).await;
+        propose(&proposer, AccessCommand::CreateRole(role())).await;
         let grants = |raft: &dyn RaftNode| {
             let view = raft.view().unwrap();
             let view = view.access();

@@ -116,7 +116,7 @@ impl RbacManager {
         self.security.authorization_enabled && self.security.super_users.iter().any(|name| name == principal)
     }
 
-    /// Returns the generation of the user's password if `old` matches it.
+    /// Returns the password's generation (version number) if `old` matches, so that apply detects a concurrent change.
     async fn verify_old_password<T>(
         &self,
         request: &CallContext<T>,

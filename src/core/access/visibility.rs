@@ -36,7 +36,6 @@ impl Visibility {
         }
     }
 
-    /// Removes hidden databases from a listing.
     pub fn filter_databases(&self, list: &mut ListDatabasesResponse) {
         let visible: Vec<bool> = list.db_names.iter().map(|name| self.is_database_visible(name)).collect();
         retain_visible(&mut list.db_names, &visible);
@@ -44,7 +43,6 @@ impl Visibility {
         retain_visible(&mut list.db_ids, &visible);
     }
 
-    /// Returns an error if the database is hidden.
     pub fn check_database(&self, name: &str) -> Result<(), Rejection> {
         match self.is_database_visible(name) {
             true => Ok(()),
@@ -55,7 +53,6 @@ impl Visibility {
         }
     }
 
-    /// Removes hidden collections from a listing.
     pub fn filter_collections(&self, database: &str, list: &mut ShowCollectionsResponse) {
         let visible: Vec<bool> =
             list.collection_names.iter().map(|name| self.is_collection_visible(database, name)).collect();
@@ -175,14 +172,14 @@ mod tests {
             visibility.filter_databases(&mut list);
             list
         };
-        let one = visibility(&[(ObjectType::Collection, "sales", "books", "PrivilegeLoad")]);
-        let visible = list(&one);
+        let sales_only = visibility(&[(ObjectType::Collection, "sales", "books", "PrivilegeLoad")]);
+        let visible = list(&sales_only);
         assert_eq!(
             (visible.db_names, visible.db_ids, visible.created_timestamp),
             (vec!["sales".into()], vec![2], vec![5])
         );
-        one.check_database("sales").unwrap();
-        let error = one.check_database("stock").unwrap_err();
+        sales_only.check_database("sales").unwrap();
+        let error = sales_only.check_database("stock").unwrap_err();
         assert_eq!(error.code(), 1401);
         assert!(error.reason().starts_with("not allowed to access database, db name: stock"), "{error}");
         assert_eq!(list(&visibility(&[(ObjectType::Global, "*", "*", "PrivilegeListDatabases")])).db_ids, [1, 2, 3]);
@@ -193,7 +190,7 @@ mod tests {
     #[test]
     fn any_privilege_on_a_collection_shows_it() {
         use ObjectType::*;
-        for (grant, shown) in [
+        for (grant, expected) in [
             ((Collection, "default", "books", "PrivilegeLoad"), true),
             ((Collection, "*", "*", "PrivilegeLoad"), true),
             ((Global, "default", "books", "PrivilegeGroupCollectionReadOnly"), true),
@@ -208,12 +205,12 @@ mod tests {
             ((Global, "default", "maps", "some_group"), false),
         ] {
             let visibility = visibility(&[grant]);
-            assert_eq!(visibility.is_collection_visible("default", "books"), shown, "{grant:?}");
+            assert_eq!(visibility.is_collection_visible("default", "books"), expected, "{grant:?}");
             let (collection_name, db_name) = ("books".to_owned(), "default".to_owned());
             let response = DescribeCollectionResponse { collection_name, db_name, ..Default::default() };
             assert_eq!(
-                visibility.check_collection(&response).map_err(|refused| refused.code()),
-                if shown { Ok(()) } else { Err(1401) }
+                visibility.check_collection(&response).map_err(|error| error.code()),
+                if expected { Ok(()) } else { Err(1401) }
             );
         }
     }

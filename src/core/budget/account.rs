@@ -85,7 +85,7 @@ impl MemoryAccount {
         self.waker.register(waker);
     }
 
-    /// Moves the connection and its charged bytes to `group`, unless it is already in a later group.
+    /// Moves the connection and its charged bytes to `group`. Moves only go forward: anonymous, authenticated, evicted.
     pub fn move_to(&self, group: CallerGroup) {
         let update = |state| {
             let (from, used) = unpack_state(state);
@@ -111,7 +111,7 @@ impl MemoryAccount {
         let shortfall = |free: isize| (used + bytes) / 2 - (free - bytes);
         match group {
             CallerGroup::Evicted => false,
-            // Older anonymous connections get evicted, or else they could lock out all new ones.
+            // Ignore other anonymous connections' usage: they get evicted, so that they cannot lock out new ones.
             _ if group.is_anonymous() => shortfall(budget.capacity(group) - used) <= 0,
             _ if shortfall(budget.free(group)) <= 0 => true,
             _ => {
@@ -164,7 +164,7 @@ pub struct WriteGuard {
 
 impl WriteGuard {
     /// Rejects the write if in-flight writes could exceed three quarters of the clients' capacity, as happens when a
-    /// proxy is slow. They would force the eviction of search connections, and then of their own.
+    /// proxy is slow. The backlog would otherwise evict search connections, and then the writers' own connections.
     pub fn admit(account: &Arc<MemoryAccount>, bytes_max: usize) -> Option<Self> {
         let budget = &account.budget;
         let reserved = if account.group() == CallerGroup::Clients { bytes_max.cast_signed() } else { 0 };

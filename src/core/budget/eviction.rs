@@ -1,4 +1,4 @@
-//! Evicts connections when a group exceeds its budget, starting with the largest connection of the largest IP address.
+//! Closes connections when a caller group exceeds its memory budget. The IP address that uses the most goes first.
 //!
 //! Rejecting new connections instead would let idle callers lock everybody out.
 
@@ -36,8 +36,8 @@ impl MemoryBudget {
         // not protect them, or they could lock out all new connections.
         let preferred: &[EvictionFilter] = if group.is_anonymous() { &[ANY] } else { &[IDLE, NOT_WRITING] };
         if group == CallerGroup::Milvus && is_over() {
-            self.evict_while(CallerGroup::Clients, preferred, || needs_headroom() && self.has_client_loan());
-            self.evict_while(CallerGroup::Clients, &[ANY], || is_over() && self.has_client_loan());
+            self.evict_while(CallerGroup::Clients, preferred, || needs_headroom() && self.clients_use_shared());
+            self.evict_while(CallerGroup::Clients, &[ANY], || is_over() && self.clients_use_shared());
         }
         if is_over() {
             self.evict_while(group, preferred, needs_headroom);
@@ -50,14 +50,14 @@ impl MemoryBudget {
         }
     }
 
-    /// Frees memory for `caller` from connections above their fair share: clients that borrowed what Milvus needs, idle
-    /// connections, or another address that uses most of the group's capacity. Never interrupts a write.
+    /// Frees memory for `caller` by evicting clients that hold shared capacity that Milvus needs, idle connections, or
+    /// connections of another address that uses most of the group's capacity. Never interrupts a write.
     pub(super) fn reclaim(&self, caller: &MemoryAccount, shortfall: isize) {
         let Some(mut last_failure) = self.evicting.try_lock() else { return };
         let group = caller.group();
         let target = self.free(group) + shortfall;
         if group == CallerGroup::Milvus && self.borrowed(CallerGroup::Clients) >= shortfall {
-            let is_needed = || self.free(group) < target && self.has_client_loan();
+            let is_needed = || self.free(group) < target && self.clients_use_shared();
             return self.evict_while(CallerGroup::Clients, &[IDLE, NOT_WRITING], is_needed);
         }
         if last_failure.is_some_and(|last_failure| last_failure.elapsed() < RECLAIM_COOLDOWN) {
@@ -81,7 +81,7 @@ impl MemoryBudget {
         }
     }
 
-    fn has_client_loan(&self) -> bool {
+    fn clients_use_shared(&self) -> bool {
         self.borrowed(CallerGroup::Clients) > 0
     }
 

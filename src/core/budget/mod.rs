@@ -35,7 +35,7 @@ const CONNECTIONS_MAX: u64 = 16_384;
 /// The reserved and the shared parts of the budget add up to this many shares.
 const SHARES: isize = 32;
 
-/// Callers that share a part of the budget. A connection only ever moves to a later group.
+/// Callers that share a part of the budget. A connection only ever moves to a variant further down this list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CallerGroup {
     /// Unauthenticated callers. Each listener has its own group, so a flood on one cannot starve another.
@@ -118,19 +118,19 @@ impl MemoryBudget {
 
     /// Anonymous callers and clients get at most three quarters of `open_files`, so the database can open its files.
     pub fn new(bytes: usize, open_files: u64) -> Arc<Self> {
-        let (part, anon_max) = (bytes.cast_signed() / SHARES, ANON_CONNECTIONS_MAX.min(open_files / 16));
+        let (share, anon_max) = (bytes.cast_signed() / SHARES, ANON_CONNECTIONS_MAX.min(open_files / 16));
         let pools = CallerGroup::ALL.map(|group| {
             let (reserved, connections_max) = match group {
-                CallerGroup::AnonClient | CallerGroup::AnonHttp => (3 * part, anon_max),
-                CallerGroup::AnonInternal | CallerGroup::AnonPeer => (part, anon_max),
-                CallerGroup::Clients => (4 * part, CONNECTIONS_MAX.min(open_files / 2)),
-                CallerGroup::Milvus => (8 * part, CONNECTIONS_MAX),
+                CallerGroup::AnonClient | CallerGroup::AnonHttp => (3 * share, anon_max),
+                CallerGroup::AnonInternal | CallerGroup::AnonPeer => (share, anon_max),
+                CallerGroup::Clients => (4 * share, CONNECTIONS_MAX.min(open_files / 2)),
+                CallerGroup::Milvus => (8 * share, CONNECTIONS_MAX),
                 CallerGroup::Peers | CallerGroup::Evicted => (isize::MAX / 4, u32::MAX.into()),
             };
             Pool { reserved, connections_max: connections_max as isize, ..Pool::default() }
         });
         let (write_reserve, accounts, evicting) = Default::default();
-        Arc::new(MemoryBudget { pools, shared: 12 * part, write_reserve, accounts, evicting })
+        Arc::new(MemoryBudget { pools, shared: 12 * share, write_reserve, accounts, evicting })
     }
 
     fn pool(&self, group: CallerGroup) -> &Pool {

@@ -86,10 +86,10 @@ fn changes_that_wait_for_a_slow_proxy_close_no_connection() {
 #[test]
 fn an_anonymous_write_does_not_block_new_connections() {
     let budget = budget();
-    let stranger = [caller(&budget, CallerGroup::AnonClient, 1, 3 * MIB - 1)];
-    let _change = WriteGuard::admit(&stranger[0].0, MIB).unwrap();
+    let anon = [caller(&budget, CallerGroup::AnonClient, 1, 3 * MIB - 1)];
+    let _change = WriteGuard::admit(&anon[0].0, MIB).unwrap();
     let newcomer = [caller(&budget, CallerGroup::AnonClient, 2, 50 << 10)];
-    assert_eq!((count_evicted(&stranger), count_evicted(&newcomer)), (1, 0));
+    assert_eq!((count_evicted(&anon), count_evicted(&newcomer)), (1, 0));
 }
 
 #[test]
@@ -120,11 +120,8 @@ fn the_oldest_anonymous_connections_are_evicted_per_listener() {
     let budget = MemoryBudget::new(32 * MIB, 64);
     let (known, peer) = (caller(&budget, CallerGroup::AnonClient, 1, 9), caller(&budget, CallerGroup::AnonPeer, 1, 9));
     known.0.move_to(CallerGroup::Clients);
-    let strangers: Vec<_> = (0..10).map(|_| caller(&budget, CallerGroup::AnonClient, 1, 9)).collect();
-    assert_eq!(
-        (count_evicted(&strangers[..6]), count_evicted(&strangers[6..]), count_evicted(&[known, peer])),
-        (6, 0, 0)
-    );
+    let anons: Vec<_> = (0..10).map(|_| caller(&budget, CallerGroup::AnonClient, 1, 9)).collect();
+    assert_eq!((count_evicted(&anons[..6]), count_evicted(&anons[6..]), count_evicted(&[known, peer])), (6, 0, 0));
 }
 
 proptest! {

@@ -53,7 +53,7 @@ pub(super) struct EndpointPicker {
 }
 
 impl EndpointPicker {
-    /// Returns the node to try now. The next call returns another node, unless [`EndpointPicker::prefer`] confirms this one.
+    /// Returns the node to try now. The next call moves on, unless [`Self::prefer`] selects this node again.
     pub(super) fn next_endpoint(&mut self) -> Result<String, Status> {
         if let Some(leader) = self.leader.take() {
             return Ok(leader);

@@ -43,10 +43,10 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(2);
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
 
-/// Why no timestamp was returned.
+/// Why a timestamp request or a worker session call failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// The oracle rejected the request, e.g. for a count of 0.
+    /// The request was rejected, e.g. for a timestamp count of 0.
     #[error("{0}")]
     Refused(String),
     #[error("no node answered in time")]
@@ -106,12 +106,12 @@ async fn run(mut dialer: Dialer, mut rx: mpsc::Receiver<Waiter>) {
         }
         match dialer.open().await {
             Ok((requests, responses)) => {
-                let mut session = Session { requests, responses, last_id: 0, in_flight: HashMap::new() };
-                if session.serve(&mut rx, &mut waiters).await {
+                let mut stream = TsoStream { requests, responses, last_id: 0, in_flight: HashMap::new() };
+                if stream.serve(&mut rx, &mut waiters).await {
                     backoff.reset();
                 }
                 // Resend unanswered requests. A lost response only leaves a gap in the timestamps.
-                waiters.extend(session.in_flight.into_values().flatten());
+                waiters.extend(stream.in_flight.into_values().flatten());
             }
             Err(error) => tracing::debug!(%error, "cannot open a stream of timestamps"),
         }
@@ -119,7 +119,7 @@ async fn run(mut dialer: Dialer, mut rx: mpsc::Receiver<Waiter>) {
     }
 }
 
-type Stream = (mpsc::Sender<AllocateRequest>, Streaming<AllocateResponse>);
+type StreamHalves = (mpsc::Sender<AllocateRequest>, Streaming<AllocateResponse>);
 
 struct Dialer {
     endpoints: Vec<String>,
@@ -129,7 +129,7 @@ struct Dialer {
 
 impl Dialer {
     /// Opens a stream to the leader, or through the next endpoint if the leader cannot be reached directly.
-    async fn open(&mut self) -> Result<Stream, tonic::Status> {
+    async fn open(&mut self) -> Result<StreamHalves, tonic::Status> {
         let no_endpoints = || tonic::Status::invalid_argument("no endpoints");
         let endpoint = self.endpoints.get(self.next % self.endpoints.len().max(1)).ok_or_else(no_endpoints)?.clone();
         self.next = self.next.wrapping_add(1);
@@ -144,7 +144,7 @@ impl Dialer {
         }
     }
 
-    async fn open_to(&self, endpoint: &str) -> Result<(Stream, Option<String>), tonic::Status> {
+    async fn open_to(&self, endpoint: &str) -> Result<(StreamHalves, Option<String>), tonic::Status> {
         let invalid = |error: tonic::transport::Error| tonic::Status::invalid_argument(error.to_string());
         let channel = self.peers.internal_channel(endpoint).map_err(invalid)?;
         let mut client = TimestampClient::new(self.peers.authenticated(channel));
@@ -157,7 +157,7 @@ impl Dialer {
     }
 }
 
-struct Session {
+struct TsoStream {
     requests: mpsc::Sender<AllocateRequest>,
     responses: Streaming<AllocateResponse>,
     last_id: u64,
@@ -165,7 +165,7 @@ struct Session {
     in_flight: HashMap<u64, Vec<Waiter>>,
 }
 
-impl Session {
+impl TsoStream {
     /// Drives the stream until it fails. Returns whether at least one response arrived.
     async fn serve(&mut self, rx: &mut mpsc::Receiver<Waiter>, waiters: &mut Vec<Waiter>) -> bool {
         let mut responded = false;

@@ -49,7 +49,7 @@ pub struct Registration {
     pub ttl_s: u32,
 }
 
-/// A confirmed registration.
+/// The ids and TTL of a registered worker's session. This is unrelated to Raft membership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Membership {
     pub server_id: i64,
@@ -113,7 +113,7 @@ impl WorkerSession {
         self.state.subscribe()
     }
 
-    /// Returns the latest death, unless it was returned before.
+    /// Returns the last session expiry, unless an earlier call has already returned it.
     pub fn take_death(&self) -> Option<Death> {
         self.death.lock().take()
     }
@@ -199,7 +199,6 @@ struct KeepAliveTask {
     death: Arc<Mutex<Option<Death>>>,
 }
 
-/// One stream of keep-alives.
 struct KeepAliveStream {
     endpoint: String,
     requests: mpsc::Sender<KeepAliveRequest>,

@@ -31,7 +31,7 @@ const SOURCE_HEADER: HeaderName = HeaderName::from_static("roost-source");
 /// gRPC's own deadline header.
 const TIMEOUT_HEADER: HeaderName = HeaderName::from_static("grpc-timeout");
 
-/// The request id, caller and deadline that the ingress stamps on a call.
+/// The stamp that the ingress, the middleware at a node's listeners, attaches to each call.
 #[derive(Clone, Debug)]
 pub struct Call {
     /// Set only for methods that write to the Raft log. Other calls cannot propose a command that needs a request id.
@@ -79,7 +79,7 @@ impl Call {
 
     /// Returns the time by which a handler must stop waiting, so that its reply arrives before the deadline.
     pub fn reply_deadline(&self) -> Instant {
-        self.deadline.checked_sub(limits::CHANGE_BARRIER_MARGIN).unwrap_or(self.deadline)
+        self.deadline.checked_sub(limits::REPLY_DEADLINE_MARGIN).unwrap_or(self.deadline)
     }
 
     /// Returns the stamp that the ingress attached. A call without one has bypassed every ingress.
@@ -144,7 +144,7 @@ pub fn principal(headers: &HeaderMap) -> String {
     headers.get("authorization").and_then(|value| value.to_str().ok()).and_then(decode).unwrap_or_default()
 }
 
-/// Assigns this node's request ids, and tracks which requests are still open.
+/// Assigns this node's request ids, by which the state machine deduplicates retries, and tracks the open requests.
 #[derive(Debug)]
 pub struct RequestTracker {
     node: u64,
@@ -166,7 +166,7 @@ pub struct OpenRequest {
 }
 
 impl RequestTracker {
-    /// `boot` must differ from that of every earlier start of this node.
+    /// `boot` is the boot id, which must differ for every start of this node.
     pub fn new(node: u64, boot: u64) -> Arc<Self> {
         Arc::new(RequestTracker { node, boot, open: Mutex::default() })
     }
@@ -183,7 +183,8 @@ impl RequestTracker {
 }
 
 impl OpenRequest {
-    /// Returns whether this request is so old that it must end, or newer requests would overflow the request window.
+    /// Returns whether this request must be abandoned. The state machine stores a node's replies from its oldest open
+    /// request on, and rejects new requests once it holds `REQUEST_WINDOW` of them.
     pub fn is_blocking_window(&self) -> bool {
         self.tracker.open.lock().last.saturating_sub(self.id.sequence) > REQUEST_WINDOW / 4
     }
@@ -209,9 +210,12 @@ mod tests {
         };
         let mut headers = HeaderMap::new();
         call.write_headers(&mut headers);
-        let back = Call::from_headers(&headers).unwrap();
-        assert_eq!((back.request, &back.principal, &back.source), (call.request, &call.principal, &call.source));
-        let drift = back.deadline.max(call.deadline) - back.deadline.min(call.deadline);
+        let decoded = Call::from_headers(&headers).unwrap();
+        assert_eq!(
+            (decoded.request, &decoded.principal, &decoded.source),
+            (call.request, &call.principal, &call.source)
+        );
+        let drift = decoded.deadline.max(call.deadline) - decoded.deadline.min(call.deadline);
         assert!(drift < Duration::from_millis(100));
         headers.insert("dbname", HeaderValue::from_static("kept"));
         strip_reserved(&mut headers);

@@ -23,7 +23,7 @@ pub enum CallError {
 }
 
 impl CallError {
-    /// Reports a change that is committed but not yet usable. `step` must change whenever the remaining work advances.
+    /// Reports a committed change that has yet to reach Milvus' nodes. `step` must change whenever there is progress.
     pub fn unfinished(detail: impl Into<String>, step: i64) -> Self {
         CallError::Committed(Rejection::Unfinished { detail: detail.into(), step })
     }

@@ -22,7 +22,7 @@ pub enum BarrierScope {
         id: Option<i64>,
     },
     ProxyCaches,
-    /// Only the control channel. Index and load requests have their own ways of waiting for nodes.
+    /// Only the WAL's control channel. Index and load requests wait for worker nodes separately.
     ControlChannel,
 }
 

@@ -26,7 +26,6 @@ const OLD_DIR: &str = "restore.old";
 const DATA_ENTRIES: [&str; 4] = ["db", "snapshots", "synced.mark", FENCE_FILE];
 const STICKY_BIT: u32 = 0o1000;
 
-/// The result of [`replace`].
 #[derive(Debug)]
 pub struct ReplaceOutcome<T> {
     pub output: T,
@@ -108,7 +107,6 @@ fn chown_recursive(path: &Path, owner: &fs::Metadata) -> io::Result<()> {
     std::os::unix::fs::lchown(path, Some(owner.uid()), Some(owner.gid()))
 }
 
-/// Returns the free bytes of the directory's file system.
 pub fn free_bytes(dir: &Path) -> io::Result<u64> {
     let stat = rustix::fs::statvfs(dir)?;
     Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
@@ -264,13 +262,13 @@ mod tests {
             let dir = home.path();
             write(dir, "old").unwrap();
             write(&dir.join(COMPLETE_DIR), "new").unwrap();
-            let is_cut_off = (0..steps).all(|_| replace_step(dir, &mut None).unwrap());
+            let interrupted = (0..steps).all(|_| replace_step(dir, &mut None).unwrap());
             assert!(has_data(dir));
             drop(claim(dir).unwrap());
             let names = sorted_names(dir);
             assert!(names.len() == 3 && names[1].starts_with("replaced-"), "{steps}: {names:?}");
             assert_eq!([read(dir), read(&dir.join(&names[1]))], [["new"; 2], ["old"; 2]], "{steps}");
-            if !is_cut_off {
+            if !interrupted {
                 assert!(steps > 5);
                 return;
             }

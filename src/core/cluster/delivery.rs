@@ -1,4 +1,4 @@
-//! Waits until broadcasts have been appended to the WAL. It watches the replicated state, so it works on any node.
+//! Waits until DDL broadcasts have been appended to the WAL. The wait reads replicated state, so it works on any node.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -59,7 +59,7 @@ pub async fn wait_for_wal(
     }
 }
 
-/// Returns the ids still to wait for. A broadcast without a row was cancelled, and a later one may carry its change.
+/// Returns the ids still to wait for. A deleted broadcast was cancelled, and any pending one may carry its change.
 fn remaining(view: &View<'_>, awaited: &BTreeSet<i64>, pending: BTreeSet<i64>) -> io::Result<BTreeSet<i64>> {
     for id in awaited.difference(&pending) {
         if view.broadcasts().task(*id)?.is_none() {

@@ -14,7 +14,6 @@ const FINGERPRINT_CONTEXT: &str = "roost 2026 secret fingerprint v1";
 
 type ReadResult = Result<Vec<config::Secret>, String>;
 
-/// The secrets of one node.
 pub struct Keyring {
     /// The cluster's secret on the peer and internal listeners.
     pub cluster: SharedSecret,
@@ -115,7 +114,7 @@ impl SecretSource {
 
     fn install(&self, secrets: &[config::Secret]) {
         let texts: Vec<&str> = secrets.iter().map(config::Secret::expose).collect();
-        self.targets.iter().for_each(|holder| holder.replace(&texts));
+        self.targets.iter().for_each(|target| target.replace(&texts));
         let fingerprints: Vec<String> = texts.into_iter().map(fingerprint).collect();
         tracing::info!(key = %self.key, fingerprints = %fingerprints.join(","), "secrets are in force");
     }
@@ -137,8 +136,8 @@ mod tests {
 
     #[test]
     fn only_a_file_that_is_whole_and_valid_replaces_the_secrets() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("secret");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("secret");
         std::fs::write(&path, OLD).unwrap();
         let mut config = Config::default();
         config.cluster.secret_file = Some(path.clone());

@@ -18,7 +18,6 @@ pub struct WorkerLoads {
     capacities: Mutex<HashMap<i64, store::WorkerCapacity>>,
 }
 
-/// A worker's report and its age.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct ReportedLoad {
     pub load: LoadReport,
@@ -112,27 +111,27 @@ mod tests {
         let loads = WorkerLoads::default();
         let used =
             |cpu_millis, memory_bytes| Resources { cpu_millis, memory_bytes, disk_bytes: 9, ..Default::default() };
-        let said = |loads: &WorkerLoads, report| {
+        let load_after = |loads: &WorkerLoads, report| {
             loads.record(1, report);
             loads.load(&worker(1))
         };
         assert_eq!(loads.load(&worker(1)), None);
-        assert_eq!(said(&loads, LoadReport { used: Some(used(1000, 500)), load: None }), Some(0.5));
-        assert_eq!(said(&loads, LoadReport { used: Some(used(9000, 500)), load: None }), Some(1.0));
-        assert_eq!(said(&loads, LoadReport { used: Some(used(1000, 500)), load: Some(0.25) }), Some(0.25));
-        for (strange, shown) in [(7.0, Some(1.0)), (-1.0, Some(0.0)), (f64::NAN, None), (f64::INFINITY, None)] {
-            assert_eq!(said(&loads, LoadReport { used: None, load: Some(strange) }), shown, "{strange}");
+        assert_eq!(load_after(&loads, LoadReport { used: Some(used(1000, 500)), load: None }), Some(0.5));
+        assert_eq!(load_after(&loads, LoadReport { used: Some(used(9000, 500)), load: None }), Some(1.0));
+        assert_eq!(load_after(&loads, LoadReport { used: Some(used(1000, 500)), load: Some(0.25) }), Some(0.25));
+        for (strange, expected) in [(7.0, Some(1.0)), (-1.0, Some(0.0)), (f64::NAN, None), (f64::INFINITY, None)] {
+            assert_eq!(load_after(&loads, LoadReport { used: None, load: Some(strange) }), expected, "{strange}");
         }
         loads.record(1, LoadReport { used: Some(used(1, 1)), load: None });
         assert_eq!(loads.load(&store::Worker { id: 1, ..Default::default() }), None, "of nobody knows how much");
         loads.remove(1);
         assert_eq!(loads.last_report(1), None);
-        let silent = store::Worker { id: 1, ..Default::default() };
+        let polled = store::Worker { id: 1, ..Default::default() };
         let capacity = store::WorkerCapacity { cpu_millis: 2000, memory_bytes: 1000, ..Default::default() };
         loads.record_measured(1, capacity, used(500, 750));
-        assert_eq!(loads.load(&silent), Some(0.75), "it did not say what it has, but was asked");
+        assert_eq!(loads.load(&polled), Some(0.75), "it did not say what it has, but was asked");
         loads.remove(1);
-        assert_eq!((loads.load(&silent), loads.capacity(&silent)), (None, None));
+        assert_eq!((loads.load(&polled), loads.capacity(&polled)), (None, None));
     }
 
     #[test]

@@ -7,7 +7,6 @@ use crate::limits;
 use crate::pb::store;
 use crate::state::{DEFAULT_DATABASE, View};
 
-/// Returns the database, or an error if it does not exist.
 pub fn require_database(view: &View<'_>, database: &str) -> Result<store::Database, CallError> {
     match view.database(database)? {
         Some(db) => Ok(db),

@@ -71,8 +71,8 @@ impl Metastore {
         &self.proposer
     }
 
-    /// Proposes a command, and waits until the change is usable. Must run on the leader. `extract` matches the expected
-    /// reply variant; any other reply is an internal error.
+    /// Proposes a command, and waits until it is applied and has reached the WAL and proxies that depend on it. Must
+    /// run on the leader. `extract` matches the expected reply variant; any other reply is an internal error.
     pub async fn propose<T>(
         &self,
         call: &Call,
@@ -87,7 +87,7 @@ impl Metastore {
         extract_reply(reply, extract)
     }
 
-    /// Like [`Metastore::propose`], for a multi-step change. Call [`Metastore::wait_until_usable`] after the last step.
+    /// Like [`Self::propose`], but returns once applied. Call [`Self::wait_until_usable`] after a change's last step.
     pub async fn commit<T>(
         &self,
         call: &Call,
@@ -106,7 +106,7 @@ impl Metastore {
     }
 
     /// Rejects a call based on the current state, without proposing. Must run on the leader. If an earlier attempt of
-    /// the same call was already applied, returns its stored reply instead.
+    /// the same call was already applied, returns the reply that the state machine stored for retries instead.
     pub async fn reject<T>(
         &self,
         call: &Call,
@@ -124,6 +124,7 @@ impl Metastore {
     /// Executes a command, and retries for a while if some members do not support it yet. That is the case shortly
     /// after a cluster is created, and while it is upgraded.
     async fn execute(&self, call: &Call, command: Command) -> Result<Reply, CallError> {
+        // The apply version is the cluster-wide feature version. Every member supports the first one.
         const BASE_APPLY_VERSION: u32 = 1;
         if command.min_apply_version() == BASE_APPLY_VERSION {
             return self.proposer.propose(call, command).await;

@@ -53,14 +53,13 @@ pub struct MethodSpec {
     pub blocking: bool,
     pub finite_stream: bool,
     pub allow_detached: bool,
-    pub for_milvus: bool,
+    pub allow_milvus_nodes: bool,
     /// The minimum operator role. It defaults to the highest, so that no method is exposed by mistake.
     pub role: Role,
     pub rate: Option<RateType>,
 }
 
 impl MethodSpec {
-    /// A method with [`MethodRoute::Local`].
     pub const fn local(name: &'static str) -> MethodSpec {
         MethodSpec::new(name, MethodRoute::Local)
     }
@@ -70,12 +69,10 @@ impl MethodSpec {
         MethodSpec::new(name, MethodRoute::Leader)
     }
 
-    /// A method with [`MethodRoute::Write`].
     pub const fn write(name: &'static str) -> MethodSpec {
         MethodSpec::new(name, MethodRoute::Write)
     }
 
-    /// A method with [`MethodRoute::Once`].
     pub const fn once(name: &'static str) -> MethodSpec {
         MethodSpec::new(name, MethodRoute::Once)
     }
@@ -92,7 +89,7 @@ impl MethodSpec {
             blocking: false,
             finite_stream: false,
             allow_detached: false,
-            for_milvus: false,
+            allow_milvus_nodes: false,
             role: Role::Admin,
             rate: None,
         }
@@ -133,14 +130,14 @@ impl MethodSpec {
         MethodSpec { finite_stream: true, allow_detached: true, ..self }
     }
 
-    /// Keeps a stream open on a node that has stopped following the Raft log, as it never presents state as current.
+    /// Keeps a stream open after this node was removed or paused for low disk space. It must not need current state.
     pub const fn allow_detached(self) -> MethodSpec {
         MethodSpec { allow_detached: true, ..self }
     }
 
-    /// Lets callers with `milvus.password` use this etcd method. All other methods need the cluster's secret.
-    pub const fn for_milvus(self) -> MethodSpec {
-        MethodSpec { for_milvus: true, ..self }
+    /// Lets Milvus' nodes, which send `milvus.password`, call this etcd method. Other methods need the cluster secret.
+    pub const fn allow_milvus_nodes(self) -> MethodSpec {
+        MethodSpec { allow_milvus_nodes: true, ..self }
     }
 
     /// Allows the viewer role, and thus every operator. The method must not return hashes or secrets.

@@ -65,8 +65,8 @@ impl Proposer {
         }
     }
 
-    /// Returns the term that this node leads, once its clock is verified for that term. Replicated time never goes
-    /// back, so an unverified clock must not stamp any entry. The stamp is valid for that term only.
+    /// Returns the term that this node leads, once its wall clock has been checked for a forward jump in that term.
+    /// Each entry's time advances the replicated clock, so no entry may be proposed earlier, or under another term.
     async fn verified_term(&self) -> Result<u64, RaftNodeError> {
         let mut leadership = self.raft.leadership();
         let status = *leadership.borrow_and_update();
@@ -79,7 +79,7 @@ impl Proposer {
         tokio::select! {
             () = self.clock.wait_verified(status.term) => Ok(status.term),
             _ = leadership.changed() => Err(RaftNodeError::NotLeader),
-            () = tokio::time::sleep(limits::CLOCK_SETTLE_TIMEOUT) => Err(RaftNodeError::NotLeader),
+            () = tokio::time::sleep(limits::CLOCK_VERIFY_TIMEOUT) => Err(RaftNodeError::NotLeader),
         }
     }
 
@@ -147,7 +147,6 @@ fn build_proposal(entry: &Entry, urgent: bool, term: Option<u64>) -> Result<Prop
     Ok(Proposal { command, min_apply_version: entry.command.min_apply_version(), urgent, term })
 }
 
-/// Decodes the state machine's reply to a call.
 pub fn decode_reply(reply: &[u8]) -> Result<Reply, CallError> {
     into_result(decode(reply)?)
 }

@@ -71,14 +71,14 @@ pub(super) fn rewrite_state(txn: &mut Txn<'_>) -> io::Result<()> {
 fn skip_ids(txn: &mut Txn<'_>) -> io::Result<()> {
     let next = View::new(txn).next_id()?.checked_add(RESTORE_MARGIN);
     let next = next.ok_or_else(|| io::Error::other("the id space is used up"))?;
-    // Older backups get no time, because every Roost version must restore them to exactly the same state.
+    // Below this cluster-wide feature version, omit the time: every release must restore a backup to the same state.
     let backup_ms =
         if roost_raft::system::apply_version(txn)? >= BACKUP_TIME_SINCE { View::new(txn).clock_ms()? } else { 0 };
     ID_COUNTER.put(txn, &(), &IdCounter { next, backup_ms });
     Ok(())
 }
 
-/// Deletes the request sessions and their stored replies, and resets the session sweep state in the clock row.
+/// Deletes the per-node sessions and replies that deduplicate retries, and resets their cleanup cursor in `CLOCK`.
 fn end_sessions(txn: &mut Txn<'_>) -> io::Result<()> {
     SESSIONS.clear(txn)?;
     clear_replies(txn)?;
@@ -138,14 +138,14 @@ mod tests {
             apply(&mut tables, 1 + index as u64, boot, sequence);
         }
         let mut world = World { tables, ..World::default() };
-        let options = RequestId { node: 2, ..RequestId::default() };
-        world.run_at(5000, Some(options), create_database("rejected!"));
+        let request = RequestId { node: 2, ..RequestId::default() };
+        world.run_at(5000, Some(request), create_database("rejected!"));
         world.tables
     }
 
     fn apply(tables: &mut MemTables, index: u64, boot: u64, sequence: u64) -> Reply {
-        let options = Some(RequestId { node: 1, boot, sequence, acked_below: sequence });
-        run(tables, index, options, Command::AllocId(AllocId { count: 1 }))
+        let request = Some(RequestId { node: 1, boot, sequence, acked_below: sequence });
+        run(tables, index, request, Command::AllocId(AllocId { count: 1 }))
     }
 
     fn execute(tables: &mut MemTables, index: u64, command: Command) -> Reply {
@@ -224,23 +224,23 @@ mod tests {
         rewrite_state(&mut txn).unwrap();
         let rows = txn.into_rows();
         tables.commit(rows);
-        let moved = 2 + REVISION_MARGIN;
+        let revision = 2 + REVISION_MARGIN;
         let now = keyspace::revisions(&tables).unwrap();
-        assert_eq!((now.current, now.compacted), (moved, moved));
+        assert_eq!((now.current, now.compacted), (revision, revision));
         // The old cluster may have continued for a while after the backup.
         let seen = keyspace::changes(&tables, b"k", b"", 1000, false, 1 << 20, &mut |_, _| panic!("a change"));
         assert!(matches!(seen, Err(MvccError::Rejected(KeyspaceError::Compacted))), "{seen:?}");
         assert_eq!(keyspace::lease_keys(&tables, 7, None, 9).unwrap(), [b"k"]);
         let read = keyspace::range(&tables, &RangeRequest { key: b"k".to_vec(), ..Default::default() }).unwrap();
-        assert_eq!((read.kvs[0].mod_revision, read.header.unwrap().revision), (2, moved));
+        assert_eq!((read.kvs[0].mod_revision, read.header.unwrap().revision), (2, revision));
         execute(&mut tables, 3, Command::Keyspace(KeyspaceCommand::ReclaimHistory));
         put(4, &mut tables);
-        assert_eq!(keyspace::revisions(&tables).unwrap().current, moved + 1);
+        assert_eq!(keyspace::revisions(&tables).unwrap().current, revision + 1);
         let mut seen = Vec::new();
-        let next = keyspace::changes(&tables, b"k", b"", moved, true, 1 << 20, &mut |at, events| {
+        let next = keyspace::changes(&tables, b"k", b"", revision, true, 1 << 20, &mut |at, events| {
             seen.push((at, events.len(), events[0].prev_kv.is_some()));
         });
-        assert_eq!((next.unwrap(), seen), (moved + 2, vec![(moved + 1, 1, true)]));
+        assert_eq!((next.unwrap(), seen), (revision + 2, vec![(revision + 1, 1, true)]));
     }
 
     #[test]

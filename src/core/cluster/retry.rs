@@ -14,14 +14,13 @@ pub const HINT_KEY: &str = "roost-retry";
 const NOT_DONE: &str = "not-done";
 const UNKNOWN: &str = "unknown";
 const REJECTED: &str = "refused";
-/// The prefix of a hint that ends with the step number of the unfinished change.
+/// Prefix of the hint for a committed change that has yet to reach Milvus' nodes. A progress counter follows.
 const UNFINISHED: &str = "unfinished ";
 
 /// Whether a failed attempt may have taken effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AttemptOutcome {
     NotExecuted,
-    /// Possibly executed.
     Unknown,
 }
 

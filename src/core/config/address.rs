@@ -10,12 +10,11 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 const HOST_LENGTH_MAX: usize = 253;
 const SCHEMES: [&str; 4] = ["http", "https", "tcp", "grpc"];
 
-/// A `host:port` to connect to. Names are resolved for each connection, because they may change.
+/// A `host:port` to connect to. A host name is resolved for each connection, because its IP address may change.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct HostPort(String);
 
 impl HostPort {
-    /// `127.0.0.1:port`.
     pub fn loopback(port: u16) -> Self {
         SocketAddr::from((Ipv4Addr::LOCALHOST, port)).into()
     }

@@ -15,7 +15,7 @@ const STORE_URL: &str = "store";
 /// Relative to the root path, which is unique to the cluster. No GC (Roost, Milvus, Woodpecker) touches this prefix.
 const BACKUP_PREFIX: &str = "roost_backups";
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
-/// The other half of the backup records is reserved for the backups that a restored cluster inherits.
+/// The state machine records at most `MAX_BACKUPS`; half are reserved for backups that a restored cluster inherits.
 const KEEP_MAX: u32 = MAX_BACKUPS / 2;
 const URL_BYTES_MAX: usize = 1024;
 /// An arbitrary start time, used to check that a cron expression fires at all.
@@ -199,15 +199,15 @@ mod tests {
     #[test]
     fn a_url_names_a_folder_or_a_bucket_of_the_configured_store() {
         let storage = ObjectStoreConfig { region: "here".into(), ..ObjectStoreConfig::default() };
-        let of = |url| settings(url, "", 1).location(&storage).unwrap();
-        assert_eq!(of(""), None);
-        assert_eq!([of("/b"), of("file:///b")], [0, 1].map(|_| Some(BackupLocation::Dir("/b".into()))));
+        let locate = |url| settings(url, "", 1).location(&storage).unwrap();
+        assert_eq!(locate(""), None);
+        assert_eq!([locate("/b"), locate("file:///b")], [0, 1].map(|_| Some(BackupLocation::Dir("/b".into()))));
         let expected = ObjectStoreConfig { bucket: "safe".into(), root_path: "a/b".into(), ..storage.clone() };
-        assert_eq!(of("s3://safe/a/b/"), Some(BackupLocation::Bucket(Box::new(expected))));
+        assert_eq!(locate("s3://safe/a/b/"), Some(BackupLocation::Bucket(Box::new(expected))));
     }
 
     #[test]
-    fn the_own_store_follows_its_provider_and_root_path() {
+    fn store_url_expands_to_the_configured_provider_and_root_path() {
         for (kind, provider, root, url) in [
             (StorageKind::Remote, "aws", "a/b", "s3://a-bucket/a/b/roost_backups"),
             (StorageKind::Remote, "azure", "", "az://a-bucket/roost_backups"),
@@ -220,9 +220,9 @@ mod tests {
                 root_path: root.into(),
                 ..Default::default()
             };
-            let own = settings("store", "", 1);
-            assert_eq!(own.full_url(&storage).unwrap(), url);
-            assert_eq!(own.location(&storage), settings(url, "", 1).location(&storage));
+            let backup = settings("store", "", 1);
+            assert_eq!(backup.full_url(&storage).unwrap(), url);
+            assert_eq!(backup.location(&storage), settings(url, "", 1).location(&storage));
         }
     }
 

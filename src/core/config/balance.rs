@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 /// Tuning parameters of a pchannel balance policy.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Settings {
-    /// Assigned channels are moved only if this lowers the cost by more than the tolerance.
+    /// Assigned channels move only if this lowers the imbalance cost (see [`Weights`]) by more than the tolerance.
     pub tolerance: f64,
     /// Maximum number of channels that one plan moves for balance. Unassigned channels and channels of draining nodes
     /// are not counted.
@@ -44,8 +44,8 @@ pub struct Weights {
     /// Weight of the fraction of channels on nodes without the preferred labels. A node with some of the labels counts
     /// in proportion to the missing ones.
     pub labels: f64,
-    /// Weight of the fraction of channels away from their previous nodes. A channel costs nothing on its last node,
-    /// half on the one before, and so on. If none of its previous nodes is left, it costs nothing anywhere.
+    /// Weight of the penalty for placing channels away from their former owners: none on the most recent owner, half on
+    /// the owner before that, and so on. A channel whose former owners are all gone has no penalty.
     pub former: f64,
 }
 
@@ -60,7 +60,6 @@ impl Weights {
     pub const OF_PCHANNELS: Weights =
         Weights { pchannels: 1.0, vchannels: 0.0, affinity: 0.0, load: 0.0, capacity: 0.0, labels: 0.0, former: 0.0 };
 
-    /// All weights by name.
     pub fn named(&self) -> [(&'static str, f64); 7] {
         let Weights { pchannels, vchannels, affinity, load, capacity, labels, former } = *self;
         [

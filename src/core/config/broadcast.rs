@@ -12,10 +12,10 @@ const SWEEP_INTERVAL_MS: (u64, u64) = (100, 3_600_000);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct BroadcastConfig {
-    /// Delivery attempts before a caller-submitted broadcast is abandoned; 0 for no limit. Catalog broadcasts and
-    /// broadcasts that have already begun are never abandoned.
+    /// Retries before a broadcast that was submitted by RPC is abandoned; 0 for no limit. A broadcast is never
+    /// abandoned if it announces a catalog change or may already have been appended to a WAL.
     pub max_retries: u32,
-    /// Time until a caller-submitted broadcast is abandoned; 0 for no limit.
+    /// Time until a failing broadcast is abandoned, with the same exceptions; 0 for no limit.
     pub timeout_ms: u64,
     /// Number of finished broadcasts that are kept to detect late duplicates.
     pub tombstone_max_count: u64,

@@ -71,7 +71,7 @@ mod tests {
 
     #[test]
     fn nodes_and_roost_get_the_same_clean_root_path() {
-        for (given, clean) in [
+        for (input, clean) in [
             ("/tenant/milvus", "tenant/milvus"),
             ("./files", "files"),
             ("a//b/../c/", "a/c"),
@@ -79,9 +79,9 @@ mod tests {
             (".", ""),
             ("", ""),
         ] {
-            let storage = storage(&[("ROOT_PATH", given)]).unwrap();
-            assert_eq!(storage.root(), clean, "{given}");
-            assert_eq!(storage.to_proto().root_path, clean, "{given}");
+            let storage = storage(&[("ROOT_PATH", input)]).unwrap();
+            assert_eq!(storage.root(), clean, "{input}");
+            assert_eq!(storage.to_proto().root_path, clean, "{input}");
         }
         assert!(storage(&[("ROOT_PATH", "a/../../b")]).unwrap_err().contains("object_storage.root_path"));
         assert_eq!(storage(&[("KIND", "local"), ("ROOT_PATH", "/data/")]).unwrap().root(), "/data");
@@ -104,9 +104,9 @@ mod tests {
     }
 
     #[test]
-    fn identities_that_roost_cannot_use_are_refused() {
-        let named = ["aliyun", "tencent", "huawei"].map(|name| ("CLOUD_PROVIDER", name));
-        for setting in named.into_iter().chain([("ADDRESS", "oss.aliyuncs.com:443")]) {
+    fn iam_is_rejected_for_unsupported_providers() {
+        let providers = ["aliyun", "tencent", "huawei"].map(|name| ("CLOUD_PROVIDER", name));
+        for setting in providers.into_iter().chain([("ADDRESS", "oss.aliyuncs.com:443")]) {
             assert!(storage(&[setting, ("IAM", "true")]).unwrap_err().contains("object_storage.iam"), "{setting:?}");
             storage(&[setting]).unwrap();
         }

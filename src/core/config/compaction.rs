@@ -16,13 +16,13 @@ const SEGMENT_BYTES_RANGE: RangeInclusive<u64> = 1 << 20..=1 << 40;
 pub struct CompactionConfig {
     /// If false, nothing is compacted, not even manually. Segments are still sorted.
     pub enabled: bool,
-    /// Enables automatic compaction. A collection property overrides this for merges.
+    /// Enables automatic compaction. A collection property overrides this for merges (Milvus' mix compactions).
     pub automatic: bool,
     /// Merges only segments whose indexes are built.
     pub only_indexed: bool,
     /// Interval between scans of all collections for compaction candidates.
     pub interval_ms: u64,
-    /// The size of a full segment.
+    /// The target segment size, called the "full size" below.
     pub segment_bytes: u64,
     /// The size of a full segment if all vector fields have a disk-based index.
     pub disk_segment_bytes: u64,
@@ -181,7 +181,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn faults_name_their_keys() {
+    fn errors_name_their_keys() {
         assert_eq!(CompactionConfig::default().validate(), []);
         let wrong = CompactionConfig { level0_interval_ms: 0, rewrite_ratio: f64::NAN, ..CompactionConfig::default() };
         let keys: Vec<&str> = wrong.validate().into_iter().map(|(key, _)| key).collect();

@@ -7,7 +7,7 @@ use super::{Config, SettingScope};
 
 const KDF_CONTEXT: &str = "roost 2026 fingerprint of a store's key v1";
 
-/// Node-local settings that must nevertheless be equal on all nodes.
+/// Settings that each node configures locally, but that must be equal on all nodes.
 const MUST_MATCH_KEYS: [&str; 6] = [
     "etcd.root_path",
     "object_storage.bucket",
@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_hash_ignores_what_is_a_nodes_own() {
+    fn hash_ignores_node_local_settings() {
         let default = Config::default();
         assert_eq!(MUST_MATCH_KEYS.map(|key| default.settings().contains_key(key)), [true; MUST_MATCH_KEYS.len()]);
         let differs = |change: fn(&mut Config)| {

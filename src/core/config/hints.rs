@@ -6,7 +6,7 @@ use super::schema;
 use super::tree::{Yaml, join_key};
 use super::variables::variable_name;
 
-/// Returns the part of an unknown key that is safe to print. YAML reads `key:value` without a space as one key.
+/// Returns the printable prefix of an unknown key. YAML reads `key:value` as one key, and the value may be a secret.
 pub(super) fn printable_name(key: &str) -> &str {
     let is_plain = |ch: char| ch.is_alphanumeric() || "._-<".contains(ch);
     key.split(|ch| !is_plain(ch)).next().unwrap_or_default()

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::compaction::check_ratio;
 
-/// The keys below `knowhere` in the shipped milvus.yaml.
+/// Defaults for Knowhere, Milvus' vector index engine, copied from the `knowhere` section of the stock milvus.yaml.
 const ENGINE_PARAMS: [(&str, &str); 9] = [
     ("AISAQ.build.max_degree", "56"),
     ("AISAQ.build.pq_code_budget_gb_ratio", "0.125"),
@@ -40,7 +40,7 @@ pub struct IndexConfig {
     pub auto_scalar: ScalarIndexTypes,
     /// scalarAutoIndex.params.bitmapCardinalityLimit.
     pub bitmap_cardinality_limit: u32,
-    /// Whether the nodes run Milvus' GPU build. They do not report it.
+    /// Whether the Milvus nodes run the GPU build. This must be configured because they do not report it.
     pub gpu: bool,
     /// Whether the nodes run a Milvus 3.0 build with Intel's Scalable Vector Search. They do not report it either.
     pub svs: bool,
@@ -51,7 +51,7 @@ pub struct IndexConfig {
     /// The index types that a HYBRID index uses up to the cardinality limit (low) and above it (high).
     pub hybrid_low_type: String,
     pub hybrid_high_type: String,
-    /// A segment with fewer values than this is not indexed.
+    /// Segments below this size are not indexed (indexCoord.segment.minSegmentNumRowsToEnableIndex).
     pub min_segment_rows: u32,
     /// Passes the partition key to builds of graph-based vector indexes.
     pub materialized_view: bool,
@@ -222,9 +222,9 @@ mod tests {
     #[test]
     fn parameters_are_a_mapping_or_milvus_text() {
         let read = |yaml: &str| serde_yaml_ng::from_str::<IndexConfig>(yaml).map(|index| index.auto_float);
-        let wanted = BuildParams::new("HNSW", "L2", &[("M", "8")]);
-        assert_eq!(read("auto_float: {index_type: HNSW, metric_type: L2, M: 8}").unwrap(), wanted);
-        assert_eq!(read(r#"auto_float: '{"index_type": "HNSW", "metric_type": "L2", "M": 8}'"#).unwrap(), wanted);
+        let expected = BuildParams::new("HNSW", "L2", &[("M", "8")]);
+        assert_eq!(read("auto_float: {index_type: HNSW, metric_type: L2, M: 8}").unwrap(), expected);
+        assert_eq!(read(r#"auto_float: '{"index_type": "HNSW", "metric_type": "L2", "M": 8}'"#).unwrap(), expected);
         for wrong in ["auto_float: HNSW", "auto_float: [1]", "auto_float: {M: [1]}"] {
             assert!(read(wrong).is_err(), "{wrong}");
         }

@@ -1,4 +1,4 @@
-//! Support for `cluster.join`: determines the node's name, finds its own entry in the list, and validates the settings.
+//! Finds this node in `cluster.join`, the peer list through which nodes form or join a cluster, and validates the list.
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
@@ -175,7 +175,7 @@ mod tests {
 
     #[test]
     fn mistakes_are_named() {
-        for (variables, complaint) in [
+        for (variables, expected) in [
             ("CLUSTER_JOIN=[]", "cluster.join"),
             ("CLUSTER_JOIN=a,A:23125", "listed twice"),
             ("CLUSTER_JOIN=0.0.0.0", "cannot be connected to"),
@@ -186,7 +186,7 @@ mod tests {
             ("CLUSTER_JOIN=a CLUSTER_REPLACE_AFTER_MS=60", "at least twice"),
         ] {
             let error = load(variables).unwrap_err();
-            assert!(error.contains(complaint), "{variables}: {error}");
+            assert!(error.contains(expected), "{variables}: {error}");
         }
     }
 }

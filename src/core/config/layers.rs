@@ -12,8 +12,8 @@ use super::text::{find_paste_error, read_text};
 use super::tree::{Field, Yaml, join_key};
 use super::{Config, ConfigError, ConfigProblem, RawSetting, RoostdArgs, ValueOrigin, hints, lint};
 
-/// Keys for which an empty string does not mean "use the default". It is either a real value or an error, because a
-/// forgotten variable must not select another data location or a well-known password.
+/// Keys for which an empty string does not mean "use the default". The string is used or rejected, because an
+/// environment variable left empty by mistake must not select another data location or a well-known password.
 const EMPTY_IS_EXPLICIT: [&str; 11] = [
     "node.data_dir",
     "cluster.secret",
@@ -37,7 +37,7 @@ pub(super) struct Layers {
 
 #[derive(Clone, Debug)]
 pub(super) struct Entry {
-    /// Null stands for the default.
+    /// `Yaml::Null` resets the setting to its default.
     pub(super) node: Yaml,
     pub(super) location: Location,
 }

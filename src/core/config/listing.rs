@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::Config;
 use super::milvus_keys::{self, KeyEffect, to_milvus_value};
 
-/// `(alias, setting)` pairs for further names that callers expect, but that Roost does not import from Milvus' files.
+/// `(alias, setting)` pairs for extra keys that API clients look up, but that Roost does not import from milvus.yaml.
 const ALIASES: [(&str, &str); 4] = [
     ("streaming.walBalancer.triggerInterval", "streaming.balancer_check_interval_ms"),
     ("balancer.checkInterval", "streaming.balancer_check_interval_ms"),

@@ -13,13 +13,12 @@ use crate::state::DEFAULT_PARTITION;
 use crate::state::name::check_partition;
 use crate::state::worker::{VersionRange, parse_version};
 
-/// Milvus' default.
 const DEFAULT_CLUSTER_NAME: &str = "by-dev";
-/// Older nodes start imports differently, and do not understand all messages that Roost writes to the WAL.
+/// Older Milvus nodes start imports differently, and do not understand all messages that Roost writes to the WAL.
 const OLDEST_SUPPORTED: [u32; 3] = [2, 6, 14];
 /// The `v` makes YAML parse the version as a string rather than a number.
 const NEWEST_TESTED: &str = "v3.0";
-/// A key whose value `auto` leaves the decision to the coordinator.
+/// Milvus' feature gate for a new write format in collections with functions (BM25). With `auto`, the leader decides.
 pub(crate) const WRITE_BEFORE_KEY: &str = "function.enableWriteBeforeMaterialization";
 /// Leaves room for the numeric suffix that partitions get in a collection with a partition key.
 const PARTITION_BYTES_MAX: usize = 240;
@@ -36,24 +35,24 @@ pub struct MilvusSettings {
     pub password: Option<Secret>,
     /// A file with one password per line. Overrides `password`.
     pub password_file: Option<PathBuf>,
-    /// `cluster`: processes reject calls that name another cluster. Defaults to `etcd.root_path`, as both have the same
-    /// default in Milvus.
+    /// `msgChannel.chanNamePrefix.cluster`: Milvus processes reject calls that name another cluster. Defaults to
+    /// `etcd.root_path`, as both have the same default in Milvus.
     pub cluster_name: Option<String>,
     /// `common.clusterID`: keeps the auto-generated primary keys of different clusters distinct.
     pub cluster_id: u32,
-    /// `rootCoordDml`: the part of a physical channel's name between the cluster's name and the number. Existing
-    /// channels keep their names.
+    /// `msgChannel.chanNamePrefix.rootCoordDml`: new pchannels are named `<cluster>-<this prefix>_<number>`. Existing
+    /// pchannels keep their names.
     pub dml_channel_prefix: String,
     /// `common.defaultPartitionName`: the first partition of a new collection, to which proxies send rows that name no
     /// partition. With a partition key it is the prefix of all partitions.
     pub default_partition_name: String,
-    /// Addresses of the proxies for clients. If empty, the registered hosts are used with `proxy_client_port`.
+    /// The client-facing addresses of Milvus' proxies. Defaults to each registered proxy's host at `proxy_client_port`.
     pub proxy_addresses: Vec<HostPort>,
     /// `proxy.port` of the registered proxies.
     pub proxy_client_port: u16,
     /// `proxy.http.port`, if the REST API has a separate port, which it needs with TLS.
     pub proxy_http_port: Option<u16>,
-    /// Whether nodes of unsupported versions get no work. Defaults to true, unless Roost <= 0.2 created the cluster.
+    /// Whether Milvus nodes of unsupported versions get no work. Default: true, unless Roost <= 0.2 made the cluster.
     pub refuse_unsupported_versions: Option<bool>,
     /// The newest minor version that counts as supported, such as `v3.0`.
     pub newest_version: String,

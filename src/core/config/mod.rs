@@ -1,6 +1,6 @@
-//! Node configuration. [`ConfigSources`] reads and merges files, environment variables and flags. The result is validated as
-//! a whole before anything is opened. Unknown keys are errors, so that a misspelt setting is caught at startup rather
-//! than during an outage.
+//! Node configuration. [`ConfigSources`] reads and merges files, environment variables and flags. The result is
+//! validated as a whole before the node opens its storage or listeners. Unknown keys are errors, so that a misspelt
+//! setting is caught at startup rather than during an outage.
 
 mod address;
 mod args;
@@ -168,7 +168,7 @@ impl Config {
     }
 
     /// Returns this node's advertised addresses: from `advertise`, else its entry in `cluster.initial_members` or
-    /// `cluster.join`, else the listen addresses. Unlike [`Config::locate_self`], this matches join entries by name only.
+    /// `cluster.join`, else the listen addresses. Unlike [`Config::locate_self`], this does no DNS lookups.
     pub fn this_member(&self) -> MemberConfig {
         self.member_at(self.advertise.peer.as_ref().or(self.entry_by_name()).filter(|_| self.uses_join()))
     }
@@ -189,8 +189,8 @@ impl Config {
         }
     }
 
-    /// Returns the primary cluster secret as of load time; the keyring holds the current secrets. Without a secret
-    /// (loopback only), peers still authenticate with the empty string, so that calls of other protocols are rejected.
+    /// Returns the primary cluster secret, which rotation may have superseded; the keyring has the current secrets.
+    /// Without a secret (loopback only), peers authenticate with the empty string, so other protocols are rejected.
     pub fn cluster_secret(&self) -> &str {
         self.cluster.secret.as_ref().map_or("", Secret::expose)
     }

@@ -7,7 +7,6 @@ use std::str::FromStr;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-/// A range of IP addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct IpNetwork(IpNet);
@@ -61,11 +60,11 @@ mod tests {
         {
             assert_eq!(network.contains(address.parse().unwrap()), inside, "{address}");
         }
-        let one: IpNetwork = "192.168.7.4".parse().unwrap();
-        assert!(one.contains("192.168.7.4".parse().unwrap()) && !one.contains("192.168.7.5".parse().unwrap()));
+        let single: IpNetwork = "192.168.7.4".parse().unwrap();
+        assert!(single.contains("192.168.7.4".parse().unwrap()) && !single.contains("192.168.7.5".parse().unwrap()));
         for text in ["", "10.0.0.0/33", "10.0.0", "all", "10.0.0.0/8,fd00::/8"] {
-            let refused = text.parse::<IpNetwork>().unwrap_err();
-            assert!(refused.contains("is not a network"), "{refused}");
+            let error = text.parse::<IpNetwork>().unwrap_err();
+            assert!(error.contains("is not a network"), "{error}");
         }
     }
 }

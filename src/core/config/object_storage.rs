@@ -10,7 +10,7 @@ use super::cloud::{self, CloudProvider};
 use super::{ConfigProblem, HostPort, KeyRotation, Secret, read_text};
 use crate::pb::index::StorageConfig;
 
-/// Running more often finds nothing new.
+/// More frequent GC runs would find nothing new.
 const GC_INTERVAL_MS_MIN: u64 = 100;
 
 /// The placeholder for minio.ssl.tlsCACert in the shipped milvus.yaml.
@@ -47,7 +47,7 @@ pub struct ObjectStoreConfig {
     pub rotation: KeyRotation,
     /// minio.useSSL.
     pub ssl: bool,
-    /// minio.ssl.tlsCACert: a path on the nodes.
+    /// minio.ssl.tlsCACert: the path of a CA file, which Roost and the data nodes read.
     pub ssl_ca_cert: String,
     /// minio.ssl.tlsMinVersion.
     pub ssl_min_version: String,
@@ -165,7 +165,7 @@ impl ObjectStoreConfig {
         }
     }
 
-    /// Reads the keys from the configured files and returns a problem for each file that cannot be read.
+    /// Loads the credentials from their `*_file` settings, and returns a problem for each unreadable file.
     pub(super) fn read_key_files(&mut self) -> Vec<ConfigProblem> {
         let files = [
             ("access_key_id_file", &self.access_key_id_file, &mut self.access_key_id),
@@ -233,7 +233,7 @@ impl ObjectStoreConfig {
         (self.iam && !provider.supports_iam()).then_some(("object_storage.iam", reason))
     }
 
-    /// Returns `None` only for settings that are invalid.
+    /// Returns `None` for an unknown provider name, which validation rejects.
     pub fn provider(&self) -> Option<CloudProvider> {
         CloudProvider::from_name(&self.cloud_provider, self.address.as_str())
     }

@@ -5,7 +5,6 @@ use std::path::PathBuf;
 
 use super::{Secret, is_secret};
 
-/// Where a value comes from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ValueOrigin {
     Default,

@@ -13,9 +13,8 @@ use crate::state::{ClusterReplicas, LoadSettings};
 const REPORT_INTERVAL_MS: (u64, u64) = (50, 60_000);
 /// Bounded because growing segments stay in memory during the delay.
 const HANDOFF_DELAY_MS_MAX: u64 = 60_000;
-/// A day.
 const COOLDOWN_MS_MAX: u64 = 86_400_000;
-/// Factors are relative to 1, so a larger one is a mistake.
+/// Sanity limit for `balance_tolerance` and `global_row_factor`, which are normally below 1.
 const FACTOR_MAX: f64 = 1000.0;
 /// Bounded because planning each move scans all segments of the replica.
 const MOVES_MAX: usize = 1024;

@@ -1,6 +1,6 @@
-//! The section `quota`: rate limits for clients, and the conditions that lower them or deny requests. Comments name the
-//! corresponding settings of Milvus' quotaAndLimits in parentheses. The defaults are those of its shipped milvus.yaml:
-//! memory and disk space are protected, and only flushes have a rate.
+//! The `quota` section: client rate limits, and the protections that throttle or deny writes under load. Comments name
+//! the equivalent key under Milvus' `quotaAndLimits` in parentheses. The defaults match the stock milvus.yaml: memory
+//! and disk protection are on, and only flushes are rate-limited.
 
 mod protections;
 
@@ -13,7 +13,7 @@ use crate::state::View;
 
 pub use protections::{BufferProtection, WriteProtections};
 
-/// A mebibyte, the unit of data rates and sizes in the file.
+/// The unit of configured data rates and sizes.
 const MIB: f64 = 1_048_576.0;
 
 /// A rate per second, in the unit of the limited requests: calls, MiB or vectors. As in Milvus, -1 means no limit.
@@ -57,14 +57,14 @@ impl Default for QuotaRate {
     }
 }
 
-/// Rate limits for clients.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct QuotaConfig {
     /// Master switch; if false, the other settings have no effect (enabled). Unset means on, but a cluster created by
     /// Roost 0.2 or older then applies only the protections and the force-deny properties.
     pub enabled: Option<bool>,
-    /// If true, rate properties are ignored and proxies keep their configured rates. Only [`QuotaConfig::effective`] sets it.
+    /// Set by [`QuotaConfig::effective`] to apply only the protections: the rate properties of databases and
+    /// collections are ignored, and proxies keep their configured rates.
     #[serde(skip)]
     pub only_protects: bool,
     /// Interval between updates of the proxies' rates (quotaCenterCollectInterval).
@@ -127,14 +127,13 @@ impl QuotaConfig {
         self.is_enabled() && self.protections.is_any_enabled()
     }
 
-    /// Whether limits are sent to proxies. By default not while a Roost 0.2 node may lead: it would never lift a
-    /// denial.
+    /// Whether limits are sent to proxies. Unless `enabled` is set, they are withheld while a Roost 0.2 node may still
+    /// become leader, because that version would never tell the proxies to stop denying requests.
     pub fn applies_to_proxies(&self, view: &View<'_>) -> io::Result<bool> {
         self.enabled.map_or_else(|| view.may_run_old_nodes().map(|has_old| !has_old), Ok)
     }
 
-    /// Returns the settings that apply to this cluster. By default, a cluster from Roost <= 0.2 gets no new rate
-    /// limits.
+    /// Returns the settings in effect. By default, a cluster created by Roost <= 0.2 gets only the protections.
     pub fn effective(&self, view: &View<'_>) -> io::Result<Cow<'_, QuotaConfig>> {
         if self.enabled.is_some() || !view.has_old_defaults()? {
             return Ok(Cow::Borrowed(self));

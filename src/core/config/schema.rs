@@ -11,7 +11,7 @@ use super::{Config, Secret};
 
 type SecretGetter = fn(&Config) -> Option<&Secret>;
 
-/// The settings of the type [`Secret`], which serializes without its value.
+/// Accessors for the [`Secret`] settings, whose values cannot be obtained by serializing the configuration.
 pub(super) const SECRETS: [(&str, SecretGetter); 7] = [
     ("cluster.secret", |config| config.cluster.secret.as_ref()),
     ("milvus.password", |config| config.milvus.password.as_ref()),

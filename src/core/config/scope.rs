@@ -1,4 +1,4 @@
-//! Which settings change while a node runs, which need a restart, and which the cluster cannot set at all.
+//! Classifies settings: changeable at runtime, changeable cluster-wide with a restart, or configurable only per node.
 
 use super::Config;
 
@@ -18,7 +18,7 @@ pub enum SettingScope {
 struct ScopeRule {
     key: &'static str,
     scope: SettingScope,
-    /// Copies its value from the second configuration into the first.
+    /// Copies the value of `key` from the second configuration into the first.
     copy: fn(&mut Config, &Config),
 }
 
@@ -44,7 +44,7 @@ const RULES: &[ScopeRule] = &[
     rule!(Node, log),
     rule!(Live, log.level),
     rule!(Live, log.slow_request_ms),
-    // Node-local, because the trace endpoint receives the secret headers.
+    // Node-local, because whoever can change the trace endpoint would receive the secret `trace.headers`.
     rule!(Node, trace),
     rule!(Live, trace.sample_fraction),
     rule!(Restart, tso),
@@ -131,9 +131,9 @@ mod tests {
     }
 
     #[test]
-    fn no_row_is_hidden_by_a_later_one() {
-        for (place, rule) in RULES.iter().enumerate() {
-            assert!(!RULES[place + 1..].iter().any(|later| is_within(rule.key, later.key)), "{}", rule.key);
+    fn no_rule_is_shadowed_by_a_later_rule() {
+        for (index, rule) in RULES.iter().enumerate() {
+            assert!(!RULES[index + 1..].iter().any(|later| is_within(rule.key, later.key)), "{}", rule.key);
         }
     }
 

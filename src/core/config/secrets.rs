@@ -145,15 +145,15 @@ mod tests {
 
     #[test]
     fn a_wrong_file_is_refused_with_its_cause() {
-        let refusal = |text: &str| parse(text).unwrap_err();
-        assert!(refusal(" \n").starts_with("has no secret"));
-        assert_eq!(refusal("0123456789abcdef\n\nshort"), "line 3 has 5 bytes, expected 16 to 1024");
-        assert!(refusal("-----BEGIN CERTIFICATE-----").contains("a key or a certificate"));
-        assert!(refusal(&"0123456789abcdef\n".repeat(9)).starts_with("has 9 secrets"));
+        let error = |text: &str| parse(text).unwrap_err();
+        assert!(error(" \n").starts_with("has no secret"));
+        assert_eq!(error("0123456789abcdef\n\nshort"), "line 3 has 5 bytes, expected 16 to 1024");
+        assert!(error("-----BEGIN CERTIFICATE-----").contains("a key or a certificate"));
+        assert!(error(&"0123456789abcdef\n".repeat(9)).starts_with("has 9 secrets"));
     }
 
     #[test]
-    fn a_running_node_does_not_give_up_its_secret() {
+    fn cluster_secret_cannot_be_removed_at_runtime() {
         let mut running = Config::default();
         running.cluster.secret = Some(Secret::new("old"));
         running.update_secrets(&Config::default());

@@ -18,7 +18,7 @@ pub struct NodeConfig {
     pub id: u64,
     /// A stable name. A node that restarts with an empty disk replaces the old member of the same name.
     pub name: Option<String>,
-    /// The directory for RocksDB and snapshots. Must not be shared with other nodes.
+    /// The directory for RocksDB and Raft snapshots. Must not be shared with other nodes.
     pub data_dir: PathBuf,
     /// The memory that this node may use. 0 stands for the limit of its container, or else the machine's memory.
     pub memory_bytes: u64,
@@ -38,8 +38,8 @@ pub struct ClusterConfig {
     pub secret: Option<Secret>,
     /// A file with one secret per line; overrides `secret`. The first secret is sent, and all are accepted.
     pub secret_file: Option<PathBuf>,
-    /// Networks from which Milvus' processes may call the coordinators without the secret, which they cannot send.
-    /// They must log in at the etcd API from the same address. Roost's own services always require the secret.
+    /// Networks from which Milvus processes, which cannot send the secret, may call the coordinator services once they
+    /// have authenticated to the etcd API from the same IP. Roost's own services always require the secret.
     pub trusted_networks: Vec<IpNetwork>,
     /// The voters of a new cluster. A node with an empty disk that is not listed waits until it is added.
     pub initial_members: Vec<MemberConfig>,
@@ -77,8 +77,7 @@ pub struct MemberConfig {
     pub internal: HostPort,
 }
 
-/// Addresses that this node listens on. Milvus' services on `internal` have no authentication, so its default is
-/// loopback.
+/// Listen addresses. `internal` defaults to loopback, because Milvus' coordinator services have no authentication.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ListenConfig {
@@ -119,7 +118,7 @@ pub struct AdvertiseConfig {
     pub peer: Option<HostPort>,
     /// For Milvus nodes and roostctl.
     pub internal: Option<HostPort>,
-    /// Replaces the host of `internal` for Milvus nodes.
+    /// Advertised to Milvus nodes instead of the host of `internal`, so that they need no DNS lookup.
     pub coordinator_ip: Option<IpAddr>,
 }
 
@@ -131,9 +130,9 @@ pub struct RaftConfig {
     pub heartbeat_ms: u64,
     /// Lower bound of the randomized election timeout.
     pub election_min_ms: u64,
-    /// Upper bound of the randomized election timeout; also the duration of a follower's lease.
+    /// Upper bound of the randomized election timeout; also the duration of the leader lease.
     pub election_max_ms: u64,
-    /// How long a leader without a quorum waits before it probes.
+    /// How long a leader that has lost its quorum waits before it probes its peers.
     pub quorum_loss_probe_ms: u64,
     /// A snapshot is taken after this many bytes of Raft log.
     pub snapshot_log_bytes: u64,
@@ -145,10 +144,10 @@ pub struct RaftConfig {
     pub batch_commands_max: usize,
     /// Maximum time that a command waits under load to be batched with others; 0 disables waiting.
     pub batch_wait_max_ms: u64,
-    /// Whether the clocks can be trusted to reveal that a hypervisor paused the machine. Defaults to true, except for
-    /// KVM clock sources.
+    /// Whether the clock keeps running during a VM pause, which the leader lease relies on. If false, every read and
+    /// timestamp needs a quorum. Defaults to true, except with kvm-clock.
     pub trust_clock: Option<bool>,
-    /// Caps the cluster's apply version, so that a rollback to the previous release remains possible.
+    /// Caps the apply version (the cluster-wide feature version), so that a release can still be rolled back.
     pub apply_version_max: Option<u32>,
 }
 
@@ -178,9 +177,9 @@ pub struct NodeStorageConfig {
     pub min_free_bytes: u64,
     /// Size of a file that is deleted to recover from a full disk; 0 for none.
     pub ballast_bytes: u64,
-    /// Size of the process' block cache.
+    /// Size of the RocksDB block cache.
     pub block_cache_bytes: u64,
-    /// Size of the process' write buffers.
+    /// Total size of the RocksDB write buffers.
     pub write_buffer_bytes: u64,
 }
 
@@ -241,7 +240,7 @@ pub struct EtcdConfig {
     /// The key prefix that this cluster's Milvus processes use (etcd.rootPath); also the default cluster name.
     pub root_path: String,
     /// Whether to publish the leader's address in the session keys through which Milvus discovers its coordinators.
-    /// Defaults to true, unless a Milvus that runs its own coordinators stores its catalog here.
+    /// Defaults to true, unless Roost serves only as the etcd of a Milvus that runs its own coordinators.
     pub publish_coordinators: Option<bool>,
 }
 
@@ -274,7 +273,8 @@ pub struct SecurityConfig {
     pub public_privileges_enabled: bool,
     /// The base-2 logarithm of bcrypt's rounds for new passwords.
     pub bcrypt_cost: u32,
-    /// Requires the secret even from loopback and trusted networks. Defaults to true, except in an upgraded cluster.
+    /// Requires the cluster secret even from loopback and trusted networks. Defaults to true, except in a cluster
+    /// upgraded from a release that did not require it.
     pub strict: Option<bool>,
     /// Overrides the members of the built-in privilege groups.
     pub privilege_groups: super::PrivilegeGroups,
@@ -313,7 +313,6 @@ impl Default for LogConfig {
     }
 }
 
-/// The format of log lines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {

@@ -15,7 +15,8 @@ use super::{
     ValueOrigin, is_secret, log_level,
 };
 
-/// Lower values get a warning: a node may report a file long after writing it, and Milvus configures this in seconds.
+/// A lower `gc_missing_tolerance_ms` gets a warning: GC could delete files that a node has not reported yet, and the
+/// value may have been copied from Milvus, which uses seconds.
 const MISSING_TOLERANCE_WARN_MS: u64 = 60 * 60 * 1000;
 /// Settings that locate Milvus' data. Disagreeing with Milvus on them is dangerous even if Milvus uses the default.
 const LOCATION_KEYS: [&str; 7] = [
@@ -28,7 +29,6 @@ const LOCATION_KEYS: [&str; 7] = [
     "object_storage.root_path",
 ];
 
-/// The files, variables and flags of a node.
 #[derive(Clone, Debug)]
 pub struct ConfigSources {
     base: Config,
@@ -51,13 +51,12 @@ struct DevDefaults {
 /// The cluster's replicated settings, which win over the node's own.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ConfigOverrides {
-    /// Milvus' `config/` keys, in any spelling.
+    /// Milvus' dynamic configuration, from the etcd keys under `config/`. Case and separators in names are ignored.
     pub milvus: BTreeMap<String, String>,
     /// Roost's keys. They win over Milvus' keys.
     pub roost: BTreeMap<String, String>,
 }
 
-/// A valid configuration.
 #[derive(Clone, Debug)]
 pub struct ResolvedConfig {
     pub config: Config,
@@ -189,7 +188,8 @@ impl ConfigSources {
         name.is_some_and(|name| self.local.is_set(&format!("tls.{name}")))
     }
 
-    /// Roost presents its own certificate to proxies, so its clients could bypass their mTLS. The operator must decide.
+    /// If proxies require mTLS, `verify_clients` must be set explicitly: Roost forwards requests with its own
+    /// certificate, so its clients could otherwise bypass mTLS.
     fn check_mtls_bypass(&self) -> Option<ConfigProblem> {
         let key = "tls.client.verify_clients";
         let reason = "must be set, as Milvus has tlsMode 2; with false, clients of Roost's port need no certificate";

@@ -104,7 +104,7 @@ mod tests {
     use crate::config::{Config, Debouncer, LiveConfig};
 
     #[test]
-    fn an_old_copy_gives_tasks_the_new_key_but_not_that_of_another_store() {
+    fn old_clones_see_rotated_keys_unless_the_store_changed() {
         let at_start = Config::default();
         let live = LiveConfig::new(at_start.clone());
         for (bucket, key, sent) in [("a-bucket", "one", "one"), ("a-bucket", "two", "two"), ("other", "three", "two")] {
@@ -117,19 +117,19 @@ mod tests {
     }
 
     #[test]
-    fn a_swap_between_two_files_and_an_emptied_file_give_no_keys() {
-        let folder = tempfile::tempdir().unwrap();
-        let files = ["id", "secret"].map(|name| folder.path().join(name));
+    fn half_updated_or_empty_key_files_are_ignored() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = ["id", "secret"].map(|name| dir.path().join(name));
         let [access_key_id_file, secret_access_key_file] = files.clone().map(Some);
         let settings = ObjectStoreConfig { access_key_id_file, secret_access_key_file, ..ObjectStoreConfig::default() };
-        let mut readings = Debouncer::default();
-        let mut taken = Vec::new();
+        let mut debouncer = Debouncer::default();
+        let mut accepted = Vec::new();
         for pair in [["a", "A"], ["a", "A"], ["a", "B"], ["b", "B"], ["b", "B\n"], ["b", ""], ["b", ""]] {
             files.iter().zip(pair).for_each(|(file, text)| std::fs::write(file, text).unwrap());
-            if let Some(Ok(reloaded)) = readings.observe(settings.reread_keys()) {
-                taken.push([reloaded.access_key_id.expose(), reloaded.secret_access_key.expose()].concat());
+            if let Some(Ok(reloaded)) = debouncer.observe(settings.reread_keys()) {
+                accepted.push([reloaded.access_key_id.expose(), reloaded.secret_access_key.expose()].concat());
             }
         }
-        assert_eq!(taken, ["aA", "bB"]);
+        assert_eq!(accepted, ["aA", "bB"]);
     }
 }

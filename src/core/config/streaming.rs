@@ -14,7 +14,7 @@ use crate::state::{ChannelNames, PCHANNELS, PChannelCommand};
 /// operation timeout may be longer, because recovering a long WAL can take an hour.
 const CHECK_INTERVAL_MS: (u64, u64) = (50, 600_000);
 const OP_TIMEOUT_MS: (u64, u64) = (50, 3_600_000);
-/// Weights are relative to each other, so a larger one is a mistake.
+/// A sanity limit; only the ratios between weights matter.
 const BALANCER_WEIGHT_MAX: f64 = 1000.0;
 /// The values of Milvus' `mq.type`.
 const WAL_KINDS: [&str; 4] = ["woodpecker", "kafka", "pulsar", "rocksmq"];
@@ -37,7 +37,7 @@ pub struct StreamingConfig {
     pub balancer_policy: String,
     /// Interval between periodic runs of the balancer, and between requests for the nodes' status.
     pub balancer_check_interval_ms: u64,
-    /// Assigned channels are moved only if this lowers the cost of the layout by more than the threshold.
+    /// Assigned channels move only if this lowers the imbalance cost by more than the threshold.
     pub balancer_rebalance_threshold: f64,
     /// Maximum number of channels that are moved for balance at once.
     pub balancer_max_step: usize,

@@ -1,4 +1,4 @@
-//! The `tasks` section: the slot usage of data node tasks, and the parameters sent with them.
+//! The `tasks` section: parameters of data node tasks, and their cost in slots (Milvus' unit of data node capacity).
 
 use std::ops::RangeInclusive;
 
@@ -41,7 +41,7 @@ pub struct TasksConfig {
     pub import_files_per_scan: u32,
     /// Maximum total file size per import task. A larger file gets its own task.
     pub import_task_bytes: u64,
-    /// Number of ids preallocated per imported value.
+    /// An import task preallocates rows * columns * this many ids (dataCoord.import.preAllocateIDExpansionFactor).
     pub import_ids_per_value: u32,
     /// An import task uses one slot per this many files, or per `import_slot_bytes` of buffers, whichever is more.
     pub import_files_per_slot: u32,

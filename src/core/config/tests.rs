@@ -335,7 +335,7 @@ fn a_variable_loses_its_quotes() {
 }
 
 #[test]
-fn with_users_loopback_needs_a_secret_that_was_configured() {
+fn authorization_requires_a_configured_secret_even_on_loopback() {
     let needs = |variables: &[(&str, &str)]| {
         let config =
             Config::resolve(&RoostdArgs { dev: true, ..RoostdArgs::default() }, &environment(variables)).unwrap();

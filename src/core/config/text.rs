@@ -141,25 +141,25 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_decoded_by_its_mark() {
+    fn byte_order_mark_selects_the_encoding() {
         let text = "log: { level: größe 🦀 }\n";
-        let units = |mark: [u8; 2], to_u16: fn(u16) -> [u8; 2]| {
-            mark.into_iter().chain(text.encode_utf16().flat_map(to_u16)).collect::<Vec<u8>>()
+        let utf16 = |bom: [u8; 2], to_bytes: fn(u16) -> [u8; 2]| {
+            bom.into_iter().chain(text.encode_utf16().flat_map(to_bytes)).collect::<Vec<u8>>()
         };
-        let little = units([0xff, 0xfe], u16::to_le_bytes);
+        let little = utf16([0xff, 0xfe], u16::to_le_bytes);
         for bytes in [
             text.as_bytes().to_vec(),
             [b"\xef\xbb\xbf", text.as_bytes()].concat(),
             little.clone(),
-            units([0xfe, 0xff], u16::to_be_bytes),
+            utf16([0xfe, 0xff], u16::to_be_bytes),
         ] {
             assert_eq!(decode(&bytes).as_deref(), Ok(text));
         }
-        let refused = |bytes: &[u8]| decode(bytes).unwrap_err();
-        assert!(refused(&little[..little.len() - 1]).starts_with("line 1, column 24"), "half a character");
-        assert!(refused(&little[2..]).contains("UTF-16 without a byte order mark"));
-        assert!(refused(b"\xff\xfe\0\0").contains("UTF-32"));
-        let latin = refused(b"a: 1\nb: gr\xf6\xdfe\n");
+        let error = |bytes: &[u8]| decode(bytes).unwrap_err();
+        assert!(error(&little[..little.len() - 1]).starts_with("line 1, column 24"), "half a character");
+        assert!(error(&little[2..]).contains("UTF-16 without a byte order mark"));
+        assert!(error(b"\xff\xfe\0\0").contains("UTF-32"));
+        let latin = error(b"a: 1\nb: gr\xf6\xdfe\n");
         assert!(latin.starts_with("line 2, column 6: the byte 0xf6 is not UTF-8") && latin.contains("code page"));
     }
 

@@ -7,7 +7,7 @@ use tokio_rustls::rustls::pki_types::ServerName;
 
 use super::validate::ErrorList;
 
-/// How much of the traffic is encrypted. A node in `prefer` works with nodes in every mode.
+/// Whether connections use TLS. A node in `prefer` mode interoperates with nodes in any mode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum TlsMode {

@@ -164,8 +164,7 @@ impl<'de> Visitor<'de> for ShapeSeed<'_> {
         Ok(Yaml::Map(fields))
     }
 
-    /// Ignores YAML tags. A tag without a value is probably an unquoted password that starts with `!`, so it is an
-    /// error.
+    /// Ignores YAML tags, but rejects a tag without a value: it is probably an unquoted password starting with `!`.
     fn visit_enum<A: EnumAccess<'de>>(self, access: A) -> Result<Yaml, A::Error> {
         let (_, tagged) = access.variant::<IgnoredAny>()?;
         match tagged.newtype_variant_seed(self)? {

@@ -14,7 +14,7 @@ const HEARTBEAT_MS_MIN: u64 = 10;
 const ELECTION_MS_MAX: u64 = 60_000;
 /// Allowed (min, max). A shorter window needs too many Raft writes; a longer one means a long wait after a clock step.
 const TSO_WINDOW_MS: (u64, u64) = (100, 60_000);
-/// A day. With a larger value the clock check protects against nothing.
+/// One day. A larger `tso.max_clock_ahead_ms` would no longer keep a wrong clock from advancing timestamps.
 const CLOCK_AHEAD_MS_MAX: u64 = 86_400_000;
 /// One command must always fit: the etcd API's maximum of 1.5 MiB, with a margin.
 const PROPOSAL_BYTES_MIN: u64 = 4 << 20;
@@ -24,9 +24,9 @@ const SNAPSHOT_LOG_BYTES_MIN: u64 = 64 << 10;
 const BATCH_COMMANDS: (usize, usize) = (1, 4096);
 /// RocksDB is very slow with less memory.
 const MEMORY_BYTES_MIN: u64 = 1 << 20;
-/// Higher limits have no effect, because message sizes and memory are exhausted first.
+/// Upper bound of every `limits.*` setting. Message sizes and memory are exhausted before it is reached.
 pub(super) const LIMIT_MAX: u64 = 1 << 28;
-/// Allowed (min, max). Collecting more often costs more than it gains; rates older than minutes are useless.
+/// Allowed (min, max) of `quota.collect_interval_ms`. Shorter intervals cost too much; longer ones give stale rates.
 pub(super) const COLLECT_INTERVAL_MS: (u64, u64) = (100, 600_000);
 /// A year. 0 means no limit.
 const CACHE_TTL_MS_MAX: u64 = 365 * 86_400_000;
@@ -128,7 +128,7 @@ impl Config {
         errors.check(max <= ELECTION_MS_MAX, "raft.election_max_ms", || {
             format!("{max} must be at most {ELECTION_MS_MAX}")
         });
-        // Allow for one lease plus the longest election timeout. Until then, the other nodes may still be electing.
+        // Allow for the leader lease plus the longest election timeout, during which an election may be in progress.
         let probe = raft.quorum_loss_probe_ms;
         errors.check(probe >= max.saturating_mul(2), "raft.quorum_loss_probe_ms", || {
             format!("{probe} must be at least twice raft.election_max_ms ({max})")
@@ -205,7 +205,7 @@ impl Config {
     }
 
     fn check_limits(&self, errors: &mut ErrorList) {
-        // No limit is useful at 0 or below, and none is meant to exceed the maximum.
+        // Serialize the section to range-check all of its numeric fields without listing them.
         if let Ok(Value::Mapping(limits)) = serde_yaml_ng::to_value(&self.limits) {
             for (name, value) in limits.iter().filter(|(_, value)| value.is_number()) {
                 let is_valid = value.as_u64().is_some_and(|value| (1..=LIMIT_MAX).contains(&value));

@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn a_switch_has_many_words() {
+    fn booleans_have_several_spellings() {
         assert!(["true", "Yes", "ON", "1"].into_iter().all(|text| parse_bool(text) == Ok(true)));
         assert!(["False", "no", "off\r", "0"].into_iter().all(|text| parse_bool(text) == Ok(false)));
         assert_eq!(parse_bool("maybe").unwrap_err(), "`maybe` is not true or false");

@@ -13,7 +13,7 @@ const STRICT_SECTIONS: &str = "node cluster listen advertise raft storage tso ca
     streaming broadcast object_storage compaction query security log";
 
 /// Variables of roostctl, scripts, the build and tests, which roostd ignores. Each name also matches as a prefix.
-const TOOL_VARIABLES: &str = "azurite bin_dir build chaos commit crash etcd_requests etcd_seed etcd_skip failpoints fuzz \
+const TOOL_VARS: &str = "azurite bin_dir build chaos commit crash etcd_requests etcd_seed etcd_skip failpoints fuzz \
     home milvus_venv model mutation newest_venv offer_apply_version operator port_offset profile released_programs \
     releases rows sdks seeds servers shim sim simulation sync_journal tools_venv venv";
 
@@ -26,7 +26,7 @@ impl Layers {
             }
             match find_key(&name) {
                 Some(key) => self.add_variable(variable, key, text),
-                None if TOOL_VARIABLES.split(' ').any(|tool| name == tool || strip_section(tool, &name).is_some()) => {}
+                None if TOOL_VARS.split(' ').any(|tool| name == tool || strip_section(tool, &name).is_some()) => {}
                 None => self.add_unknown(variable, &name),
             }
         }

@@ -1,5 +1,4 @@
-//! Decides whether this node can serve, for Milvus' CheckHealth and GetComponentStates, gRPC health and the HTTP
-//! probes.
+//! Decides whether this node can serve, for Milvus' CheckHealth and GetComponentStates, gRPC health and HTTP probes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -31,7 +30,6 @@ const LEADER_PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Metadata key that marks a health check from another node. The receiver must not forward the check.
 const LOCAL_ONLY_KEY: &str = "roost-own-health";
 
-/// Tracks the health and readiness of this node.
 pub struct NodeHealth {
     raft: Arc<dyn RaftNode>,
     peers: Arc<Peers>,
@@ -175,8 +173,8 @@ impl NodeHealth {
         }
         if let Some(removed) = self.raft.removal_message() {
             reasons.push(removed);
-        } else if let Some(withdrawal) = self.raft.low_space_state() {
-            let effect = match withdrawal {
+        } else if let Some(mode) = self.raft.low_space_state() {
+            let effect = match mode {
                 LowDiskMode::FollowerOnly => "it does not lead, and will soon stop following the Raft log",
                 LowDiskMode::Paused => "it has stopped following the Raft log",
             };
@@ -187,7 +185,7 @@ impl NodeHealth {
             reasons.push("no leader confirms reads: there is no quorum, or this node is cut off".to_owned());
         } else if self.first_probe_pending.load(Ordering::Acquire) {
             reasons.push("no leader has confirmed a read since the start".to_owned());
-        } else if self.lacks_root() && self.import_progress().is_none() {
+        } else if self.lacks_root() && self.migration_progress().is_none() {
             reasons.push("the user root is being created, so no client can log in yet".to_owned());
         }
         reasons
@@ -195,7 +193,7 @@ impl NodeHealth {
 
     /// Describes the migration from Milvus while it is in progress. The node counts as ready meanwhile, so that
     /// `roostctl` can still reach it through a load balancer.
-    fn import_progress(&self) -> Option<String> {
+    fn migration_progress(&self) -> Option<String> {
         // Read errors can be ignored here, because a node that cannot read its tables shuts down.
         migration::current(self.raft.view().ok()?.as_ref()).ok()?.status_message()
     }
@@ -203,12 +201,11 @@ impl NodeHealth {
     /// Returns everything that needs attention, including the cluster's alarms.
     pub fn unhealthy_reasons(&self) -> Vec<String> {
         let mut reasons = self.not_ready_reasons();
-        reasons.extend(self.import_progress());
+        reasons.extend(self.migration_progress());
         reasons.extend(self.raft.alarms().iter().map(|alarm| format!("{} raised by node {}", alarm.kind, alarm.node)));
         reasons
     }
 
-    /// Returns the alarms that the etcd API exposes.
     pub fn etcd_alarms(&self) -> Vec<roost_raft::system::Alarm> {
         self.raft.etcd_alarms()
     }

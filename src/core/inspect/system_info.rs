@@ -44,7 +44,7 @@ pub struct SystemInfo {
     peers: Arc<Peers>,
     cluster: MilvusCluster,
     settings: ArcSwap<BTreeMap<String, String>>,
-    machine: HostStats,
+    host: HostStats,
     started: SystemTime,
 }
 
@@ -55,7 +55,7 @@ impl SystemInfo {
             peers,
             cluster,
             settings: ArcSwap::default(),
-            machine: HostStats::default(),
+            host: HostStats::default(),
             started: SystemTime::now(),
         })
     }
@@ -266,6 +266,7 @@ impl SystemInfo {
         format!("{role}{}", self.raft.node_id())
     }
 
+    /// Builds this node's `infos` object, which is Milvus' name for a component's entry in the topology.
     fn infos(&self, role: &str) -> Value {
         let node_id = self.raft.node_id();
         let member = self.raft.members().into_iter().find(|member| member.id == node_id).unwrap_or_default();
@@ -276,10 +277,10 @@ impl SystemInfo {
             "name": self.name(role),
             "hardware_infos": {
                 "ip": address,
-                "cpu_core_count": self.machine.cores(),
-                "cpu_core_usage": self.machine.cpu_percent(),
-                "memory": self.machine.memory_bytes(),
-                "memory_usage": self.machine.used_bytes(),
+                "cpu_core_count": self.host.cores(),
+                "cpu_core_usage": self.host.cpu_percent(),
+                "memory": self.host.memory_bytes(),
+                "memory_usage": self.host.used_bytes(),
             },
             "system_info": {
                 "system_version": VERSION,
@@ -328,8 +329,8 @@ mod tests {
             ("{\"metric_type\": \"moon\"}", 1200, "metric not found[metric=moon]"),
             ("{\"metric_type\": \"system_info\", \"req_type\": \"index\"}", 1200, "metric not found[metric=index]"),
         ] {
-            let refusal = check_metric(request).unwrap_err();
-            assert_eq!((refusal.code(), refusal.reason().as_str()), (code, text), "{request}");
+            let error = check_metric(request).unwrap_err();
+            assert_eq!((error.code(), error.reason().as_str()), (code, text), "{request}");
         }
     }
 

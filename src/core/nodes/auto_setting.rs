@@ -22,17 +22,17 @@ const STABLE_PERIOD: Duration = Duration::from_secs(60);
 
 /// Tracks, on the leader, how long all nodes have supported the feature.
 #[derive(Default)]
-pub(super) struct AutoSetting {
+pub(super) struct MaterializationGate {
     all_ready_since: Option<Instant>,
 }
 
-impl AutoSetting {
+impl MaterializationGate {
     /// Returns the command that enables the setting once it is due. A stored value other than `auto` is left alone.
     pub fn poll(&mut self, read: &dyn Read, root: &str, now: Instant) -> io::Result<Option<Command>> {
         let key = format!("{root}/config/{}", normalize(WRITE_BEFORE_KEY)).into_bytes();
         let row = keyspace::get(read, &key)?;
         let is_auto = row.as_ref().is_none_or(|row| row.value == b"auto");
-        if !is_auto || !are_all_ready(read)? {
+        if !is_auto || !all_nodes_support(read)? {
             self.all_ready_since = None;
             return Ok(None);
         }
@@ -45,7 +45,7 @@ impl AutoSetting {
 }
 
 /// Returns whether all nodes support the feature. Proxies alone are not enough, since all older nodes may be down.
-fn are_all_ready(read: &dyn Read) -> io::Result<bool> {
+fn all_nodes_support(read: &dyn Read) -> io::Result<bool> {
     let workers = worker::all(read)?;
     let all_support = workers.iter().all(|worker| PatchChange::WriteBeforeMaterialization.is_in(&worker.version));
     Ok(all_support && workers.iter().any(|worker| worker.role() != WorkerRole::Proxy))

@@ -1,4 +1,5 @@
-//! Lists the Milvus 3.0 features for operators: whether each is available, and whether its use prevents a rollback.
+//! Lists the Milvus 3.0 features for operators: whether each is available (`open`), and whether its use prevents a
+//! rollback to Milvus 2.6 (`ends_way_back`).
 
 use std::collections::BTreeMap;
 use std::io;

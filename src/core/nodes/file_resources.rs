@@ -1,5 +1,5 @@
-//! Sends the file resource list to query and data nodes, which then download the files. A node that already has this
-//! version of the list responds immediately, so any call that depends on the files simply resends it.
+//! Sends the list of file resources (analyzer files) to query and data nodes, which then download them. A node that
+//! already has this version of the list responds immediately, so any call that depends on the files resends it.
 
 use std::io;
 use std::time::Instant;
@@ -25,6 +25,7 @@ const SYNC_CONCURRENCY: usize = 64;
 pub fn target_nodes(read: &dyn Read) -> io::Result<Vec<Worker>> {
     let mut nodes = worker::all(read)?;
     let has_role = |node: &Worker| matches!(node.role(), WorkerRole::QueryNode | WorkerRole::DataNode);
+    // `refused` marks a node of an unsupported version.
     nodes.retain(|node| has_role(node) && worker::is_milvus3(&node.version) && !node.refused);
     Ok(nodes)
 }

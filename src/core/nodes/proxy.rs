@@ -1,6 +1,5 @@
-//! The sessions of proxies. A proxy registers by writing the key `<root>/meta/session/proxy-<id>`. The key holds JSON
-//! with the proxy's address and is attached to a lease. When the lease ends, the key is deleted and the proxy counts as
-//! gone.
+//! Reads the sessions of proxies. A proxy registers by writing its address as JSON to the etcd key
+//! `<root>/meta/session/proxy-<id>`, under a lease. When the lease ends, the key is deleted and the proxy is gone.
 
 use std::io;
 
@@ -15,7 +14,6 @@ use crate::state::Event;
 use crate::state::keyspace::{self, MvccError};
 use crate::state::worker::{SessionValue, session_prefix};
 
-/// A registered proxy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProxySession {
     /// Milvus' ServerID.

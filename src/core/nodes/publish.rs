@@ -30,7 +30,6 @@ const COORDINATORS: [&str; 5] = ["rootcoord", "datacoord", "querycoord", "mixcoo
 /// The label that marks a session as published by Roost, even if no member has its address any more.
 const ROOST_LABEL: &str = "ROOST_CLUSTER";
 
-/// Whether the coordinator's sessions are published.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum PublishMode {
     #[default]
@@ -71,7 +70,6 @@ impl From<io::Error> for PublishError {
     }
 }
 
-/// Publishes and renews the coordinator's sessions.
 pub(super) struct Publisher {
     lessor: Arc<Lessor>,
     prefix: String,

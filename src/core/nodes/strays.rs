@@ -64,12 +64,12 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_caller_is_reported_while_its_lookups_keep_failing() {
         let strays = StrayCallers::default();
-        let look =
+        let lookup =
             |root: &str, is_found| strays.record_read(format!("{root}/meta/session/mixcoord").as_bytes(), is_found);
-        ["once", "lost", "early"].iter().for_each(|root| look(root, false));
+        ["once", "lost", "early"].iter().for_each(|root| lookup(root, false));
         tokio::time::advance(REPORT_AFTER).await;
-        ["lost", "early"].iter().for_each(|root| look(root, false));
-        look("early", true);
+        ["lost", "early"].iter().for_each(|root| lookup(root, false));
+        lookup("early", true);
         assert_eq!(strays.session_prefixes.recurring(), ["lost/meta/session/"]);
         tokio::time::advance(EXPIRE_AFTER).await;
         assert!(strays.session_prefixes.recurring().is_empty());

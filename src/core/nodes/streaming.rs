@@ -35,11 +35,10 @@ pub enum NodeError {
 pub struct StreamingNodeClients {
     cluster: MilvusCluster,
     conns: Mutex<BTreeMap<i64, NodeConnection>>,
-    /// Nodes that seem to have exited, although their sessions may still exist. Their WALs fence stale writers.
+    /// Nodes that seem to have exited, although their sessions may still exist. WAL fencing makes a wrong guess safe.
     exited: Mutex<BTreeSet<i64>>,
 }
 
-/// The connection to one node.
 #[derive(Clone)]
 struct NodeConnection {
     address: String,
@@ -98,8 +97,8 @@ impl StreamingNodeClients {
         self.conns.lock().retain(|id, _| live.contains(id));
     }
 
-    /// Assigns a channel to `node` under a term. Returns once the node has opened the channel's WAL, which can take
-    /// long if there is much data to recover.
+    /// Assigns a channel to `node` under a pchannel term, the assignment's fencing token. Returns once the node has
+    /// opened the channel's WAL, which can take long if there is much data to recover.
     ///
     /// A node ignores a term that it has already seen, even if it failed to open the WAL then or was interrupted. Its
     /// status then shows whether it has the channel. If not, it never will under this term.
@@ -125,7 +124,7 @@ impl StreamingNodeClients {
         }
     }
 
-    /// Removes a channel from `node` under a term. Succeeds also if the node does not hold the channel.
+    /// Removes a channel from `node` under a pchannel term. Also succeeds if the node does not hold the channel.
     ///
     /// A node answers a repeated request as ignored, even while it is still closing the WAL. Its status then shows
     /// whether it has finished.

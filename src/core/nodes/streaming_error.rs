@@ -6,7 +6,6 @@ use tonic::{Code, Status};
 
 use crate::pb::streaming::{StreamingCode, StreamingError};
 
-/// The type URL of the error in the details.
 const TYPE_URL: &str = "type.googleapis.com/milvus.proto.streaming.StreamingError";
 
 /// google.rpc.Status, which gRPC carries in `grpc-status-details-bin`.
@@ -43,7 +42,6 @@ pub fn streaming_error(status: &Status) -> Option<StreamingError> {
     StreamingError::decode(detail.value.as_slice()).ok()
 }
 
-/// Returns the code of a status' streaming error.
 pub fn streaming_code(status: &Status) -> Option<StreamingCode> {
     streaming_error(status).and_then(|error| StreamingCode::try_from(error.code).ok())
 }

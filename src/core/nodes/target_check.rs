@@ -106,20 +106,20 @@ mod tests {
         raft.lead(1);
         let proposer = Proposer::new(raft.clone(), clock);
         let layer = TargetCheckLayer::new(raft, "by-dev".to_owned(), "by-dev", Arc::default());
-        let said = |pairs: &[(&'static str, &str)]| {
+        let mismatch = |pairs: &[(&'static str, &str)]| {
             let headers = pairs.iter().map(|(key, value)| (http::HeaderName::from_static(key), value.parse().unwrap()));
             layer.identity.find_mismatch(&headers.collect())
         };
-        assert_eq!(said(&[]), None);
-        assert_eq!(said(&[("cluster", "by-dev"), ("serverid", "7")]), None, "no id is published");
-        let other = said(&[("cluster", "sales")]).unwrap();
+        assert_eq!(mismatch(&[]), None);
+        assert_eq!(mismatch(&[("cluster", "by-dev"), ("serverid", "7")]), None, "no id is published");
+        let other = mismatch(&[("cluster", "sales")]).unwrap();
         assert!(other.ends_with(": cross cluster routing[expectCluster=sales][actualCluster=by-dev]"), "{other}");
         assert!(other.contains("milvus.cluster_name"));
         let value = br#"{"ServerID":7,"ServerName":"mixcoord","Address":"a:1"}"#.to_vec();
         let put = PutRequest { key: b"by-dev/meta/session/mixcoord".to_vec(), value, ..PutRequest::default() };
         let command = Command::Keyspace(KeyspaceCommand::Put(put.encode_to_vec()));
         proposer.propose_internal(1, command).await.unwrap();
-        assert_eq!(said(&[("cluster", "by-dev"), ("serverid", "7")]), None);
-        assert_eq!(said(&[("serverid", "10")]).unwrap(), "node not match[expectedNodeID=10][actualNodeID=7]");
+        assert_eq!(mismatch(&[("cluster", "by-dev"), ("serverid", "7")]), None);
+        assert_eq!(mismatch(&[("serverid", "10")]).unwrap(), "node not match[expectedNodeID=10][actualNodeID=7]");
     }
 }

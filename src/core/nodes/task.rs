@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use super::auto_setting::AutoSetting;
+use super::auto_setting::MaterializationGate;
 use super::proxy::SessionPrefix;
 use super::publish::{PublishMode, Publisher};
 use super::{VersionGate, untested_version, wal_kind};
@@ -54,16 +54,16 @@ impl SessionTask {
 
     /// Commits the session prefix and the allowed Milvus versions, unless the tables already hold them.
     async fn configure(&self, leader: &Leader) -> Result<(), CallError> {
-        let (registry, served, is_upgraded) = {
+        let (registry, allowed, is_legacy) = {
             let view = leader.view()?;
-            (view.worker_meta()?, self.versions.enforced_range(&view)?, view.has_old_defaults()?)
+            (view.worker_meta()?, self.versions.allowed_versions(&view)?, view.has_old_defaults()?)
         };
         let root = self.root.clone();
-        if registry.supported() != served {
-            let command = Command::Worker(WorkerCommand::Configure { root: root.clone(), served });
+        if registry.supported() != allowed {
+            let command = Command::Worker(WorkerCommand::Configure { root: root.clone(), served: allowed });
             match leader.propose(command).await {
-                // Workers must still be able to register until the whole cluster supports this command.
-                Err(_) if is_upgraded => {}
+                // A cluster created by Roost 0.2 may still have members without this command. Use `SetPrefix` then.
+                Err(_) if is_legacy => {}
                 outcome => return outcome.map(drop),
             }
         }
@@ -82,8 +82,9 @@ impl SessionTask {
         Ok(())
     }
 
-    async fn resolve_auto_setting(&self, leader: &Leader, setting: &mut AutoSetting) -> Result<(), CallError> {
-        let command = setting.poll(leader.view()?.as_ref(), &self.root, Instant::now())?;
+    /// Turns on Milvus' `function.enableWriteBeforeMaterialization` (`WRITE_BEFORE_KEY`) once all nodes support it.
+    async fn enable_materialization(&self, leader: &Leader, gate: &mut MaterializationGate) -> Result<(), CallError> {
+        let command = gate.poll(leader.view()?.as_ref(), &self.root, Instant::now())?;
         if let Some(command) = command {
             leader.propose(command).await?;
             tracing::info!("all nodes of Milvus have {WRITE_BEFORE_KEY}, which is now on");
@@ -109,7 +110,7 @@ impl SessionTask {
         Ok(())
     }
 
-    /// Brings everything that this task maintains up to date. Failed steps are retried in the next round.
+    /// Runs one maintenance round; the next retries any failure. `lease` holds the published coordinator sessions.
     async fn reconcile(&self, leader: &Leader, lease: &mut Option<i64>) {
         self.prune_loads(leader);
         if let Err(error) = self.configure(leader).await {
@@ -165,7 +166,7 @@ impl LeaderTask for SessionTask {
             tokio::time::sleep(SESSION_RETRY_DELAY).await;
         }
         let mut lease = None;
-        let (mut logged, mut auto_setting) = (BTreeSet::new(), AutoSetting::default());
+        let (mut logged, mut gate) = (BTreeSet::new(), MaterializationGate::default());
         let mut ticker = interval(SESSIONS_INTERVAL);
         ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -173,9 +174,9 @@ impl LeaderTask for SessionTask {
                 change = changes.next() => match change {
                     StateChange::Events(events) => {
                         events.iter().for_each(|event| self.handle_event(leader, event));
-                        // Publish right away, because a newly registered node is waiting for a coordinator.
-                        let has_joined = events.iter().any(|event| matches!(event, Event::WorkerChanged { .. }));
-                        if let Some(publisher) = self.publisher.as_ref().filter(|_| has_joined && lease.is_none()) {
+                        // A worker change may be a new node that is waiting for a coordinator, so publish right away.
+                        let changed = events.iter().any(|event| matches!(event, Event::WorkerChanged { .. }));
+                        if let Some(publisher) = self.publisher.as_ref().filter(|_| changed && lease.is_none()) {
                             publisher.publish_or_renew(leader, &mut lease).await;
                         }
                     }
@@ -186,8 +187,8 @@ impl LeaderTask for SessionTask {
                     let _ = self.log_unsupported(leader, &mut logged);
                     self.reconcile(leader, &mut lease).await;
                     if lease.is_none() || !self.config.get().milvus.write_before_materialization {
-                        auto_setting = AutoSetting::default();
-                    } else if let Err(error) = self.resolve_auto_setting(leader, &mut auto_setting).await {
+                        gate = MaterializationGate::default();
+                    } else if let Err(error) = self.enable_materialization(leader, &mut gate).await {
                         tracing::debug!(term = leader.term(), %error, "{WRITE_BEFORE_KEY} not stored");
                     }
                 }

@@ -247,7 +247,7 @@ async fn nothing_is_published_before_a_node_needs_it_or_where_another_milvus_kee
 async fn the_auto_setting_is_switched_a_minute_after_the_last_older_node() {
     const KEY: &str = "by-dev/config/functionenablewritebeforematerialization";
     let fixture = fixture(PublishMode::Never).await;
-    let (mut wait, began) = (super::auto_setting::AutoSetting::default(), tokio::time::Instant::now());
+    let (mut wait, began) = (super::auto_setting::MaterializationGate::default(), tokio::time::Instant::now());
     let mut due = |s| {
         let now = began + std::time::Duration::from_secs(s);
         wait.poll(fixture.raft.view().unwrap().as_ref(), "by-dev", now).unwrap()

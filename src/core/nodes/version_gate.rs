@@ -13,6 +13,7 @@ use crate::state::worker::{self, MILVUS_3, VersionRange, exact_version, last_tes
 #[derive(Clone, Copy, Debug)]
 pub struct VersionGate {
     supported: VersionRange,
+    /// `milvus.refuse_unsupported_versions`. If unset, it is on, except in clusters created by Roost 0.2 or older.
     enforce: Option<bool>,
     requires_v3: bool,
 }
@@ -35,7 +36,7 @@ impl VersionGate {
     }
 
     /// Returns the versions that a node must run to get work, or `None` if other versions only cause a warning.
-    pub(super) fn enforced_range(&self, view: &View<'_>) -> io::Result<Option<VersionRange>> {
+    pub(super) fn allowed_versions(&self, view: &View<'_>) -> io::Result<Option<VersionRange>> {
         let VersionGate { supported, enforce, .. } = self.for_view(view)?;
         Ok(enforce.unwrap_or(!view.has_old_defaults()?).then_some(supported))
     }

@@ -107,7 +107,7 @@ pub fn find_mismatch(read: &dyn Read, root: &str) -> io::Result<Option<String>> 
     Ok((kinds.len() > 1).then(|| format!("streaming nodes differ in mq.type (MQ_TYPE): {}", uses.join(", "))))
 }
 
-/// Rejects a configuration that changes the WAL kind, because the existing rows would be left in the old WAL.
+/// Rejects a configuration that changes the WAL kind, because existing data would be left behind in the old WAL.
 pub fn check_unchanged(read: &dyn Read, config: &Config) -> io::Result<Option<ConfigProblem>> {
     let new_kind = config.streaming.wal.to_lowercase();
     if new_kind.is_empty() {

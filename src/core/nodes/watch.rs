@@ -60,7 +60,6 @@ impl WorkerWatchHub {
         }
     }
 
-    /// Returns the number of watches that this node serves.
     pub fn watch_count(&self) -> usize {
         WORKER_WATCHES_MAX.saturating_sub(self.permits.available_permits())
     }

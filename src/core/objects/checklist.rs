@@ -48,23 +48,23 @@ impl FileChecklist {
         self.append(name, LISTED)
     }
 
-    /// Makes [`Self::find_missing`] report `tag` if this file was expected but not listed.
+    /// Makes [`Self::missing`] report `tag` if this file was expected but not listed.
     pub fn query(&mut self, name: &str, tag: i64) -> io::Result<()> {
         self.append(name, tag)
     }
 
     /// Returns the number of missing files, and calls `visit` with the tag of each queried one, in arbitrary order.
-    pub fn find_missing(&self, mut visit: impl FnMut(i64)) -> io::Result<u64> {
+    pub fn missing(&self, mut visit: impl FnMut(i64)) -> io::Result<u64> {
         let (mut count, mut block) = (0, vec![0; BLOCK_BYTES]);
         for partition in &self.partitions {
             let mut unlisted = HashSet::new();
             if let Some(file) = &self.file {
                 for offset in &partition.offsets {
                     file.read_exact_at(&mut block, *offset)?;
-                    replay(&block, &mut unlisted, &mut visit);
+                    join_block(&block, &mut unlisted, &mut visit);
                 }
             }
-            replay(&partition.last_block, &mut unlisted, &mut visit);
+            join_block(&partition.last_block, &mut unlisted, &mut visit);
             count += unlisted.len() as u64;
         }
         Ok(count)
@@ -90,7 +90,7 @@ impl FileChecklist {
     }
 }
 
-fn replay(block: &[u8], unlisted: &mut HashSet<u64>, visit: &mut impl FnMut(i64)) {
+fn join_block(block: &[u8], unlisted: &mut HashSet<u64>, visit: &mut impl FnMut(i64)) {
     for entry in block.as_chunks::<ENTRY_BYTES>().0 {
         let entry = u128::from_le_bytes(*entry);
         let hash = entry as u64;
@@ -113,15 +113,15 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             let mut checklist = FileChecklist::new(dir.path().to_owned());
             (0..count).for_each(|file| checklist.add_expected(&file.to_string()).unwrap());
-            // The last hundred are new.
+            // The last hundred files are listed and queried, but not expected.
             let all = || 0..count + 100;
             all().rev().filter(|file| file % 97 != 0).for_each(|file| checklist.add_listed(&file.to_string()).unwrap());
             all().for_each(|file: i64| checklist.query(&file.to_string(), file).unwrap());
             let mut tags = Vec::new();
-            let find_missing = checklist.find_missing(|tag| tags.push(tag)).unwrap();
+            let missing = checklist.missing(|tag| tags.push(tag)).unwrap();
             tags.sort_unstable();
             assert_eq!(tags, Vec::from_iter((0..count).step_by(97)));
-            assert_eq!((find_missing, checklist.file.is_some()), (tags.len() as u64, spills));
+            assert_eq!((missing, checklist.file.is_some()), (tags.len() as u64, spills));
             assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
         }
     }

@@ -24,7 +24,7 @@ const GCS_HOST: &str = "storage.googleapis.com";
 
 const CONTAINER_URI: &str = "AWS_CONTAINER_CREDENTIALS_FULL_URI";
 const CONTAINER_TOKEN: &str = "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE";
-/// Only these variables are passed on, because `object_store` would also read the endpoint and bucket from others.
+/// An allowlist, because `object_store` would also take the endpoint and the bucket from the full environment.
 const AWS_CREDENTIAL_VARS: [(&str, AmazonS3ConfigKey); 11] = [
     ("AWS_ACCESS_KEY_ID", AmazonS3ConfigKey::AccessKeyId),
     ("AWS_SECRET_ACCESS_KEY", AmazonS3ConfigKey::SecretAccessKey),

@@ -187,10 +187,11 @@ mod tests {
         assert_eq!(binlog_path("", BinlogKind::Bm25, location, 104, 1), "bm25_stats/1/-1/3/104/1");
         let binlog = |log_id| Binlog { log_id, entries_num: 5, ..Binlog::default() };
         let group = |binlogs| FieldBinlog { field_id: 100, binlogs, ..FieldBinlog::default() };
-        let named = with_paths("files", BinlogKind::Stats, location, &[group(vec![binlog(7)]), group(vec![binlog(1)])]);
-        assert_eq!(without_paths(&named).unwrap(), [group(vec![binlog(7), binlog(1)])]);
-        let strange = Binlog { log_path: "files/x".into(), ..binlog(7) };
-        assert!(without_paths(&[group(vec![strange])]).is_err());
+        let groups =
+            with_paths("files", BinlogKind::Stats, location, &[group(vec![binlog(7)]), group(vec![binlog(1)])]);
+        assert_eq!(without_paths(&groups).unwrap(), [group(vec![binlog(7), binlog(1)])]);
+        let malformed = Binlog { log_path: "files/x".into(), ..binlog(7) };
+        assert!(without_paths(&[group(vec![malformed])]).is_err());
         for wrong in [-1, i64::MAX] {
             assert!(without_paths(&[group(vec![Binlog { entries_num: wrong, ..binlog(7) }])]).is_err());
         }

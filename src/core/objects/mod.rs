@@ -4,14 +4,14 @@
 //! - `checklist`: finds expected files that are missing from a listing
 //! - `clients`: a client for each cloud provider; `region`: bucket region discovery
 //! - `keys`, `google`: credential providers
-//! - `list_with`: pagination and retries; `transport`: HTTP and TLS; `xml`: parsing that `object_store` lacks
+//! - `listing`: pagination and retries; `transport`: HTTP and TLS; `xml`: parsing that `object_store` lacks
 
 mod checklist;
 mod clients;
 pub mod files;
 mod google;
 mod keys;
-mod list_with;
+mod listing;
 mod region;
 pub mod sample;
 #[cfg(any(test, feature = "testing"))]
@@ -31,11 +31,11 @@ use object_store::path::Path;
 use object_store::{Error, ObjectMeta, ObjectStore, ObjectStoreExt, PutPayload};
 
 use crate::config::{CloudProvider, ObjectStoreConfig, Secret, StorageKind};
-use list_with::{ListingKind, StoreLister};
+use listing::{ListingKind, StoreLister};
 use transport::StoreTransport;
 
 pub use checklist::FileChecklist;
-pub use list_with::InvalidKeys;
+pub use listing::InvalidKeys;
 
 /// Concurrent deletions, for stores that delete one file with each request.
 const CONCURRENT_DELETES: usize = 16;
@@ -46,7 +46,7 @@ pub struct StorageClient {
     root: Path,
     /// `None` if the store has no paginated listing.
     lister: Option<Arc<StoreLister>>,
-    /// Whether every listing retries failed pages, as a scan does.
+    /// Whether every listing retries failed pages, as [`Self::scan`] does.
     retry_listings: bool,
     /// Only for S3, where one request can delete many files.
     fallback: Option<FallbackClient>,
@@ -164,7 +164,6 @@ impl StorageClient {
         matches!(result, Err(Error::PermissionDenied { .. } | Error::Unauthenticated { .. }))
     }
 
-    /// Replaces the content of a file.
     pub async fn write(&self, file: &str, content: Vec<u8>) -> Result<(), String> {
         let result = async { self.put(&self.path(file)?, content.into()).await }.await;
         result.map_err(|error| self.format_error(&error))

@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn answers_and_refusals_name_the_region() {
+    fn region_is_parsed_from_responses_and_errors() {
         for (xml, region) in [
             ("<LocationConstraint xmlns=\"x\">ap-south-1</LocationConstraint>", Some("ap-south-1")),
             ("<LocationConstraint xmlns=\"x\"/>\n", Some(DEFAULT_REGION)),

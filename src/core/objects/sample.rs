@@ -10,9 +10,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use super::StorageClient;
 use crate::config::{ObjectStoreConfig, StorageKind};
 
-/// Maximum number of files in a sample.
 pub const MAX_FILES: usize = 1000;
-/// Maximum number of segments in a sample.
 const MAX_SEGMENTS: usize = 500;
 const CONCURRENT_REQUESTS: usize = 32;
 
@@ -98,8 +96,8 @@ mod tests {
         with_every_store(async |bucket| {
             bucket.add(["log/1", "log/20"]);
             let files = ["log/1", "log/2", "../log/1"].map(str::to_owned);
-            let found = find_missing(&bucket.settings, files.to_vec(), Duration::from_secs(60)).await;
-            assert_eq!(found.as_deref(), Ok(&files[1..]), "{:?}", bucket.quirk);
+            let missing = find_missing(&bucket.settings, files.to_vec(), Duration::from_secs(60)).await;
+            assert_eq!(missing.as_deref(), Ok(&files[1..]), "{:?}", bucket.quirk);
         })
         .await;
     }

@@ -40,8 +40,8 @@ pub enum StoreQuirk {
     /// Returns 1000 keys per page instead of just a few.
     FullPages,
     /// This quirk and the next two affect the first attempts at the second page of a listing.
-    TimesOutInside,
-    FailsInside,
+    TimesOutMidListing,
+    FailsMidListing,
     HangsUp,
     /// Never answers a request for more than 500 keys.
     SlowPages,
@@ -196,8 +196,8 @@ impl MockBucket {
         let most: usize = request.query("max-keys").map_or(1000, |most| most.parse().unwrap());
         self.page_sizes.lock().push(most);
         match self.quirk {
-            StoreQuirk::TimesOutInside if is_troubled => return Some(error_response(504, "GatewayTimeout")),
-            StoreQuirk::FailsInside if is_troubled => return Some(error_response(500, "InternalError")),
+            StoreQuirk::TimesOutMidListing if is_troubled => return Some(error_response(504, "GatewayTimeout")),
+            StoreQuirk::FailsMidListing if is_troubled => return Some(error_response(500, "InternalError")),
             StoreQuirk::HangsUp if is_troubled => return None,
             StoreQuirk::SlowPages if most > 500 => std::future::pending().await,
             _ => {}

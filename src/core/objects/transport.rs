@@ -80,7 +80,7 @@ pub(super) struct PageTracker {
 
 #[derive(Debug, Default)]
 pub(super) enum PageOutcome {
-    /// `odd_keys` are the invalid paths that were removed from the page, as `object_store` would fail on them.
+    /// `odd_keys` are keys such as `a//b`. They were removed from the page, because `object_store` would fail on them.
     Listed {
         odd_keys: Vec<String>,
     },

@@ -58,16 +58,16 @@ mod tests {
     #[test]
     fn only_odd_keys_are_taken_from_a_page() {
         let invalid = ["a//b", "a/folder/", "/a", "a/../b", "a/./b", "a/&#x1;", "a/&#0;", "a/b\n"];
-        let usual = ["a/1", "a/b &amp; c", "a/%2F", "a/ä", "a/&lt;Key&gt;"];
+        let valid = ["a/1", "a/b &amp; c", "a/%2F", "a/ä", "a/&lt;Key&gt;"];
         for (begin, end, name) in OBJECT_TAGS {
             let page = |keys: &[&str]| {
                 let entry = |key| format!("{begin}<Size>1</Size><{name}>{key}</{name}>{end}");
                 let entries: String = keys.iter().map(entry).collect();
                 format!("<All><KeyCount>9</KeyCount>{entries}<Next>a//b</Next></All>")
             };
-            let mut mixed = Bytes::from(page(&[&invalid[..3], &usual, &invalid[3..]].concat()));
+            let mut mixed = Bytes::from(page(&[&invalid[..3], &valid, &invalid[3..]].concat()));
             assert_eq!(take_invalid_keys(&mut mixed), invalid);
-            assert_eq!(mixed, page(&usual));
+            assert_eq!(mixed, page(&valid));
         }
     }
 }

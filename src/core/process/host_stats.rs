@@ -6,7 +6,7 @@ use std::thread::available_parallelism;
 
 use parking_lot::Mutex;
 
-/// Minimum sampling interval. One response reads the usage once per role, and so short a sample would be 0 or 100 %.
+/// Minimum sampling interval. GetMetrics reads the usage several times in a row, which would yield 0 or 100 %.
 const SAMPLE_TICKS_MIN: u64 = 100;
 
 /// The host's statistics. CPU usage is measured between two calls.
@@ -62,7 +62,6 @@ impl HostStats {
     }
 }
 
-/// The resident memory of this process.
 pub fn resident_bytes() -> Option<u64> {
     read_size_bytes("/proc/self/status", "VmRSS:")
 }

@@ -55,10 +55,10 @@ impl Metrics {
         let auth_failures = Family::default();
         let help = "Calls that were refused for a missing or wrong password, token or secret";
         registry.register("auth_failures", help, auth_failures.clone());
-        let [received, sent] = ["received", "sent"].map(|way| {
+        let [received, sent] = ["received", "sent"].map(|verb| {
             let family = ListenerCounters::default();
-            let help = format!("Bytes {way} on the connections that a listener has accepted, without those of TLS");
-            registry.register(format!("network_{way}_bytes"), help, family.clone());
+            let help = format!("Bytes {verb} on the connections that a listener has accepted, without those of TLS");
+            registry.register(format!("network_{verb}_bytes"), help, family.clone());
             family
         });
         let mut process = Registry::default();
@@ -116,7 +116,6 @@ impl Metrics {
     }
 }
 
-/// The series of one method.
 pub struct MethodSeries {
     method: String,
     calls: Family<CallLabels, Counter>,

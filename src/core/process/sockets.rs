@@ -46,12 +46,12 @@ mod tests {
 
     #[test]
     fn only_the_callers_of_the_named_ports_are_disconnected() {
-        let [named, other] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-        let (mut caller, _served) = connect(&named);
+        let [target, other] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+        let (mut caller, _served) = connect(&target);
         let spared = connect(&other);
-        disconnect_callers(&[named.local_addr().unwrap().port()]);
+        disconnect_callers(&[target.local_addr().unwrap().port()]);
         assert_eq!(caller.read(&mut [0]).unwrap(), 0);
-        for (mut caller, mut served) in [spared, connect(&named)] {
+        for (mut caller, mut served) in [spared, connect(&target)] {
             served.write_all(b"x").unwrap();
             assert_eq!(caller.read(&mut [0]).unwrap(), 1);
         }

@@ -43,8 +43,7 @@ const MOVED_TARGETS: &[(&str, &str)] = &[
     ("roost_datacoord::scalar", "roost_datacoord::index::scalar"),
 ];
 
-/// openraft logs every failed attempt, and shutdown as an error, so Roost logs summaries instead. Users can override
-/// it.
+/// openraft logs every failed attempt, and shutdown as an error, so by default Roost logs its own summaries instead.
 const DEFAULT_DIRECTIVE: &str = "openraft=off";
 
 type Reload = Box<dyn Fn(EnvFilter) -> Result<(), reload::Error> + Send + Sync>;
@@ -104,13 +103,13 @@ pub fn set_stopping() {
 /// directive for a moved module also applies to its new path.
 pub fn parse_filter(directives: &str) -> Result<EnvFilter, ParseError> {
     let explicit = directives.split(',').map(str::trim);
-    let expanded: Vec<String> = explicit.clone().flat_map(expanded).collect();
+    let expanded: Vec<String> = explicit.clone().flat_map(expand_crates).collect();
     let moved = expanded.iter().map(String::as_str).chain(explicit).flat_map(expand_moved);
     let implied: String = moved.chain(expanded.iter().cloned()).map(|directive| directive + ",").collect();
     EnvFilter::builder().parse(format!("{DEFAULT_DIRECTIVE},{implied}{directives}"))
 }
 
-fn expanded(directive: &str) -> Vec<String> {
+fn expand_crates(directive: &str) -> Vec<String> {
     let Some(module) = directive.strip_prefix("roost::") else { return Vec::new() };
     vec![format!("roost_core::{module}"), format!("roost_{module}")]
 }

@@ -24,7 +24,7 @@ pub fn invalidations_for(view: &View<'_>, event: &Event) -> io::Result<Vec<Inval
             evict_collection(view, EVICT_IN_FLIGHT, *database_id, *collection_id, name)?
         }
         Event::DatabaseAltered { name, .. } => vec![evict_database(MsgType::AlterDatabase, name)],
-        // Only DropCollection makes a proxy evict an id's vchannels. Resend it on undrop, in case the proxy missed it.
+        // Only DropCollection evicts a collection's cached vchannels. Resend it on undrop, in case the proxy missed it.
         Event::CollectionDropped { database_id, collection_id, name }
         | Event::CollectionUndropped { database_id, collection_id, name, .. } => {
             evict_collection(view, MsgType::DropCollection, *database_id, *collection_id, name)?
@@ -173,7 +173,7 @@ fn evict_load(msg_type: MsgType, collection_id: i64) -> Vec<Invalidation> {
     vec![Invalidation::Meta(meta), Invalidation::ShardLeaders(collection_id)]
 }
 
-/// A partition is hidden from proxies until it is announced, so their cached collection lacks it.
+/// Proxies see a partition only once it is announced (written to every vchannel's WAL), so their caches lack it.
 fn evict_announced(view: &View<'_>, collection_id: i64, partition_id: i64) -> io::Result<Vec<Invalidation>> {
     let Some(row) = view.partition_by_id(collection_id, partition_id)? else { return Ok(Vec::new()) };
     evict_partition(view, MsgType::CreatePartition, collection_id, &row.name)

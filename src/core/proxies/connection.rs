@@ -73,7 +73,7 @@ pub struct InvalidationBarrier {
 impl InvalidationBarrier {
     /// Waits until the proxy has processed the invalidations, is known not to serve clients, or has been unresponsive
     /// for a long time. Returns the proxy's id if the deadline expires first.
-    pub async fn wait_processed(self, deadline: Instant) -> Option<i64> {
+    pub async fn wait_and_find_lagging(self, deadline: Instant) -> Option<i64> {
         let mut processed_seq = self.conn.processed_seq.subscribe();
         let mut waived_seq = self.conn.waived_seq.subscribe();
         tokio::select! {
@@ -247,8 +247,7 @@ impl ProxyConnection {
             Ok(items) => items,
             Err(error) => return requeue(&unexpanded, ProxyError::Local(format!("cannot read the tables: {error}"))),
         };
-        // The timestamp is later than all of these changes. The proxy discards replies to requests that it sent
-        // earlier.
+        // This timestamp follows all of the changes, so the proxy discards responses to its older requests.
         let deadline = Instant::now() + limits::PROXY_CALL_TIMEOUT;
         let timestamp = match ctx.oracle.allocate(1, deadline).await {
             Ok(timestamp) => timestamp,
@@ -284,7 +283,7 @@ impl ProxyConnection {
     fn record_processed(&self, latest_seq: u64) {
         let pending = self.pending.lock();
         self.state.lock().unresponsive_since = (pending.len() > 0).then(Instant::now);
-        // Keeps the maximum that marks an ended session.
+        // `max` preserves the `u64::MAX` that `close` sets.
         self.processed_seq.send_modify(|processed_seq| *processed_seq = latest_seq.max(*processed_seq));
     }
 

@@ -178,13 +178,13 @@ mod tests {
             let (raft, names) = (SoloRaftNode::new(), Arc::<DroppedNames>::default());
             set(&raft, "old", true);
             let (_trigger, shutdown) = crate::process::shutdown::channel();
-            let following = tokio::spawn(names.clone().run(raft.clone(), shutdown));
+            let task = tokio::spawn(names.clone().run(raft.clone(), shutdown));
             while names.users.lock().existing.is_empty() {
                 tokio::task::yield_now().await;
             }
             drop_unseen(&raft);
             tokio::time::timeout(std::time::Duration::from_secs(20), wait_dropped(&names, "old")).await.unwrap();
-            following.abort();
+            task.abort();
         }
     }
 }

@@ -64,9 +64,9 @@ impl ProxyRegistry {
         Ok(())
     }
 
-    /// Waits until each proxy has processed the invalidations of all changes that were applied before this call. If the
-    /// deadline expires first, returns the id of a lagging proxy.
-    pub async fn wait_processed(&self, deadline: Instant) -> Option<i64> {
+    /// Waits until each proxy has processed the invalidations of all changes that were applied before this call.
+    /// Returns `None` on success, or the id of a lagging proxy if the deadline expires first.
+    pub async fn wait_and_find_lagging(&self, deadline: Instant) -> Option<i64> {
         let _phase = trace::enter(CallPhase::ProxyCaches);
         let first_id = self.connections.lock().first()?.session.id;
         let requests = self.requests.lock().clone()?;
@@ -78,11 +78,11 @@ impl ProxyRegistry {
         let Ok(Some(barrier)) = tokio::time::timeout_at(deadline.into(), round_trip).await else {
             return Some(first_id);
         };
-        let timed_out = join_all(barrier.into_iter().map(|barrier| barrier.wait_processed(deadline))).await;
+        let timed_out = join_all(barrier.into_iter().map(|barrier| barrier.wait_and_find_lagging(deadline))).await;
         timed_out.into_iter().flatten().next()
     }
 
-    /// Called by the task at the start of a term to receive requests.
+    /// Opens the channel for barrier requests. The proxy task calls this when the node becomes the leader.
     pub(super) fn open(&self) -> mpsc::Receiver<BarrierRequest> {
         let (sender, requests) = mpsc::channel(BARRIER_REQUESTS_MAX);
         *self.requests.lock() = Some(sender);

@@ -20,7 +20,7 @@ use crate::quota::load::{NodeLoadInfo, NodeLoads, RateFactor};
 use crate::rpc::handler::CallContext;
 use crate::state::{self, View};
 
-/// Maximum number of collections with lowered rates in a report.
+/// Maximum number of throttled collections in a report.
 const REPORTED_FACTORS_MAX: usize = 1024;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -23,13 +23,11 @@ use crate::quota::load::NodeLoads;
 use crate::quota::tree::{self, CatalogLimits, LimiterTreeInput};
 use crate::state::Event;
 
-/// Keeps the proxies' caches and rates up to date.
 pub struct ProxyTask {
     ctx: Arc<ProxyContext>,
     session_prefix: SessionPrefix,
     config: LiveConfig,
     proxies: Arc<ProxyRegistry>,
-    /// The load of Milvus' nodes.
     loads: Arc<NodeLoads>,
 }
 
@@ -146,8 +144,8 @@ impl<'t> LeaderState<'t> {
         let new: Vec<_> = new.map(ProxyConnection::new).collect();
         let mut all: Vec<_> = self.connections.values().map(|(conn, _)| conn).chain(&new).cloned().collect();
         all.sort_by_key(|conn| conn.session.id);
-        // Published before the new connections read the names for their initial invalidation, so that they receive all
-        // later ones.
+        // Register the new connections before they start their initial full invalidation, so that they miss no
+        // invalidation that is queued afterwards.
         self.task.proxies.set_connections(all);
         for conn in new {
             let ProxySession { id, address, version, .. } = &conn.session;

@@ -26,7 +26,7 @@ pub struct Denial {
     pub code: ErrorCode,
 }
 
-/// Kinds of requests that can be denied. Single kinds of DDL can be denied only in a database.
+/// The classes of requests that can be denied. Only a database property can deny an individual DDL type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DeniedOps {
     Reading,

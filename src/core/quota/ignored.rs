@@ -1,4 +1,5 @@
-//! Warns about quotas that are set, in the configuration or as properties, while `quota.enabled` turns them off.
+//! Warns about quota settings and properties that have no effect. If `quota.enabled` is false, none apply. If it is
+//! unset in a cluster created by Roost 0.2 or older, the write protections apply but rates do not (`only_protects`).
 
 use std::io;
 
@@ -9,7 +10,6 @@ use crate::state::Event;
 
 const WARNING: &str = "a quota has no effect until quota.enabled is true";
 
-/// The leader's task that logs the warnings.
 pub struct IgnoredQuotaWarner {
     pub config: LiveConfig,
 }
@@ -18,7 +18,7 @@ impl IgnoredQuotaWarner {
     /// Warns about the settings once, and then about properties as they change. Never returns.
     async fn watch(leader: &Leader, quota: &QuotaConfig) {
         let mut changes = leader.changes();
-        // A node that cannot read its tables stops, and a missed event costs only a warning.
+        // Ignore errors: a node that cannot read its state stops anyway, and at worst a warning is lost.
         let _ = Self::check_settings(leader, quota);
         let has_old_defaults = leader.view().and_then(|view| view.has_old_defaults());
         if quota.enabled.unwrap_or_else(|| has_old_defaults.is_ok_and(|old| !old)) {

@@ -2,13 +2,12 @@
 
 use crate::pb::internal::RateType;
 
-/// Whether the kind is denied together with DDL. The other kinds are writes and reads, which proxies count.
+/// Whether denying DDL covers this rate type. The other types are reads and writes, which the proxies limit.
 pub fn is_ddl(kind: RateType) -> bool {
     use RateType::{DdlCollection, DdlCompaction, DdlFlush, DdlIndex, DdlPartition, Ddldb};
     matches!(kind, DdlCollection | DdlPartition | DdlIndex | DdlFlush | DdlCompaction | Ddldb)
 }
 
-/// Whether the kind is denied together with writes.
 pub fn is_write(kind: RateType) -> bool {
     matches!(kind, RateType::DmlInsert | RateType::DmlUpsert | RateType::DmlDelete | RateType::DmlBulkLoad)
 }

@@ -52,7 +52,6 @@ struct OutcomeLabels {
     outcome: &'static str,
 }
 
-/// Enforces rates and denials.
 pub struct RateLimiter {
     raft: Arc<dyn RaftNode>,
     clock: Arc<dyn Clock>,
@@ -76,7 +75,7 @@ impl RateLimiter {
             let kind = spec.rate?;
             let path = table.path(spec);
             let rule = rules.get(&path)?.clone();
-            let collections_field = match (kind, rule.requirement.map(|requirement| requirement.object)) {
+            let collections_field = match (kind, rule.required.map(|requirement| requirement.object)) {
                 (RateType::DdlFlush, Some(ObjectField::Text { number, .. })) => Some(number),
                 _ => None,
             };

@@ -1,7 +1,7 @@
 //! Builds the limiter tree that proxies receive, as a pure function of the configuration, the catalog and the denials.
 //!
-//! If the tree lacks a node, a proxy deletes its own limits below that node and creates new ones from its
-//! configuration. The tree therefore contains all databases, but only limited collections and partitions.
+//! If a scope is missing from the tree, a proxy resets the limits under that scope to its own configuration. The tree
+//! therefore contains all databases, but only the collections and partitions that have limits.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -39,14 +39,12 @@ const MIN_RATE_PROPERTIES: [(RateType, &str, f64); 2] = [
     (RateType::DmlDelete, "collection.deleteRate.min.mb", MIB),
 ];
 
-/// The limits of a database.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct DatabaseLimits {
     pub denials: Vec<Denial>,
     pub collections: BTreeMap<i64, CollectionLimits>,
 }
 
-/// The limits of a collection.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct CollectionLimits {
     /// Rates from the collection's properties, per second and for the whole cluster.
@@ -63,6 +61,7 @@ pub type CatalogLimits = BTreeMap<i64, DatabaseLimits>;
 #[derive(Clone, Copy, Debug)]
 pub struct LimiterTreeInput<'a> {
     pub quota: &'a QuotaConfig,
+    /// Whether Roost's own disk is full.
     pub disk_full: bool,
     /// Number of proxies that share the rates.
     pub proxies: usize,
@@ -76,7 +75,7 @@ pub fn read(view: &View<'_>, quota: &QuotaConfig) -> io::Result<CatalogLimits> {
     read_up_to(LIMITER_NODES_MAX, view, quota)
 }
 
-/// Reads all databases, and as many collections and partitions as may be in the tree.
+/// Reads all databases, and collections and partitions until their total number reaches `most`.
 pub(super) fn read_up_to(most: usize, view: &View<'_>, quota: &QuotaConfig) -> io::Result<CatalogLimits> {
     let has_partition_rates = RATE_TYPES.iter().any(|kind| rate_limit(quota, *kind, RateScope::Partition).is_some());
     let (mut catalog, mut nodes) = (CatalogLimits::new(), 0_usize);
@@ -230,7 +229,7 @@ fn build_node(
     };
     let mut rates: Vec<Rate> = RATE_TYPES.into_iter().filter(|kind| has_rate(*kind, level)).map(rate).collect();
     if input.quota.only_protects {
-        // A proxy uses its own setting for a rate that is left out, as it did before the upgrade.
+        // A cluster from Roost <= 0.2 has no rate limits by default. Omit them, so that proxies keep their own.
         rates.retain(|rate| rate.r < UNLIMITED);
     }
     // Each state is listed once, with its first reason. A single denied kind of DDL has a rate of 0 but no state.

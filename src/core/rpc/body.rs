@@ -26,7 +26,7 @@ pub fn grpc_reply(frame: Bytes) -> Response<Body> {
 }
 
 /// Buffers a complete reply, so that an interrupted one can be retried instead of reaching the client. The reply
-/// becomes a single chunk, whose full size is charged to its caller until it is sent.
+/// becomes a single chunk, whose full size counts against its caller's memory budget until it is sent.
 pub async fn buffer_reply(response: Response<Body>) -> Result<Response<Body>, ()> {
     let (mut parts, body) = response.into_parts();
     let collected = Limited::new(body, limits::REPLY_BYTES_MAX + FRAME_HEADER_LEN).collect().await.map_err(|_| ())?;

@@ -44,9 +44,8 @@ impl Wake for YieldState {
 }
 
 impl WriteCoalescer {
-    /// Returns false until the first write. h2 checks this at setup, and then buffers messages of up to 1 KiB instead
-    /// of 256 B. A longer message needs its own write. h2 checks again before each write, where true makes it one
-    /// syscall.
+    /// Returns false until the first write, so that h2 sets itself up to buffer messages of up to 1 KiB instead of 256
+    /// B. h2 asks again before each write, where true lets it send a longer message in a single syscall.
     pub fn is_write_vectored(&self) -> bool {
         self.has_written
     }
@@ -103,14 +102,14 @@ mod tests {
     /// The server's half of a connection, which counts its writes.
     struct CountingWriter {
         stream: tokio::io::WriteHalf<DuplexStream>,
-        gather: WriteCoalescer,
+        coalescer: WriteCoalescer,
         writes: Arc<AtomicUsize>,
     }
 
     impl AsyncWrite for CountingWriter {
         fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-            let CountingWriter { stream, gather, .. } = &mut *self;
-            gather.poll_write(stream, cx, bytes)
+            let CountingWriter { stream, coalescer, .. } = &mut *self;
+            coalescer.poll_write(stream, cx, bytes)
         }
 
         fn poll_write_vectored(
@@ -118,15 +117,15 @@ mod tests {
             cx: &mut Context<'_>,
             slices: &[IoSlice<'_>],
         ) -> Poll<io::Result<usize>> {
-            let CountingWriter { stream, gather, writes } = &mut *self;
-            gather.poll_write_vectored(stream, cx, slices).map_ok(|written| {
+            let CountingWriter { stream, coalescer, writes } = &mut *self;
+            coalescer.poll_write_vectored(stream, cx, slices).map_ok(|written| {
                 writes.fetch_add(1, Ordering::Relaxed);
                 written
             })
         }
 
         fn is_write_vectored(&self) -> bool {
-            self.gather.is_write_vectored()
+            self.coalescer.is_write_vectored()
         }
 
         fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -140,12 +139,12 @@ mod tests {
 
     /// Returns the number of writes for `calls` replies of this length that become ready together.
     async fn writes_for(calls: usize, bytes: usize) -> usize {
-        let (near, far) = tokio::io::duplex(1 << 20);
-        let (reader, stream) = tokio::io::split(far);
+        let (client_io, io) = tokio::io::duplex(1 << 20);
+        let (reader, stream) = tokio::io::split(io);
         let (writes, all_arrived) = (Arc::new(AtomicUsize::new(0)), Arc::new(Barrier::new(calls)));
-        let far = tokio::io::join(
+        let io = tokio::io::join(
             reader,
-            CountingWriter { stream, gather: WriteCoalescer::default(), writes: writes.clone() },
+            CountingWriter { stream, coalescer: WriteCoalescer::default(), writes: writes.clone() },
         );
         let service = hyper::service::service_fn(move |_| {
             let all_arrived = all_arrived.clone();
@@ -155,9 +154,9 @@ mod tests {
             }
         });
         let server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
-        tokio::spawn(server.serve_connection(TokioIo::new(far), service));
+        tokio::spawn(server.serve_connection(TokioIo::new(io), service));
         let (client, connection) =
-            hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(near)).await.unwrap();
+            hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(client_io)).await.unwrap();
         tokio::spawn(connection);
         let call = |_| {
             let request = http::Request::get("http://roost/").body(Empty::<Bytes>::new()).unwrap();

@@ -19,7 +19,6 @@ pub trait Component: Send + Sync + 'static {
     /// Adds the component's services to the routes of the internal or peer listener.
     fn add_routes(&self, routes: Routes) -> Routes;
 
-    /// The tasks that run on the leader.
     fn leader_tasks(&self) -> Vec<Arc<dyn LeaderTask>> {
         Vec::new()
     }
@@ -32,7 +31,7 @@ pub trait Component: Send + Sync + 'static {
     fn register_metrics(&self, _registry: &mut Registry) {}
 }
 
-/// Creates a generated server with the usual message limits.
+/// Creates a tonic server with Roost's size limits for requests and replies.
 #[macro_export]
 macro_rules! limited {
     ($server:ty, $service:expr) => {

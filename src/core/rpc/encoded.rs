@@ -1,5 +1,5 @@
 //! A codec for responses that are already encoded. Requests are decoded as usual, and response bytes are copied. A
-//! response for thousands of listeners is thereby encoded only once.
+//! response for thousands of subscribers is thereby encoded only once.
 
 use std::marker::PhantomData;
 
@@ -57,7 +57,6 @@ where
     }
 }
 
-/// The encoder of [`PassthroughCodec`].
 pub struct PassthroughEncoder<Response> {
     settings: BufferSettings,
     response: PhantomData<fn() -> Response>,

@@ -30,7 +30,6 @@ impl JsonMethod {
         Some(JsonMethod { method })
     }
 
-    /// Returns the path of the method in gRPC.
     pub fn path(&self) -> String {
         format!("/{}/{}", self.method.parent_service().full_name(), self.method.name())
     }
@@ -116,7 +115,6 @@ impl JsonSplitter {
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// Returns the number of buffered bytes.
     pub fn len(&self) -> usize {
         self.buffer.len()
     }

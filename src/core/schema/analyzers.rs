@@ -1,5 +1,5 @@
 //! Validates a field's analyzer settings: the flags must be consistent and the JSON parameters well-formed. Only a
-//! Milvus node can validate the analyzer definitions themselves, so [`collect_analyzers`] collects them for that purpose.
+//! Milvus node can validate the analyzer definitions themselves, which [`collect_analyzers`] extracts.
 
 use serde_json::{Map, Value};
 
@@ -162,10 +162,10 @@ mod tests {
 
     #[test]
     fn matching_and_bm25_need_an_analyzer() {
-        let both = "field text which has enable_match or is input of BM25 function must also enable_analyzer: \
+        let expected = "field text which has enable_match or is input of BM25 function must also enable_analyzer: \
                     invalid parameter";
-        assert_eq!(validate(&[("enable_match", "true")], false), Err(both.into()));
-        assert_eq!(validate(&[], true), Err(both.into()));
+        assert_eq!(validate(&[("enable_match", "true")], false), Err(expected.into()));
+        assert_eq!(validate(&[], true), Err(expected.into()));
         validate(&[("enable_match", "true"), ("enable_analyzer", "true")], true).unwrap();
         validate(&[], false).unwrap();
     }

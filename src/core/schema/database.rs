@@ -34,8 +34,8 @@ fn check_unencrypted(pairs: &[KeyValuePair]) -> Result<(), Rejection> {
     }
 }
 
-/// Validates the properties that a request sets, like Milvus' proxy. Returns true if the request ends replication,
-/// which requires an existing, replicating database. Roost does not support replication.
+/// Validates the properties that a request sets, like Milvus' proxy. Returns true if the request tries to end
+/// per-database CDC replication (`replicate.endTS`), which Roost does not support, so the caller must reject it.
 pub fn check_database_alteration(set: &[KeyValuePair]) -> Result<bool, Rejection> {
     times::check_zone(set)?;
     if params::get(set, REPLICATE_ID).is_some() {
@@ -104,9 +104,9 @@ mod tests {
     #[test]
     fn only_the_time_zone_is_checked() {
         for key in ["database.replica.number", "database.max.collections", "database.force.deny.writing", "anything"] {
-            let kept = [(key.to_owned(), "x".to_owned())];
-            assert_eq!(new_database_properties(&[pair(key, "x")]).unwrap(), kept);
-            assert_eq!(altered_database_properties(&[pair(key, "x")], &[]).unwrap(), kept);
+            let expected = [(key.to_owned(), "x".to_owned())];
+            assert_eq!(new_database_properties(&[pair(key, "x")]).unwrap(), expected);
+            assert_eq!(altered_database_properties(&[pair(key, "x")], &[]).unwrap(), expected);
         }
         let zone = [pair("timezone", "Berlin")];
         let reason = "unknown or invalid IANA Time Zone ID: Berlin: invalid parameter";
@@ -129,8 +129,8 @@ mod tests {
         let cipher = "can not alter cipher related properties: invalid parameter";
         assert_eq!(reason(&[pair("cipher.key", "k")], &[]), cipher);
         assert_eq!(reason(&[], &["cipher.enabled"]), cipher);
-        let refusal = check_database_alteration(&[pair(REPLICATE_ID, "x")]).unwrap_err();
-        assert!(refusal.reason().starts_with("can't set the replicate id property"));
+        let error = check_database_alteration(&[pair(REPLICATE_ID, "x")]).unwrap_err();
+        assert!(error.reason().starts_with("can't set the replicate id property"));
         assert_eq!(check_database_alteration(&[pair(REPLICATE_END, "1")]), Ok(true));
         assert_eq!(check_database_alteration(&[pair(REPLICATE_END, "x"), pair("a", "b")]), Ok(false));
     }

@@ -149,7 +149,7 @@ mod tests {
     }
 
     fn validate(data_type: DataType, data: Data) -> Result<(), String> {
-        check(&mut [with_default(data_type, data)]).map_err(|refusal| refusal.reason())
+        check(&mut [with_default(data_type, data)]).map_err(|error| error.reason())
     }
 
     #[test]

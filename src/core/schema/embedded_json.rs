@@ -1,5 +1,5 @@
-//! Parses JSON embedded in a string field of a request, with a cap on the number of values. The ingress limits only the
-//! string's length, but the parsed form can take up to a hundred times as much memory.
+//! Parses JSON embedded in a string field of a request, with a cap on the number of values. Request size limits bound
+//! only the string's length, but the parsed form can take up to a hundred times as much memory.
 
 use serde::de::{DeserializeOwned, Error};
 

@@ -1,4 +1,4 @@
-//! Validates TextEmbedding functions with those Milvus proxy checks that need no credentials or call to the provider.
+//! Validates TextEmbedding functions like Milvus' proxy, except for checks that need credentials or a provider call.
 
 use super::params;
 use crate::error::{Rejection, trim_for_error};

@@ -11,7 +11,7 @@ use crate::state::vector::{has_vectors, vector_fields};
 use super::normalize::{DYNAMIC_FIELD, NAMESPACE_FIELD, ROW_ID_FIELD, TIMESTAMP_FIELD};
 use super::{names, params, properties, types};
 
-/// Checks the number of fields and of vector fields. A struct field counts as one, plus one for each member.
+/// Checks the number of fields and of vector fields. A struct field counts as one, plus one for each sub-field.
 pub(super) fn check_counts(schema: &CollectionSchema, limits: &Limits) -> Result<(), Rejection> {
     let members = schema.struct_array_fields.iter().map(|parent| parent.fields.len().saturating_add(1));
     let total = schema.fields.len().saturating_add(members.fold(0, usize::saturating_add));

@@ -68,7 +68,6 @@ pub struct NewCollection {
     pub partition_names: Vec<String>,
 }
 
-/// Who has sent a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestOrigin {
     Client,
@@ -84,7 +83,7 @@ pub struct ValidatedSchema {
     partitions: Option<u64>,
 }
 
-/// Validates a request like Milvus' proxy. `schema` is the request's schema, as returned by [`decoded`].
+/// Validates a request like Milvus' proxy. `schema` is the request's schema, as returned by [`decode_schema`].
 pub fn validate_create(
     req: &CreateCollectionRequest,
     mut schema: CollectionSchema,
@@ -159,7 +158,7 @@ pub fn build_collection(
     schema.struct_array_fields.iter().try_for_each(|parent| structs::check_stored(parent, limits))?;
     fields::check_no_system_names(&schema)?;
     schema.fields.iter().try_for_each(|field| analyzers::check(field, &schema, limits.dialect))?;
-    schema.fields.iter().try_for_each(types::check_stored)?;
+    schema.fields.iter().try_for_each(types::check_storable)?;
     let mut properties = properties::normalize(&req.properties)?;
     properties.retain(|(key, _)| key != properties::ENCRYPTION_ZONE);
     let consistency = match properties::take_consistency(&mut properties) {

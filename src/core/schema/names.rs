@@ -40,7 +40,7 @@ enum NameError {
     Character,
 }
 
-/// Checks for letters, digits, underscores and the characters in `extra_chars`. The first character must not be a digit.
+/// Allows letters, digits, underscores and `extra_chars`. The first character must be a letter or an underscore.
 fn check(name: &str, extra_chars: &[char]) -> Result<(), NameError> {
     let Some(first) = name.chars().next() else {
         return Err(NameError::Empty);
@@ -55,8 +55,7 @@ fn check(name: &str, extra_chars: &[char]) -> Result<(), NameError> {
     if name.chars().all(allowed) { Ok(()) } else { Err(NameError::Character) }
 }
 
-/// Checks the name of an index. It may contain brackets, because it defaults to the field's name, which has them for
-/// members of struct fields.
+/// Checks an index name. Brackets are allowed, because the default is the field name, which may be `struct[member]`.
 pub fn check_index_name(name: &str) -> Result<(), Rejection> {
     let prefix = format!("Invalid index name: {name}.");
     check(name, &['[', ']']).or_else(|err| {
@@ -151,7 +150,6 @@ pub fn check_name_count(names: &[String]) -> Result<(), Rejection> {
     }
 }
 
-/// Checks the length of a collection's description.
 pub(super) fn check_description(text: &str, limits: &Limits) -> Result<(), Rejection> {
     let max = limits.max_description_bytes;
     if text.len() > max {

@@ -67,8 +67,8 @@ fn system_field(field_id: i64, name: &str, description: &str) -> FieldSchema {
     }
 }
 
-/// Converts a stored schema to the one that MilvusService returns: without system fields and version, with short names
-/// for members of struct fields, and with times as text. RootCoord returns the stored schema.
+/// Converts a stored schema to the form that MilvusService returns: no system fields or version, unqualified struct
+/// sub-field names, and TIMESTAMPTZ defaults as strings. RootCoord returns the stored schema unchanged.
 pub fn client_schema(stored: &CollectionSchema) -> CollectionSchema {
     let mut schema = CollectionSchema { version: 0, ..stored.clone() };
     schema.fields.retain(|field| is_user_field(field) && !field.is_dynamic);

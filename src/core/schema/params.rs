@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_and_switches_are_rejected_with_the_texts_of_go() {
+    fn parse_errors_match_go() {
         assert_eq!(parse_int("+8"), Ok(8));
         assert_eq!(parse_int("x"), Err("strconv.ParseInt: parsing \"x\": invalid syntax".into()));
         assert_eq!(parse_int(""), Err("strconv.ParseInt: parsing \"\": invalid syntax".into()));
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn switches_are_parsed_as_in_go() {
+    fn booleans_are_parsed_as_in_go() {
         assert_eq!(
             (parse_bool("True"), parse_bool("0"), parse_bool("yes"), parse_bool("")),
             (Some(true), Some(false), None, None)

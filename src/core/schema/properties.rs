@@ -9,7 +9,7 @@ use crate::state::param_key::{ISOLATION, TTL_SECONDS, WARMUP, WARMUPS};
 
 /// Sent as a property, but stored in a separate field.
 const CONSISTENCY: &str = "consistency_level";
-/// Dropped on creation: collections inherit their database's zone, which is none, but a restored backup may carry one.
+/// Removed from new collections: Roost has no encryption zones, but a request that restores a backup may name one.
 pub(super) const ENCRYPTION_ZONE: &str = "cipher.ezID";
 /// 100 years. The value -1 means that rows never expire.
 const TTL_MAX: i64 = 3_155_760_000;
@@ -61,7 +61,7 @@ pub(super) fn check_new_values(pairs: &[KeyValuePair], dialect: MilvusDialect) -
     check_warmups(pairs, dialect)
 }
 
-/// Whether the providers of a new collection's functions are left unchecked.
+/// Whether the properties disable the embedding provider checks for a new collection's functions.
 pub(super) fn skips_provider_check(pairs: &[KeyValuePair]) -> Result<bool, Rejection> {
     get_bool(pairs, DISABLE_FUNC_CHECK)
         .map_err(|err| Rejection::invalid(format!("failed to parse {DISABLE_FUNC_CHECK} param: {err}")))
@@ -142,13 +142,13 @@ mod tests {
         entries.iter().map(|(key, value)| KeyValuePair { key: (*key).into(), value: (*value).into() }).collect()
     }
 
-    fn values(entries: &[(&str, &str)]) -> Result<(), String> {
+    fn validate(entries: &[(&str, &str)]) -> Result<(), String> {
         let pairs = pairs(entries);
         let checked = skips_provider_check(&pairs).and_then(|_| parse_isolation(&pairs, "c", true));
         checked
             .and_then(|_| check_query_mode(&pairs))
             .and_then(|()| check_new_values(&pairs, MilvusDialect::Milvus2))
-            .map_err(|refusal| refusal.reason())
+            .map_err(|error| error.reason())
     }
 
     #[test]
@@ -184,22 +184,22 @@ mod tests {
                 "failed to parse disable_func_runtime_check param: strconv.ParseBool: parsing \"x\": invalid syntax",
             ),
         ] {
-            assert_eq!(values(&[(key, good)]), Ok(()), "{key}={good}");
-            assert_eq!(values(&[(key, bad)]), Err(format!("{err}: invalid parameter")), "{key}={bad}");
+            assert_eq!(validate(&[(key, good)]), Ok(()), "{key}={good}");
+            assert_eq!(validate(&[(key, bad)]), Err(format!("{err}: invalid parameter")), "{key}={bad}");
         }
         for key in ["mmap.enabled", "collection.replica.number", "collection.autocompaction.enabled", "anything"] {
-            assert_eq!(values(&[(key, "x")]), Ok(()), "{key}");
+            assert_eq!(validate(&[(key, "x")]), Ok(()), "{key}");
         }
-        assert!(values(&[(WARMUP, "sync")]).unwrap_err().contains("only allowed at field level"));
+        assert!(validate(&[(WARMUP, "sync")]).unwrap_err().contains("only allowed at field level"));
         let key = "invalid property key \"Query_Mode\", did you mean \"query_mode\"?: invalid parameter";
-        assert_eq!(values(&[("Query_Mode", "large_topk")]), Err(key.into()));
+        assert_eq!(validate(&[("Query_Mode", "large_topk")]), Err(key.into()));
     }
 
     #[test]
     fn isolation_needs_a_partition_key() {
-        let refusal = parse_isolation(&pairs(&[(ISOLATION, "true")]), "c", false).unwrap_err();
+        let error = parse_isolation(&pairs(&[(ISOLATION, "true")]), "c", false).unwrap_err();
         assert_eq!(
-            refusal.reason(),
+            error.reason(),
             "partition key isolation mode is enabled but no partition key field is set. Please set the partition key \
              first: illegal collection schema[collection=c]"
         );
@@ -208,18 +208,18 @@ mod tests {
 
     #[test]
     fn the_consistency_level_is_no_property() {
-        let taken = |level: &str| {
+        let extract = |level: &str| {
             let mut properties = normalize(&pairs(&[("a", "1"), (CONSISTENCY, level)])).unwrap();
             let level = take_consistency(&mut properties);
             assert_eq!(properties, [("a".to_owned(), "1".to_owned())]);
             level
         };
-        assert_eq!(["2", "Bounded", "9", "weak"].map(taken), [Some(2), Some(2), None, None]);
+        assert_eq!(["2", "Bounded", "9", "weak"].map(extract), [Some(2), Some(2), None, None]);
     }
 
     #[test]
     fn properties_are_few_and_small() {
-        let unique = |entries: &[(&str, &str)]| normalize(&pairs(entries)).map_err(|refusal| refusal.code());
+        let unique = |entries: &[(&str, &str)]| normalize(&pairs(entries)).map_err(|error| error.code());
         assert_eq!(unique(&[("a", "1"), ("b", "2"), ("a", "3")]).unwrap(), unique(&[("a", "3"), ("b", "2")]).unwrap());
         assert_eq!(unique(&[("a", &"x".repeat(MAX_PROPERTY_BYTES))]), Err(1102));
         assert_eq!(unique(&[("a", "1"); MAX_PROPERTIES + 1]), Err(1102));

@@ -1,5 +1,5 @@
-//! Parses and formats timestamps and time zones as Milvus does. The proposer converts a time without a UTC offset to an
-//! instant, using the time zone data compiled into its binary; only the instant is stored.
+//! Parses and formats TIMESTAMPTZ values and time zones as Milvus does. A local time is converted to UTC before the
+//! Raft proposal, so the stored value does not depend on the time zone database in each node's binary.
 
 use chrono::{DateTime, Duration, NaiveDate, NaiveDateTime, Offset, TimeZone};
 use chrono_tz::Tz;
@@ -97,8 +97,8 @@ pub(super) fn format_timestamp(micros: i64, zone: Tz) -> Option<String> {
     Some(format!("{}{fraction}{offset}", time.format("%Y-%m-%dT%H:%M:%S")))
 }
 
-/// Returns the offset of a local time in seconds east of UTC. If clocks show the time twice, the first occurrence
-/// counts. Times that are skipped when clocks go forward get the offset from before the change.
+/// Returns the offset of a local time in seconds east of UTC. A time that a DST change repeats resolves to its first
+/// occurrence, and a time that it skips gets the offset from before the change.
 fn zone_offset(zone: Tz, local: NaiveDateTime) -> Option<i64> {
     let earliest = zone.offset_from_local_datetime(&local).earliest();
     let offset = match earliest {
@@ -138,8 +138,8 @@ fn fraction_micros(digits: &str) -> Option<i64> {
 mod tests {
     use super::*;
 
-    fn parsed(text: &str, zone: &str) -> Result<i64, String> {
-        parse(text, zone.parse().unwrap()).map_err(|refusal| refusal.reason())
+    fn parse_in(text: &str, zone: &str) -> Result<i64, String> {
+        parse(text, zone.parse().unwrap()).map_err(|error| error.reason())
     }
 
     #[test]
@@ -156,10 +156,10 @@ mod tests {
             ("0001-01-01T00:00:00Z", -62_135_596_800),
             ("9999-12-31T23:59:59Z", 253_402_300_799),
         ] {
-            assert_eq!(parsed(text, "UTC"), Ok(seconds * MICROS_PER_SECOND), "{text}");
+            assert_eq!(parse_in(text, "UTC"), Ok(seconds * MICROS_PER_SECOND), "{text}");
         }
-        assert_eq!(parsed("1970-01-01T00:00:00.000001999Z", "UTC"), Ok(1));
-        assert_eq!(parsed("1970-01-01T00:00:00.5Z", "Asia/Shanghai"), Ok(500_000));
+        assert_eq!(parse_in("1970-01-01T00:00:00.000001999Z", "UTC"), Ok(1));
+        assert_eq!(parse_in("1970-01-01T00:00:00.5Z", "Asia/Shanghai"), Ok(500_000));
     }
 
     #[test]
@@ -183,10 +183,10 @@ mod tests {
         ] {
             let reason =
                 format!("invalid timestamp string: '{bad}'. Does not match any known format: invalid parameter");
-            assert_eq!(parsed(bad, "UTC"), Err(reason));
+            assert_eq!(parse_in(bad, "UTC"), Err(reason));
         }
         assert_eq!(
-            parsed("2025-01-01T00:00:00+15:00", "UTC"),
+            parse_in("2025-01-01T00:00:00+15:00", "UTC"),
             Err("UTC offset hour 15 is out of the valid range [-12, 14]: invalid parameter".into())
         );
     }
@@ -204,10 +204,10 @@ mod tests {
             ("Europe/Berlin", "2025-03-30T02:30:00", "2025-03-30T01:30:00Z"),
             ("Asia/Kathmandu", "9999-12-31T23:59:59", "9999-12-31T18:14:59Z"),
         ] {
-            assert_eq!(parsed(local, zone), parsed(utc, "UTC"), "{local} in {zone}");
-            assert!(parsed(utc, "UTC").is_ok(), "{utc}");
+            assert_eq!(parse_in(local, zone), parse_in(utc, "UTC"), "{local} in {zone}");
+            assert!(parse_in(utc, "UTC").is_ok(), "{utc}");
         }
-        assert_eq!(parsed("0001-01-01T00:00:00", "Etc/GMT-14").map(|time| time < 0), Ok(true));
+        assert_eq!(parse_in("0001-01-01T00:00:00", "Etc/GMT-14").map(|time| time < 0), Ok(true));
     }
 
     #[test]
@@ -217,7 +217,7 @@ mod tests {
             ("2025-01-01T08:00:00.25+08:00", "Asia/Shanghai"),
             ("2025-07-01T00:00:00.000001-02:30", "America/St_Johns"),
         ] {
-            assert_eq!(format_timestamp(parsed(text, "UTC").unwrap(), zone.parse().unwrap()).as_deref(), Some(text));
+            assert_eq!(format_timestamp(parse_in(text, "UTC").unwrap(), zone.parse().unwrap()).as_deref(), Some(text));
         }
         assert_eq!(format_timestamp(i64::MAX, Tz::UTC), None);
     }

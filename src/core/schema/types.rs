@@ -38,7 +38,7 @@ pub(super) fn check_declared(schema: &CollectionSchema) -> Result<(), Rejection>
 
 /// Rejects types that Milvus does not know or cannot store. Milvus accepts Text fields, but its streaming nodes crash
 /// when they receive one.
-pub(super) fn check_stored(field: &FieldSchema) -> Result<(), Rejection> {
+pub(super) fn check_storable(field: &FieldSchema) -> Result<(), Rejection> {
     match DataType::try_from(field.data_type) {
         Ok(DataType::String) => Err(Rejection::invalid(STRING_UNSUPPORTED)),
         Ok(DataType::Text | DataType::Struct | DataType::None) | Err(_) => Err(Rejection::ParameterUnexpected {
@@ -51,7 +51,6 @@ pub(super) fn check_stored(field: &FieldSchema) -> Result<(), Rejection> {
     }
 }
 
-/// Checks that the type is allowed as an element of arrays.
 pub(super) fn check_element(element: i32) -> Result<(), Rejection> {
     use DataType::*;
     match DataType::try_from(element) {
@@ -121,7 +120,6 @@ pub(super) fn check_length(field: &FieldSchema, collection: &str, limits: &Limit
     Ok(())
 }
 
-/// Checks an array's `max_capacity`.
 pub(super) fn check_capacity(field: &FieldSchema, collection: &str, limits: &Limits) -> Result<(), Rejection> {
     let name = &field.name;
     let Some(value) = params::get(&field.type_params, MAX_CAPACITY) else {

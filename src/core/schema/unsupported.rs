@@ -32,7 +32,7 @@ const MILVUS3_FIELDS: [(&str, u32, &str, &str); 9] = [
     ("ValueField", 9, "date_data", "the type Date"),
     ("ValueField", 10, "time_data", "the type Time"),
 ];
-/// Enum values of Milvus 3.0 data types and function types that Roost does not support. Text needs Storage V3.
+/// Enum values of the Milvus 3.0 data types and function types that Roost lacks. TEXT needs Milvus' Storage V3 format.
 const MILVUS3_TYPES: [(i32, &str); 5] = [(25, "TEXT"), (27, "Mol"), (28, "Date"), (29, "Time"), (30, "Decimal")];
 const MOL_FINGERPRINT: i32 = 5;
 
@@ -101,7 +101,7 @@ pub(super) fn check_type(field: &FieldSchema, dialect: MilvusDialect) -> Result<
     }
 }
 
-/// The error for a request whose `part` would compute values for existing rows, which needs Storage V3.
+/// The error for a request that needs a backfill (computing values for existing rows). `part` names the cause.
 pub(super) fn backfill_error(part: &str) -> Rejection {
     not_supported(&format!("{BACKFILL} ({part})"), MilvusDialect::Milvus3)
 }

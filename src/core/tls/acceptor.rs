@@ -24,7 +24,7 @@ use crate::process::throttle::LogThrottle;
 /// The first byte of a TLS handshake. Neither HTTP nor a Raft frame starts with it.
 const TLS_HANDSHAKE_BYTE: u8 = 0x16;
 const TLS_REQUIRED_RESPONSE: &[u8] = b"HTTP/1.0 400 Bad Request\r\nContent-Length: 24\r\n\r\nThis port requires TLS.\n";
-/// How many clients' handshake failures are logged per period. Each client is logged once in it.
+/// Maximum number of clients whose handshake failures are logged per period, once each.
 const LOGGED_FAILURES_MAX: u32 = 20;
 const FAILURE_LOG_PERIOD: Duration = Duration::from_secs(60);
 

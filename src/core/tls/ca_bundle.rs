@@ -109,5 +109,5 @@ impl std::fmt::Debug for CaBundle {
 
 fn parse_trust_store(pem: &Pem) -> Result<TrustStore, TlsError> {
     let store = TrustStore::new(&pem.certificates()?);
-    if store.is_empty() { Err(pem.error(diagnostics::DAMAGED)) } else { Ok(store) }
+    if store.is_empty() { Err(pem.error(diagnostics::DAMAGED_CERT)) } else { Ok(store) }
 }

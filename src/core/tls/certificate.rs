@@ -178,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_forms_of_time_are_read_and_a_cut_certificate_is_not() {
+    fn parses_both_time_formats_and_rejects_truncation() {
         for (year, unix) in [(1999, 915_148_800), (2049, 2_493_072_000), (2050, 2_524_608_000)] {
             let mut params = rcgen::CertificateParams::new(["roost".to_owned()]).unwrap();
             params.not_after = rcgen::date_time_ymd(year, 1, 1);

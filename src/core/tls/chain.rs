@@ -1,4 +1,4 @@
-//! Lets webpki verify the chains that Go accepts.
+//! Lets webpki verify the certificate chains that Go's TLS library, and therefore Milvus and etcd, accept.
 //!
 //! webpki enforces the rules of the public web PKI, which private clusters' certificates often break. It is therefore
 //! given normalized certificates, on which it checks the path, validity, key usage and constraints. Signatures are

@@ -200,9 +200,7 @@ impl TlsClient {
     fn config(&self) -> Result<ClientConfig, rustls::Error> {
         let builder = self.ca_bundle.client_builder()?;
         let mut config = match &self.identity {
-            Some(identity_key) => {
-                builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity_key.current())))
-            }
+            Some(identity) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity.current()))),
             None => builder.with_no_client_auth(),
         };
         config.alpn_protocols = vec![self.protocol.to_vec()];

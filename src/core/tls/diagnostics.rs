@@ -7,11 +7,11 @@ use std::sync::Arc;
 use tokio_rustls::rustls::pki_types::{ServerName, UnixTime};
 use tokio_rustls::rustls::{AlertDescription, CertificateError, Error, OtherError};
 
-pub(super) const DAMAGED: &str = "holds a damaged certificate; copy the file again";
+pub(super) const DAMAGED_CERT: &str = "holds a damaged certificate; copy the file again";
 pub(super) const PIN_HINT: &str =
     "use another CA, or trust the certificate itself: `openssl x509 -in tls.crt >> ca.crt`";
 pub(super) const RENEW_CA_HINT: &str = "renew it: `openssl x509 -in ca.crt -key ca.key -days 3650 -out new-ca.crt`";
-const SIGN_AGAIN_HINT: &str = "sign it again: `openssl x509 -x509toreq -in tls.crt -key tls.key -copy_extensions copy | \
+const RE_SIGN_HINT: &str = "sign it again: `openssl x509 -x509toreq -in tls.crt -key tls.key -copy_extensions copy | \
     openssl x509 -req -copy_extensions copy -CA ca.crt -CAkey ca.key -sha256 -days 730 -out new-tls.crt`";
 const UNKNOWN_EXTENSION: &str = "has a critical extension that Roost does not know";
 const UNKNOWN_SIGNATURE: &str = "has a signature that Roost does not support, such as SHA-1 or ECDSA with SHA-512";
@@ -53,7 +53,7 @@ pub(super) fn from_webpki(error: webpki::Error) -> Error {
     match error {
         CertExpired { time, not_after } => CertificateError::ExpiredContext { time, not_after }.into(),
         CertNotValidYet { time, not_before } => CertificateError::NotValidYetContext { time, not_before }.into(),
-        InvalidCertValidity => invalid("has expired: its notAfter is before its notBefore", SIGN_AGAIN_HINT),
+        InvalidCertValidity => invalid("has expired: its notAfter is before its notBefore", RE_SIGN_HINT),
         UnknownIssuer | InvalidSignatureForPublicKey | UnsupportedSignatureAlgorithmForPublicKeyContext(_) => {
             CertificateError::UnknownIssuer.into()
         }
@@ -61,7 +61,7 @@ pub(super) fn from_webpki(error: webpki::Error) -> Error {
             let purpose = if usage.required == webpki::KeyUsage::server_auth() { "serverAuth" } else { "clientAuth" };
             invalid(&format!("lacks {purpose} in its extendedKeyUsage"), &reissue_hint(None))
         }
-        UnsupportedSignatureAlgorithmContext(_) => invalid(UNKNOWN_SIGNATURE, SIGN_AGAIN_HINT),
+        UnsupportedSignatureAlgorithmContext(_) => invalid(UNKNOWN_SIGNATURE, RE_SIGN_HINT),
         UnsupportedCriticalExtension => invalid(UNKNOWN_EXTENSION, &reissue_hint(None)),
         EndEntityUsedAsCa => invalid("is signed by a certificate that lacks basicConstraints=CA:TRUE", PIN_HINT),
         PathLenConstraintViolated | MaximumPathDepthExceeded | MaximumPathBuildCallsExceeded => {
@@ -108,10 +108,10 @@ pub(super) fn explain_certificate(fault: &CertificateError, setting: &str) -> St
              file of {setting}: `cat issuer.crt >> ca.crt`"
         ),
         CertificateError::ExpiredContext { not_after, .. } => {
-            format!("the certificate expired at {}; {SIGN_AGAIN_HINT}", date(not_after))
+            format!("the certificate expired at {}; {RE_SIGN_HINT}", date(not_after))
         }
         CertificateError::NotValidYetContext { not_before, .. } => {
-            format!("the certificate is not valid before {}; check the clocks, or {SIGN_AGAIN_HINT}", date(not_before))
+            format!("the certificate is not valid before {}; check the clocks, or {RE_SIGN_HINT}", date(not_before))
         }
         CertificateError::NotValidForNameContext { expected, presented } => {
             let others = match presented.len() {
@@ -145,7 +145,7 @@ fn explain_alert(alert: AlertDescription) -> String {
     match alert {
         CertificateRequired => "the other side demands a client's certificate and its key".to_owned(),
         UnknownCA => "the other side does not trust this side's CA; add it there: `cat issuer.crt >> ca.crt`".into(),
-        CertificateExpired => format!("the other side finds this side's certificate out of date; {SIGN_AGAIN_HINT}"),
+        CertificateExpired => format!("the other side finds this side's certificate out of date; {RE_SIGN_HINT}"),
         BadCertificate | UnsupportedCertificate | CertificateRevoked | CertificateUnknown | DecryptError => {
             "the other side refuses this side's certificate, or received none; its log says why".to_owned()
         }

@@ -40,7 +40,7 @@ pub(super) struct Reloadable<T, const N: usize> {
 
 impl<T, const N: usize> Reloadable<T, N> {
     pub(super) fn load(label: &'static str, files: [PemFile; N], parse: Parse<T, N>) -> Result<Arc<Self>, TlsError> {
-        let contents = files.each_ref().map(Pem::contents);
+        let contents = files.each_ref().map(Pem::read);
         let value = ArcSwap::from_pointee(parse(&contents)?);
         Ok(Arc::new(Reloadable { label, parse, last_read: Mutex::new(contents), value }))
     }
@@ -52,7 +52,7 @@ impl<T, const N: usize> Reloadable<T, N> {
     /// Reads the files again. Blocks.
     pub(super) fn refresh(&self) {
         let mut last_read = self.last_read.lock();
-        let contents = last_read.each_ref().map(|pem| Pem::contents(&pem.file));
+        let contents = last_read.each_ref().map(|pem| Pem::read(&pem.file));
         if contents != *last_read {
             match (self.parse)(&contents) {
                 Ok(parsed) => {
@@ -74,7 +74,7 @@ pub(super) struct Pem {
 }
 
 impl Pem {
-    fn contents(file: &PemFile) -> Self {
+    fn read(file: &PemFile) -> Self {
         // Some tools write non-UTF-8 names outside the PEM blocks.
         let lossy = |_| std::fs::read(&file.path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
         Pem { file: file.clone(), text: read_text(&file.path).or_else(lossy).map_err(|error| error.to_string()) }

@@ -130,7 +130,7 @@ impl TlsLinks {
     }
 }
 
-/// Links share their files, so that a change is logged once.
+/// The files loaded so far. Links that name the same file share one copy, so that a reload is logged once.
 #[derive(Clone, Default)]
 struct LoadedFiles {
     identities: BTreeMap<[PemFile; 2], Arc<Identity>>,
@@ -143,7 +143,7 @@ impl LoadedFiles {
         self.identities.values().for_each(|identity| identity.refresh());
     }
 
-    /// Expiry times by setting. A chain expires with its earliest certificate, a CA bundle with this node's issuer.
+    /// Expiry times by setting: of a chain's first certificate to expire, and of the CA that issued this node's chain.
     fn expiries(&self) -> BTreeMap<&str, f64> {
         let expiry =
             |certificate: &CertificateDer<'_>| Certificate::parse(certificate)?.validity().map(|[_, expiry]| expiry);

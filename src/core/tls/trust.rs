@@ -59,7 +59,7 @@ impl TrustStore {
         self.roots.is_empty()
     }
 
-    /// Returns the Unix time when any of the chains first has no valid issuer left, or else the store's latest expiry.
+    /// Returns the earliest Unix time at which a chain loses its last trusted issuer, or else the latest CA expiry.
     pub fn expiry(&self, chains: &[CertChain]) -> Option<i64> {
         let expiry = |root: &TrustedCert| root.validity[1];
         let in_use = chains.iter().filter_map(|chain| self.issuers_of(chain).into_iter().map(expiry).max());

@@ -13,6 +13,7 @@ pub enum CallPhase {
     /// All time outside the other phases.
     Handler,
     Authentication,
+    /// Reading the request body.
     Request,
     Authorization,
     Queue,
@@ -182,7 +183,7 @@ mod tests {
 
     #[test]
     fn the_table_has_the_order_of_the_phases() {
-        assert!(PHASES.iter().enumerate().all(|(place, (phase, _))| place == *phase as usize));
+        assert!(PHASES.iter().enumerate().all(|(index, (phase, _))| index == *phase as usize));
         assert_eq!(PHASES.len(), CallPhase::Reply as usize + 1);
     }
 
@@ -197,7 +198,7 @@ mod tests {
         timeline.leave(CallPhase::ReadBarrier, at(321));
         assert_eq!(timeline.advance(at(325)), 325);
         assert_eq!(text(&timeline), "read_barrier=300 wal=20 handler=5");
-        let intervals: Vec<_> = timeline.intervals().iter().map(|one| (one.phase, one.from_us, one.to_us)).collect();
+        let intervals: Vec<_> = timeline.intervals().iter().map(|i| (i.phase, i.from_us, i.to_us)).collect();
         assert_eq!(intervals, [(CallPhase::Wal, 1, 21), (CallPhase::ReadBarrier, 21, 321)]);
     }
 
@@ -229,8 +230,8 @@ mod tests {
                     _ => timeline.add_leader_time(PHASES[phase].0, ns as u32),
                 }
             }
-            let whole = timeline.advance(now);
-            prop_assert_eq!(timeline.phases().iter().map(|(_, us)| us).sum::<u32>(), whole);
+            let total_us = timeline.advance(now);
+            prop_assert_eq!(timeline.phases().iter().map(|(_, us)| us).sum::<u32>(), total_us);
             prop_assert!(timeline.intervals().len() <= INTERVALS_MAX);
             prop_assert!(timeline.intervals().windows(2).all(|pair| pair[0].to_us <= pair[1].from_us));
         }

@@ -1,5 +1,5 @@
 //! The backup store at `backup.url`. A backup consists of the parts `NAME.000000.part` and so on, which together form a
-//! snapshot file, and the manifest `NAME.json`. The manifest is written last and deleted first.
+//! Raft snapshot file, and the manifest `NAME.json`. The manifest is written last and deleted first.
 //!
 //! The parts are ordinary objects, because an interrupted multipart upload would leave invisible data in the bucket.
 //! DataCoord writes backups. `roostctl` also reads and verifies them, without a cluster.
@@ -132,13 +132,12 @@ impl BackupStore {
         }
     }
 
-    /// Writes the manifest, which completes the backup.
+    /// Writes the manifest, which completes the backup. It omits `open_ids`, the ids of segments still being written.
     pub async fn publish(&self, backup: &Backup) -> Result<(), String> {
         let manifest = serde_json::to_vec_pretty(&without_open_ids(backup.clone()));
         self.write(&manifest_file(&backup.name), manifest.map_err(|error| error.to_string())?).await
     }
 
-    /// Returns the names of all files.
     pub async fn files(&self) -> Result<Vec<String>, String> {
         let result = match &self.backend {
             Backend::Dir(dir) => run_on_path(dir, list).await,
@@ -226,8 +225,8 @@ fn write(path: &Path, content: &[u8]) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// Returns the first of `backups`, which are sorted newest first. Fails unless their clusters succeeded one another
-/// through restores, because the newest backup might otherwise belong to a different cluster.
+/// Returns the first of `backups`, which are sorted newest first. Fails unless their clusters share a `family` (the
+/// original cluster) and succeeded one another through restores, because the choice would otherwise be ambiguous.
 pub fn newest(backups: &[Backup]) -> Result<&Backup, String> {
     let newest = backups.first().ok_or("there is no backup")?;
     let oldest_index = backups.iter().rposition(|backup| series(backup) == series(newest)).unwrap_or(0);
@@ -244,6 +243,7 @@ pub fn newest(backups: &[Backup]) -> Result<&Backup, String> {
     }
 }
 
+/// Returns the tag in a backup's name that identifies its cluster. A restored cluster gets a new tag.
 fn series(backup: &Backup) -> &str {
     parse_name(&backup.name).map_or("", |(series, _)| series)
 }
@@ -263,19 +263,19 @@ mod tests {
             let quirk = bucket.quirk;
             let mut config = Config { object_storage: bucket.settings.clone(), ..Config::default() };
             config.backup.url = Some("store".into());
-            let vault = BackupStore::open(&config).await.unwrap();
+            let store = BackupStore::open(&config).await.unwrap();
             let (name, blake3) = ("20260101T000000Z-0000000a-000001", blake3::hash(&[0xff; 5]).to_hex().to_string());
             let backup = Backup { name: name.into(), bytes: 5, pieces: 5, blake3, ..Backup::default() };
             for part in 0..backup.pieces {
-                assert_eq!(vault.write(&part_file(name, part), vec![0xff]).await, Ok(()), "{quirk:?}");
+                assert_eq!(store.write(&part_file(name, part), vec![0xff]).await, Ok(()), "{quirk:?}");
             }
-            vault.publish(&backup).await.unwrap();
+            store.publish(&backup).await.unwrap();
             assert!(bucket.files.lock().keys().all(|key| key.starts_with("files/roost_backups/")));
-            assert_eq!(vault.backups().await, Ok((vec![backup.clone()], Vec::new())), "{quirk:?}");
+            assert_eq!(store.backups().await, Ok((vec![backup.clone()], Vec::new())), "{quirk:?}");
             let dir = tempfile::tempdir().unwrap();
-            assert_eq!(vault.download(&backup, &dir.path().join("file")).await, Ok(()), "{quirk:?}");
-            for file in vault.files().await.unwrap() {
-                assert_eq!(vault.delete(&file).await, Ok(()), "{quirk:?}");
+            assert_eq!(store.download(&backup, &dir.path().join("file")).await, Ok(()), "{quirk:?}");
+            for file in store.files().await.unwrap() {
+                assert_eq!(store.delete(&file).await, Ok(()), "{quirk:?}");
             }
             assert!(bucket.files.lock().is_empty(), "{quirk:?}");
         })

@@ -61,7 +61,7 @@ impl ReferencedFiles {
             self.checklist.query(&name?, line)?;
         }
         let mut first_lines = BTreeSet::new();
-        let count = self.checklist.find_missing(|line| {
+        let count = self.checklist.missing(|line| {
             first_lines.insert(line);
             if first_lines.len() > EXAMPLES_MAX {
                 first_lines.pop_last();
@@ -82,10 +82,10 @@ mod tests {
     async fn missing_files_are_counted_and_named_in_every_store() {
         with_every_store(async |bucket| {
             let names: Vec<String> = (10..30).map(|log| format!("folder{}/{log}", log % 2)).collect();
-            let mut named = ReferencedFiles::new(std::env::temp_dir()).unwrap();
-            names.iter().for_each(|name| named.add(name).unwrap());
+            let mut files = ReferencedFiles::new(std::env::temp_dir()).unwrap();
+            names.iter().for_each(|name| files.add(name).unwrap());
             bucket.add(&names[..8]);
-            let missing = named.find_missing(&StorageClient::connect(&bucket.settings).await.unwrap()).await;
+            let missing = files.find_missing(&StorageClient::connect(&bucket.settings).await.unwrap()).await;
             assert_eq!(missing, Ok((12, names[8..18].to_vec())), "{:?}", bucket.quirk);
         })
         .await;

@@ -48,7 +48,6 @@ impl ScratchDir {
         Ok(ScratchDir { dir, _guard: guard })
     }
 
-    /// Returns the path for the snapshot file.
     pub fn file(&self) -> PathBuf {
         self.dir.join("backup.roost")
     }

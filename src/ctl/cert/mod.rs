@@ -75,7 +75,6 @@ fn is_valid_host(name: &str) -> bool {
     name.parse::<IpAddr>().is_ok() || name.strip_prefix("*.").unwrap_or(name).split('.').all(is_label)
 }
 
-/// A certificate to issue.
 #[derive(Serialize)]
 struct CertSpec {
     certificate: PathBuf,

@@ -1,4 +1,4 @@
-//! `roostctl channel list|describe|history|plan|balance|move`: manages the assignment of pchannels to streaming nodes.
+//! `roostctl channel`: manages the assignment of pchannels to streaming nodes. A term is a pchannel's, not Raft's.
 
 mod plan;
 
@@ -107,7 +107,6 @@ pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
     }
 }
 
-/// Returns a client for the streaming admin service.
 pub fn client(channel: AuthChannel) -> StreamingClient<AuthChannel> {
     StreamingClient::new(channel).max_decoding_message_size(limits::REPLY_BYTES_MAX)
 }
@@ -200,6 +199,7 @@ struct ChannelView {
     pinned: Option<i64>,
     last_assigned_ms: u64,
     changed_ms: u64,
+    // Earlier assignments whose nodes have not released the channel yet.
     removing: Vec<TermView>,
     waits_for: Option<String>,
 }
@@ -254,6 +254,7 @@ struct TermView {
     term: i64,
     node: Option<i64>,
     address: String,
+    // When the balancer assigned the channel. `assigned_ms` is when the node opened it.
     ordered_ms: u64,
     assigned_ms: Option<u64>,
 }

@@ -14,6 +14,7 @@ pub struct PlanView {
     cost_before: f64,
     cost_after: f64,
     unplaced: Vec<String>,
+    /// Why rebalancing is currently skipped.
     no_rebalance: Option<String>,
     notes: Vec<String>,
     nodes: Vec<NodeView>,
@@ -27,6 +28,7 @@ struct MoveView {
     from: Option<i64>,
     to: i64,
     reason: String,
+    /// Why the move was rejected.
     veto: Option<String>,
 }
 
@@ -37,6 +39,7 @@ struct NodeView {
     load: Option<f64>,
     frozen: bool,
     draining: bool,
+    /// Why the balancer avoids the node, although no operator asked for that.
     suspicion: Option<String>,
     channels_before: u32,
     channels_after: u32,

@@ -87,15 +87,15 @@ mod tests {
 
     #[test]
     fn health_decides_the_exit_code() {
-        let judged = |verdict: i32, lenient| {
+        let exit_code = |verdict: i32, allow_degraded| {
             let health = Health::from(HealthResponse { verdict, ..Default::default() });
-            health.ensure_healthy(lenient).map_err(|failure| failure.exit_code())
+            health.ensure_healthy(allow_degraded).map_err(|failure| failure.exit_code())
         };
-        assert_eq!(judged(Verdict::Healthy.into(), false), Ok(()));
-        assert_eq!(judged(Verdict::Degraded.into(), false), Err(6));
-        assert_eq!(judged(Verdict::Degraded.into(), true), Ok(()));
-        assert_eq!(judged(Verdict::Unhealthy.into(), true), Err(6));
-        assert_eq!(judged(77, true), Err(6));
+        assert_eq!(exit_code(Verdict::Healthy.into(), false), Ok(()));
+        assert_eq!(exit_code(Verdict::Degraded.into(), false), Err(6));
+        assert_eq!(exit_code(Verdict::Degraded.into(), true), Ok(()));
+        assert_eq!(exit_code(Verdict::Unhealthy.into(), true), Err(6));
+        assert_eq!(exit_code(77, true), Err(6));
     }
 
     #[test]

@@ -120,8 +120,10 @@ struct StatusView {
     snapshot_index: u64,
     state_hash: String,
     state_hash_index: u64,
+    // The cluster-wide feature version in effect.
     apply_version: u32,
     apply_version_supported: u32,
+    // The fsync latency of the Raft log, not of Milvus' WAL.
     wal_sync_p99_us: u64,
     uptime_ms: u64,
     version: String,

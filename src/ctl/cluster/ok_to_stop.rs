@@ -51,9 +51,8 @@ fn decide(cluster: &ClusterStatusResponse) -> StopDecision {
     }
     others.retain(|status| is_reliable(status));
     // The next leader, one of the remaining voters, must be able to reach a majority.
-    let count_reachable =
-        |candidate: &&NodeStatus| others.iter().filter(|other| are_connected(candidate, other)).count();
-    let remaining = others.iter().map(count_reachable).max().unwrap_or(0);
+    let reachable = |candidate: &&NodeStatus| others.iter().filter(|other| are_connected(candidate, other)).count();
+    let remaining = others.iter().map(reachable).max().unwrap_or(0);
     let reason = format!("{remaining} of {} voters would go on together", voters.len());
     StopDecision { node, ok: remaining * 2 > voters.len(), reason }
 }
@@ -98,7 +97,7 @@ mod tests {
             ..Default::default()
         };
         let mut reports: Vec<_> = (1..=members).map(report).collect();
-        faults.iter().for_each(|(id, trouble)| trouble(&mut reports[id - 1]));
+        faults.iter().for_each(|(id, fault)| fault(&mut reports[id - 1]));
         decide(&ClusterStatusResponse { asked_node: 1, reports }).ok
     }
 
@@ -114,9 +113,9 @@ mod tests {
             |report| status(report).vitals = Some(Vitals { unreached: vec![3], ..Default::default() }),
         ];
         assert!(may_node_1_stop(3, &[]));
-        for (place, trouble) in faults.into_iter().enumerate() {
-            assert!(!may_node_1_stop(3, &[(2, trouble)]), "{place}");
-            assert!(may_node_1_stop(5, &[(2, trouble)]), "{place}");
+        for (index, fault) in faults.into_iter().enumerate() {
+            assert!(!may_node_1_stop(3, &[(2, fault)]), "{index}");
+            assert!(may_node_1_stop(5, &[(2, fault)]), "{index}");
         }
         assert!(!may_node_1_stop(5, &[(2, UNRESPONSIVE), (3, PARTITIONED)]));
     }

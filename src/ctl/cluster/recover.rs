@@ -57,7 +57,7 @@ pub fn run(ctx: &Context, args: RecoverArgs) -> Result<(), CtlError> {
          must never start from their old disks again."
     );
     confirm(ctx.yes, &question)?;
-    let ReplaceOutcome { output: RecoveredCluster { survivor, restored }, old_dir: old } =
+    let ReplaceOutcome { output: RecoveredCluster { survivor, restored }, old_dir } =
         recover(&dir, node_id).map_err(to_error)?;
     ctx.output.print(&RecoveryReport {
         data_dir: dir_name,
@@ -66,7 +66,7 @@ pub fn run(ctx: &Context, args: RecoverArgs) -> Result<(), CtlError> {
         applied_index: survivor.applied_index,
         last_log_index: survivor.last_log_index,
         cluster_id: restored.cluster_id.to_string(),
-        replaced: old.map(|path| path.display().to_string()),
+        replaced: old_dir.map(|path| path.display().to_string()),
     })
 }
 

@@ -138,7 +138,7 @@ fn print_done(ctx: &Context, name: &str, done: &'static str) -> Result<(), CtlEr
 async fn list(ctx: &Context, db_name: String) -> Result<(), CtlError> {
     let session = ctx.dialer.any_node().await?;
     let request = ShowCollectionsRequest { db_name, ..Default::default() };
-    let list = session.call_rootcoord(request, async |mut client, req| client.show_collections(req).await).await?;
+    let list = session.call_root(request, async |mut client, req| client.show_collections(req).await).await?;
     let rows = list.collection_names.into_iter().zip(list.collection_ids).zip(list.shards_num);
     let rows = rows.zip(list.created_timestamps);
     let entry = |(((name, id), shards), created_timestamp)| CollectionSummary { name, id, shards, created_timestamp };

@@ -11,7 +11,6 @@ use crate::{property, schema_file};
 use roost_core::pb::catalog::InspectCollectionResponse;
 use roost_core::pb::schema::{DataType, FieldSchema, FunctionSchema};
 
-/// A collection's schema and state.
 #[derive(Debug, Serialize)]
 pub struct CollectionDetails {
     name: String,
@@ -132,8 +131,7 @@ impl Field {
     fn new(prefix: &str, field: FieldSchema) -> Self {
         let type_name = |number| {
             // A type that this binary does not support is shown by its number.
-            DataType::try_from(number)
-                .map_or_else(|_| format!("{number}"), |data_type| data_type.as_str_name().to_owned())
+            DataType::try_from(number).map_or_else(|_| format!("{number}"), |ty| ty.as_str_name().to_owned())
         };
         let attributes = [
             ("primary key", field.is_primary_key),
@@ -205,14 +203,12 @@ impl Report for CollectionDetails {
         if self.functions.is_empty() {
             return format!("{summary}\n\n{fields}");
         }
-        let function_row = |func: &Function| {
+        let row = |func: &Function| {
             let (kind, params) = (func.kind.to_owned(), property::to_line(&func.params));
             vec![func.id.to_string(), func.name.clone(), kind, list(&func.inputs), list(&func.outputs), params]
         };
-        let functions = table(
-            &["FUNCTION", "NAME", "TYPE", "INPUTS", "OUTPUTS", "PARAMS"],
-            self.functions.iter().map(function_row),
-        );
+        let functions =
+            table(&["FUNCTION", "NAME", "TYPE", "INPUTS", "OUTPUTS", "PARAMS"], self.functions.iter().map(row));
         format!("{summary}\n\n{fields}\n\n{functions}")
     }
 }

@@ -1,6 +1,6 @@
 //! `roostctl debug bundle`: collects the state of all nodes into one archive, for a bug report.
 //!
-//! It contains the output of other commands, which print no secrets, and each member's metrics and latest log lines.
+//! The archive holds the output of other commands (which print no secrets), and each member's metrics and recent logs.
 
 mod archive;
 
@@ -111,7 +111,7 @@ pub async fn run(ctx: &Context, Command::Bundle { file, complete }: Command) -> 
     }
 }
 
-/// Fetches all parts concurrently, so that calls without a response share one timeout.
+/// Fetches all parts concurrently, so that the timeouts of unresponsive nodes do not add up.
 async fn collect(ctx: &Context) -> Result<Vec<Part>, CtlError> {
     let session = ctx.dialer.any_node().await?;
     let rpc = session.call_admin(MemberListRequest {}, async |mut client, req| client.member_list(req).await);

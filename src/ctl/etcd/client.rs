@@ -27,14 +27,12 @@ const TIMEOUT_MESSAGE: &str = "no answer in time";
 /// Maximum size of a reply. A larger page is requested again with fewer keys.
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
 
-/// The account for all calls.
 #[derive(Clone)]
 pub struct EtcdCredentials {
     pub name: String,
     pub password: String,
 }
 
-/// Why a call failed.
 #[derive(Debug)]
 pub enum EtcdCallError {
     /// The requested revision no longer exists.
@@ -147,7 +145,7 @@ impl EtcdClient {
         F: Future<Output = Result<Response<A>, Status>>,
     {
         let deadline = Instant::now() + self.timeout;
-        let mut renewed = false;
+        let mut token_renewed = false;
         let mut last_error: Option<Status> = None;
         loop {
             let status = match self.session(deadline).await {
@@ -165,8 +163,8 @@ impl EtcdClient {
                 Err(status) => status,
             };
             // A token may expire during the copy.
-            let expired = status.code() == Code::Unauthenticated && self.credentials.is_some() && !renewed;
-            renewed |= expired;
+            let expired = status.code() == Code::Unauthenticated && self.credentials.is_some() && !token_renewed;
+            token_renewed |= expired;
             if !expired && (!exit::is_transient(&status) || Instant::now() + limits::CTL_RETRY_DELAY >= deadline) {
                 return Err(self.to_error(&last_error.filter(|_| is_inconclusive(&status)).unwrap_or(status)));
             }
@@ -225,7 +223,7 @@ impl EtcdClient {
     }
 }
 
-/// Whether the attempt timed out or lost its connection before the real cause, such as a rejected certificate, showed.
+/// Whether the error is a timeout or a disconnect, which may mask the real cause, such as a rejected certificate.
 fn is_inconclusive(status: &Status) -> bool {
     let cause = exit::root_cause(status).to_lowercase();
     let is_broken = ["broken pipe", "connection reset", "connection closed"].iter().any(|words| cause.contains(words));
@@ -253,7 +251,7 @@ async fn authenticate(channel: Channel, credentials: &EtcdCredentials) -> Result
 mod tests {
     use super::*;
 
-    fn store(endpoints: &[&str]) -> EtcdClient {
+    fn client(endpoints: &[&str]) -> EtcdClient {
         let endpoints = endpoints.iter().map(|endpoint| endpoint.parse().unwrap()).collect();
         EtcdClient::new("etcd", "--user and --password", endpoints, None, Duration::from_millis(300))
     }
@@ -261,7 +259,7 @@ mod tests {
     #[tokio::test]
     async fn an_unreachable_store_is_named_within_the_timeout() {
         let started = Instant::now();
-        let err = store(&["127.0.0.1:1", "127.0.0.1:2"]).range(RangeRequest::default()).await.unwrap_err();
+        let err = client(&["127.0.0.1:1", "127.0.0.1:2"]).range(RangeRequest::default()).await.unwrap_err();
         let failure = CtlError::from(err);
         assert_eq!(failure.exit_code(), 3, "{failure}");
         assert!(failure.to_string().contains("etcd at 127.0.0.1:1, 127.0.0.1:2"), "{failure}");
@@ -270,7 +268,7 @@ mod tests {
 
     #[test]
     fn refusals_say_what_to_do() {
-        let err = |status: Status| store(&["h:1"]).to_error(&status);
+        let err = |status: Status| client(&["h:1"]).to_error(&status);
         assert!(matches!(
             err(Status::out_of_range("etcdserver: mvcc: required revision has been compacted")),
             EtcdCallError::Compacted

@@ -16,11 +16,10 @@ use std::time::Duration;
 
 /// Maximum puts per transaction: fewer than the 128 operations that etcd accepts by default.
 const TXN_OPS_MAX: usize = 100;
-/// Maximum key and value bytes per transaction, unless a single row is larger. etcd's request limit is 1.5 MiB.
+/// Maximum key and value bytes per transaction, unless a single pair is larger. etcd's request limit is 1.5 MiB.
 const TXN_BYTES_MAX: u64 = 1 << 20;
 /// The number of keys that `--overwrite` deletes per request.
 const DELETE_BATCH_KEYS: i64 = 1000;
-/// How often a copy reports its progress on stderr.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 pub struct EtcdCopier {
@@ -129,11 +128,11 @@ impl EtcdCopier {
         let mut pages = self.pages(&progress);
         let mut meter = ProgressPrinter::new(total);
         loop {
-            let rows = pages.next(&mut self.from).await.map_err(|err| self.source_error(err, &progress))?;
-            if rows.is_empty() {
+            let kvs = pages.next(&mut self.from).await.map_err(|err| self.source_error(err, &progress))?;
+            if kvs.is_empty() {
                 return Ok(self.report(&progress, false, None));
             }
-            count_rows(&mut progress, &rows);
+            count_kvs(&mut progress, &kvs);
             meter.tick(&progress);
         }
     }
@@ -146,10 +145,10 @@ impl EtcdCopier {
         let mut pages = self.pages(progress);
         let mut meter = ProgressPrinter::new(total);
         loop {
-            let rows = pages.next(&mut self.from).await.map_err(|err| self.source_error(err, progress))?;
-            let Some(last) = rows.last().map(|row| row.key.clone()) else { break };
-            count_rows(progress, &rows);
-            for batch in batches(rows) {
+            let kvs = pages.next(&mut self.from).await.map_err(|err| self.source_error(err, progress))?;
+            let Some(last) = kvs.last().map(|kv| kv.key.clone()) else { break };
+            count_kvs(progress, &kvs);
+            for batch in batches(kvs) {
                 self.to.put_all(batch).await?;
             }
             progress.set_last_key(&last);
@@ -243,30 +242,30 @@ impl EtcdCopier {
     }
 }
 
-fn count_rows(progress: &mut CopyProgress, rows: &[KeyValue]) {
-    for row in rows {
-        let (keys, bytes) = match row.lease {
+fn count_kvs(progress: &mut CopyProgress, kvs: &[KeyValue]) {
+    for kv in kvs {
+        let (keys, bytes) = match kv.lease {
             0 => (&mut progress.keys, &mut progress.bytes),
             _ => (&mut progress.leased_keys, &mut progress.leased_bytes),
         };
         *keys += 1;
-        *bytes += pages::kv_size(row);
+        *bytes += pages::kv_size(kv);
     }
 }
 
-/// Splits the rows without a lease into transactions that any etcd accepts.
-fn batches(rows: Vec<KeyValue>) -> Vec<Vec<PutRequest>> {
+/// Splits the unleased keys into transactions that stay within etcd's default limits.
+fn batches(kvs: Vec<KeyValue>) -> Vec<Vec<PutRequest>> {
     let mut batches = Vec::new();
     let (mut batch, mut bytes) = (Vec::new(), 0);
-    for row in rows.into_iter().filter(|row| row.lease == 0) {
-        let cost = pages::kv_size(&row);
+    for kv in kvs.into_iter().filter(|kv| kv.lease == 0) {
+        let cost = pages::kv_size(&kv);
         let full = batch.len() >= TXN_OPS_MAX || bytes + cost > TXN_BYTES_MAX;
         if full && !batch.is_empty() {
             batches.push(std::mem::take(&mut batch));
             bytes = 0;
         }
         bytes += cost;
-        batch.push(PutRequest { key: row.key, value: row.value, ..PutRequest::default() });
+        batch.push(PutRequest { key: kv.key, value: kv.value, ..PutRequest::default() });
     }
     if !batch.is_empty() {
         batches.push(batch);
@@ -274,7 +273,6 @@ fn batches(rows: Vec<KeyValue>) -> Vec<Vec<PutRequest>> {
     batches
 }
 
-/// Reports the progress on stderr from time to time.
 struct ProgressPrinter {
     total: u64,
     reported_at: Instant,
@@ -298,26 +296,31 @@ impl ProgressPrinter {
 mod tests {
     use super::*;
 
-    fn row(key: u32, bytes: usize, lease: i64) -> KeyValue {
+    fn key_value(key: u32, bytes: usize, lease: i64) -> KeyValue {
         KeyValue { key: key.to_be_bytes().to_vec(), value: vec![1; bytes], lease, ..KeyValue::default() }
     }
 
     #[test]
     fn transactions_are_bounded_and_only_leased_keys_are_left_out() {
         let large = TXN_BYTES_MAX as usize;
-        let mut rows: Vec<KeyValue> = (0..250).map(|key| row(key, 10, i64::from(key == 7))).collect();
-        rows.extend([row(1000, large / 2, 0), row(1001, large / 2, 0), row(1002, large + 5, 0), row(1003, 1, 0)]);
-        let batches = batches(rows.clone());
+        let mut kvs: Vec<KeyValue> = (0..250).map(|key| key_value(key, 10, i64::from(key == 7))).collect();
+        kvs.extend([
+            key_value(1000, large / 2, 0),
+            key_value(1001, large / 2, 0),
+            key_value(1002, large + 5, 0),
+            key_value(1003, 1, 0),
+        ]);
+        let batches = batches(kvs.clone());
         let put: Vec<&Vec<u8>> = batches.iter().flatten().map(|put| &put.key).collect();
-        let wanted: Vec<&Vec<u8>> = rows.iter().filter(|row| row.lease == 0).map(|row| &row.key).collect();
-        assert_eq!(put, wanted);
+        let expected: Vec<&Vec<u8>> = kvs.iter().filter(|kv| kv.lease == 0).map(|kv| &kv.key).collect();
+        assert_eq!(put, expected);
         for batch in &batches {
             let bytes: usize = batch.iter().map(|put| put.key.len() + put.value.len()).sum();
             assert!(!batch.is_empty() && batch.len() <= TXN_OPS_MAX);
             assert!(bytes as u64 <= TXN_BYTES_MAX || batch.len() == 1, "{bytes}");
         }
         let mut progress = CopyProgress::new(1, 2, "", 3, 0);
-        count_rows(&mut progress, &rows);
+        count_kvs(&mut progress, &kvs);
         assert_eq!((progress.keys, progress.leased_keys, progress.leased_bytes), (253, 1, 14));
     }
 }

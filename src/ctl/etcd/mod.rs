@@ -182,7 +182,6 @@ async fn run(
     ctx.output.print(&report)
 }
 
-/// The result of a copy or of a dry run.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub struct CopyReport {
     from: String,

@@ -6,7 +6,6 @@ use roost_core::pb::etcd::kv::KeyValue;
 
 /// The number of keys in the first page. They fit in one response even with etcd's largest values.
 const FIRST_PAGE_KEYS: i64 = 64;
-/// Maximum number of keys in a page.
 const PAGE_KEYS_MAX: i64 = 4096;
 /// The target page size, from which the key limit of the next page is calculated.
 const PAGE_BYTES: u64 = 4 << 20;
@@ -26,7 +25,6 @@ pub fn key_after(key: &[u8]) -> Vec<u8> {
     [key, &[0]].concat()
 }
 
-/// Returns the size of a key and its value.
 pub fn kv_size(row: &KeyValue) -> u64 {
     (row.key.len() + row.value.len()) as u64
 }
@@ -118,8 +116,8 @@ fn next_limit(limit: i64, bytes: u64) -> i64 {
     i64::try_from(scaled_limit).unwrap_or(i64::MAX).clamp(1, limit.saturating_mul(2)).min(PAGE_KEYS_MAX)
 }
 
-/// Number and hash of the rows without a lease. The hash is BLAKE3 over the length (u64, little-endian) and the bytes
-/// of each key and value, in the order of the keys.
+/// The count and hash of the unleased keys in a range. The hash is BLAKE3 over the length (u64, little-endian) and the
+/// bytes of each key and value, in key order.
 #[derive(Default)]
 pub struct RangeDigest {
     hasher: blake3::Hasher,
@@ -178,7 +176,7 @@ mod tests {
     /// Reads sorted keys as etcd does. Returns them, the number of requests, and how many keys etcd has counted.
     fn read(keys: &[Vec<u8>], prefix: &[u8]) -> (Vec<Vec<u8>>, usize, usize) {
         let mut pages = PageReader::new(prefix, None, 1);
-        let (mut response, mut requests, mut counted) = (Vec::new(), 0, 0);
+        let (mut fetched, mut requests, mut counted) = (Vec::new(), 0, 0);
         while !pages.done {
             let RangeRequest { key, range_end, limit, .. } = pages.request();
             let rest = &keys[keys.partition_point(|other| *other < key)..];
@@ -191,11 +189,11 @@ mod tests {
                 more: page.len() < range.len(),
                 count: range.len() as i64,
             });
-            response.extend_from_slice(page);
+            fetched.extend_from_slice(page);
             requests += 1;
             counted += range.len();
         }
-        (response, requests, counted)
+        (fetched, requests, counted)
     }
 
     #[test]
@@ -214,8 +212,8 @@ mod tests {
     fn etcd_counts_each_key_only_a_few_times() {
         let key = |number: usize| format!("a/s/4712{:03}/4713{:07}", number / 10_000, number * 7).into_bytes();
         let keys: Vec<_> = (0..500_000).map(key).collect();
-        let (response, requests, counted) = read(&keys, b"a/");
-        assert!(response == keys);
+        let (fetched, requests, counted) = read(&keys, b"a/");
+        assert!(fetched == keys);
         // If every request ran to the end of the prefix, etcd would count each key 60 times.
         assert!(counted < 15 * keys.len() && requests < keys.len() / 500, "{counted} {requests}");
     }
@@ -233,9 +231,9 @@ mod tests {
             digest.add(rows);
             (digest.keys, digest.hash())
         };
-        let one = hash(&[row("a", "bc", 0)]);
-        assert_ne!(one, hash(&[row("ab", "c", 0)]));
-        assert_ne!(one, hash(&[row("a", "bc", 0), row("b", "", 0)]));
-        assert_eq!(one, hash(&[row("a", "bc", 0), row("leased", "x", 7)]));
+        let baseline = hash(&[row("a", "bc", 0)]);
+        assert_ne!(baseline, hash(&[row("ab", "c", 0)]));
+        assert_ne!(baseline, hash(&[row("a", "bc", 0), row("b", "", 0)]));
+        assert_eq!(baseline, hash(&[row("a", "bc", 0), row("leased", "x", 7)]));
     }
 }

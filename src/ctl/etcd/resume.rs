@@ -10,8 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::super::exit::CtlError;
 use crate::snapshot::file::sync_parent;
 
-/// The version of the file format.
-const VERSION: u32 = 1;
+const FORMAT_VERSION: u32 = 1;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -38,7 +37,7 @@ pub struct CopyProgress {
 impl CopyProgress {
     pub fn new(source_cluster: u64, target_cluster: u64, prefix: &str, revision: i64, target_keys: u64) -> Self {
         CopyProgress {
-            version: VERSION,
+            version: FORMAT_VERSION,
             source_cluster,
             target_cluster,
             prefix: prefix.to_owned(),
@@ -63,7 +62,7 @@ impl CopyProgress {
         let unreadable =
             |reason: String| CtlError::Failed(format!("{}: not the state of a copy: {reason}", path.display()));
         let progress: CopyProgress = serde_json::from_slice(&text).map_err(|error| unreadable(error.to_string()))?;
-        if progress.version != VERSION {
+        if progress.version != FORMAT_VERSION {
             return Err(unreadable(format!("its version is {}", progress.version)));
         }
         match progress.last_key.as_deref().map(from_hex) {

@@ -194,12 +194,10 @@ impl MemberArg {
         Address { peer: self.peer.to_string(), client: self.client.to_string(), internal: self.internal.to_string() }
     }
 
-    /// Converts the member to the protobuf message for an initial voter.
     pub fn to_voter(&self) -> Member {
         Member { id: self.id, role: Role::Voter.into(), address: Some(self.to_address()), ..Default::default() }
     }
 
-    /// Converts the member to an entry of the replicated membership.
     pub fn to_entry(&self) -> (u64, roost_raft::types::Member) {
         let Address { peer, client, internal } = self.to_address();
         (self.id, roost_raft::types::Member { peer, client, internal })
@@ -320,7 +318,7 @@ mod tests {
 
     #[test]
     fn an_invalid_member_is_refused_with_its_mistake() {
-        for (text, complaint) in [
+        for (text, expected) in [
             ("id=4,peer=a:1,client=a:2", "'internal=' is missing"),
             ("id=0,peer=a:1,client=a:2,internal=a:3", "'id=' is missing"),
             ("id=4,id=5,peer=a:1,client=a:2,internal=a:3", "'id' is given twice"),
@@ -330,19 +328,19 @@ mod tests {
             ("", "'' is not key=value"),
         ] {
             let error = text.parse::<MemberArg>().unwrap_err();
-            assert!(error.contains(complaint), "{text}: {error}");
+            assert!(error.contains(expected), "{text}: {error}");
         }
     }
 
     #[test]
     fn members_are_distinct() {
         let member = |text: &str| text.parse::<MemberArg>().unwrap();
-        let one = member("id=1,peer=a:1,client=a:2,internal=a:3");
-        let twin = member("id=1,peer=b:1,client=b:2,internal=b:3");
-        let squatter = member("id=2,peer=a:1,client=b:2,internal=b:3");
-        assert!(check_distinct(std::slice::from_ref(&one)).is_ok());
-        assert_eq!(check_distinct(&[one.clone(), twin]).unwrap_err().exit_code(), 2);
-        assert!(check_distinct(&[one, squatter]).unwrap_err().to_string().contains("share a:1"));
+        let first = member("id=1,peer=a:1,client=a:2,internal=a:3");
+        let same_id = member("id=1,peer=b:1,client=b:2,internal=b:3");
+        let same_peer = member("id=2,peer=a:1,client=b:2,internal=b:3");
+        assert!(check_distinct(std::slice::from_ref(&first)).is_ok());
+        assert_eq!(check_distinct(&[first.clone(), same_id]).unwrap_err().exit_code(), 2);
+        assert!(check_distinct(&[first, same_peer]).unwrap_err().to_string().contains("share a:1"));
     }
 
     #[test]

@@ -22,7 +22,7 @@ pub enum MigrationRpc {
     Add(AddBatchRequest),
     Finish(FinishImportRequest),
     Abort,
-    /// Only `closed_index` is set in the response.
+    /// Stops the cluster from serving. The response holds only `closed_index`, the Raft log index of that change.
     PrepareExport,
     Reopen,
 }

@@ -6,7 +6,7 @@ use std::io;
 use prost::Message;
 use roost_core::pb::migration::record::Subject;
 use roost_core::pb::migration::{Batch, Record};
-use roost_core::state::migration::{BatchDigest, MAX_BATCH_BYTES};
+use roost_core::state::migration::{MAX_BATCH_BYTES, MigrationDigest};
 use roost_migration::source::{SortedKeys, SortedWriter};
 use roost_migration::{KvSource, MigrationReport, RecordSink};
 
@@ -20,7 +20,7 @@ const BATCH_BYTES: usize = 1 << 20;
 pub struct ImportBatches {
     /// The encoded batches, keyed by batch number.
     file: SortedKeys,
-    pub digest: BatchDigest,
+    pub digest: MigrationDigest,
 }
 
 impl ImportBatches {
@@ -50,7 +50,7 @@ struct BatchWriter {
     /// The encoded batch being filled. Concatenated protobuf batches decode as one batch with all their records.
     current: Vec<u8>,
     count: u64,
-    digest: BatchDigest,
+    digest: MigrationDigest,
     max_batch_bytes: usize,
     meter: ProgressMeter,
 }
@@ -62,7 +62,7 @@ impl BatchWriter {
             file: SortedWriter::new()?,
             current: Vec::new(),
             count: 0,
-            digest: BatchDigest::default(),
+            digest: MigrationDigest::default(),
             max_batch_bytes: 0,
             meter,
         })
@@ -113,7 +113,10 @@ mod tests {
         assert!(writer.max_batch_bytes > 2 * BATCH_BYTES);
         let batches = writer.finish().unwrap();
         let encoded: Vec<_> = (0..batches.count()).map(|number| batches.get(number).unwrap()).collect();
-        assert_eq!(encoded.iter().fold(BatchDigest::default(), |digest, batch| digest.chain(batch)), batches.digest);
+        assert_eq!(
+            encoded.iter().fold(MigrationDigest::default(), |digest, batch| digest.chain(batch)),
+            batches.digest
+        );
         let decoded: Vec<_> = encoded.iter().map(|batch| Batch::decode(batch.as_slice()).unwrap().records).collect();
         assert_eq!(decoded.iter().map(Vec::len).collect::<Vec<_>>(), [2, 1, 1, 2]);
         assert!(decoded.into_iter().flatten().filter_map(|record| record.subject).eq(records));

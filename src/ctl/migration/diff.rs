@@ -27,7 +27,7 @@ impl KeyDiff {
     }
 }
 
-/// The caller may write each key that it receives, because the scan of etcd has already passed that key.
+/// Yields the differences in key order. The caller may write each yielded key, as the etcd scan has already passed it.
 pub struct DiffScanner<'a> {
     exported: KvIter<'a>,
     /// The next key of the export, if it has been read.
@@ -44,7 +44,6 @@ impl<'a> DiffScanner<'a> {
         DiffScanner { exported: keys.scan(b""), peeked: None, client, readers, page: VecDeque::new() }
     }
 
-    /// Returns the next difference in key order.
     pub async fn next(&mut self) -> Result<Option<KeyDiff>, CtlError> {
         loop {
             self.read_page().await?;

@@ -55,7 +55,7 @@ pub async fn run(ctx: &Context, args: ExportMilvusArgs) -> Result<(), CtlError> 
         return Err(CtlError::Usage(format!("{} is this Roost cluster itself: name a real etcd", etcd.describe())));
     }
     if matches!(content, EtcdContent::Keys(_)) && summary.error().is_none() && etcd.has_export(&keys).await? {
-        // The cluster may have been reopened since.
+        // An earlier run completed the export, but `export undo` may have reopened the cluster since, so close it.
         if !args.dry_run {
             close_cluster(&MigrationApi::new(&ctx.dialer)).await?;
             check_unchanged(ctx, &etcd).await.inspect_err(|_| note(UNFINISHED_HINT))?;
@@ -87,7 +87,7 @@ async fn check_unchanged(ctx: &Context, etcd: &ExportTarget<'_>) -> Result<(), C
     }
 }
 
-/// Stops the cluster from serving, and returns the Raft log index at which it was closed.
+/// Stops the cluster from serving. Returns the Raft log index of that change, or 0 if the cluster is too old for it.
 async fn close_cluster(api: &MigrationApi<'_>) -> Result<u64, CtlError> {
     let closed_index = api.call(MigrationRpc::PrepareExport).await?.closed_index;
     if closed_index == 0 {
@@ -104,7 +104,7 @@ pub async fn undo(ctx: &Context) -> Result<(), CtlError> {
     ctx.output.print(&DoneReport { kind: "export", name: "milvus", done: "undone" }.with_text(message))
 }
 
-/// Exports a fresh snapshot, because garbage collection may have deleted files of the first before it was suspended.
+/// Exports a fresh snapshot: until the cluster was closed, GC could delete files that the earlier snapshot references.
 async fn write(
     ctx: &Context,
     api: &MigrationApi<'_>,

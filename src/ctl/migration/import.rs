@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use roost_core::pb::migration::{AddBatchRequest, BeginImportRequest, FinishImportRequest, Import, Phase};
-use roost_core::state::migration::BatchDigest;
+use roost_core::state::migration::MigrationDigest;
 use roost_migration::MetaKv;
 
 use super::api::{MigrationApi, MigrationRpc};
@@ -125,7 +125,7 @@ async fn precheck(ctx: &Context, api: &MigrationApi<'_>, root_path: &str) -> Res
 }
 
 /// Adds Roost's objections to the summary of a dry run, if Roost is reachable.
-async fn check_with_roost(ctx: &Context, root_path: &str, digest: BatchDigest, summary: &mut MigrationSummary) {
+async fn check_with_roost(ctx: &Context, root_path: &str, digest: MigrationDigest, summary: &mut MigrationSummary) {
     // Probe first: unlike a migration call, the probe does not keep retrying an unreachable node.
     if let Err(failure) = ctx.dialer.any_node().await {
         summary.roost_checked = false;
@@ -194,8 +194,7 @@ impl Importer<'_> {
         if risks.is_empty() { Ok(()) } else { confirm(ctx.yes, "Import it despite these warnings?") }
     }
 
-    /// Fails if a live etcd has sessions. Sessions in a snapshot yield a warning, as their processes may have been
-    /// dead.
+    /// Fails if a live etcd has sessions. Sessions in a snapshot may be stale, so they only yield a warning.
     fn check_stopped(&self, sessions: &[String]) -> Result<Option<String>, CtlError> {
         if sessions.is_empty() {
             return Ok(None);

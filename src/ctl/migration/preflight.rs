@@ -115,6 +115,7 @@ fn channel_mismatch(needs: &ImportRequirements, roost: &CheckSettingsResponse) -
     })
 }
 
+/// Detects data from a Milvus version that prepends the root path twice when it writes to local storage.
 fn doubled_root_error(needs: &ImportRequirements, roost: &CheckSettingsResponse) -> Option<String> {
     const ADVICE: &str = "Milvus 3.0.0 and 3.0.1 keep the rows of a local store where Roost does not look, and only a \
                           standalone moves them: upgrade it to 3.0.2 or later first";
@@ -139,14 +140,14 @@ mod tests {
 
     #[test]
     fn only_missing_files_of_a_local_store_demand_the_upgrade() {
-        let is_demanded = |doubles_local_root, kind, missing: usize| {
+        let needs_upgrade = |doubles_local_root, kind, missing: usize| {
             let store =
                 roost_core::objects::sample::describe_location(&ObjectStoreConfig { kind, ..Default::default() });
             let roost = CheckSettingsResponse { store, missing_files: vec!["f".into(); missing], ..Default::default() };
             doubled_root_error(&ImportRequirements { doubles_local_root, ..Default::default() }, &roost).is_some()
         };
-        assert!(is_demanded(true, StorageKind::Local, 1));
-        assert!(!is_demanded(true, StorageKind::Local, 0) && !is_demanded(true, StorageKind::Remote, 1));
-        assert!(!is_demanded(false, StorageKind::Local, 1));
+        assert!(needs_upgrade(true, StorageKind::Local, 1));
+        assert!(!needs_upgrade(true, StorageKind::Local, 0) && !needs_upgrade(true, StorageKind::Remote, 1));
+        assert!(!needs_upgrade(false, StorageKind::Local, 1));
     }
 }

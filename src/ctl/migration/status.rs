@@ -42,6 +42,7 @@ struct ImportStatus {
     began_ms: u64,
     ended_ms: u64,
     problems: Vec<String>,
+    /// Settings that an operator has set in Roost, and that the import therefore did not overwrite.
     kept_settings: Vec<String>,
 }
 

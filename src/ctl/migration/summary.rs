@@ -18,6 +18,7 @@ pub enum MigrationResult {
     Checked,
     Refused,
     Done,
+    /// An earlier run already completed the same migration.
     DoneBefore,
 }
 

@@ -81,7 +81,7 @@ impl<'a> ExportTarget<'a> {
         Ok(self.client.range(request).await?.kvs.pop().map(|row| row.value))
     }
 
-    /// Returns why the Roost cluster with this id must not write here.
+    /// Returns the reason, if any, why etcd's existing content forbids an export from this Roost cluster.
     pub fn conflict(&self, content: &EtcdContent, cluster_id: &str) -> Option<String> {
         let existing = match content {
             EtcdContent::Empty => return None,
@@ -134,9 +134,8 @@ impl<'a> ExportTarget<'a> {
     ) -> Result<Vec<u8>, CtlError> {
         let attempt = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
         let guard = format!("{GUARD_PREFIX}{cluster_id} ({attempt})").into_bytes();
-        let old_guard =
-            if let EtcdContent::Unfinished(old_guard) = content { Some(old_guard.as_slice()) } else { None };
-        self.swap_counter(old_guard, &guard).await?;
+        let previous = if let EtcdContent::Unfinished(previous) = content { Some(previous.as_slice()) } else { None };
+        self.swap_counter(previous, &guard).await?;
         let mut diffs = DiffScanner::new(self.client.clone(), self.root_path, keys);
         let mut txns = TxnBatcher::default();
         let mut meter = ProgressMeter::new("keys written");

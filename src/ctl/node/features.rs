@@ -1,4 +1,4 @@
-//! `roostctl node features`: lists the Milvus 3.0 feature gates, and whether a rollback to 2.6 is still possible.
+//! `roostctl node features`: lists the Milvus 3.0 feature gates. `way_back` means that a rollback to 2.6 is possible.
 
 use crate::data::format_time;
 use crate::exit::one_line;

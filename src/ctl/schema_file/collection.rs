@@ -29,6 +29,7 @@ const KEYS: [KeyAliases; 14] = [
     "schema",
     "params",
 ];
+/// Keys that are accepted, but that error messages do not suggest.
 const RARE_KEYS: [KeyAliases; 8] =
     ["structs", "name|collection_name", "id|collection_id", "data", "code", "enable_namespace", "aliases", "indexes"];
 /// The properties that the REST API passes in `params`.
@@ -112,8 +113,7 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// Whether the file describes an existing collection.
-    fn from_describe(&self) -> bool {
+    fn is_describe_output(&self) -> bool {
         self.entries.contains_key("id")
     }
 
@@ -166,7 +166,7 @@ impl Reader<'_> {
     }
 
     fn apply_key(&mut self, key: &'static str, entry: &SchemaEntry) -> Result<(), String> {
-        let from_describe = self.from_describe();
+        let from_describe = self.is_describe_output();
         let spec = &mut self.spec;
         match key {
             "description" => spec.schema.description = entry.text()?,
@@ -183,7 +183,7 @@ impl Reader<'_> {
             }
             "structs" => {
                 for item in entry.items("struct")? {
-                    field::complete_struct(&mut spec.schema, &item, self.diag)?;
+                    field::update_struct(&mut spec.schema, &item, self.diag)?;
                 }
             }
             "shards" => spec.shards = Some(entry.integer()?.try_into().map_err(|_| entry.message("too many"))?),

@@ -11,7 +11,7 @@ use roost_core::config::value;
 /// Collects the warnings about a schema file.
 #[derive(Debug, Default)]
 pub struct Diagnostics {
-    /// Whether Roost 0.2 accepted this file, in which case it must keep working.
+    /// Whether the file is in the format of Roost 0.2, which ignored unknown keys. Such a file must keep working.
     pub is_lenient: bool,
     pub warnings: Vec<String>,
 }

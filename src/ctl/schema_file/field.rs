@@ -88,11 +88,7 @@ pub fn add(schema: &mut CollectionSchema, entry: SchemaEntry, diag: &mut Diagnos
 }
 
 /// Sets a struct field's description and parameters. Describe output lists them apart from the struct's members.
-pub fn complete_struct(
-    schema: &mut CollectionSchema,
-    entry: &SchemaEntry,
-    diag: &mut Diagnostics,
-) -> Result<(), String> {
+pub fn update_struct(schema: &mut CollectionSchema, entry: &SchemaEntry, diag: &mut Diagnostics) -> Result<(), String> {
     let entries = entry.object(&["name", "description", "params"], &[], diag)?;
     let name = required(&entries, "name", entry)?.text()?;
     let parent = schema.struct_array_fields.iter_mut().find(|item| item.name == name);
@@ -230,7 +226,6 @@ fn read_element_type(entry: &SchemaEntry) -> Result<DataType, String> {
     }
 }
 
-/// Returns the enabled attributes.
 fn read_attributes(entries: &BTreeMap<&'static str, SchemaEntry>) -> Result<Vec<&'static str>, String> {
     let mut enabled = Vec::new();
     if let Some(list) = entries.get("attributes") {

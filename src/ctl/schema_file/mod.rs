@@ -58,7 +58,6 @@ pub fn read(path: &Path, name: &str) -> Result<CollectionSpec, CtlError> {
     Ok(spec)
 }
 
-/// Returns the definition and the warnings.
 fn parse(text: &str, name: &str) -> Result<(CollectionSpec, Vec<String>), String> {
     let document = syntax::parse(text)?;
     let mut diag = Diagnostics { is_lenient: legacy_format::matches(text), warnings: Vec::new() };

@@ -1,5 +1,5 @@
-//! Computes how long a saved snapshot stays fully restorable. A snapshot pins no files in the object store, so garbage
-//! collection may delete the files that it references once the drop tolerance has passed.
+//! Computes how long a saved Raft snapshot stays fully restorable. It pins no files in the object store, so garbage
+//! collection may delete the files that it references after the grace period (`gc_drop_tolerance_ms`).
 
 use std::fs::File;
 use std::io::{self, BufReader};
@@ -24,7 +24,7 @@ pub fn complete_until_ms(file: &Path) -> Option<u64> {
     Some(View::new(&rows).clock_ms().ok()?.saturating_add(tolerance_ms))
 }
 
-/// Reads the state up to the backup state row. This includes the clock, whose key sorts earlier.
+/// Reads the state machine's keys up to the backup registry. They include the replicated clock, which sorts earlier.
 fn read_leading_rows(file: &Path) -> io::Result<MemTables> {
     let mut reader = SnapshotReader::open(BufReader::new(File::open(file)?))?;
     let (last_key, mut batch, mut tables) = (BACKUP_REGISTRY.key(&()), Batch::default(), MemTables::default());
@@ -52,7 +52,6 @@ pub fn describe(until_ms: Option<u64>) -> (&'static str, String) {
     ("restorable", text)
 }
 
-/// Warns if files that the snapshot references may have been deleted.
 pub fn warn_if_expired(file: &Path) {
     if let Some(until) = complete_until_ms(file).filter(|until_ms| has_passed(*until_ms)).map(format_ms) {
         note(&format!(

@@ -149,8 +149,8 @@ mod tests {
         assert_eq!(written().finish(3, blake3::hash(b"abd").as_bytes(), |_| Ok(())).unwrap_err().exit_code(), 1);
         assert!(written().finish(4, blake3::hash(b"abc").as_bytes(), |_| Ok(())).is_err());
         assert!(written().finish(3, b"", |_| Ok(())).is_err());
-        let unfit = |_: &Path| Err(io::Error::other("not a snapshot"));
-        assert!(written().finish(3, blake3::hash(b"abc").as_bytes(), unfit).is_err());
+        let reject = |_: &Path| Err(io::Error::other("not a snapshot"));
+        assert!(written().finish(3, blake3::hash(b"abc").as_bytes(), reject).is_err());
         drop(written());
         assert!(names(dir.path()).is_empty());
     }

@@ -1,4 +1,4 @@
-//! `roostctl snapshot save|restore|status|trigger`. `restore` works offline, on a stopped node's directory.
+//! `roostctl snapshot save|restore|status|trigger`: manages Raft snapshots. `restore` works offline, on a stopped node.
 
 mod expiry;
 pub(crate) mod file;

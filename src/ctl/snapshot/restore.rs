@@ -1,5 +1,4 @@
-//! The offline restore behind `snapshot restore` and `backup restore`: identifies the target node and replaces its
-//! data.
+//! The offline part of `snapshot restore` and `backup restore`: identifies the target node and replaces its data.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,4 +1,4 @@
-//! Snapshot RPCs from proxies, which identify collections by id.
+//! Collection snapshot RPCs from proxies, which identify collections by id. A restore job shares its target's id.
 
 use roost_core::cluster::call_error::CallError;
 use roost_core::error::{Rejection, ok_status};
@@ -158,7 +158,7 @@ fn describe_collection(
 }
 
 fn job_info(job: store::RestoreJob) -> RestoreSnapshotInfo {
-    let RestoreProgress { state, percent, elapsed_ms: took_ms } = RestoreProgress::from_job(&job);
+    let RestoreProgress { state, percent, elapsed_ms } = RestoreProgress::from_job(&job);
     RestoreSnapshotInfo {
         job_id: job.id,
         snapshot_name: job.snapshot_name,
@@ -166,7 +166,7 @@ fn job_info(job: store::RestoreJob) -> RestoreSnapshotInfo {
         state: state.into(),
         progress: percent,
         reason: job.reason,
-        time_cost: took_ms,
+        time_cost: elapsed_ms,
         start_time: job.begun_ms,
         db_id: job.database_id,
     }

@@ -1,5 +1,4 @@
-//! Snapshot RPCs from clients, which identify collections by name. Validation runs in the same order as in Milvus'
-//! proxy.
+//! Collection snapshot RPCs from clients, which name the collection. Checks run in the same order as in Milvus' proxy.
 
 use std::io;
 
@@ -23,8 +22,8 @@ use roost_core::state::name::check_collection as check_collection_name;
 use super::calls::{self, RestoreProgress};
 use crate::DataCoord;
 
-fn require_non_empty(value: &str, field: &str, call: &str) -> Result<(), Rejection> {
-    if value.is_empty() { Err(Rejection::missing(format!("{field} is required for {call}"))) } else { Ok(()) }
+fn require_non_empty(value: &str, field: &str, method: &str) -> Result<(), Rejection> {
+    if value.is_empty() { Err(Rejection::missing(format!("{field} is required for {method}"))) } else { Ok(()) }
 }
 
 impl DataCoord {
@@ -164,7 +163,7 @@ pub(crate) fn current_names(view: &View<'_>, id: i64, last_known: (String, Strin
 }
 
 fn job_info(view: &View<'_>, job: store::RestoreJob) -> io::Result<RestoreSnapshotInfo> {
-    let RestoreProgress { state, percent, elapsed_ms: took_ms } = RestoreProgress::from_job(&job);
+    let RestoreProgress { state, percent, elapsed_ms } = RestoreProgress::from_job(&job);
     let (db_name, collection_name) = current_names(view, job.id, (job.database, job.collection))?;
     Ok(RestoreSnapshotInfo {
         job_id: job.id,
@@ -175,6 +174,6 @@ fn job_info(view: &View<'_>, job: store::RestoreJob) -> io::Result<RestoreSnapsh
         progress: percent,
         reason: job.reason,
         start_time: job.begun_ms,
-        time_cost: took_ms,
+        time_cost: elapsed_ms,
     })
 }

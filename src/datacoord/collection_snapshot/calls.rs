@@ -1,4 +1,4 @@
-//! Logic shared by the snapshot RPCs of proxies, clients and operators: Milvus' coordinator checks, and the proposals.
+//! Validation and proposals shared by the collection snapshot RPCs of proxies, clients and operators.
 
 use std::time::{Duration, Instant};
 
@@ -17,14 +17,13 @@ use roost_core::state::{Command, DdlLimits, Reply, View};
 
 use crate::DataCoord;
 
-/// Milvus' limits, in seconds: 7 days and 30 days.
 const PROTECTION_SECS_MAX: i64 = 7 * 24 * 3600;
 const PIN_SECS_MAX: i64 = 30 * 24 * 3600;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Time reserved for sending the response before the call's deadline.
 const RESPONSE_MARGIN: Duration = Duration::from_millis(500);
 
-/// Validates the compaction protection period and converts it to milliseconds.
+/// Checks the compaction protection period against Milvus' limit and converts it to milliseconds.
 pub(crate) fn protection_ms(seconds: i64) -> Result<u64, Rejection> {
     match seconds {
         ..0 => Err(Rejection::invalid("compaction_protection_seconds must be non-negative")),
@@ -33,7 +32,7 @@ pub(crate) fn protection_ms(seconds: i64) -> Result<u64, Rejection> {
     }
 }
 
-/// Validates a pin's TTL and converts it to milliseconds.
+/// Checks a pin's TTL against Milvus' limit and converts it to milliseconds.
 pub(super) fn pin_ttl_ms(seconds: i64) -> Result<u64, Rejection> {
     match seconds {
         ..0 => Err(Rejection::invalid("ttl_seconds must be non-negative")),
@@ -120,11 +119,11 @@ impl DataCoord {
     /// Creates a snapshot and waits until it is ready.
     pub(crate) async fn take_snapshot(&self, call: &Call, command: CreateSnapshot) -> Result<(), CallError> {
         let deadline = call.deadline.checked_sub(RESPONSE_MARGIN).unwrap_or(call.deadline);
-        let is_taking = || -> Result<bool, CallError> {
+        let is_creating = || -> Result<bool, CallError> {
             Ok(SnapshotView::new(self.metastore.local_view()?.as_ref()).is_creating(command.collection_id)?)
         };
         // A collection can have only one snapshot in progress.
-        while is_taking()? && Instant::now() < deadline {
+        while is_creating()? && Instant::now() < deadline {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         let extract_id = reply!(Reply::CollectionSnapshot(SnapshotReply::Created { id }) => id);
@@ -172,7 +171,7 @@ impl DataCoord {
         self.metastore.propose(call, Command::CollectionSnapshot(command), extract_id).await
     }
 
-    /// Drops a snapshot or removes a pin, regardless of the nodes' versions. Returns whether it existed.
+    /// Drops a snapshot or removes a pin, bypassing the feature gate. Returns whether the snapshot or pin existed.
     pub(crate) async fn release_snapshot(&self, call: &Call, command: SnapshotCommand) -> Result<bool, CallError> {
         let changed = reply!(Reply::CollectionSnapshot(reply) => reply != SnapshotReply::Gone);
         self.metastore.propose(call, Command::CollectionSnapshot(command), changed).await

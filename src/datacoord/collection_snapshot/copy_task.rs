@@ -33,13 +33,13 @@ const BACKOFF_MAX: Duration = Duration::from_secs(10);
 const FAULTS_MAX: u32 = 3;
 
 /// Runs the tasks of every job that is in the copying stage.
-pub(super) async fn run(shared: &TermContext) {
-    let mut changes = shared.leader.changes();
+pub(super) async fn run(ctx: &TermContext) {
+    let mut changes = ctx.leader.changes();
     let (mut running, mut handles) = (FuturesUnordered::new(), BTreeMap::<i64, AbortHandle>::new());
-    let mut is_stale = true;
+    let mut needs_reload = true;
     loop {
-        if is_stale {
-            let jobs = match shared.leader.read(|view| copying_jobs(SnapshotView::new(view.as_ref()))).await {
+        if needs_reload {
+            let jobs = match ctx.leader.read(|view| copying_jobs(SnapshotView::new(view.as_ref()))).await {
                 Ok(jobs) => jobs,
                 Err(error) => {
                     tracing::error!(%error, "could not read the restores");
@@ -51,13 +51,13 @@ pub(super) async fn run(shared: &TermContext) {
             handles.retain(|id, _| jobs.contains_key(id));
             for (id, tasks) in jobs {
                 handles.entry(id).or_insert_with(|| {
-                    let (job, handle) = abortable(execute(shared, id, tasks));
+                    let (job, handle) = abortable(run_job(ctx, id, tasks));
                     running.push(job);
                     handle
                 });
             }
         }
-        is_stale = tokio::select! {
+        needs_reload = tokio::select! {
             change = changes.next() => affects_snapshots(&change),
             Some(_) = running.next() => false,
         };
@@ -74,13 +74,13 @@ fn copying_jobs(snapshots: SnapshotView<'_>) -> io::Result<BTreeMap<i64, u64>> {
     Ok(jobs.filter(|job| job.stage() == RestoreStage::Copying).map(|job| (job.id, job.tasks)).collect())
 }
 
-async fn execute(shared: &TermContext, job: i64, tasks: u64) {
-    let run_task = |number| CopyTask { shared, job, number }.execute();
-    stream::iter(0..tasks).for_each_concurrent(CONCURRENT_TASKS_MAX, run_task).await;
+async fn run_job(ctx: &TermContext, job: i64, task_count: u64) {
+    let run_task = |number| CopyTask { ctx, job, number }.execute();
+    stream::iter(0..task_count).for_each_concurrent(CONCURRENT_TASKS_MAX, run_task).await;
 }
 
 struct CopyTask<'s> {
-    shared: &'s TermContext,
+    ctx: &'s TermContext,
     job: i64,
     number: u64,
 }
@@ -115,12 +115,12 @@ impl CopyTask<'_> {
 
     async fn fail(&self, reason: AttemptError) -> Result<(), AttemptError> {
         let command = SnapshotCommand::Fail { job: self.job, reason: reason.to_string() };
-        propose(self.shared, command).await.map(drop).map_err(|_| reason)
+        propose(self.ctx, command).await.map(drop).map_err(|_| reason)
     }
 
     /// Returns `None` if nothing is left to do.
     fn read_spec(&self) -> io::Result<Option<CopySpec>> {
-        let view = self.shared.leader.view()?;
+        let view = self.ctx.leader.view()?;
         let snapshots = SnapshotView::new(view.as_ref());
         let job = snapshots.job(self.job)?.filter(|job| job.stage() == RestoreStage::Copying);
         let task = snapshots.task(self.job, self.number)?.filter(|task| !task.done);
@@ -135,8 +135,8 @@ impl CopyTask<'_> {
         if spec.task.node == 0 {
             return self.attempt().await;
         }
-        let node = self.shared.nodes.find(spec.task.node, spec.task.node_revision)?.ok_or(AttemptError::NodeGone)?;
-        self.wait_for_copy(&spec, &AttemptGuard { nodes: &self.shared.nodes, node: &node, key: spec.key() }).await
+        let node = self.ctx.nodes.find(spec.task.node, spec.task.node_revision)?.ok_or(AttemptError::NodeGone)?;
+        self.wait_for_copy(&spec, &AttemptGuard { nodes: &self.ctx.nodes, node: &node, key: spec.key() }).await
     }
 
     async fn attempt(&self) -> Result<(), AttemptError> {
@@ -147,16 +147,16 @@ impl CopyTask<'_> {
             task_id: task.id,
             failed_on: task.node,
         };
-        let node = self.shared.nodes.acquire(ticket, SLOTS).await;
+        let node = self.ctx.nodes.acquire(ticket, SLOTS).await;
         let assign = AssignCopy { job: self.job, task: self.number, node: node.id, node_revision: node.revision };
-        propose(self.shared, SnapshotCommand::Assign(assign)).await?;
+        propose(self.ctx, SnapshotCommand::Assign(assign)).await?;
         let Some(spec) = self.read_spec()? else { return Ok(()) };
         // A data node would fail a task that has no segments.
         if spec.sources.is_empty() {
             return self.finish(&spec.task).await;
         }
-        let guard = AttemptGuard { nodes: &self.shared.nodes, node: &node, key: spec.key() };
-        let request = spec.to_request(&self.shared.cluster.name, &self.shared.config.get().object_storage);
+        let guard = AttemptGuard { nodes: &self.ctx.nodes, node: &node, key: spec.key() };
+        let request = spec.to_request(&self.ctx.cluster.name, &self.ctx.config.get().object_storage);
         node.create_task(&request, &guard.key).await?;
         self.wait_for_copy(&spec, &guard).await
     }
@@ -165,7 +165,7 @@ impl CopyTask<'_> {
     async fn wait_for_copy(&self, spec: &CopySpec, guard: &AttemptGuard<'_>) -> Result<(), AttemptError> {
         let (mut poller, started) = (TaskPoller::new(guard.nodes, guard.node, guard.key), Instant::now());
         while !spec.is_copied(poller.next().await?)? {
-            let limit = TimeLimit::new(&self.shared.config.get().compaction, spec.task.attempt, started.elapsed());
+            let limit = TimeLimit::new(&self.ctx.config.get().compaction, spec.task.attempt, started.elapsed());
             if limit.is_exceeded() {
                 return Err(limit.to_error());
             }
@@ -175,7 +175,7 @@ impl CopyTask<'_> {
 
     async fn finish(&self, task: &store::RestoreTask) -> Result<(), AttemptError> {
         let command = SnapshotCommand::Finish { job: self.job, task: self.number, attempt: task.attempt };
-        match propose(self.shared, command).await? {
+        match propose(self.ctx, command).await? {
             // An assignment whose outcome was unknown may have replaced this attempt.
             SnapshotReply::Gone => Err(AttemptError::Retry("the attempt was superseded".to_owned())),
             _ => Ok(()),

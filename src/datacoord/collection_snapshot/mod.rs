@@ -23,20 +23,20 @@ pub(crate) use by_name::current_names;
 use crate::context::TermContext;
 use crate::limits;
 
-/// How often the leader checks for steps that become due without a state change.
+/// How often the leader checks for snapshots and restores that become due with time, without a state change.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of snapshots and restores fetched per read.
 const PAGE_SIZE: usize = 64;
 
 /// Runs while this node leads.
-pub(crate) async fn run(shared: &TermContext) {
-    tokio::join!(advance_loop(shared), copy_task::run(shared));
+pub(crate) async fn run(ctx: &TermContext) {
+    tokio::join!(advance_loop(ctx), copy_task::run(ctx));
 }
 
-async fn advance_loop(shared: &TermContext) {
-    let mut changes = shared.leader.changes();
+async fn advance_loop(ctx: &TermContext) {
+    let mut changes = ctx.leader.changes();
     loop {
-        match advance_due(shared).await {
+        match advance_due(ctx).await {
             Ok(0) => _ = tokio::time::timeout(POLL_INTERVAL, wait_for_change(&mut changes)).await,
             Ok(_) => {}
             Err(error) => {
@@ -49,11 +49,11 @@ async fn advance_loop(shared: &TermContext) {
 
 /// Advances each due snapshot or restore by one step, so a large or corrupt one cannot starve the rest. Returns how
 /// many were due.
-async fn advance_due(shared: &TermContext) -> Result<usize, CallError> {
-    let due = SnapshotView::new(shared.leader.view()?.as_ref()).due(shared.leader.now_ms(), PAGE_SIZE)?;
+async fn advance_due(ctx: &TermContext) -> Result<usize, CallError> {
+    let due = SnapshotView::new(ctx.leader.view()?.as_ref()).due(ctx.leader.now_ms(), PAGE_SIZE)?;
     let mut outcome = Ok(due.len());
     for id in due {
-        if let Err(error) = propose(shared, SnapshotCommand::Advance { id }).await {
+        if let Err(error) = propose(ctx, SnapshotCommand::Advance { id }).await {
             outcome = Err(error);
         }
     }
@@ -64,8 +64,8 @@ async fn wait_for_change(changes: &mut ChangeFeed) {
     while !changes.next().await.may_include(|event| matches!(event, Event::CollectionSnapshotsChanged { .. })) {}
 }
 
-async fn propose(shared: &TermContext, command: SnapshotCommand) -> Result<SnapshotReply, CallError> {
-    match shared.leader.propose(Command::CollectionSnapshot(command)).await? {
+async fn propose(ctx: &TermContext, command: SnapshotCommand) -> Result<SnapshotReply, CallError> {
+    match ctx.leader.propose(Command::CollectionSnapshot(command)).await? {
         Reply::CollectionSnapshot(reply) => Ok(reply),
         other => {
             tracing::error!(?other, "unexpected reply to a command about a snapshot");

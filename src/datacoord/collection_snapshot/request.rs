@@ -1,4 +1,4 @@
-//! Builds the CopySegment request for a data node and verifies the response.
+//! Builds the CopySegment request by which a data node restores a collection snapshot, and verifies the response.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ pub(super) const SLOTS: i64 = 1;
 pub(super) struct CopySpec {
     pub job_id: i64,
     pub task: store::RestoreTask,
-    /// In the order of the task's copies.
+    /// The source segment of each entry in `task.copies`.
     pub sources: Vec<store::SnapshotSegment>,
 }
 
@@ -68,7 +68,7 @@ impl CopySpec {
         }
     }
 
-    /// The new segments' metadata is already committed, so the node must have written exactly the files it lists.
+    /// Checks that the node wrote exactly the files listed in the new segments' metadata, which is already committed.
     fn verify_result(&self, payload: &[u8]) -> Result<(), String> {
         let response =
             QueryCopySegmentResponse::decode(payload).map_err(|error| format!("the result cannot be read: {error}"))?;
@@ -190,30 +190,30 @@ mod tests {
 
     #[test]
     fn every_file_has_its_full_path() {
-        let named = to_copy_source("files", copy_spec().sources.remove(0));
-        assert_eq!(named.insert_binlogs[0].binlogs[0].log_path, "files/insert_log/1/2/3/100/7");
-        assert_eq!(named.index_files[0].index_file_paths, ["files/index_files/9/1/2/3/HNSW"]);
-        assert_eq!(named.json_key_index_files[&102].files, ["files/json_stats/3/8/1/1/2/3/102/shredding_data/0/0"]);
+        let source = to_copy_source("files", copy_spec().sources.remove(0));
+        assert_eq!(source.insert_binlogs[0].binlogs[0].log_path, "files/insert_log/1/2/3/100/7");
+        assert_eq!(source.index_files[0].index_file_paths, ["files/index_files/9/1/2/3/HNSW"]);
+        assert_eq!(source.json_key_index_files[&102].files, ["files/json_stats/3/8/1/1/2/3/102/shredding_data/0/0"]);
     }
 
     #[test]
     fn a_result_that_lacks_a_file_is_a_failure() {
         let index = VectorScalarIndexInfo { build_id: 90, index_file_paths: vec!["HNSW".to_owned()] };
-        let whole = CopySegmentResult {
+        let complete = CopySegmentResult {
             segment_id: 30,
             binlogs: binlogs(7),
             index_infos: [(90, index)].into(),
             json_key_index_infos: [(102, JsonKeyStats::default())].into(),
             ..Default::default()
         };
-        assert!(copy_spec().is_copied(finished(vec![whole.clone()])).unwrap());
-        for lacking in [
-            CopySegmentResult { segment_id: 31, ..whole.clone() },
-            CopySegmentResult { binlogs: binlogs(6), ..whole.clone() },
-            CopySegmentResult { index_infos: BTreeMap::new(), ..whole.clone() },
-            CopySegmentResult { json_key_index_infos: BTreeMap::new(), ..whole },
+        assert!(copy_spec().is_copied(finished(vec![complete.clone()])).unwrap());
+        for incomplete in [
+            CopySegmentResult { segment_id: 31, ..complete.clone() },
+            CopySegmentResult { binlogs: binlogs(6), ..complete.clone() },
+            CopySegmentResult { index_infos: BTreeMap::new(), ..complete.clone() },
+            CopySegmentResult { json_key_index_infos: BTreeMap::new(), ..complete },
         ] {
-            assert!(matches!(copy_spec().is_copied(finished(vec![lacking])), Err(AttemptError::Failed(_))));
+            assert!(matches!(copy_spec().is_copied(finished(vec![incomplete])), Err(AttemptError::Failed(_))));
         }
         assert!(matches!(copy_spec().is_copied(QueryTaskResponse::default()), Err(AttemptError::Retry(_))));
     }

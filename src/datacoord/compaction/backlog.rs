@@ -20,7 +20,7 @@ pub(crate) struct DeleteBacklog(Mutex<BTreeMap<i64, (OldestL0, Instant)>>);
 /// The oldest L0 segment of a collection that has enough deletes to trigger a compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct OldestL0 {
-    /// Whether older rows are not flushed yet.
+    /// Whether the deletes cannot be applied yet, because older inserts are still unflushed.
     is_blocked: bool,
     max_ts: u64,
     segment: i64,
@@ -31,7 +31,7 @@ impl DeleteBacklog {
         self.0.lock().clear();
     }
 
-    /// Updates a collection's entry after a read. `None` means that the collection no longer exists.
+    /// Updates a collection's entry when the planner reloads it. `None` means that the collection no longer exists.
     pub(super) fn record(&self, id: i64, collection: Option<&Collection>, settings: &CompactionConfig) {
         let collection = collection.filter(|_| settings.enabled && settings.automatic);
         // The inputs of a running L0 compaction are not listed, but reappear if it fails, so keep the entry.
@@ -87,9 +87,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn deletes_are_late_if_the_oldest_outlasts_its_compactions() {
         const HOUR: Duration = Duration::from_secs(3600);
-        let (waiting, settings) = (DeleteBacklog::default(), CompactionConfig::default());
-        let record = |id, collection: Collection| waiting.record(id, Some(&collection), &settings);
-        let overdue = || waiting.overdue(HOUR).into_iter().map(|(id, ..)| id).collect::<Vec<_>>();
+        let (backlog, settings) = (DeleteBacklog::default(), CompactionConfig::default());
+        let record = |id, collection: Collection| backlog.record(id, Some(&collection), &settings);
+        let overdue = || backlog.overdue(HOUR).into_iter().map(|(id, ..)| id).collect::<Vec<_>>();
         record(1, collection(1..26, |_| {}));
         record(2, collection(1..26, |_| {}));
         record(3, collection(1..26, |group| group.unflushed_ts = 0));
@@ -99,7 +99,7 @@ mod tests {
         record(1, collection(1..28, |_| {}));
         record(2, collection(26..50, |_| {}));
         assert_eq!(overdue(), [1]);
-        waiting.record(1, None, &settings);
+        backlog.record(1, None, &settings);
         record(2, collection(0..0, |_| {}));
         tokio::time::advance(GROWING_AGE_MAX).await;
         assert_eq!(overdue(), [3]);

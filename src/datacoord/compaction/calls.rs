@@ -32,7 +32,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How to proceed with a manual compaction request.
 enum NextStep {
-    /// The call is a retry of a committed request, whose stored reply this is.
+    /// The call retries a committed request. Holds the encoded reply that was saved for deduplication.
     Duplicate(Vec<u8>),
     /// An equivalent request with this id is already running.
     Running(i64),
@@ -54,7 +54,7 @@ impl DataCoord {
         self.compact(&request.with_message(message)).await
     }
 
-    /// Compacts a collection. There is nothing to compact if it does not exist. Must run on the leader.
+    /// Starts a manual compaction. A missing collection has nothing to compact. Must run on the leader.
     pub(crate) async fn compact(
         &self,
         request: &CallContext<ManualCompactionRequest>,
@@ -231,7 +231,7 @@ fn running_clustering(view: &View<'_>, collection_id: i64) -> io::Result<Option<
 }
 
 /// Marks a clustering plan as executing until its output is sorted and indexed, and maps its targets to the sorted ids.
-pub(super) fn resolve_sorts(view: &View<'_>, plan: &mut store::CompactionPlan) -> io::Result<()> {
+pub(super) fn resolve_clustering(view: &View<'_>, plan: &mut store::CompactionPlan) -> io::Result<()> {
     let first = plan.targets.first().map(|id| view.segments().get(*id)).transpose()?.flatten();
     let Some(first) = first.filter(|row| row.level() == common::SegmentLevel::L2) else { return Ok(()) };
     let pending = view.tasks().clusterings(Some(&first.vchannel))?;
@@ -255,7 +255,7 @@ pub(crate) struct ManualCompactionStatus {
 
 /// The single place that decides whether a manual compaction has finished.
 pub(crate) fn manual_status(view: &View<'_>, mut row: store::Compaction) -> io::Result<ManualCompactionStatus> {
-    row.plans.iter_mut().try_for_each(|plan| resolve_sorts(view, plan))?;
+    row.plans.iter_mut().try_for_each(|plan| resolve_clustering(view, plan))?;
     let is_running = row.deferred.is_some()
         || row.plans.iter().any(|plan| plan.state() == CompactionPlanState::Executing)
         || view.tasks().has_earlier_compaction(row.collection_id, row.id)?;

@@ -10,7 +10,7 @@ use super::policy::manual::NodeCapacity;
 use crate::DataCoord;
 
 impl DataCoord {
-    /// Queries the nodes' memory. Unless both a query node and a data node respond, the full segment size is the limit.
+    /// Queries the nodes' memory. Unless a query node and a data node respond, the configured segment size applies.
     pub(super) async fn node_capacity(&self, call: &Call, collection_id: i64) -> Result<NodeCapacity, CallError> {
         let read = move |view: &View<'_>| {
             let shards = view.collection_by_id(collection_id)?.map_or(1, |row| row.vchannels.len());
@@ -28,13 +28,13 @@ impl DataCoord {
         Ok(NodeCapacity { segment_bytes: bytes, query_nodes: (query_memory.len() / shard_replicas) as u64 })
     }
 
-    /// Returns the memory of each node that responds. Query nodes embedded in streaming nodes load no segments.
+    /// Returns each responding node's memory. Skips query nodes embedded in streaming nodes, which load no segments.
     async fn memory_sizes(&self, workers: &[Worker], role: WorkerRole) -> Vec<u64> {
         let is_streaming = |id| workers.iter().any(|other| other.id == id && other.role() == WorkerRole::StreamingNode);
         let is_selected =
             |worker: &&Worker| worker.role() == role && (role == WorkerRole::DataNode || !is_streaming(worker.id));
         let requests: Vec<_> =
-            workers.iter().filter(is_selected).map(|worker| self.operations.worker_infos(worker)).collect();
+            workers.iter().filter(is_selected).map(|worker| self.system.worker_infos(worker)).collect();
         let reports = join_all(requests).await;
         let memory_sizes = reports.iter().filter_map(|report| report["hardware_infos"]["memory"].as_u64());
         memory_sizes.filter(|memory| *memory > 0).collect()

@@ -12,7 +12,7 @@ pub(crate) struct ChangeTracker(Mutex<ChangeSet>);
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct ChangeSet {
-    /// A snapshot has replaced the state, or events were missed.
+    /// A Raft snapshot has replaced the state, or events were missed.
     pub reload_all: bool,
     pub collections: BTreeSet<i64>,
     /// Collections whose unsorted segments or checkpoints have changed, which only affects L0 compaction.

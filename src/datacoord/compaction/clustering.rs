@@ -20,10 +20,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 const JSON_KEY_END: &str = "\":";
 
-/// Runs until it is cancelled.
-pub(super) async fn run(shared: &TermContext) {
+pub(super) async fn run(ctx: &TermContext) {
     loop {
-        if let Err(reason) = finalize_ready(shared).await {
+        if let Err(reason) = finalize_ready(ctx).await {
             tracing::warn!(reason, "could not write the statistics of a clustered partition; retrying");
             tokio::time::sleep(RETRY_DELAY).await;
         }
@@ -32,14 +31,14 @@ pub(super) async fn run(shared: &TermContext) {
 }
 
 /// Finalizes every ready clustering, even if some of them fail.
-async fn finalize_ready(shared: &TermContext) -> Result<(), String> {
+async fn finalize_ready(ctx: &TermContext) -> Result<(), String> {
     // Usually no clustering is pending, so check inline before waking a reader thread.
-    if shared.leader.view().is_ok_and(|view| view.tasks().clusterings(None).is_ok_and(|all| all.is_empty())) {
+    if ctx.leader.view().is_ok_and(|view| view.tasks().clusterings(None).is_ok_and(|all| all.is_empty())) {
         return Ok(());
     }
     let mut result = Ok(());
-    for (clustering, sorted_ids) in shared.leader.read(list_ready).await.map_err(|error| error.to_string())? {
-        result = result.and(finalize(shared, clustering, &sorted_ids).await);
+    for (clustering, sorted_ids) in ctx.leader.read(list_ready).await.map_err(|error| error.to_string())? {
+        result = result.and(finalize(ctx, clustering, &sorted_ids).await);
     }
     result
 }
@@ -58,12 +57,12 @@ fn list_ready(view: &View<'_>) -> io::Result<Vec<(store::Clustering, BTreeMap<i6
 }
 
 async fn finalize(
-    shared: &TermContext,
+    ctx: &TermContext,
     clustering: store::Clustering,
     sorted_ids: &BTreeMap<i64, i64>,
 ) -> Result<(), String> {
     let store::Clustering { collection_id, partition_id, vchannel, version, .. } = clustering;
-    let store = StorageClient::connect(&shared.config.get().object_storage).await?;
+    let store = StorageClient::connect(&ctx.config.get().object_storage).await?;
     let name = format!("{PARTITION_STATS_PREFIX}/{collection_id}/{partition_id}/{vchannel}/{version}");
     let text = store.read(&name).await?.and_then(|bytes| String::from_utf8(bytes).ok());
     match &text {
@@ -71,7 +70,7 @@ async fn finalize(
         None => tracing::warn!(name, "a clustering has left no statistics, so searches skip none of its segments"),
     }
     let end = EndClustering { vchannel, partition_id, version, has_statistics: text.is_some() };
-    shared.propose(TaskCommand::EndClustering(end)).await.map(drop).map_err(|error| error.to_string())
+    ctx.propose(TaskCommand::EndClustering(end)).await.map(drop).map_err(|error| error.to_string())
 }
 
 /// Whether all output segments of a clustering are sorted and have no pending index build.

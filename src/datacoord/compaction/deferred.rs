@@ -64,8 +64,8 @@ pub(super) fn find_duplicate(view: &View<'_>, command: &DeferCompaction) -> io::
 }
 
 /// Whether the segment, or a segment it was compacted from, predates the request. Both ids come from one counter.
-fn is_older(row: &store::Segment, request: i64) -> bool {
-    row.id < request || row.compaction_from.iter().any(|id| *id < request)
+fn is_older(row: &store::Segment, request_id: i64) -> bool {
+    row.id < request_id || row.compaction_from.iter().any(|id| *id < request_id)
 }
 
 fn to_request(deferred: &store::DeferredCompaction) -> ManualRequest {
@@ -114,7 +114,7 @@ fn has_pending_segments(
     Ok(false)
 }
 
-/// Failure records outlive their tasks, so a failure counts only while the segment has a task of that kind.
+/// Whether a sort or compaction of the segment keeps failing. Ignores failure records whose task no longer exists.
 fn keeps_failing(view: &View<'_>, segment: &store::Segment) -> io::Result<bool> {
     for failure in view.tasks().segment_failures(segment)? {
         let is_rewrite = !matches!(failure.kind(), TaskKind::Text | TaskKind::Json);
@@ -140,16 +140,15 @@ fn is_being_indexed(view: &View<'_>, segment_id: i64) -> io::Result<bool> {
 #[derive(Default)]
 struct DeferredQueue {
     ids: BTreeSet<i64>,
-    /// The id of the newest compaction that was read.
+    /// The highest manual compaction id read so far.
     last_seen_id: i64,
 }
 
-/// Runs until it is cancelled.
-pub(super) async fn run(shared: &TermContext) {
+pub(super) async fn run(ctx: &TermContext) {
     let mut queue = DeferredQueue::default();
     loop {
         let started = Instant::now();
-        let delay = match queue.poll(shared).await {
+        let delay = match queue.poll(ctx).await {
             Ok(read_time) => POLL_INTERVAL.max(read_time.saturating_mul(COOLDOWN_FACTOR)),
             Err(error) => {
                 tracing::warn!(%error, "could not continue a user's compaction; retrying");
@@ -162,26 +161,26 @@ pub(super) async fn run(shared: &TermContext) {
 
 impl DeferredQueue {
     /// Proposes the tasks of the requests that are ready. Returns the time spent on the readiness checks.
-    async fn poll(&mut self, shared: &TermContext) -> Result<Duration, CallError> {
-        let new_rows = shared.leader.view()?.tasks().compactions_after(self.last_seen_id)?;
+    async fn poll(&mut self, ctx: &TermContext) -> Result<Duration, CallError> {
+        let new_rows = ctx.leader.view()?.tasks().compactions_after(self.last_seen_id)?;
         self.last_seen_id = new_rows.last().map_or(self.last_seen_id, |row| row.id);
         self.ids.extend(new_rows.iter().filter(|row| row.deferred.is_some()).map(|row| row.id));
-        let (settings, mut read_time) = (shared.config.get().compaction, Duration::ZERO);
+        let (settings, mut read_time) = (ctx.config.get().compaction, Duration::ZERO);
         for id in self.ids.clone() {
             let read = move |view: &View<'_>| {
                 let started = Instant::now();
                 Ok((request_if_ready(view, id, &settings)?, started.elapsed()))
             };
-            let (request, elapsed) = shared.leader.read(read).await?;
+            let (request, elapsed) = ctx.leader.read(read).await?;
             read_time += elapsed;
             let Some((collection_id, manual)) = request else { continue };
-            match propose_remaining(&shared.leader, settings, collection_id, id, manual).await {
+            match propose_remaining(&ctx.leader, settings, collection_id, id, manual).await {
                 Err(CallError::Rejected(reason)) => {
                     tracing::warn!(id, %reason, "a user's compaction is no longer possible")
                 }
                 outcome => outcome?,
             }
-            shared.propose(TaskCommand::EndDeferral { id }).await?;
+            ctx.propose(TaskCommand::EndDeferral { id }).await?;
             self.ids.remove(&id);
         }
         Ok(read_time)

@@ -10,7 +10,7 @@ use roost_core::pb::store::{self, CompactionPlanState, TaskKind};
 use roost_core::rpc::handler::CallContext;
 use roost_core::state::View;
 
-use super::calls::{NO_ID, manual_status, resolve_sorts, to_state};
+use super::calls::{NO_ID, manual_status, resolve_clustering, to_state};
 use crate::DataCoord;
 
 impl DataCoord {
@@ -108,7 +108,7 @@ fn info_from_plan(view: &View<'_>, mut plan: store::CompactionPlan) -> io::Resul
         Some(_) => CompactionType::Mix,
     };
     let (partition_id, channel) = sample.map(|row| (row.partition_id, row.vchannel)).unwrap_or_default();
-    resolve_sorts(view, &mut plan)?;
+    resolve_clustering(view, &mut plan)?;
     let (state, reason) = match plan.state() {
         CompactionPlanState::Executing => (CompactionTaskState::Executing, ""),
         CompactionPlanState::Completed | CompactionPlanState::Unspecified => (CompactionTaskState::Completed, ""),

@@ -1,4 +1,4 @@
-//! The planner's metrics. They describe its last round over all collections, and are 0 on all nodes but the leader.
+//! Metrics of the compaction planner's last round over all collections. They are 0 on all nodes but the leader.
 
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

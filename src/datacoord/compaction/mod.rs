@@ -34,7 +34,7 @@ pub(crate) use calls::{ManualCompactionStatus, manual_status};
 use changes::ChangeTracker;
 pub(super) use metrics::RoundMetrics;
 use planner::Planner;
-pub(crate) use read::{auto_compaction_property, full_bytes};
+pub(crate) use read::{auto_compaction_property, max_segment_bytes};
 
 /// Maximum number of compactions in one Raft log entry.
 const BATCH_TASKS_MAX: usize = 64;
@@ -44,18 +44,18 @@ const BATCH_INPUTS_MAX: usize = 512;
 const L0_WEIGHT_MIN: usize = 64;
 
 /// Plans compactions and finalizes clusterings while this node is the leader.
-pub(crate) async fn run(shared: &Arc<TermContext>, metrics: RoundMetrics, backlog: Arc<DeleteBacklog>) {
+pub(crate) async fn run(ctx: &Arc<TermContext>, metrics: RoundMetrics, backlog: Arc<DeleteBacklog>) {
     let _guard = metrics::ResetGuard(metrics.clone());
-    tokio::join!(run_planner(shared, metrics, backlog), clustering::run(shared), deferred::run(shared));
+    tokio::join!(run_planner(ctx, metrics, backlog), clustering::run(ctx), deferred::run(ctx));
 }
 
-async fn run_planner(shared: &Arc<TermContext>, metrics: RoundMetrics, backlog: Arc<DeleteBacklog>) {
+async fn run_planner(ctx: &Arc<TermContext>, metrics: RoundMetrics, backlog: Arc<DeleteBacklog>) {
     backlog.clear();
     let changes = ChangeTracker::default();
-    let feed = shared.leader.changes();
+    let feed = ctx.leader.changes();
     tokio::select! {
         () = changes.listen(feed) => {}
-        () = Planner::new(shared.clone(), metrics, backlog).run(&changes) => {}
+        () = Planner::new(ctx.clone(), metrics, backlog).run(&changes) => {}
     }
 }
 
@@ -77,7 +77,6 @@ fn into_batches(specs: Vec<CompactionSpec>) -> Vec<Vec<CompactionSpec>> {
     batches
 }
 
-/// Returns how many inputs the compaction counts as.
 fn input_weight(spec: &CompactionSpec) -> usize {
     let min = if spec.kind == i32::from(TaskKind::L0Compaction) { L0_WEIGHT_MIN } else { 0 };
     spec.inputs.len().max(min)

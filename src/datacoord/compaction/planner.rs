@@ -33,7 +33,7 @@ const COOLDOWN_FACTOR: u32 = 20;
 
 /// The planner's state, including a cache of all collections that have segments.
 pub(super) struct Planner {
-    shared: Arc<TermContext>,
+    ctx: Arc<TermContext>,
     /// The settings with which the cache was built.
     settings: CompactionConfig,
     rebuild: RebuildPolicy,
@@ -66,11 +66,11 @@ struct CachedCollection {
 type CollectionRead = (i64, Option<Collection>, Duration);
 
 impl Planner {
-    pub(super) fn new(shared: Arc<TermContext>, metrics: RoundMetrics, backlog: Arc<DeleteBacklog>) -> Self {
-        let settings = shared.config.get().compaction;
+    pub(super) fn new(ctx: Arc<TermContext>, metrics: RoundMetrics, backlog: Arc<DeleteBacklog>) -> Self {
+        let settings = ctx.config.get().compaction;
         let now = Instant::now();
         Planner {
-            shared,
+            ctx,
             settings,
             rebuild: RebuildPolicy::default(),
             metrics,
@@ -86,11 +86,10 @@ impl Planner {
         }
     }
 
-    /// Plans until it is cancelled.
     pub(super) async fn run(mut self, changes: &ChangeTracker) {
         loop {
             if let Err(error) = self.tick(changes.take()).await {
-                tracing::warn!(term = self.shared.leader.term(), %error, "could not plan compactions; retrying");
+                tracing::warn!(term = self.ctx.leader.term(), %error, "could not plan compactions; retrying");
             }
             tokio::time::sleep(TICK_INTERVAL).await;
         }
@@ -133,8 +132,8 @@ impl Planner {
 
     /// Invalidates the cache if the settings or the target index versions have changed.
     fn refresh_settings(&mut self) -> io::Result<()> {
-        let config = self.shared.config.get();
-        let rebuild = RebuildPolicy::read(&self.shared.leader.view()?, &config.index)?;
+        let config = self.ctx.config.get();
+        let rebuild = RebuildPolicy::read(&self.ctx.leader.view()?, &config.index)?;
         if config.compaction == self.settings && rebuild == self.rebuild {
             return Ok(());
         }
@@ -151,7 +150,7 @@ impl Planner {
 
     /// Returns all collections with segments.
     async fn list_collections(&self) -> io::Result<BTreeSet<i64>> {
-        let totals = self.shared.leader.read(|view| view.segments().all_totals()).await?;
+        let totals = self.ctx.leader.read(|view| view.segments().all_totals()).await?;
         Ok(totals.into_iter().map(|((collection_id, _), _)| collection_id).collect())
     }
 
@@ -170,7 +169,7 @@ impl Planner {
                 let results = read_batch(view, &mut pending, &settings, rebuild)?;
                 Ok((results, pending))
             };
-            let (results, rest) = self.shared.leader.read(read).await?;
+            let (results, rest) = self.ctx.leader.read(read).await?;
             pending = rest;
             for (id, collection, elapsed) in results {
                 spent += elapsed;
@@ -197,7 +196,7 @@ impl Planner {
 
     /// Proposes the due compactions of the cached collections that match `filter`. Returns their segment count.
     async fn plan_round(&mut self, filter: impl Fn(&CachedCollection) -> bool) -> Result<usize, CallError> {
-        let now_ms = self.shared.leader.view()?.clock_ms()?;
+        let now_ms = self.ctx.leader.view()?.clock_ms()?;
         let selected = self.cache.iter().filter(|(_, cached)| !cached.is_stale && filter(cached));
         let ids: Vec<i64> = selected.map(|(id, _)| *id).collect();
         let (mut specs, mut slice_start) = (Vec::new(), time::Instant::now());
@@ -218,7 +217,7 @@ impl Planner {
         Ok(segments)
     }
 
-    /// Rewrites a few segments whose files have an older format.
+    /// Proposes rewrites of a limited number of segments that use an older storage version.
     async fn upgrade_storage(&mut self, now: Instant) -> Result<(), CallError> {
         if !self.settings.enabled || !self.settings.storage_upgrade || now < self.next_upgrade {
             return Ok(());
@@ -242,7 +241,7 @@ impl Planner {
             let inputs = batch.iter().flat_map(|spec| spec.inputs.iter().map(|id| (*id, spec.collection_id)));
             let inputs: Vec<(i64, i64)> = inputs.collect();
             let command = Command::Task(TaskCommand::Compact(batch));
-            self.shared.leader.propose(command).await?;
+            self.ctx.leader.propose(command).await?;
             // The cooldown also applies to rejected compactions.
             self.cooldowns.extend(inputs.into_iter().map(|(id, collection_id)| (id, (until, collection_id))));
         }

@@ -55,7 +55,7 @@ pub(super) fn collection(
             && !is_on(TRUNCATING_PROPERTY).unwrap_or(false),
         indexed: vector_fields(&schema).all(|field| indexes.iter().any(|index| index.field_id == field.field_id)),
         clustering_key: clustering_key(&schema),
-        full_bytes: full_bytes(&schema, &indexes, settings),
+        max_bytes: max_segment_bytes(&schema, &indexes, settings),
         channels: row.vchannels.iter().map(|vchannel| reader.channel(vchannel)).collect::<io::Result<_>>()?,
     }))
 }
@@ -74,8 +74,12 @@ fn clustering_key(schema: &CollectionSchema) -> ClusteringKey {
     }
 }
 
-/// Returns the size of a full segment of a collection.
-pub(crate) fn full_bytes(schema: &CollectionSchema, indexes: &[store::Index], settings: &CompactionConfig) -> u64 {
+/// Returns the configured maximum segment size. A separate setting applies if all dense vectors have disk indexes.
+pub(crate) fn max_segment_bytes(
+    schema: &CollectionSchema,
+    indexes: &[store::Index],
+    settings: &CompactionConfig,
+) -> u64 {
     let mut dense = vector_fields(schema).filter(|field| field.data_type() != DataType::SparseFloatVector).peekable();
     let is_on_disk = |field: &FieldSchema| {
         let mut field_indexes = indexes.iter().filter(|index| index.field_id == field.field_id);
@@ -92,7 +96,7 @@ struct SummaryReader<'v> {
     protection: CompactionProtection<'v>,
     /// `None`: rows do not expire.
     ttl_ms: Option<u64>,
-    /// Each row has its own time of expiry.
+    /// Whether a field of the collection gives each row its own expiry time.
     has_ttl_field: bool,
     rebuild: RebuildPolicy,
     /// The id of each index, and whether it is a vector index.
@@ -136,7 +140,7 @@ impl SummaryReader<'_> {
         Ok(Channel { name: vchannel.to_owned(), truncating: segments.is_truncating(vchannel)?, groups })
     }
 
-    /// Records that rows from the segment's start timestamp on may be unflushed.
+    /// Lowers the group's `unflushed_ts` to the segment's oldest row, which keeps later deletes out of L0 compaction.
     fn record_unflushed(&self, group: &mut Group, row: &store::Segment) -> io::Result<()> {
         if row.level() != SegmentLevel::L0 {
             group.unflushed_ts = group.unflushed_ts.min(self.view.segments().min_row_ts(row, self.apply_version)?);
@@ -202,7 +206,7 @@ fn group_entry(groups: &mut BTreeMap<i64, Group>, partition_id: i64) -> &mut Gro
 
 /// Returns when expiry triggers a rewrite: by row ratio, by bytes, or because a row has been expired for too long.
 fn expires_ms(groups: &[FieldBinlog], rows: u64, ttl_ms: u64, settings: &CompactionConfig) -> u64 {
-    // Every group of columns has the same rows.
+    // All column groups cover the same rows, so count only one group.
     let entries =
         |group: &&FieldBinlog| group.binlogs.iter().map(|binlog| binlog.entries_num).fold(0, i64::saturating_add);
     let columns = groups.iter().max_by_key(entries).map(|group| group.binlogs.as_slice()).unwrap_or_default();
@@ -219,9 +223,9 @@ fn expires_ms(groups: &[FieldBinlog], rows: u64, ttl_ms: u64, settings: &Compact
     written_ms.map_or(NEVER, |written_ms| written_ms.saturating_add(ttl_ms).saturating_add(1))
 }
 
-/// Returns when `ratio` of the rows have expired by their TTL field. The ratio is rounded down to fifths, at least 1/5.
+/// Returns when `ratio` of the rows have expired by their TTL field. `quantiles` has one time (µs) per 20% of the rows.
 fn quantile_ms(quantiles: &[i64], ratio: f64) -> u64 {
-    // Adding 0.01 keeps floating-point error from turning 0.6 into 2.99 fifths.
+    // Round down to fifths. Adding 0.01 keeps floating-point error from turning 0.6 into 2.99 fifths.
     let fifths = (((ratio + 0.01) * 5.0) as usize).max(1);
     let micros = quantiles.get(fifths - 1).or(quantiles.last()).filter(|micros| **micros > 0);
     micros.map_or(NEVER, |micros| to_u64(*micros).div_ceil(1000))

@@ -18,8 +18,8 @@ pub(super) struct Collection {
     /// Whether every vector field has an index.
     pub indexed: bool,
     pub clustering_key: ClusteringKey,
-    /// The size of a full segment.
-    pub full_bytes: u64,
+    /// The configured maximum segment size. A segment of this size counts as full.
+    pub max_bytes: u64,
     pub channels: Vec<Channel>,
 }
 

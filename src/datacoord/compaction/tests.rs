@@ -59,7 +59,7 @@ impl Fixture {
         self.proposer.propose_internal(1, command).await.unwrap()
     }
 
-    /// Writes a sorted segment, changed by `change`. It is too small for an index.
+    /// Stores a sorted segment that is too small to need an index. `change` can adjust it first.
     fn write(&self, id: i64, change: impl FnOnce(&mut store::Segment, &mut store::SegmentFiles)) {
         let (mut segment, mut files) = flushed(id, &self.collection, 10);
         (segment.sorted, segment.invisible, segment.memory_bytes) = (true, false, 1000);
@@ -104,13 +104,13 @@ impl Fixture {
     }
 
     fn spawn_planner_with(&self, config: LiveConfig) -> tokio::task::JoinHandle<()> {
-        let shared = Arc::new(TermContext {
+        let ctx = Arc::new(TermContext {
             leader: Leader::new(self.proposer.clone(), 1),
             nodes: DataNodes::new(self.raft.clone(), "by-dev".into()),
             cluster: "by-dev".into(),
             config,
         });
-        tokio::spawn(async move { run_planner(&shared, RoundMetrics::default(), Arc::default()).await })
+        tokio::spawn(async move { run_planner(&ctx, RoundMetrics::default(), Arc::default()).await })
     }
 }
 
@@ -185,7 +185,7 @@ async fn settings_choose_the_size_of_segments_and_enable_upgrades() {
     fixture.settings =
         CompactionConfig { segment_bytes: 1 << 20, storage_upgrade: true, ..CompactionConfig::default() };
     fixture.write(5001, |segment, _| segment.storage_version = 1);
-    assert_eq!(fixture.read().full_bytes, 1 << 20);
+    assert_eq!(fixture.read().max_bytes, 1 << 20);
     let leading = fixture.spawn_planner();
     fixture.wait_for(&[(TaskKind::Merge, vec![5001])]).await;
     leading.abort();
@@ -240,7 +240,7 @@ async fn only_finished_segments_can_be_compacted() {
     let known = fixture.read();
     let segments: Vec<_> = known.groups().flat_map(|group| &group.segments).map(|row| (row.id, row.indexed)).collect();
     assert_eq!(segments, [(5001, true), (5005, false)], "a large segment needs an index");
-    assert_eq!((known.clustering_key, known.indexed, known.full_bytes), (ClusteringKey::None, true, 1 << 30));
+    assert_eq!((known.clustering_key, known.indexed, known.max_bytes), (ClusteringKey::None, true, 1 << 30));
     assert_eq!(known.channels[0].groups[0].unflushed_ts, NEVER);
     fixture.write(5006, |segment, _| {
         segment.set_state(SegmentState::Growing);

@@ -13,7 +13,7 @@ use super::node::{DataNode, TaskKey};
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// The id of a node, and the revision at which it registered.
+/// A node's id, and the etcd revision at which it registered.
 type NodeSession = (i64, i64);
 
 /// The attempts that have yet to be dropped.

@@ -40,7 +40,7 @@ pub(crate) struct DataNodes {
     cluster: MilvusCluster,
     clients: Mutex<BTreeMap<i64, DataNode>>,
     queue: Mutex<BTreeMap<QueueKey, Waiter>>,
-    /// When an attempt has last failed on each node.
+    /// The time of each node's last failed task attempt.
     failed_at: Mutex<BTreeMap<i64, Instant>>,
     /// Notified when a task is enqueued.
     enqueued: Notify,
@@ -102,7 +102,7 @@ impl DataNodes {
         key
     }
 
-    /// Returns the node with this id, if it is still the same process.
+    /// Returns the node with this id, provided that it still has the session registered at etcd revision `revision`.
     pub(crate) fn find(&self, id: i64, revision: i64) -> io::Result<Option<DataNode>> {
         let worker = self.raft.view()?.worker_with_role(id, WorkerRole::DataNode)?;
         Ok(worker.filter(|worker| worker.created_revision == revision).and_then(|worker| self.connect(&worker)))
@@ -114,7 +114,7 @@ impl DataNodes {
     }
 
     async fn assign_loop(&self) {
-        // After a panic, tasks may be waiting already.
+        // This loop is restarted after a panic, so tasks may already be waiting.
         self.enqueued.notify_one();
         loop {
             self.enqueued.notified().await;

@@ -58,7 +58,6 @@ impl DataNode {
         IndexNodeClient::new(self.channel.clone()).max_decoding_message_size(limits::MESSAGE_BYTES_MAX)
     }
 
-    /// Returns the free slots of the node, in Milvus' unit.
     pub(crate) async fn query_slots(&self) -> Result<i64, DataNodeError> {
         let mut client = DataNodeClient::new(self.channel.clone());
         let response = self.call(client.query_slot(with_timeout(QuerySlotRequest {}))).await?;

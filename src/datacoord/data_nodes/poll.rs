@@ -100,22 +100,22 @@ mod tests {
 
     #[test]
     fn the_end_of_a_task_is_noticed_soon() {
-        let (mut pauses, mut run_time) = (POLL_BACKOFF, Duration::ZERO);
+        let (mut backoff, mut run_time) = (POLL_BACKOFF, Duration::ZERO);
         while run_time < Duration::from_secs(60) {
-            let pause = pauses.next_delay();
-            assert!(pause <= run_time / 10 + Duration::from_millis(60), "{pause:?} after {run_time:?}");
-            run_time += pause;
+            let delay = backoff.next_delay();
+            assert!(delay <= run_time / 10 + Duration::from_millis(60), "{delay:?} after {run_time:?}");
+            run_time += delay;
         }
     }
 
     #[test]
     fn a_restart_of_the_node_is_no_fault_of_the_task() {
-        let refused = |code| AttemptError::Node(DataNodeError::Rejected(7, code, String::new()));
-        let silent = AttemptError::Node(DataNodeError::Unreachable(7, String::new()));
-        for reason in [AttemptError::NodeGone, silent, refused(NOT_READY), io::Error::other("unread").into()] {
+        let rejected = |code| AttemptError::Node(DataNodeError::Rejected(7, code, String::new()));
+        let unreachable = AttemptError::Node(DataNodeError::Unreachable(7, String::new()));
+        for reason in [AttemptError::NodeGone, unreachable, rejected(NOT_READY), io::Error::other("unread").into()] {
             assert!(!reason.is_task_failure(), "{reason}");
         }
-        for reason in [AttemptError::Retry(String::new()), AttemptError::Failed(String::new()), refused(1100)] {
+        for reason in [AttemptError::Retry(String::new()), AttemptError::Failed(String::new()), rejected(1100)] {
             assert!(reason.is_task_failure(), "{reason}");
         }
     }

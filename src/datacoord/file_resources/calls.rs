@@ -1,4 +1,4 @@
-//! File resource RPCs. A change is acknowledged once all nodes have received it.
+//! RPCs for file resources (analyzers' dictionaries and word lists). A change is acknowledged once all nodes have it.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -8,7 +8,7 @@ use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::metastore::reply;
 use roost_core::error::Rejection;
-use roost_core::limits::CHANGE_BARRIER_MARGIN;
+use roost_core::limits::REPLY_DEADLINE_MARGIN;
 use roost_core::nodes::file_resources::{sync_nodes, sync_streaming_nodes, target_nodes};
 use roost_core::pb::milvus::{
     AddFileResourceRequest, FileResourceInfo, ListFileResourcesResponse, RemoveFileResourceRequest,
@@ -77,7 +77,7 @@ impl DataCoord {
         Ok(ListFileResourcesResponse { status: Some(common::Status::default()), resources })
     }
 
-    /// Must be called before a collection is restored: streaming nodes that have joined since may lack its resources.
+    /// Syncs resources to streaming nodes before a collection is restored, as newly joined nodes may lack its files.
     pub(crate) async fn sync_resources_for(&self, call: &Call, row: &store::Collection) -> Result<(), CallError> {
         if !row.decoded_schema()?.file_resource_ids.is_empty() {
             sync_streaming_nodes(&self.metastore, &self.resources.cluster, response_deadline(call)).await?;
@@ -112,7 +112,7 @@ impl DataCoord {
 }
 
 fn response_deadline(call: &Call) -> Instant {
-    call.deadline.checked_sub(CHANGE_BARRIER_MARGIN).unwrap_or_else(Instant::now)
+    call.deadline.checked_sub(REPLY_DEADLINE_MARGIN).unwrap_or_else(Instant::now)
 }
 
 pub(crate) fn list_for_operators(read: &dyn Read) -> Result<ListResourcesResponse, CallError> {

@@ -1,4 +1,4 @@
-//! Validates the path of a file resource.
+//! Validates the path of a file resource: an analyzer's dictionary or word list.
 
 use roost_core::config::{ObjectStoreConfig, StorageKind};
 use roost_core::error::Rejection;
@@ -21,8 +21,8 @@ pub(super) async fn check(storage: &ObjectStoreConfig, path: &str) -> Result<(),
         return Err(Rejection::invalid(format!("a file resource cannot be in {prefix}, where garbage is collected")));
     }
     if !is_allowed_path(storage, path).await {
-        let folders = "object_storage.root_path or object_storage.import_folders";
-        return Err(Rejection::invalid(format!("with a local store, a file resource must be in {folders}")));
+        let settings = "object_storage.root_path or object_storage.import_folders";
+        return Err(Rejection::invalid(format!("with a local store, a file resource must be in {settings}")));
     }
     let exists = async { StorageClient::connect_without_root(storage).await?.exists(path).await }.await;
     let unavailable =
@@ -54,8 +54,8 @@ mod tests {
         with_every_store(async |bucket| {
             bucket.add(["words.txt"]);
             assert_eq!(check(&bucket.settings, "files/words.txt").await, Ok(()), "{:?}", bucket.quirk);
-            let refusal = check(&bucket.settings, "files/other.txt").await.unwrap_err();
-            assert!(refusal.to_string().contains("not exist"), "{:?}: {refusal}", bucket.quirk);
+            let error = check(&bucket.settings, "files/other.txt").await.unwrap_err();
+            assert!(error.to_string().contains("not exist"), "{:?}: {error}", bucket.quirk);
         })
         .await;
     }

@@ -26,7 +26,7 @@ const RETRY_MAX: Duration = Duration::from_secs(3);
 /// A node is reported once it has been failing for this long. A starting or exited node fails only briefly.
 const REPORT_AFTER: Duration = Duration::from_secs(20);
 
-/// A node's server id, and the revision at which it registered.
+/// A node's server id, and the etcd revision at which it registered.
 type NodeSession = (i64, i64);
 /// For each failing node, when the failures began and the last error.
 type Failures = Mutex<BTreeMap<NodeSession, (Instant, String)>>;
@@ -61,7 +61,7 @@ impl ResourceSync {
         Arc::new(ResourceSync { cluster, failures: Arc::default() })
     }
 
-    /// Returns a finding if nodes keep failing to fetch the files.
+    /// Returns a health finding if nodes keep failing to fetch the files.
     pub(crate) fn problem(&self) -> Option<DataCoordFinding> {
         let failures = self.failures.lock();
         let mut persistent = failures.values().filter(|(since, _)| since.elapsed() >= REPORT_AFTER);

@@ -41,7 +41,7 @@ impl DataCoord {
         let (database, requested) = (request.database(db_name).to_owned(), names.iter().map(|name| (*name).clone()));
         let requested: Vec<String> = requested.collect();
         let read = move |view: &View<'_>| {
-            // Schemas are large, and many names may be aliases of one collection.
+            // Keep only the id and vchannels: schemas are large, and many names may be aliases of one collection.
             let strip_schema =
                 |store::Collection { id, vchannels, .. }| store::Collection { id, vchannels, ..Default::default() };
             let row = |name| require_collection(view, &database, name).map(strip_schema);
@@ -60,12 +60,11 @@ impl DataCoord {
         };
         for (name, row) in rows {
             let sealed = if has_wal { self.append_flush(&request.call, &row, ts).await? } else { Vec::new() };
-            let flush_status =
-                self.metastore.list(&request.call, move |view| Ok(read_flush_status(view, &row)?)).await?;
+            let status = self.metastore.list(&request.call, move |view| Ok(read_flush_status(view, &row)?)).await?;
             response.coll_seg_i_ds.push(segments_entry(&name, sealed));
-            response.flush_coll_seg_i_ds.push(segments_entry(&name, flush_status.flushed));
+            response.flush_coll_seg_i_ds.push(segments_entry(&name, status.flushed));
             // Like Milvus, return only the last collection's checkpoints.
-            let checkpoints = flush_status.checkpoints.into_iter();
+            let checkpoints = status.checkpoints.into_iter();
             response.channel_cps =
                 checkpoints.map(|(key, position)| CheckpointEntry { key, value: Some(position) }).collect();
         }

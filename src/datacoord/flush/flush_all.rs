@@ -68,7 +68,7 @@ impl DataCoord {
             return Err(Rejection::Unavailable { detail }.into());
         }
         let control_channel = message::control_channel(&control);
-        // The message reaches the control pchannel through the control channel.
+        // The pchannel that hosts the control channel is addressed by the control channel's name.
         let vchannel = |name: &String| if *name == control { control_channel.clone() } else { name.clone() };
         let properties = message::properties(MessageType::FlushAll, &FlushAllMessageHeader {});
         let submit = SubmitBroadcast {
@@ -84,17 +84,12 @@ impl DataCoord {
             ack_sync_up: false,
         };
         let results = self.wal.broadcast(&request.call, submit).await?;
-        let ts = results.values().map(|result| result.timetick).max().unwrap_or(0);
+        let max_ts = results.values().map(|result| result.timetick).max().unwrap_or(0);
         let message = |(vchannel, result): (String, ProduceMessageResponseResult)| {
             (message::to_pchannel(&vchannel).to_owned(), to_immutable_message(&properties, vchannel, result))
         };
         let cluster_id = self.config.get().milvus.cluster_id;
-        Ok(FlushAllResult {
-            messages: results.into_iter().map(message).collect(),
-            cluster_id,
-            control_channel,
-            max_ts: ts,
-        })
+        Ok(FlushAllResult { messages: results.into_iter().map(message).collect(), cluster_id, control_channel, max_ts })
     }
 
     /// Callers poll this until every vchannel's checkpoint has reached the flush timestamp of its pchannel.
@@ -150,8 +145,8 @@ fn checkpoint_timestamps(view: &View<'_>) -> io::Result<Vec<(String, u64)>> {
     Ok(checkpoints)
 }
 
-/// Looks up a flush's timestamps by pchannel (empty if unknown), because pymilvus sends only their maximum. A node
-/// reports a checkpoint when it reaches the flush in its own WAL, and the next one only a minute later.
+/// Looks up a flush's timestamps by pchannel (empty if unknown), because pymilvus sends only their maximum. Waiting for
+/// the maximum is slow: a node checkpoints at the flush in its own WAL, and then not again for a minute.
 fn find_flush_timestamps(view: &View<'_>, max_ts: u64) -> io::Result<BTreeMap<String, u64>> {
     let mut after = None;
     loop {

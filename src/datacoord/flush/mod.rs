@@ -60,7 +60,6 @@ fn read_flush_status(view: &View<'_>, collection: &store::Collection) -> io::Res
     Ok(status)
 }
 
-/// Returns the seconds of a hybrid timestamp.
 fn unix_seconds(ts: u64) -> i64 {
     i64::try_from(physical_ms(ts) / 1000).unwrap_or(i64::MAX)
 }

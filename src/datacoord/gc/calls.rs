@@ -33,7 +33,7 @@ impl DataCoord {
     }
 
     /// Pauses or resumes garbage collection, so that files can be copied safely. A pause returns once the running step
-    /// has finished.
+    /// (one batch of deletions) has finished.
     pub(crate) async fn gc_control(&self, request: &CallContext<GcControlRequest>) -> Result<(), CallError> {
         let GcControlRequest { command, params, .. } = &request.message;
         let param = |key: &str| params.iter().find(|param| param.key == key).map(|param| param.value.as_str());
@@ -62,7 +62,8 @@ impl DataCoord {
         }
     }
 
-    /// Releases the GC hold. With `adopt`, the foreign files found by the last dry run become garbage.
+    /// Lifts the safety hold that suspends GC. With `adopt`, other clusters' files from the last dry run become
+    /// garbage.
     pub(crate) async fn gc_release(&self, call: &Call, adopt: bool) -> Result<(), CallError> {
         let done = reply!(Reply::Garbage(GarbageReply::Done) => ());
         let may_succeed = {
@@ -71,7 +72,7 @@ impl DataCoord {
             let status = garbage.status()?;
             (status.reviewed || (adopt && status.held.is_empty())) && garbage.release_blocker()?.is_none()
         };
-        // Do not touch the markers if the release is going to be rejected.
+        // Keep other clusters' marker files if the release is going to be rejected.
         if may_succeed && let Err(reason) = self.delete_stale_markers().await {
             return self.metastore.reject(call, Rejection::invalid(reason), done).await;
         }
@@ -79,7 +80,7 @@ impl DataCoord {
         self.metastore.propose(call, Command::Garbage(command), done).await
     }
 
-    /// Deletes the stale markers of other clusters. Fails if one of them is fresh.
+    /// Deletes the marker (heartbeat) files that other clusters left in the object store. Fails if any is still fresh.
     async fn delete_stale_markers(&self) -> Result<(), String> {
         self.probe.check_no_clone()?;
         let store = StorageClient::connect(&self.storage).await?;

@@ -1,5 +1,6 @@
-//! Detects a clone: a cluster running on a copy of this cluster's disks, or the later history that a rollback has
-//! discarded. A clone has the same identity, so it writes the same markers in the object store and at `backup.url`.
+//! Detects a clone: a cluster running on a copy of this cluster's disks, or this cluster before a disk rollback. A
+//! clone has the same identity, so it writes the same markers (heartbeat files) in the object store and at
+//! `backup.url`.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -30,13 +31,13 @@ pub struct MarkerWriter {
 
 /// Tracks who writes one marker during one term.
 pub struct CloneDetector {
-    /// This leader at the beginning of its term.
+    /// This leader's token and index at the start of its term.
     initial: MarkerWriter,
     /// The highest index that this leader is known to have reached.
     max_index: u64,
     /// The token of the last other writer.
     other_token: u64,
-    /// The times of its first writes.
+    /// The distinct write times seen for `other_token`, capped at one more than a predecessor could produce.
     other_write_times: BTreeSet<u64>,
 }
 
@@ -56,7 +57,7 @@ impl CloneDetector {
         self.advance(index)
     }
 
-    /// The index never decreases: a term's last marker is a rolled-back cluster's only evidence of its later history.
+    /// Never lowers the index: after a disk rollback, only the marker's higher index reveals that history was lost.
     fn advance(&mut self, index: Option<u64>) -> MarkerWriter {
         self.max_index = self.max_index.max(index.unwrap_or(0));
         MarkerWriter { index: self.max_index, ..self.initial }
@@ -111,11 +112,11 @@ mod tests {
 
     #[test]
     fn a_clone_has_a_longer_raft_log_or_keeps_writing() {
-        let mut watch = CloneDetector::new(MarkerWriter { token: 1, index: 100 });
-        let mut sees = |token, index, written_ms| watch.is_clone(MarkerWriter { token, index }, written_ms);
-        assert!(!sees(1, 200, 0));
-        assert!(sees(2, 101, 0));
-        assert_eq!([10, 10, 20, 30].map(|written_ms| sees(3, 50, written_ms)), [false, false, false, true]);
+        let mut detector = CloneDetector::new(MarkerWriter { token: 1, index: 100 });
+        let mut is_clone = |token, index, written_ms| detector.is_clone(MarkerWriter { token, index }, written_ms);
+        assert!(!is_clone(1, 200, 0));
+        assert!(is_clone(2, 101, 0));
+        assert_eq!([10, 10, 20, 30].map(|written_ms| is_clone(3, 50, written_ms)), [false, false, false, true]);
     }
 
     #[test]

@@ -59,10 +59,10 @@ pub(super) struct Collector {
     pub temp_dir: PathBuf,
     pub usage: Arc<dyn UsageSource>,
     pub run: store::GarbageRun,
-    /// What was done since the last report.
+    /// The progress that has not been committed yet.
     pub progress: GcProgress,
     pub failed_steps: u32,
-    /// When the scan began, by the object store's clock.
+    /// When the orphan scan began, by the object store's clock.
     pub store_now_ms: Option<u64>,
 }
 

@@ -12,18 +12,19 @@ use super::has_another_coordinator;
 use crate::{DataCoord, DataCoordFinding};
 
 impl DataCoord {
-    /// Returns why files are not deleted. Must run on the leader.
+    /// Returns the object store faults, missing files, GC hold and failed GC run, if any. Must run on the leader.
     pub async fn store_problems(&self) -> Result<Vec<DataCoordFinding>, CallError> {
         let mut problems = Vec::from_iter(self.probe.fault().await.map(DataCoordFinding::Store));
         if is_gc_applicable(self.metastore.raft().as_ref(), &self.storage)? {
             let view = self.metastore.local_view()?;
             // Do not report an object store fault twice.
-            let sampled = self.imported_files.finding(&view).await?;
+            let sampled = self.migrated_files.finding(&view).await?;
             let sampled =
                 sampled.filter(|finding| problems.is_empty() || !matches!(finding, DataCoordFinding::Store(_)));
             let garbage = view.garbage();
             problems.extend(sampled.or(missing_files_finding(garbage)?));
-            // Only dry runs start during a hold, so a failed real run could not be retried and is not reported.
+            // A hold suspends all but dry runs until an operator releases it, so omit failed runs that cannot be
+            // retried.
             let (hold, mut runs) = (hold_finding(garbage)?, garbage.runs()?);
             runs.retain(|run| run.dry || hold.is_none());
             problems.extend(hold.into_iter().chain(failed_run_finding(&runs)));
@@ -50,8 +51,8 @@ fn hold_finding(garbage: GarbageView<'_>) -> io::Result<Option<DataCoordFinding>
     if status.held.is_empty() {
         return Ok(None);
     }
-    let objection = garbage.release_blocker()?;
-    Ok(Some(DataCoordFinding::GcHeld { reason: status.held, blocker: objection, is_reviewed: status.reviewed }))
+    let blocker = garbage.release_blocker()?;
+    Ok(Some(DataCoordFinding::GcHeld { reason: status.held, blocker, is_reviewed: status.reviewed }))
 }
 
 /// Describes the last run if it has failed. A dry run deletes nothing, so its success does not hide an earlier failure.
@@ -81,10 +82,11 @@ mod tests {
         };
         let failed_run_finding = |runs: &[GarbageRun]| failed_run_finding(runs).map(|finding| finding.to_string());
         let failed = run(1, PartiallyFailed, false);
-        let shown = Some("run 1 of garbage collection has failed: denied (`roostctl gc run` tries again)".to_owned());
-        assert_eq!(failed_run_finding(&[run(3, Running, false), run(2, Completed, true), failed.clone()]), shown);
+        let expected =
+            Some("run 1 of garbage collection has failed: denied (`roostctl gc run` tries again)".to_owned());
+        assert_eq!(failed_run_finding(&[run(3, Running, false), run(2, Completed, true), failed.clone()]), expected);
         assert_eq!(failed_run_finding(&[run(2, Completed, false), failed]), None);
-        assert_eq!(failed_run_finding(&[run(1, PartiallyFailed, true)]), shown);
+        assert_eq!(failed_run_finding(&[run(1, PartiallyFailed, true)]), expected);
         assert_eq!(failed_run_finding(&[run(2, Completed, true), run(1, PartiallyFailed, true)]), None);
     }
 }

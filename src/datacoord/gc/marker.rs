@@ -1,7 +1,7 @@
 //! Cluster markers: small files by which clusters announce that they use a root path. The leader renews its marker.
 //!
-//! Another cluster's marker puts GC on hold however old it is, because that cluster may merely be paused. An operator's
-//! release deletes stale markers. A cluster that comes back writes a new one.
+//! Another cluster's marker, however old, puts GC on hold, because that cluster may merely be paused. When an operator
+//! releases the hold, stale markers are deleted. A cluster that comes back writes a new marker.
 
 use std::io;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -87,10 +87,10 @@ impl<'s> Markers<'s> {
         let cluster_id = raft.cluster_id();
         let created_ms = migration::cluster_created_ms(raft.view()?.as_ref())?;
         // Clusters with the same configuration have the same id.
-        let mut own_name = format!("{MARKER_PREFIX}/{cluster_id}-{created_ms}");
-        // Clusters restored from the same backup also share the creation time.
-        own_name.extend(raft.restore_epoch().map(|epoch| format!("-{epoch:016x}")));
-        Ok(Markers { store, cluster_id, marker: own_name, ttl_ms: marker_ttl_ms(settings) })
+        let mut marker = format!("{MARKER_PREFIX}/{cluster_id}-{created_ms}");
+        // Clusters restored from the same backup also share the creation time, but each restore has its own epoch.
+        marker.extend(raft.restore_epoch().map(|epoch| format!("-{epoch:016x}")));
+        Ok(Markers { store, cluster_id, marker, ttl_ms: marker_ttl_ms(settings) })
     }
 
     pub(super) async fn renew(&self, writer: MarkerWriter) -> Result<(), String> {

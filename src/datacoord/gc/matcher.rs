@@ -50,6 +50,7 @@ impl ReservedIds {
         let (view, imports) = (View::new(read), ImportView::new(read));
         let (mut reserved, mut after) = (Self { next_id: view.next_id()?, ..Self::default() }, None);
         for job in imports.open_job_ids()? {
+            // A write task reserves `ids` row and log ids, and one segment id per entry of `places`.
             for task in imports.tasks(job)?.into_iter().filter(|task| task.writes) {
                 let segments = i64::try_from(task.places.len()).unwrap_or(i64::MAX);
                 reserved.ranges.push(task.first_id..task.first_id.saturating_add(task.ids));
@@ -84,7 +85,7 @@ impl ReservedIds {
     }
 
     fn contains(&self, id: i64) -> bool {
-        // 0 means that a task reserves nothing.
+        // A task's unset id fields are 0, so 0 is never reserved.
         id != 0 && (id >= self.next_id || self.ranges.iter().any(|range| range.contains(&id)))
     }
 
@@ -127,8 +128,8 @@ fn has_expected_layout(parts: &[&str]) -> bool {
 #[derive(Clone)]
 enum SegmentRefs {
     NoRecord,
-    /// Any file may be needed: the segment is still being written, a snapshot holds it, or its record is being deleted
-    /// together with its files.
+    /// Any file may be needed: the segment is still being written, a collection snapshot references it, or its record
+    /// is being deleted together with its files.
     All,
     Listed(Arc<FileIds>),
 }
@@ -190,7 +191,7 @@ impl<'v> FileMatcher<'v> {
             SegmentRefs::Listed(files) => match (prefix, file_id) {
                 ("stats_log", Some(log_id)) => files.stats.contains(&log_id),
                 ("delta_log", Some(log_id)) => files.deltas.contains(&log_id),
-                // Adding a field rebuilds all of these, and query nodes may still read the earlier builds.
+                // Adding a field rebuilds text indexes and JSON stats, and query nodes may still read earlier builds.
                 (TEXT_LOG, Some(build)) => files.text_builds.last().is_some_and(|last| build <= *last),
                 (JSON_STATS | LEGACY_JSON, Some(build)) => files.json_builds.last().is_some_and(|last| build <= *last),
                 // A manifest may list more files than the segment's record does.
@@ -250,6 +251,7 @@ impl<'v> FileMatcher<'v> {
         let Some(row) = self.view.collection_by_id(collection)? else {
             return self.collection_orphan_owner(Some(collection));
         };
+        // A vchannel is retired if the collection was dropped and then undropped.
         if row.has_retired(vchannel) {
             return Ok(Some(collection));
         }
@@ -263,7 +265,7 @@ impl<'v> FileMatcher<'v> {
         Ok((!is_pending && !is_in_use).then_some(collection))
     }
 
-    /// These files describe several segments, so they stay as long as their collection.
+    /// Analyze and partition stats cover several segments, so they become orphans once their collection is purged.
     fn collection_orphan_owner(&self, collection: Option<i64>) -> io::Result<Option<i64>> {
         let Some(collection) = collection.filter(|id| !self.reserved.contains(*id)) else { return Ok(None) };
         let is_gone =

@@ -80,7 +80,7 @@ impl GcMetrics {
         let real_runs = runs.iter().filter(|run| !run.dry && run.ended_ms > 0);
         let is_complete = |run: &&GarbageRun| run.state() == GarbageRunState::Completed;
         let failed = real_runs.clone().take_while(|run| !is_complete(run)).count();
-        // Older apply versions do not set `completed_ms`, so also consult the recent runs.
+        // `completed_ms` is unset until the whole cluster is upgraded, so also consult the recent runs.
         let completed_ms = real_runs.filter(is_complete).map(|run| run.ended_ms).fold(status.completed_ms, u64::max);
         set(&self.held, (is_applicable && !status.held.is_empty()).into());
         set(&self.failed_runs, if is_applicable { failed as u64 } else { 0 });

@@ -1,5 +1,5 @@
-//! Spot-checks the files of a migrated cluster until the first scan. No scan is scheduled while GC is on hold, so a
-//! misconfigured store would go unnoticed. Nothing is deleted during a hold, so a missing file is not a race.
+//! Spot-checks the files of a cluster migrated from Milvus. Its GC is on hold until an operator releases it, so no scan
+//! would reveal a misconfigured store. Nothing is deleted during the hold, so a missing file is not a race.
 
 use std::io;
 use std::sync::Arc;
@@ -96,7 +96,7 @@ impl LeaderTask for MigratedFilesCheck {
         "imported files"
     }
 
-    /// Leader tasks restart when a migration's import finishes, which triggers this check.
+    /// Leader tasks restart once a migration has imported Milvus' metadata, which triggers this check.
     async fn run(&self, leader: &Leader) {
         self.last_result.send_replace(None);
         let (mut segments, mut delay) = (Vec::new(), BACKOFF_MIN);

@@ -30,15 +30,16 @@ impl ExpectedFiles {
 
     /// Adds the files that were not listed and are still referenced to `findings`.
     pub(super) fn report(mut self, read: &dyn Read, findings: &mut ScanFindings) -> io::Result<()> {
-        let unlisted = self.0.find_missing(drop)?;
+        let unlisted = self.0.missing(drop)?;
         if unlisted == 0 {
             return Ok(());
         }
+        // Register the files that are still referenced, so that `find_missing` reports their collection or snapshot.
         for_each_file(read, |owner, name| self.0.query(name, owner))?;
         let mut missing = BTreeMap::<i64, u64>::new();
-        self.0.find_missing(|owner| *missing.entry(owner).or_default() += 1)?;
+        self.0.missing(|owner| *missing.entry(owner).or_default() += 1)?;
         missing.into_iter().try_for_each(|(owner, files)| add_missing(read, owner, files, findings))?;
-        // A collection and its snapshots share files.
+        // A file shared by a collection and its snapshots was counted once per owner, so cap the total.
         findings.missing_files = findings.missing_files.min(unlisted);
         Ok(())
     }

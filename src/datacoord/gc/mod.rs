@@ -63,11 +63,11 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// Collects garbage while this node leads.
-pub(super) async fn run(shared: &Arc<TermContext>) {
+pub(super) async fn run(ctx: &Arc<TermContext>) {
     loop {
-        match run_next(shared).await {
+        match run_next(ctx).await {
             Ok(()) => tokio::time::sleep(POLL_INTERVAL).await,
-            // The cluster is new or being upgraded.
+            // The cluster is new or being upgraded, and does not accept GC commands yet.
             Err(CallError::Rejected(Rejection::NotSupported { .. })) => tokio::time::sleep(POLL_INTERVAL).await,
             Err(error) => {
                 tracing::warn!(%error, "garbage collection was interrupted");
@@ -78,13 +78,13 @@ pub(super) async fn run(shared: &Arc<TermContext>) {
 }
 
 /// Executes the next run, if one is due.
-async fn run_next(shared: &Arc<TermContext>) -> Result<(), CallError> {
-    let settings = Arc::new(shared.config.get().object_storage.clone());
+async fn run_next(ctx: &Arc<TermContext>) -> Result<(), CallError> {
+    let settings = Arc::new(ctx.config.get().object_storage.clone());
     let schedule = schedule(&settings);
-    if !is_due(shared, schedule)? {
+    if !is_due(ctx, schedule)? {
         return Ok(());
     }
-    let GarbageReply::Begun { run: Some(id) } = propose(&shared.leader, GarbageCommand::Begin(schedule)).await? else {
+    let GarbageReply::Begun { run: Some(id) } = propose(&ctx.leader, GarbageCommand::Begin(schedule)).await? else {
         return Ok(());
     };
     let store = match StorageClient::connect(&settings).await {
@@ -93,17 +93,17 @@ async fn run_next(shared: &Arc<TermContext>) -> Result<(), CallError> {
             tracing::warn!(reason, "garbage collection cannot use the object store");
             let mut progress = GcProgress::default();
             progress.add_error(reason);
-            propose(&shared.leader, GarbageCommand::End { run: id, progress }).await?;
+            propose(&ctx.leader, GarbageCommand::End { run: id, progress }).await?;
             return Ok(());
         }
     };
-    let Some(run) = shared.leader.view()?.garbage().run(id)? else { return Ok(()) };
+    let Some(run) = ctx.leader.view()?.garbage().run(id)? else { return Ok(()) };
     let collector = Collector {
-        leader: shared.leader.clone(),
+        leader: ctx.leader.clone(),
         settings,
         store,
-        temp_dir: shared.config.get().node.data_dir.clone(),
-        usage: Arc::new(QueryNodes { raft: shared.leader.raft().clone(), cluster: shared.cluster.clone() }),
+        temp_dir: ctx.config.get().node.data_dir.clone(),
+        usage: Arc::new(QueryNodes { raft: ctx.leader.raft().clone(), cluster: ctx.cluster.clone() }),
         run,
         progress: GcProgress::default(),
         failed_steps: 0,
@@ -112,9 +112,10 @@ async fn run_next(shared: &Arc<TermContext>) -> Result<(), CallError> {
     collector.execute().await
 }
 
-fn is_due(shared: &TermContext, schedule: GcSchedule) -> io::Result<bool> {
-    let is_due = shared.leader.view()?.garbage().is_due(schedule)?;
-    let raft = shared.leader.raft();
+fn is_due(ctx: &TermContext, schedule: GcSchedule) -> io::Result<bool> {
+    let is_due = ctx.leader.view()?.garbage().is_due(schedule)?;
+    let raft = ctx.leader.raft();
+    // Wait until this node has verified that its metadata is complete: lost records would make live files look unused.
     Ok(is_due && raft.has_checked_rows() && !has_another_coordinator(raft.as_ref())?)
 }
 

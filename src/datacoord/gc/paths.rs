@@ -70,7 +70,7 @@ pub(super) fn index_files(row: &store::DiscardedIndex) -> RecordFiles {
     RecordFiles { objects: Vec::new(), prefixes: row.index.iter().filter_map(index_prefix).collect() }
 }
 
-/// Returns an index build's prefix, or `None` if nothing had to be built. The scan finds files of other attempts.
+/// Returns an index build's prefix, or `None` if nothing had to be built. The orphan scan covers other attempts.
 fn index_prefix(index: &store::SegmentIndex) -> Option<String> {
     let needs_no_files = index.state() == IndexState::Finished && index.version == 0;
     (!needs_no_files && index.build_id != 0).then(|| format!("{INDEX_PREFIX}/{}", index.build_id))
@@ -86,7 +86,6 @@ pub(super) fn highest_id(name: &str) -> i64 {
     dirs.split('/').filter_map(|part| part.parse().ok()).chain(log_id).max().unwrap_or(0)
 }
 
-/// Returns the allocated id behind a log id.
 pub(super) fn strip_cluster_id(log_id: i64) -> i64 {
     log_id.max(0) & ID_MASK
 }

@@ -1,5 +1,6 @@
-//! Compares the metadata with the object store before a scan deletes anything. Missing files mean that the metadata is
-//! stale, so orphans may be the only copy of some rows. Foreign files mean that the store is shared.
+//! Compares the metadata with the object store before the orphan scan deletes anything. Missing files mean that the
+//! metadata is stale, so orphans may be the only copy of some data. Foreign files mean that another cluster shares the
+//! store. The findings can put GC on hold, which suspends deletions until an operator releases it.
 
 use std::io;
 
@@ -26,7 +27,7 @@ impl Collector {
         }
         match self.propose(GarbageCommand::RecordFindings(findings.clone())).await {
             Ok(_) => {}
-            // During an upgrade, findings cannot be stored, so fail the run to block a release. Foreign files stay.
+            // Findings cannot be stored during an upgrade. If files are missing, fail the run so the hold stays.
             Err(CallError::Rejected(Rejection::NotSupported { .. })) => {
                 if let Some(loss) = findings.describe_missing() {
                     return Err(self.hold(loss).await);
@@ -56,10 +57,10 @@ impl Collector {
                 }
             }
         }
-        // Recent files are the only sign that a cluster without a marker is running.
+        // If the other cluster writes no marker (heartbeat file), only recent files show that it is running.
         let active_until_ms = findings.foreign_written_ms.saturating_add(marker::marker_ttl_ms(&self.settings));
         findings.foreign_active = findings.foreign_files > 0 && active_until_ms > started_ms;
-        // Cap the time, so that a future-dated file of ours cannot make a release cover later foreign files.
+        // A release applies to files written up to this time, so our own future-dated files must not raise it.
         findings.listed_until_ms = newest_ms.min(started_ms).max(findings.foreign_written_ms);
         self.with_checklist(move |read| expected.report(read, &mut findings).map(|()| findings)).await
     }

@@ -1,4 +1,5 @@
-//! The leader's periodic object store probe: renews this cluster's marker and checks for other clusters' markers.
+//! The leader's periodic object store probe. It renews this cluster's marker (a heartbeat file). If it finds another
+//! cluster's marker, it puts GC on hold, which suspends deletions until an operator releases it.
 
 use std::io;
 use std::sync::Arc;
@@ -25,7 +26,8 @@ const RETRY_MAX: Duration = Duration::from_secs(8);
 /// Short, because a store that denies access responds immediately.
 const ACCESS_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 const BOOTSTRAP_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How long a restored cluster waits for its epoch, part of the marker's name. A member on an old version may block it.
+/// How long to wait for the restore epoch, which makes a restored cluster's marker name unique. A member that runs an
+/// old version may keep the epoch from being assigned.
 const EPOCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a health check waits for the first probe.
 const FIRST_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -48,7 +50,6 @@ impl From<io::Error> for StoreFault {
     }
 }
 
-/// The leader task that probes the object store.
 pub(crate) struct StoreProbe {
     config: LiveConfig,
     /// The result of the last probe in this term.
@@ -71,7 +72,7 @@ impl StoreProbe {
         self.config.get().object_storage.is_configured()
     }
 
-    /// Fails while a clone of this cluster may still be running.
+    /// Fails while a clone (a cluster started from a copy of this cluster's disks) may still be running.
     pub(super) fn check_no_clone(&self) -> Result<(), String> {
         let ttl = Duration::from_millis(marker_ttl_ms(&self.config.get().object_storage));
         match self.clone_seen_at.lock().and_then(|seen| ttl.checked_sub(seen.elapsed())) {
@@ -83,7 +84,6 @@ impl StoreProbe {
         }
     }
 
-    /// Returns the error of the last probe, if any.
     pub(super) async fn fault(&self) -> Option<StoreFault> {
         let mut last_result = self.last_result.subscribe();
         if self.is_configured() {

@@ -19,8 +19,8 @@ use super::unused::UnusedRecords;
 /// Query nodes finish a load request within this time.
 pub(crate) const LOAD_GRACE_MS: u64 = 10 * 60 * 1000;
 
-/// Returns the segment and build ids that a snapshot references. `view` must be the view from which their records were
-/// read, because releasing the reference changes those records.
+/// Returns the segment and build ids that a collection snapshot references. `view` must be the view from which their
+/// records were read, because releasing the reference changes those records.
 fn held_by_snapshots(view: &View<'_>, ids: impl Iterator<Item = i64>) -> io::Result<BTreeSet<i64>> {
     let mut held = BTreeSet::new();
     for id in ids {
@@ -51,7 +51,7 @@ impl Collector {
         let loaded = match self.usage.in_use().await {
             Ok(loaded) => loaded,
             Err(reason) => {
-                // Any dropped segment may be in use.
+                // Without the query nodes' reports, any dropped segment may be in use, so delete nothing.
                 self.progress.add_error(reason);
                 return Ok(());
             }
@@ -112,7 +112,7 @@ impl Collector {
         Ok(())
     }
 
-    /// Returns the backup pins, which protect files from deletion. They must be read after the records.
+    /// Returns the pins that protect files referenced by backups. Read them after the records, or one may be missed.
     fn pins(&self) -> Result<BackupPins, GcError> {
         Ok(BackupPins::read(self.leader.view()?.as_ref())?)
     }

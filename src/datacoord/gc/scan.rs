@@ -27,7 +27,7 @@ pub(super) struct Orphans {
 
 impl Collector {
     pub(super) async fn delete_orphans(&mut self) -> Result<(), GcError> {
-        // An unreported file is protected only by its age. Use the store's clock, as all node clocks may be ahead.
+        // Only its age protects a file that a node has yet to report. Use the store's clock, as ours may be ahead.
         let markers = Markers::new(&self.store, self.leader.raft().as_ref(), &self.settings)?;
         self.store_now_ms = markers.store_time_ms().await;
         for prefix in SCAN_PREFIXES {
@@ -65,7 +65,8 @@ impl Collector {
                 if is_recent && origin != FileOrigin::Foreign {
                     continue;
                 }
-                let orphan = if ownership.is_unassigned(highest_id) { Some(0) } else { matcher.orphan_owner(&name)? };
+                let orphan =
+                    if ownership.is_unallocated(highest_id) { Some(0) } else { matcher.orphan_owner(&name)? };
                 let Some(collection_id) = orphan else { continue };
                 if origin == FileOrigin::Foreign {
                     orphans.foreign.push(file);

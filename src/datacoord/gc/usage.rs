@@ -13,7 +13,7 @@ use roost_core::pb::query::query_node_client::QueryNodeClient;
 use roost_core::pb::store::{Worker, WorkerRole};
 use tonic::{Request, async_trait};
 
-/// How long a node may take to report its segments. Reports of large nodes take long.
+/// How long a node may take to report its segments. Generous, because a large node responds slowly.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
 const REPORT_BYTES_MAX: usize = 256 << 20;
 

@@ -30,8 +30,8 @@ pub(super) struct AllowedDirs<'t> {
 }
 
 impl<'t> AllowedDirs<'t> {
-    /// An upgraded cluster accepts any directory until its operator configures the allowed ones.
-    pub(super) async fn new(storage: &ObjectStoreConfig, is_upgraded: bool, tolerated: &'t ToleratedPath) -> Self {
+    /// A legacy cluster (created by Roost 0.2 or older) accepts any directory until the allowed ones are configured.
+    pub(super) async fn new(storage: &ObjectStoreConfig, is_legacy: bool, tolerated: &'t ToleratedPath) -> Self {
         if storage.kind != StorageKind::Local {
             return AllowedDirs { allowed: None, tolerated: None };
         }
@@ -39,7 +39,7 @@ impl<'t> AllowedDirs<'t> {
         for dir in storage.import_folders.iter().chain([&PathBuf::from(&storage.root_path)]) {
             allowed.extend(tokio::fs::canonicalize(dir).await.ok());
         }
-        let warn_only = is_upgraded && storage.import_folders.is_empty();
+        let warn_only = is_legacy && storage.import_folders.is_empty();
         AllowedDirs { allowed: Some(allowed), tolerated: warn_only.then_some(tolerated) }
     }
 
@@ -61,7 +61,7 @@ impl<'t> AllowedDirs<'t> {
     }
 }
 
-/// Whether clients may use this path. Upgraded clusters get no exemption here.
+/// Whether clients may use this path. Legacy clusters get no exemption here.
 pub(crate) async fn is_allowed_path(storage: &ObjectStoreConfig, path: &str) -> bool {
     AllowedDirs::new(storage, false, &ToleratedPath::default()).await.check(path).await.is_ok()
 }

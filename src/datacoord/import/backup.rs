@@ -148,8 +148,8 @@ mod tests {
         let storage = local_storage(home.path());
         let all = segments(&storage, &[vec![at("rows/"), at("deletes/")]]).await.unwrap();
         assert_eq!(all, [vec![at("rows/7/")], vec![at("rows/8/"), at("deletes/8/")]]);
-        let one = segments(&storage, &[vec![at("rows/7"), String::new()]]).await.unwrap();
-        assert_eq!(one, [vec![at("rows/7/")]]);
+        let single = segments(&storage, &[vec![at("rows/7"), String::new()]]).await.unwrap();
+        assert_eq!(single, [vec![at("rows/7/")]]);
         assert!(segments(&storage, &[vec![at("rows/5")]]).await.is_err());
         assert!(segments(&storage, &[vec![at("rows/"); 3]]).await.is_err());
     }
@@ -157,7 +157,7 @@ mod tests {
     #[tokio::test]
     async fn the_segments_are_found_in_every_store() {
         with_every_store(async |bucket| {
-            bucket.add((0..10).map(|log| format!("rows/{}/100/{log}", 1 + log / 5)));
+            bucket.add((0..10).map(|log_id| format!("rows/{}/100/{log_id}", 1 + log_id / 5)));
             bucket.add(["deletes/2/9"]);
             let tolerated = Default::default();
             let allowed = AllowedDirs::new(&bucket.settings, false, &tolerated).await;

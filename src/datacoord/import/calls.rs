@@ -27,7 +27,7 @@ impl DataCoord {
         let schema = request.schema.as_ref().filter(|schema| !schema.fields.is_empty());
         let schema = schema.ok_or_else(|| Rejection::invalid("collection schema has no fields"))?;
         let is_two_phase = options::is_two_phase(&request.options);
-        // Two-phase imports are rejected unless the cluster has a Milvus 3.0 node.
+        // Two-phase imports (`auto_commit=false`) are rejected unless the cluster has a Milvus 3.0 node.
         let supports_two_phase = is_two_phase && worker::has_milvus3(self.metastore.view(&ctx.call).await?.as_ref())?;
         options::check(&request.options, &self.storage.bucket, supports_two_phase)?;
         let collection_id = request.collection_id;
@@ -35,8 +35,8 @@ impl DataCoord {
         self.metastore.list(&ctx.call, move |view| deletes::check(view, collection_id, &import_options)).await?;
         let mut files: Vec<Vec<String>> = request.files.iter().map(|file| file.paths.clone()).collect();
         if options::is_backup(&request.options) {
-            let is_upgraded = self.metastore.local_view()?.has_old_defaults()?;
-            let allowed = AllowedDirs::new(&self.storage, is_upgraded, &self.tolerated_imports).await;
+            let is_legacy = self.metastore.local_view()?.has_old_defaults()?;
+            let allowed = AllowedDirs::new(&self.storage, is_legacy, &self.tolerated_path).await;
             files = backup::list_segments(&self.storage, &allowed, &files).await?;
         }
         let submit = SubmitImport {
@@ -48,8 +48,8 @@ impl DataCoord {
             is_l0: options::is_l0(&request.options),
             timeout_ms: options::timeout_ms(&request.options)?,
         };
-        let kind = if is_two_phase { ImportCommand::SubmitInTwoPhases } else { ImportCommand::Submit };
-        let command = Command::Import(kind(Box::new(submit)));
+        let to_command = if is_two_phase { ImportCommand::SubmitInTwoPhases } else { ImportCommand::Submit };
+        let command = Command::Import(to_command(Box::new(submit)));
         let extract_job = reply!(Reply::Import(ImportReply::Submitted { job }) => job);
         let job = self.metastore.propose(&ctx.call, command, extract_job).await?;
         let detail = format!("import job {job} waits for streaming nodes, and starts when they have it");
@@ -106,7 +106,6 @@ impl DataCoord {
         self.read_imports(&request.call, read).await
     }
 
-    /// Returns the progress of an import.
     pub(crate) async fn import_progress(
         &self,
         request: &CallContext<GetImportProgressRequest>,
@@ -118,7 +117,6 @@ impl DataCoord {
         self.read_imports(&request.call, read).await
     }
 
-    /// Checks that an import exists.
     pub async fn require_import(&self, call: &Call, id: i64) -> Result<(), CallError> {
         self.read_imports(call, move |view| find_job(view, id).map(drop)).await
     }
@@ -132,7 +130,7 @@ impl DataCoord {
         Ok(reply == ImportReply::Done)
     }
 
-    /// Reads imports behind a barrier, on a thread that may block, because a job may have many segments.
+    /// Performs a linearizable read on a blocking thread, because a job may have many segments.
     async fn read_imports<T: Send + 'static>(
         &self,
         call: &Call,

@@ -1,4 +1,4 @@
-//! RPCs that commit or roll back a two-phase import.
+//! RPCs that commit or roll back a two-phase import (`auto_commit=false`), whose rows stay hidden until the commit.
 
 use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
@@ -28,7 +28,7 @@ impl DataCoord {
         self.propose_import(call, ImportCommand::Abort { job }).await
     }
 
-    /// Called by a streaming node that has read a commit; it stops flushing that WAL until this succeeds. A no-op:
+    /// A no-op that streaming nodes call after reading a commit message; they stop flushing that WAL until it succeeds.
     /// Roost takes the commit timestamp from the WAL's ack, and retains later deletes until the rows are visible.
     pub(crate) async fn ack_import_commit(&self) -> Result<(), CallError> {
         Ok(())

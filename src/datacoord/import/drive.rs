@@ -30,9 +30,8 @@ const COOLDOWN_FACTOR: u32 = 10;
 /// Milvus' reason for a job that took too long.
 const TIMED_OUT: &str = "import timeout";
 
-/// A job that the leader executes.
 pub(super) struct JobDriver {
-    pub(super) shared: Arc<TermContext>,
+    pub(super) ctx: Arc<TermContext>,
     pub(super) id: i64,
     /// Notified when the job, its collection or its segments have changed.
     pub(super) changed: Arc<Notify>,
@@ -40,7 +39,6 @@ pub(super) struct JobDriver {
     pub(super) deadline: OnceLock<Option<Instant>>,
 }
 
-/// Returns when nothing is left to do.
 pub(super) async fn drive(job: &JobDriver) {
     let mut backoff = Backoff::new(IMPORT_RETRY_MIN, IMPORT_RETRY_MAX);
     job.drop_finished_tasks().await;
@@ -62,26 +60,27 @@ impl JobDriver {
     async fn step(&self) -> Result<bool, CallError> {
         let Some((row, failure)) = self.read()? else { return Ok(false) };
         if let Some(reason) = failure {
-            propose(&self.shared, ImportCommand::Fail { job: self.id, reason }).await?;
+            propose(&self.ctx, ImportCommand::Fail { job: self.id, reason }).await?;
             return Ok(true);
         }
         match row.stage() {
+            // The job is waiting for its WAL messages to be acknowledged, or for the user's commit.
             ImportStage::Announced | ImportStage::Uncommitted => self.wait().await,
             ImportStage::Committing => self.changed.notified().await,
-            ImportStage::Writing if space::exceeds_quota(&self.shared, &row)? => {
+            ImportStage::Writing if space::exceeds_quota(&self.ctx, &row)? => {
                 let reason = DISK_QUOTA_DENIAL.reason().to_owned();
-                propose(&self.shared, ImportCommand::Fail { job: self.id, reason }).await?;
+                propose(&self.ctx, ImportCommand::Fail { job: self.id, reason }).await?;
             }
             ImportStage::Scanning | ImportStage::Writing => {
                 self.set_segment_size(&row).await?;
                 self.execute_tasks(&row).await?;
-                // The last result ends the stage before its task has been dropped on the node.
+                // The last result ends the stage, which may cancel a runner before it drops its task on the node.
                 self.drop_finished_tasks().await;
             }
             ImportStage::Building => self.try_complete().await?,
             ImportStage::Failed => {
                 self.drop_tasks(|_| true).await?;
-                while propose(&self.shared, ImportCommand::Drop { job: self.id }).await? == ImportReply::More {}
+                while propose(&self.ctx, ImportCommand::Drop { job: self.id }).await? == ImportReply::More {}
                 return Ok(false);
             }
             ImportStage::Completed | ImportStage::Unspecified => return Ok(false),
@@ -94,8 +93,8 @@ impl JobDriver {
         if row.stage() != ImportStage::Scanning || row.segment_bytes != 0 {
             return Ok(());
         }
-        let segment_bytes = space::segment_bytes(&self.shared, row)?;
-        match propose(&self.shared, ImportCommand::Size { job: self.id, segment_bytes }).await {
+        let segment_bytes = space::segment_bytes(&self.ctx, row)?;
+        match propose(&self.ctx, ImportCommand::Size { job: self.id, segment_bytes }).await {
             // While the cluster is being upgraded, the size is Milvus' default.
             Ok(_) | Err(CallError::Rejected(Rejection::NotSupported { .. })) => Ok(()),
             Err(error) => Err(error),
@@ -104,13 +103,13 @@ impl JobDriver {
 
     /// Returns the job, and the reason to fail it, if any.
     fn read(&self) -> io::Result<Option<(store::ImportJob, Option<String>)>> {
-        let view = self.shared.leader.view()?;
+        let view = self.ctx.leader.view()?;
         let imports = view.imports();
         let Some(row) = imports.job(self.id)? else { return Ok(None) };
         if row.has_ended() {
             return Ok(Some((row, None)));
         }
-        // The replicated clock stands still while nothing is written, so it is read only once.
+        // The replicated clock advances only with Raft writes, so convert the deadline to local time just once.
         let now_ms = view.clock_ms()?;
         let deadline = || match row.deadline_ms {
             0 => None,
@@ -133,10 +132,10 @@ impl JobDriver {
     /// Runs the current stage's tasks on data nodes. Returns early if the job can no longer succeed.
     async fn execute_tasks(&self, row: &store::ImportJob) -> Result<(), CallError> {
         let is_writing = row.stage() == ImportStage::Writing;
-        let mut tasks = self.shared.leader.view()?.imports().tasks(self.id)?;
+        let mut tasks = self.ctx.leader.view()?.imports().tasks(self.id)?;
         tasks.retain(|task| task.writes == is_writing);
         let execute = |task: store::ImportTask| {
-            let task = TaskRunner { shared: &self.shared, job: self.id, id: task.id };
+            let task = TaskRunner { ctx: &self.ctx, job: self.id, id: task.id };
             async move { task.execute().await }
         };
         let tasks: Vec<_> = tasks.into_iter().map(execute).collect();
@@ -156,15 +155,15 @@ impl JobDriver {
     async fn try_complete(&self) -> Result<(), CallError> {
         let started = Instant::now();
         let is_ready = {
-            let view = self.shared.leader.view()?;
+            let view = self.ctx.leader.view()?;
             let imports = view.imports();
             let Some(row) = imports.job(self.id)? else { return Ok(()) };
             let status = imports.segments(&row)?;
             // The state machine also decides what to do if segments are lost.
-            status.has_lost || status.is_ready()
+            status.lost_data || status.is_ready()
         };
         if is_ready {
-            let reply = propose(&self.shared, ImportCommand::Complete { job: self.id }).await?;
+            let reply = propose(&self.ctx, ImportCommand::Complete { job: self.id }).await?;
             if reply != ImportReply::NotReady {
                 return Ok(());
             }
@@ -184,11 +183,11 @@ impl JobDriver {
 
     /// Drops the assigned tasks that match `filter` on their nodes.
     async fn drop_tasks(&self, filter: impl Fn(&store::ImportTask) -> bool) -> io::Result<()> {
-        let tasks = self.shared.leader.view()?.imports().tasks(self.id)?;
+        let tasks = self.ctx.leader.view()?.imports().tasks(self.id)?;
         let mut drops = Vec::new();
         for task in tasks.iter().filter(|task| task.node != 0 && filter(task)) {
-            if let Some(node) = self.shared.nodes.find(task.node, task.node_revision)? {
-                drops.push(async move { self.shared.nodes.drop_task(&node, request::drop_key(task)).await });
+            if let Some(node) = self.ctx.nodes.find(task.node, task.node_revision)? {
+                drops.push(async move { self.ctx.nodes.drop_task(&node, request::drop_key(task)).await });
             }
         }
         join_all(drops).await;

@@ -28,14 +28,14 @@ struct RunningJobs {
 }
 
 /// Executes imports while this node leads.
-pub(crate) async fn run(shared: &Arc<TermContext>) {
-    let mut changes = shared.leader.changes();
-    let (mut running, mut is_stale) = (RunningJobs::default(), true);
+pub(crate) async fn run(ctx: &Arc<TermContext>) {
+    let mut changes = ctx.leader.changes();
+    let (mut running, mut needs_reload) = (RunningJobs::default(), true);
     let mut purge_timer = tokio::time::interval(PURGE_INTERVAL);
     loop {
-        if is_stale {
-            match running.spawn_new(shared) {
-                Ok(()) => is_stale = false,
+        if needs_reload {
+            match running.spawn_new(ctx) {
+                Ok(()) => needs_reload = false,
                 Err(error) => {
                     tracing::error!(%error, "could not read the open imports");
                     tokio::time::sleep(limits::TASK_RETRY_DELAY).await;
@@ -46,11 +46,11 @@ pub(crate) async fn run(shared: &Arc<TermContext>) {
         tokio::select! {
             change = changes.next() => match change {
                 StateChange::Events(events) => for event in events.iter() {
-                    is_stale |= matches!(event, Event::ImportsChanged { .. });
+                    needs_reload |= matches!(event, Event::ImportsChanged { .. });
                     running.wake(|job, collection_id| affects_job(event, job, collection_id));
                 },
                 StateChange::Reset => {
-                    is_stale = true;
+                    needs_reload = true;
                     running.wake(|_, _| true);
                 }
             },
@@ -59,10 +59,10 @@ pub(crate) async fn run(shared: &Arc<TermContext>) {
                 // The error does not identify the job that panicked, so restart all jobs.
                 Err(error) => {
                     tracing::error!(%error, "import panicked");
-                    (running, is_stale) = (RunningJobs::default(), true);
+                    (running, needs_reload) = (RunningJobs::default(), true);
                 }
             },
-            _ = purge_timer.tick() => if let Err(error) = purge_old_jobs(shared).await {
+            _ = purge_timer.tick() => if let Err(error) = purge_old_jobs(ctx).await {
                 tracing::warn!(%error, "could not delete the records of old imports");
             },
         }
@@ -84,9 +84,9 @@ fn affects_job(event: &Event, id: i64, job_collection: i64) -> bool {
 }
 
 impl RunningJobs {
-    /// Starts the open jobs that are not running.
-    fn spawn_new(&mut self, shared: &Arc<TermContext>) -> io::Result<()> {
-        let view = shared.leader.view()?;
+    /// Starts a driver for each unfinished job that has none.
+    fn spawn_new(&mut self, ctx: &Arc<TermContext>) -> io::Result<()> {
+        let view = ctx.leader.view()?;
         let imports = view.imports();
         for id in imports.open_job_ids()? {
             if self.jobs.contains_key(&id) {
@@ -95,7 +95,7 @@ impl RunningJobs {
             let Some(row) = imports.job(id)? else { continue };
             let changed = Arc::new(Notify::new());
             self.jobs.insert(id, (row.collection_id, changed.clone()));
-            let job = JobDriver { shared: shared.clone(), id, changed, deadline: OnceLock::new() };
+            let job = JobDriver { ctx: ctx.clone(), id, changed, deadline: OnceLock::new() };
             self.drivers.spawn(async move {
                 drive(&job).await;
                 id
@@ -113,21 +113,21 @@ impl RunningJobs {
     }
 }
 
-async fn purge_old_jobs(shared: &TermContext) -> Result<(), CallError> {
+async fn purge_old_jobs(ctx: &TermContext) -> Result<(), CallError> {
     let mut after = None;
     loop {
         let page = {
-            let view = shared.leader.view()?;
-            let cutoff_ms = view.clock_ms()?.saturating_sub(shared.config.get().tasks.import_retention_ms);
+            let view = ctx.leader.view()?;
+            let cutoff_ms = view.clock_ms()?.saturating_sub(ctx.config.get().tasks.import_retention_ms);
             let mut page = view.imports().jobs(after, PAGE_SIZE)?;
-            // Jobs are listed by age.
+            // Jobs are listed oldest first, so a page without old jobs ends the loop.
             page.retain(|job| job.created_ms < cutoff_ms);
             page.into_iter().map(|job| (job.id, job.has_ended() && job.ended_ms < cutoff_ms)).collect::<Vec<_>>()
         };
         let Some((last, _)) = page.last() else { return Ok(()) };
         after = Some(*last);
         for (job, _) in page.into_iter().filter(|(_, is_old)| *is_old) {
-            super::task::propose(shared, ImportCommand::Purge { job }).await?;
+            super::task::propose(ctx, ImportCommand::Purge { job }).await?;
         }
     }
 }

@@ -17,8 +17,8 @@ const AUTO_COMMIT: &str = "auto_commit";
 const ENCRYPTION_KEY: &str = "ezk";
 /// pymilvus may name the bucket, but data nodes read only their own.
 const BUCKET: &str = "bucket";
-/// Milvus ignores these too. Older releases of milvus-backup send `end_time`, and pymilvus sends the others for
-/// row-level security, which no collection has.
+/// Accepted but ignored, as in Milvus. Older releases of milvus-backup send `end_time`, and pymilvus sends the others
+/// for row-level security, which no collection has.
 const IGNORED: [&str; 3] = ["end_time", "rls_principal", "skip_rls"];
 /// The options that have an effect, here or on data nodes.
 const SUPPORTED: [&str; 7] = [TIMEOUT, BACKUP, L0_IMPORT, SKIP_DISK_QUOTA, "sep", "nullkey", "storage_version"];

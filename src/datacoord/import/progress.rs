@@ -98,7 +98,7 @@ fn file_progress(
     task.files.iter().map(entry).collect()
 }
 
-/// Returns (written rows, total rows).
+/// Returns (written rows, total rows) of the write tasks. Tasks without `writes` are pre-imports, which only count.
 fn row_counts(tasks: &[store::ImportTask]) -> (i64, i64) {
     let writing = tasks.iter().filter(|task| task.writes);
     writing.fold((0, 0), |(written, total): (i64, i64), task| {

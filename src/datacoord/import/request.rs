@@ -1,4 +1,4 @@
-//! Builds the import requests for data nodes: PreImport counts the rows of files, and Import writes them.
+//! Builds the import requests for data nodes: PreImport counts the rows of files; Import (`task.writes`) writes them.
 
 use prost::Message;
 use roost_core::config::{Config, ObjectStoreConfig, TasksConfig};
@@ -25,7 +25,7 @@ pub(super) fn drop_key(task: &store::ImportTask) -> TaskKey {
     TaskKey { id: task.task_id(), kind: IMPORT }
 }
 
-/// Returns the slots that the task needs. Each shard of a partition has a buffer.
+/// Returns the slots that the task needs, by memory or file count. A write task has a buffer per shard and partition.
 pub(super) fn slots(spec: &ImportSpec, settings: &TasksConfig) -> i64 {
     let buffers = match spec.task.writes {
         true => spec.job.vchannels.len().saturating_mul(spec.job.partitions.len()),
@@ -72,10 +72,11 @@ pub(super) fn build_import(
     slots: i64,
     cluster: &str,
     storage: &ObjectStoreConfig,
-    key_prefix: i64,
+    auto_id_prefix: i64,
 ) -> ImportRequest {
     let ImportSpec { job, input, task } = spec;
-    let first_id = task.first_id | key_prefix;
+    let first_id = task.first_id | auto_id_prefix;
+    // `task.places` has one entry per new segment, with indexes into the job's partitions and vchannels.
     let segment = |(placement, segment_id): (&store::ImportPlace, i64)| ImportRequestSegment {
         segment_id,
         partition_id: job.partitions.get(placement.partition as usize).copied().unwrap_or_default(),
@@ -101,7 +102,7 @@ pub(super) fn build_import(
     }
 }
 
-/// Returns the schema. The state machine has already decoded it once.
+/// Decoding cannot fail, because the state machine has already decoded this schema.
 pub(super) fn schema(input: &store::ImportInput) -> Option<CollectionSchema> {
     CollectionSchema::decode(input.schema.as_slice()).ok()
 }

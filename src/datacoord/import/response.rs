@@ -22,9 +22,9 @@ pub(super) enum TaskStatus {
         /// Rows that were written so far.
         rows: i64,
     },
-    /// An encoded `store::ImportedFiles`.
+    /// A pre-import (scan) task has finished. Holds an encoded `store::ImportedFiles`.
     Scanned(Vec<u8>),
-    /// All segments of the task, also those without rows.
+    /// A write task (`task.writes`) has finished. Holds all its segments, including empty ones.
     Written(Vec<WrittenSegment>),
     /// The job cannot succeed.
     Failed(String),
@@ -136,7 +136,7 @@ fn parse_write_result(spec: &ImportSpec, payload: &[u8]) -> TaskStatus {
     }
 }
 
-/// Counts rows as the state machine does. A node's own count may lag if several files go into one segment.
+/// Counts rows from the binlogs, like the state machine. `imported_rows` may lag if several files feed one segment.
 fn rows_in_files(info: &ImportSegmentInfo) -> i64 {
     let rows = |group: &FieldBinlog| group.binlogs.iter().map(|binlog| binlog.entries_num).fold(0, i64::saturating_add);
     info.binlogs.iter().map(rows).max().filter(|rows| *rows > 0).unwrap_or(info.imported_rows)

@@ -8,30 +8,30 @@ use roost_core::state::import::ImportView;
 use roost_core::state::to_pairs;
 
 use super::options;
-use crate::compaction::full_bytes;
+use crate::compaction::max_segment_bytes;
 use crate::context::TermContext;
 
-pub(super) fn segment_bytes(shared: &TermContext, job: &store::ImportJob) -> io::Result<i64> {
-    let config = shared.config.get();
+pub(super) fn segment_bytes(ctx: &TermContext, job: &store::ImportJob) -> io::Result<i64> {
+    let config = ctx.config.get();
     if job.is_l0 {
         return Ok(i64::try_from(config.tasks.import_delete_segment_bytes).unwrap_or(i64::MAX));
     }
-    let view = shared.leader.view()?;
+    let view = ctx.leader.view()?;
     let schema = view.collection_by_id(job.collection_id)?.unwrap_or_default().decoded_schema()?;
-    let bytes = full_bytes(&schema, &view.indexes(job.collection_id)?, &config.compaction);
+    let bytes = max_segment_bytes(&schema, &view.indexes(job.collection_id)?, &config.compaction);
     Ok(i64::try_from(bytes).unwrap_or(i64::MAX))
 }
 
 /// Whether the job would exceed a disk quota, counting the rows that other jobs are about to write. Always false once
 /// the job's first write task has started.
-pub(super) fn exceeds_quota(shared: &TermContext, job: &store::ImportJob) -> io::Result<bool> {
-    let view = shared.leader.view()?;
+pub(super) fn exceeds_quota(ctx: &TermContext, job: &store::ImportJob) -> io::Result<bool> {
+    let view = ctx.leader.view()?;
     let imports = view.imports();
     let pending = PendingWrites::read(&imports, job)?;
     if pending.has_started || options::skips_disk_quota(&to_pairs(&imports.input(job.id)?.options)) {
         return Ok(false);
     }
-    let config = shared.config.get();
+    let config = ctx.config.get();
     let Some(available) = remaining_disk_quota(view.as_ref(), &config.quota, job.collection_id, &job.partitions)?
     else {
         return Ok(false);
@@ -62,6 +62,7 @@ struct PendingWrites {
 impl PendingWrites {
     fn read(imports: &ImportView<'_>, job: &store::ImportJob) -> io::Result<Self> {
         let mut tasks = imports.tasks(job.id)?;
+        // Skip pre-import tasks, which only count rows.
         tasks.retain(|task| task.writes);
         let files = tasks.iter().filter(|task| !task.done).flat_map(|task| &task.files);
         let bytes = files.map(|file| u64::try_from(file.memory_bytes).unwrap_or(0)).fold(0, u64::saturating_add);

@@ -20,7 +20,7 @@ use crate::data_nodes::node::DataNode;
 use crate::data_nodes::poll::{AttemptError, TaskPoller};
 use crate::task::time_limit::TimeLimit;
 
-/// How often the progress of a task is committed, for users.
+/// How often a task's row count is committed, so that users can see the progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 /// Bounds of the exponential backoff before a lost task is reassigned.
 const BACKOFF_MIN: Duration = Duration::from_millis(200);
@@ -29,7 +29,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(10);
 const BATCH_BYTES_MAX: usize = 2 << 20;
 
 pub(super) struct TaskRunner<'s> {
-    pub(super) shared: &'s TermContext,
+    pub(super) ctx: &'s TermContext,
     pub(super) job: i64,
     pub(super) id: i64,
 }
@@ -41,8 +41,8 @@ pub(super) struct ImportSpec {
     pub(super) task: store::ImportTask,
 }
 
-pub(super) async fn propose(shared: &TermContext, command: ImportCommand) -> Result<ImportReply, CallError> {
-    match shared.leader.propose(Command::Import(command)).await? {
+pub(super) async fn propose(ctx: &TermContext, command: ImportCommand) -> Result<ImportReply, CallError> {
+    match ctx.leader.propose(Command::Import(command)).await? {
         Reply::Import(reply) => Ok(reply),
         other => {
             tracing::error!(?other, "unexpected reply to an import command");
@@ -69,7 +69,7 @@ impl TaskRunner<'_> {
     }
 
     fn read_spec(&self) -> io::Result<Option<ImportSpec>> {
-        let view = self.shared.leader.view()?;
+        let view = self.ctx.leader.view()?;
         let imports = view.imports();
         let Some(job) = imports.job(self.job)?.filter(|job| !job.has_ended()) else { return Ok(None) };
         let Some(task) = imports.task(self.job, self.id)? else { return Ok(None) };
@@ -79,32 +79,33 @@ impl TaskRunner<'_> {
     async fn attempt(&self, is_assigned: bool) -> Result<(), AttemptError> {
         let Some(spec) = self.read_spec()? else { return Ok(()) };
         if spec.task.done {
-            return self.release(&spec.task).await;
+            return self.release_segments(&spec.task).await;
         }
         if is_assigned && spec.task.node != 0 {
             let (id, revision) = (spec.task.node, spec.task.node_revision);
-            let node = self.shared.nodes.find(id, revision)?.ok_or(AttemptError::NodeGone)?;
+            let node = self.ctx.nodes.find(id, revision)?.ok_or(AttemptError::NodeGone)?;
             return self.wait_for_result(&spec, &node).await;
         }
-        let slots = request::slots(&spec, &self.shared.config.get().tasks);
+        let slots = request::slots(&spec, &self.ctx.config.get().tasks);
         let ticket = QueueTicket {
             priority: kind_rank(TaskKind::Index),
             collection_id: spec.job.collection_id,
             task_id: self.id,
             failed_on: spec.task.node,
         };
-        let node = self.shared.nodes.acquire(ticket, slots).await;
+        let node = self.ctx.nodes.acquire(ticket, slots).await;
         let assign = AssignImport { job: self.job, task: self.id, node: node.id, node_revision: node.revision };
         if !matches!(self.propose(ImportCommand::Assign(assign)).await?, ImportReply::Assigned { .. }) {
             return Ok(());
         }
         let previous = spec.task;
         let Some(spec) = self.read_spec()? else { return Ok(()) };
-        // While the cluster is being upgraded, attempts share their id.
+        // During an upgrade, attempts share one id, so dropping the old attempt on the same node would drop the new
+        // one.
         if (previous.node, previous.task_id()) != (node.id, spec.task.task_id()) {
-            self.shared.nodes.abandon(previous.node, previous.node_revision, request::drop_key(&previous));
+            self.ctx.nodes.abandon(previous.node, previous.node_revision, request::drop_key(&previous));
         }
-        let request = request::build(&spec, slots, &self.shared.cluster.name, &self.shared.config.get());
+        let request = request::build(&spec, slots, &self.ctx.cluster.name, &self.ctx.config.get());
         node.create_task(&request, &request::task_key(&spec.task)).await?;
         self.wait_for_result(&spec, &node).await
     }
@@ -112,12 +113,12 @@ impl TaskRunner<'_> {
     /// Polls a node until it has finished the task.
     async fn wait_for_result(&self, spec: &ImportSpec, node: &DataNode) -> Result<(), AttemptError> {
         let (key, drop_key) = (request::task_key(&spec.task), request::drop_key(&spec.task));
-        let mut poller = TaskPoller::new(&self.shared.nodes, node, key);
+        let mut poller = TaskPoller::new(&self.ctx.nodes, node, key);
         let (mut reported, mut reported_at) = (spec.task.rows, Instant::now());
         let started = Instant::now();
         loop {
             let response = poller.next().await?;
-            let limit = TimeLimit::new(&self.shared.config.get().compaction, spec.task.attempt, started.elapsed());
+            let limit = TimeLimit::new(&self.ctx.config.get().compaction, spec.task.attempt, started.elapsed());
             match parse_status(spec, response) {
                 TaskStatus::Running { .. } if limit.is_exceeded() => {
                     node.drop_task(&drop_key).await;
@@ -166,7 +167,7 @@ impl TaskRunner<'_> {
             let (job, attempt, is_last) = (self.job, task.attempt, batches.peek().is_none());
             let batch = WriteImport { job, task: self.id, attempt, segments, is_last };
             match self.propose(ImportCommand::Write(batch)).await? {
-                ImportReply::More => return self.release(task).await,
+                ImportReply::More => return self.release_segments(task).await,
                 ImportReply::Done => {}
                 _ => return Ok(()),
             }
@@ -175,14 +176,14 @@ impl TaskRunner<'_> {
     }
 
     /// Releases the remaining segments of a finished task for sorting and indexing.
-    async fn release(&self, task: &store::ImportTask) -> Result<(), AttemptError> {
+    async fn release_segments(&self, task: &store::ImportTask) -> Result<(), AttemptError> {
         let release = ImportCommand::Release { job: self.job, task: self.id };
         while task.writes && self.propose(release.clone()).await? == ImportReply::More {}
         Ok(())
     }
 
     async fn propose(&self, command: ImportCommand) -> Result<ImportReply, CallError> {
-        propose(self.shared, command).await
+        propose(self.ctx, command).await
     }
 }
 

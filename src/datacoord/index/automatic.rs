@@ -56,7 +56,7 @@ pub(crate) fn scalar_index_type<'s>(settings: &'s IndexConfig, field: &FieldSche
     })
 }
 
-/// Validates the AUTOINDEX settings and returns those that cannot produce a valid index.
+/// Returns the AUTOINDEX settings that cannot produce a valid index, even under the rules of Milvus 3.
 pub fn index_problems(settings: &IndexConfig) -> Vec<ConfigProblem> {
     let vectors = [
         ("auto_float", DataType::FloatVector, None),

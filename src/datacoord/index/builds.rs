@@ -11,7 +11,7 @@ use roost_core::state::param_key::INDEX_TYPE;
 
 /// Returns the finished indexes of each segment. File paths are full paths under the object store's `root`
 /// ([`roost_core::config::ObjectStoreConfig::root`]). An index without files means brute-force search.
-pub fn infos(view: &View<'_>, root: &str, segment_ids: &[i64]) -> io::Result<Vec<(i64, Vec<IndexFilePathInfo>)>> {
+pub fn path_infos(view: &View<'_>, root: &str, segment_ids: &[i64]) -> io::Result<Vec<(i64, Vec<IndexFilePathInfo>)>> {
     let mut cache = IndexCache::default();
     let mut by_segment = Vec::with_capacity(segment_ids.len());
     for id in segment_ids {
@@ -48,7 +48,7 @@ impl IndexCache {
 
 fn to_path_info(root: &str, build: &store::SegmentIndex, index: &store::Index) -> IndexFilePathInfo {
     let prefix = index_prefix(root, build);
-    // The type that was built, even if the index has been changed to another type since.
+    // Report the index type that was built, even if the index definition has changed since.
     let param = |param: &store::Property| {
         let value = if param.key == INDEX_TYPE { &build.index_type } else { &param.value };
         KeyValuePair { key: param.key.clone(), value: value.clone() }

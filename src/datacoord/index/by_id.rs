@@ -29,7 +29,7 @@ use crate::DataCoord;
 /// Field parameters that an index does not inherit.
 const PER_INDEX_PARAMS: [&str; 2] = ["mmap.enabled", "warmup"];
 
-/// Parameters copied from the field do not count, because they may hold an analyzer's word lists.
+/// Limits the index definition's size. Parameters copied from the field are exempt, as they may hold word lists.
 fn check_size(request: &CreateIndexRequest, field: &FieldSchema) -> Result<(), Rejection> {
     let extra = request.type_params.iter().filter(|param| !field.type_params.contains(param));
     let params = extra.chain(&request.index_params).chain(&request.user_index_params);
@@ -139,7 +139,8 @@ impl DataCoord {
         self.metastore.propose(&request.call, Command::Index(IndexCommand::Drop(command)), done).await
     }
 
-    /// Describes one index, or all if the name is empty.
+    /// Describes one index, or all if the name is empty. Compactions after `timestamp` (0: the index's creation time)
+    /// do not affect the reported state.
     pub async fn describe_index_by_id(
         &self,
         request: &CallContext<DescribeIndexRequest>,
@@ -150,7 +151,7 @@ impl DataCoord {
         Ok(DescribeIndexResponse { status: Some(common::Status::default()), index_infos })
     }
 
-    /// Like [`DataCoord::describe_index_by_id`], but compaction outputs are counted immediately.
+    /// Like [`DataCoord::describe_index_by_id`], but counts unindexed compaction outputs instead of their inputs.
     pub async fn index_statistics_by_id(
         &self,
         request: &CallContext<GetIndexStatisticsRequest>,
@@ -210,7 +211,7 @@ impl DataCoord {
         let read = move |view: &View<'_>| {
             let indexes = filter_by_name(view.indexes(collection_id)?, &index_name);
             let mut segment_info = BTreeMap::new();
-            for (segment_id, mut index_infos) in builds::infos(view, &root, &segment_i_ds)? {
+            for (segment_id, mut index_infos) in builds::path_infos(view, &root, &segment_i_ds)? {
                 index_infos.retain(|info| indexes.iter().any(|index| index.id == info.index_id));
                 let enable_index = !view.tasks().indexes(segment_id)?.is_empty();
                 let info = SegmentInfo { collection_id, segment_id, enable_index, index_infos };
@@ -247,7 +248,6 @@ impl DataCoord {
         Ok(GetSegmentIndexStateResponse { status: Some(common::Status::default()), states })
     }
 
-    /// Returns the collection, or an error if it is missing.
     async fn collection_by_id<T>(&self, request: &CallContext<T>, id: i64) -> Result<store::Collection, CallError> {
         let view = self.metastore.view(&request.call).await?;
         let row = view.collection_by_id(id)?;
@@ -260,7 +260,7 @@ impl DataCoord {
         request: &CallContext<T>,
         collection_id: i64,
         name: &str,
-        counting: CountMode,
+        mode: CountMode,
     ) -> Result<Vec<IndexInfo>, CallError> {
         let name = name.to_owned();
         let read = move |view: &View<'_>| {
@@ -268,7 +268,7 @@ impl DataCoord {
             if indexes.is_empty() {
                 return Err(Rejection::IndexNotFound { index: name }.into());
             }
-            let progress = IndexProgress::for_clients(view, &indexes, counting)?;
+            let progress = IndexProgress::for_clients(view, &indexes, mode)?;
             Ok(indexes.into_iter().zip(progress).map(|(index, progress)| info_with_progress(index, progress)).collect())
         };
         self.metastore.list(&request.call, read).await

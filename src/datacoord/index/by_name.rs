@@ -165,7 +165,6 @@ impl DataCoord {
         self.collection(request, database, collection).await
     }
 
-    /// Returns the collection, or an error if it is missing.
     pub async fn collection<T>(
         &self,
         request: &CallContext<T>,

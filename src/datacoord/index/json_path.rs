@@ -154,7 +154,7 @@ mod tests {
             (r#"doc["~1"]"#, doc, "/~01"),
             (r#"doc["a"]"#, doc, "/a"),
             (r#"doc['a']["b c"][3]"#, doc, "/a/b c/3"),
-            // Queries do not replace escapes either.
+            // Escapes are kept verbatim, as they are in queries.
             (r#"doc["a\"b"]"#, doc, r#"/a\"b"#),
             ("color", dynamic, "/color"),
             (r#"color["x"]"#, dynamic, "/color/x"),
@@ -168,17 +168,17 @@ mod tests {
     fn invalid_paths_are_rejected_with_the_text_of_the_parser() {
         let schema = schema();
         let doc = &schema.fields[1];
-        let refused = |text: &str| {
+        let error_for = |text: &str| {
             let rejection = normalize(text, doc, &schema).unwrap_err();
             (rejection.code(), rejection.reason())
         };
-        let starts = format!("expecting {{{START_TOKENS}}}: query plan failed");
+        let expecting = format!("expecting {{{START_TOKENS}}}: query plan failed");
         for (text, reason) in [
             ("", "query plan failed".to_owned()),
             ("1", "query plan failed".to_owned()),
-            ("/", format!("line 1:0 mismatched input '/' {starts}")),
-            ("  /a/b", format!("line 1:2 mismatched input '/' {starts}")),
-            ("**", format!("line 1:0 mismatched input '**' {starts}")),
+            ("/", format!("line 1:0 mismatched input '/' {expecting}")),
+            ("  /a/b", format!("line 1:2 mismatched input '/' {expecting}")),
+            ("**", format!("line 1:0 mismatched input '**' {expecting}")),
             ("doc[a]", "invalid expression: doc[a]: query plan failed".to_owned()),
             ("doc[\"a\"", "invalid expression: doc[\"a\": query plan failed".to_owned()),
             ("doc[\"a\"]x", "invalid expression: doc[\"a\"]x: query plan failed".to_owned()),
@@ -196,7 +196,7 @@ mod tests {
             );
         }
         for text in ["id", "color"] {
-            assert_eq!(refused(text), (1100, "fieldID not match with field name: invalid parameter".to_owned()));
+            assert_eq!(error_for(text), (1100, "fieldID not match with field name: invalid parameter".to_owned()));
         }
     }
 

@@ -80,7 +80,6 @@ pub(crate) fn check_vector_array_v3(vector: DataType, metric: &str) -> Result<()
     Err(invalid_params(reason.to_string()))
 }
 
-/// Whether the metric compares two lists of vectors.
 pub(crate) fn is_emb_list(metric: &str) -> bool {
     EMB_LIST.contains(&metric)
 }

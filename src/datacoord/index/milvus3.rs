@@ -62,7 +62,7 @@ const SPARSE: &[Rule] = &[
 ];
 
 /// Whether the rules of Milvus 3.0 apply. They do as soon as any node runs 3.0, so that a request for a new index type
-/// fails with an error that names the outdated node.
+/// fails with an error that names the node still on 2.6, not with "invalid index type".
 pub(super) fn is_enabled(view: &View<'_>) -> std::io::Result<bool> {
     Ok(worker::runs_milvus3(view.as_ref())? || view.workers()?.iter().any(|node| worker::is_milvus3(&node.version)))
 }

@@ -210,8 +210,8 @@ fn resolve_vector(
     if is_emb_list { metric_types::check_emb_list(vector_type, metric) } else { Ok(()) }
 }
 
-/// Fills in the AUTOINDEX parameters. The user may pass only the metric type, unless `auto_always` is set.
-/// `prefers_bm25` makes BM25 the default metric.
+/// Fills in the AUTOINDEX parameters. The user may pass only the metric type, unless `auto_always` forces AUTOINDEX on
+/// all requests. `prefers_bm25` makes BM25 the default metric.
 fn apply_autoindex(
     settings: &IndexConfig,
     spec: &mut IndexSpec,
@@ -221,8 +221,8 @@ fn apply_autoindex(
 ) -> Result<(), Rejection> {
     let data_type = field.data_type();
     let metric = params.get(METRIC_TYPE).cloned();
-    let allowed_keys = usize::from(params.contains_key(INDEX_TYPE)) + usize::from(metric.is_some());
-    if params.len() > allowed_keys && !settings.auto_always {
+    let max_params = usize::from(params.contains_key(INDEX_TYPE)) + usize::from(metric.is_some());
+    if params.len() > max_params && !settings.auto_always {
         return Err(Rejection::invalid("only metric type can be passed when use AutoIndex"));
     }
     let element = DataType::try_from(field.element_type).unwrap_or_default();
@@ -317,7 +317,6 @@ pub(crate) fn check_warmup(params: &ParamMap, is_v3: bool) -> Result<(), Rejecti
         .map_err(|reason| Rejection::invalid(format!("invalid warmup params: {reason}")))
 }
 
-/// Returns Milvus' error for invalid parameters, with this detail.
 pub(crate) fn invalid_params(reason: impl Into<String>) -> Rejection {
     Rejection::ParameterUnexpected {
         expected: "valid index params".to_owned(),

@@ -17,8 +17,8 @@ const IMPORTED_TS: u64 = u64::MAX;
 /// How a progress request counts compaction outputs that are not indexed yet.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum CountMode {
-    /// The compaction inputs count instead. Compactions that started after this timestamp do not affect the state, so a
-    /// wait for the index ends, but not before every row has been indexed once. 0 means the index's creation time.
+    /// An output's indexed inputs count in its place. Only rows that were written by this timestamp and never indexed
+    /// keep the index in progress, so compactions cannot prolong a client's wait. 0 means the index's creation time.
     Until(u64),
     /// Compaction outputs count like any other segment.
     Now,
@@ -36,7 +36,7 @@ pub(crate) struct IndexProgress {
 }
 
 impl IndexProgress {
-    /// Returns the progress from the totals, in which every flushed segment counts.
+    /// Returns the progress from the state machine's running totals, in which every flushed segment counts.
     pub(crate) fn read(view: &View<'_>, index: &store::Index) -> io::Result<Self> {
         let flushed = view.tasks().flushed_totals(index.collection_id)?;
         let mut progress = Self::from_totals(&flushed, view.tasks().index_totals(index.collection_id, index.id)?);
@@ -75,7 +75,7 @@ impl IndexProgress {
             UnindexedSegments { is_pending: true, .. } => (IndexState::InProgress, retry_reason(view, index)?),
             _ => (IndexState::Finished, String::new()),
         };
-        // Inputs still contain the rows that the merge has removed.
+        // Cap the sum, because compaction inputs still contain the deleted rows that their outputs lack.
         let indexed_rows = self.indexed_rows.saturating_add(unindexed.input_rows).min(self.total_rows);
         Ok(IndexProgress { state, fail_reason, indexed_rows, ..self })
     }
@@ -106,13 +106,13 @@ fn segments_by_channel(view: &View<'_>, collection_id: i64) -> io::Result<Vec<Ve
     vchannels.iter().map(|vchannel| view.segments().summaries(vchannel)).collect()
 }
 
-/// Whether the segment gets indexes. A storage V3 segment may be flushed although its binlogs report no rows.
+/// Whether the segment gets indexes. The row check skips flushed storage V3 segments whose binlogs report no rows.
 fn is_indexable(row: &store::Segment) -> bool {
     row.state() == SegmentState::Flushed && row.level() != SegmentLevel::L0 && row.rows > 0
 }
 
 /// Whether all rows were written by `ts`. An imported segment has no write time, and counts once it is visible.
-fn is_written_by(row: &store::Segment, ts: u64) -> bool {
+fn existed_at(row: &store::Segment, ts: u64) -> bool {
     if row.last_expire_ts == IMPORTED_TS { !row.importing } else { row.last_expire_ts <= ts }
 }
 
@@ -130,7 +130,7 @@ fn has_unindexed_rows(
     let mut stack = vec![row];
     let mut seen = BTreeSet::new();
     while let Some(row) = stack.pop() {
-        if is_written_by(row, ts) {
+        if existed_at(row, ts) {
             return Ok(true);
         }
         for input in row.compaction_from.iter().filter(|id| seen.insert(**id)).filter_map(|id| by_id.get(id)) {
@@ -147,6 +147,7 @@ fn retry_reason(view: &View<'_>, index: &store::Index) -> io::Result<String> {
     if let Some(failure) = view.tasks().index_failures(index.collection_id, index.id, 1)?.pop() {
         return Ok(format!("{}: its build {failure};", failure.segment_id));
     }
+    // Failures of tasks other than index builds are stored under index id 0.
     let failures = view.tasks().index_failures(index.collection_id, 0, usize::MAX)?;
     let sort = failures.iter().find(|failure| failure.kind() == TaskKind::Sort);
     Ok(sort.map(|failure| format!("{}: its sort {failure};", failure.segment_id)).unwrap_or_default())
@@ -180,7 +181,7 @@ impl UnindexedSegments {
                 continue;
             }
             let is_counted = match mode {
-                CountMode::Now => build.is_some() || is_written_by(row, index.created_ts),
+                CountMode::Now => build.is_some() || existed_at(row, index.created_ts),
                 CountMode::Until(0) => has_unindexed_rows(view, index, &by_id, row, index.created_ts)?,
                 CountMode::Until(ts) => has_unindexed_rows(view, index, &by_id, row, ts)?,
             };
@@ -232,23 +233,23 @@ mod tests {
     #[test]
     fn an_index_is_done_when_every_flushed_segment_has_it() {
         let flushed = store::FlushedTotals { segments: 2, rows: 1500 };
-        let build = store::IndexTotals {
+        let partial = store::IndexTotals {
             finished_segments: 1,
             finished_rows: 1000,
             engine_versions: [(0, 1)].into(),
             ..store::IndexTotals::default()
         };
-        let found = IndexProgress::from_totals(&flushed, build.clone());
-        assert_eq!((found.state, found.indexed_rows, found.pending_rows), (IndexState::InProgress, 1000, 500));
+        let actual = IndexProgress::from_totals(&flushed, partial.clone());
+        assert_eq!((actual.state, actual.indexed_rows, actual.pending_rows), (IndexState::InProgress, 1000, 500));
         let engine_versions = [(0, 1), (8, 1)].into();
-        let results =
-            store::IndexTotals { finished_segments: 2, finished_rows: 1500, engine_versions, ..build.clone() };
-        let found = IndexProgress::from_totals(&flushed, results);
-        assert_eq!((found.state, found.versions), (IndexState::Finished, Some((0, 8))));
-        let failed = store::IndexTotals { failed_segments: 1, fail_reason: "7: no file;".into(), ..build };
-        let found = IndexProgress::from_totals(&flushed, failed);
-        assert_eq!((found.state, found.fail_reason.as_str()), (IndexState::Failed, "7: no file;"));
-        let none = IndexProgress::from_totals(&store::FlushedTotals::default(), store::IndexTotals::default());
-        assert_eq!((none.state, none.versions), (IndexState::Finished, None));
+        let complete =
+            store::IndexTotals { finished_segments: 2, finished_rows: 1500, engine_versions, ..partial.clone() };
+        let actual = IndexProgress::from_totals(&flushed, complete);
+        assert_eq!((actual.state, actual.versions), (IndexState::Finished, Some((0, 8))));
+        let failed = store::IndexTotals { failed_segments: 1, fail_reason: "7: no file;".into(), ..partial };
+        let actual = IndexProgress::from_totals(&flushed, failed);
+        assert_eq!((actual.state, actual.fail_reason.as_str()), (IndexState::Failed, "7: no file;"));
+        let empty = IndexProgress::from_totals(&store::FlushedTotals::default(), store::IndexTotals::default());
+        assert_eq!((empty.state, empty.versions), (IndexState::Finished, None));
     }
 }

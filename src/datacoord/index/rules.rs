@@ -11,7 +11,7 @@ use roost_core::state::param_key::METRIC_TYPE;
 use super::params::ParamMap;
 
 const BOOL_LITERALS: [&str; 6] = ["true", "True", "TRUE", "false", "False", "FALSE"];
-/// Bounds the search for the number at the start of a value.
+/// The longest prefix of a value that is tried as a float.
 const FLOAT_BYTES_MAX: usize = 128;
 
 /// A parameter rule of an index type. Most variants start with the parameter's key, and pass if the key is absent.

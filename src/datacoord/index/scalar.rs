@@ -8,7 +8,7 @@ use super::params::ParamMap;
 
 pub(crate) const CAST_TYPE: &str = "json_cast_type";
 pub(crate) const CAST_FUNCTION: &str = "json_cast_function";
-/// Only the server may choose this type.
+/// A bitmap or another index type, depending on the field's cardinality. Users cannot request it directly.
 const HYBRID: &str = "HYBRID";
 const BITMAP: &str = "BITMAP";
 pub(crate) const INVERTED: &str = "INVERTED";
@@ -21,12 +21,11 @@ const CARDINALITY: &str = "bitmap_cardinality_limit";
 const CARDINALITY_MAX: i64 = 1000;
 const CAST_TYPES: [&str; 7] = ["BOOL", "DOUBLE", "VARCHAR", "ARRAY_BOOL", "ARRAY_DOUBLE", "ARRAY_VARCHAR", "JSON"];
 
-/// Whether users may request this type.
+/// Whether users may request this type. "Asceneding" (sic) is Milvus' alias for `STL_SORT`.
 pub(crate) fn is_known(index_type: &str) -> bool {
     matches!(index_type, INVERTED | STL_SORT | "Asceneding" | "TRIE" | "Trie" | "marisa-trie" | BITMAP | RTREE | NGRAM)
 }
 
-/// Whether the index can be memory-mapped.
 pub(crate) fn supports_mmap(index_type: &str) -> bool {
     matches!(index_type, INVERTED | BITMAP | HYBRID | "Trie" | NGRAM)
 }
@@ -171,7 +170,6 @@ fn check_cast(params: &ParamMap) -> Result<(), Rejection> {
     }
 }
 
-/// Checks an index of text fragments that have from `min_gram` to `max_gram` characters.
 fn check_ngram(data_type: DataType, params: &ParamMap) -> Result<(), Rejection> {
     if !is_text(data_type) && data_type != DataType::Json {
         return Err(Rejection::invalid("ngram index can only be created on VARCHAR or JSON field"));

@@ -16,7 +16,6 @@ use super::{metric_types, milvus3};
 /// The index type that leaves all other choices to the server.
 pub(crate) const AUTOINDEX: &str = "AUTOINDEX";
 
-/// A vector index type.
 pub(crate) struct VectorIndexType {
     pub(crate) name: &'static str,
     data_types: &'static [DataType],
@@ -259,6 +258,7 @@ fn indivisible_dim(dim: Option<i32>, divisor: i32) -> Option<i32> {
     dim.filter(|dim| dim.checked_rem(divisor) != Some(0))
 }
 
+/// `article` is "a" or "the": knowhere's wording differs between index types.
 fn check_subquantizers(article: &str, m: i32, dim: Option<i32>) -> Option<String> {
     let dim = indivisible_dim(dim, m)?;
     Some(format!(

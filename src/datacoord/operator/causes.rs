@@ -14,7 +14,7 @@ use roost_core::state::vector::vector_fields;
 use roost_raft::kv::Read;
 
 use super::garbage;
-use super::tasks::{self, RegisteredNodes};
+use super::tasks::{self, DataNodeList};
 use crate::compaction::auto_compaction_property;
 
 /// The states that a segment may not have reached; the values of `Cause::lacks`.
@@ -30,16 +30,15 @@ const AUTO_COMPACTION_OFF: &str = "the setting `compaction.automatic` (dataCoord
 pub(super) struct Explainer<'a> {
     read: &'a dyn Read,
     view: View<'a>,
-    nodes: RegisteredNodes,
+    nodes: DataNodeList,
 }
 
 impl<'a> Explainer<'a> {
     pub(super) fn new(read: &'a dyn Read) -> io::Result<Self> {
         let view = View::new(read);
-        Ok(Explainer { nodes: RegisteredNodes::read(&view)?, read, view })
+        Ok(Explainer { nodes: DataNodeList::read(&view)?, read, view })
     }
 
-    /// Returns all causes for one segment.
     pub(super) fn causes(&self, segment: &store::Segment, config: &Config) -> io::Result<Vec<Cause>> {
         let collection = self.view.collection_by_id(segment.collection_id)?;
         let mut causes = Vec::new();
@@ -206,7 +205,7 @@ impl<'a> Explainer<'a> {
         Ok(self.view.streaming()?.ever_enabled && self.view.serving(collection_id)?.target_version == 0)
     }
 
-    /// Whether query nodes still use the inputs of a rewritten segment, which are faster to search.
+    /// Whether query nodes still search the segment's compaction inputs, because the segment itself is not indexed yet.
     fn is_served_by_inputs(&self, segment: &store::Segment) -> io::Result<bool> {
         for id in &segment.compaction_from {
             if self.view.segments().get(*id)?.is_none_or(|input| input.invisible) {

@@ -19,7 +19,6 @@ use super::page::{self, Cursor};
 use crate::DataCoord;
 use crate::collection_snapshot::{calls, current_names};
 
-/// Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct SnapshotService(pub(crate) DataCoord);
 

@@ -15,7 +15,7 @@ use roost_core::state::tables::COMPACTIONS;
 use roost_raft::kv::Read;
 
 use super::page::{self, Cursor};
-use super::tasks::{self, RegisteredNodes};
+use super::tasks::{self, DataNodeList};
 use crate::compaction::{ManualCompactionStatus, manual_status};
 
 pub(super) const WAITING: &str = "waiting";
@@ -26,7 +26,7 @@ const FAILED: &str = "failed";
 pub(super) const TASK_STATES: [&str; 2] = [WAITING, RUNNING];
 const REQUEST_STATES: [&str; 3] = [RUNNING, COMPLETED, FAILED];
 
-/// Returns one page of queued compactions, or of manual compaction requests.
+/// Returns one page of queued compactions, or of manual compaction requests if `requested` is set.
 pub(super) fn list(read: &dyn Read, request: &ListCompactionsRequest) -> Result<ListCompactionsResponse, CallError> {
     let (view, filter) = (View::new(read), request.filter.clone().unwrap_or_default());
     let states: &[&str] = if request.requested { &REQUEST_STATES } else { &TASK_STATES };
@@ -94,7 +94,7 @@ pub(super) fn describe(read: &dyn Read, id: i64) -> Result<DescribeCompactionRes
     }
     let not_found = || Rejection::invalid(format!("compaction {id} does not exist or has ended"));
     let task = view.tasks().task(id)?.filter(is_compaction).ok_or_else(not_found)?;
-    let waits_for = RegisteredNodes::read(&view)?.wait_reason(&view, &task)?;
+    let waits_for = DataNodeList::read(&view)?.wait_reason(&view, &task)?;
     Ok(DescribeCompactionResponse { compaction: Some(task_to_proto(&task)), parts: Vec::new(), waits_for })
 }
 

@@ -1,4 +1,6 @@
-//! Operator API for garbage collection. Also explains why a dropped segment has not been deleted yet.
+//! Operator API for garbage collection. Also explains why a dropped segment has not been deleted yet. A pause expires,
+//! whereas a hold (`held`) lasts until an operator releases it after a dry run (`reviewed`). Files that another cluster
+//! wrote (`foreign_*`) and keys that are not valid file names (`odd_*`) are reported instead of deleted.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -134,9 +136,9 @@ fn retention_reason(
     if let Some(task) = super::tasks::by_segment(read, row.id)?.first() {
         return Ok(format!("task {} of a data node still uses it", task.id));
     }
-    let before = Some(row.id.saturating_sub(1));
+    let cursor = Some(row.id.saturating_sub(1));
     let (unused, _) =
-        GarbageView::new(read).unused_segments(before, 1, settings.gc_drop_tolerance_ms, &mut BTreeSet::new())?;
+        GarbageView::new(read).unused_segments(cursor, 1, settings.gc_drop_tolerance_ms, &mut BTreeSet::new())?;
     Ok(match unused.iter().any(|unused| unused.id == row.id) {
         true => "nothing needs it, so the next run deletes it unless query nodes still use it".to_owned(),
         false => format!("streaming nodes may still read its rows from the WAL of {}", row.vchannel),

@@ -11,7 +11,7 @@ use roost_core::state::View;
 use roost_core::state::import::ImportView;
 use roost_raft::kv::Read;
 
-use super::tasks::{self, RegisteredNodes};
+use super::tasks::{self, DataNodeList};
 use crate::limits::TASK_FAILURES_MIN;
 use crate::{DataCoord, DataCoordFinding};
 
@@ -27,7 +27,7 @@ const TASK_SCAN_LIMIT: usize = 1024;
 impl DataCoord {
     /// Returns a finding for each collection with failing or overdue tasks, each failed index, and each import that is
     /// stuck or read files outside the allowed prefixes.
-    pub async fn failing_tasks(&self, call: &Call) -> Result<Vec<DataCoordFinding>, CallError> {
+    pub async fn task_findings(&self, call: &Call) -> Result<Vec<DataCoordFinding>, CallError> {
         self.metastore.read_barrier(call).await?;
         let this = self.clone();
         let handle = tokio::task::spawn_blocking(move || -> Result<Vec<DataCoordFinding>, CallError> {
@@ -41,7 +41,7 @@ impl DataCoord {
             .concat())
         });
         let mut problems = handle.await.map_err(io::Error::other)??;
-        problems.extend(self.tolerated_imports.problem().map(DataCoordFinding::UnrestrictedImportDirs));
+        problems.extend(self.tolerated_path.problem().map(DataCoordFinding::UnrestrictedImportDirs));
         problems.extend(self.resources.problem());
         Ok(problems)
     }
@@ -49,7 +49,7 @@ impl DataCoord {
     /// Returns the oldest overdue work of each collection. A task that keeps failing is reported separately.
     fn overdue_work(&self, view: &View<'_>) -> io::Result<Vec<DataCoordFinding>> {
         let (limit_ms, now_ms) = (self.config.get().compaction.task_wait_max_ms, self.clock.now_ms());
-        let (nodes, mut overdue) = (RegisteredNodes::read(view)?, BTreeMap::new());
+        let (nodes, mut overdue) = (DataNodeList::read(view)?, BTreeMap::new());
         for task in view.tasks().tasks(0, TASK_SCAN_LIMIT)? {
             let age_ms = now_ms.saturating_sub(self.task_ages.created_ms(&task, now_ms));
             if age_ms <= limit_ms || overdue.contains_key(&task.collection_id) {
@@ -60,7 +60,7 @@ impl DataCoord {
                 overdue.insert(task.collection_id, (what, age_ms, nodes.wait_reason(view, &task)?));
             }
         }
-        for (id, segment, age, cause) in self.loops.waiting_deletes.overdue(Duration::from_millis(limit_ms)) {
+        for (id, segment, age, cause) in self.loops.delete_backlog.overdue(Duration::from_millis(limit_ms)) {
             let what = format!("the compaction of the deletes in segment {segment}");
             overdue.entry(id).or_insert((what, u64::try_from(age.as_millis()).unwrap_or(u64::MAX), cause.to_owned()));
         }

@@ -42,7 +42,6 @@ pub(crate) use tasks::kind_name;
 
 type RpcResult<T> = Result<Response<T>, Status>;
 
-/// The operator gRPC service. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct OperatorService(pub(super) DataCoord);
 
@@ -91,7 +90,6 @@ impl OperatorService {
         Ok(imports::describe(job, self.0.import_progress(&ctx.with_message(request)).await?))
     }
 
-    /// Pauses or resumes garbage collection.
     async fn control_gc<T>(
         &self,
         ctx: &CallContext<T>,

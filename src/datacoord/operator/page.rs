@@ -74,8 +74,8 @@ fn parse_cursor(after: &str) -> Result<Option<Cursor>, Rejection> {
     cursor.map(Some).ok_or_else(invalid)
 }
 
-/// Finds a collection by name, alias or id. An id may belong to a collection that was dropped, because its data may
-/// still exist. Names do not begin with a digit.
+/// Resolves a collection name, alias or id; a number is always an id, as names cannot begin with a digit. Ids are not
+/// looked up, because the data of a dropped collection may still exist.
 pub(super) fn collection_id(view: &View<'_>, database: &str, collection: &str) -> Result<i64, CallError> {
     match collection.parse() {
         Ok(id) => Ok(id),
@@ -83,7 +83,7 @@ pub(super) fn collection_id(view: &View<'_>, database: &str, collection: &str) -
     }
 }
 
-/// Finds a partition by name or id. A name may consist of digits. No partition has the id 0, which would mean all.
+/// Resolves a partition name or id. Names go first, as they may be numeric. Id 0 is rejected: it means all partitions.
 pub(super) fn partition_id(view: &View<'_>, collection_id: i64, partition: &str) -> Result<i64, CallError> {
     if let Some(row) = view.partition(collection_id, partition)? {
         return Ok(row.id);

@@ -12,7 +12,7 @@ use roost_raft::kv::Read;
 
 use super::compactions::{RUNNING, TASK_STATES, WAITING, queue_cursors};
 use super::page::{self, Cursor};
-use super::tasks::{self, RegisteredNodes};
+use super::tasks::{self, DataNodeList};
 use crate::DataCoord;
 
 const CANCELLED: &str = "cancelled by an operator";
@@ -31,7 +31,7 @@ pub(super) fn list(
             && collection.is_none_or(|id| id == task.collection_id)
             && partition.is_none_or(|id| id == task.partition_id || task.partition_id < 0)
     };
-    let nodes = RegisteredNodes::read(&view)?;
+    let nodes = DataNodeList::read(&view)?;
     let load = |(_, id): Cursor| {
         let Some(task) = view.tasks().task(id)?.filter(is_selected) else { return Ok(None) };
         let (database, collection) = page::collection_names(&view, task.collection_id)?;
@@ -53,7 +53,7 @@ pub(super) fn list(
     Ok(ListTasksResponse { next: page.next_token(), tasks: page.rows })
 }
 
-/// Builds the command that fails a task's current attempt. Only compactions end permanently; other tasks are required.
+/// Builds the command that fails a task's current attempt. This ends a compaction; other kinds of task are retried.
 pub(crate) fn cancel_command(view: &View<'_>, id: i64) -> Result<Command, CallError> {
     let not_found = || Rejection::invalid(format!("task {id} does not exist or has ended"));
     let task = view.tasks().task(id)?.ok_or_else(not_found)?;

@@ -39,24 +39,20 @@ pub(super) fn list(read: &dyn Read, filter: &Filter) -> Result<ListSegmentsRespo
         Ok(state.is_none_or(|state| row.state() == state).then(|| to_proto(row)))
     };
     let (Some(collection_id), partition) = page::scope(&view, filter)? else {
-        return to_response(page::read(filter, |after, limit| all_cursors(read, after, limit), load));
+        return respond(page::read(filter, |after, limit| all_cursors(read, after, limit), load));
     };
     // The state index avoids a full scan. It is keyed by vchannel, so it cannot be used for a dropped collection.
     if let (Some(state), None, Some(row)) = (state, partition, view.collection_in_any_state(collection_id)?) {
-        return to_response(page::read(
+        return respond(page::read(
             filter,
             |after, limit| state_cursors(read, &row.vchannels, state, after, limit),
             load,
         ));
     }
-    to_response(page::read(
-        filter,
-        |after, limit| collection_cursors(read, collection_id, partition, after, limit),
-        load,
-    ))
+    respond(page::read(filter, |after, limit| collection_cursors(read, collection_id, partition, after, limit), load))
 }
 
-fn to_response(page: Result<page::Page<Segment>, CallError>) -> Result<ListSegmentsResponse, CallError> {
+fn respond(page: Result<page::Page<Segment>, CallError>) -> Result<ListSegmentsResponse, CallError> {
     let page = page?;
     Ok(ListSegmentsResponse { next: page.next_token(), segments: page.rows })
 }
@@ -97,7 +93,7 @@ pub(super) fn describe(read: &dyn Read, config: &Config, id: i64) -> Result<Desc
     })
 }
 
-/// Describes a segment whose record and files are being deleted.
+/// Describes a discarded segment: garbage collection has taken over its record, but not yet deleted its files.
 fn describe_discarded(read: &dyn Read, id: i64) -> Result<DescribeSegmentResponse, CallError> {
     let record = GarbageView::new(read).discarded_segment(id)?;
     let record = record.ok_or(Rejection::SegmentNotFound { segment: id })?;

@@ -38,14 +38,13 @@ pub(super) fn to_proto(task: &store::Task) -> Task {
     Task { id: task.id, kind: kind(task).to_owned(), node: task.node, attempt: task.attempt }
 }
 
-/// The registered data nodes.
-pub(super) struct RegisteredNodes(Vec<store::Worker>);
+pub(super) struct DataNodeList(Vec<store::Worker>);
 
-impl RegisteredNodes {
+impl DataNodeList {
     pub(super) fn read(view: &View<'_>) -> io::Result<Self> {
         let mut nodes = view.workers()?;
         nodes.retain(|worker| worker.role() == WorkerRole::DataNode);
-        Ok(RegisteredNodes(nodes))
+        Ok(DataNodeList(nodes))
     }
 
     /// Explains why a task is not finished.

@@ -15,8 +15,8 @@ use super::{RecoveryInfo, channel_recovery, recovery_info, successor_deltalogs};
 use crate::DataCoord;
 
 impl DataCoord {
-    /// Returns what a streaming node needs to recover a vchannel from the WAL. A node skips a vchannel that is reported
-    /// as dropped until it reopens the WAL, so that error is returned only for vchannels that belong to no collection.
+    /// Returns what a streaming node needs to recover a vchannel from the WAL. `ChannelNotAvailable` makes the node
+    /// skip the vchannel until it reopens the WAL, so it is only for vchannels that are dropped or in no collection.
     pub(crate) async fn get_channel_recovery_info(
         &self,
         request: &CallContext<GetChannelRecoveryInfoRequest>,
@@ -32,7 +32,7 @@ impl DataCoord {
                 return Err(not_available().into());
             }
             let detail = format!("collection {collection_id} has no WAL position on {vchannel} yet");
-            // An orphaned vchannel never gets a position, and its node persists nothing from the WAL while waiting.
+            // A vchannel that the collection does not list never gets a position, so `NotReady` would stall its WAL.
             let error =
                 if collection.vchannels.contains(&vchannel) { Rejection::NotReady { detail } } else { not_available() };
             Ok(channel_recovery(view, &collection, &vchannel)?.ok_or(error)?)

@@ -135,14 +135,14 @@ pub(super) fn visible_segments(
         let lists = SegmentLists::select(&segments, partition.as_slice(), |_| Ok(true))?;
         visible.extend(lists.flushed.into_iter().chain(lists.l0).cloned());
         let is_selected = |row: &store::Segment| partition.is_none_or(|partition| row.partition_id == partition);
-        let is_unlisted = |row: &store::Segment| {
-            let is_sealed = matches!(row.state(), SegmentState::Flushed | SegmentState::Flushing);
+        let is_pending = |row: &store::Segment| {
+            let is_flushed = matches!(row.state(), SegmentState::Flushed | SegmentState::Flushing);
             // Clients see a segment that waits to be sorted as flushed.
             row.state() != SegmentState::Dropped
                 && row.level() != SegmentLevel::L0
-                && (!is_sealed || row.importing || (row.invisible && !row.created_by_compaction))
+                && (!is_flushed || row.importing || (row.invisible && !row.created_by_compaction))
         };
-        visible.extend(segments.into_iter().filter(|row| is_selected(row) && is_unlisted(row)));
+        visible.extend(segments.into_iter().filter(|row| is_selected(row) && is_pending(row)));
     }
     Ok(visible)
 }
@@ -155,7 +155,7 @@ fn seek_position(view: &View<'_>, vchannel: &str) -> io::Result<Option<MsgPositi
     let segments = view.segments().by_channel(vchannel)?;
     let live = segments.iter().filter(|row| row.state() != SegmentState::Dropped);
     let positions = live.filter_map(|row| row.dml_position.as_ref().or(row.start_position.as_ref()));
-    // Compaction outputs and undropped segments have timestamps, but no seekable position in this WAL.
+    // Segments from a compaction or an undrop (recovery of a dropped collection) have no seekable WAL position.
     let positions = positions.filter(|position| is_seekable(position));
     Ok(positions.min_by_key(|position| position.timestamp).cloned())
 }

@@ -138,7 +138,7 @@ mod tests {
 
     /// Segment 1 has become 3 and 4, and 3 was merged with 2 into 5. Returns what queries read while 4 and 5 have no
     /// index.
-    fn read_without(deleted: &[i64]) -> Vec<i64> {
+    fn select_without(deleted: &[i64]) -> Vec<i64> {
         let segment = |id, state: SegmentState, inputs: &[i64]| store::Segment {
             id,
             state: state.into(),
@@ -160,8 +160,8 @@ mod tests {
 
     #[test]
     fn an_input_does_not_return_if_its_rows_were_merged_with_those_of_a_deleted_segment() {
-        assert_eq!(read_without(&[]), [1, 2]);
-        assert_eq!(read_without(&[1]), [2, 3, 4]);
-        assert_eq!(read_without(&[2]), [4, 5], "segment 1 lacks the rows of segment 2");
+        assert_eq!(select_without(&[]), [1, 2]);
+        assert_eq!(select_without(&[1]), [2, 3, 4]);
+        assert_eq!(select_without(&[2]), [4, 5], "segment 1 lacks the rows of segment 2");
     }
 }

@@ -1,4 +1,5 @@
-//! Handles Milvus WALs that may be ahead of the metadata: after a restore, a recovery, an import or an undone export.
+//! Reconciles the metadata with Milvus' WALs, which may be ahead of it after a restore, a recovery or a migration (an
+//! import or an undone export). Until then the cluster is in quarantine: it assigns no pchannel to streaming nodes.
 //!
 //! - `woodpecker`: reconciles Woodpecker's metadata with its files; `replayed_drops`: drops made after the backup;
 //! - this file: the leader task that ends the quarantine (`roost_core::state::quarantine`). It never skips part of a
@@ -39,8 +40,7 @@ const LOSS_RETRY_DELAY: Duration = Duration::from_secs(2);
 /// Waits until the old cluster's streaming nodes have exited, then prepares Milvus' WALs for the new nodes.
 pub(crate) struct QuarantineTask {
     storage: Arc<ObjectStoreConfig>,
-    /// The term in which the wait completed. A new leader starts over, as it cannot know how long its predecessor
-    /// waited.
+    /// The Raft term in which the wait completed. A new leader cannot know how long its predecessor waited.
     waited_term: Mutex<Option<u64>>,
     /// Why the last attempt has not ended the quarantine.
     blocker: Mutex<Option<RestoreFinding>>,
@@ -54,7 +54,8 @@ impl QuarantineTask {
         Arc::new(QuarantineTask { storage, waited_term, blocker, attempt_lock })
     }
 
-    /// Ends the quarantine, unless that causes a loss other than `accepted_loss`. Returns the loss, empty if none.
+    /// Ends the quarantine unless that loses writes. Returns a description of the loss (empty if none), which an
+    /// operator accepts by passing it back as `accepted_loss`.
     async fn try_end(&self, leader: &Leader, accepted_loss: &str) -> Result<String, CallError> {
         let _guard = self.attempt_lock.lock().await;
         if quarantine::duration(leader.view()?.as_ref())?.is_none() {
@@ -84,7 +85,7 @@ impl QuarantineTask {
 
     /// Returns the puts that reconcile Woodpecker's metadata with its files, and a description of any data loss.
     async fn plan(&self, leader: &Leader) -> Result<(Vec<PutRequest>, String), CallError> {
-        // A node would discard the vchannels that it replays while they belong to no collection.
+        // A collection is absent until its undrop ends, so a node that replayed its vchannels now would discard them.
         if UndropView::new(leader.view()?.as_ref()).has_running_undrop()? {
             return Err(unavailable("an undrop is still running".to_owned()));
         }
@@ -100,13 +101,13 @@ impl QuarantineTask {
         let stored = stored.unwrap_or_default();
         let mut puts = Vec::new();
         if !quarantine::is_restoring(leader.view()?.as_ref())? {
-            // Imported metadata is up to date, unless the files show otherwise.
+            // Metadata migrated from Milvus is up to date, unless the files show otherwise.
             if !wals.iter().any(|wal| wal.has_newer_segments(&stored)) {
                 return Ok((puts, String::new()));
             }
             puts.push(quarantine::restore_marker());
         }
-        // If the original cluster is still running, it appends to the same WALs.
+        // Check the bucket's ownership markers: if the original cluster still runs, it appends to the same WALs.
         if let Some(store) = store.filter(|_| stored.values().any(|segments| !segments.is_empty())) {
             Markers::new(&store, leader.raft().as_ref(), &self.storage)?
                 .check_exclusive()
@@ -211,7 +212,7 @@ pub enum RestoreFinding {
 }
 
 impl DataCoord {
-    /// Must run on the leader.
+    /// Returns why a restored cluster is not fully operational, if so. Must run on the leader.
     pub fn restore_problem(&self) -> Result<Option<RestoreFinding>, CallError> {
         let view = self.metastore.local_view()?;
         let Some(duration) = quarantine::duration(view.as_ref())? else {
@@ -222,7 +223,7 @@ impl DataCoord {
         Ok(self.quarantine.blocker.lock().clone().or(Some(RestoreFinding::Quarantine(reason))))
     }
 
-    /// Must run on the leader.
+    /// Ends the quarantine if the operator accepts the reported loss of WAL entries. Must run on the leader.
     pub(crate) async fn skip_wal(&self, request: &CallContext<SkipWalRequest>) -> Result<SkipWalResponse, CallError> {
         self.metastore.read_barrier(&request.call).await?;
         let leader = Leader::current(self.metastore.proposer())?;

@@ -1,7 +1,7 @@
 //! Collections and partitions that the old cluster dropped after the backup.
 //!
 //! Streaming nodes replay such a drop from the WAL, close the vchannels and report the drop. The restored collection
-//! keeps its segments regardless. It needs new vchannels to become writable again, which an undrop provides.
+//! keeps its segments, but needs new vchannels to be writable: an operator must drop it and then recover ("undrop") it.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -24,7 +24,6 @@ use crate::DataCoord;
 
 const CLOSED_RANGE_END: &str = "roost/closed0";
 
-/// Returns the collection that uses the vchannel now.
 fn owner_of(read: &dyn Read, vchannel: &str) -> io::Result<Option<Collection>> {
     let collection = View::new(read).collection_by_id(collection_of(vchannel).unwrap_or_default())?;
     Ok(collection.filter(|collection| collection.vchannels.iter().any(|name| name == vchannel)))

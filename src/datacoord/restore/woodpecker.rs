@@ -18,7 +18,8 @@ use roost_raft::kv::Read;
 
 /// Where the WALs are stored under the root path. In a local store, the bucket's root path comes after this name.
 const WAL_DIR: &str = "wp";
-/// Segment numbers to skip if a WAL's files are not visible: four weeks of an idle WAL. Readers probe each number.
+/// Segment numbers to skip if Roost cannot see a WAL's files: as many as an idle WAL uses in four weeks. A larger gap
+/// would slow down readers, which probe each number.
 const SEGMENT_MARGIN: i64 = 4096;
 /// One more number is skipped per minute since the backup, so that a later restore starts past an earlier one.
 const MS_PER_SEGMENT: u64 = 60_000;
@@ -123,7 +124,7 @@ fn wals_under(read: &dyn Read, root: &str) -> io::Result<Vec<Wal>> {
 }
 
 /// Returns the puts that advance the log id generator, so that no new WAL reuses the path of one created after the
-/// backup. Ids start at `now_ms` or above, as an earlier restore of the same backup has used those past the margin.
+/// backup. Ids start at `now_ms` or above, as a fixed margin would repeat the ids of an earlier restore of this backup.
 pub(super) fn skip_log_ids(read: &dyn Read, now_ms: u64) -> io::Result<Vec<PutRequest>> {
     let min_id = i64::try_from(now_ms).unwrap_or(0);
     woodpecker_prefixes(read)?.iter().filter_map(|root| skip_log_ids_in(read, root, min_id).transpose()).collect()
@@ -147,7 +148,7 @@ pub(super) async fn segments_in_bucket(store: &StorageClient, wals: &[Wal]) -> R
     Ok(stored)
 }
 
-/// Matches files by suffix, as only the nodes know the middle of the path. Directories outlive deleted segments.
+/// Matches files by suffix, as only nodes know the middle of the path. Directories are ignored: they outlive segments.
 pub(super) async fn segments_on_disk(store: &StorageClient) -> Result<StoredSegments, String> {
     let files: Vec<_> = store.list(WAL_DIR).try_collect().await.map_err(|error| store.format_error(&error))?;
     let (mut stored, mut dirs) = (StoredSegments::new(), BTreeSet::new());
@@ -290,13 +291,13 @@ mod tests {
             reconcile_backup(&[1, 8, 9], 4, EMBEDDED_ADDRESS),
             expired(&[(3, TRUNCATED), (4, TRUNCATED), (9, TRUNCATED)])
         );
-        let behind = |last: i64, loss| (vec![(last + SEGMENT_MARGIN + 7, TRUNCATED)], Some(loss));
-        assert_eq!(reconcile_backup(&[], 3, EMBEDDED_ADDRESS), behind(4, WalLoss::Invisible));
-        assert_eq!(reconcile_backup(&[3, 4, 5], 3, "woodpecker-0:18080"), behind(5, WalLoss::Service));
+        let skipped = |last: i64, loss| (vec![(last + SEGMENT_MARGIN + 7, TRUNCATED)], Some(loss));
+        assert_eq!(reconcile_backup(&[], 3, EMBEDDED_ADDRESS), skipped(4, WalLoss::Invisible));
+        assert_eq!(reconcile_backup(&[3, 4, 5], 3, "woodpecker-0:18080"), skipped(5, WalLoss::Service));
     }
 
     #[tokio::test]
-    async fn the_segments_of_a_log_are_found_in_every_store() {
+    async fn wal_segments_are_found_in_every_store() {
         with_every_store(async |bucket| {
             bucket.add((0..9).map(|block| format!("{WAL_DIR}/7/{}/{block}.blk", block / 3)));
             let wal = Wal { key: String::new(), id: 7, first_needed: 0, segments: BTreeMap::new() };

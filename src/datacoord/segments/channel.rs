@@ -41,6 +41,7 @@ impl DataCoord {
     ) -> Result<DropVirtualChannelResponse, CallError> {
         let vchannel = &request.message.channel_name;
         let command = || SegmentCommand::DropChannel { vchannel: vchannel.clone() };
+        // After a restore, the WAL may replay a drop from after the backup. The restored collection must keep its data.
         if !self.is_replayed_drop(&request.call, vchannel, None).await? {
             while self.submit(request, command()).await? == SegmentReply::More {}
         }

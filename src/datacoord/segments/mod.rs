@@ -43,7 +43,6 @@ pub fn segment_infos(view: &View<'_>, ids: &[i64]) -> io::Result<Vec<data::Segme
     Ok(infos)
 }
 
-/// Checks that the command was executed completely.
 fn ensure_done(reply: &SegmentReply) -> Result<(), CallError> {
     match reply {
         SegmentReply::Done => Ok(()),
@@ -51,7 +50,6 @@ fn ensure_done(reply: &SegmentReply) -> Result<(), CallError> {
     }
 }
 
-/// Returns an error that allows the caller to retry.
 fn conflict_error() -> CallError {
     CallError::Retry(RaftNodeError::Unknown("too many concurrent changes".into()))
 }

@@ -16,7 +16,7 @@ use crate::{DataCoord, DataCoordFinding};
 
 /// Milvus' error codes for an unknown channel and an unknown segment. A node retries a save after any other error.
 const NON_RETRIED_CODES: [i32; 2] = [500, SEGMENT_NOT_FOUND];
-/// How long a rejected save is reported. Roost cannot observe when the problem is resolved.
+/// How long a rejected save is reported as a health problem. Roost cannot observe when it is resolved.
 const REPORT_WINDOW_MS: u64 = 60 * 60 * 1000;
 
 /// Rows of an existing collection that no node will save again.

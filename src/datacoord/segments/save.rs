@@ -41,7 +41,7 @@ impl DataCoord {
         Ok(AllocSegmentResponse { segment_info: Some(segment), status: Some(common::Status::default()) })
     }
 
-    /// Includes the details that only Milvus 3.0 nodes need, provided that all Roost members can apply them.
+    /// Adds the details that Milvus 3.0 nodes need if the apply version (the cluster-wide feature version) allows it.
     fn alloc_command(&self, alloc: AllocSegment, schema_version: i32) -> Result<SegmentCommand, CallError> {
         let mut details = AllocDetails { schema_version, manifest_path: String::new() };
         if alloc.storage_version >= V3 {
@@ -82,7 +82,8 @@ impl DataCoord {
                 }
             };
             let save = save_command(request, change);
-            // A replayed drop keeps the segment. It is marked as flushed because it will receive no more rows.
+            // After a restore, the WAL may replay a drop from after the backup. Keep the segment, and mark it as
+            // flushed because it will receive no more rows.
             let save = if is_replayed { SaveSegment { dropped: false, flushed: true, ..save } } else { save };
             let command = SegmentCommand::Save(Box::new(save));
             let result = self.submit(ctx, command).await;
@@ -94,7 +95,6 @@ impl DataCoord {
         Err(conflict_error())
     }
 
-    /// Proposes a node's command.
     pub(super) async fn submit<T>(
         &self,
         request: &CallContext<T>,

@@ -9,7 +9,6 @@ use roost_core::state::{Command, SegmentCommand};
 /// Maximum number of partitions, and of vchannels, per round.
 const PAGE_SIZE: usize = 64;
 
-/// Drops remaining segments while this node leads.
 pub struct SegmentSweeper;
 
 #[tonic::async_trait]

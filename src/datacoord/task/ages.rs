@@ -34,7 +34,7 @@ impl TaskAges {
         let seen_ms = samples
             .get(samples.partition_point(|sample| sample.next_id <= task.id))
             .map_or(now_ms, |sample| sample.at_ms);
-        // The task may be older than this process.
+        // The task may predate this process, in which case its assignment time (`given_ms`) is the better estimate.
         if task.given_ms == 0 { seen_ms } else { seen_ms.min(task.given_ms) }
     }
 
@@ -90,7 +90,7 @@ mod tests {
             ages.record(Sample { next_id, at_ms }, 10);
         }
         assert_eq!([10, 19, 20, 30].map(|id| created_ms(&ages, id, 0)), [2, 2, 4, 99_999]);
-        assert_eq!([1, 7].map(|given_ms| created_ms(&ages, 20, given_ms)), [1, 4]);
+        assert_eq!([1, 7].map(|assigned_ms| created_ms(&ages, 20, assigned_ms)), [1, 4]);
     }
 
     #[test]

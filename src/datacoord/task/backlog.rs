@@ -1,5 +1,5 @@
 //! Tracks the segments that may lack a text index or JSON statistics. Progress is not persisted, so each segment is
-//! checked once per term, and again only after a schema change or a task failure.
+//! checked once per Raft term, and again only after a schema change or a task failure.
 
 use std::collections::{HashMap, VecDeque};
 use std::io;

@@ -29,7 +29,7 @@ pub(super) fn plan(input: &TaskInput, task: &store::Task, slots: i64, storage: &
     }
 }
 
-/// Targets need only their statslogs, because the node matches deletes to segments by primary key statistics.
+/// Targets (the segments that receive the deletes) need only their statslogs, which the node matches primary keys with.
 fn l0_plan(input: &TaskInput, base: CompactionPlan) -> CompactionPlan {
     let target = |(segment, files): &SegmentWithFiles| CompactionSegmentBinlogs {
         field_binlogs: Vec::new(),
@@ -56,7 +56,7 @@ fn clustering_plan(input: &TaskInput, base: CompactionPlan, storage: &ObjectStor
     let logs = input.inputs().flat_map(|(_, files)| &files.binlogs).flat_map(|group| &group.binlogs);
     let size = logs.map(|log| log.memory_size).fold(0, i64::saturating_add);
     let rows = i128::from(base.total_rows) * i128::from(base.max_size) / i128::from(size.max(1));
-    let count = |ratio: f64| ((rows as f64 * ratio) as i64).max(1);
+    let scaled_rows = |ratio: f64| ((rows as f64 * ratio) as i64).max(1);
     CompactionPlan {
         r#type: CompactionType::ClusteringCompaction.into(),
         clustering_key_field: input.clustering_key().unwrap_or_default(),
@@ -65,8 +65,8 @@ fn clustering_plan(input: &TaskInput, base: CompactionPlan, storage: &ObjectStor
             "" => NO_ANALYSIS_PATH.to_owned(),
             root => format!("{root}/{NO_ANALYSIS_PATH}"),
         },
-        max_segment_rows: count(input.config.compaction.clustering_max_ratio),
-        prefer_segment_rows: count(input.config.compaction.clustering_preferred_ratio),
+        max_segment_rows: scaled_rows(input.config.compaction.clustering_max_ratio),
+        prefer_segment_rows: scaled_rows(input.config.compaction.clustering_preferred_ratio),
         // Only Milvus 3.0 may build text indexes during clustering.
         current_scalar_index_version: if input.node_is_v3 { base.current_scalar_index_version } else { 0 },
         ..base

@@ -48,12 +48,12 @@ impl TermContext {
         let Some(task) = self.task(id)? else { return Ok(()) };
         if ticket.is_assigned && task.node != 0 {
             let node = self.nodes.find(task.node, task.node_revision)?.ok_or(AttemptError::NodeGone)?;
-            // A node reports an unknown compaction as failed. The previous leader may have died before it sent it.
+            // The previous leader may have died before sending the task. Nodes report unknown compactions as failed.
             return self.poll_task(&task, &node, is_compaction(task.kind())).await;
         }
         let Some(input) = self.read_input(&task)? else {
             self.fail(&task, NOT_NEEDED).await?;
-            self.abandon(&task);
+            self.drop_attempt(&task);
             return Ok(());
         };
         let slots = input.slots(&task);
@@ -64,7 +64,7 @@ impl TermContext {
         let assign =
             AssignTask { id, node: node.id, node_revision: node.revision, log_id_count: input.log_id_count(&task) };
         let reply = self.propose(TaskCommand::Assign(assign)).await?;
-        self.abandon(&task);
+        self.drop_attempt(&task);
         let TaskReply::Assigned { attempt } = reply else { return Ok(()) };
         // Reread the task, because the segment may have changed while the task waited for a node. A higher attempt
         // number belongs to the next leader.
@@ -73,29 +73,30 @@ impl TermContext {
         if let Some(reason) = guard::why_unsafe(&input, task.kind()) {
             return Err(AttemptError::Failed(reason.to_owned()));
         }
-        if guard::uses_new_version(&input, task.kind()) && !self.has_used_new_version()? {
+        // Record the first index that Milvus 2.6 cannot read, because it rules out a rollback.
+        if guard::uses_new_version(&input, task.kind()) && !self.is_new_version_recorded()? {
             self.propose(TaskCommand::UseNewIndexVersion).await?;
         }
         let request = input.build_request(&task, slots, &self.cluster.name, &input.config.object_storage);
-        node.create_task(&request, &task_name(&task)).await?;
+        node.create_task(&request, &task_key(&task)).await?;
         self.poll_task(&task, &node, false).await
     }
 
-    /// Polls a node until it has finished the task. If the task may be unknown there, a failure is not final.
+    /// Polls a node until the task ends. With `may_be_unknown` (the node may never have got it), a failure is retried.
     async fn poll_task(&self, task: &store::Task, node: &DataNode, may_be_unknown: bool) -> Result<(), AttemptError> {
-        let mut poll = TaskPoller::new(&self.nodes, node, task_name(task));
+        let mut poll = TaskPoller::new(&self.nodes, node, task_key(task));
         let elapsed = Duration::from_millis(self.leader.view()?.clock_ms()?.saturating_sub(task.given_ms));
         let started = Instant::now();
         loop {
             let response = poll.next().await?;
             if let Some(status) = response.status.as_ref().filter(|status| status.code == NOT_READY) {
-                self.nodes.drop_task(node, task_name(task)).await;
+                self.nodes.drop_task(node, task_key(task)).await;
                 return Err(DataNodeError::Rejected(node.id, status.code, status.reason.clone()).into());
             }
             let limit = TimeLimit::new(&self.config.get().compaction, task.attempt, elapsed + started.elapsed());
             match parse_response(task, response) {
                 TaskStatus::Running if limit.is_exceeded() => {
-                    self.nodes.drop_task(node, task_name(task)).await;
+                    self.nodes.drop_task(node, task_key(task)).await;
                     return Err(limit.to_error());
                 }
                 TaskStatus::Running => {}
@@ -105,24 +106,24 @@ impl TermContext {
                     if reply == TaskReply::Outdated {
                         tracing::info!(id = task.id, "segments have changed during a data node's task");
                     }
-                    self.nodes.drop_task(node, task_name(task)).await;
+                    self.nodes.drop_task(node, task_key(task)).await;
                     return Ok(());
                 }
                 TaskStatus::Failed(reason) if !may_be_unknown => {
-                    self.nodes.drop_task(node, task_name(task)).await;
+                    self.nodes.drop_task(node, task_key(task)).await;
                     return Err(AttemptError::Failed(reason));
                 }
                 TaskStatus::Failed(reason) | TaskStatus::Retry(reason) => {
-                    self.nodes.drop_task(node, task_name(task)).await;
+                    self.nodes.drop_task(node, task_key(task)).await;
                     return Err(AttemptError::Retry(reason));
                 }
             }
             if self.is_cancelled(task)? {
-                self.nodes.drop_task(node, task_name(task)).await;
+                self.nodes.drop_task(node, task_key(task)).await;
                 return Ok(());
             }
             if !self.is_needed(task)? {
-                self.nodes.drop_task(node, task_name(task)).await;
+                self.nodes.drop_task(node, task_key(task)).await;
                 return self.fail(task, NOT_NEEDED).await;
             }
         }
@@ -134,15 +135,14 @@ impl TermContext {
     }
 
     /// Drops the attempt from its node. The attempt's end must be committed first, or another leader may still need it.
-    fn abandon(&self, task: &store::Task) {
-        self.nodes.abandon(task.node, task.node_revision, task_name(task));
+    fn drop_attempt(&self, task: &store::Task) {
+        self.nodes.abandon(task.node, task.node_revision, task_key(task));
     }
 
     fn task(&self, id: i64) -> io::Result<Option<store::Task>> {
         self.leader.view()?.tasks().task(id)
     }
 
-    /// Returns `None` if the task is not needed.
     fn read_input(&self, task: &store::Task) -> io::Result<Option<TaskInput>> {
         let config = self.config.get();
         // The state machine queues statistics tasks regardless of this setting, because apply must not depend on it.
@@ -152,7 +152,7 @@ impl TermContext {
         TaskInput::read(self.leader.view()?.as_ref(), task, config)
     }
 
-    fn has_used_new_version(&self) -> io::Result<bool> {
+    fn is_new_version_recorded(&self) -> io::Result<bool> {
         let uses = first_uses(self.leader.view()?.as_ref())?;
         Ok(uses.iter().any(|(name, _)| name == Feature::NewIndexVersion.name()))
     }
@@ -169,7 +169,7 @@ impl TermContext {
         let is_final = matches!(cause, AttemptError::Failed(_));
         let command = FailAttempt { id, attempt, reason: reason.clone(), is_final };
         match self.propose(TaskCommand::FailAttempt(command)).await {
-            // The cluster is being upgraded. These commands do the same without counting the failure.
+            // `FailAttempt` is unavailable until an upgrade ends. These older commands do not count the failure.
             Err(CallError::Rejected(Rejection::NotSupported { .. })) if ticket.kind == TaskKind::Sort => {
                 self.propose(TaskCommand::Abandon { id, attempt }).await?;
             }
@@ -180,7 +180,7 @@ impl TermContext {
             Err(error) => return Err(error),
         }
         if cause.may_still_be_running() {
-            self.abandon(&task);
+            self.drop_attempt(&task);
         }
         if is_compaction(ticket.kind) && ticket.failures.saturating_add(1) >= COMPACTION_ATTEMPTS {
             self.propose(TaskCommand::Abandon { id, attempt }).await?;
@@ -195,7 +195,7 @@ impl TermContext {
     }
 }
 
-fn task_name(task: &store::Task) -> TaskKey {
+fn task_key(task: &store::Task) -> TaskKey {
     let kind = match task.kind() {
         TaskKind::Sort | TaskKind::L0Compaction | TaskKind::Merge | TaskKind::Cluster => "Compaction",
         TaskKind::Index => "Index",

@@ -12,7 +12,6 @@ use crate::limits;
 /// Maximum number of indexes that are backfilled per round.
 const INDEXES_PER_ROUND: usize = 16;
 
-/// Runs until it is cancelled.
 pub(super) async fn run(ctx: &Arc<TermContext>) {
     let mut changes = ctx.leader.changes();
     loop {

@@ -18,13 +18,12 @@ use roost_raft::kv::Read;
 use super::slots::{l0_slots, slots};
 use super::versions::IndexVersions;
 use super::{build, compact, sort, statistics};
-use crate::compaction::full_bytes;
+use crate::compaction::max_segment_bytes;
 use crate::data_nodes::node::TaskRequest;
 
-/// Log ids reserved for an L0 compaction. Fixed, because its target segments are chosen only when the ids are reserved.
+/// Binlog ids reserved for an L0 compaction. Fixed, because its target segments are not known until it is assigned.
 const L0_LOG_IDS: u64 = 1_000_000;
 
-/// A segment with its files.
 pub(super) type SegmentWithFiles = (store::Segment, store::SegmentFiles);
 
 /// The segment that a task works on, and everything else needed to build the task's request.
@@ -85,7 +84,7 @@ impl TaskInput {
             resources.retain(|resource| schema.file_resource_ids.contains(&resource.id));
         }
         Ok(Some(TaskInput {
-            max_bytes: full_bytes(&schema, &indexes, &config.compaction),
+            max_bytes: max_segment_bytes(&schema, &indexes, &config.compaction),
             index: indexes.into_iter().find(|index| index.id == task.index_id),
             versions: IndexVersions::read(&view, &config.index)?,
             node_is_v3: view
@@ -135,7 +134,6 @@ impl TaskInput {
         self.files.binlogs.iter().filter(has_field)
     }
 
-    /// Returns the slots that the task needs.
     pub(super) fn slots(&self, task: &store::Task) -> i64 {
         if task.kind() == TaskKind::L0Compaction {
             return l0_slots(&self.config.tasks, self.delete_count());
@@ -152,7 +150,7 @@ impl TaskInput {
         slots(&self.config.tasks, task.kind(), is_vector, size)
     }
 
-    /// Returns how many log ids to reserve for an attempt. Too few make the attempt fail; unused ids cost nothing.
+    /// Returns how many binlog ids to reserve for an attempt. Too few make the attempt fail; unused ids cost nothing.
     pub(super) fn log_id_count(&self, task: &store::Task) -> u32 {
         let file_count = |files: &store::SegmentFiles| -> u64 {
             let all = [&files.binlogs, &files.statslogs, &files.deltalogs, &files.bm25_logs];

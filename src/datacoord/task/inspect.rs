@@ -22,7 +22,6 @@ const SEGMENTS_PER_ROUND: usize = 2048;
 /// How often failed tasks are retried.
 const RETRY_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// Runs until it is cancelled.
 pub(super) async fn run(ctx: &TermContext) {
     let changes = ChangeTracker::default();
     let feed = ctx.leader.changes();
@@ -56,7 +55,7 @@ impl Inspector<'_> {
     async fn run_round(&mut self, changes: &ChangeTracker) -> Result<(), CallError> {
         let min_version = Command::Task(TaskCommand::Statistics { segments: Vec::new() }).min_apply_version();
         if self.ctx.leader.view()?.apply_version()? < min_version {
-            // The first round after the upgrade reads all collections.
+            // Not all members can apply the command yet. Discard the changes: the first scan reads all collections.
             changes.take();
             return Ok(());
         }

@@ -28,7 +28,7 @@ pub(super) struct Ticket {
     pub is_assigned: bool,
     /// The attempts that have failed in this term.
     pub failures: u32,
-    /// The failures that a node attributed to the task itself.
+    /// The subset of `failures` that a node attributed to the task itself.
     pub task_faults: u32,
 }
 
@@ -231,11 +231,11 @@ mod tests {
         let mut queue = TaskQueue::default();
         let mut now = Instant::now();
         queue.add(ticket(1, 1, TaskKind::Sort));
-        for pause_ms in [200, 400, 800] {
+        for backoff_ms in [200, 400, 800] {
             let failing = queue.next(now).unwrap();
             queue.finish(failing, Outcome::Failed, now);
             assert_eq!((queue.next(now), queue.urgent.active + queue.normal.active), (None, 0));
-            now += Duration::from_millis(pause_ms);
+            now += Duration::from_millis(backoff_ms);
             assert_eq!(queue.next_retry(), Some(now));
         }
         queue.add(ticket(2, 1, TaskKind::Json));
@@ -264,10 +264,10 @@ mod tests {
         let now = Instant::now();
         queue.add(ticket(1, 1, TaskKind::L0Compaction));
         queue.add(ticket(2, 1, TaskKind::Sort));
-        let [deletes, sort] = take_all(&mut queue, now)[..] else { panic!() };
+        let [l0, sort] = take_all(&mut queue, now)[..] else { panic!() };
         queue.block(sort);
         assert_eq!(queue.next(now), None);
-        queue.finish(deletes, Outcome::Removed, now);
+        queue.finish(l0, Outcome::Removed, now);
         assert_eq!(queue.next(now), Some(sort));
     }
 }

@@ -12,7 +12,7 @@ use roost_core::pb::store::{self, TaskKind};
 use roost_core::state::task::{BuiltIndex, CompactedSegment, SortedSegment, TaskOutput, WrittenDeletes};
 
 /// Number of row expiry quantiles that a node reports for a segment.
-const QUANTILES: usize = 5;
+const QUANTILE_COUNT: usize = 5;
 
 /// The state of a task on its node.
 #[derive(Debug, PartialEq)]
@@ -75,6 +75,7 @@ fn parse_result(task: &store::Task, payload: &[u8]) -> Result<TaskStatus, String
 
 fn compaction_output(task: &store::Task, result: &CompactionPlanResult) -> Result<TaskOutput, String> {
     match (task.kind(), result.segments.as_slice()) {
+        // The id after the task's is reserved for the sorted segment.
         (TaskKind::Sort, [segment]) if segment.segment_id == task.id + 1 => {
             Ok(TaskOutput::Sorted(segment_content(segment)?))
         }
@@ -107,7 +108,7 @@ fn segment_content(segment: &CompactionSegment) -> Result<SortedSegment, String>
         deltalogs: with_log_ids(&segment.deltalogs)?,
         bm25_logs: with_log_ids(&segment.bm25logs)?,
         text_stats: segment.text_stats_logs.clone(),
-        expiry_quantiles: segment.expir_quantiles.iter().copied().take(QUANTILES).collect(),
+        expiry_quantiles: segment.expir_quantiles.iter().copied().take(QUANTILE_COUNT).collect(),
         ..store::SegmentFiles::default()
     };
     Ok(SortedSegment {

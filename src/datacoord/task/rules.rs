@@ -9,10 +9,9 @@ use roost_core::state::{Command, TaskCommand};
 
 use crate::context::TermContext;
 
-/// Polling is needed because no event signals the end of an upgrade, which enables the command.
+/// The command needs a minimum apply version (cluster-wide feature version). No event signals a raise, so poll for it.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Runs until it is cancelled.
 pub(super) async fn run(ctx: &TermContext) {
     let mut changes = ctx.config.subscribe();
     loop {

@@ -22,8 +22,8 @@ const DELAY_MAX: Duration = Duration::from_millis(200);
 /// Events within this window are handled together, because a flush writes many segments.
 const DEBOUNCE: Duration = Duration::from_millis(5);
 
-/// Schedules the tasks of one term; dropping it aborts the running attempts. A task ends only while it is being driven,
-/// so each task is read only once.
+/// Schedules the tasks of one Raft term; dropping it aborts the running attempts. Each task is read from the state
+/// machine only once: a task ends only while it is being driven, so the queue cannot go stale.
 #[derive(Default)]
 struct Scheduler {
     queue: TaskQueue,
@@ -32,7 +32,6 @@ struct Scheduler {
     last_read: i64,
 }
 
-/// Runs until it is cancelled.
 pub(super) async fn run(ctx: &Arc<TermContext>) {
     let mut changes = ctx.leader.changes();
     let mut scheduler = Scheduler::default();

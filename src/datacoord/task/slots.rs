@@ -20,7 +20,7 @@ pub(super) fn slots(settings: &TasksConfig, kind: TaskKind, is_vector: bool, byt
     count.max(1)
 }
 
-/// Returns the slots for writing this many deletes into other segments.
+/// Returns the slots of an L0 compaction with `rows` deletes.
 pub(super) fn l0_slots(settings: &TasksConfig, rows: i64) -> i64 {
     (settings.level0_slots.saturating_mul(rows) / i64::from(settings.delete_batch.max(1))).max(1)
 }
@@ -42,7 +42,7 @@ mod tests {
 
     #[test]
     fn large_segments_take_more() {
-        for (kind, vectors, mib, expected) in [
+        for (kind, is_vector, mib, expected) in [
             (TaskKind::Sort, false, 0, 1),
             (TaskKind::Sort, false, 20, 2),
             (TaskKind::Sort, false, 200, 4),
@@ -56,7 +56,7 @@ mod tests {
             (TaskKind::Merge, false, 900, 4),
             (TaskKind::Cluster, false, 0, 65_535),
         ] {
-            assert_eq!(slots(&TasksConfig::default(), kind, vectors, mib * MIB), expected, "{kind:?} of {mib} MiB");
+            assert_eq!(slots(&TasksConfig::default(), kind, is_vector, mib * MIB), expected, "{kind:?} of {mib} MiB");
         }
         assert_eq!([0, 200, 300, 5000].map(|rows| l0_slots(&TasksConfig::default(), rows)), [1, 1, 2, 40]);
     }

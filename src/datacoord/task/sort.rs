@@ -12,7 +12,7 @@ const NS_PER_MS: i64 = 1_000_000;
 
 pub(super) fn plan(input: &TaskInput, task: &store::Task, slots: i64, storage: &ObjectStoreConfig) -> CompactionPlan {
     let segment = &input.segment;
-    // The TTL of uncommitted rows starts only at their commit.
+    // The TTL of imported rows starts only when their import is committed.
     let ttl_ms = input.ttl_ms.filter(|_| !segment.awaits_commit).and_then(|ttl_ms| i64::try_from(ttl_ms).ok());
     let ids = |begin: i64, count: i64| Some(IdRange { begin, end: begin.saturating_add(count) });
     CompactionPlan {
@@ -24,6 +24,7 @@ pub(super) fn plan(input: &TaskInput, task: &store::Task, slots: i64, storage: &
         collection_ttl: ttl_ms.unwrap_or(-1000).saturating_mul(NS_PER_MS),
         total_rows: segment.rows,
         schema: Some(input.schema.clone()),
+        // `first_log` and `logs` are the start and length of the attempt's reserved binlog id range.
         begin_log_id: task.first_log,
         // The id after the task's is reserved for the sorted segment.
         pre_allocated_segment_i_ds: ids(task.id.saturating_add(1), 1),
@@ -37,7 +38,6 @@ pub(super) fn plan(input: &TaskInput, task: &store::Task, slots: i64, storage: &
     }
 }
 
-/// Returns the plan entry for a segment, with all its files.
 pub(super) fn segment_binlogs(segment: &store::Segment, files: &store::SegmentFiles) -> CompactionSegmentBinlogs {
     CompactionSegmentBinlogs {
         segment_id: segment.id,

@@ -30,6 +30,7 @@ pub(super) fn request(
         schema: Some(input.schema.clone()),
         sub_job_type: if is_text { StatsSubJob::TextIndexJob } else { StatsSubJob::JsonKeyIndexJob }.into(),
         target_segment_id: segment.id,
+        // `first_log` and `logs` are the start and length of the attempt's reserved binlog id range.
         start_log_id: task.first_log,
         end_log_id: task.first_log.saturating_add(task.logs),
         num_rows: segment.rows,

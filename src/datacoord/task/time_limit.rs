@@ -7,7 +7,7 @@ use roost_core::config::CompactionConfig;
 
 use crate::data_nodes::poll::AttemptError;
 
-/// A compaction's third and last attempt gets this multiple of the configured timeout, so that slow ones can finish.
+/// The timeout is multiplied by the square of the attempt number, up to this cap, so that slow tasks can finish.
 const FACTOR_MAX: u32 = 8;
 
 pub(crate) struct TimeLimit {
@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn later_attempts_get_more_time_and_time_under_a_previous_leader_counts() {
+    fn later_attempts_get_more_time() {
         let is_exceeded = |task_timeout_ms, attempt, hours: u64| {
             let settings = CompactionConfig { task_timeout_ms, ..CompactionConfig::default() };
             TimeLimit::new(&settings, attempt, Duration::from_secs(hours * 3600)).is_exceeded()

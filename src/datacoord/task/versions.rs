@@ -30,6 +30,7 @@ impl Ceiling {
             return Ok(Ceiling { vector: i32::MAX, scalar: i32::MAX });
         }
         let is_v3 = |node: &store::Worker| node.role() == WorkerRole::DataNode && worker::is_milvus3(&node.version);
+        // Only 3.0 data nodes write this version in the new format, so it is safe while there are none.
         let vector = NEW_VECTOR_VERSION - i32::from(view.workers()?.iter().any(is_v3));
         Ok(Ceiling { vector, scalar: NEW_SCALAR_VERSION - 1 })
     }
@@ -192,7 +193,7 @@ fn sessions(view: &View<'_>) -> io::Result<Vec<Session>> {
     for worker in view.workers()? {
         if worker.role() == WorkerRole::QueryNode {
             let row = keyspace::get(view.as_ref(), &worker.key)?;
-            // A worker is only registered if its session could be read.
+            // The default is only a fallback: a worker is registered only if its session could be read.
             sessions.push(row.and_then(|row| serde_json::from_slice(&row.value).ok()).unwrap_or_default());
         }
     }
@@ -237,15 +238,14 @@ mod tests {
         ] {
             let settings = IndexConfig { vector_version, rebuild_vectors, auto_upgrade, ..IndexConfig::default() };
             assert_eq!(IndexVersions::from_sessions(&[session(node)], &settings).vector, version);
-            let rebuild = RebuildPolicy::from_sessions(&[session(node)], &settings);
+            let policy = RebuildPolicy::from_sessions(&[session(node)], &settings);
             let build =
                 |engine_version| store::SegmentIndex { engine_version, files: vec!["f".into()], ..Default::default() };
-            let found: Vec<i32> =
-                [5, 7, 8, 10].into_iter().filter(|old| rebuild.needs_rebuild(&build(*old), true)).collect();
-            assert_eq!(found, rebuilt, "{vector_version} {rebuild_vectors} {auto_upgrade}");
+            let stale: Vec<i32> =
+                [5, 7, 8, 10].into_iter().filter(|old| policy.needs_rebuild(&build(*old), true)).collect();
+            assert_eq!(stale, rebuilt, "{vector_version} {rebuild_vectors} {auto_upgrade}");
             assert!(
-                !rebuild.needs_rebuild(&build(5), false)
-                    && !rebuild.needs_rebuild(&store::SegmentIndex::default(), true)
+                !policy.needs_rebuild(&build(5), false) && !policy.needs_rebuild(&store::SegmentIndex::default(), true)
             );
             assert_eq!(RebuildPolicy::from_sessions(&[], &settings), RebuildPolicy::default());
         }

@@ -15,9 +15,7 @@ use roost_raft::kv::Read;
 
 use crate::DataCoord;
 
-/// Number of segments checked per batch.
 const PAGE_SIZE: usize = 256;
-/// Concurrent requests to the object store.
 const CONCURRENT_LISTINGS: usize = 32;
 
 /// The files that must exist under one prefix.

@@ -29,7 +29,7 @@ use crate::DataCoord;
 
 /// Number of collections scanned per list page.
 const PAGE_SIZE: usize = 1000;
-/// How long an undrop waits for the preceding drop to finish. A drop usually finishes within this time.
+/// How long an undrop waits for the preceding drop to finish.
 const DROP_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Time reserved for responding before the call's deadline.
@@ -90,7 +90,7 @@ impl DataCoord {
         let expected = reply!(Reply::CollectionCreated { collection_id, .. } => collection_id);
         let id = match self.prepare_undrop(request).await {
             Ok(command) => self.metastore.propose(&request.call, command, expected).await?,
-            // An earlier attempt of this call may already have recovered the collection.
+            // An earlier attempt of this call may have succeeded, in which case `reject` returns that attempt's reply.
             Err(CallError::Rejected(reason)) => self.metastore.reject(&request.call, reason, expected).await?,
             Err(other) => return Err(other),
         };
@@ -103,7 +103,7 @@ impl DataCoord {
         let query = message.clone();
         let row = self.read_blocking(move |read| find(read, &query)).await?;
         let deadline = response_deadline(call).min(Instant::now() + DROP_TIMEOUT);
-        while (self.why_drop_pending(&row)?.is_some() || self.is_replaying()?) && Instant::now() < deadline {
+        while (self.why_drop_pending(&row)?.is_some() || self.has_unopened_wal()?) && Instant::now() < deadline {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         // Apply checks this too, but the drop could finish before then, with segments whose files were not checked.
@@ -130,7 +130,8 @@ impl DataCoord {
         Ok(reason.filter(|_| row.state() == DroppedState::Kept))
     }
 
-    fn is_replaying(&self) -> Result<bool, CallError> {
+    /// Whether a WAL has not been opened since a restore. It may hold unknown vchannels, which an undrop must avoid.
+    fn has_unopened_wal(&self) -> Result<bool, CallError> {
         Ok(roost_core::state::orphan::may_have_unknown(self.metastore.local_view()?.as_ref())?)
     }
 

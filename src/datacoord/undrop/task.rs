@@ -1,4 +1,4 @@
-//! The leader task that finishes undrops, and deletes the records of dropped collections that are no longer needed.
+//! The leader task that finishes undrops (recoveries of dropped collections), and deletes obsolete drop records.
 
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::leader::Leader;
@@ -43,7 +43,7 @@ impl DroppedCollectionTask {
         let dropped = UndropView::new(view.as_ref());
         let mut due = Vec::new();
         for id in dropped.due(drop_tolerance_ms, PAGE_SIZE)? {
-            // A garbage collection pause also retains a collection that has no files.
+            // A garbage collection pause keeps a dropped collection recoverable, even if it has no files.
             let is_retained = dropped.get(id)?.is_some_and(|row| row.state() == DroppedState::Kept);
             if !(is_retained && view.garbage().is_paused(id)?) {
                 due.push(id);

@@ -14,7 +14,7 @@ use crate::gc::LOAD_GRACE_MS;
 /// The deletion stage of a segment or index record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Stage {
-    /// The files are deleted once query nodes have had time to finish their pending tasks.
+    /// Garbage collection has claimed the record. Its files are deleted after a grace period for query nodes' loads.
     Discarded { at_ms: u64 },
     /// A dropped index, which the next garbage collection run discards.
     Unused { seen_ms: u64 },

@@ -42,12 +42,12 @@ impl SegmentUsage {
 /// Totals over the segments of one collection.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SegmentCounts {
-    /// Includes dropped segments until they are discarded.
+    /// Includes dropped segments until garbage collection discards them (claims their records to delete their files).
     pub kinds: BTreeMap<SegmentKind, SegmentUsage>,
     /// Size of the indexes that are in use.
     pub index_bytes: u64,
     pub garbage: GarbageUsage,
-    /// Size of the dropped segments and indexes that snapshots retain. They do not count as garbage yet.
+    /// Size of the dropped segments and indexes that collection snapshots retain. They do not count as garbage yet.
     pub snapshot_bytes: u64,
 }
 
@@ -72,7 +72,7 @@ impl SegmentCounts {
         Ok(())
     }
 
-    /// Adds the discarded indexes of a segment that snapshots hold. `discarded_indexes` counts the others.
+    /// Adds a segment's discarded indexes if a snapshot retains them. `garbage::discarded_indexes` counts the rest.
     fn add_held_indexes(&mut self, view: &View<'_>, holders: Snapshots<'_>, segment_id: i64) -> io::Result<()> {
         let Some(snapshots) = holders else { return Ok(()) };
         for index in view.garbage().discarded_indexes_of(segment_id)?.into_iter().filter_map(|row| row.index) {

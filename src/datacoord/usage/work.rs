@@ -51,7 +51,7 @@ impl TaskBacklog {
 }
 
 impl DataCoord {
-    /// Scans all tasks and open imports.
+    /// Scans all tasks and unfinished imports. A task is running if it has a node; `given_ms` is when it was assigned.
     pub fn backlogs(&self, view: &View<'_>, now_ms: u64) -> io::Result<TaskBacklogs> {
         let mut backlogs: TaskBacklogs =
             KINDS.map(kind_name).into_iter().chain([IMPORT]).map(|kind| (kind, TaskBacklog::default())).collect();

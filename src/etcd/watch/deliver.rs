@@ -30,7 +30,7 @@ pub struct Watcher {
     /// Whether the watcher is catching up from history, in which case it skips queued changes.
     pub unsynced: bool,
     pub filter: EventFilter,
-    /// Whether the watcher receives the current revision while nothing else is sent.
+    /// Whether the watcher requested periodic progress notifications while idle.
     pub progress_notify: bool,
     /// Whether nothing was sent since the last progress tick.
     pub is_idle: bool,
@@ -48,7 +48,7 @@ pub struct EventFilter {
 /// A WatchResponse that is ready to be sent.
 #[derive(Clone, Debug)]
 pub enum WatchFrame {
-    /// Encoded as a whole.
+    /// A complete encoded response.
     Whole(Bytes),
     /// Header and events, shared between watchers.
     Events { watch_id: i64, fragment: bool, body: Bytes },
@@ -140,8 +140,8 @@ pub fn deliver(
     sent
 }
 
-/// Returns the bodies of the responses, without a watch id, and the number of their events. The flag of a body states
-/// whether another fragment follows.
+/// Returns the response bodies, which lack the watch ID, and the total event count. Each body is paired with its
+/// `fragment` flag, which is true if another fragment follows.
 fn encode_bodies(
     headers: &HeaderBuilder,
     items: &[WatchItem],

@@ -27,8 +27,8 @@ use super::selector::KeySelector;
 use super::subscription::{KeySubscription, SubscriptionError};
 use crate::limits;
 
-/// Maximum number of changes queued for one stream. Beyond it, or beyond the bytes below, the stream reads history
-/// instead. A client that reads a thousand changes at a time still gets them from memory.
+/// Maximum number of changes queued for one stream. Beyond this or the byte limits below, the stream catches up from
+/// history instead. A client that reads a thousand changes at a time still gets them from memory.
 const WATCH_QUEUE_CHANGES_MAX: usize = 4096;
 /// Maximum number of bytes queued for one stream. It exceeds the largest request, so a single change always fits.
 const WATCH_QUEUE_BYTES_MAX: usize = 4 << 20;
@@ -44,7 +44,7 @@ const WATCH_QUEUES_MAX: usize = limits::ETCD_STREAMS_MAX + 2 * limits::ETCD_CALL
 const WATCH_BATCHES_PER_ROUND: usize = 256;
 /// How long changes may wait for the hub while there are no watchers.
 const WATCH_IDLE_DELAY: Duration = Duration::from_millis(20);
-/// Interval at which an idle watcher that requested it receives the current revision (etcd's default).
+/// The interval between progress notifications to an idle watcher (etcd's default).
 const WATCH_PROGRESS_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The watchers of one node.
@@ -130,7 +130,6 @@ impl WatchHub {
         *self.position.borrow()
     }
 
-    /// Returns the number of bytes in all queues.
     pub fn queued_bytes(&self) -> usize {
         self.queued_bytes.load(Ordering::Relaxed)
     }
@@ -212,20 +211,20 @@ impl WatchHub {
         }
     }
 
-    /// Passes changes to the streams that watch their keys, and returns the number of changes. If the changes are
-    /// `consecutive`, the position moves by that number.
-    fn dispatch(&self, changes: impl Iterator<Item = Arc<KeysChanged>>, consecutive: bool) -> i64 {
+    /// Queues changes for the streams that watch their keys, and returns the number of changes. Live changes, unlike
+    /// those read from history, carry previous values and advance the position.
+    fn dispatch(&self, changes: impl Iterator<Item = Arc<KeysChanged>>, is_live: bool) -> i64 {
         let (mut count, mut to_wake) = (0, Vec::new());
         {
             let index = self.index.lock();
             for change in changes {
                 count += 1;
                 if !index.is_empty() {
-                    route(&index, &change, consecutive, &mut to_wake);
+                    route(&index, &change, is_live, &mut to_wake);
                 }
             }
         }
-        if consecutive && count > 0 {
+        if is_live && count > 0 {
             self.position.send_modify(|position| *position += count);
         }
         to_wake.into_iter().for_each(|queue| queue.wake());
@@ -236,13 +235,11 @@ impl WatchHub {
         self.queues.lock().open.values().for_each(|queue| queue.mark_all_lost(revision));
     }
 
-    /// Returns whether there are no watchers.
     #[cfg(test)]
     pub(super) fn is_unused(&self) -> bool {
         self.index.lock().is_empty() && self.queues.lock().open.is_empty()
     }
 
-    /// Returns the revisions of the key space on this node.
     pub fn revisions(&self) -> io::Result<Revisions> {
         keyspace::revisions(self.raft.view()?.as_ref())
     }
@@ -317,7 +314,7 @@ impl Drop for WatchRegistration {
     }
 }
 
-/// Collects the changes of keys. Returns false if some may be missing.
+/// Appends the key changes in `change` to `changed`. Returns false if the feed was reset and may have skipped some.
 fn collect_changes(change: raft_node::StateChange, changed: &mut Vec<Arc<KeysChanged>>) -> bool {
     let raft_node::StateChange::Events(events) = change else { return false };
     let keys = |event: &Event| match event {

@@ -36,7 +36,7 @@ impl StreamMetrics {
         StreamMetrics { metrics: metrics.clone(), watchers: 0, unsynced: 0 }
     }
 
-    /// Sets the stream's number of watchers, and how many of its ranges read history.
+    /// Sets the stream's watcher count, and the number of its watched ranges that are catching up from history.
     pub fn set(&mut self, watchers: usize, unsynced: usize) {
         let to_i64 = |count| i64::try_from(count).unwrap_or(i64::MAX);
         let (watchers, unsynced) = (to_i64(watchers), to_i64(unsynced));

@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 use super::change::WatchChange;
 use super::hub::WatchLimits;
 
-/// Queued bytes that a stream takes at once. This limits the encoded data held for a client that does not read.
+/// Maximum number of bytes dequeued at once, which bounds the encoded data buffered for a stalled client.
 const WATCH_BATCH_BYTES: usize = 256 << 10;
 
 /// The changes of one revision for one interest (a watched key or range).

@@ -25,7 +25,7 @@ use super::hub::WatchHub;
 use super::stream::WatchStream;
 use crate::{HeaderBuilder, error};
 
-/// Maximum size of a client's message on a Watch stream: a key and a range end of etcd's largest request.
+/// Maximum size of a Watch request. It matches etcd's gRPC message limit: 1.5 MiB plus 512 KiB of overhead.
 const WATCH_REQUEST_BYTES_MAX: usize = 2 << 20;
 
 const METHOD: &str = "/etcdserverpb.Watch/Watch";
@@ -70,7 +70,7 @@ impl WatchService {
     pub const METHODS: MethodTable = MethodTable {
         service: "etcdserverpb.Watch",
         api: ApiKind::Etcd,
-        methods: &[MethodSpec::local("Watch").unaudited().for_milvus()],
+        methods: &[MethodSpec::local("Watch").unaudited().allow_milvus_nodes()],
     };
 }
 

@@ -40,7 +40,7 @@ impl KeySubscription {
     ) -> Result<Self, SubscriptionError> {
         let mut registration = hub.register().ok_or(SubscriptionError::Closed)?;
         registration.add(selector.clone());
-        // The revision is read after the interest was added, so every later change is queued.
+        // Read the revision after registering the selector, so that every later change is queued.
         let current = hub.revisions().map_err(|_| SubscriptionError::Closed)?.current;
         let next_rev = if start_revision == 0 { current + 1 } else { start_revision };
         Ok(KeySubscription { registration, selector, next_rev, unsynced: next_rev <= current, ready: VecDeque::new() })

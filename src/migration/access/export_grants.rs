@@ -16,7 +16,7 @@ use crate::{KvSink, MigrationReport, Result};
 
 const TOO_BROAD: &str = "Milvus would apply it to more than Roost does";
 
-/// The custom groups by their names in Roost.
+/// The flattened custom privilege groups, keyed by their names in Roost.
 type FlatGroups = BTreeMap<String, FlatGroup>;
 /// The Milvus grants that are equivalent to one Roost grant, or the reason why there are none.
 type MilvusGrants = std::result::Result<Vec<GrantKey>, &'static str>;
@@ -56,7 +56,7 @@ pub(super) fn export(
         }
         // The default grants of `public` are created together with the root user.
         if role == PUBLIC && view.user(ROOT)?.is_some() {
-            report_default_grants(&grantors, report);
+            report_revoked_defaults(&grantors, report);
         }
         put_grants(grantors, sink)?;
     }
@@ -64,13 +64,13 @@ pub(super) fn export(
     Ok(())
 }
 
-/// Returns the key that a grant had before the import, which is the key its grantor would use to revoke it.
+/// Returns the key of the Milvus grant (`origin`) that this grant was imported from, so that users can revoke it again.
 fn original_key(key: &GrantKey, origin: &GrantOrigin) -> Option<GrantKey> {
     let object_type = ObjectType::from_number(origin.object_type)?;
     Some(GrantKey { object_type, object: origin.object.clone(), ..key.clone() })
 }
 
-fn report_default_grants(grantors: &BTreeMap<GrantKey, String>, report: &mut MigrationReport) {
+fn report_revoked_defaults(grantors: &BTreeMap<GrantKey, String>, report: &mut MigrationReport) {
     let missing = public_grants().into_iter().filter(|grant| !grantors.contains_key(&grant.key));
     report.changed.prepend(missing.map(|grant| {
         format!("Milvus grants {} at its start: set common.security.enablePublicPrivilege to false", grant.key)
@@ -152,7 +152,6 @@ fn expand_wildcard(key: &GrantKey) -> Vec<GrantKey> {
     }
 }
 
-/// Returns one grant for each privilege in the set that has the key's object type.
 fn expand_set(key: &GrantKey, privileges: PrivilegeSet) -> Vec<GrantKey> {
     let matching = privileges.iter().filter(|item| item.object_type() == key.object_type && !item.is_group());
     matching.map(|item| GrantKey { privilege: item.stored_name().to_owned(), ..key.clone() }).collect()

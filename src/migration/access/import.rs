@@ -39,7 +39,7 @@ pub(crate) fn import(meta: &MetaKv<'_>, records: &mut dyn RecordSink, report: &m
 }
 
 impl Importer<'_> {
-    /// Adds a record, or reports a refusal if it is invalid. `label` identifies the object in the report.
+    /// Adds an import record. An invalid record is reported under `label` as a refusal, which blocks the migration.
     pub(super) fn add(&mut self, label: &str, kind: Kind) -> Result<()> {
         let record = AccessRecord { kind: Some(kind) };
         if let Err(rejection) = record.validate() {
@@ -152,7 +152,8 @@ impl Importer<'_> {
         members
     }
 
-    /// Splits the key's suffix into `N` components. Any other key is reported as unknown; Milvus ignores it.
+    /// Splits the key's suffix into `N` components. Reports a key of another shape as unknown; Milvus ignores such
+    /// keys.
     pub(super) fn split_key<'e, const N: usize>(&mut self, entry: &'e KvEntry) -> Option<[&'e str; N]> {
         let parts: Vec<&str> = entry.suffix().split('/').collect();
         let parts = <[&str; N]>::try_from(parts).ok().filter(|parts| !parts.contains(&""));

@@ -18,7 +18,7 @@ use super::stricter::{self, UserRoles};
 use super::{GROUP_PREFIX, path};
 use crate::Result;
 
-/// The length of a grantee id in older Milvus versions, which use a truncated hash.
+/// The length of the truncated hash by which older Milvus versions identify a grantee (a role paired with an object).
 const LEGACY_ID_LEN: usize = 16;
 
 /// Privileges with their grantors, by grantee id.
@@ -32,7 +32,7 @@ impl Importer<'_> {
         groups: &GroupMembers,
     ) -> Result<()> {
         let mut grantors = BTreeMap::new();
-        let mut old_names = BTreeMap::<GrantKey, Vec<GrantOrigin>>::new();
+        let mut origins_by_key = BTreeMap::<GrantKey, Vec<GrantOrigin>>::new();
         for (stored, grantor) in self.read_grants()? {
             let key =
                 if roles.contains(&stored.role) { to_roost(&stored, groups) } else { Err("its role does not exist") };
@@ -41,7 +41,7 @@ impl Importer<'_> {
                     if stored.privilege == ANY && stored != key {
                         self.report.changed.add(format!("the grant of {stored} becomes {key}, as Milvus applies it"));
                     }
-                    old_names.entry(key.clone()).or_default().push(stored.origin());
+                    origins_by_key.entry(key.clone()).or_default().push(stored.origin());
                     grantors.entry(key).or_insert(grantor);
                 }
                 Err(reason) => self.report.changed.add(format!("the grant of {stored} is left out: {reason}")),
@@ -51,13 +51,13 @@ impl Importer<'_> {
         if grantors.len() as u64 > MAX_GRANTS {
             self.report.refusals.add(format!("revoke all but {MAX_GRANTS} of the {} grants", grantors.len()));
         }
-        self.report.changed.prepend(stricter::lines(users, grantors.keys(), groups).into_iter());
+        self.report.changed.prepend(stricter::warnings(users, grantors.keys(), groups).into_iter());
         let mut scoped_globals = ScopedGlobalGrants::default();
         for (key, grantor) in grantors {
             scoped_globals.record(&key, groups);
             let label = format!("the grant of {key}");
             let is_renamed = |origins: &Vec<GrantOrigin>| origins.iter().any(|origin| *origin != key.origin());
-            let origins = old_names.remove(&key).filter(is_renamed).unwrap_or_default();
+            let origins = origins_by_key.remove(&key).filter(is_renamed).unwrap_or_default();
             let GrantKey { role, object_type, database, object, privilege } = key;
             let of_group = groups.contains_key(&privilege);
             let grant = Grant {
@@ -80,7 +80,7 @@ impl Importer<'_> {
     /// Returns the grants as Milvus lists them, with their grantors.
     fn read_grants(&mut self) -> Result<Vec<(GrantKey, String)>> {
         let privileges = self.read_privileges()?;
-        let mut used = BTreeSet::new();
+        let mut used_ids = BTreeSet::new();
         let mut grants = Vec::new();
         for entry in self.meta.scan(path::GRANTEES) {
             let entry = entry?;
@@ -95,7 +95,7 @@ impl Importer<'_> {
                 self.report.skip("objects whose grants were all revoked");
                 continue;
             };
-            if !used.insert(id) && id.len() == LEGACY_ID_LEN {
+            if !used_ids.insert(id) && id.len() == LEGACY_ID_LEN {
                 let problem = "shares its id with another one, so Milvus refuses all grants: delete one of the keys";
                 self.report.refusals.add(format!("the grantee {} {problem}", entry.key));
             }
@@ -110,7 +110,7 @@ impl Importer<'_> {
                 grants.push((key, grantor.clone()));
             }
         }
-        for _ in privileges.iter().filter(|(id, _)| !used.contains(id)).flat_map(|(_, granted)| granted) {
+        for _ in privileges.iter().filter(|(id, _)| !used_ids.contains(id)).flat_map(|(_, granted)| granted) {
             self.report.skip("privileges that belong to no role");
         }
         Ok(grants)

@@ -21,7 +21,7 @@ pub(crate) use path::KINDS;
 /// In a grant, Milvus refers to a built-in or custom privilege group by this prefix plus the group name.
 const GROUP_PREFIX: &str = "PrivilegeGroup";
 
-/// A user's JSON value in etcd. Milvus also stores the time of the last change, in order to ignore replays.
+/// A user's JSON value in etcd, without the time tick that Milvus stores to ignore replayed WAL messages.
 #[derive(Default, Deserialize, Serialize)]
 #[serde(default)]
 struct StoredUser {

@@ -29,7 +29,6 @@ pub(crate) fn grantee(key: &GrantKey) -> String {
     format!("{GRANTEES}{}/{}/{}.{}", key.role, key.object_type.name(), key.database, key.object)
 }
 
-/// Returns the id that Milvus gives to the grantee at this path.
 pub(crate) fn grantee_id(path: &str) -> String {
     format!("{:032x}", u128::from_be_bytes(Md5::digest(path).into()))
 }

@@ -17,7 +17,7 @@ const DATABASE_RULE: &str = "Milvus lets these users carry their grants into any
     Roost applies them to the database of the grant";
 
 /// Returns a report line for each stricter rule that affects at least one user. `grants` are in Roost's form.
-pub(super) fn lines<'g>(
+pub(super) fn warnings<'g>(
     users: &UserRoles,
     grants: impl Iterator<Item = &'g GrantKey>,
     groups: &GroupMembers,

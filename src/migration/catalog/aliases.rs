@@ -15,12 +15,11 @@ use crate::Result;
 type ScopedName = (i64, String);
 
 impl Importer<'_> {
-    /// `taken` holds the collection names, which an alias must not reuse.
-    pub(super) fn import_aliases(&mut self, catalog: &Catalog, taken: &BTreeSet<ScopedName>) -> Result<()> {
+    pub(super) fn import_aliases(&mut self, catalog: &Catalog, collection_names: &BTreeSet<ScopedName>) -> Result<()> {
         let mut per_collection = BTreeMap::new();
         let mut per_database = BTreeMap::new();
         for (key, collection_id) in self.read_aliases()? {
-            let is_taken = taken.contains(&key);
+            let is_taken = collection_names.contains(&key);
             let (database_id, name) = key;
             let target = catalog.collections.get(&collection_id).filter(|entry| entry.row.database_id == database_id);
             let Some((target, database)) = target.zip(catalog.databases.get(&database_id)) else {
@@ -32,11 +31,11 @@ impl Importer<'_> {
             if is_taken {
                 self.refuse(&label, "a collection has the same name: drop the alias in Milvus");
             }
-            if count_and_check(&mut per_collection, collection_id, MAX_ALIASES.into()) {
+            if count_against_limit(&mut per_collection, collection_id, MAX_ALIASES.into()) {
                 let collection = format!("collection {}.{}", database.name, target.row.name);
                 self.refuse(&collection, &format!("drop all but {MAX_ALIASES} of its aliases in Milvus"));
             }
-            if count_and_check(&mut per_database, database_id, MAX_DATABASE_ALIASES) {
+            if count_against_limit(&mut per_database, database_id, MAX_DATABASE_ALIASES) {
                 let reason = format!("drop all but {MAX_DATABASE_ALIASES} of its aliases in Milvus");
                 self.refuse(&format!("database {}", database.name), &reason);
             }
@@ -74,7 +73,7 @@ impl Importer<'_> {
 }
 
 /// Increments the count for `id`. Returns true only when it first exceeds `limit`.
-fn count_and_check(counts: &mut BTreeMap<i64, u64>, id: i64, limit: u64) -> bool {
+fn count_against_limit(counts: &mut BTreeMap<i64, u64>, id: i64, limit: u64) -> bool {
     let count = counts.entry(id).or_default();
     *count += 1;
     *count == limit + 1

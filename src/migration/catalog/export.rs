@@ -36,7 +36,7 @@ pub(crate) fn export(view: &View<'_>, sink: &mut KvSink<'_>, report: &mut Migrat
 }
 
 /// Writes a placeholder for a dropped collection, because Milvus garbage-collects only segments of listed collections.
-/// Milvus then deletes the key and all grants on its name. The original name may have been reused, so it gets a dummy.
+/// Milvus then deletes the key and all grants on its name. The real name may be in use again, so a dummy name is used.
 pub(crate) fn export_dropped(sink: &mut KvSink<'_>, id: i64) -> Result<()> {
     let schema = CollectionSchema {
         name: format!("dropped-{id}"),

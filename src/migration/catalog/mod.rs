@@ -26,7 +26,7 @@ pub(crate) use path::KINDS;
 
 const NS_PER_MS: u64 = 1_000_000;
 
-/// The imported databases and collections. Any others that Milvus' keys refer to are treated as dropped.
+/// The imported databases and collections. A database or collection that is missing here is treated as dropped.
 #[derive(Default)]
 pub(crate) struct Catalog {
     pub databases: BTreeMap<i64, store::Database>,
@@ -46,7 +46,7 @@ struct Importer<'a> {
 }
 
 impl Importer<'_> {
-    /// Adds a record, or reports a refusal if it is invalid. `label` identifies the object in the report.
+    /// Adds an import record. An invalid record is reported under `label` as a refusal, which blocks the migration.
     fn add(&mut self, label: &str, kind: Kind) -> Result<()> {
         let record = CatalogueRecord { kind: Some(kind) };
         if let Err(rejection) = record.validate() {

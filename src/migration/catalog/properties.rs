@@ -46,7 +46,7 @@ impl Importer<'_> {
     }
 }
 
-/// Returns why Roost cannot serve the feature that a property enables. Newer properties have no effect in Milvus 2.6.
+/// Returns why Roost cannot serve the feature that a property enables. Covers only the properties of Milvus 2.6.
 fn unsupported_reason(property: &Property) -> Option<&'static str> {
     let is_on = || parse_bool(&property.value.to_lowercase()) == Some(true);
     match property.key.as_str() {

@@ -41,8 +41,8 @@ impl Importer<'_> {
         self.meta.scan(&path::children(prefix, collection_id)).map(|entry| entry?.decode()).collect()
     }
 
-    /// Milvus keeps a dropped function's key and only clears `is_function_output` on its output fields. A later
-    /// function may reuse those fields or the name, even with a lower id, so we cannot tell which of them was dropped.
+    /// Milvus keeps a dropped function's key and only clears `is_function_output` on its output fields. If another
+    /// function reuses those fields or the name, the import is refused: even the ids do not show which was dropped.
     fn remove_dropped_functions(&mut self, label: &str, collection_id: i64, schema: &mut CollectionSchema) {
         let outputs = schema.fields.iter().filter(|field| field.is_function_output);
         let outputs: BTreeSet<i64> = outputs.map(|field| field.field_id).collect();

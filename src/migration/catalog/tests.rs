@@ -1,4 +1,4 @@
-//! Tests catalog migration with the recorded cluster, older Milvus layouts, and catalogs created by Roost.
+//! Tests catalog migration with keys recorded from a real cluster, older Milvus layouts, and catalogs created by Roost.
 
 use prost::Message;
 use roost_core::pb::common::KeyValuePair;

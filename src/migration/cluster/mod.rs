@@ -18,9 +18,9 @@ pub use node_keys::prefixes;
 pub(crate) use wals::Wals;
 
 const SESSIONS: &str = "session/";
-/// The next server id.
+/// Holds the next server id.
 const SERVER_ID: &str = "session/id";
-/// The version of the last coordinator.
+/// Holds the Milvus version of the last coordinator that ran.
 const VERSION: &str = "session/version";
 /// The Milvus versions that an export can declare. Milvus 3.0 accepts both; 2.6 refuses to start with the second.
 const EXPORTED_VERSION: &str = "2.6.20";
@@ -48,7 +48,7 @@ pub fn sessions(meta: &MetaKv<'_>) -> Result<Vec<String>> {
 
 /// Returns a predicate for the keys that this module reads or copies in addition to those in `KINDS`.
 pub(crate) fn key_filter(root_path: &str, wals: &Wals) -> impl Fn(&[u8]) -> bool {
-    let groups = node_keys::key_groups(root_path, &wals.groups);
+    let groups = node_keys::key_groups(root_path, &wals.prefixes);
     let counters = counters::keys(root_path);
     move |key| {
         groups.iter().any(|group| group.contains(root_path, key))
@@ -74,7 +74,6 @@ pub(crate) fn check_version(meta: &MetaKv<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Whether the last coordinator ran Milvus 3.0.
 pub(crate) fn has_milvus3_version(meta: &MetaKv<'_>) -> Result<bool> {
     Ok(meta.get(VERSION)?.is_some_and(|entry| is_milvus3(&String::from_utf8_lossy(&entry.value))))
 }
@@ -89,16 +88,16 @@ pub(crate) fn import(
     report.needs.doubles_local_root = version.is_some_and(|version| !PatchChange::SingleLocalRoot.is_in(&version));
     counters::import(meta, records, report)?;
     wals.check(meta, report)?;
-    node_keys::import(meta, &wals.groups, records, report)
+    node_keys::import(meta, &wals.prefixes, records, report)
 }
 
 pub(crate) fn export(view: &View<'_>, sink: &mut KvSink<'_>, report: &mut MigrationReport) -> Result<()> {
-    let reasons = milvus3::used_features(view, sink.root_path)?;
-    sink.put(VERSION, if reasons.is_empty() { EXPORTED_VERSION } else { EXPORTED_VERSION_3 }.into())?;
-    if !reasons.is_empty() {
+    let used = milvus3::used_features(view, sink.root_path)?;
+    sink.put(VERSION, if used.is_empty() { EXPORTED_VERSION } else { EXPORTED_VERSION_3 }.into())?;
+    if !used.is_empty() {
         report
             .changed
-            .add(format!("only Milvus 3.0 can use this export, because the cluster has used: {}", reasons.join(", ")));
+            .add(format!("only Milvus 3.0 can use this export, because the cluster has used: {}", used.join(", ")));
     }
     counters::export(view, sink)?;
     node_keys::export(view, sink, report)

@@ -11,7 +11,7 @@ use roost_core::pb::store::KeyRow;
 use roost_core::state::{View, orphan, quarantine, settings, woodpecker, worker};
 use roost_raft::kv::Space;
 
-use super::woodpecker::{ClusterWals, LEASED};
+use super::woodpecker::{ClusterWals, SKIP_LEASED};
 use crate::{KvSink, MetaKv, MigrationReport, RecordSink, Result};
 
 const WOODPECKER_KEYS: &str = "keys of Woodpecker";
@@ -87,10 +87,12 @@ fn refuse_wal_switch(key: &[u8], value: &[u8], report: &mut MigrationReport) {
 }
 
 pub(super) fn export(view: &View<'_>, sink: &mut KvSink<'_>, report: &mut MigrationReport) -> Result<()> {
+    // After a restore or an import, a quarantine blocks WAL metadata writes until the old streaming nodes have exited.
     if quarantine::duration(view.as_ref())?.is_some() {
         report.refusals.add("the cluster was just restored: wait until its quarantine has ended".to_owned());
     }
-    // Milvus would never trim an orphan vchannel's WAL, and after a re-import an undrop could pick the same pchannel.
+    // An orphan vchannel is left in a WAL by a restore. Milvus would never trim that WAL, and after a re-import an
+    // undrop (the recovery of a dropped collection) could pick the same pchannel.
     if let Some(vchannel) = orphan::all(view.as_ref())?.first() {
         report.refusals.add(format!(
             "a restore has left {vchannel} in its WAL: start the streaming nodes, and release garbage collection"
@@ -107,7 +109,7 @@ pub(super) fn export(view: &View<'_>, sink: &mut KvSink<'_>, report: &mut Migrat
     view.as_ref().scan_prefix(Space::KEYS, &[], &mut |key, row| {
         let row = KeyRow::decode(row).map_err(io::Error::other)?;
         match groups.iter().find(|group| group.contains(sink.root_path, key)) {
-            Some(_) if row.lease != 0 => report.skip(LEASED),
+            Some(_) if row.lease != 0 => report.skip(SKIP_LEASED),
             Some(group) => {
                 report.count(group.kind);
                 sink.put_key(key.to_vec(), row.value).map_err(io::Error::other)?;

@@ -106,7 +106,7 @@ fn with_woodpecker(prefix: &str, paths: &[&str]) -> KeyMap {
 }
 
 #[test]
-fn woodpecker_keeps_the_own_logs_but_not_their_locks_and_readers() {
+fn only_this_clusters_woodpecker_logs_are_imported_without_locks_and_readers() {
     let own = ["logs/by-dev-rootcoord-dml_1", "logs/by-dev-rootcoord-dml_1/segments/1", "cleaning/7/1", "logidgen"];
     let left = ["logs/by-dev-rootcoord-dml_1/lock/694d", "readers/7/r", "logs/other-rootcoord-dml_1", "cleaning/8/1"];
     for prefix in

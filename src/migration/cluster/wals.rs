@@ -15,7 +15,7 @@ const WOODPECKER: &str = "woodpecker";
 pub(crate) struct Wals {
     pchannels: BTreeSet<String>,
     /// The prefixes under which Woodpecker may have keys.
-    pub(super) groups: BTreeSet<String>,
+    pub(super) prefixes: BTreeSet<String>,
 }
 
 impl Wals {
@@ -27,11 +27,11 @@ impl Wals {
             let (key, _) = pair?;
             prefixes.extend(woodpecker::infer_prefix(&key, meta.root_path, &pchannels).map(str::to_owned));
         }
-        Ok(Wals { pchannels, groups: prefixes })
+        Ok(Wals { pchannels, prefixes })
     }
 
     pub(crate) fn has_keys_under_root(&self, meta: &MetaKv<'_>) -> Result<bool> {
-        let mut under_root = self.groups.iter().filter(|prefix| *prefix != woodpecker::DEFAULT_PREFIX);
+        let mut under_root = self.prefixes.iter().filter(|prefix| *prefix != woodpecker::DEFAULT_PREFIX);
         Ok(under_root.find_map(|prefix| meta.keys.scan(prefix.as_bytes()).next()).transpose()?.is_some())
     }
 
@@ -72,7 +72,7 @@ impl Wals {
 
     fn has_keys(&self, meta: &MetaKv<'_>, pchannel: &str) -> Result<bool> {
         let lookup = |prefix: &String| meta.get_key(&format!("{prefix}logs/{pchannel}")).transpose();
-        Ok(self.groups.iter().find_map(lookup).transpose()?.is_some())
+        Ok(self.prefixes.iter().find_map(lookup).transpose()?.is_some())
     }
 }
 

@@ -7,8 +7,8 @@ use prost::Message;
 use crate::streaming::PCHANNELS;
 use crate::{MetaKv, Result};
 
-pub(super) const LEASED: &str = "locks and readers of Woodpecker, which end with their processes";
-const FOREIGN: &str = "keys of Woodpecker that belong to other clusters";
+pub(super) const SKIP_LEASED: &str = "locks and readers of Woodpecker, which end with their processes";
+const SKIP_FOREIGN: &str = "keys of Woodpecker that belong to other clusters";
 
 /// The subset of Woodpecker's `LogMeta` with the id by which other keys refer to the log.
 #[derive(Clone, PartialEq, Message)]
@@ -41,11 +41,11 @@ impl ClusterWals {
     pub fn skip_reason(&self, path: &[u8]) -> Option<&'static str> {
         let parts: Vec<&[u8]> = path.split(|byte| *byte == b'/').collect();
         let is_ours = match parts.as_slice() {
-            [b"readers", ..] | [b"logs", _, b"lock", ..] => return Some(LEASED),
+            [b"readers", ..] | [b"logs", _, b"lock", ..] => return Some(SKIP_LEASED),
             [b"logs", name, ..] => self.names.contains(*name),
             [b"cleaning" | b"marking", id, ..] => self.ids.contains(*id),
             _ => !self.names.is_empty(),
         };
-        (!is_ours).then_some(FOREIGN)
+        (!is_ours).then_some(SKIP_FOREIGN)
     }
 }

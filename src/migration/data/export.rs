@@ -65,7 +65,6 @@ struct Vchannel {
     truncated_ts: Option<u64>,
 }
 
-/// Writes the keys of all vchannels, and returns the vchannels by name.
 fn put_vchannels(
     view: &View<'_>,
     sink: &mut KvSink<'_>,
@@ -108,7 +107,7 @@ fn put_vchannel(
     Ok(Vchannel { collection_id: collection.id, is_dropped: segment::is_dropped(&checkpoint), truncated_ts })
 }
 
-/// Whether a truncation broadcast is pending. It is then exported, and Milvus finishes the truncation.
+/// Whether a truncation broadcast is pending. The export includes such a broadcast, so Milvus finishes the truncation.
 fn has_pending_truncation(view: &View<'_>, collection_id: i64) -> Result<bool> {
     for id in view.broadcasts().pending_ids_for(collection_id, usize::MAX)? {
         let kind = view.broadcasts().task(id)?.map(|task| task.message_type);
@@ -181,7 +180,7 @@ impl SegmentWriter<'_> {
         Ok(vchannel.is_dropped || is_truncated || !has_partition)
     }
 
-    /// Exports the segments whose files are being deleted. They are made invisible, so no query falls back to them.
+    /// Exports the segments whose files GC is deleting. They are made invisible, so that no query falls back to them.
     fn put_discarded(&mut self, sink: &mut KvSink<'_>, report: &mut MigrationReport) -> Result<()> {
         let mut after = None;
         loop {

@@ -17,7 +17,7 @@ use crate::{KvSink, MigrationError, MigrationReport, Result};
 const PAGE_SIZE: usize = 256;
 /// How long Milvus retains a finished job by default.
 const RETENTION_MS: u64 = 3 * 60 * 60 * 1000;
-/// Milvus removes only tasks that are not assigned to a node.
+/// The node id of an unassigned task. Milvus cleans up only unassigned tasks.
 const NO_NODE: i64 = -1;
 
 /// Returns the ids of the segments that become visible because the export completes their job.
@@ -46,7 +46,7 @@ pub(super) fn export(view: &View<'_>, sink: &mut KvSink<'_>, report: &mut Migrat
 /// Fails, restarts or completes an unfinished job. Returns the outcome as text for the report.
 fn resolve(view: &View<'_>, job: &mut store::ImportJob, committed: &mut BTreeSet<i64>) -> Result<String> {
     let status = view.imports().segments(job)?;
-    let lost_reason = status.has_lost.then(|| "segments of the import were dropped".to_owned());
+    let lost_reason = status.lost_data.then(|| "segments of the import were dropped".to_owned());
     if let Some(reason) = view.imports().dropped_reason(job)?.or(lost_reason) {
         job.set_stage(ImportStage::Failed);
         job.reason = reason;
@@ -62,7 +62,8 @@ fn resolve(view: &View<'_>, job: &mut store::ImportJob, committed: &mut BTreeSet
                 .to_owned(),
         );
     }
-    // Roost has retained the later deletes for these rows. Milvus would not retain them for importing segments.
+    // The rows are written, and only sorting and indexing remain. Complete the job now: Roost has retained the later
+    // deletes for these rows, but Milvus would not retain them for importing segments.
     committed.extend(status.live.iter().chain(&status.replaced).map(|row| row.id));
     job.set_stage(ImportStage::Completed);
     job.ended_ms = last_update_ms(view, job)?;
@@ -113,7 +114,7 @@ fn put_job(view: &View<'_>, job: &store::ImportJob, sink: &mut KvSink<'_>) -> Re
     Ok(())
 }
 
-/// Converts a task of a completed job. Clients get the imported row count from these tasks.
+/// Converts a completed job's task that `writes` rows, one segment per entry in `places`. Clients read its row counts.
 fn to_milvus_task(job: &store::ImportJob, input: &store::ImportInput, task: &store::ImportTask) -> ImportTaskV2 {
     let stats = |file: &store::ImportedFile| ImportFileStats {
         import_file: input.files.get(file.position as usize).cloned(),

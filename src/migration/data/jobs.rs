@@ -1,5 +1,5 @@
-//! Imports bulk import jobs, keeping their ids. An unfinished job restarts with the same row timestamp, unless Milvus
-//! has already started to make its segments visible, which it does one at a time.
+//! Migrates Milvus' bulk import jobs to Roost, keeping their ids. An unfinished job restarts (in stage `Announced`),
+//! unless Milvus has already started to make its segments visible, which it does one at a time.
 
 use std::collections::BTreeMap;
 
@@ -69,7 +69,8 @@ pub(crate) fn is_two_phase(job: &ImportJob) -> bool {
     job.options.iter().any(|option| option.key == AUTO_COMMIT && option.value.eq_ignore_ascii_case("false"))
 }
 
-/// In Milvus 3.0, a commit makes all rows visible. Earlier deletes are not retained and must not affect these rows.
+/// Clears an unfinished job's row timestamp, which a 2.6 job keeps. In Milvus 3.0, rows appear only at the commit, so
+/// earlier deletes are not retained and must not affect them.
 fn apply_commit_rules(job: &mut store::ImportJob, old: &ImportJob, report: &mut MigrationReport) {
     job.has_two_phases = is_two_phase(old);
     if !job.has_ended() {
@@ -125,7 +126,6 @@ fn resolve(
     report.unfinished.add(format!("The bulk import {} into {} is {state}: {outcome}.", job.id, job.collection_name));
 }
 
-/// Returns the reason why a job cannot restart, if any.
 fn restart_blocker(old: &ImportJob, catalog: &Catalog) -> Option<String> {
     let Some(owner) = catalog.collections.get(&old.collection_id) else {
         return Some(format!("collection {} dropped", old.collection_id));
@@ -171,7 +171,7 @@ fn to_input(old: ImportJob) -> store::ImportInput {
     }
 }
 
-/// Converts the tasks of a completed job. Clients get the imported row count from them.
+/// Converts the tasks of a completed job. Clients read only their row counts, so `places` (rows per shard) stays empty.
 fn to_tasks(old: &ImportJob, tasks: &[ImportTaskV2], report: &mut MigrationReport) -> Vec<store::ImportTask> {
     if tasks.len() > MAX_IMPORT_TASKS {
         let id = old.job_id;

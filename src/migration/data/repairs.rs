@@ -10,10 +10,10 @@ use roost_core::pb::store;
 
 use crate::MigrationReport;
 
-const POSITIONS: &str = "Segments get their positions from their binlog timestamps, so that no delete misses its rows";
-const ROWS: &str = "Segments get their row counts from their binlogs";
+const WIDENED: &str = "Segments get their positions from their binlog timestamps, so that no delete misses its rows";
+const RECOUNTED: &str = "Segments get their row counts from their binlogs";
 const UNCOUNTED: &str = "Segments keep their row counts, because some of their binlogs have none";
-const SIZES: &str = "Segments get their binlog memory sizes from the disk sizes";
+const SIZES_FILLED: &str = "Segments get their binlog memory sizes from the disk sizes";
 
 /// For each kind of repair, the number of live segments affected and the id of the first.
 #[derive(Default)]
@@ -21,10 +21,10 @@ pub(super) struct Repairs(BTreeMap<&'static str, (u64, i64)>);
 
 impl Repairs {
     pub fn apply(&mut self, row: &mut store::Segment, files: &mut store::SegmentFiles) {
-        let mut applied = vec![fill_sizes(files).then_some(SIZES)];
-        // Nodes still report on unflushed segments, and the positions are used to detect duplicate reports.
+        let mut applied = vec![fill_sizes(files).then_some(SIZES_FILLED)];
+        // Skip unflushed segments: nodes still save binlogs to them, and the positions detect duplicate saves.
         if row.state() == SegmentState::Flushed {
-            applied.push(widen_positions(row, files).then_some(POSITIONS));
+            applied.push(widen_positions(row, files).then_some(WIDENED));
             applied.push(recount_rows(row, files));
         }
         for repair in applied.into_iter().flatten().filter(|_| row.state() != SegmentState::Dropped) {
@@ -50,10 +50,10 @@ fn widen_positions(row: &mut store::Segment, files: &store::SegmentFiles) -> boo
     let (start, end) = (time_of(&row.start_position), time_of(&row.dml_position));
     // All deletes apply to a segment without a start position. Keep it unset if some binlogs have no timestamps.
     let keep_unset = start.is_none() && !is_l0 && !times.clone().all(|time| is_valid_ts(&time));
-    let first = if keep_unset { None } else { valid.clone().chain(start).min() };
-    let last = valid.chain(end).max();
-    let has_moved = set_time(&mut row.start_position, first, &row.vchannel);
-    set_time(&mut row.dml_position, last, &row.vchannel) || has_moved
+    let min_ts = if keep_unset { None } else { valid.clone().chain(start).min() };
+    let max_ts = valid.chain(end).max();
+    let has_moved = set_time(&mut row.start_position, min_ts, &row.vchannel);
+    set_time(&mut row.dml_position, max_ts, &row.vchannel) || has_moved
 }
 
 /// Milvus stores 0 or `u64::MAX` as the timestamps of a binlog that it has not inspected.
@@ -85,7 +85,7 @@ fn recount_rows(row: &mut store::Segment, files: &mut store::SegmentFiles) -> Op
         return Some(UNCOUNTED);
     }
     row.rows = binlog_rows;
-    Some(ROWS)
+    Some(RECOUNTED)
 }
 
 /// Binlogs written before Milvus 2.4 have no memory size, so use their size on disk.

@@ -25,7 +25,7 @@ use crate::{MetaKv, MigrationReport, RecordSink, Result};
 
 /// Segments are batched into records of up to this size, so that the state machine reads their collection only once.
 const RECORD_BYTES: usize = 128 << 10;
-/// The maximum encoded size of one segment. The rest of a batch is reserved for the enclosing messages.
+/// The maximum encoded size of one segment: it must fit into one batch of import records, along with the envelope.
 const MAX_SEGMENT_BYTES: usize = MAX_BATCH_BYTES - 1024;
 /// The only format of JSON statistics that query nodes of Milvus 2.6.20 read.
 const JSON_FORMAT: i64 = 3;
@@ -180,7 +180,7 @@ impl<'a> SegmentReader<'a> {
         self.repairs.apply(&mut row, &mut files);
         self.tally.count(OVERCOUNTED, stored_rows.saturating_sub(row.rows));
         self.tally.add_segment(&row, &files, was_live, self.catalog);
-        self.check(&row, report);
+        self.check_servable(&row, report);
         if row.state() != SegmentState::Dropped && has_uneven_columns(&files) {
             let line = format!("The columns of segment {} have different numbers of rows.", row.id);
             report.unfinished.add(line + " Milvus was stopped while it saved them. It moves as it is.");
@@ -200,7 +200,7 @@ impl<'a> SegmentReader<'a> {
         Ok(())
     }
 
-    /// Samples files for the preflight check. Skips dropped segments and indexes, whose files may vanish at any time.
+    /// Samples files for the pre-import storage check. Skips dropped segments and indexes, whose files GC may delete.
     fn sample_files(
         &self,
         row: &store::Segment,
@@ -232,7 +232,7 @@ impl<'a> SegmentReader<'a> {
     }
 
     /// Refuses a live segment that Roost cannot serve.
-    fn check(&mut self, row: &store::Segment, report: &mut MigrationReport) {
+    fn check_servable(&mut self, row: &store::Segment, report: &mut MigrationReport) {
         let collection = self.catalog.collections.get(&row.collection_id);
         let Some(collection) = collection.filter(|_| row.state() != SegmentState::Dropped) else { return };
         let name = &collection.row.name;
@@ -257,27 +257,27 @@ impl<'a> SegmentReader<'a> {
     ) -> Result<Vec<store::SegmentIndex>> {
         const UNUSED: &str = "builds of indexes that nothing needs, whose files garbage collection finds";
         let is_flushed = row.state() == SegmentState::Flushed;
-        let mut ended = BTreeMap::<i64, store::SegmentIndex>::new();
+        let mut builds = BTreeMap::<i64, store::SegmentIndex>::new();
         for entry in self.indexes.take_children(parent, report)? {
             let build: index::SegmentIndex = entry.decode()?;
             let has_ended = matches!(build.state(), IndexState::Finished | IndexState::Failed);
-            let is_built = ended.get(&build.index_id).is_some_and(|other| other.state() == IndexState::Finished);
+            let is_built = builds.get(&build.index_id).is_some_and(|other| other.state() == IndexState::Finished);
             let is_wanted = !build.deleted && !is_built;
             if is_wanted && !has_ended && is_flushed {
                 self.unfinished_builds += 1;
             } else if is_wanted && has_ended && (is_flushed || row.state() == SegmentState::Dropped) {
-                if ended.insert(build.index_id, to_segment_index(row, build)).is_some() {
+                if builds.insert(build.index_id, to_segment_index(row, build)).is_some() {
                     report.skip(UNUSED);
                 }
             } else {
                 report.skip(UNUSED);
             }
         }
-        for _ in ended.keys() {
+        for _ in builds.keys() {
             report.count(SEGMENT_INDEXES);
             report.skip("times and nodes of index builds, which only Milvus' web pages show");
         }
-        Ok(ended.into_values().collect())
+        Ok(builds.into_values().collect())
     }
 
     fn finish(mut self, report: &mut MigrationReport) -> Result<()> {

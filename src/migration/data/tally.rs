@@ -1,6 +1,5 @@
-//! Accounts for every row in the segment metadata. Milvus serves a row only if its collection, partition, segment and
-//! binlog keys all exist. Other rows become garbage after the migration, so the dry run is the last chance to save
-//! them.
+//! Counts the data rows of all segments for the report. Milvus serves a row only if its collection, partition, segment
+//! and binlog keys exist. Other rows become garbage after the import, so the dry run is the last chance to save them.
 
 use std::collections::BTreeMap;
 

@@ -22,12 +22,12 @@ pub(super) fn pending_compactions(meta: &MetaKv<'_>, report: &mut MigrationRepor
     Ok(pending)
 }
 
-/// Makes the lineage corrections that cannot be derived from the segments alone.
+/// Corrects which segments are live in `lineage` (the compaction graph), where only the task reveals a torn write.
 pub(super) fn repair(meta: &MetaKv<'_>, task: &CompactionTask, lineage: &mut Lineage) -> Result<()> {
     // L0 and sort compactions save results and drop inputs in one update, which Milvus splits up in arbitrary order.
     let may_be_torn = matches!(task.state(), State::Executing | State::Pipelining);
     match task.r#type() {
-        // Deletes that are applied twice do no harm.
+        // Revive the L0 inputs in any case, because applying their deletes twice is harmless.
         CompactionType::Level0DeleteCompaction if may_be_torn => {
             task.input_segments.iter().for_each(|input| lineage.revive(*input));
         }

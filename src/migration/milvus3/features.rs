@@ -16,8 +16,8 @@ use crate::data::{is_two_phase, path};
 use crate::{MetaKv, MigrationReport, RecordSink, Result};
 
 /// The highest vector and scalar index versions that Milvus 3.0 writes in a format that 2.6 nodes can read.
-const VECTOR_VERSION: i32 = 9;
-const SCALAR_VERSION: i32 = 3;
+const MAX_VECTOR_VERSION: i32 = 9;
+const MAX_SCALAR_VERSION: i32 = 3;
 
 pub(super) fn import(
     meta: &MetaKv<'_>,
@@ -63,7 +63,7 @@ fn collection_features(collection: &LiveCollection) -> Result<Vec<Feature>> {
 
 fn data_features(meta: &MetaKv<'_>) -> Result<Vec<Feature>> {
     let is_new = |build: SegmentIndex| {
-        build.current_index_version > VECTOR_VERSION || build.current_scalar_index_version > SCALAR_VERSION
+        build.current_index_version > MAX_VECTOR_VERSION || build.current_scalar_index_version > MAX_SCALAR_VERSION
     };
     // Milvus 3.0 commits every bulk import, either on request or automatically.
     let has_commit = any(meta, path::SEGMENTS, |segment: SegmentInfo| segment.commit_timestamp != 0)?

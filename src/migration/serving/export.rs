@@ -56,7 +56,7 @@ fn put_load(view: &View<'_>, load: &store::Load, sink: &mut KvSink<'_>, report: 
 }
 
 fn load_info(view: &View<'_>, load: &store::Load, db_id: i64) -> Result<CollectionLoadInfo> {
-    // Milvus cancels a load only if it has never completed.
+    // Only a load that has completed has a target version. Milvus may cancel any other load.
     let was_complete = view.serving(load.collection_id)?.target_version != 0;
     let status = if was_complete { LoadStatus::Loaded } else { LoadStatus::Loading };
     let load_type = match load.r#type() {

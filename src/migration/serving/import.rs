@@ -132,7 +132,7 @@ impl Importer<'_> {
     }
 }
 
-/// Returns the row without its replicas.
+/// Converts a load without its replicas. For a collection load, `partitions` lists the partitions that are not loaded.
 fn to_load(collection: &LiveCollection, info: &CollectionLoadInfo, loaded: &BTreeSet<i64>) -> Result<store::Load> {
     let (kind, partitions) = match info.load_type() {
         query::LoadType::LoadCollection => {
@@ -140,7 +140,7 @@ fn to_load(collection: &LiveCollection, info: &CollectionLoadInfo, loaded: &BTre
         }
         _ => (store::LoadType::Partitions, loaded.iter().copied().collect()),
     };
-    // Milvus stores no load time. Use the newest index's, since an index newer than the load counts as still building.
+    // Milvus stores no load time. Use the latest index creation time: an index newer than the load counts as building.
     let ts = collection.indexes.values().map(|index| index.created_ts).fold(collection.row.created_ts, u64::max);
     Ok(store::Load {
         collection_id: collection.row.id,

@@ -55,7 +55,7 @@ fn loads_replicas_and_groups_come_back_without_their_nodes() {
 }
 
 #[test]
-fn only_a_load_that_was_complete_is_never_given_up() {
+fn only_an_incomplete_load_can_be_cancelled() {
     let (mut keys, id) = partitioned();
     assert_ne!(run_import(&keys).0.view().serving(id).unwrap().target_version, 0);
     change(&mut keys, id, |info| info.set_status(LoadStatus::Loading));
@@ -81,7 +81,7 @@ fn a_released_partition_stays_released() {
 }
 
 #[test]
-fn what_milvus_would_release_is_counted_and_left() {
+fn loads_that_milvus_would_release_are_skipped() {
     let (mut keys, id) = partitioned();
     change(&mut keys, id, |info| info.replica_number = 0);
     put(&mut keys, &format!("{LOADS}7"), CollectionLoadInfo { collection_id: 7, ..Default::default() }.encode_to_vec());

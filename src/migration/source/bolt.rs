@@ -71,7 +71,7 @@ fn u64_at(bytes: &[u8], start: usize) -> io::Result<u64> {
 /// A meta page. The file starts with two, and commits alternate between them.
 #[derive(Clone, Copy)]
 struct Meta {
-    page_bytes: u64,
+    page_size: u64,
     root: u64,
     pages: u64,
     txid: u64,
@@ -93,12 +93,12 @@ impl Meta {
         if version != VERSION {
             return Err(io::Error::other(format!("it has version {version} of bbolt's format, and not {VERSION}")));
         }
-        let page_bytes = u64::from(u32_at(&page, META_PAGE_SIZE)?);
-        if !page_bytes.is_power_of_two() || page_bytes < 512 {
-            return Err(damaged(format_args!("its pages have {page_bytes} bytes")));
+        let page_size = u64::from(u32_at(&page, META_PAGE_SIZE)?);
+        if !page_size.is_power_of_two() || page_size < 512 {
+            return Err(damaged(format_args!("its pages have {page_size} bytes")));
         }
         Ok(Meta {
-            page_bytes,
+            page_size,
             root: u64_at(&page, META_ROOT)?,
             pages: u64_at(&page, META_PAGE_COUNT)?,
             txid: u64_at(&page, META_TXID)?,
@@ -128,9 +128,9 @@ impl<'a> BoltDb<'a> {
     /// Requires both meta pages to be valid. bbolt would fall back to the older one, silently losing the last commit.
     pub(super) fn open(file: &'a File, file_bytes: u64) -> io::Result<Self> {
         let first = Meta::read(file, 0)?;
-        let second = Meta::read(file, first.page_bytes)?;
+        let second = Meta::read(file, first.page_size)?;
         let meta = if second.txid > first.txid { second } else { first };
-        let needed = meta.pages.saturating_mul(meta.page_bytes);
+        let needed = meta.pages.saturating_mul(meta.page_size);
         if file_bytes < needed {
             return Err(io::Error::other(format!("it is truncated: it has {file_bytes} of {needed} bytes")));
         }
@@ -185,20 +185,20 @@ impl Walk<'_> {
 
     /// Reads a page together with its overflow pages.
     fn read_node(&mut self, id: u64) -> io::Result<Vec<u8>> {
-        let Meta { page_bytes, pages, .. } = self.meta;
-        if id >= pages || page_bytes > MAX_NODE_BYTES {
-            return Err(damaged(format_args!("it refers to page {id}, and has {pages} of {page_bytes} bytes")));
+        let Meta { page_size, pages, .. } = self.meta;
+        if id >= pages || page_size > MAX_NODE_BYTES {
+            return Err(damaged(format_args!("it refers to page {id}, and has {pages} of {page_size} bytes")));
         }
-        let mut node = vec![0; page_bytes as usize];
-        self.file.read_exact_at(&mut node, id * page_bytes)?;
-        let length = u64::from(u32_at(&node, PAGE_OVERFLOW)?) + 1;
-        if u64_at(&node, 0)? != id || length > pages - id || length * page_bytes > MAX_NODE_BYTES {
+        let mut node = vec![0; page_size as usize];
+        self.file.read_exact_at(&mut node, id * page_size)?;
+        let count = u64::from(u32_at(&node, PAGE_OVERFLOW)?) + 1;
+        if u64_at(&node, 0)? != id || count > pages - id || count * page_size > MAX_NODE_BYTES {
             return Err(damaged(format_args!("page {id} has a wrong header")));
         }
-        self.pages_left = self.pages_left.checked_sub(length).ok_or_else(|| damaged("its pages form a cycle"))?;
-        node.resize((length * page_bytes) as usize, 0);
-        let rest = node.get_mut(page_bytes as usize..).unwrap_or_default();
-        self.file.read_exact_at(rest, (id + 1) * page_bytes)?;
+        self.pages_left = self.pages_left.checked_sub(count).ok_or_else(|| damaged("its pages form a cycle"))?;
+        node.resize((count * page_size) as usize, 0);
+        let rest = node.get_mut(page_size as usize..).unwrap_or_default();
+        self.file.read_exact_at(rest, (id + 1) * page_size)?;
         Ok(node)
     }
 

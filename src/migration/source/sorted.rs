@@ -6,9 +6,9 @@ use std::io;
 use super::spool::{Cursor, Row, Spool};
 use crate::keys::{KvIter, KvPair, KvSource};
 
-/// A seek reads about this much. The index then takes about 3 % of the file's size.
+/// The target block size, and thus the cost of a seek. The in-memory index takes about 3% of the file size.
 const BLOCK_BYTES: u64 = 4096;
-/// A block ends with the row that fills it, so it is a little larger than its limit.
+/// The size of a cursor's first read. It covers a typical block, whose last row extends past `BLOCK_BYTES`.
 const FIRST_READ_BYTES: usize = BLOCK_BYTES as usize * 5 / 4;
 
 struct Block {
@@ -86,7 +86,7 @@ impl SortedKeys {
         Cursor::new(&self.file, start..self.bytes, FIRST_READ_BYTES)
     }
 
-    /// Returns the block in which the key belongs, and then those before it.
+    /// Iterates over the blocks in reverse order, starting with the block in which the key belongs.
     pub(super) fn blocks_down_from(&self, key: &[u8]) -> impl Iterator<Item = io::Result<Vec<KvPair>>> {
         (0..self.blocks_until(key)).rev().map(|block| {
             let cursor =

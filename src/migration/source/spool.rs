@@ -36,9 +36,9 @@ impl Spool {
     }
 
     pub(super) fn append(&mut self, row: Row<'_>) -> io::Result<()> {
-        let key_bytes = checked_len(row.key)?.to_le_bytes();
-        let value_bytes = row.value.map_or(Ok(DELETED), checked_len)?.to_le_bytes();
-        for part in [&key_bytes, &value_bytes, row.key, row.value.unwrap_or_default()] {
+        let key_len = checked_len(row.key)?.to_le_bytes();
+        let value_len = row.value.map_or(Ok(DELETED), checked_len)?.to_le_bytes();
+        for part in [&key_len, &value_len, row.key, row.value.unwrap_or_default()] {
             self.file.write_all(part).map_err(add_context)?;
             self.bytes += part.len() as u64;
         }
@@ -50,7 +50,6 @@ impl Spool {
     }
 }
 
-/// Returns a file without a name.
 pub fn temporary_file() -> io::Result<File> {
     tempfile::tempfile().map_err(add_context)
 }
@@ -75,23 +74,23 @@ pub(super) struct Cursor<'a> {
     /// The position of the next row in the buffer.
     start: usize,
     /// Doubles with each read, so that a short scan reads little and a long scan needs few reads.
-    read_bytes: usize,
+    read_ahead: usize,
 }
 
 impl<'a> Cursor<'a> {
-    pub(super) fn new(file: &'a File, range: Range<u64>, first_read_bytes: usize) -> Self {
-        Cursor { file, unread: range, buffer: Vec::new(), start: 0, read_bytes: first_read_bytes }
+    pub(super) fn new(file: &'a File, range: Range<u64>, read_ahead: usize) -> Self {
+        Cursor { file, unread: range, buffer: Vec::new(), start: 0, read_ahead }
     }
 
     pub(super) fn next_row(&mut self) -> io::Result<Option<Row<'_>>> {
         if self.start == self.buffer.len() && self.unread.is_empty() {
             return Ok(None);
         }
-        let key_bytes = self.read_len()? as usize;
-        let value_bytes = Some(self.read_len()?).filter(|length| *length != DELETED);
-        let row = self.take(key_bytes + value_bytes.unwrap_or(0) as usize)?;
-        let (key, value) = row.split_at_checked(key_bytes).ok_or_else(eof_error)?;
-        Ok(Some(Row { key, value: value_bytes.map(|_| value) }))
+        let key_len = self.read_len()? as usize;
+        let value_len = Some(self.read_len()?).filter(|length| *length != DELETED);
+        let row = self.take(key_len + value_len.unwrap_or(0) as usize)?;
+        let (key, value) = row.split_at_checked(key_len).ok_or_else(eof_error)?;
+        Ok(Some(Row { key, value: value_len.map(|_| value) }))
     }
 
     fn read_len(&mut self) -> io::Result<u32> {
@@ -99,12 +98,12 @@ impl<'a> Cursor<'a> {
         Ok(u32::from_le_bytes(*bytes))
     }
 
-    fn take(&mut self, bytes: usize) -> io::Result<&[u8]> {
-        let missing = bytes.saturating_sub(self.buffer.len().saturating_sub(self.start));
+    fn take(&mut self, len: usize) -> io::Result<&[u8]> {
+        let missing = len.saturating_sub(self.buffer.len().saturating_sub(self.start));
         if missing > 0 {
             self.fill_buffer(missing)?;
         }
-        let range = self.start..self.start + bytes;
+        let range = self.start..self.start + len;
         self.start = range.end;
         self.buffer.get(range).ok_or_else(eof_error)
     }
@@ -113,12 +112,12 @@ impl<'a> Cursor<'a> {
         self.buffer.drain(..self.start.min(self.buffer.len()));
         self.start = 0;
         let buffered = self.buffer.len();
-        let bytes = (self.unread.end - self.unread.start).min(at_least.max(self.read_bytes) as u64);
-        self.buffer.resize(buffered + bytes as usize, 0);
+        let len = (self.unread.end - self.unread.start).min(at_least.max(self.read_ahead) as u64);
+        self.buffer.resize(buffered + len as usize, 0);
         let spare = self.buffer.get_mut(buffered..).unwrap_or_default();
         self.file.read_exact_at(spare, self.unread.start).map_err(add_context)?;
-        self.unread.start += bytes;
-        self.read_bytes = (self.read_bytes * 2).min(BUFFER_BYTES);
+        self.unread.start += len;
+        self.read_ahead = (self.read_ahead * 2).min(BUFFER_BYTES);
         Ok(())
     }
 }

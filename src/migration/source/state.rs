@@ -1,4 +1,4 @@
-//! Roost's state, loaded from a snapshot into a temporary file. Each file key is the space byte plus the row key.
+//! Roost's state, loaded from a Raft snapshot into a temporary file. Keys are prefixed with their `Space` (table id).
 
 use std::io;
 use std::ops::{Bound, ControlFlow, RangeBounds};

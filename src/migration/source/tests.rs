@@ -192,7 +192,6 @@ fn snapshot_of(rows: BTreeMap<(Space, Vec<u8>), usize>) -> (MemTables, Vec<u8>) 
     (tables, snapshot)
 }
 
-/// Returns the first rows of a scan.
 fn scan_rows(read: &dyn roost_raft::kv::Read, range: KeyRange<'_>, reverse: bool, limit: usize) -> Vec<KvPair> {
     let mut rows = Vec::new();
     read.scan(Space::STATE, range, reverse, &mut |key, value| {

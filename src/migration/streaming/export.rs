@@ -46,7 +46,7 @@ pub(crate) fn control_pchannel(view: &View<'_>) -> io::Result<String> {
     Ok(if name.is_empty() { view.channel_names()?.name(0) } else { name })
 }
 
-/// Exports the pchannel as Uninitialized, the only Milvus state without a node. Its first assignment bumps the term.
+/// Uses Uninitialized, the only Milvus state without a node. The next assignment increments the pchannel term.
 fn to_meta(row: store::PChannel) -> PChannelMeta {
     PChannelMeta {
         channel: Some(PChannelInfo { name: row.name, term: row.term, access_mode: row.access_mode }),

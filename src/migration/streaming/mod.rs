@@ -21,7 +21,7 @@ const OLD_VERSION: &str = "streamingcoord-meta/version/";
 /// The streaming versions of Milvus 2.6.0 and of 2.6.5 onward, where all DDL goes through the WAL.
 const VERSION_2_6_0: i64 = 1;
 const VERSION_2_6_5: i64 = 2;
-/// Milvus 3.0 sets this streaming version automatically. It only indicates that fields may be dropped.
+/// Milvus 3.0 sets this streaming version automatically. It only indicates that schema fields may be dropped.
 const VERSION_3_0: i64 = 3;
 
 pub(crate) const KINDS: &[KeyKind] = &[

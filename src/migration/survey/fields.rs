@@ -9,7 +9,7 @@ use roost_core::pb::FILE_DESCRIPTOR_SET;
 
 use crate::Result;
 
-/// The decoder rejects messages that are nested more deeply.
+/// The recursion limit of the protobuf decoder.
 const MAX_DEPTH: usize = 100;
 
 /// The cached fields of one message type. A lookup here is several times faster than in the descriptor.
@@ -31,7 +31,7 @@ impl Layouts {
         Ok(Layouts { pool, layouts: Vec::new(), by_name: BTreeMap::new() })
     }
 
-    /// Returns lines such as `field 31 of milvus.proto.data.SegmentInfo`. Corrupt values are reported when decoded.
+    /// Returns lines such as `field 31 of milvus.proto.data.SegmentInfo`. Ignores corruption, which the import reports.
     pub fn unknown_fields(&mut self, name: &str, value: &[u8]) -> Result<BTreeSet<String>> {
         let index = match self.by_name.get(name) {
             Some(index) => *index,

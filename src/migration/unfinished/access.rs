@@ -1,4 +1,4 @@
-//! Replays unfinished broadcasts that change users, roles, grants and privilege groups.
+//! Applies Milvus' unfinished broadcasts for users, roles, grants and privilege groups to an overlay of its keys.
 
 use prost::Message as _;
 use roost_core::pb::common::ObjectPrivilege;
@@ -54,7 +54,7 @@ pub(super) fn drop_role(keys: &mut Overlay<'_>, task: &Task) -> Result<Outcome> 
             keys.remove(&format!("{MEMBERSHIPS}{}", entry.suffix()));
         }
     }
-    // Keep the privilege keys: they have no effect without a grantee, and legacy grantees may share them.
+    // Keep the privilege keys: they are inert without a grantee (role and object), and legacy grantees may share them.
     keys.remove_all(&format!("{GRANTEES}{role_name}/"))?;
     Ok(Outcome::Finished(format!("the role {role_name}")))
 }
@@ -80,10 +80,10 @@ pub(super) fn change_grant(keys: &mut Overlay<'_>, task: &Task) -> Result<Outcom
     let grantor = task.required(grant.grantor, "grantor")?;
     let privilege = task.required(grantor.privilege, "privilege")?.name;
     let database = database_or_default(&grant.db_name);
-    let old_path = format!("{GRANTEES}{role}/{object_type}/{}", grant.object_name);
+    let legacy_path = format!("{GRANTEES}{role}/{object_type}/{}", grant.object_name);
     let path = format!("{GRANTEES}{role}/{object_type}/{database}.{}", grant.object_name);
-    let old = keys.get(&old_path)?.filter(|_| database == DEFAULT_DATABASE);
-    let existing = old.or(keys.get(&path)?).map(|entry| entry.value);
+    let legacy = keys.get(&legacy_path)?.filter(|_| database == DEFAULT_DATABASE);
+    let existing = legacy.or(keys.get(&path)?).map(|entry| entry.value);
     if let Some(id) = &existing
         && keys.list(GRANTEES)?.iter().filter(|entry| entry.value == *id).count() > 1
     {
@@ -130,10 +130,10 @@ pub(super) fn move_grants(keys: &mut Overlay<'_>, old: (&str, &str), new: Option
     Ok(())
 }
 
-/// Copies the privileges of `other_id` to a grantee, which keeps any it was granted before its collection existed.
-fn add_privileges(keys: &mut Overlay<'_>, grantee: &str, other_id: &[u8]) -> Result<()> {
+/// Copies the privileges of grantee `source_id` to `grantee`, keeping those granted before its collection existed.
+fn add_privileges(keys: &mut Overlay<'_>, grantee: &str, source_id: &[u8]) -> Result<()> {
     let prefix = |id: &[u8]| format!("{PRIVILEGES}{}/", String::from_utf8_lossy(id));
-    let mut privileges = keys.list(&prefix(other_id))?;
+    let mut privileges = keys.list(&prefix(source_id))?;
     if let Some(existing) = keys.get(grantee)? {
         privileges.extend(keys.list(&prefix(&existing.value))?);
     }

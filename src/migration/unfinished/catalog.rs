@@ -1,4 +1,4 @@
-//! Replays unfinished broadcasts that change databases, aliases and indexes, or that submit bulk imports.
+//! Applies Milvus' unfinished broadcasts for databases, aliases, indexes and bulk imports to an overlay of its keys.
 
 use prost::Message as _;
 use roost_core::pb::common::KeyValuePair;
@@ -144,7 +144,8 @@ fn index_outcome(collection_id: i64, ids: &[i64]) -> Outcome {
     Outcome::Finished(format!("the indexes {ids:?} in the collection {collection_id}"))
 }
 
-/// Nodes ignore this message. It only gives the job its timestamp, and the client gets the job id only afterwards.
+/// Discards the broadcast unless its job exists. That is safe: nodes ignore the message, which only gives the job its
+/// timestamp, and the client has not received the job id yet.
 pub(super) fn bulk_import(keys: &Overlay<'_>, task: &Task) -> Result<Outcome> {
     let ImportMessage { job_id, collection_name, .. } = task.body()?;
     let subject = format!("the import job {job_id} in the collection {collection_name}");

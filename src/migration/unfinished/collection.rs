@@ -1,4 +1,4 @@
-//! Replays unfinished broadcasts that change collections and partitions. These go to the collection's vchannels.
+//! Applies Milvus' unfinished collection and partition broadcasts, which go to vchannels, to an overlay of its keys.
 
 use prost::Message as _;
 use roost_core::pb::common::ConsistencyLevel;
@@ -24,7 +24,6 @@ pub(super) const MASK_SCHEMA: &str = "schema";
 
 const OLD_LAYOUT: &str = "its collection is stored as in Milvus 2.1";
 
-/// A collection and the path of its key.
 struct Collection {
     path: String,
     info: CollectionInfo,

@@ -25,8 +25,8 @@ const ADVICE: &str = "start the streaming nodes under Roost until `roostctl broa
 
 pub(crate) fn export(view: &View<'_>, sink: &mut KvSink<'_>, report: &mut MigrationReport) -> Result<()> {
     let mut pending = pending_by_collection(view, report)?;
-    let control = message::control_channel(&control_pchannel(view)?);
-    let mut exporter = Exporter { view, sink, report, control };
+    let cchannel = message::control_channel(&control_pchannel(view)?);
+    let mut exporter = Exporter { view, sink, report, cchannel };
     for database in view.databases(None, usize::MAX)? {
         for id in view.collection_ids(database.id, None, usize::MAX)? {
             if let Some(row) = view.collection_by_id(id)? {
@@ -37,7 +37,7 @@ pub(crate) fn export(view: &View<'_>, sink: &mut KvSink<'_>, report: &mut Migrat
     pending.into_iter().try_for_each(|(id, tasks)| exporter.export_dropped(id, tasks))
 }
 
-/// Returns the pending tasks that nodes act on, in order, grouped by collection id.
+/// Returns the pending tasks that Roost itself started (`own`) and that nodes act on, in order, by collection id.
 fn pending_by_collection(
     view: &View<'_>,
     report: &mut MigrationReport,
@@ -106,7 +106,7 @@ struct Exporter<'e, 'v, 't> {
     view: &'e View<'v>,
     sink: &'e mut KvSink<'t>,
     report: &'e mut MigrationReport,
-    control: String,
+    cchannel: String,
 }
 
 impl Exporter<'_, '_, '_> {
@@ -116,12 +116,13 @@ impl Exporter<'_, '_, '_> {
         let (creations, changes): (Vec<_>, Vec<_>) =
             tasks.into_iter().partition(|task| kind(task) == MessageType::CreateCollection);
         let unopened = self.unopened_vchannels(row)?;
-        // An undropped collection may still have a drop pending on its old vchannels. Milvus would drop it again.
+        // A collection recovered by undrop may have a drop pending on its old vchannels. Milvus would drop it again.
         let has_drop = changes.iter().any(|task| kind(task) == MessageType::DropCollection);
         if unopened.is_empty() && !has_drop && changes.len() <= 1 {
             creations.iter().for_each(|_| self.report.skip("pending messages on which no node acts"));
             return changes.into_iter().try_for_each(|task| self.export_task(task, &locks, &subject));
         }
+        // If no message can have reached a node (`begun`), one CreateCollection with the current state replaces all.
         let is_untouched = unopened.len() == row.vchannels.len()
             && !creations.iter().chain(&changes).any(|task| task.begun)
             && !self.is_known_to_nodes(row)?;
@@ -148,7 +149,7 @@ impl Exporter<'_, '_, '_> {
         Ok(vchannels)
     }
 
-    /// A node that opens a WAL for the first time fetches its collections, and then ignores their CreateCollection.
+    /// Whether a streaming node knows the collection from its first WAL open, and would ignore its CreateCollection.
     fn is_known_to_nodes(&self, row: &store::Collection) -> io::Result<bool> {
         let root = self.sink.root_path;
         for (pchannel, vchannel) in row.pchannels.iter().zip(&row.vchannels) {
@@ -160,11 +161,11 @@ impl Exporter<'_, '_, '_> {
         Ok(false)
     }
 
-    /// Only unopened vchannels may get the CreateCollection, because Milvus advances their checkpoints to it. Milvus
-    /// also stops on an ack from a vchannel that is not in the task, so a task with other vchannels needs a new id.
+    /// Builds the CreateCollection task, for unopened vchannels only, since Milvus moves their checkpoints to it.
+    /// Milvus stops on an ack from a vchannel outside the task, so a task with different vchannels needs a new id.
     fn create_task(&self, id: i64, unopened: Vec<String>, pending: Vec<store::BroadcastTask>) -> store::BroadcastTask {
         let can_reuse = |channel: &store::BroadcastChannel| {
-            checkpoint(channel).is_some() || channel.vchannel == self.control || unopened.contains(&channel.vchannel)
+            checkpoint(channel).is_some() || channel.vchannel == self.cchannel || unopened.contains(&channel.vchannel)
         };
         if let Some(task) = pending.into_iter().find(|task| task.channels.iter().all(can_reuse)) {
             return task;
@@ -202,8 +203,8 @@ impl Exporter<'_, '_, '_> {
         subject: &str,
     ) -> Result<()> {
         // Milvus takes a change's timestamp from the control channel.
-        if task.channels.iter().all(|channel| channel.vchannel != self.control) {
-            task.channels.push(unacked_channel(self.control.clone()));
+        if task.channels.iter().all(|channel| channel.vchannel != self.cchannel) {
+            task.channels.push(unacked_channel(self.cchannel.clone()));
         }
         let keys = locks.iter().cloned().chain([ResourceKey::cluster(true)]);
         let to_row = |ResourceKey { domain, key, shared }| store::ResourceKey { domain: domain.into(), key, shared };

@@ -1,4 +1,4 @@
-//! Replays unfinished broadcasts that change loads and resource groups.
+//! Applies Milvus' unfinished broadcasts that change loads and resource groups to an overlay of its keys.
 
 use prost::Message as _;
 use roost_core::pb::messages::{

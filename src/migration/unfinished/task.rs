@@ -1,4 +1,4 @@
-//! An unfinished broadcast as Milvus stores it.
+//! An unfinished broadcast (a DDL or DCL message for the WALs of several vchannels), as Milvus stores it in etcd.
 
 use prost::Message;
 use roost_core::pb::messages::{self, BroadcastHeader, MessageType, ResourceKey};
@@ -44,7 +44,6 @@ impl Task {
         MessageType::try_from(self.message_type).unwrap_or_default()
     }
 
-    /// Returns the task's name for the report.
     pub(super) fn name(&self) -> String {
         match self.kind() {
             MessageType::Unknown => format!("broadcast {} (type {})", self.id, self.message_type),

@@ -1,4 +1,5 @@
-//! The actions that the planner issues to query nodes. `request` converts them to gRPC calls.
+//! The actions (Milvus: tasks) that the planner issues to query nodes. A vchannel's delegator keeps a *route* from each
+//! sealed segment to the worker that holds it. The `request` module converts actions to gRPC calls.
 
 use std::fmt;
 
@@ -38,7 +39,6 @@ pub enum MissingPart {
     Statistics(IdList),
 }
 
-/// One change that a query node is to make.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Action {
     /// Makes the node the delegator of a vchannel.
@@ -138,7 +138,6 @@ impl Action {
         }
     }
 
-    /// Returns all nodes involved.
     pub fn nodes(&self) -> impl Iterator<Item = i64> + use<> {
         self.worker().into_iter().chain([self.callee()])
     }
@@ -154,7 +153,7 @@ impl Action {
         }
     }
 
-    /// Returns the segment whose files the call may contain.
+    /// Returns the segment whose load info (its file paths) the RPC may need.
     pub fn segment_to_load(&self) -> Option<i64> {
         match self {
             Action::Load { segment, .. }

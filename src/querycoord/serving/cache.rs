@@ -26,7 +26,7 @@ pub struct ServingCache {
 #[derive(Default)]
 struct Inner {
     /// Keyed by collection id, like all maps below.
-    distribution: BTreeMap<i64, Arc<Distribution>>,
+    dist: BTreeMap<i64, Arc<Distribution>>,
     /// Collections whose query nodes do not match their target yet.
     unsettled: BTreeSet<i64>,
     /// Why a collection could not be loaded.
@@ -52,11 +52,10 @@ struct Inner {
 impl Inner {
     /// Records which target the delegators serve, and completes a refresh. Called when a report or the target changes.
     fn update_progress(&mut self, collection: i64) {
-        let (Some(distribution), Some(target)) = (self.distribution.get(&collection), self.targets.get(&collection))
-        else {
+        let (Some(dist), Some(target)) = (self.dist.get(&collection), self.targets.get(&collection)) else {
             return;
         };
-        let serviceable = || distribution.delegators.iter().filter(|d| d.shard.serviceable);
+        let serviceable = || dist.delegators.iter().filter(|d| d.shard.serviceable);
         for delegator in serviceable().filter(|d| d.shard.target == target.version) {
             self.searched.entry(collection).or_default().insert(delegator.channel.clone(), target.clone());
         }
@@ -91,21 +90,21 @@ impl Default for ServingCache {
 impl ServingCache {
     /// Returns a collection's data distribution across all nodes.
     pub fn dist(&self, collection: i64) -> Arc<Distribution> {
-        self.inner.lock().distribution.get(&collection).cloned().unwrap_or_default()
+        self.inner.lock().dist.get(&collection).cloned().unwrap_or_default()
     }
 
     /// Returns the collections that have data on any node.
     pub fn collections(&self) -> Vec<i64> {
-        self.inner.lock().distribution.keys().copied().collect()
+        self.inner.lock().dist.keys().copied().collect()
     }
 
     /// Replaces a node's data of one collection.
-    pub fn update(&self, collection: i64, node: i64, distribution: NodeDist) {
+    pub fn update(&self, collection: i64, node: i64, dist: NodeDist) {
         let mut inner = self.inner.lock();
-        let merged = Arc::make_mut(inner.distribution.entry(collection).or_default());
-        merged.replace(node, distribution);
+        let merged = Arc::make_mut(inner.dist.entry(collection).or_default());
+        merged.replace(node, dist);
         if merged.is_empty() {
-            inner.distribution.remove(&collection);
+            inner.dist.remove(&collection);
         }
         inner.update_progress(collection);
     }
@@ -163,16 +162,14 @@ impl ServingCache {
     /// Returns the number of delegators that may still search one of these released partitions.
     pub fn count_searchers(&self, collection: i64, released: &[i64]) -> usize {
         let inner = self.inner.lock();
-        let (Some(target), Some(distribution)) = (inner.targets.get(&collection), inner.distribution.get(&collection))
-        else {
+        let (Some(target), Some(dist)) = (inner.targets.get(&collection), inner.dist.get(&collection)) else {
             return 0;
         };
         let is_outdated = released.iter().any(|id| target.has_partition(*id));
         let min_version = inner.min_version.get(&collection).copied().filter(|_| !is_outdated).unwrap_or(i64::MAX);
-        distribution.delegators.iter().filter(|d| d.shard.serviceable && d.shard.target < min_version).count()
+        dist.delegators.iter().filter(|d| d.shard.serviceable && d.shard.target < min_version).count()
     }
 
-    /// Returns the target that the collection's nodes work towards.
     pub fn target(&self, collection: i64) -> Option<Arc<QueryTarget>> {
         self.inner.lock().targets.get(&collection).cloned()
     }
@@ -239,17 +236,12 @@ impl ServingCache {
 
     /// Returns the segments whose files query nodes need: loaded ones, and those that are to be loaded.
     pub fn segments(&self) -> BTreeSet<i64> {
-        let (distribution, targets) = {
+        let (dist, targets) = {
             let inner = self.inner.lock();
-            (inner.distribution.clone(), inner.targets.clone())
+            (inner.dist.clone(), inner.targets.clone())
         };
         let target_ids = targets.values().flat_map(|target| target.channels.values()).flat_map(|ch| ch.sealed.keys());
-        distribution
-            .values()
-            .flat_map(|distribution| &distribution.copies)
-            .map(|copy| copy.segment)
-            .chain(target_ids.copied())
-            .collect()
+        dist.values().flat_map(|dist| &dist.copies).map(|copy| copy.segment).chain(target_ids.copied()).collect()
     }
 
     pub fn clear(&self) {
@@ -257,7 +249,6 @@ impl ServingCache {
         self.notify();
     }
 
-    /// Wakes all waiting callers.
     pub fn notify(&self) {
         self.changes.send_modify(|count| *count = count.wrapping_add(1));
     }

@@ -14,7 +14,6 @@ const SERVED: &str = "served";
 const LOADING: &str = "loading";
 const MISSING: &str = "missing";
 
-/// Returns the channels, segments and scores of a plan.
 pub fn explain(
     target: &QueryTarget,
     replica_nodes: &[ReplicaNodes],
@@ -65,21 +64,21 @@ pub fn explain(
     response
 }
 
-fn state(placement: &layout::Assignment) -> &'static str {
-    match placement.reason {
+fn state(assignment: &layout::Assignment) -> &'static str {
+    match assignment.reason {
         AssignReason::Loaded => SERVED,
         AssignReason::Needed(LoadCause::Missing) => MISSING,
-        AssignReason::Needed(_) if placement.worker.is_none() && placement.route.is_none() => MISSING,
+        AssignReason::Needed(_) if assignment.worker.is_none() && assignment.route.is_none() => MISSING,
         _ => LOADING,
     }
 }
 
-fn reason(placement: &layout::Assignment) -> String {
-    let from = placement.route.unwrap_or(0);
-    match placement.reason {
+fn reason(assignment: &layout::Assignment) -> String {
+    let from = assignment.route.unwrap_or(0);
+    match assignment.reason {
         AssignReason::Loaded => "has it".to_owned(),
         AssignReason::Loading => "is loading it".to_owned(),
-        AssignReason::Needed(_) if placement.worker.is_none() => "no node of the replica takes it".to_owned(),
+        AssignReason::Needed(_) if assignment.worker.is_none() => "no node of the replica takes it".to_owned(),
         AssignReason::Needed(LoadCause::Missing) => "lowest score; searches miss it".to_owned(),
         AssignReason::Needed(LoadCause::Drain) => format!("lowest score; it must leave node {from}"),
         AssignReason::Needed(_) => "lowest score".to_owned(),

@@ -8,16 +8,15 @@ use roost_core::state::param_key::{MMAP, WARMUP};
 use roost_core::state::parse_bool;
 use roost_core::state::vector::is_vector_field;
 
-/// Copies the setting `name` to `params` as `key`, unless `params` already has that key.
+/// Copies the setting `name` in `from` to `params` as `key`, unless `params` already has that key.
 fn inherit(params: &mut Vec<KeyValuePair>, key: &str, from: &[KeyValuePair], name: &str) {
     if params.iter().all(|param| param.key != key) {
-        let setting = from.iter().find(|setting| setting.key == name);
-        params
-            .extend(setting.map(|setting| KeyValuePair { key: key.to_owned(), value: normalize(key, &setting.value) }));
+        let pair = from.iter().find(|pair| pair.key == name);
+        params.extend(pair.map(|pair| KeyValuePair { key: key.to_owned(), value: normalize(key, &pair.value) }));
     }
 }
 
-/// Users may write a boolean as `1` or `t`, but the search engine only accepts `true`.
+/// Users may write a boolean as `1` or `t`, but segcore accepts only `true`.
 fn normalize(key: &str, value: &str) -> String {
     if key == MMAP { (parse_bool(value) == Some(true)).to_string() } else { value.to_owned() }
 }
@@ -53,13 +52,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mmap_reaches_the_system_fields_too_and_is_spelled_for_the_engine() {
+    fn mmap_is_normalized_and_inherited_by_system_fields() {
         let mut schema = schema("c");
         schema.fields.push(FieldSchema { field_id: 1, name: "Timestamp".into(), ..FieldSchema::default() });
         schema.properties = vec![KeyValuePair { key: MMAP.into(), value: "1".into() }];
         apply_to_fields(&mut schema);
-        let mapped = KeyValuePair { key: MMAP.into(), value: "true".into() };
-        assert!(schema.fields.iter().all(|field| field.type_params.contains(&mapped)), "{schema:?}");
+        let mmap = KeyValuePair { key: MMAP.into(), value: "true".into() };
+        assert!(schema.fields.iter().all(|field| field.type_params.contains(&mmap)), "{schema:?}");
     }
 
     #[test]
@@ -67,7 +66,7 @@ mod tests {
         let pair = |key: &str, value: &str| KeyValuePair { key: key.into(), value: value.into() };
         let mut schema = schema("c");
         schema.properties =
-            ["scalarField", "vectorField", "vectorIndex"].map(|of| pair(&format!("warmup.{of}"), of)).into();
+            ["scalarField", "vectorField", "vectorIndex"].map(|kind| pair(&format!("warmup.{kind}"), kind)).into();
         schema.fields[0].type_params = vec![pair(WARMUP, "own")];
         apply_to_fields(&mut schema);
         assert_eq!(schema.fields[0].type_params, [pair(WARMUP, "own")]);

@@ -37,7 +37,7 @@ pub struct WorkerLoad {
     /// The worker's data of this collection (`own`) and of all other collections, including planned loads.
     pub own: DataSize,
     pub others: DataSize,
-    /// The loads that this plan adds.
+    /// The number of segment loads that this plan adds.
     pub planned: usize,
     /// The index of the vchannel to which the worker is dedicated, if any.
     pub channel: Option<usize>,

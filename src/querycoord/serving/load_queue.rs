@@ -67,7 +67,6 @@ impl LoadQueue {
         Some(key)
     }
 
-    /// Removes a waiting load.
     pub fn remove(&mut self, ticket: QueueTicket) -> Option<TrackerKey> {
         let key = self.waiting.remove(&ticket)?;
         self.update(key.0, |loads| _ = loads.waiting.remove(&ticket));

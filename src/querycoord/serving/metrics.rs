@@ -22,7 +22,6 @@ const TASK_TYPES: [&str; 9] = [
     "leader_update",
 ];
 
-/// A snapshot of the control loop's counts.
 #[derive(Debug)]
 pub struct ServingCounts {
     /// Loaded collections with a vchannel that no replica serves. `None` until all collections have been checked.

@@ -9,9 +9,8 @@
 //! - `tracker`: pending actions; `load_queue`: the loads of one node; `recovery`: node replacement;
 //! - `control_loop`: the main loop; `cache`: the state that it shares with RPC handlers.
 //!
-//! The data distribution is not replicated: each new leader polls it before deciding anything. The delegators of each
-//! vchannel and the served partitions are committed (`state/serving`), so a new leader can respond to proxies
-//! immediately.
+//! The data distribution is not replicated: each new leader polls it before deciding anything. Delegators and served
+//! partitions are committed (`state/serving`), so a new leader can respond to proxies immediately.
 
 mod action;
 mod cache;

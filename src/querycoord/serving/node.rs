@@ -34,13 +34,11 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The error text returned when a different process has taken over the node's address.
 const NODE_MISMATCH: &str = "node not match";
-/// A node's process is considered dead after this many failed connections in a row, though its session may still live
-/// for some seconds.
+/// Consecutive `Gone` errors after which a node counts as dead, although its session may not have expired yet.
 const GONE_THRESHOLD: u32 = 2;
 
 pub type QueryClient = QueryNodeClient<NodeChannel>;
 
-/// Why a call to a query node failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum QueryNodeError {
     /// The connection was refused, or a different process responded.
@@ -50,9 +48,9 @@ pub enum QueryNodeError {
     #[error("{0}")]
     Unreachable(String),
     #[error("the node is too busy: it has not taken the target within {0:?}")]
-    Late(Duration),
+    SwitchTimeout(Duration),
     #[error("the node answered {code}: {reason}")]
-    Refused { code: i32, reason: String },
+    Rejected { code: i32, reason: String },
 }
 
 /// A query node that has a session.
@@ -63,7 +61,7 @@ pub struct TrackedNode {
     /// Whether the node has reported its data at least once.
     pub has_reported: bool,
     pub summary: Arc<ReportSummary>,
-    /// Consecutive failed polls. `refusals` counts the consecutive ones that found the process gone.
+    /// Consecutive failed polls. `refusals` counts consecutive `Gone` errors only.
     pub failures: u32,
     pub refusals: u32,
     pub last_seen: Instant,
@@ -183,7 +181,7 @@ pub async fn fetch_search_backlog(channel: NodeChannel) -> Option<usize> {
     usize::try_from(lengths.into_iter().flatten().fold(0, u64::saturating_add)).ok()
 }
 
-/// Executes a call and waits for it to finish. Loading may take minutes.
+/// Executes an RPC and waits for it; a load may take minutes. `switch_deadline` applies to target switches (`Sync`).
 pub async fn execute(
     leader: &Leader,
     channel: NodeChannel,
@@ -208,12 +206,12 @@ pub async fn execute(
             let (started, sending) = (Instant::now(), switch::send(channel, *request, switch_deadline, confirm));
             match timed(switch_deadline + limits::QUERY_RPC_TIMEOUT, sending).await {
                 Err(QueryNodeError::Unreachable(_)) if started.elapsed() >= switch_deadline => {
-                    return Err(QueryNodeError::Late(switch_deadline));
+                    return Err(QueryNodeError::SwitchTimeout(switch_deadline));
                 }
                 response => response?,
             }
         }
-        // The nodes read the segment's deletes and bloom filters, or wait for searches that use the old route.
+        // Route changes are slow: nodes read deletes and bloom filters, or wait for searches on the old route.
         QueryRpc::Route(request) => {
             timed(limits::QUERY_LOAD_TIMEOUT, client.sync_distribution(Request::new(*request))).await?
         }
@@ -259,7 +257,7 @@ fn is_not_running(status: &Status) -> bool {
 pub fn check_status(status: common::Status) -> Result<(), QueryNodeError> {
     match (status.code, status.error_code) {
         (0, 0) => Ok(()),
-        (0, _) => Err(QueryNodeError::Refused { code: INTERNAL, reason: status.reason }),
-        (code, _) => Err(QueryNodeError::Refused { code, reason: status.reason }),
+        (0, _) => Err(QueryNodeError::Rejected { code: INTERNAL, reason: status.reason }),
+        (code, _) => Err(QueryNodeError::Rejected { code, reason: status.reason }),
     }
 }

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use litemap::LiteMap;
 use smallvec::SmallVec;
 
-/// A short list of ids.
 pub type IdList = SmallVec<[i64; 2]>;
 
 /// An index that a node has loaded.
@@ -97,16 +96,11 @@ impl Distribution {
         self.copies.is_empty() && self.delegators.is_empty()
     }
 
-    /// Replaces the data of one node.
-    pub fn replace(&mut self, node: i64, distribution: NodeDist) {
+    pub fn replace(&mut self, node: i64, dist: NodeDist) {
         self.delegators.retain(|delegator| delegator.node != node);
-        self.delegators.extend(distribution.shards.into_iter().map(|(channel, shard)| DelegatorDist {
-            node,
-            channel,
-            shard,
-        }));
+        self.delegators.extend(dist.shards.into_iter().map(|(channel, shard)| DelegatorDist { node, channel, shard }));
         self.copies.retain(|copy| copy.node != node);
-        for (segment, LoadedSegment { channel, version, parts }) in distribution.sealed {
+        for (segment, LoadedSegment { channel, version, parts }) in dist.sealed {
             let interned = self.channels.iter().find(|interned| **interned == channel).cloned();
             self.channels.extend(interned.is_none().then(|| channel.clone()));
             self.copies.push(SegmentCopy { segment, node, channel: interned.unwrap_or(channel), version, parts });

@@ -14,7 +14,7 @@ pub struct ReplicaNodes {
     pub replica: i64,
     /// Nodes that hold sealed segments of the replica.
     pub workers: Vec<i64>,
-    /// Nodes that may be delegators of the replica.
+    /// Streaming nodes, which may run the replica's delegators.
     pub streamers: Vec<i64>,
     /// Whether the nodes are divided among several replicas, so that both lists must be committed.
     pub is_split: bool,
@@ -69,7 +69,7 @@ pub fn assign_nodes(
     };
     let workers = distribute(&workers, previous(|replica| &replica.nodes), &can_hold, nodes);
     let mut streamers = distribute(&streamers, previous(|replica| &replica.streaming_nodes), &can_delegate, nodes);
-    pair_up(&workers, &mut streamers, &can_delegate, nodes);
+    move_idle_streamers(&workers, &mut streamers, &can_delegate, nodes);
     let lists = workers.into_iter().zip(streamers);
     let to_nodes = |(replica, (workers, streamers)): (&store::Replica, (Vec<i64>, Vec<i64>))| ReplicaNodes {
         replica: replica.id,
@@ -90,7 +90,12 @@ fn is_isolated(load: &store::Load, group: &str, nodes: &Nodes, node_groups: &Lit
 }
 
 /// Moves streaming nodes from replicas without workers to replicas with only workers. Otherwise neither could serve.
-fn pair_up(workers: &[Vec<i64>], streamers: &mut [Vec<i64>], fits: &dyn Fn(i64, usize) -> bool, nodes: &Nodes) {
+fn move_idle_streamers(
+    workers: &[Vec<i64>],
+    streamers: &mut [Vec<i64>],
+    fits: &dyn Fn(i64, usize) -> bool,
+    nodes: &Nodes,
+) {
     let is_active = |id: &i64| nodes.get(id).is_some_and(|view| !view.leaving);
     let (with_workers, idle): (Vec<usize>, Vec<usize>) =
         (0..workers.len()).partition(|pos| workers[*pos].iter().any(is_active));
@@ -149,7 +154,6 @@ fn distribute(all: &[i64], previous: Vec<Vec<i64>>, fits: &dyn Fn(i64, usize) ->
 }
 
 impl ReplicaNodes {
-    /// Whether the replica has both a worker and a streaming node.
     pub fn can_serve(&self) -> bool {
         !self.workers.is_empty() && !self.streamers.is_empty()
     }

@@ -160,13 +160,11 @@ pub fn decode(bytes: &[u8], since: i64, previous: &ReportSummary) -> Result<Opti
     let mut changes: BTreeMap<i64, NodeDist> =
         modified.chain(released).map(|(id, _)| (*id, NodeDist::default())).collect();
     for Segment { id, collection, channel, version, indexes, statistics, .. } in segments {
-        let Some(distribution) = changes.get_mut(&collection) else { continue };
-        distribution
-            .sealed
-            .insert(id, LoadedSegment { channel: channel.into(), version, parts: parts(&indexes, &statistics) });
+        let Some(dist) = changes.get_mut(&collection) else { continue };
+        dist.sealed.insert(id, LoadedSegment { channel: channel.into(), version, parts: parts(&indexes, &statistics) });
     }
     for view in views {
-        let Some(distribution) = changes.get_mut(&view.collection) else { continue };
+        let Some(dist) = changes.get_mut(&view.collection) else { continue };
         let shard = ShardView {
             version: version_of(&view),
             target: view.target,
@@ -176,7 +174,7 @@ pub fn decode(bytes: &[u8], since: i64, previous: &ReportSummary) -> Result<Opti
             growing: view.growing.iter().map(|entry| entry.id).collect(),
             partition_statistics: view.partition_statistics,
         };
-        distribution.shards.insert(view.channel.into(), shard);
+        dist.shards.insert(view.channel.into(), shard);
     }
     Ok(Some(NodeReport { summary, changes }))
 }

@@ -1,4 +1,4 @@
-//! A merge-join helper for sorted lists. Checking all collections looks up millions of keys, too many to search for.
+//! A merge-join helper for sorted lists. Planning all collections looks up millions of keys; binary search is too slow.
 
 /// Returns a function that finds the value of a key in sorted pairs. It must be called with ascending keys.
 pub fn seeker<K: Ord, V>(pairs: impl IntoIterator<Item = (K, V)>) -> impl FnMut(K) -> Option<V> {

@@ -43,7 +43,7 @@ pub fn built_indexes(
     ids: &[i64],
     root: &str,
 ) -> io::Result<BTreeMap<i64, Vec<index::IndexFilePathInfo>>> {
-    Ok(builds::infos(view, root, ids)?.into_iter().collect())
+    Ok(builds::path_infos(view, root, ids)?.into_iter().collect())
 }
 
 /// Returns the definitions of a collection's indexes.

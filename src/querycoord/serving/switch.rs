@@ -5,7 +5,7 @@
 //! RPC with a deadline, confirms its term once the node has seen the RPC, and only then sends the request body. A node
 //! drops a request that arrives after the deadline, and a new leader waits out that deadline before it switches.
 //!
-//! A busy node needs a longer deadline. The leader first commits a flag on the collection, so its successor knows.
+//! A busy node needs a longer deadline. The leader first commits `has_slow_switches`, so its successor waits as long.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -46,8 +46,8 @@ impl SwitchFence {
     }
 
     /// Records a planned action. If the action is fenced, returns the earliest time at which it may be sent.
-    pub fn blocked_until(&mut self, collection: i64, action: &Action, are_slow: bool) -> Option<Instant> {
-        let until = self.elected_at + deadline(are_slow);
+    pub fn blocked_until(&mut self, collection: i64, action: &Action, is_slow: bool) -> Option<Instant> {
+        let until = self.elected_at + deadline(is_slow);
         if Instant::now() >= until {
             return None;
         }

@@ -13,7 +13,6 @@ use roost_datacoord::recovery::RecoveryInfo;
 
 use super::node_data::{IdList, LoadedIndex, LoadedParts};
 
-/// The target of a collection at one moment.
 #[derive(Clone, Debug)]
 pub struct QueryTarget {
     /// Unix time in nanoseconds. Increases with each target, even after a change of leader.
@@ -25,7 +24,6 @@ pub struct QueryTarget {
     pub indexes: Vec<i64>,
     /// The newest vector index that was created after the load began.
     pub late_index: Option<i64>,
-    /// The ids of all vector fields.
     pub vector_fields: IdList,
     /// The load's creation time in Unix nanoseconds. All actions of this load have greater versions.
     pub load_started: i64,
@@ -162,7 +160,6 @@ impl QueryTarget {
         Ok(())
     }
 
-    /// Whether the target contains this sealed segment.
     pub fn has_segment(&self, segment: i64) -> bool {
         self.channels.values().any(|channel| channel.sealed.contains_key(&segment))
     }
@@ -206,7 +203,6 @@ impl QueryTarget {
 }
 
 impl TargetChannel {
-    /// Returns the number of rows of each segment, in the form that delegators need.
     pub fn row_counts(&self) -> BTreeMap<i64, i64> {
         self.sealed.iter().map(|(id, sealed)| (*id, sealed.rows)).collect()
     }

@@ -1,5 +1,5 @@
-//! Tracks pending actions and their retries. Loads wait in a per-node priority queue. An action is complete once every
-//! node that it changed has sent a report that was requested after the action finished.
+//! Tracks pending query node actions and their retries. Loads wait in a per-node priority queue. An action is complete
+//! once every node that it changed has answered a distribution poll sent after the action finished.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -14,7 +14,7 @@ use crate::limits;
 
 /// Delay before repeating an action that a node executed without the expected effect.
 const REPEAT_DELAY: Duration = Duration::from_secs(1);
-/// For maintenance the delay doubles up to this cap, because nodes ignore statistics that their settings disable.
+/// Maintenance (index and statistics updates) backs off up to this cap, since nodes may ignore statistics forever.
 const REPEAT_DELAY_MAX: Duration = Duration::from_secs(600);
 /// The number of consecutive failures after which an action is reported to operators.
 const FAILURE_THRESHOLD: u32 = 3;
@@ -123,9 +123,9 @@ impl ActionTracker {
 
     /// Returns the oldest non-maintenance action, whether it was sent, and its age.
     pub fn oldest(&self, collection: i64) -> Option<(&Action, bool, Duration)> {
-        let tracker =
+        let pending =
             entries(&self.pending, collection).map(|(_, entry)| entry).filter(|entry| !entry.action.is_maintenance());
-        let entry = tracker.min_by_key(|entry| entry.since)?;
+        let entry = pending.min_by_key(|entry| entry.since)?;
         Some((&entry.action, !matches!(entry.stage, Stage::Waiting(_)), entry.since.elapsed()))
     }
 

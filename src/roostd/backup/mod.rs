@@ -53,7 +53,8 @@ struct BackupContext {
     /// The node whose snapshots become the backups.
     node: OnceLock<Arc<dyn AdminNode>>,
     scratch_lock: Arc<tokio::sync::Mutex<()>>,
-    /// Reset in each term. The lock also serializes marker writes, which share one temporary file on a local disk.
+    /// Detects a running copy of this cluster; reset in each term. The lock also serializes owner marker writes, which
+    /// share one temporary file on a local disk.
     clone_detector: tokio::sync::Mutex<Option<roost_datacoord::CloneDetector>>,
     status: Mutex<LeaderStatus>,
     verifications: Mutex<Vec<service::VerificationJob>>,

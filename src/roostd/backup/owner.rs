@@ -1,8 +1,8 @@
 //! Owner markers: heartbeat files that show which of the clusters sharing a `backup.url` are alive.
 //!
-//! A restored cluster may run beside the original with its own bucket, so releasing its GC hold does not prove that it
-//! owns the URL. It takes over inherited backups only if no older cluster of its family (the clusters related by
-//! restores) has been active there since its own first backup, and no other restored cluster is running.
+//! A restored cluster may run beside the original with its own bucket, so an operator resuming its GC does not prove
+//! that it owns the URL. It takes over inherited backups only if no older cluster of its family (the clusters related
+//! by restores) has been active there since its own first backup, and no other restored cluster is running.
 
 use std::time::Duration;
 
@@ -70,7 +70,7 @@ impl BackupContext {
         Ok(())
     }
 
-    /// Empty unless this cluster was restored.
+    /// Returns the restore epoch, which identifies the restore, in hex. Empty unless this cluster was restored.
     pub(super) fn epoch_name(&self) -> String {
         self.raft.restore_epoch().map(|epoch| format!("{epoch:016x}")).unwrap_or_default()
     }

@@ -28,11 +28,11 @@ const READ_BARRIER_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) struct BackupCatalog {
     pub state: BackupBook,
     /// Sorted newest first.
-    pub row: Vec<Backup>,
+    pub retained: Vec<Backup>,
     pub is_gc_held: bool,
     /// An older cluster may still use the inherited backups.
     pub has_predecessor: bool,
-    /// A clone of this cluster writes backups under the same series.
+    /// Whether a running copy of this cluster uses the same series (the random ID in backup names).
     pub has_clone: bool,
 }
 
@@ -45,7 +45,7 @@ impl BackupCatalog {
     pub(super) fn read(read: &dyn Read) -> io::Result<Self> {
         let (state, retained, has_clone) =
             (backup::registry(read)?, backup::list_retained(read)?, GarbageView::new(read).has_clone()?);
-        Ok(BackupCatalog { state, row: retained, is_gc_held: is_gc_held(read)?, has_predecessor: false, has_clone })
+        Ok(BackupCatalog { state, retained, is_gc_held: is_gc_held(read)?, has_predecessor: false, has_clone })
     }
 
     pub(super) fn is_own(&self, name: &str) -> bool {
@@ -59,7 +59,7 @@ impl BackupCatalog {
 
     /// Returns the backups to remove, oldest first. Inherited backups count as the oldest, regardless of timestamps.
     pub(super) fn excess(&self, keep: usize) -> Vec<&str> {
-        let names = || self.row.iter().map(|backup| backup.name.as_str()).filter(|_| !self.has_clone);
+        let names = || self.retained.iter().map(|backup| backup.name.as_str()).filter(|_| !self.has_clone);
         let inherited =
             names().filter(|name| !self.is_own(name) && self.has_taken_over() && self.state.success_ms != 0);
         let mut excess: Vec<&str> = names().filter(|name| self.is_own(name)).chain(inherited).skip(keep).collect();
@@ -70,7 +70,7 @@ impl BackupCatalog {
     /// Returns the files of removed or aborted backups, manifests first. `files` must have been listed before this
     /// catalog was read.
     pub(super) fn orphan_files<'f>(&self, files: &'f BTreeSet<String>) -> Vec<&'f String> {
-        let mut live: BTreeSet<&str> = self.row.iter().map(|backup| backup.name.as_str()).collect();
+        let mut live: BTreeSet<&str> = self.retained.iter().map(|backup| backup.name.as_str()).collect();
         live.insert(&self.state.writing);
         let is_discarded = |name: &str| {
             let Some((series, number)) = parse_name(name) else { return false };
@@ -86,21 +86,22 @@ impl BackupCatalog {
         orphans
     }
 
-    /// Returns the row for a backup of an ancestor that the restored state does not describe.
-    pub(super) fn row_to_adopt(&self, stored: Backup) -> Option<Backup> {
+    /// Returns the record to store for an ancestor's backup that the restored state lacks or records as unfinished.
+    /// `Backup::later` marks a backup that was taken after the restored one.
+    pub(super) fn record_to_adopt(&self, stored: Backup) -> Option<Backup> {
         let (series, number) = parse_name(&stored.name)?;
         let Some(max_removed) = self.state.ancestors.get(series).copied() else {
             // An unknown series may come from a restore or recovery that happened after our backup was taken.
-            let restored_ms = self.row.iter().filter(|row| !row.later).map(|row| row.begun_ms).max()?;
+            let restored_ms = self.retained.iter().filter(|row| !row.later).map(|row| row.begun_ms).max()?;
             let is_same_family =
                 !stored.family.is_empty() && stored.family == self.state.family && series != self.state.series;
             return (is_same_family && stored.begun_ms > restored_ms).then_some(Backup { later: true, ..stored });
         };
-        match self.row.iter().find(|row| row.name == stored.name) {
+        match self.retained.iter().find(|row| row.name == stored.name) {
             // This is the restored backup itself, which its own snapshot records as unfinished.
             Some(row) => (row.pieces == 0).then_some(stored),
             None => {
-                let numbers = self.row.iter().filter_map(|row| parse_name(&row.name));
+                let numbers = self.retained.iter().filter_map(|row| parse_name(&row.name));
                 let last = numbers.filter(|(other, _)| *other == series).map(|(_, number)| number).max();
                 (number > last.unwrap_or(0).max(max_removed)).then_some(Backup { later: true, ..stored })
             }
@@ -118,11 +119,11 @@ impl BackupContext {
         let (stored, _) = store.backups().await?;
         // Adopt the oldest first: after a failover, the next leader would skip backups older than an adopted one.
         for backup in stored.into_iter().rev() {
-            if let Some(row) = catalog.row_to_adopt(backup) {
+            if let Some(row) = catalog.record_to_adopt(backup) {
                 match self.propose(leader, BackupCommand::Keep(row.encode_to_vec())).await {
-                    // Before apply version 11, the state machine accepts only the backups of ancestors.
+                    // Below cluster feature version 11, the state machine rejects backups of an unknown series.
                     Ok(_) | Err(BackupError::Raft(CallError::Rejected(Rejection::ParameterInvalid { .. }))) => {}
-                    Err(halt) => return Err(halt),
+                    Err(error) => return Err(error),
                 }
             }
         }

@@ -18,7 +18,7 @@ type RpcResult<T> = Result<Response<T>, Status>;
 /// Maximum number of running, queued and finished verifications that are tracked.
 const VERIFICATIONS_MAX: usize = 8;
 
-/// The client's ticket and, once the verification has finished, its result.
+/// The client-chosen job ID (`ticket`) and, once the verification has finished, its result.
 pub(super) type VerificationJob = (u64, Option<Result<Verification, String>>);
 
 impl BackupService {
@@ -33,7 +33,7 @@ impl BackupService {
 
     async fn list(&self, call: &Call) -> Result<ListBackupsResponse, CallError> {
         self.metastore.read_barrier(call).await?;
-        let BackupCatalog { state: book, row: retained, .. } = self.ctx.read(BackupCatalog::read)?;
+        let BackupCatalog { state: book, retained, .. } = self.ctx.read(BackupCatalog::read)?;
         let missing = self.ctx.status.lock().missing.iter().cloned().collect();
         Ok(ListBackupsResponse { backups: retained, book: Some(book), missing })
     }

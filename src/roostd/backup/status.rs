@@ -60,7 +60,7 @@ impl BackupService {
     pub fn health(&self) -> Result<Option<(Vec<BackupProblem>, String)>, CallError> {
         let ctx = &self.ctx;
         let (catalog, now_ms) = ctx.read(|read| Ok((BackupCatalog::read(read)?, View::new(read).clock_ms()?)))?;
-        let BackupCatalog { state, row: retained, .. } = &catalog;
+        let BackupCatalog { state, retained, .. } = &catalog;
         let Some(url) = ctx.config.backup.full_url(&ctx.config.object_storage) else {
             let problem = BackupProblem::NoUrl { kept: retained.len() };
             return Ok((!retained.is_empty()).then(|| (vec![problem], String::new())));
@@ -88,7 +88,7 @@ impl BackupService {
 
 /// The metrics come from the replicated state, so all nodes report the same values.
 pub(super) fn metrics(raft: &dyn RaftNode) -> Vec<Series> {
-    // A node that cannot read its tables stops, and the other metrics say more about that.
+    // A storage read error stops the node anyway, so it needs no handling here.
     let Ok(state) = raft.view().and_then(|view| backup::registry(view.as_ref())) else { return Vec::new() };
     let success = (state.success_ms / 1000) as f64;
     vec![

@@ -24,7 +24,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 /// A failed backup is retried after this delay or at the next scheduled time, whichever comes first.
 const RETRY_MS: u64 = 5 * 60 * 1000;
-/// The first backup is repeated sooner, because the store may still be starting, and only Milvus creates the bucket.
+/// The first backup is retried sooner, because the store may still be starting, and only Milvus creates the bucket.
 const FIRST_RETRY_MS: u64 = 5000;
 /// Limits the attempts, so that a backup that crashes the leader does not crash every successor too.
 const ATTEMPTS_MAX: u32 = 3;
@@ -44,6 +44,7 @@ impl From<String> for BackupError {
     }
 }
 
+/// A backup is due if an operator requested one (`wanted`), one was interrupted (`writing`), or the schedule says so.
 pub(super) fn is_due(state: &BackupBook, schedule: Option<&BackupSchedule>, now_ms: u64) -> bool {
     let due_ms = |schedule: &BackupSchedule| match state.failure.is_empty() {
         true if state.success_ms == 0 => 0,
@@ -69,7 +70,8 @@ fn has_new_import(state: &BackupBook, import: &Import, now_ms: u64) -> bool {
 struct LastSweep(Option<(Instant, (u64, bool))>);
 
 impl LastSweep {
-    /// Returns whether a sweep is due and, if so, records it as started.
+    /// Returns whether a sweep is due and, if so, records it as started. No sweep runs until this node has verified
+    /// that its tables lack no rows, since a lost row would make a live backup look orphaned.
     fn start_if_due(&mut self, ctx: &BackupContext) -> Result<bool, BackupError> {
         let current = ctx.read(|read| Ok((backup::registry(read)?.revision, retention::is_gc_held(read)?)))?;
         let is_changed = self.0.is_none_or(|(at, previous)| previous != current || at.elapsed() >= SWEEP_INTERVAL);
@@ -152,7 +154,7 @@ impl BackupContext {
                 tracing::warn!(reason, "old backups cannot be removed");
                 (Default::default(), Some(reason))
             }
-            Err(halt) => return Err(halt),
+            Err(error) => return Err(error),
         };
         *self.status.lock() = LeaderStatus { missing, cleanup_error, waits_for_upgrade: false };
         Ok(())

@@ -25,7 +25,7 @@ fn catalog() -> BackupCatalog {
     let ancestors = [(ANCESTOR.to_owned(), 1)].into();
     let book = BackupBook { series: OWN.into(), ancestors, number: 7, success_ms: 6, ..BackupBook::default() };
     let kept = vec![backup(OWN, 6), backup(OWN, 5), backup(ANCESTOR, 3), backup(ANCESTOR, 2)];
-    BackupCatalog { state: book, row: kept, is_gc_held: false, ..BackupCatalog::default() }
+    BackupCatalog { state: book, retained: kept, is_gc_held: false, ..BackupCatalog::default() }
 }
 
 #[test]
@@ -62,20 +62,20 @@ fn files_of_other_clusters_are_never_orphans() {
 #[test]
 fn only_later_backups_of_an_ancestor_are_adopted() {
     let mut catalog = catalog();
-    assert_eq!(catalog.row_to_adopt(backup(ANCESTOR, 4)), Some(Backup { later: true, ..backup(ANCESTOR, 4) }));
+    assert_eq!(catalog.record_to_adopt(backup(ANCESTOR, 4)), Some(Backup { later: true, ..backup(ANCESTOR, 4) }));
     for known_or_foreign in [backup(ANCESTOR, 1), backup(ANCESTOR, 3), backup(OTHER, 9)] {
-        assert_eq!(catalog.row_to_adopt(known_or_foreign), None);
+        assert_eq!(catalog.record_to_adopt(known_or_foreign), None);
     }
     catalog.state.family = "family".to_owned();
     let of_recovery = Backup { family: "family".to_owned(), begun_ms: u64::MAX, ..backup(OTHER, 9) };
-    assert_eq!(catalog.row_to_adopt(of_recovery.clone()), Some(Backup { later: true, ..of_recovery }));
-    catalog.row[2].pieces = 0;
-    assert_eq!(catalog.row_to_adopt(backup(ANCESTOR, 3)), Some(backup(ANCESTOR, 3)));
+    assert_eq!(catalog.record_to_adopt(of_recovery.clone()), Some(Backup { later: true, ..of_recovery }));
+    catalog.retained[2].pieces = 0;
+    assert_eq!(catalog.record_to_adopt(backup(ANCESTOR, 3)), Some(backup(ANCESTOR, 3)));
 }
 
 #[test]
 fn the_newest_backup_is_not_guessed_among_clusters() {
-    assert_eq!(newest(&catalog().row), Ok(&backup(OWN, 6)));
+    assert_eq!(newest(&catalog().retained), Ok(&backup(OWN, 6)));
     let side_by_side = [backup(OWN, 6), backup(ANCESTOR, 5), backup(OWN, 4)];
     let strangers = [backup(OWN, 6), Backup { family: "g".into(), ..backup(OTHER, 1) }];
     let trial_of_an_old_one = [backup(OWN, 2), backup(ANCESTOR, 5), backup(ANCESTOR, 1)];

@@ -27,7 +27,7 @@ impl BackupContext {
                 Ok(())
             }
             Err(BackupError::Failed(reason)) => self.record_failure(leader, reason).await,
-            Err(halt) => Err(halt),
+            Err(error) => Err(error),
         }
     }
 
@@ -48,12 +48,13 @@ impl BackupContext {
             return Err(BackupError::Failed("no quorum confirmed that the snapshot has all writes".to_owned()));
         }
         let (cluster_id, index) = (source.begin.cluster_id.clone(), source.begin.index);
-        // Read after the snapshot was taken, so they are upper bounds.
+        // The clock and the ID counter are read after the snapshot, so they are upper bounds on its contents.
         let (ended_ms, next_id) = self.read(|read| Ok((View::new(read).clock_ms()?, View::new(read).next_id()?)))?;
         let node_id = self.raft.node_id();
         let url = self.config.backup.full_url(&self.config.object_storage).unwrap_or_default();
         let row = Backup { cluster_id, node_id, url, ended_ms, index, next_id, ..row };
         let row = upload(&store, row, source).await?;
+        // A trial restore verifies the upload. `open_ids` are the segments and stats whose files may still be replaced.
         let open_ids =
             with_restored(&self.config, &store, &row, self.acquire_scratch_dir().await?, backup::open_ids).await?;
         store.publish(&row).await?;

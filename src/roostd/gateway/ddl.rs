@@ -1,5 +1,5 @@
-//! The DDL validation that a Milvus proxy performs, for clients that call Roost directly. It runs before RootCoord's
-//! validation, which the catalog applies to both clients and proxies.
+//! The DDL validation of a Milvus proxy, for clients that call Roost directly. It precedes RootCoord's validation.
+//! `unless_committed` ignores a failed check if an earlier attempt of the call committed, and may be the cause.
 
 use roost_core::cluster::call_error::CallError;
 use roost_core::error::Rejection;
@@ -226,6 +226,7 @@ impl Gateway {
 
     pub(super) async fn alter_database(&self, request: &CallContext<AlterDatabaseRequest>) -> Result<(), CallError> {
         let AlterDatabaseRequest { db_name, properties, delete_keys, .. } = &request.message;
+        // True if the request ends replication, which Roost does not support.
         if schema::check_database_alteration(properties)? {
             self.catalog.require_database(&request.call, request.database(db_name)).await?;
             return Err(schema::replication_disabled_error().into());

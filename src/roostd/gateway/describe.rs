@@ -55,7 +55,7 @@ impl Gateway {
         let database = request.database(&request.message.db_name);
         let (mut responses, mut bytes) = (Vec::new(), 0);
         for names in names.chunks(DESCRIBE_CONCURRENCY) {
-            // Concurrent reads share their barriers.
+            // Concurrent reads share one Raft read barrier.
             let batch =
                 try_join_all(names.iter().map(|name| self.describe_by_name(&request.call, database, name))).await?;
             bytes += batch.iter().map(memory::description_size).sum::<usize>();
@@ -85,7 +85,7 @@ impl Gateway {
         database: &str,
         name: &str,
     ) -> Result<DescribeCollectionResponse, CallError> {
-        // The reply repeats the name several times.
+        // Bound the database name, because the reply echoes it several times.
         let database = if database.len() > ECHOED_BYTES_MAX { "(a name that is too long)" } else { database };
         let is_v3 = self.is_milvus_3()?;
         let description = async {

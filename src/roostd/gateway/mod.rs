@@ -1,5 +1,5 @@
-//! The client-facing MilvusService. The ingress routes each call to the node that must execute it. The handlers use
-//! RootCoord's catalog, filtered by what the client may see.
+//! The client-facing MilvusService. `server::ingress` routes each call to the node that must execute it. The handlers
+//! use RootCoord's catalog, filtered by what the client may see.
 
 pub mod dataplane;
 pub mod management;
@@ -15,10 +15,10 @@ mod service;
 use std::sync::Arc;
 
 use roost_core::access::{PolicyCache, RbacManager, Visibility};
-use roost_core::inspect::readiness::NodeHealth;
-use roost_core::inspect::system_info::SystemInfo;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::leader::tso::TsoAllocator;
+use roost_core::inspect::readiness::NodeHealth;
+use roost_core::inspect::system_info::SystemInfo;
 use roost_core::pb::common::{self, ServerInfo};
 use roost_core::pb::milvus::{
     AllocTimestampRequest, AllocTimestampResponse, ConnectRequest, ConnectResponse, DescribeDatabaseRequest,
@@ -46,19 +46,28 @@ pub struct Gateway {
     pub health: Arc<NodeHealth>,
     pub operations: Arc<SystemInfo>,
     pub replication: ReplicationApi,
-    pub gate: Arc<RateLimiter>,
+    pub limiter: Arc<RateLimiter>,
 }
 
 impl Gateway {
-    pub fn new(rootcoord: &RootCoordService, replication: ReplicationApi, gate: Arc<RateLimiter>) -> Self {
-        let RootCoordService { catalog, datacoord, querycoord, accounts, policy, oracle, health, operations, .. } =
-            rootcoord.clone();
-        Gateway { catalog, datacoord, querycoord, accounts, policy, oracle, health, operations, replication, gate }
+    pub fn new(rootcoord: &RootCoordService, replication: ReplicationApi, limiter: Arc<RateLimiter>) -> Self {
+        let RootCoordService {
+            catalog,
+            datacoord,
+            querycoord,
+            accounts,
+            policy,
+            oracle,
+            health,
+            system: operations,
+            ..
+        } = rootcoord.clone();
+        Gateway { catalog, datacoord, querycoord, accounts, policy, oracle, health, operations, replication, limiter }
     }
 
     /// Must run on the leader, which enforces the cluster-wide flush rate.
     async fn rate_limited_flush(&self, request: &CallContext<FlushRequest>) -> Result<FlushResponse, CallError> {
-        self.gate.admit_flush(request).await?;
+        self.limiter.admit_flush(request).await?;
         self.datacoord.flush(request).await
     }
 
@@ -127,7 +136,7 @@ impl Gateway {
 
 #[tonic::async_trait]
 impl ListingSource for Gateway {
-    /// Returns the encoded reply if it is in memory and the caller may see all of it.
+    /// Returns the cached, encoded ShowCollections reply if the caller may see all collections.
     async fn listing(&self, request: &CallContext<ShowCollectionsRequest>) -> Option<EncodedListing> {
         match self.accounts.visibility(&self.policy, &request.call) {
             Ok(Visibility::All) => self.catalog.encoded_listing(request).await,

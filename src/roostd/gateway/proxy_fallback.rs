@@ -21,8 +21,8 @@ pub async fn no_proxy_error<T>(method: &str) -> Result<T, CallError> {
 /// A request that reads or writes the rows of one collection.
 pub(super) trait RowRequest {
     const METHOD: &str;
-    /// The operation for which the collection must be loaded, or an empty string if it need not be.
-    const READS: &str;
+    /// "search" or "query" if the collection must be loaded, and empty for writes.
+    const READ_ACTION: &str;
     /// Returns the names of the database and the collection in the request.
     fn names(&self) -> (&str, &str);
 }
@@ -31,7 +31,7 @@ macro_rules! impl_row_request {
     ($($request:ty => $method:literal, $reads:literal;)*) => { $(
         impl RowRequest for $request {
             const METHOD: &str = $method;
-            const READS: &str = $reads;
+            const READ_ACTION: &str = $reads;
             fn names(&self) -> (&str, &str) {
                 (&self.db_name, &self.collection_name)
             }
@@ -49,10 +49,10 @@ impl_row_request!(
 );
 
 impl Gateway {
-    /// Rejects a row read or write. A missing or unloaded collection is reported first.
+    /// Rejects a DML, search or query request. A missing or unloaded collection is reported first.
     pub(super) async fn reject_rows<T: RowRequest, R>(&self, request: &CallContext<T>) -> Result<R, CallError> {
         let (database, collection) = request.message.names();
-        self.querycoord.require_collection(request, database, collection, T::READS).await?;
+        self.querycoord.require_collection(request, database, collection, T::READ_ACTION).await?;
         no_proxy_error(T::METHOD).await
     }
 
@@ -67,7 +67,7 @@ impl Gateway {
     }
 
     /// Rejects a request for the state of an import. A missing import is reported first.
-    pub(super) async fn import_state(
+    pub(super) async fn reject_import_state(
         &self,
         request: &CallContext<GetImportStateRequest>,
     ) -> Result<GetImportStateResponse, CallError> {

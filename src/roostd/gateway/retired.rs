@@ -19,7 +19,6 @@ impl Gateway {
         DummyResponse { response: "{\"status\": \"fail\"}".to_owned() }
     }
 
-    /// Always succeeds.
     pub(super) async fn register_link(&self) -> Result<RegisterLinkResponse, CallError> {
         Ok(RegisterLinkResponse { status: Some(common::Status::default()) })
     }

@@ -1,4 +1,5 @@
-//! The methods of MilvusService: the routing, auditing, rate limit type and handler of each.
+//! The MilvusService method table. `local` runs on the receiving node, `leader` on the leader, and `write` on the
+//! leader under a request id that deduplicates retries. `proxied` calls go to a Milvus proxy if there is one.
 //!
 //! Unlike Milvus, Roost also rate-limits alias calls and the alteration of collections and indexes; otherwise a client
 //! that may create nothing could still alter everything. As in Milvus, user and role calls are not rate-limited.
@@ -74,7 +75,7 @@ service! {
         local("Dummy").unaudited() => raw |_, request| Gateway::dummy(request.get_ref());
     get_metrics(GetMetricsRequest) -> GetMetricsResponse:
         local("GetMetrics").unaudited() => |this, request| this.operations.system_metrics(request);
-    // These two return a timestamp.
+    // These two allocate a timestamp, which only the leader can do.
     connect(ConnectRequest) -> ConnectResponse:
         leader("Connect").unaudited() => |this, request| this.connect_client(request);
     alloc_timestamp(AllocTimestampRequest) -> AllocTimestampResponse:
@@ -239,7 +240,7 @@ service! {
         local("GetLoadState").unaudited() => |this, request| this.querycoord.load_state(request);
     get_replicas(GetReplicasRequest) -> GetReplicasResponse:
         leader("GetReplicas").unaudited() => |this, request| this.querycoord.replicas_by_name(request);
-    // A flush returns a timestamp.
+    // Flush allocates a timestamp, so it runs on the leader.
     flush(FlushRequest) -> FlushResponse:
         leader("Flush").unaudited().long_timeout().rate(RateType::DdlFlush) =>
         |this, request| this.rate_limited_flush(request);
@@ -300,7 +301,7 @@ service! {
     import(ImportRequest) -> ImportResponse:
         local("Import").unaudited().proxied() => |this, request| this.reject_import(request);
     get_import_state(GetImportStateRequest) -> GetImportStateResponse:
-        local("GetImportState").unaudited().proxied().idempotent() => |this, request| this.import_state(request);
+        local("GetImportState").unaudited().proxied().idempotent() => |this, request| this.reject_import_state(request);
     list_import_tasks(ListImportTasksRequest) -> ListImportTasksResponse:
         local("ListImportTasks").unaudited().proxied().idempotent() => |this, request| this.import_tasks(request);
     load_balance(LoadBalanceRequest) -> common::Status:
@@ -320,7 +321,7 @@ service! {
     describe_resource_group(DescribeResourceGroupRequest) -> DescribeResourceGroupResponse:
         leader("DescribeResourceGroup").unaudited() => |this, request| this.querycoord.describe_group(request);
 
-    // Calls that Milvus itself rejects.
+    // Obsolete calls, answered as Milvus does.
     register_link(RegisterLinkRequest) -> RegisterLinkResponse:
         local("RegisterLink").unaudited() => |this, _| this.register_link();
     replicate_message(ReplicateMessageRequest) -> ReplicateMessageResponse:

@@ -40,7 +40,7 @@ impl Monitor {
         let selected = (filter == CollectionFilter::Examples).then(|| examples.collect());
         let loads = self.querycoord.loads(call, selected).await?;
         let loads: BTreeMap<i64, Load> = loads.into_iter().map(|load| (load.collection_id, load)).collect();
-        // A collection may have been released since its last plan.
+        // A collection may have been released since QueryCoord's last planning pass.
         statuses.retain(|id, _| filter == CollectionFilter::Examples || loads.contains_key(id));
         let is_listed = |health: &&CollectionHealth| filter == CollectionFilter::All || fault(health).is_some();
         let check = |(id, load): (&i64, &Load)| Some(check_collection(load, statuses.get(id).filter(is_listed)?));

@@ -44,9 +44,11 @@ pub(super) enum Finding {
         check: String,
         error: String,
     },
+    /// A migration from Milvus is in progress.
     Import {
         progress: String,
     },
+    /// The metadata was exported back to Milvus, so this cluster no longer serves.
     Exported,
     /// Timestamps are this far ahead of the leader's clock.
     TimestampsAhead {
@@ -71,8 +73,10 @@ pub(super) enum Finding {
         pending: u64,
     },
     WalKindMismatch(String),
+    /// Pchannels cannot be reassigned yet, because their WAL cannot fence off the previous writer.
     Unfenced(String),
     Restore(RestoreFinding),
+    /// Cross-cluster replication is configured, which Roost does not support.
     Replication,
     Data(roost_datacoord::DataCoordFinding),
     NoDataNode,
@@ -89,10 +93,11 @@ pub(super) enum Finding {
     },
     /// A new leader has not checked all collections yet.
     Unchecked,
+    /// Some callers are admitted without the cluster secret.
     OpenAccess(String),
     Backup(BackupProblem),
     NoBackups,
-    /// A configured name differs from Roost's in a Milvus process whose ID is unknown.
+    /// An unidentified Milvus process uses a different root path, channel prefix or WAL kind than Roost.
     NameMismatch(NameMismatch),
     IgnoredSetting(Ignored),
 }

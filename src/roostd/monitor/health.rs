@@ -20,9 +20,9 @@ use super::names::recorded_mismatches;
 use crate::monitor::metrics::sampler::{Freshness, OldestCheckpoints, PChannelStats};
 
 const REPLICATION_WARNING: &str = "replication between clusters is configured, but Roost replicates no data";
-/// A WAL append takes 0.2 s on an object store, and a broadcast queues behind a few dozen others at most.
+/// A broadcast pending for longer is late. A WAL append takes 0.2 s on an object store, and at most a few dozen queue.
 const BROADCAST_AGE_MAX_MS: u64 = 10_000;
-/// Well above the clock skew that the leader tolerates.
+/// How far timestamps may run ahead of the clock before this is reported. Well above the tolerated clock skew.
 const TSO_AHEAD_MS_MAX: u64 = 600_000;
 
 /// The results of all checks except the Raft membership check.
@@ -97,7 +97,7 @@ impl Monitor {
         ))
     }
 
-    /// Returns a result only if a Milvus process is configured with other names (root path, bucket, ...) than Roost.
+    /// Returns a result only if a Milvus process uses a different root path, channel prefix or WAL kind than Roost.
     async fn check_names(&self, call: &Call) -> Result<Option<CheckResult>, CallError> {
         let mut mismatches = self.stray_mismatches();
         if self.is_coordinator() {
@@ -175,8 +175,8 @@ impl Monitor {
         }
         let has_failed =
             |name: &str| nodes.iter().any(|node| node.state == HealthState::Unhealthy && node.check.name == name);
-        for wait in super::unfenced::wait_reasons(view.as_ref(), &self.root, has_failed)? {
-            add(wait.clone(), Finding::Unfenced(wait));
+        for reason in super::unfenced::wait_reasons(view.as_ref(), &self.root, has_failed)? {
+            add(reason.clone(), Finding::Unfenced(reason));
         }
         let late_before_ms = view.clock_ms()?.saturating_sub(BROADCAST_AGE_MAX_MS);
         if let Some(oldest) = stats.oldest_broadcast.clone().filter(|task| task.created_ms < late_before_ms) {
@@ -195,7 +195,6 @@ impl Monitor {
         Ok(outcome)
     }
 
-    /// Returns the oldest checkpoints that lag.
     async fn checkpoint_lags(&self, freshness: Freshness) -> Result<Vec<roost_datacoord::DataCoordFinding>, CallError> {
         let OldestCheckpoints { oldest, read_ms } =
             &*self.sampler.checkpoints(&Leader::current(&self.proposer)?, freshness).await?;

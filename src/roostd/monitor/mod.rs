@@ -76,7 +76,7 @@ pub struct Monitor {
     raft: Arc<dyn RaftNode>,
     metastore: Metastore,
     readiness: Arc<NodeHealth>,
-    operations: Arc<SystemInfo>,
+    system_info: Arc<SystemInfo>,
     peers: Arc<Peers>,
     metrics: Arc<Metrics>,
     datacoord: DataCoord,
@@ -86,6 +86,7 @@ pub struct Monitor {
     backups: BackupService,
     versions: VersionGate,
     milvus: MilvusCluster,
+    /// Milvus processes that call this node with the wrong root path or cluster name.
     strays: Arc<StrayCallers>,
     strict_mode: Arc<StrictMode>,
     /// Milvus' etcd.rootPath.
@@ -94,7 +95,7 @@ pub struct Monitor {
     admin: AdminService,
     settings: Arc<SettingsUpdater>,
     event_waiters: Arc<Semaphore>,
-    /// Only one call at a time reads all tables.
+    /// Allows only one full consistency check at a time.
     table_check: Arc<Semaphore>,
     cache: Arc<poller::HealthCache>,
 }
@@ -117,7 +118,7 @@ impl Monitor {
             proposer: services.proposer.clone(),
             sampler,
             readiness: services.health.clone(),
-            operations: services.system_info.clone(),
+            system_info: services.system_info.clone(),
             peers: services.peers.clone(),
             metrics: services.metrics.clone(),
             backups,

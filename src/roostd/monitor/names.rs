@@ -1,4 +1,4 @@
-//! Detects Milvus processes whose configured names differ from Roost's. Each name is observed in a different way:
+//! Detects Milvus processes whose storage locations or prefixes differ from Roost's. Roost learns:
 //!
 //! - the storage type, bucket and root path through ShowConfigurations, which proxies lack;
 //! - the channel prefix through rejected calls, in either direction;
@@ -200,7 +200,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_another_place_of_the_files_is_a_mismatch() {
+    fn only_a_different_storage_location_is_a_mismatch() {
         let remote = ObjectStoreConfig::default();
         let local = ObjectStoreConfig { kind: StorageKind::Local, root_path: "/data".into(), ..remote.clone() };
         for (ours, theirs, differing) in [
@@ -215,7 +215,7 @@ mod tests {
             (&local, ["remote", MASK, MASK, MASK], "common.storageType"),
         ] {
             let mismatches = NodeStorageConfig::new(theirs.map(str::to_owned)).mismatches(ours);
-            assert_eq!(Vec::from_iter(mismatches.iter().map(|one| one.key)).join(" "), differing);
+            assert_eq!(Vec::from_iter(mismatches.iter().map(|item| item.key)).join(" "), differing);
         }
     }
 }

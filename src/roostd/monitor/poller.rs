@@ -56,6 +56,7 @@ const REFRESH_TIMEOUT: Duration = Duration::from_secs(3);
 const DELAY_MIN: Duration = Duration::from_millis(50);
 const PROBLEMS_MAX: usize = 50;
 
+/// A value that depends on whether an operator is watching.
 struct Pace<T> {
     watched: T,
     idle: T,
@@ -180,14 +181,14 @@ impl Monitor {
         self.term_as_leader() == Some(term) && !self.readiness.is_quorum_lost()
     }
 
-    /// Runs until it is cancelled.
+    /// Refreshes this node's health snapshot from the members' statuses until cancelled.
     pub(super) async fn poll_members(&self) {
         let (mut last_seen_ms, mut start_times) = (BTreeMap::new(), StartTimes::default());
         loop {
             let (started, leader) = (tokio::time::Instant::now(), self.raft.leadership().borrow().leader);
             let (cluster, ()) =
                 tokio::join!(self.admin.collect_status(), self.fetch_reports(Vec::from_iter(leader), REPORT_TIMEOUT));
-            // A node that cannot read its disk stops.
+            // A storage read error stops the node anyway, so it needs no handling here.
             if let Ok(cluster) = cluster {
                 update_last_seen(&mut last_seen_ms, &cluster);
                 self.cache.snapshot.send_replace(Some(Arc::new(self.build_snapshot(
@@ -211,7 +212,7 @@ impl Monitor {
         start_times: &mut StartTimes,
     ) -> HealthSnapshot {
         let findings = member_findings(cluster);
-        // A withdrawn or removed node never confirms reads, so that is no sign of a partition.
+        // A node that was removed or is low on disk space never confirms reads, so that is no sign of a partition.
         let is_active = self.raft.low_space_state().is_none() && self.raft.removal_message().is_none();
         let is_isolated = is_active && self.readiness.is_quorum_lost();
         let lacks_leader = |item: &MemberFinding| {
@@ -260,7 +261,7 @@ impl Monitor {
         rpc.await.ok().filter(|report| report.checked_ms != 0)
     }
 
-    /// Runs until it is cancelled.
+    /// Runs the cluster-wide checks whenever this node leads, until cancelled.
     pub(super) async fn poll_as_leader(&self) {
         loop {
             match self.term_as_leader() {
@@ -344,11 +345,11 @@ mod tests {
 
     #[test]
     fn rounds_that_keep_failing_are_a_problem() {
-        let (watch, error) = (HealthCache::default(), Rejection::Internal { detail: "a row is damaged".into() }.into());
-        watch.record_failure(&error, 1, 1000, 5000);
-        assert_eq!(watch.recent_report(), None);
-        watch.record_failure(&error, 1, 1000, 11_000);
-        let problem = watch.recent_report().unwrap().problems.remove(0);
+        let (cache, error) = (HealthCache::default(), Rejection::Internal { detail: "a row is damaged".into() }.into());
+        cache.record_failure(&error, 1, 1000, 5000);
+        assert_eq!(cache.recent_report(), None);
+        cache.record_failure(&error, 1, 1000, 11_000);
+        let problem = cache.recent_report().unwrap().problems.remove(0);
         assert_eq!((problem.kind.as_str(), problem.since_ms), ("check_failed", 1000));
         assert!(problem.cause.contains("row is damaged"), "{problem:?}");
     }

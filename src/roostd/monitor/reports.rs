@@ -61,13 +61,13 @@ mod tests {
 
     use super::*;
 
-    /// Has a problem if `since_ms` is given.
+    /// Builds a report, which contains one problem if `since_ms` is set.
     fn report(term: u64, checked_ms: u64, since_ms: Option<u64>) -> LeaderReport {
         let problem = since_ms.map(|since_ms| Problem { kind: "k".into(), since_ms, ..Problem::default() });
         LeaderReport { term, checked_ms, problems: Vec::from_iter(problem), ..LeaderReport::default() }
     }
 
-    /// Returns the time of the problem under a later leader that has received these reports.
+    /// Returns the problem's start time as published by a later leader that has received these reports.
     fn start_time_after(received: Vec<LeaderReport>) -> u64 {
         let (mut reports, now) = (ReportCache::default(), Instant::now());
         reports.receive(received, now);
@@ -87,9 +87,9 @@ mod tests {
     fn an_older_report_does_not_replace_a_newer_one() {
         let (mut reports, now) = (ReportCache::default(), Instant::now());
         let steps = [((1, 200), (1, 200)), ((1, 100), (1, 200)), ((2, 50), (2, 50)), ((1, 300), (2, 50))];
-        for ((term, checked_ms), kept) in steps {
+        for ((term, checked_ms), expected) in steps {
             reports.receive(vec![report(term, checked_ms, None)], now);
-            assert_eq!(reports.recent(now).map(sort_key), Some(kept));
+            assert_eq!(reports.recent(now).map(sort_key), Some(expected));
         }
     }
 

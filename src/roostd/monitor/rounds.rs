@@ -51,7 +51,7 @@ mod tests {
             sleep(second).await;
             (rounds.run_now(10 * second).await, started.elapsed(), rounds.run_now(second).await)
         };
-        let found = tokio::select! { () = looping => unreachable!(), found = calling => found };
-        assert_eq!(found, (true, 5 * second, false));
+        let result = tokio::select! { () = looping => unreachable!(), result = calling => result };
+        assert_eq!(result, (true, 5 * second, false));
     }
 }

@@ -13,7 +13,7 @@ fn key(problem: &Problem) -> (String, String) {
 }
 
 impl StartTimes {
-    /// Sets each problem's `since_ms` to its recorded start time. A new problem keeps its own time, or starts now.
+    /// Sets each problem's `since_ms` to its recorded start time. A new problem without `since_ms` starts now.
     pub fn assign(&mut self, problems: &mut [Problem], now_ms: u64, is_partial: bool) {
         for problem in problems.iter_mut() {
             let initial = if problem.since_ms == 0 { now_ms } else { problem.since_ms.min(now_ms) };

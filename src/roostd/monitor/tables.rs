@@ -54,7 +54,7 @@ impl Monitor {
     }
 }
 
-/// Returns the row counts recorded in metadata, and the last GC scan's result on collections with missing files.
+/// Returns the collections' entity counts, and the collections whose files the last GC scan found missing.
 fn row_counts(view: &View<'_>) -> io::Result<CheckTablesResponse> {
     let add = |sum: u64, rows: i64| sum.saturating_add_signed(rows);
     let snapshots = SnapshotView::new(view.as_ref()).ready()?;

@@ -13,7 +13,7 @@ use super::Monitor;
 use super::finding::{CheckOutcome, CheckResult, Finding, HealthState, WorkerFault, now_ms, summarize};
 use super::names::NameMismatch;
 
-/// Query nodes refuse loads above this use of their memory (Milvus: overloadedMemoryThresholdPercentage).
+/// Query nodes reject loads above this memory usage (Milvus: overloadedMemoryThresholdPercentage).
 const MEMORY_HIGH_PERCENT: f64 = 90.0;
 const LISTED_IDS_MAX: usize = 10;
 const DEPARTURES_MAX: usize = 64;
@@ -60,12 +60,12 @@ impl Monitor {
         let (primary, started) = (roles.first()?, Instant::now());
         // A streaming node serves its metrics at the address of its embedded query node.
         let target = roles.iter().find(|item| item.role() == WorkerRole::QueryNode).unwrap_or(primary);
-        let report = self.operations.worker_infos(target).await;
+        let report = self.system_info.worker_infos(target).await;
         let metric = |key: &str| report["hardware_infos"][key].as_f64().unwrap_or(0.0);
         let percent = metric("memory_usage") / metric("memory").max(1.0) * 100.0;
         let faults = if report["has_error"] == true {
             let error = report["error_reason"].as_str().unwrap_or_default().to_owned();
-            // If the node has answered before, another cluster's process has taken its address.
+            // A cluster name mismatch from a previously responsive node means that another process took its address.
             let is_new = !self.cache.tracker.lock().last_seen_ms.contains_key(&primary.id);
             let mismatch =
                 self.cluster_mismatch(&error).filter(|_| is_new).map(|item| WorkerFault::NameMismatch(vec![item]));

@@ -1,4 +1,4 @@
-//! The components that belong to no coordinator: timestamps, access control, the sessions of workers, and proxies.
+//! The components that belong to no coordinator: the TSO, access control, worker sessions and Milvus proxies.
 
 use std::sync::Arc;
 
@@ -31,7 +31,6 @@ use super::etcd::EtcdSettings;
 use super::operator_service::OperatorService;
 use crate::gateway::dataplane::{DataPlane, ProxyPool};
 
-/// The timestamp oracle.
 pub(super) struct TsoComponent {
     oracle: Arc<TsoAllocator>,
     health: Arc<NodeHealth>,
@@ -72,7 +71,7 @@ impl Component for TsoComponent {
 pub(super) struct AccessControl {
     service: GrantService,
     operators: OperatorService,
-    root: Arc<RootUserTask>,
+    root_user: Arc<RootUserTask>,
 }
 
 impl AccessControl {
@@ -80,13 +79,13 @@ impl AccessControl {
         let NodeServices { raft, security, .. } = services;
         AccessControl {
             service: GrantService {
-                accounts: services.accounts.clone(),
+                rbac: services.accounts.clone(),
                 policy: services.policy.clone(),
                 raft: raft.clone(),
                 security: security.clone(),
             },
             operators: OperatorService(services.metastore.clone()),
-            root: RootUserTask::new(services.hasher.clone(), security.clone()),
+            root_user: RootUserTask::new(services.hasher.clone(), security.clone()),
         }
     }
 }
@@ -103,7 +102,7 @@ impl Component for AccessControl {
     }
 
     fn leader_tasks(&self) -> Vec<Arc<dyn LeaderTask>> {
-        vec![Arc::new(GrantSweeper), self.root.clone()]
+        vec![Arc::new(GrantSweeper), self.root_user.clone()]
     }
 
     /// Calls refresh the policy cache on demand. This task only keeps their backlog of changes small.
@@ -179,7 +178,7 @@ impl Component for WorkerSessions {
 pub(super) struct MilvusProxies {
     raft: Arc<dyn RaftNode>,
     pub(super) data_plane: Arc<DataPlane>,
-    /// `None` if proxies cannot register, because the etcd API is off.
+    /// Dropped names to invalidate in the proxies' caches. `None` if the etcd API is off, so no proxy can register.
     dropped_names: Option<Arc<DroppedNames>>,
     tasks: Vec<Arc<dyn LeaderTask>>,
 }
@@ -196,8 +195,8 @@ impl MilvusProxies {
         ];
         let dropped_names = etcd.guard.is_some().then(Arc::<DroppedNames>::default);
         if let Some(dropped_names) = dropped_names.clone() {
-            let shared = proxies::ProxyContext { oracle: services.oracle.clone(), dropped_names, cluster };
-            tasks.push(ProxyTask::new(shared, root, live.clone(), services.proxies.clone(), node_loads.clone()));
+            let ctx = proxies::ProxyContext { oracle: services.oracle.clone(), dropped_names, cluster };
+            tasks.push(ProxyTask::new(ctx, root, live.clone(), services.proxies.clone(), node_loads.clone()));
         }
         let sessions = etcd.guard.is_some().then(|| SessionPrefix::new(root));
         let tls = &services.tls.proxy;

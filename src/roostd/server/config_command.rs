@@ -36,7 +36,6 @@ const NO_NODE_NOTICE: &str = "No node is configured, so its id, folder and addre
 const HEADINGS: [&str; 5] =
     ["Taken by Roost", "Overridden by Roost's own settings", "For Milvus' nodes only", "Without effect", "Refused"];
 
-/// A command's output and its error, if any.
 struct Report {
     text: String,
     error: Option<ConfigError>,
@@ -200,11 +199,11 @@ mod tests {
     #[test]
     fn the_check_sorts_changed_keys_by_their_effect() {
         let dir = tempfile::tempdir().unwrap();
-        let own = dir.path().join("roost.yaml");
-        fs::write(&own, format!("{EXAMPLE}object_storage: {{ region: west }}\n")).unwrap();
+        let file = dir.path().join("roost.yaml");
+        fs::write(&file, format!("{EXAMPLE}object_storage: {{ region: west }}\n")).unwrap();
         let user = "minio: { bucketName: b, region: east, useSSL: false, secretAccessKey: hidden, bucketNam: c }\n\
                     pulsar: { tenant: t }\n";
-        let Report { text, error } = command(dir.path(), user, &["check", "--config", own.to_str().unwrap()]);
+        let Report { text, error } = command(dir.path(), user, &["check", "--config", file.to_str().unwrap()]);
         assert!(error.is_none(), "{error:?}");
         let under = |heading: &str| text.split("\n\n").find(|part| part.starts_with(heading)).unwrap();
         assert!(under("Taken").contains("minio.bucketName = \"b\""), "{text}");
@@ -218,11 +217,11 @@ mod tests {
     #[test]
     fn an_overridden_key_is_never_listed_as_taken() {
         let dir = tempfile::tempdir().unwrap();
-        let own = dir.path().join("roost.yaml");
+        let file = dir.path().join("roost.yaml");
         // An empty string selects Roost's default.
         for (lines, fails) in [("{ region: west, regoin: 1 }", true), ("{ region: '' }", false)] {
-            fs::write(&own, format!("{EXAMPLE}object_storage: {lines}\n")).unwrap();
-            let args = ["check", "--config", own.to_str().unwrap()];
+            fs::write(&file, format!("{EXAMPLE}object_storage: {lines}\n")).unwrap();
+            let args = ["check", "--config", file.to_str().unwrap()];
             let Report { text, error } = command(dir.path(), "minio: { region: east }", &args);
             assert_eq!(error.is_some(), fails, "{error:?}");
             assert!(text.starts_with("Overridden by Roost's own settings:\n  minio.region"), "{text}");
@@ -246,10 +245,10 @@ mod tests {
             command(dir.path(), "minio: { bucketName: b, secretAccessKey: hidden }", &["print"]);
         assert!(error.is_none() && !text.contains("hidden"), "{error:?} {text}");
         assert!(text.lines().any(|line| line.starts_with("  bucket: \"b\"  # ") && line.contains("minio.bucketName")));
-        let own = dir.path().join("roost.yaml");
-        fs::write(&own, text).unwrap();
+        let file = dir.path().join("roost.yaml");
+        fs::write(&file, text).unwrap();
         let config =
-            Config::resolve(&RoostdArgs { config: Some(own), ..RoostdArgs::default() }, &BTreeMap::new()).unwrap();
+            Config::resolve(&RoostdArgs { config: Some(file), ..RoostdArgs::default() }, &BTreeMap::new()).unwrap();
         assert_eq!(config.object_storage.bucket, "b");
     }
 }

@@ -34,7 +34,6 @@ use crate::etcd::{
 use crate::gateway::dataplane::ProxyAddresses;
 use crate::limits;
 
-/// The methods of the API.
 pub(super) const METHODS: &[MethodTable] = &[
     KvService::METHODS,
     WatchService::METHODS,
@@ -46,7 +45,6 @@ pub(super) const METHODS: &[MethodTable] = &[
     ElectionService::METHODS,
 ];
 
-/// The settings of the etcd API.
 #[derive(Clone, Debug, Default)]
 pub struct EtcdSettings {
     /// `None` turns the API off.
@@ -81,7 +79,7 @@ impl EtcdSettings {
     }
 }
 
-/// The key space of one node. Leases and history are kept even while the API is off.
+/// The etcd component of a node. Lease expiry and history compaction run even while the API is off.
 pub(super) struct EtcdComponent {
     /// `None` if the API is off.
     pub(super) api: Option<EtcdServices>,
@@ -113,7 +111,7 @@ impl Component for EtcdComponent {
         METHODS
     }
 
-    /// Only the client listener has these services.
+    /// Adds nothing, because only the client listener serves the etcd API. See `EtcdServices::add_to`.
     fn add_routes(&self, routes: Routes) -> Routes {
         routes
     }
@@ -141,7 +139,6 @@ impl Component for EtcdComponent {
     }
 }
 
-/// The etcd services of one node.
 pub(super) struct EtcdServices {
     guard: EtcdGuard,
     kv: KvService,
@@ -172,7 +169,7 @@ impl EtcdServices {
         let hub = WatchHub::new(raft.clone(), budget_bytes);
         let keyspace = EtcdKeyspace::new(raft.clone(), relay.clone(), headers.clone(), budget_bytes);
         let locks = LockQueue::new(keyspace.clone(), hub.clone());
-        let operator = LeaderAdmin::new(raft.clone(), peers.clone());
+        let admin = LeaderAdmin::new(raft.clone(), peers.clone());
         EtcdServices {
             kv: KvService::new(keyspace.clone(), services.strays.clone()),
             watch: WatchService::new(hub.clone(), headers.clone()),
@@ -184,11 +181,11 @@ impl EtcdServices {
             cluster: ClusterService::new(
                 raft.clone(),
                 headers,
-                operator.clone(),
+                admin.clone(),
                 peers.clone(),
                 &services.config.get().tls,
             ),
-            maintenance: MaintenanceService::new(host, keyspace, operator),
+            maintenance: MaintenanceService::new(host, keyspace, admin),
             guard,
         }
     }

@@ -28,7 +28,7 @@ pub(super) fn is_readable_again(config: &Config, error: &dyn Display) -> bool {
     })
 }
 
-/// Waits for the other nodes, which may still be starting, to form a quorum. This node's runtimes have shut down.
+/// Whether the other nodes reach a quorum in time. Builds its own runtime, because the node's have shut down.
 pub(super) fn can_discard_data(config: &Config, damage: &dyn Display) -> bool {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.is_ok_and(|runtime| runtime.block_on(await_majority(config, damage)))
@@ -43,7 +43,7 @@ async fn await_majority(config: &Config, damage: &dyn Display) -> bool {
         return false;
     };
     tracing::warn!(%damage, "this node's disk is damaged; it replaces itself if the other nodes have a majority");
-    // A supervisor must not wait for other nodes.
+    // Report readiness now, so that systemd does not wait for the other nodes.
     supervisor::notify("READY=1");
     let secret = Keyring::from_config(config).cluster.clone();
     let poll = async {

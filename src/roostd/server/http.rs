@@ -16,7 +16,7 @@ use super::exposition;
 use crate::etcd::access::EtcdGuard;
 use crate::etcd::{CLUSTER_VERSION, VERSION};
 
-/// Returns a router with the paths that are open to all.
+/// Returns the routes that need no authentication.
 pub fn router(health: Arc<NodeHealth>, metrics: Arc<Metrics>) -> Router {
     probes(health).route("/metrics", get(async move |headers: HeaderMap| render_metrics(&metrics, &headers)))
 }

@@ -72,7 +72,6 @@ use crate::limits;
 /// How long a stopping node tries to transfer its leadership.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Why the node could not continue.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
     #[error("cannot listen on {address} (listen.{key}): {source}")]
@@ -141,7 +140,7 @@ async fn bind(
 
 /// Raft's services on the peer listener.
 pub struct RaftServices {
-    pub calls: Routes,
+    pub routes: Routes,
     pub appends: AppendService,
 }
 
@@ -173,11 +172,11 @@ pub async fn run(
     let internal = ingress(ListenerKind::Internal).wrap(services::internal(&node, health).prepare());
     let in_process = InternalService::new(internal.clone());
     let operator_routes = management::router(&node, in_process.clone()).merge(console::router(&node, in_process));
-    let internal = node.internal_secret.clone().wrap(node.addressee.clone().wrap(internal));
+    let internal = node.internal_secret.clone().wrap(node.target_check.clone().wrap(internal));
     let internal = node.operators.clone().wrap(internal);
     let internal = tokio::spawn(listeners.internal.serve(internal, stopped(&call_shutdown)));
 
-    let peer = PeerGateLayer(node.ingress.clone()).wrap(services::peer(&node, raft_services.calls).prepare());
+    let peer = PeerGateLayer(node.ingress.clone()).wrap(services::peer(&node, raft_services.routes).prepare());
     let peer = PeerTimingLayer(node.ingress.clone()).wrap(peer);
     let peer = ForwardedCallLayer::new(raft.clone(), Handle::current()).wrap(peer);
     let peer = node.peer_secret.clone().wrap(PeerLayer.wrap(peer));

@@ -41,7 +41,7 @@ pub struct ServerNode {
     pub(super) components: Vec<Arc<dyn Component>>,
     /// Kept separately because its task, which checks a new leader's clock, also runs during an import.
     timestamps: Arc<TsoComponent>,
-    /// This and `etcd` are the services of the client listener.
+    /// The client listener serves `gateway` and `etcd`.
     pub(super) gateway: Gateway,
     pub(super) etcd: Arc<EtcdComponent>,
     pub(super) ingress: Arc<Ingress>,
@@ -49,7 +49,7 @@ pub struct ServerNode {
     pub(super) internal_secret: ClusterSecretLayer,
     pub(super) peer_secret: ClusterSecretLayer,
     /// Rejects calls of Milvus' processes that are meant for another coordinator.
-    pub(super) addressee: TargetCheckLayer,
+    pub(super) target_check: TargetCheckLayer,
     /// Stops client calls: streams immediately, and unary calls once they complete.
     pub(super) stop_calls: ShutdownTrigger,
     pub(super) call_shutdown: Shutdown,
@@ -90,7 +90,7 @@ impl ServerNode {
         });
         let clients = ClientListenerDeps {
             guard: build_access_guard(&services),
-            gate: Some(gateway.gate.clone()),
+            limiter: Some(gateway.limiter.clone()),
             data_plane: Some(proxies.data_plane.clone()),
             health: Some(services.health.clone()),
             etcd: etcd.api.as_ref().map(|api| api.guard().clone()),
@@ -109,7 +109,7 @@ impl ServerNode {
             .with_exemptions(exemptions),
             peer_secret: ClusterSecretLayer::with_shared_secret(secret)
                 .with_exemptions(Arc::new(NoExemptions(DenialLog::new(metrics, "peer")))),
-            addressee: TargetCheckLayer::new(
+            target_check: TargetCheckLayer::new(
                 raft.clone(),
                 config.names().cluster,
                 &config.etcd.root_path,
@@ -157,11 +157,11 @@ fn build_coordinators(
     let backups = BackupService::new(services, config);
     backups.set_node(host.clone());
     let admin = AdminService::new(host, services.peers.clone());
-    let survey = StatsSampler::new(services, datacoord.clone(), querycoord.clone());
-    let monitor = Monitor::new(services, &rootcoord, backups.clone(), admin.clone(), settings.clone(), survey.clone());
-    let gateway = Gateway::new(&rootcoord, streamingcoord.replication(), build_quota_gate(services)?);
+    let stats = StatsSampler::new(services, datacoord.clone(), querycoord.clone());
+    let monitor = Monitor::new(services, &rootcoord, backups.clone(), admin.clone(), settings.clone(), stats.clone());
+    let gateway = Gateway::new(&rootcoord, streamingcoord.replication(), build_rate_limiter(services)?);
     let inventory = InventoryService::new(services.metastore.clone());
-    let exporter = MetricsExporter::new(services, inventory.clone(), survey);
+    let exporter = MetricsExporter::new(services, inventory.clone(), stats);
     let components: Vec<Arc<dyn Component>> = vec![
         Arc::new(streamingcoord),
         Arc::new(datacoord.clone()),
@@ -178,14 +178,13 @@ fn build_coordinators(
     Ok((components, gateway))
 }
 
-/// Returns the methods of all services of a node.
 pub(super) fn method_tables(components: &[Arc<dyn Component>]) -> Vec<MethodTable> {
     let mut tables = vec![Gateway::METHODS, RelayService::METHODS];
     tables.extend(components.iter().flat_map(|component| component.methods()));
     tables
 }
 
-fn build_quota_gate(services: &NodeServices) -> Result<Arc<RateLimiter>, prost::DecodeError> {
+fn build_rate_limiter(services: &NodeServices) -> Result<Arc<RateLimiter>, prost::DecodeError> {
     let NodeServices { raft, config, metrics, .. } = services;
     let clock = Arc::new(SystemClock::default());
     Ok(Arc::new(RateLimiter::new(raft.clone(), clock, config.clone(), &Gateway::METHODS, metrics)?))

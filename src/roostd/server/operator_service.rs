@@ -1,4 +1,4 @@
-//! The gRPC service that manages operator accounts (`proto/roost/operators.proto`).
+//! The gRPC service that manages operators, Roost's own admin accounts (`proto/roost/operators.proto`).
 
 use roost_core::access::validate_bcrypt_hash;
 use roost_core::cluster::call::Call;

@@ -46,7 +46,6 @@ const EXIT_DISK: u8 = 3;
 /// How long the process waits for its last tasks.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Why the node ended.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ProcessError {
     #[error("data directory: {0}")]
@@ -103,7 +102,7 @@ pub fn main() -> ExitCode {
     main_with(Extensions::default())
 }
 
-/// Runs `roostd`, with its flags and its configuration, and with a program's own balancer policies and interceptors.
+/// Runs `roostd` with custom balancer policies and interceptors.
 pub fn main_with(extensions: Extensions) -> ExitCode {
     let args = parse_args();
     if let Some(dir) = &args.write_manuals {
@@ -116,7 +115,7 @@ pub fn main_with(extensions: Extensions) -> ExitCode {
         Ok(runtime) => runtime,
         Err(error) => return fail(&error, 1),
     };
-    // From here on SIGHUP does not end the process, and one that comes during the start is not lost.
+    // Install the handler early, so that a SIGHUP during startup neither kills the process nor is lost.
     let hangups = match runtime.block_on(async { signal(SignalKind::hangup()) }) {
         Ok(hangups) => hangups,
         Err(error) => return fail(&ProcessError::Signals(error), 1),
@@ -134,6 +133,7 @@ pub fn main_with(extensions: Extensions) -> ExitCode {
     let outcome = runtime.block_on(serve(&config, &base, ConfigReloader { args, hangups }));
     let damage = outcome.as_ref().err().filter(|error| error.disk_fault() == Some(DiskFault::Damaged));
     let should_self_heal = || damage.is_some_and(|error| healing::can_discard_data(&config, error));
+    // Always `None`, unless a test injects this bug.
     let decided_early = mutation::active("lead-while-damaged").then(should_self_heal);
     // The wait is necessary. Tasks of open connections hold the database, and RocksDB aborts if it is used or closed
     // while the process is exiting.
@@ -210,7 +210,7 @@ fn fail(error: &dyn std::fmt::Display, code: u8) -> ExitCode {
     ExitCode::from(code)
 }
 
-/// `config` is the node's own configuration, without the cluster's settings.
+/// `config` is the node's local configuration, without the replicated cluster settings.
 async fn serve(config: &Config, base: &BaseConfig, reloader: ConfigReloader) -> Result<(), ProcessError> {
     let (_trigger, shutdown) = shutdown::on_signals().map_err(ProcessError::Signals)?;
     let tls = TlsLinks::load(&config.tls)?;
@@ -254,9 +254,9 @@ async fn serve(config: &Config, base: &BaseConfig, reloader: ConfigReloader) -> 
     );
     background.spawn(reloader.run(node.settings.clone()));
     background.spawn(log_when_removed(host.clone()));
-    let contacts = background.spawn_on(host.log_reachability(), host.runtime());
-    // Stop logging lost contacts on shutdown: the peers may be stopping too, which is not an outage.
-    background.spawn(super::stopped(&shutdown).map(move |()| contacts.abort()));
+    let reachability = background.spawn_on(host.log_reachability(), host.runtime());
+    // Stop logging unreachable peers on shutdown: they may be stopping too, which is not an outage.
+    background.spawn(super::stopped(&shutdown).map(move |()| reachability.abort()));
     let address = admin::Address { peer: advertised.peer, client: advertised.client, internal: advertised.internal };
     background.spawn(check_own_addresses(config.listen.clone(), address.clone()));
     let initial = config.cluster.initial_members.iter().map(|entry| &entry.peer);
@@ -271,7 +271,7 @@ async fn serve(config: &Config, base: &BaseConfig, reloader: ConfigReloader) -> 
     Err(ProcessError::from_server(&host, error))
 }
 
-/// Returns the lock of the directory, and the boot id.
+/// Returns the directory lock and the boot id, which grows with every start and is part of each request id.
 fn claim_data_dir(config: &Config) -> std::io::Result<(File, u64)> {
     let (dir, storage) = (&config.node.data_dir, &config.storage);
     let dir_lock = data_dir::claim(dir)?;

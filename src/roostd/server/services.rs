@@ -109,7 +109,7 @@ pub(super) fn health(node: &ServerNode) -> (HealthServer<impl HealthApi + use<>>
             for name in &names {
                 reporter.set_service_status(*name, status).await;
             }
-            // An election wakes this task. Only a check detects a shutdown or a lost quorum.
+            // A leadership change wakes this task, but a shutdown or a lost quorum is detected only by polling.
             sleep_until_change(delay, &mut leadership).await;
             health.probe().await;
             delay = if health.is_quorum_lost() { RECOVERY_INTERVAL } else { HEALTH_INTERVAL };

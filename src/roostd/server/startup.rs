@@ -39,8 +39,9 @@ type ServerGuard = oneshot::Sender<()>;
 
 /// The interim servers of a starting node. They share their sockets with the final ones, so no caller is turned away.
 pub(super) struct Startup {
+    /// Why the node is not ready yet, as reported to HTTP probes.
     reason: Arc<Mutex<String>>,
-    /// The client and the internal listener, unless they are closed for now.
+    /// The client and internal listeners. `None` with `cluster.join`, which keeps them closed until `finish`.
     caller_listeners: Option<(PortListener, PortListener)>,
     http: PortListener,
     peer: PortListener,
@@ -98,7 +99,7 @@ impl Startup {
         Ok(Listeners { client, internal, peer: self.peer, http: self.http }.with_tls(tls))
     }
 
-    /// Returns the running host. `settings` lacks the profile, and may lack the id.
+    /// Starts the Raft host. Fills in the name and addresses in `settings` and, with `cluster.join`, the node id.
     pub async fn start_host(
         &mut self,
         config: &Config,
@@ -110,11 +111,11 @@ impl Startup {
         settings.address = Some(advertised.peer.clone());
         settings.profile = config.node_name().map(|name| NodeProfile { name, member: advertised.clone(), list });
         if let Some(profile) = settings.profile.clone().filter(|_| config.uses_join()) {
-            settings.node_id = self.find_id(&settings, profile, dial.clone()).await?;
+            settings.node_id = self.load_id_or_join(&settings, profile, dial.clone()).await?;
         }
         let secret = settings.shared_secret.clone();
         let host = Host::start_with(settings, dial, Roost).await?;
-        // The state includes settings that the components start with.
+        // Catch up first, because the components start with the replicated settings.
         if host.is_joining().map_err(HostStartError::Io)? {
             self.serve_peers(raft_services(&host), host.runtime(), secret);
             self.run_or_stop_host(&host, host.catch_up(|reason| self.report_waiting(reason))).await?;
@@ -134,7 +135,7 @@ impl Startup {
         }
     }
 
-    async fn find_id(
+    async fn load_id_or_join(
         &mut self,
         settings: &HostConfig,
         profile: NodeProfile,
@@ -145,13 +146,13 @@ impl Startup {
             return Ok(id);
         }
         let version = settings.offered_version::<Roost>();
-        let newcomer = ClusterJoiner::new(disk, profile, version, dial, settings.shared_secret.clone());
-        let newcomer = newcomer.map_err(HostStartError::Io)?;
+        let joiner = ClusterJoiner::new(disk, profile, version, dial, settings.shared_secret.clone());
+        let joiner = joiner.map_err(HostStartError::Io)?;
         // Ignore appends, which the leader may still send to the previous node at this address.
         let appends: AppendService = Arc::new(|_| Box::pin(async {}));
-        let raft = RaftServices { calls: Routes::new(newcomer.service()), appends };
+        let raft = RaftServices { routes: Routes::new(joiner.service()), appends };
         self.serve_peers(raft, &Handle::current(), settings.shared_secret.clone());
-        let joined = self.unless_stopped(newcomer.join(|reason| self.report_waiting(reason))).await?;
+        let joined = self.unless_stopped(joiner.join(|reason| self.report_waiting(reason))).await?;
         self.peer_server = None;
         Ok(joined.map_err(HostStartError::Io)?)
     }
@@ -171,7 +172,7 @@ impl Startup {
         outcome
     }
 
-    /// Signals readiness to the supervisor. It must wait for the disk, for rolling restarts, but not for other nodes.
+    /// Signals readiness to systemd, which must wait for the disk (for rolling restarts) but not for other nodes.
     fn report_started(&self) {
         self.started.call_once(|| supervisor::notify("READY=1"));
     }
@@ -201,7 +202,7 @@ impl Startup {
         let unavailable = async || {
             Status::unavailable("the node there is new, and has not joined yet").into_http::<axum::body::Body>()
         };
-        let routes = Routes::from(raft.calls.into_axum_router().fallback(unavailable));
+        let routes = Routes::from(raft.routes.into_axum_router().fallback(unavailable));
         let calls = ClusterSecretLayer::with_shared_secret(Some(secret)).wrap(PeerLayer.wrap(routes.prepare()));
         let (server, dropped) = oneshot::channel();
         tokio::spawn(self.peer.clone().for_raft(runtime, raft.appends).serve(calls, dropped.map(drop)));
@@ -211,7 +212,7 @@ impl Startup {
 
 pub(super) fn raft_services(host: &Host<Roost>) -> RaftServices {
     RaftServices {
-        calls: Routes::new(host.peer_service()).add_service(host.join_service()),
+        routes: Routes::new(host.peer_service()).add_service(host.join_service()),
         appends: host.append_service(),
     }
 }

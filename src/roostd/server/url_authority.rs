@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, ReadBuf};
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const SNIFF_BYTES: usize = 3;
 
-const FRAME_HEADER: usize = 9;
+const HEADER_LEN: usize = 9;
 const HEADERS: u8 = 1;
 const PADDED: u8 = 0x08;
 const WITH_PRIORITY: u8 = 0x20;
@@ -160,16 +160,16 @@ impl AuthorityRewriter {
             self.passthrough -= passed;
             return Step::Pass(passed);
         }
-        let Some(&[high, middle, low, kind, flags, ..]) = rest.first_chunk::<FRAME_HEADER>() else {
-            return Step::Need(FRAME_HEADER);
+        let Some(&[high, middle, low, kind, flags, ..]) = rest.first_chunk::<HEADER_LEN>() else {
+            return Step::Need(HEADER_LEN);
         };
         let length = u32::from_be_bytes([0, high, middle, low]) as usize;
         if kind != HEADERS || length > FRAME_BYTES_MAX {
             self.passthrough = length;
-            return Step::Pass(FRAME_HEADER);
+            return Step::Pass(HEADER_LEN);
         }
-        let frame_len = FRAME_HEADER + length;
-        let Some(frame) = rest.get_mut(FRAME_HEADER..frame_len) else { return Step::Need(frame_len) };
+        let frame_len = HEADER_LEN + length;
+        let Some(frame) = rest.get_mut(HEADER_LEN..frame_len) else { return Step::Need(frame_len) };
         let block_start = usize::from(flags & PADDED != 0) + if flags & WITH_PRIORITY != 0 { 5 } else { 0 };
         if let Some(block) = frame.get_mut(block_start..) {
             rewrite_authority(block);
@@ -269,15 +269,15 @@ mod tests {
     /// Returns the output when data arrives in chunks of `size` and is read `read_size` bytes at a time.
     async fn read(sent: &[u8], size: usize, read_size: usize) -> Vec<u8> {
         let mut stream = chunked(sent, size);
-        let (mut authorities, mut got) = (AuthorityRewriter::default(), Vec::new());
+        let (mut rewriter, mut output) = (AuthorityRewriter::default(), Vec::new());
         loop {
             let mut space = vec![0; read_size];
             let mut buffer = ReadBuf::new(&mut space);
-            poll_fn(|context| authorities.poll_read(&mut stream, context, &mut buffer)).await.unwrap();
+            poll_fn(|context| rewriter.poll_read(&mut stream, context, &mut buffer)).await.unwrap();
             if buffer.filled().is_empty() {
-                return got;
+                return output;
             }
-            got.extend_from_slice(buffer.filled());
+            output.extend_from_slice(buffer.filled());
         }
     }
 
@@ -320,17 +320,17 @@ mod tests {
         .concat();
         // "httpsB33www.example.com": three bits are flipped.
         let host = [&URL[..4], &[0x59, 0x67], &URL[6..]].concat();
-        let mended = |sent: Vec<u8>| {
+        let rewritten = |sent: Vec<u8>| {
             let pos = sent.windows(URL.len()).enumerate().filter(|(_, part)| *part == URL).nth(1).unwrap().0;
             [&sent[..pos], &host, &sent[pos + URL.len()..]].concat()
         };
         let expected = [
             PREFACE,
             &settings,
-            &mended(frame(HEADERS, 4, &with_authority(URL))),
+            &rewritten(frame(HEADERS, 4, &with_authority(URL))),
             &data,
             &frame(HEADERS, 4, PLAIN),
-            &mended(frame(HEADERS, 4 | WITH_PRIORITY, &priority)),
+            &rewritten(frame(HEADERS, 4 | WITH_PRIORITY, &priority)),
         ]
         .concat();
         for size in [1, 2, 3, 7, 10, 24, 50, sent.len()] {
@@ -342,10 +342,10 @@ mod tests {
 
     #[tokio::test]
     async fn other_bytes_pass_through_unchanged() {
-        let get = b"PUT /v3 HTTP/1.1\r\nHost: http://x\r\n\r\n".to_vec();
+        let http1 = b"PUT /v3 HTTP/1.1\r\nHost: http://x\r\n\r\n".to_vec();
         let broken = [PREFACE, &frame(HEADERS, 4, &[0x41, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff]), &[0, 0]].concat();
         let long = [PREFACE, &frame(HEADERS, 4, &vec![0x41; FRAME_BYTES_MAX + 1])].concat();
-        for sent in [get, b"P".to_vec(), b"PR".to_vec(), broken, long, Vec::new()] {
+        for sent in [http1, b"P".to_vec(), b"PR".to_vec(), broken, long, Vec::new()] {
             for size in [1, 4, 100, 100_000] {
                 assert_eq!(read(&sent, size, 64).await, sent);
             }

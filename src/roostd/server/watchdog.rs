@@ -1,5 +1,5 @@
-//! A thread that takes the node out of service when one of its parts hangs, usually on the disk. It needs neither of
-//! the runtimes, and never touches the disk.
+//! A thread that takes the node out of service when one of its parts hangs, usually on the disk. It runs outside the
+//! Raft and server Tokio runtimes, and never touches the disk.
 //!
 //! Stalls are measured in watchdog polls, so a pause of the whole process or machine does not count.
 
@@ -26,7 +26,7 @@ const HANG_MAX: Duration = Duration::from_secs(30);
 pub(super) const SERVER_THREADS: &str = "roost";
 pub(super) const RAFT_THREADS: &str = "raft";
 
-/// How long each part has been stalled.
+/// How long the disk sync, the state machine's apply, the Raft runtime and the server runtime have been stalled.
 #[derive(Clone, Copy, Debug, Default)]
 struct Stalls {
     sync: Duration,
@@ -118,7 +118,7 @@ impl Watchdog {
     }
 }
 
-/// An orderly exit would wait for RocksDB.
+/// Aborts, because an orderly exit would wait for RocksDB.
 fn abort(reason: &'static str) -> ! {
     sockets::shut_down_all();
     spawn_log(move || tracing::error!(reason, "this node has hung for {HANG_MAX:?}, and stops; check its disk"));

@@ -9,11 +9,12 @@ use roost_core::state::settings::{ChangeSettings, MAX_CHANGES, StoredSetting, St
 
 use super::merge::{BaseConfig, WAL_KIND_KEY, format_error, is_node_local, label, node_local_error};
 
-/// A write position that sorts after those of all stored values.
+/// The revisions given to a proposed value, so that it sorts after all stored values.
 const LATEST: (i64, u64) = (i64::MAX, u64::MAX);
 
 /// A validated settings change.
 pub struct SettingsPlan {
+    /// `command.own` holds the changes to Roost's settings, and `command.milvus` those to Milvus' keys.
     pub command: ChangeSettings,
     /// The affected Roost settings and the labels of the affected Milvus keys.
     pub keys: BTreeSet<String>,

@@ -51,7 +51,7 @@ impl LogLevel {
         }
     }
 
-    /// Brings the filter up to date.
+    /// Drops expired overrides and installs the resulting filter.
     pub fn apply(&self) {
         let mut state = self.state.lock();
         if state.expiry.take_if(|expiry| *expiry <= Instant::now()).is_some() {

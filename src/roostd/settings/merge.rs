@@ -50,7 +50,7 @@ impl MergedConfig {
 }
 
 impl BaseConfig {
-    /// Returns a configuration that passes all checks, also those that only the server can make.
+    /// Resolves and validates the configuration, including the index and policy checks that only the server can run.
     pub fn resolve(&self, overrides: &ConfigOverrides) -> Result<ResolvedConfig, ConfigError> {
         let resolved = self.sources.resolve(overrides)?;
         let mut problems = roost_datacoord::index_problems(&resolved.config.index);

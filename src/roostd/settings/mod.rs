@@ -49,7 +49,7 @@ pub use updater::{SettingsUpdater, check_wal_kind, startup_config};
 const LOG_LEVEL: &str = "log.level";
 /// How long a node waits for the read barrier before it reports possibly stale settings.
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(3);
-/// Directives that must last longer belong in `log.level`.
+/// Maximum duration of a temporary log level override. Longer changes belong in `log.level`.
 const LOG_LEVEL_TIME_MAX: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
 /// Cheap to clone.

@@ -28,7 +28,7 @@ pub fn diff(running: &Config, next: &Config) -> BTreeMap<String, String> {
     changed
 }
 
-/// Returns the values that the list of settings hides.
+/// Returns the secrets, which `Config::settings` redacts and which must therefore be compared separately.
 fn secrets(config: &Config) -> [(&'static str, Option<&Secret>); 6] {
     let storage = &config.object_storage;
     [
@@ -41,7 +41,7 @@ fn secrets(config: &Config) -> [(&'static str, Option<&Secret>); 6] {
     ]
 }
 
-/// Returns all settings of Roost, and then the stored keys of Milvus.
+/// Returns all Roost settings, followed by the stored Milvus keys.
 pub fn settings(state: &SettingsState, running: &Config) -> Vec<Setting> {
     let defaults = Config::default().settings();
     let mut pending = diff(running, &state.merged.config);

@@ -32,7 +32,7 @@ pub struct SettingsUpdater {
     raft: Arc<dyn RaftNode>,
     config: LiveConfig,
     keyring: Arc<Keyring>,
-    operations: Arc<SystemInfo>,
+    system_info: Arc<SystemInfo>,
     pub(super) log_level: Arc<LogLevel>,
     /// Locked from reading the stored settings until they are applied, so that older values never replace newer ones.
     state: Mutex<SettingsState>,
@@ -69,7 +69,7 @@ pub fn check_wal_kind(raft: &dyn RaftNode, config: &Config) -> Result<(), Config
 
 fn read_stored(raft: &dyn RaftNode, config: &Config) -> io::Result<StoredSettings> {
     let view = raft.view()?;
-    // Older members ignore Milvus' keys, and all nodes must have the same settings.
+    // Older versions ignore stored settings, so apply none until all members are upgraded and can agree.
     if view.apply_version()? < settings::SINCE {
         return Ok(StoredSettings::default());
     }
@@ -84,11 +84,11 @@ impl SettingsUpdater {
             raft: services.raft.clone(),
             config: services.config.clone(),
             keyring: services.keyring.clone(),
-            operations: services.system_info.clone(),
+            system_info: services.system_info.clone(),
             log_level: LogLevel::new(services.config.clone()),
             state: Mutex::new(SettingsState { base, stored: StoredSettings::default(), merged }),
         };
-        updater.operations.set_settings(running.list_settings());
+        updater.system_info.set_settings(running.list_settings());
         updater.log_level.apply();
         // On error, the next poll retries and reports it.
         let stored = read_stored(updater.raft.as_ref(), &running).unwrap_or_default();
@@ -104,7 +104,7 @@ impl SettingsUpdater {
         }
     }
 
-    /// Never returns.
+    /// Reloads the object store credentials when their files change. Never returns.
     async fn watch_credentials(self: &Arc<Self>) {
         let (mut debouncer, mut last_error) = (Debouncer::default(), None);
         let mut reconfigured = self.config.subscribe();
@@ -223,7 +223,7 @@ impl SettingsUpdater {
             tracing::info!(%key, ?value, "a setting has changed");
         }
         if !changed.is_empty() {
-            self.operations.set_settings(next.list_settings());
+            self.system_info.set_settings(next.list_settings());
             self.config.replace(next);
             self.log_level.apply();
         }

@@ -28,7 +28,7 @@ pub(super) struct ListingCache {
     max_bytes: u64,
     /// 0 for no limit.
     time_to_live: Duration,
-    tick: u64,
+    lru_clock: u64,
 }
 
 #[derive(Debug)]
@@ -68,17 +68,17 @@ impl EncodedListing {
 
 impl ListingCache {
     pub(super) fn new(max_bytes: u64, time_to_live: Duration) -> Self {
-        ListingCache { by_name: HashMap::new(), bytes: 0, max_bytes, time_to_live, tick: 0 }
+        ListingCache { by_name: HashMap::new(), bytes: 0, max_bytes, time_to_live, lru_clock: 0 }
     }
 
     pub(super) fn get(&mut self, database: &str) -> Option<EncodedListing> {
-        self.tick += 1;
+        self.lru_clock += 1;
         let entry = self.by_name.get_mut(database)?;
         if !self.time_to_live.is_zero() && entry.created_at.elapsed() >= self.time_to_live {
             self.remove(database);
             return None;
         }
-        entry.last_used = self.tick;
+        entry.last_used = self.lru_clock;
         Some(entry.listing.clone())
     }
 
@@ -95,7 +95,7 @@ impl ListingCache {
             self.remove(&oldest);
         }
         self.bytes += bytes;
-        let (created_at, last_used) = (Instant::now(), self.tick);
+        let (created_at, last_used) = (Instant::now(), self.lru_clock);
         self.by_name.insert(database.to_owned(), CachedListing { database_id, listing, created_at, last_used });
         true
     }
@@ -147,14 +147,14 @@ mod tests {
 
     #[test]
     fn the_least_recently_used_listing_is_evicted() {
-        let one = weight("a", &listing(&["c"]));
-        let mut listings = ListingCache::new(2 * one, Duration::ZERO);
+        let size = weight("a", &listing(&["c"]));
+        let mut listings = ListingCache::new(2 * size, Duration::ZERO);
         assert!(listings.put("a", 1, listing(&["c"])) && listings.put("b", 2, listing(&["c"])));
         assert!(listings.get("a").is_some());
         assert!(listings.put("d", 3, listing(&["c"])));
         assert_eq!(
             (listings.get("a").is_some(), listings.get("b").is_some(), listings.bytes()),
-            (true, false, 2 * one)
+            (true, false, 2 * size)
         );
         assert!(!listings.put("a", 1, listing(&["c"; 1000])), "larger than all room");
         assert!(listings.get("a").is_none() && listings.get("d").is_some());

@@ -33,10 +33,10 @@ pub use metrics::cache_series;
 
 /// The estimated memory of a decoded description, as a multiple of its encoded size.
 const DECODED_FACTOR: usize = 4;
-/// Name hints may use this fraction (1/n) of the capacity on top of it. Each hint costs its key plus a fixed overhead.
+/// Name hints get an extra 1/n of the configured capacity. Each hint costs its key plus a fixed overhead.
 const HINT_CAPACITY_DIVISOR: u64 = 16;
 const HINT_OVERHEAD_BYTES: usize = 64;
-/// Listings may use this fraction (1/n) of the capacity on top of it.
+/// Listings get an extra 1/n of the configured capacity.
 const LISTING_CAPACITY_DIVISOR: u64 = 4;
 /// One year, which is effectively unlimited because nodes are upgraded more often.
 const UNLIMITED_TTL: Duration = Duration::from_secs(365 * 86_400);
@@ -71,9 +71,7 @@ struct CacheState {
 /// Invalidation counters, used to detect a change that raced with a read.
 #[derive(Clone, Copy, Debug, Default)]
 struct Epochs {
-    /// Events that changed descriptions.
     descriptions: u64,
-    /// Events that changed listings.
     listings: u64,
 }
 
@@ -116,8 +114,7 @@ impl MetadataCache {
         })
     }
 
-    /// Returns the collection with this name or alias, with all changes that this node has applied, or `None` if it is
-    /// not cached.
+    /// Looks up a cached collection by name or alias. The result reflects every change that this node has applied.
     pub(super) fn get_by_name(&self, database: &str, name: &str) -> Option<Arc<CachedCollection>> {
         self.apply_events(&mut self.state.lock());
         let entry = self.hints.get(&hint_key(database, name)).and_then(|id| self.collections.get(&id));
@@ -138,8 +135,7 @@ impl MetadataCache {
         entry
     }
 
-    /// Returns the listing of this database, with all changes that this node has applied, or `None` if it is not
-    /// cached.
+    /// Looks up a database's cached listing. The result reflects every change that this node has applied.
     pub(super) fn listing(&self, database: &str) -> Option<EncodedListing> {
         let mut state = self.state.lock();
         self.apply_events(&mut state);
@@ -167,7 +163,7 @@ impl MetadataCache {
         self.state.lock().listings.bytes()
     }
 
-    /// Starts a read. Must be called before the view is opened from which a description or a listing is read.
+    /// Starts a read for a later insert. Call it before opening the view, or a racing change could be missed.
     pub(super) fn begin_read(&self) -> ReadToken {
         let mut state = self.state.lock();
         self.apply_events(&mut state);

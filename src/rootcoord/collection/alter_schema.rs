@@ -67,7 +67,7 @@ impl Catalog {
         self.change_collection(call, CollectionChange::AddStructField(command)).await
     }
 
-    /// Must run on the leader. Returns the version of Milvus whose rules apply.
+    /// Must run on the leader. Returns the Milvus version (2.6 or 3.0) whose validation rules apply.
     pub(crate) fn dialect(&self) -> Result<MilvusDialect, CallError> {
         Ok(state::dialect(self.metastore.local_view()?.as_ref())?)
     }
@@ -78,6 +78,7 @@ impl Catalog {
     }
 
     fn schema_limits_for(&self, dialect: MilvusDialect) -> Result<Limits, CallError> {
+        // Newer Milvus releases reserve the field name `like` regardless of letter case.
         let like_in_any_case = PatchChange::LikeInAnyCase.is_in_any_node(self.metastore.local_view()?.as_ref())?;
         Ok(Limits { like_in_any_case, ..self.metastore.config().limits.with_dialect(dialect) })
     }

@@ -29,7 +29,7 @@ impl Catalog {
         self.create_collection_at(request, None, RequestOrigin::Client).await
     }
 
-    /// Creates the collection only if it is at this revision; 0 means that it must not exist.
+    /// With `revision`, this is a compare-and-swap on the collection's revision; 0 means that it must not exist.
     pub(crate) async fn create_collection_at(
         &self,
         request: &CallContext<CreateCollectionRequest>,
@@ -89,7 +89,7 @@ impl Catalog {
         })
     }
 
-    /// Commits the configured pchannels. The first collection freezes them, possibly before the balancer has set them.
+    /// Commits the pchannel configuration in case the balancer has not yet, because the first collection freezes it.
     async fn configure_channels(&self, call: &Call, settings: &StreamingConfig) -> Result<(), CallError> {
         let Some(command) = settings.channel_change(&store::Streaming::default()) else { return Ok(()) };
         if self.metastore.local_view()?.channels_are_fixed()? {
@@ -110,7 +110,7 @@ impl Catalog {
         }
     }
 
-    /// Drops the collection only if it is at this revision.
+    /// With `revision`, drops the collection only if that is its current revision.
     pub(crate) async fn drop_collection_at(
         &self,
         request: &CallContext<DropCollectionRequest>,
@@ -132,7 +132,7 @@ impl Catalog {
         self.alter_collection_at(request, None).await
     }
 
-    /// Alters the collection only if it is at this revision.
+    /// With `revision`, alters the collection only if that is its current revision.
     pub(crate) async fn alter_collection_at(
         &self,
         request: &CallContext<AlterCollectionRequest>,
@@ -194,7 +194,6 @@ impl Catalog {
         Ok(schema::check_alteration(message, &target, &limits)?)
     }
 
-    /// Reads the current row and schema of a collection.
     pub(super) async fn read_schema(
         &self,
         call: &Call,

@@ -64,7 +64,8 @@ impl Catalog {
         self.change_collection(call, CollectionChange::AddField(command)).await
     }
 
-    /// Checks that the next field id is unused. A missing collection passes, because the command itself reports that.
+    /// Checks that no segment has a column with the next field id, as can happen after a restore. A missing collection
+    /// passes, because the command itself reports that.
     pub(super) async fn check_next_field_id(&self, call: &Call, database: &str, name: &str) -> Result<(), CallError> {
         let (database, name) = (database.to_owned(), name.to_owned());
         let check = move |view: &View<'_>| match require_collection(view, &database, &name) {
@@ -220,8 +221,8 @@ mod tests {
         let oracle = TsoAllocator::new(raft.clone(), clock.clone(), 3000);
         let proposer = Proposer::new(raft.clone(), clock);
         let clocks = Arc::new(PeerClocks::new(raft.clone(), Arc::new(Peers::new(None))));
-        let keeper = WindowExtender::new(oracle.clone(), clocks);
-        tokio::spawn(roost_core::cluster::leader::run(proposer.clone(), vec![Arc::new(keeper)]));
+        let extender = WindowExtender::new(oracle.clone(), clocks);
+        tokio::spawn(roost_core::cluster::leader::run(proposer.clone(), vec![Arc::new(extender)]));
         let cache = MetadataCache::new(raft.clone(), &roost_core::config::CacheConfig::default());
         Catalog::new(Metastore::new(raft, proposer, oracle, Default::default()), cache, &"by-dev".into())
     }
@@ -243,7 +244,7 @@ mod tests {
         FieldSchema { name: name.into(), data_type, type_params, ..FieldSchema::default() }
     }
 
-    /// Regression: the leader was lost, the client sent the call again, and its own first attempt made it fail.
+    /// A call that is retried after a leader change must not fail as a duplicate of its own first attempt.
     #[tokio::test]
     async fn a_repeated_addition_gets_the_first_answer() {
         let catalog = catalog();
@@ -265,8 +266,8 @@ mod tests {
         for _ in 0..2 {
             catalog.add_collection_field(&with_context(2, add.clone())).await.unwrap();
         }
-        let refused = catalog.add_collection_field(&with_context(3, add)).await.unwrap_err();
-        assert!(refused.to_string().starts_with("duplicate field name: year"), "{refused}");
+        let error = catalog.add_collection_field(&with_context(3, add)).await.unwrap_err();
+        assert!(error.to_string().starts_with("duplicate field name: year"), "{error}");
 
         let function = FunctionSchema {
             name: "embed".into(),
@@ -281,7 +282,7 @@ mod tests {
         for _ in 0..2 {
             catalog.add_collection_function(&with_context(4, add.clone()), RequestOrigin::Client).await.unwrap();
         }
-        let refused = catalog.add_collection_function(&with_context(5, add), RequestOrigin::Client).await.unwrap_err();
-        assert!(refused.to_string().starts_with("duplicate function name: embed"), "{refused}");
+        let error = catalog.add_collection_function(&with_context(5, add), RequestOrigin::Client).await.unwrap_err();
+        assert!(error.to_string().starts_with("duplicate function name: embed"), "{error}");
     }
 }

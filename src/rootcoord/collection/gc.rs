@@ -14,7 +14,6 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of collections read from the tables at a time.
 const PAGE_SIZE: usize = 64;
 
-/// Deletes the rows of dropped collections.
 pub struct DroppedCollectionGc {
     interval: Duration,
 }
@@ -81,7 +80,7 @@ mod tests {
 
     const SHORT_INTERVAL: Duration = Duration::from_millis(1);
 
-    /// Returns a leader of term 1 that has dropped two collections, each of which needs three and a half steps.
+    /// Returns a leader of term 1 with two dropped collections, each with 3.5 batches of rows to erase.
     async fn leader_with_drops() -> (Arc<SoloRaftNode>, Arc<Proposer>, Arc<GuardedClock>) {
         let raft = SoloRaftNode::new();
         let clock = Arc::new(GuardedClock::new(Arc::new(SystemClock::default()), 60_000));
@@ -144,16 +143,16 @@ mod tests {
     #[tokio::test]
     async fn a_new_leader_completes_deletions() {
         let (raft, proposer, clock) = leader_with_drops().await;
-        let first = DroppedCollectionGc::with_interval(SHORT_INTERVAL);
+        let gc = DroppedCollectionGc::with_interval(SHORT_INTERVAL);
         let previous = Leader::new(proposer.clone(), 1);
         let (_, collection_id) = previous.view().unwrap().dropping(None, 1).unwrap()[0];
-        assert!(first.erase_batch(&previous, collection_id).await.unwrap());
+        assert!(gc.erase_batch(&previous, collection_id).await.unwrap());
         clock.mark_verified(2);
         raft.lead(2);
         // Commands of the previous leader are rejected.
-        assert!(first.clean(&previous).await.is_err());
+        assert!(gc.clean(&previous).await.is_err());
         assert_eq!(dropping_count(&raft), 2);
-        let tasks = tokio::spawn(roost_core::cluster::leader::run(proposer, vec![first]));
+        let tasks = tokio::spawn(roost_core::cluster::leader::run(proposer, vec![gc]));
         wait_until_erased(&raft).await;
         tasks.abort();
     }

@@ -1,4 +1,4 @@
-//! Read requests: describe one collection or several, count rows, and list all ids.
+//! Read-only collection RPCs: existence checks, descriptions, row counts and id listings.
 
 use std::io;
 use std::sync::Arc;

@@ -46,7 +46,8 @@ impl Catalog {
         self.wait_until_truncated(&request.call, collection_id).await
     }
 
-    /// Waits until the rows are deleted. This needs streaming nodes, since WAL order decides which rows are affected.
+    /// Waits until the rows are deleted. WAL order decides which rows are affected, so this needs streaming nodes,
+    /// unless the cluster has never had any. Returns the collection id if the collection is loaded.
     async fn wait_until_truncated(&self, call: &Call, collection_id: i64) -> Result<Option<i64>, CallError> {
         loop {
             {

@@ -18,6 +18,7 @@ const UNEXPECTED_CODE: i32 = 65535;
 #[derive(Debug)]
 pub(super) struct ErrorKind {
     pub(super) code: i32,
+    /// The fixed part of the message, as in Milvus.
     pub(super) base: &'static str,
     pub(super) retriable: bool,
     /// Whether the caller's input caused the error.

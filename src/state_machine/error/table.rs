@@ -144,7 +144,7 @@ impl Rejection {
             DescribedCollectionNotFound { database, collection } => {
                 kind::CANT_FIND_COLLECTION.field("database", database).field("collection", collection)
             }
-            WithContext { context, legacy_code: old_code, cause } => cause.parts().with_context(context, *old_code),
+            WithContext { context, legacy_code, cause } => cause.parts().with_context(context, *legacy_code),
             QueryPlan { detail, cause: None } => kind::QUERY_PLAN.detail(detail),
             QueryPlan { detail, cause: Some(cause) } => {
                 kind::QUERY_PLAN_WITH_CAUSE.detail(format!("{detail}: {}", cause.reason()))

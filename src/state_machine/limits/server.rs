@@ -5,8 +5,8 @@ use std::time::Duration;
 /// How long a call without a deadline may take to find a leader and commit. A failover takes about a second, so this
 /// outlasts several in a row.
 pub const CALL_TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
-/// Upper bound on a call's timeout, because an open call prevents the cleanup of its own and all later stored replies.
-/// Only a committed but unfinished change is awaited longer, in rounds of this length.
+/// Upper bound on a call's timeout. An open call keeps its own and all later replies in the deduplication table. Only a
+/// committed but unfinished change is awaited longer, in rounds of this length.
 pub const CALL_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 /// Maximum size of a request on the client and internal listeners. Schemas are smaller than a megabyte. Milvus' default
 /// for clients is 64 MiB, but that is for vectors, which are not sent here.
@@ -27,9 +27,9 @@ pub const LEADER_BACKOFF_MAX: Duration = Duration::from_millis(200);
 /// Maximum timestamps per request: one millisecond's worth, as in Milvus. With more, a single request could push the
 /// TSO's upper bound far ahead.
 pub const TIMESTAMPS_PER_REQUEST_MAX: u32 = 1 << 18;
-/// Maximum time that a write waits for a new leader's clock to settle. It then fails, and the caller looks for the
-/// leader again.
-pub const CLOCK_SETTLE_TIMEOUT: Duration = Duration::from_millis(250);
+/// Maximum time that a write waits for a new leader to verify its wall clock. The write then fails, and the caller
+/// looks for the leader again.
+pub const CLOCK_VERIFY_TIMEOUT: Duration = Duration::from_millis(250);
 /// Maximum collections or partitions per request, as each needs a lookup. Equals the default cluster-wide limit.
 pub const NAMES_PER_REQUEST_MAX: usize = 65_536;
 /// Maximum collections per flush request, as each needs a lookup.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// A waiting call stops this long before its deadline, to leave time for sending the response.
-pub const CHANGE_BARRIER_MARGIN: Duration = Duration::from_millis(200);
+pub const REPLY_DEADLINE_MARGIN: Duration = Duration::from_millis(200);
 
 /// Timeout for connecting to a streaming node and fetching its status.
 pub const NODE_STATUS_TIMEOUT: Duration = Duration::from_secs(3);
@@ -20,7 +20,7 @@ pub const NODE_COLLECTIONS_MAX: usize = 131_072;
 pub const PROXY_CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for a proxy to reload all grants, which takes longer the more grants there are.
 pub const PROXY_POLICY_TIMEOUT: Duration = Duration::from_secs(12);
-/// Changes stop waiting for a proxy that has not acknowledged an invalidation for this long. This exceeds Milvus'
+/// DDL stops waiting for a proxy that has not acknowledged a cache invalidation for this long. This exceeds Milvus'
 /// session TTL of 15 s, so a hung proxy has lost its session by then.
 pub const PROXY_ACK_TIMEOUT: Duration = Duration::from_secs(20);
 /// Exponential backoff after a failed call to a proxy.

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::context::{ApplyError, CommandContext, CommandResult};
 use super::event::Event;
-use super::limits::{MAX_ALIASES, MAX_NAME_BYTES, scaled};
+use super::limits::{MAX_ALIASES, MAX_NAME_BYTES, test_scaled};
 use super::reply::Reply;
 use super::tables::{ALIASES, COLLECTION_ALIASES, COLLECTIONS};
 use super::{collection, database, name};
@@ -142,7 +142,7 @@ pub(super) fn put(
     row: &mut store::Collection,
     alias: &str,
 ) -> Result<(), ApplyError> {
-    if row.aliases >= scaled(MAX_ALIASES) {
+    if row.aliases >= test_scaled(MAX_ALIASES) {
         let detail = format!("collection {} has {MAX_ALIASES} aliases, more are not possible", row.name);
         return Err(Rejection::QuotaExceeded { detail }.into());
     }
@@ -164,14 +164,13 @@ fn detach(ctx: &mut CommandContext<'_, '_>, collection_id: i64, alias: &str) -> 
     Ok(())
 }
 
-/// Returns the id of the collection to which the alias refers.
 pub(super) fn resolve(read: &dyn Read, database_id: i64, alias: &str) -> io::Result<Option<i64>> {
     Ok(ALIASES.get(read, &(database_id, alias.to_owned()))?.map(|reference| reference.id))
 }
 
 /// Returns a collection's aliases in name order.
 pub(super) fn list(read: &dyn Read, row: &store::Collection) -> io::Result<Vec<String>> {
-    let count = row.aliases.min(scaled(MAX_ALIASES)) as usize;
+    let count = row.aliases.min(test_scaled(MAX_ALIASES)) as usize;
     if count == 0 {
         return Ok(Vec::new());
     }

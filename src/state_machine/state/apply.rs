@@ -1,4 +1,4 @@
-//! Applies one Raft log entry. Each step runs under a [`ApplyGuard`], so a broken invariant rolls back only that step.
+//! Applies one Raft log entry. Each step runs under an [`ApplyGuard`], so a broken invariant rolls back only that step.
 
 use std::io;
 
@@ -90,7 +90,8 @@ fn execute_and_record(
             ..clock
         };
     }
-    // Every leader's first command. The TSO relies on it even without a reply, so a journal failure must not undo it.
+    // ExtendTso is every leader's first command, so record the election in the event journal. The TSO relies on the new
+    // bound even without a reply, so a journal failure must not roll the command back.
     if matches!(entry.command, Command::ExtendTso(_)) && !matches!(reply, Reply::Rejected(_)) {
         let _ = guard.run(ELECTION_EVENT, |guard| {
             journal::record_leader(
@@ -120,7 +121,7 @@ fn command_context<'s, 't>(
 
 /// Executes one command. A rejected command leaves neither rows nor events.
 fn execute(Entry { command, .. }: &Entry, ctx: &mut CommandContext<'_, '_>) -> io::Result<Reply> {
-    let (mark, first_event) = (ctx.txn.savepoint(), ctx.events.len());
+    let (savepoint, first_event) = (ctx.txn.savepoint(), ctx.events.len());
     let allowed = match command.is_sent_to_secondaries() {
         true => broadcast::check_ddl_allowed(ctx),
         false => Ok(()),
@@ -128,7 +129,7 @@ fn execute(Entry { command, .. }: &Entry, ctx: &mut CommandContext<'_, '_>) -> i
     let outcome = allowed
         .and_then(|()| command.apply(ctx))
         .and_then(|reply| broadcast::outbox::enqueue_events(ctx, first_event).map(|()| reply));
-    let reply = ctx.resolve(mark, outcome)?;
+    let reply = ctx.finish(savepoint, outcome)?;
     match reply {
         Reply::Rejected(_) => ctx.events.truncate(first_event),
         _ => journal::record_changes(ctx, command, first_event)?,

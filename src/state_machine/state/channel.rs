@@ -126,10 +126,11 @@ pub(super) fn allocate(ctx: &mut CommandContext<'_, '_>, collection_id: i64, sha
     Ok(allocation)
 }
 
-/// Chooses new channels for an undrop, without updating the usage counts. The vchannel suffixes continue after the old
-/// ones. The old pchannels are the last choice: a streaming node tracks a collection there by id alone, so a late
-/// duplicate of the drop would remove it again, and rows for an old vchannel would be accepted. Pchannels with an
-/// orphaned vchannel of the collection are excluded, so the result may have too few channels.
+/// Chooses new channels for an undrop (the recovery of a dropped collection), without updating the usage counts. The
+/// vchannel suffixes continue after the old ones. The old pchannels are the last choice: a streaming node tracks a
+/// collection there by id alone, so a late duplicate of the drop would remove it again, and inserts for an old vchannel
+/// would be accepted. Pchannels with an orphan of the collection (a vchannel created after the restored backup) are
+/// excluded, so the result may have too few channels.
 pub(super) fn choose_for_undrop(ctx: &mut CommandContext<'_, '_>, old: &store::Collection) -> io::Result<Allocation> {
     let first = undrop_first_suffix(ctx, old)?;
     let excluded = if ctx.apply_version >= orphan::SINCE { orphan::pchannels(ctx.txn, old.id)? } else { Vec::new() };
@@ -233,7 +234,6 @@ fn update_counts(txn: &mut Txn<'_>, pchannels: &[String], change: fn(u64) -> Opt
     Ok(())
 }
 
-/// Returns the number of vchannels on a pchannel.
 pub(super) fn vchannel_count(read: &dyn Read, pchannel: &str) -> io::Result<u64> {
     match ChannelNames::read(read)?.number(pchannel) {
         Some(number) => usage(read, number),

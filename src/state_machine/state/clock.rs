@@ -25,8 +25,8 @@ pub(super) fn advance(txn: &mut Txn<'_>, at_ms: u64, apply_version: u32) -> io::
         return Ok(store::Clock { now_ms: at_ms, ..store::Clock::default() });
     };
     let advanced = store::Clock { now_ms: clock.now_ms.max(at_ms), ..clock };
-    let recorded_ms = if has_recent_leap(&clock) { clock.leap_to_ms.saturating_sub(clock.leap_from_ms) } else { 0 };
-    if apply_version >= LEAPS_SINCE && at_ms.saturating_sub(clock.now_ms) > recorded_ms.max(LEAP_MS_MIN) {
+    let leap_ms = if has_recent_leap(&clock) { clock.leap_to_ms.saturating_sub(clock.leap_from_ms) } else { 0 };
+    if apply_version >= LEAPS_SINCE && at_ms.saturating_sub(clock.now_ms) > leap_ms.max(LEAP_MS_MIN) {
         return Ok(store::Clock { leap_from_ms: clock.now_ms, leap_to_ms: at_ms, ..advanced });
     }
     Ok(advanced)

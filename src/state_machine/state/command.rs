@@ -152,7 +152,6 @@ impl Command {
     }
 }
 
-/// Prints one human-readable line.
 impl fmt::Display for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -13,7 +13,7 @@ use super::command::{
 const MAX_INLINE_OBJECTS: usize = 32;
 
 impl Command {
-    /// Returns the apply version that all members need before this command may be proposed.
+    /// Returns the apply version (cluster-wide feature version) from which this command may be proposed.
     pub fn min_apply_version(&self) -> u32 {
         properties(self).min_apply_version
     }
@@ -24,7 +24,7 @@ impl Command {
         properties(self).is_idempotent
     }
 
-    /// Whether the command must succeed even while the disks are full, because they would stay full without it.
+    /// Whether the command is accepted even while the disks are full, usually because it helps to free space.
     pub fn frees_space(&self) -> bool {
         properties(self).frees_space
     }

@@ -9,14 +9,13 @@ use super::name;
 use super::reply::Reply;
 use crate::error::Rejection;
 
-/// Everything that a command may use.
 pub struct CommandContext<'s, 't> {
     pub txn: &'s mut Txn<'t>,
     /// The replicated clock, the only clock available to commands.
     pub now_ms: u64,
     /// The Raft log index of the entry. Commands in one entry share its index.
     pub index: u64,
-    /// The apply version that all members agreed on. Commands whose meaning changed check it.
+    /// The feature version that all Raft members agreed on. Commands whose behavior has changed check it.
     pub apply_version: u32,
     /// The caller's user name and address.
     pub principal: &'s str,
@@ -24,7 +23,6 @@ pub struct CommandContext<'s, 't> {
     pub events: &'s mut Vec<Event>,
 }
 
-/// The reason why a command failed.
 #[derive(Debug)]
 pub enum ApplyError {
     /// The command was rejected and changed nothing.
@@ -57,7 +55,7 @@ impl CommandContext<'_, '_> {
     }
 
     /// Converts a command's result into its reply. Rolls back the writes of a rejected command to `savepoint`.
-    pub fn resolve(&mut self, savepoint: Savepoint, result: CommandResult) -> io::Result<Reply> {
+    pub fn finish(&mut self, savepoint: Savepoint, result: CommandResult) -> io::Result<Reply> {
         match result {
             Ok(reply) => Ok(reply),
             Err(ApplyError::Rejected(rejection)) => {

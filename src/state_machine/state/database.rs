@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::context::{ApplyError, CommandContext, CommandResult};
 use super::event::Event;
-use super::limits::{DdlLimits, MAX_DATABASE_ALIASES, scaled};
+use super::limits::{DdlLimits, MAX_DATABASE_ALIASES, test_scaled};
 use super::property::{self, Properties};
 use super::reply::Reply;
 use super::tables::{DATABASE_NAMES, DATABASE_USAGE, DATABASES};
@@ -22,7 +22,7 @@ const MAX_COLLECTIONS_PROPERTY: &str = "database.max.collections";
 /// The first apply version in which that property may be negative, as in Milvus. Earlier versions return an error.
 const NEGATIVE_LIMIT_SINCE: u32 = 9;
 
-/// Not idempotent, as in Milvus: an existing name is rejected.
+/// Creates a database. As in Milvus, an existing name is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CreateDatabase {
     pub name: String,
@@ -184,7 +184,7 @@ pub(super) fn remove_collection(txn: &mut Txn<'_>, database_id: i64) -> io::Resu
 /// Increments the database's alias count. Fails if the limit is reached.
 pub(super) fn add_alias(txn: &mut Txn<'_>, row: &store::Database) -> Result<(), ApplyError> {
     let mut usage = DATABASE_USAGE.get_or_default(txn, &row.id)?;
-    if usage.aliases >= scaled(MAX_DATABASE_ALIASES) {
+    if usage.aliases >= test_scaled(MAX_DATABASE_ALIASES) {
         let detail = format!("database {} has {MAX_DATABASE_ALIASES} aliases, more are not possible", row.name);
         return Err(Rejection::QuotaExceeded { detail }.into());
     }

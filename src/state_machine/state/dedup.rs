@@ -1,5 +1,5 @@
-//! Request deduplication. Each node has a session: a window of sequence numbers with their stored replies. A duplicate
-//! request, however late, gets the stored reply or is rejected as expired. It is never executed again.
+//! Request deduplication. Each Roost node has a client session: a window of sequence numbers with their stored replies.
+//! A duplicate request, however late, gets the stored reply or is rejected as expired. It is never executed again.
 //!
 //! Most replies are short, so consecutive sequence numbers share one row (a page). Separate rows would make up a third
 //! of a small command's writes. A rejection has its own row with only its code; [`wording`] stores its message.
@@ -14,7 +14,7 @@ use roost_machine::mutation;
 
 use super::entry::RequestId;
 use super::limits::{
-    MAX_PAGED_REPLY_BYTES, REPLIES_PER_PAGE, REPLY_GC_BATCH, REPLY_GC_THRESHOLD, REQUEST_WINDOW, scaled,
+    MAX_PAGED_REPLY_BYTES, REPLIES_PER_PAGE, REPLY_GC_BATCH, REPLY_GC_THRESHOLD, REQUEST_WINDOW, test_scaled,
 };
 use super::reply::Reply;
 use super::tables::{REPLIES, REPLY_PAGES, SESSIONS};
@@ -24,7 +24,6 @@ use crate::pb::store;
 /// The first apply version in which short replies share rows.
 const PAGES_SINCE: u32 = 3;
 
-/// The decision whether to execute a request.
 #[derive(Debug)]
 pub(super) enum Admission {
     Execute(InFlightRequest),
@@ -128,7 +127,7 @@ fn store_reply(
 }
 
 impl InFlightRequest {
-    /// Stores the reply and deletes acknowledged replies.
+    /// Stores the reply, and deletes acknowledged replies. `forgotten_below` tracks how far they have been deleted.
     pub(super) fn finish(
         self,
         txn: &mut Txn<'_>,
@@ -144,7 +143,7 @@ impl InFlightRequest {
         store_reply(txn, self.request, apply_version, reply)?;
         row.next_sequence = row.next_sequence.max(sequence.saturating_add(1));
         row.last_active_ms = clock.now_ms;
-        if row.acked_below.saturating_sub(row.forgotten_below) >= scaled(REPLY_GC_THRESHOLD) {
+        if row.acked_below.saturating_sub(row.forgotten_below) >= test_scaled(REPLY_GC_THRESHOLD) {
             row.forgotten_below = delete_replies(txn, node, boot, row.forgotten_below, row.acked_below)?;
         }
         SESSIONS.put(txn, &node, &row);
@@ -152,7 +151,7 @@ impl InFlightRequest {
     }
 }
 
-/// Deletes all replies. The work is unbounded, so only a restore may call this, never an apply.
+/// Deletes all replies. The work is unbounded, so only a restore from backup may call this, never a command.
 pub fn clear_replies(txn: &mut Txn<'_>) -> io::Result<()> {
     let mut keys = Vec::new();
     REPLIES.for_each(txn, &(), |key, _| keys.push(key))?;
@@ -169,18 +168,18 @@ fn delete_unpaged(txn: &mut Txn<'_>, key: &(u64, u64, u64)) -> io::Result<()> {
 /// the range covers its last sequence number.
 pub(super) fn delete_replies(txn: &mut Txn<'_>, node: u64, boot: u64, from: u64, to: u64) -> io::Result<u64> {
     let page = |sequence| (node, boot, sequence / REPLIES_PER_PAGE);
-    let pages = REPLY_PAGES.keys(txn, &page(from), &page(to), scaled(REPLY_GC_BATCH))?;
+    let pages = REPLY_PAGES.keys(txn, &page(from), &page(to), test_scaled(REPLY_GC_BATCH))?;
     pages.iter().for_each(|key| REPLY_PAGES.delete(txn, key));
-    let keys = REPLIES.keys(txn, &(node, boot, from), &(node, boot, to), scaled(REPLY_GC_BATCH))?;
+    let keys = REPLIES.keys(txn, &(node, boot, from), &(node, boot, to), test_scaled(REPLY_GC_BATCH))?;
     keys.iter().try_for_each(|key| delete_unpaged(txn, key))?;
     let next_page = match pages.last() {
-        Some(&(_, _, last)) if pages.len() == scaled(REPLY_GC_BATCH) => {
+        Some(&(_, _, last)) if pages.len() == test_scaled(REPLY_GC_BATCH) => {
             last.saturating_add(1).saturating_mul(REPLIES_PER_PAGE)
         }
         _ => to,
     };
     let next = match keys.last() {
-        Some(&(_, _, last)) if keys.len() == scaled(REPLY_GC_BATCH) => last.saturating_add(1),
+        Some(&(_, _, last)) if keys.len() == test_scaled(REPLY_GC_BATCH) => last.saturating_add(1),
         _ => to,
     };
     Ok(next_page.min(next).min(to))

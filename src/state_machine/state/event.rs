@@ -1,4 +1,4 @@
-//! The events that apply emits for watches, caches and leader tasks. The host adds the Raft log index as the revision.
+//! The events that commands emit for watches, caches and leader tasks. An event's revision is its Raft log index.
 
 use std::sync::Arc;
 
@@ -180,7 +180,7 @@ pub enum Event {
         name: String,
         is_set: bool,
     },
-    /// A migration from Milvus started or ended. Anything may have changed, so subscribers receive a reset instead.
+    /// A migration from Milvus started or ended. Anything may have changed, so subscribers are told to reload instead.
     MigrationChanged,
 }
 

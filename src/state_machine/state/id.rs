@@ -28,7 +28,7 @@ pub const BACKUP_TIME_SINCE: u32 = 11;
 pub(super) const MIN_TIME_BASED: i64 = 1 << 50;
 /// Log2 of the ids per millisecond. No cluster allocates that fast, so the clock stays ahead of the counter.
 const IDS_PER_MS_BITS: u32 = 18;
-/// The number of ids that a restore skips: more than any cluster allocates between its last backup and its loss.
+/// The number of ids skipped after a restore from backup: more than a cluster allocates after its last backup.
 pub const RESTORE_MARGIN: i64 = 1 << 40;
 
 /// Allocates `count` consecutive ids for the caller: row ids, segments, tasks.
@@ -92,12 +92,10 @@ pub(super) fn from_time(ms: u64) -> Option<i64> {
     i64::try_from(ms.checked_mul(1 << IDS_PER_MS_BITS)?).ok()
 }
 
-/// Whether the id comes from a counter that was seeded from the clock.
 pub(super) fn is_time_based(id: i64) -> bool {
     id >= MIN_TIME_BASED
 }
 
-/// Returns the id that is allocated next.
 pub(super) fn next(read: &dyn Read) -> io::Result<i64> {
     Ok(ID_COUNTER.get(read, &())?.map_or(FIRST_ID, |row| row.next))
 }

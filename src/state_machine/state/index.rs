@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::context::{ApplyError, CommandContext, CommandResult};
 use super::event::Event;
-use super::limits::{MAX_INDEXES, scaled};
+use super::limits::{MAX_INDEXES, test_scaled};
 use super::property::{self, Properties};
 use super::reply::Reply;
 use super::tables::{INDEX_BACKFILLS, INDEX_TOTALS, INDEXES, LOADS};
@@ -25,7 +25,7 @@ pub const JSON_PATH: &str = "json_path";
 /// Parameters that AlterIndex may change. Two indexes that differ only in these parameters are considered equal.
 const MUTABLE_PARAMS: [&str; 3] = ["mmap.enabled", "indexoffsetcache.enabled", "warmup"];
 
-/// The first apply version that compares and rejects as Milvus 2.6.20 does.
+/// The first apply version that compares indexes and reports errors exactly as Milvus 2.6.20 does.
 const MILVUS_COMPAT_SINCE: u32 = 9;
 
 /// The Raft log stores variants by index: only append variants, never reorder, change or remove them.
@@ -138,7 +138,7 @@ impl CreateIndex {
                 return Err(Rejection::invalid(detail).into());
             }
         }
-        if existing.len() >= scaled(MAX_INDEXES) {
+        if existing.len() >= test_scaled(MAX_INDEXES) {
             let detail = format!("a collection may have {MAX_INDEXES} indexes at most");
             return Err(Rejection::invalid(detail).into());
         }
@@ -255,7 +255,6 @@ impl store::Index {
         self.param(JSON_PATH)
     }
 
-    /// Returns one of the parameters with which the index is built.
     pub fn param(&self, key: &str) -> Option<&str> {
         self.index_params.iter().find(|param| param.key == key).map(|param| param.value.as_str())
     }
@@ -263,7 +262,7 @@ impl store::Index {
 
 /// Returns all indexes of a collection, by id.
 pub(super) fn list(read: &dyn Read, collection_id: i64) -> io::Result<Vec<store::Index>> {
-    let page = INDEXES.page(read, &collection_id, None, scaled(MAX_INDEXES))?;
+    let page = INDEXES.page(read, &collection_id, None, test_scaled(MAX_INDEXES))?;
     Ok(page.into_iter().map(|(_, index)| index).collect())
 }
 

@@ -3,8 +3,9 @@
 //!
 //! Only a storage failure stops a node. The transaction tracks that itself, whatever error the command returns.
 //!
-//! Before apply version 11, alarm and rejection messages are part of the state hash. They therefore never include
-//! library errors or panic messages, which may differ between binaries and are only logged.
+//! Before apply version 11 (see `wording`), alarm and rejection messages are part of the state hash that nodes compare.
+//! They therefore never include library errors or panic messages, which may differ between binaries and are only
+//! logged.
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -21,7 +22,7 @@ use super::wording;
 use crate::error::Rejection;
 use crate::pb::store;
 
-/// The kind of the alarm.
+/// The alarm type, like etcd's NOSPACE and CORRUPT.
 pub const ALARM: &str = "INVARIANT";
 /// The prefix of the rejection's detail. There is no dedicated variant, because older members could not decode it.
 const REJECTION_PREFIX: &str = "nothing was changed, because an invariant is broken";
@@ -88,7 +89,7 @@ impl<'t> ApplyGuard<'_, 't> {
         Ok(Err(Rejection::Internal { detail }))
     }
 
-    /// Raises the alarm and returns how often it was raised. Each name has one row, so their number is bounded.
+    /// Raises the alarm and returns how often it was raised. There is one row per command name, which bounds the table.
     fn raise_alarm(&mut self, name: &str, invariant: &str) -> io::Result<u64> {
         let name = name.to_owned();
         // A row that does not decode is replaced.

@@ -8,7 +8,7 @@ use roost_machine::kv::{Read, Txn};
 
 use super::context::CommandContext;
 use super::event::Event;
-use super::limits::scaled;
+use super::limits::test_scaled;
 use super::tables::{JOURNAL, JOURNAL_HEAD};
 use super::{Command, worker};
 use crate::pb::{monitor, store};
@@ -91,7 +91,7 @@ impl EventBuilder {
             &head.last,
             &monitor::Event { id: head.last, time_ms: ctx.now_ms, source, user, ..self.0 },
         );
-        if head.last.saturating_sub(head.deleted) > scaled(MAX_EVENTS) {
+        if head.last.saturating_sub(head.deleted) > test_scaled(MAX_EVENTS) {
             head.deleted += 1;
             JOURNAL.delete(ctx.txn, &head.deleted);
         }
@@ -111,7 +111,7 @@ pub(super) fn format_ids(label: &str, ids: &[i64]) -> String {
     }
 }
 
-/// Returns the range of stored events.
+/// Returns the id range of the stored events: those above `deleted`, up to `last`.
 pub fn head(read: &dyn Read) -> io::Result<store::JournalHead> {
     JOURNAL_HEAD.get_or_default(read, &())
 }
@@ -121,8 +121,8 @@ pub fn page(read: &dyn Read, after: u64, limit: usize) -> io::Result<Vec<monitor
     Ok(JOURNAL.page(read, &(), Some(&after), limit)?.into_iter().map(|(_, event)| event).collect())
 }
 
-/// Writes journal events for the changes in `ctx.events[start..]`. Segment and channel commands write their journal
-/// events directly, because their change events do not identify the segment or channel.
+/// Converts the change notifications in `ctx.events[start..]` into journal events. Segment and channel commands write
+/// to the journal directly, because their notifications do not identify the segment or channel.
 pub(super) fn record_changes(ctx: &mut CommandContext<'_, '_>, command: &Command, start: usize) -> io::Result<()> {
     let is_delivery = matches!(command, Command::Broadcast(_)) && ctx.apply_version >= QUIET_DELIVERIES_SINCE;
     for i in start..ctx.events.len() {

@@ -1,5 +1,5 @@
-//! Limits of the state machine. The constants are part of apply: a new value changes the meaning of old entries, so it
-//! needs a new apply version. Limits that an operator may configure are part of the command instead, as [`Limits`].
+//! Limits of the state machine. Changing a constant changes the result of old Raft entries, so it needs a new apply
+//! version (the cluster-wide feature version). Configurable limits are carried in the command, as [`DdlLimits`].
 
 use serde::{Deserialize, Serialize};
 
@@ -37,10 +37,10 @@ pub const MAX_TSO_BOUND_MS: u64 = 1 << 46;
 /// How far the TSO bound may jump ahead of the clock and of its previous value without an operator's override. A window
 /// lasts only seconds, and a runaway bound would shift all later timestamps permanently.
 pub const MAX_TSO_STEP_MS: u64 = 10 * 60 * 1000;
-/// Number of requests per node whose replies are kept. Further requests are not executed until the node acknowledges
-/// older ones.
+/// Number of replies per node that are kept to deduplicate retries. Further requests are not executed until the node
+/// acknowledges older replies.
 pub const REQUEST_WINDOW: u64 = 65_536;
-/// Idle time by the replicated clock after which a session's stored replies are deleted.
+/// Idle time, by the replicated clock, after which a node's deduplication session loses its stored replies.
 pub const SESSION_IDLE_MS: u64 = 60 * 60 * 1000;
 /// Interval between two checks for idle sessions.
 pub const SWEEP_INTERVAL_MS: u64 = 60 * 1000;
@@ -80,17 +80,16 @@ pub const MAX_EXPIRED_KEYS: usize = 4096;
 pub const MAX_LEASE_BATCH: usize = 4096;
 /// Maximum TTL of a lease, as in etcd.
 pub const MAX_LEASE_TTL_S: i64 = 9_000_000_000;
-/// Number of history rows that one step of reclaiming reads.
+/// Number of compacted etcd history rows that one cleanup step reads.
 pub const RECLAIM_ROWS: usize = 1024;
-/// Bytes of history that one step of reclaiming reads.
+/// Bytes of compacted etcd history that one cleanup step reads.
 pub const RECLAIM_BYTES: usize = 4 << 20;
 /// Maximum length of a password hash. A bcrypt hash has 60 bytes, but other algorithms may need more.
 pub const MAX_HASH_BYTES: usize = 256;
 /// Maximum length of the description of a user or a role (Milvus: proxy.maxUserDescriptionLength,
 /// proxy.maxRoleDescriptionLength).
 pub const MAX_DESCRIPTION_BYTES: usize = 1024;
-/// Maximum number of grants in the cluster. Every node compiles all of them, and a forced drop of a role deletes its
-/// grants.
+/// Maximum number of grants. Every node compiles all of them, and force-dropping a role deletes all of its grants.
 pub const MAX_GRANTS: u64 = 1 << 18;
 /// Maximum number of grants that one entry deletes or moves, in addition to its other work.
 pub const GRANT_BATCH: usize = 64;
@@ -143,9 +142,8 @@ pub const MAX_PENDING_BYTES: u64 = 512 << 20;
 pub const MAX_BROADCAST_BYTES: usize = 4 << 20;
 /// Maximum number of vchannels of one broadcast, equal to the pchannel limit.
 pub const MAX_BROADCAST_CHANNELS: usize = 16_384;
-/// Maximum number of vchannels of a broadcast that are acknowledged one by one. Each acknowledgement rewrites the whole
-/// row.
-pub const MAX_CONSUMED_CHANNELS: usize = 1024;
+/// Maximum number of vchannels of an `ack_sync_up` broadcast. Each acknowledges separately, which rewrites the row.
+pub const MAX_SYNC_UP_CHANNELS: usize = 1024;
 /// Maximum number of resource keys that one broadcast locks. Milvus' own broadcasts use up to four.
 pub const MAX_RESOURCE_KEYS: usize = 64;
 /// Maximum length of a vchannel's name, and of a resource key: two names and a colon.
@@ -174,13 +172,13 @@ pub const ERASE_BATCH: usize = 256;
 
 #[cfg(test)]
 thread_local! {
-    /// Replaces all limits that are read through [`scaled`] on this thread.
+    /// Replaces all limits that are read through [`test_scaled`] on this thread.
     pub(super) static LIMIT_OVERRIDE: std::cell::Cell<Option<u8>> = const { std::cell::Cell::new(None) };
 }
 
 /// Returns `limit` unchanged, except in tests. Commands read row count limits through this function, so that a test can
 /// scale them down and exceed them with only a few rows.
-pub(super) fn scaled<T: From<u8>>(limit: T) -> T {
+pub(super) fn test_scaled<T: From<u8>>(limit: T) -> T {
     #[cfg(test)]
     if let Some(small) = LIMIT_OVERRIDE.get() {
         return small.into();
@@ -188,8 +186,7 @@ pub(super) fn scaled<T: From<u8>>(limit: T) -> T {
     limit
 }
 
-/// Limits that are configured on the proposing node. They are part of the command, so that every node applies the same
-/// numbers.
+/// Limits configured on the proposing node. The command carries them, so that every node applies the same values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DdlLimits {
     /// Maximum number of databases, not counting the default one.

@@ -16,11 +16,12 @@ pub struct MemoryLimit {
     max_bytes: usize,
 }
 
-/// Enough for 1,024 fields. This is the lowest limit, because calls hold a schema while they wait.
+/// Enough for 1,024 fields. This is the lowest limit, because every waiting request may hold a schema.
 pub const SCHEMA: MemoryLimit = MemoryLimit { name: "the schema", max_bytes: 3 << 19 };
 pub(super) const INDEXES: MemoryLimit = MemoryLimit { name: "the indexes of the collection", max_bytes: 4 << 20 };
 pub(super) const GROUPS: MemoryLimit = MemoryLimit { name: "the resource groups", max_bytes: 4 << 20 };
 
+/// The first apply version that enforces these limits.
 const LIMITED_SINCE: u32 = 11;
 /// The size of one key-value parameter, including its string allocations.
 const PAIR_BYTES: usize = 112;

@@ -7,9 +7,9 @@
 //! that hits a broken invariant is rejected and raises an alarm (`invariant`). [`check`] defines the consistency rules
 //! between tables.
 //!
-//! Stored replies are part of the state hash, so changing a command's result or a rejection's code needs a new apply
-//! version. The `*_SINCE` constants preserve the old results for old entries. Before version 11, the same applies to a
-//! rejection's message (`wording`).
+//! Stored replies are part of the state hash that nodes compare. Changing a command's result or a rejection's code
+//! therefore needs a new apply version, the cluster-wide feature version. The `*_SINCE` constants preserve the old
+//! results for old entries. Before version 11, the same applies to a rejection's message (`wording`).
 //!
 //! # Tables
 //! All tables are in `Space::STATE`. A key is the tag followed by its parts. Integers are fixed-width and big-endian;

@@ -1,5 +1,5 @@
 //! Name validation, with Milvus' error messages. Apply validates again, but services must reject invalid names before
-//! proposing: older releases truncate long names in errors differently, so the stored replies would diverge.
+//! proposing: older releases truncate long names in errors differently, so the nodes' states would diverge.
 
 use super::DEFAULT_DATABASE;
 use super::limits::MAX_NAME_BYTES;
@@ -84,7 +84,6 @@ pub fn check_padded_partition(name: &str) -> Result<(), Rejection> {
     check_partition(if name.len() > MAX_NAME_BYTES { name } else { name.trim() })
 }
 
-/// Returns the default database for an empty name.
 pub fn database_or_default(name: &str) -> &str {
     if name.is_empty() { DEFAULT_DATABASE } else { name }
 }

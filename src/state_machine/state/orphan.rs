@@ -1,11 +1,11 @@
-//! Tracks orphans: vchannels that the old cluster created after the restored backup. They exist only in the WALs.
+//! Tracks orphans: after a restore from a backup, the vchannels that exist in the WALs but not in the backup.
 //!
 //! A streaming node routes all writes of a collection to its first vchannel on a pchannel, and never truncates a WAL
 //! that has a vchannel whose checkpoint is stuck. So undrop avoids pchannels with orphans, and the leader eventually
 //! drops the orphans.
 //!
-//! Nodes acknowledge every replayed CreateCollection before Assign returns, so all orphans of an assigned pchannel are
-//! known. Like the quarantine, each orphan is stored as a key in the etcd key space.
+//! A streaming node acknowledges each CreateCollection in a WAL before its Assign RPC returns, so all orphans of an
+//! assigned pchannel are known. Each orphan is stored as a key in the etcd key space.
 
 use std::io;
 use std::ops::ControlFlow;
@@ -88,13 +88,12 @@ pub fn may_have_unknown(read: &dyn Read) -> io::Result<bool> {
     Ok(quarantine::duration(read)?.is_some() || (ended_ms > 0 && pchannel::all(read)?.iter().any(is_unopened)))
 }
 
-/// What the leader does about an orphan now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OrphanAction {
-    /// The operator may still restore a later backup, which has this vchannel.
+    /// Garbage collection is on hold, so the operator may still restore a later backup that has this vchannel.
     Keep,
     Drop,
-    /// Only remove the record: a drop would also close the vchannel that the collection has since got on this pchannel.
+    /// Only remove the record: a drop would also close the collection's newer vchannel on the same pchannel.
     Untrack,
 }
 

@@ -181,7 +181,6 @@ fn remove(txn: &mut Txn<'_>, partition: &store::Partition) {
     PARTITION_NAMES.delete(txn, &(partition.collection_id, partition.name.clone()));
 }
 
-/// Finds a partition by name.
 pub(super) fn lookup(read: &dyn Read, collection_id: i64, name: &str) -> io::Result<Option<store::Partition>> {
     let Some(reference) = PARTITION_NAMES.get(read, &(collection_id, name.to_owned()))? else { return Ok(None) };
     let key = (collection_id, reference.id);

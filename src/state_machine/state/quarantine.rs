@@ -4,7 +4,7 @@
 //! state without a lease, so their writes look like those of new nodes. A restored cluster therefore assigns no
 //! pchannel and rejects writes to the WAL metadata keys until all old nodes must have exited.
 //!
-//! A migration import and an undone export also start a short quarantine, as Milvus may have made those keys stale.
+//! Migrating from Milvus, or undoing an export to it, starts a short quarantine too, as those keys may be stale.
 //!
 //! The quarantine is stored as a key in the etcd key space, so it needs no command and works at every apply version.
 
@@ -22,7 +22,7 @@ use crate::pb::store::{self, WorkerRole};
 
 /// The first apply version that handles WAL messages that are newer than a restored backup.
 const REPLAY_SINCE: u32 = 11;
-/// The first apply version in which imports and undone exports begin a quarantine.
+/// The first apply version that begins a quarantine when Roost takes over from Milvus.
 const HANDOVER_SINCE: u32 = 12;
 /// The prefix of Woodpecker's keys. Milvus 2.6 does not put them below its root path.
 pub const WOODPECKER_PREFIX: &str = woodpecker::DEFAULT_PREFIX;
@@ -30,7 +30,7 @@ const WOODPECKER_INFIX: &[u8] = b"/woodpecker/";
 /// Maximum number of a key's prefixes that are tested for being Woodpecker's prefix.
 const MAX_PREFIX_CANDIDATES: usize = 4;
 /// The key prefix of the streaming nodes' recovery state, under Milvus' root path.
-const RECOVERY_STATE: &[u8] = b"/streamingnode-meta/";
+const RECOVERY_INFIX: &[u8] = b"/streamingnode-meta/";
 /// Exists during the quarantine. The value is the quarantine's duration in seconds.
 const KEY: &[u8] = b"roost/quarantine";
 /// Marks a restored cluster permanently. Once the quarantine has ended, the value is the timestamp of its end.
@@ -150,7 +150,7 @@ pub fn blocks_write(read: &dyn Read, key: &[u8]) -> io::Result<bool> {
 
 fn matches_known_prefix(key: &[u8]) -> bool {
     let has = |prefix: &[u8]| key.windows(prefix.len()).any(|part| part == prefix);
-    key == KEY || key.starts_with(WOODPECKER_PREFIX.as_bytes()) || has(WOODPECKER_INFIX) || has(RECOVERY_STATE)
+    key == KEY || key.starts_with(WOODPECKER_PREFIX.as_bytes()) || has(WOODPECKER_INFIX) || has(RECOVERY_INFIX)
 }
 
 pub fn end_command() -> Command {

@@ -25,7 +25,7 @@ use crate::error::Rejection;
 pub enum Reply {
     /// The command was rejected and changed nothing.
     Rejected(Rejection),
-    /// The request is older than its node's stored replies. It was not executed now, but may have been earlier.
+    /// The request is too old to be deduplicated. It was not executed now, but may have been earlier.
     Expired,
     /// The node has too many outstanding requests. Nothing was executed: retry with the same id.
     WindowFull,
@@ -62,7 +62,7 @@ pub enum Reply {
         first: i64,
         count: u32,
     },
-    /// The current bound, which may be higher than the requested one.
+    /// The current upper bound on timestamps, which may be higher than the requested bound.
     TsoExtended {
         bound_ms: u64,
     },

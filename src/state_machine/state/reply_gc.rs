@@ -1,16 +1,17 @@
-//! Garbage-collects the stored replies of ended sessions, a few per apply. A session ends when its node restarts or is
-//! idle for an hour. The work is bounded and timed by the replicated clock, so an apply costs the same on every node.
+//! Garbage-collects the replies stored for request deduplication. Each Roost node has a session, which ends when the
+//! node restarts (a new `boot`) or idles for an hour. The work per apply is bounded and the same on every node. The
+//! replicated clock times it, and the clock's row also holds its progress.
 
 use std::io;
 
 use roost_machine::kv::Txn;
 
 use super::dedup::delete_replies;
-use super::limits::{REPLIES_PER_PAGE, SESSION_IDLE_MS, SWEEP_INTERVAL_MS, SWEEP_SESSIONS, scaled};
+use super::limits::{REPLIES_PER_PAGE, SESSION_IDLE_MS, SWEEP_INTERVAL_MS, SWEEP_SESSIONS, test_scaled};
 use super::tables::{REPLY_PAGES, RETIRED_REPLIES, SESSIONS};
 use crate::pb::store;
 
-/// Marks the session's replies for deletion by [`step`].
+/// Marks the session's replies for deletion by [`step`]. Sequences below `forgotten_below` are already deleted.
 pub(super) fn retire(txn: &mut Txn<'_>, clock: &mut store::Clock, node: u64, row: &store::Session) -> io::Result<()> {
     // The last page gets no more replies, and a restarted node starts a new page.
     REPLY_PAGES.delete(txn, &(node, row.boot, row.next_sequence / REPLIES_PER_PAGE));
@@ -46,9 +47,9 @@ pub(super) fn postpone(clock: store::Clock) -> store::Clock {
 
 /// Checks the next few sessions and retires the idle ones. Their rows stay, and all their requests are now expired.
 fn sweep(txn: &mut Txn<'_>, clock: &mut store::Clock) -> io::Result<()> {
-    let page = SESSIONS.page(txn, &(), Some(&clock.sweep_cursor), scaled(SWEEP_SESSIONS))?;
+    let page = SESSIONS.page(txn, &(), Some(&clock.sweep_cursor), test_scaled(SWEEP_SESSIONS))?;
     clock.sweep_cursor = match page.last() {
-        Some(&(node, _)) if page.len() == scaled(SWEEP_SESSIONS) => node,
+        Some(&(node, _)) if page.len() == test_scaled(SWEEP_SESSIONS) => node,
         _ => 0,
     };
     clock.next_sweep_ms = clock.now_ms.saturating_add(SWEEP_INTERVAL_MS);

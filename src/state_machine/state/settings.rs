@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::context::{ApplyError, CommandContext, CommandResult};
 use super::keyspace::{self, MvccError};
-use super::limits::{MAX_NAME_BYTES, MAX_PROPERTY_BYTES, scaled};
+use super::limits::{MAX_NAME_BYTES, MAX_PROPERTY_BYTES, test_scaled};
 use super::tables::{SETTINGS, SETTINGS_META};
 use super::{Event, Reply, worker};
 use crate::error::Rejection;
@@ -138,7 +138,7 @@ impl ChangeSettings {
             }
             ctx.events.push(Event::SettingChanged { name: name.clone(), is_set: value.is_some() });
         }
-        if meta.count > scaled(MAX_SETTINGS) {
+        if meta.count > test_scaled(MAX_SETTINGS) {
             return Err(Rejection::invalid(format!("a cluster has at most {MAX_SETTINGS} settings")).into());
         }
         SETTINGS_META.put(ctx.txn, &(), &meta);

@@ -168,7 +168,6 @@ impl<K: Key, V: Message + Default> Table<K, V> {
         self.name
     }
 
-    /// Returns the encoded key.
     pub fn key(&self, key: &K) -> Vec<u8> {
         self.prefix(key)
     }
@@ -205,8 +204,8 @@ impl<K: Key, V: Message + Default> Table<K, V> {
         Ok(())
     }
 
-    /// Deletes the row only if it exists. Use this for tables that were added after the command was: even deleting a
-    /// missing row counts toward the size limit of a batched Raft entry.
+    /// Deletes the row only if it exists. Use this when an existing command must clean up a newer table: even a no-op
+    /// delete counts toward a batched Raft entry's size limit, which old and new binaries must compute alike.
     pub fn delete_if_exists(&self, txn: &mut Txn<'_>, key: &K) -> io::Result<()> {
         if txn.get(Space::STATE, &self.key(key))?.is_some() {
             self.delete(txn, key);

@@ -1,4 +1,4 @@
-//! All tables of the state machine, which `mod.rs` describes. Tags are never reused.
+//! All tables of the state machine. A table's tag is the first byte of its keys, and is never reused.
 
 use super::access::GrantKey;
 use super::broadcast::LockName;
@@ -12,7 +12,7 @@ pub const TOTALS: Table<(), store::Totals> = Table::new(0x04, "totals");
 pub const JOURNAL_HEAD: Table<(), store::JournalHead> = Table::new(0x05, "journal head");
 /// Keyed by id.
 pub const JOURNAL: Table<u64, monitor::Event> = Table::new(0x06, "event");
-/// Keyed by the name of the rejected command.
+/// Alarms for commands that found inconsistent rows. Keyed by command name.
 pub const BROKEN_INVARIANTS: Table<String, store::BrokenInvariant> = Table::new(0x07, "broken invariant");
 pub const SETTINGS_META: Table<(), store::SettingBook> = Table::new(0x08, "setting book");
 /// Keyed by Roost's setting name.
@@ -24,13 +24,13 @@ pub const REPLACED_ROWS: Table<Vec<u8>, migration::FormerRow> = Table::new(0x0b,
 /// Keyed by name. The tag is low because an import from Milvus preserves the tables in this tag range.
 pub const OPERATORS: Table<String, store::Operator> = Table::new(0x0e, "operator");
 
-/// Keyed by node.
+/// Request deduplication state, as are the next three tables. Keyed by the proposing Roost node.
 pub const SESSIONS: Table<u64, store::Session> = Table::new(0x10, "session");
-/// Keyed by node, boot, sequence.
+/// Keyed by node, boot (which run of the node's process), request sequence number.
 pub const REPLIES: Table<(u64, u64, u64), store::StoredReply> = Table::new(0x11, "reply");
 /// Keyed by node, boot, sequence / `REPLIES_PER_PAGE`.
 pub const REPLY_PAGES: Table<(u64, u64, u64), store::ReplyPage> = Table::new(0x13, "reply page");
-/// Keyed by node, boot.
+/// The replies of ended sessions that await deletion. Keyed by node, boot.
 pub const RETIRED_REPLIES: Table<(u64, u64), store::RetiredReplies> = Table::new(0x12, "retired");
 
 /// Keyed by id.
@@ -64,6 +64,7 @@ pub const PARTITION_NAMES: Table<(i64, String), store::Reference> = Table::new(0
 
 /// Keyed by pchannel number.
 pub const CHANNEL_USAGE: Table<u16, store::ChannelUse> = Table::new(0x50, "channel use");
+/// The bounds of [`CHANNELS_BY_USAGE`].
 pub const CHANNEL_ORDER: Table<(), store::ChannelOrder> = Table::new(0x51, "channel order");
 /// Keyed by number of vchannels, pchannel number.
 pub const CHANNELS_BY_USAGE: Table<(u64, u16), store::Present> = Table::new(0x52, "channel by use");
@@ -72,7 +73,7 @@ pub const CHANNELS_BY_USAGE: Table<(u64, u16), store::Present> = Table::new(0x52
 pub const INDEXES: Table<(i64, i64), store::Index> = Table::new(0x80, "index");
 /// Keyed by collection id.
 pub const LOADS: Table<i64, store::Load> = Table::new(0x90, "load");
-/// Keyed by collection id.
+/// What query nodes serve: the current target, delegators and load progress. Keyed by collection id.
 pub const SERVINGS: Table<i64, store::Serving> = Table::new(0x91, "serving");
 pub const RESOURCE_GROUPS: Table<String, store::ResourceGroup> = Table::new(0x92, "resource group");
 pub const BALANCE: Table<(), store::Balance> = Table::new(0x93, "balance");
@@ -97,7 +98,7 @@ pub const TRUNCATIONS: Table<String, store::Truncation> = Table::new(0xd7, "trun
 
 /// Keyed by id.
 pub const TASKS: Table<i64, store::Task> = Table::new(0xd8, "work");
-/// Keyed by the task's rank in the queue (`task::place_of`), id.
+/// Keyed by the task's rank in the queue (assigned first, then by urgency), id.
 pub const TASK_QUEUE: Table<(u8, i64), store::Present> = Table::new(0xd9, "work queue");
 /// Keyed by segment, `store::TaskKind`, index. Rows refer to the task.
 pub const SEGMENT_TASKS: Table<(i64, u8, i64), store::Reference> = Table::new(0xda, "segment's work");
@@ -114,7 +115,7 @@ pub const FLUSHED_TOTALS: Table<i64, store::FlushedTotals> = Table::new(0xde, "f
 /// Keyed by vchannel, `store::TaskKind`, task. Contains compactions and assigned sorts. Rows hold the partition id.
 pub const CHANNEL_COMPACTIONS: Table<(KeyName, (u8, i64)), store::Reference> =
     Table::new(0xdf, "vchannel's compaction");
-/// Keyed by id.
+/// Manual compactions, keyed by id.
 pub const COMPACTIONS: Table<i64, store::Compaction> = Table::new(0xe0, "compaction");
 /// Keyed by collection, index (0: none), segment, `store::TaskKind`.
 pub const TASK_FAILURES: Table<(i64, i64, (i64, u8)), store::TaskFailure> = Table::new(0xe1, "work's failure");
@@ -164,7 +165,7 @@ pub const ACCESS_TOTALS: Table<(), store::AccessTotals> = Table::new(0x78, "acce
 pub const GRANT_SHIFTS: Table<((KeyName, KeyName), u64), store::GrantShift> = Table::new(0x79, "grant shift");
 /// Keyed by a shift's target database and object, shift number. Rows hold the source.
 pub const GRANT_SOURCES: Table<((KeyName, KeyName), u64), store::GrantPlace> = Table::new(0x7a, "grant source");
-/// Keyed by role.
+/// Tombstones of dropped roles, keyed by role.
 pub const ROLE_CUTS: Table<String, store::RoleCut> = Table::new(0x7b, "role cut");
 
 /// Keyed by name.

@@ -55,7 +55,7 @@ pub(super) fn remove_collection(txn: &mut Txn<'_>) -> io::Result<()> {
     })
 }
 
-/// Adds `partitions` x `shards` to the used general capacity.
+/// Adds `partitions` x `shards` to the total that Milvus' `rootCoord.maxGeneralCapacity` limits.
 pub(super) fn add_capacity(
     txn: &mut Txn<'_>,
     partitions: u64,

@@ -1,4 +1,4 @@
-//! Typed queries over one consistent view, for the services. Every list is paged and decodes only what it returns.
+//! Typed read-only queries over one consistent view of the state machine, for the services.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -23,7 +23,7 @@ use super::{
 };
 use crate::pb::store::{self, WorkerRole};
 
-/// The apply version of Roost 0.3.
+/// The first apply version (Roost 0.3) whose new clusters get stricter default settings.
 const STRICT_DEFAULTS_SINCE: u32 = 10;
 
 /// Queries over `kv::Read`. An `Err` is a storage failure, never "not found".
@@ -244,7 +244,6 @@ impl<'a> View<'a> {
         serving::replica_counts(self.as_ref(), name)
     }
 
-    /// Returns the query node with this server id.
     pub fn query_node(&self, id: i64) -> io::Result<Option<store::Worker>> {
         worker::find(self.as_ref(), id, WorkerRole::QueryNode)
     }
@@ -260,7 +259,6 @@ impl<'a> View<'a> {
         Ok(worker::by_server_id(self.as_ref(), id)?.into_iter().next())
     }
 
-    /// Returns the worker with this server id and role.
     pub fn worker_with_role(&self, id: i64, role: WorkerRole) -> io::Result<Option<store::Worker>> {
         worker::find(self.as_ref(), id, role)
     }
@@ -334,7 +332,7 @@ impl<'a> View<'a> {
         Ok(!roost_machine::system::is_created_since(self.as_ref(), STRICT_DEFAULTS_SINCE)?)
     }
 
-    /// Returns the apply version that all members support.
+    /// Returns the apply version: the cluster-wide feature version, which all members support.
     pub fn apply_version(&self) -> io::Result<u32> {
         roost_machine::system::apply_version(self.as_ref())
     }
@@ -354,7 +352,6 @@ impl<'a> View<'a> {
         clock::now_ms(self.as_ref())
     }
 
-    /// Returns the id that is allocated next.
     pub fn next_id(&self) -> io::Result<i64> {
         id::next(self.as_ref())
     }
@@ -363,7 +360,6 @@ impl<'a> View<'a> {
         TOTALS.get_or_default(self.as_ref(), &())
     }
 
-    /// Returns the number of collections in a database.
     pub fn collection_count(&self, database_id: i64) -> io::Result<u64> {
         Ok(DATABASE_USAGE.get_or_default(self.as_ref(), &database_id)?.collections)
     }

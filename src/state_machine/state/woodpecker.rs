@@ -18,7 +18,7 @@ pub const DEFAULT_PREFIX: &str = "woodpecker/";
 /// The key of the log id counter, which Woodpecker creates before any WAL.
 const LOG_ID_KEY: &str = "logidgen";
 /// The top-level names that Woodpecker uses under its prefix.
-const ENTRIES: [&str; 12] = [
+const TOP_LEVEL_NAMES: [&str; 12] = [
     "cleaning",
     "conditionwrite",
     "instance",
@@ -69,7 +69,7 @@ pub fn owns_key(prefix: &str, root_path: &str, key: &[u8]) -> bool {
 
 fn is_entry(path: &[u8]) -> bool {
     let first = path.split(|byte| *byte == b'/').next().unwrap_or_default();
-    ENTRIES.iter().any(|entry| entry.as_bytes() == first)
+    TOP_LEVEL_NAMES.iter().any(|entry| entry.as_bytes() == first)
 }
 
 /// Returns each prefix of `key` that is followed by one of Woodpecker's top-level names.

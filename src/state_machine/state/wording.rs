@@ -1,6 +1,6 @@
-//! Stores rejection messages outside the state hash. Binaries may word a rejection differently: a typo is fixed, a
-//! library's error changes, or the compiler has newer Unicode tables. That must not make their states diverge, so a row
-//! holds only the error code and the message is stored separately. No command may depend on a message.
+//! Keeps rejection messages out of the state hash that members compare. Binaries may word a rejection differently: a
+//! typo is fixed, a library's error changes, or Unicode tables differ. Their states must not diverge, so a row holds
+//! only the error code and the message is stored separately. No command may depend on a message.
 //!
 //! A message's key is [`PREFIX`] followed by its row's key. It lives in the `VERSIONS` space, because older releases
 //! can neither open a store nor verify a backup that has an extra space or a different hashing rule.
@@ -11,7 +11,7 @@ use roost_machine::kv::{Read, Space, Txn};
 
 /// The first apply version that keeps rejection messages out of the rows.
 pub(super) const SINCE: u32 = 11;
-/// The fixed size charged to a batched Raft entry for each rejection, regardless of its length. Few are longer.
+/// What each rejection counts toward a batched Raft entry's size limit, whatever its length. Few messages are longer.
 pub(super) const COUNTED_BYTES: usize = 128 << 10;
 
 /// Sorts before the key space history, whose keys never contain two consecutive zero bytes.

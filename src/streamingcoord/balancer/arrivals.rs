@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::policy::{ChannelView, ClusterView};
 
-/// How long after the first node registers to wait for as many nodes as previously owned channels.
+/// How long after the first registration to wait for the node count to reach the number of previous owners.
 const REJOIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long after the latest registration to wait for another node, if the channels have never been assigned.
 const FIRST_START_DELAY: Duration = Duration::from_millis(250);
@@ -120,10 +120,11 @@ mod tests {
 
     #[test]
     fn a_channel_with_collections_moves_early_only_between_nodes_that_started_together() {
-        let owed = |nodes| [channel(0, &[]), channel(0, &[7])].map(|channel| arrivals(nodes).may_move_early(&channel));
-        assert_eq!(owed(&[(9000, 16), (0, 0)]), [true, true]);
-        assert_eq!(owed(&[(11_000, 16), (0, 0)]), [true, false]);
-        assert_eq!(owed(&[(9000, 6), (0, 5)]), [false, false], "the shares are even");
-        assert_eq!(owed(&[(61_000, 16), (60_000, 0)]), [false, false], "no node is new");
+        let may_move =
+            |nodes| [channel(0, &[]), channel(0, &[7])].map(|channel| arrivals(nodes).may_move_early(&channel));
+        assert_eq!(may_move(&[(9000, 16), (0, 0)]), [true, true]);
+        assert_eq!(may_move(&[(11_000, 16), (0, 0)]), [true, false]);
+        assert_eq!(may_move(&[(9000, 6), (0, 5)]), [false, false], "the shares are even");
+        assert_eq!(may_move(&[(61_000, 16), (60_000, 0)]), [false, false], "no node is new");
     }
 }

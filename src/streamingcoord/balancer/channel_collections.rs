@@ -18,7 +18,6 @@ pub struct ChannelCollections {
 }
 
 impl ChannelCollections {
-    /// Reads all collections.
     pub fn read(view: &View<'_>) -> io::Result<Self> {
         let mut collections = ChannelCollections::default();
         let mut databases = vec![DEFAULT_DATABASE_ID];
@@ -50,7 +49,6 @@ impl ChannelCollections {
         Ok(())
     }
 
-    /// Whether the event creates or drops a collection.
     pub fn is_affected_by(event: &Event) -> bool {
         matches!(event, Event::CollectionCreated { .. } | Event::CollectionDropped { .. })
     }

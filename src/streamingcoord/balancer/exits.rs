@@ -1,5 +1,5 @@
 //! Detects when a streaming node's process exits, so that its channels can move before its session expires. A TCP
-//! forwarder that exits looks the same, so channels move early only if their WALs support fencing.
+//! proxy's exit looks the same, so channels move early only if their WALs can fence off the old owner's appends.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -50,10 +50,10 @@ impl ExitMonitor {
     }
 }
 
-/// Watches one node.
 struct Watcher {
     nodes: Arc<StreamingNodeClients>,
     raft: Arc<dyn RaftNode>,
+    /// Milvus' etcd.rootPath.
     root: Arc<str>,
     node: store::StreamingNode,
     changed: Arc<Notify>,

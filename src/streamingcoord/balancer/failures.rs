@@ -35,9 +35,9 @@ pub struct FailureTracker {
     /// Failed attempts to open a channel, by channel and node.
     rejections: BTreeMap<(String, i64), Failure>,
     /// The current or expired reassignment backoff of each channel.
-    waiting: BTreeMap<String, Failure>,
-    /// The latest term under which a channel was lost, by channel.
-    lost: BTreeMap<String, i64>,
+    backoffs: BTreeMap<String, Failure>,
+    /// For each channel, the latest pchannel term in which its owner was found not to serve it.
+    lost_terms: BTreeMap<String, i64>,
 }
 
 impl FailureTracker {
@@ -57,13 +57,13 @@ impl FailureTracker {
         let failure = Failure::new(self.rejections.get(&key), now, reason, min, max);
         self.rejections.insert(key, failure);
         let (min, max) = (limits::ASSIGN_RETRY_MIN, limits::ASSIGN_RETRY_MAX);
-        let failure = Failure::new(self.waiting.get(channel), now, reason, min, max);
-        self.waiting.insert(channel.to_owned(), failure);
+        let failure = Failure::new(self.backoffs.get(channel), now, reason, min, max);
+        self.backoffs.insert(channel.to_owned(), failure);
     }
 
     /// Records that the node opened the channel under this term but does not serve it. Counts as one failure per term.
     pub fn record_lost(&mut self, channel: &str, term: i64, node: i64, now: Instant) {
-        if self.lost.insert(channel.to_owned(), term) != Some(term) {
+        if self.lost_terms.insert(channel.to_owned(), term) != Some(term) {
             self.record_failure(channel, node, now, "it did not serve it");
         }
     }
@@ -75,7 +75,7 @@ impl FailureTracker {
     /// Ends the channel's backoff. Earlier rejections are kept for a while, or a channel that is pinned to a failing
     /// node would flap between nodes.
     pub fn record_success(&mut self, channel: &str, now: Instant) {
-        if let Some(waiting) = self.waiting.get_mut(channel) {
+        if let Some(waiting) = self.backoffs.get_mut(channel) {
             waiting.until = waiting.until.min(now);
         }
     }
@@ -92,12 +92,12 @@ impl FailureTracker {
     }
 
     pub fn is_backing_off(&self, channel: &str, now: Instant) -> bool {
-        self.waiting.get(channel).is_some_and(|failure| failure.until > now)
+        self.backoffs.get(channel).is_some_and(|failure| failure.until > now)
     }
 
     /// Returns when the next backoff expires.
     pub fn next_retry_at(&self, now: Instant) -> Option<Instant> {
-        let waiting = self.waiting.values().map(|failure| failure.until);
+        let waiting = self.backoffs.values().map(|failure| failure.until);
         let nodes = self.nodes.values().map(|failure| failure.until);
         let rejections = self.rejections.values().map(|failure| failure.until);
         waiting.chain(nodes).chain(rejections).filter(|until| *until > now).min()
@@ -107,7 +107,7 @@ impl FailureTracker {
     pub fn prune(&mut self, is_alive: impl Fn(i64) -> bool, now: Instant) {
         self.nodes.retain(|node, _| is_alive(*node));
         self.rejections.retain(|(_, node), failure| is_alive(*node) && failure.is_recent(now));
-        self.waiting.retain(|_, failure| failure.is_recent(now));
+        self.backoffs.retain(|_, failure| failure.is_recent(now));
     }
 }
 
@@ -147,7 +147,7 @@ mod tests {
         assert!(failures.rejection("a", 1, later + limits::NODE_BACKOFF_MIN).is_some(), "for longer the second time");
         let much_later = later + 3 * limits::NODE_BACKOFF_MAX;
         failures.prune(|_| true, much_later);
-        assert!(failures.rejections.is_empty() && failures.waiting.is_empty());
+        assert!(failures.rejections.is_empty() && failures.backoffs.is_empty());
         failures.record_failure("b", 1, much_later, "no");
         failures.prune(|_| false, much_later);
         assert!(failures.rejections.is_empty());

@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 pub struct NodeHealthReport {
     pub node: store::StreamingNode,
     pub result: Result<StreamingNodeMetrics, NodeError>,
-    /// The channels, with their terms, that were assigned to the node when the request was sent.
+    /// The channels, with their pchannel terms, that were assigned to the node when the request was sent.
     assigned: BTreeMap<String, i64>,
 }
 
@@ -130,7 +130,7 @@ impl HealthChecker {
     }
 }
 
-/// Whether the node is being asked to release the channel.
+/// Whether the node is a previous owner that is already being asked to release the channel.
 fn is_removing(row: &store::PChannel, node: i64) -> bool {
     row.histories.iter().any(|past| past.node.as_ref().is_some_and(|old| old.server_id == node))
 }
@@ -193,9 +193,9 @@ mod tests {
         health.evaluate(&health_report(&rows, &[("a", 3)], 1000), &rows, 1000);
         assert!(health.lagging().is_empty() && health.unresponsive_count() == 0);
         health.evaluate(&health_report(&rows, &[("a", 3)], 1001), &rows, 1000);
-        let mut mute = health_report(&rows, &[("a", 3)], 0);
-        mute.result.iter_mut().flat_map(|result| &mut result.wals).for_each(|wal| wal.metrics = None);
-        health.evaluate(&mute, &rows, 1000);
+        let mut no_metrics = health_report(&rows, &[("a", 3)], 0);
+        no_metrics.result.iter_mut().flat_map(|result| &mut result.wals).for_each(|wal| wal.metrics = None);
+        health.evaluate(&no_metrics, &rows, 1000);
         assert!(health.lagging().is_empty(), "the node that has it now reports no metrics");
     }
 }

@@ -30,7 +30,7 @@ pub trait Interceptor: Send + Sync + 'static {
     /// again later. With `dry_run` the plan is only displayed, so the call must not count against any limit.
     fn before(&self, intended: &Intended, dry_run: bool) -> Result<(), String>;
 
-    /// Called when an assignment under this term has ended.
+    /// Called when the node has opened the channel under this pchannel term, or has failed to.
     fn after(&self, channel: &str, term: i64, node: i64, outcome: &Outcome, elapsed: Duration);
 }
 
@@ -182,11 +182,11 @@ mod tests {
     #[test]
     fn the_first_rejection_counts() {
         let limit = RateLimitInterceptor::new(LiveConfig::new(config_with_rate(1.0)), FakeClock::at(0));
-        let all = InterceptorChain::new(vec![Arc::new(limit), Arc::new(AuditInterceptor)]);
-        all.add(Arc::new(Rejecter));
-        assert_eq!(all.before(&intended("kept", true), false), Err("no: it stays".into()));
-        assert_eq!(all.before(&intended("free", true), false), Ok(()), "the refused one took no token");
-        assert!(all.before(&intended("free", true), false).is_err_and(|reason| reason.starts_with("rate limit: ")));
+        let chain = InterceptorChain::new(vec![Arc::new(limit), Arc::new(AuditInterceptor)]);
+        chain.add(Arc::new(Rejecter));
+        assert_eq!(chain.before(&intended("kept", true), false), Err("no: it stays".into()));
+        assert_eq!(chain.before(&intended("free", true), false), Ok(()), "the refused one took no token");
+        assert!(chain.before(&intended("free", true), false).is_err_and(|reason| reason.starts_with("rate limit: ")));
     }
 
     #[test]

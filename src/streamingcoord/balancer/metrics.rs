@@ -25,7 +25,7 @@ pub enum PlanTrigger {
     VChannels,
     /// All channels of the last plan have been placed.
     Settled,
-    /// Something that failed may be retried.
+    /// The backoff after a failure has expired.
     Retry,
     /// An operator requested a plan.
     Operator,

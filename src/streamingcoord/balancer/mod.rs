@@ -1,6 +1,6 @@
-//! Assigns physical channels to streaming nodes, in one leader task. It plans when a node joins, leaves or fails, when
-//! a channel is lost, on a timer, and when an operator requests it. Each assignment is committed under a new term
-//! before any node is notified.
+//! Assigns physical channels (pchannels) to streaming nodes, in one leader task. It plans when a node joins, leaves or
+//! fails, when a channel is lost, on a timer, and when an operator requests it. Each assignment is committed under a
+//! new pchannel term (a per-channel counter, unrelated to the Raft term) before any node is notified.
 //!
 //! - `control_loop`: the main loop, with its triggers, channel setup and pre-assignment checks;
 //! - `snapshot`: the policy's input; `planning`: turns a plan into assignments; `report`: formats it for operators;

@@ -1,8 +1,8 @@
 //! Executes one committed channel assignment: the previous owners release the channel, then the new owner opens it.
 //!
-//! The operation waits until each previous owner has released the channel or lost its session. If the WAL supports
-//! fencing, it also proceeds when that node exits or times out, and revokes the session of an unresponsive node.
-//! Opening a WAL may take many minutes. The balancer aborts the operation if the new owner dies.
+//! The operation waits until each previous owner (`row.histories`) has released the channel or lost its session. If the
+//! WAL can fence off an old owner's appends, it also proceeds when that node exits or times out, and revokes an
+//! unresponsive node's session. Opening a WAL may take many minutes; the balancer aborts if the new owner dies.
 
 use std::io;
 use std::sync::Arc;
@@ -27,11 +27,10 @@ const LIVENESS_POLL_INTERVAL: Duration = Duration::from_millis(200);
 const NODE_RETRY_MIN: Duration = Duration::from_millis(10);
 const NODE_RETRY_MAX: Duration = Duration::from_secs(1);
 
-/// One assignment of a channel.
 pub struct AssignOperation {
     pub nodes: Arc<StreamingNodeClients>,
     pub leader: Leader,
-    /// Milvus' etcd.rootPath.
+    /// Milvus' etcd.rootPath, below which streaming nodes keep their recovery state.
     pub root: Arc<str>,
     /// The channel's committed row, in state ASSIGNING.
     pub row: store::PChannel,
@@ -48,7 +47,6 @@ pub enum Outcome {
     Failed(NodeError),
 }
 
-/// A finished operation.
 #[derive(Debug)]
 pub struct AssignResult {
     pub channel: String,

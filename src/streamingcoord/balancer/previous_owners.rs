@@ -10,7 +10,6 @@ use roost_core::state::View;
 /// Maximum number of previous owners that are kept for each channel.
 const PREVIOUS_OWNERS_MAX: usize = 4;
 
-/// The previous owners of all channels; their number is bounded.
 #[derive(Debug, Default)]
 pub struct PreviousOwners {
     by_channel: BTreeMap<String, OwnerHistory>,
@@ -62,6 +61,7 @@ impl PreviousOwners {
 /// Returns a channel's owners, newest first and deduplicated by address. `terms` must be sorted oldest first.
 fn recent_owners(terms: Vec<store::PChannelTerm>) -> Vec<store::StreamingNode> {
     let mut nodes: Vec<store::StreamingNode> = Vec::new();
+    // `assigned_ms` is 0 if the node never opened the channel.
     for term in terms.into_iter().rev().filter(|term| term.assigned_ms > 0) {
         let Some(node) = term.node else { continue };
         if nodes.len() < PREVIOUS_OWNERS_MAX && nodes.iter().all(|other| other.address != node.address) {

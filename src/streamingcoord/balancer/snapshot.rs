@@ -21,7 +21,7 @@ pub struct SnapshotContext<'a> {
     pub failures: &'a FailureTracker,
     /// Nodes whose process has exited but whose session has not expired yet.
     pub exited: &'a BTreeSet<i64>,
-    pub former: &'a PreviousOwners,
+    pub prev_owners: &'a PreviousOwners,
     /// Whether the channel with this name is being assigned under this term right now.
     pub is_running: &'a dyn Fn(&str, i64) -> bool,
     /// Channels whose WAL recovery lag exceeds the limit.
@@ -40,7 +40,7 @@ pub struct SnapshotContext<'a> {
 pub struct ClusterSnapshot {
     pub view: ClusterView,
     pub settings: Settings,
-    /// The current term of each channel, which an assignment must carry.
+    /// The current pchannel term of each channel, which an assignment must carry.
     pub terms: BTreeMap<String, i64>,
     /// Nodes that are treated as frozen because they are unreachable, with the reason.
     pub suspects: BTreeMap<i64, String>,
@@ -89,7 +89,7 @@ impl ClusterSnapshot {
         let mut view = ClusterView { nodes, channels, now_ms: ctx.now_ms };
         let arrivals = NodeArrivals::new(&view, |id| workers.get(&id).map_or(0, |worker| worker.registered_ms));
         let notes = mark_movable(&mut view.channels, &rows, &arrivals, ctx);
-        let assign_delay = arrivals.assign_delay(ctx.former.last_owner_count()).filter(|_| !ctx.force);
+        let assign_delay = arrivals.assign_delay(ctx.prev_owners.last_owner_count()).filter(|_| !ctx.force);
         Ok(ClusterSnapshot { view, settings, terms, suspects, no_rebalance, notes, assign_delay })
     }
 }
@@ -163,11 +163,11 @@ fn channel_view(
         }
         _ => None,
     };
-    // A pin is ignored while its node rejects the channel. Otherwise the channel would move back and forth forever.
+    // Ignore an operator's pin while its node rejects the channel, or the channel would flap between nodes.
     let is_eligible =
         |node: &i64| workers.contains_key(node) && ctx.failures.rejection(&row.name, *node, ctx.now).is_none();
     let pinned = Some(row.pinned).filter(is_eligible);
-    let former = ctx.former.get(&row.name, workers, by_addr);
+    let former = ctx.prev_owners.get(&row.name, workers, by_addr);
     let collections = ctx.collections.get(&row.name);
     ChannelView { name: row.name.clone(), collections, owner, former, movable: false, pinned }
 }

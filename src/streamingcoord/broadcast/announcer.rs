@@ -18,7 +18,6 @@ const BATCH_SIZE: usize = 64;
 /// How often the announcer checks whether there is work, and whether it can be done now.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Announces old collections while this node leads.
 pub struct CollectionAnnouncer;
 
 #[tonic::async_trait]
@@ -78,7 +77,7 @@ impl CollectionAnnouncer {
     }
 }
 
-/// Returns all collections that lack a start position in some WAL, except those with a Text field.
+/// Returns the collections that lack a start position in some WAL. Skips those with a Text field: they store no rows.
 fn find_unannounced(view: &View<'_>) -> std::io::Result<Vec<i64>> {
     let lacks_start = |row: &store::Collection| row.start_positions.len() < row.vchannels.len();
     let (mut ids, mut database) = (Vec::new(), None);

@@ -23,18 +23,16 @@ use super::progress::BroadcastProgress;
 use super::resource_locks::ResourceLocks;
 use crate::limits;
 
-/// The leader keeps at most this many of the earliest pending broadcasts in memory, at about 500 bytes each without
-/// their messages. Notices do not count, so they never block other broadcasts.
+/// The leader loads at most this many of the earliest pending broadcasts, at about 500 bytes each without their
+/// messages. Notices (broadcasts to the control channel only) do not count, so they never block other broadcasts.
 const LOADED_BROADCASTS_MAX: usize = 8192;
 /// Limits the broadcasts that connect and append concurrently. Broadcasts that only await an ack do not count.
 const BROADCAST_CONCURRENCY: usize = 64;
 
-/// Executes all broadcasts while this node leads.
 pub struct Broadcaster {
     pub progress: Arc<BroadcastProgress>,
     pub metrics: Arc<BroadcastMetrics>,
     pub config: LiveConfig,
-    /// Connections to streaming nodes.
     pub nodes: Arc<StreamingNodeClients>,
 }
 
@@ -74,7 +72,6 @@ impl LeaderTask for Broadcaster {
     }
 }
 
-/// The result of a spawned task.
 enum Completion {
     Broadcast(i64),
     /// An attempt to send the batch at the front of the notice queue.

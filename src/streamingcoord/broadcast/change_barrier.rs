@@ -26,12 +26,11 @@ const NOTICES_QUEUED_MAX: usize = 64;
 /// Bounds the throttling. The change is already usable, so an unowned control channel only slows callers down.
 const THROTTLE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How often to check whether the announcer has reached a collection.
+/// How often to check whether the announcer, which backfills CreateCollection messages, has reached a collection.
 const ANNOUNCER_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The first apply version that announces collections created before the first channel assignment.
+/// The first apply version (cluster-wide feature version) that supports the announcer.
 const ANNOUNCED_SINCE: u32 = 9;
 
-/// Waits until a catalog change has reached the WALs and the proxies.
 pub struct CatalogBarrier {
     raft: Arc<dyn RaftNode>,
     broadcasts: Arc<BroadcastProgress>,
@@ -98,7 +97,7 @@ impl CatalogBarrier {
             return Ok(());
         }
         // Wait for the proxies last, because the WAL acks change the collection once more.
-        match self.proxies.wait_processed(deadline).await {
+        match self.proxies.wait_and_find_lagging(deadline).await {
             Some(proxy) => Err(CallError::unfinished(format!("proxy {proxy} has not confirmed it"), proxy)),
             None => Ok(()),
         }

@@ -1,6 +1,6 @@
 //! Executes one broadcast once it holds its resource locks: connects to the owners of all its vchannels, commits
-//! `Begin`, appends the message and commits the acks. The last ack finishes the broadcast. After a failure, the next
-//! attempt resumes from the committed state.
+//! `Begin`, appends the message and commits the acks. The last ack finishes the broadcast. A retry resumes from the
+//! committed state. `task.own` marks a broadcast caused by a catalog change rather than submitted by a caller.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -149,7 +149,7 @@ impl BroadcastContext {
         payload: &store::BroadcastMessage,
     ) -> Result<(), AttemptError> {
         let id = task.id;
-        // A message that waits to be consumed is not appended again by this leader.
+        // With `ack_sync_up`, the ack comes only once the message is consumed. Do not append it again meanwhile.
         let is_done = |channel: &store::BroadcastChannel| {
             channel.acked || (task.ack_sync_up && self.progress.is_appended(id, &channel.vchannel))
         };
@@ -193,8 +193,8 @@ impl BroadcastContext {
         }
     }
 
-    /// Forces messages after a truncation to get later time ticks, because an import with an earlier or equal tick
-    /// fails.
+    /// Gives a truncation message a time tick of at least `truncated_ts`, so that later messages get higher ticks. An
+    /// import with an earlier or equal tick would fail.
     fn barrier_property(&self, task: &store::BroadcastTask) -> std::io::Result<Option<(String, String)>> {
         if task.kind() != MessageType::TruncateCollection {
             return Ok(None);
@@ -209,17 +209,17 @@ impl BroadcastContext {
         payload: &store::BroadcastMessage,
         vchannels: &[&str],
     ) -> Result<(), AttemptError> {
-        let original = message::MessageTemplate::new(task, payload);
-        let permits = original.copy_bytes().clamp(1, limits::IN_FLIGHT_BYTES_MAX);
+        let template = message::MessageTemplate::new(task, payload);
+        let permits = template.copy_size().clamp(1, limits::IN_FLIGHT_BYTES_MAX);
         let permits = u32::try_from(permits).unwrap_or(u32::MAX);
         let barrier = self.barrier_property(task).map_err(CallError::from)?;
         let append_one = |vchannel: String| {
-            let (original, barrier) = (&original, barrier.clone());
+            let (template, barrier) = (&template, barrier.clone());
             async move {
                 // The semaphore is never closed.
                 let _permit = self.byte_permits.acquire_many(permits).await;
                 let started = Instant::now();
-                let mut copy = original.copy_for(&vchannel);
+                let mut copy = template.copy_for(&vchannel);
                 copy.properties.extend(barrier);
                 let outcome = self.producers.append(&vchannel, copy).await;
                 self.metrics.record_append(outcome.is_ok(), started.elapsed());

@@ -17,7 +17,6 @@ struct OutcomeLabels {
     outcome: &'static str,
 }
 
-/// Metrics of the leader's work on broadcasts.
 pub struct BroadcastMetrics {
     appends: Family<OutcomeLabels, Counter>,
     append_seconds: Histogram,
@@ -65,11 +64,11 @@ impl BroadcastMetrics {
 
 /// Returns the counts of the replicated state, which are the same on every node.
 fn total_series(raft: &dyn RaftNode) -> Vec<Series> {
-    let Ok(total_series) = raft.view().and_then(|view| view.broadcasts().totals()) else { return Vec::new() };
+    let Ok(totals) = raft.view().and_then(|view| view.broadcasts().totals()) else { return Vec::new() };
     let counts = [
-        ("broadcasts_pending", "Broadcasts that some vchannel has not acknowledged", total_series.pending),
-        ("broadcasts_pending_bytes", "Bytes of the messages of pending broadcasts", total_series.pending_bytes),
-        ("broadcasts_finished", "Finished broadcasts that are not deleted yet", total_series.tombstones),
+        ("broadcasts_pending", "Broadcasts that some vchannel has not acknowledged", totals.pending),
+        ("broadcasts_pending_bytes", "Bytes of the messages of pending broadcasts", totals.pending_bytes),
+        ("broadcasts_finished", "Finished broadcasts that are not deleted yet", totals.tombstones),
     ];
     counts.map(|(name, help, count)| Series::gauge(name, help, count as f64)).into()
 }

@@ -20,7 +20,7 @@ use crate::limits;
 struct Notice {
     task: BroadcastTask,
     vchannel: String,
-    copy: Message,
+    message: Message,
 }
 
 /// The result of one attempt to send a batch of notices.
@@ -61,9 +61,9 @@ fn load_batch(ctx: &BroadcastContext, ids: &[i64]) -> io::Result<Vec<Notice>> {
     for id in ids {
         let Some((task, payload)) = ctx.get_pending(*id)? else { continue };
         let vchannel = task.channels.first().map(|channel| channel.vchannel.clone()).unwrap_or_default();
-        let original = message::MessageTemplate::new(&task, &payload);
-        bytes += original.copy_bytes();
-        notices.push(Notice { copy: original.copy_for(&vchannel), vchannel, task });
+        let template = message::MessageTemplate::new(&task, &payload);
+        bytes += template.copy_size();
+        notices.push(Notice { message: template.copy_for(&vchannel), vchannel, task });
         if bytes >= limits::IN_FLIGHT_BYTES_MAX {
             break;
         }
@@ -84,7 +84,7 @@ async fn send_batch(ctx: &BroadcastContext, ids: &[i64]) -> Result<(), AttemptEr
     notices.retain(|notice| begun.contains(&notice.task.id));
     let producer = ctx.producers.get_as_leader(&control).await?;
     let mut in_flight = Vec::new();
-    for Notice { task, vchannel, copy } in notices {
+    for Notice { task, vchannel, message: copy } in notices {
         let append = producer.send(copy).await?;
         in_flight.push(commit_ack(ctx, &producer, task.id, vchannel, append, batch_start));
     }

@@ -102,6 +102,7 @@ fn to_summary(waits_for: Option<i64>, row: &store::BroadcastTask) -> Broadcast {
             .map_or_else(|_| row.message_type.to_string(), |kind| kind.as_str_name().to_owned()),
         state: if pending { "pending" } else { "tombstone" }.to_owned(),
         begun: row.begun,
+        // True if a catalog change caused the broadcast, rather than a caller.
         own: row.own,
         channels: u32::try_from(row.channels.len()).unwrap_or(u32::MAX),
         acked: u32::try_from(row.channels.len() - row.unacked()).unwrap_or(u32::MAX),

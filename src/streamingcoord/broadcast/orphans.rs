@@ -1,4 +1,4 @@
-//! The leader task that drops vchannels that exist only in the WALs after a restore (`roost_core::state::orphan`).
+//! The leader task that drops orphans: vchannels created after the restored backup, which exist only in the WALs.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -33,7 +33,7 @@ impl CleanupTask for OrphanVChannelGc {
 
     async fn clean(&self, leader: &Leader) -> Result<(), CallError> {
         let orphans = orphan::all(leader.view()?.as_ref())?;
-        // A drop message that arrived late would close the vchannel of a collection that has since been undropped.
+        // Use dedicated connections: a drop message delivered late could close a since undropped collection's vchannel.
         let producers = ProducerPool::with_dedicated_connections(leader.clone(), self.nodes.clone());
         let mut failed: BTreeSet<&str> = BTreeSet::new();
         for vchannel in &orphans {

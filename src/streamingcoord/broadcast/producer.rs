@@ -1,5 +1,5 @@
-//! An append stream to the node that owns a pchannel in one term. Many appends may be in flight; responses are matched
-//! by request id. A broken stream is never reused, and its in-flight messages may or may not have been appended.
+//! An append stream to a pchannel's owner in one pchannel term. Many appends may be in flight; responses are matched by
+//! request id. A broken stream is never reused, and its in-flight messages may or may not have been appended.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -107,14 +107,13 @@ pub(super) struct Producer {
     /// Waiting callers by request id; `None` once the stream is closed.
     waiters: Arc<Waiters>,
     last_id: Mutex<i64>,
-    is_retired: AtomicBool,
+    is_stale: AtomicBool,
     recv_task: AbortHandle,
     /// Held so that a dedicated connection is reset when the stream is dropped.
     _connection: NodeChannel,
 }
 
 impl Producer {
-    /// Opens a stream on a connection to the owner.
     pub(super) async fn open(connection: NodeChannel, owner: Owner) -> Result<Self, ProduceError> {
         let opening = tokio::time::timeout(OPEN_TIMEOUT, Self::create(connection.clone(), &owner));
         let result = opening.await.unwrap_or_else(|_| Err(owner.stream_error("no answer in time")));
@@ -128,16 +127,8 @@ impl Producer {
         let (requests, responses) = result?;
         let waiters = Arc::new(Mutex::new(Some(BTreeMap::new())));
         let recv_task = tokio::spawn(recv_loop(responses, waiters.clone())).abort_handle();
-        let is_retired = AtomicBool::new(false);
-        Ok(Producer {
-            owner,
-            requests,
-            waiters,
-            last_id: Mutex::new(0),
-            is_retired,
-            recv_task,
-            _connection: connection,
-        })
+        let is_stale = AtomicBool::new(false);
+        Ok(Producer { owner, requests, waiters, last_id: Mutex::new(0), is_stale, recv_task, _connection: connection })
     }
 
     async fn create(
@@ -160,7 +151,7 @@ impl Producer {
     }
 
     pub(super) fn is_closed(&self) -> bool {
-        self.is_retired.load(Ordering::Relaxed) || self.requests.is_closed() || self.waiters.lock().is_none()
+        self.is_stale.load(Ordering::Relaxed) || self.requests.is_closed() || self.waiters.lock().is_none()
     }
 
     /// Queues a message after all earlier ones, without waiting for the response.
@@ -204,7 +195,7 @@ impl Producer {
         let rejection = self.owner.rejection(error);
         if rejection.is_not_owner() {
             // The next attempt opens a new stream, which shows why the node refused.
-            self.is_retired.store(true, Ordering::Relaxed);
+            self.is_stale.store(true, Ordering::Relaxed);
         }
         rejection
     }

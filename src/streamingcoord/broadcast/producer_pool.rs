@@ -1,5 +1,5 @@
-//! A pool of append streams, one per pchannel, each to the current owner. A stream is opened on demand and reused while
-//! the same node owns the pchannel in the same term.
+//! A pool of append streams, one per pchannel, each to the current owner. A stream is opened on demand and reused until
+//! the owner or the pchannel term (its assignment counter) changes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ const OWNER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Default)]
 struct Slot {
     producer: Option<Arc<Producer>>,
-    /// The last term that the node rejected and that was reported to the balancer.
+    /// The last pchannel term that the node rejected and that was reported to the balancer.
     reported_term: i64,
 }
 
@@ -38,7 +38,7 @@ impl Slot {
     }
 }
 
-/// The append streams of one leader term.
+/// The append streams of one Raft leader term.
 pub(super) struct ProducerPool {
     leader: Leader,
     nodes: Arc<StreamingNodeClients>,
@@ -97,8 +97,8 @@ impl ProducerPool {
         }
     }
 
-    /// Like [`ProducerPool::get`], but confirms leadership; call it right before an append. Nodes accept any caller, so a
-    /// paused former leader could otherwise append a stale message after its successor's newer ones.
+    /// Like [`ProducerPool::get`], but confirms leadership; call it right before an append. Nodes accept any caller, so
+    /// a paused former leader could otherwise append a stale message after its successor's newer ones.
     pub(super) async fn get_as_leader(&self, vchannel: &str) -> Result<Arc<Producer>, ProduceError> {
         let producer = self.get(vchannel).await?;
         self.leader.raft().confirm_leader(self.leader.term()).await.map_err(|_| ProduceError::NotLeader)?;

@@ -18,7 +18,7 @@ pub struct BroadcastProgress {
     tasks: Mutex<Tasks>,
     /// Incremented with every change that a caller may wait for.
     changes: watch::Sender<u64>,
-    /// The number of notices not yet appended to the control channel.
+    /// The number of queued notices, which are broadcasts to the control channel only.
     notices: watch::Sender<usize>,
 }
 
@@ -50,7 +50,7 @@ pub(super) enum BroadcastStatus {
     Complete(AppendResults),
     /// In progress, with the last error, if any.
     Running(Option<String>),
-    /// This leader has finished its work on the broadcast.
+    /// This leader is done with the broadcast but lacks some results, so the caller must read the replicated state.
     Finished(Option<String>),
     /// An abandon proposal is in flight. Holds the last error, if any.
     Abandoning(Option<String>),
@@ -104,8 +104,8 @@ impl BroadcastProgress {
         })
     }
 
-    /// Awaits a proposal to abandon the broadcast, and records the reason if it returns true. The broadcast is deleted
-    /// before the proposal returns, so until then its caller waits for the reason.
+    /// Awaits a proposal to abandon the broadcast, and records the reason if it returns true. The deletion is visible
+    /// before the proposal returns, so the status is `Abandoning` meanwhile and the submitter waits for the reason.
     pub(super) async fn abandon<E>(
         &self,
         id: i64,

@@ -159,8 +159,8 @@ mod tests {
         let submit = parse_broadcast(message(&header)).unwrap();
         assert_eq!((submit.message_type, submit.vchannels.len(), submit.ack_sync_up), (5, 2, true));
         assert_eq!(submit.keys, [ResourceKey::collection("default", "c")]);
-        let kept = [("_t".to_owned(), "5".to_owned()), ("own".to_owned(), "kept".to_owned())];
-        assert_eq!(submit.properties, kept);
+        let expected = [("_t".to_owned(), "5".to_owned()), ("own".to_owned(), "kept".to_owned())];
+        assert_eq!(submit.properties, expected);
         let again = BroadcastHeader { broadcast_id: 7, ..header.clone() };
         assert!(parse_broadcast(message(&again)).is_err());
         let mut bare = message(&header);
@@ -183,7 +183,7 @@ mod tests {
 
     fn parse_local_ack(request: BroadcastAckRequest) -> AckBroadcast {
         match parse_ack(request, "own").unwrap() {
-            Acknowledgement::Local(parse_local_ack) => parse_local_ack,
+            Acknowledgement::Local(ack) => ack,
             other => panic!("{other:?}"),
         }
     }
@@ -197,15 +197,15 @@ mod tests {
         let id = Some(MessageId { id: "m".into(), wal_name: 4 });
         let copy = ImmutableMessage { id: id.clone(), payload, properties };
         let ack = parse_local_ack(BroadcastAckRequest { message: Some(copy), ..Default::default() });
-        let found = AckedCheckpoint::decode(ack.checkpoints[0].1.as_slice()).unwrap();
+        let checkpoint = AckedCheckpoint::decode(ack.checkpoints[0].1.as_slice()).unwrap();
         assert_eq!((ack.id, ack.checkpoints[0].0.as_str(), ack.finish), (300, "stale", true));
         let expected = AckedCheckpoint { message_id: id.clone(), last_confirmed_message_id: id, time_tick: 35 * 37 };
-        assert_eq!(found, expected);
+        assert_eq!(checkpoint, expected);
         #[allow(deprecated)]
         let old = BroadcastAckRequest { broadcast_id: 7, vchannel: "v".into(), message: None };
         assert_eq!(parse_local_ack(old).checkpoints, [("v".to_owned(), Vec::new())]);
-        let strange = BroadcastHeader { broadcast_id: u64::MAX, ..Default::default() };
-        let copy = ImmutableMessage { id: None, payload: vec![], properties: message(&strange).properties };
+        let bad_id = BroadcastHeader { broadcast_id: u64::MAX, ..Default::default() };
+        let copy = ImmutableMessage { id: None, payload: vec![], properties: message(&bad_id).properties };
         assert!(parse_ack(BroadcastAckRequest { message: Some(copy), ..Default::default() }, "own").is_err());
     }
 
@@ -215,19 +215,19 @@ mod tests {
         let Message { payload, mut properties } = message(&header);
         properties.insert(message::REPLICATE_HEADER.into(), String::new());
         let copy = ImmutableMessage { id: None, payload, properties };
-        let asked = |copy: &ImmutableMessage| {
+        let parse = |copy: &ImmutableMessage| {
             parse_ack(BroadcastAckRequest { message: Some(copy.clone()), ..Default::default() }, "own")
         };
-        assert_eq!(asked(&copy), Ok(Acknowledgement::Foreign("CreateCollection".into())));
-        let mut told = copy;
-        told.properties.insert(message::TYPE.into(), i32::from(MessageType::AlterReplicateConfig).to_string());
-        assert!(matches!(asked(&told), Err(Rejection::ParameterInvalid { .. })), "of nothing");
+        assert_eq!(parse(&copy), Ok(Acknowledgement::Foreign("CreateCollection".into())));
+        let mut update = copy;
+        update.properties.insert(message::TYPE.into(), i32::from(MessageType::AlterReplicateConfig).to_string());
+        assert!(matches!(parse(&update), Err(Rejection::ParameterInvalid { .. })), "of nothing");
         let configuration = ReplicateConfiguration::default();
-        let own = AlterReplicateConfigMessageHeader {
+        let config_header = AlterReplicateConfigMessageHeader {
             replicate_configuration: Some(configuration.clone()),
             ..Default::default()
         };
-        told.properties.insert(message::HEADER.into(), message::encode_header(&own));
+        update.properties.insert(message::HEADER.into(), message::encode_header(&config_header));
         let expected = ReplicatedUpdate {
             broadcast_id: 300,
             configuration: configuration.encode_to_vec(),
@@ -235,6 +235,6 @@ mod tests {
             vchannel: "stale".into(),
             cluster_id: "own".into(),
         };
-        assert_eq!(asked(&told), Ok(Acknowledgement::Replicated(expected)));
+        assert_eq!(parse(&update), Ok(Acknowledgement::Replicated(expected)));
     }
 }

@@ -137,18 +137,18 @@ mod tests {
             tasks in proptest::collection::vec(proptest::collection::vec((0_u32..3, any::<bool>()), 0..3), 1..12),
             removed in proptest::collection::vec(any::<Index>(), 0..12),
         ) {
-            let mut turns = ResourceLocks::default();
+            let mut locks = ResourceLocks::default();
             let mut rows: Vec<_> = tasks.iter().zip(1..).map(|(keys, id)| row(id, keys)).collect();
-            rows.iter().for_each(|row| turns.insert(row));
-            let mut ready = turns.take_ready();
+            rows.iter().for_each(|row| locks.insert(row));
+            let mut ready = locks.take_ready();
             for at in removed {
                 if rows.is_empty() {
                     break;
                 }
                 let gone = rows.remove(at.index(rows.len()));
-                turns.remove(gone.id);
+                locks.remove(gone.id);
                 ready.remove(&gone.id);
-                ready.extend(turns.take_ready());
+                ready.extend(locks.take_ready());
                 let expected: BTreeSet<i64> = rows
                     .iter()
                     .enumerate()
@@ -156,10 +156,10 @@ mod tests {
                     .map(|(_, row)| row.id)
                     .collect();
                 prop_assert_eq!(&ready, &expected);
-                prop_assert_eq!(turns.len(), rows.len());
+                prop_assert_eq!(locks.len(), rows.len());
             }
-            rows.iter().for_each(|row| turns.remove(row.id));
-            prop_assert!(turns.queues.is_empty() && turns.tasks.is_empty());
+            rows.iter().for_each(|row| locks.remove(row.id));
+            prop_assert!(locks.queues.is_empty() && locks.tasks.is_empty());
         }
     }
 }

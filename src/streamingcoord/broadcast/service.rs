@@ -33,7 +33,6 @@ use super::request::{self, Acknowledgement};
 /// How often a waiting caller polls the replicated state, because old results are evicted from memory.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The gRPC service; cheap to clone.
 #[derive(Clone)]
 pub struct BroadcastService {
     pub metastore: Metastore,
@@ -158,7 +157,8 @@ impl BroadcastService {
 /// and again whenever they open a WAL, so duplicates are kept out of the Raft log.
 fn ack_command(view: &View<'_>, kind: Option<MessageType>, acked: AckBroadcast) -> io::Result<Option<Command>> {
     let Some(task) = view.broadcasts().task(acked.id)? else {
-        // The broadcast finished long ago, or is newer than the restored backup.
+        // The broadcast finished long ago, or is newer than the restored backup. In the latter case its vchannel may be
+        // an orphan, which exists only in the WAL and must be tracked until it is dropped.
         return match (kind, acked.checkpoints.first()) {
             (Some(MessageType::CreateCollection), Some((vchannel, _))) => {
                 orphan::record_command(view.as_ref(), vchannel)

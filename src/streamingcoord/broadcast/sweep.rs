@@ -10,7 +10,6 @@ use roost_core::pb::store::BroadcastState;
 use roost_core::state::limits::MAX_BROADCAST_BATCH;
 use roost_core::state::{BroadcastCommand, Command};
 
-/// Periodically deletes old broadcasts while this node leads.
 pub struct BroadcastSweeper {
     pub config: LiveConfig,
 }

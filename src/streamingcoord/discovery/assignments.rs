@@ -27,9 +27,9 @@ use crate::limits;
 /// Changes within this window are published together, since the channels of one plan are opened one by one.
 const PUBLISH_DEBOUNCE: Duration = Duration::from_millis(10);
 
-/// The global part of the version pair until the cluster commits a generation. Milvus puts the coordinator's session id
-/// there, because its local part restarts with each coordinator. Roost's local part is a replicated revision, which
-/// survives leader changes.
+/// The default generation, which is the `global` part of the assignments' `VersionPair`. Milvus puts the coordinator's
+/// session id there, because its `local` part restarts with each coordinator. Roost's `local` part is a replicated
+/// revision, which survives leader changes.
 const FIRST_GENERATION: i64 = 1;
 /// Milvus' first streaming version.
 const STREAMING_VERSION: i64 = 1;
@@ -48,7 +48,7 @@ pub struct PublishedAssignments {
     pub ever_enabled: bool,
 }
 
-/// Publishes the assignments to the listeners of this node.
+/// Publishes the assignments to this node's listeners (AssignmentDiscover streams).
 pub struct AssignmentPublisher {
     raft: Arc<dyn RaftNode>,
     latest: watch::Sender<Arc<PublishedAssignments>>,
@@ -136,13 +136,11 @@ impl PublishedAssignments {
         PublishedAssignments { generation, version, body: response.encode_to_vec().into(), snapshot, ever_enabled }
     }
 
-    /// Returns the content of `body` without the version.
     pub fn snapshot(&self) -> &FullStreamingNodeAssignmentWithVersion {
         &self.snapshot
     }
 }
 
-/// Returns the metrics of the listeners on this node.
 pub fn listener_series(assignments: &AssignmentPublisher) -> Vec<Series> {
     let listeners = assignments.listener_count() as f64;
     let version = assignments.latest.borrow().version as f64;

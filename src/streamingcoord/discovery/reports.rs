@@ -19,8 +19,8 @@ use crate::service::to_status;
 use std::time::Duration;
 
 /// Exponential backoff before a report is resent to the leader.
-const ASSIGNMENT_REPORT_RETRY_MIN: Duration = Duration::from_millis(50);
-const ASSIGNMENT_REPORT_RETRY_MAX: Duration = Duration::from_secs(3);
+const RETRY_MIN: Duration = Duration::from_millis(50);
+const RETRY_MAX: Duration = Duration::from_secs(3);
 
 /// Queue of reports, deduplicated by channel and term.
 pub struct ErrorReportQueue {
@@ -76,7 +76,7 @@ impl ErrorReportQueue {
     }
 
     async fn send_loop(&self) {
-        let mut backoff = Backoff::new(ASSIGNMENT_REPORT_RETRY_MIN, ASSIGNMENT_REPORT_RETRY_MAX);
+        let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
         loop {
             self.wake.notified().await;
             while let Some(lost) = self.next_batch() {

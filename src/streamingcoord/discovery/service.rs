@@ -1,5 +1,5 @@
-//! Milvus' StreamingCoordAssignmentService. It is written by hand because assignments are encoded before tonic sees
-//! them.
+//! Milvus' StreamingCoordAssignmentService. The gRPC server is hand-written rather than generated, so that the
+//! assignments can be encoded once and shared by all listeners (AssignmentDiscover streams).
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -44,7 +44,6 @@ const BUFFER_BYTES: usize = 1 << 10;
 /// Bytes per write to the connection, enough for the assignments of a few hundred channels.
 const WRITE_BYTES: usize = 32 << 10;
 
-/// The service; cheap to clone.
 #[derive(Clone)]
 pub struct DiscoveryService {
     pub raft: Arc<dyn RaftNode>,

@@ -16,7 +16,6 @@ use tonic::Status;
 use super::assignments::PublishedAssignments;
 use super::reports::ErrorReportQueue;
 
-/// One client's stream of assignments.
 pub struct AssignmentListener<S> {
     pub inbound: S,
     pub updates: watch::Receiver<Arc<PublishedAssignments>>,

@@ -49,19 +49,19 @@ mod tests {
     #[test]
     fn similarity_follows_shared_collections() {
         let channels: [&[i64]; 4] = [&[1, 1, 2], &[2, 3, 4], &[], &[1, 2]];
-        let near = neighbours(&channels);
-        assert_eq!(near[0], [(1, 0.25), (3, 1.0)], "one of {{1, 2, 3, 4}} is shared, and both of {{1, 2}}");
-        assert_eq!(near[1], [(0, 0.25), (3, 0.25)]);
-        assert!(near[2].is_empty(), "a channel without vchannels resembles no other");
-        assert_eq!(near[3], [(0, 1.0), (1, 0.25)]);
+        let similar = neighbours(&channels);
+        assert_eq!(similar[0], [(1, 0.25), (3, 1.0)], "one of {{1, 2, 3, 4}} is shared, and both of {{1, 2}}");
+        assert_eq!(similar[1], [(0, 0.25), (3, 0.25)]);
+        assert!(similar[2].is_empty(), "a channel without vchannels resembles no other");
+        assert_eq!(similar[3], [(0, 1.0), (1, 0.25)]);
     }
 
     #[test]
     fn the_pair_limit_skips_the_highest_collection_ids() {
         let everywhere: Vec<i64> = vec![7, 8];
         let channels = vec![everywhere.as_slice(); 1_500];
-        let near = neighbours(&channels);
-        assert!(near.iter().all(|others| others.len() == 1_499));
-        assert!(near[0].iter().all(|(_, run)| (*run - 1.0 / 3.0).abs() < 1e-9), "collection 8 is not counted");
+        let similar = neighbours(&channels);
+        assert!(similar.iter().all(|others| others.len() == 1_499));
+        assert!(similar[0].iter().all(|(_, score)| (*score - 1.0 / 3.0).abs() < 1e-9), "collection 8 is not counted");
     }
 }

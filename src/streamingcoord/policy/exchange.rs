@@ -25,7 +25,7 @@ struct ExchangeSearch<'a> {
 }
 
 /// Applies the best exchange of movable channels. Returns the undo list and the cost reduction, or `None` if there are
-/// too many combinations. Moves at most `max_moves` channels, of which at most `budget` are [`Mobility::Movable`].
+/// too many combinations. Moves at most `max_moves` channels, and takes at most `budget` from an owner.
 pub fn exchange(
     layout: &mut Layout,
     movable: &[bool],

@@ -64,8 +64,8 @@ fn plan(view: &ClusterView, settings: &Settings) -> Plan {
 }
 
 /// Describes a node's channel counts relative to its fair share.
-fn describe_node(slot: &LayoutNode) -> String {
-    let LayoutNode { id, channels, channel_share, vchannels, vchannel_share, share_note, .. } = slot;
+fn describe_node(node: &LayoutNode) -> String {
+    let LayoutNode { id, channels, channel_share, vchannels, vchannel_share, note: share_note, .. } = node;
     format!(
         "node {id} has {channels} of {channel_share:.2} pchannels and {vchannels} of {vchannel_share:.2} vchannels{share_note}"
     )
@@ -94,9 +94,9 @@ impl PlanExplainer<'_> {
             _ if channel.pinned == Some(id) => format!("an operator pinned it to node {id}"),
             (None, _) => format!("no live node has it; with this plan {after}"),
             (Some(from), None) => format!("node {from} is draining; with this plan {after}"),
-            (Some(_), Some(home)) => {
+            (Some(_), Some(owner)) => {
                 let PlanExplainer { cost_before, cost_after, .. } = self;
-                let before = &self.before[home];
+                let before = &self.before[owner];
                 format!("balance: now {before}; with this plan {after}; cost {cost_before:.4} to {cost_after:.4}")
             }
         };
@@ -108,12 +108,12 @@ impl PlanExplainer<'_> {
 
     /// Lists the secondary factors for or against the target node.
     fn secondary_reasons(&self, item: &LayoutChannel, to: usize) -> Vec<String> {
-        let (mut reasons, slot) = (Vec::new(), &self.layout.nodes[to]);
+        let (mut reasons, node) = (Vec::new(), &self.layout.nodes[to]);
         if Layout::was_on(item, to) {
             reasons.push("; it had the channel before".to_owned());
         }
         if self.settings.weights.labels > 0.0 && !self.settings.preferred_labels.is_empty() {
-            let labels = if slot.label_cost > 0.0 { "lacks preferred labels" } else { "has the preferred labels" };
+            let labels = if node.label_cost > 0.0 { "lacks preferred labels" } else { "has the preferred labels" };
             reasons.push(format!("; it {labels}"));
         }
         match self.layout.colocated_count(item, to) {

@@ -1,6 +1,6 @@
-//! A layout of channels on nodes, and its cost. Each node should have its share of the pchannels and vchannels.
-//! Channels of the same collections should be apart. Each channel should stay where it was, on a node with the
-//! preferred labels.
+//! A layout of channels (`items`) on nodes, and its cost. Each node should have its share of the pchannels and
+//! vchannels. Channels of the same collections should be apart. Each channel should stay where it was, on a node with
+//! the preferred labels. Channels and nodes are identified by their indexes in the layout.
 //!
 //! The cost is a weighted sum, with weights from the settings:
 //! - for each node, `pchannels * ((count - share) / share)^2`, and the same for its vchannels;
@@ -33,7 +33,6 @@ pub enum Mobility {
     Fixed,
 }
 
-/// A channel in the layout.
 #[derive(Debug)]
 pub struct LayoutChannel {
     /// The channel's index in the view.
@@ -60,7 +59,7 @@ pub struct LayoutNode {
     pub channel_share: f64,
     pub vchannel_share: f64,
     /// Explains the node's share to operators, if the share differs from the average.
-    pub share_note: String,
+    pub note: String,
     /// The cost of each channel on this node for the preferred labels that the node lacks.
     pub label_cost: f64,
     /// Weight / share^2, so that computing a change of cost needs no division.
@@ -97,9 +96,17 @@ impl Layout {
                 (None, Some(_)) => Mobility::Fixed,
             };
             let vchannels = channel.collections.len() as f64;
-            let former =
+            let move_weight =
                 if weights.former == 0.0 { Vec::new() } else { owner_history(owner, &channel.former, index_of) };
-            items.push(LayoutChannel { index, vchannels, owner, node: None, mobility, similar: Vec::new(), former });
+            items.push(LayoutChannel {
+                index,
+                vchannels,
+                owner,
+                node: None,
+                mobility,
+                similar: Vec::new(),
+                former: move_weight,
+            });
         }
         if weights.affinity != 0.0 {
             let collections = |item: &LayoutChannel| view.channels[item.index].collections.as_slice();
@@ -108,7 +115,7 @@ impl Layout {
         }
         let vchannels: f64 = items.iter().map(|item| item.vchannels).sum();
         let shares = shares(&eligible, weights.load, weights.capacity);
-        let slot = |(node, share): (&&NodeView, f64)| {
+        let build_node = |(node, share): (&&NodeView, f64)| {
             let (channel_share, vchannel_share) = (items.len() as f64 * share, vchannels * share);
             let factor = |weight: f64, share: f64| if share > 0.0 { weight / (share * share) } else { 0.0 };
             LayoutNode {
@@ -117,16 +124,16 @@ impl Layout {
                 vchannels: 0.0,
                 channel_share,
                 vchannel_share,
-                share_note: format_share_note(node, &weights),
+                note: format_share_note(node, &weights),
                 label_cost: weights.labels * missing_label_ratio(node, &settings.preferred_labels)
                     / items.len().max(1) as f64,
                 channel_factor: factor(weights.pchannels, channel_share),
                 vchannel_factor: factor(weights.vchannels, vchannel_share),
             }
         };
-        let nodes = eligible.iter().zip(shares).map(slot).collect();
-        let former = weights.former / items.len().max(1) as f64;
-        let mut layout = Layout { nodes, items, affinity_weight: weights.affinity, move_weight: former };
+        let nodes = eligible.iter().zip(shares).map(build_node).collect();
+        let move_weight = weights.former / items.len().max(1) as f64;
+        let mut layout = Layout { nodes, items, affinity_weight: weights.affinity, move_weight };
         for item in 0..layout.items.len() {
             layout.assign(item, layout.items[item].owner);
         }
@@ -145,7 +152,6 @@ impl Layout {
         self.items[item].node = node;
     }
 
-    /// Returns the cost of the whole layout.
     pub fn cost(&self) -> f64 {
         let node_cost = |slot: &LayoutNode| {
             let (channels, vchannels) = (slot.channels - slot.channel_share, slot.vchannels - slot.vchannel_share);
@@ -219,8 +225,7 @@ impl Layout {
             .map_or(0.0, |at| self.affinity_weight * similar[at].1)
     }
 
-    /// Returns the change of cost when a node's channels and vchannels change by these amounts. Similarity is not
-    /// included.
+    /// Returns the cost change, excluding similarity, if a node's channel and vchannel counts change by these amounts.
     pub fn balance_delta(&self, node: usize, channels: f64, vchannels: f64) -> f64 {
         let slot = &self.nodes[node];
         slot.channel_factor * channels * (2.0 * (slot.channels - slot.channel_share) + channels)

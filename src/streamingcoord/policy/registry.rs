@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use super::{PChannelCountFair, Policy, VChannelFair};
 
-/// Policies by name.
 #[derive(Clone)]
 pub struct PolicyRegistry {
     by_name: BTreeMap<&'static str, Arc<dyn Policy>>,

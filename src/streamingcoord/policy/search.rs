@@ -1,5 +1,5 @@
-//! A local search for a low-cost layout. Unowned channels are placed greedily, largest first, and then refined while
-//! that lowers the cost. Owned channels are moved or swapped a few at a time, if the gain exceeds the tolerance.
+//! A local search for a low-cost layout of channels (`items`) on nodes. Unowned channels are placed greedily, largest
+//! first, then refined. Owned channels move in short series of steps, if the gain exceeds the tolerance.
 
 use super::exchange::{UndoMove, exchange};
 use super::layout::{Layout, Mobility};
@@ -137,8 +137,7 @@ pub struct RebalanceOutcome {
     pub gain: f64,
 }
 
-/// Moves channels that have a node, at most `max_step` of them, while a series of steps lowers the cost by more than
-/// `tolerance`.
+/// Moves at most `max_step` owned channels, as long as a series of steps lowers the cost by more than `tolerance`.
 pub fn rebalance(layout: &mut Layout, tolerance: f64, max_step: usize) -> RebalanceOutcome {
     let min_gain = tolerance.max(EPSILON);
     let count_moved = |layout: &Layout| {

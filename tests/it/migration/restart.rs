@@ -6,7 +6,7 @@ use roost_core::pb::migration::record::Subject;
 use roost_core::pb::migration::{
     AddBatchRequest, Batch, BeginImportRequest, Counters, FinishImportRequest, Key, Phase, Record,
 };
-use roost_core::state::migration::BatchDigest;
+use roost_core::state::migration::MigrationDigest;
 use roost_core::state::physical_ms;
 
 use super::*;
@@ -30,7 +30,7 @@ async fn an_import_outlasts_a_restart_of_all_nodes() {
         Subject::Key(Key { key: "woodpecker/version".into(), value: "1".into() }),
     ];
     let batches = subjects.map(|subject| Batch { records: vec![Record { subject: Some(subject) }] }.encode_to_vec());
-    let digest = batches.iter().fold(BatchDigest::default(), |digest, batch| digest.chain(batch)).to_vec();
+    let digest = batches.iter().fold(MigrationDigest::default(), |digest, batch| digest.chain(batch)).to_vec();
     let address = cluster.addrs(1).internal;
     let operator = || MigrationClient::new(channel(&address));
 

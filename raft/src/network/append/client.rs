@@ -21,7 +21,7 @@ use crate::types::TypeConfig;
 type RpcError = RPCError<TypeConfig>;
 type AppendOutcome = Result<StreamAppendResult<TypeConfig>, RpcError>;
 pub type ConnectFuture = BoxFuture<'static, Result<FramedIo, RpcError>>;
-/// The disk incarnation that the cluster has recorded for the peer, if any.
+/// The random id of the peer's disk, if the cluster has recorded one. It changes when the disk is wiped.
 type Incarnation = Option<u64>;
 
 /// The connection to one peer. Successive streams of requests reuse it, because every heartbeat is a stream.

@@ -62,7 +62,7 @@ async fn serve<M: Machine>(host: Arc<HostCore<M>>, mut conn: PeerConnection) -> 
 }
 
 async fn append<M: Machine>(host: Arc<HostCore<M>>, request: Request) -> AppendReply {
-    // Heartbeats have no entries, so a paused node still knows its leader and grants the lease.
+    // Heartbeats have no entries, so a node paused for low disk space still knows its leader and grants the lease.
     if !request.entries.is_empty() && host.is_paused() {
         tokio::time::sleep(REJECT_DELAY).await;
         return Err("this node is short of disk space and appends no entries".to_owned());

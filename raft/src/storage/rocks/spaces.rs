@@ -1,4 +1,4 @@
-//! The options of each space's column family.
+//! RocksDB options for the column family of each key space ([`Space`]).
 
 use rocksdb::{
     BlockBasedOptions, BlockBasedTablePinningTier, Cache, ColumnFamilyDescriptor, DBCompressionType, Options,

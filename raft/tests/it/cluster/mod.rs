@@ -3,7 +3,7 @@
 mod faults;
 pub mod harness;
 mod intruders;
-mod life;
+mod lifecycle;
 mod membership;
 #[allow(dead_code, reason = "shared with the tests of whole nodes, which have more listeners")]
 #[path = "../../../../tests/support/ports.rs"]

@@ -7,7 +7,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Size of the mark's two slots.
+/// Size of the two slots of `synced.mark` (the mark), the file that records how far the Raft log is durable.
 const MARK_BYTES: usize = 56;
 const SLOT_BYTES: usize = 28;
 const MARK: &str = "synced.mark";

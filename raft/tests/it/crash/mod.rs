@@ -1,5 +1,4 @@
-//! Crashes at every named point around durable writes, in a child process. First the process dies, then the power
-//! fails.
+//! Crashes a child process at every failpoint around durable writes, and then simulates a power loss.
 //!
 //! The child prints its attempts and acknowledgements. The parent opens the remaining files and checks them. All
 //! acknowledged data must exist. The state must be a prefix of the log with the correct hash. An installed snapshot
@@ -107,7 +106,7 @@ fn a_disk_that_ignores_syncs_is_detected() {
     let everything_lost = crashed.lose_power(|_| true);
     let reason = check_log(&everything_lost).unwrap_err();
     assert!(reason.contains("acknowledged"), "{reason}");
-    // With the mark on another disk that honours syncs, the log itself is refused.
+    // If `synced.mark`, which records the synced log index, survives, the shortened log is refused on open.
     let log_lost = crashed.lose_power(|path| !path.ends_with("synced.mark"));
     let reason = check_log(&log_lost).unwrap_err();
     assert!(reason.contains("has lost acknowledged data"), "{reason}");

@@ -1,8 +1,8 @@
 //! Runs hosts in simulated time, which advances whenever all tasks are idle, so waiting costs no real time. Delays
 //! depend only on the protocol, not on the machine's load.
 
-mod alone;
 mod harness;
+mod low_disk;
 mod peers;
-mod shortage;
+mod single_node;
 mod transfer;

@@ -73,8 +73,7 @@ fn check_comparison(call: &CallExpr, sample: &Context<'_, '_>) -> Result<(), Con
         _ => std::slice::from_ref(other),
     };
     for constant in constants.iter().filter(|item| matches!(item.expr, Expr::Literal(_))) {
-        if let Some(expected) = evaluate(constant, sample)?.and_then(|value| format_mismatch(name, &value, is_equality))
-        {
+        if let Some(expected) = evaluate(constant, sample)?.and_then(|value| check_format(name, &value, is_equality)) {
             return Err(ConditionError::Mismatch(format!("{name} is {expected}, but is compared with something else")));
         }
     }
@@ -82,7 +81,7 @@ fn check_comparison(call: &CallExpr, sample: &Context<'_, '_>) -> Result<(), Con
 }
 
 /// Returns a description of the variable's format if the constant does not match it.
-fn format_mismatch(variable: &str, constant: &Value, is_equality: bool) -> Option<&'static str> {
+fn check_format(variable: &str, constant: &Value, is_equality: bool) -> Option<&'static str> {
     let text = if let Value::String(text) = constant { Some(text.as_str()) } else { None };
     let (is_valid, expected) = match variable {
         "weekday" => {

@@ -21,16 +21,16 @@ fn update(caller: &str, old: &str, new: &str) -> CallContext<UpdateCredentialReq
 #[tokio::test]
 async fn passwords_come_as_base64_and_only_hashes_are_kept() {
     let fixture = fixture(auth_enabled()).await;
-    let refused = rejection(fixture.accounts.create_credential(&create("alice", "!!!")).await);
+    let refused = rejection(fixture.rbac.create_credential(&create("alice", "!!!")).await);
     assert_eq!(refused.reason(), "decode password fail: illegal base64 data at input byte 0");
-    let refused = rejection(fixture.accounts.create_credential(&create("alice", &encode_password("short"))).await);
+    let refused = rejection(fixture.rbac.create_credential(&create("alice", &encode_password("short"))).await);
     assert!(refused.reason().starts_with("invalid password length: invalid parameter[5 out of range 6 <= value <= 72"));
-    fixture.accounts.create_credential(&create("alice", &encode_password("password"))).await.unwrap();
+    fixture.rbac.create_credential(&create("alice", &encode_password("password"))).await.unwrap();
     let credential = GetCredentialRequest { username: "alice".into(), ..Default::default() };
-    let found = fixture.accounts.get_credential(&context(credential)).await.unwrap();
+    let found = fixture.rbac.get_credential(&context(credential)).await.unwrap();
     assert!(found.password.starts_with("$2b$04$"));
     let missing = GetCredentialRequest { username: "nobody".into(), ..Default::default() };
-    assert!(fixture.accounts.get_credential(&context(missing)).await.is_err());
+    assert!(fixture.rbac.get_credential(&context(missing)).await.is_err());
 }
 
 #[tokio::test]
@@ -38,7 +38,7 @@ async fn passwords_are_changed_with_the_old_one_or_by_super_users() {
     let security = SecurityConfig { super_users: vec!["boss".into()], ..auth_enabled() };
     let fixture = fixture(security.clone()).await;
     fixture.create_user("alice").await;
-    let accounts = &fixture.accounts;
+    let accounts = &fixture.rbac;
     let refused = rejection(accounts.update_credential(&update("alice", "wrong-one", "another")).await);
     assert_eq!(
         (refused.code(), refused.reason().as_str()),
@@ -53,10 +53,7 @@ async fn passwords_are_changed_with_the_old_one_or_by_super_users() {
     // Without authorization, names are not verified and grant no rights.
     let open = self::fixture(SecurityConfig { authorization_enabled: false, ..security }).await;
     open.create_user("alice").await;
-    assert_eq!(
-        rejection(open.accounts.update_credential(&update("boss", "wrong-one", "third-one")).await).code(),
-        1400
-    );
+    assert_eq!(rejection(open.rbac.update_credential(&update("boss", "wrong-one", "third-one")).await).code(), 1400);
 }
 
 /// Regression: after a leader change, a client's retry failed because its first attempt had already been applied.
@@ -65,10 +62,10 @@ async fn a_repeated_change_of_a_password_gets_the_first_answer() {
     let fixture = fixture(auth_enabled()).await;
     fixture.create_user("alice").await;
     let change = update("alice", "password", "another");
-    fixture.accounts.update_credential(&change).await.unwrap();
-    fixture.accounts.update_credential(&change).await.unwrap();
+    fixture.rbac.update_credential(&change).await.unwrap();
+    fixture.rbac.update_credential(&change).await.unwrap();
     let later = update("alice", "password", "another");
-    assert_eq!(rejection(fixture.accounts.update_credential(&later).await).code(), 1400);
+    assert_eq!(rejection(fixture.rbac.update_credential(&later).await).code(), 1400);
 }
 
 #[tokio::test]
@@ -78,17 +75,17 @@ async fn proxies_send_hashes() {
         let (username, encrypted_password) = ("alice".to_owned(), hash.to_owned());
         context(CredentialInfo { username, encrypted_password, ..Default::default() })
     };
-    let refused = rejection(fixture.accounts.create_hashed(&info("password")).await);
+    let refused = rejection(fixture.rbac.create_hashed(&info("password")).await);
     assert_eq!(refused.reason(), "the encrypted password is not a bcrypt hash: invalid parameter");
     // Every login would keep a thread busy for a day.
     let costly_hash = bcrypt::hash("password", 4).unwrap().replacen("$04$", "$31$", 1);
-    let refused = rejection(fixture.accounts.create_hashed(&info(&costly_hash)).await);
+    let refused = rejection(fixture.rbac.create_hashed(&info(&costly_hash)).await);
     assert_eq!(refused.reason(), "a bcrypt hash of cost 31: it must be from 4 to 14: invalid parameter");
     let hash = bcrypt::hash("password", 4).unwrap();
-    fixture.accounts.create_hashed(&info(&hash)).await.unwrap();
-    assert_eq!(rejection(fixture.accounts.update_hashed(&info("")).await).code(), 1100);
-    fixture.accounts.update_hashed(&info(&bcrypt::hash("another", 4).unwrap())).await.unwrap();
-    fixture.accounts.update_credential(&update("alice", "another", "password")).await.unwrap();
+    fixture.rbac.create_hashed(&info(&hash)).await.unwrap();
+    assert_eq!(rejection(fixture.rbac.update_hashed(&info("")).await).code(), 1100);
+    fixture.rbac.update_hashed(&info(&bcrypt::hash("another", 4).unwrap())).await.unwrap();
+    fixture.rbac.update_credential(&update("alice", "another", "password")).await.unwrap();
 }
 
 #[tokio::test]
@@ -97,7 +94,7 @@ async fn list_policy_returns_casbin_lines() {
     fixture.create_user("alice").await;
     fixture.create_role("reader", &["alice"]).await;
     fixture.grant("reader", "Search", "default.books").await;
-    let policy = fixture.accounts.list_policy(&context(ListPolicyRequest::default())).await.unwrap();
+    let policy = fixture.rbac.list_policy(&context(ListPolicyRequest::default())).await.unwrap();
     let line = r#"{"PType":"p","V0":"reader","V1":"Collection-default.books","V2":"PrivilegeSearch"}"#;
     assert!(policy.policy_infos.contains(&line.to_owned()), "{:?}", policy.policy_infos);
     assert_eq!((policy.policy_infos.len(), policy.user_roles), (4, vec!["alice/reader".to_owned()]));
@@ -108,10 +105,9 @@ async fn list_policy_returns_casbin_lines() {
 async fn grants_with_conditions_are_not_sent_to_proxies() {
     let fixture = fixture(auth_enabled()).await;
     fixture.create_role("reader", &[]).await;
-    let policy =
-        async || fixture.accounts.list_policy(&context(ListPolicyRequest::default())).await.unwrap().policy_infos;
+    let policy = async || fixture.rbac.list_policy(&context(ListPolicyRequest::default())).await.unwrap().policy_infos;
     let backup = async || {
-        let reply = fixture.accounts.backup(&context(BackupRbacMetaRequest::default())).await.unwrap();
+        let reply = fixture.rbac.backup(&context(BackupRbacMetaRequest::default())).await.unwrap();
         reply.rbac_meta.unwrap().grants.len()
     };
     let (lines, grants) = (policy().await.len(), backup().await);
@@ -125,7 +121,7 @@ async fn grants_with_conditions_are_not_sent_to_proxies() {
         privilege: "PrivilegeSearch".into(),
     };
     let command = AccessCommand::SetCondition(SetCondition { key, condition: "weekday < 6".into() });
-    fixture.accounts.propose(&context(()).call, command).await.unwrap();
+    fixture.rbac.propose(&context(()).call, command).await.unwrap();
     assert_eq!((policy().await.len(), backup().await), (lines, grants));
 }
 
@@ -141,8 +137,8 @@ async fn a_name_in_a_grant_does_not_break_the_policys_lines() {
         db_name: r#"x"y"#.into(),
     };
     let request = OperatePrivilegeRequest { entity: Some(entity), ..Default::default() };
-    fixture.accounts.operate_privilege(&context(request)).await.unwrap();
-    let policy = fixture.accounts.list_policy(&context(ListPolicyRequest::default())).await.unwrap();
+    fixture.rbac.operate_privilege(&context(request)).await.unwrap();
+    let policy = fixture.rbac.list_policy(&context(ListPolicyRequest::default())).await.unwrap();
     let lines = policy.policy_infos.iter().map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap());
     assert!(lines.into_iter().any(|line| line["V1"] == r#"Collection-x"y.*"#), "{:?}", policy.policy_infos);
 }
@@ -151,31 +147,31 @@ async fn a_name_in_a_grant_does_not_break_the_policys_lines() {
 async fn names_are_trimmed_and_missing_users_are_dropped_by_any_name() {
     let fixture = fixture(auth_enabled()).await;
     fixture.create_user(" alice ").await;
-    let again = rejection(fixture.accounts.create_credential(&create("alice", &encode_password("password"))).await);
+    let again = rejection(fixture.rbac.create_credential(&create("alice", &encode_password("password"))).await);
     assert_eq!(again.reason(), "user already exists: alice: invalid parameter");
     assert_eq!(again.to_status().error_code(), ErrorCode::CreateCredentialFailure);
     let drop = |username: &str| context(DeleteCredentialRequest { username: username.into(), ..Default::default() });
     for nobody in ["1a", "a b", "ö", &"n".repeat(300)] {
-        fixture.accounts.delete_credential(&drop(nobody)).await.unwrap();
+        fixture.rbac.delete_credential(&drop(nobody)).await.unwrap();
     }
-    assert_eq!(rejection(fixture.accounts.delete_credential(&drop(" root ")).await).code(), 1401);
-    let refused = rejection(fixture.accounts.delete_credential(&drop(" ")).await);
+    assert_eq!(rejection(fixture.rbac.delete_credential(&drop(" root ")).await).code(), 1401);
+    let refused = rejection(fixture.rbac.delete_credential(&drop(" ")).await);
     assert_eq!(refused.reason(), "failed to check if delete credential: username is empty: invalid parameter");
-    fixture.accounts.delete_credential(&drop(" alice")).await.unwrap();
-    let left = fixture.accounts.list_users(&context(ListCredUsersRequest::default())).await.unwrap().usernames;
+    fixture.rbac.delete_credential(&drop(" alice")).await.unwrap();
+    let left = fixture.rbac.list_users(&context(ListCredUsersRequest::default())).await.unwrap().usernames;
     assert_eq!(left, ["root"]);
     let group = |name: &str| context(CreatePrivilegeGroupRequest { group_name: name.into(), ..Default::default() });
-    assert_eq!(rejection(fixture.accounts.create_privilege_group(&group(" g ")).await).code(), 1402);
+    assert_eq!(rejection(fixture.rbac.create_privilege_group(&group(" g ")).await).code(), 1402);
 }
 
 /// RootCoord adds a context and a legacy error code to most of its errors.
 #[tokio::test]
 async fn errors_have_the_context_and_the_old_code_of_milvus() {
     let fixture = fixture(auth_enabled()).await;
-    let accounts = &fixture.accounts;
+    let accounts = &fixture.rbac;
     fixture.create_role("r", &[]).await;
     fixture.grant("r", "Search", "default.books").await;
-    let said = |result: Result<(), CallError>| {
+    let error_of = |result: Result<(), CallError>| {
         let error = rejection(result);
         (error.to_status().error_code(), error.reason())
     };
@@ -185,51 +181,51 @@ async fn errors_have_the_context_and_the_old_code_of_milvus() {
     let role = |name: &str| Some(RoleEntity { name: name.into(), description: String::new() });
     let create = CreateRoleRequest { entity: role("r"), ..Default::default() };
     let exists = err(ErrorCode::CreateRoleFailure, "role [name:\"r\"] already exists");
-    assert_eq!(said(accounts.create_role(&context(create)).await), exists);
+    assert_eq!(error_of(accounts.create_role(&context(create)).await), exists);
     let drop = |name: &str| context(DropRoleRequest { role_name: name.into(), ..Default::default() });
-    assert_eq!(said(accounts.drop_role(&drop("none")).await), err(ErrorCode::DropRoleFailure, missing));
+    assert_eq!(error_of(accounts.drop_role(&drop("none")).await), err(ErrorCode::DropRoleFailure, missing));
     let used = "failed to check if drop role: fail to drop the role that it has privileges. Use REVOKE API to revoke \
                 privileges";
-    assert_eq!(said(accounts.drop_role(&drop("r")).await), err(ErrorCode::DropRoleFailure, used));
+    assert_eq!(error_of(accounts.drop_role(&drop("r")).await), err(ErrorCode::DropRoleFailure, used));
     let bind = |user: &str, role: &str| {
         let (username, role_name) = (user.to_owned(), role.to_owned());
         context(OperateUserRoleRequest { username, role_name, ..Default::default() })
     };
     let code = ErrorCode::OperateUserRoleFailure;
-    assert_eq!(said(accounts.operate_user_role(&bind("alice", "none")).await), err(code, missing));
+    assert_eq!(error_of(accounts.operate_user_role(&bind("alice", "none")).await), err(code, missing));
     let nobody = "failed to check if operate user role: user \"alice\" not found";
-    assert_eq!(said(accounts.operate_user_role(&bind("alice", "r")).await), err(code, nobody));
+    assert_eq!(error_of(accounts.operate_user_role(&bind("alice", "r")).await), err(code, nobody));
 
     let group = |name: &str| context(CreatePrivilegeGroupRequest { group_name: name.into(), ..Default::default() });
     accounts.create_privilege_group(&group("g")).await.unwrap();
     let taken = "failed to check if privilege group creatable: privilege group name [g] is defined by users";
     let code = ErrorCode::CreatePrivilegeGroupFailure;
-    assert_eq!(said(accounts.create_privilege_group(&group("g")).await), err(code, taken));
+    assert_eq!(error_of(accounts.create_privilege_group(&group("g")).await), err(code, taken));
     fixture.grant("r", "g", "default.*").await;
     let drop = context(DropPrivilegeGroupRequest { group_name: "g".into(), ..Default::default() });
     let used = "failed to check if privilege group dropable: privilege group [g] is used by role [r], Use REVOKE API \
                 to revoke it first";
     let code = ErrorCode::DropPrivilegeGroupFailure;
-    assert_eq!(said(accounts.drop_privilege_group(&drop).await), err(code, used));
+    assert_eq!(error_of(accounts.drop_privilege_group(&drop).await), err(code, used));
 
     let code = ErrorCode::OperatePrivilegeFailure;
     let grant = OperatePrivilegeType::Grant;
     let text = "failed to operate privilege common check: the role \"none\" does not exist";
-    assert_eq!(said(fixture.operate(grant, "none", "Nothing", "default.books").await), err(code, text));
+    assert_eq!(error_of(fixture.operate(grant, "none", "Nothing", "default.books").await), err(code, text));
     let text = "not found the privilege name[Nothing]";
-    assert_eq!(said(fixture.operate(grant, "r", "Nothing", "default.books").await), err(code, text));
+    assert_eq!(error_of(fixture.operate(grant, "r", "Nothing", "default.books").await), err(code, text));
 }
 
 #[tokio::test]
 async fn members_of_groups_are_defined_and_of_one_level() {
     let fixture = fixture(auth_enabled()).await;
     let group = CreatePrivilegeGroupRequest { group_name: "g".into(), ..Default::default() };
-    fixture.accounts.create_privilege_group(&context(group)).await.unwrap();
+    fixture.rbac.create_privilege_group(&context(group)).await.unwrap();
     let operate = async |group: &str, names: &[&str], operation: OperatePrivilegeGroupType| {
         let privileges = names.iter().map(|name| PrivilegeEntity { name: name.to_string() }).collect();
         let (group_name, r#type) = (group.to_owned(), operation.into());
         let request = OperatePrivilegeGroupRequest { group_name, privileges, r#type, ..Default::default() };
-        fixture.accounts.operate_privilege_group(&context(request)).await
+        fixture.rbac.operate_privilege_group(&context(request)).await
     };
     let (add, remove) =
         (OperatePrivilegeGroupType::AddPrivilegesToGroup, OperatePrivilegeGroupType::RemovePrivilegesFromGroup);
@@ -249,7 +245,7 @@ async fn members_of_groups_are_defined_and_of_one_level() {
         assert_eq!((error.to_status().error_code(), error.reason()), (ErrorCode::OperatePrivilegeGroupFailure, text));
     }
     operate("g", &["CreateDatabase"], remove).await.unwrap();
-    let groups = fixture.accounts.list_privilege_groups(&context(ListPrivilegeGroupsRequest::default())).await.unwrap();
+    let groups = fixture.rbac.list_privilege_groups(&context(ListPrivilegeGroupsRequest::default())).await.unwrap();
     assert_eq!(groups.privilege_groups[0].group_name, "g", "custom groups come first");
 }
 
@@ -257,8 +253,7 @@ async fn members_of_groups_are_defined_and_of_one_level() {
 async fn list_grants(fixture: &Fixture) -> Vec<String> {
     let role = Some(RoleEntity { name: "r".into(), description: String::new() });
     let entity = Some(GrantEntity { role, db_name: "*".into(), ..Default::default() });
-    let found =
-        fixture.accounts.select_grant(&context(SelectGrantRequest { entity, ..Default::default() })).await.unwrap();
+    let found = fixture.rbac.select_grant(&context(SelectGrantRequest { entity, ..Default::default() })).await.unwrap();
     let line = |one: GrantEntity| {
         let privilege = one.grantor.unwrap().privilege.unwrap().name;
         format!("{} {} {}.{}", one.object.unwrap().name, privilege, one.db_name, one.object_name)
@@ -279,7 +274,7 @@ async fn global_v1_grants_apply_to_any_object() {
             db_name: String::new(),
         };
         let request = OperatePrivilegeRequest { entity: Some(entity), r#type: operation.into(), ..Default::default() };
-        fixture.accounts.operate_privilege(&context(request)).await.unwrap();
+        fixture.rbac.operate_privilege(&context(request)).await.unwrap();
     };
     operate("CreateCollection", "books", OperatePrivilegeType::Grant).await;
     operate("GroupCollectionReadOnly", "books", OperatePrivilegeType::Grant).await;
@@ -298,11 +293,11 @@ async fn grant_scope_is_checked_only_for_groups() {
     fixture.create_role("r", &[]).await;
     let group = |name: &str| context(CreatePrivilegeGroupRequest { group_name: name.into(), ..Default::default() });
     for name in ["empty", "of_cluster"] {
-        fixture.accounts.create_privilege_group(&group(name)).await.unwrap();
+        fixture.rbac.create_privilege_group(&group(name)).await.unwrap();
     }
     let privileges = vec![PrivilegeEntity { name: "CreateDatabase".into() }];
     let members = OperatePrivilegeGroupRequest { group_name: "of_cluster".into(), privileges, ..Default::default() };
-    fixture.accounts.operate_privilege_group(&context(members)).await.unwrap();
+    fixture.rbac.operate_privilege_group(&context(members)).await.unwrap();
     for (privilege, scope) in [
         ("CreateCollection", "sales.books"),
         ("CreateDatabase", "default.*"),
@@ -314,8 +309,8 @@ async fn grant_scope_is_checked_only_for_groups() {
         fixture.grant("r", privilege, scope).await;
         // Privileges without a collection are granted on all collections.
         let scope = if privilege == "CreateCollection" { "sales.*" } else { scope };
-        let shown_grants = list_grants(&fixture).await;
-        assert!(matches!(&shown_grants[..], [one] if one.ends_with(&format!(" {scope}"))), "{shown_grants:?}");
+        let listed = list_grants(&fixture).await;
+        assert!(matches!(&listed[..], [one] if one.ends_with(&format!(" {scope}"))), "{listed:?}");
         fixture.operate(OperatePrivilegeType::Revoke, "r", privilege, scope).await.unwrap();
         assert!(list_grants(&fixture).await.is_empty(), "{privilege}");
     }
@@ -342,12 +337,12 @@ async fn groups_are_expanded_for_proxies() {
     let fixture = fixture(auth_enabled()).await;
     fixture.create_role("r", &[]).await;
     let group = CreatePrivilegeGroupRequest { group_name: "g".into(), ..Default::default() };
-    fixture.accounts.create_privilege_group(&context(group)).await.unwrap();
+    fixture.rbac.create_privilege_group(&context(group)).await.unwrap();
     let privileges = ["Flush", "DescribeAlias"].map(|name| PrivilegeEntity { name: name.into() }).into();
     let members = OperatePrivilegeGroupRequest { group_name: "g".into(), privileges, ..Default::default() };
-    fixture.accounts.operate_privilege_group(&context(members)).await.unwrap();
+    fixture.rbac.operate_privilege_group(&context(members)).await.unwrap();
     let lines = async || {
-        let policy = fixture.accounts.list_policy(&context(ListPolicyRequest::default())).await.unwrap().policy_infos;
+        let policy = fixture.rbac.list_policy(&context(ListPolicyRequest::default())).await.unwrap().policy_infos;
         let read = |line: &String| serde_json::from_str::<serde_json::Value>(line).unwrap();
         let of_role = policy.iter().map(read).filter(|line| line["V0"] == "r");
         let line =
@@ -374,13 +369,13 @@ async fn reserved_names_are_rejected_for_groups() {
     let fixture = fixture(auth_enabled()).await;
     for name in ["Load", "ClusterAdmin", "PrivilegeAll", "PrivilegeLoad", "PrivilegeGroupClusterAdmin"] {
         let request = CreatePrivilegeGroupRequest { group_name: name.into(), ..Default::default() };
-        let refused = rejection(fixture.accounts.create_privilege_group(&context(request)).await);
+        let refused = rejection(fixture.rbac.create_privilege_group(&context(request)).await);
         let text = format!("privilege group name [{name}] is defined by built in privileges or privilege groups in");
         assert!(refused.code() == 1100 && refused.reason().contains(&text), "{refused}");
         let group = PrivilegeGroupInfo { group_name: name.into(), privileges: Vec::new() };
         let meta = RbacMeta { privilege_groups: vec![group], ..Default::default() };
         let request = RestoreRbacMetaRequest { rbac_meta: Some(meta), ..Default::default() };
-        assert_eq!(rejection(fixture.accounts.restore(&context(request)).await).code(), 1100);
+        assert_eq!(rejection(fixture.rbac.restore(&context(request)).await).code(), 1100);
     }
 }
 
@@ -391,30 +386,30 @@ async fn a_backup_restores_users_who_can_log_in() {
     full.create_role("reader", &["alice"]).await;
     full.grant("reader", "CollectionReadOnly", "default.books").await;
     let group = CreatePrivilegeGroupRequest { group_name: "g".into(), ..Default::default() };
-    full.accounts.create_privilege_group(&context(group)).await.unwrap();
+    full.rbac.create_privilege_group(&context(group)).await.unwrap();
     let privileges = vec![PrivilegeEntity { name: "Load".into() }];
     let members = OperatePrivilegeGroupRequest { group_name: "g".into(), privileges, ..Default::default() };
-    full.accounts.operate_privilege_group(&context(members)).await.unwrap();
+    full.rbac.operate_privilege_group(&context(members)).await.unwrap();
     full.grant("reader", "g", "default.*").await;
-    let backup = full.accounts.backup(&context(BackupRbacMetaRequest::default())).await.unwrap().rbac_meta.unwrap();
+    let backup = full.rbac.backup(&context(BackupRbacMetaRequest::default())).await.unwrap().rbac_meta.unwrap();
     assert_eq!((backup.users.len(), backup.roles.len(), backup.privilege_groups.len()), (1, 1, 1));
 
     let empty = fixture(auth_enabled()).await;
     let restore = || context(RestoreRbacMetaRequest { rbac_meta: Some(backup.clone()), ..Default::default() });
-    empty.accounts.restore(&restore()).await.unwrap();
-    let again = empty.accounts.backup(&context(BackupRbacMetaRequest::default())).await.unwrap().rbac_meta.unwrap();
+    empty.rbac.restore(&restore()).await.unwrap();
+    let again = empty.rbac.backup(&context(BackupRbacMetaRequest::default())).await.unwrap().rbac_meta.unwrap();
     assert_eq!(again, backup);
-    empty.accounts.update_credential(&update("alice", "password", "another")).await.unwrap();
-    assert!(rejection(empty.accounts.restore(&restore()).await).reason().starts_with("role [reader] already exists"));
+    empty.rbac.update_credential(&update("alice", "password", "another")).await.unwrap();
+    assert!(rejection(empty.rbac.restore(&restore()).await).reason().starts_with("role [reader] already exists"));
     let privileges = vec![PrivilegeEntity { name: "Load".into() }; 2_000_000];
     let groups = vec![PrivilegeGroupInfo { group_name: "g".into(), privileges }];
     let large = RbacMeta { privilege_groups: groups, ..RbacMeta::default() };
     let request = RestoreRbacMetaRequest { rbac_meta: Some(large), ..Default::default() };
-    let refused = rejection(empty.accounts.restore(&context(request)).await);
+    let refused = rejection(empty.rbac.restore(&context(request)).await);
     assert_eq!(refused.code(), 1102, "{refused}");
     for nothing in [None, Some(RbacMeta::default())] {
         let request = RestoreRbacMetaRequest { rbac_meta: nothing, ..Default::default() };
-        empty.accounts.restore(&context(request)).await.unwrap();
+        empty.rbac.restore(&context(request)).await.unwrap();
     }
 }
 
@@ -441,24 +436,24 @@ async fn requests_with_missing_parts_get_milvus_texts() {
     ];
     for (entity, text) in missing {
         let request = OperatePrivilegeRequest { entity, ..Default::default() };
-        let refused = rejection(fixture.accounts.operate_privilege(&context(request)).await);
+        let refused = rejection(fixture.rbac.operate_privilege(&context(request)).await);
         assert!(refused.code() == 1100 && refused.reason().starts_with(text), "{refused}");
     }
     let request = OperatePrivilegeRequest { entity: Some(full.clone()), r#type: 7, ..Default::default() };
-    let refused = rejection(fixture.accounts.operate_privilege(&context(request)).await);
+    let refused = rejection(fixture.rbac.operate_privilege(&context(request)).await);
     let text = "failed to operate privilege common check: invalid operate privilege type, current type: 7, valid \
                 value: [Grant, Revoke]: invalid parameter";
     assert_eq!(refused.reason(), text);
     let bare = OperatePrivilegeV2Request::default();
-    let refused = rejection(fixture.accounts.operate_privilege_v2(&context(bare.clone())).await);
+    let refused = rejection(fixture.rbac.operate_privilege_v2(&context(bare.clone())).await);
     assert!(refused.reason().starts_with("the role in the request is nil"));
     let wrong = OperatePrivilegeV2Request { role: role(), grantor: privilege(), r#type: 7, ..bare };
-    let refused = rejection(fixture.accounts.operate_privilege_v2(&context(wrong)).await);
+    let refused = rejection(fixture.rbac.operate_privilege_v2(&context(wrong)).await);
     assert!(refused.reason().starts_with("the type in the request not grant or revoke"));
     let request = SelectGrantRequest { entity: Some(GrantEntity { role: None, ..full }), ..Default::default() };
-    let refused = fixture.accounts.select_grant(&context(request)).await.unwrap_err();
+    let refused = fixture.rbac.select_grant(&context(request)).await.unwrap_err();
     assert!(refused.to_string().starts_with("the role entity in the grant entity is nil"));
-    let refused = rejection(fixture.accounts.create_role(&context(CreateRoleRequest::default())).await);
+    let refused = rejection(fixture.rbac.create_role(&context(CreateRoleRequest::default())).await);
     assert!(refused.reason().starts_with("role name should be not empty"));
 }
 
@@ -478,15 +473,15 @@ async fn a_proxy_names_the_grantor() {
         };
         context(OperatePrivilegeRequest { entity: Some(entity), version: version.into(), ..Default::default() })
     };
-    let refused = rejection(fixture.accounts.operate_privilege_from_proxy(&request(None, "v2", "ClusterAdmin")).await);
+    let refused = rejection(fixture.rbac.operate_privilege_from_proxy(&request(None, "v2", "ClusterAdmin")).await);
     assert!(refused.reason().contains("check: the user entity in the grantor entity is nil or empty"));
     let refused =
-        rejection(fixture.accounts.operate_privilege_from_proxy(&request(Some("nobody"), "v2", "ClusterAdmin")).await);
+        rejection(fixture.rbac.operate_privilege_from_proxy(&request(Some("nobody"), "v2", "ClusterAdmin")).await);
     assert!(refused.reason().contains("check: the grantor user \"nobody\" does not exist"));
-    fixture.accounts.operate_privilege_from_proxy(&request(Some("root"), "v2", "ClusterAdmin")).await.unwrap();
+    fixture.rbac.operate_privilege_from_proxy(&request(Some("root"), "v2", "ClusterAdmin")).await.unwrap();
     let refused =
-        rejection(fixture.accounts.operate_privilege_from_proxy(&request(Some("root"), "", "ClusterAdmin")).await);
+        rejection(fixture.rbac.operate_privilege_from_proxy(&request(Some("root"), "", "ClusterAdmin")).await);
     assert!(refused.reason().starts_with("can not operate the built-in privilege group [ClusterAdmin]"));
-    let refused = rejection(fixture.accounts.operate_privilege_from_proxy(&request(Some("root"), "", "Load")).await);
+    let refused = rejection(fixture.rbac.operate_privilege_from_proxy(&request(Some("root"), "", "Load")).await);
     assert!(refused.reason().starts_with("not found the privilege name[Load] in object[Global]"));
 }

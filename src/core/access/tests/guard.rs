@@ -30,21 +30,21 @@ impl Fixture {
         method: &str,
         message: impl Message,
     ) -> Result<(), (Code, String)> {
-        let said = |status: tonic::Status| (status.code(), status.message().to_owned());
+        let to_error = |status: tonic::Status| (status.code(), status.message().to_owned());
         let password = if user == "root" { "Milvus" } else { "password" };
         let mut headers = headers(user, password);
         headers.insert("dbname", HeaderValue::from_str(connection_database).unwrap());
         let (call, bytes) = (call(user), message.encode_to_vec());
-        let caller = self.guard.authenticate(&headers, &call).await.map_err(said)?;
+        let caller = self.guard.authenticate(&headers, &call).await.map_err(to_error)?;
         let rules = AccessRules::load().unwrap();
         let rule = rules.get(&format!("{SERVICE}/{method}")).unwrap();
-        let asking = AccessRequest::new(rule, &bytes, &headers).unwrap();
-        self.guard.authorize(&caller, &call, asking).await.map_err(said)
+        let access = AccessRequest::new(rule, &bytes, &headers).unwrap();
+        self.guard.authorize(&caller, &call, access).await.map_err(to_error)
     }
 
     async fn run(&self, command: Command) -> StateReply {
         let done = |reply: StateReply| Ok::<_, StateReply>(reply);
-        self.accounts.metastore.propose(&context(()).call, command, done).await.unwrap()
+        self.rbac.metastore.propose(&context(()).call, command, done).await.unwrap()
     }
 
     async fn is_allowed(&self, user: &str, method: &str, message: impl Message) -> bool {
@@ -99,14 +99,14 @@ async fn changed_passwords_and_dropped_users_are_rejected_at_once() {
         encrypted_password: hash,
         ..Default::default()
     };
-    fixture.accounts.update_hashed(&context(info)).await.unwrap();
+    fixture.rbac.update_hashed(&context(info)).await.unwrap();
     assert_eq!(
         fixture.authorize("alice", "GetVersion", GetVersionRequest::default()).await.unwrap_err().0,
         Code::Unauthenticated
     );
     assert!(fixture.guard.authenticate(&headers("alice", "another"), &call("")).await.is_ok());
     let drop = DeleteCredentialRequest { username: "alice".into(), ..Default::default() };
-    fixture.accounts.delete_credential(&context(drop)).await.unwrap();
+    fixture.rbac.delete_credential(&context(drop)).await.unwrap();
     let again = fixture.guard.authenticate(&headers("alice", "another"), &call("")).await;
     assert_eq!(again.unwrap_err().code(), Code::Unauthenticated);
     // A new user with the same name and password.
@@ -180,12 +180,12 @@ async fn a_dropped_user_lists_nothing_on_any_node() {
     let headers = headers("alice", "password");
     let caller = fixture.guard.authenticate(&headers, &call("alice")).await.unwrap();
     let drop = DeleteCredentialRequest { username: "alice".into(), ..Default::default() };
-    fixture.accounts.delete_credential(&context(drop)).await.unwrap();
+    fixture.rbac.delete_credential(&context(drop)).await.unwrap();
     // The user was authenticated on a node that had not applied the drop yet.
     let rules = AccessRules::load().unwrap();
     let rule = rules.get(&format!("{SERVICE}/ListDatabases")).unwrap();
-    let asking = AccessRequest::new(rule, &[], &headers).unwrap();
-    let refused = fixture.guard.authorize(&caller, &call("alice"), asking).await.unwrap_err();
+    let access = AccessRequest::new(rule, &[], &headers).unwrap();
+    let refused = fixture.guard.authorize(&caller, &call("alice"), access).await.unwrap_err();
     assert_eq!(refused.code(), Code::Unauthenticated);
 }
 
@@ -216,8 +216,8 @@ async fn an_address_is_the_same_through_either_kind_of_socket() {
     ] {
         let call = Call { source: source.into(), ..call("alice") };
         let caller = fixture.guard.authenticate(&headers, &call).await.unwrap();
-        let asking = AccessRequest::new(rule, &bytes, &headers).unwrap();
-        assert_eq!(fixture.guard.authorize(&caller, &call, asking).await.is_ok(), allowed, "{source}");
+        let access = AccessRequest::new(rule, &bytes, &headers).unwrap();
+        assert_eq!(fixture.guard.authorize(&caller, &call, access).await.is_ok(), allowed, "{source}");
     }
 }
 
@@ -316,7 +316,7 @@ async fn admins_may_do_everything_and_root_may_be_restricted() {
     let fixture = fixture(SecurityConfig { root_should_bind_role: true, ..auth_enabled() }).await;
     assert!(!fixture.is_allowed("root", "CreateCollection", create_collection("")).await);
     let bind = OperateUserRoleRequest { username: "root".into(), role_name: "admin".into(), ..Default::default() };
-    fixture.accounts.operate_user_role(&context(bind)).await.unwrap();
+    fixture.rbac.operate_user_role(&context(bind)).await.unwrap();
     assert!(fixture.is_allowed("root", "CreateCollection", create_collection("")).await);
 }
 
@@ -343,7 +343,7 @@ async fn conditions_are_evaluated() {
     ] {
         let command = AccessCommand::SetCondition(SetCondition { key: key.clone(), condition: condition.into() });
         let call = context(()).call;
-        fixture.accounts.propose(&call, command).await.unwrap();
+        fixture.rbac.propose(&call, command).await.unwrap();
         assert_eq!(fixture.is_allowed("alice", "Insert", insert("books")).await, is_allowed, "{condition}");
     }
 }
@@ -357,12 +357,12 @@ async fn a_changed_group_recompiles_only_its_users() {
     }
     let group = || "g".to_owned();
     let create = CreatePrivilegeGroupRequest { group_name: group(), ..Default::default() };
-    fixture.accounts.create_privilege_group(&context(create)).await.unwrap();
+    fixture.rbac.create_privilege_group(&context(create)).await.unwrap();
     let change = async |r#type: OperatePrivilegeGroupType, name: &str| {
         let privileges = vec![PrivilegeEntity { name: name.into() }];
         let (group_name, r#type) = (group(), r#type.into());
         let request = OperatePrivilegeGroupRequest { group_name, privileges, r#type, ..Default::default() };
-        fixture.accounts.operate_privilege_group(&context(request)).await.unwrap();
+        fixture.rbac.operate_privilege_group(&context(request)).await.unwrap();
     };
     change(OperatePrivilegeGroupType::AddPrivilegesToGroup, "Load").await;
     fixture.grant("writer", "g", "default.*").await;
@@ -394,14 +394,14 @@ async fn a_dropped_role_is_revoked_from_all_users_at_once() {
             encrypted_password: hash,
             ..Default::default()
         };
-        fixture.accounts.create_hashed(&context(info)).await.unwrap();
+        fixture.rbac.create_hashed(&context(info)).await.unwrap();
         let bind = OperateUserRoleRequest { username: name, role_name: "writer".into(), ..Default::default() };
-        fixture.accounts.operate_user_role(&context(bind)).await.unwrap();
+        fixture.rbac.operate_user_role(&context(bind)).await.unwrap();
     }
     fixture.grant("writer", "Insert", "default.books").await;
     assert!(fixture.is_allowed("alice", "Insert", insert("books")).await);
     let drop = DropRoleRequest { role_name: "writer".into(), force_drop: true, ..Default::default() };
-    fixture.accounts.drop_role(&context(drop)).await.unwrap();
+    fixture.rbac.drop_role(&context(drop)).await.unwrap();
     assert!(!fixture.is_allowed("alice", "Insert", insert("books")).await);
     fixture.create_role("writer", &["user_1"]).await;
     fixture.grant("writer", "Insert", "default.books").await;
@@ -571,7 +571,7 @@ async fn settings_replace_the_members_of_built_in_groups() {
     assert!(fixture.is_allowed("bob", "Query", query()).await, "the other groups stay as they are");
 
     // Proxies receive the overridden members too.
-    let policy = fixture.accounts.list_policy(&context(Default::default())).await.unwrap();
+    let policy = fixture.rbac.list_policy(&context(Default::default())).await.unwrap();
     let lines: Vec<&String> = policy.policy_infos.iter().filter(|line| line.contains("collectionreadonly")).collect();
     assert!(lines.len() == 1 && lines[0].contains("PrivilegeInsert"), "{lines:?}");
     let listed = policy.privilege_groups.iter().find(|group| group.group_name == "CollectionReadOnly").unwrap();
@@ -599,7 +599,7 @@ async fn a_condition_sees_the_collection_of_a_call_whose_privilege_covers_all() 
         let key =
             GrantKey { role, object_type: ObjectType::Global, database: "*".into(), object: "*".into(), privilege };
         let command = AccessCommand::SetCondition(SetCondition { key, condition: "collection != 'prod'".into() });
-        fixture.accounts.propose(&context(()).call, command).await.unwrap();
+        fixture.rbac.propose(&context(()).call, command).await.unwrap();
     }
     for (name, is_allowed) in [("test", true), ("prod", false)] {
         let drop = DropCollectionRequest { collection_name: name.into(), ..Default::default() };

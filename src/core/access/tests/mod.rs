@@ -29,7 +29,7 @@ use crate::testing::SoloRaftNode;
 
 pub struct Fixture {
     pub raft: Arc<SoloRaftNode>,
-    pub accounts: Arc<RbacManager>,
+    pub rbac: Arc<RbacManager>,
     pub guard: Arc<AccessGuard>,
     pub policy_cache: Arc<PolicyCache>,
     pub proposer: Arc<Proposer>,
@@ -49,7 +49,7 @@ pub async fn fixture_on(raft: Arc<SoloRaftNode>, security: SecurityConfig) -> Fi
     let proposer = Proposer::new(raft.clone(), clock);
     let metastore = Metastore::new(raft.clone(), proposer.clone(), oracle, Default::default());
     let (hasher, security) = (PasswordHasher::new(4), Arc::new(security));
-    let accounts = RbacManager::new(metastore, hasher.clone(), security.clone());
+    let rbac = RbacManager::new(metastore, hasher.clone(), security.clone());
     let policy_cache = PolicyCache::new(raft.clone(), security.privilege_groups.clone());
     // A node may start before its cluster has any user.
     policy_cache.current().unwrap();
@@ -60,7 +60,7 @@ pub async fn fixture_on(raft: Arc<SoloRaftNode>, security: SecurityConfig) -> Fi
     let sales = crate::state::CreateDatabase { name, properties: Vec::new(), ts: 1, limits };
     // The database already exists if this is a second node of the same cluster.
     let _ = proposer.propose_internal(1, Command::CreateDatabase(sales)).await;
-    Fixture { raft, accounts, guard, policy_cache, proposer }
+    Fixture { raft, rbac, guard, policy_cache, proposer }
 }
 
 pub fn auth_enabled() -> SecurityConfig {
@@ -108,16 +108,16 @@ impl Fixture {
             password: encode_password("password"),
             ..Default::default()
         };
-        self.accounts.create_credential(&context(request)).await.unwrap();
+        self.rbac.create_credential(&context(request)).await.unwrap();
     }
 
     pub async fn create_role(&self, name: &str, users: &[&str]) {
         let entity = Some(RoleEntity { name: name.into(), description: String::new() });
-        self.accounts.create_role(&context(CreateRoleRequest { entity, ..Default::default() })).await.unwrap();
+        self.rbac.create_role(&context(CreateRoleRequest { entity, ..Default::default() })).await.unwrap();
         for username in users {
             let (username, role_name) = (username.to_string(), name.to_owned());
             let request = OperateUserRoleRequest { username, role_name, ..Default::default() };
-            self.accounts.operate_user_role(&context(request)).await.unwrap();
+            self.rbac.operate_user_role(&context(request)).await.unwrap();
         }
     }
 
@@ -139,7 +139,7 @@ impl Fixture {
             collection_name: object.into(),
             ..Default::default()
         };
-        self.accounts.operate_privilege_v2(&context(request)).await
+        self.rbac.operate_privilege_v2(&context(request)).await
     }
 
     pub async fn grant(&self, role: &str, privilege: &str, scope: &str) {

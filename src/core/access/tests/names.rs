@@ -20,7 +20,7 @@ fn role(name: &str) -> Option<RoleEntity> {
 #[tokio::test]
 async fn existing_invalid_names_can_be_described_and_removed() {
     let fixture = fixture(auth_enabled()).await;
-    let accounts = &fixture.accounts;
+    let accounts = &fixture.rbac;
     let creation = context(CreateRoleRequest { entity: role("team-old"), ..Default::default() });
     assert_eq!(rejection(accounts.create_role(&creation).await).code(), 1100);
     let (name, user, description) = ("team-old".to_owned(), "u".repeat(40), String::new());
@@ -56,8 +56,8 @@ async fn existing_invalid_names_can_be_described_and_removed() {
 #[test]
 fn extra_name_characters_are_configurable() {
     let limits = crate::limits::Limits { role_name_chars: "$-".into(), ..Default::default() };
-    assert_eq!(crate::access::names::validate_role("team-old", &limits), Ok(()));
-    assert!(crate::access::names::validate_role("a.b", &limits).unwrap_err().reason().contains("characters ($-)"));
+    assert_eq!(crate::access::names::role("team-old", &limits), Ok(()));
+    assert!(crate::access::names::role("a.b", &limits).unwrap_err().reason().contains("characters ($-)"));
     assert!(crate::access::names::validate_object("a-b", &limits).is_err());
 }
 
@@ -79,7 +79,7 @@ async fn import_binlog_comes_with_the_first_node_that_may_demand_it() {
             fixture.store(Command::Worker(WorkerCommand::Register(node))).await;
         };
         let holders = async || {
-            let policy = fixture.accounts.list_policy(&context(ListPolicyRequest::default())).await.unwrap();
+            let policy = fixture.rbac.list_policy(&context(ListPolicyRequest::default())).await.unwrap();
             policy.policy_infos.iter().filter(|line| line.contains("PrivilegeImportBinlog")).count()
         };
         fixture.store(Command::Worker(WorkerCommand::SetPrefix { root: "by-dev".into() })).await;

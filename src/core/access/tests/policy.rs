@@ -201,22 +201,22 @@ fn conditions_are_evaluated_only_if_needed() {
     let of = |privilege, condition| (key(ObjectType::Collection, "default.books", privilege), condition);
     let grants = vec![of("PrivilegeInsert", None), of("PrivilegeDelete", Some(condition))];
     let user = user(vec![("r", grants)], &groups);
-    let ask = |privilege: &str, name: &str| {
+    let evaluate = |privilege: &str, name: &str| {
         let privilege = Privilege::from_name(privilege).unwrap();
         let required =
             Permission { object_type: ObjectType::Collection, privilege, database: "default", object: "books" };
-        let mut asked = 0;
+        let mut evaluations = 0;
         let allowed = user.allows(&required, &groups, &mut |condition| {
-            asked += 1;
+            evaluations += 1;
             let (database, collection, address) = ("default", "books", "::1");
             condition.holds(&ConditionContext { user: name, database, collection, address, at: UNIX_EPOCH })
         });
-        (allowed, asked)
+        (allowed, evaluations)
     };
-    assert_eq!(ask("Insert", "bob"), (true, 0));
-    assert_eq!(ask("Delete", "alice"), (true, 1));
-    assert_eq!(ask("Delete", "bob"), (false, 1));
-    assert_eq!(ask("Search", "alice"), (false, 0));
+    assert_eq!(evaluate("Insert", "bob"), (true, 0));
+    assert_eq!(evaluate("Delete", "alice"), (true, 1));
+    assert_eq!(evaluate("Delete", "bob"), (false, 1));
+    assert_eq!(evaluate("Search", "alice"), (false, 0));
 }
 
 /// The reference implementation of the rules for a single grant.
@@ -239,7 +239,7 @@ fn reference_allows(key: &GrantKey, groups: &GroupMembers, required: &Permission
                     members.into_iter().filter_map(Privilege::from_name).map(|one| (one.object_type(), one)).collect()
                 }
             };
-            let gives = |(object_type, one): &(ObjectType, Privilege)| {
+            let confers = |(object_type, one): &(ObjectType, Privilege)| {
                 let implied = match one.name() {
                     "Load" => ["GetLoadState", "GetLoadingProgress"].contains(&required.privilege.name()),
                     "Flush" => required.privilege.name() == "GetFlushState",
@@ -247,7 +247,7 @@ fn reference_allows(key: &GrantKey, groups: &GroupMembers, required: &Permission
                 };
                 *object_type == required.object_type && (*one == required.privilege || implied)
             };
-            database && object && granted.iter().any(gives)
+            database && object && granted.iter().any(confers)
         }
     }
 }

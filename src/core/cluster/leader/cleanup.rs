@@ -26,10 +26,10 @@ impl<T: CleanupTask> LeaderTask for T {
         CleanupTask::name(self)
     }
 
-    async fn run(&self, leader: &Leader) {
+    async fn run(&self, ctx: &Leader) {
         loop {
-            if let Err(error) = self.clean(leader).await {
-                tracing::warn!(task = CleanupTask::name(self), term = leader.term(), %error, "cleanup failed; retrying");
+            if let Err(error) = self.clean(ctx).await {
+                tracing::warn!(task = CleanupTask::name(self), term = ctx.term(), %error, "cleanup failed; retrying");
             }
             tokio::time::sleep(self.interval()).await;
         }

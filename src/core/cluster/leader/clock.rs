@@ -1,7 +1,7 @@
 //! A wall clock that protects the cluster against one node's clock jumping ahead.
-//! The TSO follows the wall clock up to `max_ahead_ms` past trusted time, which is the replicated bound plus elapsed
-//! monotonic time. If the wall clock is further ahead, the median of the voters' clocks decides. A new leader verifies
-//! its clock before using it, because timestamps can never go back.
+//! The TSO follows the wall clock up to `max_ahead_ms` past trusted time: the TSO's replicated upper bound at the
+//! election, plus elapsed monotonic time. A wall clock further ahead is suspect, and the median of the voters' clocks
+//! decides. A new leader verifies its clock in this way before using it, because timestamps can never go back.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -17,7 +17,6 @@ pub trait Clock: Send + Sync + 'static {
     fn monotonic_ms(&self) -> u64;
 }
 
-/// The operating system's clocks.
 #[derive(Debug)]
 pub struct SystemClock {
     started: Instant,
@@ -50,8 +49,8 @@ pub struct GuardedClock {
     /// Trusted wall time minus monotonic time, in milliseconds.
     trusted_offset: AtomicI64,
     max_ahead_ms: u64,
-    /// The last term in which this node, as leader, may stamp entries with this clock; 0 if there is none. Terms never
-    /// repeat, so the value need not be reset when a term ends.
+    /// The last term in which this clock was verified, and so may timestamp Raft log entries; 0 if there is none. Terms
+    /// never repeat, so the value need not be reset when a term ends.
     verified: watch::Sender<u64>,
 }
 
@@ -73,7 +72,6 @@ impl GuardedClock {
         self.trusted_offset.store(offset, Ordering::Release);
     }
 
-    /// Returns the current trusted time.
     pub fn trusted_ms(&self) -> u64 {
         let now = to_i64(self.clock.monotonic_ms()).saturating_add(self.trusted_offset.load(Ordering::Acquire));
         u64::try_from(now).unwrap_or(0)
@@ -100,7 +98,6 @@ impl GuardedClock {
         self.verified.send_replace(term);
     }
 
-    /// Returns the term in which the leader may stamp entries with this clock.
     pub fn verified_term(&self) -> u64 {
         *self.verified.borrow()
     }

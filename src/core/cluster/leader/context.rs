@@ -66,8 +66,8 @@ impl Leader {
         self.proposer.propose_internal(self.term, command).await
     }
 
-    /// Commits a command that cannot be rejected, without waiting for it to be applied.
-    pub(super) async fn commit(&self, command: Command) -> Result<(), CallError> {
+    /// Like [`Self::propose`], but returns once Raft has committed the entry. The command must be one that cannot fail.
+    pub(super) async fn commit_without_apply(&self, command: Command) -> Result<(), CallError> {
         self.ensure_clock_verified().await?;
         self.proposer.commit_internal(self.term, command).await
     }
@@ -76,10 +76,10 @@ impl Leader {
         self.proposer.wait_clock_verified(self.term).await;
     }
 
-    /// Waits for clock verification. Replicated time never goes back, so an unverified clock must not stamp any entry.
-    /// Only RPC handlers, and tasks that start right at the election, ever block here.
+    /// Waits until the TSO task has checked this node's wall clock for a forward jump, because each entry's time
+    /// advances the replicated clock. Only RPC handlers, and tasks that start right at the election, ever block here.
     async fn ensure_clock_verified(&self) -> Result<(), RaftNodeError> {
-        let result = tokio::time::timeout(limits::CLOCK_SETTLE_TIMEOUT, self.wait_clock_verified()).await;
+        let result = tokio::time::timeout(limits::CLOCK_VERIFY_TIMEOUT, self.wait_clock_verified()).await;
         result.map_err(|_| RaftNodeError::NotLeader)
     }
 }

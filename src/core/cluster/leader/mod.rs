@@ -23,8 +23,8 @@ const RESTART_DELAY: Duration = Duration::from_millis(500);
 pub trait LeaderTask: Send + Sync + 'static {
     fn name(&self) -> &'static str;
 
-    /// Returns whether the task starts right at the election. Other tasks start once this node's clock is verified,
-    /// which is also when the node begins to accept writes.
+    /// Returns whether the task starts right at the election. Other tasks start once this node's wall clock has been
+    /// checked for a forward jump (see [`clock`]), which is also when the node begins to accept writes.
     fn starts_at_election(&self) -> bool {
         false
     }
@@ -75,9 +75,9 @@ async fn follow_leadership(proposer: &Arc<Proposer>, tasks: &[Arc<dyn LeaderTask
                     if changed.is_err() {
                         return;
                     }
-                    let latest = *leadership.borrow_and_update();
-                    if !latest.is_self || latest.term != leader.term() {
-                        tracing::info!(term = leader.term(), now = latest.term, leader = latest.leader, "leadership ended");
+                    let new = *leadership.borrow_and_update();
+                    if !new.is_self || new.term != leader.term() {
+                        tracing::info!(term = leader.term(), now = new.term, leader = new.leader, "leadership ended");
                         break;
                     }
                 }
@@ -224,23 +224,23 @@ mod tests {
             clock.mark_verified(term);
             raft.lead(term);
         };
-        let lines = async |count| {
-            let within = Duration::from_secs(20);
+        let wait_lines = async |count| {
+            let timeout = Duration::from_secs(20);
             let written = async {
                 while recorder.0.lock().len() < count {
                     tokio::time::sleep(Duration::from_millis(5)).await;
                 }
             };
-            tokio::time::timeout(within, written).await.unwrap();
+            tokio::time::timeout(timeout, written).await.unwrap();
         };
         lead(4);
-        lines(3).await;
+        wait_lines(3).await;
         raft.follow(5, Some(2));
-        lines(4).await;
+        wait_lines(4).await;
         lead(6);
-        lines(5).await;
+        wait_lines(5).await;
         lead(7);
-        lines(7).await;
+        wait_lines(7).await;
         let log = recorder.0.lock().clone();
         let expected =
             ["start 4", "end 4", "start 4", "end 4", "start 6", "end 6", "start 7"].map(str::to_owned).to_vec();

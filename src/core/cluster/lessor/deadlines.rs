@@ -48,7 +48,7 @@ pub(super) enum RenewStatus {
     Expired,
 }
 
-/// Id and generation.
+/// A lease's id and generation. The generation distinguishes successive leases with the same id.
 pub(super) type LeaseRef = (i64, u64);
 /// Id, generation and remaining time in seconds.
 pub(super) type LeaseCheckpoint = (i64, u64, i64);
@@ -114,7 +114,6 @@ impl LeaseDeadlines {
         self.leases.insert(lease.id, entry);
     }
 
-    /// Removes a lease that has ended.
     pub fn remove(&mut self, id: i64) {
         if let Some(entry) = self.leases.remove(&id) {
             self.queue.remove(&(entry.queued_ms, id));
@@ -129,7 +128,6 @@ impl LeaseDeadlines {
         }
     }
 
-    /// Removes all leases that are not in `ids`.
     pub fn retain(&mut self, ids: &HashSet<i64>) {
         let stale: Vec<i64> = self.leases.keys().filter(|id| !ids.contains(id)).copied().collect();
         stale.into_iter().for_each(|id| self.remove(id));
@@ -155,7 +153,6 @@ impl LeaseDeadlines {
         self.leases.get(&id).is_some_and(|entry| entry.generation == generation && entry.checkpointed)
     }
 
-    /// Returns the remaining time of a lease in whole seconds.
     pub fn remaining_s(&self, now_ms: u64, id: i64) -> i64 {
         let remaining_ms = self.leases.get(&id).map_or(0, |entry| entry.deadline_ms.saturating_sub(now_ms));
         i64::try_from(remaining_ms / 1000).unwrap_or(i64::MAX)

@@ -36,14 +36,12 @@ const SUSPEND_THRESHOLD_MS: u64 = 1000;
 /// Delay after a failed attempt to load, expire or checkpoint leases.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// The result of a keep-alive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseRenewal {
     Renewed { ttl_s: i64 },
     NotFound,
 }
 
-/// The remaining time of a lease and its granted TTL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseTime {
     pub remaining_s: i64,
@@ -319,7 +317,6 @@ impl Lessor {
     }
 }
 
-/// Returns every lease in the tables.
 pub fn all_leases(read: &dyn Read) -> io::Result<Vec<Lease>> {
     let mut all: Vec<Lease> = Vec::new();
     loop {

@@ -14,7 +14,7 @@ use crate::state::Event;
 pub enum StateChange {
     /// An entry was applied.
     Events(EventBatch),
-    /// Anything may have changed: a snapshot or an import has replaced the state, or the subscriber has fallen behind.
+    /// Anything may have changed: a Raft snapshot or a migration replaced the state, or the subscriber fell behind.
     Reset,
 }
 
@@ -46,7 +46,6 @@ impl Deref for EventBatch {
     }
 }
 
-/// A subscription to state changes.
 pub struct ChangeFeed(Receiver<Arc<AppliedEvents<Event>>>);
 
 impl ChangeFeed {
@@ -97,22 +96,22 @@ mod tests {
 
     #[test]
     fn a_snapshot_and_a_lag_are_resets_after_which_events_go_on() {
-        let takes: [fn(&mut ChangeFeed) -> Option<StateChange>; 2] =
+        let receivers: [fn(&mut ChangeFeed) -> Option<StateChange>; 2] =
             [ChangeFeed::try_next, |feed| feed.next().now_or_never()];
-        for take in takes {
+        for recv in receivers {
             let (sender, receiver) = broadcast::channel(2);
             let mut feed = ChangeFeed::new(receiver);
             sender.send(batch(&[])).unwrap();
-            assert!(matches!(take(&mut feed), Some(StateChange::Reset)));
+            assert!(matches!(recv(&mut feed), Some(StateChange::Reset)));
             for id in 1..=3 {
                 sender.send(batch(&[id])).unwrap();
             }
-            assert!(matches!(take(&mut feed), Some(StateChange::Reset)));
-            assert!(is_worker_change(take(&mut feed), 2));
-            assert!(is_worker_change(take(&mut feed), 3));
-            assert!(take(&mut feed).is_none());
+            assert!(matches!(recv(&mut feed), Some(StateChange::Reset)));
+            assert!(is_worker_change(recv(&mut feed), 2));
+            assert!(is_worker_change(recv(&mut feed), 3));
+            assert!(recv(&mut feed).is_none());
             drop(sender);
-            assert!(take(&mut feed).is_none());
+            assert!(recv(&mut feed).is_none());
         }
     }
 }

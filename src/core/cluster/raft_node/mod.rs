@@ -87,7 +87,7 @@ pub trait RaftNode: Send + Sync + 'static {
         self.read_barrier(deadline).await.is_ok()
     }
 
-    /// Waits until this node has physically deleted the history that was compacted by entries up to `index`.
+    /// Waits until this node has physically deleted the etcd key history that entries up to `index` compacted.
     async fn wait_compacted(&self, _index: u64) {}
 
     /// Returns a consistent view of the current tables.
@@ -96,8 +96,8 @@ pub trait RaftNode: Send + Sync + 'static {
     /// Subscribes to the changes from now on. A change arrives after [`RaftNode::view`] shows it, so a subscriber that
     /// reads the state after it has subscribed misses nothing.
     ///
-    /// Entries that changed only plain keys of the etcd key space are left out (see `Event::is_non_session_key_change`). Most
-    /// writes are of that kind and would wake every subscriber.
+    /// Entries that changed only etcd keys other than Milvus' sessions are left out, because most writes are of that
+    /// kind and would wake every subscriber.
     fn changes(&self) -> ChangeFeed;
 
     /// Subscribes to the changes of all entries, with nothing left out.
@@ -111,7 +111,6 @@ pub trait RaftNode: Send + Sync + 'static {
     /// Returns the current membership, including this node.
     fn members(&self) -> Vec<ClusterMember>;
 
-    /// Returns the cluster's alarms.
     fn alarms(&self) -> Vec<Alarm>;
 
     /// Returns the alarms that the etcd API exposes. To etcd clients any alarm means that the whole cluster is down,
@@ -158,13 +157,13 @@ pub trait RaftNode: Send + Sync + 'static {
         false
     }
 
-    /// Returns whether this node has verified since startup that no rows are missing. Until then, it must not treat a
-    /// file as garbage just because no row references it.
+    /// Returns whether this node has verified since startup that its metadata tables have lost no rows. Until then, it
+    /// must not treat a file in object storage as garbage just because no row references it.
     fn has_checked_rows(&self) -> bool {
         true
     }
 
-    /// Verifies all rows on disk. Returns a description of any corruption, which also stops the node.
+    /// Verifies the metadata tables on disk. Returns a description of any corruption, which also stops the node.
     async fn check_rows(&self) -> io::Result<Option<String>> {
         Ok(None)
     }

@@ -12,7 +12,6 @@ const LOG_INTERVAL: Duration = Duration::from_secs(3600);
 /// The first member to report the removal may not know when it happened, so wait briefly for the others' reports.
 const FIRST_LOG_DELAY: Duration = Duration::from_secs(1);
 
-/// Returns `None` unless the node was removed.
 pub fn removal_message<M: Machine>(host: &Host<M>) -> Option<String> {
     let removal = *host.removal().borrow();
     removal.map(|removal| format_removal(host.node_id(), removal))
@@ -49,12 +48,12 @@ mod tests {
     #[test]
     fn the_message_includes_the_removal_time_if_known() {
         let at = Some(SystemTime::UNIX_EPOCH + Duration::from_secs(1_798_001_769));
-        let said = format_removal(3, NodeRemoval { at });
+        let text = format_removal(3, NodeRemoval { at });
         assert!(
-            said.starts_with("node 3 was removed from this cluster at 2026-12-23 04:56:09 UTC, permanently."),
-            "{said}"
+            text.starts_with("node 3 was removed from this cluster at 2026-12-23 04:56:09 UTC, permanently."),
+            "{text}"
         );
-        let said = format_removal(3, NodeRemoval { at: None });
-        assert!(said.starts_with("node 3 was removed from this cluster, permanently."), "{said}");
+        let text = format_removal(3, NodeRemoval { at: None });
+        assert!(text.starts_with("node 3 was removed from this cluster, permanently."), "{text}");
     }
 }

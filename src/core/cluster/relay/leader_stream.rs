@@ -26,7 +26,8 @@ type RelayResult = Result<Answer, AttemptOutcome>;
 pub(super) struct LeaderStream {
     /// The node that led when the stream was opened.
     pub leader: u64,
-    questions: Arc<Batcher<Question>>,
+    /// The unsent requests. In the relay's protobuf, a request is a `Question` and a response an `Answer`.
+    queue: Arc<Batcher<Question>>,
     state: Mutex<StreamState>,
 }
 
@@ -40,7 +41,7 @@ struct StreamState {
 impl LeaderStream {
     /// Starts to connect to `leader`, whose peer listener is at `address`.
     pub fn start(leader: u64, address: String, raft: Arc<dyn RaftNode>, peers: Arc<Peers>) -> Arc<Self> {
-        let stream = Arc::new(LeaderStream { leader, questions: Batcher::new(), state: Mutex::default() });
+        let stream = Arc::new(LeaderStream { leader, queue: Batcher::new(), state: Mutex::default() });
         let guard = StreamGuard { stream: stream.clone(), sent_outcome: AttemptOutcome::Unknown };
         tokio::spawn(run(guard, address, raft, peers));
         stream
@@ -62,7 +63,7 @@ impl LeaderStream {
         state.waiters.insert(id, tx);
         drop(state);
         request.id = id;
-        self.questions.push([(id, request)]);
+        self.queue.push([(id, request)]);
         Ok(PendingRequest { stream: self.clone(), id, rx, done: false })
     }
 
@@ -70,7 +71,7 @@ impl LeaderStream {
     #[cfg(test)]
     pub fn pending_and_unsent(&self) -> (usize, usize) {
         let state = self.state.lock();
-        (state.waiters.len(), self.questions.backlog().0)
+        (state.waiters.len(), self.queue.backlog().0)
     }
 
     fn dispatch(&self, batch: AnswerBatch) {
@@ -86,10 +87,10 @@ impl LeaderStream {
         let mut state = self.state.lock();
         state.closed_at = Some(Instant::now());
         for (id, waiter) in state.waiters.drain() {
-            let outcome = if self.questions.remove(id) { AttemptOutcome::NotExecuted } else { sent_outcome };
+            let outcome = if self.queue.remove(id) { AttemptOutcome::NotExecuted } else { sent_outcome };
             let _ = waiter.send(Err(outcome));
         }
-        self.questions.close();
+        self.queue.close();
     }
 }
 
@@ -111,7 +112,7 @@ impl PendingRequest {
                 // A response of a kind that this version does not support means that the outcome is unknown.
                 response.is.ok_or(AttemptOutcome::Unknown)
             }
-            Err(_) if self.stream.questions.remove(self.id) => Err(AttemptOutcome::NotExecuted),
+            Err(_) if self.stream.queue.remove(self.id) => Err(AttemptOutcome::NotExecuted),
             Err(_) => Err(AttemptOutcome::Unknown),
         }
     }
@@ -122,7 +123,7 @@ impl Drop for PendingRequest {
         if self.done {
             return;
         }
-        self.stream.questions.remove(self.id);
+        self.stream.queue.remove(self.id);
         self.stream.state.lock().waiters.remove(&self.id);
     }
 }
@@ -170,7 +171,7 @@ async fn drive_stream(
     let mut client = RelayClient::new(peers.authenticated(channel))
         .max_decoding_message_size(limits::RELAY_MESSAGE_BYTES_MAX)
         .max_encoding_message_size(limits::RELAY_MESSAGE_BYTES_MAX);
-    let mut request = Request::new(stream.questions.messages().map(|questions| SubmitBatch { questions }));
+    let mut request = Request::new(stream.queue.messages().map(|questions| SubmitBatch { questions }));
     let cluster = AsciiMetadataValue::try_from(raft.cluster_id());
     let cluster = cluster.map_err(|_| Status::internal("the cluster's id does not fit a header"))?;
     request.metadata_mut().insert(CLUSTER_KEY, cluster);

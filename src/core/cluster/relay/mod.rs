@@ -56,7 +56,7 @@ pub struct Relay {
     byte_permits: Semaphore,
 }
 
-/// A request before it is encoded for the wire.
+/// A request before it is encoded as the protobuf oneof `question::Ask`.
 #[allow(clippy::large_enum_variant, reason = "it lives in one call's future; a box would be one more allocation a put")]
 enum RelayRequest<'a> {
     /// A command and, once it has been encoded, its bytes with the permit that accounts for them.
@@ -97,7 +97,7 @@ impl Relay {
     pub async fn submit(&self, call: &Call, command: Command) -> Result<Reply, CallError> {
         let open = self.requests.begin();
         let call = Call { request: Some(open.id), ..call.clone() };
-        match self.send(&call, RelayRequest::Propose(command, None)).await? {
+        match self.request(&call, RelayRequest::Propose(command, None)).await? {
             RelayResponse::Reply(reply) => Ok(reply),
             RelayResponse::Lease(_) => Err(unexpected_reply()),
         }
@@ -115,7 +115,7 @@ impl Relay {
     }
 
     async fn send_renewal(&self, call: &Call, request: RelayRequest<'_>) -> Result<LeaseRenewal, CallError> {
-        match self.send(call, request).await? {
+        match self.request(call, request).await? {
             RelayResponse::Lease(Some(time)) => Ok(LeaseRenewal::Renewed { ttl_s: time.granted_s }),
             RelayResponse::Lease(None) => Ok(LeaseRenewal::NotFound),
             RelayResponse::Reply(_) => Err(unexpected_reply()),
@@ -124,14 +124,14 @@ impl Relay {
 
     /// Returns the remaining time of a lease, or `None` if the lease does not exist.
     pub async fn time_to_live(&self, call: &Call, lease: i64) -> Result<Option<LeaseTime>, CallError> {
-        match self.send(call, RelayRequest::TimeToLive(lease)).await? {
+        match self.request(call, RelayRequest::TimeToLive(lease)).await? {
             RelayResponse::Lease(time) => Ok(time),
             RelayResponse::Reply(_) => Err(unexpected_reply()),
         }
     }
 
     /// Retries a request until it gets a response or the deadline expires.
-    async fn send(&self, call: &Call, mut send: RelayRequest<'_>) -> Result<RelayResponse<Reply>, CallError> {
+    async fn request(&self, call: &Call, mut request: RelayRequest<'_>) -> Result<RelayResponse<Reply>, CallError> {
         let _permit = self.request_permits.try_acquire().map_err(|_| rate_limited("requests to the leader"))?;
         let mut leadership = self.handler.raft.leadership();
         let mut maybe_executed = false;
@@ -139,7 +139,7 @@ impl Relay {
         let mut backoff = Backoff::new(limits::LEADER_BACKOFF_MIN, limits::LEADER_BACKOFF_MAX);
         loop {
             leadership.mark_unchanged();
-            match self.try_send(call, &mut send).await {
+            match self.try_send(call, &mut request).await {
                 // The members of a new or partly upgraded cluster may not support the command yet.
                 Err(CallError::Rejected(error @ Rejection::NotSupported { .. })) => unsupported = Some(error),
                 Err(CallError::Retry(RaftNodeError::Unknown(_))) => maybe_executed = true,
@@ -152,7 +152,7 @@ impl Relay {
             if Instant::now() + backoff.peek() >= call.deadline {
                 return Err(match unsupported {
                     Some(error) if !maybe_executed => CallError::Rejected(error),
-                    _ => deadline_error(&send, maybe_executed),
+                    _ => deadline_error(&request, maybe_executed),
                 });
             }
             // A change of leader triggers the next attempt at once.
@@ -246,7 +246,6 @@ fn deadline_error(request: &RelayRequest<'_>, maybe_executed: bool) -> CallError
     CallError::Retry(error)
 }
 
-/// Returns the error for a reply of the wrong type.
 fn unexpected_reply() -> CallError {
     CallError::Committed(Rejection::Internal { detail: "the leader's answer is of another kind".into() })
 }

@@ -64,6 +64,7 @@ impl LeaderHandler {
         Ok(RelayResponse::Lease(time))
     }
 
+    /// Executes one request (`Question` in the protobuf). `ask` and `is` are the request and response payloads.
     async fn handle(&self, Question { id, time_left_ms, ask }: Question) -> Answer {
         let deadline = wire::deadline(time_left_ms);
         let proposed_at = matches!(ask, Some(question::Ask::Propose(_))).then(Instant::now);

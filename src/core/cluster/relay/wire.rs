@@ -1,4 +1,5 @@
-//! Converts relay requests and responses to and from their protobuf messages, which are named `Question` and `Answer`.
+//! Converts relay requests and responses to and from protobuf. There, a request is a `Question` with the payload `Ask`,
+//! a response is an `Answer` with the payload `Is`, and `Again` tells the sender to retry.
 
 use std::time::{Duration, Instant};
 

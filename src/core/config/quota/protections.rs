@@ -4,7 +4,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use super::MIB;
 
-/// Conditions that lower the rates of writes: the load that Milvus' nodes report, and the size of segments.
+/// Write backpressure, based on the load that Milvus nodes report and on the total size of segments.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct WriteProtections {
@@ -14,10 +14,10 @@ pub struct WriteProtections {
     pub growing_segments: GrowingProtection,
     /// (ttProtection)
     pub time_tick: TimeTickProtection,
-    /// Deleted rows in the buffers of query nodes (deleteBufferRowCountProtection).
+    /// Number of rows in the delete buffers of query nodes (deleteBufferRowCountProtection).
     #[serde(deserialize_with = "deleted_rows")]
     pub deleted_rows: BufferProtection,
-    /// Bytes of deleted rows in those buffers (deleteBufferSizeProtection).
+    /// Size of the delete buffers of query nodes (deleteBufferSizeProtection).
     #[serde(deserialize_with = "deleted_bytes")]
     pub deleted_bytes: BufferProtection,
     /// Deleted rows in level 0 segments that are not applied to other segments yet (l0SegmentsRowCountProtection).
@@ -52,7 +52,7 @@ impl WriteProtections {
     }
 }
 
-/// A size in MiB. As in Milvus, numbers up to 0 mean no limit.
+/// A size in MiB. As in Milvus, zero or a negative number means no limit.
 #[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
 #[serde(from = "f64", into = "f64")]
 pub struct QuotaSize(f64);

@@ -206,7 +206,7 @@ fn variables_are_read_as_in_released_versions() {
 }
 
 #[test]
-fn the_scheme_of_the_store_agrees_with_its_switch() {
+fn store_url_scheme_must_match_the_ssl_setting() {
     assert_refused("object_storage: { address: 'https://s3:443' }", &["begins with https://", "ssl is false"]);
     assert_refused("object_storage: { address: 'http://s3:80', ssl: on }", &["begins with http://", "ssl is true"]);
     let config = load(&format!("{MINIMAL}object_storage: {{ address: 'https://s3:443', ssl: on }}\n"), &[], &[]);

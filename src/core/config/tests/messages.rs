@@ -51,7 +51,7 @@ fn an_unknown_key_gets_a_hint() {
 }
 
 #[test]
-fn text_that_was_meant_for_another_program_is_kept_with_a_warning() {
+fn unexpanded_values_are_kept_with_a_warning() {
     let folder = tempfile::tempdir().unwrap();
     let file = |name: &str, text: &str| {
         std::fs::write(folder.path().join(name), text).unwrap();

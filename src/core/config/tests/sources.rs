@@ -7,10 +7,10 @@ use super::{MINIMAL, assert_contains, environment, read, warnings};
 use crate::config::{Config, ConfigOverrides, ConfigSources, RoostdArgs, Secret, ValueOrigin};
 
 /// Reads Roost's file together with Milvus' user.yaml. Both temporary files are deleted before this returns.
-fn with_milvus(user: &str, own: &str, variables: &[(&str, &str)]) -> ConfigSources {
+fn with_milvus(user: &str, roost: &str, variables: &[(&str, &str)]) -> ConfigSources {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("user.yaml"), user).unwrap();
-    read(own, variables, &["--milvus-config", dir.path().to_str().unwrap()]).unwrap()
+    read(roost, variables, &["--milvus-config", dir.path().to_str().unwrap()]).unwrap()
 }
 
 fn roost_overrides(pairs: &[(&str, &str)]) -> ConfigOverrides {
@@ -68,7 +68,7 @@ fn another_bucket_than_the_default_of_milvus_warns() {
 }
 
 #[test]
-fn a_key_of_the_cluster_keeps_quotas_on() {
+fn cluster_override_keeps_quotas_enabled() {
     let sources = with_milvus("minio: { port: 9000 }\n", &format!("{MINIMAL}quota: {{ enabled: true }}\n"), &[]);
     let overrides =
         ConfigOverrides { milvus: environment(&[("quotaAndLimits.enabled", "true")]), ..ConfigOverrides::default() };
@@ -76,7 +76,7 @@ fn a_key_of_the_cluster_keeps_quotas_on() {
 }
 
 #[test]
-fn the_shipped_switch_of_quotas_sets_nothing() {
+fn milvus_default_leaves_quota_enabled_unset() {
     let sources = with_milvus("quotaAndLimits: { enabled: true }\n", MINIMAL, &[]);
     assert_eq!(sources.resolve(&ConfigOverrides::default()).unwrap().config.quota.enabled, None);
 }
@@ -89,7 +89,7 @@ fn an_expiration_that_milvus_reads_as_none_is_refused() {
 }
 
 #[test]
-fn longer_passwords_need_no_other_one_for_root() {
+fn min_password_length_does_not_apply_to_the_default_root_password() {
     let sources = with_milvus("proxy: { minPasswordLength: 8 }\n", MINIMAL, &[]);
     assert_eq!(sources.resolve(&ConfigOverrides::default()).unwrap().config.limits.min_password_bytes, 8);
 }
@@ -128,7 +128,7 @@ fn with_milvus_a_node_listens_at_its_entry_in_the_list() {
 }
 
 #[test]
-fn resolving_again_reads_no_file_and_chooses_nothing_anew() {
+fn resolve_is_repeatable_and_reads_no_files() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("secret");
     fs::write(&file, "from-a-file\n").unwrap();

@@ -10,7 +10,7 @@ use super::{optional, parse, read, required};
 use crate::objects::clients::env_var;
 
 const CALLER_IDENTITY_URL: &str = "https://sts.{region}.amazonaws.com?Action=GetCallerIdentity&Version=2011-06-15";
-const UNSUPPORTED_SOURCE: &str = "credential_source must name a file, a url or the environment aws1. Roost runs no program \
+const BAD_SOURCE: &str = "credential_source must name a file, a url or the environment aws1. Roost runs no program \
     for a token; make the credential with `gcloud iam workload-identity-pools create-cred-config \
     --credential-source-file`";
 
@@ -25,7 +25,7 @@ pub(super) async fn token(client: &TokenClient, source: &Value, audience: &str) 
             }
             client.fetch_text(request, String::new()).await?
         }
-        _ => return Err(UNSUPPORTED_SOURCE.to_owned()),
+        _ => return Err(BAD_SOURCE.to_owned()),
     };
     match optional(&source["format"], "type") {
         None | Some("text") => Ok(text.trim().to_owned()),

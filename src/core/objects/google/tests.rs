@@ -124,7 +124,7 @@ async fn each_type_of_credential_opens_the_store() {
 }
 
 #[tokio::test]
-async fn a_machine_of_amazon_proves_itself_by_a_signed_request() {
+async fn aws_identity_uses_a_signed_request() {
     let cloud = MockCloud::start().await;
     let source = json!({
         "environment_id": "aws1", "region_url": cloud.url("zone"), "url": cloud.url("roles"),

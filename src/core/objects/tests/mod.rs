@@ -54,7 +54,7 @@ async fn every_store_is_written_read_scanned_and_emptied() {
 
 #[tokio::test]
 async fn a_scan_resumes_at_its_page_and_counts_odd_keys() {
-    for quirk in [StoreQuirk::FailsInside, StoreQuirk::HangsUp] {
+    for quirk in [StoreQuirk::FailsMidListing, StoreQuirk::HangsUp] {
         let bucket = filled_bucket(quirk).await;
         let store = StorageClient::connect(&bucket.settings).await.unwrap();
         assert_eq!(store.scan("log").try_collect::<Vec<_>>().await.unwrap().len(), names().len(), "{quirk:?}");
@@ -65,7 +65,8 @@ async fn a_scan_resumes_at_its_page_and_counts_odd_keys() {
 
 #[tokio::test]
 async fn shrunk_pages_grow_back() {
-    let (bucket, pages) = (MockBucket::start(StoreQuirk::TimesOutInside).await, list_with::PAGES_BEFORE_RESET as usize);
+    let (bucket, pages) =
+        (MockBucket::start(StoreQuirk::TimesOutMidListing).await, listing::PAGES_BEFORE_RESET as usize);
     bucket.add((0..5 * pages).map(|number| format!("log/{number}")));
     assert_eq!(scan_names(&bucket.settings).await.unwrap().len(), 5 * pages);
     let mut sizes = bucket.page_sizes.lock().clone();
@@ -84,7 +85,7 @@ async fn slow_pages_shrink() {
 
 #[tokio::test]
 async fn only_a_retrying_listing_waits_for_a_failing_store() {
-    let bucket = filled_bucket(StoreQuirk::FailsInside).await;
+    let bucket = filled_bucket(StoreQuirk::FailsMidListing).await;
     let store = StorageClient::connect(&bucket.settings).await.unwrap();
     let error = store.list("log").try_collect::<Vec<_>>().await.unwrap_err();
     assert!(store.format_error(&error).contains("InternalError"), "{error}");
@@ -131,7 +132,7 @@ fn a_refused_bulk_deletion_names_one_file_and_the_reason() {
 }
 
 #[tokio::test]
-async fn an_open_store_follows_its_keys_and_the_file_of_its_ca() {
+async fn client_picks_up_rotated_keys_and_ca() {
     use crate::config::{Config, LiveConfig};
     let (bucket, ca) = (filled_bucket(StoreQuirk::SelfSigned).await, tempfile::NamedTempFile::new().unwrap());
     let object_storage = ObjectStoreConfig { ssl_ca_cert: ca.path().display().to_string(), ..bucket.settings.clone() };

@@ -57,7 +57,7 @@ pub struct DiskQuotaUsage {
     /// The quotas of existing databases.
     database_quotas: BTreeMap<i64, f64>,
     full: ExhaustedScopes,
-    /// Deleted rows in level 0 segments, by collection.
+    /// The number of deletes in L0 segments, by collection.
     deleted_rows: BTreeMap<i64, u64>,
 }
 
@@ -120,7 +120,7 @@ impl DiskQuotaUsage {
             Some(row) => self.database_quotas.insert(id, database_quota(protections, &row.properties)),
             None => self.database_quotas.remove(&id),
         };
-        self.check_database(id, protections);
+        self.refresh_database(id, protections);
     }
 
     fn set_collection(
@@ -178,11 +178,11 @@ impl DiskQuotaUsage {
         if *size == 0 {
             self.databases.remove(&id);
         }
-        self.check_database(id, protections);
+        self.refresh_database(id, protections);
     }
 
     /// Updates whether the database is full. It has no quota entry if it was dropped or has not been read yet.
-    fn check_database(&mut self, id: i64, protections: &WriteProtections) {
+    fn refresh_database(&mut self, id: i64, protections: &WriteProtections) {
         let usage = self.databases.get(&id).zip(self.database_quotas.get(&id));
         let is_full = usage.is_some_and(|(bytes, quota)| protections.disk.enabled && is_full(*bytes, *quota));
         set_membership(&mut self.full.databases, id, is_full);

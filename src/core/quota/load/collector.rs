@@ -38,7 +38,6 @@ const NODE_METRICS_BYTES_MAX: usize = 2 << 20;
 /// Number of failed rounds after which a node's last metrics no longer count.
 const MISSED_ROUNDS_MAX: u32 = 5;
 
-/// Collects the load of Milvus' nodes.
 pub struct LoadCollector {
     clock: Arc<dyn Clock>,
     config: LiveConfig,
@@ -71,7 +70,7 @@ impl LoadCollector {
         Arc::new(LoadCollector { clock, config, session_prefix, cluster, loads })
     }
 
-    /// Collects while any protection is on. Changed settings start a round at once.
+    /// Polls the nodes while any write protection is enabled. A configuration change starts a new round immediately.
     async fn collect(&self, leader: &Leader, config_changes: &mut watch::Receiver<()>) {
         // Clears the published load when the term ends or the protections are turned off.
         scopeguard::defer! { self.loads.publish(None); }
@@ -150,8 +149,8 @@ impl LoadCollector {
         Ok(())
     }
 
-    /// Updates the list of nodes from the registered workers. The list is empty if another coordinator uses this
-    /// cluster as its etcd, because the workers belong to it.
+    /// Syncs `nodes` with the registered Milvus nodes. If another coordinator uses this cluster only as its etcd, the
+    /// Milvus nodes belong to that coordinator and none are polled.
     fn sync_nodes(&self, leader: &Leader, nodes: &mut Nodes) -> io::Result<()> {
         let view = leader.view()?;
         let mut registered = BTreeMap::new();
@@ -240,7 +239,6 @@ fn metrics_method(role: WorkerRole) -> Option<PathAndQuery> {
     Some(PathAndQuery::from_static(path))
 }
 
-/// Requests and parses a node's metrics.
 pub async fn fetch_metrics(channel: NodeChannel, role: WorkerRole) -> Result<NodeMetrics, String> {
     milvus::parse(&fetch_system_info(channel, role).await?)
 }

@@ -11,7 +11,7 @@ use crate::limits::NODE_COLLECTIONS_MAX;
 pub const SYSTEM_INFO_REQUEST: &str = "{\"metric_type\":\"system_info\"}";
 
 #[derive(Debug, Deserialize)]
-struct Node {
+struct SystemInfo {
     #[serde(default)]
     has_error: bool,
     #[serde(default)]
@@ -19,7 +19,7 @@ struct Node {
     #[serde(default)]
     hardware_infos: Hardware,
     #[serde(default)]
-    quota_metrics: Option<Quota>,
+    quota_metrics: Option<QuotaMetrics>,
 }
 
 #[derive(Clone, Copy, Debug, Default, Deserialize)]
@@ -35,17 +35,17 @@ struct Hardware {
 }
 
 #[derive(Debug, Default, Deserialize)]
-struct Quota {
+struct QuotaMetrics {
     #[serde(rename = "Hms", default)]
     hardware: Hardware,
     #[serde(rename = "Fgm", default)]
-    flow: Flow,
+    flow: FlowGraphMetrics,
     #[serde(rename = "GrowingSegmentsSize", default)]
     growing: i64,
     #[serde(rename = "LoadedBinlogSize", default)]
     loaded: i64,
     #[serde(rename = "Effect", default)]
-    effect: Effect,
+    effect: NodeEffect,
     #[serde(rename = "DeleteBufferInfo", default)]
     deleted: DeleteBuffers,
 }
@@ -60,7 +60,7 @@ struct DeleteBuffers {
 }
 
 #[derive(Debug, Default, Deserialize)]
-struct Flow {
+struct FlowGraphMetrics {
     #[serde(rename = "MinFlowGraphTt", default)]
     time_tick: u64,
     /// The number of channels. Without channels, the time tick is zero or the maximum integer.
@@ -69,14 +69,15 @@ struct Flow {
 }
 
 #[derive(Debug, Default, Deserialize)]
-struct Effect {
+struct NodeEffect {
     /// Go writes `null` for an empty list.
     #[serde(rename = "CollectionIDs", default)]
     collections: Option<Vec<i64>>,
 }
 
 pub fn parse(response: &str) -> Result<NodeMetrics, String> {
-    let node: Node = serde_json::from_str(response).map_err(|error| format!("cannot decode the metrics: {error}"))?;
+    let node: SystemInfo =
+        serde_json::from_str(response).map_err(|error| format!("cannot decode the metrics: {error}"))?;
     if node.has_error {
         return Err(format!("the node reports an error: {}", node.error_reason));
     }

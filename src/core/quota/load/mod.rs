@@ -1,6 +1,6 @@
 //! Write backpressure: turns the load and lag of Milvus nodes into factors that scale down the write rates.
 //!
-//! - this file: the factors, a pure function of the nodes' reports and of level 0 segments (Milvus' quota center)
+//! - this file: computes the factors from node metrics and L0 segments, as Milvus' QuotaCenter does
 //! - `milvus`: parses the reports
 //! - `collector`: requests the reports from all registered nodes and follows the sizes of segments, on the leader
 //! - `node_loads`: the latest results
@@ -71,7 +71,7 @@ pub type RateFactors = BTreeMap<i64, RateFactor>;
 pub struct WriteLimits {
     pub throttled: RateFactors,
     pub full: ExhaustedScopes,
-    /// The factors of all affected collections, 0 for full ones.
+    /// `throttled`, plus a factor of 0 for each collection that has exhausted its disk quota.
     affected: RateFactors,
 }
 

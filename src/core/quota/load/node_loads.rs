@@ -1,4 +1,4 @@
-//! The latest load reports of Milvus' nodes and the resulting factors, kept by the leader.
+//! The leader's latest load reports from Milvus nodes, and the write rate factors derived from them.
 
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ pub struct NodeLoadInfo {
     pub error: Option<String>,
 }
 
-/// The result of one collection round.
+/// The result of one polling round.
 #[derive(Clone, Debug, Default)]
 pub struct LoadSnapshot {
     pub factors: WriteLimits,

@@ -53,8 +53,8 @@ fn memory_between_the_water_levels_throttles_writes() {
     assert_eq!(none.denial().unwrap().reason(), "memory quota exceeded, please allocate more resources");
     // Memory limits nothing if it is a proxy's or is not reported.
     assert!(factors_of(&[(WorkerRole::Proxy, node_with_memory(0.99, &[7]))], &settings).is_empty());
-    let silent = NodeMetrics { collections: vec![7], ..NodeMetrics::default() };
-    assert!(factors_of(&[(WorkerRole::QueryNode, silent)], &settings).is_empty());
+    let unreported = NodeMetrics { collections: vec![7], ..NodeMetrics::default() };
+    assert!(factors_of(&[(WorkerRole::QueryNode, unreported)], &settings).is_empty());
     let mut off = WriteProtections::default();
     off.memory.enabled = false;
     assert!(factors_of(&[(WorkerRole::QueryNode, node_with_memory(0.99, &[7]))], &off).is_empty());
@@ -176,7 +176,7 @@ fn proxies_receive_lower_rates_and_denials() {
     let catalog = CatalogLimits::from([(1, DatabaseLimits { collections, ..DatabaseLimits::default() })]);
     let half = RateFactor { value: 0.5, code: ErrorCode::MemoryQuotaExhausted };
     let nothing = RateFactor { value: 0.0, code: ErrorCode::TimeTickLongDelay };
-    let told = |factors: &RateFactors| {
+    let sent = |factors: &RateFactors| {
         let factors = &limits(factors);
         tree::build(LimiterTreeInput { quota: &quota, disk_full: false, proxies: 1, factors }, &catalog)
     };
@@ -184,7 +184,7 @@ fn proxies_receive_lower_rates_and_denials() {
         let limiter = root.children[&1].children[&id].limiter.clone().unwrap();
         (limiter.rates.iter().find(|rate| rate.rt() == kind).unwrap().r, limiter.codes)
     };
-    let root = told(&RateFactors::from([(1, half), (2, nothing)]));
+    let root = sent(&RateFactors::from([(1, half), (2, nothing)]));
     let mib = 1_048_576.0;
     assert_eq!(rate(&root, 1, RateType::DmlInsert), (mib, vec![]));
     assert_eq!(rate(&root, 1, RateType::DmlDelete).0, f64::MAX, "what has no limit has no part");
@@ -211,8 +211,8 @@ fn small_changes_are_not_sent() {
     assert_eq!(stabilize(&one(0.5), RateFactors::new(), 0.05), RateFactors::new());
     assert_eq!(stabilize(&RateFactors::new(), one(0.99), 0.05), one(0.99));
     let late = RateFactors::from([(1, RateFactor { value: 0.51, code: ErrorCode::TimeTickLongDelay })]);
-    let told = stabilize(&one(0.5), late, 0.05)[&1];
-    assert_eq!((told.value, told.code), (0.5, ErrorCode::TimeTickLongDelay), "as it was, for another reason");
+    let sent = stabilize(&one(0.5), late, 0.05)[&1];
+    assert_eq!((sent.value, sent.code), (0.5, ErrorCode::TimeTickLongDelay), "as it was, for another reason");
 }
 
 fn node() -> impl Strategy<Value = (WorkerRole, NodeMetrics)> {
@@ -279,14 +279,14 @@ proptest! {
 
     /// Higher memory usage never gives a higher factor, whatever the levels.
     #[test]
-    fn more_memory_usage_never_raises_the_factor(low in 0.0..0.9_f64, span in 0.01..0.1_f64, one in 0.0..1.0_f64, other in 0.0..1.0_f64) {
+    fn memory_is_monotonic(low in 0.0..0.9_f64, span in 0.01..0.1_f64, a in 0.0..1.0_f64, b in 0.0..1.0_f64) {
         let mut settings = WriteProtections::default();
         (settings.memory.query_node_low, settings.memory.query_node_high) = (low, low + span);
         let value = |ratio| {
             let found = factors_of(&[(WorkerRole::StreamingNode, node_with_memory(ratio, &[1]))], &settings);
             found.get(&1).map_or(1.0, |factor| factor.value)
         };
-        let (less, more) = (one.min(other), one.max(other));
+        let (less, more) = (a.min(b), a.max(b));
         prop_assert!(value(more) <= value(less));
     }
 

@@ -6,15 +6,15 @@ use crate::pb::internal::RateType;
 use crate::quota::RateScope;
 use crate::quota::bucket::{BucketKey, TokenBuckets, TokenRequest};
 
-fn claim(kind: RateType, level: RateScope, id: i64, per_second: f64) -> TokenRequest {
+fn request(kind: RateType, level: RateScope, id: i64, per_second: f64) -> TokenRequest {
     TokenRequest { key: BucketKey { kind, level, id }, per_second }
 }
 
 #[test]
 fn rejected_calls_take_no_tokens() {
     let mut buckets = TokenBuckets::default();
-    let cluster = claim(RateType::DdlIndex, RateScope::Cluster, 0, 10.0);
-    let database = claim(RateType::DdlIndex, RateScope::Database, 7, 1.0);
+    let cluster = request(RateType::DdlIndex, RateScope::Cluster, 0, 10.0);
+    let database = request(RateType::DdlIndex, RateScope::Database, 7, 1.0);
     assert_eq!(buckets.try_acquire(&[cluster, database], 0), Ok(()));
     for _ in 0..100 {
         assert_eq!(buckets.try_acquire(&[cluster, database], 0), Err(database));
@@ -28,7 +28,7 @@ fn rejected_calls_take_no_tokens() {
 #[test]
 fn rates_below_one_per_second_admit_single_calls() {
     let mut buckets = TokenBuckets::default();
-    let flush = [claim(RateType::DdlFlush, RateScope::Collection, 5, 0.1)];
+    let flush = [request(RateType::DdlFlush, RateScope::Collection, 5, 0.1)];
     assert_eq!(buckets.try_acquire(&flush, 500), Ok(()));
     assert_eq!(buckets.try_acquire(&flush, 9_000), Err(flush[0]));
     assert_eq!(buckets.try_acquire(&flush, 10_500), Ok(()));
@@ -40,10 +40,10 @@ fn buckets_are_bounded_and_full_ones_are_removed() {
     let most = crate::limits::QUOTA_BUCKETS_MAX;
     let mut buckets = TokenBuckets::default();
     for id in 0..most as i64 + 500 {
-        assert_eq!(buckets.try_acquire(&[claim(RateType::DdlFlush, RateScope::Collection, id, 1.0)], 0), Ok(()));
+        assert_eq!(buckets.try_acquire(&[request(RateType::DdlFlush, RateScope::Collection, id, 1.0)], 0), Ok(()));
     }
     assert_eq!(buckets.len(), most);
-    assert_eq!(buckets.try_acquire(&[claim(RateType::DdlFlush, RateScope::Collection, -1, 1.0)], 1000), Ok(()));
+    assert_eq!(buckets.try_acquire(&[request(RateType::DdlFlush, RateScope::Collection, -1, 1.0)], 1000), Ok(()));
     assert_eq!(buckets.len(), 1);
 }
 
@@ -60,11 +60,11 @@ proptest! {
         let (mut now, mut admitted) = (0, Vec::new());
         for (pause, id) in calls {
             now += pause;
-            let claims = [
-                claim(RateType::DdlCollection, RateScope::Cluster, 0, cluster),
-                claim(RateType::DdlCollection, RateScope::Database, id, database),
+            let requests = [
+                request(RateType::DdlCollection, RateScope::Cluster, 0, cluster),
+                request(RateType::DdlCollection, RateScope::Database, id, database),
             ];
-            if buckets.try_acquire(&claims, now).is_ok() {
+            if buckets.try_acquire(&requests, now).is_ok() {
                 admitted.push((now, id));
             }
         }
@@ -80,7 +80,7 @@ proptest! {
                 }
             }
         }
-        let patient = [claim(RateType::DdlCollection, RateScope::Cluster, 0, cluster)];
+        let patient = [request(RateType::DdlCollection, RateScope::Cluster, 0, cluster)];
         prop_assert_eq!(buckets.try_acquire(&patient, now + 10_000), Ok(()));
     }
 }

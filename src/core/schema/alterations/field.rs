@@ -93,7 +93,7 @@ pub fn prepare_new_field(
     fields::check(&field, &schema.name, limits)?;
     check_unique_name(schema, &field.name)?;
     defaults::check(std::slice::from_mut(&mut field)).map_err(|err| err.context("failed to check field schema"))?;
-    types::check_stored(&field)?;
+    types::check_storable(&field)?;
     analyzers::check(&field, schema, limits.dialect)?;
     defaults::resolve_time(&mut field, times::zone_or_utc(&to_pairs(&collection.properties)))
         .map_err(|err| err.context(format!("invalid default value of field, name: {}", field.name)))?;
@@ -130,8 +130,8 @@ fn reserved_name_error(name: &str) -> Rejection {
     Rejection::invalid(format!("not support to add system field, field name = {name}"))
 }
 
-/// Validates a struct field that is added to a collection, and fills in everything but its ids. The collection's field
-/// limits are checked at apply time.
+/// Validates a struct field that is added to a collection, and fills in everything but its ids. The state machine
+/// checks the collection's field limits when it applies the command.
 pub fn prepare_new_struct(
     bytes: Option<&[u8]>,
     collection: &str,
@@ -166,7 +166,7 @@ pub fn prepare_new_struct(
     Ok(parent)
 }
 
-/// Checks that a member has no special role.
+/// Rejects a struct sub-field that has a reserved name or an attribute that only top-level fields may have.
 fn check_plain_member(member: &FieldSchema) -> Result<(), Rejection> {
     let name = &member.name;
     if is_reserved(name) || member.is_dynamic {
@@ -188,8 +188,8 @@ fn check_plain_member(member: &FieldSchema) -> Result<(), Rejection> {
     }
 }
 
-/// Validates a change of a field's analyzer, which only Milvus 3.0 allows. Returns the changed field, whose analyzer a
-/// node has yet to validate.
+/// Validates a change of a field's analyzer, which only Milvus 3.0 allows. Returns the changed field; the caller must
+/// still have a Milvus node validate the analyzer definition.
 pub fn check_altered_analyzer(change: &AlterField, schema: &CollectionSchema) -> Result<FieldSchema, Rejection> {
     let mut field = change.check_analyzer(schema)?.clone();
     change.apply_to(&mut field);

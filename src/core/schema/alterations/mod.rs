@@ -1,5 +1,5 @@
-//! Validation of changes to an existing collection: its properties, fields and functions. A collection's kind never
-//! changes, so the result is still valid when the Raft entry is applied.
+//! Validates changes to the properties, fields and functions of an existing collection, before they are proposed to
+//! Raft. The checks and error messages follow Milvus.
 
 mod field;
 mod function;
@@ -197,7 +197,7 @@ fn check_namespace_keys(req: &AlterCollectionRequest) -> Result<(), Rejection> {
     Ok(())
 }
 
-/// Checks only the size limits of the request. Whether the change is allowed is decided at apply time.
+/// Checks only the size limits of the request. The state machine decides whether the change is allowed.
 pub fn check_alter_field_size(req: &AlterCollectionFieldRequest) -> Result<(), Rejection> {
     if req.field_name.len() > MAX_NAME_BYTES {
         return Err(Rejection::invalid("field does not exist in collection: its name is too long"));

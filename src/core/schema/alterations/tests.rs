@@ -112,7 +112,7 @@ fn an_oversized_description_can_be_sent_again() {
 }
 
 #[test]
-fn isolation_and_own_ids_depend_on_the_schema() {
+fn isolation_and_insert_auto_id_depend_on_the_schema() {
     let mut own = schema();
     own.fields[0].auto_id = true;
     own.fields[2].is_partition_key = true;
@@ -121,7 +121,7 @@ fn isolation_and_own_ids_depend_on_the_schema() {
 }
 
 #[test]
-fn the_memory_properties_of_a_loaded_collection_are_fixed() {
+fn mmap_and_warmup_cannot_change_while_loaded() {
     let target = AlterTarget { schema: &schema(), properties: &[], loaded: true, indexed_vector: None };
     for (set, delete, text) in [
         (&[("lazyload.enabled", "true")][..], &[][..], "can not alter mmap properties"),

@@ -122,7 +122,7 @@ fn every_analyzer_that_a_node_would_create_is_listed() {
 }
 
 #[test]
-fn matching_needs_an_analyzer_in_added_texts_too_and_means_nothing_for_numbers() {
+fn enable_match_needs_an_analyzer_only_on_string_fields() {
     let matching = [("max_length", "9"), ("enable_match", "true")];
     let text = FieldSchema { nullable: true, ..field("body", DataType::VarChar, &matching) };
     assert!(add(&text.encode_to_vec()).unwrap_err().reason().contains("must also enable_analyzer"));

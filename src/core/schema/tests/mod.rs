@@ -236,7 +236,7 @@ fn invalid_fields_get_milvus_error_texts() {
 }
 
 #[test]
-fn keys_and_a_vector_are_loaded() {
+fn key_fields_and_one_vector_field_cannot_skip_loading() {
     let cold = |field: FieldSchema| {
         let switch = pairs(&[("field.skipLoad", "true")]);
         FieldSchema { type_params: [field.type_params.clone(), switch].concat(), ..field }

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::plan::{Pod, PodPhase};
 use crate::exit::CtlError;
 
-const SERVICE_ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+const ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(PartialEq)]
@@ -38,17 +38,12 @@ impl KubernetesApi {
         };
         let (host, port) = (env_var("KUBERNETES_SERVICE_HOST")?, env_var("KUBERNETES_SERVICE_PORT")?);
         let host = if host.contains(':') { format!("[{host}]") } else { host };
-        let ca =
-            PemFile { path: Path::new(SERVICE_ACCOUNT_DIR).join("ca.crt"), setting: "the service account".to_owned() };
+        let ca = PemFile { path: Path::new(ACCOUNT_DIR).join("ca.crt"), setting: "the service account".to_owned() };
         let tls = roost_core::tls::CaBundle::from_file(ca)?.client_config();
         let tls = tls.map_err(|reason| CtlError::Failed(reason.to_string()))?;
         let client = Client::builder().tls_backend_preconfigured(tls).no_proxy().timeout(REQUEST_TIMEOUT);
         let client = client.build().map_err(transport_error)?;
-        Ok(KubernetesApi {
-            client,
-            server: format!("https://{host}:{port}"),
-            namespace: read_account_file("namespace")?,
-        })
+        Ok(KubernetesApi { client, server: format!("https://{host}:{port}"), namespace: account_file("namespace")? })
     }
 
     pub async fn stateful_set(&self, name: &str) -> Result<StatefulSet, CtlError> {
@@ -119,7 +114,7 @@ fn parse_pod(pod: &Value, newest_revision: &str) -> Pod {
 
 /// Returns `None` if the object does not exist. The token is read each time, because the kubelet renews it.
 async fn call(request: RequestBuilder) -> Result<Option<Value>, CtlError> {
-    let reply = request.bearer_auth(read_account_file("token")?).send().await.map_err(transport_error)?;
+    let reply = request.bearer_auth(account_file("token")?).send().await.map_err(transport_error)?;
     let status = reply.status();
     let body: Value = serde_json::from_slice(&reply.bytes().await.map_err(transport_error)?).unwrap_or_default();
     match status {
@@ -129,8 +124,8 @@ async fn call(request: RequestBuilder) -> Result<Option<Value>, CtlError> {
     }
 }
 
-fn read_account_file(file: &str) -> Result<String, CtlError> {
-    let path = format!("{SERVICE_ACCOUNT_DIR}/{file}");
+fn account_file(file: &str) -> Result<String, CtlError> {
+    let path = format!("{ACCOUNT_DIR}/{file}");
     let text = std::fs::read_to_string(&path).map_err(|error| CtlError::io(&path, &error))?;
     Ok(text.trim().to_owned())
 }

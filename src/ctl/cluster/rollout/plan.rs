@@ -64,7 +64,7 @@ mod tests {
         (0..8_usize.pow(replicas)).map(move |state| (0..replicas).map(|ordinal| pod(state, ordinal)).collect())
     }
 
-    fn down(pods: &[Pod]) -> usize {
+    fn count_down(pods: &[Pod]) -> usize {
         pods.iter().filter(|pod| pod.phase != Ready).count()
     }
 
@@ -81,16 +81,16 @@ mod tests {
     fn a_broken_template_takes_down_no_second_pod() {
         for before in [1, 3, 5].into_iter().flat_map(all_states) {
             let after = roll_out(before.clone(), Unready);
-            assert!(down(&after) <= down(&before).max(1), "{before:?}");
-            let taken = before.iter().zip(&after).filter(|(old, new)| old != new && old.phase != Pending).count();
-            assert!(taken <= usize::from(down(&before) <= 1), "{before:?}");
+            assert!(count_down(&after) <= count_down(&before).max(1), "{before:?}");
+            let evicted = before.iter().zip(&after).filter(|(old, new)| old != new && old.phase != Pending).count();
+            assert!(evicted <= usize::from(count_down(&before) <= 1), "{before:?}");
         }
     }
 
     #[test]
     fn a_good_template_fixes_one_broken_pod_and_all_pending_pods() {
-        let is_mendable = |pod: &Pod| pod.phase == Ready || (pod.is_outdated && pod.phase != Absent);
-        for before in all_states(3).filter(|pods| pods.iter().all(is_mendable)) {
+        let is_fixable = |pod: &Pod| pod.phase == Ready || (pod.is_outdated && pod.phase != Absent);
+        for before in all_states(3).filter(|pods| pods.iter().all(is_fixable)) {
             let after = roll_out(before.clone(), Ready);
             let broken = before.iter().filter(|pod| pod.phase == Unready).count();
             match next_step(&after) {

@@ -7,7 +7,7 @@ use roost_core::state::task::CompactionSpec;
 
 use crate::compaction::summary::{Channel, ClusteringKey, Collection, Group};
 
-/// Maximum number of inputs, because they must fit in one command.
+/// Maximum number of input segments, because their ids must fit in one Raft log entry.
 const INPUTS_MAX: usize = 4096;
 
 /// Whether the group is due for automatic clustering.
@@ -30,6 +30,6 @@ pub(super) fn plan(collection: &Collection, channel: &Channel, group: &Group) ->
         matching.map(|segment| segment.id)
     });
     let inputs: Vec<i64> = unclustered_first.take(INPUTS_MAX).collect();
-    let to_spec = |inputs| collection.build_spec(channel, group, TaskKind::Cluster, inputs, collection.full_bytes);
+    let to_spec = |inputs| collection.build_spec(channel, group, TaskKind::Cluster, inputs, collection.max_bytes);
     (!inputs.is_empty()).then(|| to_spec(inputs))
 }

@@ -8,7 +8,7 @@ use crate::compaction::summary::{Channel, Collection, Group, L0Segment};
 
 /// After this long without new deletes, a collection's L0 segments are compacted even below the thresholds.
 const IDLE_MS: u64 = 30_000;
-/// Maximum number of inputs, because they must fit in one command.
+/// Maximum number of input segments, because their ids must fit in one Raft log entry.
 const INPUTS_MAX: usize = 4096;
 
 /// Whether the collection has had no recent deletes. A timestamp far ahead of the clock does not count as recent.
@@ -60,7 +60,7 @@ impl Batch {
 
     fn add(&mut self, l0: &L0Segment) {
         self.ids.push(l0.id);
-        // A segment without deltalogs counts as one, because commands limit the number of segments.
+        // Count at least one deltalog per segment, so that the deltalog limit also bounds the number of inputs.
         self.deltalogs = self.deltalogs.saturating_add(l0.deltalogs.max(1));
         self.bytes = self.bytes.saturating_add(l0.bytes);
     }

@@ -12,7 +12,7 @@ use super::{cluster, has_l0_task, has_merge_task, level0, merge, pack};
 use crate::compaction::summary::{Channel, ClusteringKey, Collection, Group, Segment};
 
 const MIB: u64 = 1 << 20;
-/// Maximum number of inputs of a merge, as in Milvus. A user wants few segments, even if they must be sorted again.
+/// Maximum inputs per merge, as in Milvus. Above the automatic limit: fewer segments justify re-sorting the output.
 const INPUTS_MAX: usize = 4096;
 
 /// The kind and scope of a manual compaction.
@@ -28,9 +28,9 @@ pub(in crate::compaction) struct ManualRequest {
     /// Only segments with lower ids are selected, so that a request never compacts its own output.
     pub id_limit: i64,
     pub capacity: NodeCapacity,
-    /// Whether the state machine queues a merge behind an L0 compaction. During an upgrade it still discards the merge.
+    /// Whether a merge can queue behind an L0 compaction. Until all members support that, the merge is discarded.
     pub can_queue_merges: bool,
-    /// Likewise for an L0 compaction behind a merge.
+    /// Whether an L0 compaction can queue behind a merge.
     pub can_queue_l0: bool,
 }
 
@@ -53,7 +53,6 @@ pub(in crate::compaction) enum ManualKind {
     Cluster,
 }
 
-/// The compactions for a request.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(in crate::compaction) struct ManualPlan {
     pub specs: Vec<CompactionSpec>,
@@ -98,7 +97,7 @@ pub(in crate::compaction) fn plan_manual(
     request: &ManualRequest,
     settings: &CompactionConfig,
 ) -> Result<ManualPlan, Rejection> {
-    let target = target_bytes(collection, request.kind)?.min(request.capacity.segment_bytes.max(collection.full_bytes));
+    let target = target_bytes(collection, request.kind)?.min(request.capacity.segment_bytes.max(collection.max_bytes));
     if request.kind == ManualKind::Cluster && collection.clustering_key == ClusteringKey::Vector {
         let detail = "clustering by a vector field is not served by Roost".into();
         return Err(Rejection::NotSupported { detail });
@@ -131,12 +130,12 @@ pub(in crate::compaction) fn plan_manual(
     Ok(plan)
 }
 
-/// Returns the size of merged segments. It must not be below the size of a full segment.
+/// Returns the output segment size. Rejects a requested size below the configured segment size.
 fn target_bytes(collection: &Collection, kind: ManualKind) -> Result<u64, Rejection> {
-    let ManualKind::Merge(mib) = kind else { return Ok(collection.full_bytes) };
+    let ManualKind::Merge(mib) = kind else { return Ok(collection.max_bytes) };
     let target = u64::try_from(mib).unwrap_or(0).saturating_mul(MIB);
-    if target < collection.full_bytes {
-        let min_mib = collection.full_bytes / MIB;
+    if target < collection.max_bytes {
+        let min_mib = collection.max_bytes / MIB;
         return Err(Rejection::invalid(format!("target size {mib} MB is below the segment size {min_mib} MB")));
     }
     Ok(target)
@@ -145,7 +144,7 @@ fn target_bytes(collection: &Collection, kind: ManualKind) -> Result<u64, Reject
 /// Lowers the target size of a large group so that every query node gets a segment.
 fn balanced_size(collection: &Collection, group: &Group, target: u64, nodes: u64) -> u64 {
     let share = group.segments.iter().map(|segment| segment.bytes).fold(0, u64::saturating_add).div_ceil(nodes.max(1));
-    if nodes > 1 && share >= collection.full_bytes { target.min(share) } else { target }
+    if nodes > 1 && share >= collection.max_bytes { target.min(share) } else { target }
 }
 
 fn is_eligible(collection: &Collection, kind: ManualKind, segment: &Segment) -> bool {
@@ -169,7 +168,7 @@ fn plan_group(
     let segments = || group.segments.clone();
     match kind {
         ManualKind::Rewrite => {
-            let packs = pack::pack_all(segments(), collection.full_bytes, INPUTS_MAX);
+            let packs = pack::pack_all(segments(), collection.max_bytes, INPUTS_MAX);
             packs.into_iter().map(|pack| merge::to_spec(collection, channel, group, pack, settings)).collect()
         }
         ManualKind::Merge(_) => {
@@ -192,7 +191,7 @@ fn plan_group(
     }
 }
 
-/// Checks that every segment listed in the request is eligible.
+/// Checks that every segment listed in a new rewrite request (no `id_limit` yet) is eligible.
 fn validate_segment_ids(collection: &Collection, request: &ManualRequest) -> Result<(), Rejection> {
     if request.kind != ManualKind::Rewrite || request.segments.is_empty() || request.id_limit != i64::MAX {
         return Ok(());

@@ -17,9 +17,8 @@ pub(super) fn has_many_deletes(segment: &Segment, settings: &CompactionConfig) -
         || (segment.deleted_rows > 0 && segment.deleted_rows as f64 / segment.rows as f64 >= settings.rewrite_ratio)
 }
 
-/// Whether the segment is much smaller than a full one.
-pub(super) fn is_small(segment: &Segment, full_bytes: u64, settings: &CompactionConfig) -> bool {
-    segment.bytes < pack::scale(full_bytes, settings.small_ratio)
+pub(super) fn is_small(segment: &Segment, max_bytes: u64, settings: &CompactionConfig) -> bool {
+    segment.bytes < pack::scale(max_bytes, settings.small_ratio)
 }
 
 /// Appends the group's due merges to `specs`. By default, unindexed segments are skipped, because a merge would delay
@@ -35,7 +34,7 @@ pub(super) fn plan(
     if settings.only_indexed && !collection.indexed {
         return;
     }
-    let full_bytes = collection.full_bytes;
+    let max_bytes = collection.max_bytes;
     let (mut standalone, mut to_rewrite, mut small) = (Vec::new(), Vec::new(), Vec::new());
     for segment in group.segments.iter().filter(|segment| segment.indexed) {
         let is_due = segment.has_stale_index || has_many_deletes(segment, settings);
@@ -44,7 +43,7 @@ pub(super) fn plan(
             true if is_due => standalone.push(*segment),
             true => {}
             false if is_due || segment.expires_ms <= now_ms => to_rewrite.push(*segment),
-            false if is_small(segment, full_bytes, settings) => small.push(*segment),
+            false if is_small(segment, max_bytes, settings) => small.push(*segment),
             false => {}
         }
     }
@@ -52,9 +51,9 @@ pub(super) fn plan(
     if free_slots == 0 || (standalone.is_empty() && to_rewrite.is_empty() && small.len() < 2) {
         return;
     }
-    let (rewrites, small) = pack::pack_rewrites(to_rewrite, small, full_bytes);
+    let (rewrites, small) = pack::pack_rewrites(to_rewrite, small, max_bytes);
     let packs =
-        standalone.into_iter().map(Pack::new).chain(rewrites).chain(pack::pack_small(small, full_bytes, settings));
+        standalone.into_iter().map(Pack::new).chain(rewrites).chain(pack::pack_small(small, max_bytes, settings));
     specs.extend(packs.take(free_slots).map(|pack| to_spec(collection, channel, group, pack, settings)));
 }
 
@@ -65,7 +64,7 @@ pub(super) fn to_spec(
     pack: Pack,
     settings: &CompactionConfig,
 ) -> CompactionSpec {
-    let max_bytes = pack.max_bytes(collection.full_bytes, settings);
+    let max_bytes = pack.max_bytes(collection.max_bytes, settings);
     collection.build_spec(channel, group, TaskKind::Merge, pack.into_ids(), max_bytes)
 }
 
@@ -78,6 +77,6 @@ pub(super) fn plan_upgrades(
 ) -> Vec<CompactionSpec> {
     let outdated = group.segments.iter().filter(|segment| segment.has_old_format).take(limit);
     outdated
-        .map(|segment| collection.build_spec(channel, group, TaskKind::Merge, vec![segment.id], collection.full_bytes))
+        .map(|segment| collection.build_spec(channel, group, TaskKind::Merge, vec![segment.id], collection.max_bytes))
         .collect()
 }

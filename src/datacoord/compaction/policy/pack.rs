@@ -1,5 +1,5 @@
-//! Bin packing of a group's segments into merges. An automatic merge includes a small segment only if the output is
-//! full or at least twice as large. This bounds write amplification, however small the flushes are.
+//! Bin packing of segments into merges; `full` is the configured maximum segment size. To bound write amplification, an
+//! automatic merge includes a small segment only if the output is full or at least twice as large as that segment.
 
 use std::collections::VecDeque;
 
@@ -17,12 +17,11 @@ pub(super) struct Pack {
     pub bytes: u64,
 }
 
-/// Scales `full`, the size of a full segment, by `ratio`.
 pub(super) fn scale(full: u64, ratio: f64) -> u64 {
     (full as f64 * ratio) as u64
 }
 
-/// Returns the size limit for a segment that absorbs leftovers.
+/// Returns the raised size limit for a merge that absorbs leftovers: small segments that fit in no other merge.
 pub(super) fn expanded_size(full: u64, settings: &CompactionConfig) -> u64 {
     scale(full, settings.expansion_ratio).max(full)
 }

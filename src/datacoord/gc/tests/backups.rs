@@ -29,41 +29,41 @@ impl Fixture {
 
 #[tokio::test]
 async fn only_the_files_that_a_backup_names_outlast_their_records() {
-    let site = Fixture::new().await;
-    site.add(OLD_SEGMENT, &[]).await;
-    let mut named: BTreeSet<String> = site.names(OLD_SEGMENT).into_iter().collect();
-    let row = site.begin_backup().await;
-    site.drop_segment(OLD_SEGMENT);
-    assert_eq!(site.files_after_a_run().await, named, "the snapshot may have been taken");
+    let env = Fixture::new().await;
+    env.add(OLD_SEGMENT, &[]).await;
+    let mut named: BTreeSet<String> = env.names(OLD_SEGMENT).into_iter().collect();
+    let row = env.begin_backup().await;
+    env.drop_segment(OLD_SEGMENT);
+    assert_eq!(env.files_after_a_run().await, named, "the snapshot may have been taken");
 
-    let (name, collection_id) = (row.name.clone(), site.collection.id);
-    site.keep_backup(rows::Backup { next_id: NEW_SEGMENT, open_ids: vec![3], ..row }).await;
-    site.add(NEW_SEGMENT, &[]).await;
-    site.drop_segment(NEW_SEGMENT);
+    let (name, collection_id) = (row.name.clone(), env.collection.id);
+    env.keep_backup(rows::Backup { next_id: NEW_SEGMENT, open_ids: vec![3], ..row }).await;
+    env.add(NEW_SEGMENT, &[]).await;
+    env.drop_segment(NEW_SEGMENT);
     let [replaced, unknown] = [3, 4].map(|segment| format!("stats_log/{collection_id}/2/{segment}/100/5"));
-    site.put(&replaced).await;
-    site.put(&unknown).await;
+    env.put(&replaced).await;
+    env.put(&unknown).await;
     named.insert(replaced);
-    site.run(Command::Garbage(GarbageCommand::Request { dry: true })).await;
-    let shown = site.collect().await.unwrap().examples;
+    env.run(Command::Garbage(GarbageCommand::Request { dry: true })).await;
+    let shown = env.collect().await.unwrap().examples;
     assert!(!shown.is_empty() && named.iter().all(|file| !shown.contains(&format!("files/{file}"))), "{shown:?}");
-    assert_eq!(site.files_after_a_run().await, named);
+    assert_eq!(env.files_after_a_run().await, named);
 
-    site.run(Command::Backup(BackupCommand::Remove { name })).await;
-    assert_eq!(site.files_after_a_run().await, BTreeSet::new());
+    env.run(Command::Backup(BackupCommand::Remove { name })).await;
+    assert_eq!(env.files_after_a_run().await, BTreeSet::new());
 }
 
 #[tokio::test]
 async fn a_dropped_index_stays_for_a_backup() {
-    let site = Fixture::new().await;
-    site.add_with_rows(OLD_SEGMENT, &[], 5000).await;
-    let built = site.finish_indexes(OLD_SEGMENT).pop().unwrap();
+    let env = Fixture::new().await;
+    env.add_with_rows(OLD_SEGMENT, &[], 5000).await;
+    let built = env.finish_indexes(OLD_SEGMENT).pop().unwrap();
     let file = format!("index_files/{}/1/7/{OLD_SEGMENT}/part_0", built.build_id);
-    site.put(&file).await;
-    let row = site.begin_backup().await;
-    site.keep_backup(rows::Backup { next_id: built.build_id + 1, ..row.clone() }).await;
-    site.write(|txn| INDEXES.delete(txn, &(site.collection.id, built.index_id)));
-    assert!(site.files_after_a_run().await.contains(&file));
-    site.run(Command::Backup(BackupCommand::Remove { name: row.name })).await;
-    assert!(!site.files_after_a_run().await.contains(&file));
+    env.put(&file).await;
+    let row = env.begin_backup().await;
+    env.keep_backup(rows::Backup { next_id: built.build_id + 1, ..row.clone() }).await;
+    env.write(|txn| INDEXES.delete(txn, &(env.collection.id, built.index_id)));
+    assert!(env.files_after_a_run().await.contains(&file));
+    env.run(Command::Backup(BackupCommand::Remove { name: row.name })).await;
+    assert!(!env.files_after_a_run().await.contains(&file));
 }

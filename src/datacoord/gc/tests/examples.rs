@@ -38,127 +38,127 @@ impl Fixture {
 
 #[tokio::test]
 async fn inputs_stay_until_the_result_has_its_indexes() {
-    let site = Fixture::new().await;
-    site.add(OLD, &[]).await;
-    let inputs = site.names(OLD);
-    site.add_with_rows(NEW, &[OLD], 5000).await;
-    site.drop_segment(OLD);
-    assert_eq!(site.collect().await.unwrap().state(), GarbageRunState::Completed);
-    assert!(site.has(OLD, &inputs).await, "queries still use them");
+    let env = Fixture::new().await;
+    env.add(OLD, &[]).await;
+    let inputs = env.names(OLD);
+    env.add_with_rows(NEW, &[OLD], 5000).await;
+    env.drop_segment(OLD);
+    assert_eq!(env.collect().await.unwrap().state(), GarbageRunState::Completed);
+    assert!(env.has(OLD, &inputs).await, "queries still use them");
 
-    assert_eq!(site.finish_indexes(NEW).len(), 1);
-    assert_eq!(site.collect().await.unwrap().segments, 1);
-    assert!(!site.has(OLD, &inputs).await);
-    assert!(site.has(NEW, &site.names(NEW)).await);
+    assert_eq!(env.finish_indexes(NEW).len(), 1);
+    assert_eq!(env.collect().await.unwrap().segments, 1);
+    assert!(!env.has(OLD, &inputs).await);
+    assert!(env.has(NEW, &env.names(NEW)).await);
 }
 
 #[tokio::test]
 async fn a_dropped_index_is_deleted_with_all_its_attempts() {
-    let site = Fixture::new().await;
-    site.add_with_rows(OLD, &[], 5000).await;
-    let built = site.view(|view| view.tasks().indexes(OLD).unwrap()).pop().unwrap();
+    let env = Fixture::new().await;
+    env.add_with_rows(OLD, &[], 5000).await;
+    let built = env.view(|view| view.tasks().indexes(OLD).unwrap()).pop().unwrap();
     let file = |attempt: i64| format!("index_files/{}/{attempt}/7/{OLD}/part_0", built.build_id);
-    site.put(&file(1)).await;
-    site.put(&file(2)).await;
-    site.collect().await.unwrap();
-    assert!(site.all_files().await.contains(&file(2)), "a node may be building it");
+    env.put(&file(1)).await;
+    env.put(&file(2)).await;
+    env.collect().await.unwrap();
+    assert!(env.all_files().await.contains(&file(2)), "a node may be building it");
 
-    site.finish_indexes(OLD);
-    site.collect().await.unwrap();
-    let all = site.all_files().await;
+    env.finish_indexes(OLD);
+    env.collect().await.unwrap();
+    let all = env.all_files().await;
     assert!(all.contains(&file(1)) && !all.contains(&file(2)), "the record names the first attempt");
 
-    site.put(&file(2)).await;
-    site.write(|txn| INDEXES.delete(txn, &(site.collection.id, built.index_id)));
-    site.loaded.1.lock().insert(built.build_id);
+    env.put(&file(2)).await;
+    env.write(|txn| INDEXES.delete(txn, &(env.collection.id, built.index_id)));
+    env.loaded.1.lock().insert(built.build_id);
     for _ in 0..2 {
-        assert_eq!(site.collect().await.unwrap().indexes, 0);
-        assert!(site.all_files().await.contains(&file(1)), "a query node still has the index");
+        assert_eq!(env.collect().await.unwrap().indexes, 0);
+        assert!(env.all_files().await.contains(&file(1)), "a query node still has the index");
     }
-    site.loaded.1.lock().clear();
-    assert_eq!(site.collect().await.unwrap().indexes, 1);
-    let all = site.all_files().await;
+    env.loaded.1.lock().clear();
+    assert_eq!(env.collect().await.unwrap().indexes, 1);
+    let all = env.all_files().await;
     assert!(!all.contains(&file(1)) && !all.contains(&file(2)));
-    assert!(site.has(OLD, &site.names(OLD)).await);
-    assert!(site.view(|view| view.tasks().indexes(OLD).unwrap()).is_empty());
+    assert!(env.has(OLD, &env.names(OLD)).await);
+    assert!(env.view(|view| view.tasks().indexes(OLD).unwrap()).is_empty());
 }
 
 #[tokio::test]
 async fn the_files_of_a_second_attempt_stay_and_those_of_the_first_go() {
-    let site = Fixture::new().await;
-    site.add_with_rows(OLD, &[], 5000).await;
-    let id = site.view(|view| view.tasks().indexes(OLD).unwrap()).remove(0).build_id;
+    let env = Fixture::new().await;
+    env.add_with_rows(OLD, &[], 5000).await;
+    let id = env.view(|view| view.tasks().indexes(OLD).unwrap()).remove(0).build_id;
     let mut files = Vec::new();
     for attempt in 1..=2 {
         // Reserve log ids so that the attempt's id is not `task id + 1`, which is always reserved.
-        site.run(Command::Task(TaskCommand::Assign(AssignTask { id, node: 1, node_revision: 1, log_id_count: 9 })))
+        env.run(Command::Task(TaskCommand::Assign(AssignTask { id, node: 1, node_revision: 1, log_id_count: 9 })))
             .await;
-        let task = site.view(|view| view.tasks().task(id).unwrap()).unwrap().task_id();
+        let task = env.view(|view| view.tasks().task(id).unwrap()).unwrap().task_id();
         let file = format!("index_files/{task}/{attempt}/7/{OLD}/part_0");
-        site.put(&file).await;
+        env.put(&file).await;
         files.push(file);
     }
-    site.collect().await.unwrap();
-    assert!(site.all_files().await.contains(&files[1]), "a node is building it");
+    env.collect().await.unwrap();
+    assert!(env.all_files().await.contains(&files[1]), "a node is building it");
 
     let (disk_bytes, memory_bytes, engine_version, scalar_engine_version) = Default::default();
     let index =
         BuiltIndex { files: vec!["part_0".into()], disk_bytes, memory_bytes, engine_version, scalar_engine_version };
-    site.run(Command::Task(TaskCommand::Finish(FinishTask { id, attempt: 2, output: TaskOutput::Index(index) }))).await;
-    site.collect().await.unwrap();
-    let all = site.all_files().await;
+    env.run(Command::Task(TaskCommand::Finish(FinishTask { id, attempt: 2, output: TaskOutput::Index(index) }))).await;
+    env.collect().await.unwrap();
+    let all = env.all_files().await;
     assert!(!all.contains(&files[0]) && all.contains(&files[1]), "{all:?}");
 }
 
 #[tokio::test]
 async fn a_dry_run_deletes_nothing() {
-    let site = Fixture::new().await;
-    site.add(OLD, &[]).await;
-    let (names, orphan) = (site.names(OLD), "stats_log/1/2/3/100/4");
-    site.drop_segment(OLD);
-    site.put(orphan).await;
-    site.run(Command::Garbage(GarbageCommand::Request { dry: true })).await;
-    let run = site.collect().await.unwrap();
+    let env = Fixture::new().await;
+    env.add(OLD, &[]).await;
+    let (names, orphan) = (env.names(OLD), "stats_log/1/2/3/100/4");
+    env.drop_segment(OLD);
+    env.put(orphan).await;
+    env.run(Command::Garbage(GarbageCommand::Request { dry: true })).await;
+    let run = env.collect().await.unwrap();
     assert_eq!((run.state(), run.segments), (GarbageRunState::Completed, 1));
     assert_eq!(run.files, names.len() as u64 + 1);
     assert!(run.examples.contains(&format!("files/{orphan}")), "{:?}", run.examples);
-    assert!(site.has(OLD, &names).await && site.all_files().await.contains(orphan));
-    assert!(site.view(|view| view.segments().get(OLD).unwrap()).is_some());
+    assert!(env.has(OLD, &names).await && env.all_files().await.contains(orphan));
+    assert!(env.view(|view| view.segments().get(OLD).unwrap()).is_some());
 }
 
 #[tokio::test]
 async fn nothing_is_deleted_without_the_query_nodes_or_during_a_pause() {
-    let site = Fixture::new().await;
-    site.add(OLD, &[]).await;
-    let names = site.names(OLD);
-    site.drop_segment(OLD);
-    *site.loaded.0.lock() = Err("query node 7 did not answer".to_owned());
-    let run = site.collect().await.unwrap();
+    let env = Fixture::new().await;
+    env.add(OLD, &[]).await;
+    let names = env.names(OLD);
+    env.drop_segment(OLD);
+    *env.loaded.0.lock() = Err("query node 7 did not answer".to_owned());
+    let run = env.collect().await.unwrap();
     assert_eq!((run.state(), run.errors.len()), (GarbageRunState::PartiallyFailed, 1));
-    assert!(site.has(OLD, &names).await);
+    assert!(env.has(OLD, &names).await);
 
-    *site.loaded.0.lock() = Ok(BTreeSet::new());
-    let (collection_id, ticket) = (site.collection.id, "backup".to_owned());
+    *env.loaded.0.lock() = Ok(BTreeSet::new());
+    let (collection_id, ticket) = (env.collection.id, "backup".to_owned());
     let pause = GarbageCommand::Pause { collection_id, ticket: ticket.clone(), for_ms: 3_600_000 };
-    site.run(Command::Garbage(pause)).await;
+    env.run(Command::Garbage(pause)).await;
     let orphan = format!("insert_log/{collection_id}/7/{NEW}/0/1");
-    site.put(&orphan).await;
-    site.collect().await.unwrap();
-    assert!(site.has(OLD, &names).await && site.all_files().await.contains(&orphan));
+    env.put(&orphan).await;
+    env.collect().await.unwrap();
+    assert!(env.has(OLD, &names).await && env.all_files().await.contains(&orphan));
 
-    site.run(Command::Garbage(GarbageCommand::Resume { collection_id, ticket })).await;
-    site.collect().await.unwrap();
-    assert_eq!(site.all_files().await, BTreeSet::new());
+    env.run(Command::Garbage(GarbageCommand::Resume { collection_id, ticket })).await;
+    env.collect().await.unwrap();
+    assert_eq!(env.all_files().await, BTreeSet::new());
 }
 
 #[tokio::test]
 async fn files_of_unfinished_tasks_and_unknown_files_stay() {
-    let site = Fixture::new().await;
-    site.add(OLD, &[]).await;
-    let (collection, task) = (site.collection.id, NEW + 100);
+    let env = Fixture::new().await;
+    env.add(OLD, &[]).await;
+    let (collection, task) = (env.collection.id, NEW + 100);
     let row =
         rows::Task { id: task, segment_id: OLD, first_log: task + 50, logs: 10, node: 3, ..rows::Task::default() };
-    site.write(|txn| {
+    env.write(|txn| {
         TASKS.put(txn, &task, &row);
         TASK_QUEUE.put(txn, &(roost_core::state::task::RANK_ASSIGNED, task), &rows::Present {});
     });
@@ -182,58 +182,58 @@ async fn files_of_unfinished_tasks_and_unknown_files_stay() {
         "part_stats/1/7/by-dev-rootcoord-dml_0_1v0/5".to_owned(),
     ];
     for name in kept.iter().chain(&gone) {
-        site.put(name).await;
+        env.put(name).await;
     }
-    let young = ObjectStoreConfig { gc_missing_tolerance_ms: 3_600_000, ..site.settings.clone() };
-    let site = Fixture { settings: young, ..site };
-    site.collect().await.unwrap();
-    let all = site.all_files().await;
+    let young = ObjectStoreConfig { gc_missing_tolerance_ms: 3_600_000, ..env.settings.clone() };
+    let env = Fixture { settings: young, ..env };
+    env.collect().await.unwrap();
+    let all = env.all_files().await;
     assert!(gone.iter().all(|name| all.contains(name)), "they are new");
 
-    let old = ObjectStoreConfig { gc_missing_tolerance_ms: 0, ..site.settings.clone() };
-    let site = Fixture { settings: old, ..site };
-    site.collect().await.unwrap();
-    let all = site.all_files().await;
+    let old = ObjectStoreConfig { gc_missing_tolerance_ms: 0, ..env.settings.clone() };
+    let env = Fixture { settings: old, ..env };
+    env.collect().await.unwrap();
+    let all = env.all_files().await;
     for name in &kept {
         assert!(all.contains(name), "{name} is lost");
     }
     for name in &gone {
         assert!(!all.contains(name), "{name} is left");
     }
-    assert!(site.has(OLD, &site.names(OLD)).await);
+    assert!(env.has(OLD, &env.names(OLD)).await);
 }
 
 #[tokio::test]
 async fn a_partition_keeps_its_two_latest_statistics_and_a_coming_one() {
     use roost_core::state::tables::{CLUSTERINGS, PARTITION_STATS};
-    let site = Fixture::new().await;
-    let vchannel = &site.collection.vchannels[0];
-    site.write(|txn| {
+    let env = Fixture::new().await;
+    let vchannel = &env.collection.vchannels[0];
+    env.write(|txn| {
         let key = (vchannel.clone().into(), 7);
         PARTITION_STATS.put(txn, &key, &rows::PartitionStats { version: 3, previous: 2 });
         CLUSTERINGS.put(txn, &key, &rows::Clustering { version: 4, ..Default::default() });
     });
-    let name = |version: i64| format!("part_stats/{}/7/{vchannel}/{version}", site.collection.id);
+    let name = |version: i64| format!("part_stats/{}/7/{vchannel}/{version}", env.collection.id);
     for version in 1..=5 {
-        site.put(&name(version)).await;
+        env.put(&name(version)).await;
     }
-    site.collect().await.unwrap();
-    let all = site.all_files().await;
+    env.collect().await.unwrap();
+    let all = env.all_files().await;
     assert_eq!((1..=5).filter(|version| all.contains(&name(*version))).collect::<Vec<_>>(), [2, 3, 4]);
 }
 
 #[tokio::test]
 async fn replaced_statistics_stay_as_long_as_their_segment() {
-    let site = Fixture::new().await;
-    site.add(OLD, &[]).await;
-    let mut files = site.view(|view| view.segments().files(OLD).unwrap());
+    let env = Fixture::new().await;
+    env.add(OLD, &[]).await;
+    let mut files = env.view(|view| view.segments().files(OLD).unwrap());
     files.json_stats.insert(102, roost_core::pb::data::JsonKeyStats { build_id: 2, ..Default::default() });
-    site.write(|txn| roost_core::state::tables::SEGMENT_FILES.put(txn, &OLD, &files));
-    let name = |build: i64| format!("json_stats/3/{build}/1/{}/7/{OLD}/102/file", site.collection.id);
+    env.write(|txn| roost_core::state::tables::SEGMENT_FILES.put(txn, &OLD, &files));
+    let name = |build: i64| format!("json_stats/3/{build}/1/{}/7/{OLD}/102/file", env.collection.id);
     for build in 1..=3 {
-        site.put(&name(build)).await;
+        env.put(&name(build)).await;
     }
-    site.collect().await.unwrap();
-    let all = site.all_files().await;
+    env.collect().await.unwrap();
+    let all = env.all_files().await;
     assert_eq!((1..=3).filter(|build| all.contains(&name(*build))).collect::<Vec<_>>(), [1, 2]);
 }

@@ -83,134 +83,133 @@ async fn next_millisecond() {
 async fn files_of_a_cluster_without_a_marker_stay_whichever_is_older() {
     for is_older in [true, false] {
         let [older, younger] = Fixture::two_clusters().await;
-        let (site, other) = if is_older { (older, younger) } else { (younger, older) };
+        let (env, other) = if is_older { (older, younger) } else { (younger, older) };
         let segment = other.add_own_segment(&[]).await;
         other.put(&format!("index_files/{}/1/7/{segment}/part_0", other.alloc_id().await)).await;
         other.put(&format!("part_stats/{}/7/channel/{}", other.collection.id, other.alloc_id().await)).await;
         let foreign = other.all_files().await;
-        site.drop_segment(site.add_own_segment(&[]).await);
-        site.expect_hold("another cluster has written").await;
+        env.drop_segment(env.add_own_segment(&[]).await);
+        env.expect_hold("another cluster has written").await;
 
-        assert_eq!(site.dry_run().await.foreign_files, foreign.len() as u64);
-        site.release().await.unwrap();
-        assert_eq!(site.collect().await.unwrap().state(), GarbageRunState::Completed);
-        assert_eq!(site.all_files().await, foreign, "only the own garbage is deleted");
+        assert_eq!(env.dry_run().await.foreign_files, foreign.len() as u64);
+        env.release().await.unwrap();
+        assert_eq!(env.collect().await.unwrap().state(), GarbageRunState::Completed);
+        assert_eq!(env.all_files().await, foreign, "only the own garbage is deleted");
 
         next_millisecond().await;
         other.add_own_segment(&[]).await;
-        site.expect_hold("another cluster has written").await;
+        env.expect_hold("another cluster has written").await;
     }
 }
 
 #[tokio::test]
 async fn any_marker_stops_the_deletion_of_recorded_files_and_only_a_stale_one_is_dismissed() {
-    let [site, other] = Fixture::two_clusters().await;
-    site.renew_marker(60_000).await;
-    site.drop_segment(site.add_own_segment(&[]).await);
+    let [env, other] = Fixture::two_clusters().await;
+    env.renew_marker(60_000).await;
+    env.drop_segment(env.add_own_segment(&[]).await);
     other.renew_marker(0).await;
-    site.expect_hold("another cluster uses the same root path").await;
+    env.expect_hold("another cluster uses the same root path").await;
 
     other.renew_marker(60_000).await;
-    assert!(site.delete_stale_markers().await.unwrap_err().contains("still uses the same root path"));
+    assert!(env.delete_stale_markers().await.unwrap_err().contains("still uses the same root path"));
     other.renew_marker(0).await;
-    site.delete_stale_markers().await.unwrap();
-    site.dry_run().await;
-    site.release().await.unwrap();
-    site.collect().await.unwrap();
-    assert_eq!(site.all_files().await.len(), 1, "only the own marker is left");
+    env.delete_stale_markers().await.unwrap();
+    env.dry_run().await;
+    env.release().await.unwrap();
+    env.collect().await.unwrap();
+    assert_eq!(env.all_files().await.len(), 1, "only the own marker is left");
 
-    site.drop_segment(site.add_own_segment(&[]).await);
+    env.drop_segment(env.add_own_segment(&[]).await);
     other.renew_marker(60_000).await;
-    site.expect_hold("another cluster uses the same root path").await;
+    env.expect_hold("another cluster uses the same root path").await;
 }
 
 #[tokio::test]
 async fn a_restored_cluster_keeps_the_later_files_of_its_original_until_it_adopts_them() {
-    let site = Fixture::bootstrapped().await;
-    let shared = site.add_own_segment(&[]).await;
-    let recorded = site.all_files().await;
+    let env = Fixture::bootstrapped().await;
+    let ctx = env.add_own_segment(&[]).await;
+    let recorded = env.all_files().await;
     // Nodes preallocate ids, so the first id predates the backup.
-    let (taken, next) = (site.alloc_id().await, site.view(|view| view.next_id().unwrap()));
-    let collection = site.collection.id;
-    site.put(&format!("insert_log/{collection}/7/{taken}/0/{taken}")).await;
-    site.put(&format!("delta_log/{collection}/7/{shared}/{}", next + 5)).await;
-    let all = site.all_files().await;
-    site.write(|txn| {
+    let (taken, next) = (env.alloc_id().await, env.view(|view| view.next_id().unwrap()));
+    let collection = env.collection.id;
+    env.put(&format!("insert_log/{collection}/7/{taken}/0/{taken}")).await;
+    env.put(&format!("delta_log/{collection}/7/{ctx}/{}", next + 5)).await;
+    let all = env.all_files().await;
+    env.write(|txn| {
         ID_COUNTER.put(txn, &(), &rows::IdCounter { next: next + (1 << 40), backup_ms: 0 });
         hold_after_restore(txn, HOLD_RESTORED).unwrap();
     });
-    site.put(&format!("delta_log/{collection}/7/{shared}/{}", site.alloc_id().await)).await;
+    env.put(&format!("delta_log/{collection}/7/{ctx}/{}", env.alloc_id().await)).await;
 
-    let site = Fixture { settings: ObjectStoreConfig { gc_heartbeat_ms: 3_600_000, ..site.settings.clone() }, ..site };
-    assert_eq!(site.dry_run().await.foreign_files, 2);
-    assert!(site.release().await.unwrap_err().contains("was writing files"));
-    let site = Fixture { settings: ObjectStoreConfig { gc_heartbeat_ms: 0, ..site.settings.clone() }, ..site };
-    site.dry_run().await;
-    site.release().await.unwrap();
-    assert_eq!((site.collect().await.unwrap().files, site.all_files().await), (1, all));
+    let env = Fixture { settings: ObjectStoreConfig { gc_heartbeat_ms: 3_600_000, ..env.settings.clone() }, ..env };
+    assert_eq!(env.dry_run().await.foreign_files, 2);
+    assert!(env.release().await.unwrap_err().contains("was writing files"));
+    let env = Fixture { settings: ObjectStoreConfig { gc_heartbeat_ms: 0, ..env.settings.clone() }, ..env };
+    env.dry_run().await;
+    env.release().await.unwrap();
+    assert_eq!((env.collect().await.unwrap().files, env.all_files().await), (1, all));
 
-    site.dry_run().await;
-    site.run(Command::Garbage(GarbageCommand::Adopt)).await;
-    assert_eq!((site.collect().await.unwrap().files, site.all_files().await), (2, recorded));
+    env.dry_run().await;
+    env.run(Command::Garbage(GarbageCommand::Adopt)).await;
+    assert_eq!((env.collect().await.unwrap().files, env.all_files().await), (2, recorded));
 }
 
 #[tokio::test]
 async fn a_scan_that_misses_recorded_files_deletes_nothing() {
-    let site = Fixture::bootstrapped().await;
-    let merged = site.add_own_segment(&[]).await;
-    site.drop_segment(site.add_own_segment(&[]).await);
-    site.put(&format!("insert_log/{}/7/{}/0/1", site.collection.id, site.alloc_id().await)).await;
-    site.remove(&site.names(merged)[0]).await;
-    site.expect_hold("1 recorded files are missing in the object store, of default.c").await;
+    let env = Fixture::bootstrapped().await;
+    let merged = env.add_own_segment(&[]).await;
+    env.drop_segment(env.add_own_segment(&[]).await);
+    env.put(&format!("insert_log/{}/7/{}/0/1", env.collection.id, env.alloc_id().await)).await;
+    env.remove(&env.names(merged)[0]).await;
+    env.expect_hold("1 recorded files are missing in the object store, of default.c").await;
 
-    assert_eq!(site.dry_run().await.incomplete_collections, ["default.c"]);
-    assert!(site.release().await.unwrap_err().contains("drop the collections"));
-    site.drop_segment(merged);
-    assert_eq!(site.dry_run().await.missing_files, 0);
-    site.release().await.unwrap();
-    site.collect().await.unwrap();
-    assert_eq!(site.all_files().await, BTreeSet::new());
+    assert_eq!(env.dry_run().await.incomplete_collections, ["default.c"]);
+    assert!(env.release().await.unwrap_err().contains("drop the collections"));
+    env.drop_segment(merged);
+    assert_eq!(env.dry_run().await.missing_files, 0);
+    env.release().await.unwrap();
+    env.collect().await.unwrap();
+    assert_eq!(env.all_files().await, BTreeSet::new());
 }
 
 #[tokio::test]
 async fn files_that_come_or_go_during_the_listing_are_not_missing() {
-    let site = Fixture::bootstrapped().await;
-    let (dropped, lost) = (site.add_own_segment(&[]).await, site.add_own_segment(&[]).await);
-    let expected = ExpectedFiles::read(site.raft.view().unwrap().as_ref(), std::env::temp_dir()).unwrap();
+    let env = Fixture::bootstrapped().await;
+    let (dropped, lost) = (env.add_own_segment(&[]).await, env.add_own_segment(&[]).await);
+    let expected = ExpectedFiles::read(env.raft.view().unwrap().as_ref(), std::env::temp_dir()).unwrap();
     // The listing shows none of the files.
-    site.add_own_segment(&[]).await;
-    site.drop_segment(dropped);
+    env.add_own_segment(&[]).await;
+    env.drop_segment(dropped);
     let mut findings = ScanFindings::default();
-    expected.report(site.raft.view().unwrap().as_ref(), &mut findings).unwrap();
-    assert_eq!(findings.missing_files, site.names(lost).len() as u64);
+    expected.report(env.raft.view().unwrap().as_ref(), &mut findings).unwrap();
+    assert_eq!(findings.missing_files, env.names(lost).len() as u64);
 }
 
 #[tokio::test]
 async fn missing_files_fail_a_dry_run_while_a_member_has_an_older_version() {
-    let site = Fixture::bootstrapped().await;
-    site.remove(&site.names(site.add_own_segment(&[]).await)[0]).await;
-    site.raft.apply_version_max.store(9, Ordering::Relaxed);
-    site.expect_hold("missing").await;
-    site.run(Command::Garbage(GarbageCommand::Request { dry: true })).await;
-    assert_eq!(site.collect().await.unwrap().state(), GarbageRunState::PartiallyFailed);
-    assert!(site.release().await.unwrap_err().contains("missing"));
+    let env = Fixture::bootstrapped().await;
+    env.remove(&env.names(env.add_own_segment(&[]).await)[0]).await;
+    env.raft.apply_version_max.store(9, Ordering::Relaxed);
+    env.expect_hold("missing").await;
+    env.run(Command::Garbage(GarbageCommand::Request { dry: true })).await;
+    assert_eq!(env.collect().await.unwrap().state(), GarbageRunState::PartiallyFailed);
+    assert!(env.release().await.unwrap_err().contains("missing"));
 }
 
 #[tokio::test]
 async fn imported_files_with_the_prefix_of_the_cluster_are_its_own() {
-    let site = Fixture::bootstrapped().await;
+    let env = Fixture::bootstrapped().await;
     let prefix = roost_core::config::MilvusSettings { cluster_id: 5, ..Default::default() }.auto_id_prefix();
-    let (segment, mut files) = flushed(site.alloc_id().await, &site.collection, 10);
+    let (segment, mut files) = flushed(env.alloc_id().await, &env.collection, 10);
     let segment = rows::Segment { sorted: true, invisible: false, ..segment };
-    files.statslogs[0].binlogs[0].log_id = site.alloc_id().await | prefix;
-    site.raft.write(|txn| write(txn, &segment, &files));
-    for name in site.names(segment.id) {
-        site.put(&name).await;
+    files.statslogs[0].binlogs[0].log_id = env.alloc_id().await | prefix;
+    env.raft.write(|txn| write(txn, &segment, &files));
+    for name in env.names(segment.id) {
+        env.put(&name).await;
     }
-    let needed = site.all_files().await;
-    site.put(&format!("stats_log/{}/7/{}/100/{}", site.collection.id, segment.id, site.alloc_id().await | prefix))
-        .await;
-    assert_eq!(site.collect().await.unwrap().files, 1);
-    assert_eq!(site.hold_reason(), "");
-    assert_eq!(site.all_files().await, needed);
+    let needed = env.all_files().await;
+    env.put(&format!("stats_log/{}/7/{}/100/{}", env.collection.id, segment.id, env.alloc_id().await | prefix)).await;
+    assert_eq!(env.collect().await.unwrap().files, 1);
+    assert_eq!(env.hold_reason(), "");
+    assert_eq!(env.all_files().await, needed);
 }

@@ -59,9 +59,9 @@ impl UsageSource for FakeUsage {
 impl Fixture {
     /// Tests may use any id from 2^52 up to the allocated range.
     async fn new() -> Self {
-        let site = Fixture::bootstrapped().await;
-        site.write(|txn| roost_core::state::garbage::set_first_id(txn, 1 << 52).unwrap());
-        site
+        let env = Fixture::bootstrapped().await;
+        env.write(|txn| roost_core::state::garbage::set_first_id(txn, 1 << 52).unwrap());
+        env
     }
 
     async fn bootstrapped() -> Self {
@@ -85,15 +85,15 @@ impl Fixture {
             ..ObjectStoreConfig::default()
         };
         let loaded = Arc::new(FakeUsage(Mutex::new(Ok(BTreeSet::new())), Mutex::default()));
-        let mut site = Fixture { raft, proposer, collection: rows::Collection::default(), files, settings, loaded };
+        let mut env = Fixture { raft, proposer, collection: rows::Collection::default(), files, settings, loaded };
         let create = Command::CreateCollection(create_collection("", "c"));
-        let Reply::CollectionCreated { collection_id, .. } = site.run(create).await else { panic!("not created") };
-        site.run(Command::Index(IndexCommand::Create(index_command(collection_id, 101, "v")))).await;
-        site.collection = site.view(|view| view.collection_by_id(collection_id).unwrap().unwrap());
-        let vchannel = site.collection.vchannels[0].clone();
+        let Reply::CollectionCreated { collection_id, .. } = env.run(create).await else { panic!("not created") };
+        env.run(Command::Index(IndexCommand::Create(index_command(collection_id, 101, "v")))).await;
+        env.collection = env.view(|view| view.collection_by_id(collection_id).unwrap().unwrap());
+        let vchannel = env.collection.vchannels[0].clone();
         let position = Some(MsgPosition { timestamp: 1 << 40, ..MsgPosition::default() });
-        site.write(|txn| CHECKPOINTS.put(txn, &vchannel, &rows::Checkpoint { position }));
-        site
+        env.write(|txn| CHECKPOINTS.put(txn, &vchannel, &rows::Checkpoint { position }));
+        env
     }
 
     fn leader(&self) -> Leader {

@@ -23,7 +23,7 @@ impl Random {
 }
 
 struct Model {
-    site: Fixture,
+    env: Fixture,
     random: Random,
     live: Vec<i64>,
     next: i64,
@@ -34,22 +34,22 @@ struct Model {
 impl Model {
     async fn add(&mut self, inputs: &[i64]) {
         self.next += 1;
-        self.site.add(self.next, inputs).await;
+        self.env.add(self.next, inputs).await;
         self.live.push(self.next);
-        self.needed.insert(self.next, self.site.names(self.next));
+        self.needed.insert(self.next, self.env.names(self.next));
     }
 
     /// Drops a segment, which query nodes may still use.
     fn drop_one(&mut self, id: i64) {
-        self.site.drop_segment(id);
+        self.env.drop_segment(id);
         match self.random.below(4) {
-            0 => _ = self.site.loaded.0.lock().as_mut().unwrap().insert(id),
+            0 => _ = self.env.loaded.0.lock().as_mut().unwrap().insert(id),
             _ => _ = self.needed.remove(&id),
         }
     }
 
     fn release_all(&mut self) {
-        self.site.loaded.0.lock().as_mut().unwrap().clear();
+        self.env.loaded.0.lock().as_mut().unwrap().clear();
         let live: BTreeSet<i64> = self.live.iter().copied().collect();
         self.needed.retain(|id, _| live.contains(id));
     }
@@ -70,21 +70,21 @@ impl Model {
             }
             5 => {
                 self.next += 1;
-                let (collection, segment) = (self.site.collection.id, self.next);
-                self.site.put(&format!("insert_log/{collection}/7/{segment}/0/1001")).await;
+                let (collection, segment) = (self.env.collection.id, self.next);
+                self.env.put(&format!("insert_log/{collection}/7/{segment}/0/1001")).await;
             }
             6 => self.release_all(),
             _ => {
                 let mut number = |end| u32::try_from(self.random.below(end)).unwrap();
                 let (failures, until_deposed) = (number(5), number(9));
-                self.site.files.failures.store(failures, Ordering::Relaxed);
-                self.site.files.depose_after.store(until_deposed, Ordering::Relaxed);
+                self.env.files.failures.store(failures, Ordering::Relaxed);
+                self.env.files.depose_after.store(until_deposed, Ordering::Relaxed);
             }
         }
     }
 
     async fn check(&self, seed: u64) {
-        let all = self.site.all_files().await;
+        let all = self.env.all_files().await;
         for (id, names) in &self.needed {
             assert!(names.iter().all(|name| all.contains(name)), "seed {seed}: segment {id} lost a file");
         }
@@ -95,32 +95,32 @@ impl Model {
 async fn needed_files_stay_and_all_others_go() {
     let (mut interrupted, mut failed) = (0, 0);
     for seed in 1..=24 {
-        let site = Fixture::new().await;
+        let env = Fixture::new().await;
         let random = Random(u64::wrapping_mul(seed, 0x9e37_79b9_7f4a_7c15));
-        let mut model = Model { site, random, live: Vec::new(), next: 1 << 52, needed: BTreeMap::new() };
+        let mut model = Model { env, random, live: Vec::new(), next: 1 << 52, needed: BTreeMap::new() };
         for _ in 0..20 {
             for _ in 0..4 {
                 model.act().await;
             }
-            match model.site.collect().await {
+            match model.env.collect().await {
                 Some(run) => failed += u32::from(run.failed_files > 0),
                 None => interrupted += 1,
             }
             model.check(seed).await;
         }
         model.release_all();
-        model.site.files.failures.store(0, Ordering::Relaxed);
-        model.site.files.depose_after.store(0, Ordering::Relaxed);
+        model.env.files.failures.store(0, Ordering::Relaxed);
+        model.env.files.depose_after.store(0, Ordering::Relaxed);
         // The first run may be one that was interrupted.
         for _ in 0..2 {
-            model.site.collect().await.unwrap();
+            model.env.collect().await.unwrap();
         }
         let left: BTreeSet<String> = model.needed.values().flatten().cloned().collect();
-        assert_eq!(model.site.all_files().await, left, "seed {seed}");
-        let collection = model.site.collection.id;
-        let records = model.site.view(|view| view.segments().by_collection(collection, None).unwrap());
+        assert_eq!(model.env.all_files().await, left, "seed {seed}");
+        let collection = model.env.collection.id;
+        let records = model.env.view(|view| view.segments().by_collection(collection, None).unwrap());
         assert_eq!(records.len(), model.live.len(), "seed {seed}");
-        let view = model.site.raft.view().unwrap();
+        let view = model.env.raft.view().unwrap();
         assert_eq!(view.garbage().discarded_segments(None, 1).unwrap(), []);
     }
     assert!(interrupted > 0 && failed > 0, "{interrupted} runs were interrupted, {failed} failed partially");

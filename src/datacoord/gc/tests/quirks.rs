@@ -23,16 +23,16 @@ impl Fixture {
 #[tokio::test]
 async fn a_run_deletes_dropped_segments_and_orphans_in_every_store() {
     with_every_store(async |bucket| {
-        let (site, habit) = (Fixture::new().await, bucket.quirk);
+        let (env, habit) = (Fixture::new().await, bucket.quirk);
         for id in [10, 20] {
-            site.add(id, &[]).await;
-            bucket.add(site.names(id));
+            env.add(id, &[]).await;
+            bucket.add(env.names(id));
         }
-        site.drop_segment(20);
-        bucket.add((1..=6).map(|number| site.orphan(number)));
-        let run = site.collect_in(&bucket, false).await;
+        env.drop_segment(20);
+        bucket.add((1..=6).map(|number| env.orphan(number)));
+        let run = env.collect_in(&bucket, false).await;
         assert_eq!((run.files, run.errors), (9, Vec::new()), "{habit:?}");
-        let kept: Vec<String> = site.names(10).iter().map(|name| format!("files/{name}")).collect();
+        let kept: Vec<String> = env.names(10).iter().map(|name| format!("files/{name}")).collect();
         assert_eq!(Vec::from_iter(bucket.files.lock().keys().cloned()), kept, "{habit:?}");
         let odd = if habit == StoreQuirk::HasInvalidKeys { (4 * SCAN_PREFIXES.len() as u64, 10) } else { (0, 0) };
         assert_eq!((run.odd_keys, run.odd_examples.len()), odd, "{habit:?}");
@@ -43,9 +43,9 @@ async fn a_run_deletes_dropped_segments_and_orphans_in_every_store() {
 #[tokio::test]
 async fn markers_are_renewed_found_and_dismissed_in_every_store() {
     with_every_store(async |bucket| {
-        let (site, habit) = (Fixture::new().await, bucket.quirk);
+        let (env, habit) = (Fixture::new().await, bucket.quirk);
         let store = StorageClient::connect(&bucket.settings).await.unwrap();
-        let markers = Markers::new(&store, site.raft.as_ref(), &site.settings).unwrap();
+        let markers = Markers::new(&store, env.raft.as_ref(), &env.settings).unwrap();
         assert_eq!(markers.renew(Default::default()).await, Ok(()), "{habit:?}");
         bucket.add(["roost_clusters/other"]);
         assert!(markers.hold_reason().await.unwrap().unwrap().contains("roost_clusters/other"), "{habit:?}");
@@ -58,16 +58,16 @@ async fn markers_are_renewed_found_and_dismissed_in_every_store() {
 
 /// Half of the objects are orphans, and the others have records. One recorded file is missing.
 async fn fixture_with(objects: i64) -> (Fixture, Arc<MockBucket>) {
-    let (bucket, site) = (MockBucket::start(StoreQuirk::FullPages).await, Fixture::new().await);
+    let (bucket, env) = (MockBucket::start(StoreQuirk::FullPages).await, Fixture::new().await);
     for id in (10..).take(objects as usize / 200) {
-        let (segment, mut files) = flushed(id, &site.collection, 10);
+        let (segment, mut files) = flushed(id, &env.collection, 10);
         files.binlogs[0].binlogs = (1..=98).map(|log_id| Binlog { log_id, ..Binlog::default() }).collect();
-        site.raft.write(|txn| write(txn, &segment, &files));
-        bucket.add(site.names(id));
+        env.raft.write(|txn| write(txn, &segment, &files));
+        bucket.add(env.names(id));
     }
     bucket.files.lock().pop_first();
-    bucket.add((1..=objects / 2).map(|number| site.orphan(number)));
-    (site, bucket)
+    bucket.add((1..=objects / 2).map(|number| env.orphan(number)));
+    (env, bucket)
 }
 
 fn peak_kib() -> u64 {
@@ -82,8 +82,8 @@ fn peak_kib() -> u64 {
 async fn a_million_objects_need_no_more_memory_than_a_hundred_thousand() {
     let sites = [(100_000, fixture_with(100_000).await), (1_000_000, fixture_with(1_000_000).await)];
     let mut peaks = vec![peak_kib()];
-    for (objects, (site, bucket)) in &sites {
-        let run = site.collect_in(bucket, true).await;
+    for (objects, (env, bucket)) in &sites {
+        let run = env.collect_in(bucket, true).await;
         assert_eq!((run.files, run.findings.unwrap().missing_files), (objects / 2, 1));
         peaks.push(peak_kib());
     }

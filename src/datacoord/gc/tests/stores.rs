@@ -52,7 +52,7 @@ async fn errors_contain_no_secrets() {
 
 #[tokio::test]
 async fn files_of_another_cluster_are_deleted_only_after_an_operator_has_adopted_them() {
-    let site = Fixture::new().await;
+    let env = Fixture::new().await;
     let folder = tempfile::tempdir().unwrap();
     // The new file is listed first.
     let names = ["insert_log/1/2/3/0/4", "stats_log/1/2/3/100/4"];
@@ -67,9 +67,9 @@ async fn files_of_another_cluster_are_deleted_only_after_an_operator_has_adopted
     let settings = ObjectStoreConfig { kind: StorageKind::Local, root_path, ..ObjectStoreConfig::default() };
     let run = async || {
         let begin = GarbageCommand::Begin(GcSchedule { interval_ms: 0, scan_interval_ms: 0 });
-        match propose(&site.leader(), begin).await.unwrap() {
+        match propose(&env.leader(), begin).await.unwrap() {
             GarbageReply::Begun { run: Some(run) } => {
-                site.execute(run, StorageClient::connect(&settings).await.unwrap()).await
+                env.execute(run, StorageClient::connect(&settings).await.unwrap()).await
             }
             _ => None,
         }
@@ -78,10 +78,10 @@ async fn files_of_another_cluster_are_deleted_only_after_an_operator_has_adopted
     assert_eq!((found.state(), found.files), (GarbageRunState::PartiallyFailed, 0));
     assert!(new.exists() && old.exists() && run().await.is_none(), "deletions are held back");
 
-    site.run(Command::Garbage(GarbageCommand::Request { dry: true })).await;
+    env.run(Command::Garbage(GarbageCommand::Request { dry: true })).await;
     let dry = run().await.unwrap();
     assert_eq!([dry.examples, dry.findings.unwrap().foreign_examples], names.map(|name| [name]));
-    site.run(Command::Garbage(GarbageCommand::Adopt)).await;
+    env.run(Command::Garbage(GarbageCommand::Adopt)).await;
     assert_eq!(run().await.unwrap().files, 2);
     assert!(!new.exists() && !old.exists());
 }

@@ -33,7 +33,7 @@ use crate::context::TermContext;
 use crate::data_nodes::DataNodes;
 use crate::data_nodes::testing::{FakeNode, ROWS};
 
-/// The number of files that [`submit`] imports.
+/// The number of files in each submitted import.
 const FILES: i64 = 3;
 
 pub(super) fn storage() -> ObjectStoreConfig {
@@ -94,7 +94,7 @@ impl Fixture {
     fn spawn_leader(&self, term: u64) -> JoinHandle<()> {
         self.clock.mark_verified(term);
         self.raft.lead(term);
-        let shared = Arc::new(TermContext {
+        let ctx = Arc::new(TermContext {
             leader: Leader::new(self.proposer.clone(), term),
             nodes: DataNodes::new(self.raft.clone(), "by-dev".into()),
             cluster: "by-dev".into(),
@@ -106,7 +106,7 @@ impl Fixture {
             }),
         });
         tokio::spawn(async move {
-            tokio::join!(shared.nodes.run(), run(&shared));
+            tokio::join!(ctx.nodes.run(), run(&ctx));
         })
     }
 
@@ -165,7 +165,7 @@ impl Fixture {
         self.wait_until(stage.as_str_name(), |fixture| fixture.job(job).stage() == stage).await;
     }
 
-    /// Sorts all segments that wait for it.
+    /// Completes all pending sort tasks.
     async fn sort(&self) {
         let tasks: Vec<(store::Task, i64)> = {
             let view = self.raft.view().unwrap();

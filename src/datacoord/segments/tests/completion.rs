@@ -48,7 +48,7 @@ impl Cluster {
 }
 
 #[tokio::test]
-async fn a_request_for_deletes_is_queued_behind_a_merge() {
+async fn a_manual_l0_compaction_is_queued_behind_a_merge() {
     use store::TaskKind::{L0Compaction, Merge, Sort};
     let cluster = Cluster::indexed().await;
     cluster.raft.raise_apply_version(11);
@@ -66,7 +66,7 @@ async fn a_request_for_deletes_is_queued_behind_a_merge() {
 }
 
 #[tokio::test]
-async fn a_request_lasts_as_long_as_the_compactions_that_have_its_segments() {
+async fn a_manual_compaction_waits_for_running_compactions_of_its_segments() {
     let cluster = Cluster::indexed().await;
     cluster.merge().await;
     let id = cluster.compact(false).await;

@@ -100,7 +100,7 @@ fn the_plan_of_a_merge() {
 }
 
 #[test]
-fn the_plan_for_deletes() {
+fn the_plan_of_an_l0_compaction() {
     let (segment, _) = content(471221559477342639, 0, [0; 2]);
     let segment = store::Segment { level: SegmentLevel::L0.into(), partition_id: -1, deleted_rows: 300, ..segment };
     let files = store::SegmentFiles {

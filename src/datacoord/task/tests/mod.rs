@@ -206,7 +206,7 @@ async fn flushed_segments_are_sorted_and_indexed_by_nodes_with_free_slots() {
         assert_eq!(segment.state(), SegmentState::Flushed);
         assert_eq!(built.files.is_empty(), segment.rows == 10);
         let view = fixture.raft.view().unwrap();
-        let infos = crate::index::builds::infos(&view, "/storage", &[segment.id]).unwrap();
+        let infos = crate::index::builds::path_infos(&view, "/storage", &[segment.id]).unwrap();
         let info = &infos[0].1[0];
         let folder = format!("/storage/index_files/{}/1/7/{}/part_0", built.build_id, segment.id);
         assert_eq!(info.index_file_paths, if segment.rows == 10 { vec![] } else { vec![folder] });

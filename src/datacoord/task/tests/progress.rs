@@ -36,7 +36,7 @@ async fn nobody_waits_for_a_segment_of_storage_v3_without_counted_rows() {
     fixture.raft.write(|txn| write(txn, &store::Segment { storage_version: 3, last_expire_ts: 0, ..segment }, &files));
     let of_operator = fixture.view(|view| IndexProgress::read(view, &view.indexes(fixture.collection.id)?[0]));
     assert_eq!((of_operator.state, fixture.index_state(CountMode::Now)), (IndexState::Finished, IndexState::Finished));
-    // A newer segment makes the call read all of them.
+    // A newer unindexed segment forces a scan of all segments.
     fixture.add_segment_with(5001, |segment| segment.last_expire_ts = 78);
     assert_eq!(fixture.index_state(CountMode::Until(77)), IndexState::Finished);
 }

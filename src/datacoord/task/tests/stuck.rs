@@ -1,4 +1,4 @@
-//! Attempts that do not end on their node.
+//! Tests of attempts that hang on their data node.
 
 use super::*;
 use crate::operator::queue::cancel_command;

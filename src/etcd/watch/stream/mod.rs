@@ -30,10 +30,10 @@ use crate::{HeaderBuilder, error};
 
 /// The watch id in the responses for rejected watchers and progress requests.
 const NO_WATCH_ID: i64 = -1;
-/// One client's stream.
 pub struct WatchStream<I> {
     headers: HeaderBuilder,
     registration: WatchRegistration,
+    /// The revision up to which the hub has dispatched all changes.
     position: watch::Receiver<i64>,
     /// `None` once the client has closed its side of the stream.
     inbound: Option<I>,
@@ -51,7 +51,7 @@ pub struct WatchStream<I> {
     /// The number of unanswered progress requests, and the revision that must be reached before they are answered.
     progress_requests: (usize, i64),
     progress_timer: Interval,
-    notify_count: usize,
+    progress_watchers: usize,
     done: bool,
     metrics: StreamMetrics,
 }
@@ -95,7 +95,7 @@ impl<I: Inbound> WatchStream<I> {
             ready: VecDeque::new(),
             progress_requests: (0, 0),
             progress_timer,
-            notify_count: 0,
+            progress_watchers: 0,
             done: false,
         }
     }
@@ -159,7 +159,7 @@ impl<I: Inbound> WatchStream<I> {
             message = next_request(&mut self.inbound) => Some(message),
             () = self.registration.queue.changed() => return Ok(true),
             () = wait_for_revision(&mut self.position, target), if pending > 0 => return Ok(true),
-            _ = self.progress_timer.tick(), if self.notify_count > 0 => None,
+            _ = self.progress_timer.tick(), if self.progress_watchers > 0 => None,
         };
         match message {
             Some(message) => self.handle_request(message),

@@ -20,10 +20,11 @@ const WATCHER_BYTES: usize = 768;
 
 const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
 const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
-/// This text is not etcd's, which has no such limit.
+/// Specific to Roost, since etcd does not limit watchers.
 const TOO_MANY: &str = "etcdserver: too many watchers on one stream";
 
 impl<I: Inbound> WatchStream<I> {
+    /// Returns false if the client has disconnected. `None` means that it has only closed its sending side.
     pub(super) fn handle_request(&mut self, message: Option<Result<WatchRequest, Status>>) -> Result<bool, Status> {
         let union = match message {
             Some(Ok(request)) => request.request_union,
@@ -83,15 +84,15 @@ impl<I: Inbound> WatchStream<I> {
         // The revision is read after the interest was added, so every later change is queued.
         let current = self.current_revision()?;
         let next_rev = if request.start_revision == 0 { current + 1 } else { request.start_revision };
-        let is_unset = |filter: FilterType| !request.filters.contains(&(filter as i32));
+        let lacks_filter = |filter: FilterType| !request.filters.contains(&(filter as i32));
         let filter = EventFilter {
-            puts: is_unset(FilterType::Noput),
-            deletes: is_unset(FilterType::Nodelete),
+            puts: lacks_filter(FilterType::Noput),
+            deletes: lacks_filter(FilterType::Nodelete),
             prev_kv: request.prev_kv,
             fragment: request.fragment,
         };
         let progress_notify = request.progress_notify;
-        self.notify_count += usize::from(progress_notify);
+        self.progress_watchers += usize::from(progress_notify);
         let watcher =
             Watcher { id: watch_id, next_rev, unsynced: next_rev <= current, filter, progress_notify, is_idle: true };
         self.ids.insert(watch_id, interest_id);
@@ -130,7 +131,7 @@ impl<I: Inbound> WatchStream<I> {
         let Some(interest) = self.interests.get_mut(&interest_id) else { return };
         if let Some(index) = interest.watchers.iter().position(|watcher| watcher.id == watch_id) {
             let removed = interest.watchers.swap_remove(index);
-            self.notify_count -= usize::from(removed.progress_notify);
+            self.progress_watchers -= usize::from(removed.progress_notify);
         }
         if interest.watchers.is_empty()
             && let Some(interest) = self.interests.remove(&interest_id)

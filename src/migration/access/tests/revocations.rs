@@ -10,7 +10,7 @@ use roost_core::state::testing::{change, create_collection, drop_collection, mig
 use super::*;
 use crate::testing::seeded_config;
 
-/// The arguments of a grant in the database `shop`. Only the older form has an object type.
+/// The arguments of a grant request in the database `shop`. Only the v1 API has an object type.
 #[derive(Clone, Copy, Debug)]
 struct GrantArgs {
     object_type: Option<ObjectType>,

@@ -120,7 +120,7 @@ fn a_clustering_is_kept_once_it_is_completed() {
 }
 
 #[test]
-fn the_shown_results_of_a_clustering_are_found_without_its_task_or_without_their_inputs() {
+fn visible_clustering_results_are_found_without_their_task_or_inputs() {
     let linked = keys_with(&[flushed(1, &[]), compacted(hidden(flushed(3, &[1]))), flushed(5, &[3])]);
     assert_eq!(live(&run_import(&linked).0), [1]);
     let mut unlinked = keys_with(&[flushed(1, &[]), flushed(5, &[3])]);

@@ -46,11 +46,11 @@ fn the_recorded_keys_round_trip_except_for_known_differences() {
 }
 
 /// Lets a node finish a segment's first task of this kind.
-fn finish(world: &mut World, segment_id: i64, kind: TaskKind, made: TaskOutput) {
+fn finish(world: &mut World, segment_id: i64, kind: TaskKind, output: TaskOutput) {
     let tasks = world.view().tasks().tasks(0, usize::MAX).unwrap();
     let id = tasks.iter().find(|task| task.segment_id == segment_id && task.kind() == kind).unwrap().id;
     world.run(Command::Task(TaskCommand::Assign(AssignTask { id, node: 3, node_revision: 9, log_id_count: 10 })));
-    world.run(Command::Task(TaskCommand::Finish(FinishTask { id, attempt: 1, output: made })));
+    world.run(Command::Task(TaskCommand::Finish(FinishTask { id, attempt: 1, output })));
 }
 
 #[test]

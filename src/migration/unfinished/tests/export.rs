@@ -43,7 +43,7 @@ fn refusals(world: &World) -> Vec<String> {
 }
 
 #[test]
-fn messages_on_which_no_node_acts_are_left() {
+fn messages_that_nodes_ignore_are_skipped() {
     let world = world_after([create_database("more"), alter("articles", &[("k", "v")], &[])]);
     let (keys, report) = run_export(&world);
     assert!(tasks(&keys).is_empty());
@@ -69,7 +69,7 @@ fn a_half_delivered_message_keeps_its_id_and_acknowledgements_there_and_back() {
 }
 
 #[test]
-fn an_alteration_goes_back_as_its_change_of_the_schema() {
+fn alter_collection_exports_only_its_schema_change() {
     let added = FieldSchema { nullable: true, ..field(0, "added", DataType::Int64) }.encode_to_vec();
     let add = change(CollectionChange::AddField(add_field("articles", added)));
     let (_, task) = only_task(&world_after([add, alter("articles", &[("k", "v")], &[])]));

@@ -22,10 +22,10 @@ impl ControlLoop<'_> {
     /// Queues a plan's loads, and sends its other actions immediately.
     pub(super) fn submit(&mut self, id: i64, version: i64, actions: &[Action]) {
         let mut direct = Vec::new();
-        let are_slow = self.collections.get(&id).is_some_and(|state| state.faults.has_slow_switches);
+        let is_slow = self.state.get(&id).is_some_and(|state| state.faults.has_slow_switches);
         for action in actions {
-            // Replan a fenced action instead of queuing it, because a late action may remove a route meanwhile.
-            if let Some(until) = self.switch_fence.blocked_until(id, action, are_slow) {
+            // A new leader holds back target switches. Replan them: the old leader's RPCs may yet remove a route.
+            if let Some(until) = self.switch_fence.blocked_until(id, action, is_slow) {
                 self.queue.schedule(id, until);
                 continue;
             }
@@ -45,7 +45,7 @@ impl ControlLoop<'_> {
         }
     }
 
-    /// Submits a plan's maintenance actions, except those that ran recently or whose node is backlogged.
+    /// Submits index and statistics updates, except those that ran recently or whose node is backlogged.
     pub(super) fn submit_maintenance(&mut self, id: i64, version: i64, actions: &[Action]) {
         let mut direct = Vec::new();
         for action in actions {
@@ -62,7 +62,7 @@ impl ControlLoop<'_> {
         self.submit(id, version, &direct);
     }
 
-    /// Sends queued loads to nodes with free slots: one, then more until `deadline`. Returns whether more may be ready.
+    /// Sends queued loads (at least one) to nodes with free slots until `deadline`. Returns whether more may be ready.
     pub(super) fn send_queued(&mut self, deadline: Instant) -> bool {
         while let Some((id, action)) = self.tracker.pop_ready() {
             self.send(id, vec![action]);
@@ -94,6 +94,7 @@ impl ControlLoop<'_> {
         let builder = RpcBuilder::read(&view, &row, &load, &target, actions, &task.storage_root, priorities)?;
         let has_switch = actions.iter().any(|action| matches!(action, Action::Sync { .. }));
         let loading = if has_switch { self.tracker.loading_shards(id) } else { BTreeSet::new() };
+        // The previous leader's loads may still be running, so assume that every delegator is loading.
         let is_new_leader = self.started.elapsed() < task.late_load_window;
         let call = |action: &Action| match self.is_still_valid(id, &target, action) {
             true => builder.build(&view, action, is_new_leader || loading.contains(&action.key()), self.next_stamp()),
@@ -104,7 +105,7 @@ impl ControlLoop<'_> {
 
     /// Whether an action that may have waited in a queue is still applicable.
     fn is_still_valid(&self, id: i64, target: &QueryTarget, action: &Action) -> bool {
-        let is_exhausted = |node: i64| self.collections.get(&id).is_some_and(|state| state.faults.is_exhausted(node));
+        let is_exhausted = |node: i64| self.state.get(&id).is_some_and(|state| state.faults.is_exhausted(node));
         let accepts_data =
             |node: &i64| self.views.get(node).is_some_and(|view| view.accepts_data()) && !is_exhausted(*node);
         match action {
@@ -126,10 +127,9 @@ impl ControlLoop<'_> {
     }
 
     fn has_dropped_index(&self, id: i64, target: &QueryTarget, segment: i64, worker: i64) -> bool {
-        let distribution = self.task.cache.dist(id);
-        distribution
-            .position(segment, worker)
-            .is_some_and(|pos| target.removable_indexes(&distribution.copies[pos].parts).next().is_some())
+        let dist = self.task.cache.dist(id);
+        dist.position(segment, worker)
+            .is_some_and(|pos| target.removable_indexes(&dist.copies[pos].parts).next().is_some())
     }
 
     /// Releases a collection's data on all nodes. Returns whether every responsive node has finished.
@@ -137,10 +137,9 @@ impl ControlLoop<'_> {
         self.task.cache.set_target(id, None);
         self.tracker.clear_cooldowns(id);
         self.tracker.cancel_waiting(id);
-        let (distribution, busy) = (self.task.cache.dist(id), self.tracker.busy_keys(id));
-        let channels =
-            distribution.delegators.iter().map(|d| Action::Unwatch { channel: d.channel.to_string(), node: d.node });
-        let segments = distribution.copies.iter().map(|copy| Action::Release {
+        let (dist, busy) = (self.task.cache.dist(id), self.tracker.busy_keys(id));
+        let channels = dist.delegators.iter().map(|d| Action::Unwatch { channel: d.channel.to_string(), node: d.node });
+        let segments = dist.copies.iter().map(|copy| Action::Release {
             segment: copy.segment,
             channel: copy.channel.to_string(),
             holder: copy.node,
@@ -155,7 +154,7 @@ impl ControlLoop<'_> {
             self.tracker.add(id, &action);
             self.spawn_call(id, action, call);
         }
-        let is_done = distribution.is_empty() && !self.tracker.has_pending(id);
+        let is_done = dist.is_empty() && !self.tracker.has_pending(id);
         self.task.cache.set_settled(id, is_done);
         if !is_done {
             self.check_later(id);
@@ -173,7 +172,7 @@ impl ControlLoop<'_> {
         let (Some(call), Some(channel)) = (call, self.nodes.get(&order.callee()).and_then(|node| node.channel.clone()))
         else {
             self.tracker.cancel(&key);
-            // A target that was kept in place of a newer one may list a segment that no longer exists.
+            // The target may list a deleted segment if a newer target was postponed, so adopt that one now.
             self.supersede_target(collection);
             return self.queue.schedule(collection, Instant::now() + limits::SERVING_RETRY_MIN);
         };
@@ -196,7 +195,7 @@ impl ControlLoop<'_> {
         tracing::warn!(collection, %order, %error, "query node failed an action");
         self.record_failure(collection, order, &error);
         // The segment's files are deleted, or the node may already have a newer schema.
-        if matches!(error, QueryNodeError::Refused { code: SEGMENT_NOT_FOUND | INTERNAL, .. }) {
+        if matches!(error, QueryNodeError::Rejected { code: SEGMENT_NOT_FOUND | INTERNAL, .. }) {
             self.invalidate_target(collection);
         }
         self.queue.schedule(collection, Instant::now() + limits::SERVING_RETRY_MIN);

@@ -37,7 +37,7 @@ pub(super) struct CollectionState {
     stale: bool,
     pacer: TargetPacer,
     handoff: HandoffDelay,
-    /// The load for which the target was read.
+    /// The load configuration for which the target was read.
     load: store::Load,
     /// When the target was read, and how long the next read must wait.
     pub read_at: Instant,
@@ -50,11 +50,11 @@ pub(super) struct CollectionState {
     refresh_version: i64,
     /// The data that the last plan puts on each worker.
     usage: Vec<(i64, DataSize)>,
-    /// An operator's transfers, and when they expire.
+    /// The destinations of an operator's manual transfers, and when they expire.
     pub pins: Option<(TransferPins, Instant)>,
     pub health: CollectionHealth,
-    /// Delegator nodes published by an earlier leader. Kept here because the first plan unpublishes unresponsive ones.
-    inherited: IdList,
+    /// The delegator nodes that the previous leader listed for proxies, before any plan removed unresponsive ones.
+    old_delegators: IdList,
     pub restarts: PendingRestarts,
 }
 
@@ -77,7 +77,7 @@ impl CollectionState {
             usage,
             pins,
             health,
-            inherited: IdList::new(),
+            old_delegators: IdList::new(),
             restarts: PendingRestarts::new(),
         }
     }
@@ -87,10 +87,9 @@ impl CollectionState {
     }
 
     /// Decides whether to keep the current target for now instead of adopting `new`, which is for the same load.
-    fn should_keep_target(&mut self, new: &QueryTarget, distribution: &Distribution, handoff_delay: Duration) -> bool {
+    fn should_keep_target(&mut self, new: &QueryTarget, dist: &Distribution, handoff_delay: Duration) -> bool {
         let Some(old) = &self.target else { return false };
-        (is_handoff(old, new, distribution) && self.handoff.should_wait(handoff_delay))
-            || self.pacer.should_postpone(old, new)
+        (is_handoff(old, new, dist) && self.handoff.should_wait(handoff_delay)) || self.pacer.should_postpone(old, new)
     }
 }
 
@@ -127,7 +126,7 @@ impl ControlLoop<'_> {
         let failure = plan.stuck.clone().or_else(|| self.tracker.persistent_error(id));
         let time_ms = task.clock.wall_ms();
         self.recoveries.observe(id, |node| plan.can_serve_without(node), failure.as_ref(), time_ms);
-        let Some(state) = self.collections.get_mut(&id) else { return Ok(()) };
+        let Some(state) = self.state.get_mut(&id) else { return Ok(()) };
         let (is_loaded, replicas, serving_replicas) =
             (meta.recorded.target_version != 0, replica_nodes.len(), plan.serving_replicas);
         let lag = state.pacer.lag();
@@ -152,13 +151,13 @@ impl ControlLoop<'_> {
     /// has released the data that this target replaces.
     fn pace_target(&mut self, id: i64, target: &QueryTarget, plan: &LoadPlan, is_recording: bool) {
         let is_advancing = (is_recording && plan.ready) || self.tracker.is_advancing(id, target);
-        if self.collections.get_mut(&id).is_some_and(|state| state.pacer.observe_plan(is_advancing, !plan.is_lagging)) {
+        if self.state.get_mut(&id).is_some_and(|state| state.pacer.observe_plan(is_advancing, !plan.is_lagging)) {
             self.invalidate_now(id);
         }
     }
 
     fn begin_due_handoff(&mut self, id: i64) {
-        let Some(state) = self.collections.get_mut(&id) else { return };
+        let Some(state) = self.state.get_mut(&id) else { return };
         if state.handoff.deadline().is_some_and(|end| end <= Instant::now()) {
             state.handoff = HandoffDelay::Elapsed;
             state.invalidate();
@@ -167,8 +166,7 @@ impl ControlLoop<'_> {
 
     /// Makes the next check adopt the postponed target. Returns whether there is one.
     pub(super) fn supersede_target(&mut self, id: i64) -> bool {
-        let has_next =
-            self.collections.get_mut(&id).is_some_and(|state| state.pacer.supersede() | state.handoff.expire());
+        let has_next = self.state.get_mut(&id).is_some_and(|state| state.pacer.supersede() | state.handoff.expire());
         if has_next {
             self.invalidate_now(id);
         }
@@ -177,23 +175,23 @@ impl ControlLoop<'_> {
 
     fn invalidate_now(&mut self, id: i64) {
         self.invalidate_target(id);
-        self.collections.get_mut(&id).into_iter().for_each(|state| state.cooldown = Duration::ZERO);
+        self.state.get_mut(&id).into_iter().for_each(|state| state.cooldown = Duration::ZERO);
     }
 
     /// Publishes which workers each replica uses, for operator RPCs.
     fn publish_workers(&self, id: i64, replica_nodes: &[ReplicaNodes], plan: &LoadPlan) {
-        let distribution = self.task.cache.dist(id);
+        let dist = self.task.cache.dist(id);
         let mut workers = Vec::new();
         for (nodes, delegators) in replica_nodes.iter().zip(&plan.delegators) {
             let delegators = delegators.iter().map(|(channel, node, _)| (channel.as_str(), *node));
-            workers.extend(distribution.workers_of(delegators).into_iter().map(|node| (nodes.replica, node)));
+            workers.extend(dist.workers_of(delegators).into_iter().map(|node| (nodes.replica, node)));
         }
         self.task.cache.set_workers(id, workers);
     }
 
-    /// Returns a live delegator of an earlier term that has not reported to this leader.
+    /// Returns a live delegator node, inherited from the previous leader, that has not reported to this leader.
     pub fn unreported_delegator(&self, id: i64) -> Option<i64> {
-        self.collections.get(&id)?.inherited.iter().copied().find(|node| self.is_unreported(*node))
+        self.state.get(&id)?.old_delegators.iter().copied().find(|node| self.is_unreported(*node))
     }
 
     /// Whether a live node has not reported to this leader yet, so that its data is unknown.
@@ -207,16 +205,16 @@ impl ControlLoop<'_> {
             tracing::info!(collection = id, reason, "load is waiting");
         }
         self.task.cache.set_settled(id, false);
-        self.collections.entry(id).or_insert_with(CollectionState::new).health.failure = Some(reason.to_owned());
+        self.state.entry(id).or_insert_with(CollectionState::new).health.failure = Some(reason.to_owned());
     }
 
     /// Rereads the target immediately. Returns its version, or `None` if the collection has no target yet.
     pub fn read_target(&mut self, id: i64) -> io::Result<Option<i64>> {
         self.supersede_target(id);
-        self.collections.get_mut(&id).into_iter().for_each(|state| state.handoff = HandoffDelay::Elapsed);
+        self.state.get_mut(&id).into_iter().for_each(|state| state.handoff = HandoffDelay::Elapsed);
         self.invalidate_now(id);
         let version = self.read_inputs(id)?.map(|(_, target)| target.version);
-        if let Some((state, version)) = self.collections.get_mut(&id).zip(version) {
+        if let Some((state, version)) = self.state.get_mut(&id).zip(version) {
             (state.awaited_version, state.refresh_version) = (version, version);
         }
         Ok(version)
@@ -224,7 +222,7 @@ impl ControlLoop<'_> {
 
     /// Records that a caller waits for the current target. An earlier leader may have made the awaited change.
     pub fn await_target(&mut self, id: i64) {
-        let Some(state) = self.collections.get_mut(&id) else { return };
+        let Some(state) = self.state.get_mut(&id) else { return };
         state.awaited_version = state.target.as_ref().map_or(0, |target| target.version);
         self.check_later(id);
     }
@@ -232,7 +230,7 @@ impl ControlLoop<'_> {
     /// Releases the data of a load that has ended. Returns whether another load may begin.
     fn end_load(&mut self, id: i64) -> bool {
         self.update_totals(id, Vec::new());
-        self.collections.remove(&id);
+        self.state.remove(&id);
         let is_cleared = self.release(id);
         if is_cleared {
             self.releasing.remove(&id);
@@ -246,13 +244,12 @@ impl ControlLoop<'_> {
     /// a node cannot change.
     fn has_previous_load(&self, load: &store::Load) -> bool {
         let is_older = |state: &CollectionState| state.target.is_some() && state.load.created_ts != load.created_ts;
-        self.releasing.contains(&load.collection_id) || self.collections.get(&load.collection_id).is_some_and(is_older)
+        self.releasing.contains(&load.collection_id) || self.state.get(&load.collection_id).is_some_and(is_older)
     }
 
     /// Returns the planner's inputs, rereading them if stale. Returns `None` if there is nothing to plan.
     fn read_inputs(&mut self, id: i64) -> io::Result<Option<(Arc<CollectionMeta>, Arc<QueryTarget>)>> {
-        if let Some(CollectionState { meta: Some(meta), target: Some(target), stale: false, .. }) =
-            self.collections.get(&id)
+        if let Some(CollectionState { meta: Some(meta), target: Some(target), stale: false, .. }) = self.state.get(&id)
         {
             return Ok(Some((meta.clone(), target.clone())));
         }
@@ -290,17 +287,17 @@ impl ControlLoop<'_> {
         id: i64,
         meta: &Arc<CollectionMeta>,
     ) -> io::Result<Option<Arc<QueryTarget>>> {
-        // Timestamps may be ahead of this node's clock.
+        // Versions are wall-clock times, and the committed ones may be ahead of this node's clock.
         self.version = self.version.max(meta.load_started()).max(meta.recorded.target_version);
         let (started, version) = (Instant::now(), self.next_version());
-        let state = self.collections.entry(id).or_insert_with(CollectionState::new);
+        let state = self.state.entry(id).or_insert_with(CollectionState::new);
         state.meta = Some(meta.clone());
         let old = state.target.clone();
         if old.is_none() {
             let published = meta.recorded.replicas.iter().flat_map(|replica| &replica.delegators);
-            state.inherited = published.map(|delegator| delegator.node).collect();
+            state.old_delegators = published.map(|delegator| delegator.node).collect();
         }
-        // A target that lacks a requested partition would report it as loaded.
+        // Never reuse a target that lacks a requested partition: the load would be reported as complete.
         let is_valid = |old: &Arc<QueryTarget>| {
             state.load == meta.load && count_unserved(old, &meta.recorded.partitions) >= meta.recorded.waiting
         };
@@ -310,13 +307,13 @@ impl ControlLoop<'_> {
             }
             return Ok(old);
         }
-        let distribution = self.task.cache.dist(id);
-        let Some(mut new) = meta.read_target(view, old.as_deref(), &distribution)? else { return Ok(old) };
+        let dist = self.task.cache.dist(id);
+        let Some(mut new) = meta.read_target(view, old.as_deref(), &dist)? else { return Ok(old) };
         state.stale = false;
         state.read_at = Instant::now();
         state.cooldown = (started.elapsed() * READ_COOLDOWN_FACTOR).min(READ_COOLDOWN_MAX);
         let handoff_delay = Duration::from_millis(self.config.query.handoff_delay_ms);
-        if state.load == meta.load && state.should_keep_target(&new, &distribution, handoff_delay) {
+        if state.load == meta.load && state.should_keep_target(&new, &dist, handoff_delay) {
             return Ok(old);
         }
         state.handoff = HandoffDelay::Idle;
@@ -350,7 +347,7 @@ impl ControlLoop<'_> {
     /// Gives the target a new version, so that all delegators switch to it again.
     fn reissue_target(&mut self, id: i64, target: &QueryTarget) {
         let target = Arc::new(QueryTarget { version: self.next_version(), ..target.clone() });
-        let Some(state) = self.collections.get_mut(&id) else { return };
+        let Some(state) = self.state.get_mut(&id) else { return };
         state.target = Some(target.clone());
         self.task.cache.set_target(id, Some(target));
         self.check_later(id);
@@ -365,7 +362,7 @@ impl ControlLoop<'_> {
         may_balance: bool,
     ) -> (Vec<ReplicaNodes>, LoadPlan) {
         let id = meta.load.collection_id;
-        let state = self.collections.get(&id);
+        let state = self.state.get(&id);
         let pins = state.and_then(|state| state.pins.as_ref()).map(|(pins, _)| pins);
         let settings = &self.config.query;
         let is_strict = settings.strict_group_isolation;
@@ -375,7 +372,7 @@ impl ControlLoop<'_> {
             target,
             replica_nodes: &replica_nodes,
             nodes: &nodes,
-            distribution: &self.task.cache.dist(id),
+            dist: &self.task.cache.dist(id),
             totals: &self.totals,
             last_usage: state.map_or(&[], |state| &state.usage),
             owners: &meta.owners,
@@ -398,7 +395,7 @@ impl ControlLoop<'_> {
 
     /// Replaces this collection's contribution to the per-worker totals.
     fn update_totals(&mut self, id: i64, usage: Vec<(i64, DataSize)>) {
-        let Some(state) = self.collections.get_mut(&id).filter(|state| state.usage != usage) else { return };
+        let Some(state) = self.state.get_mut(&id).filter(|state| state.usage != usage) else { return };
         for (list, sign) in [(&state.usage, -1), (&usage, 1)] {
             list.iter().for_each(|(node, amount)| self.totals.entry(*node).or_default().add(*amount, sign));
         }

@@ -17,8 +17,8 @@ use super::super::plan::{LoadPlan, QueryNodeView};
 use super::super::switch::{self, SLOW_SWITCH_DEADLINE};
 use super::ControlLoop;
 
-/// Consecutive switch timeouts after which a node counts as slow. A paused node is marked unresponsive before that.
-const LATE_SWITCHES_MIN: u32 = 2;
+/// Consecutive target switch timeouts after which a node counts as slow. A paused node is marked unresponsive sooner.
+const SWITCH_TIMEOUTS_MIN: u32 = 2;
 /// How long the extended switch deadline stays in effect after a node was slow.
 const SLOW_SWITCHES_TTL: Duration = Duration::from_secs(600);
 /// An action that has been pending this long is reported to operators.
@@ -30,7 +30,7 @@ pub(super) struct Faults {
     exhausted: BTreeMap<i64, Instant>,
     /// When a delegator was last too slow for a switch.
     slow_at: Option<Instant>,
-    /// Mirrors the flag in the committed serving state.
+    /// Whether target switches may use the extended deadline. It is committed so that the next leader waits as long.
     pub has_slow_switches: bool,
 }
 
@@ -54,17 +54,17 @@ impl Faults {
 impl ControlLoop<'_> {
     pub(super) fn record_failure(&mut self, id: i64, action: &Action, error: &QueryNodeError) {
         // Ignore maintenance failures: an index that does not fit must not block smaller segments.
-        let Some(state) = self.collections.get_mut(&id).filter(|_| !action.is_maintenance()) else { return };
+        let Some(state) = self.state.get_mut(&id).filter(|_| !action.is_maintenance()) else { return };
         let (faults, now) = (&mut state.faults, Instant::now());
         state.timer.has_failed = true;
         match error {
-            QueryNodeError::Refused { code, .. } if OUT_OF_RESOURCES.contains(code) => {
+            QueryNodeError::Rejected { code, .. } if OUT_OF_RESOURCES.contains(code) => {
                 let until = now + Duration::from_millis(self.config.query.exhausted_pause_ms);
                 faults.exhausted.retain(|_, until| *until > now);
                 faults.exhausted.insert(action.worker().unwrap_or(action.callee()), until);
             }
-            QueryNodeError::Late(_) if mutation::active("starve-busy-delegator") => {}
-            QueryNodeError::Late(_) if self.tracker.failure_count(id, action) >= LATE_SWITCHES_MIN => {
+            QueryNodeError::SwitchTimeout(_) if mutation::active("starve-busy-delegator") => {}
+            QueryNodeError::SwitchTimeout(_) if self.tracker.failure_count(id, action) >= SWITCH_TIMEOUTS_MIN => {
                 faults.slow_at = Some(now)
             }
             _ => {}
@@ -73,8 +73,7 @@ impl ControlLoop<'_> {
 
     /// Commits the slow-switch flag, and clears it once the last extended deadline has passed.
     pub(super) fn record_slow_switches(&mut self, id: i64, recorded: bool) -> io::Result<()> {
-        let Some(Faults { slow_at, has_slow_switches, .. }) = self.collections.get_mut(&id).map(|s| &mut s.faults)
-        else {
+        let Some(Faults { slow_at, has_slow_switches, .. }) = self.state.get_mut(&id).map(|s| &mut s.faults) else {
             return Ok(());
         };
         *has_slow_switches = recorded;
@@ -87,7 +86,7 @@ impl ControlLoop<'_> {
     }
 
     pub(super) fn switch_deadline(&self, id: i64) -> Duration {
-        let faults = self.collections.get(&id).map(|state| &state.faults).filter(|f| f.has_slow_switches);
+        let faults = self.state.get(&id).map(|state| &state.faults).filter(|f| f.has_slow_switches);
         switch::deadline(faults.is_some_and(|f| f.slow_at.unwrap_or(self.started).elapsed() < SLOW_SWITCHES_TTL))
     }
 
@@ -96,8 +95,8 @@ impl ControlLoop<'_> {
         if (plan.ready && !plan.is_lagging) || plan.stuck.is_some() {
             return plan.stuck.clone();
         }
-        let distribution = self.task.cache.dist(id);
-        if let Some(lagging) = distribution.delegators.iter().find(|d| d.shard.catching_up) {
+        let dist = self.task.cache.dist(id);
+        if let Some(lagging) = dist.delegators.iter().find(|d| d.shard.catching_up) {
             return Some(format!("node {} still reads old messages of {}", lagging.node, lagging.channel));
         }
         let (action, is_sent, age) = self.tracker.oldest(id).filter(|(_, _, age)| *age >= SLOW_ACTION_THRESHOLD)?;

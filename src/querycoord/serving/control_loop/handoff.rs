@@ -26,7 +26,6 @@ impl HandoffDelay {
         self.deadline().is_some()
     }
 
-    /// Returns when the waiting handoff is due.
     pub fn deadline(self) -> Option<Instant> {
         if let Self::Until(deadline) = self { Some(deadline) } else { None }
     }
@@ -39,7 +38,7 @@ impl HandoffDelay {
 
 /// Whether the new target only adds sealed segments and retires growing ones. Other changes are never delayed: callers
 /// wait for partitions and indexes, and the files of a removed segment may be deleted.
-pub(super) fn is_handoff(old: &QueryTarget, new: &QueryTarget, distribution: &Distribution) -> bool {
+pub(super) fn is_handoff(old: &QueryTarget, new: &QueryTarget, dist: &Distribution) -> bool {
     if old.partitions != new.partitions || old.indexes != new.indexes || !old.channels.keys().eq(new.channels.keys()) {
         return false;
     }
@@ -47,7 +46,7 @@ pub(super) fn is_handoff(old: &QueryTarget, new: &QueryTarget, distribution: &Di
     let keeps_all = channels.clone().all(|((_, old), new)| old.sealed.keys().all(|id| new.sealed.contains_key(id)));
     keeps_all
         && channels.any(|((name, old), new)| {
-            let delegators = distribution.delegators.iter().filter(|delegator| *delegator.channel == **name);
+            let delegators = dist.delegators.iter().filter(|delegator| *delegator.channel == **name);
             let reported = delegators.flat_map(|delegator| &delegator.shard.growing);
             let mut growing = reported.chain(&old.info.unflushed_segment_ids);
             new.sealed.len() > old.sealed.len()

@@ -16,6 +16,7 @@ use super::super::target::QueryTarget;
 
 pub(super) struct CollectionMeta {
     pub load: store::Load,
+    /// The committed serving state: the delegators and partitions that proxies are told about.
     pub recorded: store::Serving,
     /// The streaming node that owns each vchannel's WAL.
     pub owners: BTreeMap<String, i64>,
@@ -51,7 +52,7 @@ impl CollectionMeta {
         &self,
         view: &View<'_>,
         old: Option<&QueryTarget>,
-        distribution: &Distribution,
+        dist: &Distribution,
     ) -> io::Result<Option<QueryTarget>> {
         let id = self.load.collection_id;
         let partitions = view.partitions(id)?.into_iter().map(|partition| partition.id);
@@ -68,15 +69,15 @@ impl CollectionMeta {
         let indexes = indexes.iter().map(|index| index.id).collect();
         new.add_indexes(indexes, old, |segment, index| view.tasks().index(segment, index))?;
         new.add_statistics(&self.json_fields, old, |segment| view.segments().files(segment))?;
-        mark_dropped(view, distribution, &mut new)?;
+        mark_dropped(view, dist, &mut new)?;
         Ok(Some(new))
     }
 }
 
 /// Marks growing segments as retired if they were dropped so long ago that DataCoord no longer lists them. Delegators
 /// may still search them, although their rows are now in other segments.
-fn mark_dropped(view: &View<'_>, distribution: &Distribution, new: &mut QueryTarget) -> io::Result<()> {
-    for delegator in &distribution.delegators {
+fn mark_dropped(view: &View<'_>, dist: &Distribution, new: &mut QueryTarget) -> io::Result<()> {
+    for delegator in &dist.delegators {
         let Some(channel) = new.channels.get_mut(&*delegator.channel) else { continue };
         for segment in &delegator.shard.growing {
             let is_dropped = |row: store::Segment| row.state() == SegmentState::Dropped;

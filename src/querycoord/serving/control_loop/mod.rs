@@ -68,7 +68,6 @@ pub type StateCallback = Box<dyn FnOnce(&mut ControlLoop<'_>) + Send>;
 pub struct ControlLoop<'t> {
     task: &'t ServingTask,
     leader: &'t Leader,
-    /// The settings as of their last change.
     config: Arc<Config>,
     started: Instant,
     switch_fence: SwitchFence,
@@ -86,8 +85,7 @@ pub struct ControlLoop<'t> {
     balance_blocker: Option<&'static str>,
     /// When segments were last moved for balancing.
     balanced_at: Option<Instant>,
-    /// Loaded collections.
-    collections: BTreeMap<i64, CollectionState>,
+    state: BTreeMap<i64, CollectionState>,
     /// Released collections that still have data on responsive nodes.
     releasing: BTreeSet<i64>,
     queue: CheckQueue,
@@ -96,7 +94,7 @@ pub struct ControlLoop<'t> {
     round_started: Option<Instant>,
     pub first_round_done: bool,
     tracker: ActionTracker,
-    /// Collections with a command in flight. 0 stands for the resource groups.
+    /// Collections with a Raft proposal in flight. Id 0 stands for a proposal about resource groups.
     proposing: BTreeSet<i64>,
     recoveries: RecoveryTracker,
     /// Queued loads are held back until this time at most, while a node recovery is still being planned.
@@ -104,7 +102,7 @@ pub struct ControlLoop<'t> {
     calls: JoinSet<Completion>,
     /// Large reports are decoded one at a time, so that they cannot occupy all cores.
     decode_permit: Arc<Semaphore>,
-    /// The greatest version that was sent to or reported by any node.
+    /// The greatest target or action version (Unix nanoseconds) that was sent to or reported by any node.
     version: i64,
     last_msg_id: i64,
     /// The latest time at which any node was polled for its first report.
@@ -115,7 +113,7 @@ pub struct ControlLoop<'t> {
 enum Completion {
     Report { node: i64, sent_at: Instant, response: Result<Option<NodeReport>, QueryNodeError> },
     Exited { node: i64 },
-    Searches { node: i64, count: Option<usize> },
+    SearchQueue { node: i64, count: Option<usize> },
     Action { collection: i64, action: Action, outcome: Result<(), QueryNodeError> },
     Proposed { collection: i64 },
 }
@@ -183,7 +181,7 @@ impl<'t> ControlLoop<'t> {
             is_suspended: false,
             balance_blocker: None,
             balanced_at: None,
-            collections: BTreeMap::new(),
+            state: BTreeMap::new(),
             releasing: BTreeSet::new(),
             queue: CheckQueue::default(),
             next_round_at: now,
@@ -277,14 +275,13 @@ impl<'t> ControlLoop<'t> {
         self.tracker.prune();
         self.totals.retain(|_, usage| usage.segments != 0);
         let loaded = LOADS.keys(self.leader.view()?.as_ref(), &0, &i64::MAX, usize::MAX)?.into_iter();
-        self.queue.round =
-            loaded.chain(self.task.cache.collections()).chain(self.collections.keys().copied()).collect();
+        self.queue.round = loaded.chain(self.task.cache.collections()).chain(self.state.keys().copied()).collect();
         Ok(())
     }
 
     fn invalidate_all(&mut self) {
         self.sessions_changed = true;
-        self.collections.values_mut().for_each(CollectionState::invalidate);
+        self.state.values_mut().for_each(CollectionState::invalidate);
         self.next_round_at = Instant::now();
     }
 
@@ -325,24 +322,20 @@ impl<'t> ControlLoop<'t> {
                 | Event::UnsortedSegmentsChanged { collection_id }
                 | Event::TasksChanged { collection_id }
                 | Event::IndexCreated { collection_id, .. }
-                    if self.collections.contains_key(collection_id) =>
+                    if self.state.contains_key(collection_id) =>
                 {
                     self.invalidate_target(*collection_id);
                 }
                 // Only delegators that start later need the new positions.
                 Event::CheckpointsChanged { collection_id } => {
                     let interval = self.scale_interval(limits::CHECKPOINT_SYNC_INTERVAL);
-                    if self
-                        .collections
-                        .get(collection_id)
-                        .is_some_and(|collections| collections.read_at.elapsed() > interval)
-                    {
+                    if self.state.get(collection_id).is_some_and(|state| state.read_at.elapsed() > interval) {
                         self.invalidate_target(*collection_id);
                     }
                 }
                 // Delegators should run on the node that owns their WAL, but moving them is not urgent.
                 Event::AssignmentsChanged { .. } => {
-                    self.collections.values_mut().for_each(|collections| collections.meta = None);
+                    self.state.values_mut().for_each(|state| state.meta = None);
                     self.next_round_at = self.next_round_at.min(Instant::now() + limits::SERVING_RETRY_MIN);
                 }
                 Event::ServingChanged { collection_id } => self.invalidate_meta(*collection_id),
@@ -353,7 +346,7 @@ impl<'t> ControlLoop<'t> {
 
     /// Marks the collection's target as stale and queues a check.
     pub fn invalidate_target(&mut self, collection: i64) {
-        self.collections.get_mut(&collection).into_iter().for_each(CollectionState::invalidate);
+        self.state.get_mut(&collection).into_iter().for_each(CollectionState::invalidate);
         // Callers that wait for a change must not see the state from before it.
         self.task.cache.set_settled(collection, false);
         self.queue.changed.insert(collection);
@@ -361,7 +354,7 @@ impl<'t> ControlLoop<'t> {
 
     /// Drops the collection's cached metadata and queues a check.
     fn invalidate_meta(&mut self, collection: i64) {
-        self.collections.get_mut(&collection).into_iter().for_each(|collections| collections.meta = None);
+        self.state.get_mut(&collection).into_iter().for_each(|state| state.meta = None);
         self.queue.changed.insert(collection);
         self.task.cache.notify();
     }
@@ -372,7 +365,7 @@ impl<'t> ControlLoop<'t> {
         match completion {
             Completion::Report { node, sent_at, response } => self.handle_report(node, sent_at, response),
             Completion::Exited { node } => self.nodes.get_mut(&node).into_iter().for_each(TrackedNode::probe_now),
-            Completion::Searches { node, count } => {
+            Completion::SearchQueue { node, count } => {
                 self.nodes.get_mut(&node).into_iter().for_each(|n| n.searches = count)
             }
             Completion::Action { collection, action, outcome } => self.handle_result(collection, &action, outcome),
@@ -386,7 +379,7 @@ impl<'t> ControlLoop<'t> {
 
     /// Lengthens an interval with the number of collections.
     fn scale_interval(&self, interval: Duration) -> Duration {
-        interval.mul_f64(self.collections.len().max(SCALE_THRESHOLD) as f64 / SCALE_THRESHOLD as f64)
+        interval.mul_f64(self.state.len().max(SCALE_THRESHOLD) as f64 / SCALE_THRESHOLD as f64)
     }
 
     /// Schedules another check of a collection, with jitter so that checks do not bunch up.

@@ -22,7 +22,7 @@ use crate::limits;
 /// How often to request a full report even if the node reports no change, since it does not track every change.
 const FULL_REPORT_INTERVAL: Duration = Duration::from_secs(10);
 const POLL_INTERVAL_MAX: Duration = Duration::from_secs(2);
-/// Limits concurrent polls, because many large reports would all time out. A poll frees its slot after the time below.
+/// Limits concurrent polls, since many large reports would all time out. A poll counts for `POLL_SLOT_TIMEOUT` at most.
 const CONCURRENT_POLLS_MAX: usize = 8;
 const POLL_SLOT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum time that queued loads are held back while a node recovery is planned.
@@ -59,7 +59,7 @@ impl ControlLoop<'_> {
                 let nodes = live_nodes(view.workers()?);
                 let embedded = nodes.values().filter(|worker| worker.is_embedded());
                 node_groups.extend(embedded.filter_map(|worker| Some((worker.id, group_label(worker)?.to_owned()))));
-                // The group of each new node is committed, so that the node stays in it.
+                // Commit each new node's resource group, so that it stays there. 0 means "no collection".
                 if view.has_unplaced_nodes()? {
                     self.propose(0, Command::Serving(ServingCommand::PlaceNodes));
                 }
@@ -162,7 +162,7 @@ impl ControlLoop<'_> {
             if self.policy == SegmentPolicy::LeastConnections && node.searches_due <= now {
                 node.searches_due = now + POLL_INTERVAL_MAX;
                 let poll = fetch_search_backlog(channel.clone());
-                self.calls.spawn(async move { Completion::Searches { node: id, count: poll.await } });
+                self.calls.spawn(async move { Completion::SearchQueue { node: id, count: poll.await } });
             }
             // Nodes do not track delegator readiness as a change, so only a full report reveals it.
             let is_full = node.summary.has_unready || node.full_due <= now || node.failures > 0;
@@ -210,8 +210,8 @@ impl ControlLoop<'_> {
         if let Some(NodeReport { summary, changes }) = report {
             self.version = self.version.max(summary.version);
             node.summary = Arc::new(summary);
-            for (collection, distribution) in changes {
-                self.task.cache.update(collection, id, distribution);
+            for (collection, dist) in changes {
+                self.task.cache.update(collection, id, dist);
                 self.queue.changed.insert(collection);
             }
             self.task.cache.notify();

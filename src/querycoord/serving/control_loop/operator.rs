@@ -19,7 +19,7 @@ use super::super::replica_nodes::{ReplicaNodes, assign_nodes};
 use super::ControlLoop;
 use super::meta::CollectionMeta;
 
-/// How long a transfer stays in force. The collection is not balanced meanwhile, because that would undo it.
+/// How long transferred data stays pinned to its destination. Balancing would undo it, so it skips the collection.
 const PIN_TTL: Duration = Duration::from_secs(600);
 
 /// The result of a collection's last check.
@@ -33,6 +33,7 @@ pub struct CollectionHealth {
     pub failure: Option<String>,
     /// The age of the oldest segment change that is not yet visible to all searches.
     pub lag: Duration,
+    /// When the check ran, in Unix milliseconds.
     pub time_ms: u64,
     pub duration: Duration,
 }
@@ -64,12 +65,11 @@ impl ControlLoop<'_> {
 
     /// Returns the health of the loaded collections, and whether all have been checked.
     pub fn health(&self) -> (BTreeMap<i64, CollectionHealth>, bool) {
-        (self.collections.iter().map(|(id, state)| (*id, state.health.clone())).collect(), self.first_round_done)
+        (self.state.iter().map(|(id, state)| (*id, state.health.clone())).collect(), self.first_round_done)
     }
 
     pub fn counts(&self) -> ServingCounts {
-        let unserved =
-            self.collections.values().filter(|state| state.health.is_loaded && state.health.serving_replicas == 0);
+        let unserved = self.state.values().filter(|state| state.health.is_loaded && state.health.serving_replicas == 0);
         let actions = count_by_task_type(self.tracker.all().map(|(_, action, _)| action));
         ServingCounts { unserved: self.first_round_done.then(|| unserved.count()), actions }
     }
@@ -92,7 +92,7 @@ impl ControlLoop<'_> {
         let detail = format!("no streaming node has received collection {} yet", row.name);
         let target = target.ok_or(Rejection::NotSupported { detail })?;
         let (replica_nodes, plan) = self.plan(&meta, &target, policy, true);
-        let is_pinned = self.collections.get(&row.id).is_some_and(|state| state.pins.is_some());
+        let is_pinned = self.state.get(&row.id).is_some_and(|state| state.pins.is_some());
         let is_busy = loaded && (!plan.settled || self.tracker.has_pending(row.id));
         let blockers = [
             self.balance_blocker,
@@ -112,7 +112,7 @@ impl ControlLoop<'_> {
         for (DataTransfer { collection, segments, channels, .. }, (replica, nodes)) in
             transfers.into_iter().zip(destinations)
         {
-            let Some(state) = self.collections.get_mut(&collection) else { continue };
+            let Some(state) = self.state.get_mut(&collection) else { continue };
             let mut pins = state.pins.take().map(|(pins, _)| pins).unwrap_or_default();
             pins.segments.extend(segments.into_iter().map(|segment| ((replica, segment), nodes.clone())));
             pins.channels.extend(channels.into_iter().map(|channel| ((replica, channel), nodes.clone())));
@@ -126,7 +126,7 @@ impl ControlLoop<'_> {
     fn destinations(&self, transfer: &DataTransfer) -> Result<(i64, Arc<[i64]>), CallError> {
         let DataTransfer { collection, source, targets, channels, .. } = transfer;
         let view = self.leader.view()?;
-        let load = view.load(*collection)?.filter(|_| self.collections.contains_key(collection));
+        let load = view.load(*collection)?.filter(|_| self.state.contains_key(collection));
         let load = load.ok_or(Rejection::CollectionNotFullyLoaded { collection: *collection })?;
         let members =
             |nodes: ReplicaNodes| (nodes.replica, if channels.is_empty() { nodes.workers } else { nodes.streamers });

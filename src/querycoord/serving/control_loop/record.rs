@@ -11,7 +11,7 @@ use super::meta::CollectionMeta;
 use super::{Completion, ControlLoop};
 
 impl ControlLoop<'_> {
-    /// Proposes a command under the leader's term, unless the collection has one in flight.
+    /// Proposes a command in the background, unless the collection already has a proposal in flight.
     pub(super) fn propose(&mut self, collection: i64, command: Command) {
         if !self.proposing.insert(collection) {
             return;
@@ -26,7 +26,7 @@ impl ControlLoop<'_> {
         });
     }
 
-    /// Commits the data that proxies and the next leader need. Returns whether anything has changed.
+    /// Proposes the new serving state if it differs from the committed one (`meta.recorded`). Returns whether it does.
     pub(super) fn record(
         &mut self,
         meta: &CollectionMeta,
@@ -68,7 +68,7 @@ impl ControlLoop<'_> {
         true
     }
 
-    /// Marks new replicas as complete once they serve, and returns whether it did. Their delegators must be recorded.
+    /// Marks new replicas as complete once they serve, and returns whether it did. Commit their delegators first.
     fn complete_replicas(&mut self, meta: &CollectionMeta, plan: &LoadPlan) -> bool {
         let is_due = plan.replicated && !meta.recorded.awaited_replicas.is_empty();
         if is_due {
@@ -96,7 +96,7 @@ fn count_requested(recorded: &store::Serving, target: &QueryTarget, served: &[i6
     let is_pending = |id: &&i64| target.has_partition(**id) && served.binary_search(id).is_err();
     match recorded.requested_partitions.as_slice() {
         _ if recorded.target_version == 0 || awaits_all_replicas() => count_unserved(target, served),
-        // Older apply versions record only the count, not the ids.
+        // State committed before the cluster was upgraded has only the count (`waiting`), not the ids.
         [] => count_unserved(target, served).min(recorded.waiting),
         ids => u32::try_from(ids.iter().filter(is_pending).count()).unwrap_or(u32::MAX),
     }

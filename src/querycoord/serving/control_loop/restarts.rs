@@ -14,7 +14,7 @@ pub(super) type PendingRestarts = BTreeMap<DelegatorRestart, Instant>;
 impl ControlLoop<'_> {
     /// Removes a restart from the plan unless its worker and delegator were both polled after it was first planned.
     pub(super) fn defer_restarts(&mut self, id: i64, plan: &mut LoadPlan) {
-        let Some(state) = self.collections.get_mut(&id) else { return };
+        let Some(state) = self.state.get_mut(&id) else { return };
         let previous = std::mem::take(&mut state.restarts);
         for restart in std::mem::take(&mut plan.restarts) {
             let nodes = [restart.worker, restart.action.callee()];

@@ -41,8 +41,8 @@ impl ControlLoop<'_> {
         can_serve: bool,
     ) -> io::Result<()> {
         let cache = &self.task.cache;
-        let Some(timer) = self.collections.get_mut(&id).map(|state| &mut state.timer) else { return Ok(()) };
-        // Reset the timer while nodes are absent or busy with other collections, but not for the load's own backlog.
+        let Some(timer) = self.state.get_mut(&id).map(|state| &mut state.timer) else { return Ok(()) };
+        // Time spent without nodes or queued behind other collections does not count towards the timeout.
         let is_queued = (plan.deferred || self.tracker.is_waiting(id)) && !self.tracker.is_running(id);
         let is_exempt = !can_serve || (is_queued && !timer.has_failed && plan.stuck.is_none());
         let is_exempt = is_exempt || (plan.deferred && mutation::active("reset-load-timer"));
@@ -100,11 +100,11 @@ impl ControlLoop<'_> {
         Ok((meta.recorded.target_version != 0 && !requested.is_empty()).then_some(command))
     }
 
-    /// Returns the requested partitions with unloaded segments, so that the rest can proceed; if there are none, all.
+    /// Returns the requested partitions that have unloaded segments, or all requested partitions if none has any.
     fn partitions_to_abort(&self, id: i64, meta: &CollectionMeta, target: &QueryTarget) -> Vec<i64> {
-        let (distribution, mut lacking) = (self.task.cache.dist(id), BTreeSet::new());
+        let (dist, mut lacking) = (self.task.cache.dist(id), BTreeSet::new());
         for (name, channel) in &target.channels {
-            let is_routed = |id: &i64| distribution.delegators_of(name).any(|d| d.shard.routes.contains_key(id));
+            let is_routed = |id: &i64| dist.delegators_of(name).any(|d| d.shard.routes.contains_key(id));
             lacking.extend(channel.sealed.iter().filter(|(id, _)| !is_routed(id)).map(|(_, sealed)| sealed.partition));
         }
         let requested = meta.recorded.pending_partitions().filter(|id| target.has_partition(*id));

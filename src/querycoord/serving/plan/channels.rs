@@ -1,4 +1,5 @@
-//! Gives each vchannel of a replica a delegator, and switches delegators to the target.
+//! Assigns a delegator to each vchannel of a replica, and switches it to the target once it has a route (a known
+//! worker) for every segment. A shard's `loader` is the delegator through which segments are loaded.
 
 use std::cmp::Reverse;
 
@@ -24,7 +25,7 @@ impl<'s> Planner<'s> {
         let (input, mut shards, mut published) = (self.input, Vec::new(), Vec::new());
         for (pos, (name, channel)) in input.target.channels.iter().enumerate() {
             let mut candidates: Vec<_> =
-                input.distribution.delegators_of(name).filter(|d| nodes.streamers.contains(&d.node)).collect();
+                input.dist.delegators_of(name).filter(|d| nodes.streamers.contains(&d.node)).collect();
             // Serviceable delegators come first, then the newest ones.
             candidates
                 .sort_by_key(|d| Reverse((d.shard.serviceable, self.may_stay(nodes, name, d.node), d.shard.version)));
@@ -50,12 +51,12 @@ impl<'s> Planner<'s> {
         shards
     }
 
-    /// Returns the published delegator if it is still serving. Its node may have left the replica.
+    /// Returns the delegator that proxies currently use, if it is still serving. Its node may have left the replica.
     fn predecessor(&self, ReplicaShard { nodes, name, .. }: ReplicaShard<'s>) -> Option<&'s DelegatorDist> {
         let replica = self.input.recorded.replicas.iter().find(|replica| replica.id == nodes.replica)?;
         let node = replica.delegators.iter().find(|d| d.channel == name)?.node;
         self.input
-            .distribution
+            .dist
             .delegators_of(name)
             .find(|d| d.node == node && d.shard.serviceable && !self.node(node).unresponsive)
     }
@@ -138,7 +139,7 @@ impl<'s> Planner<'s> {
             let Some(&node) = self.input.owners.get(*name).filter(|node| nodes.streamers.contains(node)) else {
                 continue;
             };
-            if !self.node(node).accepts_data() || self.input.distribution.delegators_of(name).any(|d| d.node == node) {
+            if !self.node(node).accepts_data() || self.input.dist.delegators_of(name).any(|d| d.node == node) {
                 continue;
             }
             match self.node(node).loading < WATCH_BACKLOG_MAX {

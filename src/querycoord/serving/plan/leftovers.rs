@@ -1,5 +1,5 @@
-//! Releases data left over from a previous load, because the leader's term ended or a node was unresponsive. The data
-//! keeps its old fields and vector indexes, which a node cannot change, so it is never reused.
+//! Releases data left over from a previous load of the collection, whose release was cut short by a leader change or an
+//! unresponsive node. The data is never reused, because a node cannot change its loaded fields or vector indexes.
 //!
 //! Leftovers have versions older than the current load. However, versions come from leader clocks, and older Roost
 //! releases let them lag the load's timestamp. So data that proxies use is never released for its version alone.
@@ -19,21 +19,20 @@ pub(super) struct Leftovers {
 
 impl Leftovers {
     pub fn find(input: &PlanInput<'_>) -> Option<Self> {
-        let distribution = input.distribution;
-        let channels = distribution.delegators.iter().filter(|d| is_stale_delegator(input, d));
+        let dist = input.dist;
+        let channels = dist.delegators.iter().filter(|d| is_stale_delegator(input, d));
         let channels = channels.map(|d| Action::Unwatch { channel: d.channel.to_string(), node: d.node });
-        let segments =
-            distribution.copies.iter().filter(|copy| is_stale_copy(input, copy)).map(|copy| Action::Release {
-                segment: copy.segment,
-                channel: copy.channel.to_string(),
-                holder: copy.node,
-                delegator: None,
-            });
+        let segments = dist.copies.iter().filter(|copy| is_stale_copy(input, copy)).map(|copy| Action::Release {
+            segment: copy.segment,
+            channel: copy.channel.to_string(),
+            holder: copy.node,
+            delegator: None,
+        });
         let releases: Vec<Action> = channels.chain(segments).collect();
         if releases.is_empty() {
             return None;
         }
-        let mut current = distribution.clone();
+        let mut current = dist.clone();
         current.delegators.retain(|d| !is_stale_delegator(input, d));
         current.copies.retain(|copy| !is_stale_copy(input, copy));
         Some(Leftovers { releases, current })
@@ -46,8 +45,7 @@ impl Leftovers {
         for action in &self.releases {
             nodes.get_mut(&action.callee()).into_iter().for_each(|view| view.avoided = true);
         }
-        let mut plan =
-            plan_current(&PlanInput { distribution: &self.current, nodes: &nodes, may_balance: false, ..*input });
+        let mut plan = plan_current(&PlanInput { dist: &self.current, nodes: &nodes, may_balance: false, ..*input });
         let is_responsive = |action: &Action| nodes.get(&action.callee()).is_some_and(|view| !view.unresponsive);
         let mut releases = self.releases.into_iter().filter(is_responsive).peekable();
         if releases.peek().is_some() {
@@ -75,5 +73,5 @@ fn is_stale_copy(input: &PlanInput<'_>, copy: &SegmentCopy) -> bool {
     let uses_copy =
         |d: &DelegatorDist| d.shard.routes.get(&copy.segment) == Some(&copy.node) && !is_stale_delegator(input, d);
     input.target.has_dropped_vector_index(&copy.parts)
-        || (predates_load(input, copy.version) && !input.distribution.delegators_of(&copy.channel).any(uses_copy))
+        || (predates_load(input, copy.version) && !input.dist.delegators_of(&copy.channel).any(uses_copy))
 }

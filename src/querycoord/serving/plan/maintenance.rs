@@ -14,13 +14,13 @@ impl Planner<'_> {
     /// Updates the indexes and statistics of the segment copy at index `pos`.
     pub(super) fn update_copy(&mut self, shard: ReplicaShard<'_>, sealed: &TargetSegment, pos: usize) {
         let Some(delegator) = shard.loader.map(|loader| loader.node) else { return };
-        let copy = &self.input.distribution.copies[pos];
+        let copy = &self.input.dist.copies[pos];
         let (segment, worker, replica) = (copy.segment, copy.node, shard.nodes.replica);
         let load_part =
             |missing| Action::LoadPart { segment, channel: shard.name.into(), worker, delegator, replica, missing };
         let dropped: Vec<_> = self.input.target.removable_indexes(&copy.parts).collect();
         let indexes: IdList = sealed.indexes.iter().copied().filter(|id| !copy.parts.has_index(*id)).collect();
-        // Drop first: the engine rejects a second index on a field, and drops all indexes of a JSON path together.
+        // Drop first: segcore rejects a second index on a field, and drops all indexes of a JSON path together.
         if !dropped.is_empty() {
             self.emit(Action::DropIndexes { segment, worker, delegator, indexes: dropped });
         } else if !indexes.is_empty() {
@@ -55,9 +55,9 @@ impl Planner<'_> {
     /// Nodes learn definitions only when they watch a vchannel or load a segment, and do not report them.
     pub(super) fn define_late_index(&mut self) {
         let Some(index) = self.input.target.late_index else { return };
-        let distribution = self.input.distribution;
-        let workers = distribution.copies.iter().map(|copy| copy.node);
-        for node in workers.chain(distribution.delegators.iter().map(|d| d.node)).collect::<BTreeSet<_>>() {
+        let dist = self.input.dist;
+        let workers = dist.copies.iter().map(|copy| copy.node);
+        for node in workers.chain(dist.delegators.iter().map(|d| d.node)).collect::<BTreeSet<_>>() {
             self.emit(Action::DefineIndex { node, index });
         }
     }

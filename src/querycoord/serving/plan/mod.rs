@@ -37,7 +37,7 @@ pub struct QueryNodeView {
     pub is_worker: bool,
     /// Whether the node runs in a streaming node and may be a delegator.
     pub is_streamer: bool,
-    /// Whether other nodes take over its data.
+    /// Whether the node is draining or unresponsive, so that other nodes take over its data.
     pub leaving: bool,
     /// An unresponsive node is sent no actions, not even to release data.
     pub unresponsive: bool,
@@ -70,12 +70,11 @@ pub struct TransferPins {
     pub channels: BTreeMap<(i64, String), Arc<[i64]>>,
 }
 
-/// The input of the planner.
 pub struct PlanInput<'s> {
     pub target: &'s QueryTarget,
     pub replica_nodes: &'s [ReplicaNodes],
     pub nodes: &'s LiteMap<i64, QueryNodeView>,
-    pub distribution: &'s Distribution,
+    pub dist: &'s Distribution,
     /// The data of all collections on each worker. `last_usage` is this collection's part, as of its last plan.
     pub totals: &'s LiteMap<i64, DataSize>,
     pub last_usage: &'s [(i64, DataSize)],
@@ -114,9 +113,9 @@ pub struct LoadPlan {
     pub actions: Vec<Action>,
     /// Index and statistics updates, which nothing waits for. Among actions with one key, the first is the most urgent.
     pub maintenance: Vec<Action>,
-    /// The actions that are based on a discrepancy between two nodes' reports.
+    /// The delegator restarts among `actions`. The control loop defers them until fresh reports confirm their cause.
     pub restarts: Vec<DelegatorRestart>,
-    /// Whether every vchannel is served from the target.
+    /// Whether the target can be committed as served: `is_served`, and during a load all healthy replicas have it.
     pub ready: bool,
     /// Whether the target has partitions that are not recorded as served, or a load request is waiting.
     pub is_loading: bool,
@@ -136,7 +135,7 @@ pub struct LoadPlan {
     pub lost_route: bool,
     /// The minimum number of serving replicas across all vchannels.
     pub serving_replicas: usize,
-    /// What cannot be done for lack of nodes.
+    /// Why part of the target cannot be assigned to any node.
     pub stuck: Option<String>,
     /// For each replica, its delegators as (vchannel, node, serviceable).
     pub delegators: Vec<Vec<(String, i64, bool)>>,
@@ -198,7 +197,7 @@ struct Planner<'s> {
     stuck: BTreeSet<i64>,
     /// The delegators that do not serve the target yet, and whether each has all routes for it.
     lagging: Vec<(ReplicaShard<'s>, &'s DelegatorDist, bool)>,
-    /// The required steps for data that was not searchable before.
+    /// The number of steps (vchannel watches and first-time segment loads) that make up 100% progress.
     steps_total: usize,
     /// False while the committed state lists a partition that the target lacks: a reload would look complete at once.
     may_switch: bool,
@@ -227,7 +226,7 @@ fn plan_current(input: &PlanInput<'_>) -> LoadPlan {
             ..LoadPlan::default()
         },
         leaders: BTreeMap::new(),
-        used: vec![false; input.distribution.copies.len()],
+        used: vec![false; input.dist.copies.len()],
         serving: BTreeSet::new(),
         stuck: BTreeSet::new(),
         lagging: Vec::new(),
@@ -286,7 +285,7 @@ impl Planner<'_> {
         self.input.nodes.get(&id).copied().unwrap_or_default()
     }
 
-    /// Whether an operator's pin allows the node. The pin is ignored while none of its nodes accepts data.
+    /// Whether a manual transfer allows data on `node`. It is ignored while none of its destinations accepts data.
     fn pin_allows(&self, pin: Option<&Arc<[i64]>>, members: &[i64], node: i64) -> bool {
         let is_eligible = |id: &i64| members.contains(id) && self.node(*id).accepts_data();
         pin.is_none_or(|pinned| pinned.contains(&node) || !pinned.iter().any(is_eligible))

@@ -1,4 +1,4 @@
-//! Releases the delegators, routes and segment copies that no search needs.
+//! Releases the delegators, segment copies and routes (a delegator's segment-to-worker entries) that no search needs.
 
 use super::super::action::Action;
 use super::super::node_data::{DelegatorDist, SegmentCopy};
@@ -7,15 +7,15 @@ use super::Planner;
 
 impl Planner<'_> {
     pub(super) fn release_unused(&mut self) {
-        let distribution = self.input.distribution;
-        for delegator in &distribution.delegators {
+        let dist = self.input.dist;
+        for delegator in &dist.delegators {
             if self.is_redundant(delegator) {
                 self.emit(Action::Unwatch { channel: delegator.channel.to_string(), node: delegator.node });
             } else {
                 self.remove_dead_routes(delegator);
             }
         }
-        for (pos, copy) in distribution.copies.iter().enumerate() {
+        for (pos, copy) in dist.copies.iter().enumerate() {
             if !self.used[pos]
                 && let Some(delegator) = self.find_releaser(copy)
             {
@@ -33,7 +33,7 @@ impl Planner<'_> {
             return;
         }
         for (&segment, &worker) in routes.iter().filter(|(segment, _)| !channel.sealed.contains_key(segment)) {
-            if input.distribution.position(segment, worker).is_none() && !self.node(worker).unreported {
+            if input.dist.position(segment, worker).is_none() && !self.node(worker).unreported {
                 let channel = delegator.channel.to_string();
                 self.emit(Action::Unroute { segment, channel, delegator: delegator.node });
             }
@@ -45,11 +45,9 @@ impl Planner<'_> {
     /// remove the route, and searches would silently miss the segment between its next load and the next target.
     fn release_or_route(&self, copy: &SegmentCopy, delegator: Option<i64>) -> Action {
         let (input, &SegmentCopy { segment, node, .. }, channel) = (self.input, copy, copy.channel.to_string());
-        let delegators = || input.distribution.delegators_of(&copy.channel);
+        let delegators = || input.dist.delegators_of(&copy.channel);
         let route = delegators().find(|d| Some(d.node) == delegator).and_then(|d| d.shard.routes.get(&segment));
-        let routed = route
-            .and_then(|worker| input.distribution.position(segment, *worker))
-            .map(|pos| &input.distribution.copies[pos]);
+        let routed = route.and_then(|worker| input.dist.position(segment, *worker)).map(|pos| &input.dist.copies[pos]);
         if !input.target.has_segment(segment) || routed.is_some_and(|routed| routed.version >= copy.version) {
             return Action::Release { segment, channel, holder: node, delegator };
         }
@@ -68,7 +66,7 @@ impl Planner<'_> {
         }
     }
 
-    /// Whether proxies already have another delegator that serves the target. A planned replacement is not redundant.
+    /// Whether proxies already have another delegator that serves the target. Its upcoming successor is not redundant.
     fn is_redundant(&self, delegator: &DelegatorDist) -> bool {
         let (input, node, name) = (self.input, delegator.node, &*delegator.channel);
         let replacement = |nodes: &ReplicaNodes| {
@@ -86,18 +84,17 @@ impl Planner<'_> {
         }
     }
 
-    /// Returns `None` if the copy is in use, `Some(None)` to release it directly, or the delegator to release it
-    /// through.
+    /// Returns `None` if the copy is in use, `Some(None)` to release it directly, or else the releasing delegator.
     fn find_releaser(&self, copy: &SegmentCopy) -> Option<Option<i64>> {
         let (input, SegmentCopy { segment, node, channel: name, .. }) = (self.input, copy);
         let Some(channel) = input.target.channels.get(&**name) else { return Some(None) };
-        let delegators = || input.distribution.delegators_of(name);
+        let delegators = || input.dist.delegators_of(name);
         // Delegators of other replicas count too, because nodes move between replicas.
         let users = || delegators().filter(|x| x.shard.routes.get(segment) == Some(node));
         let nodes = input.replica_nodes.iter().find(|nodes| nodes.workers.contains(node));
         let synced = nodes.map(|nodes| self.leaders.get(&(nodes.replica, &**name)));
         // A delegator may be about to use this copy, or a worker to release another one.
-        let holders = input.distribution.copies_of(*segment).map(|(_, x)| x.node);
+        let holders = input.dist.copies_of(*segment).map(|(_, x)| x.node);
         if delegators().map(|x| x.node).chain(holders).any(|node| self.is_busy(*segment, node)) {
             return None;
         }
@@ -124,6 +121,6 @@ impl Planner<'_> {
             return Some(delegators().find(is_reachable).map(|x| x.node));
         };
         let leader = synced?.leader;
-        input.distribution.position(*segment, *leader.shard.routes.get(segment)?).map(|_| Some(leader.node))
+        input.dist.position(*segment, *leader.shard.routes.get(segment)?).map(|_| Some(leader.node))
     }
 }

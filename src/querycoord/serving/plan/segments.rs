@@ -1,4 +1,5 @@
-//! Gives each segment of a replica a worker, and each delegator a route to it.
+//! Assigns each segment of a replica to a worker, and gives each delegator a *route* that names this worker. A shard's
+//! `loader` is the delegator through which segments are loaded. A *switch* moves a delegator to a new target.
 
 use roost_raft::mutation;
 
@@ -38,7 +39,7 @@ impl Planner<'_> {
         let is_serviceable = shard.loader.is_some_and(|loader| loader.shard.serviceable);
         let (mut has_routes, mut can_serve) = (true, is_serviceable);
         let mut route_of = shard.loader.map(|loader| seeker(&loader.shard.routes));
-        let mut copy_of = seeker(input.distribution.copies.iter().map(|copy| (copy.segment, copy.node)).zip(0_usize..));
+        let mut copy_of = seeker(input.dist.copies.iter().map(|copy| (copy.segment, copy.node)).zip(0_usize..));
         for (id @ &segment, sealed) in &channel.sealed {
             let reported = route_of.as_mut().and_then(|find| find(id)).copied();
             let copy = reported.and_then(|node| copy_of((segment, node))).inspect(|pos| self.used[*pos] = true);
@@ -99,14 +100,13 @@ impl Planner<'_> {
 
     /// Keeps a copy from being released. Returns its position, if it exists.
     fn use_copy(&mut self, segment: i64, node: i64) -> Option<usize> {
-        self.input.distribution.position(segment, node).inspect(|pos| self.used[*pos] = true)
+        self.input.dist.position(segment, node).inspect(|pos| self.used[*pos] = true)
     }
 
     fn is_allowed(&self, shard: ReplicaShard<'_>, segment: i64, node: i64) -> bool {
         self.pin_allows(self.input.pins.segments.get(&(shard.nodes.replica, segment)), &shard.nodes.workers, node)
     }
 
-    /// Whether a segment may stay on a worker.
     fn can_keep(&self, shard: ReplicaShard<'_>, segment: i64, worker: &WorkerLoad) -> bool {
         !worker.view.leaving && self.is_allowed(shard, segment, worker.id)
     }
@@ -119,7 +119,7 @@ impl Planner<'_> {
         layout: &ReplicaLayout,
         is_urgent: bool,
     ) -> Option<usize> {
-        let holders = self.input.distribution.copies_of(segment).filter_map(|(_, copy)| layout.position(copy.node));
+        let holders = self.input.dist.copies_of(segment).filter_map(|(_, copy)| layout.position(copy.node));
         let can_keep = |pos: &usize| self.can_keep(shard, segment, &layout.workers[*pos]);
         let holder = holders
             .filter(|pos| can_keep(pos) || (is_urgent && !layout.workers[*pos].view.unresponsive))
@@ -172,7 +172,7 @@ impl Planner<'_> {
         for (_, pos, cause) in pending {
             let Assignment { segment, channel, reason, .. } = layout.assignments[pos];
             let shard = shards[channel];
-            let routes = routes(self.input.distribution, shard.name, segment);
+            let routes = routes(self.input.dist, shard.name, segment);
             let allowed = |node| self.is_allowed(shard, segment, node);
             let unrouted =
                 layout.best_worker(channel, |node| allowed(node) && routes.iter().all(|(to, _)| *to != node));
@@ -222,7 +222,7 @@ impl Planner<'_> {
             let Some((pos, worker, reason)) = layout.best_move() else { return };
             let Assignment { segment, channel, .. } = layout.assignments[pos];
             let (shard, to) = (shards[channel], &layout.workers[worker]);
-            let is_routed = routes(self.input.distribution, shard.name, segment).iter().any(|(node, _)| *node == to.id);
+            let is_routed = routes(self.input.dist, shard.name, segment).iter().any(|(node, _)| *node == to.id);
             if is_routed || !self.load(shard, segment, to, LoadCause::Balance) {
                 return;
             }
@@ -233,6 +233,6 @@ impl Planner<'_> {
 
 /// Returns the workers to which delegators route a segment. The segment must not be loaded on them, because a Milvus
 /// delegator does not forward earlier deletes to a worker that it already routes to.
-fn routes<'d>(distribution: &'d Distribution, channel: &'d str, segment: i64) -> Vec<(i64, &'d DelegatorDist)> {
-    distribution.delegators_of(channel).filter_map(|d| Some((*d.shard.routes.get(&segment)?, d))).collect()
+fn routes<'d>(dist: &'d Distribution, channel: &'d str, segment: i64) -> Vec<(i64, &'d DelegatorDist)> {
+    dist.delegators_of(channel).filter_map(|d| Some((*d.shard.routes.get(&segment)?, d))).collect()
 }

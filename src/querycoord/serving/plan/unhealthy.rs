@@ -33,9 +33,9 @@ impl Planner<'_> {
     /// Whether the replica cannot serve a vchannel because it is reloading its data, for example after a node restart.
     fn is_recovering(&self, nodes: &ReplicaNodes, pos: usize) -> bool {
         let recorded = self.input.recorded;
-        let is_requested = recorded.target_version == 0 || recorded.waiting > 0;
+        let is_loading = recorded.target_version == 0 || recorded.waiting > 0;
         let has_reported = nodes.streamers.iter().all(|node| !self.node(*node).unreported);
-        !is_requested && has_reported && !self.serving.contains(&(pos, nodes.replica))
+        !is_loading && has_reported && !self.serving.contains(&(pos, nodes.replica))
     }
 
     /// Whether a caller waits for this delegator to leave its old target.
@@ -70,8 +70,8 @@ impl Planner<'_> {
     /// else protects a proxy with stale shard leaders. The replacement starts serving once it has the target.
     pub(super) fn stop_lagging(&mut self) {
         for (ReplicaShard { nodes, name, pos, .. }, delegator, has_routes) in std::mem::take(&mut self.lagging) {
-            let is_late = !has_routes && (self.is_blocked(nodes) || self.is_recovering(nodes, pos));
-            let is_stuck = is_late || self.input.failing.contains(&delegator.node);
+            let cannot_catch_up = !has_routes && (self.is_blocked(nodes) || self.is_recovering(nodes, pos));
+            let is_stuck = cannot_catch_up || self.input.failing.contains(&delegator.node);
             if is_stuck && self.is_awaited(name, delegator) && self.is_served_without(nodes.replica, name) {
                 let stop = Action::Unwatch { channel: name.to_owned(), node: delegator.node };
                 self.plan.actions.retain(|action| action.key() != stop.key());
@@ -83,9 +83,9 @@ impl Planner<'_> {
     /// Hides from proxies the delegators whose target is older than `version`, which added partitions. An unresponsive
     /// or unserviceable delegator may not be stopped in time, and could come back with the old partitions.
     pub(super) fn unpublish_outdated(&mut self, version: i64) {
-        let distribution = self.input.distribution;
+        let dist = self.input.dist;
         let is_outdated = |name: &str, node: i64| {
-            distribution.delegators_of(name).any(|d: &DelegatorDist| d.node == node && d.shard.target < version)
+            dist.delegators_of(name).any(|d: &DelegatorDist| d.node == node && d.shard.target < version)
         };
         for published in &mut self.plan.delegators {
             published.retain(|(name, node, _)| !is_outdated(name, *node));

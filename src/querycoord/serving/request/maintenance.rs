@@ -19,7 +19,7 @@ pub(super) fn reopen(mut request: LoadSegmentsRequest) -> QueryRpc {
 }
 
 impl RpcBuilder<'_> {
-    /// Limits the load of a segment to what its 2.6 worker lacks.
+    /// Restricts a segment load to the indexes or statistics that a Milvus 2.6 worker lacks.
     pub(super) fn load_part(&self, mut request: LoadSegmentsRequest, missing: &MissingPart) -> QueryRpc {
         match missing {
             MissingPart::Statistics(_) => request.set_load_scope(LoadScope::Stats),
@@ -36,8 +36,7 @@ impl RpcBuilder<'_> {
         QueryRpc::Load(Box::new(request))
     }
 
-    /// Builds a call directly to the worker. A delegator would forward it to every worker that it has ever known, and
-    /// fail on a dead one.
+    /// Calls the worker directly: a delegator would forward to every worker it has ever known, and fail on a dead one.
     pub(super) fn drop_indexes(
         &self,
         segment: i64,

@@ -28,7 +28,6 @@ use super::{inherit, sources};
 
 pub use segments::{LoadPriorities, index_info};
 
-/// One call to a query node.
 #[derive(Clone, Debug)]
 pub enum QueryRpc {
     Watch(Box<WatchDmChannelsRequest>),
@@ -52,7 +51,7 @@ pub struct RpcBuilder<'t> {
     /// The prefix of all paths in the object store.
     root_path: &'t str,
     segments: BTreeMap<i64, data::SegmentInfo>,
-    built: BTreeMap<i64, Vec<index::IndexFilePathInfo>>,
+    built_indexes: BTreeMap<i64, Vec<index::IndexFilePathInfo>>,
     priorities: LoadPriorities,
 }
 
@@ -91,7 +90,7 @@ impl<'t> RpcBuilder<'t> {
             db_name: database.name,
             load_fields: load.fields.clone(),
             db_properties: to_pairs(&database.properties),
-            // A delegator rejects a version older than the one it read from the WAL, which a restore does not rewind.
+            // Delegators reject versions older than the WAL's, so after a restore use at least the time it ended.
             schema_version: row.updated_ts.max(roost_core::state::quarantine::ended_ts(view.as_ref())?),
             ..Default::default()
         };
@@ -106,7 +105,7 @@ impl<'t> RpcBuilder<'t> {
             groups: load.replicas.iter().map(|r| (r.id, r.resource_group.clone())).collect(),
             root_path,
             segments: segments.into_iter().map(|info| (info.id, info)).collect(),
-            built: sources::built_indexes(view, &segment_ids, root_path)?,
+            built_indexes: sources::built_indexes(view, &segment_ids, root_path)?,
             priorities,
         })
     }
@@ -155,8 +154,8 @@ impl<'t> RpcBuilder<'t> {
                 Some(self.partition_statistics(channel, *node, *replica, versions, stamp))
             }
             Action::DefineIndex { node, .. } => Some(self.define_indexes(*node, uses_reopen(view, *node)?, stamp)),
-            // ReleaseSegments would also call the worker, and crashes the delegator if the worker has left. This
-            // call removes the route to any worker, so a delayed one has the effect of a late release.
+            // ReleaseSegments would also call the worker, and crashes the delegator if the worker has left. This RPC
+            // removes the route whichever worker it names, so if it is delayed it acts like a late release.
             Action::Unroute { segment, channel, delegator } => {
                 let remove = SyncAction { r#type: SyncType::Remove.into(), segment_id: *segment, ..Default::default() };
                 Some(QueryRpc::Route(Box::new(SyncDistributionRequest {
@@ -209,8 +208,7 @@ impl<'t> RpcBuilder<'t> {
         })
     }
 
-    /// The number of row counts must equal the number of segments. Otherwise the node ignores the call without an
-    /// error.
+    /// Builds a target switch. The node silently ignores it unless there is exactly one row count per segment.
     fn sync(
         &self,
         channel: &TargetChannel,
@@ -295,11 +293,11 @@ pub fn release(
     }
 }
 
-/// Returns the position before which a delegator may discard deletes. It must keep all that a load's files may lack.
+/// Returns the position before which a delegator may discard buffered deletes, because deltalogs already hold them.
 fn delete_checkpoint(info: &data::VchannelInfo, is_loading: bool) -> Option<MsgPosition> {
     // Partitions save their deletes separately, so unsaved ones may be older than the level 0 segments.
     let oldest = info.delete_checkpoint.iter().chain(&info.seek_position).min_by_key(|position| position.timestamp)?;
-    // The files of a running load may be older than this target, and the switch may overtake it.
+    // Keep all deletes while a segment loads: its deltalog list may be older than this target.
     Some(MsgPosition { timestamp: if is_loading { 0 } else { oldest.timestamp }, ..oldest.clone() })
 }
 

@@ -1,4 +1,4 @@
-//! Builds the RPCs that load a segment on a worker, or route a delegator to it.
+//! Builds the RPCs that load a segment on a worker, or tell a delegator which worker holds it (a *route*).
 
 use roost_core::pb::common::{KeyValuePair, LoadPriority, MsgType};
 use roost_core::pb::index;
@@ -91,12 +91,11 @@ impl RpcBuilder<'_> {
         }
     }
 
-    /// Returns the data that a worker needs to load a segment.
     pub(super) fn load_info(&self, segment: i64, channel: &str, priority: LoadPriority) -> Option<SegmentLoadInfo> {
         let priority = self.priorities.forced.unwrap_or(priority);
         let info = self.segments.get(&segment)?;
         let checkpoint = self.target.channels.get(channel)?.info.seek_position.clone();
-        let built = self.built.get(&segment).map(Vec::as_slice).unwrap_or_default();
+        let built = self.built_indexes.get(&segment).map(Vec::as_slice).unwrap_or_default();
         let start = info.start_position.as_ref().map(|position| MsgPosition {
             channel_name: channel.to_owned(),
             timestamp: position.timestamp,

@@ -154,7 +154,7 @@ async fn a_load_has_the_priority_of_its_request() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_partition_that_cannot_be_loaded_is_given_up_with_the_reason() {
+async fn a_stalled_partition_load_is_aborted_with_the_reason() {
     let fixture = Fixture::with_load_timeout(Duration::from_secs(3)).await;
     fixture.wait_for_placement().await;
     fixture.run(create_partition(NAME, "damaged")).await;

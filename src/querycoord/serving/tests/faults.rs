@@ -14,7 +14,7 @@ const NAME: &str = "books";
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Fixture {
-    /// Starts a second streaming node, and loads one segment of 10 rows twice.
+    /// Starts a second streaming node, and loads one segment of 10 rows into two replicas.
     async fn load_two_replicas(&mut self) {
         self.start(4, true).await;
         self.wait_for_placement().await;
@@ -106,7 +106,7 @@ async fn a_load_that_one_replica_searches_is_completed_without_the_other() {
     until("both search", || fixture.search_all() == [10, 10]).await;
 }
 
-/// Regression: a partition was released, because its time was before that of the load.
+/// Regression: a partition was released on a load timeout merely because it was created before the load.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_partition_that_nobody_has_requested_is_never_given_up() {
     let fixture = Fixture::loaded_with(1001).await;

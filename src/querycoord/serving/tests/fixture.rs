@@ -80,7 +80,7 @@ impl Fixture {
         let querycoord = QueryCoord {
             metastore,
             serving: task,
-            operations,
+            system_info: operations,
             proxies: Arc::default(),
             load_requests: Default::default(),
         };

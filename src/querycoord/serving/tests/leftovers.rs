@@ -36,7 +36,7 @@ fn old_versions_take_away_only_what_proxies_do_not_use() {
     for (from, to) in [(1, 3), (2, 4)] {
         world.copy_data(from, to);
     }
-    world.nodes.get_mut(&3).unwrap().distribution.shards.get_mut("0").unwrap().routes.insert(101, 4);
+    world.nodes.get_mut(&3).unwrap().dist.shards.get_mut("0").unwrap().routes.insert(101, 4);
     world.nodes.get_mut(&2).unwrap().view.leaving = true;
     assert_eq!(step_text(&mut world), "unwatch 0 on 3, release 101 on 4");
     assert_eq!(step_text(&mut world), "load 101 on 4 by 1");

@@ -16,7 +16,7 @@ pub fn loaded() -> World {
 }
 
 pub fn parts(world: &mut World) -> &mut LoadedParts {
-    &mut world.nodes.get_mut(&2).unwrap().distribution.sealed.get_mut(&101).unwrap().parts
+    &mut world.nodes.get_mut(&2).unwrap().dist.sealed.get_mut(&101).unwrap().parts
 }
 
 fn maintenance(world: &mut World) -> Vec<String> {
@@ -53,7 +53,7 @@ fn a_delegator_gets_the_partition_statistics_that_it_lacks() {
     world.patch_target =
         |target| target.channels.get_mut("0").unwrap().info.partition_stats_versions = [(1, 9), (2, 5)].into();
     let mut report = |versions: &[(i64, i64)]| {
-        let shard = world.nodes.get_mut(&1).unwrap().distribution.shards.get_mut("0").unwrap();
+        let shard = world.nodes.get_mut(&1).unwrap().dist.shards.get_mut("0").unwrap();
         shard.partition_statistics = versions.iter().copied().collect();
         maintenance(&mut world);
         world.last_plan.maintenance.clone()
@@ -65,7 +65,7 @@ fn a_delegator_gets_the_partition_statistics_that_it_lacks() {
 }
 
 #[test]
-fn upkeep_without_effect_is_repeated_less_and_less_often() {
+fn ineffective_maintenance_backs_off() {
     let mut tracker = ActionTracker::default();
     let missing = |field| MissingPart::Statistics([field].into_iter().collect());
     let action =
@@ -84,7 +84,7 @@ fn upkeep_without_effect_is_repeated_less_and_less_often() {
 }
 
 #[test]
-fn upkeep_holds_up_only_the_release_of_its_segment() {
+fn maintenance_blocks_only_the_release_of_its_segment() {
     let target = loaded().target();
     let drop = |segment| Action::DropIndexes { segment, worker: 2, delegator: 1, indexes: Vec::new() };
     let mut tracker = ActionTracker::default();

@@ -50,7 +50,7 @@ fn saved_rows_are_loaded_before_the_first_search() {
     world.settle();
     assert_eq!(world.count(0), Some(world.rows));
     // Both workers have a part of the segments.
-    assert!(world.workers().iter().all(|node| !world.nodes[node].distribution.sealed.is_empty()));
+    assert!(world.workers().iter().all(|node| !world.nodes[node].dist.sealed.is_empty()));
 }
 
 #[test]
@@ -102,7 +102,7 @@ fn a_segment_that_its_worker_lost_is_loaded_again() {
     world.apply(SimEvent::Flush);
     world.settle();
     for worker in world.workers() {
-        world.nodes.get_mut(&worker).unwrap().distribution.sealed.clear();
+        world.nodes.get_mut(&worker).unwrap().dist.sealed.clear();
     }
     assert_eq!(world.count(0), None);
     assert_eq!(world.step(|_| true), ["load 101 on 3 by 1"], "on worker 2 it would lack its deletes");
@@ -117,7 +117,7 @@ fn a_lost_segment_avoids_the_worker_to_which_a_silent_delegator_has_a_route() {
         world.apply(event);
     }
     world.settle();
-    world.nodes.get_mut(&2).unwrap().distribution.sealed.clear();
+    world.nodes.get_mut(&2).unwrap().dist.sealed.clear();
     world.apply(SimEvent::AddStreamer);
     world.apply(SimEvent::Hang(0));
     assert_eq!(world.step(|_| true), ["watch 0 on 3"]);
@@ -136,7 +136,7 @@ fn a_delegator_is_replaced_if_its_only_worker_lost_segments() {
         world.apply(event);
     }
     world.settle();
-    world.nodes.get_mut(&2).unwrap().distribution.sealed.clear();
+    world.nodes.get_mut(&2).unwrap().dist.sealed.clear();
     world.busy.extend([101, 103].map(|segment| (ActionKey::Segment(segment, 1), None)));
     assert_eq!(world.step(|_| true), [""; 0], "open releases may still remove the routes");
     world.busy.clear();
@@ -172,9 +172,9 @@ fn a_move_that_another_leader_began_is_completed() {
     world.apply(SimEvent::Insert);
     world.apply(SimEvent::Flush);
     world.settle();
-    let mut copy = world.nodes[&2].distribution.sealed[&101].clone();
+    let mut copy = world.nodes[&2].dist.sealed[&101].clone();
     copy.version += 1;
-    world.nodes.get_mut(&3).unwrap().distribution.sealed.insert(101, copy);
+    world.nodes.get_mut(&3).unwrap().dist.sealed.insert(101, copy);
 
     world.pins.segments.insert((0, 101), [2].into());
     let mut actions = Vec::new();
@@ -250,7 +250,7 @@ fn a_delegator_outside_its_replica_answers_until_the_next_one_does() {
         world.step(|_| true);
         assert_eq!(world.count(0), Some(world.rows));
     }
-    assert!(world.nodes[&1].distribution.shards.is_empty());
+    assert!(world.nodes[&1].dist.shards.is_empty());
 }
 
 #[test]

@@ -40,7 +40,7 @@ pub enum SimEvent {
 #[derive(Default)]
 pub struct Node {
     pub view: QueryNodeView,
-    pub distribution: NodeDist,
+    pub dist: NodeDist,
     /// The data that searches use, by vchannel.
     reads: BTreeMap<Arc<str>, ReadView>,
 }
@@ -139,7 +139,7 @@ impl World {
                 self.rows += id;
                 self.wals.get_mut(&name).unwrap().growing.insert(id, id);
                 for node in self.nodes.values_mut() {
-                    if let Some(shard) = node.distribution.shards.get_mut(name.as_str()) {
+                    if let Some(shard) = node.dist.shards.get_mut(name.as_str()) {
                         shard.growing.insert(id);
                     }
                 }
@@ -194,8 +194,8 @@ impl World {
 
     pub fn copy_data(&mut self, from: i64, to: i64) {
         let view = self.nodes[&to].view;
-        let Node { distribution, reads, .. } = &self.nodes[&from];
-        self.nodes.insert(to, Node { view, distribution: distribution.clone(), reads: reads.clone() });
+        let Node { dist, reads, .. } = &self.nodes[&from];
+        self.nodes.insert(to, Node { view, dist: dist.clone(), reads: reads.clone() });
     }
 
     /// Adds the nodes that each replica needs, and ends the sessions of unresponsive nodes.
@@ -236,8 +236,8 @@ impl World {
         (self.patch_target)(&mut target);
         self.tick();
         let nodes = self.nodes.iter().map(|(id, node)| (*id, node.view)).collect::<LiteMap<_, _>>();
-        let mut distribution = Distribution::default();
-        self.nodes.iter().for_each(|(id, node)| distribution.replace(*id, node.distribution.clone()));
+        let mut dist = Distribution::default();
+        self.nodes.iter().for_each(|(id, node)| dist.replace(*id, node.dist.clone()));
         let node_groups = nodes.iter().filter(|(_, view)| view.is_worker && !view.leaving);
         let node_groups = node_groups.map(|(id, _)| (*id, "g".to_owned())).collect();
         let replica_nodes = assign_nodes(&self.load, &self.recorded, &nodes, &node_groups, false);
@@ -246,7 +246,7 @@ impl World {
             target: &target,
             replica_nodes: &replica_nodes,
             nodes: &nodes,
-            distribution: &distribution,
+            dist: &dist,
             owners: &owners,
             recorded: &self.recorded,
             totals: &LiteMap::new(),
@@ -301,18 +301,14 @@ impl World {
     /// Advances the time of delegators.
     fn tick(&mut self) {
         let holders: BTreeMap<i64, BTreeSet<i64>> =
-            self.nodes.iter().map(|(id, node)| (*id, node.distribution.sealed.keys().copied().collect())).collect();
+            self.nodes.iter().map(|(id, node)| (*id, node.dist.sealed.keys().copied().collect())).collect();
         for node in self.nodes.values_mut() {
-            for (name, shard) in &mut node.distribution.shards {
+            for (name, shard) in &mut node.dist.shards {
                 let reads = node.reads.get_mut(name).unwrap();
                 reads.lag = reads.lag.saturating_sub(1);
                 shard.catching_up = reads.lag > 0;
                 let has = |id: &i64| {
-                    shard
-                        .routes
-                        .get(id)
-                        .and_then(|at| holders.get(at))
-                        .is_some_and(|distribution| distribution.contains(id))
+                    shard.routes.get(id).and_then(|at| holders.get(at)).is_some_and(|dist| dist.contains(id))
                 };
                 shard.serviceable = reads.synced && reads.sealed.keys().all(has);
             }
@@ -334,19 +330,19 @@ impl World {
                 let at = self.nodes.get_mut(node).unwrap();
                 let reads = ReadView { lag: 2, retired: wanted.retired.clone(), ..ReadView::default() };
                 at.reads.insert(name.clone(), reads);
-                at.distribution.shards.insert(name, shard);
+                at.dist.shards.insert(name, shard);
                 format!("watch {channel} on {node}")
             }
             Action::Unwatch { channel, node } => {
                 let at = self.nodes.get_mut(node).unwrap();
-                at.distribution.shards.remove(channel.as_str());
+                at.dist.shards.remove(channel.as_str());
                 at.reads.remove(channel.as_str());
                 format!("unwatch {channel} on {node}")
             }
             Action::Sync { channel, node, .. } => {
                 let wanted = &target.channels[channel];
                 let at = self.nodes.get_mut(node).unwrap();
-                let shard = at.distribution.shards.get_mut(channel.as_str()).expect("500: no such delegator");
+                let shard = at.dist.shards.get_mut(channel.as_str()).expect("500: no such delegator");
                 shard.target = target.version;
                 let reads = at.reads.get_mut(channel.as_str()).unwrap();
                 (reads.synced, reads.sealed, reads.retired) = (true, wanted.row_counts(), wanted.retired.clone());
@@ -363,29 +359,29 @@ impl World {
                     version: self.loads,
                     parts: LoadedParts::default(),
                 };
-                let distribution = &mut self.nodes.get_mut(worker).unwrap().distribution.sealed;
-                assert!(loads || distribution.contains_key(segment), "a route to a worker that has nothing");
-                distribution.insert(*segment, sealed);
+                let dist = &mut self.nodes.get_mut(worker).unwrap().dist.sealed;
+                assert!(loads || dist.contains_key(segment), "a route to a worker that has nothing");
+                dist.insert(*segment, sealed);
                 let at = self.nodes.get_mut(delegator).unwrap();
-                at.distribution.shards.get_mut(channel.as_str()).expect("500").routes.insert(*segment, *worker);
+                at.dist.shards.get_mut(channel.as_str()).expect("500").routes.insert(*segment, *worker);
                 format!("{} {segment} on {worker} by {delegator}", if loads { "load" } else { "route" })
             }
             Action::Unroute { segment, channel, delegator } => {
                 let at = self.nodes.get_mut(delegator).unwrap();
-                at.distribution.shards.get_mut(channel.as_str()).expect("500").routes.remove(segment);
+                at.dist.shards.get_mut(channel.as_str()).expect("500").routes.remove(segment);
                 format!("unroute {segment} on {delegator}")
             }
             Action::Release { segment, channel, holder, delegator } => {
                 let at = delegator.and_then(|at| self.nodes.get_mut(&at));
-                if let Some(shard) = at.and_then(|at| at.distribution.shards.get_mut(channel.as_str())) {
+                if let Some(shard) = at.and_then(|at| at.dist.shards.get_mut(channel.as_str())) {
                     shard.routes.retain(|id, at| id != segment || at != holder);
                 }
-                self.nodes.get_mut(holder).unwrap().distribution.sealed.remove(segment);
+                self.nodes.get_mut(holder).unwrap().dist.sealed.remove(segment);
                 format!("release {segment} on {holder}")
             }
             Action::ReleaseGrowing { segment, channel, delegator } => {
                 let at = self.nodes.get_mut(delegator).unwrap();
-                at.distribution.shards.get_mut(channel.as_str()).unwrap().growing.remove(segment);
+                at.dist.shards.get_mut(channel.as_str()).unwrap().growing.remove(segment);
                 format!("forget {segment} on {delegator}")
             }
             maintenance => panic!("upkeep among the orders: {maintenance}"),
@@ -403,7 +399,7 @@ impl World {
         for name in self.wals.keys() {
             let node = delegators.iter().find(|d| d.channel == *name)?.node;
             let node = self.nodes.get(&node)?;
-            let (shard, reads) = (node.distribution.shards.get(name.as_str())?, node.reads.get(name.as_str())?);
+            let (shard, reads) = (node.dist.shards.get(name.as_str())?, node.reads.get(name.as_str())?);
             if !shard.serviceable {
                 return None;
             }
@@ -411,7 +407,7 @@ impl World {
             assert!(has_all, "proxies are sent to a delegator that lacks a partition");
             for (id, rows) in reads.sealed.iter().filter(|(id, _)| reads.routed.contains(id)) {
                 let at = shard.routes.get(id)?;
-                self.nodes.get(at)?.distribution.sealed.get(id)?;
+                self.nodes.get(at)?.dist.sealed.get(id)?;
                 found += rows;
             }
             // A growing segment has as many rows as its id.

@@ -39,7 +39,7 @@ async fn a_truncation_waits_for_a_delegator_that_has_not_reported() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_load_does_not_take_over_what_the_last_leader_left_of_the_one_before() {
+async fn a_new_leader_does_not_reuse_data_of_a_previous_load() {
     let mut fixture = Fixture::loaded_with(1001).await;
     // The leader does nothing until all nodes have reported.
     fixture.lead_without(1).await;

@@ -22,7 +22,7 @@ use tonic::{Request, Response, Status};
 /// The data of all nodes.
 #[derive(Default)]
 pub struct MockNodes {
-    distribution: Mutex<BTreeMap<i64, NodeDistribution>>,
+    dist: Mutex<BTreeMap<i64, NodeDistribution>>,
     /// The received calls, as text.
     pub calls: Mutex<Vec<String>>,
     /// Loads wait while this is locked.
@@ -121,7 +121,7 @@ impl MockNodes {
         listener.set_nonblocking(true).unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-        self.distribution.lock().insert(id, NodeDistribution { changed: 1, ..NodeDistribution::default() });
+        self.dist.lock().insert(id, NodeDistribution { changed: 1, ..NodeDistribution::default() });
         let service = QueryNodeServer::new(Node { id, nodes: self.clone() });
         runtime.spawn(async move {
             let incoming = TcpListenerStream::new(TcpListener::from_std(listener).unwrap());
@@ -132,7 +132,7 @@ impl MockNodes {
 
     /// Deletes the data of a dead node.
     pub fn remove_node(&self, id: i64) {
-        self.distribution.lock().remove(&id);
+        self.dist.lock().remove(&id);
     }
 
     /// Removes a worker's segments, and leaves the routes to them.
@@ -143,20 +143,19 @@ impl MockNodes {
     /// Releases a segment through its delegator, like a delayed action from a former leader.
     pub fn release(&self, delegator: i64, segment: i64) {
         self.change(delegator, |all| {
-            for distribution in all.values_mut() {
-                distribution.sealed.remove(&segment);
-                distribution.shards.values_mut().for_each(|shard| shard.remove_route(segment));
+            for dist in all.values_mut() {
+                dist.sealed.remove(&segment);
+                dist.shards.values_mut().for_each(|shard| shard.remove_route(segment));
             }
         });
     }
 
-    /// Returns the rows that a search through this delegator finds, and the searched partitions. Returns `None` if the
-    /// search fails.
+    /// Returns the row count and the partitions that a search through this delegator sees, or `None` if it fails.
     pub fn search(&self, id: i64, channel: &str) -> Option<(i64, Vec<i64>)> {
-        let distribution = self.distribution.lock();
-        let shard = distribution.get(&id)?.shards.get(channel)?;
+        let dist = self.dist.lock();
+        let shard = dist.get(&id)?.shards.get(channel)?;
         let is_held = |segment: &i64| {
-            let at = shard.routes.get(segment).and_then(|place| distribution.get(&place.node_id));
+            let at = shard.routes.get(segment).and_then(|place| dist.get(&place.node_id));
             at.is_some_and(|node| node.sealed.contains_key(segment))
         };
         let is_ready = shard.is_synced && shard.wants.iter().all(is_held);
@@ -165,17 +164,14 @@ impl MockNodes {
 
     /// Returns the number of segments and vchannels on a node.
     pub fn data_count(&self, id: i64) -> usize {
-        self.distribution
-            .lock()
-            .get(&id)
-            .map_or(0, |distribution| distribution.sealed.len() + distribution.shards.len())
+        self.dist.lock().get(&id).map_or(0, |dist| dist.sealed.len() + dist.shards.len())
     }
 
     fn change<T>(&self, id: i64, change: impl FnOnce(&mut BTreeMap<i64, NodeDistribution>) -> T) -> T {
-        let mut distribution = self.distribution.lock();
-        let outcome = change(&mut distribution);
-        distribution.values_mut().for_each(|distribution| distribution.changed += 1);
-        assert!(distribution.contains_key(&id), "a dead node was asked");
+        let mut dist = self.dist.lock();
+        let outcome = change(&mut dist);
+        dist.values_mut().for_each(|dist| dist.changed += 1);
+        assert!(dist.contains_key(&id), "a dead node was asked");
         outcome
     }
 }
@@ -249,8 +245,8 @@ impl QueryNode for Node {
         }
         self.hang().await;
         let since = request.get_ref().last_update_ts;
-        let distribution = self.nodes.distribution.lock();
-        let own = distribution.get(&self.id).ok_or_else(|| Status::unavailable("dying"))?;
+        let dist = self.nodes.dist.lock();
+        let own = dist.get(&self.id).ok_or_else(|| Status::unavailable("dying"))?;
         let mut response = GetDataDistributionResponse {
             status: Some(common::Status::default()),
             node_id: self.id,
@@ -268,7 +264,7 @@ impl QueryNode for Node {
             let (channel, collection, version) = (name.clone(), shard.collection, shard.version);
             response.channels.push(ChannelVersionInfo { channel: channel.clone(), collection, version });
             let data_count = |id: &i64| {
-                let at = shard.routes.get(id).and_then(|place| distribution.get(&place.node_id));
+                let at = shard.routes.get(id).and_then(|place| dist.get(&place.node_id));
                 at.is_some_and(|node| node.sealed.contains_key(id))
             };
             let serviceable = shard.is_synced && shard.wants.iter().all(data_count);
@@ -301,9 +297,7 @@ impl QueryNode for Node {
             ..Shard::default()
         };
         let name = request.infos[0].channel_name.clone();
-        self.nodes.change(self.id, |distribution| {
-            distribution.get_mut(&self.id).unwrap().shards.entry(name).or_insert(shard).version
-        });
+        self.nodes.change(self.id, |dist| dist.get_mut(&self.id).unwrap().shards.entry(name).or_insert(shard).version);
         Ok(Response::new(common::Status::default()))
     }
 
@@ -311,7 +305,7 @@ impl QueryNode for Node {
         self.check(&request, format!("{} unwatch", self.id))?;
         let name = request.into_inner().channel_name;
         drop(self.nodes.unwatches.lock().await);
-        self.nodes.change(self.id, |distribution| distribution.get_mut(&self.id).unwrap().shards.remove(&name));
+        self.nodes.change(self.id, |dist| dist.get_mut(&self.id).unwrap().shards.remove(&name));
         Ok(Response::new(common::Status::default()))
     }
 
@@ -338,11 +332,11 @@ impl QueryNode for Node {
         if request.load_scope() != query::LoadScope::Full {
             return Ok(Response::new(common::Status::default()));
         }
-        let response = self.nodes.change(self.id, |distribution| {
-            if !distribution.get(&self.id).unwrap().shards.contains_key(&info.insert_channel) {
+        let response = self.nodes.change(self.id, |dist| {
+            if !dist.get(&self.id).unwrap().shards.contains_key(&info.insert_channel) {
                 return error_status(500, "channel not found");
             }
-            let Some(worker) = distribution.get_mut(&target) else { return error_status(905, "node not available") };
+            let Some(worker) = dist.get_mut(&target) else { return error_status(905, "node not available") };
             let segment = SegmentVersionInfo {
                 id: info.segment_id,
                 collection: info.collection_id,
@@ -353,7 +347,7 @@ impl QueryNode for Node {
             };
             worker.sealed.insert(info.segment_id, segment);
             let place = SegmentDist { node_id: target, version: request.version };
-            let shard = distribution.get_mut(&self.id).unwrap().shards.get_mut(&info.insert_channel).unwrap();
+            let shard = dist.get_mut(&self.id).unwrap().shards.get_mut(&info.insert_channel).unwrap();
             shard.routes.insert(info.segment_id, place);
             common::Status::default()
         });
@@ -364,15 +358,15 @@ impl QueryNode for Node {
         self.check(&request, format!("{} release on {}", self.id, request.get_ref().node_id))?;
         let request = request.into_inner();
         assert!(request.base.is_some(), "the node dies");
-        self.nodes.change(self.id, |distribution| {
+        self.nodes.change(self.id, |dist| {
             for id in &request.segment_i_ds {
                 if request.need_transfer
-                    && let Some(shard) = distribution.get_mut(&self.id).unwrap().shards.get_mut(&request.shard)
+                    && let Some(shard) = dist.get_mut(&self.id).unwrap().shards.get_mut(&request.shard)
                     && shard.routes.get(id).is_some_and(|place| place.node_id == request.node_id)
                 {
                     shard.remove_route(*id);
                 }
-                distribution.get_mut(&request.node_id).and_then(|holder| holder.sealed.remove(id));
+                dist.get_mut(&request.node_id).and_then(|holder| holder.sealed.remove(id));
             }
         });
         Ok(Response::new(common::Status::default()))
@@ -387,8 +381,8 @@ impl QueryNode for Node {
         let request = request.into_inner();
         drop(self.nodes.syncs.lock().await);
         self.delay().await;
-        let response = self.nodes.change(self.id, |distribution| {
-            let Some(shard) = distribution.get_mut(&self.id).unwrap().shards.get_mut(&request.channel) else {
+        let response = self.nodes.change(self.id, |dist| {
+            let Some(shard) = dist.get_mut(&self.id).unwrap().shards.get_mut(&request.channel) else {
                 return error_status(500, "channel not found");
             };
             for action in request.actions {

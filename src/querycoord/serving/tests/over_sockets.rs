@@ -82,7 +82,7 @@ async fn a_deposed_leader_sends_no_actions() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_segment_that_a_late_order_released_is_searched_again() {
+async fn a_segment_released_by_a_late_action_is_searched_again() {
     let fixture = Fixture::new().await;
     fixture.flush(1001, 10);
     fixture.load().await;

@@ -39,7 +39,7 @@ fn a_collection_loads_while_another_holds_all_slots() {
 }
 
 #[test]
-fn an_order_is_complete_when_both_nodes_have_reported_after_it() {
+fn an_action_is_complete_when_both_nodes_have_reported_after_it() {
     let (mut tracker, before) = (ActionTracker::default(), Instant::now() - Duration::from_millis(1));
     tracker.add(7, &load(1, LoadCause::Fresh));
     let (_, action) = tracker.pop_ready().unwrap();

@@ -51,7 +51,7 @@ async fn is_balance_blocked(fixture: &Fixture, reason: &str) -> bool {
     plan.is_ok_and(|plan| plan.unwrap().notes.iter().any(|note| note.contains(reason)))
 }
 
-/// Waits until the leader has settings that turn the balance off.
+/// Waits until the leader has applied settings that disable balancing.
 async fn wait_for_balance_off(fixture: &Fixture) {
     let waiting = async {
         while !is_balance_blocked(fixture, "query.auto_balance").await {
@@ -103,7 +103,7 @@ fn a_delegator_follows_its_wal_only_while_channels_are_balanced() {
     // Node 2 owns the WAL of vchannel 1, but cannot run its delegator at first.
     world.nodes.get_mut(&2).unwrap().view.is_streamer = false;
     world.settle();
-    let delegators = |world: &World| [1, 2].map(|id| world.nodes[&id].distribution.shards.len());
+    let delegators = |world: &World| [1, 2].map(|id| world.nodes[&id].dist.shards.len());
     world.nodes.get_mut(&2).unwrap().view.is_streamer = true;
     world.settle();
     assert_eq!(delegators(&world), [2, 0]);

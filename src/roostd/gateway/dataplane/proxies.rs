@@ -82,7 +82,6 @@ impl ProxyEndpoint {
         })
     }
 
-    /// Waits until the proxy counts as hung.
     pub async fn wait_until_hung(&self) {
         // The sender lives as long as this call.
         let _ = self.is_hung.subscribe().wait_for(|is_hung| *is_hung).await;
@@ -120,7 +119,7 @@ impl Drop for ProxyGuard {
 /// The proxies that this node can use.
 pub struct ProxyPool {
     raft: Arc<dyn RaftNode>,
-    /// `None` means that no proxy can register.
+    /// The etcd prefix under which proxies register. `None` if the etcd API is off.
     session_prefix: Option<SessionPrefix>,
     addresses: ProxyAddresses,
     proxies: RwLock<Vec<Arc<ProxyEndpoint>>>,
@@ -180,7 +179,7 @@ impl ProxyPool {
 
     /// Keeps the list up to date with the registered proxies until `shutdown` is requested.
     pub async fn watch_sessions(self: Arc<Self>, shutdown: Shutdown) {
-        // The subscription precedes the read of the tables, so that no change is missed.
+        // Subscribe before reading the sessions, so that no change is missed.
         let mut changes = self.raft.changes();
         loop {
             if let Err(error) = self.refresh() {

@@ -63,7 +63,6 @@ const PROBE_REPLY_BYTES_MAX: usize = 64 << 10;
 
 pub(super) type Client = legacy::Client<ConnectService, Body>;
 
-/// The protocol of a caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProxyProtocol {
     Grpc,
@@ -79,8 +78,8 @@ pub struct ForwardedRequest<'p> {
     pub prefix: Bytes,
     /// The part of the body that is still to come.
     pub tail: Option<Body>,
-    /// Whether the request may be sent again if its outcome is unknown.
-    pub repeatable: bool,
+    /// Whether the request may be retried if its outcome is unknown.
+    pub idempotent: bool,
     /// Whether only a proxy that authenticates its callers may receive the request.
     pub require_auth: bool,
 }
@@ -89,7 +88,7 @@ pub struct ForwardedRequest<'p> {
 pub struct DataPlane {
     proxies: Arc<ProxyPool>,
     grpc: Client,
-    /// A large request holds a reference to its client while it is sent.
+    /// Clients for large requests. Each request in flight holds a clone, so the reference count measures the load.
     bulk: [Arc<Client>; BULK_CONNECTIONS],
     rest: Client,
     /// Each call holds a permit until its response is complete.
@@ -119,7 +118,7 @@ impl DataPlane {
 
     pub async fn forward(&self, mut call: ForwardedRequest<'_>) -> Result<Response<Body>, Rejection> {
         let _phase = trace::enter(CallPhase::Proxy);
-        let ForwardedRequest { protocol, parts, repeatable, require_auth, .. } = call;
+        let ForwardedRequest { protocol, parts, idempotent, require_auth, .. } = call;
         // A streamed body cannot be replayed.
         let is_buffered = call.tail.is_none();
         let is_bulk = protocol == ProxyProtocol::Grpc && (!is_buffered || call.prefix.len() >= BULK_BYTES_MIN);
@@ -137,7 +136,7 @@ impl DataPlane {
             return Err(over_budget());
         }
         let bytes_max = call.prefix.len() + if is_buffered { CALL_BYTES_MAX } else { STREAMED_CALL_BYTES_MAX };
-        let write = (!repeatable).then(|| WriteGuard::admit(account, bytes_max).ok_or_else(over_budget)).transpose()?;
+        let write = (!idempotent).then(|| WriteGuard::admit(account, bytes_max).ok_or_else(over_budget)).transpose()?;
         let headers = forwarded_headers(protocol, &parts.headers);
         let path = parts.uri.path_and_query().map_or("/", |path| path.as_str());
         let (mut tried, mut last_error) = (Vec::new(), None);
@@ -153,19 +152,19 @@ impl DataPlane {
                 (parts.method.clone(), uri, headers.clone());
             let (unsent, reason) = tokio::select! {
                 result = client.request(request) => match result {
-                    Ok(response) => {
-                        return Ok(wrap_response(response, protocol, MemoryCharge::new(account, 0), (proxy, permit, write)));
+                    Ok(reply) => {
+                        return Ok(wrap_reply(reply, protocol, MemoryCharge::new(account, 0), (proxy, permit, write)));
                     }
                     Err(error) => (error.is_connect(), error_chain(&error)),
                 },
                 () = proxy.0.wait_until_hung() => (false, "it does not answer any more".to_owned()),
             };
             tracing::debug!(address, %reason, "proxy did not answer");
-            // If the body was still arriving, the client may have caused the failure. REST may have its own port.
+            // Blame the proxy unless the client's upload may have failed, or only the separate REST port.
             if (unsent || is_buffered) && protocol == ProxyProtocol::Grpc {
                 self.proxies.mark_unreachable(&proxy.0);
             }
-            if !unsent && !repeatable {
+            if !unsent && !idempotent {
                 let detail = format!("the proxy at {address} went away; the request may or may not take effect");
                 return Err(Rejection::OutcomeUnknown { detail });
             }
@@ -204,7 +203,7 @@ fn builder() -> legacy::Builder {
     builder
 }
 
-/// A proxy that has not restarted with the port yet still serves the REST API at its client port.
+/// Falls back to the client port, where a proxy serves REST until it is restarted with the new `port`.
 async fn open_rest_socket(address: String, port: Option<u16>) -> io::Result<TcpStream> {
     if let Some(((host, _), port)) = address.rsplit_once(':').zip(port)
         && let Ok(Ok(socket)) = tokio::time::timeout(CONNECT_TIMEOUT / 2, open_socket(format!("{host}:{port}"))).await
@@ -260,7 +259,7 @@ fn chain_body(prefix: Bytes, tail: Body) -> Body {
 }
 
 /// Holds `guards` until the response body ends, and charges the bytes that the proxy may send ahead of the caller.
-fn wrap_response<B>(
+fn wrap_reply<B>(
     response: Response<B>,
     protocol: ProxyProtocol,
     read_ahead: MemoryCharge,

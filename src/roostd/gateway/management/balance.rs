@@ -1,4 +1,4 @@
-//! Routes for query node balancing and for segment and channel transfers. Milvus calls query nodes "batch" here.
+//! Routes for query node balancing and for segment and channel transfers. Milvus' paths call query nodes "batch".
 
 use http::Method;
 use roost_core::pb::query::{

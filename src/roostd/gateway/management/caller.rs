@@ -44,7 +44,7 @@ impl ManagementCaller {
         R::decode(reply.as_slice()).map_err(|error| RouteError::call_failed(action, &error.to_string()))
     }
 
-    /// Calls a method of Milvus' services whose reply is a status.
+    /// Calls a Milvus method that returns only a `common.Status`.
     pub(super) async fn execute(&self, action: &str, method: &'static str, request: &dyn Encode) -> super::RouteResult {
         let status: common::Status = self.call(action, method, request).await?;
         check_status(action, Some(&status))?;
@@ -96,7 +96,6 @@ impl<M: Message> Encode for M {
     }
 }
 
-/// Fails if the status in a reply of Milvus' services is an error.
 pub(super) fn check_status(action: &str, status: Option<&common::Status>) -> Result<(), RouteError> {
     match status {
         Some(status) if status.code != 0 || status.error_code != 0 => {

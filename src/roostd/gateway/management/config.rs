@@ -19,7 +19,7 @@ const GET_VALUES: &str = "/roost.settings.v1.Settings/GetMilvusValues";
 /// Takes a list `configs` of keys with values, or a single key. A key without a value is removed.
 pub(super) async fn alter(ctx: &RouteContext<'_>) -> RouteResult {
     ctx.require_method(&Method::POST)?;
-    // Settings can turn off the proxies' authorization, and make rows expire.
+    // A trusted address is not enough, because settings can disable authorization and expire user data.
     if ctx.caller.proof == AuthProof::Address {
         let reason = "a change of settings requires the cluster's secret (Authorization: Bearer) or an admin";
         return Err(RouteError::new(StatusCode::UNAUTHORIZED, reason));

@@ -65,15 +65,15 @@ async fn route(ctx: &RouteContext<'_>) -> RouteResult {
         "wal/alter" => alter_wal(ctx),
         "stop" => Err(RouteError::not_implemented("Roost does not stop on /management/stop: send SIGTERM to roostd")),
 
-        // Milvus has the following only at its proxies. Tools with one address for all routes need them here.
+        // Milvus serves these only on proxies. Tools that use one address for all routes need them here.
         "datacoord/garbage_collection/pause" => garbage::pause(ctx).await,
         "datacoord/garbage_collection/resume" => garbage::resume(ctx).await,
         "rootcoord/ez/backup" => Err(RouteError::internal("failed to backup EZK, Roost has no encrypted databases")),
         "querycoord/balance/status" => balance::get_status(ctx).await,
         "querycoord/balance/suspend" => balance::set_suspended(ctx, true).await,
         "querycoord/balance/resume" => balance::set_suspended(ctx, false).await,
-        "querycoord/node/suspend" => nodes::set_by_form(ctx, true).await,
-        "querycoord/node/resume" => nodes::set_by_form(ctx, false).await,
+        "querycoord/node/suspend" => nodes::set_suspended_by_form(ctx, true).await,
+        "querycoord/node/resume" => nodes::set_suspended_by_form(ctx, false).await,
         "querycoord/distribution/check" => nodes::compare(ctx).await,
         "querycoord/transfer/segment" => balance::transfer_segment_by_form(ctx).await,
         "querycoord/transfer/channel" => balance::transfer_channel_by_form(ctx).await,

@@ -16,7 +16,7 @@ const DISTRIBUTION: &str = "/milvus.proto.query.QueryCoord/GetQueryNodeDistribut
 const COMPARE: &str = "/milvus.proto.query.QueryCoord/CheckQueryNodeDistribution";
 const SUSPEND: &str = "/milvus.proto.query.QueryCoord/SuspendNode";
 const RESUME: &str = "/milvus.proto.query.QueryCoord/ResumeNode";
-const GET_DISTRIBUTION: &str = "get query node distribution";
+const FETCH_ACTION: &str = "get query node distribution";
 
 pub(super) async fn fetch_all(ctx: &RouteContext<'_>) -> Result<Vec<NodeInfo>, RouteError> {
     let action = "list query node";
@@ -48,7 +48,7 @@ pub(super) async fn status(ctx: &RouteContext<'_>) -> RouteResult {
     Ok(json!({ "node_id": id, "status": status_name(node.state == "suspended") }))
 }
 
-pub(super) async fn set_by_form(ctx: &RouteContext<'_>, suspend: bool) -> RouteResult {
+pub(super) async fn set_suspended_by_form(ctx: &RouteContext<'_>, suspend: bool) -> RouteResult {
     let id = ctx.integer("node_id")?;
     set_suspended(ctx, id, suspend).await
 }
@@ -67,22 +67,20 @@ pub(super) async fn fetch_distribution(
     node_id: i64,
 ) -> Result<Option<GetQueryNodeDistributionResponse>, RouteError> {
     let request = GetQueryNodeDistributionRequest { base: None, node_id };
-    let reply: GetQueryNodeDistributionResponse = ctx.caller.call(GET_DISTRIBUTION, DISTRIBUTION, &request).await?;
+    let reply: GetQueryNodeDistributionResponse = ctx.caller.call(FETCH_ACTION, DISTRIBUTION, &request).await?;
     let not_found_code = Rejection::NodeNotFound { node: node_id }.code();
     if reply.status.as_ref().is_some_and(|status| status.code == not_found_code) {
         return Ok(None);
     }
-    check_status(GET_DISTRIBUTION, reply.status.as_ref())?;
+    check_status(FETCH_ACTION, reply.status.as_ref())?;
     Ok(Some(reply))
 }
 
 /// Segment ids are returned as strings, because JavaScript numbers cannot hold 64-bit integers.
 pub(super) async fn distribution(ctx: &RouteContext<'_>) -> RouteResult {
     let id = ctx.integer("node_id")?;
-    let distribution = fetch_distribution(ctx, id).await?.ok_or_else(|| not_found(GET_DISTRIBUTION, id))?;
-    Ok(
-        json!({ "channel_names": distribution.channel_names, "sealed_segmentIDs": format_ids(&distribution.sealed_segment_i_ds) }),
-    )
+    let reply = fetch_distribution(ctx, id).await?.ok_or_else(|| not_found(FETCH_ACTION, id))?;
+    Ok(json!({ "channel_names": reply.channel_names, "sealed_segmentIDs": format_ids(&reply.sealed_segment_i_ds) }))
 }
 
 /// Fails unless the target node holds everything that the source node does.

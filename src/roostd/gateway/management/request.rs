@@ -1,4 +1,4 @@
-//! Reads a request: its parameters from the URL or a form, and the fields of its JSON.
+//! Parses a `/management` request: its query or form parameters, and its JSON body.
 
 use std::time::Duration;
 
@@ -122,7 +122,7 @@ impl JsonFields {
         self.get(name).map(|value| value.as_bool().ok_or_else(|| wrong_type(name, "true or false"))).transpose()
     }
 
-    /// Returns the id of a node, which must be there and is never 0.
+    /// Returns a required node id. Zero counts as missing.
     pub fn id(&self, name: &str) -> Result<i64, RouteError> {
         self.integer(name)?.filter(|id| *id != 0).ok_or_else(|| RouteError::bad_request(format!("{name} is required")))
     }

@@ -44,11 +44,11 @@ pub(super) async fn list(ctx: &RouteContext<'_>) -> RouteResult {
         let state = status_name(is_suspended(&worker)).to_owned();
         infos.push(NodeInfo { id: worker.server_id, address: worker.address, state });
     }
-    let mut others = nodes::fetch_all(ctx).await?;
-    others.retain(|node| !infos.iter().any(|info| info.id == node.id));
+    let mut query_nodes = nodes::fetch_all(ctx).await?;
+    query_nodes.retain(|node| !infos.iter().any(|info| info.id == node.id));
     // Query all nodes concurrently, because each call waits if its node has not reported yet.
-    let results = join_all(others.iter().map(|node| delegator_channels(ctx, node.id))).await;
-    for (node, channels) in others.into_iter().zip(results) {
+    let results = join_all(query_nodes.iter().map(|node| delegator_channels(ctx, node.id))).await;
+    for (node, channels) in query_nodes.into_iter().zip(results) {
         // A node whose channels are unknown may hold some, and must not make the whole list fail.
         if !channels.is_ok_and(|channels| channels.is_empty()) {
             infos.push(node);
@@ -98,7 +98,7 @@ pub(super) async fn distribution(ctx: &RouteContext<'_>) -> RouteResult {
 
 /// Returns the vchannels whose delegator is on this query node.
 async fn delegator_channels(ctx: &RouteContext<'_>, id: i64) -> Result<Vec<String>, RouteError> {
-    Ok(nodes::fetch_distribution(ctx, id).await?.map(|results| results.channel_names).unwrap_or_default())
+    Ok(nodes::fetch_distribution(ctx, id).await?.map(|reply| reply.channel_names).unwrap_or_default())
 }
 
 async fn list_workers(ctx: &RouteContext<'_>) -> Result<Vec<Worker>, RouteError> {

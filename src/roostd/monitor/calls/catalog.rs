@@ -38,7 +38,7 @@ const REST_ROUTES: [(&str, &str, &str); 17] = [
     (V2, "common", "run_analyzer"),
 ];
 const V2: &str = "v2/vectordb";
-/// Routes that are the only ones of their kind.
+/// Routes of object kinds that have only one action.
 const REST_SINGLE: [&str; 2] = ["segments/describe", "quotacenter/describe"];
 
 /// A gRPC method or REST route.

@@ -25,7 +25,7 @@ const QUEUED_CALLS_MAX: usize = 4096;
 const BATCH_CALLS_MAX: usize = 512;
 /// The delay after a partial batch, which lets more spans accumulate.
 const BATCH_DELAY: Duration = Duration::from_millis(200);
-const RETRY_DELAY: Duration = Duration::from_secs(1);
+const FAILURE_BACKOFF: Duration = Duration::from_secs(1);
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
 const RESPONSE_BYTES_MAX: usize = 64 << 10;
 
@@ -66,7 +66,7 @@ impl SpanQueue {
         }
     }
 
-    /// Runs until it is dropped. An outage of the collector is logged once.
+    /// Exports spans until cancelled. A collector outage is logged only once.
     pub async fn export(&self, settings: TraceConfig, node: u64) {
         let Some(mut receiver) = self.receiver.lock().take() else { return };
         let address = settings.address().unwrap_or_default();
@@ -89,7 +89,7 @@ impl SpanQueue {
                             "cannot export traces; dropping spans"
                         );
                     }
-                    tokio::time::sleep(RETRY_DELAY).await;
+                    tokio::time::sleep(FAILURE_BACKOFF).await;
                     continue;
                 }
             };

@@ -25,7 +25,7 @@ pub struct ForwardedRecord {
 }
 
 impl ForwardedRecord {
-    /// Like [`CallRecorder::begin`].
+    /// Starts timing a forwarded call. See [`CallRecorder::begin`].
     pub fn begin(recorder: &CallRecorder, method: usize, headers: &mut HeaderMap) -> (Self, Timeline) {
         let (trace, timeline) = recorder.ctx.tracer.begin(headers, false);
         (ForwardedRecord { ctx: recorder.ctx.clone(), method, trace, result: None }, timeline)

@@ -72,8 +72,8 @@ mod tests {
     }
 
     fn calls_of(history: &CallHistory, user: &str) -> u64 {
-        let tallies = history.steps.values().flatten().filter(|(key, _)| key.user.as_str() == user);
-        tallies.map(|(_, stats)| stats.calls()).sum()
+        let entries = history.steps.values().flatten().filter(|(key, _)| key.user.as_str() == user);
+        entries.map(|(_, stats)| stats.calls()).sum()
     }
 
     #[test]

@@ -31,7 +31,7 @@ const DDL_RENAMED: [(&str, &str); 4] = [
     ("OperatePrivilegeV2", "OperatePrivilege"),
     ("ListPolicy", "PolicyList"),
 ];
-/// Milvus' buckets end at 1, 2, 4 and so on milliseconds.
+/// The number of buckets in Milvus' DDL latency histogram. Their upper bounds are 1, 2, 4, ... milliseconds.
 const DDL_BUCKETS: i32 = 18;
 
 pub(super) fn register(recorder: &Arc<CallRecorder>, metrics: &Metrics) {

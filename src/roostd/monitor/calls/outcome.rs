@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn statuses_without_a_code_of_their_own_are_judged_by_their_source() {
+    fn generic_error_codes_are_classified_by_their_source() {
         assert_eq!(
             RecordedResult::from_milvus(describe_not_found_status("a", "b"), false).outcome,
             CallOutcome::Refused
@@ -163,13 +163,13 @@ mod tests {
 
     #[test]
     fn errors_of_etcd_that_share_a_code_are_told_apart() {
-        for (refusal, expected) in [
+        for (error, expected) in [
             (etcd::AUTH_FAILED, CallOutcome::Denied),
             (etcd::EMPTY_KEY, CallOutcome::Refused),
             (etcd::TOO_MANY_REQUESTS, CallOutcome::Retry),
             (etcd::NO_SPACE, CallOutcome::Error),
         ] {
-            assert_eq!(RecordedResult::from_grpc(&refusal.status()).outcome, expected, "{refusal}");
+            assert_eq!(RecordedResult::from_grpc(&error.status()).outcome, expected, "{error}");
         }
     }
 }

@@ -101,10 +101,10 @@ impl CallRecorder {
         self.ctx.catalog.rest_index(path)
     }
 
-    /// Starts recording a call, which must own the record and run in a [`trace::scope`] of the returned timeline. If
-    /// the call is sampled, `headers` are updated to refer to its span.
-    pub fn begin(&self, arrival: &IncomingCall<'_>, headers: &mut HeaderMap) -> (CallRecord, Timeline) {
-        let IncomingCall { method, user, is_operator_read, source } = *arrival;
+    /// Starts recording a call. The call's future must own the record and run in a [`trace::scope`] of the returned
+    /// timeline. If the call is sampled, `headers` are updated to refer to its span.
+    pub fn begin(&self, call: &IncomingCall<'_>, headers: &mut HeaderMap) -> (CallRecord, Timeline) {
+        let IncomingCall { method, user, is_operator_read, source } = *call;
         let info = &self.ctx.catalog.methods[method];
         let is_housekeeping = info.is_housekeeping || is_operator_read;
         let (trace, timeline) = self.ctx.tracer.begin(headers, !is_housekeeping && !info.is_long_poll);

@@ -1,4 +1,4 @@
-//! The service `Calls` (`proto/roost/calls.proto`), and the background work of the recorder.
+//! The `Calls` service (`proto/roost/calls.proto`), which reports RPC statistics merged across all members.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -83,6 +83,7 @@ impl Calls for CallService {
         if !(1..=MINUTES_MAX).contains(&request.minutes) {
             return Err(Status::invalid_argument(format!("minutes must be from 1 to {MINUTES_MAX}")));
         }
+        // Another member sets `end_ms` when it fans out the request, and needs only this node's share.
         if request.end_ms != 0 {
             return self.local_summary(request).await.map(Response::new);
         }

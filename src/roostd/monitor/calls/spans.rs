@@ -23,7 +23,7 @@ const REQUEST_ID_BYTES_MAX: usize = 128;
 pub(super) struct Tracer {
     /// `None` if the export is off.
     pub queue: Option<SpanQueue>,
-    /// The bits of `trace.sample_fraction`.
+    /// `trace.sample_fraction`, stored as `f64::to_bits`.
     fraction: AtomicU64,
 }
 
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn a_parent_decides_and_else_the_fraction() {
+    fn sampling_follows_the_parent_or_else_the_fraction() {
         let parent = |flags: &str| format!("00-{TRACE}-b7ad6b7169203331-{flags}");
         let on = "127.0.0.1:4317";
         assert_eq!(begin(on, 0.0, "traceparent", &parent("01")), [true, true, true]);

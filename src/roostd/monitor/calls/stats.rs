@@ -134,22 +134,22 @@ mod tests {
     use super::*;
 
     fn stats_of(times_us: &[u32]) -> CallStats {
-        let mut tally = CallStats::default();
-        times_us.iter().for_each(|us| tally.record(&RecordedResult::OK, Some(*us)));
-        tally
+        let mut stats = CallStats::default();
+        times_us.iter().for_each(|us| stats.record(&RecordedResult::OK, Some(*us)));
+        stats
     }
 
     #[test]
     fn a_call_that_waits_has_no_time_and_the_newest_error_stays() {
-        let mut tally = CallStats::default();
-        tally.record(&RecordedResult::cancelled(true), None);
-        tally.add(&CallStats::from(pb::Tally {
+        let mut stats = CallStats::default();
+        stats.record(&RecordedResult::cancelled(true), None);
+        stats.add(&CallStats::from(pb::Tally {
             error: 1,
             last_error: "old".into(),
             last_error_ms: 1,
             ..Default::default()
         }));
-        let report = tally.to_report();
+        let report = stats.to_report();
         assert_eq!((report.refused, report.error, report.p50_ms), (1, 1, None));
         assert_eq!(report.last_error, RecordedResult::cancelled(true).reason);
     }

@@ -42,7 +42,7 @@ fn step_count(request: &ListCallsRequest) -> usize {
 pub(super) fn local(recorder: &CallRecorder, node: u64, request: &ListCallsRequest) -> ListCallsResponse {
     let catalog = &recorder.ctx.catalog.methods;
     let method_matches: Vec<bool> =
-        catalog.iter().map(|kind| request.method.as_ref().is_none_or(|name| kind.matches_name(name))).collect();
+        catalog.iter().map(|method| request.method.as_ref().is_none_or(|name| method.matches_name(name))).collect();
     let user = request.user.as_deref().map(UserName::new);
     let filter = |key: &CallKey| {
         method_matches[key.method] && (request.all || !key.is_housekeeping) && user.is_none_or(|user| user == key.user)

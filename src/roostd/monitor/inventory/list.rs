@@ -43,9 +43,9 @@ pub(super) fn page(
         return Err(Rejection::DatabaseNotFound { database, detail: String::new() }.into());
     }
     let limit = if request.limit == 0 { PAGE_SIZE_DEFAULT } else { request.limit.min(PAGE_SIZE_MAX) };
-    let holds = GcBlockers::read(view, settings)?;
+    let blockers = GcBlockers::read(view, settings)?;
     let page = sorted_page(&mut items, request.offset as usize, limit as usize);
-    let collections = page.iter().map(|item| to_proto(view, settings, &holds, item)).collect::<io::Result<_>>()?;
+    let collections = page.iter().map(|item| to_proto(view, settings, &blockers, item)).collect::<io::Result<_>>()?;
     Ok(ListStorageResponse { counted_ms: tracker.counted_ms(), matched, total: Some(total), collections })
 }
 
@@ -97,7 +97,7 @@ fn sorted_page<'p, 'l>(items: &'p mut [Item<'l>], offset: usize, limit: usize) -
 fn to_proto(
     view: &View<'_>,
     settings: &ObjectStoreConfig,
-    holds: &GcBlockers,
+    blockers: &GcBlockers,
     item: &Item<'_>,
 ) -> io::Result<CollectionStorage> {
     let (id, entry, garbage) = (item.id, item.entry, item.entry.garbage());
@@ -113,7 +113,7 @@ fn to_proto(
         index_bytes: entry.counts.index_bytes,
         garbage_bytes: garbage.bytes,
         garbage_due_ms: garbage.due_ms(settings),
-        garbage_waits_for: holds.blocker_for(id, &garbage),
+        garbage_waits_for: blockers.blocker_for(id, &garbage),
         snapshot_bytes: entry.counts.snapshot_bytes,
     })
 }

@@ -43,7 +43,7 @@ const DELAY_MIN: Duration = Duration::from_secs(1);
 const DELAY_MAX: Duration = Duration::from_secs(10);
 /// A shorter delay during a term's first scan, because some metrics are missing until it completes.
 const INITIAL_DELAY: Duration = Duration::from_millis(100);
-/// Maximum number of calls that wait for the task.
+/// Maximum number of `ListStorage` calls queued for the leader task.
 const QUERIES_MAX: usize = 64;
 
 type Query = (ListStorageRequest, oneshot::Sender<Result<ListStorageResponse, CallError>>);

@@ -1,5 +1,4 @@
-//! Aggregates the inventory for metrics. It is rebuilt on change, so a scrape's cost is independent of collection
-//! count.
+//! Aggregates per-collection statistics for metrics. The summary is rebuilt on change, so scrapes stay cheap.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

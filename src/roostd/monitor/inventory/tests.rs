@@ -60,8 +60,8 @@ impl Fixture {
         self.next_segment
     }
 
-    fn round(&mut self, now_ms: u64, slice: Duration) {
-        self.tracker.run_round(&self.world.view(), std::mem::take(&mut self.stale), now_ms, slice).unwrap();
+    fn round(&mut self, now_ms: u64, budget: Duration) {
+        self.tracker.run_round(&self.world.view(), std::mem::take(&mut self.stale), now_ms, budget).unwrap();
     }
 
     fn list(&self, request: &ListStorageRequest) -> ListStorageResponse {

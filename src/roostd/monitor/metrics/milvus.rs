@@ -21,7 +21,7 @@ use crate::monitor::inventory::{InventorySummary, StoredSegments};
 
 /// The label for databases or collections without their own series. Real names cannot contain parentheses.
 const OTHERS: &str = "(other)";
-/// Maximum number of scopes whose exhausted quotas have series of their own.
+/// Maximum number of databases and collections whose exhausted quota gets its own metric series.
 const SCOPES_MAX: usize = 100;
 /// Milvus' buckets for long tasks, in milliseconds.
 const TASK_BUCKETS: [f64; 15] = [1.0, 100.0, 500.0, 1e3, 5e3, 1e4, 2e4, 5e4, 1e5, 2.5e5, 5e5, 1e6, 3.6e6, 5e6, 1e7];
@@ -184,7 +184,7 @@ impl TaskLatency {
 /// The result of the leader's last quota calculation.
 #[derive(Debug, Default)]
 pub(super) struct QuotaStats {
-    /// The number of scopes that accept no writes, by reason and name.
+    /// How many scopes (cluster, database or collection) deny writes, keyed by reason and scope label.
     exhausted: BTreeMap<(ErrorCode, String), u64>,
     loads: Option<Arc<LoadSnapshot>>,
 }

@@ -178,7 +178,7 @@ impl StatsSampler {
     }
 
     pub async fn failing_tasks(&self, call: &Call, freshness: Freshness) -> SampleResult<Arc<Vec<DataCoordFinding>>> {
-        self.caches().failing_tasks.get_or_read(freshness, self.datacoord.failing_tasks(call)).await
+        self.caches().failing_tasks.get_or_read(freshness, self.datacoord.task_findings(call)).await
     }
 
     async fn basics(&self, leader: &Leader) -> SampleResult<BasicStats> {

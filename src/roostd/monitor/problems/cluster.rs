@@ -10,8 +10,8 @@ use roost_datacoord::RestoreFinding;
 use super::draft::{ProblemDraft, degraded, sentence, unhealthy, with_period};
 use super::{
     BACKUP_FAILING, BROADCAST_LATE, CHANNEL_WAITING, CHECK_FAILED, CLOCK_AHEAD, EXPORTED, LEADER_NOT_READY,
-    LEADER_STARTING, LOG_MISMATCH, MIGRATION_OPEN, NO_BACKUPS, NO_TIMESTAMPS, OPEN_ACCESS, REPLICATION_UNSUPPORTED,
-    REQUESTS_DENIED, RESTORE_UNFINISHED, SETTING_IGNORED,
+    LEADER_STARTING, MIGRATION_OPEN, NO_BACKUPS, NO_TIMESTAMPS, OPEN_ACCESS, REPLICATION_UNSUPPORTED, REQUESTS_DENIED,
+    RESTORE_UNFINISHED, SETTING_IGNORED, WAL_MISMATCH,
 };
 
 const LEADER: &str = "leader";
@@ -111,7 +111,7 @@ pub(super) fn late_broadcast(oldest: &BroadcastTask, pending: u64) -> ProblemDra
 }
 
 pub(super) fn wal_kind_mismatch(mismatch: &str) -> ProblemDraft {
-    degraded(LOG_MISMATCH, "channels")
+    degraded(WAL_MISMATCH, "channels")
         .title("Streaming nodes use different kinds of WAL, so a channel that moves loses its messages")
         .cause(sentence(mismatch))
         .remedy("Give all nodes of Milvus the mq.type with which the cluster began, and restart those that differ.")

@@ -33,18 +33,20 @@ fn brief_error(error: &str) -> String {
 
 impl Diagnosis<'_> {
     pub(super) fn data_problems(&self, finding: &DataCoordFinding, all: &[Finding]) -> Vec<ProblemDraft> {
-        let is_store_lost = |item: &Finding| {
+        let is_store_lost = |draft: &Finding| {
             matches!(
-                item,
+                draft,
                 Finding::Data(DataCoordFinding::Store(StoreFault::Unreachable(_) | StoreFault::AccessDenied(_)))
             )
         };
-        let item = match finding {
+        let draft = match finding {
             DataCoordFinding::TasksFailing { failures, .. } => return self.failing_tasks(failures),
             DataCoordFinding::IndexFailed { collection_id, index_id, reason, .. } => {
                 self.failed_index(*collection_id, *index_id, reason)
             }
-            DataCoordFinding::WorkOverdue { .. } if all.iter().any(|item| matches!(item, Finding::NoDataNode)) => None,
+            DataCoordFinding::WorkOverdue { .. } if all.iter().any(|draft| matches!(draft, Finding::NoDataNode)) => {
+                None
+            }
             DataCoordFinding::WorkOverdue { collection_id, description: task, age_ms, cause, .. } => {
                 self.late_tasks(*collection_id, &format!("{task} is unfinished after {} s: {cause}", age_ms / 1000))
             }
@@ -65,7 +67,7 @@ impl Diagnosis<'_> {
             DataCoordFinding::UnrestrictedImportDirs(reason) => Some(open_import_dirs(reason)),
             DataCoordFinding::ResourceSyncFailing { nodes, reason } => Some(missing_resources(*nodes, reason)),
         };
-        Vec::from_iter(item)
+        Vec::from_iter(draft)
     }
 
     /// Returns the database name and the collection name.

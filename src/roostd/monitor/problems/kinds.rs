@@ -80,7 +80,7 @@ kinds! {
     NAME_MISMATCH = "name_mismatch",
     /// Streaming nodes use different kinds of WAL, so a channel that moves loses its messages.
     /// Give all Milvus nodes the `mq.type` with which the cluster began, and restart those that differ.
-    LOG_MISMATCH = "log_mismatch",
+    WAL_MISMATCH = "log_mismatch",
     /// Some channels are not open on a streaming node, so writes to them wait or fail.
     /// Start a streaming node. If there is one, read its log, and look for frozen nodes and pinned channels.
     CHANNEL_UNSERVED = "channel_unserved",
@@ -152,7 +152,7 @@ kinds! {
     WORKER_VERSION = "worker_version",
     /// A Milvus node is draining or frozen.
     /// Stop it when it has no work left, or repeat the drain or the freeze with `--undo`.
-    WORKER_WITHDRAWN = "worker_withdrawn",
+    WORKER_CORDONED = "worker_withdrawn",
     /// A load is not complete, so searches of that collection are refused.
     /// Wait while it advances. If it does not, `roostctl load explain` says what it waits for.
     COLLECTION_LOADING = "collection_loading",
@@ -164,7 +164,7 @@ kinds! {
     SETTINGS_DIFFER = "settings_differ",
     /// A node's TLS certificate expires within 14 days.
     /// Put a new certificate and its key into the same files. The node reads them without a restart.
-    CERTIFICATE_ENDS = "certificate_ends",
+    CERT_EXPIRING = "certificate_ends",
     /// Some callers get in without the cluster's secret, or imports can list any folder of the leader.
     /// Give those callers the secret and set `security.strict`, or set `object_storage.import_folders`.
     OPEN_ACCESS = "open_access",

@@ -9,7 +9,7 @@ use roost_datacoord::RestoreFinding;
 use super::draft::{ProblemDraft, degraded, full_name, join_list, sentence, unhealthy, with_period};
 use super::{
     CHANNEL_UNSERVED, COLLECTION_DEGRADED, COLLECTION_LOADING, COLLECTION_STALE, COLLECTION_UNSERVED, Diagnosis,
-    NAME_MISMATCH, NO_DATA_NODE, WORKER_DOWN, WORKER_MEMORY, WORKER_VERSION, WORKER_WITHDRAWN,
+    NAME_MISMATCH, NO_DATA_NODE, WORKER_CORDONED, WORKER_DOWN, WORKER_MEMORY, WORKER_VERSION,
 };
 use crate::monitor::finding::{CollectionFault, Finding, WorkerFault};
 use crate::monitor::names::NameMismatch;
@@ -43,7 +43,7 @@ fn describe(worker: &Worker) -> String {
     format!("{} {} ({host}{})", role_label(worker.role()), worker.id, worker.address)
 }
 
-/// The query node inside a streaming node holds no sealed segments, so it does not count as one.
+/// A streaming node's embedded query node holds no sealed segments, so it does not count as a query node.
 fn has_role(worker: &Worker, role: WorkerRole) -> bool {
     worker.role() == role && !(role == WorkerRole::QueryNode && worker.is_embedded())
 }
@@ -244,12 +244,12 @@ impl Diagnosis<'_> {
                 .remedy("Replace it with a process of a supported version.")
                 .since(Some(worker.registered_ms)),
             WorkerFault::NameMismatch(mismatches) => name_mismatch(Some(worker), mismatches),
-            WorkerFault::Draining => degraded(WORKER_WITHDRAWN, &subject)
+            WorkerFault::Draining => degraded(WORKER_CORDONED, &subject)
                 .title(format!("Milvus' {subject} is draining, and gives its work to the others"))
                 .cause("It is stopping, or an operator has drained it.")
                 .remedy("Stop it when it has no work left, or undo the drain.")
                 .command_with("node drain --undo", &[&id]),
-            WorkerFault::Frozen => degraded(WORKER_WITHDRAWN, &subject)
+            WorkerFault::Frozen => degraded(WORKER_CORDONED, &subject)
                 .title(format!("Milvus' {subject} is frozen, and gets no new work"))
                 .cause("An operator has frozen it.")
                 .remedy("Undo that when its reason has passed.")

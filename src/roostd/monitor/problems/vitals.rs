@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use roost_core::pb::admin::{ClusterStatusResponse, Vitals};
 
 use super::draft::{ProblemDraft, degraded, join_list};
-use super::{CERTIFICATE_ENDS, FEW_VOTERS, FREQUENT_ELECTIONS, SETTINGS_DIFFER, voters};
+use super::{CERT_EXPIRING, FEW_VOTERS, FREQUENT_ELECTIONS, SETTINGS_DIFFER, voters};
 
 /// These thresholds match the alerts RoostCertificateEnds and RoostLeaderChanges.
 const CERTIFICATE_NOTICE_MS: u64 = 14 * DAY_MS;
@@ -28,7 +28,7 @@ pub(super) fn drafts(cluster: &ClusterStatusResponse, now_ms: u64) -> Vec<Proble
 fn expiring_cert(node: u64, vitals: &Vitals, now_ms: u64) -> Option<ProblemDraft> {
     let remaining_ms = vitals.certificate_ends_ms.saturating_sub(now_ms);
     (!vitals.certificate.is_empty() && remaining_ms < CERTIFICATE_NOTICE_MS).then(|| {
-        degraded(CERTIFICATE_ENDS, format!("node {node}"))
+        degraded(CERT_EXPIRING, format!("node {node}"))
             .title(format!("A certificate of Roost node {node} expires soon, and connections will then fail"))
             .cause(format!("The one of {} has {} whole days left.", vitals.certificate, remaining_ms / DAY_MS))
             .remedy("Put a new certificate and its key into the same files. The node reads them without a restart.")

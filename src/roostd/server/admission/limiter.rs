@@ -64,11 +64,11 @@ mod tests {
 
     #[test]
     fn a_full_limiter_evicts_its_oldest_call() {
-        let lobby = EvictingLimiter::new(2);
-        let mut calls = [(); 3].map(|()| Box::pin(lobby.run(std::future::pending::<()>())));
+        let limiter = EvictingLimiter::new(2);
+        let mut calls = [(); 3].map(|()| Box::pin(limiter.run(std::future::pending::<()>())));
         assert_eq!(calls.each_mut().map(|call| call.now_or_never()), [None; 3]);
         assert_eq!(calls.each_mut().map(|call| call.now_or_never()), [Some(None), None, None]);
         drop(calls);
-        assert!(lobby.entries.lock().by_age.is_empty());
+        assert!(limiter.entries.lock().by_age.is_empty());
     }
 }

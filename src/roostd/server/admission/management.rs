@@ -65,7 +65,7 @@ impl ManagementGuard {
         self.networks.iter().any(|network| network.contains(caller)).then_some(AuthProof::Address)
     }
 
-    /// Accepts the proof that Roost's programs send, and the secret itself, because a script cannot derive the proof.
+    /// Accepts the digest of the secret that Roost's programs send, and the plain secret, which scripts send.
     fn has_secret(&self, headers: &HeaderMap) -> bool {
         let Some(secret) = &self.secret else { return false };
         let bearer = headers.get(header::AUTHORIZATION).and_then(bearer).map(secret_proof);

@@ -38,6 +38,7 @@ const WRONG_SECRET: &str =
 /// The callers of the internal listener that need no secret.
 pub struct InternalExemptions {
     logins: LoginTracker,
+    /// Unless strict, admits loopback and trusted-network callers with a warning, as older versions need.
     strictness: Arc<StrictMode>,
     is_on_loopback: bool,
     denials: DenialLog,

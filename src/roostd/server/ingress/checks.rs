@@ -23,26 +23,25 @@ pub(super) struct AccessCheck<'a> {
     pub rule: &'a AccessRule,
 }
 
-/// The quota that applies to one call.
 #[derive(Clone, Copy)]
 pub(super) struct QuotaCheck<'a> {
-    pub gate: &'a RateLimiter,
-    pub counted: &'a RateLimitedMethod,
+    pub limiter: &'a RateLimiter,
+    pub spec: &'a RateLimitedMethod,
 }
 
 impl QuotaCheck<'_> {
     /// Fails if the call exceeds a rate limit or a quota denies it.
     pub async fn admit(&self, call: &Call, parts: &http::request::Parts, body: &Bytes) -> Result<(), Rejection> {
-        self.gate.read_barrier(call).await?;
+        self.limiter.read_barrier(call).await?;
         // A body that is not exactly one message is rejected when it is decoded.
         let message = fields::unframe(body).unwrap_or_default();
-        self.gate.admit(self.counted, message, &parts.headers)
+        self.limiter.admit(self.spec, message, &parts.headers)
     }
 }
 
 /// The result of authenticating a call, which is used to authorize its request.
 pub(super) struct AuthContext<'a> {
-    /// `None` if the call is not one of Milvus'.
+    /// `None` if the method has no Milvus access rule.
     checks: Option<AccessCheck<'a>>,
     caller: Option<Caller>,
 }
@@ -69,8 +68,7 @@ impl<'a> AuthContext<'a> {
         Ok(AuthContext { checks, caller: Some(caller) })
     }
 
-    /// Whether the caller's privileges are checked.
-    pub fn is_user(&self) -> bool {
+    pub fn needs_authorization(&self) -> bool {
         self.caller.is_some()
     }
 

@@ -197,9 +197,9 @@ mod tests {
 
     /// Sends the body in chunks, with a limit of 100,000 bytes per message.
     fn inflate(name: &str, body: &[u8], chunk: usize, budget: usize) -> Result<Bytes, Status> {
-        let pieces: Vec<_> =
+        let frames: Vec<_> =
             body.chunks(chunk).map(|chunk| Ok::<_, Status>(Frame::data(Bytes::copy_from_slice(chunk)))).collect();
-        let body = Body::new(StreamBody::new(futures::stream::iter(pieces)));
+        let body = Body::new(StreamBody::new(futures::stream::iter(frames)));
         let account = MemoryBudget::new(budget, u64::MAX).open_account(CallerGroup::Clients, None);
         let request = Request::builder().header(ENCODING, name).extension(account).body(body).unwrap();
         let reading = wrap_request(request, 100_000, &Arc::new(Semaphore::new(1)))?.into_body().collect();
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_inflated_is_refused_with_its_cause() {
+    fn decompression_errors_name_their_cause() {
         for name in ["gzip", "zstd", "s2"] {
             let fits = compress(name, &[7; 100_000]);
             assert_eq!(inflate(name, &fits, 64, 1 << 20).unwrap().len(), 100_005);
@@ -235,11 +235,11 @@ mod tests {
                 (frame(1, &fits[5..fits.len() - 3]), 1 << 20, Code::InvalidArgument, "cannot inflate"),
                 (frame(1, b"no such format"), 1 << 20, Code::InvalidArgument, "cannot inflate"),
             ] {
-                let refused = inflate(name, &body, 64, budget).unwrap_err();
-                assert!(refused.code() == code && refused.message().contains(cause), "{name}: {refused}");
+                let error = inflate(name, &body, 64, budget).unwrap_err();
+                assert!(error.code() == code && error.message().contains(cause), "{name}: {error}");
             }
         }
-        let refused = inflate("lz4", &[], 1, 1).unwrap_err();
-        assert!(refused.code() == Code::Unimplemented && refused.message().contains("lz4"), "{refused}");
+        let error = inflate("lz4", &[], 1, 1).unwrap_err();
+        assert!(error.code() == Code::Unimplemented && error.message().contains("lz4"), "{error}");
     }
 }

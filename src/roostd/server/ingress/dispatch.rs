@@ -62,14 +62,14 @@ pub struct Ingress {
     pub(super) audit: AuditLog,
     pub(super) user_denials: DenialLog,
     pub(super) etcd_denials: DenialLog,
-    pub(super) streams: Arc<Semaphore>,
+    pub(super) forwarded_streams: Arc<Semaphore>,
     pub(super) etcd_calls: Semaphore,
     pub(super) etcd_streams: Arc<Semaphore>,
     pub(super) metrics: Arc<Metrics>,
     /// Per-method metrics by method index, created on first use.
     series: Vec<OnceLock<MethodSeries>>,
     pub recorder: Arc<CallRecorder>,
-    /// Requested when calls must end.
+    /// Fires when the node starts to drain its calls.
     pub(super) stop: Shutdown,
     pub(super) clients: ClientListenerDeps,
     rules: AccessRules,
@@ -82,17 +82,16 @@ pub struct ClientListenerDeps {
     /// Authenticates and authorizes calls. `None` if authorization is disabled.
     pub guard: Option<Arc<AccessGuard>>,
     /// Enforces rate limits. `None` means unlimited.
-    pub gate: Option<Arc<RateLimiter>>,
+    pub limiter: Option<Arc<RateLimiter>>,
     /// Passes calls to Milvus' proxies.
     pub data_plane: Option<Arc<DataPlane>>,
-    /// Knows whether there is a quorum.
     pub health: Option<Arc<NodeHealth>>,
     /// `None` if the etcd API is off.
     pub etcd: Option<EtcdGuard>,
     pub logins: Option<LoginTracker>,
 }
 
-/// The state of an in-flight call. Its request id must stay open across all attempts.
+/// An in-flight call. `open_request` keeps its request id live, so that the state machine deduplicates retries.
 pub(super) struct ActiveCall {
     pub(super) side: ListenerKind,
     pub(super) call: Call,
@@ -108,7 +107,7 @@ impl Ingress {
         clients: ClientListenerDeps,
     ) -> Result<Arc<Self>, prost::DecodeError> {
         let NodeServices { raft, peers, requests, metrics, config, .. } = services;
-        let kinds = methods.kinds();
+        let kinds = methods.call_methods();
         Ok(Arc::new(Ingress {
             import_gate: ImportGate::new(raft.clone()),
             raft: raft.clone(),
@@ -124,7 +123,7 @@ impl Ingress {
             audit: AuditLog::new()?,
             user_denials: DenialLog::new(metrics, "client"),
             etcd_denials: DenialLog::new(metrics, "client"),
-            streams: Arc::new(Semaphore::new(FORWARDED_STREAMS_MAX)),
+            forwarded_streams: Arc::new(Semaphore::new(FORWARDED_STREAMS_MAX)),
             etcd_calls: Semaphore::new(limits::ETCD_CALLS_MAX),
             etcd_streams: Arc::new(Semaphore::new(limits::ETCD_STREAMS_MAX)),
             metrics: metrics.clone(),
@@ -150,7 +149,7 @@ impl Ingress {
         self.methods.get(path).filter(|method| method.for_clients || side == ListenerKind::Internal)
     }
 
-    /// This future is copied for every call. The long branches are boxed, so that it stays small.
+    /// This future is moved for every call, so the large branches are boxed to keep it small.
     pub(super) async fn serve(
         &self,
         side: ListenerKind,
@@ -182,7 +181,7 @@ impl Ingress {
         let uri = request.uri().clone();
         let result = match (method.etcd, self.clients.etcd.as_ref().filter(|_| side == ListenerKind::Client)) {
             (Some(kind), Some(guard)) => etcd::serve_guarded(self, guard, inner, request, (method, kind)).await,
-            // This listener has no such service, and says so without reading the request.
+            // This listener has no etcd API, so `inner` returns UNIMPLEMENTED without reading the request.
             (Some(kind), None) => Ok(etcd::serve(self, inner, request, method, kind).await),
             (None, _) => Box::pin(self.serve_checked(side, inner, request, method, record)).await,
         };
@@ -206,7 +205,7 @@ impl Ingress {
         let (checks, quota) = (self.checks(side, request.uri().path()), self.quota(side, request.uri().path()));
         let checks = AuthContext::new(checks, &mut request, &mut call, &self.user_denials).await?;
         record.inspect(|record| record.set_user(&call.principal));
-        // Allocate the request id only after authentication, because an open id blocks the cleanup of later ids.
+        // Allocate the request id after authentication: while it is open, later requests' dedup records are kept.
         let open_request = (method.route == MethodRoute::Write).then(|| self.requests.begin());
         let call = Call { request: open_request.as_ref().map(|open_request| open_request.id), ..call };
         let active = ActiveCall { side, call, open_request, wait_policy };
@@ -219,7 +218,7 @@ impl Ingress {
         let request = self.decompress(side, request, method)?;
         let plane = self.clients.data_plane.as_deref().filter(|_| side == ListenerKind::Client && method.proxied);
         let plane = plane.filter(|plane| plane.proxies().is_available(false) || plane.proxies().expects_proxy());
-        // Rows pass to a proxy without being decoded.
+        // Proxied requests are never decoded here, so they need no decoded-size limit.
         let request = if plane.is_some() { request } else { self.limit_footprint(request, method) };
         let mut response = match plane {
             Some(plane) => proxied::serve(plane, request, method, &active, &checks, &self.audit).await,
@@ -256,15 +255,15 @@ impl Ingress {
         decompress::wrap_request(request, limit, &self.permits(side).decompression)
     }
 
-    /// Returns the request with a limit on the memory of its decoded messages.
+    /// Limits how much memory the request may take once it is decoded.
     pub(super) fn limit_footprint(&self, request: Request<Body>, method: MethodInfo) -> Request<Body> {
-        match method.request {
+        match method.layout {
             Some(layout) => footprint::limit(request, &self.methods.layouts, layout),
             None => request,
         }
     }
 
-    /// Returns how this call is checked and audited, or `None` if it is not one of Milvus'.
+    /// Returns `None` if the method has no Milvus access rule.
     fn checks(&self, side: ListenerKind, path: &str) -> Option<AccessCheck<'_>> {
         let guard = self.clients.guard.as_deref().filter(|_| side == ListenerKind::Client);
         Some(AccessCheck { guard, rule: self.rules.get(path)? })
@@ -272,8 +271,8 @@ impl Ingress {
 
     /// Returns the quota that applies to this call. Milvus processes and operators are exempt.
     fn quota(&self, side: ListenerKind, path: &str) -> Option<QuotaCheck<'_>> {
-        let gate = self.clients.gate.as_deref().filter(|_| side == ListenerKind::Client)?;
-        Some(QuotaCheck { gate, counted: gate.limited_method(path).filter(|counted| !counted.is_counted_by_leader())? })
+        let limiter = self.clients.limiter.as_deref().filter(|_| side == ListenerKind::Client)?;
+        Some(QuotaCheck { limiter, spec: limiter.limited_method(path).filter(|spec| !spec.is_counted_by_leader())? })
     }
 
     /// Ends a reply on shutdown, because it may be an endless stream.

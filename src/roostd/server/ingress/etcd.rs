@@ -1,6 +1,6 @@
-//! The ingress path for etcd API calls. These services run on the receiving node and reach the leader through the
-//! relay, which handles request ids and retries. The ingress therefore never retries. It only checks the token,
-//! attaches the call metadata, and limits concurrency, size and duration.
+//! The ingress path for etcd API calls. These services run on the receiving node and send their proposals to the leader
+//! themselves, with request ids and retries. The ingress therefore never retries. It only checks the token, attaches
+//! the call metadata, and limits concurrency, size and duration.
 
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -26,7 +26,7 @@ use super::until_shutdown::UntilShutdown;
 use crate::budget::body::{BodyError, read_body_up_to};
 use crate::budget::{CallerGroup, MemoryAccount, MemoryCharge};
 use crate::etcd::access::{EtcdAdmission, EtcdGuard};
-use crate::etcd::error::{EtcdError, NO_CONNECTION, NO_LEADER, NOT_FOR_MILVUS, STOPPED, TIMEOUT, TOO_MANY_REQUESTS};
+use crate::etcd::error::{EtcdError, NO_CONNECTION, NO_LEADER, SECRET_REQUIRED, STOPPED, TIMEOUT, TOO_MANY_REQUESTS};
 use crate::limits;
 use crate::server::admission::LoginGuard;
 
@@ -92,7 +92,7 @@ fn admit(
     let admission = guard.admit(request.headers()).map_err(deny)?;
     MemoryAccount::for_request(request.extensions()).move_to(CallerGroup::Milvus);
     match admission {
-        EtcdAdmission::Token(AuthProof::Milvus) if !method.for_milvus => return Err(deny(NOT_FOR_MILVUS)),
+        EtcdAdmission::Token(AuthProof::Milvus) if !method.allow_milvus => return Err(deny(SECRET_REQUIRED)),
         EtcdAdmission::Token(proof) => _ = request.extensions_mut().insert(proof),
         EtcdAdmission::Open => {}
         EtcdAdmission::Tolerated(strictness) => {
@@ -115,7 +115,7 @@ pub(super) fn health_if_leader_required<'a>(ingress: &'a Ingress, headers: &Head
     ingress.health().filter(|_| headers.get(REQUIRE_LEADER).is_some_and(|value| value == "true"))
 }
 
-/// Serves the call, or makes the Go etcd client fail over to its next endpoint while this node is isolated.
+/// Serves the call. While this node is isolated (cannot confirm reads), makes the Go etcd client fail over instead.
 pub(super) async fn serve(
     ingress: &Ingress,
     inner: impl HttpService,
@@ -137,7 +137,7 @@ pub(super) async fn serve(
         return reply.await;
     }
     if !is_read && kind != EtcdCallKind::Stream {
-        // Fail fast: Woodpecker cannot append while its etcd write hangs, and Milvus retries a failed append.
+        // Fail fast: Woodpecker (Milvus' WAL) cannot append while its etcd write hangs, and Milvus retries appends.
         return ingress.unless_leaderless(reply).await.unwrap_or_else(|| TIMEOUT.status().into_http());
     }
     match ingress.unless_isolated(reply).await {

@@ -28,7 +28,7 @@ impl Ingress {
         if method.route == MethodRoute::Local {
             return call_local(inner, request).await.map(|body| self.until_shutdown(body));
         }
-        let Ok(permit) = self.streams.clone().try_acquire_owned() else {
+        let Ok(permit) = self.forwarded_streams.clone().try_acquire_owned() else {
             return stream_error("too many forwarded streams on this node").into_http();
         };
         let response = match self.wait_for_leader(active.call.deadline).await {
@@ -67,7 +67,7 @@ impl Ingress {
         if let Ok(cluster) = HeaderValue::try_from(self.raft.cluster_id()) {
             request.headers_mut().insert(CLUSTER_KEY, cluster);
         }
-        // The target name of the caller's connection is meaningless on the next one.
+        // The Host header names this node, not the leader.
         request.headers_mut().remove(http::header::HOST);
         self.metrics.inc_forwarded();
         let mut response = self.peers.channel(address)?.oneshot(request).await?;
@@ -75,7 +75,6 @@ impl Ingress {
         Ok(response)
     }
 
-    /// Returns the leader that this node currently sees.
     pub(super) fn leader(&self) -> Option<LeaderLocation> {
         let leadership = *self.raft.leadership().borrow();
         if leadership.is_self {

@@ -1,5 +1,5 @@
-//! Rejects calls during an import from Milvus, when the state is incomplete, and after an export, when Milvus owns the
-//! state. At other times the check is one atomic load. The state machine has its own gate in `apply`.
+//! Rejects calls during a metadata import from Milvus, when the state is incomplete, and after an export, when Milvus
+//! owns it. At other times the check is one atomic load. The state machine has its own gate in `apply`.
 
 use std::io;
 use std::sync::Arc;
@@ -35,9 +35,10 @@ pub(in crate::server) const ALLOWED_PREFIXES: [&str; 11] = [
 /// How long a call at the closed gate waits for this node to catch up with the leader.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Changes when an import begins and when it ends, even if a snapshot brings both at once.
+/// Changes when an import begins or ends. `since_ms` reveals an import that a Raft snapshot skipped over entirely.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ImportStage {
+    /// Also true after an export.
     pub is_importing: bool,
     since_ms: u64,
 }

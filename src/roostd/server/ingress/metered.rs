@@ -13,7 +13,6 @@ use tonic::body::Body;
 
 use crate::budget::MemoryCharge;
 
-/// Which bytes are charged.
 enum ChargeMode {
     /// All bytes received so far.
     All(usize),

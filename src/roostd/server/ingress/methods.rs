@@ -58,35 +58,34 @@ pub(super) enum StatusLocation {
     Field(u32),
 }
 
-/// The properties of one method.
 #[derive(Clone, Copy, Debug)]
 pub struct MethodInfo {
     pub route: MethodRoute,
     pub client_streaming: bool,
     pub server_streaming: bool,
+    /// Whether the reply is a potentially large list. Only a few of these calls run at once.
     pub listing: bool,
     /// Whether the method's streams continue on a node that no longer follows the Raft log.
     pub detachable: bool,
-    /// The layout of its request.
-    pub(super) request: Option<LayoutId>,
+    /// Used to estimate the decoded size of a request.
+    pub(super) layout: Option<LayoutId>,
     /// Whether a call without a deadline gets the maximum timeout instead of the default.
     pub long_running: bool,
     /// Whether calls are forwarded to a Milvus proxy, if one is available.
     pub proxied: bool,
-    /// Whether the call may be repeated, whatever the outcome of the first attempt.
-    pub repeatable: bool,
+    pub idempotent: bool,
     /// Whether the client listener serves the method. It must not forward any other method either, because the leader's
     /// peer listener serves every method to a caller with the secret.
     pub for_clients: bool,
     /// Set for the etcd v3 API, whose services reach the leader by themselves.
     pub etcd: Option<EtcdCallKind>,
-    /// Whether `milvus.password` grants access to this etcd method.
-    pub for_milvus: bool,
+    /// Whether Milvus processes, which log in with `milvus.password`, may call this etcd method.
+    pub allow_milvus: bool,
     /// The minimum role that an operator needs.
     pub role: Role,
     /// Whether each call leaves a line in the audit log.
     pub audited: bool,
-    /// The method's index in [`MethodRegistry::kinds`].
+    /// The method's index in [`MethodRegistry::call_methods`].
     pub index: usize,
     pub(super) status: Option<StatusLocation>,
 }
@@ -132,7 +131,7 @@ impl MethodRegistry {
     }
 
     /// Describes all methods for the call recorder, in index order.
-    pub fn kinds(&self) -> Vec<CallMethod> {
+    pub fn call_methods(&self) -> Vec<CallMethod> {
         let mut methods = Vec::from_iter(&self.by_path);
         methods.sort_by_key(|(_, method)| method.index);
         methods
@@ -199,13 +198,13 @@ impl MethodInfo {
             server_streaming: method.server_streaming(),
             listing: spec.listing,
             detachable: spec.allow_detached,
-            request: layouts.id(method.input_type()),
+            layout: layouts.id(method.input_type()),
             long_running: spec.long_timeout,
             proxied: spec.proxied,
-            repeatable: spec.idempotent,
+            idempotent: spec.idempotent,
             for_clients: matches!(api, ApiKind::Milvus | ApiKind::Etcd),
             etcd: (api == ApiKind::Etcd).then(|| etcd_call(spec, method)),
-            for_milvus: spec.for_milvus,
+            allow_milvus: spec.allow_milvus_nodes,
             role: spec.role,
             audited: spec.audited,
             index,
@@ -216,7 +215,7 @@ impl MethodInfo {
     /// Every user-initiated write is audited. Unaudited calls are reads or routine traffic from Milvus processes, which
     /// they retry after any failure anyway.
     pub(super) fn is_safe_to_retry(&self) -> bool {
-        self.repeatable || !self.audited || matches!(self.route, MethodRoute::Local | MethodRoute::Leader)
+        self.idempotent || !self.audited || matches!(self.route, MethodRoute::Local | MethodRoute::Leader)
     }
 
     fn is_long_lived(&self) -> bool {
@@ -300,8 +299,8 @@ mod tests {
         const ALLOCATE: MethodSpec = MethodSpec::leader("Allocate");
         const CLOCK: MethodSpec = MethodSpec::local("Clock");
         const RESET: MethodSpec = MethodSpec::write("Reset");
-        let error = |rows: &'static [MethodSpec]| {
-            MethodRegistry::new(&[MethodTable { methods: rows, ..TimestampService::METHODS }]).err()
+        let error = |specs: &'static [MethodSpec]| {
+            MethodRegistry::new(&[MethodTable { methods: specs, ..TimestampService::METHODS }]).err()
         };
         let path = |name: &str| format!("/roost.tso.v1.Timestamp/{name}");
         assert_eq!(error(TimestampService::METHODS.methods), None);
@@ -310,7 +309,7 @@ mod tests {
         assert_eq!(error(&[ALLOCATE, CLOCK, CLOCK]), Some(MethodTableError::DuplicateSpec(path("Clock"))));
     }
 
-    /// The ingress would ignore the flag.
+    /// The ingress would silently ignore such a flag.
     #[test]
     fn no_spec_has_a_flag_of_another_api() {
         for table in tables() {
@@ -318,7 +317,7 @@ mod tests {
                 let path = table.path(spec);
                 assert!(table.api == ApiKind::Milvus || !(spec.proxied || spec.rate.is_some()), "{path}");
                 assert!(
-                    table.api == ApiKind::Etcd || !(spec.blocking || spec.finite_stream || spec.for_milvus),
+                    table.api == ApiKind::Etcd || !(spec.blocking || spec.finite_stream || spec.allow_milvus_nodes),
                     "{path}"
                 );
                 assert!(table.api == ApiKind::Internal || spec.role == Role::Admin, "{path}");
@@ -328,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn every_rate_of_metadata_counts_some_method() {
+    fn every_ddl_rate_type_limits_some_method() {
         for kind in RATE_TYPES.into_iter().filter(|kind| is_ddl(*kind)) {
             assert!(Gateway::METHODS.methods.iter().any(|spec| spec.rate == Some(kind)), "{kind:?}");
         }
@@ -372,15 +371,15 @@ mod tests {
     fn no_reply_to_a_client_has_a_map_of_messages() {
         let pool = prost_reflect::DescriptorPool::decode(pb::FILE_DESCRIPTOR_SET).unwrap();
         let service = pool.get_service_by_name(MILVUS).unwrap();
-        let mut open: Vec<_> = service.methods().map(|method| method.output()).collect();
+        let mut pending: Vec<_> = service.methods().map(|method| method.output()).collect();
         let mut seen = std::collections::BTreeSet::new();
-        while let Some(message) = open.pop() {
+        while let Some(message) = pending.pop() {
             if !seen.insert(message.full_name().to_owned()) {
                 continue;
             }
             for inner in message.fields().filter_map(|field| field.kind().as_message().cloned()) {
                 assert!(!message.is_map_entry(), "declare {} as a repeated entry", message.full_name());
-                open.push(inner);
+                pending.push(inner);
             }
         }
         assert!(seen.contains("milvus.proto.schema.LongArray"));
@@ -390,9 +389,9 @@ mod tests {
     #[test]
     fn every_method_of_milvus_clients_can_be_checked() {
         let (methods, rules) = (MethodRegistry::for_tests().unwrap(), roost_core::access::AccessRules::load().unwrap());
-        let of_clients = methods.iter().filter(|(_, method)| method.for_clients && method.etcd.is_none());
+        let client_methods = methods.iter().filter(|(_, method)| method.for_clients && method.etcd.is_none());
         let mut count = 0;
-        for (path, method) in of_clients {
+        for (path, method) in client_methods {
             assert!(rules.get(path).is_some() && !method.client_streaming, "{path}");
             count += 1;
         }
@@ -402,18 +401,18 @@ mod tests {
     #[tokio::test]
     async fn a_refusal_is_a_reply_of_the_methods_own_type() {
         let methods = MethodRegistry::for_tests().unwrap();
-        let no = Rejection::RateLimited { detail: "full".into() };
+        let rejection = Rejection::RateLimited { detail: "full".into() };
         let reply = async |name: &str| {
-            let response = methods.get(&format!("/{MILVUS}/{name}")).unwrap().reject(&no);
+            let response = methods.get(&format!("/{MILVUS}/{name}")).unwrap().reject(&rejection);
             let collected = response.into_body().collect().await.unwrap();
             assert_eq!(collected.trailers().unwrap().get("grpc-status").unwrap(), "0");
             collected.to_bytes().slice(FRAME_HEADER_LEN..)
         };
         let bare = pb::common::Status::decode(reply("CreateCollection").await).unwrap();
         assert_eq!(bare.code, 8);
-        let inside = pb::milvus::ConnectResponse::decode(reply("Connect").await).unwrap();
-        assert_eq!(inside.status.unwrap(), bare);
-        let third = pb::milvus::ComponentStates::decode(reply("GetComponentStates").await).unwrap();
-        assert_eq!(third.status.unwrap().code, 8);
+        let connect = pb::milvus::ConnectResponse::decode(reply("Connect").await).unwrap();
+        assert_eq!(connect.status.unwrap(), bare);
+        let states = pb::milvus::ComponentStates::decode(reply("GetComponentStates").await).unwrap();
+        assert_eq!(states.status.unwrap().code, 8);
     }
 }

@@ -9,8 +9,8 @@
 //!                             retry
 //! ```
 //!
-//! The layers that check the secret and read the stamp are in [`roost_core::rpc`]. A call uses no budget, and its body
-//! is not read, until its caller is authenticated; `anonymous` serves the calls that need no password.
+//! The layers that check the secret and read the stamp are in [`roost_core::rpc`]. A call's body is neither read nor
+//! charged to the memory budget until its caller is authenticated; `anonymous` serves calls without a password.
 
 mod anonymous;
 mod audit;

@@ -9,8 +9,8 @@ use super::dispatch::ListenerKind;
 use super::methods::MethodInfo;
 use crate::limits;
 
-/// Maximum number of unary calls in progress on one listener, including waiting ones. Further calls fail at once with
-/// code 8. Clients then wait and retry, which is better than a queue that outlives their deadlines.
+/// Maximum number of running or queued unary calls per listener. Further calls fail at once with Milvus' rate limit
+/// error. Clients then back off and retry, which is better than a queue that outlives their deadlines.
 pub(super) const CALLS_IN_FLIGHT_MAX: usize = 8192;
 /// Maximum number of executing client calls per route. Handlers load data, such as schemas, that the memory budget does
 /// not track. Queued calls hold only their requests.
@@ -21,7 +21,7 @@ const DECOMPRESSIONS_MAX: usize = 3;
 pub(super) struct ListenerPermits {
     pub(super) calls: Semaphore,
     listings: Semaphore,
-    /// One semaphore per route, so that stalled writes do not delay reads.
+    /// One semaphore per `MethodRoute`, so that stalled writes do not delay reads.
     executing: [Semaphore; 4],
     pub(super) decompression: Arc<Semaphore>,
 }

@@ -23,7 +23,6 @@ pub(super) const REQUEST_BYTES_MAX: usize = 256 << 20;
 /// Larger requests are streamed.
 pub(super) const REPLAY_BYTES_MAX: usize = 1 << 20;
 
-/// Serves a call of MilvusService.
 pub(super) async fn serve(
     plane: &DataPlane,
     request: Request<Body>,
@@ -36,7 +35,7 @@ pub(super) async fn serve(
     let account = MemoryAccount::for_request(&parts.extensions);
     // Authorization needs the whole request. If it is disabled, a large request is streamed.
     let reading = async {
-        match auth.is_user() {
+        match auth.needs_authorization() {
             true => read_body_up_to(REQUEST_BYTES_MAX, body, account).await.map(|buffered| (buffered, None)),
             false => read_prefix(is_large, body, account).await,
         }
@@ -49,13 +48,13 @@ pub(super) async fn serve(
     if let Err(error) = auth.authorize(request, audit).await {
         return error;
     }
-    let (prefix, repeatable) = (buffered.bytes.clone(), method.repeatable);
+    let (prefix, idempotent) = (buffered.bytes.clone(), method.idempotent);
     let forwarded = ForwardedRequest {
         protocol: ProxyProtocol::Grpc,
         parts: &parts,
         prefix,
         tail,
-        repeatable,
+        idempotent,
         require_auth: false,
     };
     plane.forward(forwarded).await.unwrap_or_else(|rejection| match rejection {

@@ -23,7 +23,7 @@ pub(super) struct CallTracker {
     pub record: CallRecord,
     /// `None` for the REST API.
     method: Option<MethodInfo>,
-    /// The requests of audited methods may contain secrets, which the audit log finds.
+    /// Audited requests may contain secrets, so their errors are recorded only after redaction with `secrets`.
     is_audited: bool,
     secrets: Option<AuditRedactor>,
 }
@@ -73,7 +73,7 @@ impl CallTracker {
         }
         let format = match self.method {
             None => ReplyFormat::Rest(response.status()),
-            // gRPC's own errors have the status 200.
+            // gRPC errors use HTTP status 200, so this is a plain HTTP error.
             Some(_) if !response.status().is_success() => {
                 self.record_status(ReplyStatus::Rest(response.status(), Vec::new()));
                 return response;

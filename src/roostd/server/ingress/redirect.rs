@@ -72,7 +72,7 @@ impl Ingress {
         }
     }
 
-    /// The variant for writes. A slow write also stalls reads, so it is cancelled only if no leader responds.
+    /// Like `unless_isolated`, for writes. A slow write also stalls reads, so cancel it only if no leader responds.
     pub(super) async fn unless_leaderless<T>(&self, write: impl Future<Output = T>) -> Option<T> {
         let Some(health) = self.health() else { return Some(write.await) };
         tokio::select! {

@@ -25,7 +25,7 @@ const STEP_BYTES: usize = 256;
 const CODE_FIELDS: [u32; 2] = [1, 3];
 
 const REST_PREFIX: &[u8] = br#"{"code":"#;
-/// 200 means success in version 1, and "partition not found" in version 2.
+/// Code 200 means success in REST v1, but "partition not found" in v2, where a message follows it.
 const REST_FAILURE_200: &[u8] = br#"200,"message""#;
 
 #[derive(Clone, Copy)]
@@ -268,11 +268,11 @@ mod tests {
         fn a_failure_is_found_however_the_reply_is_cut(detail in ".{0,300}", size in 1..400usize) {
             let status = Rejection::Internal { detail }.to_status();
             let expected = RecordedResult { outcome: CallOutcome::Error, reason: status.reason.clone() };
-            let cursor = ShowCollectionsResponse { status: Some(status.clone()), ..Default::default() };
+            let first = ShowCollectionsResponse { status: Some(status.clone()), ..Default::default() };
             let state = Some(ComponentInfo::default());
             let third = ComponentStates { state, status: Some(status.clone()), ..Default::default() };
-            let places = [StatusLocation::Whole, StatusLocation::Field(1), StatusLocation::Field(3)];
-            for (location, reply) in places.into_iter().zip([frame(&status), frame(&cursor), frame(&third)]) {
+            let locations = [StatusLocation::Whole, StatusLocation::Field(1), StatusLocation::Field(3)];
+            for (location, reply) in locations.into_iter().zip([frame(&status), frame(&first), frame(&third)]) {
                 prop_assert_eq!(&read(grpc(location), reply.chunks(size)).0, &expected);
             }
         }

@@ -24,7 +24,7 @@ use crate::monitor::calls::CallRecord;
 
 /// Path prefixes of Milvus' REST API.
 const PATH_PREFIXES: [&str; 2] = ["/v1/", "/v2/vectordb/"];
-/// Last path segments of requests that only read. They may be repeated.
+/// Last path segments of read-only requests, which are safe to retry.
 const READ_ACTIONS: [&str; 9] =
     ["get", "query", "search", "hybrid_search", "list", "describe", "has", "get_stats", "run_analyzer"];
 /// Maximum number of in-flight requests that only a proxy can authenticate: requests with an API key, which a proxy
@@ -33,7 +33,7 @@ pub(super) const UNVERIFIED_MAX: usize = 32;
 /// The code and message that a Milvus proxy returns for a missing or wrong password.
 const NOT_AUTHENTICATED: (i32, &str) = (1800, "user hasn't authenticated");
 
-/// Returns whether this is a path of Milvus' REST API. With TLS, its clients choose HTTP/2 too.
+/// Only the path identifies a REST request, because REST clients also use HTTP/2 over TLS.
 pub(super) fn is_rest_path(path: &str) -> bool {
     PATH_PREFIXES.iter().any(|prefix| path.starts_with(prefix))
 }
@@ -92,14 +92,14 @@ async fn serve_unverified(ingress: &Ingress, plane: &DataPlane, request: Request
     response.map(|body| with_guard(body, permit))
 }
 
-fn is_repeatable(request: &Request<Body>) -> bool {
+fn is_idempotent(request: &Request<Body>) -> bool {
     request.method() == Method::GET
         || READ_ACTIONS.contains(&request.uri().path().rsplit('/').next().unwrap_or_default())
 }
 
 /// Writes are audited under the principal of `call`.
 async fn forward(plane: &DataPlane, request: Request<Body>, require_auth: bool, call: Option<&Call>) -> Response<Body> {
-    let repeatable = is_repeatable(&request);
+    let idempotent = is_idempotent(&request);
     let (parts, body) = request.into_parts();
     let account = MemoryAccount::for_request(&parts.extensions);
     let (buffered, tail) =
@@ -116,7 +116,7 @@ async fn forward(plane: &DataPlane, request: Request<Body>, require_auth: bool, 
     let audited = call.filter(|_| parts.method == Method::POST && audit::is_rest_audited(path));
     let pending = audited.and_then(|call| audit::begin_rest(&call.principal, &call.source, path, &prefix));
     let forwarded =
-        ForwardedRequest { protocol: ProxyProtocol::Rest, parts: &parts, prefix, tail, repeatable, require_auth };
+        ForwardedRequest { protocol: ProxyProtocol::Rest, parts: &parts, prefix, tail, idempotent, require_auth };
     audit::audit_response(pending, plane.forward(forwarded).await.unwrap_or_else(|rejection| reject(&rejection)))
 }
 

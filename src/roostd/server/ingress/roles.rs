@@ -1,4 +1,4 @@
-//! Enforces operator roles on the internal listener and on the `/management` routes.
+//! Enforces the roles of operators (Roost's admin accounts) on the internal listener and the `/management` routes.
 
 use std::time::Instant;
 
@@ -92,12 +92,12 @@ mod tests {
     /// Methods are audited if they change something or return secrets.
     #[test]
     fn a_viewer_changes_only_its_password_and_no_lower_role_touches_access() {
-        let of_admins = ["Credential", "RBAC", "Operate", "SnapshotSave", "Log", "ChangeSettings", "SetOperator"];
+        let admin_words = ["Credential", "RBAC", "Operate", "SnapshotSave", "Log", "ChangeSettings", "SetOperator"];
         for (path, method) in
             MethodRegistry::for_tests().unwrap().iter().filter(|(_, method)| method.role < Role::Admin)
         {
             assert!(method.role > Role::Viewer || !method.audited || path.ends_with("/SetOwnPassword"), "{path}");
-            assert!(!of_admins.iter().any(|word| path.contains(word)), "{path}");
+            assert!(!admin_words.iter().any(|word| path.contains(word)), "{path}");
             assert!(!path.contains("/Member") || path.ends_with("/MemberList"), "{path}");
         }
     }

@@ -145,7 +145,7 @@ async fn a_refusal_does_not_hide_that_an_earlier_attempt_may_take_effect() {
     assert_eq!((status.code, attempts), (code(Rejection::DatabaseLimit { limit: 3 }), 3), "so is its refusal");
 }
 
-/// Makes one CreateCollection call without a deadline, whose rounds end at these steps. Then it succeeds.
+/// Calls CreateCollection without a deadline. The service reports these progress steps in turn, then succeeds.
 async fn create_in_steps(steps: &[i64]) -> common::Status {
     let script = Arc::new(Mutex::new(VecDeque::from(steps.to_vec())));
     let inner = tower::service_fn(move |_: Request<Body>| {
@@ -206,7 +206,7 @@ fn stalled_body(chunk: usize) -> Body {
     Body::new(StreamBody::new(first.chain(stream::pending())))
 }
 
-/// Returns a caller in a budget of 128 MiB, of which clients may have 64 and Milvus 80.
+/// Returns a memory account in a 128 MiB budget, of which clients may use 64 MiB and Milvus processes 80 MiB.
 fn caller() -> Arc<MemoryAccount> {
     MemoryBudget::new(128 * MIB, u64::MAX).open_account(CallerGroup::AnonClient, None)
 }

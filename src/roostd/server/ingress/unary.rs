@@ -1,6 +1,6 @@
 //! Executes unary calls. The request is buffered and authorized, then retried under the same request id until there is
-//! a definite reply or the deadline passes. If a change is committed but not finished, the call waits for it in further
-//! rounds.
+//! a definite reply or the deadline passes. A change may be committed to Raft but not usable yet; the call then waits
+//! in further rounds, each with a new deadline, and each reply reports a progress `step`.
 
 use std::time::Instant;
 
@@ -31,7 +31,6 @@ use super::redirect::{failover_response, is_coordinator_call};
 use crate::budget::MemoryAccount;
 use crate::budget::body::{BodyError, over_budget, read_body};
 
-/// Checks and executes the call. Returns an error if there is no answer in time.
 pub(super) async fn serve(
     ingress: &Ingress,
     inner: impl HttpService,
@@ -115,6 +114,7 @@ async fn execute_with_retries(
                 (None, rejection) => return method.reject(&rejection),
             },
         };
+        // Stop waiting if this request id is so old that newer ones would overflow the deduplication window.
         let must_end = active.open_request.as_ref().is_some_and(OpenRequest::is_blocking_window);
         let Some(deadline) = wait_policy.next_round(step, Instant::now()).filter(|_| !must_end) else {
             return response;
@@ -149,7 +149,7 @@ struct RetryLoop<'a> {
     auth: &'a AuthContext<'a>,
     /// Carries the deadline of the current round.
     call: Call,
-    /// The greatest effect that any attempt may have had.
+    /// `Unknown` once any attempt may have taken effect.
     effect: AttemptOutcome,
     is_retry: bool,
     /// Whether the call has waited since it was first authorized.
@@ -210,7 +210,7 @@ impl RetryLoop<'_> {
         authorize(self.ingress, self.auth, CallRequest { method: self.method, call: &self.call, parts, body }).await
     }
 
-    /// Returns the best known outcome of a call that timed out. The local state machine may have stored its reply.
+    /// Returns the best known outcome of a timed-out call. If it was applied, its reply is stored for deduplication.
     fn timeout_outcome(&self) -> Rejection {
         let stored = self.ingress.raft.view().and_then(|view| view.stored_reply(self.call.request));
         match stored.ok().flatten().map(|reply| decode_reply(&reply)) {
@@ -250,7 +250,7 @@ impl RetryLoop<'_> {
         let call = self.call.clone();
         let streaming = self.method.server_streaming;
         let _phase = trace::enter(CallPhase::Forwarding);
-        let at_most_once = self.method.route == MethodRoute::Once;
+        let is_once = self.method.route == MethodRoute::Once;
         let reply = async {
             let response = ingress.forward(address, &call, request, streaming).await.map_err(|_| ())?;
             if streaming { Ok(response) } else { buffer_reply(response).await }
@@ -258,10 +258,10 @@ impl RetryLoop<'_> {
         tokio::select! {
             reply = reply => match reply {
                 Ok(response) => Some(response),
-                Err(()) if at_most_once => Some(self.method.reject(&timeout_error(&self.method, AttemptOutcome::Unknown))),
+                Err(()) if is_once => Some(self.method.reject(&timeout_error(&self.method, AttemptOutcome::Unknown))),
                 Err(()) => self.record_failure(AttemptOutcome::Unknown),
             },
-            () = wait_for_leader_change(ingress, address), if !at_most_once => self.record_failure(AttemptOutcome::Unknown),
+            () = wait_for_leader_change(ingress, address), if !is_once => self.record_failure(AttemptOutcome::Unknown),
         }
     }
 
@@ -309,7 +309,7 @@ pub(super) fn reject_body(method: &MethodInfo, error: BodyError) -> Response<Bod
 
 fn timeout_error(method: &MethodInfo, effect: AttemptOutcome) -> Rejection {
     match effect {
-        AttemptOutcome::Unknown if method.repeatable => {
+        AttemptOutcome::Unknown if method.idempotent => {
             Rejection::Unavailable { detail: "no answer in time; ask again".into() }
         }
         AttemptOutcome::NotExecuted => {

@@ -12,7 +12,7 @@ use roost_core::process::shutdown::Shutdown;
 use tonic::Status;
 use tonic::body::Body;
 
-/// A body that ends on shutdown.
+/// A body that ends on shutdown or, with `reply_until`, on any other event.
 pub(super) struct UntilShutdown {
     body: Body,
     stop: BoxFuture<'static, ()>,
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_ready_is_sent_before_the_end() {
+    async fn ready_frames_are_sent_before_the_end() {
         let (trigger, stop) = shutdown::channel();
         let ready = [b"a", b"b"].map(|data| Ok::<_, Status>(Frame::data(Bytes::from_static(data))));
         let frames = futures::stream::iter(ready).chain(futures::stream::pending());

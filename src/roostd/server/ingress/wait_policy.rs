@@ -1,14 +1,13 @@
-//! Decides how long a call waits for a committed change to finish. The normal call timeout covers finding a leader and
-//! committing. After that the caller's deadline applies; a caller without one waits as long as there is progress.
+//! Decides how long a call waits for a committed change to become usable. The normal call timeout covers finding a
+//! leader and committing. Then the caller's deadline applies; a caller without one waits while there is progress.
 
 use std::time::{Duration, Instant};
 
 use roost_core::limits;
 
-/// A shorter round is not worth another Raft log entry.
+/// Each round proposes the request again, and a shorter round is not worth the Raft log entry.
 const ROUND_MIN: Duration = Duration::from_secs(1);
 
-/// Decides whether a call waits another round for its unfinished change.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WaitPolicy {
     /// The caller's own deadline.
@@ -46,22 +45,22 @@ mod tests {
     #[test]
     fn a_caller_without_a_deadline_waits_while_the_work_advances() {
         let now = Instant::now();
-        let mut patience = WaitPolicy::new(None);
+        let mut policy = WaitPolicy::new(None);
         for step in 0..100 {
-            assert_eq!(patience.next_round(Some(step), now), Some(now + limits::CALL_TIMEOUT_MAX));
+            assert_eq!(policy.next_round(Some(step), now), Some(now + limits::CALL_TIMEOUT_MAX));
         }
-        assert_eq!(patience.next_round(None, now), Some(now + limits::CALL_TIMEOUT_DEFAULT));
-        assert_eq!({ patience }.next_round(None, now), None, "no leader answers");
-        assert_eq!(patience.next_round(Some(99), now), None, "the work stands still");
+        assert_eq!(policy.next_round(None, now), Some(now + limits::CALL_TIMEOUT_DEFAULT));
+        assert_eq!({ policy }.next_round(None, now), None, "no leader answers");
+        assert_eq!(policy.next_round(Some(99), now), None, "the work stands still");
     }
 
     #[test]
     fn a_callers_own_deadline_counts_whatever_the_work_does() {
         let now = Instant::now();
         let deadline = now + Duration::from_secs(300);
-        let mut patience = WaitPolicy::new(Some(deadline));
-        assert_eq!(patience.next_round(Some(1), now), Some(now + limits::CALL_TIMEOUT_MAX));
-        assert_eq!(patience.next_round(Some(1), deadline - Duration::from_secs(5)), Some(deadline));
-        assert_eq!(patience.next_round(Some(2), deadline - Duration::from_millis(200)), None);
+        let mut policy = WaitPolicy::new(Some(deadline));
+        assert_eq!(policy.next_round(Some(1), now), Some(now + limits::CALL_TIMEOUT_MAX));
+        assert_eq!(policy.next_round(Some(1), deadline - Duration::from_secs(5)), Some(deadline));
+        assert_eq!(policy.next_round(Some(2), deadline - Duration::from_millis(200)), None);
     }
 }

@@ -26,7 +26,7 @@ pub(super) struct Connection {
     /// Set on the client listener, where callers may send a URL as `:authority`.
     rewriter: Option<AuthorityRewriter>,
     /// Sends the replies that are ready at the same time in one write.
-    gather: Option<WriteCoalescer>,
+    coalescer: Option<WriteCoalescer>,
     frames: DataFrameCounter,
     meter: Arc<ConnectionMeter>,
     traffic: TrafficCounters,
@@ -42,7 +42,7 @@ impl Connection {
             _charge: MemoryCharge::new(&meter.account, bytes),
             stream,
             rewriter: (settings.port == ListenerPort::Client).then(AuthorityRewriter::default),
-            gather: matches!(settings.port, ListenerPort::Client | ListenerPort::Internal)
+            coalescer: matches!(settings.port, ListenerPort::Client | ListenerPort::Internal)
                 .then(WriteCoalescer::default),
             frames: DataFrameCounter::default(),
             meter: meter.clone(),
@@ -63,7 +63,7 @@ impl Connection {
 pub(super) struct DataFrameCounter {
     header: [u8; 9],
     header_len: usize,
-    /// The bytes before the next header, and whether they are data.
+    /// The bytes left in the current frame, and whether it is a DATA frame.
     remaining: usize,
     is_data: bool,
 }
@@ -115,9 +115,9 @@ impl AsyncRead for Connection {
 
 impl AsyncWrite for Connection {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        let Connection { stream, gather, .. } = &mut *self;
-        let written = match gather {
-            Some(gather) => gather.poll_write(stream, context, bytes),
+        let Connection { stream, coalescer, .. } = &mut *self;
+        let written = match coalescer {
+            Some(coalescer) => coalescer.poll_write(stream, context, bytes),
             None => Pin::new(stream).poll_write(context, bytes),
         };
         self.count_sent(written)
@@ -136,15 +136,15 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let Connection { stream, gather, .. } = &mut *self;
-        let written = match gather {
-            Some(gather) => gather.poll_write_vectored(stream, context, slices),
+        let Connection { stream, coalescer, .. } = &mut *self;
+        let written = match coalescer {
+            Some(coalescer) => coalescer.poll_write_vectored(stream, context, slices),
             None => Pin::new(stream).poll_write_vectored(context, slices),
         };
         self.count_sent(written)
     }
 
     fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored() && self.gather.as_ref().is_none_or(WriteCoalescer::is_write_vectored)
+        self.stream.is_write_vectored() && self.coalescer.as_ref().is_none_or(WriteCoalescer::is_write_vectored)
     }
 }

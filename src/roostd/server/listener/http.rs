@@ -35,7 +35,7 @@ const HTTP1_BUFFER_BYTES: usize = 64 << 10;
 
 fn builder(port: ListenerPort, executor: ConnectionExecutor) -> Builder<ConnectionExecutor> {
     let mut builder = Builder::new(executor.clone());
-    // Without `writev`, hyper would copy a reply, and its charge would end before it is sent.
+    // Without `writev`, hyper would copy a reply, which would release its memory charge before it is sent.
     builder.http1().max_buf_size(HTTP1_BUFFER_BYTES).writev(true);
     // A header timeout would also close idle connections, which load balancers expect to stay open.
     builder.http1().header_read_timeout(None);

@@ -18,7 +18,7 @@ use crate::budget::{CallGuard, MemoryAccount, MemoryCharge};
 
 /// The task of a connection.
 const TASK_BYTES: usize = 8 << 10;
-/// A handshake keeps a message of up to 64 KiB.
+/// A TLS handshake buffers a message of up to 64 KiB.
 const HANDSHAKE_BYTES: usize = 80 << 10;
 /// A call's task and tonic's buffer, which the first reply chunk keeps alive.
 const CALL_BYTES: usize = 12 << 10;
@@ -30,8 +30,8 @@ const QUEUED_CALL_BYTES: usize = 4 << 10;
 pub(super) struct ConnectionMeter {
     pub account: Arc<MemoryAccount>,
     charge: MemoryCharge,
-    /// The largest buffer into which the connection has read.
-    buffer: AtomicUsize,
+    /// The size of the largest read buffer so far.
+    buffer_len: AtomicUsize,
     /// Bytes read since the last call began. A call's URI path pins the read buffer that it arrived in.
     since_last_call: AtomicUsize,
     /// The number of open request bodies, and their received but unconsumed bytes.
@@ -47,7 +47,7 @@ impl ConnectionMeter {
         Arc::new(ConnectionMeter {
             charge: MemoryCharge::new(&account, TASK_BYTES),
             account,
-            buffer: AtomicUsize::new(0),
+            buffer_len: AtomicUsize::new(0),
             since_last_call: AtomicUsize::new(0),
             open_bodies: AtomicUsize::new(0),
             unread: AtomicIsize::new(0),
@@ -60,11 +60,11 @@ impl ConnectionMeter {
         MemoryCharge::new(&self.account, HANDSHAKE_BYTES)
     }
 
-    pub fn record_buffer(&self, buffer: usize) {
-        self.buffer.store(self.buffer.load(Relaxed).max(buffer), Relaxed);
+    pub fn record_buffer(&self, len: usize) {
+        self.buffer_len.store(self.buffer_len.load(Relaxed).max(len), Relaxed);
     }
 
-    /// For an anonymous caller all bytes count as data, because a tiny data frame pins the buffer around it.
+    /// `data` of the `bytes` are body data. Anonymous callers pay for all, because a tiny frame pins its whole buffer.
     pub fn record_read(&self, bytes: usize, data: usize) {
         self.since_last_call.store(self.since_last_call.load(Relaxed).saturating_add(bytes), Relaxed);
         self.unread.fetch_add(if self.account.group().is_anonymous() { bytes } else { data }.cast_signed(), Relaxed);
@@ -87,13 +87,13 @@ impl ConnectionMeter {
         let limit = if self.account.group().is_anonymous() { isize::MAX } else { WINDOW_BYTES as isize };
         let unread = self.unread.load(Relaxed).clamp(0, limit).unsigned_abs();
         let queued = self.unflushed.load(Relaxed).min(STREAMS_MAX as usize) * QUEUED_CALL_BYTES;
-        self.charge.set(TASK_BYTES + self.buffer.load(Relaxed) + unread + queued);
+        self.charge.set(TASK_BYTES + self.buffer_len.load(Relaxed) + unread + queued);
     }
 
     pub fn begin_call(self: &Arc<Self>, mut request: Request<Incoming>) -> (Request<Body>, MeteredCall) {
         self.has_had_call.store(true, Relaxed);
         let headers = request.headers().iter().map(|(name, value)| ENTRY_BYTES + name.as_str().len() + value.len());
-        let pinned = self.since_last_call.swap(0, Relaxed).min(self.buffer.load(Relaxed));
+        let pinned = self.since_last_call.swap(0, Relaxed).min(self.buffer_len.load(Relaxed));
         let charge = MemoryCharge::new(&self.account, CALL_BYTES + headers.sum::<usize>() + pinned);
         request.extensions_mut().insert(self.account.clone());
         self.open_bodies.fetch_add(1, Relaxed);

@@ -1,4 +1,4 @@
-//! TCP listeners. Each connection has an account in the [budget](crate::budget), and is closed when it is evicted.
+//! TCP listeners. Each connection is charged to the memory [budget](crate::budget), which closes it by evicting it.
 //!
 //! - `connection`: the metered byte stream
 //! - `http`: the hyper server
@@ -40,12 +40,11 @@ use meter::ConnectionMeter;
 
 /// Time for a new connection's first byte and its TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// A connection that has begun no call in this time is closed. Clients that connect in advance connect again.
+/// A connection that makes no call within this time is closed. Clients that connected eagerly just reconnect.
 const FIRST_CALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause after `accept` failed, e.g. for lack of file descriptors. The next attempt would fail at once as well.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
-/// The listeners of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ListenerPort {
     Client,
@@ -88,7 +87,7 @@ struct ConnectionSettings {
     port: ListenerPort,
     acceptor: Option<Arc<MaybeTlsAcceptor>>,
     traffic: TrafficCounters,
-    /// The Raft runtime and the append service. Set only on the peer listener.
+    /// The Raft runtime and the AppendEntries handler, which does not use gRPC. Set only on the peer listener.
     raft: Option<(Handle, AppendService)>,
 }
 
@@ -109,7 +108,6 @@ impl PortListener {
         Ok(PortListener { socket: Arc::new(TcpListener::bind(address).await?), budget: budget.clone(), settings })
     }
 
-    /// Accepts connections with TLS, if there is an acceptor.
     pub fn with_tls(mut self, acceptor: Option<Arc<MaybeTlsAcceptor>>) -> Self {
         self.settings.acceptor = acceptor;
         self
@@ -120,7 +118,7 @@ impl PortListener {
         self
     }
 
-    /// Also serves appends, and moves the connections of peers to `runtime`. Its service needs a [`PeerLayer`].
+    /// Also serves Raft appends, and moves peer connections to `runtime`. The service must include a [`PeerLayer`].
     pub(super) fn for_raft(mut self, runtime: &Handle, appends: AppendService) -> Self {
         self.settings.raft = Some((runtime.clone(), appends));
         self
@@ -210,18 +208,18 @@ impl ConnectionSettings {
         let Some((_, appends)) = self.raft else {
             return http::serve(self.port, connection, Some(connect_info), service, meter, executor, stop).await;
         };
-        let accepted = tokio::select! {
-            accepted = tokio::time::timeout(HANDSHAKE_TIMEOUT, PeerConnection::receive(Box::new(connection))) => accepted,
+        let stream = tokio::select! {
+            stream = tokio::time::timeout(HANDSHAKE_TIMEOUT, PeerConnection::receive(Box::new(connection))) => stream,
             _ = stop.changed() => return,
         };
-        let Ok(Ok(accepted)) = accepted else { return };
-        if !accepted.is_for_appends() {
+        let Ok(Ok(stream)) = stream else { return };
+        if !stream.is_for_appends() {
             // Omit the connection info: a forwarded call carries its original source in its metadata.
-            return http::serve(self.port, accepted, None, service, meter, executor, stop).await;
+            return http::serve(self.port, stream, None, service, meter, executor, stop).await;
         }
         drop(service);
         tokio::select! {
-            () = appends(accepted.on_authenticated(move || meter.account.move_to(CallerGroup::Peers))) => {}
+            () = appends(stream.on_authenticated(move || meter.account.move_to(CallerGroup::Peers))) => {}
             _ = stop.changed() => {}
         }
     }

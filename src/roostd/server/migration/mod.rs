@@ -1,4 +1,4 @@
-//! Imports from Milvus, and the preparation of exports to it (`proto/roost/migration.proto`).
+//! Migrates a cluster's metadata from Milvus (import) and back (export). See `proto/roost/migration.proto`.
 //!
 //! - `service`: the calls of `roostctl`; `task`: what the leader does after the last batch, and after an abort;
 //! - [`run_tasks`]: replaces the leader's tasks while an import is open. `ingress::import_gate` keeps calls out.
@@ -34,7 +34,7 @@ pub(super) fn run_tasks(node: &ServerNode) -> impl Future<Output = ()> + Send + 
 }
 
 /// Runs each stage's tasks until the Raft node closes. All tasks of a stage stop before the next stage starts. Only
-/// [`ImportTask`] ends an import, so no task or timestamp window survives past an import.
+/// [`ImportTask`] ends an import, so no task or reserved TSO range survives past an import.
 async fn run_leader_loop(proposer: Arc<Proposer>, tasks: LeaderTasks, mut stage: watch::Receiver<ImportStage>) {
     loop {
         let is_importing = stage.borrow_and_update().is_importing;

@@ -18,14 +18,14 @@ use roost_core::pb::migration::{
 };
 use roost_core::rpc::component::{Component, limited};
 use roost_core::services::NodeServices;
-use roost_core::state::migration::{self, AddBatch, BatchDigest, BeginMigration, MAX_BATCH_BYTES};
+use roost_core::state::migration::{self, AddBatch, BeginMigration, MAX_BATCH_BYTES, MigrationDigest};
 use roost_core::state::{Command, MigrationCommand, Reply, View};
 use roost_datacoord::DataCoord;
 use tokio::sync::watch;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 
-/// How long a call waits for the leader's task before it returns the phase.
+/// How long FinishImport and AbortImport wait for the leader task before they return the current phase.
 const TASK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Polling detects import state changes that were not made by a call on this node.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -70,13 +70,13 @@ impl MigrationService {
         }
     }
 
-    fn import(&self) -> Result<Import, CallError> {
+    fn local_import(&self) -> Result<Import, CallError> {
         Ok(migration::current(self.metastore.local_view()?.as_ref())?)
     }
 
     async fn get(&self, call: &Call) -> Result<Import, CallError> {
         self.metastore.read_barrier(call).await?;
-        self.import()
+        self.local_import()
     }
 
     async fn propose(&self, call: &Call, command: MigrationCommand) -> Result<(), CallError> {
@@ -93,7 +93,7 @@ impl MigrationService {
         let deadline = Instant::now() + timeout.min(call.deadline.saturating_duration_since(Instant::now()) / 2);
         let mut batch_added = self.batch_added.subscribe();
         loop {
-            let import = self.import()?;
+            let import = self.local_import()?;
             if !is_pending(&import) || Instant::now() >= deadline {
                 return Ok(import);
             }
@@ -101,6 +101,7 @@ impl MigrationService {
         }
     }
 
+    /// Returns the settings that must match Milvus', and which of the sampled `files` the object store lacks.
     async fn check(&self, call: &Call, files: Vec<String>) -> Result<CheckSettingsResponse, CallError> {
         if files.len() > sample::MAX_FILES {
             let detail = format!("a call looks for at most {} files, got {}", sample::MAX_FILES, files.len());
@@ -122,24 +123,25 @@ impl MigrationService {
 
     async fn begin(&self, call: &Call, request: BeginImportRequest) -> Result<Import, CallError> {
         let BeginImportRequest { digest, batches, root_path: root, description, check_only } = request;
-        let digest = if check_only { BatchDigest::default() } else { BatchDigest::try_from(digest.as_slice())? };
+        let digest =
+            if check_only { MigrationDigest::default() } else { MigrationDigest::try_from(digest.as_slice())? };
         let begin = BeginMigration { digest, batches, root, description };
         begin.check_root(&self.root)?;
         if check_only {
             return self.metastore.list(call, move |view| dry_run(view, &begin)).await;
         }
         self.propose(call, MigrationCommand::Begin(begin)).await?;
-        self.import()
+        self.local_import()
     }
 
     async fn add(&self, call: &Call, request: AddBatchRequest) -> Result<Import, CallError> {
         let AddBatchRequest { digest, number, batch } = request;
-        let digest = BatchDigest::try_from(digest.as_slice())?;
+        let digest = MigrationDigest::try_from(digest.as_slice())?;
         if batch.len() > MAX_BATCH_BYTES {
             let detail = format!("a batch has at most {MAX_BATCH_BYTES} bytes, got {}", batch.len());
             return Err(Rejection::ParameterTooLarge { detail }.into());
         }
-        // The command rejects a batch of any other import.
+        // An unexpected batch is proposed too, so that the state machine rejects it. `applied` counts batches.
         let is_expected = |import: &Import| import.accepts_batch(digest, number);
         let is_early = |import: &Import| is_expected(import) && import.applied < number;
         self.metastore.read_barrier(call).await?;
@@ -147,7 +149,7 @@ impl MigrationService {
         if !is_expected(&import) || import.applied == number {
             self.propose(call, MigrationCommand::Add(AddBatch { digest, number, batch })).await?;
             self.batch_added.send_replace(());
-            import = self.import()?;
+            import = self.local_import()?;
         }
         if import.applied <= number {
             let detail = format!("batch {number} waits for batch {}: send both again", import.applied);
@@ -157,7 +159,7 @@ impl MigrationService {
     }
 
     async fn finish(&self, call: &Call, digest: &[u8]) -> Result<Import, CallError> {
-        self.propose(call, MigrationCommand::Verify { digest: BatchDigest::try_from(digest)? }).await?;
+        self.propose(call, MigrationCommand::Verify { digest: MigrationDigest::try_from(digest)? }).await?;
         self.wait_while(call, TASK_TIMEOUT, |import| import.phase() == Phase::Verifying).await
     }
 
@@ -166,6 +168,7 @@ impl MigrationService {
         self.wait_while(call, TASK_TIMEOUT, |import| import.phase() == Phase::Aborting).await
     }
 
+    /// Stops garbage collection and then stops serving, because Milvus is about to own the files and the WAL.
     async fn hand_over_files(&self, call: &Call) -> Result<PrepareExportResponse, CallError> {
         self.propose(call, MigrationCommand::PrepareExport).await?;
         self.datacoord.wait_for_gc_step(call).await?;
@@ -174,14 +177,14 @@ impl MigrationService {
             Ok(()) | Err(CallError::Rejected(Rejection::NotSupported { .. })) => {}
             Err(error) => return Err(error),
         }
-        Ok(PrepareExportResponse { root_path: self.root.clone(), closed_index: self.import()?.closed_index })
+        Ok(PrepareExportResponse { root_path: self.root.clone(), closed_index: self.local_import()?.closed_index })
     }
 
     async fn reopen_after_export(&self, call: &Call) -> Result<Import, CallError> {
         if self.get(call).await?.is_exported() {
             self.propose(call, MigrationCommand::Reopen).await?;
         }
-        self.import()
+        self.local_import()
     }
 }
 

@@ -9,7 +9,7 @@ use roost_core::cluster::leader::Leader;
 use roost_core::cluster::leader::cleanup::CleanupTask;
 use roost_core::pb::migration::{Import, Phase};
 use roost_core::state::check::{self, CheckFinding};
-use roost_core::state::migration::{self, BatchDigest};
+use roost_core::state::migration::{self, MigrationDigest};
 use roost_core::state::{Command, MigrationCommand};
 
 /// Short, because the cluster accepts no writes during an import. The task runs only while an import is open.
@@ -42,7 +42,7 @@ impl CleanupTask for ImportTask {
 
 /// Checks all tables, and returns the command that finishes or fails the import.
 async fn verify(leader: &Leader, import: &Import) -> Result<MigrationCommand, CallError> {
-    let digest = BatchDigest::try_from(import.digest.as_slice())?;
+    let digest = MigrationDigest::try_from(import.digest.as_slice())?;
     let started = Instant::now();
     // The checks stop when this future is dropped, at the end of the term.
     let alive = Arc::new(());

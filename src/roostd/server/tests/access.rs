@@ -124,7 +124,7 @@ async fn listings_show_only_collections_visible_to_the_user() {
     let batch = BatchDescribeCollectionRequest { collection_name: names, ..Default::default() };
     let all = client.batch_describe_collection(as_user("alice", "password", batch.clone())).await.unwrap().into_inner();
     let codes = |all: BatchDescribeCollectionResponse| -> Vec<i32> {
-        // The status of a missing collection has only the old code.
+        // The status of a missing collection sets only the legacy `error_code`.
         let code = |status: common::Status| if status.code == 0 { status.error_code } else { status.code };
         all.responses.into_iter().map(|one| code(one.status.unwrap())).collect()
     };

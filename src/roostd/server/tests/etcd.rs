@@ -271,7 +271,7 @@ async fn members_are_listed_and_changed_by_the_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_is_maintained() {
+async fn maintenance_calls_are_served() {
     use roost_raft::system::{Alarm, AlarmKind};
     let nodes = cluster().await;
     nodes[0].raft.alarms.lock().extend(AlarmKind::ALL.map(|kind| Alarm { kind, node: 2 }));

@@ -90,7 +90,7 @@ async fn refusals_are_those_of_etcds_gateway() {
 
 /// A page that a browser shows could otherwise write the keys of a node on the same machine.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_open_api_serves_no_pages() {
+async fn an_open_api_rejects_browsers() {
     let nodes = cluster().await;
     let answer =
         http_request(&nodes[0].client, "POST", "/v3/kv/range", "Origin: http://x\r\n", r#"{"key":"YQ=="}"#).await;

@@ -1,4 +1,4 @@
-//! ShowCollections over the wire, from the tables and from memory.
+//! Tests that ShowCollections returns the same reply from the state machine's tables and from the cache.
 
 use super::*;
 

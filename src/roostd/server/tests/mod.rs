@@ -155,7 +155,7 @@ async fn start_cluster(
         let (live, health) = (services.config.clone(), services.health.clone());
         let node = ServerNode::new(services, &config, etcd, admin.clone(), &base(&config)).unwrap();
         let (trigger, shutdown) = shutdown::channel();
-        let raft_services = RaftServices { calls: Routes::default(), appends: Arc::new(|_| Box::pin(async {})) };
+        let raft_services = RaftServices { routes: Routes::default(), appends: Arc::new(|_| Box::pin(async {})) };
         let serving =
             tokio::spawn(async move { run(node, listeners, raft_services, &Handle::current(), &shutdown).await });
         let admin = admin.clone();

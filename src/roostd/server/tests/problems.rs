@@ -7,7 +7,7 @@ use roost_raft::kv::Space;
 
 use super::*;
 
-/// Waits for a report of this term that shows, or lacks, the denial. Returns the denial's time.
+/// Waits for a report of this Raft term that has, or lacks, the quota denial. Returns when the denial began.
 async fn denied_since(node: &TestNode, term: u64, is_denied: bool) -> Option<u64> {
     let mut monitor = MonitorClient::new(dial(&node.internal).await);
     let deadline = Instant::now() + Duration::from_secs(60);

@@ -59,7 +59,7 @@ fn ids(workers: &[Worker]) -> Vec<i64> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn any_node_takes_any_worker() {
+async fn workers_register_through_any_node() {
     let nodes = cluster().await;
     let registered = register(&nodes[2], registration("a", Role::StreamingNode)).await;
     assert_eq!((registered.server_id, registered.ttl_s), (1, 60));

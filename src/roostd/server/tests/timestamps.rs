@@ -1,4 +1,4 @@
-//! Ids and timestamps over the wire. They come from one place, whichever node is called, and in order.
+//! Tests that ids and timestamps come from the leader and increase, whichever node is called.
 
 use super::*;
 

@@ -122,7 +122,7 @@ impl Fixture {
                 let request = DropDatabaseRequest { db_name: OTHER.into(), ..Default::default() };
                 drop(catalog.drop_database(&with_context(request)).await);
             }
-            // An installed snapshot may replace every row.
+            // An installed Raft snapshot may replace every row.
             Change::Install => self.tables.notify_snapshot_installed(),
         }
     }
@@ -164,7 +164,7 @@ proptest! {
             fixture.check("a").await;
             let mut ids = BTreeSet::new();
             for change in &changes {
-                ids.extend(NAMES.iter().filter_map(|name| fixture.read_uncached(name)).map(|row| row.internal.collection_id));
+                ids.extend(NAMES.iter().filter_map(|name| fixture.uncached(name)).map(|row| row.internal.collection_id));
                 fixture.change(change).await;
                 for name in NAMES {
                     fixture.check(name).await;

@@ -94,7 +94,7 @@ impl Fixture {
     }
 
     /// Reads the description from the tables, without the cache.
-    fn read_uncached(&self, name: &str) -> Option<CachedCollection> {
+    fn uncached(&self, name: &str) -> Option<CachedCollection> {
         let view = self.tables.view().unwrap();
         let row = view.collection(1, name).unwrap()?;
         Some(CachedCollection::read(&view, row, &view.database_by_id(1).unwrap().unwrap()).unwrap())
@@ -107,7 +107,7 @@ impl Fixture {
 
     /// Checks a listing twice: the first may come from the tables, the second comes from the cache.
     async fn check_listing(&self, database: &str) {
-        let read_uncached = {
+        let uncached = {
             let view = self.tables.view().unwrap();
             let rows = view.database(database).unwrap().map(|row| view.collections(row.id, None, 100).unwrap());
             rows.map(|rows| rows.into_iter().map(|row| (row.name, row.id, row.created_ts)).collect::<Vec<_>>())
@@ -117,7 +117,7 @@ impl Fixture {
                 let names = list.collection_names.into_iter().zip(list.collection_ids);
                 names.zip(list.created_timestamps).map(|((name, id), ts)| (name, id, ts)).collect()
             });
-            assert_eq!(found, read_uncached, "{database}");
+            assert_eq!(found, uncached, "{database}");
         }
         let request = ShowCollectionsRequest { db_name: database.into(), ..Default::default() };
         let encoded = self.catalog.encoded_listing(&with_context(request)).await;
@@ -129,21 +129,21 @@ impl Fixture {
     }
 
     async fn check(&self, name: &str) {
-        let read_uncached = self.read_uncached(name);
+        let uncached = self.uncached(name);
         // The first description may come from the tables, the second comes from the cache.
         for _ in 0..2 {
             let found = self.describe(name).await;
-            assert_eq!(found.as_ref(), read_uncached.as_ref().map(CachedCollection::internal), "{name}");
+            assert_eq!(found.as_ref(), uncached.as_ref().map(CachedCollection::internal), "{name}");
             let found = self.catalog.describe_for_client(&with_context(()).call, "default", name, false).await.ok();
-            assert_eq!(found.as_ref(), read_uncached.as_ref().map(CachedCollection::client), "{name}");
+            assert_eq!(found.as_ref(), uncached.as_ref().map(CachedCollection::client), "{name}");
         }
         let has = HasCollectionRequest { collection_name: name.into(), ..Default::default() };
-        assert_eq!(self.catalog.has_collection(&with_context(has)).await.unwrap(), read_uncached.is_some(), "{name}");
-        if let Some(read_uncached) = read_uncached {
+        assert_eq!(self.catalog.has_collection(&with_context(has)).await.unwrap(), uncached.is_some(), "{name}");
+        if let Some(uncached) = uncached {
             let request =
-                DescribeCollectionRequest { collection_id: read_uncached.internal.collection_id, ..Default::default() };
+                DescribeCollectionRequest { collection_id: uncached.internal.collection_id, ..Default::default() };
             let found = self.catalog.describe_collection(&with_context(request), LookupScope::Existing).await.unwrap();
-            assert_eq!(DescribeCollectionResponse { request_time: 0, ..found }, read_uncached.internal);
+            assert_eq!(DescribeCollectionResponse { request_time: 0, ..found }, uncached.internal);
         }
     }
 }
@@ -153,15 +153,15 @@ async fn descriptions_read_before_a_change_are_not_cached() {
     let fixture = fixture(config::CacheConfig::default()).await;
     fixture.create("a").await;
     let token = fixture.cache.begin_read();
-    let old = Arc::new(fixture.read_uncached("a").unwrap());
+    let old = Arc::new(fixture.uncached("a").unwrap());
     fixture.catalog.alter_collection(&with_context(set_property("a", 1))).await.unwrap();
     assert!(!fixture.cache.insert(&token, "a", &old), "its change came first");
     let token = fixture.cache.begin_read();
-    assert!(fixture.cache.insert(&token, "a", &Arc::new(fixture.read_uncached("a").unwrap())));
+    assert!(fixture.cache.insert(&token, "a", &Arc::new(fixture.uncached("a").unwrap())));
     fixture.check("a").await;
     // The same holds if another reader has already applied the event.
     let token = fixture.cache.begin_read();
-    let old = Arc::new(fixture.read_uncached("a").unwrap());
+    let old = Arc::new(fixture.uncached("a").unwrap());
     fixture.catalog.alter_collection(&with_context(set_property("a", 2))).await.unwrap();
     fixture.check("a").await;
     assert!(!fixture.cache.insert(&token, "a", &old));

@@ -28,7 +28,7 @@ async fn warm_up_fills_the_cache_within_its_capacity() {
 
     let off = MetadataCache::new(raft, &config::CacheConfig { capacity_bytes: 0, ..config::CacheConfig::default() });
     let token = off.begin_read();
-    assert!(!off.insert(&token, "c1", &Arc::new(full.read_uncached("c1").unwrap())));
+    assert!(!off.insert(&token, "c1", &Arc::new(full.uncached("c1").unwrap())));
     assert!(off.get_by_name("default", "c1").is_none());
 }
 

@@ -32,7 +32,6 @@ impl Case {
         Case { retriable: true, grpc: Code::Unavailable, ..self }
     }
 
-    /// Marks the error as caused by the caller's input.
     fn input(self) -> Self {
         Case { input: true, grpc: Code::InvalidArgument, ..self }
     }
@@ -400,7 +399,7 @@ fn only_oversized_values_are_truncated_at_a_char_boundary() {
 }
 
 #[test]
-fn a_missing_collection_is_described_with_the_old_code_alone() {
+fn describe_not_found_sets_only_the_legacy_code() {
     let status = describe_not_found_status("d", "c");
     assert_eq!((status.code, status.error_code), (0, ErrorCode::CollectionNotExists.into()));
     assert_eq!(status.reason, "can't find collection[database=d][collection=c]");

@@ -1,6 +1,6 @@
 //! Cascades a collection drop, collection rename or role drop to the affected grants and user bindings. Up to a limit,
-//! the command updates every row itself. Beyond the limit, it writes a single marker row (a shift or a role cut, see
-//! the `shift` module) that covers all of them until they are swept.
+//! the command updates every row itself. Beyond the limit, it writes one marker that works like a range tombstone (a
+//! *shift* for a collection, a *cut* for a role; see shift.rs), and the leader sweeps the covered rows later.
 
 use std::io;
 
@@ -12,7 +12,7 @@ use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::Event;
 use crate::state::context::{ApplyError, CommandContext};
-use crate::state::limits::{BINDING_BATCH, GRANT_BATCH, MAX_GRANT_SHIFTS, MAX_GRANT_SOURCES, scaled};
+use crate::state::limits::{BINDING_BATCH, GRANT_BATCH, MAX_GRANT_SHIFTS, MAX_GRANT_SOURCES, test_scaled};
 use crate::state::table::KeyName;
 use crate::state::tables::{GRANTS, OBJECT_GRANTS, ROLE_USERS};
 
@@ -26,7 +26,7 @@ pub(super) fn sweep_pending_error() -> Rejection {
 }
 
 fn max_grants_per_command(ctx: &CommandContext<'_, '_>) -> usize {
-    if ctx.apply_version < SHIFTS_SINCE { usize::MAX } else { scaled(GRANT_BATCH) }
+    if ctx.apply_version < SHIFTS_SINCE { usize::MAX } else { test_scaled(GRANT_BATCH) }
 }
 
 /// Whether a role has visible grants. `stored_count` includes grants that are deleted but not yet swept.
@@ -34,8 +34,8 @@ pub(super) fn has_grants(ctx: &CommandContext<'_, '_>, role: &str, stored_count:
     if stored_count == 0 {
         return Ok(false);
     }
-    let page = GRANTS.page(ctx.txn, &KeyName::from(role.to_owned()), None, scaled(GRANT_BATCH))?;
-    let is_full = page.len() == scaled(GRANT_BATCH);
+    let page = GRANTS.page(ctx.txn, &KeyName::from(role.to_owned()), None, test_scaled(GRANT_BATCH))?;
+    let is_full = page.len() == test_scaled(GRANT_BATCH);
     let mut shifts = ShiftCache::read(ctx.txn)?;
     for (key, row) in page {
         if !shifts.status(ctx.txn, &key, &row)?.is_deleted() {
@@ -69,7 +69,7 @@ pub(super) fn delete_role_grants(ctx: &mut CommandContext<'_, '_>, role: &str) -
 
 /// Removes a dropped role from all users. Returns the users, or `None` if the unbinding is left to the sweep.
 pub(super) fn unbind_users(ctx: &mut CommandContext<'_, '_>, role: &str) -> io::Result<Option<Vec<String>>> {
-    let limit = if ctx.apply_version < USERS_CUT_SINCE { usize::MAX } else { scaled(BINDING_BATCH) };
+    let limit = if ctx.apply_version < USERS_CUT_SINCE { usize::MAX } else { test_scaled(BINDING_BATCH) };
     let page = ROLE_USERS.page(ctx.txn, &KeyName::from(role.to_owned()), None, limit.saturating_add(1))?;
     if page.len() > limit {
         shift::cut_users(ctx, role)?;
@@ -144,8 +144,8 @@ pub(in crate::state) fn rename_object(
     match stored_grants(ctx, &mut shifts, &from)? {
         None => {
             let sweeps = AccessView::new(ctx.txn).totals()?.sweeps;
-            let too_many_sources = shift::sources(ctx.txn, &from)?.len() >= scaled(MAX_GRANT_SOURCES);
-            if too_many_sources || sweeps >= scaled(MAX_GRANT_SHIFTS) {
+            let too_many_sources = shift::sources(ctx.txn, &from)?.len() >= test_scaled(MAX_GRANT_SOURCES);
+            if too_many_sources || sweeps >= test_scaled(MAX_GRANT_SHIFTS) {
                 return Err(sweep_pending_error().into());
             }
             shift::redirect(ctx, &from, Some(&to))?;

@@ -1,4 +1,5 @@
-//! Grants: a role may use a privilege on an object of a database, optionally under a condition.
+//! Grants: a role may use a privilege on an object of a database, optionally under a condition. Reads go through
+//! `ShiftCache`, because a *shift* (a lazy bulk delete or move, see shift.rs) may cover a stored grant.
 
 use std::fmt;
 use std::io;
@@ -14,7 +15,7 @@ use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::broadcast::outbox;
 use crate::state::context::{ApplyError, CommandContext, CommandResult};
-use crate::state::limits::{GRANT_BATCH, MAX_CONDITION_BYTES, MAX_GRANTS, scaled};
+use crate::state::limits::{GRANT_BATCH, MAX_CONDITION_BYTES, MAX_GRANTS, test_scaled};
 use crate::state::table::{FixedKey, Key, KeyName};
 use crate::state::tables::{GRANTS, GROUP_GRANTS, OBJECT_GRANTS, ROLES};
 use crate::state::{Event, Reply};
@@ -152,9 +153,9 @@ pub(in crate::state) fn put(ctx: &mut CommandContext<'_, '_>, grant: &Grant) -> 
     Ok(true)
 }
 
-/// Writes a grant at `key`, unless a visible grant there has a higher rank. `rank` is the number of the shift that
-/// moved the grant, or 0. A displaced row with a pending move is written at its own target in turn. Returns the number
-/// of rows written.
+/// Writes a grant at `key`, unless a visible grant there has a higher rank. `rank` is the sequence number of the shift
+/// that moved the grant, or 0. If the overwritten row was itself waiting to be moved, it is moved now. Returns the
+/// number of rows written.
 pub(super) fn put_ranked(
     ctx: &mut CommandContext<'_, '_>,
     shifts: &mut ShiftCache,
@@ -285,8 +286,8 @@ pub(super) fn list_by_role(read: &dyn Read, role: &str) -> io::Result<Vec<(Grant
 /// Returns a role that was granted the group, if any.
 pub(super) fn find_role_with_group(read: &dyn Read, group: &str) -> Result<Option<String>, ApplyError> {
     let mut shifts = ShiftCache::read(read)?;
-    let page = GROUP_GRANTS.page(read, &KeyName::from(group.to_owned()), None, scaled(GRANT_BATCH))?;
-    let is_full = page.len() == scaled(GRANT_BATCH);
+    let page = GROUP_GRANTS.page(read, &KeyName::from(group.to_owned()), None, test_scaled(GRANT_BATCH))?;
+    let is_full = page.len() == test_scaled(GRANT_BATCH);
     for ((_, key), _) in page {
         let row = GRANTS.get(read, &key)?.ok_or_else(|| GRANTS.missing(&key))?;
         if !shifts.status(read, &key, &row)?.is_deleted() {

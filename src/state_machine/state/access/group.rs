@@ -11,7 +11,7 @@ use crate::pb::store;
 use crate::state::Reply;
 use crate::state::broadcast::outbox;
 use crate::state::context::{ApplyError, CommandContext, CommandResult};
-use crate::state::limits::{MAX_GROUP_PRIVILEGES, MAX_PRIVILEGE_GROUPS, scaled};
+use crate::state::limits::{MAX_GROUP_PRIVILEGES, MAX_PRIVILEGE_GROUPS, test_scaled};
 use crate::state::tables::PRIVILEGE_GROUPS;
 
 /// The scope of a privilege, stored by its number.
@@ -47,7 +47,6 @@ pub struct DropPrivilegeGroup {
     pub name: String,
 }
 
-/// Adds or removes members.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AlterPrivilegeGroup {
     pub name: String,
@@ -65,7 +64,7 @@ pub(in crate::state) fn lookup(read: &dyn Read, name: &str) -> io::Result<Option
 
 /// Returns the number of groups, capped at `MAX_PRIVILEGE_GROUPS`.
 pub(in crate::state) fn count(read: &dyn Read) -> io::Result<usize> {
-    Ok(PRIVILEGE_GROUPS.page(read, &(), None, scaled(MAX_PRIVILEGE_GROUPS))?.len())
+    Ok(PRIVILEGE_GROUPS.page(read, &(), None, test_scaled(MAX_PRIVILEGE_GROUPS))?.len())
 }
 
 /// Writes a new empty group. The caller has checked that the name is free, and passes the current number of groups.
@@ -75,7 +74,7 @@ pub(in crate::state) fn insert(
     group_count: usize,
 ) -> Result<(), ApplyError> {
     check_name("privilege group name", name)?;
-    if group_count >= scaled(MAX_PRIVILEGE_GROUPS) {
+    if group_count >= test_scaled(MAX_PRIVILEGE_GROUPS) {
         let detail = format!("there are {MAX_PRIVILEGE_GROUPS} privilege groups already");
         return Err(Rejection::QuotaExceeded { detail }.into());
     }
@@ -109,7 +108,7 @@ impl DropPrivilegeGroup {
         }
         PRIVILEGE_GROUPS.delete(ctx.txn, &self.name);
         if ctx.apply_version >= DROP_MEMBERSHIP_SINCE {
-            for (parent, mut row) in PRIVILEGE_GROUPS.page(ctx.txn, &(), None, scaled(MAX_PRIVILEGE_GROUPS))? {
+            for (parent, mut row) in PRIVILEGE_GROUPS.page(ctx.txn, &(), None, test_scaled(MAX_PRIVILEGE_GROUPS))? {
                 if row.privileges.contains(&self.name) {
                     remove_member(&mut row, &self.name);
                     PRIVILEGE_GROUPS.put(ctx.txn, &parent, &row);

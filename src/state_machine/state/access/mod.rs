@@ -167,7 +167,7 @@ impl<'a> AccessView<'a> {
         grant::list_by_role(self.read, role)
     }
 
-    /// Whether a grant has this key, or had it before an import from Milvus.
+    /// Whether a grant has this key, or had it before the migration from Milvus.
     pub fn has_grant(&self, key: &GrantKey) -> io::Result<bool> {
         origin::grant_exists(self.read, key)
     }

@@ -1,4 +1,4 @@
-//! Origins of grants imported from Milvus. The import stores a grant on the object that Milvus enforced it on, which
+//! Origins of grants migrated from Milvus. The migration stores a grant on the object that Milvus enforced it on, which
 //! may differ from the object that the grantor named (its origin). Revoking the last origin deletes the grant.
 
 use std::io;
@@ -21,7 +21,7 @@ impl GrantKey {
     }
 }
 
-/// Records the origins of a grant that an import has just written.
+/// Records the origins of a grant that the migration has just written.
 pub(in crate::state) fn record(
     ctx: &mut CommandContext<'_, '_>,
     key: &GrantKey,
@@ -35,7 +35,7 @@ pub(in crate::state) fn record(
     Ok(())
 }
 
-/// Adds an imported grant's own key to its origins after a direct grant, so that it survives revoking the others.
+/// Records a direct grant as one more origin of a migrated grant, so that revoking the other origins keeps it.
 pub(super) fn add_direct(ctx: &mut CommandContext<'_, '_>, key: &GrantKey) -> io::Result<()> {
     for mut grant in ShiftCache::read(ctx.txn)?.lookup(ctx.txn, key)? {
         if !grant.row.origins.is_empty() && !grant.row.origins.contains(&key.origin()) {
@@ -74,7 +74,7 @@ pub(super) fn remove(ctx: &mut CommandContext<'_, '_>, old: &GrantKey) -> io::Re
     Ok(grant.row.origins.is_empty().then_some(key))
 }
 
-/// Updates imported `*` grants when their origin collection is dropped, or renamed within its database. These grants
+/// Updates migrated `*` grants when their origin collection is dropped, or renamed within its database. These grants
 /// are stored on the database, so the object index does not find them.
 pub(super) fn on_collection_change(
     ctx: &mut CommandContext<'_, '_>,

@@ -48,7 +48,6 @@ pub fn role_not_found() -> Rejection {
     Rejection::invalid("not found the role, maybe the role isn't existed or internal system error")
 }
 
-/// Returns the role, or a rejection if it is missing.
 pub(super) fn require(ctx: &CommandContext<'_, '_>, name: &str) -> Result<store::Role, ApplyError> {
     Ok(ROLES.get(ctx.txn, &name.to_owned())?.ok_or_else(role_not_found)?)
 }
@@ -81,6 +80,7 @@ pub(in crate::state) fn insert(
 
 /// Grants the role to the user. The caller checked that both exist.
 pub(in crate::state) fn bind(ctx: &mut CommandContext<'_, '_>, user: &str, role: &str) -> io::Result<()> {
+    // `written` orders the binding relative to role cuts, the tombstones of dropped roles (see shift.rs).
     let supports_cuts = ctx.apply_version >= USERS_CUT_SINCE;
     let row = store::Binding { written: if supports_cuts { AccessView::new(ctx.txn).totals()?.shifts } else { 0 } };
     USER_ROLES.put(ctx.txn, &(user.to_owned().into(), role.to_owned()), &row);
@@ -102,7 +102,7 @@ pub(super) fn emit_changed(ctx: &mut CommandContext<'_, '_>, name: &str) {
     }
 }
 
-/// Quotes like Go. Older apply versions hash the result, so it must not depend on the compiler's Unicode tables.
+/// Quotes like Go. Older apply versions put the result in the state hash, so it must not depend on Unicode tables.
 fn go_quote(text: &str) -> String {
     let mut quoted = String::from('"');
     for character in text.chars() {

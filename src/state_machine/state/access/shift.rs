@@ -7,9 +7,9 @@
 //! - a *cut* on a role: all earlier grants to the role belong to a dropped role of the same name. A cut also covers the
 //!   role's earlier user bindings, if there were many.
 //!
-//! Shifts and cuts take sequence numbers from one counter. Each grant stores the counter value at which it was written,
-//! so readers can tell which markers cover it. The leader rewrites the covered rows in batches (`sweep`), and then
-//! deletes the marker.
+//! Shifts and cuts take sequence numbers from one counter (`totals.shifts`). Each grant stores the counter's value in
+//! `written`, and is covered by markers with a higher number (for a cut, `before`). The leader rewrites the covered
+//! rows in batches (sweep.rs), and then deletes the marker.
 //!
 //! At most one shift moves a grant: if a shift's target is renamed or dropped, the shift itself is redirected. If two
 //! grants end up with the same key, the grant that reached the object first wins: the row stored under that key, or
@@ -27,7 +27,7 @@ use super::{ANY, update_totals};
 use crate::pb::store;
 use crate::state::Event;
 use crate::state::context::CommandContext;
-use crate::state::limits::{MAX_GRANT_SOURCES, scaled};
+use crate::state::limits::{MAX_GRANT_SOURCES, test_scaled};
 use crate::state::table::KeyName;
 use crate::state::tables::{ACCESS_TOTALS, GRANT_SHIFTS, GRANT_SOURCES, GRANTS, ROLE_CUTS};
 
@@ -97,7 +97,6 @@ impl GrantStatus {
     }
 }
 
-/// A grant as stored in the tables.
 #[derive(Clone, Debug)]
 pub(super) struct StoredGrant {
     pub(super) rank: u64,
@@ -180,7 +179,7 @@ impl ShiftCache {
         for (seq, from) in sources(read, &ObjectName::from_key(key))?.into_iter().rev() {
             let stored_key = key.with_object(&from);
             if let Some(row) = GRANTS.get(read, &stored_key)?
-                && matches!(self.status(read, &stored_key, &row)?, GrantStatus::Moved { seq: moved_by, .. } if moved_by == seq)
+                && matches!(self.status(read, &stored_key, &row)?, GrantStatus::Moved { seq: by, .. } if by == seq)
             {
                 grants.push(StoredGrant { rank: seq, key: stored_key, row });
             }
@@ -226,7 +225,7 @@ pub(super) fn is_on_collection(key: &GrantKey) -> bool {
 
 /// Returns the shifts that move grants to `object`, as sequence numbers and source objects in ascending order.
 pub(super) fn sources(read: &dyn Read, object: &ObjectName) -> io::Result<Vec<(u64, ObjectName)>> {
-    let page = GRANT_SOURCES.page(read, &object.key_prefix(), None, scaled(MAX_GRANT_SOURCES))?;
+    let page = GRANT_SOURCES.page(read, &object.key_prefix(), None, test_scaled(MAX_GRANT_SOURCES))?;
     Ok(page.into_iter().map(|((_, seq), from)| (seq, from.into())).collect())
 }
 

@@ -1,5 +1,6 @@
-//! Background cleanup of the rows covered by shifts and cuts (see `shift`). Each step deletes or moves a batch of
-//! grants, or unbinds a batch of users from a dropped role. The visible grants do not change, so no event is emitted.
+//! Background cleanup after lazy drops and renames, which leave a marker: a *shift* on a collection or a *cut* on a
+//! role (see shift.rs). A marker covers the rows whose `written` is below its sequence number (a cut's `before`). Each
+//! step deletes or moves one batch of them. The visible grants do not change, so no event is emitted.
 
 use std::io;
 
@@ -9,7 +10,7 @@ use super::{role, update_totals};
 use crate::pb::store;
 use crate::state::Reply;
 use crate::state::context::{CommandContext, CommandResult};
-use crate::state::limits::{BINDING_BATCH, GRANT_BATCH, scaled};
+use crate::state::limits::{BINDING_BATCH, GRANT_BATCH, test_scaled};
 use crate::state::table::{Key, KeyName};
 use crate::state::tables::{GRANT_SHIFTS, GRANT_SOURCES, GRANTS, OBJECT_GRANTS, ROLE_CUTS, ROLE_USERS};
 
@@ -46,14 +47,14 @@ fn sweep_grants(
     mut cut: store::RoleCut,
 ) -> io::Result<Option<store::RoleCut>> {
     let after = decode_cursor(&cut.after);
-    let page = GRANTS.page(ctx.txn, &KeyName::from(role.to_owned()), after.as_ref(), scaled(GRANT_BATCH))?;
+    let page = GRANTS.page(ctx.txn, &KeyName::from(role.to_owned()), after.as_ref(), test_scaled(GRANT_BATCH))?;
     for (key, row) in &page {
         if row.written < cut.before {
             grant::remove(ctx, key, row, &GrantStatus::RoleDropped)?;
         }
     }
     Ok(match page.last() {
-        Some((last, _)) if page.len() == scaled(GRANT_BATCH) => {
+        Some((last, _)) if page.len() == test_scaled(GRANT_BATCH) => {
             cut.after = encode_cursor(last);
             Some(cut)
         }
@@ -69,14 +70,14 @@ fn sweep_users(
 ) -> io::Result<Option<store::RoleCut>> {
     let prefix = KeyName::from(role.to_owned());
     let after = (!cut.after_user.is_empty()).then(|| (prefix.clone(), cut.after_user.clone()));
-    let page = ROLE_USERS.page(ctx.txn, &prefix, after.as_ref(), scaled(BINDING_BATCH))?;
+    let page = ROLE_USERS.page(ctx.txn, &prefix, after.as_ref(), test_scaled(BINDING_BATCH))?;
     for ((_, user), row) in &page {
         if row.written < cut.users_before {
             role::unbind(ctx, user, role);
         }
     }
     Ok(match page.last() {
-        Some(((_, user), _)) if page.len() == scaled(BINDING_BATCH) => {
+        Some(((_, user), _)) if page.len() == test_scaled(BINDING_BATCH) => {
             cut.after_user.clone_from(user);
             Some(cut)
         }
@@ -92,12 +93,12 @@ fn sweep_object(
 ) -> io::Result<()> {
     let mut shifts = ShiftCache::read(ctx.txn)?;
     let after = decode_cursor(&shift.after).map(|key| (object.key_prefix(), key));
-    let page = OBJECT_GRANTS.page(ctx.txn, &object.key_prefix(), after.as_ref(), scaled(GRANT_BATCH))?;
-    let mut has_more = page.len() == scaled(GRANT_BATCH);
+    let page = OBJECT_GRANTS.page(ctx.txn, &object.key_prefix(), after.as_ref(), test_scaled(GRANT_BATCH))?;
+    let mut has_more = page.len() == test_scaled(GRANT_BATCH);
     let (mut last, mut rows_written) = (None, 0);
     for ((_, key), _) in page {
         // `rows_written` also counts displaced rows, so it can exceed the page size.
-        if rows_written > scaled(GRANT_BATCH) {
+        if rows_written > test_scaled(GRANT_BATCH) {
             has_more = true;
             break;
         }

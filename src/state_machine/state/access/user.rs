@@ -37,7 +37,7 @@ pub struct UpdateUser {
     pub name: String,
     pub password_hash: Option<String>,
     pub description: Option<String>,
-    /// The generation of the old password that the caller supplied. `None` if the caller need not supply one.
+    /// The version of the old password that the caller supplied. `None` if the caller need not supply a password.
     pub verified_generation: Option<u64>,
 }
 

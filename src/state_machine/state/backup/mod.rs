@@ -1,5 +1,5 @@
-//! Tracks the retained backups and the backup in progress. A backup's row is written before its snapshot is taken, so
-//! garbage collection knows in time which files to keep (`pins`).
+//! Tracks the retained metadata backups and the backup in progress. A backup's row is committed before the state is
+//! copied, so garbage collection knows in time which files to keep (pins.rs).
 //!
 //! A cluster numbers its backups within a *series*. A restored cluster starts a new series, and the earlier series
 //! become its *ancestors*. All series that descend from one cluster form a *family*.
@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use super::collection_snapshot::SnapshotView;
 use super::context::{ApplyError, CommandContext, CommandResult};
-use super::limits::scaled;
+use super::limits::test_scaled;
 use super::reply::Reply;
 use super::table::Table;
 use super::tables::{CLUSTERINGS, PARTITION_STATS, SEGMENTS};
@@ -31,12 +31,13 @@ use crate::pb::store;
 
 pub use pins::BackupPins;
 
+/// `writing` names the backup in progress. `wanted` is the lowest backup number that an operator awaits, or 0.
 pub const BACKUP_REGISTRY: Table<(), store::BackupBook> = Table::new(0x0c, "backup book");
 /// Keyed by name, which begins with the time.
 pub const BACKUPS: Table<String, store::Backup> = Table::new(0x0d, "backup");
 
 pub const MAX_BACKUPS: u32 = 1000;
-/// Maximum length of a row's `open_ids`.
+/// Maximum number of [`open_ids`] in a backup's row.
 const MAX_OPEN_IDS: usize = 16_384;
 const MAX_ROW_BYTES: usize = 256 << 10;
 const MAX_FAILURE_CHARS: usize = 500;
@@ -48,7 +49,7 @@ const FAMILY_BACKUPS_SINCE: u32 = 11;
 pub enum BackupCommand {
     /// An operator requests a new backup. A backup that is already in progress does not satisfy the request.
     Request,
-    /// The leader is about to take a snapshot. Aborts any backup in progress.
+    /// The leader is about to copy the state. Aborts any backup in progress.
     Begin {
         /// A random number, which becomes the series id if the cluster has none.
         series: u32,
@@ -62,7 +63,7 @@ pub enum BackupCommand {
     Remove {
         name: String,
     },
-    /// Records the leader's configured drop tolerance.
+    /// Records the leader's `gc_drop_tolerance_ms`, for offline readers of a backup.
     Configure {
         drop_tolerance_ms: u64,
     },
@@ -82,7 +83,6 @@ pub enum BackupReply {
 }
 
 impl BackupCommand {
-    /// Returns the name for metrics and traces.
     pub fn name(&self) -> &'static str {
         match self {
             BackupCommand::Request => "request_backup",
@@ -189,7 +189,8 @@ pub fn open_ids(read: &dyn Read) -> io::Result<Option<Vec<i64>>> {
     Ok((ids.len() <= MAX_OPEN_IDS).then_some(ids))
 }
 
-/// After a restore, turns the current series into an ancestor. Completes the backup in progress: it was just restored.
+/// After a restore, turns the current series into an ancestor. The restored state lists its own backup as still in
+/// progress, so that backup is marked as complete.
 pub fn inherit(txn: &mut Txn<'_>) -> io::Result<()> {
     let Some(mut old) = BACKUP_REGISTRY.get(txn, &())? else { return Ok(()) };
     if let Some(row) = BACKUPS.get(txn, &old.writing)? {
@@ -284,7 +285,7 @@ fn retain(
 
 fn put(txn: &mut Txn<'_>, registry: &mut store::BackupBook, row: &store::Backup) -> Result<(), ApplyError> {
     if BACKUPS.get(txn, &row.name)?.is_none() {
-        if registry.count >= scaled(MAX_BACKUPS) {
+        if registry.count >= test_scaled(MAX_BACKUPS) {
             let detail = format!("{MAX_BACKUPS} backups are kept; remove some with `roostctl backup remove`");
             return Err(Rejection::QuotaExceeded { detail }.into());
         }

@@ -1,8 +1,12 @@
-//! The files that garbage collection keeps for backups.
+//! Decides which object storage files garbage collection must keep, so that metadata backups stay restorable.
 //!
-//! A snapshot needs the records that were created before it and discarded after it. A backup's row is committed before
-//! its snapshot is taken, so any view that shows a later discard also shows the row. Files that are being deleted when
-//! a backup starts belong to records that were discarded earlier, which the snapshot does not need.
+//! A backup references the files of each segment and index build (a *record*) that was created before the backup and
+//! discarded by garbage collection after it. The backup's row is committed before the state is copied, so any view that
+//! shows such a discard also shows the backup. Deletions already under way affect only records discarded earlier.
+//!
+//! In a backup's row, `ended_ms` is 0 while the backup runs, and `next_id` exceeds all ids in the backup. `open_ids`
+//! lists the segments and partition stats whose files could still be replaced, and is complete if `lists_open_ids`.
+//! `later` marks a backup that another cluster took after the backup from which this cluster was restored.
 
 use std::io;
 
@@ -37,7 +41,7 @@ impl BackupPins {
     /// that has not been discarded yet.
     pub fn pins_record(&self, id: i64, discarded_ms: u64) -> bool {
         let covers_id = |backup: &store::Backup| backup.ended_ms == 0 || id < backup.next_id;
-        // A backup marked `later` may come from another restored cluster, which never discarded the record.
+        // The cluster that took a `later` backup may never have discarded the record.
         self.backups.iter().any(|backup| (backup.later || backup.begun_ms <= discarded_ms) && covers_id(backup))
     }
 

@@ -1,4 +1,4 @@
-//! Broadcast commands and their replies.
+//! Commands and replies for broadcast tasks, each of which delivers one WAL message to several vchannels.
 
 use std::fmt;
 
@@ -23,7 +23,7 @@ pub enum BroadcastCommand {
     Finish {
         id: i64,
     },
-    /// Proposed by the leader: cancels a caller's task that has not started.
+    /// Proposed by the leader: cancels a task from `Submit` that has not begun.
     Abandon {
         id: i64,
     },
@@ -31,6 +31,7 @@ pub enum BroadcastCommand {
     Sweep {
         ids: Vec<i64>,
     },
+    /// Replaces the configuration of cross-cluster replication.
     Replicate(UpdateReplication),
     /// Proposed by a streaming node of a secondary cluster: one WAL has delivered the primary's configuration.
     Replicated(ReplicatedUpdate),
@@ -102,7 +103,6 @@ pub enum BroadcastReply {
 }
 
 impl BroadcastCommand {
-    /// Returns the name for metrics and traces.
     pub fn name(&self) -> &'static str {
         match self {
             BroadcastCommand::Submit(_) => "submit_broadcast",

@@ -78,14 +78,13 @@ fn extra_properties(task: &store::BroadcastTask) -> Vec<(String, String)> {
     if is_v1(kind) {
         extra.push((VERSION.to_owned(), VERSION_1.to_owned()));
     }
-    // Of these types only a force promote uses `ack_sync_up`, and it must not wait for other messages.
+    // Of these types, only a secondary's force promote uses `ack_sync_up`, and it must not wait for other messages.
     if is_pchannel_level(kind) && !task.ack_sync_up {
         extra.push((PCHANNEL_LEVEL.to_owned(), String::new()));
     }
     extra
 }
 
-/// Encodes a header for a property.
 pub fn encode_header(header: &impl prost::Message) -> String {
     BASE64_STANDARD.encode(header.encode_to_vec())
 }
@@ -125,7 +124,7 @@ impl<'m> MessageTemplate<'m> {
     }
 
     /// Returns the size of a copy in bytes.
-    pub fn copy_bytes(&self) -> usize {
+    pub fn copy_size(&self) -> usize {
         let not_overridden = |property: &&store::Property| self.extra.iter().all(|(key, _)| *key != property.key);
         let stored = self.message.properties.iter().filter(not_overridden);
         let stored = stored.map(|property| property.key.len() + property.value.len());
@@ -177,8 +176,8 @@ mod tests {
     fn a_vchannel_names_its_pchannel() {
         assert_eq!(to_pchannel("by-dev-rootcoord-dml_3_450v1"), "by-dev-rootcoord-dml_3");
         assert_eq!(to_pchannel(&control_channel("by-dev-rootcoord-dml_0")), "by-dev-rootcoord-dml_0");
-        for stored in ["by-dev-rootcoord-dml_3", "dml_v1", "dml_3v", "x", "", "_"] {
-            assert_eq!(to_pchannel(stored), stored);
+        for name in ["by-dev-rootcoord-dml_3", "dml_v1", "dml_3v", "x", "", "_"] {
+            assert_eq!(to_pchannel(name), name);
         }
     }
 
@@ -187,8 +186,8 @@ mod tests {
         let header = BroadcastHeader { broadcast_id: 7, vchannels: vec!["v".into()], ..Default::default() };
         assert_eq!(decode_header::<BroadcastHeader>(&encode_header(&header)), Some(header));
         assert_eq!(decode_header::<BroadcastHeader>("!"), None);
-        let kept = properties(MessageType::AlterReplicateConfig, &BroadcastHeader::default());
-        assert_eq!(kept[1], (TYPE.to_owned(), "800".to_owned()));
+        let props = properties(MessageType::AlterReplicateConfig, &BroadcastHeader::default());
+        assert_eq!(props[1], (TYPE.to_owned(), "800".to_owned()));
     }
 
     /// Compares with a CreatePartition message captured from a Milvus 2.6.20 coordinator.

@@ -160,7 +160,7 @@ impl store::BroadcastTask {
         MessageType::try_from(self.message_type).unwrap_or_default()
     }
 
-    /// Returns the resources that the task locks.
+    /// Returns the resources that the task locks. A notice only lists its `keys` in the message header.
     pub fn locks(&self) -> &[store::ResourceKey] {
         if self.is_notice { &[] } else { &self.keys }
     }

@@ -1,5 +1,5 @@
-//! Updates the catalog when the WALs acknowledge its broadcasts. Records a collection's start position in each WAL, and
-//! the time ticks of schema changes, truncations and bulk imports.
+//! Updates the catalog when the WALs acknowledge a broadcast that a catalog change caused (`task.own`). Records a
+//! collection's start position in each WAL, and the time ticks of schema changes, truncations and bulk imports.
 
 use std::io;
 
@@ -24,7 +24,7 @@ const DUPLICATE_ACKS_SINCE: u32 = 11;
 /// A vchannel and its encoded `AckedCheckpoint`.
 type ChannelAck = (String, Vec<u8>);
 
-/// Records new acks. Each is a vchannel with its encoded `streaming.AckedCheckpoint`.
+/// Handles the first ack from each of these vchannels.
 pub(super) fn record(
     ctx: &mut CommandContext<'_, '_>,
     task: &store::BroadcastTask,

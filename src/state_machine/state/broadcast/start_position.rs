@@ -1,9 +1,9 @@
-//! Determines a collection's start position in each WAL. Nodes read from there, so no row may precede it.
+//! Determines a collection's start position in each WAL. Nodes read from there, so no insert may precede it.
 //!
 //! The start is usually the CreateCollection message. But while no streaming node is up, proxies see a collection
-//! early, and their inserts wait for the next node. That node may know the collection from an unacknowledged copy of
-//! the message, or from the list that it fetches when it first opens a WAL. It then accepts rows before the recorded
-//! copy.
+//! before the WAL has that message, and their inserts wait for the next node. That node may know the collection from an
+//! unacknowledged copy of the message, or from the list that it fetches when it first opens a WAL. It then appends
+//! inserts ahead of the acknowledged CreateCollection, so the start must be earlier.
 
 use std::io;
 
@@ -62,7 +62,7 @@ pub(in crate::state) fn start_at_recovery_checkpoint(
     start.map_or(Ok(()), |start| segment::init_checkpoint(txn, &start))
 }
 
-/// Whether a node has opened the WAL since the collection was created.
+/// Whether the CreateCollection was backfilled (`is_belated`), or a node has opened the WAL since it was enqueued.
 fn may_have_earlier_rows(read: &dyn Read, task: &store::BroadcastTask, vchannel: &str) -> io::Result<bool> {
     let wal = pchannel::find(read, to_pchannel(vchannel))?;
     Ok(task.is_belated || wal.is_some_and(|wal| wal.changed_ms > task.created_ms))
@@ -126,15 +126,15 @@ mod tests {
     #[test]
     fn message_ids_are_encoded_like_the_wal_client() {
         let id = |id: &str, wal: WalName| MessageId { id: id.into(), wal_name: wal.into() };
-        let shown = |id: &MessageId| serialize_id(id).map(|bytes| BASE64_STANDARD.encode(bytes));
-        assert_eq!(shown(&id("3kvtpgw7jg92", WalName::RocksMq)).as_deref(), Some("BgB0/X8cigY="));
-        assert_eq!(shown(&id("3kvtpgw8h5vn", WalName::RocksMq)).as_deref(), Some("AwCM/X8cigY="));
-        assert_eq!(shown(&id("f", WalName::Kafka)).as_deref(), Some("DwAAAAAAAAA="));
-        assert_eq!(shown(&id("CAEQAg==", WalName::Pulsar)).as_deref(), Some("CAEQAg=="));
-        assert_eq!(shown(&id("17", WalName::Test)).as_deref(), Some("MTc="));
-        assert_eq!(shown(&id("", WalName::WoodPecker)).as_deref(), Some(""));
-        for wrong in [id("!", WalName::Kafka), id("7", WalName::Unknown)] {
-            assert_eq!(shown(&wrong), None);
+        let encode = |id: &MessageId| serialize_id(id).map(|bytes| BASE64_STANDARD.encode(bytes));
+        assert_eq!(encode(&id("3kvtpgw7jg92", WalName::RocksMq)).as_deref(), Some("BgB0/X8cigY="));
+        assert_eq!(encode(&id("3kvtpgw8h5vn", WalName::RocksMq)).as_deref(), Some("AwCM/X8cigY="));
+        assert_eq!(encode(&id("f", WalName::Kafka)).as_deref(), Some("DwAAAAAAAAA="));
+        assert_eq!(encode(&id("CAEQAg==", WalName::Pulsar)).as_deref(), Some("CAEQAg=="));
+        assert_eq!(encode(&id("17", WalName::Test)).as_deref(), Some("MTc="));
+        assert_eq!(encode(&id("", WalName::WoodPecker)).as_deref(), Some(""));
+        for invalid in [id("!", WalName::Kafka), id("7", WalName::Unknown)] {
+            assert_eq!(encode(&invalid), None);
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The lifecycle of a broadcast task: submit, begin, acknowledge, finish, sweep.
+//! The lifecycle of a broadcast task, which delivers one WAL message to several vchannels: submit, begin, acknowledge,
+//! finish, sweep. In a task's row, `own` means that a catalog change created the task, rather than an RPC caller.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -16,8 +17,8 @@ use crate::state::context::{ApplyError, CommandContext};
 use crate::state::event::Event;
 use crate::state::limits::{
     MAX_BROADCAST_BATCH, MAX_BROADCAST_BYTES, MAX_BROADCAST_CHANNELS, MAX_BROADCAST_NAME_BYTES, MAX_CHECKPOINT_BYTES,
-    MAX_CONSUMED_CHANNELS, MAX_PENDING_BROADCASTS, MAX_PENDING_BYTES, MAX_PROPERTIES, MAX_RESOURCE_KEYS,
-    MAX_TOMBSTONES, scaled,
+    MAX_PENDING_BROADCASTS, MAX_PENDING_BYTES, MAX_PROPERTIES, MAX_RESOURCE_KEYS, MAX_SYNC_UP_CHANNELS, MAX_TOMBSTONES,
+    test_scaled,
 };
 use crate::state::tables::{BROADCAST_MESSAGES, BROADCAST_STATES, BROADCAST_TOTALS, BROADCASTS, SUBJECT_BROADCASTS};
 use crate::state::{id, pchannel};
@@ -89,8 +90,8 @@ fn validate(command: &SubmitBroadcast) -> Result<(), Rejection> {
 /// Rejects vchannels without a pchannel: no node would ever own them, and the message would stay pending forever.
 fn check_channels(read: &dyn Read, command: &SubmitBroadcast) -> Result<(), ApplyError> {
     let count = command.vchannels.len();
-    if command.ack_sync_up && count > MAX_CONSUMED_CHANNELS {
-        let detail = format!("{count} vchannels that acknowledge by themselves, at most {MAX_CONSUMED_CHANNELS}");
+    if command.ack_sync_up && count > MAX_SYNC_UP_CHANNELS {
+        let detail = format!("{count} vchannels that acknowledge by themselves, at most {MAX_SYNC_UP_CHANNELS}");
         return Err(Rejection::invalid(detail).into());
     }
     let pchannels = pchannel::count(read)?;
@@ -110,7 +111,6 @@ fn message_size(payload: &[u8], properties: &[(String, String)]) -> usize {
     payload.len() + properties.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>()
 }
 
-/// The source of a broadcast.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum TaskOrigin {
     Caller,
@@ -133,7 +133,6 @@ pub(super) enum TaskOrigin {
     },
 }
 
-/// Writes a new task.
 pub(super) fn insert(
     ctx: &mut CommandContext<'_, '_>,
     command: &SubmitBroadcast,
@@ -231,7 +230,7 @@ pub(super) fn ack(ctx: &mut CommandContext<'_, '_>, command: &AckBroadcast) -> T
     if !row.begun && (ctx.apply_version < ACK_BEGINS_SINCE || mutation::active("refuse-early-ack")) {
         return Err(Rejection::invalid(format!("broadcast {id} has not begun")).into());
     }
-    // A WAL that is ahead of this state already has the message, and its node would retry a rejected ack forever.
+    // After a restore, a WAL may have the message of an unbegun task. Its node would retry a rejected ack forever.
     let newly_begun = !std::mem::replace(&mut row.begun, true);
     let indexes: BTreeMap<String, usize> =
         row.channels.iter().enumerate().map(|(i, channel)| (channel.vchannel.clone(), i)).collect();
@@ -318,7 +317,7 @@ fn make_tombstone(ctx: &mut CommandContext<'_, '_>, mut row: store::BroadcastTas
     totals.tombstones = totals.tombstones.saturating_add(1);
     BROADCAST_TOTALS.put(ctx.txn, &(), &totals);
     ctx.events.push(Event::BroadcastChanged { id });
-    if totals.tombstones > scaled(MAX_TOMBSTONES) {
+    if totals.tombstones > test_scaled(MAX_TOMBSTONES) {
         let candidates = BROADCAST_STATES.page(ctx.txn, &state_key(BroadcastState::Tombstone), None, 2)?;
         // Keep this task even if it is the oldest, because its caller may not have seen the result yet.
         let can_evict = |other: i64| other != id || ctx.apply_version < STRICT_CHECKS_SINCE;

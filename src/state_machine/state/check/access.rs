@@ -1,4 +1,5 @@
-//! Consistency checks for users, roles and grants. A dropped role's unswept rows do not count toward its successor.
+//! Consistency checks for users, roles and grants. Cuts and shifts are the markers of lazy drops and renames (see
+//! access/shift.rs). A row with `written < cut.before` belongs to a dropped role, not to a new role of the same name.
 
 use std::io;
 
@@ -58,7 +59,7 @@ fn check_grants(checker: &mut Checker<'_>) -> u64 {
 
 /// Returns the number of shifts.
 fn check_shifts(checker: &mut Checker<'_>) -> u64 {
-    let name = |place: &store::GrantPlace| (KeyName::from(place.database.clone()), KeyName::from(place.object.clone()));
+    let name = |obj: &store::GrantPlace| (KeyName::from(obj.database.clone()), KeyName::from(obj.object.clone()));
     let source = |((database, object), seq): &((KeyName, KeyName), u64), shift: store::GrantShift| {
         let from = store::GrantPlace { database: database.clone().into(), object: object.clone().into() };
         shift.to.map(|to| ((name(&to), *seq), from))

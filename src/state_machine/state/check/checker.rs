@@ -223,7 +223,6 @@ pub(super) fn index_entry<I>(key: I) -> (I, Present) {
     (key, Present {})
 }
 
-/// Returns the number of rows with this prefix.
 pub(super) fn count_rows<K: Key, V: Value>(read: &dyn Read, table: &Table<K, V>, prefix: &impl Key) -> io::Result<u64> {
     let mut rows = 0;
     table.read_as::<Present>().for_each(read, prefix, |_, _| rows += 1)?;

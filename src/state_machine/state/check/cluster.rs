@@ -1,4 +1,5 @@
-//! Consistency checks for stored replies, events, the etcd key space, workers, backups, settings and operators.
+//! Consistency checks for request deduplication, events, the etcd key space, workers, backups, settings and operators.
+//! A *wording* is a rejection's message, which is stored apart from its row to keep it out of the state hash.
 
 use prost::Message;
 use roost_machine::kv::Space;

@@ -1,5 +1,5 @@
-//! Consistency checks for collection snapshots and restore jobs. Most importantly, every file that a snapshot
-//! references must still have a record, or garbage collection would delete it.
+//! Consistency checks for collection snapshots and restore jobs. Most importantly, each segment (*member*) and index
+//! build in a snapshot must still have its metadata row, or garbage collection would delete its files.
 
 use std::io;
 

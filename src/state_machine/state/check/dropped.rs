@@ -1,4 +1,4 @@
-//! Consistency checks for the dropped collections that are retained for undrop.
+//! Consistency checks for dropped collections, whose metadata is retained so that an operator can undrop them.
 
 use std::io;
 

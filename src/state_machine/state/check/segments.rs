@@ -33,7 +33,7 @@ fn is_flushed(segment: &Segment) -> bool {
     segment.state() == SegmentState::Flushed && segment.level() != SegmentLevel::L0
 }
 
-/// Returns the rows that a segment contributes to the row count of a snapshot or dropped collection.
+/// Returns the segment's contribution to the entity count of a collection snapshot or dropped collection.
 pub(super) fn data_rows(segment: &Segment) -> u64 {
     if segment.level() == SegmentLevel::L0 { 0 } else { u64::try_from(segment.rows).unwrap_or(0) }
 }
@@ -59,7 +59,7 @@ fn check_totals(checker: &mut Checker<'_>) {
     let mut verified = BTreeSet::new();
     checker.for_each(&SEGMENTS, |row, id, segment| {
         row.require(segment.id == *id, "its id differs from its key");
-        // Snapshots and undrops need the files of dropped segments too.
+        // Collection snapshots and undrops need the files of dropped segments too.
         if segment.files_revision != 0 {
             row.require_key(&SEGMENT_FILES, id)?;
         }
@@ -104,7 +104,7 @@ fn check_index_totals(checker: &mut Checker<'_>) {
         }
         Ok(())
     });
-    // The rows of a dropped index stay until their files are deleted, and no longer count.
+    // A dropped index's builds stay until their files are deleted, so compare only the totals of live indexes.
     checker.for_each(&INDEXES, |row, key, _| {
         let stored = store::IndexTotals { fail_reason: String::new(), ..INDEX_TOTALS.get_or_default(row.read, key)? };
         let actual = indexes.remove(key).unwrap_or_default();

@@ -161,7 +161,6 @@ pub fn user_field_count(schema: &CollectionSchema) -> usize {
     user_fields.count() + schema.struct_array_fields.iter().map(|parent| parent.fields.len() + 1).sum::<usize>()
 }
 
-/// Checks that no other field has this name.
 pub fn check_unique_name(schema: &CollectionSchema, name: &str) -> Result<(), Rejection> {
     let members = schema.struct_array_fields.iter().flat_map(|parent| &parent.fields);
     let structs = schema.struct_array_fields.iter().map(|parent| &parent.name);

@@ -17,7 +17,6 @@ use crate::state::{index, schema};
 /// The first apply version that checks for loads and vector indexes.
 const ALTER_CHECKS_SINCE: u32 = 5;
 
-/// Checks whether these properties may be set and deleted now.
 pub(in crate::state) fn check(
     ctx: &mut CommandContext<'_, '_>,
     row: &store::Collection,

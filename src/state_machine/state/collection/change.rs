@@ -33,7 +33,6 @@ pub enum CollectionChange {
 }
 
 impl CollectionChange {
-    /// Returns the name for metrics and traces.
     pub fn name(&self) -> &'static str {
         match self {
             CollectionChange::Rename(_) => "rename_collection",

@@ -60,7 +60,6 @@ impl ConditionalChange {
         }
     }
 
-    /// Returns the name for metrics and traces.
     pub fn name(&self) -> &'static str {
         match self {
             ConditionalChange::Create(_) => "create_collection_if",

@@ -45,10 +45,10 @@ const TIME_ZONE_SINCE: u32 = 4;
 const DEFAULT_TIME_ZONE: &str = "UTC";
 /// The first apply version that ignores parameter order when it compares a repeated create with the existing schema.
 const ANY_ORDER_SINCE: u32 = 4;
-/// The first apply version whose comparison ignores the dynamic field's nullability, which differs in older
+/// The first apply version in which a repeated create ignores the dynamic field's nullability, which differs in older
 /// collections.
 const IGNORE_DYNAMIC_SINCE: u32 = 9;
-/// The first apply version whose comparison ignores partitions that were created later.
+/// The first apply version in which a repeated create ignores partitions that were added later.
 const MORE_PARTITIONS_SINCE: u32 = 5;
 /// The first apply version that checks the limits before it looks up the name, as Milvus does. So in a full database
 /// even an identical repeated create fails.

@@ -32,7 +32,7 @@ fn for_version(read: &dyn Read, apply_version: u32) -> io::Result<MilvusDialect>
     Ok(if is_v3 { MilvusDialect::Milvus3 } else { MilvusDialect::Milvus2 })
 }
 
-/// Whether a node runs Milvus 3.0, or rollback to 2.6 has ended. Until then, 3.0 features get Milvus 2.6's errors.
+/// Whether a node runs Milvus 3.0, or a downgrade to 2.6 is ruled out. Until then, 3.0 features get 2.6's errors.
 pub fn has_seen_milvus3(read: &dyn Read) -> io::Result<bool> {
     Ok(worker::is_rollback_blocked(read)? || worker::all(read)?.iter().any(|node| worker::is_milvus3(&node.version)))
 }

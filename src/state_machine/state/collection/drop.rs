@@ -12,7 +12,7 @@ use crate::pb::store;
 use crate::state::broadcast::outbox;
 use crate::state::context::{CommandContext, CommandResult};
 use crate::state::event::Event;
-use crate::state::limits::{ERASE_BATCH, scaled};
+use crate::state::limits::{ERASE_BATCH, test_scaled};
 use crate::state::reply::Reply;
 use crate::state::tables::{COLLECTION_NAMES, COLLECTIONS, DATABASE_COLLECTIONS, DROPPING};
 use crate::state::{
@@ -27,7 +27,7 @@ pub struct DropCollection {
     pub name: String,
 }
 
-/// Deletes the next batch of a dropped collection's rows. Succeeds if the collection is already deleted.
+/// Deletes the next batch of a dropped collection's metadata. Succeeds if the collection is already deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EraseCollection {
     pub collection_id: i64,
@@ -59,7 +59,7 @@ impl DropCollection {
         COLLECTION_NAMES.delete(ctx.txn, &(database_id, row.name.clone()));
         DATABASE_COLLECTIONS.delete(ctx.txn, &(database_id, id));
         row.state = store::CollectionState::Dropping.into();
-        let limit = if ctx.apply_version < BATCHED_DROP_SINCE { usize::MAX } else { scaled(ERASE_BATCH) };
+        let limit = if ctx.apply_version < BATCHED_DROP_SINCE { usize::MAX } else { test_scaled(ERASE_BATCH) };
         if erase(ctx, &mut row, limit)? {
             DROPPING.put(ctx.txn, &(database_id, id), &store::Present {});
         }
@@ -75,7 +75,7 @@ impl EraseCollection {
         let dropping = i32::from(store::CollectionState::Dropping);
         let row = COLLECTIONS.get(ctx.txn, &self.collection_id)?.filter(|row| row.state == dropping);
         let Some(mut row) = row else { return Ok(Reply::CollectionErased { more: false }) };
-        let more = erase(ctx, &mut row, scaled(ERASE_BATCH))?;
+        let more = erase(ctx, &mut row, test_scaled(ERASE_BATCH))?;
         if !more {
             DROPPING.delete(ctx.txn, &(row.database_id, row.id));
         }

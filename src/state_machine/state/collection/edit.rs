@@ -15,7 +15,6 @@ use crate::state::limits::MAX_SCHEMA_BYTES;
 use crate::state::reply::Reply;
 use crate::state::{file_resource, memory};
 
-/// The collection to change.
 pub(super) struct EditTarget<'a> {
     pub database: &'a str,
     pub collection: &'a str,

@@ -46,9 +46,9 @@ pub(in crate::state) fn all(schema: &CollectionSchema) -> BTreeSet<i64> {
     fields.map(|field| field.field_id).chain(parents.iter().map(|parent| parent.field_id)).collect()
 }
 
-/// Rejects a new field while a segment has a column with its id. A restored cluster replays such segments from its WALs
-/// if a field was added after the backup. Sorting a segment drops the column. The id cannot be skipped, because Milvus
-/// 2.6 nodes allow no gaps between ids.
+/// Rejects adding a field while a segment already has a column with the next field id. A restored cluster replays such
+/// segments from its WALs if a field was added after the backup. Sorting a segment drops the column. The id cannot be
+/// skipped, because Milvus 2.6 nodes allow no gaps between ids.
 pub fn check_next_id_unused(view: &View<'_>, row: &store::Collection) -> io::Result<Result<(), Rejection>> {
     if !quarantine::is_restored(view.as_ref())? {
         return Ok(Ok(()));
@@ -72,6 +72,7 @@ pub fn check_next_id_unused(view: &View<'_>, row: &store::Collection) -> io::Res
     Ok(Ok(()))
 }
 
+/// Whether a WAL may hold unflushed writes of the old cluster, which can write until the post-restore quarantine ends.
 fn is_being_replayed(view: &View<'_>, row: &store::Collection) -> io::Result<bool> {
     let in_quarantine = quarantine::duration(view.as_ref())?.is_some();
     let ended_ts = if in_quarantine { u64::MAX } else { quarantine::ended_ts(view.as_ref())? };

@@ -14,7 +14,6 @@ use crate::state::name;
 
 const FIRST_FUNCTION_ID: i64 = 100;
 
-/// Adds, alters or drops one function.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeFunction {
     /// Empty means the default database.
@@ -99,7 +98,7 @@ fn remove(schema: &mut CollectionSchema, name: &str) -> Result<bool, Rejection> 
     Ok(true)
 }
 
-/// Rejects changes of BM25 functions: the rows contain their results, which cannot be recomputed.
+/// Rejects changes to BM25 functions: existing entities contain their output, which cannot be recomputed.
 fn reject_bm25(function: &FunctionSchema, action: &str) -> Result<(), Rejection> {
     if function.r#type == i32::from(FunctionType::Bm25) {
         return Err(Rejection::invalid(format!("currently does not support {action} BM25 function")));

@@ -1,6 +1,6 @@
 //! A collection's revision is the Raft log index of its last change. Callers can make a change conditional on the
-//! revision that they read. Every write of the row counts, because DescribeCollection shows nothing else. Log indexes
-//! are never reused, so a dropped and recreated collection has a different revision.
+//! revision that they read. Every write of the row bumps it, which covers all that DescribeCollection shows. Raft log
+//! indexes are never reused, so a dropped and recreated collection has a different revision.
 
 use crate::pb::store;
 use crate::state::context::CommandContext;

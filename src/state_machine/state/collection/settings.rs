@@ -1,5 +1,5 @@
 //! Alters a collection's description, consistency level and properties. Also implements truncation, which records the
-//! timestamp before which all rows count as deleted.
+//! timestamp before which all entities count as deleted.
 
 use std::fmt;
 
@@ -30,7 +30,7 @@ pub struct AlterSettings {
     pub ts: u64,
 }
 
-/// Invalidates all rows that were written before the timestamp.
+/// Marks all entities that were written before `ts` as deleted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TruncateCollection {
     /// Empty means the default database.

@@ -59,7 +59,6 @@ pub enum SnapshotReply {
 }
 
 impl SnapshotCommand {
-    /// Returns the name for metrics and traces.
     pub fn name(&self) -> &'static str {
         match self {
             SnapshotCommand::Create(_) => "create_collection_snapshot",

@@ -1,5 +1,5 @@
-//! The copy tasks of a snapshot restore. A data node changes only the ids in file paths, so the metadata of the new
-//! segments is known in advance. It is written before the files, so that garbage collection can always find them.
+//! The copy tasks that restore a collection snapshot. A data node changes only the ids in file paths, so the new
+//! segments' metadata is known in advance. It is written first, so that garbage collection can always find the files.
 //!
 //! Each attempt gets new segment and build ids, because a node may delete a failed attempt's files at any time.
 
@@ -25,7 +25,7 @@ pub struct AssignCopy {
     pub job: i64,
     pub task: u64,
     pub node: i64,
-    /// The keyspace revision at which the node registered.
+    /// The etcd revision at which the node registered.
     pub node_revision: i64,
 }
 
@@ -162,7 +162,7 @@ pub(super) fn finish(ctx: &mut CommandContext<'_, '_>, job: i64, number: u64, at
 /// Drops the segments of a task's latest attempt, so that garbage collection deletes their files.
 pub(super) fn discard(ctx: &mut CommandContext<'_, '_>, task: &store::RestoreTask) -> io::Result<()> {
     for copy in &task.copies {
-        let row = read_detached(ctx.txn, copy.target)?;
+        let row = read_as_imported(ctx.txn, copy.target)?;
         match row.state() {
             SegmentState::Dropped => segment::write(ctx.txn, &row)?,
             _ => segment::drop_segment(ctx, row)?,
@@ -173,7 +173,7 @@ pub(super) fn discard(ctx: &mut CommandContext<'_, '_>, task: &store::RestoreTas
 
 /// Marks a hidden segment as flushed and queues the tasks it still needs, unless a client has dropped it.
 pub(super) fn reveal(ctx: &mut CommandContext<'_, '_>, id: i64) -> Result<(), ApplyError> {
-    let mut row = read_detached(ctx.txn, id)?;
+    let mut row = read_as_imported(ctx.txn, id)?;
     if row.state() == SegmentState::Dropped {
         return Ok(segment::write(ctx.txn, &row)?);
     }
@@ -181,7 +181,7 @@ pub(super) fn reveal(ctx: &mut CommandContext<'_, '_>, id: i64) -> Result<(), Ap
     segment::write(ctx.txn, &row)?;
     for index in TaskView::new(ctx.txn).indexes(id)? {
         if task::is_indexable(&row) && INDEXES.get(ctx.txn, &(index.collection_id, index.index_id))?.is_some() {
-            // Delete the row first, or `put_index` would subtract it from a progress that never counted it.
+            // Delete the row first, or `put_index` would subtract it from totals that never included it.
             SEGMENT_INDEXES.delete(ctx.txn, &(id, index.index_id));
             task::put_index(ctx.txn, &index)?;
         }
@@ -191,7 +191,7 @@ pub(super) fn reveal(ctx: &mut CommandContext<'_, '_>, id: i64) -> Result<(), Ap
 }
 
 /// Reads a segment with `importing` cleared. That flag keeps garbage collection from removing the record.
-fn read_detached(read: &dyn Read, id: i64) -> io::Result<store::Segment> {
+fn read_as_imported(read: &dyn Read, id: i64) -> io::Result<store::Segment> {
     let row = SEGMENTS.get(read, &id)?.ok_or_else(|| SEGMENTS.missing(&id))?;
     Ok(store::Segment { importing: false, ..row })
 }

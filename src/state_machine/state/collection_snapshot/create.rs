@@ -16,7 +16,7 @@ use crate::pb::messages::MessageType;
 use crate::pb::msg::MsgPosition;
 use crate::pb::store::{self, CollectionSnapshotState};
 use crate::state::context::{ApplyError, CommandContext};
-use crate::state::limits::{MAX_NAME_BYTES, MAX_PROPERTY_BYTES, MAX_SCANNED_BROADCASTS, scaled};
+use crate::state::limits::{MAX_NAME_BYTES, MAX_PROPERTY_BYTES, MAX_SCANNED_BROADCASTS, test_scaled};
 use crate::state::segment::SegmentView;
 use crate::state::tables::{
     BROADCASTS, CHECKPOINTS, COLLECTION_SEGMENTS, DATABASES, PARTITIONS, SEGMENT_FILES, SEGMENTS, SUBJECT_BROADCASTS,
@@ -31,7 +31,7 @@ pub(super) const MAX_SNAPSHOTS: usize = 1024;
 /// The oldest JSON stats format that query nodes can read. Older stats are rebuilt after a restore.
 const JSON_FORMAT_MIN: i64 = 2;
 
-/// Not idempotent: an existing name is rejected.
+/// Creates a snapshot. Not idempotent: an existing name is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CreateSnapshot {
     pub collection_id: i64,
@@ -88,7 +88,7 @@ impl CreateSnapshot {
             let detail = format!("snapshot name {name} already exists in collection {collection_id}");
             return Err(Rejection::invalid(detail).into());
         }
-        if NAMES.page(read, collection_id, None, scaled(MAX_SNAPSHOTS))?.len() == scaled(MAX_SNAPSHOTS) {
+        if NAMES.page(read, collection_id, None, test_scaled(MAX_SNAPSHOTS))?.len() == test_scaled(MAX_SNAPSHOTS) {
             return Err(Rejection::invalid(format!("a collection may have {MAX_SNAPSHOTS} snapshots at most")).into());
         }
         if may_use_storage_v3(read, *collection_id)? {
@@ -99,7 +99,7 @@ impl CreateSnapshot {
     }
 }
 
-/// Storage V3 segments are not indexed by collection. If there are too many to scan, assume the collection has one.
+/// No table lists Storage V3 segments by collection. If there are too many to scan, assume the collection has some.
 fn may_use_storage_v3(read: &dyn Read, collection_id: i64) -> io::Result<bool> {
     let segments = SegmentView::new(read).v3_segments(BATCH_SIZE)?;
     Ok(segments.len() == BATCH_SIZE || segments.iter().any(|segment| segment.collection_id == collection_id))
@@ -121,7 +121,7 @@ fn check_not_busy(read: &dyn Read, collection: &store::Collection, apply_version
 }
 
 /// The first apply version that assumes a truncation is pending if there are too many broadcasts to scan.
-const FULL_PAGE_SINCE: u32 = 11;
+const ASSUME_TRUNCATING_SINCE: u32 = 11;
 
 fn is_truncating(read: &dyn Read, collection: &store::Collection, apply_version: u32) -> io::Result<bool> {
     for vchannel in &collection.vchannels {
@@ -130,8 +130,8 @@ fn is_truncating(read: &dyn Read, collection: &store::Collection, apply_version:
         }
     }
     let is_truncate = |task: store::BroadcastTask| task.message_type == i32::from(MessageType::TruncateCollection);
-    let page = SUBJECT_BROADCASTS.page(read, &collection.id, None, scaled(MAX_SCANNED_BROADCASTS))?;
-    if page.len() == scaled(MAX_SCANNED_BROADCASTS) && apply_version >= FULL_PAGE_SINCE {
+    let page = SUBJECT_BROADCASTS.page(read, &collection.id, None, test_scaled(MAX_SCANNED_BROADCASTS))?;
+    if page.len() == test_scaled(MAX_SCANNED_BROADCASTS) && apply_version >= ASSUME_TRUNCATING_SINCE {
         return Ok(true);
     }
     for ((_, id), _) in page {
@@ -157,7 +157,7 @@ pub(super) fn copy_batch(ctx: &mut CommandContext<'_, '_>, mut row: store::Colle
     let collection_id = row.collection_id;
     let mut progress = IN_PROGRESS.get(ctx.txn, &collection_id)?.ok_or_else(|| IN_PROGRESS.missing(&collection_id))?;
     let after = (collection_id, progress.after_partition, progress.after_segment);
-    let page = COLLECTION_SEGMENTS.page(ctx.txn, &collection_id, Some(&after), scaled(BATCH_SIZE))?;
+    let page = COLLECTION_SEGMENTS.page(ctx.txn, &collection_id, Some(&after), test_scaled(BATCH_SIZE))?;
     for ((_, partition_id, id), _) in &page {
         if !is_processed(ctx.txn, row.id, *id)? {
             let segment = SEGMENTS.get(ctx.txn, id)?.ok_or_else(|| SEGMENTS.missing(id))?;
@@ -165,7 +165,7 @@ pub(super) fn copy_batch(ctx: &mut CommandContext<'_, '_>, mut row: store::Colle
         }
         (progress.after_partition, progress.after_segment) = (*partition_id, *id);
     }
-    if page.len() == scaled(BATCH_SIZE) {
+    if page.len() == test_scaled(BATCH_SIZE) {
         IN_PROGRESS.put(ctx.txn, &collection_id, &progress);
         return Ok(());
     }

@@ -1,5 +1,5 @@
-//! The lifecycle of a collection snapshot after creation: pins, expiry of compaction protection, and drop. A pinned
-//! snapshot is never dropped: it outlives its collection, and is dropped when its last pin is removed.
+//! The lifecycle of a collection snapshot: pins, expiry of compaction protection, and drop. Clients and restore jobs
+//! (`of_restore`) may pin a snapshot. A pinned snapshot outlives its collection until the last pin is removed.
 
 use std::io;
 
@@ -13,7 +13,7 @@ use super::{
 use crate::error::Rejection;
 use crate::pb::store::{self, CollectionSnapshotState, CollectionState};
 use crate::state::context::{ApplyError, CommandContext};
-use crate::state::limits::scaled;
+use crate::state::limits::test_scaled;
 use crate::state::tables::COLLECTIONS;
 use crate::state::{collection, garbage, id, journal};
 
@@ -60,7 +60,7 @@ pub(super) fn add_pin(
     mut row: store::CollectionSnapshot,
     pin: store::SnapshotPin,
 ) -> Result<(), ApplyError> {
-    if row.pins.len() >= scaled(MAX_PINS) {
+    if row.pins.len() >= test_scaled(MAX_PINS) {
         return Err(Rejection::invalid(format!("a snapshot may have {MAX_PINS} pins and restores at most")).into());
     }
     row.pins.push(pin);
@@ -85,9 +85,9 @@ pub(super) fn remove_pin(
     save_or_drop(ctx, row)
 }
 
-/// Must be called after a collection was dropped.
+/// Drops a dropped collection's unpinned snapshots, and fails any restore into that collection.
 pub(in crate::state) fn on_collection_dropped(ctx: &mut CommandContext<'_, '_>, collection_id: i64) -> io::Result<()> {
-    for (_, store::Reference { id }) in NAMES.page(ctx.txn, &collection_id, None, scaled(MAX_SNAPSHOTS))? {
+    for (_, store::Reference { id }) in NAMES.page(ctx.txn, &collection_id, None, test_scaled(MAX_SNAPSHOTS))? {
         let row = SNAPSHOTS.get(ctx.txn, &id)?.ok_or_else(|| SNAPSHOTS.missing(&id))?;
         // The leader removes expired pins later, with `SnapshotCommand::Advance`.
         if row.pins.is_empty() {
@@ -139,13 +139,13 @@ fn begin_drop(ctx: &mut CommandContext<'_, '_>, mut row: store::CollectionSnapsh
 
 /// Releases the files of a batch of segments to garbage collection, and deletes the snapshot after the last batch.
 fn purge_batch(ctx: &mut CommandContext<'_, '_>, row: &store::CollectionSnapshot) -> io::Result<()> {
-    let page = SNAPSHOT_SEGMENTS.page(ctx.txn, &row.id, None, scaled(BATCH_SIZE))?;
+    let page = SNAPSHOT_SEGMENTS.page(ctx.txn, &row.id, None, test_scaled(BATCH_SIZE))?;
     for (key, segment) in &page {
         segment.held_ids().for_each(|id| HOLDS.delete(ctx.txn, &(id, row.id)));
         SNAPSHOT_SEGMENTS.delete(ctx.txn, key);
         garbage::reset_discard_time(ctx, key.2, &segment.indexes)?;
     }
-    if page.len() < scaled(BATCH_SIZE) {
+    if page.len() < test_scaled(BATCH_SIZE) {
         DEFINITIONS.delete(ctx.txn, &row.id);
         remove(ctx.txn, row.id)?;
         emit_changed(ctx, row.collection_id);

@@ -63,7 +63,7 @@ pub(super) const DUE: Table<(u64, i64), store::Present> = Table::new(0x4e, "due 
 /// L0 segments. They sort first, so that a restore never exposes a row before the deletes that apply to it.
 const L0_GROUP: u8 = 0;
 const DATA_GROUP: u8 = 1;
-/// Empty markers for segments that changed during snapshot creation and were not part of the snapshot before.
+/// Markers for segments that changed during snapshot creation, and did not qualify for the snapshot when it began.
 pub(super) const EXCLUDED_GROUP: u8 = 2;
 
 const DUE_NOW: u64 = 0;

@@ -1,5 +1,5 @@
-//! The stages of a snapshot restore job. The new collection is created immediately, as in Milvus. Its segments stay
-//! hidden until all files are copied, so a failed restore never exposes any rows.
+//! The stages of a job that restores a collection snapshot. The new collection is created at once, as in Milvus. Its
+//! segments are revealed (made visible) only after all files are copied, so a failed copy never exposes any data.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,7 +16,7 @@ use crate::pb::store::{self, RestoreStage};
 use crate::state::collection::{self, CreateCollection, DropCollection};
 use crate::state::context::{ApplyError, CommandContext, CommandResult};
 use crate::state::event::Event;
-use crate::state::limits::{DdlLimits, scaled};
+use crate::state::limits::{DdlLimits, test_scaled};
 use crate::state::partition::CreatePartition;
 use crate::state::reply::Reply;
 use crate::state::tables::{COLLECTIONS, DATABASES, INDEXES, SEGMENT_TOTALS};
@@ -128,7 +128,7 @@ impl RestoreSnapshot {
 fn add_context(error: ApplyError, context: &str) -> ApplyError {
     match error {
         ApplyError::Rejected(rejection) => rejection.context(context).into(),
-        storage => storage,
+        other => other,
     }
 }
 
@@ -155,13 +155,13 @@ pub(super) fn advance(ctx: &mut CommandContext<'_, '_>, job: store::RestoreJob) 
     Ok(())
 }
 
-/// Splits the next batch of segments into copy tasks.
+/// Splits the next batch of segments into copy tasks: first L0 (`of_deletes`), then the rest (`is_past_deletes`).
 fn plan(ctx: &mut CommandContext<'_, '_>, mut job: store::RestoreJob) -> Result<(), ApplyError> {
     let group = if job.is_past_deletes { DATA_GROUP } else { L0_GROUP };
     let (from, to) =
         ((job.snapshot_id, group, job.after_segment.saturating_add(1)), (job.snapshot_id, group, i64::MAX));
-    let keys = SNAPSHOT_SEGMENTS.keys(ctx.txn, &from, &to, scaled(BATCH_SIZE))?;
-    for chunk in keys.chunks(scaled(MAX_TASK_SEGMENTS)) {
+    let keys = SNAPSHOT_SEGMENTS.keys(ctx.txn, &from, &to, test_scaled(BATCH_SIZE))?;
+    for chunk in keys.chunks(test_scaled(MAX_TASK_SEGMENTS)) {
         let sources = chunk.iter().map(|(_, _, id)| *id).collect();
         let (id, of_deletes) = (id::alloc(ctx, 1)?, group == L0_GROUP);
         let task = store::RestoreTask { id, of_deletes, sources, ..store::RestoreTask::default() };
@@ -169,7 +169,7 @@ fn plan(ctx: &mut CommandContext<'_, '_>, mut job: store::RestoreJob) -> Result<
         job.tasks += 1;
     }
     match keys.last() {
-        Some((_, _, last)) if keys.len() == scaled(BATCH_SIZE) => job.after_segment = *last,
+        Some((_, _, last)) if keys.len() == test_scaled(BATCH_SIZE) => job.after_segment = *last,
         _ if group == L0_GROUP => (job.is_past_deletes, job.after_segment) = (true, 0),
         _ if job.tasks == 0 => return Ok(enter_stage(ctx, job, RestoreStage::Revealing)?),
         _ => job.set_stage(RestoreStage::Copying),
@@ -248,10 +248,10 @@ fn roll_back(ctx: &mut CommandContext<'_, '_>, job: store::RestoreJob) -> Result
         TASKS.delete(ctx.txn, &key);
         return Ok(copy::discard(ctx, &task)?);
     }
-    let (id, leaves_collection) = (job.id, job.leaves_collection);
+    let (id, keep_collection) = (job.id, job.leaves_collection);
     record_event(ctx, &job, "failed", job.reason.clone())?;
     enter_stage(ctx, job, RestoreStage::Failed)?;
-    if leaves_collection { Ok(()) } else { drop_if_unused(ctx, id) }
+    if keep_collection { Ok(()) } else { drop_if_unused(ctx, id) }
 }
 
 /// Drops the new collection, unless a client has written to it or given it an alias.

@@ -77,13 +77,14 @@ impl<'a> SnapshotView<'a> {
         DEFINITIONS.get(self.read, &id)?.ok_or_else(|| DEFINITIONS.missing(&id))
     }
 
-    /// Whether a snapshot references the files of this segment or index build. Only live records can gain a hold, so
-    /// once this is false for a discarded record, it stays false.
+    /// Whether a snapshot references the files of this segment or index build. Snapshots copy only live records, so
+    /// once this is false for a record that garbage collection has discarded, it stays false.
     pub fn is_held(&self, id: i64) -> io::Result<bool> {
         Ok(!HOLDS.page(self.read, &id, None, 1)?.is_empty())
     }
 
-    /// Returns the segments that were unflushed when a snapshot copied them. They may have replaced binlogs since.
+    /// Returns the segments that were unflushed when a snapshot copied them. Their binlogs may have been replaced
+    /// since.
     pub fn unflushed_segments(&self) -> io::Result<Vec<i64>> {
         let mut ids = Vec::new();
         SNAPSHOT_SEGMENTS.for_each(self.read, &(), |_, segment| {
@@ -122,7 +123,7 @@ impl<'a> SnapshotView<'a> {
         Ok(self.job(collection_id)?.is_some_and(|job| !job.has_ended()))
     }
 
-    /// Whether the segment belongs to a restore that has not revealed it yet. Other commands may only drop it.
+    /// Whether a restore job has yet to make the segment visible. Until then, other commands may only drop it.
     pub fn is_hidden(&self, segment: &store::Segment) -> io::Result<bool> {
         Ok(segment.state() == SegmentState::Importing && self.is_restoring(segment.collection_id)?)
     }
@@ -131,7 +132,7 @@ impl<'a> SnapshotView<'a> {
         TASKS.get(self.read, &(job, number))
     }
 
-    /// Returns the metadata of a task's source segment. Fails after the job has released its pin.
+    /// Returns the metadata of a task's source segment. May fail once the job has unpinned its snapshot.
     pub fn source(
         &self,
         job: &store::RestoreJob,

@@ -24,7 +24,7 @@ pub use usage::{collections_using, has_unconsumed_drop, is_any_needed, names_in_
 /// Keyed by name.
 pub(super) const FILE_RESOURCES: Table<String, store::FileResource> = Table::new(0x9a, "file resource");
 pub(super) const FILE_RESOURCE_META: Table<(), store::FileResourceBook> = Table::new(0x9b, "file resource book");
-/// Keyed by resource, collection.
+/// The collections that use each resource. Keyed by resource, collection.
 pub(super) const FILE_RESOURCE_USERS: Table<(i64, i64), store::Present> = Table::new(0x9c, "file resource's user");
 
 /// The first apply version that has file resources.
@@ -108,15 +108,15 @@ pub(super) fn insert(ctx: &mut CommandContext<'_, '_>, resource: &FileResourceIn
         return Err(Rejection::invalid(format!("a cluster has at most {MAX_FILE_RESOURCES} file resources")).into());
     }
     FILE_RESOURCES.put(ctx.txn, name, &store::FileResource { id: *id, path: path.clone() });
-    publish(ctx, count + 1)
+    bump_version(ctx, count + 1)
 }
 
 fn remove(ctx: &mut CommandContext<'_, '_>, name: &str) -> Result<bool, ApplyError> {
     let name = name.to_owned();
     let Some(row) = FILE_RESOURCES.get(ctx.txn, &name)? else { return Ok(false) };
-    let user_count = collections_using(ctx.txn, row.id)?.len();
-    if user_count > 0 {
-        return Err(Rejection::invalid(format!("file resource {name} is still in use: {user_count}")).into());
+    let ref_count = collections_using(ctx.txn, row.id)?.len();
+    if ref_count > 0 {
+        return Err(Rejection::invalid(format!("file resource {name} is still in use: {ref_count}")).into());
     }
     if has_unconsumed_drop(ctx.txn)? {
         let detail = format!("file resource {name} may be in use until streaming nodes have read a collection's drop");
@@ -124,13 +124,13 @@ fn remove(ctx: &mut CommandContext<'_, '_>, name: &str) -> Result<bool, ApplyErr
     }
     FILE_RESOURCES.delete(ctx.txn, &name);
     let count = FILE_RESOURCE_META.get_or_default(ctx.txn, &())?.count;
-    publish(ctx, count.saturating_sub(1))?;
+    bump_version(ctx, count.saturating_sub(1))?;
     journal::event(journal::FILE_RESOURCE, "removed", name).detail(row.path).write(ctx)?;
     Ok(true)
 }
 
-/// Bumps the version. Nodes accept only a higher version, so use a new id: ids increase even across a restore.
-fn publish(ctx: &mut CommandContext<'_, '_>, count: u32) -> Result<(), ApplyError> {
+/// Bumps the list's version. Nodes accept only a higher version, so use a fresh id: ids grow even across a restore.
+fn bump_version(ctx: &mut CommandContext<'_, '_>, count: u32) -> Result<(), ApplyError> {
     let version = id::alloc(ctx, 1)?.unsigned_abs();
     FILE_RESOURCE_META.put(ctx.txn, &(), &store::FileResourceBook { version, count });
     ctx.events.push(Event::FileResourcesChanged);

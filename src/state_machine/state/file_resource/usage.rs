@@ -15,7 +15,7 @@ use crate::pb::schema::{CollectionSchema, FieldSchema};
 use crate::pb::store;
 use crate::state::broadcast::BroadcastView;
 use crate::state::context::{ApplyError, CommandContext};
-use crate::state::limits::{MAX_SCANNED_BROADCASTS, scaled};
+use crate::state::limits::{MAX_SCANNED_BROADCASTS, test_scaled};
 use crate::state::param_key::ENABLE_ANALYZER;
 use crate::state::worker::{self, Feature};
 use crate::state::{name, parse_bool};
@@ -90,7 +90,7 @@ pub(in crate::state) fn bind(
     Ok(record_usage(ctx, collection_id, schema, ids)?)
 }
 
-/// Like [`bind`], but skips the feature check: a collection migrated from Milvus already uses its resources.
+/// Like [`bind`], but skips the check that all nodes support the feature: a migrated collection already uses it.
 pub(in crate::state) fn bind_migrated(
     ctx: &mut CommandContext<'_, '_>,
     row: &mut store::Collection,
@@ -120,7 +120,7 @@ fn record_usage(
     Ok(changed)
 }
 
-/// Frees the resources of a collection that is dropped.
+/// Removes a dropped collection's references to resources.
 pub(in crate::state) fn release(ctx: &mut CommandContext<'_, '_>, row: &store::Collection) -> io::Result<()> {
     if !is_any_used(ctx.txn)? {
         return Ok(());
@@ -139,7 +139,7 @@ pub fn collections_using(read: &dyn Read, id: i64) -> io::Result<Vec<i64>> {
 /// node exits if it reads a schema from the WAL that refers to a missing resource.
 pub fn has_unconsumed_drop(read: &dyn Read) -> io::Result<bool> {
     let broadcasts = BroadcastView::new(read);
-    let limit = scaled(MAX_SCANNED_BROADCASTS);
+    let limit = test_scaled(MAX_SCANNED_BROADCASTS);
     let pending = broadcasts.ids(store::BroadcastState::Pending, None, limit)?;
     for id in &pending {
         let Some(task) = broadcasts.task(*id)? else { continue };
@@ -174,8 +174,8 @@ mod tests {
                 {"type": "synonym", "synonyms_file": {"type": "local", "resource_name": "unused"}}
             ]}"#;
         assert!(names_in_params(params).iter().eq(["terms", "words"]));
-        for without in ["", "{", "[1]", r#"{"type": "remote", "resource_name": 7}"#] {
-            assert!(names_in_params(without).is_empty(), "{without}");
+        for params in ["", "{", "[1]", r#"{"type": "remote", "resource_name": 7}"#] {
+            assert!(names_in_params(params).is_empty(), "{params}");
         }
     }
 }

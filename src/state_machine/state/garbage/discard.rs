@@ -1,5 +1,5 @@
-//! Moves unused records to the discarded tables, and purges them once their files are deleted. The leader selects the
-//! records, and apply checks again that they are unused, because they may have changed in the meantime.
+//! Garbage collection (GC) of segment and index metadata. Discarding moves an unused record to a table that only GC
+//! reads, and purging deletes it after its files. The leader selects the records, and apply rechecks them for races.
 
 use std::io;
 
@@ -27,7 +27,7 @@ pub const SEGMENT_BATCH_SIZE: usize = 64;
 /// Maximum number of indexes or vchannels in one command.
 pub const INDEX_BATCH_SIZE: usize = 256;
 
-/// Discards the records that are unused, and skips the others.
+/// Discards the listed records that are still unused. Does nothing while GC is on hold (`held` has the reason).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiscardRecords {
     /// Ordered so that compaction inputs precede their results.
@@ -38,8 +38,8 @@ pub struct DiscardRecords {
     pub drop_tolerance_ms: u64,
 }
 
-/// Deletes discarded records whose files are deleted, and the checkpoints of vchannels without a collection. Skips
-/// records that a snapshot holds.
+/// Deletes discarded records whose files are gone, and the checkpoints of vchannels without a collection. Skips records
+/// that a collection snapshot references.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PurgeRecords {
     pub segments: Vec<i64>,
@@ -105,8 +105,8 @@ fn discard_index(ctx: &mut CommandContext<'_, '_>, key: (i64, i64)) -> io::Resul
     Ok(true)
 }
 
-/// Sets the discard time of a segment and its indexes to now, because a snapshot referenced their files until now. The
-/// files are then retained for the backups that contain the snapshot.
+/// Sets the discard time of a segment and its indexes to now, because a collection snapshot used their files until now.
+/// The files are then retained for the backups that contain that snapshot.
 pub(in crate::state) fn reset_discard_time(
     ctx: &mut CommandContext<'_, '_>,
     segment_id: i64,
@@ -156,6 +156,7 @@ fn is_checkpointed(read: &dyn Read, row: &store::Segment) -> io::Result<bool> {
     }
     let checkpoint = CHECKPOINTS.get(read, &row.vchannel)?.and_then(|row| row.position);
     if checkpoint.is_none() {
+        // An undropped collection has new vchannels, and its retired vchannels are never replayed.
         return Ok(COLLECTIONS.get(read, &row.collection_id)?.is_some_and(|meta| meta.has_retired(&row.vchannel)));
     }
     // For a segment without a position, use the drop time as an upper bound.

@@ -60,7 +60,7 @@ pub enum GarbageCommand {
         collection_id: i64,
         ticket: String,
     },
-    /// Stops all deletions of a collection for some time. Pauses with different tickets are independent.
+    /// Pauses file deletion for a collection. `ticket` names the pause, as in Milvus; each ticket is independent.
     Pause {
         /// 0 means all collections.
         collection_id: i64,
@@ -79,6 +79,7 @@ pub enum GarbageCommand {
     Release,
     /// The leader starts the next run, or resumes the previous leader's run.
     Begin(GcSchedule),
+    /// The leader reports progress, and requests permission to delete the next batch of files.
     Step(GcStep),
     /// The leader has finished a run.
     End {
@@ -89,7 +90,7 @@ pub enum GarbageCommand {
     Purge(PurgeRecords),
     /// Reports a run's comparison of the records with the object store. Puts GC on hold if deleting is unsafe.
     RecordFindings(ScanFindings),
-    /// Like `Release`, but also takes ownership of the foreign files that the last dry run found.
+    /// Like `Release`, but also takes ownership of the files from other clusters that the last dry run found.
     Adopt,
     /// Reports how many object keys a run's scan skipped because they are not valid file names.
     Skipped {

@@ -1,4 +1,5 @@
-//! Decides which files in the object store belong to this cluster, and records scan findings that block deletions.
+//! Decides which files in the object store belong to this cluster. If a garbage collection scan finds missing or
+//! foreign files, it sets a hold, which blocks deletions until an operator has reviewed a dry run.
 //!
 //! Every file path contains ids, and each cluster seeds its id counter from a different time. A cluster owns a file if
 //! it allocated the highest id in the path. A restored cluster starts a new id range, because the original may still
@@ -51,9 +52,8 @@ impl ScanFindings {
         push_bounded(&mut self.foreign_examples, MAX_NAMES, file);
     }
 
-    /// Describes the missing files, if there are any.
     pub fn describe_missing(&self) -> Option<String> {
-        missing(&self.to_proto())
+        format_missing(&self.to_proto())
     }
 
     fn to_proto(&self) -> store::GarbageFindings {
@@ -72,7 +72,7 @@ impl ScanFindings {
     }
 }
 
-fn missing(findings: &store::GarbageFindings) -> Option<String> {
+fn format_missing(findings: &store::GarbageFindings) -> Option<String> {
     let (files, collections) = (findings.missing_files, findings.incomplete_collections.join(", "));
     (files > 0).then(|| format!("{files} recorded files are missing in the object store, of {collections}"))
 }
@@ -129,7 +129,7 @@ impl FileOwnership {
     }
 
     /// Whether the id is higher than any this cluster has allocated, so that no record can refer to it.
-    pub fn is_unassigned(&self, highest_id: i64) -> bool {
+    pub fn is_unallocated(&self, highest_id: i64) -> bool {
         id::is_time_based(highest_id) && highest_id >= self.ids.end
     }
 }
@@ -153,7 +153,7 @@ pub(super) fn reset(txn: &mut Txn<'_>) -> io::Result<()> {
     set_first_id(txn, first_id)
 }
 
-/// Clears all findings, and claims the files with ids below `imported_below_id` written up to `imported_until_ms`.
+/// After a migration, clears all findings and claims Milvus' files, up to the given id and write time.
 pub(super) fn claim(txn: &mut Txn<'_>, imported_below_id: i64, imported_until_ms: u64) {
     let first_id = id::MIN_TIME_BASED;
     let row = store::GarbageOwnership { first_id, imported_below_id, imported_until_ms, ..Default::default() };
@@ -184,10 +184,10 @@ pub(super) fn record_findings(
 }
 
 /// Returns why the hold cannot be released, if anything prevents it, with advice for the operator.
-pub(super) fn reason(read: &dyn Read) -> io::Result<Option<String>> {
+pub(super) fn release_blocker(read: &dyn Read) -> io::Result<Option<String>> {
     const RETRY_HINT: &str = "then repeat `roostctl gc run --dry-run --wait`";
     let Some(findings) = OWNERSHIP.get_or_default(read, &())?.findings else { return Ok(None) };
-    if let Some(missing) = missing(&findings) {
+    if let Some(missing) = format_missing(&findings) {
         let advice = "put the files back, or drop the collections, partitions or indexes that lack them";
         return Ok(Some(format!("{missing}: {advice}, {RETRY_HINT}")));
     }
@@ -198,7 +198,7 @@ pub(super) fn reason(read: &dyn Read) -> io::Result<Option<String>> {
 
 /// Acknowledges the foreign files of the last dry run. They are kept, and only newer files trigger another hold.
 pub(super) fn acknowledge(ctx: &mut CommandContext<'_, '_>) -> Result<(), ApplyError> {
-    if let Some(reason) = reason(ctx.txn)? {
+    if let Some(reason) = release_blocker(ctx.txn)? {
         return Err(Rejection::invalid(reason).into());
     }
     let mut row = OWNERSHIP.get_or_default(ctx.txn, &())?;

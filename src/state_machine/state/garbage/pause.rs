@@ -1,5 +1,5 @@
-//! Garbage collection pauses, which protect files while they are being copied. Several tickets may pause the same
-//! collection, which then stays paused until the last pause expires.
+//! Garbage collection pauses, which protect files while they are being copied. As in Milvus, the caller names its pause
+//! with a ticket. A collection with several pauses stays paused until the last of them expires.
 
 use std::io;
 
@@ -10,7 +10,7 @@ use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::context::{ApplyError, CommandContext};
 use crate::state::event::Event;
-use crate::state::limits::{MAX_NAME_BYTES, scaled};
+use crate::state::limits::{MAX_NAME_BYTES, test_scaled};
 
 /// Maximum number of pauses, as in Milvus.
 const MAX_PAUSES: usize = 64;
@@ -36,7 +36,7 @@ pub(super) fn pause(
             others += 1;
         }
     }
-    if others >= scaled(MAX_PAUSES) {
+    if others >= test_scaled(MAX_PAUSES) {
         let detail = format!("garbage collection has {MAX_PAUSES} pauses, more are not possible");
         return Err(Rejection::QuotaExceeded { detail }.into());
     }
@@ -77,7 +77,6 @@ pub(super) fn is_paused(read: &dyn Read, collection_id: i64, now_ms: u64) -> io:
     Ok(list_active(read, now_ms)?.iter().any(|(paused, _, _)| applies(*paused)))
 }
 
-/// Whether all collections are paused.
 pub(super) fn is_all_paused(read: &dyn Read, now_ms: u64) -> io::Result<bool> {
     Ok(list_active(read, now_ms)?.iter().any(|(paused, _, _)| *paused == 0))
 }

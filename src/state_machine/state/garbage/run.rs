@@ -1,8 +1,8 @@
-//! Schedules garbage collection (GC) runs. The leader starts a run, announces each step, and ends the run. A new leader
-//! resumes its predecessor's run.
+//! Schedules garbage collection (GC) runs. The leader starts a run, proposes a step before each batch of deletions, and
+//! ends the run. A run is open until it ends, and a new leader resumes its predecessor's run.
 //!
-//! A hold blocks deletions until an operator has reviewed a dry run and releases it. A hold is necessary whenever the
-//! object store may contain files that are still needed but have no records.
+//! A hold blocks deletions until an operator has reviewed a dry run and releases it; `held` stores its reason. A hold
+//! is necessary whenever the object store may contain files that are still needed but have no metadata.
 
 use std::fmt;
 use std::io;
@@ -15,7 +15,7 @@ use crate::error::Rejection;
 use crate::pb::store::{self, GarbageRunState};
 use crate::state::context::{ApplyError, CommandContext};
 use crate::state::event::Event;
-use crate::state::limits::scaled;
+use crate::state::limits::test_scaled;
 use crate::state::tables::{CLOCK, DATABASES};
 use crate::state::{DEFAULT_DATABASE_ID, backup};
 
@@ -23,6 +23,7 @@ use crate::state::{DEFAULT_DATABASE_ID, backup};
 /// starts a new backup series.
 pub const HOLD_CLONED: &str =
     "another cluster writes this one's marker: one of the two runs on a copy of the other's disks";
+/// The first apply version in which [`HOLD_CLONED`] overrides other holds.
 const CLONE_PRIORITY_SINCE: u32 = 11;
 const RETAINED_RUNS: i64 = 100;
 /// Maximum number of requested runs that have not ended.
@@ -71,7 +72,6 @@ pub struct GcStep {
 }
 
 impl GcProgress {
-    /// Records an error, up to `MAX_ERRORS`.
     pub fn add_error(&mut self, error: impl fmt::Display) {
         push_bounded(&mut self.errors, MAX_ERRORS, &error.to_string());
     }
@@ -225,7 +225,7 @@ pub(super) fn request_run(ctx: &mut CommandContext<'_, '_>, dry: bool) -> Result
         let detail = format!("garbage collection is held back because {}: request a dry run", row.held);
         return Err(Rejection::invalid(detail).into());
     }
-    if row.open.len() >= scaled(MAX_OPEN_RUNS) {
+    if row.open.len() >= test_scaled(MAX_OPEN_RUNS) {
         let detail = format!("{MAX_OPEN_RUNS} runs of garbage collection have not ended yet");
         return Err(Rejection::QuotaExceeded { detail }.into());
     }
@@ -248,7 +248,7 @@ fn add_run(ctx: &mut CommandContext<'_, '_>, row: &mut store::Garbage, dry: bool
 
 /// Deletes the rows of ended runs that are not among the latest.
 fn delete_old_runs(ctx: &mut CommandContext<'_, '_>, row: &store::Garbage) -> io::Result<()> {
-    let cutoff = row.last_run.saturating_sub(scaled(RETAINED_RUNS));
+    let cutoff = row.last_run.saturating_sub(test_scaled(RETAINED_RUNS));
     if ctx.apply_version < OWNERSHIP_SINCE {
         return RUNS.delete_if_exists(ctx.txn, &cutoff);
     }
@@ -258,7 +258,6 @@ fn delete_old_runs(ctx: &mut CommandContext<'_, '_>, row: &store::Garbage) -> io
     Ok(())
 }
 
-/// What the leader does next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum NextRun {
     Nothing,
@@ -350,7 +349,7 @@ pub(super) fn step(ctx: &mut CommandContext<'_, '_>, command: &GcStep) -> Result
     Ok(reply)
 }
 
-/// Replaces an earlier count, because a new leader lists the same keys again.
+/// Records the object keys that a scan could not parse. Replaces an earlier count, since a new leader scans again.
 pub(super) fn record_skipped(
     ctx: &mut CommandContext<'_, '_>,
     id: i64,

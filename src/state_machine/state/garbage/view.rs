@@ -1,4 +1,5 @@
-//! Queries about garbage collection, for the leader and for operators.
+//! Read-only queries about garbage collection (GC). GC discards a segment's or index's metadata record, deletes its
+//! files, and then purges the record. A hold blocks deletions until an operator has reviewed a dry run.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -50,7 +51,7 @@ impl<'a> GarbageView<'a> {
 
     /// Returns why the latest findings prevent releasing the hold, with advice for the operator.
     pub fn release_blocker(&self) -> io::Result<Option<String>> {
-        ownership::reason(self.read)
+        ownership::release_blocker(self.read)
     }
 
     /// Whether Milvus' nodes have files in the object store, as far as the records tell.
@@ -102,7 +103,6 @@ impl<'a> GarbageView<'a> {
         pause::is_paused(self.read, collection_id, clock::now_ms(self.read)?)
     }
 
-    /// Whether the leader should begin a run.
     pub fn is_due(&self, schedule: GcSchedule) -> io::Result<bool> {
         run::is_due(self.read, schedule, clock::now_ms(self.read)?)
     }

@@ -8,7 +8,7 @@ use super::submit::SubmitImport;
 use super::task::{self, AssignImport, WriteImport};
 use super::{IMPORT_SEGMENT_BATCH, commit, end};
 use crate::state::context::{CommandContext, CommandResult};
-use crate::state::limits::scaled;
+use crate::state::limits::test_scaled;
 use crate::state::reply::Reply;
 
 /// The Raft log stores variants by index: only append variants, never reorder, change or remove them.
@@ -20,7 +20,7 @@ pub enum ImportCommand {
     },
     Submit(Box<SubmitImport>),
     Assign(AssignImport),
-    /// A node has counted the rows of a task's files.
+    /// A data node has counted the rows in a task's files (Milvus' pre-import).
     Scan {
         job: i64,
         task: i64,
@@ -28,7 +28,7 @@ pub enum ImportCommand {
         /// An encoded `store::ImportedFiles`.
         files: Vec<u8>,
     },
-    /// A node has written some rows of a task.
+    /// Reports progress: a data node has written `rows` rows of a task so far.
     Advance {
         job: i64,
         task: i64,
@@ -37,7 +37,7 @@ pub enum ImportCommand {
     },
     /// A node has written all rows of a task.
     Write(WriteImport),
-    /// Releases the next batch of a finished task's segments for sorting and indexing.
+    /// Queues the next batch of a finished task's segments for sorting and indexing.
     Release {
         job: i64,
         task: i64,
@@ -128,10 +128,10 @@ impl ImportCommand {
                 task::set_progress(ctx, (*job, *task), *attempt, *rows)
             }
             ImportCommand::Write(command) => command.apply(ctx),
-            ImportCommand::Release { job, task } => task::release_segments(ctx, (*job, *task)),
+            ImportCommand::Release { job, task } => task::enqueue_segments(ctx, (*job, *task)),
             ImportCommand::Complete { job } => end::complete(ctx, *job),
             ImportCommand::Fail { job, reason } => end::fail(ctx, *job, reason),
-            ImportCommand::Drop { job } => end::drop_segments(ctx, *job, scaled(IMPORT_SEGMENT_BATCH)),
+            ImportCommand::Drop { job } => end::drop_segments(ctx, *job, test_scaled(IMPORT_SEGMENT_BATCH)),
             ImportCommand::Size { job, segment_bytes } => task::set_segment_size(ctx, *job, *segment_bytes),
             ImportCommand::Retry { job, reason } => task::record_retry(ctx, *job, reason),
             ImportCommand::Commit { job } => commit::begin(ctx, *job),

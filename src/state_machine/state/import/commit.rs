@@ -38,7 +38,7 @@ impl store::ImportJob {
 }
 
 /// Moves a job whose segments are ready to the stage in which it waits for the user's commit.
-pub(super) fn await_commit(ctx: &mut CommandContext<'_, '_>, job: store::ImportJob) -> Result<(), ApplyError> {
+pub(super) fn set_uncommitted(ctx: &mut CommandContext<'_, '_>, job: store::ImportJob) -> Result<(), ApplyError> {
     enter_stage(ctx, job, ImportStage::Uncommitted, "ready")
 }
 
@@ -115,7 +115,7 @@ pub(in crate::state) fn on_commit_acked(
         return Ok(());
     }
     let segments = ImportSegments::read(ctx.txn, &job)?;
-    if segments.has_lost {
+    if segments.lost_data {
         return end::set_failed(ctx, job, end::SEGMENTS_LOST);
     }
     if job.vchannels.iter().any(|vchannel| !timestamps.contains_key(vchannel.as_str())) {

@@ -20,7 +20,6 @@ use crate::state::tables::{COLLECTIONS, PARTITIONS, SEGMENTS, TRUNCATIONS};
 
 type ImportResult = Result<ImportReply, ApplyError>;
 
-/// Maximum length of a stored reason. Nodes may return long ones.
 const MAX_REASON_CHARS: usize = 4096;
 /// The first apply version that fails a job instead of completing it during an unfinished truncation.
 const TRUNCATION_CHECK_SINCE: u32 = 11;
@@ -52,7 +51,7 @@ pub(super) fn fail_if_dropped(ctx: &mut CommandContext<'_, '_>, job: &store::Imp
     Ok(true)
 }
 
-/// Whether a truncation is still pending. It drops segments by row timestamp, and rows from a backup have old ones.
+/// Whether a truncation is pending. It would also drop rows imported from a backup, which keep their old timestamps.
 fn is_being_truncated(read: &dyn Read, collection_id: i64) -> io::Result<bool> {
     for vchannel in &COLLECTIONS.get_or_default(read, &collection_id)?.vchannels {
         if TRUNCATIONS.get(read, vchannel)?.is_some() {
@@ -70,7 +69,7 @@ pub(super) fn complete(ctx: &mut CommandContext<'_, '_>, id: i64) -> ImportResul
         return Ok(ImportReply::Gone);
     }
     let segments = ImportSegments::read(ctx.txn, &job)?;
-    if segments.has_lost {
+    if segments.lost_data {
         set_failed(ctx, job, SEGMENTS_LOST)?;
         return Ok(ImportReply::Gone);
     }
@@ -83,7 +82,7 @@ pub(super) fn complete(ctx: &mut CommandContext<'_, '_>, id: i64) -> ImportResul
         return Ok(ImportReply::Gone);
     }
     if job.has_two_phases {
-        commit::await_commit(ctx, job)?;
+        commit::set_uncommitted(ctx, job)?;
         return Ok(ImportReply::Done);
     }
     for row in segments.live.into_iter().chain(segments.replaced) {
@@ -131,12 +130,13 @@ pub(super) fn set_failed(
     Ok(())
 }
 
-/// Drops up to `limit` segments of a failed job, including the segments they were compacted into.
+/// Drops up to `limit` segments of a failed job, including their compaction results. Resumes after `dropped_task`.
 pub(super) fn drop_segments(ctx: &mut CommandContext<'_, '_>, id: i64, limit: usize) -> ImportResult {
     let has_failed = |job: &store::ImportJob| job.stage() == ImportStage::Failed;
     let Some(mut job) = IMPORT_JOBS.get(ctx.txn, &id)?.filter(has_failed) else { return Ok(ImportReply::Gone) };
     let mut budget = limit;
     while let Some((_, task)) = IMPORT_TASKS.page(ctx.txn, &id, Some(&(id, job.dropped_task)), 1)?.pop() {
+        // A task's segments have consecutive ids, one for each entry of `places`.
         for segment_id in (task.first_segment..).take(task.places.len()) {
             let mut stack = vec![segment_id];
             while let Some(segment_id) = stack.pop() {
@@ -171,7 +171,7 @@ fn drop_hidden(ctx: &mut CommandContext<'_, '_>, row: store::Segment) -> Result<
     Ok(())
 }
 
-/// Deletes the records of a job that is no longer open. Its segments are kept.
+/// Deletes the records of a job that has left `OPEN_IMPORTS`. Its segments are kept.
 pub(super) fn purge(ctx: &mut CommandContext<'_, '_>, id: i64) -> ImportResult {
     let is_open = OPEN_IMPORTS.get(ctx.txn, &id)?.is_some();
     if is_open || IMPORT_JOBS.get(ctx.txn, &id)?.is_none() {

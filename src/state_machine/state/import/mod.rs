@@ -40,11 +40,10 @@ pub const MAX_IMPORT_TASKS: usize = 2 * MAX_IMPORT_FILES;
 /// Maximum number of segments of a job: shards times partitions of the largest collection. A single Raft entry makes
 /// them all visible, which takes a fraction of a second at this size.
 pub const MAX_IMPORT_SEGMENTS: usize = 16_384;
-/// Maximum number of segments that any other import command writes.
+/// Maximum number of segments that one command writes, except for the command that makes them visible.
 pub const IMPORT_SEGMENT_BATCH: usize = 256;
 
 impl store::ImportJob {
-    /// Whether the job has succeeded or failed.
     pub fn has_ended(&self) -> bool {
         matches!(self.stage(), ImportStage::Completed | ImportStage::Failed)
     }

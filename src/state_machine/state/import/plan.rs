@@ -7,7 +7,7 @@ use crate::pb::store::{ImportPlace, ImportedFile};
 /// The segment size for a job that has not set one.
 pub(super) const DEFAULT_SEGMENT_BYTES: i64 = 1 << 30;
 
-/// The files of one write task, and in `places` the vchannel and partition of each of its segments.
+/// The files of one write task. `places` has one (vchannel, partition) pair for each segment that the task writes.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct TaskPlan {
     pub(super) files: Vec<ImportedFile>,
@@ -46,7 +46,7 @@ fn plan_task(mut files: Vec<ImportedFile>, segment_bytes: i64) -> TaskPlan {
     }
     let mut places = Vec::with_capacity(sizes.len());
     for ((vchannel, partition), bytes) in sizes {
-        // The node distributes the rows of a shard to all of its segments.
+        // The data node spreads the rows of a (vchannel, partition) pair over all segments of that pair.
         let segments = usize::try_from(bytes / segment_bytes).unwrap_or(usize::MAX).saturating_add(1);
         let segments = segments.min(super::MAX_IMPORT_SEGMENTS);
         places.extend(std::iter::repeat_n(ImportPlace { vchannel, partition, bytes: 0 }, segments));
@@ -74,19 +74,19 @@ mod tests {
 
     #[test]
     fn small_files_share_a_task() {
-        let all = vec![file(0, 900, &[(0, 0)]), file(1, 100, &[(1, 0)]), file(2, 700, &[(0, 0)])];
-        let made = plan_tasks(all.clone(), 1, DEFAULT_SEGMENT_BYTES, TASK_BYTES);
-        assert_eq!(positions(&made), [vec![1, 2], vec![0]]);
-        assert_eq!(made[0].places.iter().map(|shard| shard.vchannel).collect::<Vec<_>>(), [0, 1]);
-        assert!(made.iter().flat_map(|group| &group.files).all(|file| file.places.is_empty()));
-        assert_eq!(positions(&plan_tasks(all, 2, DEFAULT_SEGMENT_BYTES, TASK_BYTES)), [vec![1, 2, 0]]);
+        let files = vec![file(0, 900, &[(0, 0)]), file(1, 100, &[(1, 0)]), file(2, 700, &[(0, 0)])];
+        let plans = plan_tasks(files.clone(), 1, DEFAULT_SEGMENT_BYTES, TASK_BYTES);
+        assert_eq!(positions(&plans), [vec![1, 2], vec![0]]);
+        assert_eq!(plans[0].places.iter().map(|shard| shard.vchannel).collect::<Vec<_>>(), [0, 1]);
+        assert!(plans.iter().flat_map(|group| &group.files).all(|file| file.places.is_empty()));
+        assert_eq!(positions(&plan_tasks(files, 2, DEFAULT_SEGMENT_BYTES, TASK_BYTES)), [vec![1, 2, 0]]);
         let large = (0..3).map(|position| file(position, 10_000, &[(0, 0)])).collect();
         assert_eq!(positions(&plan_tasks(large, 100, DEFAULT_SEGMENT_BYTES, TASK_BYTES)), [vec![0], vec![1], vec![2]]);
     }
 
     #[test]
     fn a_large_file_fills_several_segments() {
-        let made = plan_tasks(vec![file(0, 5000, &[(0, 0), (0, 1)])], 2, DEFAULT_SEGMENT_BYTES, TASK_BYTES);
-        assert_eq!(made[0].places.iter().map(|shard| shard.partition).collect::<Vec<_>>(), [0, 0, 0, 1, 1, 1]);
+        let plans = plan_tasks(vec![file(0, 5000, &[(0, 0), (0, 1)])], 2, DEFAULT_SEGMENT_BYTES, TASK_BYTES);
+        assert_eq!(plans[0].places.iter().map(|shard| shard.partition).collect::<Vec<_>>(), [0, 0, 0, 1, 1, 1]);
     }
 }

@@ -14,14 +14,14 @@ use crate::state::tables::{SEGMENT_INDEXES, SEGMENTS};
 pub struct ImportSegments {
     /// The segments that become visible when the job completes.
     pub live: Vec<store::Segment>,
-    /// Segments that were replaced by sorted ones, or dropped because they have no rows.
+    /// Segments that were dropped, normally because they were empty or replaced by sorted segments.
     pub replaced: Vec<store::Segment>,
     /// Number of live segments that are sorted, or need no sorting.
     pub sorted: usize,
     /// Number of sorted segments with all indexes.
     pub indexed: usize,
     /// Whether a segment with rows was dropped and not replaced.
-    pub has_lost: bool,
+    pub lost_data: bool,
 }
 
 impl ImportSegments {
@@ -31,7 +31,7 @@ impl ImportSegments {
         for (_, task) in IMPORT_TASKS.page(read, &job.id, None, usize::MAX)? {
             let mut stack: Vec<i64> = (task.first_segment..).take(task.places.len()).collect();
             while let Some(id) = stack.pop() {
-                // A segment without rows has no record.
+                // Each entry of `places` has a reserved segment id, but a segment without rows has no record.
                 if let Some(row) = SEGMENTS.get(read, &id)? {
                     stack.extend(&row.compacted_to);
                     segments.add(read, row, &indexes)?;
@@ -44,7 +44,7 @@ impl ImportSegments {
     fn add(&mut self, read: &dyn Read, row: store::Segment, indexes: &[i64]) -> io::Result<()> {
         if row.state() == SegmentState::Dropped {
             let has_rows = row.rows > 0 || row.deleted_rows > 0;
-            self.has_lost |= has_rows && row.compacted_to.is_empty();
+            self.lost_data |= has_rows && row.compacted_to.is_empty();
             self.replaced.push(row);
             return Ok(());
         }
@@ -59,7 +59,7 @@ impl ImportSegments {
 
     /// Whether no segment was lost, and all live segments are sorted and indexed.
     pub fn is_ready(&self) -> bool {
-        !self.has_lost && self.indexed == self.live.len()
+        !self.lost_data && self.indexed == self.live.len()
     }
 }
 

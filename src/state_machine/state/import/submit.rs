@@ -1,4 +1,4 @@
-//! Starts an import job: validates the request, broadcasts it to the WALs, and then creates the scan tasks.
+//! Starts an import job: validates it, broadcasts it to the WALs, and creates the scan tasks (Milvus' pre-import).
 
 use prost::Message;
 use roost_machine::kv::Read;
@@ -16,7 +16,7 @@ use crate::state::broadcast::outbox;
 use crate::state::context::{ApplyError, CommandContext};
 use crate::state::event::Event;
 use crate::state::id;
-use crate::state::limits::{MAX_BROADCAST_BYTES, MAX_PROPERTIES, scaled};
+use crate::state::limits::{MAX_BROADCAST_BYTES, MAX_PROPERTIES, test_scaled};
 use crate::state::tables::{BROADCAST_MESSAGES, COLLECTIONS, PARTITIONS, REPLICATION};
 use crate::state::task::TaskRules;
 use crate::state::worker::{self, Feature};
@@ -63,7 +63,7 @@ impl SubmitImport {
                 return Err(Rejection::PartitionNotFound { partition: partition.to_string() }.into());
             }
         }
-        if OPEN_IMPORTS.page(ctx.txn, &(), None, scaled(MAX_IMPORTS))?.len() >= scaled(MAX_IMPORTS) {
+        if OPEN_IMPORTS.page(ctx.txn, &(), None, test_scaled(MAX_IMPORTS))?.len() >= test_scaled(MAX_IMPORTS) {
             return Err(Rejection::ImportLimit.context(ERROR_CONTEXT).into());
         }
         // The ids of the files follow the id of the job.

@@ -5,7 +5,7 @@ use crate::state::table::Table;
 
 /// Keyed by id.
 pub const IMPORT_JOBS: Table<i64, store::ImportJob> = Table::new(0xe8, "import job");
-/// Keyed by job.
+/// The schema, files and options of each job. Keyed by job.
 pub const IMPORT_INPUTS: Table<i64, store::ImportInput> = Table::new(0xe9, "import input");
 /// Keyed by job, task.
 pub const IMPORT_TASKS: Table<(i64, i64), store::ImportTask> = Table::new(0xea, "import task");

@@ -1,5 +1,6 @@
-//! Assigns import tasks to data nodes and applies their results. A scan task counts the rows in files, and a write task
-//! writes them into segments. A result is accepted only from the latest attempt, and only while the job is running.
+//! Assigns import tasks to data nodes, and applies the result of the latest attempt while the job is running. A scan
+//! task counts the rows in files, and a write task (`task.writes`) writes them into segments. `places` are (vchannel,
+//! partition) pairs: for a file, those that its rows hash to; for a write task, one per segment.
 
 use std::collections::BTreeSet;
 
@@ -16,13 +17,13 @@ use crate::pb::schema::CollectionSchema;
 use crate::pb::store::{self, ImportStage};
 use crate::state::context::{ApplyError, CommandContext};
 use crate::state::event::Event;
-use crate::state::limits::scaled;
+use crate::state::limits::test_scaled;
 use crate::state::tables::SEGMENTS;
 use crate::state::{id, segment, task};
 
 /// The number of columns that Milvus adds to the user's columns when it reserves ids.
 const ADDED_COLUMNS: usize = 4;
-/// Maximum number of ids for one attempt: about one hour's worth of the time-based id counter.
+/// Maximum number of ids for one attempt. The clock that seeds the id counter gains this many in about an hour.
 const MAX_ATTEMPT_IDS: i64 = 1 << 40;
 /// The storage version of non-L0 segments, the same that streaming nodes write.
 const STORAGE_VERSION: i64 = 2;
@@ -39,7 +40,7 @@ pub struct AssignImport {
     pub job: i64,
     pub task: i64,
     pub node: i64,
-    /// The keyspace revision at which the node registered.
+    /// The etcd revision at which the node registered.
     pub node_revision: i64,
 }
 
@@ -199,7 +200,7 @@ fn create_write_tasks(ctx: &mut CommandContext<'_, '_>, mut job: store::ImportJo
         IMPORT_TASKS.put(ctx.txn, &key, &scan);
     }
     if files.iter().all(|file| file.rows == 0) {
-        return if job.has_two_phases { commit::await_commit(ctx, job) } else { end::set_completed(ctx, job) };
+        return if job.has_two_phases { commit::set_uncommitted(ctx, job) } else { end::set_completed(ctx, job) };
     }
     let segment_bytes = if job.segment_bytes > 0 { job.segment_bytes } else { plan::DEFAULT_SEGMENT_BYTES };
     let shards = job.vchannels.len().saturating_mul(job.partitions.len());
@@ -238,9 +239,9 @@ pub(super) fn set_progress(ctx: &mut CommandContext<'_, '_>, key: TaskKey, attem
 }
 
 impl WriteImport {
-    /// Writes the segment records. They are released only after the last part, since a new attempt may replace them.
+    /// Writes the segment records. Sorting starts only after the last part, since a new attempt may replace them.
     pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> ImportResult {
-        if self.segments.len() > scaled(IMPORT_SEGMENT_BATCH) {
+        if self.segments.len() > test_scaled(IMPORT_SEGMENT_BATCH) {
             let detail = format!("{} segments, at most {IMPORT_SEGMENT_BATCH} at once", self.segments.len());
             return Err(Rejection::ParameterTooLarge { detail }.into());
         }
@@ -261,7 +262,7 @@ impl WriteImport {
         task.rows =
             if ctx.apply_version >= ATTEMPT_IDS_SINCE { written_rows(ctx, &task)? } else { task.scanned_rows() };
         IMPORT_TASKS.put(ctx.txn, &key, &task);
-        release_segments(ctx, key)
+        enqueue_segments(ctx, key)
     }
 }
 
@@ -320,8 +321,8 @@ fn write_segment(
     Ok(())
 }
 
-/// Releases the next batch of a finished task's segments for sorting and indexing. Empty segments are dropped.
-pub(super) fn release_segments(ctx: &mut CommandContext<'_, '_>, key: TaskKey) -> ImportResult {
+/// Queues the next batch of a finished task's segments for sorting and indexing. `task.released` counts those done.
+pub(super) fn enqueue_segments(ctx: &mut CommandContext<'_, '_>, key: TaskKey) -> ImportResult {
     let is_writing = |job: &store::ImportJob| job.stage() == ImportStage::Writing;
     let Some(mut job) = IMPORT_JOBS.get(ctx.txn, &key.0)?.filter(is_writing) else { return Ok(ImportReply::Gone) };
     let Some(mut task) = IMPORT_TASKS.get(ctx.txn, &key)?.filter(|task| task.writes && task.done) else {
@@ -331,7 +332,7 @@ pub(super) fn release_segments(ctx: &mut CommandContext<'_, '_>, key: TaskKey) -
     if released >= total {
         return Ok(ImportReply::Gone);
     }
-    let next = total.min(released.saturating_add(scaled(IMPORT_SEGMENT_BATCH)));
+    let next = total.min(released.saturating_add(test_scaled(IMPORT_SEGMENT_BATCH)));
     for id in (task.first_segment..).skip(released).take(next - released) {
         let Some(mut row) = SEGMENTS.get(ctx.txn, &id)? else { continue };
         if row.state() != SegmentState::Importing {

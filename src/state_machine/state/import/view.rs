@@ -8,7 +8,7 @@ use super::segments::ImportSegments;
 use super::tables::{IMPORT_INPUTS, IMPORT_JOBS, IMPORT_TASKS, OPEN_IMPORTS};
 use super::{MAX_IMPORTS, end};
 use crate::pb::store::{self, ImportStage};
-use crate::state::limits::scaled;
+use crate::state::limits::test_scaled;
 
 #[derive(Clone, Copy)]
 pub struct ImportView<'a> {
@@ -32,7 +32,7 @@ impl<'a> ImportView<'a> {
 
     /// Returns the ids of all jobs that have not ended, and of failed jobs whose segments are still to be dropped.
     pub fn open_job_ids(&self) -> io::Result<Vec<i64>> {
-        let page = OPEN_IMPORTS.page(self.read, &(), None, scaled(MAX_IMPORTS))?;
+        let page = OPEN_IMPORTS.page(self.read, &(), None, test_scaled(MAX_IMPORTS))?;
         Ok(page.into_iter().map(|(id, _)| id).collect())
     }
 

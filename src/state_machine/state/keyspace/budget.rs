@@ -1,4 +1,4 @@
-//! Limits on how much one request may read and return.
+//! Limits on how much one etcd request may read and return.
 
 use super::error::KeyspaceError;
 use super::query::MvccError;
@@ -13,7 +13,7 @@ pub(super) struct Budget {
 }
 
 impl Budget {
-    /// Returns the budget of a command: all later commands wait for it, and its reply must fit into an entry.
+    /// Returns the budget of a write: it blocks all later commands, and its reply is limited like a Raft entry.
     pub fn for_command() -> Self {
         Budget { keys: MAX_VISITED_KEYS, bytes: MAX_KEYSPACE_REPLY_BYTES, copy_bytes: MAX_COPIED_BYTES }
     }

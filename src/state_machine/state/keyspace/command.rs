@@ -108,7 +108,7 @@ impl KeyspaceCommand {
         }
     }
 
-    /// Whether the command may be part of a worker's registration: acquiring a server id, lease or session key.
+    /// Whether the command may be part of a Milvus node's registration: acquiring a server id, lease or session key.
     pub fn is_registration(&self) -> bool {
         match self {
             KeyspaceCommand::GrantLease { .. } => true,

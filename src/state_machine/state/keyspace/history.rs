@@ -1,7 +1,7 @@
-//! The revision history: reads from a revision, and compaction.
+//! The MVCC history of the etcd key space: reading past changes for watchers, and compaction.
 //!
-//! Compaction takes effect immediately, and each node deletes the compacted rows later (sweep.rs). Before apply version
-//! 10, `ReclaimHistory` commands delete them. Their progress is hashed, so all nodes must have the same history.
+//! Compaction takes effect at once, and each node deletes the compacted rows later (sweep.rs). Before apply version 10,
+//! `ReclaimHistory` commands delete them. Their cursor is replicated state, so all nodes must have the same history.
 //!
 //! Each such command processes changes in order, up to the compaction revision, and deletes the version that each
 //! change supersedes. Tombstones are deleted too, except at the compaction revision itself, which watchers may still
@@ -21,7 +21,7 @@ use super::rows::{
 use crate::pb::etcd::kv;
 use crate::pb::etcd::kv::event::EventType;
 use crate::state::Event;
-use crate::state::limits::{RECLAIM_BYTES, RECLAIM_ROWS, scaled};
+use crate::state::limits::{RECLAIM_BYTES, RECLAIM_ROWS, test_scaled};
 use crate::state::tables::KEY_SPACE;
 
 /// The first apply version at which each node deletes compacted history by itself.
@@ -62,7 +62,7 @@ pub(super) fn reclaim(txn: &mut Txn<'_>, apply_version: u32) -> io::Result<Keysp
         return Ok(KeyspaceReply::HistoryReclaimed { more: false });
     }
     let from = Revision::new(space.reclaim_main, space.reclaim_sub);
-    let page = read_page(txn, from, space.compacted, scaled(RECLAIM_ROWS))?;
+    let page = read_page(txn, from, space.compacted, test_scaled(RECLAIM_ROWS))?;
     for (rev, change) in &page.changes {
         if !is_creation(change)
             && let Some((prev, _)) = version_before(txn, &change.key, *rev)?

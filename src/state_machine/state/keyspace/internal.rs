@@ -1,4 +1,4 @@
-//! Key space writes made by other parts of apply. Watchers, leases and workers treat them like client writes.
+//! Writes to the etcd key space by Roost's own commands. Watchers, leases and workers treat them like client writes.
 
 use std::io;
 
@@ -15,12 +15,11 @@ use crate::pb::store;
 use crate::state::Event;
 use crate::state::tables::LEASES;
 
-/// The first lease id that apply chooses. Clients choose random ids of 63 bits.
+/// The base of the lease ids that Roost chooses itself. Clients choose random 63-bit ids.
 const FIRST_LEASE_ID: i64 = 0x5e55 << 48;
 /// How many consecutive ids to try, in case clients' leases already use some.
 const LEASE_ATTEMPTS: i64 = 64;
 
-/// Returns the current row of a key.
 pub fn current_row(read: &dyn Read, key: &[u8]) -> io::Result<Option<store::KeyRow>> {
     rows::current(read, key)
 }

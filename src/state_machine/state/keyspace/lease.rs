@@ -1,4 +1,4 @@
-//! The leases and their keys. The leader decides when a lease expires.
+//! etcd leases and their keys. The leader decides when a lease expires. A generation number tells reused ids apart.
 
 use std::io;
 
@@ -12,7 +12,7 @@ use super::write::Writer;
 use crate::pb::store;
 use crate::state::Event;
 use crate::state::limits::{
-    MAX_CHANGED_KEYS, MAX_DELETED_KEY_BYTES, MAX_EXPIRED_KEYS, MAX_LEASE_BATCH, MAX_LEASE_TTL_S, scaled,
+    MAX_CHANGED_KEYS, MAX_DELETED_KEY_BYTES, MAX_EXPIRED_KEYS, MAX_LEASE_BATCH, MAX_LEASE_TTL_S, test_scaled,
 };
 use crate::state::tables::{KEY_SPACE, LEASE_KEYS, LEASES};
 
@@ -66,7 +66,7 @@ pub(super) fn expire(
     leases: &[(i64, u64)],
 ) -> Result<KeyspaceReply, MvccError> {
     check_batch_size(leases)?;
-    let mut budget = scaled(MAX_EXPIRED_KEYS);
+    let mut budget = test_scaled(MAX_EXPIRED_KEYS);
     let mut remaining = 0;
     for &(id, generation) in leases {
         let Some(lease) = LEASES.get(txn, &id)?.filter(|lease| lease.generation == generation) else { continue };

@@ -1,4 +1,4 @@
-//! Reads of the key space on one consistent view.
+//! Reads of the etcd key space. Each read sees one consistent view.
 
 use std::io;
 use std::ops::{Bound, ControlFlow};
@@ -41,7 +41,6 @@ pub struct Lease {
     pub ending: bool,
 }
 
-/// The result of [`hash`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyspaceHash {
     pub hash: u32,

@@ -22,7 +22,6 @@ pub(super) fn header(revision: i64) -> Option<ResponseHeader> {
     Some(ResponseHeader { revision, ..ResponseHeader::default() })
 }
 
-/// Executes `request` on a key space at `revisions`.
 pub(super) fn execute(
     read: &dyn Read,
     revisions: Revisions,
@@ -66,6 +65,7 @@ struct RangePlan {
     limit: usize,
     /// Whether the first rows are the result, so that the remaining ones need not be loaded.
     stops_at_limit: bool,
+    /// The sort target, and whether the order is descending.
     sort: Option<(SortTarget, bool)>,
     /// Whether to scan backwards instead of sorting by descending keys.
     reverse: bool,

@@ -1,4 +1,5 @@
-//! The MVCC storage layout: key encodings of the `KEYS`, `REVISIONS` and `VERSIONS` spaces, and scans at any revision.
+//! The MVCC storage layout, and scans at any revision. `KEYS` maps a key to its current value, `REVISIONS` maps a
+//! revision to its change (etcd's key bucket), and `VERSIONS` lists the revisions of each key (etcd's key index).
 
 use std::io;
 use std::ops::{Bound, ControlFlow};
@@ -118,7 +119,6 @@ pub(super) fn key_value(key: Vec<u8>, row: store::KeyRow) -> kv::KeyValue {
     kv::KeyValue { key, create_revision, mod_revision, version, value, lease }
 }
 
-/// Returns the current row of a key.
 pub(super) fn current(read: &dyn Read, key: &[u8]) -> io::Result<Option<store::KeyRow>> {
     read.get(Space::KEYS, key)?.map(|row| decode_row(&row)).transpose()
 }

@@ -1,4 +1,5 @@
-//! Deletes compacted history locally on each node, concurrently with apply and without going through the Raft log.
+//! Deletes compacted etcd history locally on each node, concurrently with apply and bypassing the Raft log. `REVISIONS`
+//! holds the changes in revision order, and `VERSIONS` indexes them by key.
 //!
 //! A change below the compaction revision is dead if it is a tombstone, or if its key changed again up to that
 //! revision. No read, watch, hash or command depends on dead rows, so each node deletes them at its own pace.
@@ -10,7 +11,7 @@
 //! 3. It scans `VERSIONS` once, and deletes the versions before each key's last change. The same batch deletes their
 //!    rows in `REVISIONS`, unless a run covered them.
 //!
-//! A crash or a snapshot may interrupt this after any batch, and a new sweeper restarts at the first revision. Two
+//! A crash or a Raft snapshot may interrupt this after any batch, and a new sweeper restarts at the first revision. Two
 //! rules make that safe. A key's versions are deleted oldest first, so no put outlives its tombstone. And no run
 //! contains a tombstone or a key's last change, so every dead row of `VERSIONS` is still reachable from `REVISIONS`.
 
@@ -26,8 +27,8 @@ use super::rows::{Revision, SEEK_THRESHOLD, key_space, split_version, version_ke
 use crate::pb::etcd::kv;
 
 /// A page's estimated memory use per change, and per key in addition to the key's bytes.
-const CHANGE_BYTES: usize = 24;
-const KEY_BYTES: usize = 128;
+const CHANGE_OVERHEAD: usize = 24;
+const KEY_OVERHEAD: usize = 128;
 
 /// A sweeper's batch sizes. They may differ between nodes.
 #[derive(Clone, Copy, Debug)]
@@ -137,9 +138,9 @@ impl Page {
             has_history: !is_creation(&change),
         };
         self.changes.push(Change { rev, is_overwritten: false });
-        self.bytes += CHANGE_BYTES;
+        self.bytes += CHANGE_OVERHEAD;
         let Some(prev) = self.keys.get_mut(&change.key) else {
-            self.bytes += KEY_BYTES + 2 * change.key.len();
+            self.bytes += KEY_OVERHEAD + 2 * change.key.len();
             self.keys.insert(change.key, last);
             return;
         };
@@ -178,7 +179,7 @@ impl DeadRows {
     fn delete_runs(&mut self, sizes: SweepSizes) -> Batch {
         let mut batch = Batch::default();
         for run in self.runs.iter().skip(self.deleted_runs).take(sizes.step_rows) {
-            batch.clear(Space::REVISIONS, run.start.key(), run.end.key());
+            batch.delete_range(Space::REVISIONS, run.start.key(), run.end.key());
         }
         self.deleted_runs += batch.range_deletes.len();
         batch
@@ -200,7 +201,7 @@ impl DeadRows {
             let (Some(&(escaped, first)), Some(&(_, last))) = (versions.first(), versions.last()) else { continue };
             let row = |rev: Revision| [escaped, &rev.key()].concat();
             if versions.len() >= sizes.min_run_rows {
-                batch.clear(Space::VERSIONS, row(first), row(last.next()));
+                batch.delete_range(Space::VERSIONS, row(first), row(last.next()));
             } else {
                 versions.iter().for_each(|(_, rev)| batch.delete(Space::VERSIONS, row(*rev)));
             }

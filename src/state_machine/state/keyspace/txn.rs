@@ -32,7 +32,6 @@ enum BranchOp<'t> {
     Txn(Branch<'t>),
 }
 
-/// Whether no branch can change anything.
 pub(super) fn is_read_only(request: &TxnRequest) -> bool {
     request.success.iter().chain(&request.failure).all(|op| match &op.request {
         Some(Request::RequestRange(_)) => true,
@@ -57,7 +56,6 @@ pub(super) fn read(
     Ok(response)
 }
 
-/// Executes a transaction.
 pub(super) fn write(
     writer: &mut Writer<'_, '_>,
     request: &TxnRequest,
@@ -202,25 +200,25 @@ fn eval_compare(read: &dyn Read, compare: &Compare, budget: &mut Budget) -> Resu
 
 fn compare_kv(compare: &Compare, kv: &KeyValue) -> bool {
     // An operand that is missing, or that belongs to a different target, counts as zero.
-    let union = compare.target_union.as_ref();
+    let operand = compare.target_union.as_ref();
     let ordering = match CompareTarget::try_from(compare.target) {
-        Ok(CompareTarget::Version) => kv.version.cmp(&match union {
+        Ok(CompareTarget::Version) => kv.version.cmp(&match operand {
             Some(TargetUnion::Version(version)) => *version,
             _ => 0,
         }),
-        Ok(CompareTarget::Create) => kv.create_revision.cmp(&match union {
+        Ok(CompareTarget::Create) => kv.create_revision.cmp(&match operand {
             Some(TargetUnion::CreateRevision(revision)) => *revision,
             _ => 0,
         }),
-        Ok(CompareTarget::Mod) => kv.mod_revision.cmp(&match union {
+        Ok(CompareTarget::Mod) => kv.mod_revision.cmp(&match operand {
             Some(TargetUnion::ModRevision(revision)) => *revision,
             _ => 0,
         }),
-        Ok(CompareTarget::Lease) => kv.lease.cmp(&match union {
+        Ok(CompareTarget::Lease) => kv.lease.cmp(&match operand {
             Some(TargetUnion::Lease(lease)) => *lease,
             _ => 0,
         }),
-        Ok(CompareTarget::Value) => kv.value.as_slice().cmp(match union {
+        Ok(CompareTarget::Value) => kv.value.as_slice().cmp(match operand {
             Some(TargetUnion::Value(value)) => value,
             _ => &[],
         }),

@@ -28,6 +28,7 @@ const PREV_KV_OVERHEAD_BYTES: usize = 64;
 pub(super) struct Writer<'w, 't> {
     txn: &'w mut Txn<'t>,
     space: store::KeySpace,
+    /// The number of changes so far, which is also the next sub revision.
     changed: i64,
     /// `None` once the events are too large to buffer.
     events: Option<Vec<kv::Event>>,
@@ -203,7 +204,7 @@ impl<'w, 't> Writer<'w, 't> {
         Ok(())
     }
 
-    /// Deletes a key of a lease.
+    /// Deletes a key whose lease was revoked or has expired.
     pub fn delete_key(&mut self, key: Vec<u8>) -> Result<(), MvccError> {
         match rows::current(self.txn, &key)? {
             Some(old) => self.delete(key, old, true),

@@ -1,5 +1,5 @@
 //! Aborts a stalled load. Only partitions that a load request added, and that are not served yet, can be aborted.
-//! Partitions also join a load on creation or by migration from Milvus, but no caller would learn of their abort.
+//! Partitions loaded implicitly, on creation or by migration from Milvus, stay: no caller would see their failure.
 
 use std::io;
 
@@ -15,7 +15,7 @@ use crate::state::tables::{LOADS, PARTITIONS, SERVINGS};
 /// The first apply version that records the partitions which a request adds.
 pub const LOAD_ABORT_SINCE: u32 = 12;
 
-/// Proposed by the leader when a load makes no progress. A collection that was never served is released entirely.
+/// Proposed by the leader when a load stalls. A collection never served (`target_version` 0) is released entirely.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AbortLoad {
     pub collection_id: i64,

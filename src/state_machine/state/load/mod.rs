@@ -2,8 +2,8 @@
 //! one row. Its `partitions` are the loaded partitions, or the released partitions if the load type is `Collection`.
 
 mod abort;
-mod deletes;
 mod display;
+mod pending_l0;
 mod replicas;
 mod settings;
 
@@ -28,7 +28,7 @@ pub(super) use replicas::change_replicas;
 pub use settings::{ClusterReplicas, LoadSettings, SKIP_LOAD, default_load_fields};
 pub(super) use settings::{configure, on_properties_set, preload};
 
-/// The first apply version that records whether a load waits for new replicas, or for the whole collection.
+/// The first apply version that records what a load request is waiting for: new replicas, or the whole collection.
 const AWAITED_SINCE: u32 = 11;
 
 /// The Raft log stores variants by index: only append variants, never reorder, change or remove them.
@@ -38,7 +38,7 @@ pub enum LoadCommand {
     Partitions(LoadPartitions),
     ReleaseCollection(ReleaseCollection),
     ReleasePartitions(ReleasePartitions),
-    /// Like `Collection` and `Partitions`, for a request that sets the replica number explicitly.
+    /// Like `Collection` and `Partitions`, for a request with an explicit replica number (stored as `Load::numbered`).
     NumberedCollection(LoadCollection),
     NumberedPartitions(LoadPartitions),
     Abort(AbortLoad),
@@ -236,7 +236,7 @@ fn load(
         let detail = format!("at most {MAX_LOADED_PARTITIONS} partitions of a collection may be loaded one by one");
         return Err(Rejection::invalid(detail).into());
     }
-    deletes::check_none_pending(ctx, collection, old.is_none())?;
+    pending_l0::check_no_pending_l0(ctx, collection, old.is_none())?;
     row.collection_id = collection.id;
     row.fields = validate_fields(ctx, collection, spec.fields)?;
     row.replicas = replicas::assign(ctx, std::mem::take(&mut row.replicas), spec.replicas)?;
@@ -362,7 +362,6 @@ pub(super) fn remove(txn: &mut Txn<'_>, collection_id: i64) -> io::Result<()> {
 }
 
 impl store::Load {
-    /// Whether this partition of the collection is loaded.
     pub fn includes(&self, partition_id: i64) -> bool {
         let listed = self.partitions.binary_search(&partition_id).is_ok();
         match self.r#type() {

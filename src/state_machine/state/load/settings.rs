@@ -38,7 +38,7 @@ pub struct ClusterReplicas {
 }
 
 impl ClusterReplicas {
-    /// Returns the settings that a leader most recently applied.
+    /// Returns the settings that a leader last applied, which are stored in the balancer's row.
     pub fn from_row(row: store::Balance) -> Self {
         let settings = LoadSettings { replicas: row.replicas, groups: row.resource_groups };
         ClusterReplicas { settings, forced: row.replicas_forced }
@@ -95,7 +95,7 @@ impl LoadSettings {
         }
     }
 
-    /// Whether these properties contain any of the settings.
+    /// Whether the properties set the replica number or the resource groups.
     pub fn has_any_key(set: &Properties) -> bool {
         set.iter().any(|(key, _)| REPLICA_KEYS.contains(&key.as_str()) || GROUP_KEYS.contains(&key.as_str()))
     }

@@ -1,5 +1,5 @@
-//! Writes migrated users, roles, grants and privilege groups. They already exist in Milvus, so the configured limits on
-//! users and roles do not apply.
+//! Writes the users, roles, grants and privilege groups migrated from Milvus. The configured limits on users and roles
+//! do not apply, because they already exist. A grant has `of_group` set if its privilege is a custom group.
 
 use std::collections::BTreeSet;
 

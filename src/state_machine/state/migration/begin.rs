@@ -1,4 +1,4 @@
-//! Starts a migration: checks that the cluster is empty, and clears the state that the cluster created by itself.
+//! Starts a migration from Milvus (an `Import`): checks that the cluster has no user data, and clears its other state.
 
 use std::io;
 use std::ops::ControlFlow;
@@ -7,7 +7,7 @@ use roost_machine::kv::{Read, Space};
 use serde::{Deserialize, Serialize};
 
 use super::records::format_key;
-use super::{BatchDigest, clear, stash};
+use super::{MigrationDigest, clear, stash};
 use crate::error::Rejection;
 use crate::pb::migration::{Former, Import, Phase};
 use crate::state::access::{ROOT, is_built_in};
@@ -25,10 +25,10 @@ const MAX_LEFTOVER_ROWS: usize = 1 << 18;
 /// The prefix of the keys that Roost writes outside Milvus' root path.
 pub(super) const ROOST_PREFIX: &str = "roost/";
 
-/// Starts a migration. Does nothing if the migration with this digest is in progress or done.
+/// Starts a migration, identified by the digest of all its batches. Does nothing if it is in progress or done.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BeginMigration {
-    pub digest: BatchDigest,
+    pub digest: MigrationDigest,
     pub batches: u64,
     /// The old cluster's root path.
     pub root: String,
@@ -53,7 +53,7 @@ impl BeginMigration {
             digest: self.digest.to_vec(),
             batches: self.batches,
             description: self.description.clone(),
-            applied_digest: BatchDigest::default().to_vec(),
+            applied_digest: MigrationDigest::default().to_vec(),
             began_ms: ctx.now_ms,
             revision: keyspace::revisions(ctx.txn)?.current,
             root_path: self.root.clone(),
@@ -182,6 +182,7 @@ fn find_foreign_key(read: &dyn Read, root: &str) -> io::Result<Option<String>> {
     Ok(found)
 }
 
+/// Returns the values that must survive the clearing: the cluster's creation time and pchannel assignment revision.
 fn read_former_state(read: &dyn Read) -> io::Result<Former> {
     let streaming_revision = STREAMING.get_or_default(read, &())?.revision;
     Ok(Former { founded_ms: super::cluster_created_ms(read)?, streaming_revision })

@@ -1,5 +1,5 @@
-//! Empties the cluster before a migration, and after an aborted migration. Every table not listed here is cleared, so a
-//! new table needs an entry only if it must be preserved.
+//! Empties the cluster before a migration from Milvus (an `Import`), and after an abort. Every table not listed here is
+//! cleared, so a new table needs an entry only if it must be preserved. A table's tag is the first byte of its keys.
 
 use std::io;
 use std::ops::{Bound, ControlFlow};
@@ -17,7 +17,7 @@ use crate::state::tables::{
 };
 use crate::state::{access, clock};
 
-/// Tables with lower tags belong to the cluster itself: its clock, counters, events, settings, backups and replies.
+/// Tables with lower tags are preserved: the cluster's clock, counters, events, settings, backups and stored replies.
 const FIRST_TAG: u8 = DATABASES.tag();
 /// The other tables to preserve. They hold operator settings, or revisions that must never decrease.
 const PRESERVED_TAGS: [u8; 12] = [
@@ -77,7 +77,7 @@ fn next_rows(read: &dyn Read, after: &[u8], limit: usize) -> io::Result<Vec<Vec<
     Ok(keys)
 }
 
-/// Returns the next keys of the key space to delete.
+/// Returns the next etcd keys to delete.
 fn next_keys(read: &dyn Read, import: &Import, after: &[u8], limit: usize) -> io::Result<Vec<Vec<u8>>> {
     let preserved = PreservedKeys::new(import);
     let mut keys = Vec::new();

@@ -1,10 +1,10 @@
-//! The commands that import metadata from Milvus and export it back.
+//! The commands that import metadata from Milvus and export it back. The digest of all batches identifies a migration.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{AddBatch, BatchDigest, BeginMigration, end};
+use super::{AddBatch, BeginMigration, MigrationDigest, end};
 use crate::state::context::{CommandContext, CommandResult};
 use crate::state::reply::Reply;
 
@@ -15,15 +15,15 @@ pub enum MigrationCommand {
     Add(AddBatch),
     /// All batches were sent. Rejected if one is missing or differs.
     Verify {
-        digest: BatchDigest,
+        digest: MigrationDigest,
     },
     /// The leader's consistency check of all tables has passed. The cluster resumes serving.
     Finish {
-        digest: BatchDigest,
+        digest: MigrationDigest,
     },
     /// The leader's consistency check has found problems.
     Fail {
-        digest: BatchDigest,
+        digest: MigrationDigest,
         problems: Vec<String>,
     },
     /// Aborts the migration in progress. Succeeds if there is none.

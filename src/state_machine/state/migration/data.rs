@@ -1,4 +1,4 @@
-//! Writes migrated segments, checkpoints and bulk imports, and queues the tasks that the segments still need.
+//! Writes the segments, checkpoints and bulk imports migrated from Milvus, and queues missing sort and index tasks.
 
 use std::collections::BTreeSet;
 
@@ -133,7 +133,6 @@ impl migration::Segment {
     }
 }
 
-/// Returns the collection that has this vchannel.
 fn find_collection(read: &dyn Read, vchannel: &String) -> Result<i64, ApplyError> {
     let id = segment::collection_of(vchannel).unwrap_or_default();
     if COLLECTIONS.get(read, &id)?.is_none_or(|row| !row.vchannels.contains(vchannel)) {

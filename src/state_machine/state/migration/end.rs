@@ -1,30 +1,30 @@
-//! Finishes or aborts a migration, after which the cluster serves again, and hands the cluster over for an export.
+//! Finishes or aborts a migration from Milvus (an `Import`), and hands the cluster back to Milvus for an export.
 
 use std::io;
 
 use super::begin::check_no_workers;
-use super::{BatchDigest, clear, stash};
+use super::{MigrationDigest, clear, stash};
 use crate::error::Rejection;
 use crate::pb::migration::{Import, Phase};
 use crate::pb::store::TsoBound;
 use crate::state::check::MAX_FINDINGS;
 use crate::state::context::{ApplyError, CommandContext};
-use crate::state::limits::scaled;
+use crate::state::limits::test_scaled;
 use crate::state::tables::{MIGRATION, STREAMING, TSO_BOUND};
 use crate::state::{Event, garbage, id, journal, quarantine};
 
 /// Number of rows that one step of an abort deletes.
 const CLEAR_BATCH: usize = 1 << 14;
-/// How long Milvus nodes may have kept writing after their coordinator's last timestamp. A later orphan file shows that
-/// Milvus is still running, as in a trial migration from a snapshot, so it counts as foreign.
+/// How long Milvus nodes may have kept writing after their coordinator's last timestamp. A newer orphan file shows that
+/// Milvus is still running, as in a trial migration, so garbage collection treats it as another cluster's.
 const WRITE_GRACE_MS: u64 = 60_000;
-/// Reasons for a garbage collection hold. Until it is released, Milvus can resume from the keys in its own etcd.
+/// Reasons to put garbage collection on hold. While no files are deleted, Milvus can resume from its own etcd.
 const HOLD_IMPORTED: &str = "the cluster was imported from Milvus, whose old metadata still names the files";
 const HOLD_EXPORTED: &str = "the metadata was exported to Milvus, which may own the files now";
 
 type ApplyResult = Result<(), ApplyError>;
 
-pub(super) fn verify(ctx: &mut CommandContext<'_, '_>, digest: BatchDigest) -> ApplyResult {
+pub(super) fn verify(ctx: &mut CommandContext<'_, '_>, digest: MigrationDigest) -> ApplyResult {
     let import = super::find(ctx.txn, digest)?;
     if import.phase() != Phase::Receiving {
         return Ok(());
@@ -43,7 +43,7 @@ pub(super) fn verify(ctx: &mut CommandContext<'_, '_>, digest: BatchDigest) -> A
     Ok(())
 }
 
-fn find_verifying(ctx: &CommandContext<'_, '_>, digest: BatchDigest) -> Result<Import, ApplyError> {
+fn find_verifying(ctx: &CommandContext<'_, '_>, digest: MigrationDigest) -> Result<Import, ApplyError> {
     let import = super::find(ctx.txn, digest)?;
     match import.phase() {
         Phase::Verifying => Ok(import),
@@ -51,14 +51,14 @@ fn find_verifying(ctx: &CommandContext<'_, '_>, digest: BatchDigest) -> Result<I
     }
 }
 
-pub(super) fn fail(ctx: &mut CommandContext<'_, '_>, digest: BatchDigest, problems: &[String]) -> ApplyResult {
+pub(super) fn fail(ctx: &mut CommandContext<'_, '_>, digest: MigrationDigest, problems: &[String]) -> ApplyResult {
     let problems = problems.iter().take(MAX_FINDINGS).cloned().collect();
     let import = Import { phase: Phase::Failed.into(), problems, ..find_verifying(ctx, digest)? };
     MIGRATION.put(ctx.txn, &(), &import);
     Ok(())
 }
 
-pub(super) fn finish(ctx: &mut CommandContext<'_, '_>, digest: BatchDigest) -> ApplyResult {
+pub(super) fn finish(ctx: &mut CommandContext<'_, '_>, digest: MigrationDigest) -> ApplyResult {
     let import = Import { phase: Phase::Done.into(), ended_ms: ctx.now_ms, ..find_verifying(ctx, digest)? };
     // The TSO does not serve during a migration, and restarts at this bound afterwards.
     let imported_ms = import.counters.unwrap_or_default().tso_bound_ms;
@@ -71,6 +71,7 @@ pub(super) fn finish(ctx: &mut CommandContext<'_, '_>, digest: BatchDigest) -> A
     )?;
     garbage::replace_hold(ctx, HOLD_IMPORTED)?;
     stash::discard(ctx.txn)?;
+    // Have the leader check Woodpecker's metadata against the WAL files before it assigns any pchannel.
     quarantine::begin_after_handover(ctx)?;
     reopen(ctx, &import)?;
     let detail = format!("{} records of {}", import.records, import.description);
@@ -93,7 +94,7 @@ pub(super) fn clear(ctx: &mut CommandContext<'_, '_>) -> ApplyResult {
     if import.phase() != Phase::Aborting {
         return Ok(());
     }
-    if !clear::step(ctx, &mut import, scaled(CLEAR_BATCH))? {
+    if !clear::step(ctx, &mut import, test_scaled(CLEAR_BATCH))? {
         MIGRATION.put(ctx.txn, &(), &import);
         return Ok(());
     }
@@ -104,7 +105,7 @@ pub(super) fn clear(ctx: &mut CommandContext<'_, '_>) -> ApplyResult {
         garbage::set_first_id(ctx.txn, first_id)?;
     }
     reopen(ctx, &Import { ended_ms: ctx.now_ms, former: import.former, ..Import::default() })?;
-    let digest = BatchDigest::try_from(import.digest.as_slice())?;
+    let digest = MigrationDigest::try_from(import.digest.as_slice())?;
     Ok(journal::event(journal::MIGRATION, "aborted", digest).detail(import.description).write(ctx)?)
 }
 

@@ -35,7 +35,7 @@ use crate::pb::migration::{Import, Phase};
 
 pub use begin::BeginMigration;
 pub use command::MigrationCommand;
-pub use digest::BatchDigest;
+pub use digest::MigrationDigest;
 pub use records::{AddBatch, MAX_BATCH_BYTES};
 
 const EXPORTED_MESSAGE: &str = "the cluster serves nothing, because its metadata was exported to Milvus";
@@ -51,7 +51,7 @@ pub fn is_imported(read: &dyn Read) -> io::Result<bool> {
 }
 
 /// Returns when this cluster was created, or 0 before its first entry. This is normally the creation time of the
-/// default database, but a migration replaces that row.
+/// default database, but a migration replaces that row and saves the time in `former`.
 pub fn cluster_created_ms(read: &dyn Read) -> io::Result<u64> {
     match current(read)?.former {
         Some(former) => Ok(former.founded_ms),
@@ -103,18 +103,18 @@ impl Import {
     }
 
     /// Whether the batch with this number belongs to this migration, even if it is already applied.
-    pub fn accepts_batch(&self, digest: BatchDigest, number: u64) -> bool {
+    pub fn accepts_batch(&self, digest: MigrationDigest, number: u64) -> bool {
         self.has_digest(digest) && self.phase() != Phase::Aborting && number < self.batches
     }
 
     /// Whether a migration, running or finished, exists and has this digest.
-    pub fn has_digest(&self, digest: BatchDigest) -> bool {
+    pub fn has_digest(&self, digest: MigrationDigest) -> bool {
         self.phase() != Phase::None && self.digest == digest.0
     }
 }
 
 /// Returns the migration with this digest. Fails if it has not started or was aborted.
-fn find(read: &dyn Read, digest: BatchDigest) -> Result<Import, ApplyError> {
+fn find(read: &dyn Read, digest: MigrationDigest) -> Result<Import, ApplyError> {
     let import = current(read)?;
     if !import.has_digest(digest) || import.phase() == Phase::Aborting {
         return Err(Rejection::invalid(format!("the import {digest} has not begun, or was aborted")).into());

@@ -1,10 +1,10 @@
-//! Applies one migration batch. Counters and etcd keys are written here, and other records by their own modules.
+//! Applies one batch of a migration from Milvus. Counters and etcd keys are written here, the rest in other modules.
 
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
 use super::begin::ROOST_PREFIX;
-use super::{BatchDigest, access, catalog, data, serving, streaming};
+use super::{MigrationDigest, access, catalog, data, serving, streaming};
 use crate::error::Rejection;
 use crate::pb::migration::record::Subject;
 use crate::pb::migration::{Batch, Counters, Import, Key, Phase};
@@ -29,7 +29,7 @@ const WAL_KIND: &str = "mqtype";
 /// Applies a batch if it is the next one. Otherwise nothing changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AddBatch {
-    pub digest: BatchDigest,
+    pub digest: MigrationDigest,
     pub number: u64,
     /// An encoded `Batch`.
     #[serde(with = "serde_bytes")]
@@ -58,7 +58,8 @@ impl AddBatch {
         }
         ctx.events.extend(settings);
         import.applied += 1;
-        import.applied_digest = BatchDigest::try_from(import.applied_digest.as_slice())?.chain(&self.batch).to_vec();
+        import.applied_digest =
+            MigrationDigest::try_from(import.applied_digest.as_slice())?.chain(&self.batch).to_vec();
         MIGRATION.put(ctx.txn, &(), &import);
         Ok(())
     }
@@ -89,6 +90,7 @@ fn put(
     }
 }
 
+/// Records that the old cluster has used a Milvus 3.0 feature, which rules out a rollback to 2.6.
 fn put_first_use(ctx: &mut CommandContext<'_, '_>, name: &str) -> Result<(), ApplyError> {
     let mut features = Feature::USER_FACING.into_iter().chain([Feature::WalUnderRootPath]);
     let unknown = || Rejection::invalid("its feature is unknown: use the roostctl of this cluster's version");
@@ -145,7 +147,6 @@ fn put_key(
     write_keys(ctx, vec![(key, Some(value))])
 }
 
-/// Returns a key as truncated, escaped text.
 pub(super) fn format_key(key: &[u8]) -> String {
     key.get(..MAX_NAME_BYTES).unwrap_or(key).escape_ascii().to_string()
 }

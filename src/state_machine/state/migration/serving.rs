@@ -1,4 +1,4 @@
-//! Writes migrated resource groups and loads. Node assignments are dropped, because the old nodes never rejoin.
+//! Writes the resource groups and loads migrated from Milvus, without their nodes, because the old nodes never rejoin.
 
 use crate::error::Rejection;
 use crate::pb::migration::serving_record::Kind;

@@ -1,5 +1,5 @@
-//! Stashes the rows that operators may have changed in the empty cluster, such as the root password, until the
-//! migration ends. An abort restores them.
+//! Stashes the rows that operators may have changed in the empty cluster, such as the root password, during a migration
+//! from Milvus. An abort restores them.
 
 use std::io;
 use std::ops::ControlFlow;
@@ -10,7 +10,7 @@ use crate::pb::migration::FormerRow;
 use crate::pb::store::AccessTotals;
 use crate::state::tables::{ACCESS_TOTALS, DATABASES, REPLACED_ROWS, RESOURCE_GROUPS, ROLE_CUTS, USERS};
 
-/// Copies the rows of access control, of the default database and of the default resource group.
+/// Copies the access control tables (`USERS` to `ROLE_CUTS`), the default database and the default resource group.
 pub(super) fn save(txn: &mut Txn<'_>) -> io::Result<()> {
     let mut rows = Vec::new();
     for tag in (USERS.tag()..=ROLE_CUTS.tag()).chain([DATABASES.tag(), RESOURCE_GROUPS.tag()]) {
@@ -30,7 +30,7 @@ pub(super) fn restore(txn: &mut Txn<'_>) -> io::Result<()> {
         REPLACED_ROWS.delete(txn, &key);
         txn.put(Space::STATE, key, row);
     }
-    // Keep the current counter, so that a password generation is never reused.
+    // Keep the current password generation counter, so that no two passwords get the same number.
     let totals = ACCESS_TOTALS.get_or_default(txn, &())?;
     ACCESS_TOTALS.put(txn, &(), &AccessTotals { generation, ..totals });
     Ok(())

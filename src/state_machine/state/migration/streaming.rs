@@ -42,6 +42,7 @@ fn put_pchannels(ctx: &mut CommandContext<'_, '_>, record: PChannels) -> Result<
         pchannels: count,
         channel_prefix: prefix,
         generation: GENERATION,
+        // Milvus has already written its collections' create messages to the WALs.
         announced: true,
         initial_pchannels: count.min(PCHANNELS.into()),
         topics,

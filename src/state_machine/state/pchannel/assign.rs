@@ -1,4 +1,4 @@
-//! Creates pchannels and applies their state transitions, as drawn in the parent module.
+//! Creates pchannels and assigns them to streaming nodes, each time under a new pchannel term (not a Raft term).
 
 use std::io;
 
@@ -13,7 +13,7 @@ use crate::state::channel::{self, ChannelNames, PCHANNELS};
 use crate::state::context::{ApplyError, CommandContext};
 use crate::state::event::Event;
 use crate::state::limits::{
-    MAX_CHANNEL_PREFIX_BYTES, MAX_PCHANNEL_BATCH, MAX_PCHANNEL_TERMS, MAX_PCHANNELS_ADDED, scaled,
+    MAX_CHANNEL_PREFIX_BYTES, MAX_PCHANNEL_BATCH, MAX_PCHANNEL_TERMS, MAX_PCHANNELS_ADDED, test_scaled,
 };
 use crate::state::tables::{PCHANNEL_ROWS, PCHANNEL_TERMS, PCHANNELS_ASSIGNING, STREAMING};
 use crate::state::{journal, woodpecker, worker};
@@ -76,7 +76,7 @@ pub(super) fn set_prefix(ctx: &mut CommandContext<'_, '_>, prefix: &str) -> PCha
     Ok(PChannelReply::Founded { changed: true })
 }
 
-/// Sets the initial pchannels. Once pchannels are in use, only adds missing topics, and only if the cluster has topics.
+/// Sets the initial pchannels. Once any is in use, this can only extend an existing list of pre-created topics.
 pub(super) fn set_channels(ctx: &mut CommandContext<'_, '_>, count: u16, topics: &[String]) -> PChannelResult {
     check_count(topics.len(), MAX_PCHANNELS_ADDED)?;
     if !(1..=PCHANNELS).contains(&count) {
@@ -184,7 +184,7 @@ fn assign_one(
         assigned_ms: 0,
     };
     PCHANNEL_TERMS.put(txn, &(row.name.clone().into(), row.term), &entry);
-    PCHANNEL_TERMS.delete(txn, &(row.name.clone().into(), row.term.saturating_sub(scaled(MAX_PCHANNEL_TERMS))));
+    PCHANNEL_TERMS.delete(txn, &(row.name.clone().into(), row.term.saturating_sub(test_scaled(MAX_PCHANNEL_TERMS))));
     PCHANNELS_ASSIGNING.put(txn, &row.name, &store::Present {});
     PCHANNEL_ROWS.put(txn, &row.name, &row);
     Ok(Some(AssignOutcome::New(row.term)))
@@ -205,7 +205,7 @@ fn prune_histories(read: &dyn Read, histories: Vec<store::PChannelTerm>) -> io::
 }
 
 pub(super) fn mark_assigned(ctx: &mut CommandContext<'_, '_>, channels: &[(String, i64)]) -> PChannelResult {
-    // The first node to open a WAL decides where Woodpecker stores its keys.
+    // Milvus 3.0 may have opened the WAL with Woodpecker's keys under the root path, which blocks a rollback to 2.6.
     let is_under_root = if ctx.apply_version >= woodpecker::ANY_PREFIX_SINCE {
         woodpecker::is_under_root
     } else {

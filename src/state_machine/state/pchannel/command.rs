@@ -19,7 +19,7 @@ pub enum PChannelCommand {
     Assign {
         assignments: Vec<AssignPChannel>,
     },
-    /// Nodes have opened the WALs in `taken`, given as (pchannel, term). Stale terms are skipped.
+    /// Nodes have opened these WALs, given as (pchannel, term). Stale terms are skipped.
     AssignDone {
         accepted: Vec<(String, i64)>,
     },
@@ -33,20 +33,19 @@ pub enum PChannelCommand {
         name: String,
         node: Option<i64>,
     },
-    /// Sets the pchannel name prefix. Proposed once, by the first leader that can. Existing names do not change.
+    /// Sets the pchannel name prefix, once per cluster. Existing names do not change.
     SetPrefix {
         /// The part of the name before `_` and the number.
         prefix: String,
     },
-    /// Sets the initial pchannels: `topics`, or else `count` pchannels with generated names. Once a pchannel is in use,
-    /// this only adds topics, and only if the cluster already has some. Idempotent.
+    /// Sets the initial pchannels: the pre-created message queue `topics`, or else `count` generated names. Once a
+    /// pchannel is in use, this can only extend an existing topic list. Idempotent.
     SetChannels {
         count: u16,
         topics: Vec<String>,
     },
 }
 
-/// Assigns one pchannel to one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AssignPChannel {
     pub name: String,
@@ -88,8 +87,8 @@ pub enum PChannelReply {
     Pinned {
         changed: bool,
     },
+    /// The reply to `SetPrefix` and `SetChannels`.
     Founded {
-        /// Whether `SetPrefix` or `SetChannels`, which both get this reply, changed anything.
         changed: bool,
     },
 }

@@ -7,7 +7,7 @@ use super::command::{BalancePolicyChange, PChannelReply};
 use super::read::{find, streaming_meta, streaming_node};
 use crate::error::Rejection;
 use crate::state::context::{ApplyError, CommandContext};
-use crate::state::limits::{MAX_WORKERS, scaled};
+use crate::state::limits::{MAX_WORKERS, test_scaled};
 use crate::state::name;
 use crate::state::reply::Reply;
 use crate::state::tables::PCHANNEL_ROWS;
@@ -18,7 +18,7 @@ const NODE_LIMIT_SINCE: u32 = 7;
 
 pub(super) fn set(ctx: &mut CommandContext<'_, '_>, change: &BalancePolicyChange) -> Result<PChannelReply, ApplyError> {
     let count = change.freeze.len().max(change.defreeze.len());
-    if ctx.apply_version >= NODE_LIMIT_SINCE && count > scaled(MAX_WORKERS) {
+    if ctx.apply_version >= NODE_LIMIT_SINCE && count > test_scaled(MAX_WORKERS) {
         return Err(Rejection::invalid(format!("{count} nodes are named, at most {MAX_WORKERS} may be")).into());
     }
     let defreeze: BTreeSet<i64> = change.defreeze.iter().copied().collect();

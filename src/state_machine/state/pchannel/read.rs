@@ -5,7 +5,7 @@ use std::io;
 use roost_machine::kv::Read;
 
 use crate::pb::store;
-use crate::state::limits::{MAX_NAME_BYTES, MAX_PCHANNEL_TERMS, MAX_PCHANNELS, scaled};
+use crate::state::limits::{MAX_NAME_BYTES, MAX_PCHANNEL_TERMS, MAX_PCHANNELS, test_scaled};
 use crate::state::tables::{PCHANNEL_ROWS, PCHANNEL_TERMS, PCHANNELS_ASSIGNING, STREAMING};
 use crate::state::worker;
 
@@ -34,7 +34,7 @@ pub(in crate::state) fn terms(read: &dyn Read, name: &str) -> io::Result<Vec<sto
     if name.len() > MAX_NAME_BYTES {
         return Ok(Vec::new());
     }
-    let limit = usize::try_from(scaled(MAX_PCHANNEL_TERMS)).unwrap_or(usize::MAX);
+    let limit = usize::try_from(test_scaled(MAX_PCHANNEL_TERMS)).unwrap_or(usize::MAX);
     let name = crate::state::table::KeyName::from(name.to_owned());
     Ok(PCHANNEL_TERMS.page(read, &name, None, limit)?.into_iter().map(|(_, row)| row).collect())
 }

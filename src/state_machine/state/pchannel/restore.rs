@@ -12,7 +12,7 @@ use crate::state::tables::{PCHANNEL_ROWS, PCHANNEL_TERMS, PCHANNELS_ASSIGNING, S
 
 /// The first apply version that derives a pchannel's first term after a restore from the clock.
 const CLOCK_TERMS_SINCE: u32 = 12;
-/// Far above any real assignment rate. At this rate the clock also overtakes a restore's margin during its quarantine.
+/// Far above any real assignment rate, so clock-derived terms soon exceed even the margin added by `skip_terms`.
 const TERMS_PER_MS: i64 = 1 << 10;
 /// Reached in the year 2109. Whatever the clock says, terms stay below 2^53, where JSON's numbers are exact.
 const MAX_CLOCK_TERM: i64 = 1 << 52;

@@ -16,7 +16,7 @@ use crate::state::broadcast::message::to_pchannel;
 use crate::state::collection::undrop;
 use crate::state::context::{ApplyError, CommandContext};
 use crate::state::event::Event;
-use crate::state::limits::scaled;
+use crate::state::limits::test_scaled;
 use crate::state::table::KeyName;
 use crate::state::tables::{CHANNEL_SEGMENTS, CHECKPOINTS, COLLECTIONS, PARTITIONS, SEGMENTS, TRUNCATIONS};
 use crate::state::task;
@@ -24,8 +24,8 @@ use crate::state::{pchannel, quarantine};
 
 /// The checkpoint timestamp that marks a vchannel as dropped, so that it is never consumed again.
 const DROPPED_TS: u64 = u64::MAX;
-/// The first apply version that defers reports from a node that may still hold the pchannel under an older term.
-const RETURNING_OWNER_SINCE: u32 = 10;
+/// The first apply version that rejects a node's reports as not ready until it has confirmed its pchannel assignment.
+const CONFIRMED_OWNER_SINCE: u32 = 10;
 /// Every state except Dropped.
 pub(super) const LIVE_STATES: [SegmentState; 5] = [
     SegmentState::Growing,
@@ -113,7 +113,8 @@ pub fn collection_of(vchannel: &str) -> Option<i64> {
     suffix.split_once('v')?.0.parse().ok()
 }
 
-/// Whether the collection exists and its vchannel was not dropped.
+/// Whether the collection exists and the vchannel is not dropped, replaced by an undrop, or newer than a restored
+/// backup.
 pub(super) fn is_channel_live(read: &dyn Read, collection_id: i64, vchannel: &str) -> io::Result<bool> {
     let created = i32::from(store::CollectionState::Created);
     let row = COLLECTIONS.get(read, &collection_id)?;
@@ -136,8 +137,8 @@ pub(super) fn has_live_parents(read: &dyn Read, row: &store::Segment) -> io::Res
 /// Checks that the node owns the vchannel's WAL. `ChannelNotFound` makes a previous owner stop, so it is returned only
 /// if the owner is known for certain.
 ///
-/// Reports carry no term. Until the node confirms the assignment, a report may come from its WAL instance of any
-/// earlier term, which has discarded the rows of rejected saves.
+/// Reports carry no pchannel term, so they are rejected until the node confirms the assignment. They might come from
+/// its WAL instance of an earlier term, which has discarded the data of rejected saves.
 pub(super) fn check_owner(ctx: &CommandContext<'_, '_>, vchannel: &str, node: i64) -> Result<(), ApplyError> {
     if vchannel.is_empty() {
         return Ok(());
@@ -150,7 +151,7 @@ pub(super) fn check_owner(ctx: &CommandContext<'_, '_>, vchannel: &str, node: i6
     if owner.server_id != node {
         return Err(Rejection::ChannelNotFound { channel: vchannel.to_owned() }.into());
     }
-    if ctx.apply_version >= RETURNING_OWNER_SINCE && row.state() == store::PChannelState::Assigning {
+    if ctx.apply_version >= CONFIRMED_OWNER_SINCE && row.state() == store::PChannelState::Assigning {
         let detail = format!("node {node} has not opened the log of vchannel {vchannel} under term {} yet", row.term);
         return Err(Rejection::NotReady { detail }.into());
     }
@@ -165,7 +166,7 @@ pub(super) fn drop_channel(ctx: &mut CommandContext<'_, '_>, vchannel: &str) -> 
             MsgPosition { channel_name: vchannel.to_owned(), timestamp: DROPPED_TS, ..MsgPosition::default() };
         put(ctx.txn, &vchannel.to_owned(), dropped);
     }
-    match drop_batch(ctx, vchannel, scaled(DROP_BATCH_SIZE))? {
+    match drop_batch(ctx, vchannel, test_scaled(DROP_BATCH_SIZE))? {
         true => Ok(SegmentReply::More),
         false => Ok(SegmentReply::Done),
     }

@@ -142,7 +142,7 @@ mod tests {
         assert_eq!(encoded.totals(), Ok(FileTotals { rows: 11, deleted_rows: 3, disk_bytes: 70, memory_bytes: 700 }));
     }
 
-    /// A save would delete a field that is missing here.
+    /// Saving a segment would lose any protobuf field that `EncodedFiles` or `EncodedGroup` lacks.
     #[test]
     fn the_stored_messages_have_no_further_fields() {
         let pool = DescriptorPool::decode(FILE_DESCRIPTOR_SET).unwrap();

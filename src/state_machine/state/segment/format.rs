@@ -49,7 +49,7 @@ pub(super) fn track_v3(ctx: &mut CommandContext<'_, '_>, row: &store::Segment) -
         return Ok(());
     }
     V3_SEGMENTS.put(ctx.txn, &row.id, &store::Present {});
-    // Not during an upgrade, when one node's setting would otherwise exclude all older nodes from work.
+    // Recording the use stops all work for 2.6 nodes, so one node's setting must not trigger it during an upgrade.
     if worker::blocker(ctx.txn, Feature::StorageV3)?.is_none() {
         worker::record_use(ctx, Feature::StorageV3)?;
     }

@@ -28,11 +28,11 @@ mod tests {
 
     #[test]
     fn only_woodpecker_has_an_empty_id() {
-        let at =
+        let pos =
             |id: &[u8], wal: WalName| MsgPosition { msg_id: id.into(), wal_name: wal.into(), ..Default::default() };
-        assert!(is_seekable(&at(&[], WalName::WoodPecker)) && is_seekable(&at(&[1], WalName::Kafka)));
-        assert!(!is_seekable(&at(&[], WalName::Kafka)) && !is_seekable(&MsgPosition::default()));
-        assert!(!is_seekable(&MsgPosition { timestamp: u64::MAX, ..at(&[], WalName::WoodPecker) }));
+        assert!(is_seekable(&pos(&[], WalName::WoodPecker)) && is_seekable(&pos(&[1], WalName::Kafka)));
+        assert!(!is_seekable(&pos(&[], WalName::Kafka)) && !is_seekable(&MsgPosition::default()));
+        assert!(!is_seekable(&MsgPosition { timestamp: u64::MAX, ..pos(&[], WalName::WoodPecker) }));
         let woodpecker = WalName::WoodPecker.into();
         assert!(
             is_valid_start(&[], woodpecker, 10)

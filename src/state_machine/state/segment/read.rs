@@ -22,7 +22,6 @@ const PAGE_SIZE: usize = 1024;
 /// The first apply version that uses the checkpoint as the earliest row timestamp of a segment without positions.
 const CHECKPOINT_BOUNDS_SINCE: u32 = 12;
 
-/// Queries over the tables of segments and checkpoints.
 #[derive(Clone, Copy)]
 pub struct SegmentView<'a> {
     read: &'a dyn Read,
@@ -176,6 +175,7 @@ impl<'a> SegmentView<'a> {
         let (mut segments, mut growing) = (Vec::new(), Vec::new());
         CHANNEL_SEGMENTS.read_as::<Row>().for_each(self.read, prefix, |(_, (_, id)), row| {
             let row = row.into();
+            // The vchannel index holds only an empty placeholder for a growing segment.
             if row.id != id {
                 growing.push((segments.len(), id));
             }

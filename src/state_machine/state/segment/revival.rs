@@ -15,7 +15,6 @@ pub(in crate::state) fn shard_of(vchannel: &str) -> Option<u32> {
     vchannel.rsplit_once('v')?.1.parse().ok()
 }
 
-/// Whether the first vchannel has a lower number than the second one.
 pub(in crate::state) fn precedes(vchannel: &str, other: &str) -> bool {
     shard_of(vchannel).zip(shard_of(other)).is_some_and(|(number, other)| number < other)
 }

@@ -62,7 +62,7 @@ mod tests {
     #[test]
     fn only_flushed_rows_lose_their_positions() {
         let at = |timestamp| Some(MsgPosition { timestamp, ..Default::default() });
-        for (state, level, kept) in [
+        for (state, level, want) in [
             (SegmentState::Flushed, SegmentLevel::L1, 0),
             (SegmentState::Flushed, SegmentLevel::L0, 7),
             (SegmentState::Dropped, SegmentLevel::L1, 7),
@@ -76,7 +76,7 @@ mod tests {
                 compaction_from: vec![3],
                 ..Default::default()
             };
-            assert_eq!(SegmentSummary::decode(row("v", 7).encode_to_vec().as_slice()).unwrap().0, row("", kept));
+            assert_eq!(SegmentSummary::decode(row("v", 7).encode_to_vec().as_slice()).unwrap().0, row("", want));
         }
     }
 }

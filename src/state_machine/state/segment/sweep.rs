@@ -12,7 +12,7 @@ use crate::pb::store;
 use crate::state::collection_snapshot::SnapshotView;
 use crate::state::context::{ApplyError, CommandContext};
 use crate::state::event::Event;
-use crate::state::limits::scaled;
+use crate::state::limits::test_scaled;
 use crate::state::table::KeyName;
 use crate::state::tables::{
     CHANNEL_SEGMENTS, CHECKPOINTS, COLLECTION_SEGMENTS, SEGMENT_INDEXES, SEGMENT_SWEEPS, SEGMENTS, TRUNCATIONS,
@@ -38,7 +38,7 @@ impl SetSegmentState {
         if state != SegmentState::Dropped && !super::channel::LIVE_STATES.contains(&state) {
             return Err(Rejection::invalid(format!("no segment is {}", state.as_str_name())).into());
         }
-        if self.segments.len() > scaled(DROP_BATCH_SIZE) {
+        if self.segments.len() > test_scaled(DROP_BATCH_SIZE) {
             let detail = format!("{} segments, at most {DROP_BATCH_SIZE} at once", self.segments.len());
             return Err(Rejection::ParameterTooLarge { detail }.into());
         }
@@ -50,7 +50,7 @@ impl SetSegmentState {
                 _ if row.state() == SegmentState::Dropped => {}
                 _ if SnapshotView::new(ctx.txn).is_hidden(&row)? => {}
                 _ => {
-                    check_unindexed(ctx, &row, state)?;
+                    check_transition(ctx, &row, state)?;
                     row.set_state(state);
                     rows::write(ctx.txn, &row)?;
                     rows::emit_changed(ctx, &row);
@@ -61,8 +61,8 @@ impl SetSegmentState {
     }
 }
 
-/// Keeps an indexed segment flushed. Index progress would otherwise stop counting it, and never count it again.
-fn check_unindexed(ctx: &CommandContext<'_, '_>, row: &store::Segment, state: SegmentState) -> Result<(), ApplyError> {
+/// Rejects moving an indexed segment out of Flushed, because the index progress totals would never count it again.
+fn check_transition(ctx: &CommandContext<'_, '_>, row: &store::Segment, state: SegmentState) -> Result<(), ApplyError> {
     let leaves_flushed = row.state() == SegmentState::Flushed && state != SegmentState::Flushed;
     if ctx.apply_version < STAYS_FLUSHED_SINCE || !leaves_flushed {
         return Ok(());
@@ -103,12 +103,12 @@ fn sweep_partition(
 ) -> Result<SegmentReply, ApplyError> {
     let (collection_id, partition_id) = key;
     let after = (sweep.after != 0).then_some((collection_id, partition_id, sweep.after));
-    let page = COLLECTION_SEGMENTS.page(ctx.txn, &key, after.as_ref(), scaled(DROP_BATCH_SIZE))?;
+    let page = COLLECTION_SEGMENTS.page(ctx.txn, &key, after.as_ref(), test_scaled(DROP_BATCH_SIZE))?;
     for ((_, _, id), _) in &page {
         drop_by_id(ctx, *id)?;
     }
     match page.last() {
-        Some(((_, _, after), _)) if page.len() == scaled(DROP_BATCH_SIZE) => {
+        Some(((_, _, after), _)) if page.len() == test_scaled(DROP_BATCH_SIZE) => {
             SEGMENT_SWEEPS.put(ctx.txn, &key, &store::SegmentSweep { after: *after });
             Ok(SegmentReply::More)
         }
@@ -155,10 +155,10 @@ pub(super) fn sweep_channel(ctx: &mut CommandContext<'_, '_>, vchannel: &String)
         let prefix = (KeyName::from(vchannel.clone()), state_key(state));
         let mut after = None;
         loop {
-            let page = CHANNEL_SEGMENTS.page(ctx.txn, &prefix, after.as_ref(), scaled(DROP_BATCH_SIZE))?;
+            let page = CHANNEL_SEGMENTS.page(ctx.txn, &prefix, after.as_ref(), test_scaled(DROP_BATCH_SIZE))?;
             let Some((last, _)) = page.last().cloned() else { break };
             for ((_, (_, id)), _) in &page {
-                if dropped == scaled(DROP_BATCH_SIZE) {
+                if dropped == test_scaled(DROP_BATCH_SIZE) {
                     return Ok(SegmentReply::More);
                 }
                 let Some(segment) = SEGMENTS.get(ctx.txn, id)? else { return Err(SEGMENTS.missing(id).into()) };

@@ -3,7 +3,7 @@
 use crate::pb::store;
 
 impl store::Segment {
-    /// Returns the timestamp of the oldest row, or 0 if unknown. Only later deletes apply to the segment.
+    /// Returns the oldest row's timestamp: 0 if unknown, `u64::MAX` if uncommitted. Only later deletes apply to it.
     pub fn begin_ts(&self) -> u64 {
         if self.importing && self.awaits_commit {
             return u64::MAX;

@@ -14,7 +14,7 @@ use crate::pb::rg::{ResourceGroupConfig, ResourceGroupLimit, ResourceGroupNodeFi
 use crate::pb::store::{self, ResourceGroup};
 use crate::state::context::{ApplyError, CommandContext};
 use crate::state::event::Event;
-use crate::state::limits::{MAX_NAME_BYTES, MAX_REPLICAS, MAX_RESOURCE_GROUPS, scaled};
+use crate::state::limits::{MAX_NAME_BYTES, MAX_REPLICAS, MAX_RESOURCE_GROUPS, test_scaled};
 use crate::state::tables::{LOADS, RESOURCE_GROUPS};
 use crate::state::{memory, to_pairs, worker};
 
@@ -24,12 +24,12 @@ pub const DEFAULT_GROUP: &str = "__default_resource_group";
 pub const UNBOUNDED: i32 = 1_000_000;
 /// The first apply version that records when a group was created, and validates a drop in the same order as Milvus.
 const CREATED_SINCE: u32 = 9;
-/// The first apply version in which a group that is emptied hands all its nodes to its successor.
-const SUCCESSORS_SINCE: u32 = 10;
+/// The first apply version that detects a group rename in an update; see `hand_over_nodes`.
+const RENAME_SINCE: u32 = 10;
 const PAGE_SIZE: usize = 1024;
 const MAX_LABEL_BYTES: usize = MAX_REPLICAS * 64;
 
-/// A resource group's configuration, as supplied by the user.
+/// A resource group's configuration. `requests` and `limits` are its minimum and maximum number of nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupConfig {
     pub requests: i32,
@@ -98,7 +98,6 @@ impl GroupConfig {
         parts.join(" ")
     }
 
-    /// Returns the row of a group with this configuration.
     pub fn to_row(&self, name: &str) -> ResourceGroup {
         let label = |(key, value): &(String, String)| store::Property { key: key.clone(), value: value.clone() };
         ResourceGroup {
@@ -134,7 +133,7 @@ impl GroupConfig {
             }
         }
         let label_bytes = self.node_labels.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>();
-        if self.transfer_from.len() + self.transfer_to.len() > 2 * scaled(MAX_RESOURCE_GROUPS)
+        if self.transfer_from.len() + self.transfer_to.len() > 2 * test_scaled(MAX_RESOURCE_GROUPS)
             || label_bytes > MAX_LABEL_BYTES
         {
             return reject("the configuration is too long".to_owned());
@@ -202,8 +201,8 @@ pub(super) fn create(ctx: &mut CommandContext<'_, '_>, name: &str, config: &Grou
         }
         return Err(Rejection::ResourceGroupExists { group: name.to_owned() }.into());
     }
-    if groups.len() >= scaled(MAX_RESOURCE_GROUPS) {
-        let limit = u64::try_from(scaled(MAX_RESOURCE_GROUPS)).unwrap_or(u64::MAX);
+    if groups.len() >= test_scaled(MAX_RESOURCE_GROUPS) {
+        let limit = u64::try_from(test_scaled(MAX_RESOURCE_GROUPS)).unwrap_or(u64::MAX);
         return Err(Rejection::ResourceGroupLimit { group: name.to_owned(), limit }.into());
     }
     config.check(name, &groups)?;
@@ -220,7 +219,7 @@ pub(super) fn update(ctx: &mut CommandContext<'_, '_>, changes: &[(String, Group
         }
         config.check(name, &groups)?;
     }
-    if ctx.apply_version >= SUCCESSORS_SINCE {
+    if ctx.apply_version >= RENAME_SINCE {
         hand_over_nodes(&mut groups, changes);
     }
     for (name, config) in changes {

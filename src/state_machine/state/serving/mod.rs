@@ -62,12 +62,12 @@ pub enum ServingCommand {
         collections: Vec<i64>,
         settings: Option<LoadSettings>,
     },
-    /// Fields that are `None` stay as they are.
+    /// Sets the query node balancing options. Fields that are `None` stay as they are.
     SetBalance {
         policy: Option<String>,
         suspended: Option<bool>,
     },
-    /// Proposed by the leader once the loaded collections match these settings. `preload` uses them too.
+    /// Stores the cluster-wide replica settings once loaded collections match them. Automatic loads use them too.
     SetClusterReplicas(ClusterReplicas),
     /// Proposed by the leader once the replicas added by a load can serve. `load_ts` is as in [`RecordServing`].
     CompleteReplicas {
@@ -75,7 +75,7 @@ pub enum ServingCommand {
         load_ts: u64,
     },
     TransferReplicas(TransferReplicas),
-    /// Proposed by the leader before it extends a delegator switch's deadline, and after the last such deadline.
+    /// Records whether delegators may be switching under the extended deadline, which a new leader must then wait out.
     SetSlowSwitches {
         collection_id: i64,
         are_slow: bool,

@@ -1,5 +1,5 @@
 //! Assigns query nodes to resource groups: a pure function of the previous groups and the live nodes. Nodes stay in
-//! their group as long as every group has the requested number.
+//! their group as long as every group's size is between its `requests` and its `limits`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -105,6 +105,7 @@ fn choose_group(groups: &GroupMap, worker: &Worker) -> String {
     chosen.unwrap_or(DEFAULT_GROUP).to_owned()
 }
 
+/// The node id, the source group and the target group.
 type NodeMove = (i64, String, String);
 
 /// Returns the first node of `source` that may move to `target`.

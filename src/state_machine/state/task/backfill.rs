@@ -11,7 +11,7 @@ use crate::pb::common::SegmentState;
 use crate::pb::store;
 use crate::state::context::{ApplyError, CommandContext};
 use crate::state::event::Event;
-use crate::state::limits::{INDEX_SCAN_BATCH, scaled};
+use crate::state::limits::{INDEX_SCAN_BATCH, test_scaled};
 use crate::state::segment::state_key;
 use crate::state::table::KeyName;
 use crate::state::tables::{CHANNEL_SEGMENTS, COLLECTIONS, INDEX_BACKFILLS, INDEXES, SEGMENT_FILES, SEGMENTS};
@@ -54,7 +54,7 @@ pub(super) fn step(
         return Ok(TaskReply::Started { more: false });
     };
     let schema = collection.as_ref().map(store::Collection::decoded_schema).transpose()?.unwrap_or_default();
-    let page = flushed_ids(ctx.txn, vchannel, cursor.after, scaled(INDEX_SCAN_BATCH))?;
+    let page = flushed_ids(ctx.txn, vchannel, cursor.after, test_scaled(INDEX_SCAN_BATCH))?;
     for id in &page {
         let Some(segment) = SEGMENTS.get(ctx.txn, id)? else { return Err(SEGMENTS.missing(id).into()) };
         // An unsorted segment gets all its indexes once it is sorted.
@@ -64,7 +64,7 @@ pub(super) fn step(
         }
     }
     match page.last() {
-        Some(last) if page.len() == scaled(INDEX_SCAN_BATCH) => cursor.after = *last,
+        Some(last) if page.len() == test_scaled(INDEX_SCAN_BATCH) => cursor.after = *last,
         _ => cursor = store::IndexStart { vchannel: cursor.vchannel.saturating_add(1), after: 0 },
     }
     INDEX_BACKFILLS.put(ctx.txn, &key, &cursor);

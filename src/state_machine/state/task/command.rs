@@ -93,7 +93,7 @@ pub struct AssignTask {
     pub log_id_count: u32,
 }
 
-/// Reports that a node has finished a task. `made` is the task's output.
+/// Reports that a node has finished a task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FinishTask {
     pub id: i64,

@@ -101,7 +101,7 @@ fn check(specs: &[CompactionSpec]) -> Result<(), Rejection> {
     }
 }
 
-/// Queues one compaction. Returns `None` if an input is missing, busy or ineligible.
+/// Queues one compaction, or returns `None` if an input is unusable. `request` is the manual compaction id, or 0.
 fn try_enqueue(
     ctx: &mut CommandContext<'_, '_>,
     spec: &CompactionSpec,

@@ -22,7 +22,7 @@ pub(super) fn must_wait(ctx: &CommandContext<'_, '_>, inputs: &[store::Segment])
     if ImportView::new(ctx.txn).l0_retention_ts(&first.vchannel)?.is_some_and(|since_ts| since_ts <= last_ts(inputs)) {
         return Ok(true);
     }
-    // The same holds for the rows of a snapshot that is being restored.
+    // Likewise, deletes may apply to rows of a collection snapshot that are not restored yet.
     if SnapshotView::new(ctx.txn).is_restoring(first.collection_id)? {
         return Ok(true);
     }

@@ -61,7 +61,7 @@ pub(super) fn is_truncating(read: &dyn Read, kind: TaskKind, vchannel: &str) -> 
     Ok(is_merge && TRUNCATIONS.get(read, &vchannel.to_owned())?.is_some())
 }
 
-/// Whether a snapshot protects a merge input. Sorts and L0 compactions are exempt, because searches need them.
+/// Whether a collection snapshot protects a merge input. Sorts and L0 compactions are exempt: searches need them.
 pub(super) fn is_protected(read: &dyn Read, kind: TaskKind, collection_id: i64, inputs: &[i64]) -> io::Result<bool> {
     if !matches!(kind, TaskKind::Merge | TaskKind::Cluster) {
         return Ok(false);

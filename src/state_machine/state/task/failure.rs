@@ -16,9 +16,8 @@ use crate::state::journal;
 use crate::state::tables::{TASK_FAILURES, TASKS};
 
 /// Maximum length of a stored reason. Nodes may return long ones.
-const REASON_CHARS_MAX: usize = 512;
+const MAX_REASON_CHARS: usize = 512;
 
-/// Reports a failed attempt of a task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailAttempt {
     pub id: i64,
@@ -60,7 +59,7 @@ impl fmt::Display for store::TaskFailure {
 
 /// Returns a node's reason as one line of limited length.
 pub(in crate::state) fn truncate_reason(reason: &str) -> String {
-    reason.chars().take(REASON_CHARS_MAX).map(|ch| if ch.is_control() { ' ' } else { ch }).collect()
+    reason.chars().take(MAX_REASON_CHARS).map(|ch| if ch.is_control() { ' ' } else { ch }).collect()
 }
 
 fn key(task: &store::Task, segment_id: i64) -> (i64, i64, (i64, u8)) {

@@ -9,7 +9,7 @@ use super::command::TaskReply;
 use crate::pb::store::{self, CompactionPlanState};
 use crate::state::context::{ApplyError, CommandContext};
 use crate::state::id;
-use crate::state::limits::scaled;
+use crate::state::limits::test_scaled;
 use crate::state::tables::COMPACTIONS;
 
 /// How long the record of a manual compaction is retained.
@@ -20,8 +20,8 @@ const GC_BATCH_SIZE: usize = 8;
 /// The first apply version in which a manual compaction waits until its segments are sorted and indexed.
 pub const DEFERRED_SINCE: u32 = 12;
 
-/// Records a manual compaction whose segments are not ready yet. The leader queues its tasks later. See
-/// `store::DeferredCompaction` for the fields.
+/// Records a manual compaction whose segments are not ready yet; the leader queues its tasks later. `segment_bytes_max`
+/// is the largest segment that nodes can handle, and `query_nodes` their number per shard of a replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeferCompaction {
     pub collection_id: i64,
@@ -57,7 +57,6 @@ pub(super) fn end_deferral(txn: &mut Txn<'_>, id: i64) -> Result<TaskReply, Appl
     Ok(TaskReply::Done)
 }
 
-/// Builds the plan record for a newly queued task.
 pub(super) fn new_plan(task: &store::Task) -> store::CompactionPlan {
     store::CompactionPlan {
         task_id: task.id,
@@ -69,7 +68,7 @@ pub(super) fn new_plan(task: &store::Task) -> store::CompactionPlan {
 
 /// Records a new compaction, and deletes some old records.
 pub(super) fn begin(ctx: &mut CommandContext<'_, '_>, compaction: store::Compaction) -> io::Result<()> {
-    for (id, old) in COMPACTIONS.page(ctx.txn, &(), None, scaled(GC_BATCH_SIZE))? {
+    for (id, old) in COMPACTIONS.page(ctx.txn, &(), None, test_scaled(GC_BATCH_SIZE))? {
         let is_running = old.plans.iter().any(|plan| plan.state() == CompactionPlanState::Executing);
         if !is_running && old.deferred.is_none() && ctx.now_ms.saturating_sub(old.started_ms) > RETENTION_MS {
             COMPACTIONS.delete(ctx.txn, &id);
@@ -79,7 +78,7 @@ pub(super) fn begin(ctx: &mut CommandContext<'_, '_>, compaction: store::Compact
     Ok(())
 }
 
-/// Adds a task to the compaction that it belongs to.
+/// Adds a task to its manual compaction, whose id is `task.request` (0 for none).
 pub(super) fn add_plan(txn: &mut Txn<'_>, task: &store::Task) -> io::Result<()> {
     if let Some(mut compaction) = COMPACTIONS.get(txn, &task.request)? {
         compaction.plans.push(new_plan(task));

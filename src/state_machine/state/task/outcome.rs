@@ -113,8 +113,8 @@ pub(super) fn expiry_rule(ctx: &CommandContext<'_, '_>, task: &store::Task) -> R
     Ok(COLLECTIONS.get(ctx.txn, &task.collection_id)?.map(|row| row.expiry_rule()).unwrap_or_default())
 }
 
-/// Whether the result is stale: it misses deletes or target rows that were written after the task was assigned, or it
-/// may have discarded rows under an expiry rule that has since changed.
+/// Whether the result is stale: it misses deletes or target rows written after the task was assigned (at Raft index
+/// `given_index`), or it may have discarded rows under an expiry rule that has since changed.
 fn is_outdated(
     ctx: &CommandContext<'_, '_>,
     task: &store::Task,
@@ -134,7 +134,7 @@ fn is_outdated(
     }
 }
 
-/// Removes a task, and records how it has ended. `targets` are the new segments.
+/// Removes a task, and records how it has ended. `targets` are the segments that the compaction wrote.
 pub(super) fn end(
     ctx: &mut CommandContext<'_, '_>,
     task: &store::Task,

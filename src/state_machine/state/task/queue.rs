@@ -50,12 +50,11 @@ fn rank(task: &store::Task) -> u8 {
     if task.node == 0 { kind_rank(task.kind()) } else { RANK_ASSIGNED }
 }
 
-/// Whether tasks of this kind have several inputs.
+/// Whether this is an L0, merge or clustering compaction. Unlike in Milvus, a sort does not count as one.
 pub fn is_compaction(kind: TaskKind) -> bool {
     matches!(kind, TaskKind::L0Compaction | TaskKind::Merge | TaskKind::Cluster)
 }
 
-/// Returns the segments that the task reads and replaces.
 pub(super) fn inputs(task: &store::Task) -> &[i64] {
     if is_compaction(task.kind()) { &task.inputs } else { std::slice::from_ref(&task.segment_id) }
 }
@@ -90,7 +89,6 @@ pub(super) fn enqueue(
     Ok(id)
 }
 
-/// Adds a new task to the queue.
 pub(super) fn add(txn: &mut Txn<'_>, task: &store::Task) {
     for segment_id in inputs(task) {
         let key = (*segment_id, kind_key(task.kind()), task.index_id);
@@ -179,6 +177,7 @@ pub(super) fn assign(ctx: &mut CommandContext<'_, '_>, command: &AssignTask) -> 
     task.attempt = task.attempt.saturating_add(1);
     task.node = command.node;
     task.node_revision = command.node_revision;
+    // Record the Raft index and time of the assignment, and reserve the binlog ids for this attempt.
     (task.given_index, task.given_ms) = (ctx.index, ctx.now_ms);
     task.expiry_rule = outcome::expiry_rule(ctx, &task)?;
     task.logs = command.log_id_count.into();

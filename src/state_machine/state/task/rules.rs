@@ -1,4 +1,4 @@
-//! The settings that apply needs to queue tasks. The leader replicates its values, so that all nodes use the same.
+//! The settings that commands use to queue tasks. The leader replicates its values to keep apply deterministic.
 
 use std::io;
 

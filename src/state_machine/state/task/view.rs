@@ -17,7 +17,6 @@ use crate::state::tables::{
 /// Maximum number of index rows per segment, including leftovers of dropped indexes.
 const MAX_SEGMENT_INDEXES: usize = 65_536;
 
-/// Queries over the tables of tasks and segment indexes.
 #[derive(Clone, Copy)]
 pub struct TaskView<'a> {
     read: &'a dyn Read,
@@ -71,7 +70,7 @@ impl<'a> TaskView<'a> {
         Ok(page.into_iter().map(|(_, row)| row).collect())
     }
 
-    /// Returns the failures of a task, including those of earlier tasks of its kind on the same segments.
+    /// Returns the failure record of the task's most-failed input. Earlier tasks of the same kind count too.
     pub fn task_failure(&self, task: &store::Task) -> io::Result<Option<store::TaskFailure>> {
         failure::for_task(self.read, task)
     }
@@ -152,17 +151,14 @@ impl<'a> TaskView<'a> {
         segment_indexes(self.read, segment_id)
     }
 
-    /// Returns the settings with which commands queue tasks.
     pub fn rules(&self) -> io::Result<TaskRules> {
         TaskRules::read(self.read)
     }
 
-    /// Returns the totals of a collection's flushed segments.
     pub fn flushed_totals(&self, collection_id: i64) -> io::Result<store::FlushedTotals> {
         FLUSHED_TOTALS.get_or_default(self.read, &collection_id)
     }
 
-    /// Returns the progress of an index.
     pub fn index_totals(&self, collection_id: i64, index_id: i64) -> io::Result<store::IndexTotals> {
         INDEX_TOTALS.get_or_default(self.read, &(collection_id, index_id))
     }

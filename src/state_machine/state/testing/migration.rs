@@ -6,7 +6,7 @@ use super::World;
 use crate::error::Rejection;
 use crate::pb::migration::record::Subject;
 use crate::pb::migration::{Batch, Counters, Record};
-use crate::state::migration::{AddBatch, BatchDigest, BeginMigration};
+use crate::state::migration::{AddBatch, BeginMigration, MigrationDigest};
 use crate::state::{Command, MigrationCommand, check};
 
 /// Small, so that even small tests have several batches.
@@ -26,7 +26,7 @@ impl PreparedImport {
     }
 
     pub fn from_batches(root: &str, batches: Vec<Vec<u8>>) -> Self {
-        let digest = batches.iter().fold(BatchDigest::default(), |digest, batch| digest.chain(batch));
+        let digest = batches.iter().fold(MigrationDigest::default(), |digest, batch| digest.chain(batch));
         let begin =
             BeginMigration { digest, batches: batches.len() as u64, root: root.into(), description: "a test".into() };
         let batches = (0..).zip(batches).map(|(number, batch)| AddBatch { digest, number, batch }).collect();

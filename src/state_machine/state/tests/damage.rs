@@ -220,7 +220,7 @@ proptest! {
             Damage::Flip { .. } => row.push(0xff),
             Damage::Cut(to) => row.truncate(to % (row.len() + 1)),
             Damage::Replace(bytes) => row = bytes,
-            // A repeated field replaces the earlier value.
+            // In protobuf, the last occurrence of a field wins.
             Damage::Extreme { field, value } => {
                 row.push(field << 3);
                 row.extend(varint(value));

@@ -358,7 +358,7 @@ fn rows() {
     check(&actual, ROWS);
 }
 
-/// The rows in the key space's own spaces after a put, a second put with a lease, and a deletion.
+/// The MVCC rows of the etcd key space after a put, a second put with a lease, and a deletion.
 #[test]
 fn key_space() {
     let mut world = World::default();

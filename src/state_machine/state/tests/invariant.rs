@@ -61,7 +61,7 @@ fn only_the_broken_command_of_an_entry_is_undone() {
 }
 
 #[test]
-fn repeats_share_one_alarm_and_a_copy_is_never_executed() {
+fn repeats_share_one_alarm_and_a_duplicate_is_never_executed() {
     let mut world = miscounted_world();
     let drop = |sequence| (Some(request(sequence)), drop_collection("", "a"));
     let (first, _) = apply(&mut world, (1..=50).map(drop).collect());

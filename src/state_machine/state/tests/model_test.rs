@@ -189,7 +189,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(200))]
 
     #[test]
-    fn answers_and_tables_follow_the_model(log in log()) {
+    fn replies_and_tables_match_the_model(log in log()) {
         let (mut world, mut model) = (World::default(), CatalogModel::default());
         let mut replies: BTreeMap<RequestId, Vec<u8>> = BTreeMap::new();
         for entry in &log {

@@ -225,7 +225,7 @@ fn a_format_is_stored_only_once_all_members_know_the_field() {
 }
 
 #[test]
-fn only_the_owner_of_the_log_can_report() {
+fn only_the_wal_owner_can_report() {
     let mut cluster = Cluster::new();
     cluster.alloc(SEGMENT);
     let foreign = SaveSegment { node: cluster.node + 1, ..cluster.save(SEGMENT, &files(1, false), 10) };

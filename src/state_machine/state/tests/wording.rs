@@ -41,7 +41,7 @@ fn the_length_of_a_wording_does_not_count_in_an_entry() {
 }
 
 #[test]
-fn copies_get_the_wording_of_either_version_until_it_is_deleted() {
+fn duplicates_get_the_message_of_either_version_until_it_is_deleted() {
     let acknowledged = RequestId { acked_below: REPLY_GC_THRESHOLD, ..request(REPLY_GC_THRESHOLD) };
     let restarted = RequestId { boot: 8, ..request(0) };
     for (at_ms, last) in [(START_MS, Some(acknowledged)), (START_MS, Some(restarted)), (3 * SESSION_IDLE_MS, None)] {

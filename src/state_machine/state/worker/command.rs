@@ -1,4 +1,4 @@
-//! Worker commands and their replies.
+//! The commands that register, drain and remove workers (Milvus nodes and proxies), and their replies.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -13,7 +13,7 @@ use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::context::{ApplyError, CommandContext, CommandResult};
 use crate::state::keyspace;
-use crate::state::limits::{MAX_NAME_BYTES, MAX_WORKERS, scaled};
+use crate::state::limits::{MAX_NAME_BYTES, MAX_WORKERS, test_scaled};
 use crate::state::reply::Reply;
 
 /// The Raft log stores variants by index: only append variants, never reorder, change or remove them.
@@ -24,12 +24,12 @@ pub enum WorkerCommand {
         root: String,
     },
     Register(RegisterWorker),
-    /// Applies to all roles of the server id.
+    /// Starts or stops moving all work off a server. Applies to all roles of the server id.
     Drain {
         id: i64,
         draining: bool,
     },
-    /// Freezes all of the workers or none.
+    /// Freezes or unfreezes all of the workers, or none. A frozen streaming node gets no further pchannels.
     Freeze {
         ids: Vec<i64>,
         frozen: bool,
@@ -49,8 +49,8 @@ pub enum WorkerCommand {
 /// Variants are stored by index: only append them, never reorder, change or remove them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WorkerReply {
+    /// The reply to `SetPrefix` and `Configure`: whether the root path changed.
     Founded {
-        /// Whether the root path changed. This is the reply to `SetPrefix` and `Configure`.
         changed: bool,
     },
     Registered {
@@ -64,7 +64,6 @@ pub enum WorkerReply {
     /// The reply to `Drain` and `Freeze`.
     Altered {
         revision: u64,
-        /// False if nothing changed.
         changed: bool,
     },
     Left {
@@ -117,7 +116,7 @@ fn set_prefix(ctx: &mut CommandContext<'_, '_>, root: &str) -> CommandResult {
 
 /// Applies `edit` to every role of the given servers.
 fn alter(ctx: &mut CommandContext<'_, '_>, ids: &[i64], edit: impl Fn(&mut store::Worker)) -> CommandResult {
-    if ids.is_empty() || ids.len() > scaled(MAX_WORKERS) {
+    if ids.is_empty() || ids.len() > test_scaled(MAX_WORKERS) {
         let detail = format!("{} nodes are named, expected 1 to {MAX_WORKERS}", ids.len());
         return Err(Rejection::invalid(detail).into());
     }

@@ -136,7 +136,7 @@ fn milvus_blocker(read: &dyn Read, feature: Feature) -> io::Result<Option<String
     let workers = all(read)?;
     let is_too_old = |worker: &&store::Worker| feature.needs_role(worker.role()) && !is_milvus3(&worker.version);
     let no_rollback = is_rollback_blocked(read)?;
-    // An old node that joined after rollback was blocked gets no work, so it is ignored. An old proxy still serves.
+    // Once rollback is blocked, an old node is `refused` and gets no work, so ignore it. An old proxy still serves.
     let is_relevant = |worker: &&store::Worker| !(no_rollback && worker.refused) || worker.role() == WorkerRole::Proxy;
     if let Some(old) = workers.iter().filter(is_relevant).find(is_too_old) {
         let version = if old.version.is_empty() { "an unknown version" } else { &old.version };
@@ -169,7 +169,7 @@ pub(in crate::state) fn use_feature(ctx: &mut CommandContext<'_, '_>, feature: F
     Ok(record_use(ctx, feature)?)
 }
 
-/// Records a use without checking node versions, because it already happened: by a node's settings or before an import.
+/// Records a first use without checking node versions, for a use caused by a node's settings or predating a migration.
 pub(in crate::state) fn record_use(ctx: &mut CommandContext<'_, '_>, feature: Feature) -> io::Result<()> {
     let name = feature.name().to_owned();
     if ctx.apply_version < SINCE || !feature.blocks_rollback() || FIRST_USES.get(ctx.txn, &name)?.is_some() {

@@ -19,7 +19,7 @@ use std::io;
 
 use roost_machine::kv::Read;
 
-use super::limits::{MAX_WORKERS, scaled};
+use super::limits::{MAX_WORKERS, test_scaled};
 use super::tables::{WORKER_CHANGES, WORKER_META, WORKERS};
 use crate::pb::store::{self, WorkerRole};
 
@@ -56,13 +56,13 @@ pub fn find(read: &dyn Read, id: i64, role: WorkerRole) -> io::Result<Option<sto
 
 /// Returns a server's workers, one per role, in role order.
 pub fn by_server_id(read: &dyn Read, id: i64) -> io::Result<Vec<store::Worker>> {
-    let page = WORKERS.page(read, &id, None, scaled(MAX_WORKERS))?;
+    let page = WORKERS.page(read, &id, None, test_scaled(MAX_WORKERS))?;
     Ok(page.into_iter().map(|(_, row)| row).collect())
 }
 
 /// Returns all workers, ordered by id and role.
 pub fn all(read: &dyn Read) -> io::Result<Vec<store::Worker>> {
-    let page = WORKERS.page(read, &(), None, scaled(MAX_WORKERS))?;
+    let page = WORKERS.page(read, &(), None, test_scaled(MAX_WORKERS))?;
     Ok(page.into_iter().map(|(_, row)| row).collect())
 }
 
@@ -87,7 +87,7 @@ pub fn changes(read: &dyn Read, after: u64) -> io::Result<WorkerChanges> {
     if !has_history {
         return Ok(WorkerChanges { revision, reset: true, changed: all(read)?, removed: Vec::new() });
     }
-    let keys = WORKER_CHANGES.page(read, &(), Some(&after), scaled(rows::HISTORY_LEN))?;
+    let keys = WORKER_CHANGES.page(read, &(), Some(&after), test_scaled(rows::HISTORY_LEN))?;
     let keys: BTreeSet<(i64, u8)> = keys.into_iter().map(|(_, name)| (name.id, role_key(name.role()))).collect();
     let mut changes = WorkerChanges { revision, ..WorkerChanges::default() };
     for (id, role) in keys {

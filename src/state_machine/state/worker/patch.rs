@@ -69,13 +69,13 @@ mod tests {
 
     #[test]
     fn each_minor_version_gets_a_change_with_a_patch_of_its_own() {
-        let having = |change: PatchChange| {
+        let with = |change: PatchChange| {
             let versions = ["", "2.6", "2.5.30", "2.6.22", "2.6.23", "3.0.0-beta", "3.0.2", "v3.0.5", "3.1.0"];
             Vec::from_iter(versions.into_iter().filter(|version| change.is_in(version))).join(" ")
         };
-        assert_eq!(having(PatchChange::ImportBinlogPrivilege), "2.6.23 v3.0.5 3.1.0");
-        assert_eq!(having(PatchChange::SingleLocalRoot), "2.6.22 2.6.23 3.0.2 v3.0.5 3.1.0");
-        assert_eq!(having(PatchChange::LikeInAnyCase), "v3.0.5 3.1.0");
+        assert_eq!(with(PatchChange::ImportBinlogPrivilege), "2.6.23 v3.0.5 3.1.0");
+        assert_eq!(with(PatchChange::SingleLocalRoot), "2.6.22 2.6.23 3.0.2 v3.0.5 3.1.0");
+        assert_eq!(with(PatchChange::LikeInAnyCase), "v3.0.5 3.1.0");
     }
 
     #[test]

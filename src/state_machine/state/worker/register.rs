@@ -15,7 +15,7 @@ use crate::state::Reply;
 use crate::state::context::{ApplyError, CommandContext, CommandResult};
 use crate::state::keyspace::{self, MvccError};
 use crate::state::limits::{
-    MAX_SESSION_BYTES, MAX_WORKER_REQUEST_BYTES, MAX_WORKER_TTL_S, MAX_WORKERS, MIN_WORKER_TTL_S, scaled,
+    MAX_SESSION_BYTES, MAX_WORKER_REQUEST_BYTES, MAX_WORKER_TTL_S, MAX_WORKERS, MIN_WORKER_TTL_S, test_scaled,
 };
 use crate::state::tables::{LEASES, WORKER_META, WORKER_REQUESTS, WORKERS};
 
@@ -113,7 +113,7 @@ impl RegisterWorker {
             let lease = LEASES.get(ctx.txn, &worker.lease)?.ok_or_else(|| LEASES.missing(&worker.lease))?;
             return Ok(registered_reply(&worker, lease.granted_ttl_s, true));
         }
-        if meta.workers >= scaled(MAX_WORKERS) as u64 {
+        if meta.workers >= test_scaled(MAX_WORKERS) as u64 {
             let detail = format!("there are {MAX_WORKERS} worker nodes, as many as there may be");
             return Err(Rejection::QuotaExceeded { detail }.into());
         }

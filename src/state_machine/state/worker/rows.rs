@@ -11,7 +11,7 @@ use super::version::VersionRange;
 use super::{all, find, role_key};
 use crate::pb::etcd::api::PutRequest;
 use crate::pb::store::{self, WorkerRole};
-use crate::state::limits::{MAX_WORKERS, scaled};
+use crate::state::limits::{MAX_WORKERS, test_scaled};
 use crate::state::tables::{WORKER_CHANGES, WORKER_META, WORKER_REQUESTS, WORKERS};
 use crate::state::{Event, keyspace};
 
@@ -38,8 +38,8 @@ pub(in crate::state) fn sync_sessions(
     Ok(())
 }
 
-/// Whether the worker must hand over all its work. A `refused` worker (unsupported version) is drained rather than
-/// ignored, because it may still write to the WALs that it owns.
+/// Whether the worker must hand over all its work: it is stopping, an operator drains it, or its version is unsupported
+/// (`refused`). A refused worker cannot just be ignored, because it may still write to the WALs that it owns.
 pub(super) fn must_drain(worker: &store::Worker) -> bool {
     worker.stopping || worker.drain_ordered || worker.refused
 }
@@ -121,7 +121,7 @@ impl<'r, 't> RegistryWriter<'r, 't> {
             (None, None) => {}
             (Some(worker), None) => self.remove(&worker),
             (Some(worker), Some((value, row))) => self.update(parsed, &worker, value, &row),
-            (None, Some(_)) if self.meta.workers >= scaled(MAX_WORKERS) as u64 => {}
+            (None, Some(_)) if self.meta.workers >= test_scaled(MAX_WORKERS) as u64 => {}
             (None, Some((value, row))) => {
                 self.meta.workers = self.meta.workers.saturating_add(1);
                 let worker = self.new_worker(parsed, value, &row);
@@ -173,7 +173,6 @@ impl<'r, 't> RegistryWriter<'r, 't> {
         }
     }
 
-    /// Writes a changed row.
     pub fn put(&mut self, mut worker: store::Worker) {
         worker.revision = self.record_change(worker.id, worker.role());
         WORKERS.put(self.txn, &(worker.id, role_key(worker.role())), &worker);
@@ -197,7 +196,7 @@ impl<'r, 't> RegistryWriter<'r, 't> {
         let meta = &mut self.meta;
         meta.revision = meta.revision.saturating_add(1);
         WORKER_CHANGES.put(self.txn, &meta.revision, &store::WorkerName { id, role: role.into() });
-        if meta.revision.saturating_sub(meta.changes_from) >= scaled(HISTORY_LEN) as u64 {
+        if meta.revision.saturating_sub(meta.changes_from) >= test_scaled(HISTORY_LEN) as u64 {
             WORKER_CHANGES.delete(self.txn, &meta.changes_from);
             meta.changes_from = meta.changes_from.saturating_add(1);
         }
@@ -213,7 +212,7 @@ impl<'r, 't> RegistryWriter<'r, 't> {
 fn session_keys(read: &dyn Read, session_prefix: &str) -> io::Result<Vec<Vec<u8>>> {
     let mut keys = Vec::new();
     for role in [WorkerRole::StreamingNode, WorkerRole::QueryNode, WorkerRole::DataNode, WorkerRole::Proxy] {
-        let limit = keys.len() + scaled(MAX_WORKERS);
+        let limit = keys.len() + test_scaled(MAX_WORKERS);
         let prefix = format!("{session_prefix}{}-", role_name(role)).into_bytes();
         read.scan_prefix(Space::KEYS, &prefix, &mut |key, _| {
             keys.push(key.to_vec());

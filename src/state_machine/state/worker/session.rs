@@ -62,12 +62,10 @@ pub fn role_name(role: WorkerRole) -> &'static str {
     ROLES.iter().find(|(other, _)| *other == role).map_or("", |(_, name)| name)
 }
 
-/// Parses Milvus' name of a role.
 pub fn parse_role(name: &str) -> Option<WorkerRole> {
     ROLES.iter().find(|(_, other)| *other == name).map(|(role, _)| *role)
 }
 
-/// The parts of a session key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SessionKey<'k> {
     /// The session prefix, with a trailing `/`.
@@ -76,13 +74,13 @@ pub(super) struct SessionKey<'k> {
     pub id: i64,
 }
 
-/// Whether a key looks like a session key. Reads no state, because it runs for every put and delete.
+/// Whether a key is directly under a session prefix. Reads no state, because it runs for every put and delete.
 pub fn may_be_session(key: &[u8]) -> bool {
     let end = key.iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1);
     key.get(..end).is_some_and(|prefix| prefix.ends_with(SESSION_INFIX.as_bytes()))
 }
 
-/// Whether a key is under the session prefix of any root path.
+/// Whether a key is at any depth under the session prefix of any root path.
 pub fn is_under_session_prefix(key: &[u8]) -> bool {
     key.windows(SESSION_INFIX.len()).any(|part| part == SESSION_INFIX.as_bytes())
 }

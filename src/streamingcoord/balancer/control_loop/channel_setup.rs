@@ -10,7 +10,7 @@ use roost_core::state::{ChannelNames, PChannelCommand};
 use super::ControlLoop;
 use crate::balancer::snapshot::streaming_nodes;
 
-/// Delay before retrying to commit the channel configuration. A new cluster accepts it after its first second.
+/// Delay between attempts to commit the channel configuration. A new cluster rejects it during its first second.
 const CONFIGURE_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 impl ControlLoop<'_> {

@@ -1,5 +1,5 @@
-//! The balancer's main loop while this node leads. Decisions are proposed under the leader's term. Assignments in
-//! progress are in the replicated state, so the next leader continues them.
+//! The balancer's main loop on the Raft leader. Assignments in progress are replicated, so the next leader continues
+//! them. Each assignment increments the pchannel's term, which is unrelated to the Raft term.
 
 mod channel_setup;
 mod events;
@@ -43,7 +43,7 @@ use crate::policy::Policy;
 
 /// How long the balancer batches events before it plans.
 const PLAN_DEBOUNCE: Duration = Duration::from_millis(5);
-/// How often the balancer of a restored cluster checks whether the quarantine has ended.
+/// Poll interval during the quarantine: a restored cluster assigns nothing until the old nodes must have exited.
 const QUARANTINE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// An operator's request to compute a plan and optionally execute it.
@@ -98,7 +98,6 @@ impl Drop for RunningOperation {
 }
 
 impl<'b> ControlLoop<'b> {
-    /// Creates the state, and reads the collections of all channels.
     pub(super) async fn new(balancer: &'b Balancer, leader: &'b Leader) -> Result<Self, CallError> {
         let config = balancer.config.get();
         let mut state = ControlLoop {
@@ -142,7 +141,7 @@ impl<'b> ControlLoop<'b> {
                     StateChange::Events(events) => self.handle_events(&events)?,
                     StateChange::Reset => self.load_collections().await?,
                 },
-                Some(result) = self.operations.join_next(), if !self.operations.is_empty() => self.finish_operation(result),
+                Some(result) = self.operations.join_next(), if !self.operations.is_empty() => self.handle_result(result),
                 Ok(()) = settings.changed() => self.reload_settings(&mut ticker),
                 Some(request) = requests.recv() => self.handle_request(request).await?,
                 report = self.health.next_report() => self.handle_health_report(report).await?,
@@ -167,7 +166,7 @@ impl<'b> ControlLoop<'b> {
     /// Commits completed assignments, then plans if a trigger is pending.
     async fn advance(&mut self) -> Result<(), CallError> {
         while let Some(result) = self.operations.try_join_next() {
-            self.finish_operation(result);
+            self.handle_result(result);
         }
         while !self.opened.is_empty() {
             let opened = self.opened.drain(..self.opened.len().min(MAX_PCHANNEL_BATCH)).collect();
@@ -244,7 +243,7 @@ impl<'b> ControlLoop<'b> {
             collections: &self.collections,
             failures: &self.failures,
             exited: &self.balancer.nodes.exited(),
-            former: &self.previous_owners,
+            prev_owners: &self.previous_owners,
             is_running: &running,
             lagging: self.health.lagging(),
             loads: &self.balancer.loads,
@@ -256,7 +255,7 @@ impl<'b> ControlLoop<'b> {
         ClusterSnapshot::build(&view, rows, &ctx)
     }
 
-    /// Starts the assignments that the replicated state contains, and aborts all others.
+    /// Starts an operation for each committed, unfinished assignment to a live node, and aborts all other operations.
     fn start_operations(&mut self) -> io::Result<()> {
         let (rows, workers) = {
             let view = self.leader.view()?;
@@ -299,7 +298,7 @@ impl<'b> ControlLoop<'b> {
         self.running.insert(name, RunningOperation { term, task });
     }
 
-    fn finish_operation(&mut self, result: Result<AssignResult, JoinError>) {
+    fn handle_result(&mut self, result: Result<AssignResult, JoinError>) {
         let AssignResult { channel, term, node, outcome, elapsed } = match result {
             Ok(result) => result,
             Err(error) if error.is_cancelled() => return,

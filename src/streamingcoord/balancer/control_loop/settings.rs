@@ -11,8 +11,8 @@ use crate::balancer::Balancer;
 use crate::balancer::metrics::PlanTrigger;
 use crate::policy::{Policy, VChannelFair};
 
-/// Returns the configured policy, or the default if this binary lacks it. Another node may have accepted that name, and
-/// channels must still be assigned.
+/// Returns the configured policy, or the default if this binary lacks it. A member with other custom policies may have
+/// accepted the setting, and channels must still be assigned.
 pub(super) fn policy(balancer: &Balancer, config: &Config) -> Arc<dyn Policy> {
     let name = &config.streaming.balancer_policy;
     let Some(policy) = balancer.policies.get(name) else {

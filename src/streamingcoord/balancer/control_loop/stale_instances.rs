@@ -1,7 +1,7 @@
 //! Ensures that a channel returns to a previous owner only after that node has closed its old WAL instance.
 //!
-//! The old instance has discarded the rows of rejected binlog saves. Its reports carry no term, and it retries deferred
-//! reports. They must therefore be rejected permanently, which happens only while another node owns the channel.
+//! The old instance has discarded the rows of rejected SaveBinlogPaths calls, so its later calls must fail too. They
+//! carry no pchannel term and may be retried, so they can be rejected only while another node owns the channel.
 
 use std::io;
 use std::time::Instant;
@@ -15,7 +15,7 @@ use roost_core::state::{AssignPChannel, View};
 
 use super::ControlLoop;
 
-/// A channel under one term, on the node that may have it open.
+/// A channel under one pchannel term, on the node that may have it open.
 type WalInstance = (store::StreamingNode, PChannelInfo);
 
 impl ControlLoop<'_> {

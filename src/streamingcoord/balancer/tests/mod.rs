@@ -68,7 +68,7 @@ impl Cluster {
             exited: &std::collections::BTreeSet::new(),
             collections: &ChannelCollections::default(),
             failures: &self.failures,
-            former: &PreviousOwners::default(),
+            prev_owners: &PreviousOwners::default(),
             is_running: &running,
             lagging: &BTreeSet::new(),
             loads: &WorkerLoads::default(),

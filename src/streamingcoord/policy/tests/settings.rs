@@ -232,7 +232,7 @@ proptest! {
 
     /// All else being equal, more capacity never means fewer channels.
     #[test]
-    fn larger_nodes_get_no_fewer_channels(capacities in prop::collection::vec(0.3..3.0f64, 2..5), channels in 1..30usize) {
+    fn larger_nodes_get_no_less(capacities in prop::collection::vec(0.3..3.0f64, 2..5), channels in 1..30usize) {
         let nodes = capacities.iter().enumerate().map(|(id, weight)| NodeView { weight: *weight, ..node(id as i64) });
         let view = cluster(nodes, (0..channels).map(|number| channel(number, &[], None)));
         let counts = counts(&apply_plan(&view, &plan(&view)));

@@ -4,7 +4,7 @@ use super::TsoAllocator;
 use crate::process::series::Series;
 
 impl TsoAllocator {
-    /// Reports a leader without a quorum as not serving: it keeps its window, but cannot answer requests.
+    /// Reports a leader without a quorum as not serving: it still holds a timestamp range, but cannot answer requests.
     pub fn gauges(&self, has_quorum: bool) -> Vec<Series> {
         let bound_ms = self.bound_ms().filter(|_| has_quorum);
         let (is_serving, bound_ms) = (bound_ms.is_some(), bound_ms.unwrap_or(0) as f64);

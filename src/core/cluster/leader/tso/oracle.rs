@@ -1,4 +1,4 @@
-//! Allocates timestamps: reserves a range in the term's window, confirms that this node still leads, then responds.
+//! Allocates timestamps from the window, the range that this leader has committed through Raft for its term.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -57,8 +57,8 @@ impl TsoAllocator {
         Ok(first)
     }
 
-    /// Reserves a range, and returns its first timestamp and its term. [`TsoAllocator::confirm_leader`] must succeed for that term
-    /// before the range is handed out.
+    /// Reserves a range, and returns its first timestamp and its Raft term. [`Self::confirm_leader`] must succeed for
+    /// that term before the range is handed out.
     pub(super) async fn reserve(&self, count: u32, deadline: Instant) -> Result<(u64, u64), TsoError> {
         match count {
             0 => return Err(TsoError::ZeroCount),
@@ -68,7 +68,7 @@ impl TsoAllocator {
         let mut changed = None;
         loop {
             let Some(window) = self.window() else {
-                self.wait_for_term(&mut changed, deadline).await?;
+                self.wait_for_window(&mut changed, deadline).await?;
                 continue;
             };
             let now_ms = self.clock.now_ms();
@@ -96,7 +96,7 @@ impl TsoAllocator {
     }
 
     /// Waits until this node, as a new leader, has opened its window. Fails if it is not the leader.
-    async fn wait_for_term(&self, rx: &mut Option<watch::Receiver<u64>>, deadline: Instant) -> Result<(), TsoError> {
+    async fn wait_for_window(&self, rx: &mut Option<watch::Receiver<u64>>, deadline: Instant) -> Result<(), TsoError> {
         let mut leadership = self.raft.leadership();
         if !leadership.borrow_and_update().is_self {
             return Err(TsoError::NotLeader);
@@ -120,7 +120,7 @@ impl TsoAllocator {
     pub async fn wait_past(&self, timestamp: u64, deadline: Instant) -> Result<(), TsoError> {
         let _phase = trace::enter(CallPhase::Timestamp);
         loop {
-            let next = self.next().ok_or(TsoError::NotLeader)?;
+            let next = self.peek_next().ok_or(TsoError::NotLeader)?;
             if next > timestamp {
                 return Ok(());
             }
@@ -133,7 +133,7 @@ impl TsoAllocator {
         }
     }
 
-    fn next(&self) -> Option<u64> {
+    fn peek_next(&self) -> Option<u64> {
         Some(self.window()?.peek_next(self.clock.now_ms()))
     }
 
@@ -144,7 +144,7 @@ impl TsoAllocator {
         Some(window.peek_next(self.clock.now_ms()).min(compose(window.bound_ms())))
     }
 
-    /// Returns the bound in memory, in milliseconds, or `None` while this node does not serve.
+    /// Returns the window's upper bound, or `None` while this node does not serve.
     pub fn bound_ms(&self) -> Option<u64> {
         Some(self.window()?.bound_ms())
     }

@@ -18,7 +18,6 @@ use crate::pb::tso::{AllocateRequest, AllocateResponse, ClockRequest, ClockRespo
 /// Maximum number of requests answered after one leadership check.
 const TIMESTAMP_BATCH_MAX: usize = 256;
 
-/// The timestamp service; cheap to clone.
 #[derive(Clone)]
 pub struct TimestampService {
     oracle: Arc<TsoAllocator>,

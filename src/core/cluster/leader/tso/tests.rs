@@ -332,7 +332,7 @@ async fn a_write_on_a_new_leader_waits_for_its_clock_and_no_longer() {
     node.raft.lead(1);
     let started = Instant::now();
     node.allocate_id(1, 1).await.unwrap();
-    assert!(started.elapsed() < limits::CLOCK_SETTLE_TIMEOUT);
+    assert!(started.elapsed() < limits::CLOCK_VERIFY_TIMEOUT);
     let refused = node.allocate_id(2, 0).await;
     assert!(matches!(refused, Err(CallError::Committed(_))), "the log's answer is told apart: {refused:?}");
 }

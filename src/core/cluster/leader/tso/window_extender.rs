@@ -1,4 +1,5 @@
-//! The leader task that opens the window of a term and keeps extending it, with one proposal per half window.
+//! The leader task that keeps the TSO's window, its committed timestamp range, ahead of the clock, with one proposal
+//! per half window. It also checks a suspect wall clock, one far ahead of replicated time, against the other voters.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,13 +37,11 @@ pub trait VoterClocks: Send + Sync + 'static {
     async fn peer_times_ms(&self) -> Option<Vec<u64>>;
 }
 
-/// Opens, extends and closes the window of an [`TsoAllocator`].
 pub struct WindowExtender {
     oracle: Arc<TsoAllocator>,
     clocks: Arc<dyn VoterClocks>,
 }
 
-/// Why a window was not opened or extended.
 #[derive(Debug, thiserror::Error)]
 enum ExtendError {
     #[error(transparent)]
@@ -126,18 +125,18 @@ impl WindowExtender {
     async fn open(&self, leader: &Leader) -> Result<Arc<TsoWindow>, ExtendError> {
         leader.raft().read_barrier((Instant::now() + limits::CALL_TIMEOUT_DEFAULT).into_std()).await?;
         // Read the migration state before the bound, because finishing a migration raises the bound.
-        let is_importing = migration::current(leader.view()?.as_ref())?.blocks_serving();
+        let is_migrating = migration::current(leader.view()?.as_ref())?.blocks_serving();
         let found_ms = leader.view()?.tso_bound_ms()?;
         // Replicated time is trusted. If this node's clock is far ahead of it, the other voters must confirm the clock.
         let clock = &self.oracle.clock;
         let clock_ms = leader.view()?.clock_ms()?;
-        // The bound stays in the future after the replicated clock was rewound, so trust the clock in that case.
+        // After a rewind of the replicated clock, the bound is still in the future, so trust the replicated clock.
         clock.trust(if clock_ms > 0 && clock.is_far_ahead(found_ms, clock_ms) { clock_ms } else { found_ms });
         if self.oracle.clock.is_suspect() {
             self.verify_clock().await?;
         }
         self.oracle.clock.mark_verified(leader.term());
-        if is_importing {
+        if is_migrating {
             // The migration imports its own bound. This task is restarted when the migration ends.
             return std::future::pending().await;
         }
@@ -160,7 +159,7 @@ impl WindowExtender {
             // A commit is enough. The next leader applies all entries of earlier terms before it reads the bound, and
             // the state machine never rejects a step this small. Timestamps must not wait while this node applies a
             // slow command, such as the deletion of half a million keys.
-            leader.commit(extend_command(bound_ms)).await?;
+            leader.commit_without_apply(extend_command(bound_ms)).await?;
             window.raise_bound(bound_ms);
         }
         self.oracle.notify_changed();

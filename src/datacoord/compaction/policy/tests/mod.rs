@@ -41,7 +41,7 @@ pub fn collection(groups: Vec<Group>) -> Collection {
         auto_compaction: true,
         indexed: true,
         clustering_key: ClusteringKey::None,
-        full_bytes: FULL_BYTES,
+        max_bytes: FULL_BYTES,
         channels: vec![Channel { name: "c_1v0".into(), truncating: false, groups }],
     }
 }

@@ -210,7 +210,7 @@ fn small_flushes_rewrite_each_row_a_few_times() {
     }
 }
 
-/// The leader plans all collections again every minute. Only optimized builds are fast enough for the limit.
+/// The leader replans all collections every minute. Only optimized builds meet the time limit.
 #[test]
 fn a_million_segments_are_planned_quickly() {
     let sizes: Vec<u64> = (0..100).map(|place| if place < 90 { 1000 } else { place }).collect();

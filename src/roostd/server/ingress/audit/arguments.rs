@@ -27,7 +27,7 @@ struct Field {
 
 #[derive(Default)]
 pub struct RequestSchemas {
-    /// The request's type by the path of its method.
+    /// The request type name for each method path.
     requests: HashMap<String, String>,
     messages: HashMap<String, Vec<Field>>,
     enums: HashMap<String, HashMap<i64, String>>,
@@ -108,7 +108,7 @@ struct JsonDecoder<'t> {
 }
 
 impl JsonDecoder<'_> {
-    /// Follows protobuf's rules for a field that occurs twice, so that the log shows what the service executes.
+    /// Merges duplicate fields as protobuf does, so that the audit log shows what the service executes.
     fn merge(&mut self, type_name: &str, mut message: &[u8], object: &mut Map<String, Value>, depth: usize) {
         let types = self.types;
         let Some(fields) = types.messages.get(type_name).filter(|_| depth < DEPTH_MAX) else { return };

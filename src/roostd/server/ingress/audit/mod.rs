@@ -138,7 +138,6 @@ pub(super) fn begin_rest(user: &str, source: &str, path: &str, body: &[u8]) -> O
     Some(PendingAudit::new(entry, None))
 }
 
-/// Writes an entry at this level.
 macro_rules! audit_line {
     ($level:ident, $entry:ident, $outcome:ident, $proof:ident, $reason:ident) => {
         tracing::$level!(

@@ -10,7 +10,6 @@ use super::super::methods::MethodInfo;
 use super::super::reply_status::{ReplyFormat, ReplyStatus, observe};
 use super::Entry;
 
-/// How a call ended.
 pub struct AuditOutcome {
     pub name: &'static str,
     /// Milvus' code, or gRPC's or HTTP's as a negative number.
@@ -28,6 +27,7 @@ impl AuditOutcome {
         let is_unknown = [unknown, -(Code::DeadlineExceeded as i32)].map(i64::from).contains(&code);
         let is_unavailable = [code::UNAVAILABLE, -(Code::FailedPrecondition as i32)].map(i64::from).contains(&code);
         let name = match () {
+            // The change is committed, although the caller was told that it cannot be used yet.
             () if is_unavailable && reason.ends_with(UNFINISHED_SUFFIX) => "done",
             () if is_unknown => "unknown",
             () => "refused",

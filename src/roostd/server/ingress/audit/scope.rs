@@ -1,7 +1,7 @@
 //! Decides which Milvus REST calls are audited: all that are not known to be harmless. For gRPC methods, the method
 //! table decides.
 
-/// Last segments of the REST API's paths that read or write rows, or read metadata.
+/// Words in the last path segment that mark a REST call as a data plane call or a metadata read.
 const UNAUDITED_ACTIONS: [&str; 10] =
     ["get", "list", "describe", "has", "query", "search", "insert", "upsert", "delete", "analyzer"];
 

@@ -57,7 +57,7 @@ impl AuditRedactor {
         printable(&redact_urls(&self.mask_secrets(text)), bytes_max)
     }
 
-    /// Searches only the original text. The caller chooses the secrets, so they may be parts of [`REDACTED`].
+    /// Masks in one pass, because a caller could choose secrets that match inside the [`REDACTED`] placeholder.
     fn mask_secrets(&self, text: &str) -> String {
         let mut is_hidden = vec![false; text.len()];
         for (start, secret) in self.secrets.iter().flat_map(|secret| text.match_indices(secret.as_str())) {

@@ -5,9 +5,9 @@ use std::collections::HashMap;
 use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorSet};
 
-/// The sizes of a number, and of a `Vec` or a `String` without its content.
-pub(super) const NUMBER_BYTES: usize = 8;
-const LIST_BYTES: usize = 24;
+/// In-memory sizes of a decoded scalar, and of a `Vec` or `String` without its heap data.
+pub(super) const SCALAR_BYTES: usize = 8;
+const VEC_BYTES: usize = 24;
 /// A string field is treated as a name if its field name contains one of these words.
 const NAME_WORDS: [&str; 7] = ["name", "alias", "collection", "database", "field", "group", "role"];
 /// Recursion limit for size estimates. Recursive messages are boxed, so their inline size is finite.
@@ -39,7 +39,7 @@ impl FieldLayout {
     pub fn item_bytes(self) -> usize {
         match self {
             FieldLayout::Message { item_bytes, .. } | FieldLayout::Name { item_bytes } => item_bytes,
-            FieldLayout::Strings => LIST_BYTES,
+            FieldLayout::Strings => VEC_BYTES,
             FieldLayout::Varints => 0,
         }
     }
@@ -111,7 +111,7 @@ impl LayoutBuilder<'_> {
                 let item_bytes = if is_list { self.size(layout, INLINE_DEPTH_MAX) } else { 0 };
                 Some(FieldLayout::Message { layout, item_bytes })
             }
-            Type::String if is_name(field) => Some(FieldLayout::Name { item_bytes: usize::from(is_list) * LIST_BYTES }),
+            Type::String if is_name(field) => Some(FieldLayout::Name { item_bytes: usize::from(is_list) * VEC_BYTES }),
             Type::String | Type::Bytes => is_list.then_some(FieldLayout::Strings),
             Type::Double | Type::Float | Type::Fixed32 | Type::Fixed64 | Type::Sfixed32 | Type::Sfixed64 => None,
             _ => is_list.then_some(FieldLayout::Varints),
@@ -120,13 +120,13 @@ impl LayoutBuilder<'_> {
 
     fn size(&self, message: LayoutId, depth: usize) -> usize {
         let size_of = |field: &FieldDescriptorProto| match (field.label(), field.r#type()) {
-            (Label::Repeated, _) | (_, Type::String | Type::Bytes) => LIST_BYTES,
+            (Label::Repeated, _) | (_, Type::String | Type::Bytes) => VEC_BYTES,
             (_, Type::Message) if depth > 0 => {
                 self.ids.get(field.type_name()).map_or(0, |id| self.size(*id, depth - 1))
             }
-            _ => NUMBER_BYTES,
+            _ => SCALAR_BYTES,
         };
         let fields = self.messages.get(message.0).map_or(&[][..], |message| &message.field);
-        fields.iter().map(size_of).sum::<usize>().max(NUMBER_BYTES)
+        fields.iter().map(size_of).sum::<usize>().max(SCALAR_BYTES)
     }
 }

@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use roost_core::limits::MAX_NAME_BYTES;
 
-use super::layouts::{FieldLayout, LayoutId, MessageLayouts, NUMBER_BYTES};
+use super::layouts::{FieldLayout, LayoutId, MessageLayouts, SCALAR_BYTES};
 
-const HEADER_BYTES: u32 = 5;
+const GRPC_HEADER_BYTES: u32 = 5;
 /// Messages up to this size are skipped. They are the common case and cannot decode to much.
 const UNSCANNED_BYTES_MAX: u64 = 512;
 /// Estimated memory per byte once the scanner cannot parse a message. The decoder may get further before it fails.
 const UNREADABLE_FACTOR: usize = 256;
-/// The decoder's own limit.
+/// prost's recursion limit.
 const DEPTH_MAX: usize = 100;
 const VARINT_BYTES_MAX: u32 = 10;
 // Protobuf wire types.
@@ -69,7 +69,7 @@ impl FootprintScan {
         FootprintScan { layouts, request, offset: 0, state, value: 0, value_bytes: 0, stack: Vec::new(), footprint }
     }
 
-    /// Returns the largest footprint so far of the messages that these bytes belong to.
+    /// Scans the next chunk, and returns the largest size estimate among the messages that it overlaps.
     pub fn feed(&mut self, mut data: &[u8]) -> usize {
         let mut largest = 0;
         while !data.is_empty() {
@@ -90,7 +90,7 @@ impl FootprintScan {
         let remaining = usize::try_from(end.saturating_sub(self.offset)).unwrap_or(usize::MAX);
         let run = data.get(..remaining).unwrap_or(data);
         match self.state {
-            ScanState::Packed(_) => self.add(run.iter().filter(|byte| **byte < 0x80).count(), NUMBER_BYTES),
+            ScanState::Packed(_) => self.add(run.iter().filter(|byte| **byte < 0x80).count(), SCALAR_BYTES),
             ScanState::Unreadable(_) => self.add(run.len(), UNREADABLE_FACTOR),
             _ => {}
         }
@@ -124,7 +124,7 @@ impl FootprintScan {
     fn consume_header(&mut self, byte: u8) {
         self.value = self.value << 8 | u64::from(byte);
         self.value_bytes += 1;
-        if self.value_bytes < HEADER_BYTES {
+        if self.value_bytes < GRPC_HEADER_BYTES {
             return;
         }
         let length = self.take_value() & u64::from(u32::MAX);
@@ -142,7 +142,7 @@ impl FootprintScan {
         let field = self.stack.last().and_then(|(message, _)| self.layouts.field(*message, tag >> 3));
         match tag & 7 {
             VARINT => {
-                self.add(usize::from(matches!(field, Some(FieldLayout::Varints))), NUMBER_BYTES);
+                self.add(usize::from(matches!(field, Some(FieldLayout::Varints))), SCALAR_BYTES);
                 self.state = ScanState::Varint;
             }
             FIXED64 => self.begin_content(None, 8),

@@ -125,7 +125,6 @@ impl JsonGateway {
     }
 }
 
-/// Returns the metadata of the gRPC call.
 fn metadata(headers: &HeaderMap) -> HeaderMap {
     let mut metadata = HeaderMap::new();
     for (name, value) in headers {
@@ -142,7 +141,6 @@ fn metadata(headers: &HeaderMap) -> HeaderMap {
     metadata
 }
 
-/// Returns a response with the name of its status as text.
 fn status_response(status: StatusCode) -> Response<Body> {
     let text = format!("{}\n", status.canonical_reason().unwrap_or_default());
     let mut response = Response::new(Body::new(http_body_util::Full::new(bytes::Bytes::from(text))));
@@ -183,14 +181,14 @@ mod tests {
     #[test]
     fn every_call_of_the_api_has_a_path() {
         let methods = MethodRegistry::for_tests().unwrap();
-        let known: BTreeSet<String> =
+        let declared: BTreeSet<String> =
             methods.iter().filter(|(_, method)| method.etcd.is_some()).map(|(path, _)| path.to_owned()).collect();
-        let reached: BTreeSet<String> = PATHS.iter().map(|(_, service, name)| format!("/{service}/{name}")).collect();
-        assert_eq!(reached, known);
+        let mapped: BTreeSet<String> = PATHS.iter().map(|(_, service, name)| format!("/{service}/{name}")).collect();
+        assert_eq!(mapped, declared);
     }
 
     #[test]
-    fn only_metadata_becomes_metadata() {
+    fn only_allowed_headers_become_metadata() {
         let headers = [
             ("grpc-metadata-hasleader", "true"),
             ("authorization", "token"),

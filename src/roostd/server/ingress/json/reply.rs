@@ -36,8 +36,8 @@ pub(super) async fn unary(
     }
 }
 
-/// Converts the response of a call with a stream of replies. Each reply is a line. The response begins with the first
-/// reply, so that an error before it determines the status.
+/// Converts a streaming response to one JSON line per message. Waits for the first message, so that an early error can
+/// set the HTTP status.
 pub(super) async fn stream(
     method: Arc<JsonMethod>,
     response: Response<Body>,
@@ -91,7 +91,7 @@ fn json_response(status: StatusCode, body: Body) -> Response<Body> {
     response
 }
 
-/// Returns the HTTP status of grpc-gateway, which etcd uses.
+/// Maps codes as grpc-gateway does, which etcd uses.
 fn http_status(code: Code) -> StatusCode {
     match code {
         Code::Ok => StatusCode::OK,
@@ -141,7 +141,7 @@ impl LineReader {
     }
 }
 
-/// The messages of a reply's body.
+/// Splits a gRPC response body into messages.
 struct ReplyReader {
     /// The status of a response without a body.
     error: Option<Status>,

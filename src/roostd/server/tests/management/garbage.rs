@@ -41,7 +41,7 @@ async fn a_ticket_ends_its_own_pause_at_any_node() {
 }
 
 #[test]
-fn a_ticket_has_the_form_of_a_proxy() {
+fn a_ticket_has_the_format_that_milvus_proxies_use() {
     use base64::prelude::{BASE64_STANDARD, Engine};
     use roost_core::proxies::gc_ticket;
 

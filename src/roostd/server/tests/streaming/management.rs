@@ -51,7 +51,7 @@ async fn the_balance_of_channels_is_suspended_and_resumed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_cluster_is_not_ready_while_logs_are_outside_the_primary_group() {
+async fn the_cluster_is_not_ready_while_wals_are_outside_the_primary_group() {
     let cluster = TestCluster::start(roost_core::config::StreamingConfig {
         primary_resource_group: "east".into(),
         ..eager_config()

@@ -43,13 +43,13 @@ struct ActionLog {
 struct FakeNode {
     id: i64,
     actions: Arc<ActionLog>,
-    /// Channels with their terms.
+    /// The term of each open pchannel.
     channels: Mutex<BTreeMap<String, i64>>,
     rejects: AtomicBool,
     hangs: AtomicBool,
     /// The node does not even respond to health checks.
     is_unresponsive: AtomicBool,
-    /// The node could not open these channels under the first term, and ignores that term from then on.
+    /// The node failed to open its pchannels at their first term, and ignores that term from then on.
     broken: AtomicBool,
     /// The node is still closing its WALs, and ignores repeated removals.
     is_closing: AtomicBool,
@@ -423,7 +423,7 @@ async fn the_next_leader_continues_where_the_last_one_stopped() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_report_moves_a_channel_once_and_a_listener_says_goodbye() {
+async fn an_error_report_moves_a_channel_once_and_watchers_close_cleanly() {
     let cluster = TestCluster::start(eager_config()).await;
     cluster.join(941).await;
     cluster.wait_assigned(&[941]).await;

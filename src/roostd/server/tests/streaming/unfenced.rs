@@ -51,13 +51,12 @@ impl TestCluster {
     }
 }
 
-/// Returns a channel that the node owns.
 fn channel_owned_by(channels: Vec<ChannelLine>, node: i64) -> ChannelLine {
     channels.into_iter().find(|channel| channel.server_id == node).unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_leader_waits_until_the_owner_of_a_kafka_log_has_closed_it() {
+async fn every_leader_waits_until_the_owner_of_a_kafka_wal_has_closed_it() {
     let cluster = TestCluster::start_without_wals(eager_config()).await;
     cluster.record_wals(WalName::Kafka).await;
     let (old, new) = (cluster.join(1101).await, cluster.join(1102).await);
@@ -75,7 +74,7 @@ async fn every_leader_waits_until_the_owner_of_a_kafka_log_has_closed_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_unknown_log_moves_when_the_session_of_its_owner_ends() {
+async fn an_unknown_wal_moves_when_the_session_of_its_owner_ends() {
     let cluster = TestCluster::start_without_wals(eager_config()).await;
     let (old, new) = (cluster.join(1111).await, cluster.join(1112).await);
     let held = channel_owned_by(cluster.wait_balanced([1111, 1112]).await, 1111);

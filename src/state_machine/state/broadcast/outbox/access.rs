@@ -26,7 +26,7 @@ use crate::state::context::{ApplyError, CommandContext};
 use crate::state::limits::MAX_GROUP_PRIVILEGES;
 use crate::state::tables::{PRIVILEGE_GROUPS, ROLES, USERS};
 
-/// The kinds of subject. They are hashed into the subject id.
+/// The kinds of *subject*, the object that a message is about. They are hashed into the subject id.
 const USER: &str = "user";
 const ROLE: &str = "role";
 const BINDING: &str = "binding";
@@ -48,7 +48,7 @@ fn subject(kind: &str, names: &[&str]) -> i64 {
     !i64::try_from(hash >> 1).unwrap_or(i64::MAX)
 }
 
-/// Returns the control channel, or `None` if no message is sent.
+/// Returns the control channel, or `None` if this cluster does not broadcast RBAC changes yet.
 fn target_channel(ctx: &CommandContext<'_, '_>) -> Result<Option<String>, ApplyError> {
     if ctx.apply_version < FULL_OUTBOX_SINCE {
         return Ok(None);
@@ -180,7 +180,6 @@ fn cancel_binding(ctx: &mut CommandContext<'_, '_>, user: &str, role: &str) -> R
     Ok(cancelled.iter().any(|(task, _)| task.creates))
 }
 
-/// Announces that the user has a new role.
 pub(in crate::state) fn role_bound(ctx: &mut CommandContext<'_, '_>, user: &str, role: &str) -> Result<(), ApplyError> {
     let Some(control) = target_channel(ctx)? else { return Ok(()) };
     let header = AlterUserRoleMessageHeader { role_binding: binding(user, role) };
@@ -188,7 +187,6 @@ pub(in crate::state) fn role_bound(ctx: &mut CommandContext<'_, '_>, user: &str,
     send(ctx, control, subject(BINDING, &[user, role]), Outgoing { is_create: true, ..outgoing })
 }
 
-/// Announces that the user has lost a role.
 pub(in crate::state) fn role_unbound(
     ctx: &mut CommandContext<'_, '_>,
     user: &str,
@@ -233,7 +231,6 @@ fn cancel_grant(ctx: &mut CommandContext<'_, '_>, key: &GrantKey) -> Result<bool
     Ok(cancelled.iter().any(|(task, _)| task.creates))
 }
 
-/// Announces a new grant.
 pub(in crate::state) fn granted(ctx: &mut CommandContext<'_, '_>, grant: &Grant) -> Result<(), ApplyError> {
     let Some(control) = target_channel(ctx)? else { return Ok(()) };
     let entity = grant_entity(&grant.key, &grant.grantor, grant.of_group);
@@ -242,7 +239,6 @@ pub(in crate::state) fn granted(ctx: &mut CommandContext<'_, '_>, grant: &Grant)
     send(ctx, control, grant_subject(&grant.key), Outgoing { is_create: true, ..outgoing })
 }
 
-/// Announces a revoked grant.
 pub(in crate::state) fn revoked(ctx: &mut CommandContext<'_, '_>, grant: &Grant) -> Result<(), ApplyError> {
     let Some(control) = target_channel(ctx)? else { return Ok(()) };
     if cancel_grant(ctx, &grant.key)? {
@@ -335,7 +331,7 @@ pub(in crate::state) fn group_dropped(ctx: &mut CommandContext<'_, '_>, name: &s
     }
 }
 
-/// Announces a whole restored backup with one message.
+/// Announces a whole RestoreRBAC with one message.
 pub(in crate::state) fn rbac_restored(
     ctx: &mut CommandContext<'_, '_>,
     restore: &RestoreRbac,

@@ -1,4 +1,5 @@
-//! WAL messages for collection and partition changes. They go to every vchannel of the collection.
+//! Enqueues the WAL messages for collection and partition changes, with one function per catalog event. The messages go
+//! to every vchannel of the collection.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -143,7 +144,8 @@ fn build_create(read: &dyn Read, apply_version: u32, row: &store::Collection, da
 /// nothing if no node can have learned of the collection.
 pub(in crate::state) fn dropped(ctx: &mut CommandContext<'_, '_>, row: &store::Collection) -> Result<(), ApplyError> {
     let Some(control) = control_channel(ctx.txn)? else { return Ok(()) };
-    // Nodes permanently reject messages for a closed vchannel, which would block the drop, so cancel begun tasks too.
+    // After a restore, a WAL may already contain a drop that closed the vchannel. Nodes then reject its messages
+    // forever, which would block this drop, so cancel begun tasks too.
     let PendingTasks { rows, is_complete } =
         pending_tasks(ctx, row.id, quarantine::has_closed_vchannel(ctx.txn, row)?)?;
     let is_create = |task: &store::BroadcastTask| has_type(task, &[MessageType::CreateCollection]);
@@ -256,7 +258,8 @@ fn cache_expirations(row: &store::Collection, database: &str) -> CacheExpiration
     }
 }
 
-/// Proxies wait for alter and truncate messages, so an undeliverable message would block the collection's searches.
+/// Rejects the change if a WAL has a drop newer than the restored backup, which makes messages undeliverable. Proxies
+/// wait for alter and truncate messages, so the collection's searches would block.
 fn ensure_vchannels_open(ctx: &CommandContext<'_, '_>, row: &store::Collection) -> Result<(), ApplyError> {
     if quarantine::has_closed_vchannel(ctx.txn, row)? {
         let reason = "its log has a drop from after the restored backup; drop and undrop it with roostctl";

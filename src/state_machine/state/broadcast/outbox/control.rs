@@ -1,4 +1,4 @@
-//! WAL messages for database, alias and load config changes. They go only to the control channel.
+//! Enqueues the WAL messages for database, alias and load config changes. They go only to the control channel.
 
 use super::{Outgoing, cancel_create, database_name, supersede};
 use crate::pb::messages::{
@@ -12,8 +12,8 @@ use crate::state::context::{ApplyError, CommandContext};
 use crate::state::tables::{COLLECTIONS, DATABASES, LOADS, PARTITIONS};
 use crate::state::{index, to_pairs};
 
-/// Addresses the message to the control channel, with an exclusive lock on the database.
-fn with_database_lock(mut outgoing: Outgoing, control: &str, database: &str, subject_id: i64) -> Outgoing {
+/// Addresses the message to the control channel, with an exclusive resource key for the database.
+fn with_database_key(mut outgoing: Outgoing, control: &str, database: &str, subject_id: i64) -> Outgoing {
     outgoing.vchannels = vec![control.to_owned()];
     outgoing.keys = vec![ResourceKey::database(database, false)];
     outgoing.subject_id = subject_id;
@@ -29,7 +29,7 @@ pub(super) fn database_created(
     let properties = DATABASES.get(ctx.txn, &id)?.map(|row| to_pairs(&row.properties)).unwrap_or_default();
     let header = CreateDatabaseMessageHeader { db_name: name.to_owned(), db_id: id };
     let body = CreateDatabaseMessageBody { properties };
-    with_database_lock(Outgoing::new(MessageType::CreateDatabase, &header, &body), control, name, id).send(ctx)
+    with_database_key(Outgoing::new(MessageType::CreateDatabase, &header, &body), control, name, id).send(ctx)
 }
 
 pub(super) fn database_altered(
@@ -42,7 +42,7 @@ pub(super) fn database_altered(
     let properties = DATABASES.get(ctx.txn, &id)?.map(|row| to_pairs(&row.properties)).unwrap_or_default();
     let header = AlterDatabaseMessageHeader { db_name: name.to_owned(), db_id: id };
     let body = AlterDatabaseMessageBody { properties, alter_load_config: None };
-    with_database_lock(Outgoing::new(MessageType::AlterDatabase, &header, &body), control, name, id).send(ctx)
+    with_database_key(Outgoing::new(MessageType::AlterDatabase, &header, &body), control, name, id).send(ctx)
 }
 
 pub(super) fn database_dropped(
@@ -57,7 +57,7 @@ pub(super) fn database_dropped(
     }
     let header = DropDatabaseMessageHeader { db_name: name.to_owned(), db_id: id };
     let outgoing = Outgoing::new(MessageType::DropDatabase, &header, &DropDatabaseMessageBody {});
-    Outgoing { is_drop: true, ..with_database_lock(outgoing, control, name, id) }.send(ctx)
+    Outgoing { is_drop: true, ..with_database_key(outgoing, control, name, id) }.send(ctx)
 }
 
 pub(super) fn alias_set(
@@ -77,7 +77,7 @@ pub(super) fn alias_set(
         alias: alias.to_owned(),
     };
     let outgoing = Outgoing::new(MessageType::AlterAlias, &header, &AlterAliasMessageBody {});
-    with_database_lock(outgoing, control, &database, collection_id).send(ctx)
+    with_database_key(outgoing, control, &database, collection_id).send(ctx)
 }
 
 pub(super) fn alias_dropped(
@@ -94,11 +94,11 @@ pub(super) fn alias_dropped(
     }
     let header = DropAliasMessageHeader { db_id: database_id, db_name: database.clone(), alias: alias.to_owned() };
     let outgoing = Outgoing::new(MessageType::DropAlias, &header, &DropAliasMessageBody {});
-    Outgoing { is_drop: true, ..with_database_lock(outgoing, control, &database, collection_id) }.send(ctx)
+    Outgoing { is_drop: true, ..with_database_key(outgoing, control, &database, collection_id) }.send(ctx)
 }
 
-/// Addresses the message to the control channel, with an exclusive lock on the collection.
-pub(super) fn with_collection_lock(
+/// Addresses the message to the control channel, with an exclusive resource key for the collection.
+pub(super) fn with_collection_key(
     ctx: &CommandContext<'_, '_>,
     mut outgoing: Outgoing,
     control: &str,
@@ -142,7 +142,7 @@ pub(super) fn load_changed(
         ..AlterLoadConfigMessageHeader::default()
     };
     let outgoing = Outgoing::new(MessageType::AlterLoadConfig, &header, &AlterLoadConfigMessageBody {});
-    with_collection_lock(ctx, outgoing, control, collection_id)?.map_or(Ok(()), |outgoing| outgoing.send(ctx))
+    with_collection_key(ctx, outgoing, control, collection_id)?.map_or(Ok(()), |outgoing| outgoing.send(ctx))
 }
 
 pub(super) fn load_ended(
@@ -154,7 +154,7 @@ pub(super) fn load_ended(
     let db_id = COLLECTIONS.get(ctx.txn, &collection_id)?.map_or(0, |row| row.database_id);
     let header = DropLoadConfigMessageHeader { db_id, collection_id };
     let outgoing = Outgoing::new(MessageType::DropLoadConfig, &header, &DropLoadConfigMessageBody {});
-    match with_collection_lock(ctx, outgoing, control, collection_id)? {
+    match with_collection_key(ctx, outgoing, control, collection_id)? {
         Some(outgoing) => Outgoing { is_drop: true, ..outgoing }.send(ctx),
         None => Ok(()),
     }

@@ -1,6 +1,6 @@
-//! WAL messages for index changes. They go only to the control channel and lock the collection exclusively.
+//! Enqueues the WAL messages for created, altered and dropped indexes. They go only to the control channel.
 
-use super::control::with_collection_lock;
+use super::control::with_collection_key;
 use super::{Outgoing, cancel_create, supersede};
 use crate::pb::index::{FieldIndex, IndexInfo};
 use crate::pb::messages::{
@@ -18,7 +18,7 @@ fn send(
     collection_id: i64,
     outgoing: Outgoing,
 ) -> Result<(), ApplyError> {
-    with_collection_lock(ctx, outgoing, control, collection_id)?.map_or(Ok(()), |outgoing| outgoing.send(ctx))
+    with_collection_key(ctx, outgoing, control, collection_id)?.map_or(Ok(()), |outgoing| outgoing.send(ctx))
 }
 
 fn field_index(row: &store::Index) -> FieldIndex {

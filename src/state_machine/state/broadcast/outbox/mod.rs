@@ -2,8 +2,8 @@
 //! the same transaction, so both commit or neither does, and no change waits for a node. Nothing is written until the
 //! first streaming node has been assigned a channel.
 //!
-//! A message that has not begun is cancelled if a newer message supersedes it, or if its subject is dropped. So even
-//! during a long node outage, the backlog grows with the catalog's size, not with its history.
+//! An unsent message is cancelled if a newer one supersedes it, or if its *subject* (the object that it is about) is
+//! dropped. So even during a long node outage, the backlog grows with the catalog's size, not with its history.
 
 mod access;
 mod collection;
@@ -23,7 +23,7 @@ use crate::pb::messages::MessageType;
 use crate::pb::store;
 use crate::state::context::{ApplyError, CommandContext};
 use crate::state::event::Event;
-use crate::state::limits::{MAX_SCANNED_BROADCASTS, scaled};
+use crate::state::limits::{MAX_SCANNED_BROADCASTS, test_scaled};
 use crate::state::tables::{BROADCASTS, COLLECTIONS, DATABASES, STREAMING, SUBJECT_BROADCASTS};
 
 pub(in crate::state) use access::{
@@ -34,7 +34,7 @@ pub(in crate::state) use collection::{altered as collection_altered, dropped as 
 pub(super) use collection::{changes_schema, create_collection_message};
 pub(in crate::state) use import::{import_committed, import_submitted};
 
-/// The first apply version that announces index and RBAC changes, and allows for unsent tasks beyond the scan limit.
+/// The first apply version that announces index and RBAC changes, and detects a truncated scan of pending tasks.
 const FULL_OUTBOX_SINCE: u32 = 7;
 /// The first apply version in which no message overtakes a backfilled CreateCollection.
 const CREATION_FIRST_SINCE: u32 = 11;
@@ -93,7 +93,7 @@ pub(in crate::state) fn enqueue_events(ctx: &mut CommandContext<'_, '_>, first_e
     Ok(())
 }
 
-/// Sends CreateCollection for the collections that lack a start position in some WAL, unless it is already pending.
+/// Sends CreateCollection for collections that predate the first streaming node, unless it is already pending.
 pub(super) fn backfill(
     ctx: &mut CommandContext<'_, '_>,
     ids: &[i64],
@@ -125,6 +125,7 @@ fn ensure_backfilled(ctx: &mut CommandContext<'_, '_>, collection_id: i64) -> Re
     let (Some(control), Some(row)) = (control_channel(ctx.txn)?, COLLECTIONS.get(ctx.txn, &collection_id)?) else {
         return Ok(());
     };
+    // A Text field would crash Milvus 2.6.20 streaming nodes.
     if needs_backfill(ctx, &row)? && !row.has_text_field()? {
         collection::backfill_create(ctx, &control, &row)?;
     }
@@ -137,7 +138,7 @@ fn needs_backfill(ctx: &CommandContext<'_, '_>, row: &store::Collection) -> io::
 }
 
 fn has_pending_create(ctx: &CommandContext<'_, '_>, collection_id: i64) -> io::Result<bool> {
-    for ((_, id), _) in SUBJECT_BROADCASTS.page(ctx.txn, &collection_id, None, scaled(MAX_SCANNED_BROADCASTS))? {
+    for ((_, id), _) in SUBJECT_BROADCASTS.page(ctx.txn, &collection_id, None, test_scaled(MAX_SCANNED_BROADCASTS))? {
         if BROADCASTS.get(ctx.txn, &id)?.is_some_and(|row| has_type(&row, &[MessageType::CreateCollection])) {
             return Ok(true);
         }
@@ -174,7 +175,6 @@ fn control_channel(read: &dyn Read) -> io::Result<Option<String>> {
     Ok(streaming.ever_enabled.then(|| message::control_channel(&streaming.control_channel)))
 }
 
-/// A message to be sent.
 struct Outgoing {
     kind: MessageType,
     properties: Vec<(String, String)>,
@@ -235,8 +235,8 @@ fn unstarted_tasks(ctx: &CommandContext<'_, '_>, subject_id: i64) -> io::Result<
 }
 
 fn pending_tasks(ctx: &CommandContext<'_, '_>, subject_id: i64, include_begun: bool) -> io::Result<PendingTasks> {
-    let page = SUBJECT_BROADCASTS.page(ctx.txn, &subject_id, None, scaled(MAX_SCANNED_BROADCASTS))?;
-    let is_complete = page.len() < scaled(MAX_SCANNED_BROADCASTS) || ctx.apply_version < FULL_OUTBOX_SINCE;
+    let page = SUBJECT_BROADCASTS.page(ctx.txn, &subject_id, None, test_scaled(MAX_SCANNED_BROADCASTS))?;
+    let is_complete = page.len() < test_scaled(MAX_SCANNED_BROADCASTS) || ctx.apply_version < FULL_OUTBOX_SINCE;
     let mut rows = Vec::new();
     for ((_, id), _) in page {
         let row = BROADCASTS.get(ctx.txn, &id)?.ok_or_else(|| BROADCASTS.missing(&id))?;

@@ -1,4 +1,4 @@
-//! Validates a replicate configuration. The error messages match Milvus.
+//! Validates the configuration of cross-cluster replication. The error messages match Milvus.
 
 use std::collections::{BTreeMap, BTreeSet};
 

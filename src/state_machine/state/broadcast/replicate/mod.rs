@@ -168,8 +168,8 @@ fn put(
     Ok(())
 }
 
-/// Applies a configuration once every WAL has delivered it, so that it follows everything replicated earlier.
-/// Idempotent.
+/// Applies a configuration once every WAL has delivered it, so that it follows everything replicated earlier. Until
+/// then, `row.coming` tracks the deliveries. Idempotent.
 pub(super) fn apply_replicated(
     ctx: &mut CommandContext<'_, '_>,
     command: &ReplicatedUpdate,

@@ -1,4 +1,4 @@
-//! The operator's command that starts an undrop. All preconditions are checked before any segment is moved.
+//! Starts an undrop, which recovers a dropped collection. All preconditions are checked before any segment is moved.
 
 use std::fmt;
 
@@ -16,7 +16,6 @@ use crate::state::{channel, name, orphan, wording};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UndropCollection {
     pub collection_id: i64,
-    /// The name for the restored collection.
     pub name: String,
     /// Hybrid timestamp of the request.
     pub ts: u64,
@@ -40,7 +39,7 @@ impl UndropCollection {
 
         let channels = channel::choose_for_undrop(ctx, &collection)?;
         if ctx.apply_version >= orphan::SINCE {
-            check_no_orphans(ctx, &collection, &channels)?;
+            check_orphans(ctx, &collection, &channels)?;
         }
         collection.vchannels = channels.vchannels;
         collection.pchannels = channels.pchannels;
@@ -52,7 +51,8 @@ impl UndropCollection {
     }
 }
 
-fn check_no_orphans(
+/// Orphans are vchannels created after the restored backup. All must be known, so that the undrop avoids their WALs.
+fn check_orphans(
     ctx: &CommandContext<'_, '_>,
     collection: &store::Collection,
     channels: &channel::Allocation,

@@ -31,9 +31,10 @@ pub use view::UndropView;
 /// The first apply version in which a drop retains its collection for undrop.
 pub(in crate::state) const UNDROP_SINCE: u32 = 10;
 
-/// Keyed by collection.
+/// Keyed by collection. A row starts as `Kept`. An undrop makes it `Returning`, then `Returned`, or `Leaving` while a
+/// failed undrop is rolled back. An `Expired` collection can no longer be undropped.
 pub(in crate::state) const DROPPED: Table<i64, store::DroppedCollection> = Table::new(0x37, "dropped collection");
-/// Keyed by collection.
+/// Each collection's catalog row, as saved by the drop. Keyed by collection.
 pub(in crate::state) const DEFINITIONS: Table<i64, store::Collection> = Table::new(0x38, "kept definition");
 /// Keyed by collection, partition.
 pub(in crate::state) const KEPT_PARTITIONS: Table<(i64, i64), store::Partition> = Table::new(0x39, "kept partition");

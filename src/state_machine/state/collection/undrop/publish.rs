@@ -9,7 +9,7 @@ use crate::pb::store;
 use crate::state::collection::{creator, resolve, revision};
 use crate::state::context::{ApplyError, CommandContext};
 use crate::state::event::Event;
-use crate::state::limits::{DdlLimits, MAX_INDEXES, scaled};
+use crate::state::limits::{DdlLimits, MAX_INDEXES, test_scaled};
 use crate::state::tables::{COLLECTION_NAMES, DATABASE_COLLECTIONS, INDEXES, PARTITION_NAMES, PARTITIONS};
 use crate::state::{broadcast, channel, database, file_resource, orphan, partition, quarantine, totals};
 
@@ -60,6 +60,7 @@ pub(super) fn publish(
     collection.database_id = database_id;
     collection.updated_ts = collection.updated_ts.max(row.returned_ts);
     channel::acquire(ctx.txn, &collection.pchannels)?;
+    // The quarantine follows a restore, when the WALs may already have inserts for these vchannels.
     if ctx.apply_version >= orphan::SINCE && quarantine::duration(ctx.txn)?.is_some() {
         for vchannel in &collection.vchannels {
             broadcast::start_position::start_at_recovery_checkpoint(ctx.txn, vchannel, row.returned_ts)?;
@@ -75,7 +76,7 @@ pub(super) fn publish(
         PARTITION_NAMES.put(ctx.txn, &(collection_id, partition.name), &store::Reference { id: partition.id });
     }
     ctx.events.push(Event::CollectionCreated { database_id, collection_id, name: name.clone() });
-    for (key, index) in KEPT_INDEXES.page(ctx.txn, &collection_id, None, scaled(MAX_INDEXES))? {
+    for (key, index) in KEPT_INDEXES.page(ctx.txn, &collection_id, None, test_scaled(MAX_INDEXES))? {
         KEPT_INDEXES.delete(ctx.txn, &key);
         INDEXES.put(ctx.txn, &key, &index);
         ctx.events.push(Event::IndexCreated { collection_id, index_id: index.id });

@@ -1,4 +1,5 @@
-//! Retains a dropped collection's metadata. The entry that deletes a part also saves it, so each apply stays bounded.
+//! Retains a dropped collection's metadata for undrop. Each partition, index and segment is saved by the Raft log entry
+//! that drops it, so each apply stays bounded.
 
 use std::io;
 
@@ -43,7 +44,7 @@ pub(in crate::state) fn retain_collection(
 }
 
 /// Returns the timestamp of a truncation that has not reached the shards, or 0 if the collection was never truncated. A
-/// delivered truncation excludes nothing here: the shards track it, and later imports may have older timestamps.
+/// delivered truncation yields `TS_BEFORE_ALL_ROWS`: the shards track it, and later imports may have older timestamps.
 fn pending_truncation_ts(ctx: &CommandContext<'_, '_>, collection: &store::Collection) -> io::Result<u64> {
     if ctx.apply_version < FINISHED_TRUNCATION_SINCE || collection.truncated_ts == 0 {
         return Ok(collection.truncated_ts);
@@ -53,7 +54,7 @@ fn pending_truncation_ts(ctx: &CommandContext<'_, '_>, collection: &store::Colle
     Ok(if is_pending { collection.truncated_ts } else { TS_BEFORE_ALL_ROWS })
 }
 
-/// Returns the dropped collection's row if its partitions, indexes and segments are currently being retained.
+/// Returns the dropped collection's row if it is retained (`Kept`), or a failed undrop is rolling back (`Leaving`).
 fn get_if_retaining(read: &dyn Read, collection_id: i64) -> io::Result<Option<store::DroppedCollection>> {
     let row = DROPPED.get(read, &collection_id)?;
     Ok(row.filter(|row| matches!(row.state(), DroppedState::Kept | DroppedState::Leaving)))
@@ -76,11 +77,11 @@ pub(in crate::state) fn retain_index(txn: &mut Txn<'_>, index: &store::Index) ->
 /// Retains a live segment that is about to be dropped with its vchannel, if its rows still belong to the collection.
 pub(in crate::state) fn retain_segment(txn: &mut Txn<'_>, segment: &store::Segment) -> io::Result<()> {
     let Some(mut row) = get_if_retaining(txn, segment.collection_id)? else { return Ok(()) };
-    let is_swept = SEGMENT_SWEEPS.get(txn, &(segment.collection_id, segment.partition_id))?.is_some();
-    // A closed vchannel is never flushed again, so the persisted rows of a growing segment are final.
+    let partition_gone = SEGMENT_SWEEPS.get(txn, &(segment.collection_id, segment.partition_id))?.is_some();
+    // A vchannel closed by a drop newer than the restored backup never flushes, so its growing segments are final.
     let is_final = segment.state() == SegmentState::Flushed
         || (segment.rows > 0 && quarantine::is_closed(txn, &segment.vchannel)?);
-    if !is_final || segment.importing || is_swept || is_truncated(txn, segment, row.truncated_ts)? {
+    if !is_final || segment.importing || partition_gone || is_truncated(txn, segment, row.truncated_ts)? {
         return Ok(());
     }
     KEPT_SEGMENTS.put(txn, &(row.id, segment.id), &store::Present {});
@@ -94,7 +95,7 @@ pub(super) fn data_rows(segment: &store::Segment) -> i64 {
     if segment.level() == SegmentLevel::L0 { 0 } else { segment.rows }
 }
 
-/// Whether a truncation that the drop overtook would have removed the segment. L0 segments are harmless to keep.
+/// Whether a truncation still pending at the drop would have removed the segment. L0 segments are harmless to keep.
 fn is_truncated(read: &dyn Read, segment: &store::Segment, truncated_ts: u64) -> io::Result<bool> {
     if truncated_ts == 0 || segment.level() == SegmentLevel::L0 {
         return Ok(false);

@@ -14,7 +14,7 @@ use super::{
 use crate::error::Rejection;
 use crate::pb::store::{self, DroppedState};
 use crate::state::context::{ApplyError, CommandContext, CommandResult};
-use crate::state::limits::{DdlLimits, ERASE_BATCH, MAX_INDEXES, scaled};
+use crate::state::limits::{DdlLimits, ERASE_BATCH, MAX_INDEXES, test_scaled};
 use crate::state::reply::Reply;
 use crate::state::table::Table;
 use crate::state::tables::{COLLECTION_SEGMENTS, INDEX_TOTALS, SEGMENTS};
@@ -72,9 +72,9 @@ fn purge(txn: &mut Txn<'_>, mut row: store::DroppedCollection) -> io::Result<()>
 
 /// Deletes one batch of the collection's rows. Returns true if more may remain.
 fn delete_batch<V: Message + Default>(txn: &mut Txn<'_>, table: &Table<(i64, i64), V>, id: i64) -> io::Result<bool> {
-    let page = table.page(txn, &id, None, scaled(ERASE_BATCH))?;
+    let page = table.page(txn, &id, None, test_scaled(ERASE_BATCH))?;
     page.iter().for_each(|(key, _)| table.delete(txn, key));
-    Ok(page.len() == scaled(ERASE_BATCH))
+    Ok(page.len() == test_scaled(ERASE_BATCH))
 }
 
 /// Moves a batch of segments to the new vchannels, and publishes the collection after the last batch.
@@ -84,7 +84,7 @@ pub(super) fn restore_batch(
     limits: &DdlLimits,
 ) -> Result<(), ApplyError> {
     let collection = DEFINITIONS.get(ctx.txn, &row.id)?.ok_or_else(|| DEFINITIONS.missing(&row.id))?;
-    let page = KEPT_SEGMENTS.page(ctx.txn, &row.id, None, scaled(ERASE_BATCH))?;
+    let page = KEPT_SEGMENTS.page(ctx.txn, &row.id, None, test_scaled(ERASE_BATCH))?;
     for (key, _) in &page {
         let segment = SEGMENTS.get(ctx.txn, &key.1)?.ok_or_else(|| SEGMENTS.missing(&key.1))?;
         KEPT_SEGMENTS.delete(ctx.txn, key);
@@ -92,11 +92,11 @@ pub(super) fn restore_batch(
         row.rows = row.rows.saturating_sub(data_rows(&segment));
         restore_segment(ctx, &collection, segment)?;
     }
-    if page.len() == scaled(ERASE_BATCH) {
+    if page.len() == test_scaled(ERASE_BATCH) {
         DROPPED.put(ctx.txn, &row.id, &row);
         return Ok(());
     }
-    let mark = ctx.txn.savepoint();
+    let savepoint = ctx.txn.savepoint();
     match publish::reserve(ctx, &row, &collection, limits) {
         Ok(database_id) => {
             publish::publish(ctx, &row, collection, database_id)?;
@@ -106,7 +106,7 @@ pub(super) fn restore_batch(
         }
         // Another command has taken the name or used up the quota since the undrop started.
         Err(ApplyError::Rejected(rejection)) => {
-            ctx.txn.rollback(mark);
+            ctx.txn.rollback(savepoint);
             record_failure(ctx, &mut row, &rejection);
             transition(ctx.txn, &mut row, DroppedState::Leaving);
             Ok(())
@@ -115,7 +115,7 @@ pub(super) fn restore_batch(
     }
 }
 
-/// The row stores only the error code. The message is stored separately, and [`super::UndropView`] fills it in.
+/// Stores the error code in the row, and the message outside the state hash. [`super::UndropView`] joins them.
 fn record_failure(ctx: &mut CommandContext<'_, '_>, row: &mut store::DroppedCollection, reason: &Rejection) {
     if ctx.apply_version < wording::SINCE {
         row.failure = reason.to_string();
@@ -143,11 +143,11 @@ fn restore_segment(
 fn roll_back(ctx: &mut CommandContext<'_, '_>, id: i64) -> io::Result<()> {
     let collection = DEFINITIONS.get(ctx.txn, &id)?.ok_or_else(|| DEFINITIONS.missing(&id))?;
     for vchannel in &collection.vchannels {
-        if segment::drop_batch(ctx, vchannel, scaled(ERASE_BATCH))? {
+        if segment::drop_batch(ctx, vchannel, test_scaled(ERASE_BATCH))? {
             return Ok(());
         }
     }
-    for (key, _) in KEPT_INDEXES.page(ctx.txn, &id, None, scaled(MAX_INDEXES))? {
+    for (key, _) in KEPT_INDEXES.page(ctx.txn, &id, None, test_scaled(MAX_INDEXES))? {
         INDEX_TOTALS.delete_if_exists(ctx.txn, &key)?;
     }
     let mut row = DROPPED.get(ctx.txn, &id)?.ok_or_else(|| DROPPED.missing(&id))?;
@@ -158,13 +158,13 @@ fn roll_back(ctx: &mut CommandContext<'_, '_>, id: i64) -> io::Result<()> {
 /// Enqueues missing sort, index and stats tasks for a batch of segments. Runs last, as tasks need their collection.
 fn enqueue_tasks(ctx: &mut CommandContext<'_, '_>, mut row: store::DroppedCollection) -> Result<(), ApplyError> {
     let after = (row.id, row.after_partition, row.after_segment);
-    let page = COLLECTION_SEGMENTS.page(ctx.txn, &row.id, Some(&after), scaled(ERASE_BATCH))?;
+    let page = COLLECTION_SEGMENTS.page(ctx.txn, &row.id, Some(&after), test_scaled(ERASE_BATCH))?;
     for ((_, partition_id, id), _) in &page {
         let segment = SEGMENTS.get(ctx.txn, id)?.ok_or_else(|| SEGMENTS.missing(id))?;
         task::enqueue_next(ctx, &segment)?;
         (row.after_partition, row.after_segment) = (*partition_id, *id);
     }
-    match page.len() == scaled(ERASE_BATCH) {
+    match page.len() == test_scaled(ERASE_BATCH) {
         true => DROPPED.put(ctx.txn, &row.id, &row),
         false => remove(ctx.txn, &mut row)?,
     }

@@ -330,7 +330,7 @@ fn a_large_collection_returns_in_steps_or_not_at_all() {
 }
 
 #[test]
-fn refusals_change_nothing() {
+fn rejections_change_nothing() {
     let mut fixture = Fixture::new();
     fixture.put_indexed(5000..5002);
     fixture.assert_rejected(fixture.undrop_command("books"), "no such dropped collection");
@@ -428,7 +428,7 @@ fn an_undrop_waits_for_the_replay_and_takes_no_pchannel_of_an_orphan() {
 }
 
 #[test]
-fn an_undrop_that_a_restored_backup_has_begun_starts_before_the_replay() {
+fn an_undrop_resumed_after_a_restore_starts_at_the_recovery_checkpoint() {
     use crate::pb::common::{MessageId, WalName};
     use crate::pb::etcd::api::PutRequest;
     use prost::Message;

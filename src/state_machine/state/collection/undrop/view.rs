@@ -1,4 +1,4 @@
-//! Queries about dropped collections, for the leader and for operators.
+//! Queries about dropped collections that are retained for recovery (undrop), for the leader and for operators.
 
 use std::io;
 
@@ -12,7 +12,6 @@ use crate::state::tables::{COLLECTION_SUMMARIES, SUBJECT_BROADCASTS};
 use crate::state::task::TaskView;
 use crate::state::{clock, wording};
 
-/// Read-only queries over the retained metadata of dropped collections.
 #[derive(Clone, Copy)]
 pub struct UndropView<'a> {
     read: &'a dyn Read,
@@ -27,6 +26,7 @@ impl<'a> UndropView<'a> {
         DROPPED.get(self.read, &collection_id)?.map(|row| self.with_error(row)).transpose()
     }
 
+    /// Replaces the error code in `failure` with the message, which is stored separately.
     fn with_error(&self, mut row: store::DroppedCollection) -> io::Result<store::DroppedCollection> {
         if !row.failure.is_empty() {
             wording::fill_in(self.read, &DROPPED.key(&row.id), &mut row.failure)?;

@@ -47,7 +47,7 @@ fn runs_follow_the_schedule_and_continue_under_a_new_leader() {
 }
 
 #[test]
-fn a_waiting_run_keeps_its_row_however_many_pass_it() {
+fn a_pending_run_outlives_the_retention_limit() {
     let (mut world, _) = world();
     let waiting = world.overtaken_run();
     world.apply_gc(resume(0, "backup"));
@@ -59,7 +59,7 @@ fn a_waiting_run_keeps_its_row_however_many_pass_it() {
 }
 
 #[test]
-fn a_run_whose_row_version_9_has_deleted_is_dropped_when_its_turn_comes() {
+fn a_run_deleted_by_apply_version_9_is_skipped() {
     for version in [9, 10] {
         let (mut world, _) = world();
         world.apply_version = 9;

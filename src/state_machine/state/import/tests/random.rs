@@ -12,7 +12,7 @@ proptest! {
     fn users_see_all_rows_or_none(steps in prop::collection::vec((0..12u8, any::<prop::sample::Index>()), 0..60)) {
         let mut importing = ImportFixture::announced();
         // Every task that was ever assigned, with its attempt.
-        let mut given: Vec<(store::ImportTask, i64)> = Vec::new();
+        let mut assigned: Vec<(store::ImportTask, i64)> = Vec::new();
         for (step, which) in steps {
             match step {
                 0..=3 => {
@@ -20,12 +20,12 @@ proptest! {
                     if !tasks.is_empty() {
                         let task = which.get(&tasks).clone();
                         if let ImportReply::Assigned { attempt } = importing.assign(task.id) {
-                            given.push((task, attempt));
+                            assigned.push((task, attempt));
                         }
                     }
                 }
-                4..=7 if !given.is_empty() => {
-                    let (task, attempt) = which.get(&given).clone();
+                4..=7 if !assigned.is_empty() => {
+                    let (task, attempt) = which.get(&assigned).clone();
                     let result = importing.result(&task, attempt);
                     importing.run(result);
                 }

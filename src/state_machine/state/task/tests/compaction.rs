@@ -55,8 +55,8 @@ impl World {
         self.put_segment(&segment, &store::SegmentFiles { deltalogs: deltalogs(id + 1, 5), ..Default::default() });
     }
 
-    pub(super) fn enqueue_compactions(&mut self, orders: Vec<CompactionSpec>) -> Vec<i64> {
-        match self.task_command(TaskCommand::Compact(orders)) {
+    pub(super) fn enqueue_compactions(&mut self, specs: Vec<CompactionSpec>) -> Vec<i64> {
+        match self.task_command(TaskCommand::Compact(specs)) {
             TaskReply::Planned { tasks } => tasks,
             reply => panic!("{reply:?}"),
         }
@@ -116,8 +116,8 @@ fn a_merge_replaces_its_inputs_and_is_recorded_for_the_user() {
     assert_eq!(world.plan_state(id, 0), CompactionPlanState::Executing);
     assert!(world.view().tasks().is_compacting(5001).unwrap());
     // Both segments are busy now. Another request waits for their merge; older versions do not record that request.
-    let TaskReply::Begun { id: later, tasks: unfit } = world.task_command(begin.clone()) else { panic!("not begun") };
-    assert!(later > id && unfit == [0, 0], "{later} {unfit:?}");
+    let TaskReply::Begun { id: later, tasks: skipped } = world.task_command(begin.clone()) else { panic!("not begun") };
+    assert!(later > id && skipped == [0, 0], "{later} {skipped:?}");
     let latest = std::mem::replace(&mut world.apply_version, 10);
     assert_eq!(world.task_command(begin), TaskReply::Begun { id: -1, tasks: vec![0, 0] });
     world.apply_version = latest;

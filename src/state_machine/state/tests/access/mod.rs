@@ -60,10 +60,10 @@ impl World {
 
     /// Returns the code and the text of the rejection.
     pub fn access_error(&mut self, command: AccessCommand) -> (i32, String) {
-        let facts = self.data_rows();
+        let before = self.data_rows();
         let rejection = self.run_rejected(access(command));
         // The very first command creates the default database.
-        assert!(facts.is_empty() || self.data_rows() == facts, "a refused command changes nothing");
+        assert!(before.is_empty() || self.data_rows() == before, "a refused command changes nothing");
         (rejection.code(), rejection.reason())
     }
 }

@@ -175,7 +175,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(100))]
 
     #[test]
-    fn answers_and_tables_follow_the_model(log in vec(command(), 1..50)) {
+    fn replies_and_tables_match_the_model(log in vec(command(), 1..50)) {
         let (mut world, mut model) = (World::default(), Model::default());
         world.access(root());
         for command in log {

@@ -21,7 +21,7 @@ enum Op {
     Revoke(GrantKey),
     Condition(GrantKey),
     /// Grants a role to this many users.
-    BindUsers(String, usize),
+    Bind(String, usize),
     Take(String, usize),
     DropUser(usize),
     CreateRole(String),
@@ -73,7 +73,7 @@ fn commands(op: &Op) -> Vec<Command> {
             let condition = SetCondition { key: key.clone(), condition: "true".into() };
             vec![access(AccessCommand::SetCondition(condition))]
         }
-        Op::BindUsers(role, count) => (0..*count).map(|number| access(bind(&user(number), role, true))).collect(),
+        Op::Bind(role, count) => (0..*count).map(|number| access(bind(&user(number), role, true))).collect(),
         Op::Take(role, number) => vec![access(bind(&user(*number), role, false))],
         Op::DropUser(number) => vec![access(AccessCommand::DropUser(DropUser { name: user(*number) }))],
         Op::CreateRole(name) => vec![access(create_role(name))],
@@ -99,7 +99,7 @@ fn apply_to_model(model: &mut Model, op: &Op) {
                 *condition = "true".into();
             }
         }
-        Op::BindUsers(role, count) if model.roles.contains(role) => {
+        Op::Bind(role, count) if model.roles.contains(role) => {
             let there = (0..*count).map(user).filter(|name| model.users.contains(name));
             model.bindings.extend(there.map(|name| (role.clone(), name)));
         }
@@ -186,7 +186,7 @@ fn op() -> impl Strategy<Value = Op> {
         2 => grant_key().prop_map(Op::Grant),
         2 => grant_key().prop_map(Op::Revoke),
         1 => grant_key().prop_map(Op::Condition),
-        2 => (role(), prop_oneof![2 => Just(USERS), 1 => 1..5_usize]).prop_map(|(role, count)| Op::BindUsers(role, count)),
+        2 => (role(), prop_oneof![2 => Just(USERS), 1 => 1..5_usize]).prop_map(|(role, count)| Op::Bind(role, count)),
         1 => (role(), 0..3_usize).prop_map(|(role, number)| Op::Take(role, number)),
         1 => (0..3_usize).prop_map(Op::DropUser),
         2 => role().prop_map(Op::CreateRole),
@@ -250,8 +250,8 @@ proptest! {
     }
 }
 
-/// `b` has one of the grants when `a` is renamed to it. That grant moves back to `a`, where the equal row is still
-/// stored.
+/// `a` is renamed to `b`, which already has one of `a`'s grants. Renaming it back moves that grant to `a`, where an
+/// identical row still awaits the sweep.
 #[test]
 fn a_rename_back_leaves_no_grant_behind() {
     let (mut world, mut model) = world();
@@ -314,7 +314,7 @@ fn dropping_a_role_with_many_users_is_a_small_apply() {
         world.access(AccessCommand::CreateUser(CreateUser { max_users: 5000, ..one }));
         model.users.insert(user(number));
     }
-    run(&mut world, &mut model, &Op::BindUsers("r".into(), 2000));
+    run(&mut world, &mut model, &Op::Bind("r".into(), 2000));
     run(&mut world, &mut model, &Op::GrantMany("r".into(), "a".into(), MANY));
     let rows = write_size(&mut world, &Op::DropRole("r".into()));
     assert!(rows < 10, "the drop wrote {rows} rows");
@@ -333,21 +333,21 @@ fn dropping_a_role_with_many_users_is_a_small_apply() {
     compare_rows(&world, &model_of(&world));
 }
 
-/// Rows written by an older apply version have no shift number, so they count as the oldest.
+/// Rows written by an older apply version lack the sequence number of a deferred change, so they count as the oldest.
 #[test]
 fn before_version_8_all_users_lose_a_role_at_once() {
     let (mut world, mut model) = world();
     world.apply_version = 7;
-    run(&mut world, &mut model, &Op::BindUsers("r".into(), USERS));
-    run(&mut world, &mut model, &Op::BindUsers("s".into(), USERS));
+    run(&mut world, &mut model, &Op::Bind("r".into(), USERS));
+    run(&mut world, &mut model, &Op::Bind("s".into(), USERS));
     run(&mut world, &mut model, &Op::GrantMany("r".into(), "a".into(), MANY));
     run(&mut world, &mut model, &Op::DropRole("r".into()));
     assert_eq!(world.count(0x73), USERS);
     // The pending deletion of the role's grants does not apply to its users.
     run(&mut world, &mut model, &Op::CreateRole("r".into()));
-    run(&mut world, &mut model, &Op::BindUsers("r".into(), 3));
+    run(&mut world, &mut model, &Op::Bind("r".into(), 3));
     world.apply_version = 8;
-    run(&mut world, &mut model, &Op::BindUsers("r".into(), 4));
+    run(&mut world, &mut model, &Op::Bind("r".into(), 4));
     run(&mut world, &mut model, &Op::DropRole("s".into()));
     assert_eq!(world.count(0x73), USERS + 4);
     sweep(&mut world);

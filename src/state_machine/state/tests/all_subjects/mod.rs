@@ -110,7 +110,7 @@ fn no_sequence_of_commands_breaks_an_invariant() {
     panic!("without effect: {missed:?}");
 }
 
-/// Apply version 9 deletes the row of a run that waits while others pass it.
+/// Apply version 9 has a known bug: it deletes the row of a waiting run once later runs have overtaken it.
 #[test]
 #[should_panic(expected = "table garbage run has no row")]
 fn the_random_commands_find_the_fault_of_version_9() {

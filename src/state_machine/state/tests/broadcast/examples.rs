@@ -163,7 +163,7 @@ fn every_copy_names_its_broadcast_and_vchannel() {
     assert_eq!(copy.properties[message::VCHANNEL], vchannel("b"));
     let added = message::VCHANNEL.len() + vchannel("b").len();
     let bytes: usize = copy.properties.iter().map(|(key, value)| key.len() + value.len()).sum();
-    assert_eq!(original.copy_bytes(), copy.payload.len() + bytes - added);
+    assert_eq!(original.copy_size(), copy.payload.len() + bytes - added);
     let header: BroadcastHeader = message::decode_header(&copy.properties[message::BROADCAST_HEADER]).unwrap();
     assert_eq!((header.broadcast_id, header.vchannels.len()), (id.unsigned_abs(), 2));
     assert_eq!(header.resource_keys.len(), 3);

@@ -2,10 +2,10 @@
 
 mod examples;
 mod golden;
+mod mirror_test;
 mod model_test;
 pub mod outbox;
 mod positions;
-mod replica_test;
 mod replicate;
 
 use crate::state::broadcast::{AckBroadcast, ResourceKey, SubmitBroadcast};

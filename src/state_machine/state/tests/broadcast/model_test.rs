@@ -88,8 +88,8 @@ impl Harness {
         earlier.into_iter().all(|task| !conflict(task, &self.tasks[at]))
     }
 
-    fn run(&mut self, act: Op) {
-        if let Op::Submit { vchannels, keys } = act {
+    fn run(&mut self, op: Op) {
+        if let Op::Submit { vchannels, keys } = op {
             let id = self.world.submit_task(submit(&vchannels, &keys));
             let open = vchannels.iter().copied().collect();
             self.tasks.push(Task {
@@ -107,7 +107,7 @@ impl Harness {
             return;
         }
         let count = self.tasks.len();
-        match act {
+        match op {
             Op::Submit { .. } => {}
             Op::Begin(list) => {
                 let places: Vec<usize> = list.iter().map(|at| at.index(count)).collect();
@@ -208,7 +208,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
     #[test]
-    fn answers_and_rows_follow_the_model(steps in vec(op(), 1..60)) {
+    fn replies_and_rows_match_the_model(steps in vec(op(), 1..60)) {
         let mut pair = Harness::default();
         for act in steps {
             pair.run(act);

@@ -40,7 +40,7 @@ impl World {
 }
 
 #[test]
-fn a_collection_begins_at_its_creation_in_the_logs() {
+fn a_collection_starts_at_its_create_message_in_the_wals() {
     // The task also goes to the control channel, and finishes after the upgrade.
     let mut world = World { apply_version: 9, ..World::default() };
     world.run(alloc(1));
@@ -98,7 +98,7 @@ fn a_collection_may_begin_at_woodpeckers_first_message() {
 }
 
 #[test]
-fn a_changed_schema_applies_from_its_position_in_the_logs() {
+fn a_changed_schema_applies_from_its_wal_position() {
     let mut world = World::default();
     world.run(alloc(1));
     world.run(Command::CreateCollection(CreateCollection { shards: 2, ..create_collection("", "c") }));

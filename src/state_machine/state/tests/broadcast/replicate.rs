@@ -115,7 +115,7 @@ fn deliver(configuration: &ReplicateConfiguration, broadcast_id: u64, channel: &
 }
 
 #[test]
-fn roles_switch_once_all_logs_have_delivered_the_configuration() {
+fn roles_switch_once_all_wals_have_delivered_the_configuration() {
     let mut world = World::default();
     assert_eq!(world.run_rejected(deliver(&configuration(FROM_OWN), 7, "a")), Rejection::NotSecondary);
     world.run(update(&configuration(FROM_B), false));
@@ -176,7 +176,7 @@ fn pchannels_may_be_added_under_a_configuration() {
 }
 
 #[test]
-fn every_log_gets_the_configuration() {
+fn every_wal_gets_the_configuration() {
     let mut world = World::default();
     super::outbox::enable(&mut world);
     world.run(update(&configuration(FROM_OWN), false));

@@ -100,7 +100,7 @@ fn only_a_successful_change_blocks_rollback() {
 }
 
 #[test]
-fn an_older_node_keeps_the_features_closed() {
+fn an_older_node_disables_the_features() {
     let mut world = world("2.6.20");
     assert!(books(&world).properties.iter().all(|property| property.key != "max_field_id"));
     for command in [drop_field("year"), add_struct_field("books", Vec::new())] {

@@ -129,7 +129,7 @@ fn protected_segments_are_not_merged() {
 }
 
 #[test]
-fn a_data_node_of_2_6_closes_the_feature_but_not_the_drop() {
+fn a_2_6_data_node_disables_snapshots_but_allows_drops() {
     let mut fixture = Fixture::new();
     fixture.take_snapshot("s");
     fixture.world.register(registration("old", WorkerRole::DataNode));

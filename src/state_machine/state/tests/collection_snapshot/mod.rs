@@ -35,7 +35,7 @@ fn position_at(vchannel: &str, timestamp: u64) -> Option<MsgPosition> {
 }
 
 impl Fixture {
-    /// Each entry handles three rows at most.
+    /// Lowers the batch limits, so that each Raft entry handles at most three rows.
     fn new() -> Self {
         LIMIT_OVERRIDE.set(Some(3));
         let mut world = World::with_workers();

@@ -58,8 +58,8 @@ struct Harness {
 }
 
 impl Harness {
-    fn run(&mut self, name: &'static str, act: Op) {
-        match act {
+    fn run(&mut self, name: &'static str, op: Op) {
+        match op {
             Op::Create if !self.model.contains_key(name) => {
                 let reply = self.world.run(Command::CreateCollection(create_collection("", name)));
                 let Reply::CollectionCreated { collection_id, .. } = reply else { panic!("{reply:?}") };
@@ -90,7 +90,7 @@ impl Harness {
         }
     }
 
-    fn compare_replies(&mut self, name: &'static str, act: Op) {
+    fn compare_replies(&mut self, name: &'static str, op: Op) {
         let Some((id, collection)) = self.model.get_mut(name) else { return };
         let id = *id;
         let known = |names: &[&str]| -> Vec<i64> {
@@ -101,7 +101,7 @@ impl Harness {
         let loaded = |changed: LoadModelResult<bool>| changed.map(|changed| Reply::Load(LoadReply::Loaded { changed }));
         let released =
             |changed: LoadModelResult<bool>| changed.map(|changed| Reply::Load(LoadReply::Released { changed }));
-        let (command, expected) = match act {
+        let (command, expected) = match op {
             Op::CreateIndex { field, name, metric } => {
                 let mut index = index_command(id, field, name);
                 index.user_params[1].1 = metric.into();
@@ -187,7 +187,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
     #[test]
-    fn answers_and_rows_follow_the_model(steps in vec(op(), 1..60)) {
+    fn replies_and_rows_match_the_model(steps in vec(op(), 1..60)) {
         let mut pair = Harness::default();
         for (at, act) in steps {
             pair.run(NAMES[at.index(NAMES.len())], act);

@@ -144,7 +144,7 @@ fn invalid_requests_are_rejected() {
 
 proptest! {
     #[test]
-    fn no_bytes_stop_a_node(
+    fn arbitrary_bytes_never_stop_a_node(
         bytes in proptest::collection::vec(any::<u8>(), 0..60),
         cut in any::<prop::sample::Index>(),
     ) {

@@ -270,7 +270,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
     #[test]
-    fn answers_and_rows_follow_the_model(log in vec((op(), range_request()), 1..30)) {
+    fn replies_and_rows_match_the_model(log in vec((op(), range_request()), 1..30)) {
         // The last version that deletes history during apply. sweep.rs compares later versions with the model.
         let (mut world, mut model) = (World { apply_version: 9, ..World::default() }, KvModel::default());
         world.put("first", "apply");

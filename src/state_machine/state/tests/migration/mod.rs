@@ -16,7 +16,7 @@ use crate::pb::migration::{
 };
 use crate::pb::store::{self, WorkerRole};
 use crate::state::access::{AccessCommand, CreateRoot};
-use crate::state::migration::{AddBatch, BatchDigest, BeginMigration};
+use crate::state::migration::{AddBatch, BeginMigration, MigrationDigest};
 use crate::state::testing::migration::{PreparedImport, import, run};
 use crate::state::testing::*;
 use crate::state::{Command, Event, MigrationCommand, Reply, check, codec, journal, keyspace, migration, tables};
@@ -227,7 +227,7 @@ fn the_checks_find_a_gate_that_disagrees_with_the_import() {
 
 #[test]
 fn stored_bytes() {
-    let digest = BatchDigest([7; 32]);
+    let digest = MigrationDigest([7; 32]);
     let commands = [
         MigrationCommand::Begin(BeginMigration { digest, batches: 2, root: "r".into(), description: "d".into() }),
         MigrationCommand::Add(AddBatch { digest, number: 1, batch: b"secret".to_vec() }),

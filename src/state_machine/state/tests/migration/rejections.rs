@@ -63,7 +63,7 @@ fn commands_must_name_the_open_import_and_come_in_its_phase() {
     let first = prepared.batches[0].clone();
     assert_rejected(&mut world, MigrationCommand::Add(first.clone()), "has not begun");
     let (mut world, _) = after(2);
-    let other = BatchDigest([1; 32]);
+    let other = MigrationDigest([1; 32]);
     let wrong = [
         (
             MigrationCommand::Begin(BeginMigration { digest: other, ..begin() }),

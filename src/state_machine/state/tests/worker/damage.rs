@@ -46,7 +46,7 @@ proptest! {
         let key = rows[place.index(rows.len())].clone();
         let mut row = world.tables.get(Space::STATE, &key).unwrap().unwrap();
         match extreme {
-            // A repeated field replaces the earlier value.
+            // In protobuf, the last occurrence of a field wins.
             Some((field, value)) => {
                 row.push(field << 3);
                 prost::encoding::encode_varint(value, &mut row);

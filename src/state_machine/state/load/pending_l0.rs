@@ -13,7 +13,7 @@ use crate::state::import::ImportView;
 /// The first apply version that rejects a first load during an L0 import.
 const L0_IMPORT_CHECK_SINCE: u32 = 11;
 
-pub(super) fn check_none_pending(
+pub(super) fn check_no_pending_l0(
     ctx: &CommandContext<'_, '_>,
     collection: &store::Collection,
     is_first_load: bool,

@@ -11,7 +11,7 @@ use super::harness::{Disk, SimulatedCluster, SimulatedHost, eventually, run};
 use crate::cluster::harness::proposal;
 use crate::support::Op;
 
-/// Leaves the node a quarter of its watermark: it appends only if the cluster needs it.
+/// Sets the watermark to four times the free space, so that the node appends only if the quorum needs it.
 fn make_low(config: &mut HostConfig) {
     config.min_free_bytes = DiskGuard::new(&config.data_dir, 0, 0).state().unwrap().free * 4;
 }

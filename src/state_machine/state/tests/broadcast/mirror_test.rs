@@ -282,14 +282,14 @@ struct Harness {
 }
 
 impl Harness {
-    fn run(&mut self, act: Op) {
-        match act {
+    fn run(&mut self, op: Op) {
+        match op {
             // Many commands are rejected and leave no messages.
             Op::Change(command) => _ = self.world.run(command),
-            Op::Index { collection, act } => {
+            Op::Index { collection, act: op } => {
                 let Some(row) = self.world.view().collection(1, &collection).unwrap() else { return };
                 let index = tables::INDEXES.page(&self.world.tables, &row.id, None, 1).unwrap().pop();
-                let command = match (act, index) {
+                let command = match (op, index) {
                     (0, _) => IndexCommand::Create(index_command(row.id, 101, "i")),
                     (1, _) => IndexCommand::Drop(DropIndex { collection_id: row.id, name: "i".into() }),
                     (value, Some((_, index))) => IndexCommand::Alter(AlterIndex {
