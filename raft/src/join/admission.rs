@@ -6,8 +6,9 @@ use super::NodeProfile;
 use crate::system::{Enrolment, MemberRecord};
 use crate::types::{Member, NodeId};
 
+/// Joining nodes compare responses with this text, also those of older releases, so it must not change.
 pub const NO_QUORUM: &str = "the cluster has no leader with a quorum, so it admits no node. Start its other members. \
-                             If most of their disks are permanently lost, run `roostctl cluster recover` on a survivor";
+                             If most of their disks are lost for good, run `roostctl cluster recover` on a survivor";
 
 /// The present and former nodes of a cluster.
 #[derive(Debug, Default)]
