@@ -252,7 +252,7 @@ impl LeaderTask for Balancer {
             }
             tokio::time::sleep(limits::BALANCER_RESTART_DELAY).await;
         }
-        drop(guard);
+        drop((guard, requests));
         std::future::pending().await
     }
 }

@@ -341,6 +341,10 @@ impl<'b> ControlLoop<'b> {
     }
 
     async fn handle_request(&mut self, request: PlanCommand) -> Result<(), CallError> {
+        // The request may have timed out while the balancer was restarting.
+        if request.reply.is_closed() {
+            return Ok(());
+        }
         if request.execute {
             self.balancer.metrics.record_triggers(&BTreeSet::from([PlanTrigger::Operator]));
         }
