@@ -16,32 +16,8 @@ use super::recent_log::TeeWriter;
 use crate::config::{LogConfig, LogFormat};
 
 /// Maps the log targets of earlier releases to their current module paths, so that existing filters keep working.
-const MOVED_TARGETS: &[(&str, &str)] = &[
-    ("roost::calls", "roost::monitor::calls"),
-    ("roost::dataplane", "roost::gateway::dataplane"),
-    ("roost::inventory", "roost::monitor::inventory"),
-    ("roost::management", "roost::gateway::management"),
-    ("roost::metrics", "roost::monitor::metrics"),
-    ("roost_datacoord::backup", "roost::backup"),
-    ("roost::server::streaming", "roost_streamingcoord::component"),
-    ("roost_core::state", "roost_state_machine::state"),
-    ("roost_core::state::build", "roost_state_machine::state::task"),
-    ("roost_datacoord::work", "roost_datacoord::task"),
-    ("roost_datacoord::work::drive", "roost_datacoord::shared"),
-    ("roost_datacoord::work::node", "roost_datacoord::data_nodes"),
-    ("roost_datacoord::work::nodes", "roost_datacoord::data_nodes"),
-    ("roost_datacoord::work::poll", "roost_datacoord::data_nodes::poll"),
-    ("roost_datacoord::index_calls", "roost_datacoord::index::by_id"),
-    ("roost_datacoord::automatic", "roost_datacoord::index::automatic"),
-    ("roost_datacoord::builds", "roost_datacoord::index::builds"),
-    ("roost_datacoord::kinds", "roost_datacoord::index::kinds"),
-    ("roost_datacoord::metrics", "roost_datacoord::index::metric_types"),
-    ("roost_datacoord::params", "roost_datacoord::index::params"),
-    ("roost_datacoord::path", "roost_datacoord::index::path"),
-    ("roost_datacoord::progress", "roost_datacoord::index::progress"),
-    ("roost_datacoord::rules", "roost_datacoord::index::rules"),
-    ("roost_datacoord::scalar", "roost_datacoord::index::scalar"),
-];
+/// Each line has an old and a new path. A later line may move the result of an earlier one.
+const MOVED_TARGETS: &str = include_str!("moved_log_targets.txt");
 
 /// openraft logs every failed attempt, and shutdown as an error, so by default Roost logs its own summaries instead.
 const DEFAULT_DIRECTIVE: &str = "openraft=off";
@@ -104,7 +80,10 @@ pub fn set_stopping() {
 pub fn parse_filter(directives: &str) -> Result<EnvFilter, ParseError> {
     let explicit = directives.split(',').map(str::trim);
     let expanded: Vec<String> = explicit.clone().flat_map(expand_crates).collect();
-    let moved = expanded.iter().map(String::as_str).chain(explicit).flat_map(expand_moved);
+    let mut sources: Vec<&str> = expanded.iter().map(String::as_str).chain(explicit).collect();
+    // The last directive for a target wins, so the more specific ones must come last.
+    sources.sort_by_key(|directive| target_len(directive));
+    let moved = sources.into_iter().flat_map(expand_moved);
     let implied: String = moved.chain(expanded.iter().cloned()).map(|directive| directive + ",").collect();
     EnvFilter::builder().parse(format!("{DEFAULT_DIRECTIVE},{implied}{directives}"))
 }
@@ -114,14 +93,23 @@ fn expand_crates(directive: &str) -> Vec<String> {
     vec![format!("roost_core::{module}"), format!("roost_{module}")]
 }
 
+fn target_len(directive: &str) -> usize {
+    directive.find(['[', '=']).unwrap_or(directive.len())
+}
+
 fn expand_moved(directive: &str) -> impl Iterator<Item = String> {
-    let end = directive.find(['[', '=']).unwrap_or(directive.len());
-    let (target, rest) = directive.split_at(end);
-    // A target selects every module whose path begins with it.
-    MOVED_TARGETS.iter().filter_map(move |(old, new)| match target.strip_prefix(old) {
-        Some(suffix) => Some(format!("{new}{suffix}{rest}")),
-        None => (old.starts_with(target) && !new.starts_with(target)).then(|| format!("{new}{rest}")),
-    })
+    let (target, rest) = directive.split_at(target_len(directive));
+    let mut targets = vec![target.to_owned()];
+    for (old, new) in MOVED_TARGETS.lines().filter_map(|line| line.split_once(' ')) {
+        // A target selects every module whose path begins with it.
+        let relocate = |target: &String| match target.strip_prefix(old) {
+            Some(suffix) => Some(format!("{new}{suffix}")),
+            None => (old.starts_with(target) && !new.starts_with(target)).then(|| new.to_owned()),
+        };
+        let moved: Vec<String> = targets.iter().filter_map(relocate).collect();
+        targets.extend(moved);
+    }
+    targets.into_iter().skip(1).map(move |target| target + rest)
 }
 
 #[cfg(test)]
@@ -152,7 +140,7 @@ mod tests {
 
     #[test]
     fn a_released_target_selects_its_code_in_another_crate() {
-        for directives in ["off,roost::server::streaming=info", "off,roost::server=info"] {
+        for directives in ["off,roost::server::streaming=info,roost::server=off", "off,roost::server=info"] {
             let subscriber = tracing_subscriber::fmt().with_env_filter(parse_filter(directives).unwrap()).finish();
             tracing::subscriber::with_default(subscriber, || {
                 assert!(enabled!(target: "roost_streamingcoord::component", Level::INFO));
@@ -167,6 +155,7 @@ mod tests {
         tracing::subscriber::with_default(tracing_subscriber::fmt().with_env_filter(filter).finish(), || {
             assert!(enabled!(target: "roost_datacoord::task::drive", Level::DEBUG));
             assert!(enabled!(target: "roost_datacoord::data_nodes::poll", Level::DEBUG));
+            assert!(enabled!(target: "roost_datacoord::context", Level::DEBUG), "moved twice");
             assert!(!enabled!(target: "roost_datacoord::gc", Level::DEBUG));
             assert!(!enabled!(target: "roost_state_machine::state::task::queue", Level::ERROR));
             assert!(enabled!(target: "roost_state_machine::state::task::order", Level::INFO));
