@@ -4,9 +4,9 @@
 
 pub mod codec;
 mod hash;
+pub mod injected_bug;
 pub mod kv;
 pub mod machine;
-pub mod mutation;
 pub mod system;
 
 pub use hash::StateHash;

@@ -24,4 +24,4 @@ pub mod system;
 pub mod types;
 
 pub use host::Host;
-pub use roost_machine::{kv, machine, mutation};
+pub use roost_machine::{injected_bug, kv, machine};

@@ -3,6 +3,7 @@
 //! [`import`] converts the keys into records, which `roost_core::state::migration` applies. [`export`] converts the
 //! state into keys. Both are deterministic, so an interrupted command can resume where it stopped. Each kind of
 //! metadata has a module with its import, its export and its key layout.
+#![cfg_attr(not(test), warn(clippy::too_many_lines))]
 
 mod access;
 mod catalog;

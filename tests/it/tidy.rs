@@ -176,8 +176,10 @@ fn files_have_a_limited_length() {
 fn clippy_limits_the_length_of_functions_in_every_crate() {
     let sources = sources();
     let is_root = |path: &str| {
-        matches!(path, "raft/src/lib.rs" | "raft/machine/lib.rs" | "src/roostd/lib.rs" | "src/ctl/lib.rs")
-            || CRATES.iter().any(|name| path == format!("src/{name}/lib.rs"))
+        matches!(
+            path,
+            "raft/src/lib.rs" | "raft/machine/lib.rs" | "src/roostd/lib.rs" | "src/ctl/lib.rs" | "src/migration/lib.rs"
+        ) || CRATES.iter().any(|name| path == format!("src/{name}/lib.rs"))
     };
     let lint = "#![cfg_attr(not(test), warn(clippy::too_many_lines))]";
     let without = sources.iter().filter(|source| is_root(&source.path) && !source.text.contains(lint));

@@ -13,9 +13,9 @@ use tokio::sync::{broadcast, watch};
 use super::StateHash;
 use super::position::AppliedPosition;
 use crate::failpoint;
+use crate::injected_bug;
 use crate::kv::{Batch, KeyRange, Read, Space, Visitor};
 use crate::machine::Machine;
-use crate::mutation;
 use crate::snapshot::{SnapshotData, SnapshotHeader};
 use crate::storage::engine::Engine;
 use crate::storage::wal::WalSyncer;
@@ -201,7 +201,7 @@ impl<M: Machine> SharedState<M> {
         self.wal.barrier().await?;
         let view = self.view();
         let mut header = SnapshotHeader::from_view(&view)?;
-        if mutation::active("snapshot-late-metadata") {
+        if injected_bug::is_active("snapshot-late-metadata") {
             tokio::time::sleep(std::time::Duration::from_millis(100)).await;
             header.last_log_id = self.view().position()?.applied;
         }

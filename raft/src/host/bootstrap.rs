@@ -44,8 +44,8 @@ impl<M: Machine> HostCore<M> {
             let stored = reply.into_inner().your_incarnation;
             if !stored.is_empty() && stored != local {
                 return Some(format!(
-                    "node {} is already a member, with disk {stored}, but this disk is new ({local}): its data directory \
-                     was wiped or swapped. Start a node under a new id and run `roostctl member replace`",
+                    "node {} is already a member, with disk {stored}, but this disk is new ({local}): its data \
+                     directory was wiped or swapped. Start a node under a new id and run `roostctl member replace`",
                     self.identity.node_id
                 ));
             }

@@ -7,8 +7,8 @@ use super::barrier::ReadIndex;
 use super::start::HostCore;
 use crate::apply::StateView;
 use crate::error::ReadError;
+use crate::injected_bug;
 use crate::machine::Machine;
-use crate::mutation;
 use crate::network::proto::ReadIndexRequest;
 
 /// Held while a follower's read-index request is in flight. All callers that wait for the request share its result.
@@ -17,7 +17,7 @@ pub(super) type RequestLock = tokio::sync::Mutex<()>;
 impl<M: Machine> HostCore<M> {
     /// Returns the applied index once [`HostCore::view`] shows everything that was acknowledged before this call.
     pub async fn read_barrier(&self, deadline: Instant) -> Result<u64, ReadError> {
-        if mutation::active("read-without-barrier") {
+        if injected_bug::is_active("read-without-barrier") {
             return Ok(self.shared.applied.borrow().map_or(0, |id| id.index()));
         }
         if self.is_paused() {

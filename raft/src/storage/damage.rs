@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 
 use rustix::io::Errno;
 
-use crate::mutation;
+use crate::injected_bug;
 
 /// The errors with which Linux reports an unreadable sector or a file system checksum mismatch. The last two are
 /// EFSBADCRC and EFSCORRUPTED in ext4 and XFS.
@@ -42,7 +42,7 @@ pub(crate) fn is_unreadable(error: &io::Error) -> bool {
 /// Classifies a RocksDB error by its message, because the C API provides no error codes.
 pub(super) fn from_rocksdb(text: &str) -> io::Error {
     let is_lost = text.starts_with("IO error: No such file or directory");
-    let is_read = ROCKSDB_READS.iter().any(|read| text.contains(read)) && !mutation::active("ignore-bad-sector");
+    let is_read = ROCKSDB_READS.iter().any(|read| text.contains(read)) && !injected_bug::is_active("ignore-bad-sector");
     let is_unreadable = is_read && UNREADABLE.iter().any(|errno| text.contains(&strerror(*errno)));
     let message = format!("RocksDB: {text}");
     if text.starts_with("Corruption") || is_lost || is_unreadable {

@@ -26,7 +26,7 @@ use super::damage::is_unreadable;
 use super::engine::Engine;
 use super::sync_latency::SyncLatency;
 use crate::failpoint;
-use crate::mutation;
+use crate::injected_bug;
 use crate::types::TypeConfig;
 
 /// Jobs that may wait for one sync. If there are more, the writer waits, which is the intended back-pressure.
@@ -188,7 +188,7 @@ impl WalSyncer {
     pub fn sync_p99(&self) -> Duration {
         let in_flight = self.sync_start.lock().map(|started| started.elapsed());
         if let Some(stalled) =
-            in_flight.filter(|elapsed| *elapsed >= SYNC_STALL_THRESHOLD && !mutation::active("keep-callers"))
+            in_flight.filter(|elapsed| *elapsed >= SYNC_STALL_THRESHOLD && !injected_bug::is_active("keep-callers"))
         {
             return stalled;
         }
@@ -253,7 +253,7 @@ impl SyncWorker {
     /// Syncs once for all jobs and completes them.
     fn sync(&self, jobs: &mut Vec<Job>, started: Instant) -> io::Result<()> {
         failpoint::point("wal.before_sync");
-        if !mutation::active("skip-wal-sync") {
+        if !injected_bug::is_active("skip-wal-sync") {
             self.engine.sync().and_then(|()| raise_mark(&self.mark, jobs))?;
         }
         failpoint::point("wal.after_sync");

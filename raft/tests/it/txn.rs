@@ -114,7 +114,8 @@ proptest! {
         let rows = txn.into_rows();
         tables.commit(rows);
         for space in Space::ALL {
-            prop_assert_eq!(scan_rows(&tables, space, KeyRange::ALL, false, usize::MAX), select(&model, space, |_| true));
+            let rows = scan_rows(&tables, space, KeyRange::ALL, false, usize::MAX);
+            prop_assert_eq!(rows, select(&model, space, |_| true));
         }
     }
 

@@ -90,8 +90,8 @@ fn find_imported_grant(
     let global_key = GrantKey { object_type: ObjectType::Global, object: ANY.to_owned(), ..exact_key.clone() };
     if !is_v2 && exact_key.privilege == ANY && view.has_grant(&global_key)? {
         return Err(Rejection::invalid(format!(
-            "there is no grant of {exact_key}, but the import from Milvus turns such a grant into {global_key}, which exists: \
-             revoke that one to take the right away"
+            "there is no grant of {exact_key}, but the import from Milvus turns such a grant into {global_key}, which \
+             exists: revoke that one to take the right away"
         ))
         .into());
     }

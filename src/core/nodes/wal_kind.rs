@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::io;
 
 use prost::Message;
+use roost_raft::injected_bug;
 use roost_raft::kv::Read;
-use roost_raft::mutation;
 
 use super::publish::put_if_missing;
 use crate::config::{Config, ConfigProblem};
@@ -36,7 +36,7 @@ fn recorded_kind(read: &dyn Read, root: &str, pchannel: &str) -> io::Result<Opti
 
 /// Returns whether the WAL is known to reject appends from the pchannel's previous owners. Only Woodpecker does.
 pub fn can_fence(read: &dyn Read, root: &str, pchannel: &str) -> io::Result<bool> {
-    if mutation::active("bypass-unfenced-owner") {
+    if injected_bug::is_active("bypass-unfenced-owner") {
         return Ok(true);
     }
     if let Some(kind) = recorded_kind(read, root, pchannel)? {

@@ -14,7 +14,7 @@ const EVICT_IN_FLIGHT: MsgType = MsgType::RenameCollection;
 
 /// Returns the invalidations for an event. `view` reflects this event and possibly later ones.
 pub fn invalidations_for(view: &View<'_>, event: &Event) -> io::Result<Vec<Invalidation>> {
-    let invalidations = match event {
+    Ok(match event {
         // On creation too: a late response may have re-cached a dropped database of the same name.
         Event::DatabaseCreated { name, .. } | Event::DatabaseDropped { name, .. } => {
             vec![evict_database(MsgType::DropDatabase, name)]
@@ -42,9 +42,7 @@ pub fn invalidations_for(view: &View<'_>, event: &Event) -> io::Result<Vec<Inval
         Event::PartitionCreated { collection_id, name, .. } => {
             evict_partition(view, MsgType::CreatePartition, *collection_id, name)?
         }
-        Event::PartitionAnnounced { collection_id, partition_id } => {
-            evict_announced(view, *collection_id, *partition_id)?
-        }
+        Event::PartitionAnnounced { collection_id, partition_id: id } => evict_announced(view, *collection_id, *id)?,
         Event::PartitionDropped { collection_id, name, .. } => {
             evict_partition(view, MsgType::DropPartition, *collection_id, name)?
         }
@@ -76,8 +74,7 @@ pub fn invalidations_for(view: &View<'_>, event: &Event) -> io::Result<Vec<Inval
         | Event::SettingChanged { .. }
         | Event::MigrationChanged
         | Event::GarbageChanged => Vec::new(),
-    };
-    Ok(invalidations)
+    })
 }
 
 fn evict_access(event: &AccessEvent) -> Vec<Invalidation> {

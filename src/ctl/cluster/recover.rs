@@ -53,8 +53,8 @@ pub fn run(ctx: &Context, args: RecoverArgs) -> Result<(), CtlError> {
     }
     data_dir::check_unused(&dir).map_err(to_error)?;
     let question = format!(
-        "Make the node in {dir_name} the only voter of a new cluster? Writes that it lacks are lost, and the other nodes \
-         must never start from their old disks again."
+        "Make the node in {dir_name} the only voter of a new cluster? Writes that it lacks are lost, and the other \
+         nodes must never start from their old disks again."
     );
     confirm(ctx.yes, &question)?;
     let ReplaceOutcome { output: RecoveredCluster { survivor, restored }, old_dir } =

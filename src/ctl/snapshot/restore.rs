@@ -107,8 +107,8 @@ fn to_entry(member: &config::MemberConfig) -> (u64, Member) {
     (member.id, Member { peer, client, internal })
 }
 
-const DATA_LOSS_WARNING: &str = "collections and partitions that are newer than the restored state lose their rows, and \
-                             collections that were dropped since then may lose their unflushed writes. Unflushed \
+const DATA_LOSS_WARNING: &str = "collections and partitions that are newer than the restored state lose their rows, \
+                             and collections that were dropped since then may lose their unflushed writes. Unflushed \
                              writes that the retention of Kafka or Pulsar has deleted are lost without an error";
 
 impl RestoreTarget {

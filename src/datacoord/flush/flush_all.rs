@@ -16,7 +16,7 @@ use roost_core::pb::streaming::{AckedCheckpoint, ProduceMessageResponseResult};
 use roost_core::rpc::handler::CallContext;
 use roost_core::state::View;
 use roost_core::state::broadcast::{ResourceKey, SubmitBroadcast, message};
-use roost_raft::mutation;
+use roost_raft::injected_bug;
 use roost_streamingcoord::broadcast::time_tick::format_base36;
 
 use crate::DataCoord;
@@ -76,7 +76,7 @@ impl DataCoord {
             payload: Vec::new(),
             properties: properties.clone(),
             vchannels: pchannels.iter().map(vchannel).collect(),
-            keys: if mutation::active("describe-behind-alter") {
+            keys: if injected_bug::is_active("describe-behind-alter") {
                 vec![ResourceKey::cluster(false)]
             } else {
                 Vec::new()

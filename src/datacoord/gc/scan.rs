@@ -8,7 +8,7 @@ use roost_core::cluster::call_error::CallError;
 use roost_core::state::View;
 use roost_core::state::backup::BackupPins;
 use roost_core::state::garbage::{FileOrigin, GarbageView};
-use roost_raft::mutation;
+use roost_raft::injected_bug;
 
 use super::collector::{Collector, FILES_PER_STEP, GarbageFile, GcError};
 use super::matcher::{FileMatcher, SCAN_PREFIXES};
@@ -55,7 +55,7 @@ impl Collector {
                 (GarbageView::new(read), View::new(read).clock_ms()?.min(wall_ms), FileMatcher::new(read)?);
             let (ownership, mut orphans) = (garbage.ownership()?, Orphans::default());
             for (name, file) in files {
-                if mutation::active("collect-live-files") {
+                if injected_bug::is_active("collect-live-files") {
                     orphans.deletable.push(GarbageFile { path: file.location, bytes: file.size, collection_id: 0 });
                     continue;
                 }

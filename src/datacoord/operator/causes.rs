@@ -23,8 +23,8 @@ const MERGED: &str = "merged";
 const VISIBLE: &str = "visible";
 pub(super) const DELETED: &str = "deleted";
 
-const AUTO_COMPACTION_OFF: &str = "the setting `compaction.automatic` (dataCoord.compaction.enableAutoCompaction) is false; \
-                             use `roostctl compaction run`";
+const AUTO_COMPACTION_OFF: &str = "the setting `compaction.automatic` (dataCoord.compaction.enableAutoCompaction) is \
+                             false; use `roostctl compaction run`";
 
 /// Explains segment states from one consistent view.
 pub(super) struct Explainer<'a> {

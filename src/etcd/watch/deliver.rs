@@ -8,7 +8,7 @@ use prost::encoding;
 use roost_core::pb::etcd::api;
 use roost_core::pb::etcd::kv::event::EventType;
 use roost_core::rpc::encoded::EncodedMessage;
-use roost_raft::mutation;
+use roost_raft::injected_bug;
 
 use super::change::{HEADER_FIELD, encode_header};
 use super::queue::{EventMatches, WatchItem};
@@ -131,7 +131,7 @@ pub fn deliver(
         sent += entry.events;
         for (fragment, body) in &entry.bodies {
             watcher.is_idle = false;
-            let copies = if mutation::active("watch-twice") { 2 } else { 1 };
+            let copies = if injected_bug::is_active("watch-twice") { 2 } else { 1 };
             for _ in 0..copies {
                 ready.push_back(WatchFrame::Events { watch_id: watcher.id, fragment: *fragment, body: body.clone() });
             }

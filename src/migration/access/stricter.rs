@@ -9,8 +9,8 @@ use roost_core::state::access::{ADMIN, ANY, GrantKey, ObjectType, PUBLIC, ROOT};
 /// The roles of each user.
 pub(super) type UserRoles = BTreeMap<String, BTreeSet<String>>;
 
-const DESCRIBE_RULE: &str = "Milvus lets these users describe every collection, and Roost only those on which they have \
-    a grant";
+const DESCRIBE_RULE: &str = "Milvus lets these users describe every collection, and Roost only those on which they \
+    have a grant";
 const COLLECTION_RULE: &str = "Milvus applies privileges like CreateAlias to the whole database, and Roost to the \
     collection on which these users have them";
 const DATABASE_RULE: &str = "Milvus lets these users carry their grants into any database that a request names, and \

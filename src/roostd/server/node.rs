@@ -100,13 +100,11 @@ impl ServerNode {
         let ingress = Ingress::new(&services, methods, call_shutdown.clone(), clients)?;
         components.push(Arc::new(CallService::new(&services, ingress.recorder.clone())));
         let secret = Some(services.keyring.cluster.clone());
+        let internal_secret = secret.clone().filter(|_| config.internal_needs_secret());
         let exemptions = InternalExemptions::new(config.listen.internal, logins, services.strictness.clone(), metrics);
         Ok(ServerNode {
             operators: OperatorLayer::new(raft.clone(), metrics),
-            internal_secret: ClusterSecretLayer::with_shared_secret(
-                secret.clone().filter(|_| config.internal_needs_secret()),
-            )
-            .with_exemptions(exemptions),
+            internal_secret: ClusterSecretLayer::with_shared_secret(internal_secret).with_exemptions(exemptions),
             peer_secret: ClusterSecretLayer::with_shared_secret(secret)
                 .with_exemptions(Arc::new(NoExemptions(DenialLog::new(metrics, "peer")))),
             target_check: TargetCheckLayer::new(

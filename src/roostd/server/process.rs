@@ -24,7 +24,7 @@ use roost_core::tls::{TlsError, TlsLinks};
 use roost_raft::Host;
 use roost_raft::error::HostStartError;
 use roost_raft::host::{BatchLimits, DiskFault, HostConfig};
-use roost_raft::mutation;
+use roost_raft::injected_bug;
 use roost_raft::storage::disk::DiskGuard;
 use roost_raft::storage::rocks::RocksBudget;
 use roost_raft::types::Member;
@@ -134,7 +134,7 @@ pub fn main_with(extensions: Extensions) -> ExitCode {
     let damage = outcome.as_ref().err().filter(|error| error.disk_fault() == Some(DiskFault::Damaged));
     let should_self_heal = || damage.is_some_and(|error| healing::can_discard_data(&config, error));
     // Always `None`, unless a test injects this bug.
-    let decided_early = mutation::active("lead-while-damaged").then(should_self_heal);
+    let decided_early = injected_bug::is_active("lead-while-damaged").then(should_self_heal);
     // The wait is necessary. Tasks of open connections hold the database, and RocksDB aborts if it is used or closed
     // while the process is exiting.
     runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
@@ -265,7 +265,7 @@ async fn serve(config: &Config, base: &BaseConfig, reloader: ConfigReloader) -> 
     let outcome = super::run(node, listeners, raft_services(&host), host.runtime(), &shutdown).await;
     let Err(error) = outcome else { return Ok(()) };
     // Stop Raft without draining calls, because a failed node's heartbeats would prevent an election.
-    if !mutation::active("lead-while-damaged") {
+    if !injected_bug::is_active("lead-while-damaged") {
         host.stop_raft().await;
     }
     Err(ProcessError::from_server(&host, error))

@@ -12,7 +12,7 @@ use std::time::Duration;
 use roost_core::cluster::raft_node::RaftNode;
 use roost_core::process::sockets;
 use roost_raft::host::HostProgress;
-use roost_raft::mutation;
+use roost_raft::injected_bug;
 use tokio::runtime::Handle;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -77,7 +77,7 @@ pub(super) struct Watchdog {
 impl Watchdog {
     /// The thread runs until the process ends, because a shutdown can hang too.
     pub fn start(self) -> io::Result<()> {
-        if mutation::active("keep-callers") {
+        if injected_bug::is_active("keep-callers") {
             return Ok(());
         }
         thread::Builder::new().name("watchdog".into()).spawn(move || self.run()).map(drop)

@@ -9,8 +9,8 @@
 
 use std::io;
 
+use roost_machine::injected_bug;
 use roost_machine::kv::{Read, Txn};
-use roost_machine::mutation;
 
 use super::entry::RequestId;
 use super::limits::{
@@ -69,7 +69,7 @@ pub(super) fn admit(txn: &Txn<'_>, request: RequestId) -> io::Result<Admission> 
         return Ok(Admission::Rejected(Reply::Expired));
     }
     if request.sequence < row.next_sequence
-        && !mutation::active("drop-deduplication")
+        && !injected_bug::is_active("drop-deduplication")
         && let Some(reply) = stored_reply(txn, request)?
     {
         return Ok(Admission::Duplicate(reply));

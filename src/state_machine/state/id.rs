@@ -6,8 +6,8 @@
 use std::fmt;
 use std::io;
 
+use roost_machine::injected_bug;
 use roost_machine::kv::Read;
-use roost_machine::mutation;
 use serde::{Deserialize, Serialize};
 
 use super::context::{ApplyError, CommandContext, CommandResult};
@@ -44,7 +44,7 @@ impl AllocId {
             return Err(Rejection::invalid(detail).into());
         }
         let first = alloc(ctx, self.count)?;
-        if mutation::active("reuse-ids") {
+        if injected_bug::is_active("reuse-ids") {
             ID_COUNTER.put(ctx.txn, &(), &store::IdCounter { next: first, backup_ms: 0 });
         }
         Ok(Reply::IdsAllocated { first, count: self.count })

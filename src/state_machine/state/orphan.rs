@@ -11,8 +11,8 @@ use std::io;
 use std::ops::ControlFlow;
 
 use prost::Message;
+use roost_machine::injected_bug;
 use roost_machine::kv::{Read, Space};
-use roost_machine::mutation;
 
 use super::broadcast::message::to_pchannel;
 use super::keyspace::{self, KeyspaceCommand};
@@ -41,7 +41,7 @@ fn find_collection(read: &dyn Read, vchannel: &str) -> io::Result<Option<store::
 pub fn record_command(read: &dyn Read, vchannel: &str) -> io::Result<Option<Command>> {
     if collection_of(vchannel).is_none()
         || !quarantine::is_restored(read)?
-        || mutation::active("undrop-on-used-pchannel")
+        || injected_bug::is_active("undrop-on-used-pchannel")
     {
         return Ok(None);
     }

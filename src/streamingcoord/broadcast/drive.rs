@@ -17,7 +17,7 @@ use roost_core::process::backoff::Backoff;
 use roost_core::state::broadcast::{AckBroadcast, message};
 use roost_core::state::limits::MAX_CHECKPOINT_BYTES;
 use roost_core::state::{BroadcastCommand, BroadcastReply, Command, Reply};
-use roost_raft::mutation;
+use roost_raft::injected_bug;
 use tokio::sync::{Notify, Semaphore};
 
 use super::metrics::BroadcastMetrics;
@@ -226,7 +226,7 @@ impl BroadcastContext {
                 (vchannel, outcome)
             }
         };
-        let skipped = usize::from(mutation::active("acknowledge-unreached") && vchannels.len() > 1);
+        let skipped = usize::from(injected_bug::is_active("acknowledge-unreached") && vchannels.len() > 1);
         let (skipped, vchannels) = vchannels.split_at(skipped);
         let futures: Vec<_> = vchannels.iter().map(|vchannel| append_one(vchannel.to_string())).collect();
         let outcomes: Vec<_> = stream::iter(futures).buffer_unordered(limits::APPEND_CONCURRENCY).collect().await;

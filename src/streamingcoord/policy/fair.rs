@@ -67,7 +67,8 @@ fn plan(view: &ClusterView, settings: &Settings) -> Plan {
 fn describe_node(node: &LayoutNode) -> String {
     let LayoutNode { id, channels, channel_share, vchannels, vchannel_share, note: share_note, .. } = node;
     format!(
-        "node {id} has {channels} of {channel_share:.2} pchannels and {vchannels} of {vchannel_share:.2} vchannels{share_note}"
+        "node {id} has {channels} of {channel_share:.2} pchannels and {vchannels} of {vchannel_share:.2} \
+         vchannels{share_note}"
     )
 }
 

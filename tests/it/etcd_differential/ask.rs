@@ -108,7 +108,8 @@ fn relative_revision() -> impl Strategy<Value = i64> {
 
 /// The revision of a read: mostly the current one.
 fn read_revision() -> impl Strategy<Value = i64> {
-    prop_oneof![6 => Just(0), 6 => relative_revision(), 1 => prop_oneof![Just(-1), Just(i64::MAX), Just(i64::MIN), Just(1)]]
+    let extreme = prop_oneof![Just(-1), Just(i64::MAX), Just(i64::MIN), Just(1)];
+    prop_oneof![6 => Just(0), 6 => relative_revision(), 1 => extreme]
 }
 
 fn revision_bound() -> impl Strategy<Value = i64> {

@@ -110,7 +110,8 @@ interpose! {
     fn pthread_cond_broadcast(cond: *mut pthread_cond_t) -> c_int { signal_condition(cond, usize::MAX) }
 
     fn posix_spawnp(
-        pid: *mut pid_t, program: *const c_char, files: *const c_void, attr: *const c_void, argv: CStrings, env: CStrings
+        pid: *mut pid_t, program: *const c_char, files: *const c_void, attr: *const c_void,
+        argv: CStrings, env: CStrings
     ) -> c_int {
         let start = |env| real::posix_spawnp(pid, program, files, attr, argv, env);
         processes::spawn(pid, CStr::from_ptr(program), env, start)
@@ -187,7 +188,9 @@ interpose! {
             _ => libc_result(Err(libc::EAFNOSUPPORT)),
         }
     }
-    fn bind(fd: c_int, to: *const sockaddr_in, length: socklen_t) -> c_int { on_socket(fd, |sock| sock.bind(address(to))) }
+    fn bind(fd: c_int, to: *const sockaddr_in, length: socklen_t) -> c_int {
+        on_socket(fd, |sock| sock.bind(address(to)))
+    }
     fn listen(fd: c_int, backlog: c_int) -> c_int { on_socket(fd, Description::listen) }
     fn connect(fd: c_int, to: *const sockaddr_in, length: socklen_t) -> c_int {
         on_socket(fd, |sock| sock.connect(address(to)))
@@ -214,8 +217,12 @@ interpose! {
     }
     fn setsockopt(fd: c_int, level: c_int, name: c_int, value: *const c_int, length: socklen_t) -> c_int {
         match (descriptors::socket(fd).map(|sock| &sock.socket), level, name) {
-            (Some(sock), libc::IPPROTO_TCP, libc::TCP_USER_TIMEOUT) => sock.user_timeout.set(*value as u64 * MILLISECOND),
-            (Some(sock), libc::SOL_SOCKET, libc::SO_LINGER) => sock.resets_on_close.set(from_raw_parts(value, 2) == [1, 0]),
+            (Some(sock), libc::IPPROTO_TCP, libc::TCP_USER_TIMEOUT) => {
+                sock.user_timeout.set(*value as u64 * MILLISECOND);
+            }
+            (Some(sock), libc::SOL_SOCKET, libc::SO_LINGER) => {
+                sock.resets_on_close.set(from_raw_parts(value, 2) == [1, 0]);
+            }
             _ => {}
         }
         real::setsockopt(fd, level, name, value, length)

@@ -2,7 +2,7 @@
 
 use roost_chaos::history::Checker;
 
-/// A deliberate error: see `roost_raft::mutation`.
+/// A deliberate error: see `roost_raft::injected_bug`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Mutation {
     SkipWalSync,

@@ -306,7 +306,8 @@ proptest! {
         object in pick(&["*", "a", "b"]),
     ) {
         let groups = groups();
-        let required = Permission { object_type, privilege: Privilege::from_name(privilege).unwrap(), database, object };
+        let privilege = Privilege::from_name(privilege).unwrap();
+        let required = Permission { object_type, privilege, database, object };
         let expected = roles.iter().flatten().any(|key| reference_allows(key, &groups, &required));
         let of_collections = PrivilegeSet::from_level(PrivilegeLevel::Collection);
         let touches = [ObjectType::Collection, ObjectType::Global].into_iter().any(|object_type| {

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
-use roost_raft::mutation;
+use roost_raft::injected_bug;
 
 use crate::state::keyspace::Lease;
 
@@ -79,7 +79,7 @@ impl LeaseEntry {
     }
 
     fn extend(&mut self, now_ms: u64, remaining_s: i64) {
-        let remaining_s = if mutation::active("lease-early") { remaining_s / 2 } else { remaining_s };
+        let remaining_s = if injected_bug::is_active("lease-early") { remaining_s / 2 } else { remaining_s };
         self.deadline_ms = now_ms.saturating_add(u64::try_from(remaining_s).unwrap_or(0).saturating_mul(1000));
         self.schedule_checkpoint(now_ms);
     }

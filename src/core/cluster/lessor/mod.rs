@@ -15,8 +15,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use roost_raft::injected_bug;
 use roost_raft::kv::Read;
-use roost_raft::mutation;
 use tokio::sync::{Notify, watch};
 
 use crate::cluster::call_error::CallError;
@@ -182,7 +182,7 @@ impl Lessor {
         let now_ms = loaded.now_ms(self.clock.as_ref());
         loaded.deadlines.retain(&leases.iter().map(|lease| lease.id).collect::<HashSet<i64>>());
         for lease in leases {
-            let ending = lease.ending || mutation::active("lease-not-extended");
+            let ending = lease.ending || injected_bug::is_active("lease-not-extended");
             loaded.deadlines.insert(now_ms, &Lease { ending, ..lease });
         }
         tracing::info!(term = leader.term(), leases = loaded.deadlines.len(), "leases loaded");

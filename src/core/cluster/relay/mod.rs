@@ -21,7 +21,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use roost_raft::mutation;
+use roost_raft::injected_bug;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::cluster::call::{Call, RequestTracker};
@@ -220,7 +220,7 @@ impl Relay {
         if let Some(stream) = current.as_ref().filter(|stream| stream.leader == leader) {
             match stream.closed_at() {
                 None => return Some(stream.clone()),
-                Some(_) if mutation::active("keep-broken-link") => return None,
+                Some(_) if injected_bug::is_active("keep-broken-link") => return None,
                 Some(at) if at.elapsed() < limits::LEADER_BACKOFF_MIN => return None,
                 Some(_) => {}
             }

@@ -47,10 +47,8 @@ pub type KeyLookup<'a> = dyn Fn(&str) -> String + 'a;
 
 impl Format {
     pub const SECONDS: Format = Format::Time(1000);
-    pub const MINUTES: Format = Format::Time(60 * 1000);
     pub const HOURS: Format = Format::Time(60 * 60 * 1000);
     pub const MIB: Format = Format::Size(1 << 20);
-    pub const GIB: Format = Format::Size(1 << 30);
 }
 
 impl KeySpec {

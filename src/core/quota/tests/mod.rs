@@ -428,11 +428,11 @@ proptest! {
         let collection = databases.get_mut(&1).unwrap().collections.get_mut(&11).unwrap();
         collection.rates.extend(own.map(|rate| (RateType::DmlDelete, rate)));
         let factors = load::WriteLimits::default();
-        let root =
-            tree::build(tree::LimiterTreeInput { quota: &quota, disk_full: false, proxies, factors: &factors }, &databases);
+        let input = tree::LimiterTreeInput { quota: &quota, disk_full: false, proxies, factors: &factors };
+        let root = tree::build(input, &databases);
         prop_assert_eq!(root.children.len(), 2);
-        for (path, level) in [(&[][..], RateScope::Cluster), (&[1], RateScope::Database), (&[1, 11], RateScope::Collection),
-            (&[1, 11, 110], RateScope::Partition)]
+        for (path, level) in [(&[][..], RateScope::Cluster), (&[1], RateScope::Database),
+            (&[1, 11], RateScope::Collection), (&[1, 11, 110], RateScope::Partition)]
         {
             let own = own.filter(|_| level == RateScope::Collection);
             let set = own.or_else(|| rate_limit(&quota, RateType::DmlDelete, level));

@@ -11,87 +11,20 @@ use roost_core::state::View;
 
 use super::super::action::{Action, LoadCause};
 use super::super::layout::DataSize;
-use super::super::node_data::{Distribution, IdList};
 use super::super::plan::{LoadPlan, PlanInput, TransferPins, build_plan};
 use super::super::replica_nodes::{ReplicaNodes, assign_nodes};
 use super::super::target::{QueryTarget, TargetChange};
-use super::faults::Faults;
-use super::handoff::{HandoffDelay, is_handoff};
+use super::handoff::HandoffDelay;
 use super::meta::CollectionMeta;
-use super::pacer::TargetPacer;
 use super::record::count_unserved;
-use super::restarts::PendingRestarts;
 use super::stalled::LoadTimer;
+use super::state::CollectionState;
 use super::{CollectionHealth, ControlLoop};
 use crate::limits;
 
 /// The cooldown between target reads is this multiple of the last read's duration, capped at `READ_COOLDOWN_MAX`.
 const READ_COOLDOWN_FACTOR: u32 = 20;
 const READ_COOLDOWN_MAX: Duration = Duration::from_millis(500);
-
-/// The leader's in-memory state for a loaded collection.
-pub(super) struct CollectionState {
-    /// Cached metadata; `None` once invalidated.
-    pub meta: Option<Arc<CollectionMeta>>,
-    pub target: Option<Arc<QueryTarget>>,
-    stale: bool,
-    pacer: TargetPacer,
-    handoff: HandoffDelay,
-    /// The load configuration for which the target was read.
-    load: store::Load,
-    /// When the target was read, and how long the next read must wait.
-    pub read_at: Instant,
-    cooldown: Duration,
-    pub timer: LoadTimer,
-    pub faults: Faults,
-    /// The version of the last target that callers wait for, because it changed the partitions or was read on request.
-    awaited_version: i64,
-    /// The version of the last target that was read for a refresh or a truncation.
-    refresh_version: i64,
-    /// The data that the last plan puts on each worker.
-    usage: Vec<(i64, DataSize)>,
-    /// The destinations of an operator's manual transfers, and when they expire.
-    pub pins: Option<(TransferPins, Instant)>,
-    pub health: CollectionHealth,
-    /// The delegator nodes that the previous leader listed for proxies, before any plan removed unresponsive ones.
-    old_delegators: IdList,
-    pub restarts: PendingRestarts,
-}
-
-impl CollectionState {
-    fn new() -> Self {
-        let (now, (meta, target, load, cooldown, usage, pins, health)) = (Instant::now(), Default::default());
-        CollectionState {
-            meta,
-            target,
-            stale: true,
-            pacer: TargetPacer::default(),
-            handoff: HandoffDelay::Idle,
-            load,
-            read_at: now,
-            cooldown,
-            timer: LoadTimer::start(),
-            faults: Faults::default(),
-            awaited_version: 0,
-            refresh_version: 0,
-            usage,
-            pins,
-            health,
-            old_delegators: IdList::new(),
-            restarts: PendingRestarts::new(),
-        }
-    }
-
-    pub fn invalidate(&mut self) {
-        (self.meta, self.stale) = (None, true);
-    }
-
-    /// Decides whether to keep the current target for now instead of adopting `new`, which is for the same load.
-    fn should_keep_target(&mut self, new: &QueryTarget, dist: &Distribution, handoff_delay: Duration) -> bool {
-        let Some(old) = &self.target else { return false };
-        (is_handoff(old, new, dist) && self.handoff.should_wait(handoff_delay)) || self.pacer.should_postpone(old, new)
-    }
-}
 
 impl ControlLoop<'_> {
     pub(super) fn check_collection(&mut self, id: i64) -> io::Result<()> {

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use litemap::LiteMap;
 use roost_core::error::code::OUT_OF_RESOURCES;
 use roost_core::state::{Command, SLOW_SWITCHES_SINCE, ServingCommand};
-use roost_raft::mutation;
+use roost_raft::injected_bug;
 
 use super::super::action::Action;
 use super::super::node::QueryNodeError;
@@ -63,7 +63,7 @@ impl ControlLoop<'_> {
                 faults.exhausted.retain(|_, until| *until > now);
                 faults.exhausted.insert(action.worker().unwrap_or(action.callee()), until);
             }
-            QueryNodeError::SwitchTimeout(_) if mutation::active("starve-busy-delegator") => {}
+            QueryNodeError::SwitchTimeout(_) if injected_bug::is_active("starve-busy-delegator") => {}
             QueryNodeError::SwitchTimeout(_) if self.tracker.failure_count(id, action) >= SWITCH_TIMEOUTS_MIN => {
                 faults.slow_at = Some(now)
             }

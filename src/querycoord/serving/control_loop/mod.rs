@@ -3,7 +3,7 @@
 //!
 //! - `queue`: what to check next; `collection`: one check; `meta`: its committed input; `actions`: its output;
 //! - `pacer` and `handoff`: when a newer target is adopted; `record`: what a check commits;
-//! - `nodes`: sessions and reports; `operator`: operator queries and transfers;
+//! - `nodes`: sessions and reports; `operator`: operator queries and transfers; `state`: kept between checks;
 //! - `stalled`: loads that make no progress; `restarts`: delegators whose worker seems to have lost a segment;
 //! - `faults`: node faults inferred from failed actions, and why a collection is waiting.
 
@@ -19,6 +19,7 @@ mod queue;
 mod record;
 mod restarts;
 mod stalled;
+mod state;
 
 pub use nodes::live_nodes;
 pub use operator::{CollectionHealth, DataTransfer};
@@ -47,8 +48,8 @@ use super::report::NodeReport;
 use super::switch::SwitchFence;
 use super::tracker::ActionTracker;
 use crate::limits;
-use collection::CollectionState;
 use queue::CheckQueue;
+use state::CollectionState;
 
 /// How long a new leader waits for the first report of every query node before it decides anything.
 const FIRST_REPORT_TIMEOUT: Duration = Duration::from_secs(6);

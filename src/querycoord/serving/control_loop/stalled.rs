@@ -7,7 +7,7 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use roost_core::state::{AbortLoad, Command, LOAD_ABORT_SINCE, LoadCommand, ReleaseCollection, ReleasePartitions};
-use roost_raft::mutation;
+use roost_raft::injected_bug;
 
 use super::super::plan::LoadPlan;
 use super::super::target::QueryTarget;
@@ -45,7 +45,7 @@ impl ControlLoop<'_> {
         // Time spent without nodes or queued behind other collections does not count towards the timeout.
         let is_queued = (plan.deferred || self.tracker.is_waiting(id)) && !self.tracker.is_running(id);
         let is_exempt = !can_serve || (is_queued && !timer.has_failed && plan.stuck.is_none());
-        let is_exempt = is_exempt || (plan.deferred && mutation::active("reset-load-timer"));
+        let is_exempt = is_exempt || (plan.deferred && injected_bug::is_active("reset-load-timer"));
         let lacks_replicas = !meta.recorded.awaited_replicas.is_empty() && !plan.replicated;
         if is_exempt || (!plan.is_loading && !lacks_replicas) || plan.steps_done > timer.steps_done {
             *timer = LoadTimer { is_overdue: timer.is_overdue && plan.is_loading, ..LoadTimer::start() };
@@ -57,7 +57,7 @@ impl ControlLoop<'_> {
         timer.is_overdue = plan.is_loading && plan.is_served;
         let reason = self.tracker.persistent_error(id).or_else(|| cache.stall_reason(id));
         let reason = reason.unwrap_or_else(|| "no query node could load it".to_owned());
-        if mutation::active("give-up-served-load")
+        if injected_bug::is_active("give-up-served-load")
             && let Some(release) = self.release_by_time(meta, target)?
         {
             cache.set_abort_reason(id, Some(reason));

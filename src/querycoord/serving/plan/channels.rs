@@ -3,7 +3,7 @@
 
 use std::cmp::Reverse;
 
-use roost_raft::mutation;
+use roost_raft::injected_bug;
 
 use super::super::action::{Action, ActionKey};
 use super::super::layout::ReplicaLayout;
@@ -105,7 +105,7 @@ impl<'s> Planner<'s> {
                 self.plan.is_lagging = true;
                 self.plan.lagging_workers.extend(view.routes.values());
             }
-            if (has_routes || mutation::active("sync-before-load")) && self.may_switch && !view.catching_up {
+            if (has_routes || injected_bug::is_active("sync-before-load")) && self.may_switch && !view.catching_up {
                 self.emit(Action::Sync { channel: shard.name.into(), node: *node, replica });
             }
         }

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use litemap::LiteMap;
 use roost_core::config::{QueryConfig, SegmentPolicy};
 use roost_core::pb::store;
-use roost_raft::mutation;
+use roost_raft::injected_bug;
 
 use super::action::{Action, ActionKey};
 use super::layout::{DataSize, ReplicaLayout};
@@ -212,7 +212,7 @@ pub fn build_plan(input: &PlanInput<'_>) -> LoadPlan {
 
 /// A deliberate bug for mutation tests: a new partition counts as a load, and waits for unhealthy replicas too.
 pub fn awaits_all_replicas() -> bool {
-    mutation::active("await-all-replicas") || mutation::active("give-up-served-load")
+    injected_bug::is_active("await-all-replicas") || injected_bug::is_active("give-up-served-load")
 }
 
 /// Builds the plan, assuming that all data on the nodes belongs to the current load.

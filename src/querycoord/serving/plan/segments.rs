@@ -1,7 +1,7 @@
 //! Assigns each segment of a replica to a worker, and gives each delegator a *route* that names this worker. A shard's
 //! `loader` is the delegator through which segments are loaded. A *switch* moves a delegator to a new target.
 
-use roost_raft::mutation;
+use roost_raft::injected_bug;
 
 use super::super::action::{Action, ActionKey, LoadCause};
 use super::super::layout::{AssignReason, Assignment, ReplicaLayout, WorkerLoad};
@@ -89,7 +89,7 @@ impl Planner<'_> {
     fn check_route(&mut self, delegator: &DelegatorDist, worker: Option<i64>) {
         let is_released = worker.is_none_or(|id| self.input.nodes.get(&id).is_some_and(|view| !view.unreported));
         let has_switched = delegator.shard.target == self.input.target.version;
-        self.plan.lost_route |= is_released && has_switched && !mutation::active("sync-before-load");
+        self.plan.lost_route |= is_released && has_switched && !injected_bug::is_active("sync-before-load");
     }
 
     /// Whether a reported route may be gone, because its partition was released just before it was loaded again.

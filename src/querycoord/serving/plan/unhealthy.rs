@@ -1,7 +1,7 @@
 //! Keeps a replica that cannot reach the target from blocking the others: loads do not wait for it. Its delegators keep
 //! serving their old target while that is harmless, and are stopped once a caller waits for a newer one.
 
-use roost_raft::mutation;
+use roost_raft::injected_bug;
 
 use super::super::action::Action;
 use super::super::layout::ReplicaLayout;
@@ -96,7 +96,7 @@ impl Planner<'_> {
 /// Explains why no worker of a replica can accept a segment.
 pub(super) fn no_worker_reason(nodes: &ReplicaNodes, layout: &ReplicaLayout, segment: i64) -> String {
     let (replica, views) = (nodes.replica, || layout.workers.iter().map(|worker| (worker.id, worker.view)));
-    let views = || views().filter(|(_, view)| !(view.exhausted && mutation::active("reset-load-timer")));
+    let views = || views().filter(|(_, view)| !(view.exhausted && injected_bug::is_active("reset-load-timer")));
     if let Some((node, _)) = views().find(|(_, view)| view.exhausted) {
         format!("query node {node} of replica {replica} lacks the memory or the disk space for segment {segment}")
     } else if let Some((node, _)) = views().find(|(_, view)| view.unresponsive || view.unreported) {

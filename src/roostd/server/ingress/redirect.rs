@@ -11,7 +11,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::request::Parts;
 use http::{Request, Response};
-use roost_raft::mutation;
+use roost_raft::injected_bug;
 use tonic::Status;
 use tonic::body::Body;
 
@@ -30,7 +30,7 @@ const ETCD_SERVICES: [&str; 3] = ["/etcdserverpb.KV/", "/etcdserverpb.Lease/", "
 pub(super) fn is_coordinator_call(side: ListenerKind, request: &Parts) -> bool {
     side == ListenerKind::Internal
         && request.uri.path().starts_with("/milvus.proto.")
-        && !mutation::active("keep-callers")
+        && !injected_bug::is_active("keep-callers")
 }
 
 /// Whether the call comes from the Go etcd client and can be retried on another endpoint.
@@ -38,7 +38,7 @@ pub(super) fn can_etcd_call_fail_over(request: &Request<Body>) -> bool {
     let path = request.uri().path();
     request.headers().contains_key(GO_CLIENT_HEADER)
         && ETCD_SERVICES.iter().any(|service| path.starts_with(service))
-        && !mutation::active("keep-callers")
+        && !injected_bug::is_active("keep-callers")
 }
 
 pub(super) fn failover_response() -> Response<Body> {

@@ -279,7 +279,8 @@ mod tests {
 
         #[test]
         fn any_endless_reply_is_copied_only_in_part(start in vec(any::<u8>(), 0..12), format in 0..3usize) {
-            let format = [grpc(StatusLocation::Whole), grpc(StatusLocation::Field(1)), ReplyFormat::Rest(StatusCode::BAD_GATEWAY)][format];
+            let rest = ReplyFormat::Rest(StatusCode::BAD_GATEWAY);
+            let format = [grpc(StatusLocation::Whole), grpc(StatusLocation::Field(1)), rest][format];
             let chunks = [&[0][..], &start].into_iter().chain(std::iter::repeat(&[0xff; 4096][..]));
             prop_assert!(read(format, chunks).1 <= FAILURE_BYTES_MAX + STEP_BYTES);
         }

@@ -164,7 +164,8 @@ proptest! {
             fixture.check("a").await;
             let mut ids = BTreeSet::new();
             for change in &changes {
-                ids.extend(NAMES.iter().filter_map(|name| fixture.uncached(name)).map(|row| row.internal.collection_id));
+                let rows = NAMES.iter().filter_map(|name| fixture.uncached(name));
+                ids.extend(rows.map(|row| row.internal.collection_id));
                 fixture.change(change).await;
                 for name in NAMES {
                     fixture.check(name).await;

@@ -209,8 +209,8 @@ pub(in crate::state) fn check_description(entity: &str, description: &str) -> Re
     match description.len() {
         0..=MAX_DESCRIPTION_BYTES => Ok(()),
         length => Err(Rejection::invalid(format!(
-            "invalid {entity} description with length {length}, the length of {entity} description must be less than or equal \
-             to {MAX_DESCRIPTION_BYTES}"
+            "invalid {entity} description with length {length}, the length of {entity} description must be less than \
+             or equal to {MAX_DESCRIPTION_BYTES}"
         ))),
     }
 }

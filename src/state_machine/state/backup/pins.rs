@@ -10,8 +10,8 @@
 
 use std::io;
 
+use roost_machine::injected_bug;
 use roost_machine::kv::Read;
-use roost_machine::mutation;
 
 use super::BACKUPS;
 use crate::pb::store;
@@ -29,7 +29,7 @@ pub struct BackupPins {
 
 impl BackupPins {
     pub fn read(read: &dyn Read) -> io::Result<Self> {
-        if mutation::active("collect-backed-up-files") {
+        if injected_bug::is_active("collect-backed-up-files") {
             return Ok(BackupPins::default());
         }
         let mut backups = Vec::new();

@@ -22,8 +22,8 @@ mod task;
 
 use std::io;
 
+use roost_machine::injected_bug;
 use roost_machine::kv::Read;
-use roost_machine::mutation;
 
 pub use command::{AckBroadcast, BroadcastCommand, BroadcastReply, SubmitBroadcast};
 pub use lock::{LockName, ResourceKey};
@@ -118,7 +118,7 @@ impl<'a> BroadcastView<'a> {
     /// Whether a pending task changes its collection's schema.
     pub fn changes_schema(&self, task: &store::BroadcastTask) -> io::Result<bool> {
         Ok(task.kind() == MessageType::AlterCollection
-            && (mutation::active("describe-behind-alter")
+            && (injected_bug::is_active("describe-behind-alter")
                 || outbox::changes_schema(&message::read_header(self.read, task.id)?)))
     }
 

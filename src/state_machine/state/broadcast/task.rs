@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
+use roost_machine::injected_bug;
 use roost_machine::kv::{Read, Txn};
-use roost_machine::mutation;
 
 use super::command::{AckBroadcast, BroadcastReply, SubmitBroadcast};
 use super::message::{is_control_channel, to_pchannel};
@@ -227,7 +227,7 @@ pub(super) fn begin(ctx: &mut CommandContext<'_, '_>, ids: &[i64]) -> TaskResult
 pub(super) fn ack(ctx: &mut CommandContext<'_, '_>, command: &AckBroadcast) -> TaskResult {
     let id = command.id;
     let Some(mut row) = BROADCASTS.get(ctx.txn, &id)? else { return Ok(BroadcastReply::Acked { left: None }) };
-    if !row.begun && (ctx.apply_version < ACK_BEGINS_SINCE || mutation::active("refuse-early-ack")) {
+    if !row.begun && (ctx.apply_version < ACK_BEGINS_SINCE || injected_bug::is_active("refuse-early-ack")) {
         return Err(Rejection::invalid(format!("broadcast {id} has not begun")).into());
     }
     // After a restore, a WAL may have the message of an unbegun task. Its node would retry a rejected ack forever.

@@ -3,8 +3,8 @@
 use std::io;
 
 use prost::Message;
+use roost_machine::injected_bug;
 use roost_machine::kv::Read;
-use roost_machine::mutation;
 
 use super::channel::{is_dropped, is_initial};
 use super::summary::SegmentSummary;
@@ -98,7 +98,7 @@ impl<'a> SegmentView<'a> {
         let is_unsaved = row.state() == SegmentState::Growing
             && !row.importing
             && (row.start_position.is_none() && row.dml_position.is_none() && row.rows == 0);
-        if !is_unsaved || apply_version < CHECKPOINT_BOUNDS_SINCE || mutation::active("growing-from-zero") {
+        if !is_unsaved || apply_version < CHECKPOINT_BOUNDS_SINCE || injected_bug::is_active("growing-from-zero") {
             return Ok(row.begin_ts());
         }
         Ok(match self.checkpoint(&row.vchannel)? {

@@ -23,7 +23,7 @@ use roost_core::pb::roost_streaming::PlanResponse;
 use roost_core::pb::store::{self, PChannelState};
 use roost_core::state::limits::MAX_PCHANNEL_BATCH;
 use roost_core::state::{Command, PChannelCommand, PChannelReply, Reply, quarantine};
-use roost_raft::mutation;
+use roost_raft::injected_bug;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::{AbortHandle, JoinError, JoinSet};
 use tokio::time::sleep_until;
@@ -141,7 +141,7 @@ impl<'b> ControlLoop<'b> {
                     StateChange::Events(events) => self.handle_events(&events)?,
                     StateChange::Reset => self.load_collections().await?,
                 },
-                Some(result) = self.operations.join_next(), if !self.operations.is_empty() => self.handle_result(result),
+                Some(done) = self.operations.join_next(), if !self.operations.is_empty() => self.handle_result(done),
                 Ok(()) = settings.changed() => self.reload_settings(&mut ticker),
                 Some(request) = requests.recv() => self.handle_request(request).await?,
                 report = self.health.next_report() => self.handle_health_report(report).await?,
@@ -213,7 +213,7 @@ impl<'b> ControlLoop<'b> {
         self.retry_at = self.failures.next_retry_at(now).or(self.retry_at.filter(|_| !self.channels_configured));
         self.balancer.metrics.record_plan(started.elapsed(), reviewed.vetoes.len(), !assignments.is_empty());
         for chunk in assignments.chunks(MAX_PCHANNEL_BATCH) {
-            if mutation::active("assign-before-commit") {
+            if injected_bug::is_active("assign-before-commit") {
                 assign_before_commit(&self.balancer.nodes, self.leader.raft().as_ref(), chunk).await?;
             }
             self.propose(PChannelCommand::Assign { assignments: chunk.to_vec() }).await?;

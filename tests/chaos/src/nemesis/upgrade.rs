@@ -54,7 +54,8 @@ impl Nemesis<'_> {
                 }
                 if Instant::now() > deadline {
                     bail!(
-                        "apply versions in force and supported at place {slot} after {ACTIVATION_TIMEOUT:?}: {versions:?}"
+                        "apply versions in force and supported at place {slot} after {ACTIVATION_TIMEOUT:?}: \
+                         {versions:?}"
                     );
                 }
                 sleep(Duration::from_millis(50)).await;

@@ -19,8 +19,8 @@ use crate::request::{encode_value, failed_swap_value, swap_txn};
 const KEYS: u64 = 4;
 const THINK_MS: (u64, u64) = (4, 24);
 
-/// Encodes a revision as `(first, count)` for [`crate::check::order::check_ascending`]. A write's revision must be greater
-/// than every revision observed before it, whereas a read's may be equal.
+/// Encodes a revision as `(first, count)` for [`crate::check::order::check_ascending`]. A write's revision must be
+/// greater than every revision observed before it, whereas a read's may be equal.
 fn revision_of_write(revision: i64) -> (u64, u64) {
     (revision.unsigned_abs() * 2, 1)
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use parking_lot::RwLock;
-use roost_raft::mutation;
+use roost_raft::injected_bug;
 use tokio::sync::{Notify, watch};
 
 use super::window::{TsoWindow, WindowExhausted};
@@ -110,7 +110,7 @@ impl TsoAllocator {
     /// Confirms that this node still leads `term`, so that ranges reserved before this call may be handed out. The Raft
     /// node serves all concurrent callers with one check.
     pub(super) async fn confirm_leader(&self, term: u64) -> Result<(), TsoError> {
-        if mutation::active("tso-without-lease-check") {
+        if injected_bug::is_active("tso-without-lease-check") {
             return Ok(());
         }
         self.raft.confirm_leader(term).await.map_err(|_| TsoError::NotLeader)

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use roost_raft::mutation;
+use roost_raft::injected_bug;
 use tokio::time::Instant;
 
 use super::oracle::TsoAllocator;
@@ -140,7 +140,7 @@ impl WindowExtender {
             // The migration imports its own bound. This task is restarted when the migration ends.
             return std::future::pending().await;
         }
-        let reused = mutation::active("reuse-tso-window");
+        let reused = injected_bug::is_active("reuse-tso-window");
         let from_ms = self.oracle.clock.now_ms().max(if reused { 0 } else { found_ms });
         let committed_ms = self.propose_bound(leader, from_ms + self.oracle.window_ms).await?;
         let window = Arc::new(TsoWindow::new(leader.term(), from_ms, committed_ms));

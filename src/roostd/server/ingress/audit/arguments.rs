@@ -141,14 +141,14 @@ impl JsonDecoder<'_> {
         match slot {
             Value::Array(items) => {
                 self.items_left -= 1;
-                items.push(self.to_json(field, raw, Value::Null, depth));
+                items.push(self.decode_value(field, raw, Value::Null, depth));
             }
-            single => *single = self.to_json(field, raw, single.take(), depth),
+            single => *single = self.decode_value(field, raw, single.take(), depth),
         }
         true
     }
 
-    fn to_json(&mut self, field: &Field, raw: WireValue<'_>, previous: Value, depth: usize) -> Value {
+    fn decode_value(&mut self, field: &Field, raw: WireValue<'_>, previous: Value, depth: usize) -> Value {
         match (field.kind, raw) {
             (Type::Double, WireValue::Integer(bits)) => f64::from_bits(bits).into(),
             (Type::Float, WireValue::Integer(bits)) => f32::from_bits(bits as u32).into(),

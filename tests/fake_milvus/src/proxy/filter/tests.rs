@@ -195,7 +195,9 @@ proptest! {
     }
 
     #[test]
-    fn a_damaged_filter_causes_no_panic((text, _) in filter_with_model(), at: prop::sample::Index, damage in "[ -~é]{0,3}") {
+    fn a_damaged_filter_causes_no_panic(
+        (text, _) in filter_with_model(), at: prop::sample::Index, damage in "[ -~é]{0,3}"
+    ) {
         let (before, after) = text.split_at(at.index(text.len()));
         let _ = parse(&format!("{before}{damage}{}", &after[1..]));
     }

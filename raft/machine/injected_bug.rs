@@ -3,7 +3,7 @@
 
 /// Returns whether the named bug is injected into this process.
 #[cfg(feature = "mutations")]
-pub fn active(name: &str) -> bool {
+pub fn is_active(name: &str) -> bool {
     use std::sync::OnceLock;
 
     static SELECTED: OnceLock<Option<String>> = OnceLock::new();
@@ -13,6 +13,6 @@ pub fn active(name: &str) -> bool {
 /// Returns `false`: this build has no mutations.
 #[cfg(not(feature = "mutations"))]
 #[inline(always)]
-pub const fn active(_name: &str) -> bool {
+pub const fn is_active(_name: &str) -> bool {
     false
 }

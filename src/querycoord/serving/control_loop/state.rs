@@ -1,0 +1,81 @@
+//! What the leader keeps in memory about a loaded collection between two checks.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use roost_core::pb::store;
+
+use super::super::layout::DataSize;
+use super::super::node_data::{Distribution, IdList};
+use super::super::plan::TransferPins;
+use super::super::target::QueryTarget;
+use super::CollectionHealth;
+use super::faults::Faults;
+use super::handoff::{HandoffDelay, is_handoff};
+use super::meta::CollectionMeta;
+use super::pacer::TargetPacer;
+use super::restarts::PendingRestarts;
+use super::stalled::LoadTimer;
+
+pub(super) struct CollectionState {
+    /// Cached metadata; `None` once invalidated.
+    pub meta: Option<Arc<CollectionMeta>>,
+    pub target: Option<Arc<QueryTarget>>,
+    pub stale: bool,
+    pub pacer: TargetPacer,
+    pub handoff: HandoffDelay,
+    /// The load configuration for which the target was read.
+    pub load: store::Load,
+    /// When the target was read, and how long the next read must wait.
+    pub read_at: Instant,
+    pub cooldown: Duration,
+    pub timer: LoadTimer,
+    pub faults: Faults,
+    /// The version of the last target that callers wait for, because it changed the partitions or was read on request.
+    pub awaited_version: i64,
+    /// The version of the last target that was read for a refresh or a truncation.
+    pub refresh_version: i64,
+    /// The data that the last plan puts on each worker.
+    pub usage: Vec<(i64, DataSize)>,
+    /// The destinations of an operator's manual transfers, and when they expire.
+    pub pins: Option<(TransferPins, Instant)>,
+    pub health: CollectionHealth,
+    /// The delegator nodes that the previous leader listed for proxies, before any plan removed unresponsive ones.
+    pub old_delegators: IdList,
+    pub restarts: PendingRestarts,
+}
+
+impl CollectionState {
+    pub fn new() -> Self {
+        let (now, (meta, target, load, cooldown, usage, pins, health)) = (Instant::now(), Default::default());
+        CollectionState {
+            meta,
+            target,
+            stale: true,
+            pacer: TargetPacer::default(),
+            handoff: HandoffDelay::Idle,
+            load,
+            read_at: now,
+            cooldown,
+            timer: LoadTimer::start(),
+            faults: Faults::default(),
+            awaited_version: 0,
+            refresh_version: 0,
+            usage,
+            pins,
+            health,
+            old_delegators: IdList::new(),
+            restarts: PendingRestarts::new(),
+        }
+    }
+
+    pub fn invalidate(&mut self) {
+        (self.meta, self.stale) = (None, true);
+    }
+
+    /// Decides whether to keep the current target for now instead of adopting `new`, which is for the same load.
+    pub fn should_keep_target(&mut self, new: &QueryTarget, dist: &Distribution, handoff_delay: Duration) -> bool {
+        let Some(old) = &self.target else { return false };
+        (is_handoff(old, new, dist) && self.handoff.should_wait(handoff_delay)) || self.pacer.should_postpone(old, new)
+    }
+}
