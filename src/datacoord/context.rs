@@ -23,7 +23,7 @@ impl TermContext {
         match self.leader.propose(Command::Task(command)).await? {
             Reply::Task(reply) => Ok(reply),
             other => {
-                tracing::error!(?other, "unexpected reply to a build command");
+                tracing::error!(?other, "unexpected reply to a task command");
                 Err(Rejection::Internal { detail: "unexpected reply of the state machine".into() }.into())
             }
         }

@@ -21,7 +21,8 @@ use crate::LookupScope;
 use crate::catalog::Catalog;
 
 /// How long DescribeCollection waits for a pending alteration, which bumps the collection's timestamp again once it
-/// reaches the WALs. SDKs send that timestamp with their rows and refresh it only once.
+/// reaches the WALs. SDKs send that timestamp with their rows. If it is stale, they describe the collection and retry
+/// only once, so a second bump would fail the write.
 const ALTERATION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a client's read waits for a new partition to reach the WALs before returning the partition anyway.

@@ -123,8 +123,8 @@ impl Condition {
         match self.evaluate(ctx) {
             Ok(Value::Bool(holds)) => holds,
             Ok(_) => false,
-            Err(why) => {
-                tracing::debug!(condition = %self.source, why, "cannot evaluate condition; treating it as false");
+            Err(reason) => {
+                tracing::debug!(condition = %self.source, reason, "cannot evaluate condition; treating it as false");
                 false
             }
         }

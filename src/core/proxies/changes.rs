@@ -48,7 +48,7 @@ pub fn invalidations_for(view: &View<'_>, event: &Event) -> io::Result<Vec<Inval
         }
         Event::LoadChanged { collection_id } => evict_load(MsgType::LoadCollection, *collection_id),
         Event::LoadEnded { collection_id } => evict_load(MsgType::ReleaseCollection, *collection_id),
-        Event::ServingChanged { collection_id: 0 } => Vec::new(),
+        Event::ServingChanged { collection_id: Event::CLUSTER_WIDE } => Vec::new(),
         Event::ServingChanged { collection_id } => vec![Invalidation::ShardLeaders(*collection_id)],
         Event::Access(event) => evict_access(event),
         Event::IndexCreated { .. }

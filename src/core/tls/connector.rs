@@ -23,7 +23,8 @@ use super::verifier::server_name;
 use super::{CaBundle, HTTP1, HTTP2, MaybeTlsStream, TlsError, diagnostics};
 use crate::config::{LinkSettings, PemFile, TlsMode};
 
-/// The kernel of a hung node still accepts connections. This matches the time that keep-alives need to detect a hang.
+/// A TCP connection to a hung process still succeeds, because the OS accepts it, so the handshake needs a timeout. The
+/// value matches the time that keep-alives need to detect a hang.
 const PEER_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Opens connections for hyper and tonic.
@@ -148,7 +149,7 @@ impl Connector {
     }
 
     /// Like [`Connector::peer_service`], for the Raft transport.
-    pub fn dial(&self) -> Dialer {
+    pub fn raft_dialer(&self) -> Dialer {
         let connector = Connector(self.0.clone().map(|client| TlsClient { is_for_raft: true, ..client }));
         Arc::new(move |address| {
             let connector = connector.clone();
@@ -166,11 +167,11 @@ impl Connector {
         let (leaf, intermediates) = identity_key.cert.split_first().ok_or("there is no certificate")?;
         let explain = |error: rustls::Error| client.explain(&error);
         client.ca_bundle.verify_server_cert(leaf, intermediates, &name, &[], now).map_err(explain)?;
-        self.own_fault().map_or(Ok(()), |fault| Err(fault.into()))
+        self.own_cert_error().map_or(Ok(()), |error| Err(error.into()))
     }
 
     /// Returns why a server that trusts the same CAs would reject this side's certificate, if it would.
-    pub fn own_fault(&self) -> Option<String> {
+    pub fn own_cert_error(&self) -> Option<String> {
         let client = self.0.as_ref()?;
         let chain = identity::chain_of(client.identity.as_deref()?)?;
         let error =

@@ -200,7 +200,7 @@ fn the_issuing_cas_expiry_is_reported_even_if_another_expires_later() {
     dir.write("ca", expired.pem() + &new_ca("b").pem());
     let links = dir.links(Require);
     assert_eq!(links.earliest_expiry(), Some(("tls.authority".to_owned(), 915_148_800)));
-    assert!(links.peer.connector.own_fault().unwrap().contains("CA expired at 1999"));
+    assert!(links.peer.connector.own_cert_error().unwrap().contains("CA expired at 1999"));
 }
 
 #[test]

@@ -11,7 +11,11 @@ use super::pages::{self, PageReader, RangeDigest};
 
 const STREAMING_NODE_META: &str = "/meta/streamingnode-meta/";
 
-pub(super) async fn check(from: &mut EtcdClient, to: &mut EtcdClient, prefix: &str) -> Result<(), CtlError> {
+pub(super) async fn ensure_no_metadata_omitted(
+    from: &mut EtcdClient,
+    to: &mut EtcdClient,
+    prefix: &str,
+) -> Result<(), CtlError> {
     let reject = |reason: String| Err(CtlError::Failed(format!("{reason}. With --partial only '{prefix}' is copied")));
     let roots = find_root_paths(from, prefix).await?;
     for root in &roots {

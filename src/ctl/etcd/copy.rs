@@ -37,8 +37,9 @@ impl EtcdCopier {
         if source.cluster_id == target.cluster_id {
             return Err(CtlError::Usage("source and target are the same cluster".to_owned()));
         }
+        // `--partial` allows a copy that lacks Milvus' catalog or Woodpecker's keys.
         if !self.options.partial {
-            completeness::check(&mut self.from, &mut self.to, &self.options.prefix).await?;
+            completeness::ensure_no_metadata_omitted(&mut self.from, &mut self.to, &self.options.prefix).await?;
         }
         let initial =
             CopyProgress::new(source.cluster_id, target.cluster_id, &self.options.prefix, source.revision, target_keys);

@@ -33,7 +33,7 @@ impl DataCoord {
         request: &CallContext<DropSnapshotRequest>,
     ) -> Result<(), CallError> {
         let DropSnapshotRequest { name, collection_id, .. } = request.message.clone();
-        self.release_snapshot(&request.call, SnapshotCommand::Drop { collection_id, name }).await.map(drop)
+        self.drop_or_unpin(&request.call, SnapshotCommand::Drop { collection_id, name }).await.map(drop)
     }
 
     pub(crate) async fn list_snapshots_by_id(
@@ -121,7 +121,7 @@ impl DataCoord {
         &self,
         request: &CallContext<UnpinSnapshotDataRequest>,
     ) -> Result<(), CallError> {
-        self.release_snapshot(&request.call, SnapshotCommand::Unpin { pin: request.message.pin_id }).await.map(drop)
+        self.drop_or_unpin(&request.call, SnapshotCommand::Unpin { pin: request.message.pin_id }).await.map(drop)
     }
 }
 

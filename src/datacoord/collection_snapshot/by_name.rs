@@ -48,7 +48,7 @@ impl DataCoord {
         self.check_snapshot_name(request.database(&db_name), &collection_name, &name)?;
         require_non_empty(&collection_name, "collection_name", "drop snapshot")?;
         let collection_id = self.collection(request, &db_name, &collection_name).await?.id;
-        self.release_snapshot(&request.call, SnapshotCommand::Drop { collection_id, name }).await.map(drop)
+        self.drop_or_unpin(&request.call, SnapshotCommand::Drop { collection_id, name }).await.map(drop)
     }
 
     pub async fn list_snapshots_by_name(
@@ -151,7 +151,7 @@ impl DataCoord {
     ) -> Result<(), CallError> {
         match request.message.pin_id {
             0 => Err(Rejection::missing("pin_id is required for unpin snapshot data").into()),
-            pin => self.release_snapshot(&request.call, SnapshotCommand::Unpin { pin }).await.map(drop),
+            pin => self.drop_or_unpin(&request.call, SnapshotCommand::Unpin { pin }).await.map(drop),
         }
     }
 }

@@ -151,7 +151,7 @@ impl DataCoord {
         (database, new_name): (&str, &str),
     ) -> Result<i64, CallError> {
         let source = source_collection(&self.metastore.view(call).await?, collection_id, name)?;
-        self.sync_resources_for(call, &source.unwrap_or_default()).await?;
+        self.sync_file_resources_for(call, &source.unwrap_or_default()).await?;
         let command = RestoreSnapshot {
             collection_id,
             name: name.to_owned(),
@@ -172,7 +172,7 @@ impl DataCoord {
     }
 
     /// Drops a snapshot or removes a pin, bypassing the feature gate. Returns whether the snapshot or pin existed.
-    pub(crate) async fn release_snapshot(&self, call: &Call, command: SnapshotCommand) -> Result<bool, CallError> {
+    pub(crate) async fn drop_or_unpin(&self, call: &Call, command: SnapshotCommand) -> Result<bool, CallError> {
         let changed = reply!(Reply::CollectionSnapshot(reply) => reply != SnapshotReply::Gone);
         self.metastore.propose(call, Command::CollectionSnapshot(command), changed).await
     }

@@ -78,7 +78,7 @@ impl DataCoord {
     }
 
     /// Syncs resources to streaming nodes before a collection is restored, as newly joined nodes may lack its files.
-    pub(crate) async fn sync_resources_for(&self, call: &Call, row: &store::Collection) -> Result<(), CallError> {
+    pub(crate) async fn sync_file_resources_for(&self, call: &Call, row: &store::Collection) -> Result<(), CallError> {
         if !row.decoded_schema()?.file_resource_ids.is_empty() {
             sync_streaming_nodes(&self.metastore, &self.resources.cluster, response_deadline(call)).await?;
         }

@@ -51,7 +51,7 @@ impl CloneDetector {
     }
 
     /// Returns the writer identity to put in the next marker.
-    pub async fn writer(&mut self, leader: &Leader) -> MarkerWriter {
+    pub async fn next_writer_identity(&mut self, leader: &Leader) -> MarkerWriter {
         // Ignore the index if this node was deposed, because it would be the successor's.
         let index = read_index(leader).await.ok().filter(|_| leader.raft().leadership().borrow().is_self);
         self.advance(index)

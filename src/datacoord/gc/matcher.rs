@@ -108,7 +108,7 @@ pub(super) struct FileMatcher<'v> {
 
 /// Whether a scan would treat the file as garbage. Used by the fuzzer, which has no object store.
 pub fn is_orphan(read: &dyn Read, name: &str) -> io::Result<bool> {
-    Ok(FileMatcher::new(read)?.orphan_owner(name)?.is_some())
+    Ok(FileMatcher::new(read)?.collection_if_orphan(name)?.is_some())
 }
 
 /// Whether the path has canonical decimal ids in all the positions where Milvus' nodes write them.
@@ -165,7 +165,7 @@ impl<'v> FileMatcher<'v> {
 
     /// Returns the collection id of an orphan file (0 if its name does not contain one), or `None` if the file must be
     /// kept.
-    pub(super) fn orphan_owner(&mut self, name: &str) -> io::Result<Option<i64>> {
+    pub(super) fn collection_if_orphan(&mut self, name: &str) -> io::Result<Option<i64>> {
         let parts: Vec<&str> = name.split('/').collect();
         let id_at = |position: usize| parts.get(position).and_then(|part| part.parse::<i64>().ok());
         let Some(prefix) = parts.first().copied().filter(|_| has_expected_layout(&parts)) else { return Ok(None) };
@@ -174,9 +174,9 @@ impl<'v> FileMatcher<'v> {
             "insert_log" | "stats_log" | "delta_log" | "bm25_stats" => 1,
             TEXT_LOG | LEGACY_JSON => 3,
             JSON_STATS => 4,
-            INDEX_PREFIX => return self.index_orphan_owner(id_at(1), id_at(2), id_at(4)),
-            PARTITION_STATS_PREFIX => return self.stats_orphan_owner(&parts),
-            "analyze_stats" => return self.collection_orphan_owner(id_at(3)),
+            INDEX_PREFIX => return self.collection_if_orphan_index(id_at(1), id_at(2), id_at(4)),
+            PARTITION_STATS_PREFIX => return self.collection_if_orphan_stats(&parts),
+            "analyze_stats" => return self.collection_if_gone(id_at(3)),
             _ => return Ok(None),
         };
         let (Some(collection), Some(segment)) = (id_at(position), id_at(position + 2)) else { return Ok(None) };
@@ -209,7 +209,7 @@ impl<'v> FileMatcher<'v> {
         }
         let refs = match self.view.segments().get(id)? {
             // A snapshot may reference binlogs that the segment has since replaced.
-            Some(_) if SnapshotView::new(self.view.as_ref()).is_held(id)? => SegmentRefs::All,
+            Some(_) if SnapshotView::new(self.view.as_ref()).is_referenced(id)? => SegmentRefs::All,
             Some(row) => match row.state() {
                 SegmentState::Flushed | SegmentState::Dropped if !row.importing => {
                     SegmentRefs::Listed(Arc::new(FileIds::from(self.view.segments().files(id)?)))
@@ -224,7 +224,7 @@ impl<'v> FileMatcher<'v> {
     }
 
     /// Index files are needed if they belong to the recorded version of the build, or the build has not finished.
-    fn index_orphan_owner(
+    fn collection_if_orphan_index(
         &self,
         build: Option<i64>,
         version: Option<i64>,
@@ -244,12 +244,12 @@ impl<'v> FileMatcher<'v> {
     }
 
     /// As in Milvus, partition stats are kept until two later clusterings have finished.
-    fn stats_orphan_owner(&self, parts: &[&str]) -> io::Result<Option<i64>> {
+    fn collection_if_orphan_stats(&self, parts: &[&str]) -> io::Result<Option<i64>> {
         let [_, collection, partition, vchannel, version] = parts else { return Ok(None) };
         let ids = [collection, partition, version].map(|part| part.parse::<i64>().ok());
         let [Some(collection), Some(partition), Some(version)] = ids else { return Ok(None) };
         let Some(row) = self.view.collection_by_id(collection)? else {
-            return self.collection_orphan_owner(Some(collection));
+            return self.collection_if_gone(Some(collection));
         };
         // A vchannel is retired if the collection was dropped and then undropped.
         if row.has_retired(vchannel) {
@@ -266,7 +266,7 @@ impl<'v> FileMatcher<'v> {
     }
 
     /// Analyze and partition stats cover several segments, so they become orphans once their collection is purged.
-    fn collection_orphan_owner(&self, collection: Option<i64>) -> io::Result<Option<i64>> {
+    fn collection_if_gone(&self, collection: Option<i64>) -> io::Result<Option<i64>> {
         let Some(collection) = collection.filter(|id| !self.reserved.contains(*id)) else { return Ok(None) };
         let is_gone =
             self.view.collection_in_any_state(collection)?.is_none() && self.garbage.is_purged(collection, None)?;

@@ -26,8 +26,8 @@ const RETRY_MAX: Duration = Duration::from_secs(8);
 /// Short, because a store that denies access responds immediately.
 const ACCESS_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 const BOOTSTRAP_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How long to wait for the restore epoch, which makes a restored cluster's marker name unique. A member that runs an
-/// old version may keep the epoch from being assigned.
+/// How long to wait for the restore epoch: a number assigned to a cluster after it is restored from a backup, so that
+/// its marker's name differs from the original's. A member that runs an old version may block the assignment.
 const EPOCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a health check waits for the first probe.
 const FIRST_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -175,6 +175,7 @@ impl StoreProbe {
             Ok(hold_reason) => hold_reason,
             Err(error) => return Err(classify_list_error(&markers, error).await),
         };
+        // The store is reachable, so the probe succeeds. The other coordinator owns the files, so write no marker.
         if has_another_coordinator(leader.raft().as_ref())? {
             return Ok(());
         }
@@ -182,7 +183,7 @@ impl StoreProbe {
         if detector.detect(leader, &own_marker).await.map_err(|error| StoreFault::Unreachable(error.to_string()))? {
             *self.clone_seen_at.lock() = Some(Instant::now());
         }
-        let renewed = markers.renew(detector.writer(leader).await).await.map_err(StoreFault::ReadOnly);
+        let renewed = markers.renew(detector.next_writer_identity(leader).await).await.map_err(StoreFault::ReadOnly);
         if let Some(reason) = hold_reason.filter(|_| !is_held) {
             tracing::warn!(reason, "garbage collection is held back");
             // The next probe retries, and every GC step checks the markers itself.

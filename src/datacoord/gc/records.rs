@@ -24,7 +24,7 @@ pub(crate) const LOAD_GRACE_MS: u64 = 10 * 60 * 1000;
 fn held_by_snapshots(view: &View<'_>, ids: impl Iterator<Item = i64>) -> io::Result<BTreeSet<i64>> {
     let mut held = BTreeSet::new();
     for id in ids {
-        if SnapshotView::new(view.as_ref()).is_held(id)? {
+        if SnapshotView::new(view.as_ref()).is_referenced(id)? {
             held.insert(id);
         }
     }

@@ -14,6 +14,9 @@ use super::collector::{Collector, FILES_PER_STEP, GarbageFile, GcError};
 use super::matcher::{FileMatcher, SCAN_PREFIXES};
 use super::{Markers, marker, paths};
 
+/// Stands for the collection of a file whose owner is unknown. Every GC pause applies to such a file.
+const UNKNOWN_COLLECTION_ID: i64 = 0;
+
 /// How long a read barrier may wait for a quorum.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -65,8 +68,12 @@ impl Collector {
                 if is_recent && origin != FileOrigin::Foreign {
                     continue;
                 }
-                let orphan =
-                    if ownership.is_unallocated(highest_id) { Some(0) } else { matcher.orphan_owner(&name)? };
+                // No record can refer to an unallocated id, so such a file is always an orphan.
+                let orphan = if ownership.is_unallocated(highest_id) {
+                    Some(UNKNOWN_COLLECTION_ID)
+                } else {
+                    matcher.collection_if_orphan(&name)?
+                };
                 let Some(collection_id) = orphan else { continue };
                 if origin == FileOrigin::Foreign {
                     orphans.foreign.push(file);

@@ -85,14 +85,16 @@ pub fn index_problems(settings: &IndexConfig) -> Vec<ConfigProblem> {
 fn check_vectors(settings: &IndexConfig, vector: DataType, metric: Option<&str>) -> Result<(), Rejection> {
     let params = vector_params(settings, vector, metric);
     let value = |key: &str| params.get(key).map(String::as_str).unwrap_or_default();
-    let Some(kind) =
-        vector_types::find_available(value(INDEX_TYPE), settings, true).filter(|kind| kind.supports(vector, false))
+    // The field and the nodes' Milvus version are not known yet, so assume the following.
+    let (is_v3, is_bm25, is_emb_list) = (true, true, false);
+    let Some(kind) = vector_types::find_available(value(INDEX_TYPE), settings, is_v3)
+        .filter(|kind| kind.supports(vector, is_emb_list))
     else {
         let detail = format!("{INDEX_TYPE} {:?} is no index for a {}", value(INDEX_TYPE), vector.as_str_name());
         return Err(Rejection::invalid(detail));
     };
-    metric_types::check_field(&FieldSchema::default(), vector, true, value(METRIC_TYPE))?;
-    kind.check(&params, None, true)
+    metric_types::check_field(&FieldSchema::default(), vector, is_bm25, value(METRIC_TYPE))?;
+    kind.check(&params, None, is_v3)
 }
 
 fn check_scalar(settings: &IndexConfig, data_type: DataType) -> Result<(), Rejection> {
@@ -100,5 +102,6 @@ fn check_scalar(settings: &IndexConfig, data_type: DataType) -> Result<(), Rejec
     let index_type = scalar_index_type(settings, &field)?;
     let mut params = ParamMap::from([(scalar::CAST_TYPE.to_owned(), "VARCHAR".to_owned())]);
     scalar::fill_defaults(index_type, settings, &mut params);
-    scalar::check(index_type, &field, &params, true)
+    let is_v3 = true;
+    scalar::check(index_type, &field, &params, is_v3)
 }

@@ -66,7 +66,7 @@ impl SnapshotService {
     async fn remove(&self, call: &Call, snapshot: SnapshotName) -> Result<SnapshotChanged, CallError> {
         let collection_id = self.collection_id(call, &snapshot).await?;
         let command = SnapshotCommand::Drop { collection_id, name: snapshot.name };
-        Ok(SnapshotChanged { changed: self.0.release_snapshot(call, command).await? })
+        Ok(SnapshotChanged { changed: self.0.drop_or_unpin(call, command).await? })
     }
 
     async fn restore(&self, call: &Call, request: RestoreCollectionSnapshotRequest) -> Result<i64, CallError> {
@@ -110,7 +110,7 @@ impl CollectionSnapshots for SnapshotService {
         request: Request<UnpinCollectionSnapshotRequest>,
     ) -> RpcResult<SnapshotChanged> {
         let CallContext { call, message, .. } = CallContext::from_request(request)?;
-        let changed = self.0.release_snapshot(&call, SnapshotCommand::Unpin { pin: message.pin_id }).await;
+        let changed = self.0.drop_or_unpin(&call, SnapshotCommand::Unpin { pin: message.pin_id }).await;
         to_grpc(changed.map(|changed| SnapshotChanged { changed }))
     }
 
@@ -158,6 +158,7 @@ fn to_proto(view: &View<'_>, row: store::CollectionSnapshot) -> io::Result<Colle
         (true, Some(_)) => "ready",
         (true, None) => "orphaned",
     };
+    // The snapshot contains all inserts and deletes from before this time.
     let complete_until_ms = physical_ms(row.complete_until_ts());
     let (database, collection) = current_names(view, row.collection_id, (row.database, row.collection))?;
     let store::SnapshotSize { segments, rows, bytes } = row.size.unwrap_or_default();
@@ -187,6 +188,7 @@ fn list_jobs(view: &View<'_>, filter: &Filter) -> Result<ListRestoreJobsResponse
         Ok(snapshots.jobs(after.map(|(_, id)| id), limit)?.iter().map(|job| (0, job.id)).collect())
     };
     let load = |(_, id): Cursor| {
+        // A restore job has the same id as the collection that it creates.
         let job = snapshots.job(id)?.filter(|_| collection_id.is_none_or(|collection_id| collection_id == id));
         job.map(|job| job_to_proto(view, job)).transpose()
     };

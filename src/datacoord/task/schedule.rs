@@ -69,7 +69,8 @@ impl Scheduler {
         }
         let now = Instant::now();
         while let Some(ticket) = self.queue.next(now) {
-            // Check before spawning, so that the blocking task's completion is handled after this task is parked.
+            // A task may have to wait for another. Check here, not in the spawned future: otherwise the other task
+            // could finish before this one is parked, and the wake-up would be lost.
             let is_blocked =
                 tasks.task(ticket.id).and_then(|task| task.map_or(Ok(false), |task| tasks.is_blocked(&task)));
             if is_blocked.inspect_err(|_| self.queue.finish(ticket, Outcome::Requeue, now))? {

@@ -48,6 +48,7 @@ pub(crate) fn list(
     let database = database_or_default(&request.db_name);
     let to_proto = |row: store::DroppedCollection| DroppedCollection {
         id: row.id,
+        // The API's name for an undrop in progress.
         returning: row.is_undropping(),
         dropped_ms: row.dropped_ms,
         kept_until_ms: row.dropped_ms.saturating_add(settings.gc_drop_tolerance_ms),
@@ -115,7 +116,7 @@ impl DataCoord {
             self.check_files(row.id).await?;
         }
         let definition = UndropView::new(self.metastore.local_view()?.as_ref()).definition(row.id)?;
-        self.sync_resources_for(call, &definition.unwrap_or_default()).await?;
+        self.sync_file_resources_for(call, &definition.unwrap_or_default()).await?;
         let command = UndropCollection {
             collection_id: row.id,
             name: if message.new_name.is_empty() { row.name } else { message.new_name.clone() },
@@ -175,5 +176,6 @@ fn undrop_status(read: &dyn Read, id: i64) -> Result<UndropCollectionResponse, C
         return Ok(UndropCollectionResponse { id, name: row.new_name, done: false });
     }
     let reason = if row.failure.is_empty() { "it was dropped again" } else { &row.failure };
+    // `Committed` means that the failure was decided through the Raft log, so every retry gets the same error.
     Err(CallError::Committed(Rejection::invalid(format!("collection {id} stays dropped: {reason}"))))
 }

@@ -67,7 +67,7 @@ pub fn discarded_indexes(view: &View<'_>) -> io::Result<BTreeMap<i64, GarbageUsa
         for row in &page {
             let Some(index) = &row.index else { continue };
             after = Some((index.segment_id, index.index_id));
-            if SnapshotView::new(view.as_ref()).is_held(index.build_id)? {
+            if SnapshotView::new(view.as_ref()).is_referenced(index.build_id)? {
                 continue;
             }
             let stage = Stage::Discarded { at_ms: row.at_ms };

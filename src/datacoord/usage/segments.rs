@@ -64,7 +64,7 @@ impl SegmentCounts {
         bytes: u64,
     ) -> io::Result<()> {
         match holders {
-            Some(snapshots) if snapshots.is_held(id)? => {
+            Some(snapshots) if snapshots.is_referenced(id)? => {
                 self.snapshot_bytes = self.snapshot_bytes.saturating_add(bytes)
             }
             _ => self.garbage.add(stage, id, segments, bytes),
@@ -76,7 +76,7 @@ impl SegmentCounts {
     fn add_held_indexes(&mut self, view: &View<'_>, holders: Snapshots<'_>, segment_id: i64) -> io::Result<()> {
         let Some(snapshots) = holders else { return Ok(()) };
         for index in view.garbage().discarded_indexes_of(segment_id)?.into_iter().filter_map(|row| row.index) {
-            if snapshots.is_held(index.build_id)? {
+            if snapshots.is_referenced(index.build_id)? {
                 self.snapshot_bytes = self.snapshot_bytes.saturating_add(index.disk_bytes);
             }
         }

@@ -187,7 +187,7 @@ impl Walk<'_> {
     fn read_node(&mut self, id: u64) -> io::Result<Vec<u8>> {
         let Meta { page_size, pages, .. } = self.meta;
         if id >= pages || page_size > MAX_NODE_BYTES {
-            return Err(damaged(format_args!("it refers to page {id}, and has {pages} of {page_size} bytes")));
+            return Err(damaged(format_args!("it refers to page {id}, and has {pages} pages of {page_size} bytes")));
         }
         let mut node = vec![0; page_size as usize];
         self.file.read_exact_at(&mut node, id * page_size)?;

@@ -62,7 +62,7 @@ impl BackupContext {
             }
             let mut heartbeat =
                 MarkerHeartbeat::now(leader.raft().cluster_id(), &self.live_config.get().object_storage);
-            heartbeat.writer = detector.writer(leader).await;
+            heartbeat.writer = detector.next_writer_identity(leader).await;
             let marker = OwnerMarker { family: family.clone(), first_ms, heartbeat };
             let content = serde_json::to_vec(&marker).map_err(|reason| reason.to_string())?;
             store.write(&format!("{name}{EXTENSION}"), content).await?;

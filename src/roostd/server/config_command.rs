@@ -109,7 +109,7 @@ fn check(base: &BaseConfig) -> Report {
 
 /// Warns if peers would reject this node's certificate. This is no error, because they may trust more CAs.
 fn peer_tls_warning(links: &TlsLinks) -> Option<ConfigProblem> {
-    let reason = format!("the other nodes will refuse this node: {}", links.peer.connector.own_fault()?);
+    let reason = format!("the other nodes will refuse this node: {}", links.peer.connector.own_cert_error()?);
     Some(ConfigProblem { key: "tls.peer".to_owned(), reason })
 }
 

@@ -50,7 +50,7 @@ async fn await_majority(config: &Config, damage: &dyn Display) -> bool {
         loop {
             // After one election timeout, the leader no longer counts this node towards its quorum.
             tokio::time::sleep(Duration::from_millis(config.raft.election_max_ms)).await;
-            if has_live_quorum(&peers, tls.peer.connector.dial(), secret.clone()).await {
+            if has_live_quorum(&peers, tls.peer.connector.raft_dialer(), secret.clone()).await {
                 return;
             }
         }

@@ -223,8 +223,9 @@ async fn serve(config: &Config, base: &BaseConfig, reloader: ConfigReloader) -> 
     let advertised = startup.resolve_addresses(config).await?;
     let mut background = JoinSet::new();
     background.spawn(tls.clone().monitor_own_certificate(advertised.peer.clone()));
-    let host =
-        startup.start_host(config, &advertised, host_config(config, &keyring), tls.peer.connector.dial()).await?;
+    let host = startup
+        .start_host(config, &advertised, host_config(config, &keyring), tls.peer.connector.raft_dialer())
+        .await?;
     let raft = Arc::new(HostRaftNode::new(host.clone()));
     start_watchdog(&host, raft.clone(), &config.listen).map_err(ProcessError::Watchdog)?;
     let config = &startup_config(base, config, raft.as_ref());

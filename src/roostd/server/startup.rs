@@ -188,12 +188,12 @@ impl Startup {
         }
     }
 
-    fn report_waiting(&self, why: &str) {
+    fn report_waiting(&self, reason: &str) {
         self.report_started();
-        let mut reason = self.reason.lock();
-        if *reason != why {
-            tracing::info!(why, "waiting to join");
-            why.clone_into(&mut reason);
+        let mut current = self.reason.lock();
+        if *current != reason {
+            tracing::info!(reason, "waiting to join");
+            reason.clone_into(&mut current);
         }
     }
 

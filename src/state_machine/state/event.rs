@@ -171,7 +171,7 @@ pub enum Event {
     },
     /// Garbage collection was paused, resumed or run, or an operator requested a run.
     GarbageChanged,
-    /// The collection's query target changed. Id 0 means that resource groups or balance settings changed.
+    /// The collection's query target changed or, with [`Event::CLUSTER_WIDE`], resource groups or balance settings did.
     ServingChanged {
         collection_id: i64,
     },
@@ -185,6 +185,9 @@ pub enum Event {
 }
 
 impl Event {
+    /// The `collection_id` of an [`Event::ServingChanged`] that is not about a single collection.
+    pub const CLUSTER_WIDE: i64 = 0;
+
     /// Whether the event changes only etcd keys that cannot be worker sessions.
     pub fn is_non_session_key_change(&self) -> bool {
         let Event::KeysChanged(changed) = self else { return false };

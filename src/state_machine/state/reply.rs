@@ -68,7 +68,7 @@ pub enum Reply {
     },
     Keyspace(KeyspaceReply),
     CollectionErased {
-        /// True if rows remain for another erase command.
+        /// True if more of the dropped collection's metadata remains to be processed, so the command must be repeated.
         more: bool,
     },
     DatabaseAltered {
@@ -104,6 +104,7 @@ pub enum Reply {
     SettingsChanged,
     /// A migration command succeeded. The details are in the migration's row.
     MigrationAck,
+    /// An operator's (administrator's) account was created, changed or removed.
     OperatorChanged,
     /// The file resource was added or removed.
     FileResourceSet {

@@ -94,7 +94,7 @@ pub(super) async fn drive(ctx: Arc<BroadcastContext>, id: i64, wake: Arc<Notify>
             }
             Err(error) => AttemptError::Append(error.into()),
         };
-        tracing::debug!(id, why = %error, "broadcast not finished yet; retrying");
+        tracing::debug!(id, reason = %error, "broadcast not finished yet; retrying");
         wait_for_retry(&mut backoff, &wake).await;
     }
 }
@@ -264,7 +264,7 @@ impl BroadcastContext {
         let proposal = proposal.map_ok(|reply| matches!(reply, BroadcastReply::Abandoned { changed: true }));
         let abandoned = self.progress.abandon(id, &error.to_string(), proposal).await.unwrap_or(false);
         if abandoned {
-            tracing::warn!(id, attempts, ?waited, why = %error, "broadcast abandoned before it began");
+            tracing::warn!(id, attempts, ?waited, reason = %error, "broadcast abandoned before it began");
         }
         abandoned
     }

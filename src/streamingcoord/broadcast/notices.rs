@@ -44,7 +44,7 @@ pub(super) async fn deliver(
     let (remaining, finished): (Vec<i64>, Vec<i64>) = ids.iter().copied().partition(is_pending);
     finished.iter().filter(|id| ctx.progress.failures(**id).0 > 0).for_each(|id| ctx.progress.mark_finished(*id));
     if let (Err(error), Some(first)) = (outcome, remaining.first()) {
-        tracing::debug!(first, why = %error, "notices not delivered yet; retrying");
+        tracing::debug!(first, reason = %error, "notices not delivered yet; retrying");
         ctx.progress.record_failure(*first, error.to_string());
     }
     match finished.is_empty() {

@@ -71,6 +71,7 @@ pub struct ControlLoop<'t> {
     leader: &'t Leader,
     config: Arc<Config>,
     started: Instant,
+    /// Delays switching delegators to a new target while a switch sent by the previous leader may still execute.
     switch_fence: SwitchFence,
     nodes: BTreeMap<i64, TrackedNode>,
     /// The planner's view of `nodes`, rebuilt in each step.
@@ -113,7 +114,7 @@ pub struct ControlLoop<'t> {
 /// The result of a background task in `calls`.
 enum Completion {
     Report { node: i64, sent_at: Instant, response: Result<Option<NodeReport>, QueryNodeError> },
-    Exited { node: i64 },
+    NodeExited { node: i64 },
     SearchQueue { node: i64, count: Option<usize> },
     Action { collection: i64, action: Action, outcome: Result<(), QueryNodeError> },
     Proposed { collection: i64 },
@@ -303,7 +304,7 @@ impl<'t> ControlLoop<'t> {
     fn handle_events(&mut self, events: &[Event]) {
         for event in events {
             match event {
-                Event::WorkerChanged { .. } | Event::ServingChanged { collection_id: 0 } => {
+                Event::WorkerChanged { .. } | Event::ServingChanged { collection_id: Event::CLUSTER_WIDE } => {
                     self.sessions_changed = true
                 }
                 Event::LoadChanged { collection_id } | Event::LoadEnded { collection_id } => {
@@ -365,14 +366,14 @@ impl<'t> ControlLoop<'t> {
         let Ok(completion) = completion else { return };
         match completion {
             Completion::Report { node, sent_at, response } => self.handle_report(node, sent_at, response),
-            Completion::Exited { node } => self.nodes.get_mut(&node).into_iter().for_each(TrackedNode::probe_now),
+            Completion::NodeExited { node } => self.nodes.get_mut(&node).into_iter().for_each(TrackedNode::probe_now),
             Completion::SearchQueue { node, count } => {
                 self.nodes.get_mut(&node).into_iter().for_each(|n| n.searches = count)
             }
             Completion::Action { collection, action, outcome } => self.handle_result(collection, &action, outcome),
             Completion::Proposed { collection } => {
                 self.proposing.remove(&collection);
-                self.sessions_changed |= collection == 0;
+                self.sessions_changed |= collection == Event::CLUSTER_WIDE;
                 self.invalidate_meta(collection);
             }
         }
@@ -389,7 +390,7 @@ impl<'t> ControlLoop<'t> {
         self.queue.schedule(collection, Instant::now() + delay);
     }
 
-    /// Returns a version that is greater than those of all nodes, because nodes ignore older versions.
+    /// Returns a version above those of all nodes, which ignore older ones. Target versions are even, so the step is 2.
     fn next_version(&mut self) -> i64 {
         let now = i64::try_from(Duration::from_millis(self.task.clock.wall_ms()).as_nanos()).unwrap_or(i64::MAX);
         self.version = super::target::round_up_version(now.max(self.version.saturating_add(2)));

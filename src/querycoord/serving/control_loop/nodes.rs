@@ -9,7 +9,7 @@ use litemap::LiteMap;
 use roost_core::config::SegmentPolicy;
 use roost_core::nodes::exit::wait_for_exit;
 use roost_core::pb::store::{Worker, WorkerRole};
-use roost_core::state::{Command, ServingCommand, group_label};
+use roost_core::state::{Command, Event, ServingCommand, group_label};
 
 use super::super::action::{Action, LoadCause};
 use super::super::node::{QueryNodeError, REPORT_TIMEOUT, TrackedNode, fetch_report, fetch_search_backlog};
@@ -61,7 +61,7 @@ impl ControlLoop<'_> {
                 node_groups.extend(embedded.filter_map(|worker| Some((worker.id, group_label(worker)?.to_owned()))));
                 // Commit each new node's resource group, so that it stays there. 0 means "no collection".
                 if view.has_unplaced_nodes()? {
-                    self.propose(0, Command::Serving(ServingCommand::PlaceNodes));
+                    self.propose(Event::CLUSTER_WIDE, Command::Serving(ServingCommand::PlaceNodes));
                 }
                 let (policy, is_suspended) = task.balance_settings(&view)?;
                 if policy != self.policy {
@@ -204,7 +204,7 @@ impl ControlLoop<'_> {
             let address = node.worker.address.clone();
             node.exit_watch = Some(self.calls.spawn(async move {
                 wait_for_exit(&address).await;
-                Completion::Exited { node: id }
+                Completion::NodeExited { node: id }
             }));
         }
         if let Some(NodeReport { summary, changes }) = report {

@@ -27,8 +27,9 @@ impl Ingress {
 
     /// Ends a local stream when this node detaches, so that the caller resumes on another node.
     pub(super) fn end_on_detach(&self, method: Option<MethodInfo>, response: Response<Body>) -> Response<Body> {
-        let streams_state =
-            |method: &MethodInfo| method.server_streaming && method.route == MethodRoute::Local && !method.detachable;
+        let streams_state = |method: &MethodInfo| {
+            method.server_streaming && method.route == MethodRoute::Local && !method.allow_detached
+        };
         let Some((method, health)) = method.filter(streams_state).zip(self.health()) else { return response };
         let detached = health.until_detached().boxed();
         response.map(|body| match method.etcd {

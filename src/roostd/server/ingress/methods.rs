@@ -65,8 +65,8 @@ pub struct MethodInfo {
     pub server_streaming: bool,
     /// Whether the reply is a potentially large list. Only a few of these calls run at once.
     pub listing: bool,
-    /// Whether the method's streams continue on a node that no longer follows the Raft log.
-    pub detachable: bool,
+    /// Whether the method's streams continue on a detached node, i.e. one that no longer follows the Raft log.
+    pub allow_detached: bool,
     /// Used to estimate the decoded size of a request.
     pub(super) layout: Option<LayoutId>,
     /// Whether a call without a deadline gets the maximum timeout instead of the default.
@@ -74,8 +74,8 @@ pub struct MethodInfo {
     /// Whether calls are forwarded to a Milvus proxy, if one is available.
     pub proxied: bool,
     pub idempotent: bool,
-    /// Whether the client listener serves the method. It must not forward any other method either, because the leader's
-    /// peer listener serves every method to a caller with the secret.
+    /// Whether the client listener serves the method. If not, it must reject the call rather than forward it: forwarded
+    /// calls carry the cluster secret, with which the leader's peer listener serves every method.
     pub for_clients: bool,
     /// Set for the etcd v3 API, whose services reach the leader by themselves.
     pub etcd: Option<EtcdCallKind>,
@@ -197,7 +197,7 @@ impl MethodInfo {
             client_streaming: method.client_streaming(),
             server_streaming: method.server_streaming(),
             listing: spec.listing,
-            detachable: spec.allow_detached,
+            allow_detached: spec.allow_detached,
             layout: layouts.id(method.input_type()),
             long_running: spec.long_timeout,
             proxied: spec.proxied,

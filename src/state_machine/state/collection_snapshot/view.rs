@@ -79,7 +79,7 @@ impl<'a> SnapshotView<'a> {
 
     /// Whether a snapshot references the files of this segment or index build. Snapshots copy only live records, so
     /// once this is false for a record that garbage collection has discarded, it stays false.
-    pub fn is_held(&self, id: i64) -> io::Result<bool> {
+    pub fn is_referenced(&self, id: i64) -> io::Result<bool> {
         Ok(!HOLDS.page(self.read, &id, None, 1)?.is_empty())
     }
 

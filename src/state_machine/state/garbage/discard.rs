@@ -198,7 +198,7 @@ impl PurgeRecords {
         check_batch_size(self.segments.len(), self.indexes.len().max(self.vchannels.len()))?;
         for id in &self.segments {
             let Some(row) = DISCARDED_SEGMENTS.get(ctx.txn, id)? else { continue };
-            if SnapshotView::new(ctx.txn).is_held(*id)? {
+            if SnapshotView::new(ctx.txn).is_referenced(*id)? {
                 continue;
             }
             let store::Segment { collection_id, partition_id, .. } = row.segment.unwrap_or_default();
@@ -207,7 +207,7 @@ impl PurgeRecords {
         }
         for key in &self.indexes {
             let Some(row) = DISCARDED_INDEXES.get(ctx.txn, key)? else { continue };
-            if !SnapshotView::new(ctx.txn).is_held(row.index.unwrap_or_default().build_id)? {
+            if !SnapshotView::new(ctx.txn).is_referenced(row.index.unwrap_or_default().build_id)? {
                 DISCARDED_INDEXES.delete(ctx.txn, key);
             }
         }

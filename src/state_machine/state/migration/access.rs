@@ -72,6 +72,7 @@ fn put_grant(ctx: &mut CommandContext<'_, '_>, record: migration::Grant) -> Resu
     if !grant::put(ctx, &new)? {
         return Err(duplicate(&format!("grant of {}", new.key)));
     }
+    // `origins` are the objects that the grantors named, which may differ from the one Milvus enforced the grant on.
     Ok(origin::record(ctx, &new.key, origins)?)
 }
 

@@ -183,7 +183,7 @@ pub(super) fn save(ctx: &mut CommandContext<'_, '_>, updated: Option<GroupMap>) 
             RESOURCE_GROUPS.put(ctx.txn, name, group);
         }
     }
-    ctx.events.push(Event::ServingChanged { collection_id: 0 });
+    ctx.events.push(Event::ServingChanged { collection_id: Event::CLUSTER_WIDE });
     Ok(ServingReply::Recorded { changed: true })
 }
 

@@ -184,7 +184,7 @@ fn set_balance(
     let policy = policy.unwrap_or(&old.policy).clone();
     let new = store::Balance { policy, suspended: suspended.unwrap_or(old.suspended), ..old.clone() };
     BALANCE.put(ctx.txn, &(), &new);
-    ctx.events.push(Event::ServingChanged { collection_id: 0 });
+    ctx.events.push(Event::ServingChanged { collection_id: Event::CLUSTER_WIDE });
     Ok(ServingReply::Recorded { changed: new != old })
 }
 

@@ -116,6 +116,7 @@ impl JsonGateway {
         if self.guard.admit(metadata).is_err() {
             return Ok(Body::empty());
         }
+        // All admitted etcd clients share the memory budget of Milvus' processes.
         account.move_to(CallerGroup::Milvus);
         let (charge, converter) = (MemoryCharge::new(account, 0), self.converter.clone());
         match method.is_client_streaming() {

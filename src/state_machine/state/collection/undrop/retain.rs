@@ -14,7 +14,8 @@ use crate::state::context::CommandContext;
 use crate::state::quarantine;
 use crate::state::tables::{SEGMENT_SWEEPS, TRUNCATIONS};
 
-/// The first apply version in which a finished truncation excludes no segment from an undrop.
+/// From this apply version on, only a truncation still pending at the drop excludes segments from an undrop. Earlier
+/// versions also excluded segments with timestamps before a finished truncation.
 const FINISHED_TRUNCATION_SINCE: u32 = 11;
 const TS_BEFORE_ALL_ROWS: u64 = 1;
 
@@ -44,7 +45,8 @@ pub(in crate::state) fn retain_collection(
 }
 
 /// Returns the timestamp of a truncation that has not reached the shards, or 0 if the collection was never truncated. A
-/// delivered truncation yields `TS_BEFORE_ALL_ROWS`: the shards track it, and later imports may have older timestamps.
+/// delivered truncation yields `TS_BEFORE_ALL_ROWS`, so that `is_truncated` relies on each vchannel's row in
+/// `TRUNCATIONS`. The real timestamp would wrongly exclude later imports, whose rows may have older timestamps.
 fn pending_truncation_ts(ctx: &CommandContext<'_, '_>, collection: &store::Collection) -> io::Result<u64> {
     if ctx.apply_version < FINISHED_TRUNCATION_SINCE || collection.truncated_ts == 0 {
         return Ok(collection.truncated_ts);
@@ -78,7 +80,8 @@ pub(in crate::state) fn retain_index(txn: &mut Txn<'_>, index: &store::Index) ->
 pub(in crate::state) fn retain_segment(txn: &mut Txn<'_>, segment: &store::Segment) -> io::Result<()> {
     let Some(mut row) = get_if_retaining(txn, segment.collection_id)? else { return Ok(()) };
     let partition_gone = SEGMENT_SWEEPS.get(txn, &(segment.collection_id, segment.partition_id))?.is_some();
-    // A vchannel closed by a drop newer than the restored backup never flushes, so its growing segments are final.
+    // After a restore, the WAL may contain a drop of the collection that happened after the backup was taken. Such a
+    // vchannel is closed and never flushes again, so its growing segments are final.
     let is_final = segment.state() == SegmentState::Flushed
         || (segment.rows > 0 && quarantine::is_closed(txn, &segment.vchannel)?);
     if !is_final || segment.importing || partition_gone || is_truncated(txn, segment, row.truncated_ts)? {

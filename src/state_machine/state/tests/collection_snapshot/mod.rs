@@ -146,7 +146,7 @@ impl Fixture {
 
     /// Returns the segments that any snapshot holds.
     fn retained_segments(&self) -> Vec<i64> {
-        (0..100).filter(|id| self.snapshots().is_held(*id).unwrap()).collect()
+        (0..100).filter(|id| self.snapshots().is_referenced(*id).unwrap()).collect()
     }
 
     /// Counts the rows of all tables of snapshots and restores.
