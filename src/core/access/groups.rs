@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::built_in::{BUILT_IN_GROUPS, BuiltInGroup};
 use super::policy::GroupMembers;
 use super::privilege::Privilege;
-use super::{RbacManager, SupportedPrivileges, names};
+use super::{ErrorContext, RbacManager, SupportedPrivileges, names};
 use crate::cluster::call::Call;
 use crate::cluster::call_error::CallError;
 use crate::config::PrivilegeGroups;
@@ -30,12 +30,15 @@ impl RbacManager {
         let name = &request.message.group_name;
         names::validate_group(name)?;
         crate::schema::check_name_len("privilege group", name, &self.metastore.config().limits)?;
-        let context = (ErrorCode::CreatePrivilegeGroupFailure, "failed to check if privilege group creatable");
+        let context = ErrorContext {
+            code: ErrorCode::CreatePrivilegeGroupFailure,
+            prefix: "failed to check if privilege group creatable",
+        };
         if is_reserved(name, SupportedPrivileges::read(self.metastore.local_view()?.access())?) {
             let error = Rejection::invalid(format!(
                 "privilege group name [{name}] is defined by built in privileges or privilege groups in system"
             ));
-            return Err(error.context(context.1).with_legacy_code(context.0).into());
+            return Err(error.context(context.prefix).with_legacy_code(context.code).into());
         }
         let command = AccessCommand::CreateGroup(CreatePrivilegeGroup { name: name.clone() });
         self.propose_with_context(&request.call, command, context, |_| false).await
@@ -49,7 +52,10 @@ impl RbacManager {
         let name = &request.message.group_name;
         self.name_validator().check_group(name)?;
         let command = AccessCommand::DropGroup(DropPrivilegeGroup { name: name.clone() });
-        let context = (ErrorCode::DropPrivilegeGroupFailure, "failed to check if privilege group dropable");
+        let context = ErrorContext {
+            code: ErrorCode::DropPrivilegeGroupFailure,
+            prefix: "failed to check if privilege group dropable",
+        };
         self.propose_with_context(&request.call, command, context, |_| false).await
     }
 
@@ -63,17 +69,22 @@ impl RbacManager {
         for PrivilegeEntity { name } in &privileges {
             self.name_validator().check_privilege(name)?;
         }
-        let context = (ErrorCode::OperatePrivilegeGroupFailure, "failed to check if privilege group alterable");
+        let context = ErrorContext {
+            code: ErrorCode::OperatePrivilegeGroupFailure,
+            prefix: "failed to check if privilege group alterable",
+        };
         let operation = OperatePrivilegeGroupType::try_from(r#type);
         let is_add = matches!(operation, Ok(OperatePrivilegeGroupType::AddPrivilegesToGroup));
         let result = self.check_members(&request.call, &name, &privileges, is_add).await;
         if let Err(CallError::Rejected(error)) = result {
-            let error = error.context(context.1).with_legacy_code(context.0);
+            let error = error.context(context.prefix).with_legacy_code(context.code);
             return self.reject(&request.call, error).await;
         }
         result?;
         if operation.is_err() {
-            return Err(Rejection::invalid("invalid operate privilege group type").with_legacy_code(context.0).into());
+            return Err(Rejection::invalid("invalid operate privilege group type")
+                .with_legacy_code(context.code)
+                .into());
         }
         let members = privileges.into_iter().map(to_member).collect();
         let command = AccessCommand::ChangeGroup(AlterPrivilegeGroup { name, members, add: is_add });

@@ -71,6 +71,13 @@ pub use sweep::GrantSweeper;
 pub use users::validate_bcrypt_hash;
 pub use visibility::{Visibility, retain_collections};
 
+/// The legacy code and message prefix that Milvus' RootCoord adds to a call's errors.
+#[derive(Clone, Copy)]
+struct ErrorContext {
+    code: ErrorCode,
+    prefix: &'static str,
+}
+
 /// Handles the RPCs from clients and proxies that manage users, roles, grants and privilege groups.
 pub struct RbacManager {
     metastore: Metastore,
@@ -89,15 +96,15 @@ impl RbacManager {
     }
 
     /// Like [`RbacManager::propose`], but reports errors as Milvus' RootCoord does: with a legacy error code, and
-    /// prefixed with `context` unless `omit_context` returns true.
+    /// with `prefix` unless `omit_context` returns true.
     async fn propose_with_context(
         &self,
         call: &Call,
         command: AccessCommand,
-        (code, context): (ErrorCode, &str),
+        ErrorContext { code, prefix }: ErrorContext,
         omit_context: impl Fn(&Rejection) -> bool,
     ) -> Result<(), CallError> {
-        let add_context = |error: Rejection| if omit_context(&error) { error } else { error.context(context) };
+        let add_context = |error: Rejection| if omit_context(&error) { error } else { error.context(prefix) };
         self.propose(call, command).await.map_err(|error| with_legacy_code(error.map(add_context), code))
     }
 

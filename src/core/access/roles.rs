@@ -1,6 +1,6 @@
 //! The RPCs that manage roles and assign them to users.
 
-use super::{RbacManager, names};
+use super::{ErrorContext, RbacManager, names};
 use crate::cluster::call_error::CallError;
 use crate::error::Rejection;
 use crate::limits;
@@ -25,7 +25,7 @@ impl RbacManager {
         names::validate_role_description(&description)?;
         let max_roles = config.limits.max_roles;
         let command = AccessCommand::CreateRole(CreateRole { name, description, max_roles });
-        let context = (ErrorCode::CreateRoleFailure, "failed to check if create role");
+        let context = ErrorContext { code: ErrorCode::CreateRoleFailure, prefix: "failed to check if create role" };
         // Only the role limit error gets the context; the other errors report an existing role.
         let omit_context = |error: &Rejection| !matches!(error, Rejection::QuotaExceeded { .. });
         self.propose_with_context(&request.call, command, context, omit_context).await
@@ -48,7 +48,7 @@ impl RbacManager {
         self.name_validator().check_role(&role_name)?;
         reject_built_in(&role_name, "dropped")?;
         let command = AccessCommand::DropRole(DropRole { name: role_name, force: force_drop });
-        let context = (ErrorCode::DropRoleFailure, "failed to check if drop role");
+        let context = ErrorContext { code: ErrorCode::DropRoleFailure, prefix: "failed to check if drop role" };
         self.propose_with_context(&request.call, command, context, |error| *error == role_not_found()).await
     }
 
@@ -64,7 +64,7 @@ impl RbacManager {
             Err(_) => return Err(Rejection::invalid("invalid operate user role type").with_legacy_code(code).into()),
         };
         let command = AccessCommand::BindRole(BindRole { user: username, role: role_name, bind });
-        let context = (code, "failed to check if operate user role");
+        let context = ErrorContext { code, prefix: "failed to check if operate user role" };
         self.propose_with_context(&request.call, command, context, |error| *error == role_not_found()).await
     }
 

@@ -1,6 +1,6 @@
 //! The RPCs that manage users and their passwords.
 
-use super::{RbacManager, names, password, with_legacy_code};
+use super::{ErrorContext, RbacManager, names, password, with_legacy_code};
 use crate::cluster::call_error::CallError;
 use crate::error::Rejection;
 use crate::limits::{self, BCRYPT_COST_RANGE};
@@ -48,7 +48,8 @@ impl RbacManager {
     ) -> Result<(), CallError> {
         let max_users = self.metastore.config().limits.max_users;
         let command = CreateUser { name: name.to_owned(), password_hash, description, max_users };
-        let context = (ErrorCode::CreateCredentialFailure, "failed to check if add credential");
+        let context =
+            ErrorContext { code: ErrorCode::CreateCredentialFailure, prefix: "failed to check if add credential" };
         // Only the user limit error gets the context; the other errors report an existing user.
         let omit_context = |error: &Rejection| !matches!(error, Rejection::QuotaExceeded { .. });
         self.propose_with_context(&request.call, AccessCommand::CreateUser(command), context, omit_context).await

@@ -26,6 +26,14 @@ struct OldestL0 {
     segment: i64,
 }
 
+/// A collection's oldest L0 segment, which has waited too long for compaction.
+pub(crate) struct OverdueDeletes {
+    pub collection_id: i64,
+    pub segment_id: i64,
+    pub waited: Duration,
+    pub cause: &'static str,
+}
+
 impl DeleteBacklog {
     pub(super) fn clear(&self) {
         self.0.lock().clear();
@@ -46,14 +54,15 @@ impl DeleteBacklog {
         }
     }
 
-    /// Returns (collection id, segment id, wait time, cause) for each collection that has waited longer than `limit`.
-    pub(crate) fn overdue(&self, limit: Duration) -> Vec<(i64, i64, Duration, &'static str)> {
+    /// Returns an entry for each collection that has waited longer than `limit`.
+    pub(crate) fn overdue(&self, limit: Duration) -> Vec<OverdueDeletes> {
         let overdue = |(id, (oldest, since)): (&i64, &(OldestL0, Instant))| {
-            let (limit, reason) = match oldest.is_blocked {
+            let (limit, cause) = match oldest.is_blocked {
                 true => (limit.max(GROWING_AGE_MAX), "older rows are still growing or being imported, so flush them"),
                 false => (limit, "merges of its partition still run, or its own compactions end without a result"),
             };
-            (since.elapsed() > limit).then(|| (*id, oldest.segment, since.elapsed(), reason))
+            let waited = since.elapsed();
+            (waited > limit).then_some(OverdueDeletes { collection_id: *id, segment_id: oldest.segment, waited, cause })
         };
         self.0.lock().iter().filter_map(overdue).collect()
     }
@@ -89,7 +98,7 @@ mod tests {
         const HOUR: Duration = Duration::from_secs(3600);
         let (backlog, settings) = (DeleteBacklog::default(), CompactionConfig::default());
         let record = |id, collection: Collection| backlog.record(id, Some(&collection), &settings);
-        let overdue = || backlog.overdue(HOUR).into_iter().map(|(id, ..)| id).collect::<Vec<_>>();
+        let overdue = || backlog.overdue(HOUR).into_iter().map(|deletes| deletes.collection_id).collect::<Vec<_>>();
         record(1, collection(1..26, |_| {}));
         record(2, collection(1..26, |_| {}));
         record(3, collection(1..26, |group| group.unflushed_ts = 0));

@@ -13,7 +13,7 @@ use roost_core::pb::common::KeyValuePair;
 use roost_core::pb::data::{GcCommand, GcControlRequest};
 use roost_core::pb::store::{self, GarbageRunState};
 use roost_core::state::View;
-use roost_core::state::garbage::GarbageView;
+use roost_core::state::garbage::{ActivePause, GarbageView};
 use roost_raft::kv::Read;
 
 use super::page;
@@ -23,7 +23,7 @@ const MS_PER_MINUTE: u64 = 60_000;
 pub(super) fn list(read: &dyn Read) -> Result<ListGarbageRunsResponse, CallError> {
     let view = GarbageView::new(read);
     let status = view.status()?;
-    let pause = |(collection_id, ticket, until_ms)| GarbagePause { collection_id, ticket, until_ms };
+    let pause = |ActivePause { collection_id, ticket, until_ms }| GarbagePause { collection_id, ticket, until_ms };
     Ok(ListGarbageRunsResponse {
         runs: view.runs()?.into_iter().map(to_proto).collect(),
         pauses: view.pauses()?.into_iter().map(pause).collect(),
@@ -106,8 +106,8 @@ pub(super) fn why_retained(
         let hint = "review `roostctl gc run --dry-run`, then use `roostctl gc release`";
         reasons.push(format!("garbage collection is held back because {}: {hint}", status.held));
     }
-    let applies = |id: i64| id == 0 || id == row.collection_id;
-    for (_, ticket, until_ms) in garbage.pauses()?.into_iter().filter(|(id, _, _)| applies(*id)) {
+    let applies = |pause: &ActivePause| pause.collection_id == 0 || pause.collection_id == row.collection_id;
+    for ActivePause { ticket, until_ms, .. } in garbage.pauses()?.into_iter().filter(applies) {
         let minutes = until_ms.saturating_sub(now_ms).div_ceil(MS_PER_MINUTE);
         let ticket = ticket.escape_debug();
         reasons.push(format!("garbage collection is paused for {minutes} more minutes (ticket \"{ticket}\")"));

@@ -60,9 +60,10 @@ impl DataCoord {
                 overdue.insert(task.collection_id, (what, age_ms, nodes.wait_reason(view, &task)?));
             }
         }
-        for (id, segment, age, cause) in self.loops.delete_backlog.overdue(Duration::from_millis(limit_ms)) {
-            let what = format!("the compaction of the deletes in segment {segment}");
-            overdue.entry(id).or_insert((what, u64::try_from(age.as_millis()).unwrap_or(u64::MAX), cause.to_owned()));
+        for deletes in self.loops.delete_backlog.overdue(Duration::from_millis(limit_ms)) {
+            let what = format!("the compaction of the deletes in segment {}", deletes.segment_id);
+            let age_ms = u64::try_from(deletes.waited.as_millis()).unwrap_or(u64::MAX);
+            overdue.entry(deletes.collection_id).or_insert((what, age_ms, deletes.cause.to_owned()));
         }
         let mut problems = Vec::new();
         for (collection_id, (what, age_ms, cause)) in overdue.into_iter().take(PROBLEMS_MAX) {

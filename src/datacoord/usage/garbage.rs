@@ -96,7 +96,7 @@ impl GcBlockers {
         let disabled = || "`roostctl gc run`: regular runs are disabled".to_owned();
         Ok(GcBlockers {
             global: hold.or_else(|| (!settings.gc_enabled).then(disabled)),
-            paused: view.garbage().pauses()?.into_iter().map(|(collection, _, _)| collection).collect(),
+            paused: view.garbage().pauses()?.into_iter().map(|pause| pause.collection_id).collect(),
             pins: BackupPins::read(view.as_ref())?,
         })
     }

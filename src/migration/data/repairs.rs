@@ -17,7 +17,12 @@ const SIZES_FILLED: &str = "Segments get their binlog memory sizes from the disk
 
 /// For each kind of repair, the number of live segments affected and the id of the first.
 #[derive(Default)]
-pub(super) struct Repairs(BTreeMap<&'static str, (u64, i64)>);
+pub(super) struct Repairs(BTreeMap<&'static str, Affected>);
+
+struct Affected {
+    count: u64,
+    first_id: i64,
+}
 
 impl Repairs {
     pub fn apply(&mut self, row: &mut store::Segment, files: &mut store::SegmentFiles) {
@@ -28,12 +33,15 @@ impl Repairs {
             applied.push(recount_rows(row, files));
         }
         for repair in applied.into_iter().flatten().filter(|_| row.state() != SegmentState::Dropped) {
-            self.0.entry(repair).or_insert((0, row.id)).0 += 1;
+            self.0.entry(repair).or_insert(Affected { count: 0, first_id: row.id }).count += 1;
         }
     }
 
     pub fn report(self, report: &mut MigrationReport) {
-        let lines = self.0.into_iter().map(|(repair, (count, first))| format!("{repair}: {count}, such as {first}."));
+        let lines = self
+            .0
+            .into_iter()
+            .map(|(repair, Affected { count, first_id })| format!("{repair}: {count}, such as {first_id}."));
         report.changed.prepend(lines);
     }
 }

@@ -67,17 +67,23 @@ fn has_new_import(state: &BackupBook, import: &Import, now_ms: u64) -> bool {
 
 /// The time of the last sweep, with the backup revision and whether GC was on hold at that time.
 #[derive(Default)]
-struct LastSweep(Option<(Instant, (u64, bool))>);
+struct LastSweep {
+    started: Option<Instant>,
+    revision: u64,
+    is_gc_held: bool,
+}
 
 impl LastSweep {
     /// Returns whether a sweep is due and, if so, records it as started. No sweep runs until this node has verified
     /// that its tables lack no rows, since a lost row would make a live backup look orphaned.
     fn start_if_due(&mut self, ctx: &BackupContext) -> Result<bool, BackupError> {
-        let current = ctx.read(|read| Ok((backup::registry(read)?.revision, retention::is_gc_held(read)?)))?;
-        let is_changed = self.0.is_none_or(|(at, previous)| previous != current || at.elapsed() >= SWEEP_INTERVAL);
-        let is_due = is_changed && ctx.raft.has_checked_rows();
+        let (revision, is_gc_held) =
+            ctx.read(|read| Ok((backup::registry(read)?.revision, retention::is_gc_held(read)?)))?;
+        let is_changed = revision != self.revision || is_gc_held != self.is_gc_held;
+        let is_stale = self.started.is_none_or(|started| started.elapsed() >= SWEEP_INTERVAL);
+        let is_due = (is_changed || is_stale) && ctx.raft.has_checked_rows();
         if is_due {
-            self.0 = Some((Instant::now(), current));
+            *self = LastSweep { started: Some(Instant::now()), revision, is_gc_held };
         }
         Ok(is_due)
     }

@@ -36,6 +36,15 @@ const NO_NODE_NOTICE: &str = "No node is configured, so its id, folder and addre
 const HEADINGS: [&str; 5] =
     ["Taken by Roost", "Overridden by Roost's own settings", "For Milvus' nodes only", "Without effect", "Refused"];
 
+/// A section of the report, in the order of [`HEADINGS`].
+enum Section {
+    Taken,
+    Overridden,
+    ForNodes,
+    NoEffect,
+    Refused,
+}
+
 struct Report {
     text: String,
     error: Option<ConfigError>,
@@ -95,7 +104,7 @@ fn check(base: &BaseConfig) -> Report {
     let mut groups: [Vec<String>; HEADINGS.len()] = Default::default();
     for changed in milvus.changed_keys() {
         let (group, line) = describe(&changed, &base.sources);
-        groups[group].push(line);
+        groups[group as usize].push(line);
     }
     let mut text: String = HEADINGS.iter().zip(&groups).map(|(heading, lines)| section(heading, lines)).collect();
     let ineffective = milvus.no_effect_warnings();
@@ -117,8 +126,8 @@ fn tls_config_error(error: TlsError) -> ConfigError {
     ConfigError::Invalid { problems: vec![ConfigProblem { key: "tls".to_owned(), reason: error.to_string() }] }
 }
 
-/// Returns the key's index into [`HEADINGS`] and its output line.
-fn describe(changed: &ChangedKey, sources: &ConfigSources) -> (usize, String) {
+/// Returns the key's section and its output line.
+fn describe(changed: &ChangedKey, sources: &ConfigSources) -> (Section, String) {
     let ChangedKey { name, value, source, outcome } = changed;
     let key = match value {
         Some(value) => format!("{name} = {value} ({source})"),
@@ -126,12 +135,12 @@ fn describe(changed: &ChangedKey, sources: &ConfigSources) -> (usize, String) {
     };
     match outcome {
         KeyOutcome::Mapped(setting) => match sources.local_origin(setting) {
-            None => (0, format!("{key}: {setting}")),
-            Some(origin) => (1, format!("{key}: {setting} comes from {origin}")),
+            None => (Section::Taken, format!("{key}: {setting}")),
+            Some(origin) => (Section::Overridden, format!("{key}: {setting} comes from {origin}")),
         },
-        KeyOutcome::ForNodes => (2, key),
-        KeyOutcome::NoEffect(reason) => (3, format!("{key}: {reason}")),
-        KeyOutcome::Refused => (4, key),
+        KeyOutcome::ForNodes => (Section::ForNodes, key),
+        KeyOutcome::NoEffect(reason) => (Section::NoEffect, format!("{key}: {reason}")),
+        KeyOutcome::Refused => (Section::Refused, key),
     }
 }
 

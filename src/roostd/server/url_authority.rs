@@ -17,6 +17,7 @@ const HEADER_LEN: usize = 9;
 const HEADERS: u8 = 1;
 const PADDED: u8 = 0x08;
 const WITH_PRIORITY: u8 = 0x20;
+const PRIORITY_BYTES: usize = 5;
 // Bits in the first byte of an HPACK field or string.
 const INDEXED: u8 = 0x80;
 const INCREMENTAL_INDEXING: u8 = 0x40;
@@ -170,7 +171,8 @@ impl AuthorityRewriter {
         }
         let frame_len = HEADER_LEN + length;
         let Some(frame) = rest.get_mut(HEADER_LEN..frame_len) else { return Step::Need(frame_len) };
-        let block_start = usize::from(flags & PADDED != 0) + if flags & WITH_PRIORITY != 0 { 5 } else { 0 };
+        let block_start =
+            usize::from(flags & PADDED != 0) + if flags & WITH_PRIORITY != 0 { PRIORITY_BYTES } else { 0 };
         if let Some(block) = frame.get_mut(block_start..) {
             rewrite_authority(block);
         }

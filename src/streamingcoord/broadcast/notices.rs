@@ -42,7 +42,10 @@ pub(super) async fn deliver(
     let outcome = send_batch(ctx, ids).await;
     let is_pending = |id: &i64| !ctx.get_pending(*id).is_ok_and(|task| task.is_none());
     let (remaining, finished): (Vec<i64>, Vec<i64>) = ids.iter().copied().partition(is_pending);
-    finished.iter().filter(|id| ctx.progress.failures(**id).0 > 0).for_each(|id| ctx.progress.mark_finished(*id));
+    finished
+        .iter()
+        .filter(|id| ctx.progress.failures(**id).attempts > 0)
+        .for_each(|id| ctx.progress.mark_finished(*id));
     if let (Err(error), Some(first)) = (outcome, remaining.first()) {
         tracing::debug!(first, reason = %error, "notices not delivered yet; retrying");
         ctx.progress.record_failure(*first, error.to_string());

@@ -15,7 +15,7 @@ use roost_core::pb::streaming::AckedCheckpoint;
 use roost_core::state::broadcast::message::to_pchannel;
 use roost_core::state::{BroadcastCommand, BroadcastReply, Command, Reply, View};
 
-use super::progress::BroadcastProgress;
+use super::progress::{BroadcastProgress, Failures};
 
 /// Maximum number of broadcasts per ListBroadcasts response.
 const PAGE_SIZE: usize = 1000;
@@ -69,7 +69,7 @@ pub async fn describe(
             time_tick: checkpoint.time_tick,
         }
     };
-    let (attempts, error) = progress.failures(id);
+    let Failures { attempts, last_error: error } = progress.failures(id);
     Ok(DescribeBroadcastResponse {
         channels: row.channels.iter().map(channel).collect(),
         resource_keys: row.keys.iter().map(format_key).collect(),

@@ -31,6 +31,13 @@ struct Tasks {
     abandoning: Vec<i64>,
 }
 
+/// The failed attempts of one broadcast.
+#[derive(Default)]
+pub(super) struct Failures {
+    pub attempts: u32,
+    pub last_error: Option<String>,
+}
+
 /// The progress of one broadcast under this leader.
 #[derive(Default)]
 struct TaskProgress {
@@ -80,9 +87,10 @@ impl BroadcastProgress {
     }
 
     /// Returns how often the broadcast has failed, and the last error.
-    pub(super) fn failures(&self, id: i64) -> (u32, Option<String>) {
+    pub(super) fn failures(&self, id: i64) -> Failures {
         let tasks = self.tasks.lock();
-        tasks.by_id.get(&id).map_or((0, None), |progress| (progress.attempts, progress.error.clone()))
+        let Some(progress) = tasks.by_id.get(&id) else { return Failures::default() };
+        Failures { attempts: progress.attempts, last_error: progress.error.clone() }
     }
 
     pub(super) fn is_appended(&self, id: i64, vchannel: &str) -> bool {

@@ -30,6 +30,7 @@ pub(super) use discard::reset_discard_time;
 pub use discard::{DiscardRecords, INDEX_BATCH_SIZE, PurgeRecords, SEGMENT_BATCH_SIZE};
 pub(super) use ownership::first_id;
 pub use ownership::{FileOrigin, FileOwnership, ScanFindings, set_first_id};
+pub use pause::ActivePause;
 pub use run::{GcProgress, GcSchedule, GcStep, HOLD_CLONED, HOLD_RESTORED, hold_after_restore};
 pub(super) use run::{claim_migrated_files, replace_hold, rewind};
 pub use view::GarbageView;

@@ -57,26 +57,35 @@ pub(super) fn resume(
 
 /// Shifts the expiry of active pauses when the clock is rewound, so that they keep their remaining duration.
 pub(super) fn rewind(ctx: &mut CommandContext<'_, '_>, to_ms: u64) -> io::Result<()> {
-    for (collection_id, ticket, until_ms) in list_active(ctx.txn, ctx.now_ms)? {
+    for ActivePause { collection_id, ticket, until_ms } in list_active(ctx.txn, ctx.now_ms)? {
         let until_ms = to_ms.saturating_add(until_ms.saturating_sub(ctx.now_ms));
         PAUSES.put(ctx.txn, &(collection_id, ticket), &store::GarbagePause { until_ms });
     }
     Ok(())
 }
 
-/// Returns the active pauses as (collection id, ticket, expiry time).
-pub(super) fn list_active(read: &dyn Read, now_ms: u64) -> io::Result<Vec<(i64, String, u64)>> {
+/// A pause that has not expired.
+#[derive(Debug, PartialEq, Eq)]
+pub struct ActivePause {
+    /// 0 means all collections.
+    pub collection_id: i64,
+    pub ticket: String,
+    /// The expiry, in Unix milliseconds.
+    pub until_ms: u64,
+}
+
+pub(super) fn list_active(read: &dyn Read, now_ms: u64) -> io::Result<Vec<ActivePause>> {
     let page = PAUSES.page(read, &(), None, usize::MAX)?.into_iter();
-    let all = page.map(|((collection_id, ticket), row)| (collection_id, ticket, row.until_ms));
-    Ok(all.filter(|(_, _, until_ms)| *until_ms > now_ms).collect())
+    let all = page.map(|((collection_id, ticket), row)| ActivePause { collection_id, ticket, until_ms: row.until_ms });
+    Ok(all.filter(|pause| pause.until_ms > now_ms).collect())
 }
 
 /// Whether deletions are paused for the collection. Id 0 means an unknown collection, to which every pause applies.
 pub(super) fn is_paused(read: &dyn Read, collection_id: i64, now_ms: u64) -> io::Result<bool> {
     let applies = |paused: i64| paused == 0 || collection_id == 0 || paused == collection_id;
-    Ok(list_active(read, now_ms)?.iter().any(|(paused, _, _)| applies(*paused)))
+    Ok(list_active(read, now_ms)?.iter().any(|pause| applies(pause.collection_id)))
 }
 
 pub(super) fn is_all_paused(read: &dyn Read, now_ms: u64) -> io::Result<bool> {
-    Ok(list_active(read, now_ms)?.iter().any(|(paused, _, _)| *paused == 0))
+    Ok(list_active(read, now_ms)?.iter().any(|pause| pause.collection_id == 0))
 }

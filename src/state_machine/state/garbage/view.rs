@@ -93,8 +93,8 @@ impl<'a> GarbageView<'a> {
         RUNS.get(self.read, &id)
     }
 
-    /// Returns the active pauses as (collection id or 0 for all, ticket, expiry in Unix milliseconds).
-    pub fn pauses(&self) -> io::Result<Vec<(i64, String, u64)>> {
+    /// Returns the active pauses.
+    pub fn pauses(&self) -> io::Result<Vec<pause::ActivePause>> {
         pause::list_active(self.read, clock::now_ms(self.read)?)
     }
 

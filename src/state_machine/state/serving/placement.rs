@@ -58,9 +58,8 @@ pub fn place_nodes(groups: &mut GroupMap, workers: &[Worker]) {
     }
     // Each move reduces a deficit or a surplus. The bound guards against configurations that move a node forever.
     for _ in 0..nodes.len().saturating_mul(2) {
-        let Some((id, source, target)) = fill_deficit(groups, &nodes).or_else(|| shed_surplus(groups, &nodes)) else {
-            break;
-        };
+        let next = fill_deficit(groups, &nodes).or_else(|| shed_surplus(groups, &nodes));
+        let Some(NodeMove { node: id, source, target }) = next else { break };
         if let Some(group) = groups.get_mut(&source) {
             group.nodes.retain(|node| *node != id);
         }
@@ -105,8 +104,12 @@ fn choose_group(groups: &GroupMap, worker: &Worker) -> String {
     chosen.unwrap_or(DEFAULT_GROUP).to_owned()
 }
 
-/// The node id, the source group and the target group.
-type NodeMove = (i64, String, String);
+/// A move of a node between two resource groups.
+struct NodeMove {
+    node: i64,
+    source: String,
+    target: String,
+}
 
 /// Returns the first node of `source` that may move to `target`.
 fn movable_node(source: &ResourceGroup, target: &ResourceGroup, nodes: &BTreeMap<i64, &Worker>) -> Option<i64> {
@@ -126,7 +129,8 @@ fn fill_deficit(groups: &GroupMap, nodes: &BTreeMap<i64, &Worker>) -> Option<Nod
             source.name != target.name && deficit(source) < 0 && movable_node(source, target, nodes).is_some()
         };
         let source = groups.values().filter(can_give).max_by_key(rank)?;
-        Some((movable_node(source, target, nodes)?, source.name.clone(), target.name.clone()))
+        let node = movable_node(source, target, nodes)?;
+        Some(NodeMove { node, source: source.name.clone(), target: target.name.clone() })
     })
 }
 
@@ -141,6 +145,7 @@ fn shed_surplus(groups: &GroupMap, nodes: &BTreeMap<i64, &Worker>) -> Option<Nod
                 && movable_node(source, target, nodes).is_some()
         };
         let target = groups.values().filter(can_receive).max_by_key(rank)?;
-        Some((movable_node(source, target, nodes)?, source.name.clone(), target.name.clone()))
+        let node = movable_node(source, target, nodes)?;
+        Some(NodeMove { node, source: source.name.clone(), target: target.name.clone() })
     })
 }

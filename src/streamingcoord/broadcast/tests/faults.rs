@@ -26,7 +26,7 @@ async fn nothing_begins_until_every_vchannel_can_be_reached() {
     fixture.assign(&node, &[0]).await;
     let pending = fixture.spawn_broadcast(message(&[0, 1], "c"));
     wait_until("it is tried", || {
-        fixture.tasks().first().is_some_and(|row| fixture.service.progress.failures(row.id).0 > 1)
+        fixture.tasks().first().is_some_and(|row| fixture.service.progress.failures(row.id).attempts > 1)
     })
     .await;
     assert!(fixture.wals.broadcast_ids(&vchannel(0)).is_empty() && !fixture.tasks()[0].begun);

@@ -21,7 +21,10 @@ fn pauses_protect_their_collections_until_the_latest_end() {
     }
     world.apply_gc(resume(2, "a"));
     world.apply_gc(resume(2, "unknown"));
-    assert_eq!(world.garbage().pauses().unwrap(), [(2, "b".to_owned(), now_ms + 5000)]);
+    assert_eq!(
+        world.garbage().pauses().unwrap(),
+        [ActivePause { collection_id: 2, ticket: "b".to_owned(), until_ms: now_ms + 5000 }]
+    );
     assert_eq!(world.apply_gc_at(now_ms + 4999, step(run, &[2])), GarbageReply::Paused);
     assert_eq!(world.apply_gc_at(now_ms + 5000, step(run, &[2])), GarbageReply::Proceed);
 

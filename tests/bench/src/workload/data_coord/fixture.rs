@@ -73,7 +73,8 @@ pub async fn start(env: &BenchEnv, settings: &str, state: OfflineState) -> Resul
 /// Waits until the servers use less than half a core, because RocksDB compacts the restored rows for a while.
 pub async fn wait_until_idle(cluster: &Cluster) -> Result<()> {
     const POLL_INTERVAL: Duration = Duration::from_secs(2);
-    for _ in 0..300 {
+    const MAX_POLLS: u32 = 300;
+    for _ in 0..MAX_POLLS {
         let before = cluster.cpu()?;
         tokio::time::sleep(POLL_INTERVAL).await;
         if cluster.cpu()? - before < POLL_INTERVAL / 2 {
