@@ -139,8 +139,8 @@ impl DataCoord {
         self.metastore.propose(&request.call, Command::Index(IndexCommand::Drop(command)), done).await
     }
 
-    /// Describes one index, or all if the name is empty. Compactions after `timestamp` (0: the index's creation time)
-    /// do not affect the reported state.
+    /// Describes one index, or all if the name is empty. Only unindexed rows written by `timestamp` (0: the index's
+    /// creation time) keep an index in progress.
     pub async fn describe_index_by_id(
         &self,
         request: &CallContext<DescribeIndexRequest>,

@@ -1,4 +1,4 @@
-//! Sanitizes caller-supplied values for the audit log: redacts secrets, truncates, and strips control characters.
+//! Sanitizes caller-supplied values for the audit log: redacts secrets, truncates, and replaces control characters.
 
 use std::collections::BTreeSet;
 
