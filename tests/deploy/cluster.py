@@ -1,4 +1,4 @@
-"""What every installation must give: three voters, and a login for Milvus."""
+"""Checks that apply to every installation: three voters, and a login for Milvus."""
 
 import json
 

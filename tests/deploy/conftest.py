@@ -12,7 +12,7 @@ from kube.machine import Machine
 from programs import CHECKOUT, SERVERS, VERSION, run
 from release import Release
 
-# It needs Milvus and its operator, so it runs only by name.
+# This file needs Milvus and its operator, so it runs only when named explicitly.
 collect_ignore = ["test_operator.py"]
 
 
@@ -70,7 +70,7 @@ def network(in_memory: Path) -> Iterator[Network]:
 
 @pytest.fixture
 def machine(request: pytest.FixtureRequest, bundle: Path, in_memory: Path) -> Iterator[Machine]:
-    """A cluster of Kubernetes with Roost's image. The parameter names the folder of its programs."""
+    """A Kubernetes cluster with Roost's image. The parameter names the directory of the Kubernetes binaries."""
     with control_plane(SERVERS / getattr(request, "param", "kubernetes"), in_memory), Machine(in_memory) as made:
         made.images[f"registry.example.com/roost:{VERSION}"] = lambda _: image_spec(bundle, {})
         yield made

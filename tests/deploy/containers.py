@@ -1,4 +1,4 @@
-"""Containers under runc, on a bridge that leads nowhere."""
+"""Runs containers under runc, on an isolated bridge network."""
 
 import itertools
 import json
@@ -20,7 +20,7 @@ GATEWAY_6 = "2001:db8::1"
 def prepare_namespaces() -> None:
     assert [name for _, name in socket.if_nameindex()] == ["lo"], "scripts/test packages gives these tests namespaces"
     run("mount", "-t", "tmpfs", "tmpfs", "/run")
-    # Also on a machine with both versions of control groups, runc and systemd then see only the second.
+    # Makes runc and systemd see only cgroup v2, even on a machine that also has v1.
     run("mount", "-t", "tmpfs", "tmpfs", "/sys/fs/cgroup")
     run("mount", "-t", "cgroup2", "cgroup2", "/sys/fs/cgroup")
     run("ip", "link", "set", "lo", "up")
@@ -55,7 +55,7 @@ class Container:
         return self.runc.wait(60)
 
     def send(self, signal: str) -> None:
-        # It may just have ended.
+        # The container may have just exited.
         with suppress(Failed):
             if self.runc.poll() is None:
                 run("runc", "kill", self.id, signal)
@@ -122,11 +122,11 @@ class Network:
 
 
 def image_spec(bundle: Path, environment: dict[str, str]) -> Json:
-    """Returns what umoci has made of the image, without capabilities and without its stand-in for the volume."""
+    """Returns umoci's runtime spec for the image, without capabilities and without the placeholder volume mount."""
     spec: Json = json.loads((bundle / "config.json").read_text())
     spec["root"]["path"] = str(bundle / "rootfs")
     spec["mounts"] = [mount for mount in spec["mounts"] if mount["destination"] != "/var/lib/roost"]
     spec["process"]["capabilities"] = {}
-    # Programs without optimisation need larger stacks.
+    # Unoptimised builds need larger stacks.
     spec["process"]["env"] += ["RUST_MIN_STACK=16777216", *(f"{name}={value}" for name, value in environment.items())]
     return spec

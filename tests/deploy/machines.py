@@ -11,7 +11,7 @@ CAPABILITIES = "CHOWN DAC_OVERRIDE FOWNER FSETID KILL MKNOD SETGID SETPCAP SETUI
 
 
 def boot(name: str, network: Network, dist: Path) -> Container:
-    """Commands begin in /media, which has the packages. All machines share /mnt."""
+    """Commands run in /media, which has the packages. All machines share /mnt."""
     folder = network.folder / name
     folder.mkdir()
     shared = network.folder / "shared"

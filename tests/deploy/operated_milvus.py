@@ -24,7 +24,7 @@ VOLUMES = {
     "volumes": [{"name": "minio", "secret": {"secretName": "minio"}}],
     "volumeMounts": [{"name": "minio", "mountPath": "/etc/ssl/certs/minio-ca.crt", "subPath": "ca.crt"}],
 }
-# The three servers are external only because their images are not at hand.
+# The three servers are external only because their images are not available.
 DEPENDENCIES = {
     "etcd": {"external": True, "endpoints": [f"{NAME}-etcd.{DOMAIN}:2379"]},
     "pulsar": {"external": True, "endpoint": f"{GATEWAY}:{pulsar.PORT}"},
@@ -62,7 +62,7 @@ class MilvusPrograms:
     milvus: Path
     configs: Path
     libraries: str
-    # The file manager, among the other files of the operator's image.
+    # The `manager` binary, next to the other files of the operator's image.
     operator: Path
 
     def milvus_image(self, folder: Path) -> Json:
@@ -101,7 +101,7 @@ def start_dependencies(stack: ExitStack, machine: Machine) -> None:
 def operated_milvus(programs: MilvusPrograms, machine: Machine) -> Iterator[None]:
     machine.images |= {MILVUS_IMAGE: programs.milvus_image, "tools": programs.tool_image}
     with ExitStack() as stack:
-        # The operator runs beside the tests, whose mounts are their own.
+        # The operator runs alongside the tests, which have a private mount namespace.
         (machine.folder / "resolv.conf").write_text(resolv_conf(GATEWAY))
         run("mount", "--bind", machine.folder / "resolv.conf", "/etc/resolv.conf")
         stack.callback(run, "umount", "/etc/resolv.conf")

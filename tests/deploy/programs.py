@@ -45,7 +45,7 @@ def wait_until(what: str, condition: Callable[[], object], seconds: float = 90) 
 
 
 def from_manual(start: str, page: str = "install.md") -> str:
-    """Returns the one command of the page that begins so, with its continuation lines joined."""
+    """Returns the page's only command with the given prefix, with its continuation lines joined."""
     text = re.sub(r" \\\n +", " ", (CHECKOUT / "docs" / page).read_text())
     [line] = re.findall(f"^{re.escape(start)}.*", text, re.MULTILINE)
     return str(line)

@@ -54,7 +54,7 @@ class Release:
         wait_until(f"{name} is replaced", lambda: self.machine.pod(name).uid != uid, PATIENCE)
 
     def wait_for_rollout(self, state: str = "done") -> None:
-        """Waits until the last line of each controller has this text."""
+        """Waits until the last log line of each rollout controller contains `state`."""
 
         def is_reached() -> bool:
             logs = [pod.container.log.read_text() for pod in self.machine.present("roost-rollout") if pod.runs()]

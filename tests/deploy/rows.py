@@ -13,7 +13,7 @@ from pymilvus import MilvusClient, MilvusException
 
 NAME = "rows"
 BATCH = 5
-# Far more than a fail-over takes, and less than any trouble lasts.
+# Much longer than a failover, and shorter than any injected fault.
 PAUSE_SECONDS_MAX = 45
 CALL = {"timeout": 60}
 STRONG = {"consistency_level": "Strong", **CALL}
@@ -52,7 +52,7 @@ class Rows:
         self.client.flush(NAME, timeout=300)
 
     def check(self) -> None:
-        """An error is allowed while nodes load, but no wrong answer."""
+        """Errors are allowed while nodes are loading, but wrong results are not."""
 
         @as_failed()
         def is_served() -> bool:

@@ -1,4 +1,4 @@
-"""The chart's objects."""
+"""Tests the Kubernetes objects that the Helm chart renders."""
 
 from pathlib import Path
 

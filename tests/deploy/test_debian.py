@@ -1,4 +1,4 @@
-"""The .deb on clean machines, by the commands of the manual."""
+"""Installs the .deb on clean machines with the manual's commands."""
 
 from pathlib import Path
 
@@ -14,7 +14,7 @@ pytestmark = pytest.mark.long
 def install(name: str, network: Network, deb: Path) -> Container:
     machine = boot(name, network, deb.parent)
     machine.shell(f"apt install ./{deb.name}")
-    # Programs without optimisation need larger stacks.
+    # Unoptimised builds need larger stacks.
     machine.shell("echo RUST_MIN_STACK=16777216 >/etc/default/roost")
     return machine
 
@@ -38,7 +38,7 @@ def test_three_machines_form_a_cluster(network: Network, deb: Path) -> None:
     secrets = [machine.shell("cat /etc/roost/secret /etc/roost/*-password") for machine in machines]
     assert len(set(" ".join(secrets).split())) == 9
     assert (service(first, "ActiveState"), service(first, "UnitFileState")) == ("inactive", "disabled")
-    # A start that comes too early must leave no cluster of one node behind.
+    # A premature start must not leave a single-node cluster behind.
     with pytest.raises(Failed):
         first.shell("systemctl start roost")
     assert (service(first, "ExecMainStatus"), service(first, "SubState")) == ("2", "failed")

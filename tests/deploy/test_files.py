@@ -1,4 +1,4 @@
-"""The files that scripts/package leaves."""
+"""Tests the files that scripts/package produces."""
 
 import json
 import re

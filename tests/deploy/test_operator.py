@@ -1,4 +1,4 @@
-"""A cluster of Milvus' operator moves onto the chart by the guide's commands, and then meets trouble."""
+"""Migrates a Milvus Operator cluster to Roost's chart with the guide's commands, and then injects faults."""
 
 import os
 import re
@@ -34,7 +34,7 @@ def connect(release: Release, service: str, scheme: str = "http", **options: str
 
 @pytest.fixture
 def rows(release: Release, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Rows]:
-    """Some are flushed, and some only in the WAL."""
+    """Some rows are flushed, and others are only in the WAL."""
     monkeypatch.chdir(shutil.copytree(DEPLOY / "milvus", tmp_path / "scripts/deploy/milvus"))
     (tmp_path / "dist").symlink_to(release.chart.parent)
     milvus, configs, operator = (Path(os.environ[name]) for name in ("WORKER_PROGRAM", "WORKER_CONFIGS", "OPERATOR"))
@@ -47,7 +47,7 @@ def rows(release: Release, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> I
 
 
 def problems(release: Release) -> set[str]:
-    """Those of the busy machine are left out."""
+    """Returns the reported problem kinds, except those that a busy test machine causes."""
     text = release.shell("roost-0", "roostctl problems || test $? = 6")
     return set(re.findall(r"\[(\w+)\]$", text, re.MULTILINE)) - {"slow_disk", "starved_cpu"}
 

@@ -1,4 +1,4 @@
-"""No rollout, eviction or wrong template takes a second pod while one is down."""
+"""No rollout, eviction or wrong template stops a second pod while one is down."""
 
 from pathlib import Path
 

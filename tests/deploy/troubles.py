@@ -1,4 +1,4 @@
-"""What a release with three ready pods must survive."""
+"""Fault scenarios that a Helm release with three ready pods must survive."""
 
 import json
 
@@ -9,7 +9,7 @@ from release import NAMES, PATIENCE, Release
 
 
 def halt_an_upgrade(release: Release) -> None:
-    """The first half of the next trouble. Kubernetes' own rolling update would take roost-2."""
+    """The first half of the next scenario. Kubernetes' own rolling update would stop roost-2."""
     others = release.ready()
     down = others.pop("roost-0")
     release.machine.broken.add("roost-0")
@@ -54,7 +54,7 @@ def lose_a_volume(release: Release) -> None:
     before = voters(survivor)
     run("kubectl", "delete", "pvc/data-roost-1", "pod/roost-1")
     release.wait_for_ready(*NAMES)
-    # A drain takes the next pod as soon as this one is ready.
+    # A drain evicts the next pod as soon as this one is ready.
     assert len(voters(survivor) - before) == 1
     wait_until("the old member is gone", lambda: len(voters(survivor)) == 3)
 

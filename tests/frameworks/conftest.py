@@ -1,4 +1,4 @@
-"""Three nodes of Roost with simulated Milvus nodes, as the quick start leaves them."""
+"""Three nodes of Roost with simulated Milvus nodes, as the quick start sets them up."""
 
 from collections.abc import Iterator
 

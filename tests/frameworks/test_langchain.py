@@ -17,7 +17,7 @@ class LangChainWords(embeddings.Embeddings):  # type: ignore[misc]
 
 
 def pages() -> list[documents.Document]:
-    """LangChain makes a field of each fact, and needs to be told the type of a list."""
+    """LangChain creates a field for each metadata key, and cannot infer the type of a list."""
     facts = {name: {key: value for key, value in FACTS[name].items() if key != "tags"} for name in TEXTS}
     return [documents.Document(page_content=text, metadata=facts[name]) for name, text in TEXTS.items()]
 

@@ -63,7 +63,7 @@ def uri(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 
 def pages() -> list[documents.Document]:
-    """LangChain makes a field of each fact, and needs to be told the type of a list."""
+    """LangChain creates a field for each metadata key, and cannot infer the type of a list."""
     facts = {name: {key: value for key, value in FACTS[name].items() if key != "tags"} for name in TEXTS}
     return [documents.Document(page_content=text, metadata=facts[name]) for name, text in TEXTS.items()]
 

@@ -1,4 +1,4 @@
-"""The collection of the comparison: its schema and indexes, its rows, and questions whose answers follow from them."""
+"""The collection for comparing Roost with Milvus: its schema, indexes and rows, and queries with known results."""
 
 import random
 from collections.abc import Callable, Iterable

@@ -1,4 +1,4 @@
-"""A backup that is taken amid inserts, strong counts, changes and undrops, and what its restore must bring back."""
+"""Takes a backup during inserts, strongly consistent counts, DDL and undrops, and checks what a restore recovers."""
 
 import itertools
 import threading

@@ -79,7 +79,7 @@ class Connection:
 
 
 def is_metadata(header: str) -> bool:
-    """Whether the caller set this header, and not its library for gRPC or for traces."""
+    """Whether the caller itself set this header, rather than its gRPC or tracing library."""
     return not header.startswith((":", "grpc-")) and header not in ("content-type", "te", "traceparent", "user-agent")
 
 

@@ -15,7 +15,7 @@ from typing import Self
 
 from calls import Call, Connection
 
-# From linux/if_packet.h and its neighbours.
+# From linux/if_packet.h and related headers.
 SOL_PACKET, PACKET_RX_RING, PACKET_VERSION, TPACKET_V3, SO_ATTACH_FILTER, ETH_P_IP = 263, 5, 10, 2, 26, 0x0800
 SYN = 0x2
 # Without privileges a socket's buffer is too small for a burst of inserts. A ring has no such limit.
@@ -33,7 +33,7 @@ class Flow:
     segments: dict[int, bytes] = field(default_factory=dict)  # by their offset
 
     def add(self, sequence: int, data: bytes) -> list[Call]:
-        """Segments may be repeated, or overtake each other."""
+        """TCP segments may be duplicated or arrive out of order."""
         self.segments[(sequence - self.first) % 2**32] = data
         calls = []
         while self.segments and (offset := min(self.segments)) <= self.connection.received:
@@ -43,7 +43,7 @@ class Flow:
 
 class Capture:
     def __init__(self, roles: dict[int, str], nodes: Callable[[], list[int]]) -> None:
-        """`roles` has the nodes' ports. `nodes` returns their processes, whose calls to each other are left out."""
+        """`roles` has the nodes' ports. `nodes` returns their processes, so that node-to-node calls can be skipped."""
         self._roles = roles
         self._nodes = nodes
         self._flows: dict[tuple[int, int], Flow] = {}

@@ -61,7 +61,7 @@ def cluster(milvus: Milvus, tmp_path_factory: pytest.TempPathFactory) -> Iterato
 
 @pytest.fixture
 def client(cluster: UnderRoost) -> Iterator[MilvusClient]:
-    """A client of root. Afterwards its collections are dropped, and every process of Milvus must still run."""
+    """A client logged in as root. Teardown drops its collections and checks that all Milvus processes still run."""
     client = cluster.client()
     yield client
     ended = [node for node in cluster.nodes if not node.running]

@@ -31,7 +31,7 @@ Fields = dict[str, Any]
 
 
 class Refusal(Exception):
-    """Its arguments are a code of gRPC and a reason."""
+    """Its arguments are a gRPC status code and a reason."""
 
 
 class PoweredNode(Node):
@@ -86,7 +86,7 @@ def start_node(store: Path, etcd: list[str], number: int, role: str) -> PoweredN
 class Cluster:
     def __init__(self, store: Path, etcd: list[str]) -> None:
         self._etcd = etcd
-        # A process is killed when the thread that started it ends, so one lasting thread starts and switches all.
+        # A child is killed when its parent thread exits, so one long-lived thread starts and switches all nodes.
         self._parent = ThreadPoolExecutor(1)
         roles = enumerate((*ROLES, "proxy"), 1)
         *self._nodes, self._proxy = self._parent.map(lambda numbered: start_node(store, etcd, *numbered), roles)
@@ -130,7 +130,7 @@ class Cluster:
 
 
 def call(method: str, seconds: float, **fields: object) -> Any:
-    """Calls the proxy once. MilvusClient would repeat an insert whose outcome is unknown."""
+    """Calls the proxy once. MilvusClient would retry an insert whose outcome is unknown."""
     request = getattr(milvus_pb2, f"{method}Request")(**fields)
     with grpc.insecure_channel(f"127.0.0.1:{PROXY_PORT}", [("grpc.enable_http_proxy", 0)]) as channel:
         answer = getattr(milvus_pb2_grpc.MilvusServiceStub(channel), method)(request, timeout=seconds)

@@ -18,15 +18,15 @@ TASKS = {
     "Import": "milvus.proto.data.ImportRequest",
     "Stats": "milvus.proto.index.CreateStatsRequest",
 }
-# Bodies of messages in the log whose names do not follow from their type.
+# WAL message bodies whose names cannot be derived from the message type.
 BODIES = {
     "CreateCollection": "milvus.proto.msg.CreateCollectionRequest",
     "DropCollection": "milvus.proto.msg.DropCollectionRequest",
     "Import": "milvus.proto.msg.ImportMsg",
 }
-# The end of a range of ids is no id.
+# The end of an id range is not itself an id.
 RANGES = [("begin", "end"), ("startLogID", "endLogID")]
-# Where requests of the same method say what they are for. The fields of different kinds are not compared.
+# The fields that divide a method's requests into kinds. Requests are compared only within one kind.
 KINDS = {
     "LoadSegments": ["load_scope"],
     "SyncDistribution": ["actions.0.type"],
@@ -117,7 +117,7 @@ def single(field: Any, value: Any) -> Any:
 
 
 def parsed(text: str) -> Any:
-    """Opens a JSON object, because the order of its keys and its blanks mean nothing."""
+    """Parses a JSON object, so that key order and whitespace are ignored."""
     try:
         return json.loads(text) if text.startswith("{") else text
     except ValueError:

@@ -1,8 +1,8 @@
 """A cluster of real Milvus nodes with MinIO, under Roost or under Milvus' own coordinators.
 
-Its ports are fixed, so it needs the private network of scripts/lib/isolated. Milvus' processes and Roost read the same
-folder of settings, and get the same variables. Those replace what belongs to a machine: addresses, ports, folders, the
-log and the login at the object store.
+Its ports are fixed, so it needs the private network of scripts/lib/isolated. Milvus and Roost read the same config
+directory and get the same environment variables, which override the machine-specific settings: addresses, ports,
+directories, the WAL and the object store credentials.
 """
 
 import base64
@@ -50,13 +50,13 @@ SERVERS = {
     "PULSAR_WEBPORT": str(pulsar.WEB_PORT),
     "PROXY_PORT": str(PROXY_PORT),
 }
-# A user's configuration decides these itself. The timeout is the manual's.
+# Applied only without a user configuration. The timeout is the value from the manual.
 WITHOUT_CONFIGURATION = {"COMMON_SECURITY_AUTHORIZATIONENABLED": "true", "GRPC_CLIENT_KEEPALIVETIMEOUT": "2000"}
 
 
 @dataclass(frozen=True)
 class Milvus:
-    """An installation of Milvus, and the log that its nodes use."""
+    """A Milvus installation, and the WAL backend that its nodes use."""
 
     program: Path
     configs: Path
@@ -133,7 +133,7 @@ class Deployment:
     def __init__(
         self, milvus: Milvus, home: Path, stack: ExitStack, roles: tuple[str, ...], captured: bool = True
     ) -> None:
-        """Starts the servers that the nodes need. `stack` ends them. A capture takes CPU time from a benchmark."""
+        """Starts the servers that the nodes need; `stack` stops them. Packet capture costs a benchmark CPU time."""
         assert_isolated()
         self.milvus = milvus.configured_in(home / "configs")
         self.home = home
@@ -160,7 +160,7 @@ class Deployment:
         process.wait_until_ready()
 
     def processes(self) -> list[Process]:
-        """Returns all that were started, except those of Roost."""
+        """Returns all started processes except Roost's."""
         return [*self._served, *self.nodes]
 
     def start_nodes(self, etcd: str) -> None:
@@ -171,7 +171,7 @@ class Deployment:
             node.wait_until_ready()
 
     def replace_node(self, number: int, program: Milvus, etcd: str) -> None:
-        """Stops a node in good order, and starts the program of another installation in its place."""
+        """Stops a node gracefully, and replaces it with the binary of another installation."""
         self.nodes[number].stop()
         milvus = replace(program, settings=self.milvus.settings)
         self.nodes[number] = Node(milvus, self.home, self._roles[number], number, etcd)
@@ -187,7 +187,7 @@ class Deployment:
         return [node for node in self.nodes if node.role == role]
 
     def consumed(self, event: str, subject: str = "") -> int:
-        """Counts how often the streaming nodes have logged such a change of their recovery state."""
+        """Counts how often the streaming nodes have logged the given change to their recovery state."""
         lines = [line for node in self.having("streamingnode") for line in node.log.read_text().splitlines()]
         return sum(f'["{event}"]' in line and subject in line for line in lines)
 
@@ -216,7 +216,7 @@ class UnderRoost(Deployment):
 
 
 def configure(roost: LocalCluster, configs: Path) -> str:
-    """Writes files with only what is Raft's. Those of scripts/cluster would override Milvus'. Returns the secret."""
+    """Writes Raft-only config files; those of scripts/cluster would override Milvus' settings. Returns the secret."""
     secret = secrets.token_hex(32)
     listeners = ("client", "internal", "peer", "http")
     listen = {
@@ -278,7 +278,7 @@ def under_mixcoord(
     with ExitStack() as stack:
         deployment = Deployment(milvus, home, stack, roles, captured)
         deployment.serve(servers.etcd(home / "etcd"))
-        # It may wait for a streaming node before it reports that it is healthy.
+        # The mixcoord may wait for a streaming node before it reports that it is healthy.
         mixcoord = Node(deployment.milvus, home, "mixcoord", len(roles), servers.ETCD)
         stack.callback(mixcoord.kill)
         deployment.start_nodes(servers.ETCD)

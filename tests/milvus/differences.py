@@ -26,7 +26,7 @@ class Difference:
 
 @dataclass(frozen=True)
 class Accepted:
-    """An entry of differences.toml, which explains the keys."""
+    """An entry of differences.toml. That file documents the keys."""
 
     reason: str
     requests: list[str]
@@ -62,7 +62,7 @@ def compare(milvus_calls: list[Call], roost_calls: list[Call], exact_rows: bool)
     roost = Collector(of_roost, row_counts(of_milvus) if exact_rows else None).values
 
     def is_comparable(path: Field) -> bool:
-        """What only one side sends is one difference, and not one for each of its fields."""
+        """A message that only one side sends counts as one difference, not as one per field."""
         return len(path) == 1 or PRESENT in milvus[path[:-1]] & roost[path[:-1]]
 
     paths = [path for path in sorted({*milvus, *roost}) if milvus[path] != roost[path] and is_comparable(path)]
@@ -75,7 +75,7 @@ def compare(milvus_calls: list[Call], roost_calls: list[Call], exact_rows: bool)
 
 
 def complaints(differences: list[Difference], accepted: list[Accepted]) -> list[str]:
-    """Names the differences that have no reason, and the reasons that have no difference."""
+    """Lists the differences that no entry accepts, and the entries that match no difference."""
     found = []
     used = set()
     for difference in differences:
@@ -109,7 +109,7 @@ def check(milvus_calls: list[Call], roost_calls: list[Call], nodes: str, release
 
 
 def check_short_life(milvus_calls: list[Call], roost_calls: list[Call], release: str) -> None:
-    """The configuration decides which entries are needed, so none is stale."""
+    """Does not report unused entries as stale, because the configuration determines which are needed."""
     accepted = [replace(entry, timing=True) for entry in listed("real", "short", release)]
     found = complaints(compare(milvus_calls, roost_calls, exact_rows=True), accepted)
     assert not found, f"{len(found)} differences have no entry in differences.toml:\n" + "\n".join(found)

@@ -1,6 +1,6 @@
-"""Collects the values that each field had in all requests of a kind, in a form that two clusters can have in common.
+"""Collects each field's values over all requests of a kind, normalised so that two clusters can be compared.
 
-Ids become what they identify, such as `<segment>`. Times become their unit, and sizes of files `<size>`.
+An id is replaced by what it identifies, such as `<segment>`, a time by its unit, and a file size by `<size>`.
 """
 
 import re
@@ -11,7 +11,7 @@ from typing import Any
 
 from decoding import Request
 
-# The kind of request, and the way to the field.
+# The kind of request, and the path to the field.
 Field = tuple[str, ...]
 Values = dict[Field, set[str]]
 
@@ -22,7 +22,7 @@ ID_FIELD = re.compile(r"(collection|partition|segment|index|build|log|replica|db
 NODE_FIELD = re.compile(r"(source|target|node)_?id$|serverid", re.IGNORECASE)
 SIZE_FIELDS = {"log_size", "memory_size", "index_size", "segment_size", "serialized_size", "mem_size"}
 ROW_FIELD = re.compile(r"entries_num|(num|num_of|total|lack_binlog)_rows?|sealed_segment_row_count|field_null_counts")
-# Timing decides which segments get these requests. Any shard will do, and any number of rows that both sides have.
+# Which segments get these requests depends on timing. Any shard matches, as does any row count seen on both sides.
 FOR_SOME_SEGMENTS = re.compile(r"LoadSegments|SyncDistribution|JsonKeyIndexJob")
 # Their values differ in each run.
 OPAQUE_FIELDS = {"msgID", "request_id", "create-producer", "address", "encrypted_password", "sha256_password"}
@@ -63,14 +63,14 @@ def row_counts(requests: list[Request]) -> set[int]:
 
 
 def label(element: dict[str, Any]) -> str:
-    """A rate without a limit has its own label, so that it can be accepted without accepting a limit."""
+    """An unlimited rate gets its own label, so that accepting it as a difference does not also accept a finite rate."""
     name = next((element[key] or 0 for key in NAMING_FIELDS if key in element), "each")
     return f"{name} unlimited" if element.get("r") == sys.float_info.max else str(name)
 
 
 class Collector:
     def __init__(self, requests: list[Request], other_rows: set[int] | None) -> None:
-        """`other_rows` are the numbers of rows in the other cluster. Without them, all such numbers count as equal."""
+        """`other_rows` are the other cluster's row counts. If it is None, all row counts compare equal."""
         self.values: Values = defaultdict(set)
         self._subjects = subjects(requests)
         self._other_rows = other_rows
@@ -83,7 +83,7 @@ class Collector:
         if isinstance(value, dict):
             self.values[field].add(PRESENT)
             for key, item in value.items():
-                # The entries of a map by ids are values of the map's own field.
+                # In a map keyed by id, the values take the field name of the map itself.
                 self._add((*field, self._text(key)), name if key.isdigit() else key, item)
         elif isinstance(value, list) and value and isinstance(value[0], dict):
             self.values[field].add(PRESENT)
@@ -112,7 +112,7 @@ class Collector:
 
     def _list(self, name: str, items: list[Any]) -> str:
         shown = [self._shown(name, item) for item in items]
-        # The order of columns is that in a file. How many segments or files a request names depends on timing.
+        # Column order matters: it is the order in the file. Segment and file counts depend on timing.
         if name != "child_fields":
             shown = sorted(shown if "partition" in name.lower() else set(shown))
         return f"[{' '.join(shown)}]"

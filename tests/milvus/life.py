@@ -1,4 +1,4 @@
-"""One rich life of a collection, step by step. Real and simulated nodes go through the same steps."""
+"""The full lifecycle of a collection, step by step. Real and simulated nodes go through the same steps."""
 
 import time
 from abc import ABC, abstractmethod
@@ -18,7 +18,7 @@ PERIODIC = (*POLLS, "SetRates", "ShowConfigurations", "SyncDistribution")
 CHANNELS = 16
 SHARDS = 2
 PARTITIONS = 2
-# Of each flush.
+# Segments per flush.
 SEGMENTS = SHARDS * PARTITIONS
 READER = ("reader", "a password")
 WAITING = {"timeout": PATIENCE_SECONDS}
@@ -54,9 +54,9 @@ class Steps(ABC):
         return result
 
     def settle(self, awaited: dict[str, int] | None = None) -> None:
-        """Waits for the work that follows a step in the background, so that the next step starts alike everywhere.
+        """Waits for a step's background work, so that the next step starts from the same state on every cluster.
 
-        `awaited` has parts of kinds of requests, and how many of them the whole life must have caused by now.
+        `awaited` maps a substring of a request kind to the total number of such requests expected so far.
         """
         for kind, count in (awaited or {}).items():
             self._await(kind, count)
@@ -124,7 +124,7 @@ class Life(Steps):
 
     def replace_index(self) -> None:
         self.step("drop an index", lambda: self.client.drop_index(NAME, "year", **WAITING))
-        # If the successor is built first, Milvus 2.6.20 tries to load it for ever, and never drops the old index.
+        # If the new index is built first, Milvus 2.6.20 tries to load it for ever, and never drops the old index.
         dropped = {"node DropIndex": SEGMENTS}
         loaded = {"LoadSegments Index": SEGMENTS}
         if self.version != "2.6":

@@ -18,7 +18,7 @@ from pymilvus import MilvusClient
 META = "by-dev/meta/"
 # As `docker compose stop` does. The last query node would wait 30 minutes for another to take its segments.
 GRACE_SECONDS = 10
-# Each side deletes all that it has no use for, but only when the test asks for it.
+# Each side's GC deletes all unused files, but only when the test triggers it.
 ROOST_COLLECTS = {
     "ROOST_OBJECT_STORAGE_GC_DROP_TOLERANCE_MS": "0",
     "ROOST_OBJECT_STORAGE_GC_MISSING_TOLERANCE_MS": "0",
@@ -114,7 +114,7 @@ class Moving(UnderRoost):
         return json.loads(done.stdout)
 
     def collect_under_roost(self, garbage: set[str]) -> None:
-        """Ends the hold of the import, and deletes files until these are gone."""
+        """Releases the GC hold that the import set, and runs GC until the files in `garbage` are gone."""
         assert self.try_ctl("gc", "run").returncode != 0, "deletions wait for an operator"
         dry = self.ctl("gc", "run", "--dry-run", "--wait")
         assert (dry["errors"], dry["missing_files"], dry["foreign_files"]) == ([], 0, 0), dry
@@ -127,7 +127,7 @@ class Moving(UnderRoost):
         eventually("Roost deletes the garbage", is_collected)
 
     def collect_under_mixcoord(self, garbage: set[str]) -> None:
-        """Its collector reads the settings only at the start."""
+        """Restarts the mixcoord, because its garbage collector reads the settings only at startup."""
         os.kill(self.mixcoord.pid, signal.SIGTERM)
         self.mixcoord.wait_until_ended()
         self.start_mixcoord(MILVUS_COLLECTS)

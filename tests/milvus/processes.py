@@ -68,7 +68,7 @@ class Process:
         self._child.wait(PATIENCE_SECONDS)
 
     def stop(self) -> None:
-        """Lets the process hand over its work."""
+        """Stops the process gracefully, so that it can hand over its work."""
         self._child.terminate()
         self.wait_until_ended()
 

@@ -32,7 +32,7 @@ def pool() -> Any:
 
 
 def message_type(name: str) -> Any:
-    """Returns the class of a message. That of an unknown message has no fields, so all of them appear by number."""
+    """Returns a message's class. An unknown message gets an empty class, so all its fields appear by number."""
     try:
         return message_factory.GetMessageClass(pool().FindMessageTypeByName(name))
     except KeyError:

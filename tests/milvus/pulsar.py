@@ -4,10 +4,10 @@ from pathlib import Path
 
 PORT = 6650
 WEB_PORT = 8080
-# Answers once the namespace of Milvus' topics exists, which is the last step of a start.
+# This path responds once the namespace for Milvus' topics exists, which is the last step of startup.
 READY_PATH = "/admin/v2/namespaces/public/default"
 
-# The values of Milvus' Helm chart. Without a retention, Pulsar deletes what no subscription waits for.
+# The values from Milvus' Helm chart. Without retention, Pulsar deletes messages that no subscription needs.
 RETENTION = {
     "defaultRetentionTimeInMinutes": "10080",
     "defaultRetentionSizeInMB": "-1",

@@ -33,14 +33,14 @@ def in_network_of(name: str) -> list[str]:
 
 
 def mounting(source: Path, target: Path) -> str:
-    """Returns commands of the shell."""
+    """Returns the shell commands that set up a mount."""
     creation = ["mkdir", "-p"] if source.is_dir() else ["touch"]
     commands = (["mkdir", "-p", target.parent], [*creation, target], ["mount", "--rbind", source, target])
     return "\n".join(shlex.join(map(str, command)) for command in commands)
 
 
 class Sandboxes:
-    """They share a bridge in the private network of scripts/lib/isolated. `stack` removes everything."""
+    """Sandboxes that share a bridge in the private network of scripts/lib/isolated. `stack` removes everything."""
 
     def __init__(self, home: Path, stack: ExitStack) -> None:
         self.addresses: dict[str, str] = {}

@@ -42,7 +42,7 @@ def etcd(home: Path) -> Process:
 
 
 def broker(log: str, home: Path) -> Process | None:
-    """Woodpecker needs none."""
+    """Starts the WAL's message broker. Woodpecker needs none."""
     start = {"kafka": kafka, "pulsar": pulsar_broker}.get(log)
     return start(home) if start else None
 

@@ -57,7 +57,7 @@ class Standalone:
         (home / "configs/embedEtcd.yaml").write_text(ETCD_YAML)
 
     def from_manual(self, pattern: str, page_name: str = "migration.md") -> str:
-        """Returns the one command for this kind that has the pattern."""
+        """Returns the manual's only command that matches the pattern for this kind of installation."""
         page = (CHECKOUT / "docs" / page_name).read_text()
         section = page.split("## A standalone Milvus\n")[1].split("\n## ")[0]
         lines = "".join(re.findall(r"```sh\n(.*?)```", section, re.DOTALL)).splitlines()

@@ -1,4 +1,4 @@
-"""A small collection for the tests on the shared cluster, and ways to look at it."""
+"""A small collection for the tests on the shared cluster, and helpers to inspect it."""
 
 import json
 from collections.abc import Iterable
@@ -19,7 +19,7 @@ INDEXED_ROWS = 1500
 
 
 def schema(**version: object) -> Any:
-    """`version` are options of that field."""
+    """`version` holds the options for the field of that name."""
     declared = MilvusClient.create_schema(auto_id=False)
     declared.add_field("id", DataType.INT64, is_primary=True)
     declared.add_field("version", DataType.INT64, **version)
@@ -68,7 +68,7 @@ def collection_id(client: MilvusClient) -> int:
 
 
 def distributions(cluster: Deployment) -> list[Any]:
-    """Returns what the nodes themselves say that they hold."""
+    """Returns the data distribution that the nodes themselves report."""
     nodes = cluster.having("querynode") + cluster.having("streamingnode")
     return [ask(node.query_port, "milvus.proto.query.QueryNode/GetDataDistribution") for node in nodes]
 
@@ -93,7 +93,7 @@ def rest(uri: str, path: str, body: Row, token: str = ROOT) -> tuple[int, Row]:
 
 
 def rest_data(uri: str, call: str, **body: object) -> Any:
-    """Makes a call of version 2 about the collection, which must succeed."""
+    """Makes a REST v2 call on the collection, which must succeed."""
     status, answer = rest(uri, f"/v2/vectordb/{call}", {"collectionName": NAME, **body})
     assert (status, answer["code"]) == (200, 0), answer
     return answer["data"]

@@ -1,4 +1,4 @@
-"""What the users of a moving cluster do, and what they must find whoever coordinates it."""
+"""The user workload of the migration tests, and the results that it expects under either coordinator."""
 
 import io
 import json
@@ -92,7 +92,7 @@ class Tenants:
         self.books.update(keys)
 
     def write(self) -> None:
-        """Inserts into both collections, and deletes rows of every age."""
+        """Inserts into both collections, and deletes both old and recent rows."""
         self.insert_books(200)
         deleted = sorted(self.books)[::37]
         self.cluster.client(CLERK).delete(ALIAS, deleted, **WAITING)
@@ -122,7 +122,7 @@ class Tenants:
         return segments(self.root, books.NAME)
 
     def compact(self) -> set[str]:
-        """Returns the insert logs of the segments that a merge has replaced."""
+        """Returns the insert binlogs of the segments that a merge has replaced."""
         replaced = insert_logs(self.merge())
         assert replaced, "the compaction has merged nothing"
         return replaced
@@ -161,7 +161,7 @@ class Tenants:
         self.books.update(self._imported)
 
     def wait_until_loaded(self) -> None:
-        """Nobody asks for the load again."""
+        """Waits without sending a new load request."""
 
         def is_served() -> bool:
             try:
@@ -196,7 +196,7 @@ class Tenants:
         assert rest(self.cluster.uri, "/v2/vectordb/collections/list", {}, "clerk:a wrong password")[0] == 401
 
     def catalogue(self) -> dict[str, Any]:
-        """Returns all that only DDL changes."""
+        """Returns all the metadata that only DDL can change."""
         root = self.root
         users = {user: sorted(root.describe_user(user, **WAITING)["roles"]) for user in root.list_users(**WAITING)}
         roles = {role: root.describe_role(role, **WAITING)["privileges"] for role in root.list_roles(**WAITING)}

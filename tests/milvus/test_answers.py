@@ -1,4 +1,4 @@
-"""Asks Milvus under its own coordinators what the recordings of tests/pymilvus hold. With --record it replaces them."""
+"""Checks the recordings in tests/pymilvus against Milvus under its own coordinators. --record replaces them."""
 
 import json
 import lzma
@@ -13,7 +13,7 @@ from deployment import PROXY_URI, Milvus, under_mixcoord
 from pymilvus.grpc_gen.milvus_pb2_grpc import MilvusServiceStub
 from test_recorded_answers import RECORDED, answer
 
-# Each change waits for the log, which would gather messages for 0.2 s.
+# Each change waits for the WAL, which by default batches messages for 0.2 s.
 QUICK_LOG = {"WOODPECKER_LOGSTORE_SEGMENTSYNCPOLICY_MAXINTERVAL": "10ms"}
 
 
@@ -39,6 +39,6 @@ def test_indexes(proxy: MilvusServiceStub, pytestconfig: pytest.Config) -> None:
 
 
 def test_access(proxy: MilvusServiceStub, pytestconfig: pytest.Config) -> None:
-    # Milvus repeats some incomplete requests until their deadline.
+    # Milvus retries some incomplete requests until their deadline.
     outcomes = json.dumps(access_matrix.outcomes(proxy, seconds=2), indent=0, sort_keys=True)
     compare_or_record("access.json.xz", outcomes.splitlines(), pytestconfig)

@@ -1,4 +1,4 @@
-"""An acknowledged change can be used at once and costs no row, behind many others and without streaming nodes."""
+"""Acknowledged DDL is usable at once and loses no rows, even behind a backlog or with the streaming nodes down."""
 
 import json
 import os
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.real_nodes
 ALIASES = [f"alias_{number}" for number in range(200)]
 # One by one, the aliases take 40 s on Woodpecker.
 USABLE_SECONDS = 10
-# One collection takes five partitions a second on Woodpecker.
+# On Woodpecker, one collection can create five partitions per second.
 CREATORS, PARTITIONS = 16, 80
 
 
@@ -87,7 +87,7 @@ def test_a_creation_loses_its_answer_and_all_streaming_nodes(cluster: UnderRoost
         inserting = threads.submit(table.insert, client, range(150))
         for node in nodes:
             node.start()
-        # Rows that overtake the only copy are refused.
+        # An insert that overtakes the only copy of the broadcast is rejected.
         if isinstance(inserting.exception(), MilvusException):
             table.insert(client, range(150))
     table.load(client)

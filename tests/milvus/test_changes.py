@@ -1,4 +1,4 @@
-"""Changes of schemas, indexes and properties, judged by what the real nodes then hold and do."""
+"""Schema, index and property changes, verified against the state and behaviour of real nodes."""
 
 import time
 from collections.abc import Callable
@@ -89,7 +89,7 @@ def test_an_added_vector_field_gets_no_build_for_older_rows(cluster: UnderRoost,
     client.add_collection_field(NAME, "added", DataType.FLOAT_VECTOR, dim=2, nullable=True, **WAITING)
     index = {"index_type": "HNSW", "metric_type": "L2", "params": {"M": 4, "efConstruction": 8}}
     create_index(client, NAME, field_name="added", **index)
-    # A build that is due follows, so that the capture has certainly passed the earlier moment.
+    # Trigger a build that must happen. Once it is captured, any earlier build would have been captured too.
     create_index(client, NAME, field_name="version", index_type="INVERTED")
     collection = table.collection_id(client)
     eventually("a build for the scalar field", lambda: tasks(cluster, "Index version", collection))

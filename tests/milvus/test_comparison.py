@@ -1,4 +1,4 @@
-"""The same life of a collection on real nodes, once under Milvus' own coordinators and once under Roost."""
+"""The same collection lifecycle on real nodes, once under Milvus' own coordinators and once under Roost."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -57,7 +57,7 @@ def run(deployment: Deployment) -> Run:
     try:
         life.live()
     finally:
-        # Beside the logs, for a look at a failure.
+        # Saved next to the log files, for debugging failures.
         calls.save(life.calls(), deployment.home / "calls.jsonl.xz")
     deployment.capture.assert_complete()
     assert all(node.running for node in deployment.nodes), f"a process of Milvus ended; see {deployment.home}"

@@ -17,7 +17,7 @@ WRITERS = 3
 
 
 def test_fields_are_added_under_inserts(client: MilvusClient) -> None:
-    """The engine ends its node at a row with a field that the log has not announced."""
+    """The engine crashes its node on a row with a field that the WAL has not announced."""
     table.create(client, shards=2)
     table.load(client)
     keys = itertools.count()

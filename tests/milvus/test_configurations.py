@@ -1,4 +1,4 @@
-"""A short life of a collection with each folder of --configuration, under Milvus' own coordinators and under Roost."""
+"""A short collection lifecycle with each folder of --configuration, under Milvus' own coordinators and under Roost."""
 
 import io
 import json
@@ -18,7 +18,7 @@ from processes import eventually
 from pymilvus import DataType, MilvusClient
 from table import NAME, count, rest_data
 
-# Of the insert and of the import, each of which makes one segment with indexes.
+# Rows per insert and per import. Each produces one indexed segment.
 ROWS = 2000
 DELETED = "year < 1905"
 
@@ -104,7 +104,7 @@ def run(deployment: Deployment) -> list[Call]:
     try:
         life.live()
     finally:
-        # Beside the logs, for a look at a failure.
+        # Saved next to the log files, for debugging failures.
         calls.save(life.calls(), deployment.home / "calls.jsonl.xz")
     deployment.capture.assert_complete()
     assert all(node.running for node in deployment.nodes), f"a process of Milvus ended; see {deployment.home}"

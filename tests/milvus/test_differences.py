@@ -1,4 +1,4 @@
-"""The comparison of requests ignores what two clusters cannot share, and finds everything else."""
+"""Tests that the request comparison ignores cluster-specific values, and detects all other differences."""
 
 import sys
 

@@ -17,11 +17,11 @@ from traffic import Counts, Traffic, assert_nothing_is_lost
 pytestmark = pytest.mark.real_nodes
 
 FAILING, SOUND = 1, 2
-# The offsets in `struct control` of the library.
+# Field offsets in `struct control` of tests/chaos/shim.c.
 DISK_HANGS, DISK_IS_UNREADABLE = 64, 72
-# An election takes a second, and Milvus must go on within 3 s of it.
+# An election takes a second, and Milvus must resume within 3 s of it.
 PAUSE_SECONDS_MAX = 4.0
-# The trouble lasts for this many rounds, so that each process of Milvus meets it.
+# The fault lasts for this many rounds, so that every Milvus process encounters it.
 ROUNDS = 30
 
 SetFlag = Callable[[int, bool], None]
@@ -83,7 +83,7 @@ def test_the_disk_of_the_leader_hangs(cluster: UnderRoost, set_disk: SetFlag) ->
 def test_the_leader_meets_a_bad_sector(cluster: UnderRoost, set_disk: SetFlag) -> None:
     def find_damage() -> None:
         set_disk(DISK_IS_UNREADABLE, True)
-        # The first node answers, and reads all its rows for that.
+        # The first node serves this command, which makes it read all its stored rows.
         cluster.roost.command("ctl", "doctor", check=False)
         eventually("the node ends", lambda: not cluster.roost.alive(FAILING))
 

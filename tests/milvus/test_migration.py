@@ -27,11 +27,11 @@ IMPORT = ("import", "milvus", "--etcd", servers.ETCD)
 EXPORT = ("export", "milvus", "--etcd", servers.ETCD)
 SETTINGS = {
     "QUOTAANDLIMITS_FLUSHRATE_ENABLED": "false",
-    # So the segments with deletes are still there when the cluster moves.
+    # Ensures that the segments with deletes are still there when the cluster moves.
     "DATACOORD_COMPACTION_ENABLEAUTOCOMPACTION": "false",
-    # As shipped, statistics of JSON fields come up to a minute after a flush.
+    # By default, JSON field statistics are built up to a minute after a flush.
     "DATACOORD_TASKCHECKINTERVAL": "1",
-    # With more, Milvus 2.6.20 panics at a batch of inserts with and without an added field.
+    # With a larger value, Milvus 2.6.20 panics at a batch of inserts with and without an added field.
     "QUERYNODE_DATASYNC_DMLMICROBATCH_MAXMSGNUM": "1",
 }
 
@@ -47,7 +47,7 @@ def cluster(milvus: Milvus, tmp_path: Path) -> Iterator[Moving]:
 
 @pytest.fixture
 def tenants(cluster: Moving) -> Tenants:
-    """Rows and deletes are in files, and others only in the log."""
+    """Some rows and deletes are flushed, and others are only in the WAL."""
     tenants = Tenants(cluster)
     with timed("the first rows"):
         tenants.settle_in()
@@ -87,7 +87,7 @@ def assert_all_is_there(tenants: Tenants) -> None:
 
 
 def assert_the_first_flush_ends(tenants: Tenants) -> None:
-    """It comes as soon as the collection is served. No later write helps it, and the client does not repeat it."""
+    """Flushes as soon as the collection is served. The flush must finish without a later write or a client retry."""
     shop = tenants.shop()
     assert once_served(lambda: table.count(shop)) == len(tenants.rows)
     shop.delete(table.NAME, [tenants.rows.pop()], **WAITING)
@@ -200,7 +200,7 @@ def begin_ddl(call: Callable[[], object]) -> None:
 
 
 def kill_the_coordinator_at_work(cluster: Moving, tenants: Tenants) -> str:
-    """The nodes that must answer are paused, so no work can end. Returns the job of the bulk import."""
+    """Pauses the nodes that must respond, so that no operation can finish. Returns the bulk import job."""
     tenants.root.create_collection("doomed", schema=table.schema(), **WAITING)
     job = tenants.begin_import()
     eventually("the import has segments", lambda: moving.keys("datacoord-meta/import-task/"))
@@ -215,7 +215,7 @@ def kill_the_coordinator_at_work(cluster: Moving, tenants: Tenants) -> str:
     begin_ddl(lambda: root.drop_collection("doomed", **WAITING))
     begin_ddl(lambda: shop.create_partition(table.NAME, "late", **WAITING))
     cluster.mixcoord.kill()
-    # Closed clients do not repeat their calls at a later proxy.
+    # Closed clients do not retry their calls on a later proxy.
     root.close()
     shop.close()
     cluster.kill()
@@ -250,7 +250,7 @@ def test_the_old_coordinator_was_killed_at_work(cluster: Moving, tenants: Tenant
 
 
 def change_without_nodes(cluster: Moving) -> None:
-    """Leaves five collections, each with one message that no log has."""
+    """Leaves five collections, each with one message that is not in any WAL yet."""
     root = cluster.client()
     for name in ("dropped", "parted", "unparted", "widened"):
         root.create_collection(name, schema=table.schema(), num_shards=2, **WAITING)

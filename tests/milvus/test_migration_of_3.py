@@ -1,4 +1,4 @@
-"""File resources, a dropped field and imports in two phases go from Milvus 3.0's coordinators to Roost and back."""
+"""Migrates file resources, a dropped field and two-phase imports from Milvus 3.0's coordinators to Roost and back."""
 
 import io
 import json
@@ -79,7 +79,7 @@ class User:
         eventually(f"the import is {state}", has_state)
 
     def commit(self, job: str, keys: range) -> None:
-        """Only the delete after the commit counts."""
+        """Deletes one imported key before the commit and one after it. Only the second delete takes effect."""
         self.wait_for(job, "Uncommitted")
         self.client.delete(NAME, [keys[0]], **WAITING)
         self.assert_rows()
@@ -137,7 +137,7 @@ def live_under_roost(user: User) -> None:
     assert "abort not allowed" in user.refusal("jobs/import/abort", jobId=ordinary)
     user.keys |= set(range(200, 300))
 
-    # The deletes around the commit go into the files, and then the rows get its time.
+    # The deletes around the commit are flushed, and then the rows get the commit timestamp.
     user.client.flush(NAME, **WAITING)
     for kind in (["--deletes"], []):
         request = user.cluster.ctl("compaction", "run", NAME, *kind)["id"]

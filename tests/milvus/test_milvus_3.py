@@ -1,4 +1,4 @@
-"""The features of Milvus 3.0, judged by what real nodes then hold and do. Needs the newest pymilvus."""
+"""Milvus 3.0 features, verified against the state and behaviour of real nodes. Needs the newest pymilvus."""
 
 import io
 import json
@@ -120,7 +120,7 @@ def test_a_snapshot_brings_back_rows_after_garbage_collection(cluster: UnderRoos
     segments = {str(segment.segment_id) for segment in client.list_persistent_segments(NAME, **WAITING)}
     kept = {file for file in logs(client) if file.split("/")[4] in segments}
 
-    # The first compaction makes files that no snapshot names, and the second one makes garbage of them.
+    # The first compaction writes files that no snapshot references, and the second turns them into garbage.
     earlier = logs(client)
     delete_and_compact(client, range(10, 1000))
     between = logs(client) - earlier
@@ -140,7 +140,7 @@ def test_a_snapshot_brings_back_rows_after_garbage_collection(cluster: UnderRoos
         assert any(f"/{restored}/" in file for file in servers.files(f"files/{folder}/")), folder
     matching = client.query("restored", 'TEXT_MATCH(text, "word") and details["shelf"] == 1', ["count(*)"], **STRONG)
     assert matching[0]["count(*)"] == len(before)
-    # Deletes go to the shard of their key, so each shard must have the rows of its predecessor.
+    # Deletes are routed by key, so each restored shard must hold the rows of the matching source shard.
     client.delete("restored", list(range(10, 20)), **WAITING)
     client.insert("restored", [table.row(rows)], **WAITING)
     assert {row["id"] for row in client.query("restored", "id >= 0", ["id"], **STRONG)} == {*range(20, rows + 1)}
@@ -217,7 +217,7 @@ def has_file(folder: Path, name: str) -> bool:
 
 
 def is_removed(client: MilvusClient, resource: str) -> bool:
-    """A killed node cannot confirm it, and counts until its lease ends."""
+    """A killed node cannot confirm the removal, and counts as a member until its lease expires."""
     try:
         client.remove_file_resource(resource, **WAITING)
     except MilvusException as error:
@@ -280,7 +280,7 @@ def test_imported_rows_appear_at_their_commit(cluster: UnderRoost, client: Milvu
     table.load(client)
     committed = prepare_import(cluster, range(100))
     aborted = prepare_import(cluster, range(100, 200))
-    # The rows are younger than this delete.
+    # The rows are newer than this delete.
     client.delete(NAME, [1], **WAITING)
     reload(client)
     assert table.count(client) == 0

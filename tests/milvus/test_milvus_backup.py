@@ -34,7 +34,7 @@ def paused(cluster: UnderRoost) -> list[int]:
 
 
 class Relay(HTTPServer):
-    """Passes the tool's requests to a node's management routes, and notes the paused collections after each."""
+    """Passes the tool's requests to a node's management routes, and records the paused collections after each."""
 
     def __init__(self, cluster: UnderRoost) -> None:
         super().__init__(("127.0.0.1", 0), Forwarder)

@@ -33,7 +33,7 @@ class Model:
         return keys
 
     def used_keys(self) -> list[int]:
-        """Also keys of rows that are gone."""
+        """Samples the keys used so far, including those of deleted rows."""
         return self.random.sample(range(self._next_key), min(self._next_key, self.random.randint(1, 100)))
 
     def written(self, keys: range | list[int]) -> list[Row]:
@@ -88,7 +88,7 @@ class Model:
         self.client.load_collection(NAME, **WAITING)
 
     def steps(self) -> list[Callable[[], None]]:
-        """Each kind of step comes at least twice, and the last one reads everything from the files and the log."""
+        """Each kind of step comes at least twice, and the last one reads everything from the files and the WAL."""
         writes = [self.insert, self.insert, self.upsert, self.delete]
         others = [self.flush, self.flush_all, self.compact, self.import_file, self.truncate, self.reload]
         steps = 5 * writes + 2 * others

@@ -78,10 +78,10 @@ def test_the_leader_of_roost_is_killed(cluster: UnderRoost, loaded: MilvusClient
 
 @contextmanager
 def lost(cluster: UnderRoost, node: int) -> Iterator[None]:
-    """The node's machine is gone without closing a connection: its process hangs, and no packet gets an answer."""
+    """Simulates a machine that vanishes without closing connections: the process hangs, and packets are dropped."""
     ports = cluster.roost.ports(node)
     drops = [f"pref 10 ipproto tcp {end} {port} blackhole" for port in ports for end in ("sport", "dport")]
-    # Rules in front of the table of local addresses also hold for loopback.
+    # Rules that precede the `local` routing table also apply to loopback.
     change_routes(["add pref 100 table local", "del pref 0", *(f"add {drop}" for drop in drops)])
     cluster.roost.command("pause", str(node))
     try:
@@ -108,7 +108,7 @@ def test_the_leader_of_roost_hangs(cluster: UnderRoost, loaded: MilvusClient) ->
             keys_once_served(client)
             gap = time.monotonic() - began
     print(f"inserts, flushes and a Strong query work {gap:.1f} s after the leader hung")
-    # With Milvus' shipped timeout of keep-alives it takes over 20 s.
+    # With Milvus' default keepalive timeout, the gap is over 20 s.
     assert gap < 18
     cluster.wait_for_proxy()
     assert_nothing_is_lost(client, traffic)

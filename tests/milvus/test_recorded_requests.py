@@ -30,7 +30,7 @@ ROOST_SETTINGS = {
 
 
 class SimulatedLife(Life):
-    """The simulated proxy knows neither functions nor partition keys, so rows are keys that go directly to the logs."""
+    """The simulated proxy supports neither functions nor partition keys, so bare keys are written to the WALs."""
 
     # Enough for an index on each segment, and too few for a simulated node to seal one by itself.
     rows = newer_rows = 4400
@@ -50,7 +50,7 @@ class SimulatedLife(Life):
         for file in self._received.iterdir():
             connection = self._connections.setdefault(file, Connection(self._roles[file.name.partition("-")[0]]))
             self._calls += connection.feed(file.read_bytes()[connection.received :])
-        # These go to the port for clients, which a real proxy has separately.
+        # These calls belong to the client port, which is a separate port on a real proxy.
         return [call for call in self._calls if "MilvusService/" not in call.method]
 
     def insert(self, name: str, keys: range, row: Callable[[int], books.Row]) -> None:

@@ -1,4 +1,4 @@
-"""What calls say about loads and releases is what a real proxy with warm caches then finds."""
+"""The reported load and release state must match what a real proxy with warm caches then sees."""
 
 import itertools
 import json

@@ -14,7 +14,7 @@ pytestmark = pytest.mark.real_nodes
 
 @pytest.fixture
 def filled(client: MilvusClient) -> MilvusClient:
-    """The partition `old` has rows in files, and others only in the log."""
+    """The partition `old` has some flushed rows, and others that are only in the WAL."""
     table.create(client, shards=2)
     client.create_partition(NAME, "old", **WAITING)
     table.load(client)

@@ -37,7 +37,7 @@ def cluster(milvus: Milvus, tmp_path: Path, request: pytest.FixtureRequest) -> I
         # The restored cluster waits until the marker of the old one is stale.
         "ROOST_OBJECT_STORAGE_GC_HEARTBEAT_MS": "5000",
     }
-    # As shipped, Woodpecker begins a new segment every 10 minutes.
+    # By default, Woodpecker begins a new segment every 10 minutes.
     variables = {"WOODPECKER_CLIENT_SEGMENTROLLINGPOLICY_MAXINTERVAL": "5s"}
     if getattr(request, "param", "s3") == "local":
         if milvus.log != "woodpecker":
@@ -63,7 +63,7 @@ def ctl(cluster: UnderRoost, *arguments: str) -> Any:
 
 
 def restore(cluster: UnderRoost, *command: str) -> None:
-    """Milvus' processes are left alone."""
+    """Restores Roost without touching Milvus' processes."""
     for node in NODES:
         cluster.roost.kill(node)
     for node in NODES:
@@ -72,7 +72,7 @@ def restore(cluster: UnderRoost, *command: str) -> None:
 
 
 def restart_milvus(cluster: UnderRoost, seconds_ahead: int = 0) -> MilvusClient:
-    """Starts each process again once it has ended by itself, as a supervisor does."""
+    """Restarts each process once it has exited by itself, as a supervisor would."""
     for node in cluster.nodes:
         node.wait_until_ended()
         node.start()
@@ -86,7 +86,7 @@ def restart_milvus(cluster: UnderRoost, seconds_ahead: int = 0) -> MilvusClient:
 
 
 def wait_for_new_log_segments(cluster: UnderRoost) -> None:
-    """Under traffic, until Woodpecker has closed segments that began after this call."""
+    """Waits, under traffic, until Woodpecker has closed WAL segments that were opened after this call."""
 
     def closed() -> int:
         on_disk = list((cluster.home / "store").glob("wp/**/data.log"))
@@ -110,7 +110,7 @@ def write_and_flush(client: MilvusClient, keys: range) -> None:
 
 
 def assert_rows(client: MilvusClient, keys: set[int]) -> None:
-    """Each row is there once, also after a new load, which takes all rows from files."""
+    """Checks that each row exists exactly once, also after a reload, which reads all rows from files."""
     assert keys_once_served(client) == keys
     table.flush_and_sort(client)
     client.release_collection(NAME, **WAITING)
@@ -134,7 +134,7 @@ def test_a_backup_of_yesterday(cluster: UnderRoost) -> None:
     compact(client, NAME)
     write_and_flush(client, range(400, 450))
     files = servers.files("files/insert_log/")
-    # One run discards a record, and one at least 10 minutes later deletes its files.
+    # One GC run discards a record, and one at least 10 minutes later deletes its files.
     for seconds in (0, THIRTY_HOURS // 2, THIRTY_HOURS):
         for pid in (cluster.store.pid, *map(cluster.roost.pid, NODES), *(node.pid for node in cluster.nodes)):
             clock.set_ahead(pid, seconds)
@@ -148,7 +148,7 @@ def test_a_backup_of_yesterday(cluster: UnderRoost) -> None:
     eventually("segments that no backup names are deleted", garbage_is_deleted)
     table.insert(client, range(450, 500))
 
-    # roostctl has the machine's time, and the store rejects requests of another day.
+    # roostctl uses the machine's clock, and the store rejects requests that are dated a different day.
     clock.set_ahead(cluster.store.pid, 0)
     restore(cluster, "backup", "restore")
     for pid in (cluster.store.pid, *map(cluster.roost.pid, NODES)):
@@ -195,7 +195,7 @@ def test_a_collection_that_was_dropped_after_the_backup(cluster: UnderRoost) -> 
     client = restart_milvus(cluster)
     eventually("health names it", lambda: "collection undrop" in cluster.roost.command("ctl", "health", check=False))
     assert client.list_collections(**WAITING) == [NAME]
-    # The remedy relies on this: a client can read the writes that only the log has.
+    # The remedy relies on this: a client can read the writes that are only in the WAL.
     latest = set(range(30, 100)) | set(range(1000, 1010))
     assert keys_once_served(client) == latest
     pages = client.query_iterator(NAME, batch_size=32, output_fields=["*"], **STRONG)
@@ -227,7 +227,7 @@ def test_an_empty_cluster_has_run_before_the_restore(cluster: UnderRoost) -> Non
     table.create(client, shards=SHARDS)
     table.load(client)
     ctl(cluster, "backup", "now")
-    # Only the WAL has these.
+    # These rows are only in the WAL.
     table.insert(client, range(100))
 
     for process in cluster.nodes:
@@ -287,7 +287,7 @@ def test_a_backup_with_a_change_that_is_not_sent_yet(cluster: UnderRoost) -> Non
 
     [node] = cluster.having("streamingnode")
     with ThreadPoolExecutor() as pool:
-        # This must be shorter than the node's session.
+        # The pause must be shorter than the node's session TTL.
         os.kill(node.pid, signal.SIGSTOP)
         try:
             creations = [pool.submit(client.create_partition, NAME, name, **WAITING) for name in partitions]

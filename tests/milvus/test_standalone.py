@@ -70,7 +70,7 @@ def move(standalone: Standalone) -> None:
 
 
 def compact_and_collect(standalone: Standalone, tenants: Tenants) -> None:
-    """A backup keeps the files that it names, so only later segments can go."""
+    """A backup pins the files that it references, so only later segments can be collected."""
     eventually("a backup is made unasked", lambda: standalone.ctl("backup", "list")["backups"])
     tenants.write()
     garbage = tenants.merge() & standalone.segments_with_files()
@@ -95,7 +95,7 @@ def test_a_standalone_moves(standalone: Standalone) -> None:
     assert_rows_once_loaded(standalone, tenants)
 
     leave_rocksmq(standalone)
-    # Only the new WAL has these.
+    # These writes are only in the new WAL.
     tenants.write()
     catalogue = tenants.catalogue()
     move(standalone)
@@ -103,7 +103,7 @@ def test_a_standalone_moves(standalone: Standalone) -> None:
     tenants.assert_denials()
     assert tenants.catalogue() == catalogue
 
-    # An analyzer needs a query node in a streaming node's process, which has another label here than in a cluster.
+    # An analyzer needs a streaming node's embedded query node, whose label differs between standalone and cluster.
     tenants.root.create_collection("with_analyzer", schema=books.schema(), num_partitions=1, **WAITING)
 
     compact_and_collect(standalone, tenants)

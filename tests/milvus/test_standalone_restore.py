@@ -12,7 +12,7 @@ from deployment import Milvus
 from processes import eventually
 from standalone import Standalone
 
-# As shipped, Woodpecker begins a new segment every 10 minutes.
+# By default, Woodpecker begins a new segment every 10 minutes.
 ROLLING = "WOODPECKER_CLIENT_SEGMENTROLLINGPOLICY_MAXINTERVAL=5s"
 
 
@@ -22,7 +22,7 @@ def standalone(milvus: Milvus, tmp_path: Path) -> Iterator[Standalone]:
         standalone = Standalone(milvus, tmp_path, stack, "script")
         standalone.roost_settings = {"ROOST_OBJECT_STORAGE_GC_HEARTBEAT_MS": "1000"}
         standalone.write_variables()
-        # A moved standalone has the name of its WAL among its stored settings.
+        # A migrated standalone has the name of its WAL among its stored settings.
         with (standalone.folder / "roost/milvus.env").open("a") as variables:
             print("MQ_TYPE=woodpecker", ROLLING, sep="\n", file=variables)
         standalone.compose_up()

@@ -1,4 +1,4 @@
-"""All nodes go from Milvus 2.6 to 3.0 and back, one at a time, under inserts, flushes, searches and DDL."""
+"""All nodes switch from Milvus 2.6 to 3.0 and back, one at a time, under inserts, flushes, searches and DDL."""
 
 import itertools
 import threading
@@ -18,7 +18,7 @@ from pymilvus import MilvusClient
 from table import INDEXED_ROWS, NAME
 from traffic import CALL_SECONDS, FAILURES, Traffic, assert_nothing_is_lost
 
-# In Milvus' order of an upgrade. With two nodes of a role, all pairs of a delegator's and a worker's version occur.
+# Milvus' upgrade order. With two nodes per role, every combination of delegator and worker versions occurs.
 ROLES = ("streamingnode", "streamingnode", "querynode", "querynode", "datanode", "proxy")
 SHARDS = 2
 FIRST_ROWS = SHARDS * INDEXED_ROWS
@@ -27,7 +27,7 @@ LEAST_INDEXED_ROWS = 1024
 
 
 class Calls:
-    """Searches and DDL beside the traffic. A call may fail while a node is replaced, but no answer may be wrong."""
+    """Searches and DDL alongside the traffic. Calls may fail while a node is replaced, but no result may be wrong."""
 
     def __init__(self, client: MilvusClient, traffic: Traffic) -> None:
         self.client = client

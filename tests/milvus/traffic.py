@@ -1,4 +1,4 @@
-"""Inserts, flushes and counts that go on during an outage, and the check that no acknowledged row is lost."""
+"""Inserts, flushes and counts that continue during an outage, and the check that no acknowledged row is lost."""
 
 import itertools
 import threading
@@ -69,7 +69,7 @@ class Traffic:
 
 
 class Counts:
-    """Strong counts beside the traffic. Each follows a new insert, and must find all that was acknowledged before."""
+    """Runs strongly consistent counts alongside the traffic. Each follows an insert and must see all acked rows."""
 
     def __init__(self, traffic: Traffic, other_rows: int = 0) -> None:
         self.times: list[float] = []
@@ -110,7 +110,7 @@ class Counts:
 
 
 def once_served(read: Callable[[], Answer]) -> Answer:
-    """Returns the first answer. An error is allowed while a node is replaced, but no incomplete answer."""
+    """Returns the first result. Errors are allowed while a node is replaced, but incomplete results are not."""
     answers: list[Answer] = []
 
     def is_served() -> bool:
@@ -129,7 +129,7 @@ def keys_once_served(client: MilvusClient) -> set[int]:
 def assert_nothing_is_lost(client: MilvusClient, traffic: Traffic) -> None:
     found = keys_once_served(client)
     assert traffic.acknowledged <= found <= traffic.sent
-    # Sorting needs a data node, and the new load takes all rows from files.
+    # Sorting needs a data node, and the reload reads all rows from files.
     table.flush_and_sort(client)
     client.release_collection(NAME, **WAITING)
     client.load_collection(NAME, **WAITING)

@@ -10,9 +10,9 @@ from calls import Call
 from decoding import decode, find
 from protocol import message_type
 
-# Woodpecker stores the properties of a message as a map of protobuf: entries that follow each other without a gap.
+# Woodpecker stores a message's properties as a protobuf map, whose entries are contiguous.
 PROPERTY = re.compile(rb"\x12(?:[\x80-\xff]*[\x00-\x7f])\x0a([\x01-\x7f])(?=_)")
-Copy = tuple[int, str]  # of a broadcast: its id, and a vchannel
+Copy = tuple[int, str]  # one copy of a broadcast: (broadcast id, vchannel)
 
 
 def varint(content: bytes, start: int) -> tuple[int, int]:

@@ -15,13 +15,13 @@ from pathlib import Path
 
 import milvus
 
-# Far from Roost's ports (19530-19550, 22125-23145, 9091-9093), and below where systems take ports for connections.
+# Far from Roost's ports (19530-19550, 22125-23145, 9091-9093), and below the ephemeral port range.
 PORTS_FROM = 27000
 PORTS_TO = 31000
 
 
 def free_ports(count):
-    """Ports that nobody has, all held until all are found, so that none is found twice."""
+    """Returns unused ports. Each stays bound until all are found, so that none is returned twice."""
     held = []
     for port in range(PORTS_FROM, PORTS_TO):
         candidate = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
@@ -43,7 +43,7 @@ def free_ports(count):
 
 
 def unpack_programs(into):
-    """The server and its libraries, 300 MB of them: once, not for every data directory. Repeated: checks only."""
+    """Unpacks the server and its libraries (300 MB) once for all data directories. Later calls only check them."""
     milvus._initialize_data_files(str(into))
     return into / "bin"
 
@@ -72,7 +72,7 @@ def main():
         config.set("root_coord_port", options.root_coord_port)
     config.write_config()
 
-    # Milvus keeps its message queue in the data directory and creates what is below it relative to where it stands.
+    # Milvus keeps its message queue in the data directory, and creates subpaths relative to its working directory.
     shutil.rmtree(data / "run", ignore_errors=True)
     os.chdir(data)
     environment = dict(

@@ -21,9 +21,9 @@ from pymilvus import Collection, CollectionSchema, DataType, FieldSchema, connec
 
 DIMENSION = 8
 ROWS = 200
-# A call that takes longer than this has failed its user, whatever it says in the end.
+# A call that takes longer than this counts as failed, whatever it eventually returns.
 CALL_SECONDS = 60.0
-# Searched around these rows, each nearest to itself.
+# The rows whose vectors are searched for. Each is its own nearest neighbour.
 PROBES = (0, 7, ROWS - 1)
 INDEX = {"index_type": "IVF_FLAT", "metric_type": "L2", "params": {"nlist": 8}}
 SEARCH = {"metric_type": "L2", "params": {"nprobe": 8}}
@@ -123,7 +123,7 @@ def round_trip(calls, _options):
 
 
 def under_fault(calls, options):
-    """Half of the time before the fault, then the fault, then as long again; mended in the middle of that."""
+    """Runs a workload, injecting the fault after 30% of the duration and repairing it after 60%."""
     run = f"kept_{time.time_ns() // 1_000_000}"
     kept = [f"{run}_books"]
     books = build(calls, kept[0])
@@ -152,7 +152,7 @@ def under_fault(calls, options):
 
 
 def still_there(calls, options):
-    """Everything acknowledged before is there, with its rows; then tidies up."""
+    """Checks that all acknowledged collections still exist with their rows, and then cleans up."""
     kept = json.loads(options.kept.read_text())
     lost = sorted(set(kept) - set(calls("list", utility.list_collections)))
     if lost:
@@ -187,7 +187,7 @@ def main():
     task.add_argument("--kept", required=True, type=Path)
     task.set_defaults(task=still_there)
     options = parser.parse_args()
-    # Its log of each retry says nothing that the exit does not.
+    # pymilvus logs each retry, which adds nothing to the final error.
     logging.getLogger("pymilvus").setLevel(logging.CRITICAL)
 
     host, port = options.address.rsplit(":", 1)

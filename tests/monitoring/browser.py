@@ -33,7 +33,7 @@ def address(cluster: WatchedCluster, node: int = 1, host: str = "127.0.0.1") -> 
 
 @contextmanager
 def console(browser: Browser, url: str, **context: Any) -> Iterator[Page]:
-    """Opens the console. A script's error, a breach of the security policy or a foreign request fails the test."""
+    """Opens the console. A script error, a security policy violation or a cross-origin request fails the test."""
     faults: list[str] = []
     with browser.new_context(**{"viewport": DESKTOP} | context) as window:
         page = window.new_page()

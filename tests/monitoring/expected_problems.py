@@ -1,4 +1,4 @@
-"""What `roostctl problems` must say during each trouble.
+"""What `roostctl problems` must report during each fault.
 
     with TROUBLES[name](cluster):
         check_problem(cluster, name)
@@ -19,7 +19,7 @@ from troubles import FULL_NODE, UNINDEXED
 from waiting import wait_for
 from watched_cluster import BUCKET, COLLECTION, WatchedCluster, data_dir
 
-# From the last contact before a trouble, and from its start, to the call of `check_problem`.
+# Maximum time from a fault's start, or from the last contact before it, to the `check_problem` call.
 ONSET_MS_MAX = 120_000
 
 

@@ -1,4 +1,4 @@
-"""What stands beside a cluster in the tests of calls: a collector of traces, and a proxy whose answers a test chooses.
+"""Test doubles for the call tests: a trace collector, and a proxy whose responses the test controls.
 
 Both serve gRPC and HTTP on loopback. The collector decodes spans with OpenTelemetry's own messages.
 """
@@ -66,8 +66,8 @@ class Span:
     start_ns: int
     end_ns: int
     failure: str
-    attributes: dict[str, str]  # with those of its process
-    headers: Headers  # of its export
+    attributes: dict[str, str]  # including the attributes of its process
+    headers: Headers  # of the export request
 
 
 class Collector:
@@ -108,7 +108,7 @@ class Collector:
 
 
 class Proxy:
-    """The name of the collection chooses the answer to a query."""
+    """A fake proxy. The collection name selects the response to a query."""
 
     def __init__(self) -> None:
         self.last_headers: Headers = {}

@@ -1,4 +1,4 @@
-"""A real Prometheus with the shipped rules, and what it must say about each trouble.
+"""A real Prometheus with the shipped rules, and the alert that it must fire for each fault.
 
     with scraping(cluster, folder) as prometheus:
         with TROUBLES["disk_full"](cluster):
@@ -32,11 +32,11 @@ ALERT_OF = {
     "wrong_store_key": "RoostObjectStoreFails",
     "disk_full": "RoostDiskFull",
 }
-# These look back for minutes, so they remember the troubles of earlier tests, or a busy machine.
+# These alerts have windows of minutes, so earlier tests' faults or a busy machine can trigger them.
 REMEMBERING = {"RoostLeaderChanges", "RoostErrors", "RoostSlowDisk"}
 
 Json = dict[str, Any]
-# No proxy of the environment must get these requests.
+# Ignores any HTTP proxy that is set in the environment.
 OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
@@ -75,7 +75,7 @@ class Prometheus:
             return False
 
     def check_alert(self, trouble: str) -> None:
-        """Waits until the trouble's alert fires, and checks that the alert of no other trouble does."""
+        """Waits until the fault's alert fires, and checks that no other fault's alert does."""
         name = ALERT_OF[trouble]
         alert = wait_for(lambda: self.alerts("firing").get(name), lambda: (name, self.alerts("pending", "firing")))
         assert JOB in alert["annotations"]["description"], alert
@@ -90,7 +90,7 @@ class Prometheus:
 
 
 def hurried(rules: str) -> str:
-    """Shortens the durations of the troubles' alerts."""
+    """Shortens the durations of the faults' alerts."""
     for name in ALERT_OF.values():
         rules, count = re.subn(rf"(alert: {name}\n.*?for: )\w+", r"\g<1>2s", rules, count=1, flags=re.DOTALL)
         assert count == 1, name

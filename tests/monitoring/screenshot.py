@@ -1,4 +1,4 @@
-"""Makes the README's picture of the console: a working cluster, in which an index cannot be built."""
+"""Makes the README's screenshot of the console: a working cluster, in which an index cannot be built."""
 
 import random
 import sys
@@ -11,7 +11,7 @@ from playwright.sync_api import expect
 from troubles import TROUBLES
 from watched_cluster import COLLECTION, DIMENSION, WatchedCluster, running
 
-# The chart's width.
+# The time span that the chart shows.
 TRAFFIC_SECONDS = 60
 
 

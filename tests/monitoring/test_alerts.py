@@ -1,4 +1,4 @@
-"""The shipped alert rules: against real troubles, and against invented series."""
+"""Tests the shipped alert rules against real faults and against synthetic series."""
 
 import json
 import re
@@ -17,7 +17,7 @@ READY = [f'roost_ready{{instance="{node}"}}' for node in "123"]
 SYNCS = [f'roost_wal_sync_seconds_bucket{{le="{bound}"}}' for bound in ("0.016", "0.128", "+Inf")]
 PROBLEM = 'roost_problems{{kind="{}", state="Degraded", instance="{}"}}'
 
-# A healthy cluster. A value is that of the first minute, and its change in each further one.
+# The series of a healthy cluster, each as (value in the first minute, change per minute).
 WELL: dict[str, tuple[float, float]] = {
     **dict.fromkeys(READY, (1, 0)),
     **dict.fromkeys(SYNCS, (0, 100)),
@@ -42,10 +42,10 @@ WELL: dict[str, tuple[float, float]] = {
     'roost_config_info{hash="JOB", instance="1"}': (1, 0),
     'roost_config_info{hash="JOB", instance="2"}': (1, 0),
     PROBLEM.format("member_down", 1): (0, 0),
-    # A node that is cut off misses the others.
+    # A partitioned node reports the other members as down.
     PROBLEM.format("member_down", 2): (1, 0),
 }
-# What a cluster has in place of that if one alert fires.
+# For each alert, the series that replace the healthy ones to make it fire.
 ILL: dict[str, dict[str, tuple[float, float]]] = {
     "RoostUnavailable": dict.fromkeys(READY, (0, 0)),
     "RoostOneLossFromOutage": {READY[0]: (0, 0)},
@@ -93,7 +93,7 @@ def check_firing(folder: Path, given: list[dict[str, str]], minute: int, jobs_of
 
 
 def test_each_alert_fires_for_its_own_cluster_alone(tmp_path: Path) -> None:
-    """One Prometheus scrapes two healthy clusters, and an ill one for each alert."""
+    """One Prometheus scrapes two healthy clusters, and an unhealthy one for each alert."""
     assert {*ILL, "RoostBackupOld"} == set(re.findall(r"alert: (\w+)", RULES.read_text()))
     given = series("well", WELL) + series("single", {READY[0]: (1, 0), "roost_raft_voters": (1, 0)})
     given += [one for name, changes in ILL.items() for one in series(name, WELL | changes)]

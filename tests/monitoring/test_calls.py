@@ -1,4 +1,4 @@
-"""Calls in the metrics, in `roostctl call list`, in the log of slow calls and in traces."""
+"""Calls in the metrics, in `roostctl call list`, in the slow-call log and in traces."""
 
 import base64
 import json
@@ -271,7 +271,7 @@ def test_a_parent_decides_whether_a_call_is_sampled_and_else_the_fraction(site: 
         site.query(1, "a", traceparent=parent)
         assert site.proxy.last_headers["traceparent"] == parent
         site.query(1, "a", **{"traceparent": wrong, "client-request-id": request_id})
-    # A node exports in order.
+    # A node exports spans in order.
     only_child(site.collector, request_id, "", f"{MILVUS}/Query")
     assert not {unsampled, malformed} & {span.trace for span in site.collector.spans}
 

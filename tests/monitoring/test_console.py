@@ -240,13 +240,13 @@ def test_a_setting_is_changed_and_unset(browser: Browser, cluster: WatchedCluste
 
 
 def test_a_survivor_shows_the_new_leader_in_time(browser: Browser, cluster: WatchedCluster) -> None:
-    # An election is a lottery, whose first round may have no winner.
+    # Elections are randomised, and the first round may have no winner.
     times = (seconds_to_new_leader(browser, cluster) for _ in range(3))
     assert any(took <= NEW_LEADER_SECONDS for took in times)
 
 
 def seconds_to_new_leader(browser: Browser, cluster: WatchedCluster) -> float:
-    """Kills the leader. Its own page must stop saying that all is well, until it is back."""
+    """Kills the leader. Its own console page must stop showing a healthy state until the node is back."""
     old = cluster.leader()
     survivors = [node for node in NODES if node != old]
     with console(browser, address(cluster, survivors[0])) as page, console(browser, address(cluster, old)) as orphan:

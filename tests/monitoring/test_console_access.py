@@ -1,4 +1,4 @@
-"""Who gets into the console, and what they may do. Under the name NAME a browser counts as a remote one."""
+"""Console authentication and authorization. A browser that uses the host name NAME counts as remote."""
 
 import json
 import threading

@@ -19,7 +19,7 @@ COLLECTIONS = 10_000
 SCRAPE_MS = 100
 PAGE_MS = 200
 ROUNDS = 5
-# From the change of the address until the frame after the one in which no report is missing.
+# Measures from the URL change until the frame after the first one that shows all reports.
 TIME_OF_PAGE = """async (path) => {
     const began = performance.now();
     const frame = () => new Promise(requestAnimationFrame);

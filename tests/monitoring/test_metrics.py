@@ -16,9 +16,9 @@ from prometheus import DASHBOARD, JOB, RULES, Prometheus, get, promtool
 from waiting import wait_for
 from watched_cluster import COLLECTION, ROWS, WatchedCluster
 
-# Released names, and Milvus' own.
+# Names exempt from linting, because they are already released or come from Milvus.
 REMARKED = {"roost_tso_bound_ms", "milvus_rootcoord_ddl_req_count"}
-# Only a node with TLS has it.
+# Only a node with TLS exports this metric.
 EXPIRY = "roost_tls_certificate_expiry_timestamp_seconds"
 PAGE = CHECKOUT / "docs/reference/metrics.md"
 HEAD = "| Metric | Type | Labels | Meaning |\n| --- | --- | --- | --- |\n"

@@ -1,4 +1,4 @@
-"""Each trouble is one problem in roostctl and in the console, and fires one alert. Its cure ends all three."""
+"""Each fault shows as one problem in roostctl and in the console, and fires one alert. Fixing it clears all three."""
 
 import os
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Five troubles. Each is really caused on entry, and cured on exit in the way that `roostctl problems` recommends.
+"""Five real faults, as context managers. Each is injected on entry and fixed on exit as `roostctl problems` recommends.
 
     with TROUBLES["disk_full"](cluster):
         ...  # the cluster notices it within seconds; node 1 always answers
@@ -41,7 +41,7 @@ def query_node_dead(cluster: WatchedCluster) -> Iterator[None]:
 
 @contextmanager
 def index_fails(cluster: WatchedCluster) -> Iterator[None]:
-    """The only data node has no room for the files of a DISKANN index, however often it tries."""
+    """The only data node has no space for the files of a DISKANN index, however often it tries."""
     number, _ = cluster.simulated("datanode")
     cluster.create_with_rows(UNINDEXED)
     cluster.sim("switch", number, "--full-disk")
@@ -75,7 +75,7 @@ def wrong_store_key(cluster: WatchedCluster) -> Iterator[None]:
 
 @contextmanager
 def disk_full(cluster: WatchedCluster) -> Iterator[None]:
-    """Another program's file leaves so little space that the node stops following the log."""
+    """Another program's file leaves so little space that the node stops following the Raft log."""
     disk = cluster.disks.reach(data_dir(cluster.home, FULL_NODE))
     space, filler = os.statvfs(disk), disk / "filler"
     with filler.open("wb") as file:

@@ -31,7 +31,7 @@ MIN_FREE_BYTES = 128 * MIB
 
 
 class SmallDisks:
-    """A file system in memory at each folder. They exist in a user namespace, which needs no root."""
+    """Mounts a tmpfs at each directory. The mounts are in a user namespace, so root is not needed."""
 
     def __init__(self, holder: int) -> None:
         self.holder = holder
@@ -63,7 +63,7 @@ def data_dir(home: Path, node: int) -> Path:
 
 
 class WatchedCluster(LocalCluster):
-    """Node 1 runs during all troubles."""
+    """Node 1 stays up during every fault."""
 
     def __init__(self, home: Path, store: Moto, disks: SmallDisks, **settings: str) -> None:
         own = {
@@ -113,7 +113,7 @@ class WatchedCluster(LocalCluster):
         )
 
     def ctl(self, *arguments: str, node: int = 1) -> Any:
-        """Returns the JSON of a command. Exit code 6, by which it reports an unhealthy cluster, is no failure."""
+        """Returns a command's JSON output. Exit code 6, which reports an unhealthy cluster, is not a failure."""
         done = self.try_ctl(*arguments, node=node)
         assert done.returncode in (0, 6), f"roostctl {arguments}: {done.stdout}{done.stderr}"
         return json.loads(done.stdout)

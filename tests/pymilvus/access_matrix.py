@@ -1,4 +1,4 @@
-"""Makes every call of MilvusService as users with no grant, a fitting one and another one, and tells who gets through.
+"""Calls every MilvusService method with no grant, a matching grant and an unrelated one, and reports what is allowed.
 
 `recorded/access.json.xz` has the outcomes at a proxy of Milvus 2.6.20 under its own coordinators.
 """
@@ -19,9 +19,9 @@ DATABASE = "shop"
 ALLOWED = "allowed"
 # Roost refuses row-level security and tags to everybody. The others are streams, or wait for a second cluster.
 NOT_ASKED = ("RLS", "RowPolic", "Tag", "CreateReplicateStream", "DumpMessages", "GetReplicateInfo")
-# They would change what the other calls are about.
+# Called last, because they change the objects that the other calls use.
 LAST = ("AlterAlias", "DropAlias", "DropCollection")
-# What a call shows of things on which the user may have no grant.
+# For each listing call, the response field that may reveal objects on which the user has no grant.
 SHOWN = {"ShowCollections": "collection_names", "ListDatabases": "db_names", "ListAliases": "aliases"}
 SCHEMA = {
     "fields": [
@@ -61,7 +61,7 @@ class Caller:
         assert not status.get("code"), (call, fields, status)
 
     def outcome(self, call: str, fields: dict[str, object]) -> str:
-        """Other errors than those of access count as allowed."""
+        """Any error other than an access error counts as allowed."""
         try:
             reply = self.ask(call, **fields)
         except grpc.RpcError as error:

@@ -35,7 +35,7 @@ class Async:
         self._client = self._runner.run(connect())
 
     def list_aliases(self, collection):
-        """The one answer that differs from MilvusClient's: without a dictionary around it."""
+        """The only result that differs from MilvusClient's: it is not wrapped in a dictionary."""
         return {"aliases": self._runner.run(self._client.list_aliases(collection, timeout=CALL_SECONDS))}
 
     def __getattr__(self, name):

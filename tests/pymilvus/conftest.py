@@ -1,7 +1,7 @@
-"""Fixtures: the cluster, the three phases of its life, and a client of one node.
+"""Fixtures: the cluster, its three phases, and a client of one node.
 
-The phases are: all nodes up, the leader killed with -9, and the killed node back. The tests take turns at the phases
-and nodes. With --whole-matrix or the mark whole_matrix, a test runs in each phase and through each node that lives.
+The phases are: all nodes up, the leader killed with -9, and the killed node back. Each test is assigned one phase and
+one node. With --whole-matrix or the mark whole_matrix, a test runs in every phase and through every live node.
 """
 
 import itertools
@@ -33,7 +33,7 @@ def runs_everywhere(item):
 
 
 def has_turn(item):
-    """Whether this is the one phase and node of its test. They follow from the name, so a failure can be repeated."""
+    """Whether this is the test's assigned phase and node. Both derive from its name, so failures are reproducible."""
     parameters = item.callspec.params if hasattr(item, "callspec") else {}
     if "phase" not in parameters or "node" not in parameters or runs_everywhere(item):
         return True
@@ -51,7 +51,7 @@ def pytest_collection_modifyitems(config, items):
 def pytest_configure(config):
     # pymilvus logs each retry with a traceback; a failed test says what is wrong by itself.
     logging.getLogger("pymilvus").setLevel(logging.CRITICAL)
-    # The ORM is served as long as pymilvus 2.6 has it; it says with each call that 3.1 will not.
+    # The ORM is supported as long as pymilvus 2.6 has it. Each call warns that 3.1 will remove it.
     config.addinivalue_line("filterwarnings", "ignore:.*is an ORM-style PyMilvus API")
     config.addinivalue_line("markers", "long: only for scripts/test --long")
     config.addinivalue_line("markers", "whole_matrix: runs in each phase and through each node")
@@ -115,7 +115,7 @@ def create(cluster, client):
 @pytest.fixture
 def drop(cluster, client):
     def call(name):
-        # Forgotten first: if the answer is lost, the collection may or may not be there.
+        # Untrack it first: if the response is lost, the collection may or may not exist.
         cluster.acknowledged.discard(name)
         client.drop_collection(name, timeout=CALL_SECONDS)
 
@@ -124,7 +124,7 @@ def drop(cluster, client):
 
 @pytest.fixture
 def refused():
-    """Runs a call that must fail at once with this code, and returns its text."""
+    """Runs a call that must fail at once with this code, and returns its error message."""
 
     def call(code, work):
         started = time.monotonic()
@@ -139,7 +139,7 @@ def refused():
 
 @pytest.fixture(params=CALLERS, ids=lambda kind: kind.label)
 def caller(request, cluster, node):
-    """Each of pymilvus' three clients in turn, behind the same names."""
+    """Each of pymilvus' three clients in turn, behind the same method names."""
     caller = request.param(cluster.uri(node))
     yield caller
     caller.close()
@@ -147,7 +147,7 @@ def caller(request, cluster, node):
 
 @pytest.fixture
 def others(cluster, node):
-    """Clients of the living nodes that are not under test."""
+    """Clients of the live nodes that are not under test."""
     return [cluster.client(other) for other in NODES if other != node and cluster.alive(other)]
 
 
@@ -160,7 +160,7 @@ def book_schema(dim=8, vector=DataType.FLOAT_VECTOR):
 
 
 def kill_the_leader_while_writing(cluster):
-    """kill -9 with writers on every node; measures what a client of a survivor waits for its next write."""
+    """Kills the leader with -9 under writes to every node. Measures how long writes stall on the surviving nodes."""
     leader = cluster.leader()
     stop = threading.Event()
     acknowledged: dict[int, list[tuple[str, float]]] = {node: [] for node in NODES}
@@ -173,7 +173,7 @@ def kill_the_leader_while_writing(cluster):
                 return
             name = f"written_by_{node}_{number}"
             try:
-                # As a retry after an unknown outcome may: the same name and schema again is the same collection.
+                # Like a retry after an unknown outcome: creation with the same name and schema is idempotent.
                 writer.create_collection(name, schema=book_schema(), timeout=CALL_SECONDS)
             except MilvusException as error:
                 if node != leader:
@@ -213,7 +213,7 @@ def kill_the_leader_while_writing(cluster):
 
 
 def pytest_runtest_logreport(report):
-    """A failure is easier to read with what the nodes said; once is enough."""
+    """Shows the nodes' logs with the first failure, to make it easier to diagnose."""
     if report.failed and _cluster is not None and not _cluster.failed:
         _cluster.failed = True
         report.sections.append(("logs of the nodes", _cluster.logs()))

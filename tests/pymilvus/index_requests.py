@@ -9,7 +9,7 @@ from typing import Any
 
 Call = dict[str, Any]
 
-# A collection for each kind of vectors: its type, its first index, and the metrics to try. The first one fits.
+# One collection per vector kind: its type, its first index, and the metrics to try. The first metric is valid.
 DENSE = ("L2", "HAMMING", "MAX_SIM")
 FIELDS = {
     "FloatVector": ("FLAT", DENSE),
@@ -23,7 +23,7 @@ FIELDS = {
 IVF = "nlist nprobe use_elkan ensure_topk_full max_empty_result_buckets"
 REFINE = "refine refine_k refine_type"
 HNSW = f"M efConstruction ef seed_ef overview_levels {REFINE}"
-# Without those that a proxy replaces with its own settings.
+# Omits the parameters that a proxy overrides with its own settings.
 DISK = """pq_code_budget_gb build_dram_budget_gb disk_pq_dims search_cache_budget_gb accelerate_build warm_up beamwidth
     min_k filter_threshold"""
 AISAQ = "inline_pq pq_cache_size pq_read_page_cache_size num_entry_points vectors_beamwidth rearrange"
@@ -97,7 +97,7 @@ def parameters() -> Iterator[Call]:
         metric = FIELDS[vectors][1][0]
         for key, value in itertools.product(names.split(), VALUES):
             yield index(vectors, kind, metric, {key: value})
-        # Two faults that the engine finds in different steps. Within one step, its order is that of a hash table.
+        # Two errors that the engine detects in different steps. Within a step, it checks in hash table order.
         for first, second in itertools.permutations(names.split(), 2):
             if second not in SWITCHES:
                 yield index(vectors, kind, metric, {first: "-7", second: "x"})

@@ -1,4 +1,4 @@
-"""A three-node cluster for the tests, driven through scripts/cluster as a person would: own directory, own ports."""
+"""A three-node test cluster with its own directory and ports, driven through scripts/cluster as a user would."""
 
 import json
 import os
@@ -20,7 +20,7 @@ PORTS = ((19530, 10), (22125, 10), (23125, 10), (9091, 1))
 # The ports of the simulated proxy, and of roost-sim.
 OTHER_PORTS = (19560, 22199)
 NODES = (1, 2, 3)
-# The offset of the clusters in tests/released. Nodes that start on their disks call these ports.
+# The port offset of the clusters in tests/released. Nodes started from their data connect to these ports.
 RELEASED_OFFSET = 5000
 # A backup would add files to the store, and keep those whose deletion a test awaits.
 NO_BACKUPS = {"ROOST_BACKUP_URL": "", "ROOST_BACKUP_SCHEDULE": "", "ROOST_BACKUP_EXTERNAL": "true"}
@@ -35,7 +35,7 @@ class LocalCluster:
         self.offset = free_port_offset()
         self.acknowledged: set[str] = set()  # names of the collections that must be there
         self.findings: list[str] = []  # measurements, printed at the end of the run
-        self.failed = False  # whether a test did
+        self.failed = False  # whether any test has failed
         self._clients: dict[int, MilvusClient] = {}
 
     def environment(self) -> dict[str, str]:
@@ -59,7 +59,7 @@ class LocalCluster:
         self.command("milvus", f"--simulated={version}")
 
     def replace_simulated(self, number: int, version: str) -> None:
-        """Stops a simulated node in good order, and waits until it has registered with this version."""
+        """Stops a simulated node gracefully, and waits until it has registered with this version."""
         self.command("sim", "switch", str(number), "--milvus-version", version)
         deadline = time.monotonic() + RECONNECT_SECONDS
         while self.command("sim", "nodes").splitlines()[number].split("\t")[1] == "0":
@@ -80,7 +80,7 @@ class LocalCluster:
             state = Path(f"/proc/{self.pid(node)}/stat").read_text().rpartition(") ")[2][:1]
         except FileNotFoundError:
             return False
-        # In a container nobody may collect the dead.
+        # A container may have no init process that reaps zombies.
         return state not in "XZ"
 
     def leader(self) -> int:
@@ -100,13 +100,13 @@ class LocalCluster:
         return f"127.0.0.1:{22125 + 10 * (node - 1) + self.offset}"
 
     def client(self, node: int) -> MilvusClient:
-        """One connection a node, kept over the tests as an application would."""
+        """Returns the node's client, which is reused across tests, as an application would reuse it."""
         if node not in self._clients:
             self._clients[node] = MilvusClient(uri=self.uri(node), timeout=CALL_SECONDS)
         return self._clients[node]
 
     def wait_for_clients(self) -> None:
-        """Until pymilvus reaches every node: gRPC waits longer after each failure before it tries an address again."""
+        """Waits until pymilvus reaches every node. gRPC's reconnect backoff grows with each failure."""
         deadline = time.monotonic() + RECONNECT_SECONDS
         for node in NODES:
             while True:
@@ -119,7 +119,7 @@ class LocalCluster:
                     time.sleep(0.2)
 
     def wait_for_apply_version(self) -> None:
-        """Until a new cluster does all that its nodes can: not before every one has told its version."""
+        """Waits until a new cluster enables all its nodes' features, which needs every node to report its version."""
         deadline = time.monotonic() + RECONNECT_SECONDS
         while True:
             nodes = json.loads(self.command("ctl", "-o", "json", "cluster", "status"))["nodes"]
@@ -141,7 +141,7 @@ class LocalCluster:
 
 
 def free_port_offset() -> int:
-    """An offset whose ports are all free; below the range that outgoing connections take theirs from."""
+    """Returns an offset whose ports are all free and below the ephemeral port range."""
     for _ in range(100):
         offset = random.randrange(100, 9000, 100)
         ports = ports_at(offset)

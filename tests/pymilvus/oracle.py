@@ -17,14 +17,14 @@ from pymilvus.grpc_gen import common_pb2, milvus_pb2, milvus_pb2_grpc, schema_pb
 from pymilvus.grpc_gen.common_pb2 import KeyValuePair
 
 CALL_SECONDS = 30.0
-# Of an error that 2.3.5 has no code for.
+# The code of an error for which Milvus 2.3.5 has no specific code.
 NO_CODE = 65535
 HAS_A_CODE = "2.6 has a code for it, and the code's text behind the error's"
 ERRORS_OF_2_6 = {1100: "invalid parameter", 1101: "missing parameter"}
-# Names that nobody else has, on a server that may have been asked before.
+# A unique name prefix, because the server may have been used by an earlier run.
 RUN = f"oracle_{int(time.time())}"
 
-# Where 2.6 answers otherwise than 2.3.5, and Roost answers as 2.6 does: call to reason.
+# The calls for which Roost follows 2.6 and so differs from 2.3.5, each with the reason.
 EXPLAINED = {
     "create: no vector": "2.6 wants one",
     "create: duplicate field": "2.6 names it",
@@ -98,7 +98,7 @@ def statistics(name):
 def calls():
     """Every call with its name, in an order in which later ones build on earlier ones."""
     a, b, wide, gone = f"{RUN}_a", f"{RUN}_b", f"{RUN}_wide", f"{RUN}_gone"
-    # What one of the two takes must not be there for the next call.
+    # Each call uses a new name, so that a collection that one server accepts cannot affect the next call.
     new = (f"{RUN}_refused_{number}" for number in itertools.count())
     key, vector = field("id", schema_pb2.Int64, primary=True), field("vector", schema_pb2.FloatVector, dim=8)
     yield "create: first", create(a)
@@ -159,7 +159,7 @@ def calls():
 
 
 def answer(stub, method, request):
-    """What of a reply must be equal: codes and text, and of a description what is not the server's own to choose."""
+    """Returns the parts of a reply that must match: codes, message, and a description without server-chosen values."""
     try:
         reply = getattr(stub, method)(request, timeout=CALL_SECONDS)
     except grpc.RpcError as error:
@@ -183,7 +183,7 @@ def answer(stub, method, request):
 
 
 def got_a_code(milvus, roost):
-    """Errors without a code of their own in 2.3.5 have one in 2.6, and its text behind theirs; the rest is equal."""
+    """Whether the only difference is that 2.6 gives the error a specific code, and appends that code's message."""
     without = {"code": 0, "legacy": 0, "reason": ""}
     return (
         milvus.get("code") == NO_CODE

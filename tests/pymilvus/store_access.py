@@ -1,4 +1,4 @@
-"""How the leader reaches its object store, against a mock of the store and of the services of identities.
+"""How the leader reaches its object store, against a mock of the store and of the identity services.
 
 `test_store_access.py` runs this file. The mock checks the key and the region that a request names, not its signature.
 """
@@ -107,7 +107,7 @@ def roost(home: Path, cloud: Cloud, environment: dict[str, str], **storage: obje
         "object_storage": {"address": cloud.address, "iam_endpoint": cloud.url, **storage},
     }
     (home / "roost.yaml").write_text(json.dumps(config))
-    # If the identity of a test is not found, the machine's is asked for at the mock too.
+    # If a test's credentials are not found, the fallback to the machine's identity also goes to the mock.
     environment = environment | {"IDENTITY_ENDPOINT": cloud.url}
     environment |= {"GCE_METADATA_HOST": cloud.address, "GCE_METADATA_IP": cloud.address}
     node = subprocess.Popen([os.environ["ROOSTD"], "--config", "roost.yaml"], cwd=home, env=environment)

@@ -166,7 +166,7 @@ def test_the_number_of_roles_is_limited(client, name, refused):
 
 def test_grants_by_object_type(client, others, role, refused):
     client.grant_privilege(role, "Collection", "Insert", "books", timeout=CALL_SECONDS)
-    # What is global knows no object.
+    # A global privilege ignores the object name.
     client.grant_privilege(role, "Global", "CreateCollection", "books", timeout=CALL_SECONDS)
     expected = {("Collection", "books", "Insert"), ("Global", "*", "CreateCollection")}
     for reader in [client, *others]:
@@ -297,7 +297,7 @@ def test_a_dropped_collections_grants_are_gone(client, create, drop, role, name)
 
 
 def test_many_grants_move_with_their_collection_and_go_with_it(client, others, create, drop, name):
-    """More than one entry of the log may touch: what is seen is the same, before they are swept and afterwards."""
+    """Uses more grants than one Raft log entry may touch. They must read the same before and after the sweep."""
     create(name)
     roles = [f"{name}_{number}" for number in range(4)]
     try:
@@ -314,7 +314,7 @@ def test_many_grants_move_with_their_collection_and_go_with_it(client, others, c
         moved = sorted((f"{name}_new", privilege) for privilege in ON_A_COLLECTION)
         for role in roles:
             assert all(granted(other, role) == moved for other in [client, *others])
-        # The old name is free, and who may do what on the new one has not changed by what is granted there.
+        # The old name can be reused, and grants on it do not affect the renamed collection.
         create(name)
         client.grant_privilege(roles[0], "Collection", "Insert", name, timeout=CALL_SECONDS)
         assert granted(client, roles[0]) == sorted([*moved, (name, "Insert")])

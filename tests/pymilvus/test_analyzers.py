@@ -1,4 +1,4 @@
-"""An analyzer reaches a streaming node only if it is valid, because the node would end otherwise."""
+"""An analyzer reaches a streaming node only if it is valid, because the node would otherwise crash."""
 
 import json
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""What pymilvus' clients make of the answers: all parts of a description, shapes, the calls of each client."""
+"""How pymilvus' clients parse the responses: all parts of a description, result shapes, and each client's calls."""
 
 import asyncio
 
@@ -39,7 +39,7 @@ def orm(cluster, node):
 
 @pytest.fixture
 def asynchronously(cluster, node):
-    """Runs `work(call)`, where `call("method", ...)` asks pymilvus' asynchronous client."""
+    """Runs `work(call)`, where `call("method", ...)` invokes pymilvus' asynchronous client."""
 
     def run(work):
         async def session():

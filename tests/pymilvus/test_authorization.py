@@ -1,6 +1,6 @@
-"""With authorization: who is let in, what a user may do, on every node, and while the leader is killed.
+"""Authentication and authorization on every node, also while the leader is killed.
 
-A cluster of its own. The tests run in their order: the leader is killed between them.
+These tests have their own cluster and must run in order, because the leader is killed between them.
 """
 
 import base64
@@ -75,7 +75,7 @@ def user(root, name):
 
 @pytest.fixture
 def everywhere(secured, user):
-    """The user's clients, one at each living node."""
+    """The user's clients, one for each live node."""
     return [login(secured, node, user) for node in NODES if secured.alive(node)]
 
 
@@ -163,7 +163,7 @@ def test_a_grant_counts_on_every_node_at_once_and_so_does_its_end(secured, root,
             assert found == (grpc.StatusCode.PERMISSION_DENIED, denial)
         root.grant_privilege_v2(user, "CollectionReadWrite", name, "default", timeout=CALL_SECONDS)
         for node in alive:
-            # Rows need a proxy, and there is none: whoever may insert is told so, with code 2.
+            # Inserts need a proxy, and there is none, so an authorized user gets that error, with code 2.
             with pytest.raises(MilvusException) as error:
                 login(secured, node, user).insert(
                     name, [{"id": 1, "title": "one", "embedding": [0.0] * 8}], timeout=CALL_SECONDS
@@ -291,7 +291,7 @@ def test_denied_and_writing_calls_are_in_the_audit_log(secured, everywhere, user
 
 
 def kill_the_leader_while_a_user_works(cluster):
-    """A user with a grant works through the survivors: it waits, but is never denied."""
+    """A user with a grant keeps calling the surviving nodes. Calls may be delayed, but are never denied."""
     leader = cluster.leader()
     survivors = [node for node in NODES if node != leader]
     root = login(cluster, survivors[0], "root", "Milvus")

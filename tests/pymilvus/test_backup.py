@@ -1,4 +1,4 @@
-"""Backups in a bucket of S3 and Azure, through roostd and roostctl."""
+"""Backups in S3 and Azure buckets, through roostd and roostctl."""
 
 import shutil
 import time

@@ -55,7 +55,7 @@ def test_a_renamed_collection_is_the_same_one(cluster, create, client, others, n
         assert after["collection_id"] == before["collection_id"]
         assert after["fields"] == before["fields"]
         assert not reader.has_collection(name, timeout=CALL_SECONDS)
-    # The old name is free, and means another collection.
+    # The old name can be reused for a different collection.
     create(name)
     assert described(client, name)["collection_id"] != before["collection_id"]
 
@@ -122,7 +122,7 @@ def test_several_collections_are_described_at_once(cluster, node, create, client
     request = milvus_pb2.BatchDescribeCollectionRequest(collection_name=[*names, f"{name}_missing", "1st"])
     reply = cluster.client(node)._get_connection()._stub.BatchDescribeCollection(request, timeout=CALL_SECONDS)
     assert reply.status.code == 0
-    # The status of a missing collection has only the old code.
+    # The status of a missing collection has only the legacy error code.
     assert [one.status.code for one in reply.responses] == [0, 0, 0, 1100]
     assert reply.responses[2].status.error_code == common_pb2.CollectionNotExists
     ids = [one.collectionID for one in reply.responses[:2]]
@@ -141,7 +141,7 @@ def test_a_collection_is_described_by_its_id(create, client, name):
         return stub.DescribeCollection(milvus_pb2.DescribeCollectionRequest(**what), timeout=CALL_SECONDS)
 
     assert describe(collectionID=found["collection_id"]).schema.name == name
-    # Milvus ignores the time.
+    # Milvus ignores the timestamp.
     assert describe(collection_name=name, time_stamp=found["created_timestamp"] - 1).schema.name == name
     assert describe(collectionID=1).status.error_code == common_pb2.CollectionNotExists
 
@@ -344,7 +344,7 @@ def test_every_way_to_declare_a_field_comes_back(create, client, others, name):
 
 
 def test_concurrent_changes_of_different_collections_do_not_wait_for_each_other(cluster, create, client, name):
-    """Each node adds fields to a collection of its own at the same time; none is lost and none is doubled."""
+    """Each node adds fields to a collection of its own at the same time; none is lost and none is duplicated."""
     nodes = [node for node in NODES if cluster.alive(node)]
     names = {node: f"{name}_{node}" for node in nodes}
     for each in names.values():

@@ -1,4 +1,4 @@
-"""A Python client of etcd (aetcd), as it is, on each node: keys, a transaction, a lease, a watch, a lock."""
+"""Runs an unmodified Python etcd client (aetcd) on each node: keys, a transaction, a lease, a watch and a lock."""
 
 import asyncio
 
@@ -29,7 +29,7 @@ async def use(cluster, node, name):
         await client.revoke_lease(lease.id)
         assert await client.get(name + b"/leased") is None
 
-        # From the past.
+        # Watch from a past revision.
         watch = await client.watch(key, start_revision=first)
         events = watch.__aiter__()
         seen = [await asyncio.wait_for(anext(events), CALL_SECONDS) for _ in range(2)]

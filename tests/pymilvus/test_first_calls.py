@@ -77,9 +77,9 @@ def test_a_dropped_collection_is_gone_from_every_node(create, drop, client, othe
         assert not reader.has_collection(name, timeout=CALL_SECONDS)
         with pytest.raises(MilvusException) as error:
             reader.describe_collection(name, timeout=CALL_SECONDS)
-        # The status of a missing collection has only the old code.
+        # The status of a missing collection has only the legacy error code.
         assert f"can't find collection[database=default][collection={name}]" in error.value.message
-    # Dropping what is not there succeeds, as in Milvus.
+    # Dropping a missing collection succeeds, as in Milvus.
     drop(name)
 
 
@@ -92,7 +92,7 @@ def test_a_name_can_be_used_again_and_means_another_collection(create, drop, cli
 
 
 def test_timestamps_grow_whatever_node_is_asked(client, others):
-    """A's answer came before B's call, so A < B."""
+    """If timestamp A was returned before timestamp B was requested, then A < B."""
     stamps = []
     for _ in range(30):
         for source in [client, *others]:

@@ -1,4 +1,4 @@
-"""Garbage collection against servers of S3 and Azure, as an operator uses it: through roostd and roostctl."""
+"""Garbage collection against S3 and Azure servers, as an operator uses it: through roostd and roostctl."""
 
 import base64
 import itertools
@@ -25,8 +25,8 @@ GARBAGE = {f"files/insert_log/1/2/3/0/{log}" for log in range(10, 15 + 2 * PAGE)
 }
 KEPT = {
     "files2/insert_log/1/2/3/0/4",  # another root path
-    "files/insert_log2/1/2/3/0/4",  # another folder
-    "files/insert_log/notes.txt",  # not a name of Milvus
+    "files/insert_log2/1/2/3/0/4",  # another prefix
+    "files/insert_log/notes.txt",  # not a Milvus file name
     f"files/insert_log/1/2/{2**49}/0/4",  # an id that this cluster has not assigned
 }
 FOREIGN = f"files/insert_log/1/2/{2**63 - 1}/0/4"
@@ -52,7 +52,7 @@ class Site:
 
     @contextmanager
     def running(self, **changes: object) -> Iterator[None]:
-        """Runs the node with these changes of `object_storage`."""
+        """Runs the node with these overrides for `object_storage`."""
         addresses = {"client": self.client, "internal": self.internal, "peer": self.peer}
         config = {
             "node": {"id": 1, "data_dir": str(self.home / "data")},
@@ -103,7 +103,7 @@ class Site:
         return json.loads(done.stdout)
 
     def collect(self, *options: str) -> Any:
-        """Returns a new run when it has ended."""
+        """Starts a GC run, and returns it once it has finished."""
         return self.ended(self.ctl("gc", "run", *options))
 
     def release(self, *options: str) -> None:
@@ -198,7 +198,7 @@ def test_at_the_top_of_a_bucket_only_the_own_folders_are_cleaned(site: Site) -> 
 def test_a_failed_run_names_the_cause_and_no_secret(site: Site) -> None:
     wrong_key = base64.b64encode(b"this key is wrong").decode()
     with socket.socket() as down:
-        # A port that is taken and does not listen refuses connections, like that of a stopped server.
+        # A port that is bound but does not listen refuses connections, like that of a stopped server.
         down.bind(("127.0.0.1", 0))
         faults = {
             site.store.wrong_key_error: {"secret_access_key": wrong_key},
@@ -216,7 +216,7 @@ def test_a_failed_run_names_the_cause_and_no_secret(site: Site) -> None:
 
 def test_a_swapped_secret_is_used_without_a_restart(site: Site) -> None:
     def mount(version: str, key: str) -> None:
-        """Replaces the link above both files, as Kubernetes does."""
+        """Swaps the symlink to the directory of both files, as Kubernetes does."""
         (site.home / version).mkdir()
         (site.home / version / "id").write_text(site.store.key_id)
         (site.home / version / "key").write_text(key)

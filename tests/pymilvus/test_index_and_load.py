@@ -1,4 +1,4 @@
-"""Indexes and loads of collections without data, as MilvusClient, its async twin and the ORM ask for them."""
+"""Indexing and loading of empty collections, through MilvusClient, AsyncMilvusClient and the ORM."""
 
 import asyncio
 import time
@@ -12,7 +12,7 @@ REFUSED_SECONDS = 3.0  # far below what retries would take
 
 
 def index_params(field="embedding", index_type="AUTOINDEX", metric_type="COSINE", **params):
-    """Of one index."""
+    """Returns the parameters for a single index."""
     params_of = MilvusClient.prepare_index_params()
     params_of.add_index(field, index_type=index_type, metric_type=metric_type, **params)
     return params_of
@@ -23,7 +23,7 @@ def state(client, name, partition=""):
 
 
 def refused(code, work):
-    """The text of a call that must fail at once with this code."""
+    """Returns the error message of a call that must fail at once with this code."""
     started = time.monotonic()
     with pytest.raises(MilvusException) as error:
         work()
@@ -71,7 +71,7 @@ def test_an_index_is_made_once_and_dropped_once_released(create, client, others,
     assert "vector index cannot be dropped on loaded collection" in text
     client.release_collection(name, timeout=CALL_SECONDS)
     client.drop_index(name, "embedding", timeout=CALL_SECONDS)
-    client.drop_index(name, "embedding", timeout=CALL_SECONDS)  # a missing one is a success
+    client.drop_index(name, "embedding", timeout=CALL_SECONDS)  # succeeds for a missing index
     for reader in [client, *others]:
         assert reader.list_indexes(name, timeout=CALL_SECONDS) == []
         assert reader.describe_index(name, "embedding", timeout=CALL_SECONDS) is None
@@ -253,7 +253,7 @@ def test_bad_loads(create, client, name):
     assert "partition not found[partition=p]" in text
     one = load(half, load_fields=["id", "one"], resource_groups=["rg"])
     assert "resource group not found[rg=rg]" in refused(300, one)
-    client.release_collection(name, timeout=CALL_SECONDS)  # what is not loaded is released
+    client.release_collection(name, timeout=CALL_SECONDS)  # succeeds even if it is not loaded
     connection = client._get_connection()
     text = refused(101, lambda: connection.get_loading_progress(name, timeout=CALL_SECONDS))
     assert "collection not loaded" in text

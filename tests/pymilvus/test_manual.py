@@ -1,4 +1,4 @@
-"""A visitor's first steps: the quick start, the example as docs/try-it.md prints it, and Milvus' tutorial."""
+"""A new user's first steps: the quick start, the example as docs/try-it.md prints it, and Milvus' tutorial."""
 
 import json
 import re
@@ -32,7 +32,7 @@ def started(tmp_path_factory):
     cluster = LocalCluster(tmp_path_factory.mktemp("quickstart"))
     cluster.settings.clear()
     try:
-        # It fails if a search is wrong.
+        # The quick start fails if a search result is wrong.
         quickstart(cluster)
         yield cluster
     finally:

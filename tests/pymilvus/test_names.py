@@ -1,11 +1,11 @@
-"""Databases, partitions and aliases: every call of each client, and every refusal with Milvus' code and text."""
+"""Databases, partitions and aliases: every call of each client, and every error with Milvus' code and message."""
 
 import pytest
 from conftest import book_schema
 from local_cluster import CALL_SECONDS
 from pymilvus import DataType, MilvusClient, MilvusException
 
-MANY_PARTITIONS = 16  # of a collection with a partition key that names no number
+MANY_PARTITIONS = 16  # the default for a collection with a partition key
 
 
 def exists(client, name):
@@ -18,7 +18,7 @@ def test_a_database_is_created_altered_and_dropped(cluster, node, caller, others
     described = caller.describe_database(name)
     assert described["name"] == name and described["owner"] == "me" and described["database.replica.number"] == "2"
     caller.alter_database_properties(name, properties={"owner": "you", "database.max.collections": "1"})
-    if caller.label != "orm":  # which has no such call
+    if caller.label != "orm":  # the ORM has no such call
         caller.drop_database_properties(name, property_keys=["database.replica.number"])
         assert "database.replica.number" not in caller.describe_database(name)
     for reader in others:
@@ -90,7 +90,7 @@ def test_an_alias_stands_for_one_collection_after_another(create, caller, client
         caller.create_alias(name, alias)
     caller.create_alias(name, f"{alias}_2")
     assert caller.list_aliases(name)["aliases"] == [alias, f"{alias}_2"]
-    # AsyncMilvusClient wants a collection, though it says that it does not.
+    # AsyncMilvusClient requires a collection name, although it declares it optional.
     assert {alias, f"{alias}_2"} <= set(client.list_aliases(timeout=CALL_SECONDS)["aliases"])
     for reader in others:
         assert reader.describe_alias(alias, timeout=CALL_SECONDS)["collection_name"] == name
@@ -111,7 +111,7 @@ def test_an_alias_stands_for_one_collection_after_another(create, caller, client
     assert not exists(client, alias) and exists(client, name)
 
 
-# Of `novels`, with the alias `tomes`, and of `maps`: a call, and how it is refused.
+# Calls on `novels` (alias `tomes`) and `maps`, each with its expected error.
 REFUSALS = {
     "create a database twice": (
         lambda c: c.create_database("default"), 1100, "database already exist: default",
@@ -208,7 +208,7 @@ REFUSALS = {
 
 @pytest.fixture
 def shelf(cluster, client):
-    """What the table's calls are made of; once a cluster."""
+    """Creates the objects that the calls in REFUSALS use, once per cluster."""
     for name in ("novels", "maps"):
         client.create_collection(name, schema=book_schema(), timeout=CALL_SECONDS)
         cluster.acknowledged.add(name)

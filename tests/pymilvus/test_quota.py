@@ -1,6 +1,6 @@
-"""With quotas: what a client meets at each node above a rate, and in a database that denies something.
+"""Quotas: what a client sees on each node above a rate limit, and in a database that denies an operation.
 
-A cluster of its own, whose rates are a third at each node.
+These tests have their own cluster. Each node enforces a third of the cluster's rates.
 """
 
 import time
@@ -15,9 +15,9 @@ RATE_LIMITED, DENIED = 8, 9
 REFUSED_SECONDS = 3.0  # far below what retries would take
 RATES = {
     "ROOST_QUOTA_ENABLED": "true",
-    # One partition a node, and the next one after a quarter of an hour.
+    # One partition per node, and the next one after a quarter of an hour.
     "ROOST_QUOTA_DDL": "{enabled: true, partition: {cluster: 0.003}}",
-    # One index a second and node.
+    # One index per second per node.
     "ROOST_QUOTA_INDEX": "{enabled: true, cluster: 3}",
 }
 
@@ -67,10 +67,10 @@ def test_ddl_above_the_rate_is_refused_and_not_done(client, books):
 
     text = refused(RATE_LIMITED, lambda: again(timeout=CALL_SECONDS, retry_on_rate_limit=False))
     assert text.endswith("please retry later: rate limit exceeded[rate=0.003]"), text
-    # A client that repeats, as it does unless told otherwise, ends with the same when its time is up.
+    # A client that retries, which is the default, gets the same error when its timeout expires.
     assert "rate limit exceeded[rate=0.003]" in refused(RATE_LIMITED, lambda: again(timeout=1.0))
     assert not client.has_partition(books, "second", timeout=CALL_SECONDS)
-    # Reads and other kinds of calls go on.
+    # Reads and other kinds of calls still succeed.
     assert client.list_partitions(books, timeout=CALL_SECONDS) == ["_default", "first"]
 
 
@@ -81,7 +81,7 @@ def test_a_client_that_waits_is_slowed_down_and_served(client, books):
     for _ in range(2):
         client.create_index(books, params, timeout=CALL_SECONDS)
         client.drop_index(books, "embedding", timeout=CALL_SECONDS)
-    # The first of four is due at once, the others in a second each.
+    # The first of the four calls is admitted at once, and the others at one-second intervals.
     assert time.monotonic() - started > 2.5
     assert client.list_indexes(books) == []
 

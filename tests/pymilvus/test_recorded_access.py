@@ -1,4 +1,4 @@
-"""Who gets through at Roost's client port, compared with a real Milvus. See `docs/reference/milvus.md`."""
+"""Access decisions at Roost's client port, compared with a real Milvus. See `docs/reference/milvus.md`."""
 
 import json
 import lzma

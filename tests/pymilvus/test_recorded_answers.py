@@ -31,7 +31,7 @@ NESTED = {"CreateCollection": schema_pb2.CollectionSchema, "AddCollectionField":
 ROOT = (("authorization", "cm9vdDpNaWx2dXM="),)
 # Fields that no client compares.
 IGNORED = {"extra_info", "detail"}
-# The function and line of a C++ exception, which each compiler words differently.
+# The function and line of a C++ exception, which each compiler formats differently.
 PLACE_IN_ENGINE = re.compile(r"^Error in .* at \w+\.cc:\d+: ")
 
 
@@ -92,7 +92,7 @@ def test_every_call_is_answered_as_by_milvus(tmp_path: Path) -> None:
 
 
 def replay(milvus: milvus_pb2_grpc.MilvusServiceStub, cases: list[dict[str, Any]], listed: str) -> None:
-    """Fails unless the answers that differ are those of the file `listed`, and at most one in a hundred."""
+    """Fails unless the differing responses are exactly those in the file `listed`, and at most 1% of all."""
     exceptions = json.loads((RECORDED / listed).read_text(encoding="utf-8"))
     used, different, excepted = set(), [], 0
     patient_until = 0.0

@@ -1,4 +1,4 @@
-"""Refused calls: Milvus' code and text, at once (a client retries what it takes for a passing failure for minutes)."""
+"""Rejected calls must fail at once with Milvus' code and message. Clients retry transient errors for minutes."""
 
 import pytest
 from conftest import book_schema
@@ -66,7 +66,7 @@ def test_a_database_that_is_not_there(cluster, node, refused):
 
 @pytest.mark.parametrize("call", ["insert", "upsert", "delete", "search", "query"])
 def test_the_data_plane_is_elsewhere(cluster, client, refused, name, call):
-    """Rows are behind Milvus' proxies. Here there is none, and the text says so."""
+    """Milvus' proxies serve the data plane. This cluster has none, and the error message says so."""
     row = {"id": 1, "title": "one", "embedding": [0.0] * 8}
 
     def work(name):

@@ -1,4 +1,4 @@
-"""What a released build stored, today's opens, takes to its own version, and gives to clients as that build did."""
+"""The current build must open and upgrade a released build's data, and serve it to clients as that build did."""
 
 import asyncio
 import json
@@ -23,7 +23,7 @@ LISTS = ("alias", "collection", "db", "quota", "role", "user")
 
 @pytest.fixture(scope="module", params=sorted(folder.name for folder in RELEASED.iterdir()))
 def released(request, tmp_path_factory):
-    """The recorded nodes' disks under today's nodes, and what clients read of the recorded ones."""
+    """Current nodes running on the recorded nodes' data, and what clients read from the recorded nodes."""
     folder, home = RELEASED / request.param, tmp_path_factory.mktemp("released")
     with tarfile.open(folder / "data.tar.xz") as data:
         data.extractall(home, filter="data")
@@ -31,7 +31,7 @@ def released(request, tmp_path_factory):
         config = home / f"node{node}/roost.yaml"
         config.write_text(re.sub("|".join(MADE_IN), str(home), config.read_text()))
     cluster = LocalCluster(home)
-    # Members are known by their addresses.
+    # Members are identified by their addresses.
     cluster.offset = int((home / "port_offset").read_text())
     try:
         cluster.command("up")
@@ -77,7 +77,7 @@ def test_tables_agree(released):
 
 
 def test_segments_groups_and_limits(released):
-    """0.1.0 had none of them."""
+    """Release 0.1.0 had none of these features."""
     cluster, expected = released
     if "resource groups" not in expected:
         pytest.skip("not in this version")
@@ -91,7 +91,7 @@ def test_segments_groups_and_limits(released):
 
 
 def test_returned_collection_snapshot_operator_and_setting(released):
-    """They are new in 0.3.0."""
+    """These features were added in 0.3.0."""
     cluster, expected = released
     if "snapshots" not in expected:
         pytest.skip("not in this version")
@@ -115,7 +115,7 @@ def segments(uri: str, collection: str) -> list[list[Any]]:
 
 
 def plain(value: Any) -> Any:
-    """As JSON has it: enums are numbers, and protobuf's lists are lists."""
+    """Converts to JSON types: enums become numbers, and repeated fields become lists."""
     return json.loads(json.dumps(value, default=list))
 
 
@@ -134,7 +134,7 @@ async def keys(uri: str) -> list[list[Any]]:
     return [
         [row.key.decode(), row.value.decode(), row.create_revision, row.mod_revision, row.version, row.lease]
         for row in found
-        if not row.key.startswith(b"by-dev/")  # worker nodes came after they were recorded
+        if not row.key.startswith(b"by-dev/")  # worker nodes joined after the keys were recorded
     ]
 
 

@@ -1,7 +1,7 @@
-"""Rows, through nodes of Roost to simulated Milvus nodes.
+"""Data-plane calls through Roost's nodes to simulated Milvus nodes.
 
-`scripts/cluster milvus --simulated` starts them and checks a collection's whole life. The tests then check what its
-walk does not: the same rows through each node, and refusals.
+`scripts/cluster milvus --simulated` starts them and checks a collection's whole lifecycle. These tests check what that
+script does not: that every node returns the same rows, and that invalid calls are rejected.
 """
 
 import time
@@ -23,7 +23,7 @@ def served(tmp_path_factory):
     cluster = LocalCluster(tmp_path_factory.mktemp("rows"))
     try:
         cluster.command("up")
-        # It fails if an answer is wrong.
+        # The command fails if a response is wrong.
         cluster.command("milvus", "--simulated")
         yield cluster
     finally:
@@ -44,7 +44,7 @@ def wait_for_proxy(client, name):
 
 @pytest.fixture(scope="module")
 def books(served):
-    """A loaded collection. Its rows were written in turns through each node, half of them before the load."""
+    """A loaded collection. Its rows were written round-robin through each node, half of them before the load."""
     name = f"c{uuid.uuid4().hex[:12]}"
     client = served.client(1)
     client.create_collection(name, schema=book_schema(), num_shards=2, timeout=CALL_SECONDS)
@@ -197,7 +197,7 @@ def test_varchar_keys_are_generated(served, books):
     ids=["filter", "delete", "grouping"],
 )
 def test_what_the_simulated_proxy_lacks_is_refused(served, books, ask):
-    """An answer that ignored a part of the question would be wrong."""
+    """A response that ignored part of the request would be wrong."""
     with pytest.raises(MilvusException, match="the simulated proxy does not serve .* docs/install.md") as error:
         ask(served.client(2), books)
     assert error.value.code == UNIMPLEMENTED
@@ -205,7 +205,7 @@ def test_what_the_simulated_proxy_lacks_is_refused(served, books, ask):
 
 
 def test_a_client_goes_on_inserting_after_a_field_is_added(served):
-    """It names the schema that it knows, and fetches the new one after the proxy's old code SchemaMismatch."""
+    """The client sends its cached schema version, and refetches the schema on the legacy code SchemaMismatch."""
     name = f"c{uuid.uuid4().hex[:12]}"
     client = served.client(1)
     client.create_collection(name, schema=book_schema(), timeout=CALL_SECONDS)

@@ -1,4 +1,4 @@
-"""Runs `store_access.py` in a network that has only loopback, so that no identity is ever asked for elsewhere."""
+"""Runs `store_access.py` in a network that has only loopback, so that no credential request can leave it."""
 
 import os
 import subprocess

@@ -1,4 +1,4 @@
-"""After an import of its etcd, Roost answers what clients read from the Milvus 2.6.20 of tests/takeover."""
+"""After importing the etcd data of tests/takeover, Roost must return what clients read from that Milvus 2.6.20."""
 
 import gzip
 import json
@@ -35,7 +35,7 @@ def connect(cluster: LocalCluster, node: int = 1, token: str = ROOT, database: s
 
 
 def plain(value: Any) -> Any:
-    """As the recording has it: enums are numbers, protobuf's lists are lists, and its messages are texts."""
+    """Converts to the recording's format: enums become numbers, repeated fields lists, and messages strings."""
     return json.loads(json.dumps(value, default=lambda other: list(other) if hasattr(other, "__len__") else str(other)))
 
 

@@ -1,6 +1,6 @@
 """Milvus' SDKs for Node.js, Java and Go, against three nodes of Roost and simulated Milvus nodes.
 
-Each folder has a program that takes a collection through a short life, and fails at the first wrong answer. Its
+Each folder has a program that takes a collection through a short lifecycle, and fails at the first wrong answer. Its
 arguments are an address, and `gzip` or `plain`.
 """
 
@@ -39,11 +39,11 @@ def test_a_collection_lives(cluster: LocalCluster, sdk: str, compression: str) -
         "java": ["java", "-cp", installed / "java/*", HERE / "java/Life.java"],
         "golang": [installed / "go/life"],
     }
-    # A follower forwards calls, so its answers take the longer way.
+    # A follower forwards calls, so its responses take the longer path.
     leader = cluster.leader()
     follower = next(node for node in NODES if node != leader)
     address = cluster.uri(follower).removeprefix("http://")
-    # The user's proxy settings must not lead the calls elsewhere.
+    # The user's proxy settings must not redirect the calls.
     environment = {"PATH": os.environ["PATH"], "NODE_PATH": str(installed / "node/node_modules")}
     command = [*commands[sdk], address, compression]
     done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=LIFE_SECONDS)

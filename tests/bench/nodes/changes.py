@@ -1,4 +1,4 @@
-"""Mixed changes of the catalogue, timed until the last of them can be used."""
+"""Times a mix of DDL operations, until the last of them is usable."""
 
 import time
 from collections.abc import Callable
@@ -9,12 +9,12 @@ from pymilvus.grpc_gen import milvus_pb2 as milvus
 from pymilvus.grpc_gen import schema_pb2 as schema
 from rows import Collection, columns, pairs
 
-# Each of 16 clients has one. A single collection could not take all the fields.
+# One for each of the 16 clients. A single collection could not hold all the fields.
 COLLECTIONS = 16
 
 
 class ChangingCollection(Collection):
-    """Gets a field, an index of it, a partition, an alias and a grant in turn."""
+    """A collection that gets a new field, an index on it, a partition, an alias and a grant in turn."""
 
     def prepare(self) -> None:
         self._create(shards=1)
@@ -69,7 +69,7 @@ class ChangingCollection(Collection):
 
 
 def time_changes(channel: grpc.Channel, clients: int, count: int) -> float:
-    """Returns the seconds from the first change until every collection has taken a row that needs its last ones."""
+    """Returns the seconds from the first change until each collection accepts a row that needs its latest changes."""
     role = f"of_{clients}"
     collections = [ChangingCollection(channel, f"{role}_{number}") for number in range(COLLECTIONS)]
     collections[0].create_role(role)

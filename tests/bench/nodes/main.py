@@ -28,7 +28,7 @@ from session import Session
 # Smaller segments get no index.
 ROWS = 2000
 ROWS_OF_IDLE = 100
-# Each mostly waits for periodic work of the nodes.
+# Each loader mostly waits for the nodes' periodic tasks.
 LOADERS = 64
 MIXCOORD_PORT = 22125
 
@@ -44,10 +44,10 @@ class Bench:
         return self._deployment.milvus.variables()
 
     def start(self, etcd: str, mixcoords: int, entries: list[str]) -> str:
-        """Starts the nodes, and waits until each entry serves. A second mixcoord stands by. Returns the version."""
+        """Starts the nodes and waits until each endpoint serves. A second mixcoord is standby. Returns the version."""
         self._etcd_port = int(etcd.rpartition(":")[2])
         start_mixcoord = partial(self._start_mixcoord, etcd, standby=mixcoords > 1)
-        # It may wait for a streaming node before it reports that it is healthy.
+        # The mixcoord may wait for a streaming node before it reports that it is healthy.
         if mixcoords:
             start_mixcoord()
         self._deployment.start_nodes(etcd)
@@ -60,7 +60,7 @@ class Bench:
         return self._deployment.version()
 
     def mixcoord(self) -> int:
-        """Returns the process of the active one."""
+        """Returns the pid of the active mixcoord."""
         return self._mixcoords[0].pid
 
     def stop_mixcoord(self) -> None:
@@ -78,13 +78,13 @@ class Bench:
             return time_changes(channel, clients, count)
 
     def load(self, entry: str, count: int) -> None:
-        """Leaves so many loaded collections, each with a flushed segment."""
+        """Creates and loads the given number of collections, each with a flushed segment."""
         with connect(entry) as channel, ThreadPoolExecutor(LOADERS) as loaders:
             collections = [Collection(channel, f"idle_{number}", poll_seconds=0.5) for number in range(count)]
             list(loaders.map(lambda collection: collection.live(ROWS_OF_IDLE), collections))
 
     def outage(self, entry: str, victim: int | str, hangs: bool) -> dict[str, object]:
-        """`victim` is a process, or a role of which the busiest node fails."""
+        """`victim` is a pid, or a role whose busiest node will fail."""
         with connect(entry) as channel:
             collection = Collection(channel, "outage")
             collection.live(ROWS, shards=2)
@@ -98,7 +98,7 @@ class Bench:
             return Outage(collection, ROWS).measure(fail)
 
     def check(self) -> None:
-        """A node that has ended would leave its cores and its work to the others."""
+        """Fails if a node has exited, which would leave its cores and its work to the others."""
         for node in self._deployment.nodes + self._mixcoords:
             assert node.running, f"{node.home.name} ended:\n{node.log.read_text()[-3000:]}"
 
@@ -106,12 +106,12 @@ class Bench:
         number = len(self._mixcoords)
         own = {"ROOTCOORD_PORT": str(MIXCOORD_PORT + number), "MIXCOORD_ENABLEACTIVESTANDBY": str(standby).lower()}
         milvus = replace(self._deployment.milvus, settings=self._deployment.milvus.settings | own)
-        # The numbers from 50 on are no node's.
+        # Worker nodes have numbers below 50.
         self._mixcoords.append(Node(milvus, self._deployment.home, "mixcoord", 50 + number, etcd))
         self._stack.callback(self._mixcoords[-1].kill)
 
     def _find(self, victim: int | str) -> tuple[int, int | None]:
-        """Returns its process, and the port in its session. Roost's leader has no session that must end."""
+        """Returns the victim's pid and the port in its session. Roost's leader has no session that must expire."""
         if isinstance(victim, int):
             return victim, MIXCOORD_PORT if self._mixcoords else None
         node = self._busiest(victim)
@@ -141,7 +141,7 @@ def main() -> None:
     options = parser.parse_args()
     # pymilvus logs each retry with a traceback.
     logging.getLogger("pymilvus").setLevel(logging.CRITICAL)
-    # The load of roost-bench has no login.
+    # roost-bench's workload does not authenticate.
     settings = {"COMMON_SECURITY_AUTHORIZATIONENABLED": "false"}
     milvus = Milvus(options.program, options.configs, options.libraries, options.log, settings)
     with ExitStack() as stack:

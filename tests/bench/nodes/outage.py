@@ -13,10 +13,10 @@ BATCH = 10
 BETWEEN_CALLS_SECONDS = 0.05
 # A call that waits for a hung process ends only with its timeout.
 CALL_SECONDS = 3.0
-# A pause may begin only when the failed process' session ends, after 15 s.
+# A stall may not begin until the failed process' session expires, after 15 s.
 WATCHED_SECONDS = 25.0
 GIVEN_UP_SECONDS = 120.0
-# An outage is over when a client has had so many answers in a row.
+# An outage is over after this many consecutive successful calls by a client.
 ANSWERS_IN_A_ROW = 10
 
 
@@ -45,7 +45,7 @@ class Caller(threading.Thread):
         return self._in_a_row >= ANSWERS_IN_A_ROW and time.monotonic() - self._answered[-1] < CALL_SECONDS
 
     def end(self, fault: float) -> float:
-        """Returns the longest time without an answer since the fault. A pause that still lasts counts too."""
+        """Returns the longest time without a response since the fault, including a stall that is still ongoing."""
         self._ended.set()
         self.join()
         later = [moment for moment in self._answered if moment > fault]
@@ -79,7 +79,7 @@ class Outage:
         return pauses | {"short_counts": self._short_counts, "rows": self._check_rows() if over else None}
 
     def _insert(self) -> None:
-        # No key is sent twice, so a duplicate is the cluster's.
+        # No key is sent twice, so a duplicate is the cluster's fault.
         keys = range(self._next_key, self._next_key + BATCH)
         self._next_key += BATCH
         self._collection.insert(keys)

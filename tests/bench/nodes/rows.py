@@ -1,6 +1,6 @@
-"""A client of collections that makes each call once.
+"""A collection client that never retries.
 
-pymilvus repeats failed calls, which can store a row twice. It also polls at intervals that are longer than most steps.
+pymilvus retries failed calls, which can store a row twice. It also polls at intervals that are longer than most steps.
 """
 
 import base64
@@ -17,7 +17,7 @@ from pymilvus.grpc_gen import schema_pb2 as schema
 from pymilvus.grpc_gen.milvus_pb2_grpc import MilvusServiceStub
 
 DIMENSIONS = 8
-# A proxy needs a user for a grant, also without authorization.
+# A proxy requires a user for a grant, even with authorization disabled.
 AS_ROOT = [("authorization", base64.b64encode(b"root:Milvus").decode())]
 
 
@@ -53,7 +53,7 @@ class Collection:
         self._poll_seconds = poll_seconds
 
     def live(self, rows: int, shards: int = 1) -> dict[str, float]:
-        """Takes a new collection to its first search. Returns the seconds of each step."""
+        """Runs the steps from creating a collection to its first search. Returns each step's duration in seconds."""
         steps: dict[str, Callable[[], None]] = {
             "create": lambda: self._create(shards),
             "insert": lambda: self.insert(range(rows)),
@@ -95,7 +95,7 @@ class Collection:
         self._poll("flushed", lambda: self._call("GetFlushState", **sealed).flushed)
 
     def _index(self) -> None:
-        # FLAT would count as built without a task of a data node.
+        # A FLAT index would count as built without any data node task.
         parameters = pairs(index_type="IVF_FLAT", nlist=16, metric_type="L2")
         self._call("CreateIndex", field_name="vector", extra_params=parameters)
         self._poll("indexed", lambda: self._call("DescribeIndex").index_descriptions[0].state == common.Finished)

@@ -1,7 +1,7 @@
-"""Times a fault by the session of its victim.
+"""Aligns a fault with the session renewals of its victim.
 
-Milvus renews a session of 15 s every 5 s, so it ends 10 to 15 s after a fault. Each side takes its own, nearly constant
-time to start. Without this timing one side would draw the longer wait in every round.
+Milvus renews a 15 s session every 5 s, so it expires 10 to 15 s after a fault. Each system under test has its own,
+nearly constant startup time. Without this alignment, the same system would get the longer wait in every round.
 """
 
 import json

@@ -1,1 +1,1 @@
-"""A cluster of Kubernetes: the real API server and controllers, and stand-ins for what runs on its machines."""
+"""A Kubernetes cluster with the real API server and controllers, and fakes of the node components."""

@@ -86,7 +86,7 @@ def write_credentials(folder: Path) -> None:
 
 @contextmanager
 def control_plane(programs: Path, folder: Path) -> Iterator[None]:
-    """Meanwhile the commands helm and kubectl lead to this cluster."""
+    """Runs the control plane. Within this context, helm and kubectl point to it."""
     write_credentials(folder)
     path = f"{Path(__file__).parent}/bin:{HELM.parent}:{PROGRAMS}:{os.environ['PATH']}"
     variables = {"PATH": path, "KUBECONFIG": f"{folder}/kubeconfig", "KUBECACHEDIR": f"{folder}/cache"}

@@ -1,4 +1,4 @@
-"""Runs every pod of the namespace default under runc."""
+"""Runs every pod of the `default` namespace under runc."""
 
 import threading
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -22,7 +22,7 @@ class Machine:
         self.images: dict[str, Image] = {}
         # The containers of pods with these names are killed, and do not start.
         self.broken: set[str] = set()
-        # All that there have been, the oldest first.
+        # Every pod that has ever existed, oldest first.
         self.pods: list[Pod] = []
         self._stack = ExitStack()
         self.services = Services(self._stack)

@@ -25,9 +25,9 @@ RENEWAL_PERIOD = 5
 
 class Pod:
     def __init__(self, found: Json, folder: Path, images: dict[str, Image], may_run: Callable[[str], bool]) -> None:
-        # The machine keeps these two up to date.
+        # `Machine` keeps these two fields up to date.
         self.object, self.is_gone = found, False
-        # As on a dead machine, whose pods keep their last status.
+        # Simulates a dead machine, whose pods keep their last status.
         self.is_frozen = False
         self.name, self.uid = found["metadata"]["name"], found["metadata"]["uid"]
         [self.declared] = found["spec"]["containers"]

@@ -46,7 +46,7 @@ class Probe:
                 return True
         connection = http.client.HTTPConnection(address, port, timeout=timeout)
         if request["scheme"] == "HTTPS":
-            # A kubelet verifies no certificate, and has none.
+            # A kubelet neither verifies the server's certificate nor presents a client certificate.
             connection = http.client.HTTPSConnection(address, port, timeout=timeout, context=UNVERIFIED)
         with closing(connection):
             connection.request("GET", request["path"])

@@ -1,4 +1,4 @@
-"""What CoreDNS and kube-proxy do: the names of pods and Services, and a way from a Service to its ready pods."""
+"""Emulates CoreDNS and kube-proxy: resolves pod and Service names, and routes a Service to its ready pods."""
 
 import random
 import select
@@ -41,7 +41,7 @@ def relay(one: socket.socket, other: socket.socket) -> None:
 class Services:
     def __init__(self, stack: ExitStack) -> None:
         self.dns_delay = 0.0
-        # These answers win, as those of a cache or for a server outside the cluster.
+        # DNS overrides, which simulate a cached record or a server outside the cluster.
         self.fixed_names: dict[str, str] = {}
         self._names: dict[str, str] = {}
         self._backends: dict[str, list[str]] = {}

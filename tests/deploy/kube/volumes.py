@@ -83,7 +83,7 @@ class Volumes:
         return folder
 
     def _fill(self, folder: Path, files: dict[str, str], mode: int) -> None:
-        """All files change at once, by one link."""
+        """Replaces all files atomically by swapping one symlink."""
         if self._written.get(folder) == files:
             return
         self._written[folder] = files

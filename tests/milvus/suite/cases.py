@@ -9,16 +9,16 @@ OF_COORDINATORS = re.compile(
     r"collection|partition|alias|database|alter|add_field|index|load|release|rbac|resource_?group|utility",
     re.IGNORECASE,
 )
-# Such cases count or remove what others have made. And most cases end by dropping all roles.
+# These cases count or remove objects that other cases created. Also, most cases end by dropping all roles.
 NEEDS_SOLITUDE = re.compile(r"rbac|role|user|privilege|resource_?group|database|_db|flush_all|list_coll", re.IGNORECASE)
-# These look at its source.
+# These rules match a function's source code.
 FOREIGN_ENDPOINT = re.compile(r"endpoint\W+https?://(?!localhost|127\.)", re.IGNORECASE)
 KUBERNETES = re.compile(r"k8s|kubernetes|MilvusOperator")
 
 USUAL_QUERY_NODES = 2
 # The suite expects this number for the cases with the tag MultiQueryNodes.
 MANY_QUERY_NODES = 8
-# A batch prepares its class once. A longer one would leave the other jobs idle at the end.
+# A batch sets up its test class once. Larger batches would leave the other jobs idle at the end.
 BATCH_CASES = 12
 
 
@@ -31,7 +31,7 @@ class Function:
     source: str
 
     def lacks(self) -> str | None:
-        """Returns what it needs from outside."""
+        """Returns the external dependency that the function needs."""
         if any("endpoint" in fixture for fixture in self.fixtures) or FOREIGN_ENDPOINT.search(self.source):
             return "a server of models"
         return "Kubernetes" if KUBERNETES.search(self.source) else None
@@ -53,7 +53,7 @@ class Case:
 
     @property
     def key(self) -> str:
-        """Names it in every run. The label cannot, because some parameters are random."""
+        """Identifies the case across runs. The label cannot, because some parameters are random."""
         return f"{self.function}#{self.number}"
 
     @property
@@ -65,11 +65,11 @@ class Case:
 
 
 def in_order(cases: list[Case]) -> list[Case]:
-    """Every function once, and then the other parameters. Each time, those about the coordinators' work come first."""
+    """Sorts each function's first case before all other cases. In both groups, coordinator tests come first."""
     return sorted(cases, key=lambda case: (case.number > 0, not OF_COORDINATORS.search(case.function)))
 
 
 def batches(cases: list[Case]) -> list[list[Case]]:
-    """Joins neighbours of one class."""
+    """Groups adjacent cases of the same class into batches."""
     groups = [list(group) for _, group in groupby(cases, lambda case: case.group)]
     return [group[start : start + BATCH_CASES] for group in groups for start in range(0, len(group), BATCH_CASES)]

@@ -67,7 +67,7 @@ class ForkServer:
             self._functions[item.nodeid.partition("[")[0]].append(item)
         with self._accept() as peer:
             send(peer, [described(name, cases) for name, cases in self._functions.items()])
-        # Otherwise the collector of each fork would touch, and so copy, all parameters.
+        # Otherwise each fork's garbage collector would touch, and so copy, all parameters.
         gc.freeze()
         signal.signal(signal.SIGCHLD, signal.SIG_IGN)
         while True:
@@ -100,7 +100,7 @@ class ForkServer:
 
 
 def become_independent() -> None:
-    # The runner ends the whole group, with whatever a case has started.
+    # The runner kills the whole process group, including any process that a case has started.
     os.setpgid(0, 0)
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     # Python seeds its own generator after a fork, but not that of numpy. Forks would choose the same names.

@@ -49,7 +49,7 @@ def collected(python: Path, suite: Path, paths: list[str], home: Path) -> Iterat
     """`paths` are relative to `suite`. What the cases write goes to `home`."""
     home.mkdir(parents=True, exist_ok=True)
     log = home / "pytest.log"
-    # The fixed hashes keep parameters from sets in one order, so that the number of a case always means the same.
+    # A fixed hash seed keeps the order of parameters from sets stable, and with it the case numbers.
     own = {"HOME": str(home), "TMPDIR": str(home), "CI_LOG_PATH": str(home), "PYTHONHASHSEED": "0"}
     environment = own | {"PATH": os.environ["PATH"], "AWS_EC2_METADATA_DISABLED": "true", "OPENBLAS_NUM_THREADS": "1"}
     # Forks would share the files into which pytest captures descriptors.

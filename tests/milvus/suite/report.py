@@ -1,4 +1,4 @@
-"""What the journal says about the chosen cases."""
+"""Summarises the journal's results for the selected cases."""
 
 from collections import Counter, defaultdict
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""Gives each case the trials that its verdict needs, on clusters that work."""
+"""Runs each case on healthy clusters until it has a verdict."""
 
 import time
 from collections.abc import Callable
@@ -13,16 +13,16 @@ from suite.forks import Forks, SuiteError
 from suite.journal import Journal
 from suite.verdicts import Side, Trial, Verdict, judge
 
-# So many cases get their verdicts before the next ones begin. Each round starts new clusters.
+# The number of cases that get their verdicts before the next round begins. Each round starts new clusters.
 ROUND_CASES = 400
 
 
 class Cluster(Protocol):
     def options(self) -> dict[str, object]:
-        """Returns the options of pytest that lead the suite here."""
+        """Returns the pytest options that point the suite at this cluster."""
 
     def trouble(self) -> str | None:
-        """Returns why it is of no more use."""
+        """Returns the reason why the cluster has become unusable, if it has."""
 
 
 @dataclass(frozen=True)
@@ -41,7 +41,7 @@ class Runner:
     limits: Limits
     troubles: list[tuple[Side, str]] = field(default_factory=list)
     _trouble: str | None = None  # of the current cluster
-    _is_littered: bool = False  # by a case that was ended, whose groups, roles or builds would make others fail
+    _is_littered: bool = False  # a killed case may have left groups, roles or builds that make others fail
 
     def run(self, cases: list[Case]) -> None:
         # What an earlier run left undecided comes first.
@@ -84,7 +84,7 @@ class Runner:
             self.troubles.append((trial.side, self._trouble))
 
     def _run_batch(self, cluster: Cluster, trial: Trial, batch: list[Case]) -> None:
-        """Goes on in a new process if a case ends its own."""
+        """Continues in a new process if a case terminates the current one."""
         while (waiting := self._waiting(batch, trial)) and not self._must_stop():
             with closing(self.forks.run(waiting, cluster.options(), self.limits.case_seconds)) as results:
                 for case, result in zip(waiting, results, strict=False):

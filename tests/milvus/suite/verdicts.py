@@ -1,4 +1,4 @@
-"""What the results of a case prove, and which trial it needs if they prove nothing yet."""
+"""Derives a verdict from a case's results, or the next trial to run if they are inconclusive."""
 
 from dataclasses import dataclass
 from enum import Enum, StrEnum
@@ -10,7 +10,7 @@ class Side(StrEnum):
 
 
 class Trial(Enum):
-    """In this order. The first two run beside other cases, which may disturb them. The others run alone."""
+    """Trials run in this order. The first two run alongside other cases, which may interfere. The others run alone."""
 
     ROOST = 0
     MILVUS = 1

@@ -1,6 +1,6 @@
 """Tests of Milvus 3.0's features, for the newest pymilvus. They share one cluster with simulated 3.0 nodes.
 
-A test leaves the cluster as it could find it: all nodes run, and no setting is changed. The fixtures `name`, `create`,
+A test must leave the cluster as it found it: all nodes run, and no setting is changed. The fixtures `name`, `create`,
 `drop` and `refused` come from the parent folder.
 """
 

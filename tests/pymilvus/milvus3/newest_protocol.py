@@ -23,7 +23,7 @@ REFLECTION = "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo"
 
 @dataclass
 class Protocol:
-    # By service/method: the request, and the reply's field with the status. WHOLE: the reply is one; None: it has none.
+    # By service/method: the request type and the reply's status field (WHOLE: the reply is a status; None: no status).
     methods: dict[str, tuple[str, int | None]] = field(default_factory=dict)
     # By message and number: the field's name, and its type if that is a message.
     messages: dict[str, dict[int, tuple[str, str]]] = field(default_factory=dict)
@@ -74,7 +74,7 @@ def declared(channel: grpc.Channel, services: Iterable[str]) -> Protocol:
         number, name = pending.pop()
         if name in files:
             continue
-        # A message with one text, which is moved to the field with this number.
+        # Encodes a message with one string field, by changing the field number of a StringValue.
         request = bytes([number << 3 | 2]) + wrappers_pb2.StringValue(value=name).SerializeToString()[1:]
         try:
             (reply,) = channel.stream_stream(REFLECTION)(iter([request]), timeout=CALL_SECONDS)

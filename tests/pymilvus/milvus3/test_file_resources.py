@@ -1,4 +1,4 @@
-"""File resources. A simulated node refuses an analyzer, a load and a compaction whose resource it has not got."""
+"""File resources. A simulated node refuses an analyzer, a load and a compaction whose resource it lacks."""
 
 import time
 from collections.abc import Callable

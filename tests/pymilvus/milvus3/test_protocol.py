@@ -1,4 +1,4 @@
-"""Nothing of the newest protocol meets silence: each method is served or refused, and each field read or listed."""
+"""Nothing in the newest protocol is silently ignored: methods are served or refused, fields are read or listed."""
 
 import re
 import time
@@ -17,7 +17,7 @@ UNIMPLEMENTED = 10
 CLIENTS = "milvus.proto.milvus."
 ROOT_COORD = "/milvus.proto.rootcoord.RootCoord"
 HEARTBEAT = "ClientHeartbeat"
-# These only shape calls about rows, which a proxy gets unchanged. The simulated one cannot answer them.
+# These only wrap data-plane calls, which are forwarded unchanged. The simulated proxy cannot serve them.
 ONLY_AT_REAL_PROXIES = {"query_iterator", "search_iterator", "session"}
 IGNORED = tomllib.loads((Path(__file__).parent / "ignored_fields.toml").read_text(encoding="utf-8"))
 
@@ -37,7 +37,7 @@ def test_every_method_is_served_or_refused_by_name(roost, public, internal):
         try:
             reply = channel.unary_unary(f"/{method}")(b"", timeout=CALL_SECONDS)
         except grpc.RpcError as error:
-            # Only a reply without a status may be an error of gRPC.
+            # Only a method whose reply has no status may fail with a gRPC error.
             if place is not None or not re.match(rf"Roost does not support .*\({name}\)", error.details()):
                 wrong[method] = error.details()
             continue
@@ -78,7 +78,7 @@ def test_a_proxy_gets_the_id_of_a_new_and_of_an_existing_partition(internal, cre
 
 
 def words_of_the_product() -> set[str]:
-    """Without case and underscores, in which the names of Rust and of the protocol differ."""
+    """Returns the words in Roost's source, ignoring case and underscores, in which Rust and protobuf names differ."""
     files = [file for file in (CHECKOUT / "src").rglob("*.rs") if "test" not in str(file.relative_to(CHECKOUT))]
     code = "".join(file.read_text(encoding="utf-8").partition("#[cfg(test)]\nmod tests {")[0] for file in files)
     return set(re.findall(r"\w+", re.sub(r"//.*", "", code).lower().replace("_", "")))

@@ -1,4 +1,4 @@
-"""The rules for declarations that Milvus 3.0 has changed, and what Roost refuses by name."""
+"""The schema rules that Milvus 3.0 has changed, and the features that Roost explicitly rejects."""
 
 import json
 from collections.abc import Callable

@@ -21,7 +21,7 @@ def failure(call: Callable[..., object], *arguments: object, **options: object) 
 
 
 def create_books(client: MilvusClient, name: str) -> None:
-    """Creates a collection with two shards, an index, a text for matches and a JSON field."""
+    """Creates a collection with two shards, an index, a text-match field and a JSON field."""
     schema = client.create_schema()
     schema.add_field("id", DataType.INT64, is_primary=True)
     schema.add_field("vector", DataType.FLOAT_VECTOR, dim=2)
@@ -167,7 +167,7 @@ def test_wrong_calls_get_the_errors_of_milvus(client, books):
 
 @pytest.fixture
 def eager(tmp_path: Path) -> Iterator[LocalCluster]:
-    """A cluster whose garbage collection waits for nothing."""
+    """A cluster whose garbage collection has no grace periods."""
     tolerances = {f"ROOST_OBJECT_STORAGE_GC_{kind}_TOLERANCE_MS": "0" for kind in ("DROP", "MISSING")}
     cluster = LocalCluster(tmp_path, **tolerances)
     try:

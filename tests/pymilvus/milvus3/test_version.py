@@ -32,7 +32,7 @@ def own(tmp_path):
 
 @pytest.mark.long
 def test_privileges_follow_the_nodes_to_3_0_and_back(own, refused):
-    # Before there are nodes of 3.0, its names are free for groups.
+    # Until 3.0 nodes join, the privilege names of 3.0 can be used as group names.
     root = own.client(1)
     wait_for(lambda: "root" in root.list_users(**SOON))
     root.create_role("keeper", **SOON)
