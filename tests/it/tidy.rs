@@ -161,6 +161,28 @@ fn lines_are_readable_side_by_side() {
 }
 
 #[test]
+fn names_are_those_of_the_field() {
+    const REPLACEMENTS: [(&str, &str); 6] = [
+        ("asked", "request"),
+        ("judged", "validated"),
+        ("LOOK", "POLL_INTERVAL"),
+        ("PATIENCE", "TIMEOUT"),
+        ("refusal", "error"),
+        ("sight", "visibility"),
+    ];
+    let sources = sources();
+    let is_shipped = |source: &Source| source.is_product() && !source.path.starts_with("tests/");
+    let found = search(&sources, is_shipped, |_, _, line| {
+        names(line).into_iter().find_map(|name| {
+            let last_word = name.rsplit('_').next()?;
+            let (_, replacement) = REPLACEMENTS.iter().find(|(word, _)| *word == last_word)?;
+            Some(format!("{name}: use `{replacement}`"))
+        })
+    });
+    assert_none(found, "a name uses the word that Milvus, etcd or Raft has for the same thing");
+}
+
+#[test]
 fn files_have_a_limited_length() {
     let mut found = Vec::new();
     for source in sources().iter().filter(|source| source.is_product()) {
