@@ -12,8 +12,10 @@ use crate::tcp::Socket;
 use crate::world::{now, world};
 use crate::{NEVER, files, scheduler};
 
+pub const DESCRIPTORS_MAX: usize = 4096;
+
 /// The [`Description`] id of each file descriptor. 0 means that the descriptor is not simulated.
-pub type DescriptorTable = [Cell<u16>; 4096];
+pub type DescriptorTable = [Cell<u16>; DESCRIPTORS_MAX];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]

@@ -2,14 +2,18 @@
 //! exits stay with the real epoll instance, which is polled whenever one of them may have changed.
 
 use std::cell::Cell;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use libc::{c_int, epoll_event};
 
-use crate::descriptors::{self, Description, DescriptionKind};
+use crate::descriptors::{self, DESCRIPTORS_MAX, Description, DescriptionKind};
 use crate::libc_calls::real;
 use crate::scheduler::{self, WaitKey};
 use crate::world::{now, world};
 use crate::{MILLISECOND, NEVER};
+
+/// The caller's token for each real descriptor. The kernel gets the descriptor's number in its place.
+static REAL_TOKENS: [AtomicU64; DESCRIPTORS_MAX] = [const { AtomicU64::new(0) }; DESCRIPTORS_MAX];
 
 /// The registration of a description with an epoll instance.
 pub struct Interest {
@@ -78,8 +82,7 @@ pub fn deregister(description: &Description) {
 
 pub unsafe fn control(epoll_fd: c_int, operation: c_int, fd: c_int, event: *mut epoll_event) -> c_int {
     let (Some(epoll), Some(description)) = (Description::from_fd(epoll_fd), Description::from_fd(fd)) else {
-        notify_kernel_event();
-        return real::epoll_ctl(epoll_fd, operation, fd, event);
+        return control_real(epoll_fd, operation, fd, event);
     };
     deregister(description);
     if operation != libc::EPOLL_CTL_DEL {
@@ -88,6 +91,26 @@ pub unsafe fn control(epoll_fd: c_int, operation: c_int, fd: c_int, event: *mut 
         notify(description, now());
     }
     0
+}
+
+unsafe fn control_real(epoll_fd: c_int, operation: c_int, fd: c_int, event: *mut epoll_event) -> c_int {
+    notify_kernel_event();
+    let mut numbered = epoll_event { events: 0, u64: fd as u64 };
+    if let Some(event) = event.as_ref() {
+        REAL_TOKENS[fd as usize].store(event.u64, Ordering::Relaxed);
+        numbered.events = event.events;
+    }
+    real::epoll_ctl(epoll_fd, operation, fd, &raw mut numbered)
+}
+
+/// Sorts by descriptor. The kernel's order depends on real time, and tokio's tokens are addresses, which can vary.
+unsafe fn collect_real(epoll_fd: c_int, events: &mut [epoll_event]) -> usize {
+    let count = real::epoll_wait(epoll_fd, events.as_mut_ptr(), events.len() as c_int, 0).max(0) as usize;
+    events[..count].sort_unstable_by_key(|event| event.u64);
+    for event in &mut events[..count] {
+        event.u64 = REAL_TOKENS[event.u64 as usize].load(Ordering::Relaxed);
+    }
+    count
 }
 
 fn deadline(timeout_ms: c_int) -> u64 {
@@ -104,9 +127,7 @@ pub unsafe fn wait(fd: c_int, events: &mut [epoll_event], timeout_ms: c_int) -> 
     loop {
         let (mut count, kernel_events) = (0, world().kernel_events.get());
         if epoll.ready.kernel_events_seen.replace(kernel_events) != kernel_events {
-            count = real::epoll_wait(fd, events.as_mut_ptr(), events.len() as c_int, 0).max(0) as usize;
-            // Sort for determinism: the kernel closes the files of an exiting process with unpredictable timing.
-            events[..count].sort_unstable_by_key(|event| event.u64);
+            count = collect_real(fd, events);
         }
         count += collect(&epoll.ready, &mut events[count..]);
         if count > 0 || now() >= deadline {

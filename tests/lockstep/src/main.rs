@@ -89,7 +89,8 @@ fn prepare_process() -> io::Result<String> {
         libc::sched_setscheduler(0, libc::SCHED_BATCH, &libc::sched_param { sched_priority: 0 });
         match libc::memfd_create(c"lockstep".as_ptr(), libc::MFD_CLOEXEC) {
             ..0 => Err(io::Error::last_os_error()),
-            fd => Ok(format!("/proc/{}/fd/{fd}", std::process::id())),
+            // Slashes pad the pid, because the length of a variable shifts addresses.
+            fd => Ok(format!("/proc{:/>8}/fd/{fd}", std::process::id())),
         }
     }
 }
