@@ -126,9 +126,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
             ROOST_TRACE_HEADERS='{"api-key": "of-the-collector"}',
         )
         site.proxy, site.collector = proxy, collector
-        stack.callback(site.command, "down")
-        site.command("up")
-        site.wait_for_apply_version()
+        stack.enter_context(site.running(wipe=False))
         wait_for(lambda: all(hasattr(site.query(node, "a"), "status") for node in NODES), site.logs)
         yield site
 

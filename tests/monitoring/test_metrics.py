@@ -6,8 +6,6 @@ import re
 import ssl
 import subprocess
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 from local_cluster import CHECKOUT, NODES, LocalCluster
@@ -43,16 +41,6 @@ def wait_for_sums(cluster: LocalCluster, wanted: dict[str, float], nodes: tuple[
         return {pattern: sum(values) if values else None for pattern, values in matching.items()}
 
     wait_for(lambda: sums() == wanted, sums)
-
-
-@contextmanager
-def bare_cluster(home: Path, **settings: str) -> Iterator[LocalCluster]:
-    cluster = LocalCluster(home, **settings)
-    try:
-        cluster.command("up")
-        yield cluster
-    finally:
-        cluster.command("down")
 
 
 def test_promtool_remarks_only_on_names_that_must_stay(cluster: WatchedCluster) -> None:
@@ -147,7 +135,7 @@ def test_a_leader_without_a_quorum_claims_nothing_and_its_certificate_has_an_end
     certificate = tmp_path / "localhost/node.crt"
     tls = {"ROOST_TLS_CERTIFICATE": str(certificate), "ROOST_TLS_KEY": str(tmp_path / "localhost/node.key")}
     end = subprocess.check_output(["openssl", "x509", "-noout", "-enddate", "-in", certificate], text=True)
-    with bare_cluster(tmp_path / "cluster", ROOST_TLS_CLIENT_MODE="allow", **tls) as cluster:
+    with LocalCluster(tmp_path / "cluster", ROOST_TLS_CLIENT_MODE="allow", **tls).running(wipe=False) as cluster:
         leader = cluster.leader()
         claims = ["roost_ready", "roost_raft_has_leader", "roost_raft_is_leader", "roost_tso_serving"]
         expiry = {EXPIRY: ssl.cert_time_to_seconds(end.strip().partition("=")[2])}

@@ -160,9 +160,7 @@ class WatchedCluster(LocalCluster):
         wait_for(lambda: self.try_ctl("health").returncode == 0, lambda: self.try_ctl("health"))
         wait_for(lambda: all([is_well(node) for node in NODES]), lambda: self.try_ctl("problems"))
 
-    def start(self) -> None:
-        self.command("up")
-        self.wait_for_apply_version()
+    def populate(self) -> None:
         # `scripts/cluster milvus` would also walk a client through all calls, which takes long and has no password.
         script = "for part in say places nodes sim; do source scripts/lib/$part.sh; done; sim_join"
         subprocess.run(["bash", "-euc", script], cwd=CHECKOUT, env=self.environment(), check=True)
@@ -179,9 +177,6 @@ def running(folder: Path, **settings: str) -> Iterator[WatchedCluster]:
     store.home.mkdir(parents=True)
     with store.running(), small_disks([data_dir(home, node) for node in NODES]) as disks:
         store.create(BUCKET)
-        cluster = WatchedCluster(home, store, disks, **settings)
-        try:
-            cluster.start()
+        with WatchedCluster(home, store, disks, **settings).running(wipe=False) as cluster:
+            cluster.populate()
             yield cluster
-        finally:
-            cluster.command("down")

@@ -61,13 +61,8 @@ def pytest_configure(config):
 def cluster(tmp_path_factory):
     global _cluster
     _cluster = LocalCluster(tmp_path_factory.mktemp("roost"))
-    try:
-        _cluster.command("up")
-        _cluster.wait_for_apply_version()
+    with _cluster.running():
         yield _cluster
-    finally:
-        # The logs of a failure are worth keeping; pytest names the directory.
-        _cluster.command("down", *([] if _cluster.failed else ["--wipe"]))
 
 
 @pytest.fixture(scope="session", params=PHASES)

@@ -8,7 +8,10 @@ import signal
 import socket
 import subprocess
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
+from typing import Self
 
 from pymilvus import MilvusClient, MilvusException
 
@@ -53,6 +56,17 @@ class LocalCluster:
         done = self.run(*arguments)
         assert done.returncode == 0 or not check, f"scripts/cluster {arguments}: {done.stdout}{done.stderr}"
         return done.stdout
+
+    @contextmanager
+    def running(self, wipe: bool = True) -> Iterator[Self]:
+        """Runs the nodes with all their features enabled. Without `wipe`, their data and logs stay."""
+        try:
+            self.command("up")
+            self.wait_for_apply_version()
+            yield self
+        finally:
+            # The logs of a failure are worth keeping; pytest names the directory.
+            self.command("down", *(["--wipe"] if wipe and not self.failed else []))
 
     def simulate(self, version: str) -> None:
         """Starts simulated nodes of this version: 1 to 3 streaming nodes, 4 a query node, 5 a data node, 6 a proxy."""

@@ -21,14 +21,9 @@ Stub: TypeAlias = milvus_pb2_grpc.MilvusServiceStub
 @pytest.fixture
 def own(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[LocalCluster, Stub]]:
     """A cluster that begins without Milvus' nodes."""
-    cluster = LocalCluster(tmp_path_factory.mktemp("analyzers"))
-    try:
-        cluster.command("up")
-        cluster.wait_for_apply_version()
+    with LocalCluster(tmp_path_factory.mktemp("analyzers")).running() as cluster:
         with grpc.insecure_channel(cluster.uri(1).removeprefix("http://")) as channel:
             yield cluster, Stub(channel)
-    finally:
-        cluster.command("down", "--wipe")
 
 
 def create(stub: Stub, name: str, bm25: bool = True, **analysis: object) -> common_pb2.Status:

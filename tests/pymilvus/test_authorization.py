@@ -25,13 +25,9 @@ REFUSED_SECONDS = 5.0  # far below what retries would take
 @pytest.fixture(scope="module")
 def secured(tmp_path_factory):
     cluster = LocalCluster(tmp_path_factory.mktemp("secured"), ROOST_SECURITY_AUTHORIZATION_ENABLED="true")
-    try:
-        cluster.command("up")
-        cluster.wait_for_apply_version()
+    with cluster.running():
         wait_for_root(cluster)
         yield cluster
-    finally:
-        cluster.command("down", "--wipe")
 
 
 @pytest.fixture(scope="module", params=["all_up", "leader_killed", "killed_back"])

@@ -9,10 +9,9 @@ import uuid
 import pytest
 from conftest import book_schema
 from local_cluster import CALL_SECONDS, NODES, LocalCluster
-from pymilvus import MilvusClient, MilvusException
+from pymilvus import MilvusClient
 
 RATE_LIMITED, DENIED = 8, 9
-REFUSED_SECONDS = 3.0  # far below what retries would take
 RATES = {
     "ROOST_QUOTA_ENABLED": "true",
     # One partition per node, and the next one after a quarter of an hour.
@@ -24,14 +23,9 @@ RATES = {
 
 @pytest.fixture(scope="module")
 def limited(tmp_path_factory):
-    cluster = LocalCluster(tmp_path_factory.mktemp("limited"), **RATES)
-    try:
-        cluster.command("up")
-        cluster.wait_for_apply_version()
+    with LocalCluster(tmp_path_factory.mktemp("limited"), **RATES).running() as cluster:
         cluster.wait_for_clients()
         yield cluster
-    finally:
-        cluster.command("down", "--wipe")
 
 
 @pytest.fixture(params=NODES, ids=lambda node: f"node{node}")
@@ -51,16 +45,7 @@ def books(client):
     return name
 
 
-def refused(code, work):
-    started = time.monotonic()
-    with pytest.raises(MilvusException) as error:
-        work()
-    assert error.value.code == code, error.value
-    assert time.monotonic() - started < REFUSED_SECONDS
-    return error.value.message
-
-
-def test_ddl_above_the_rate_is_refused_and_not_done(client, books):
+def test_ddl_above_the_rate_is_refused_and_not_done(client, refused, books):
     client.create_partition(books, "first", timeout=CALL_SECONDS)
     def again(**options):
         return client.create_partition(books, "second", **options)
@@ -86,7 +71,7 @@ def test_a_client_that_waits_is_slowed_down_and_served(client, books):
     assert client.list_indexes(books) == []
 
 
-def test_what_a_database_denies_is_refused_until_it_is_allowed_again(limited, client, node):
+def test_what_a_database_denies_is_refused_until_it_is_allowed_again(limited, client, refused, node):
     shelf = f"d{uuid.uuid4().hex[:12]}"
     key = "database.force.deny.collectionDDL"
     client.create_database(shelf, timeout=CALL_SECONDS, properties={key: "true"})

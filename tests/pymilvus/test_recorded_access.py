@@ -42,13 +42,9 @@ class Difference:
 @pytest.fixture(scope="module")
 def stub(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MilvusServiceStub]:
     cluster = LocalCluster(tmp_path_factory.mktemp("access"), ROOST_SECURITY_AUTHORIZATION_ENABLED="true")
-    try:
-        cluster.command("up")
-        cluster.wait_for_apply_version()
+    with cluster.running():
         with grpc.insecure_channel(cluster.uri(1).removeprefix("http://")) as channel:
             yield MilvusServiceStub(channel)
-    finally:
-        cluster.command("down", "--wipe")
 
 
 def test_each_user_may_make_the_calls_that_milvus_allows(stub):

@@ -75,15 +75,10 @@ def answer(stub: milvus_pb2_grpc.MilvusServiceStub, call: str, fields: dict[str,
 @contextmanager
 def simulated(home: Path, version: str) -> Iterator[milvus_pb2_grpc.MilvusServiceStub]:
     """A cluster of its own with simulated nodes: the calls leave databases, roles and resource groups behind."""
-    cluster = LocalCluster(home)
-    try:
-        cluster.command("up")
-        cluster.wait_for_apply_version()
+    with LocalCluster(home).running() as cluster:
         cluster.simulate(version)
         with grpc.insecure_channel(cluster.uri(1).removeprefix("http://")) as channel:
             yield milvus_pb2_grpc.MilvusServiceStub(channel)
-    finally:
-        cluster.command("down", "--wipe")
 
 
 def test_every_call_is_answered_as_by_milvus(tmp_path: Path) -> None:

@@ -33,12 +33,8 @@ def released(request, tmp_path_factory):
     cluster = LocalCluster(home)
     # Members are identified by their addresses.
     cluster.offset = int((home / "port_offset").read_text())
-    try:
-        cluster.command("up")
-        cluster.wait_for_apply_version()
+    with cluster.running(wipe=False):
         yield cluster, json.loads((folder / "expected.json").read_text())
-    finally:
-        cluster.command("down")
 
 
 def test_collections(released):

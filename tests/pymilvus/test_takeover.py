@@ -19,15 +19,10 @@ def imported(tmp_path_factory):
     home = tmp_path_factory.mktemp("takeover")
     snapshot = home / "etcd.snapshot"
     snapshot.write_bytes(gzip.decompress((TAKEOVER / "etcd.snapshot.gz").read_bytes()))
-    cluster = LocalCluster(home / "roost", ROOST_SECURITY_AUTHORIZATION_ENABLED="true")
-    try:
-        cluster.command("up")
-        cluster.wait_for_apply_version()
+    with LocalCluster(home / "roost", ROOST_SECURITY_AUTHORIZATION_ENABLED="true").running() as cluster:
         report = json.loads(cluster.command("ctl", "-o", "json", "import", "milvus", "--snapshot", str(snapshot), "-y"))
         assert (report["outcome"], report["unknown"]["lines"]) == ("done", [])
         yield cluster
-    finally:
-        cluster.command("down", "--wipe")
 
 
 def connect(cluster: LocalCluster, node: int = 1, token: str = ROOT, database: str = "default") -> MilvusClient:

@@ -19,15 +19,11 @@ VERSION = "3.0.0"
 
 @pytest.fixture(scope="session")
 def cluster(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
-    cluster = LocalCluster(tmp_path_factory.mktemp("milvus3"))
-    try:
-        cluster.command("up")
-        cluster.wait_for_apply_version()
+    with LocalCluster(tmp_path_factory.mktemp("milvus3")).running() as cluster:
+        cluster.failed = True  # keeps the logs of a failed start
         cluster.simulate(VERSION)
         yield cluster
-    finally:
-        # The logs of a failure are worth keeping; pytest names the directory.
-        cluster.command("down", *([] if request.session.testsfailed else ["--wipe"]))
+        cluster.failed = request.session.testsfailed > 0
 
 
 @pytest.fixture

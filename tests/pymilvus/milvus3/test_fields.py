@@ -79,9 +79,7 @@ def test_the_index_files_of_a_dropped_field_are_collected(tmp_path: Path) -> Non
     cluster = LocalCluster(
         tmp_path, ROOST_OBJECT_STORAGE_GC_INTERVAL_MS="1000", ROOST_OBJECT_STORAGE_GC_DROP_TOLERANCE_MS="0"
     )
-    try:
-        cluster.command("up")
-        cluster.wait_for_apply_version()
+    with cluster.running():
         cluster.simulate("3.0.0")
         client = cluster.client(1)
         client.create_collection("books", schema=books().add_field("year", DataType.INT64))
@@ -94,8 +92,6 @@ def test_the_index_files_of_a_dropped_field_are_collected(tmp_path: Path) -> Non
         # FLAT has no files.
         wait_for(lambda: not any(path.is_file() for path in folder.rglob("*")), "they are collected")
         assert len(client.get("books", [0, 1])) == 2
-    finally:
-        cluster.command("down", "--wipe")
 
 
 def test_what_cannot_be_dropped(client: MilvusClient, refused: Refused, name: str) -> None:

@@ -101,10 +101,7 @@ def test_a_collection_returns_only_when_the_streaming_nodes_have_its_file(
 
 @pytest.mark.long
 def test_a_new_leader_supplies_a_node_once_a_lost_file_is_back(tmp_path: Path) -> None:
-    cluster = LocalCluster(tmp_path)
-    try:
-        cluster.command("up")
-        cluster.wait_for_apply_version()
+    with LocalCluster(tmp_path).running() as cluster:
         cluster.simulate("3.0.0")
         leader = cluster.leader()
         client = cluster.client(next(node for node in NODES if node != leader))
@@ -127,5 +124,3 @@ def test_a_new_leader_supplies_a_node_once_a_lost_file_is_back(tmp_path: Path) -
         client.create_index("books", indexes, timeout=60)
         client.load_collection("books", timeout=60)
         assert client.query("books", output_fields=["count(*)"])[0]["count(*)"] == 1
-    finally:
-        cluster.command("down", "--wipe")

@@ -119,10 +119,7 @@ def test_a_function_is_not_added_to_existing_rows(client: MilvusClient, public: 
 
 
 def test_older_nodes_allow_only_the_addition_of_a_field(refused: Refused, tmp_path: Path) -> None:
-    cluster = LocalCluster(tmp_path)
-    try:
-        cluster.command("up")
-        cluster.wait_for_apply_version()
+    with LocalCluster(tmp_path).running() as cluster:
         cluster.simulate("2.6.20")
         client = cluster.client(1)
         client.create_collection("books", schema=books(dynamic=True))
@@ -142,8 +139,6 @@ def test_older_nodes_allow_only_the_addition_of_a_field(refused: Refused, tmp_pa
         cluster.replace_simulated(5, "3.0.0")
         for _, call in calls:
             assert "runs 2.6.20" in refused(10, call)
-    finally:
-        cluster.command("down", "--wipe")
 
 
 @pytest.mark.long
@@ -156,9 +151,7 @@ def test_the_privilege_to_add_a_field_allows_no_drop(tmp_path: Path) -> None:
         except MilvusException:
             return None
 
-    try:
-        cluster.command("up")
-        cluster.wait_for_apply_version()
+    with cluster.running():
         wait_for(lambda: login("root"), "root exists")
         root = login("root")
         assert root is not None
@@ -175,5 +168,3 @@ def test_the_privilege_to_add_a_field_allows_no_drop(tmp_path: Path) -> None:
         with pytest.raises((MilvusException, grpc.RpcError), match="PrivilegeAlterCollectionSchema: permission deny"):
             ann.drop_collection_field("books", "year")
         assert "year" in ids_of_fields(root, "books")
-    finally:
-        cluster.command("down", "--wipe")

@@ -169,14 +169,9 @@ def test_wrong_calls_get_the_errors_of_milvus(client, books):
 def eager(tmp_path: Path) -> Iterator[LocalCluster]:
     """A cluster whose garbage collection has no grace periods."""
     tolerances = {f"ROOST_OBJECT_STORAGE_GC_{kind}_TOLERANCE_MS": "0" for kind in ("DROP", "MISSING")}
-    cluster = LocalCluster(tmp_path, **tolerances)
-    try:
-        cluster.command("up")
-        cluster.wait_for_apply_version()
+    with LocalCluster(tmp_path, **tolerances).running(wipe=False) as cluster:
         cluster.simulate("3.0.0")
         yield cluster
-    finally:
-        cluster.command("down")
 
 
 @pytest.mark.long

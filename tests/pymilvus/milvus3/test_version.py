@@ -21,13 +21,8 @@ def test_clients_are_told_the_version_of_the_nodes(client, ctl):
 
 @pytest.fixture
 def own(tmp_path):
-    cluster = LocalCluster(tmp_path)
-    try:
-        cluster.command("up")
-        cluster.wait_for_apply_version()
+    with LocalCluster(tmp_path).running() as cluster:
         yield cluster
-    finally:
-        cluster.command("down", "--wipe")
 
 
 @pytest.mark.long
