@@ -45,7 +45,8 @@ def has_turn(item):
 
 def pytest_collection_modifyitems(config, items):
     config.hook.pytest_deselected(items=[item for item in items if not has_turn(item)])
-    items[:] = filter(has_turn, items)
+    # Tests with their own clusters come first, so that the shared one does not idle beside them.
+    items[:] = sorted(filter(has_turn, items), key=lambda item: "cluster" in item.fixturenames)
 
 
 def pytest_configure(config):

@@ -1,5 +1,6 @@
 """A three-node test cluster with its own directory and ports, driven through scripts/cluster as a user would."""
 
+import itertools
 import json
 import os
 import random
@@ -27,7 +28,13 @@ NODES = (1, 2, 3)
 RELEASED_OFFSET = 5000
 # A backup would add files to the store, and keep those whose deletion a test awaits.
 NO_BACKUPS = {"ROOST_BACKUP_URL": "", "ROOST_BACKUP_SCHEDULE": "", "ROOST_BACKUP_EXTERNAL": "true"}
+# For tests that hash hundreds of passwords. The default cost takes 64 times as long.
+CHEAP_HASHES = {"ROOST_SECURITY_BCRYPT_COST": "4"}
+SECURED = CHEAP_HASHES | {"ROOST_SECURITY_AUTHORIZATION_ENABLED": "true"}
 SLOW_SYNCS = re.compile(r"node \d (syncs its (?:Raft )?log [^;]*; |waits for a processor )[^;]*(; )?")
+
+# Ports are reused as late as possible: gRPC would still be backing off from the stopped cluster that had them.
+_offsets = itertools.cycle(sorted(range(100, 9000, 100), key=lambda _: random.random()))
 
 
 class LocalCluster:
@@ -156,8 +163,7 @@ class LocalCluster:
 
 def free_port_offset() -> int:
     """Returns an offset whose ports are all free and below the ephemeral port range."""
-    for _ in range(100):
-        offset = random.randrange(100, 9000, 100)
+    for offset in itertools.islice(_offsets, 100):
         ports = ports_at(offset)
         unreserved = set(ports) - set(ports_at(RELEASED_OFFSET))
         if len(unreserved) == len(ports) and all(is_free(port) for port in ports):

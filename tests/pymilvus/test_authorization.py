@@ -13,7 +13,7 @@ import uuid
 import grpc
 import pytest
 from conftest import FAILOVER_SECONDS, book_schema
-from local_cluster import CALL_SECONDS, NODES, LocalCluster
+from local_cluster import CALL_SECONDS, NODES, SECURED, LocalCluster
 from pymilvus import MilvusClient, MilvusException
 from pymilvus.grpc_gen import milvus_pb2, milvus_pb2_grpc
 
@@ -24,8 +24,7 @@ REFUSED_SECONDS = 5.0  # far below what retries would take
 
 @pytest.fixture(scope="module")
 def secured(tmp_path_factory):
-    cluster = LocalCluster(tmp_path_factory.mktemp("secured"), ROOST_SECURITY_AUTHORIZATION_ENABLED="true")
-    with cluster.running():
+    with LocalCluster(tmp_path_factory.mktemp("secured"), **SECURED).running() as cluster:
         wait_for_root(cluster)
         yield cluster
 

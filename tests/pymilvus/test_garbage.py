@@ -1,9 +1,10 @@
-"""Garbage collection against S3 and Azure servers, as an operator uses it: through roostd and roostctl."""
+"""Garbage collection and backups on S3 and Azure servers, as an operator uses them: through roostd and roostctl."""
 
 import base64
 import itertools
 import json
 import os
+import shutil
 import socket
 import subprocess
 import time
@@ -15,6 +16,7 @@ from typing import Any
 import pytest
 from local_cluster import PORTS, free_port_offset
 from object_stores import PAGE, PATIENCE_SECONDS, Azurite, Moto, ObjectStore, place
+from waiting import wait_for
 
 CONTENT = "rows"
 # Ids below 100 count as assigned in every cluster.
@@ -83,7 +85,7 @@ class Site:
             deadline = time.monotonic() + PATIENCE_SECONDS
             while (done := self.try_ctl("gc", "resume", "--ticket", "none")).returncode != 0:
                 assert node.poll() is None and time.monotonic() < deadline, done.stderr
-                time.sleep(0.05)
+                time.sleep(0.2)
             yield
         finally:
             node.kill()
@@ -111,6 +113,7 @@ class Site:
         deadline = time.monotonic() + PATIENCE_SECONDS
         while self.collect("--dry-run") and (done := self.try_ctl("gc", "release", *options)).returncode != 0:
             assert time.monotonic() < deadline, done.stderr
+            time.sleep(0.2)
 
     def ended(self, run: Any) -> Any:
         deadline = time.monotonic() + PATIENCE_SECONDS
@@ -232,5 +235,26 @@ def test_a_swapped_secret_is_used_without_a_restart(site: Site) -> None:
         deadline = time.monotonic() + PATIENCE_SECONDS
         while errors := site.collect("--dry-run")["errors"]:
             assert time.monotonic() < deadline, errors
+            time.sleep(0.2)
         site.ctl("backup", "now")
     assert site.store.key not in site.log() and "need a restart" not in site.log()
+
+
+def test_a_backup_in_a_bucket_is_kept_removed_and_restored(site: Site) -> None:
+    scheme = "az" if site.store.provider == "azure" else "s3"
+    site.sections = {"backup": {"url": f"{scheme}://{site.bucket}/safe/roost", "keep": 1}}
+    with site.running():
+        first = site.ctl("backup", "now")["name"]
+        files = {f"safe/roost/{first}.json", f"safe/roost/{first}.000000.part"}
+        assert site.store.existing(site.bucket, files) == files
+        site.ctl("db", "create", "kept")
+        second = site.ctl("backup", "now")["name"]
+        assert site.ctl("backup", "verify")["name"] == second
+        wait_for(lambda: not site.store.existing(site.bucket, files), "the first backup stays", PATIENCE_SECONDS)
+
+    shutil.rmtree(site.home / "data")
+    listed = site.ctl("backup", "list", "--config", "roost.yaml")["backups"]
+    assert [backup["name"] for backup in listed] == [second]
+    assert site.ctl("backup", "restore", "--config", "roost.yaml")["name"] == second
+    with site.running():
+        assert "kept" in str(site.ctl("db", "list"))

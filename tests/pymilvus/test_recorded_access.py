@@ -9,7 +9,7 @@ import access_matrix
 import grpc
 import pytest
 from access_matrix import ALLOWED, Caller
-from local_cluster import LocalCluster
+from local_cluster import SECURED, LocalCluster
 from pymilvus.grpc_gen.milvus_pb2_grpc import MilvusServiceStub
 from test_recorded_answers import RECORDED
 
@@ -41,8 +41,7 @@ class Difference:
 
 @pytest.fixture(scope="module")
 def stub(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MilvusServiceStub]:
-    cluster = LocalCluster(tmp_path_factory.mktemp("access"), ROOST_SECURITY_AUTHORIZATION_ENABLED="true")
-    with cluster.running():
+    with LocalCluster(tmp_path_factory.mktemp("access"), **SECURED).running() as cluster:
         with grpc.insecure_channel(cluster.uri(1).removeprefix("http://")) as channel:
             yield MilvusServiceStub(channel)
 

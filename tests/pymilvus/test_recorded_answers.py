@@ -21,7 +21,7 @@ from typing import Any
 import grpc
 from google.protobuf import json_format, message_factory
 from google.protobuf.message import Message
-from local_cluster import LocalCluster
+from local_cluster import CHEAP_HASHES, LocalCluster
 from pymilvus.grpc_gen import milvus_pb2, milvus_pb2_grpc, schema_pb2
 
 RECORDED = Path(__file__).parent / "recorded"
@@ -75,7 +75,7 @@ def answer(stub: milvus_pb2_grpc.MilvusServiceStub, call: str, fields: dict[str,
 @contextmanager
 def simulated(home: Path, version: str) -> Iterator[milvus_pb2_grpc.MilvusServiceStub]:
     """A cluster of its own with simulated nodes: the calls leave databases, roles and resource groups behind."""
-    with LocalCluster(home).running() as cluster:
+    with LocalCluster(home, **CHEAP_HASHES).running() as cluster:
         cluster.simulate(version)
         with grpc.insecure_channel(cluster.uri(1).removeprefix("http://")) as channel:
             yield milvus_pb2_grpc.MilvusServiceStub(channel)
