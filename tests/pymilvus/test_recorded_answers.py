@@ -9,11 +9,13 @@ Milvus' Go code without its C++ engine. Calls are left out if the engine decides
 `index_requests.py`.
 """
 
+import itertools
 import json
 import lzma
 import re
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -86,31 +88,50 @@ def test_every_call_is_answered_as_by_milvus(tmp_path: Path) -> None:
         replay(milvus, recorded("answers") + recorded("generated") + recorded("engine"), "exceptions.json")
 
 
+def answered(
+    milvus: milvus_pb2_grpc.MilvusServiceStub, cases: list[dict[str, Any]], exceptions: list[dict[str, Any]]
+) -> Iterator[tuple[dict[str, Any], object]]:
+    """Yields each call with Roost's answer. Invalid indexes change nothing, so adjacent ones are sent concurrently."""
+
+    def is_invalid_index(case: dict[str, Any]) -> bool:
+        return case["call"] == "CreateIndex" and case["answer"].get("code") == 1100 and not matching(exceptions, case)
+
+    def ask(case: dict[str, Any]) -> object:
+        return answer(milvus, case["call"], case["req"])
+
+    patient_until = 0.0
+    for concurrent, adjacent in itertools.groupby(cases, is_invalid_index):
+        group = list(adjacent)
+        if concurrent:
+            with ThreadPoolExecutor(8) as pool:
+                yield from zip(group, pool.map(ask, group), strict=True)
+            continue
+        for case in group:
+            if case["call"] == "pause":
+                # The recording pauses for a load, and asks for its state next. A busy machine needs longer.
+                time.sleep(case["req"]["seconds"])
+                patient_until = time.monotonic() + 60
+                continue
+            while (given := ask(case)) != case["answer"] and time.monotonic() < patient_until:
+                time.sleep(0.05)
+            patient_until = 0.0
+            yield case, given
+
+
+def matching(exceptions: list[dict[str, Any]], case: dict[str, Any]) -> list[int]:
+    text = json.dumps(case["req"], ensure_ascii=False)
+    return [at for at, one in enumerate(exceptions) if case["call"] in one["calls"] and re.search(one["request"], text)]
+
+
 def replay(milvus: milvus_pb2_grpc.MilvusServiceStub, cases: list[dict[str, Any]], listed: str) -> None:
     """Fails unless the differing responses are exactly those in the file `listed`, and at most 1% of all."""
     exceptions = json.loads((RECORDED / listed).read_text(encoding="utf-8"))
     used, different, excepted = set(), [], 0
-    patient_until = 0.0
-    for case in cases:
-        call, fields = case["call"], case["req"]
-        if call == "pause":
-            # The recording pauses for a load, and asks for its state next. A busy machine needs longer.
-            time.sleep(fields["seconds"])
-            patient_until = time.monotonic() + 60
-            continue
-        given = answer(milvus, call, fields)
-        while given != case["answer"] and time.monotonic() < patient_until:
-            time.sleep(0.05)
-            given = answer(milvus, call, fields)
-        patient_until = 0.0
+    for case, given in answered(milvus, cases, exceptions):
         if given == case["answer"]:
             continue
-        text = json.dumps(fields, ensure_ascii=False)
-        allowed = [
-            index
-            for index, exception in enumerate(exceptions)
-            if call in exception["calls"] and re.search(exception["request"], text)
-        ]
+        call, text = case["call"], json.dumps(case["req"], ensure_ascii=False)
+        allowed = matching(exceptions, case)
         used.update(allowed)
         excepted += 1
         if not allowed:
