@@ -49,23 +49,29 @@ node_log() { echo "$ROOST_HOME/node$1/roostd.log"; }
 # Prints the process id of a running node. A pid file may be older than the last boot, so the process must be a roostd
 # that was started with this node's file.
 node_pid() {
-    local pid_file pid command
-    pid_file=$(node_dir "$1")/roostd.pid
+    local pid_file=$ROOST_HOME/node$1/roostd.pid pid command words
     [[ -f $pid_file ]] || return 1
     pid=$(<"$pid_file")
     [[ $pid =~ ^[0-9]+$ && -r /proc/$pid/cmdline ]] || return 1
     # A zombie has an empty command line.
-    command=$(tr '\0' ' ' <"/proc/$pid/cmdline" 2>/dev/null) || return 1
+    mapfile -t -d '' words 2>/dev/null <"/proc/$pid/cmdline" || return 1
+    printf -v command '%s ' "${words[@]}"
     [[ $command == *roostd* && $command == *"--config $(node_config "$1") "* ]] || return 1
     echo "$pid"
 }
 
 # running, paused or dead
 node_state() {
-    local pid state
-    pid=$(node_pid "$1") || { echo dead && return; }
-    state=$(sed 's/.*) //' "/proc/$pid/stat" 2>/dev/null | cut -d' ' -f1) || state=X
-    case $state in
+    local pid
+    if pid=$(node_pid "$1"); then process_state "$pid"; else echo dead; fi
+}
+
+# Loops poll this, so it starts no program.
+process_state() {
+    local state
+    read -r state 2>/dev/null <"/proc/$1/stat" || state=X
+    state=${state##*') '}
+    case ${state:0:1} in
         T | t) echo paused ;;
         X | Z | '') echo dead ;;
         *) echo running ;;
@@ -164,7 +170,7 @@ node_start() {
     echo "$pid" >"$(node_dir "$node")/roostd.pid"
     disown "$pid"
     # Until the process has become roostd, it still looks like this script, and node_state reports it as dead.
-    while [[ $(node_state "$node") == dead && -n $(tr -d '\0' <"/proc/$pid/cmdline" 2>/dev/null) ]]; do
+    while [[ $(node_state "$node") == dead && $(process_state "$pid") != dead ]]; do
         sleep 0.01
     done
 }
