@@ -39,7 +39,7 @@ pub struct SubmittedImport {
     keys: Vec<i64>,
 }
 
-fn put_op(key: &str, value: Vec<u8>) -> RequestOp {
+pub fn put_op(key: &str, value: Vec<u8>) -> RequestOp {
     RequestOp { request: Some(Request::RequestPut(PutRequest { key: key.into(), value, ..Default::default() })) }
 }
 
@@ -61,7 +61,7 @@ pub async fn read_keys(addrs: &Addresses) -> Result<BTreeSet<String>, String> {
 
 impl Site {
     /// Retries until it succeeds, so `txn` must be idempotent.
-    async fn commit(&self, txn: TxnRequest) -> Result<()> {
+    pub async fn commit(&self, txn: TxnRequest) -> Result<()> {
         insist(Promise::Progress, async || transact(&self.any_healthy(), txn.clone()).await).await
     }
 }

@@ -148,7 +148,12 @@ impl Site {
     }
 
     pub async fn problems(&self) -> Value {
-        let report = self.try_command("problems").await.unwrap_or_else(|err| err.output);
+        self.problems_at(&self.healthy()).await
+    }
+
+    pub async fn problems_at(&self, nodes: &[usize]) -> Value {
+        let args = ["--yes", "--timeout=30", "problems"];
+        let report = self.roostctl(nodes).run_json(&args).await.unwrap_or_else(|err| err.output);
         let kinds = checks::items(&report["problems"]).iter().filter_map(|problem| problem["kind"].as_str());
         self.problems_seen.borrow_mut().extend(kinds.map(str::to_owned));
         report

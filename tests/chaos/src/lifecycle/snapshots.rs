@@ -37,7 +37,7 @@ impl World<'_> {
         Ok(())
     }
 
-    async fn upgrade_workers(&mut self) -> Result<()> {
+    pub async fn upgrade_workers(&mut self) -> Result<()> {
         if !std::mem::replace(&mut self.runs_milvus_3, true) {
             for number in WORKERS {
                 self.sim.set_version(number, "3.0.0").await?;

@@ -226,7 +226,7 @@ impl<'t> World<'t> {
             Verb::Recover => self.recover(node).await,
             Verb::Drill => self.drill(variant % 2 == 1).await,
             Verb::DrillOnSpare => self.drill_on_spare(node).await,
-            Verb::Export => self.export(variant % 2 == 1).await,
+            Verb::Export => self.export(variant % 2 == 1, variant % 4 == 3).await,
             Verb::Cure => self.heal_and_check().await,
         }
     }
