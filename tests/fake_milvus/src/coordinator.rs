@@ -5,12 +5,11 @@ use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
-use tonic::{Code, Response, Status};
+use tonic::{Response, Status};
 
 use crate::limits;
 use crate::reactions::{CallOutcome, MISSED_DEADLINES_MAX, Reaction, reaction_to};
 use roost_core::cluster::peers::{AuthInterceptor, Peers};
-use roost_core::pb::common;
 use roost_core::process::backoff::Backoff;
 
 /// The transport of the generated gRPC clients.
@@ -46,7 +45,7 @@ impl CoordinatorClient {
         }
     }
 
-    /// Retries without a time limit until a node responds. The response may carry an error status.
+    /// Retries gRPC errors as Milvus does, but without its limit of attempts. The response may carry an error status.
     pub async fn call<R, F>(&self, send: impl Fn(AuthChannel) -> F) -> Result<R, Status>
     where
         F: Future<Output = Result<Response<R>, Status>>,
@@ -63,45 +62,21 @@ impl CoordinatorClient {
                     self.missed_deadlines.store(0, Ordering::Relaxed);
                     return Ok(response.into_inner());
                 }
-                Err(status) if is_permanent(status.code()) => return Err(status),
                 Err(status) => status,
             };
+            let reconnect = match reaction_to(CallOutcome::GrpcError(&status)) {
+                Reaction::Fail(_) => return Err(status),
+                Reaction::RetryAfterDeadline => {
+                    self.missed_deadlines.fetch_add(1, Ordering::Relaxed) >= MISSED_DEADLINES_MAX
+                }
+                reaction => reaction == Reaction::Reconnect,
+            };
             tracing::debug!(endpoint, %status, "the coordinator is asked again");
-            if self.must_reconnect(&status) {
+            if reconnect {
                 self.missed_deadlines.store(0, Ordering::Relaxed);
                 self.index.store(index.wrapping_add(1), Ordering::Relaxed);
             }
             tokio::time::sleep(backoff.next_delay()).await;
         }
-    }
-
-    fn must_reconnect(&self, status: &Status) -> bool {
-        match reaction_to(CallOutcome::GrpcError(status)) {
-            Reaction::RetryAfterDeadline => {
-                self.missed_deadlines.fetch_add(1, Ordering::Relaxed) >= MISSED_DEADLINES_MAX
-            }
-            reaction => reaction == Reaction::Reconnect,
-        }
-    }
-}
-
-/// Every node would return the same error, so Milvus passes it to the caller after its last attempt.
-fn is_permanent(code: Code) -> bool {
-    !matches!(code, Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown)
-}
-
-/// How a node interprets the status in a response.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum StatusClass {
-    Success,
-    Retriable,
-    Failure(i32),
-}
-
-pub fn classify_status(status: Option<&common::Status>) -> StatusClass {
-    match reaction_to(CallOutcome::Reply(status)) {
-        Reaction::Succeed => StatusClass::Success,
-        Reaction::Fail(code) => StatusClass::Failure(code),
-        Reaction::Retry | Reaction::RetryAfterDeadline | Reaction::Reconnect => StatusClass::Retriable,
     }
 }

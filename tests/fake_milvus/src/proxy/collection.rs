@@ -9,7 +9,8 @@ use super::keys::ClientKeys;
 use super::search::invalid;
 use crate::advice::with_advice;
 use crate::columns::parameter;
-use crate::coordinator::{StatusClass, call, classify_status};
+use crate::coordinator::call;
+use crate::reactions::{CallOutcome, Reaction, reaction_to};
 use crate::world::World;
 use roost_core::error::Rejection;
 use roost_core::pb::common::Status;
@@ -56,9 +57,9 @@ pub struct CollectionInfo {
 }
 
 pub fn check_status(status: Option<&Status>) -> Result<(), Status> {
-    match classify_status(status) {
-        StatusClass::Success => Ok(()),
-        StatusClass::Retriable | StatusClass::Failure(_) => Err(status.cloned().unwrap_or_default()),
+    match reaction_to(CallOutcome::Reply(status)) {
+        Reaction::Succeed => Ok(()),
+        _ => Err(status.cloned().unwrap_or_default()),
     }
 }
 

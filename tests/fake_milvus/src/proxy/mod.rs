@@ -25,13 +25,14 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use super::channels::OpenChannel;
-use super::coordinator::{StatusClass, call, classify_status};
+use super::coordinator::call;
 use super::message::new_message;
 use super::node::Node;
 use super::shards::{NewRows, WalOwner};
 use super::wal::WalError;
 use super::world::World;
 use crate::limits;
+use crate::reactions::{CallOutcome, Reaction, reaction_to};
 use roost_core::pb::data::data_coord_client::DataCoordClient;
 use roost_core::pb::messages::{ManualFlushMessageHeader, MessageType};
 use roost_core::pb::sim::{Rows, WriteRequest};
@@ -183,7 +184,7 @@ impl Proxy {
         }
         let request = data::FlushRequest { collection_id, ..data::FlushRequest::default() };
         let response = call!(self.world.coordinator, DataCoordClient, flush, request).await?;
-        if let StatusClass::Failure(code) = classify_status(response.status.as_ref()) {
+        if let Reaction::Fail(code) = reaction_to(CallOutcome::Reply(response.status.as_ref())) {
             return Err(Status::internal(format!("Flush: {code}")));
         }
         let start = Instant::now();
@@ -195,7 +196,7 @@ impl Proxy {
                 ..data::GetFlushStateRequest::default()
             };
             let response = call!(self.world.coordinator, DataCoordClient, get_flush_state, request).await?;
-            if response.flushed && classify_status(response.status.as_ref()) == StatusClass::Success {
+            if response.flushed && reaction_to(CallOutcome::Reply(response.status.as_ref())) == Reaction::Succeed {
                 return Ok(sealed);
             }
             if start.elapsed() > RETRY_TIMEOUT {
