@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 use tonic::{Request, Response, Status};
 
-use super::manager::check_target;
+use super::manager::admit;
 use super::node::Node;
 use super::wal::LOGICAL_BITS;
 use roost_core::error::ok_status;
@@ -33,7 +33,7 @@ impl NodeService {
 
     pub(super) async fn states(&self) -> RpcResult<ComponentStates> {
         self.node.inject_delay().await;
-        let id = self.node.channels().map(|channels| channels.server_id());
+        let id = self.node.server_id();
         let code = if id.is_some() { StateCode::Healthy } else { StateCode::Initializing };
         let state = ComponentInfo {
             node_id: id.unwrap_or_default(),
@@ -49,9 +49,7 @@ impl NodeService {
         &self,
         request: Request<ShowConfigurationsRequest>,
     ) -> RpcResult<ShowConfigurationsResponse> {
-        self.node.wait_reachable().await;
-        self.node.inject_delay().await;
-        check_target(&self.node, request.metadata())?;
+        admit(&self.node, request.metadata()).await?;
         let settings = self.node.names.configurations(&request.get_ref().pattern);
         let mut configuations =
             settings.ok_or_else(|| Status::unimplemented("without --store-root, any store fits"))?;
@@ -64,9 +62,7 @@ impl NodeService {
     }
 
     pub(super) async fn metrics(&self, request: Request<GetMetricsRequest>) -> RpcResult<GetMetricsResponse> {
-        self.node.wait_reachable().await;
-        self.node.inject_delay().await;
-        let server_id = check_target(&self.node, request.metadata())?.server_id();
+        let server_id = admit(&self.node, request.metadata()).await?.server_id();
         let component_name = format!("{}{server_id}", self.node.role_name());
         let (status, response) = match check_metric(&request.get_ref().request) {
             Ok(()) => (ok_status(), system_info(&self.node, server_id).to_string()),
@@ -86,7 +82,7 @@ fn system_info(node: &Node, server_id: i64) -> Value {
     // A node without channels reports the largest uint64 as its minimum time tick.
     let time_tick = match collections.is_empty() {
         true => u64::MAX,
-        false => node.wals.tick().saturating_sub(u64::from(late_ms) << LOGICAL_BITS),
+        false => node.world.wals.tick().saturating_sub(u64::from(late_ms) << LOGICAL_BITS),
     };
     json!({
         "has_error": !error.is_empty(),

@@ -10,7 +10,7 @@ use tonic::{Request, Response, Status};
 
 use super::advice::with_advice;
 use super::component::{NodeService, RpcResult};
-use super::manager::check_target;
+use super::manager::admit;
 use super::query_state::{MilvusError, code, to_status};
 use super::{import, work};
 use roost_core::error::ok_status;
@@ -49,9 +49,7 @@ fn property(properties: &BTreeMap<String, String>, key: &str) -> Result<String, 
 
 impl NodeService {
     async fn tasks<T>(&self, request: &Request<T>) -> Result<Arc<TaskResults>, Status> {
-        self.node.wait_reachable().await;
-        self.node.inject_delay().await;
-        check_target(&self.node, request.metadata())?;
+        admit(&self.node, request.metadata()).await?;
         Ok(self.node.tasks())
     }
 

@@ -10,6 +10,7 @@ use super::advice::with_advice;
 use super::data_node::TaskResult;
 use super::query_state::{MilvusError, code};
 use super::store::{Row, SimStore};
+use super::work::{FAILED, FINISHED};
 use roost_core::error::ok_status;
 use roost_core::objects::files::SegmentPath;
 use roost_core::pb::data::{
@@ -20,8 +21,6 @@ use roost_core::pb::index::StorageConfig;
 use roost_core::pb::internal::ImportFile;
 use roost_core::pb::schema::CollectionSchema;
 
-const FINISHED: &str = "JobStateFinished";
-const FAILED: &str = "JobStateFailed";
 const ROW_BYTES: i64 = 48;
 /// Rows imported from a backup keep their timestamps, which are one hour old here.
 const BACKUP_AGE: u64 = 3_600_000 << 18;

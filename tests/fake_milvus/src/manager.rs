@@ -29,13 +29,13 @@ impl ManagerService {
     pub fn new(node: Arc<Node>) -> Self {
         ManagerService { node }
     }
+}
 
-    /// Applies the injected faults, then returns the node's pchannels if the request is addressed to it.
-    async fn check_target(&self, metadata: &MetadataMap) -> Result<Arc<ChannelManager>, Status> {
-        self.node.wait_reachable().await;
-        self.node.inject_delay().await;
-        check_target(&self.node, metadata)
-    }
+/// Applies the injected faults, then returns the node's pchannels if the request is addressed to it.
+pub async fn admit(node: &Node, metadata: &MetadataMap) -> Result<Arc<ChannelManager>, Status> {
+    node.wait_reachable().await;
+    node.inject_delay().await;
+    check_target(node, metadata)
 }
 
 /// Rejects a request whose metadata names another cluster or server id, as Milvus does. Returns the node's pchannels.
@@ -76,14 +76,14 @@ impl StreamingNodeManagerService for ManagerService {
         &self,
         request: Request<StreamingNodeManagerAssignRequest>,
     ) -> Result<Response<StreamingNodeManagerAssignResponse>, Status> {
-        let channels = self.check_target(request.metadata()).await?;
+        let channels = admit(&self.node, request.metadata()).await?;
         check_injected_error(&self.node)?;
         let info = require_pchannel(request.into_inner().pchannel)?;
         if info.access_mode != PChannelAccessMode::PchannelAccessReadonly as i32 {
-            let wal = self.node.wals.get(&info.name)?;
+            let wal = self.node.world.wals.get(&info.name)?;
             replay(&self.node, &wal, info.term).await?;
         }
-        channels.assign(&self.node.wals, &info)?;
+        channels.assign(&self.node.world.wals, &info)?;
         // A pchannel that was removed in the meantime needs no flusher.
         if let Some(open) = channels.get(&info).ok().filter(|open| !open.is_read_only()) {
             tokio::spawn(Flusher::run(self.node.clone(), open));
@@ -96,7 +96,7 @@ impl StreamingNodeManagerService for ManagerService {
         &self,
         request: Request<StreamingNodeManagerRemoveRequest>,
     ) -> Result<Response<StreamingNodeManagerRemoveResponse>, Status> {
-        let channels = self.check_target(request.metadata()).await?;
+        let channels = admit(&self.node, request.metadata()).await?;
         let info = require_pchannel(request.into_inner().pchannel)?;
         channels.remove(&info)?;
         tracing::debug!(node = self.node.number(), pchannel = info.name, term = info.term, "removed");
@@ -107,8 +107,8 @@ impl StreamingNodeManagerService for ManagerService {
         &self,
         request: Request<StreamingNodeManagerCollectStatusRequest>,
     ) -> Result<Response<StreamingNodeManagerCollectStatusResponse>, Status> {
-        let channels = self.check_target(request.metadata()).await?;
-        let mvcc_time_tick = self.node.wals.tick();
+        let channels = admit(&self.node, request.metadata()).await?;
+        let mvcc_time_tick = self.node.world.wals.tick();
         let lag = u64::from(self.node.knobs().lag_ms) << LOGICAL_BITS;
         let recovery_time_tick = mvcc_time_tick.saturating_sub(lag);
         let metrics = |info: PChannelInfo| {

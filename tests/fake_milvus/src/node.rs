@@ -21,7 +21,6 @@ use super::names::ConfiguredNames;
 use super::proxy;
 use super::query_state::QueryState;
 use super::register::{Registrar, role_name};
-use super::wal::Wals;
 use super::wire::{self, PowerState};
 use super::world::World;
 use crate::limits;
@@ -46,7 +45,6 @@ pub struct Node {
     number: u32,
     address: SocketAddr,
     pub world: Arc<World>,
-    pub wals: Arc<Wals>,
     registrar: Registrar,
     /// The Milvus version, which changes only while the node is off.
     version: Mutex<String>,
@@ -70,7 +68,6 @@ pub struct Node {
 
 impl Node {
     pub fn new(number: u32, address: SocketAddr, world: Arc<World>, registrar: Registrar) -> Self {
-        let wals = world.wals.clone();
         let power_state = watch::Sender::new(PowerState { generation: 0, on: true, paused: false });
         let (knobs, incarnation, stop_signal) = (watch::Sender::default(), watch::Sender::default(), Notify::new());
         let (metrics, violations, role_state) = (Mutex::default(), Mutex::default(), Mutex::default());
@@ -78,7 +75,6 @@ impl Node {
             number,
             address,
             world,
-            wals,
             version: Mutex::new(registrar.registration.version.clone()),
             registrar,
             state: power_state,

@@ -5,7 +5,7 @@ use tonic::{Request, Response, Status};
 
 use super::advice::with_advice;
 use super::component::{NodeService, RpcResult};
-use super::manager::check_target;
+use super::manager::admit;
 use super::query_state::{Delegator, MilvusError, code, to_status};
 use roost_core::pb::internal::{ShowConfigurationsRequest, ShowConfigurationsResponse};
 use roost_core::pb::milvus::{self, ComponentStates, GetComponentStatesRequest, GetMetricsRequest, GetMetricsResponse};
@@ -16,9 +16,7 @@ use roost_core::pb::{common, internal, query};
 impl NodeService {
     /// Applies the injected faults and checks that the request is addressed to this node. Returns the server id.
     async fn admit<T>(&self, request: &Request<T>) -> Result<i64, Status> {
-        self.node.wait_reachable().await;
-        self.node.inject_delay().await;
-        Ok(check_target(&self.node, request.metadata())?.server_id())
+        Ok(admit(&self.node, request.metadata()).await?.server_id())
     }
 
     /// Crashes the node if the request lacks a field that Milvus dereferences without a nil check.

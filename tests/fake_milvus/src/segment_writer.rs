@@ -15,7 +15,7 @@ use roost_core::pb::data::{
 use roost_core::pb::msg::MsgPosition;
 use roost_core::pb::schema::CollectionSchema;
 
-const STORAGE_VERSION: i64 = 2;
+pub const STORAGE_VERSION: i64 = 2;
 
 /// Returns the storage version of the node's new segments.
 pub fn storage_version(node: &Node) -> i64 {

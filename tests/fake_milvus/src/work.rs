@@ -27,8 +27,8 @@ use roost_core::pb::index::{
 };
 use roost_core::state::vector::has_vectors;
 
-const FINISHED: &str = "JobStateFinished";
-const FAILED: &str = "JobStateFailed";
+pub const FINISHED: &str = "JobStateFinished";
+pub const FAILED: &str = "JobStateFailed";
 const RETRY: &str = "JobStateRetry";
 
 /// Runs a compaction. An invalid plan fails, as it would on every attempt on a real node.

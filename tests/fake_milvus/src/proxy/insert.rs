@@ -49,7 +49,7 @@ pub fn validate_rows(
     Ok(ValidatedRows { keys, columns })
 }
 
-fn new_column(field: &FieldSchema) -> Result<FieldData, Status> {
+pub fn new_column(field: &FieldSchema) -> Result<FieldData, Status> {
     empty_column(field).ok_or_else(|| unsupported(&format!("fields of type {:?}", field.data_type())))
 }
 

@@ -8,7 +8,7 @@ use tonic::{Request, Response};
 
 use super::rates::RateLimiter;
 use crate::component::{NodeService, RpcResult};
-use crate::manager::check_target;
+use crate::manager::admit;
 use crate::node::Node;
 use roost_core::error::ok_status;
 use roost_core::pb::common;
@@ -31,9 +31,7 @@ impl ProxyService {
     }
 
     async fn acknowledge(&self, metadata: &MetadataMap) -> RpcResult<common::Status> {
-        self.node.wait_reachable().await;
-        self.node.inject_delay().await;
-        check_target(&self.node, metadata)?;
+        admit(&self.node, metadata).await?;
         Ok(Response::new(ok_status()))
     }
 }

@@ -1,8 +1,9 @@
 //! Returns the requested fields of rows, in columns.
 
-use super::collection::{Collection, unsupported};
+use super::collection::Collection;
+use super::insert::new_column;
 use super::search::invalid;
-use crate::columns::{copy_value, empty_column, push_default, push_null};
+use crate::columns::{copy_value, push_default, push_null};
 use crate::fields::{FieldStore, RowRef};
 use crate::store::Row;
 use roost_core::error::Rejection;
@@ -72,10 +73,6 @@ impl<'c> OutputFields<'c> {
         }
         Ok(columns)
     }
-}
-
-fn new_column(field: &FieldSchema) -> Result<FieldData, Status> {
-    empty_column(field).ok_or_else(|| unsupported(&format!("fields of type {:?}", field.data_type())))
 }
 
 /// The error for a row without this field. Rows that tests write through the control API have only keys.

@@ -10,6 +10,7 @@ use crate::advice::with_advice;
 use crate::expiry::RowExpiry;
 use crate::fields::FieldStore;
 use crate::manifest;
+use crate::segment_writer::STORAGE_VERSION;
 use crate::store::{Row, SimStore, with_commit_ts};
 use roost_core::objects::files::{BinlogKind, SegmentPath, with_paths};
 use roost_core::pb::data::{
@@ -22,7 +23,6 @@ use roost_core::state::physical_ms;
 const ROW_BYTES: i64 = 16;
 /// A merge of more segments than this produces unsorted output.
 const MERGE_SORT_INPUTS_MAX: usize = 30;
-const STORAGE_VERSION: i64 = 2;
 
 /// A compaction in progress.
 struct Task<'p> {
