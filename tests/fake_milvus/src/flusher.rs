@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 
 use super::channels::OpenChannel;
@@ -27,15 +27,14 @@ use roost_core::pb::messages::{
     CommitImportMessageHeader, DropPartitionMessageHeader, FlushMessageHeader, InsertMessageHeader, MessageType,
 };
 use roost_core::pb::msg::MsgPosition;
+use roost_core::process::backoff::Backoff;
 use std::time::Duration;
 
-/// How often a node reports its channel checkpoints.
+/// How soon a node reports a changed channel checkpoint.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_millis(500);
 /// A WAL with more vchannels than this reports at Milvus' slower interval, or the reports would dominate the load.
 const FAST_REPORT_VCHANNELS_MAX: usize = 100;
 const MILVUS_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(60);
-/// Unchanged checkpoints are resent with exponential backoff, up to about Milvus' interval.
-const IDLE_TICKS_MAX: u32 = 128;
 
 /// The number of records read from the WAL at a time.
 const READ_BATCH_SIZE: usize = 64;
@@ -50,10 +49,13 @@ pub struct Flusher {
     channels: BTreeMap<String, VChannelState>,
     /// The end offset of the WAL when it was opened. Vchannels created before it were either recovered or dropped.
     opened_at: u64,
-    /// The checkpoints at the last tick, and the number of ticks for which they have not changed.
-    unchanged: (Vec<MsgPosition>, u32),
+    /// The last report. It is resent with exponential backoff, up to Milvus' interval.
+    reported: Vec<MsgPosition>,
+    resend_backoff: Backoff,
+    resend_at: Instant,
 }
 
+#[derive(Default)]
 struct VChannelState {
     collection_id: i64,
     /// The seek position. Everything up to it is already saved.
@@ -73,7 +75,9 @@ impl Flusher {
             pchannel: pchannel.clone(),
             channels: BTreeMap::new(),
             opened_at: 0,
-            unchanged: (Vec::new(), 0),
+            reported: Vec::new(),
+            resend_backoff: Backoff::new(CHECKPOINT_INTERVAL, MILVUS_CHECKPOINT_INTERVAL),
+            resend_at: Instant::now(),
         };
         tokio::select! {
             () = pchannel.closed() => {}
@@ -96,9 +100,9 @@ impl Flusher {
             self.channels.insert(vchannel, channel);
         }
         let mut end = self.pchannel.wal.end_offset();
-        let mut ticker = interval(CHECKPOINT_INTERVAL);
-        ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut synced_at = Instant::now();
+        let (mut synced_at, mut wake_at) = (Instant::now(), Instant::now());
+        let (mut interval, mut is_idle) = (CHECKPOINT_INTERVAL, false);
+        let sync_period = self.node.world.sync_period.unwrap_or(Duration::MAX);
         loop {
             end.mark_unchanged();
             loop {
@@ -111,20 +115,25 @@ impl Flusher {
                     self.pchannel.wal.checkpoint().advance_past(record.offset);
                 }
                 self.advance(last, IDLE_LAG);
+                (wake_at, is_idle) = (wake_at.min(Instant::now() + interval), false);
             }
             tokio::select! {
-                _ = end.changed() => {}
-                _ = ticker.tick() => {
-                    if self.node.world.sync_period.is_some_and(|period| synced_at.elapsed() >= period) {
-                        synced_at = Instant::now();
-                        self.pchannel.append_time_tick();
-                    }
-                    self.report_checkpoints().await?;
-                    if self.channels.len() > FAST_REPORT_VCHANNELS_MAX {
-                        ticker.reset_after(MILVUS_CHECKPOINT_INTERVAL);
-                    }
-                }
+                _ = end.changed() => continue,
+                () = sleep_until(wake_at) => {}
             }
+            if std::mem::replace(&mut is_idle, true) {
+                self.node.wait_unpaused().await;
+            }
+            if synced_at.elapsed() >= sync_period {
+                synced_at = Instant::now();
+                self.pchannel.append_time_tick();
+            }
+            self.report_checkpoints().await?;
+            let is_large = self.channels.len() > FAST_REPORT_VCHANNELS_MAX;
+            interval = if is_large { MILVUS_CHECKPOINT_INTERVAL } else { CHECKPOINT_INTERVAL };
+            // Only a record changes a checkpoint, so sleep until the next resend or sync.
+            let (now, until_sync) = (Instant::now(), sync_period.saturating_sub(synced_at.elapsed()));
+            wake_at = now + self.resend_at.saturating_duration_since(now).min(until_sync).max(interval);
         }
     }
 
@@ -147,9 +156,7 @@ impl Flusher {
                 segments.insert(segment.id, WriteBuffer::recover(segment));
             }
         }
-        let last = start.clone();
-        let (deletes, first_delete) = (Vec::new(), None);
-        Ok(Some(VChannelState { collection_id, start, segments, deletes, first_delete, last }))
+        Ok(Some(VChannelState { collection_id, last: start.clone(), start, segments, ..VChannelState::default() }))
     }
 
     async fn fetch_segments(&self, ids: Vec<i64>) -> Result<Vec<SegmentInfo>, Status> {
@@ -280,14 +287,8 @@ impl Flusher {
         let Some(collection_id) = collection_id.filter(|_| record.offset >= self.opened_at) else { return };
         self.node.world.fields.unmark_dropped(collection_id);
         let start = message::position(vchannel, record.offset, record.time_tick);
-        self.channels.entry(vchannel.to_owned()).or_insert_with(|| VChannelState {
-            collection_id,
-            last: start.clone(),
-            start,
-            segments: BTreeMap::new(),
-            deletes: Vec::new(),
-            first_delete: None,
-        });
+        let channel = VChannelState { collection_id, last: start.clone(), start, ..VChannelState::default() };
+        self.channels.entry(vchannel.to_owned()).or_insert(channel);
     }
 
     async fn drop_vchannel(&mut self, vchannel: &str, record: &WalRecord) -> Result<(), Status> {
@@ -355,9 +356,14 @@ impl Flusher {
 
     async fn report_checkpoints(&mut self) -> Result<(), Status> {
         let checkpoints = self.channels.values().map(VChannelState::checkpoint).collect::<Vec<_>>();
-        let ticks = if checkpoints == self.unchanged.0 { self.unchanged.1 + 1 } else { 1 };
-        self.unchanged = (checkpoints.clone(), ticks);
-        if checkpoints.is_empty() || !(ticks.is_power_of_two() || ticks.is_multiple_of(IDLE_TICKS_MAX)) {
+        if checkpoints != self.reported {
+            self.reported.clone_from(&checkpoints);
+            self.resend_backoff.reset();
+        } else if Instant::now() < self.resend_at {
+            return Ok(());
+        }
+        self.resend_at = Instant::now() + self.resend_backoff.next_delay();
+        if checkpoints.is_empty() {
             return Ok(());
         }
         let request = UpdateChannelCheckpointRequest {

@@ -8,6 +8,7 @@ use super::node::Node;
 use crate::limits;
 use crate::reactions::{FAILURES_MAX, FlusherCall, FlusherReaction};
 use roost_core::pb::{common, data};
+use roost_core::process::backoff::Backoff;
 
 /// Milvus' mean backoff after an error that counts towards its retry limit.
 const ERROR_BACKOFF: Duration = Duration::from_secs(2);
@@ -50,7 +51,7 @@ where
     R: DataCoordReply,
     F: Future<Output = Result<R, Status>>,
 {
-    let mut failures = 0;
+    let (mut failures, mut backoff) = (0, Backoff::new(limits::RETRY_MIN, limits::RETRY_MAX));
     loop {
         let reply = attempt().await?;
         let reaction = call.reaction_to(reply.status());
@@ -61,7 +62,7 @@ where
         let delay = match reaction {
             FlusherReaction::Proceed => return Ok(Some(reply)),
             FlusherReaction::Skip => return Ok(None),
-            FlusherReaction::RepeatForEver => limits::RETRY_MIN,
+            FlusherReaction::RepeatForEver => backoff.next_delay(),
             _ if failures < FAILURES_MAX => ERROR_BACKOFF,
             FlusherReaction::RepeatThenSkip => return Ok(None),
             FlusherReaction::RepeatThenPanic => {
