@@ -142,6 +142,10 @@ impl ChannelManager {
         state.by_name.values().filter_map(|assignment| Some(assignment.open.as_ref()?.info.clone())).collect()
     }
 
+    pub fn first_open(&self) -> Option<Arc<OpenChannel>> {
+        self.state.lock().by_name.values().find_map(|assignment| assignment.open.clone())
+    }
+
     /// Closes all pchannels and rejects all later requests.
     pub fn close(&self) {
         let mut state = self.state.lock();

@@ -84,6 +84,7 @@ impl StreamingNodeManagerService for ManagerService {
             replay(&self.node, &wal, info.term).await?;
         }
         channels.assign(&self.node.world.wals, &info)?;
+        self.node.world.owners.send_replace(());
         // A pchannel that was removed in the meantime needs no flusher.
         if let Some(open) = channels.get(&info).ok().filter(|open| !open.is_read_only()) {
             tokio::spawn(Flusher::run(self.node.clone(), open));

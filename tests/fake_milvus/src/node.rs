@@ -251,8 +251,8 @@ impl Node {
     /// Waits, with a timeout, until the coordinator has moved all pchannels away.
     pub async fn wait_drained(&self) {
         let drained = async {
-            while self.channels().is_some_and(|channels| !channels.served().is_empty()) {
-                tokio::time::sleep(limits::POLL_INTERVAL).await;
+            while let Some(pchannel) = self.channels().and_then(|channels| channels.first_open()) {
+                pchannel.closed().await;
             }
         };
         if tokio::time::timeout(limits::DRAIN_TIMEOUT, drained).await.is_err() {
@@ -281,6 +281,7 @@ impl Node {
             }
             *state != before
         });
+        self.world.owners.send_replace(());
         if matches!(power, Power::Crashed | Power::Stopped) {
             self.end_incarnation();
         }

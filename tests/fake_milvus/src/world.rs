@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use tokio::sync::watch;
 use tonic::Status;
 
 use super::acks::BroadcastAcker;
@@ -26,6 +27,8 @@ pub struct World {
     pub coordinator: CoordinatorClient,
     pub acks: BroadcastAcker,
     pub sync_period: Option<Duration>,
+    /// Signals that a pchannel was assigned, or that a node may have resumed.
+    pub owners: watch::Sender<()>,
     nodes: OnceLock<Vec<Arc<Node>>>,
     /// The half-open range of allocated ids that are still unused.
     ids: tokio::sync::Mutex<(i64, i64)>,
@@ -43,7 +46,8 @@ impl World {
         let acks = BroadcastAcker::new(endpoints.clone(), secret);
         let coordinator = CoordinatorClient::new(endpoints, secret);
         let (nodes, ids) = (OnceLock::new(), tokio::sync::Mutex::new((0, 0)));
-        Arc::new(World { wals, store, fields: FieldStore::default(), coordinator, acks, sync_period, nodes, ids })
+        let (fields, owners) = (FieldStore::default(), watch::Sender::new(()));
+        Arc::new(World { wals, store, fields, coordinator, acks, sync_period, owners, nodes, ids })
     }
 
     /// Lets the nodes find each other. Call it once.

@@ -37,6 +37,7 @@ use roost_core::pb::data::data_coord_client::DataCoordClient;
 use roost_core::pb::messages::{ManualFlushMessageHeader, MessageType};
 use roost_core::pb::sim::{Rows, WriteRequest};
 use roost_core::pb::{data, streaming};
+use roost_core::process::backoff::sleep_until_change;
 use std::time::Duration;
 
 pub use caches::ProxyCaches;
@@ -79,7 +80,7 @@ impl Proxy {
 
     /// Waits until a node serves the vchannel's pchannel, and returns the one opened with the highest term.
     async fn owner(&self, vchannel: &str) -> Result<Arc<OpenChannel>, Status> {
-        let start = Instant::now();
+        let (start, mut owners) = (Instant::now(), self.world.owners.subscribe());
         loop {
             let find_pchannel = |node: &Arc<Node>| {
                 let channels = node.channels().filter(|_| node.is_running())?;
@@ -90,10 +91,10 @@ impl Proxy {
             let newest = self.world.nodes().iter().filter_map(find_pchannel).max_by_key(|pchannel| pchannel.info.term);
             match newest {
                 Some(pchannel) => return Ok(pchannel),
-                None if start.elapsed() > RETRY_TIMEOUT => {
+                None if start.elapsed() >= RETRY_TIMEOUT => {
                     return Err(Status::unavailable(format!("no node has {vchannel}")));
                 }
-                None => tokio::time::sleep(limits::POLL_INTERVAL).await,
+                None => sleep_until_change(RETRY_TIMEOUT.saturating_sub(start.elapsed()), &mut owners).await,
             }
         }
     }
@@ -104,7 +105,7 @@ impl Proxy {
         vchannel: &str,
         write: impl Fn(&OpenChannel, WalOwner) -> Result<T, WalError>,
     ) -> Result<T, Status> {
-        let start = Instant::now();
+        let (start, mut owners) = (Instant::now(), self.world.owners.subscribe());
         loop {
             let pchannel = self.owner(vchannel).await?;
             match write(&pchannel, WalOwner { term: pchannel.info.term, server_id: pchannel.server_id }) {
@@ -112,7 +113,7 @@ impl Proxy {
                 Err(error)
                     if error.code == streaming::StreamingCode::ChannelFenced && start.elapsed() < RETRY_TIMEOUT =>
                 {
-                    tokio::time::sleep(limits::POLL_INTERVAL).await;
+                    sleep_until_change(RETRY_TIMEOUT.saturating_sub(start.elapsed()), &mut owners).await;
                 }
                 Err(error) => return Err(error.into()),
             }
