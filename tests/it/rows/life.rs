@@ -10,7 +10,7 @@ use roost::pb::milvus::{
     LoadCollectionRequest, ReleaseCollectionRequest, ShowPartitionsRequest,
 };
 use roost::pb::schema::CollectionSchema;
-use roost::pb::sim::{Node, Power, WriteRequest};
+use roost::pb::sim::{Knobs, Node, Power, WriteRequest};
 use tempfile::TempDir;
 
 use super::TIMEOUT;
@@ -202,6 +202,23 @@ impl TestEnv {
             };
             assert!(started.elapsed() < TIMEOUT, "{when}: no search is answered: {error}");
             tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    }
+
+    pub async fn node_numbers(&self, role: &str) -> Vec<u32> {
+        let nodes = self.sim.nodes().await.unwrap();
+        nodes.iter().filter(|node| node.role == role).map(|node| node.number).collect()
+    }
+
+    pub async fn set_role_knobs(&self, role: &str, knobs: Knobs) {
+        for number in self.node_numbers(role).await {
+            self.sim.set_knobs(number, knobs).await.unwrap();
+        }
+    }
+
+    pub async fn set_role_power(&self, role: &str, power: Power) {
+        for number in self.node_numbers(role).await {
+            self.sim.power(number, power).await.unwrap();
         }
     }
 

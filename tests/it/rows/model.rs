@@ -141,9 +141,7 @@ impl Model {
             ("ROOST_OBJECT_STORAGE_GC_MISSING_TOLERANCE_MS", "0".to_owned()),
         ];
         let mut env = TestEnv::start_with(settings, SESSION_S).await;
-        for node in env.sim.nodes().await.unwrap().iter().filter(|node| node.role == "datanode") {
-            env.sim.set_knobs(node.number, Knobs { slow_ms: SLOW_MS, ..Knobs::default() }).await.unwrap();
-        }
+        env.set_role_knobs("datanode", Knobs { slow_ms: SLOW_MS, ..Knobs::default() }).await;
         let (default_partition, temp_partition) =
             (env.ensure_partition("_default").await, env.ensure_partition(PARTITION).await);
         env.insert(0..MANY_ROWS, default_partition).await;
@@ -394,21 +392,15 @@ impl Model {
         self.compact(Step::Merge, &[]).await;
         self.delete(self.env.keys.iter().copied().take(2).collect()).await;
         self.compact(Step::ApplyDeletes, &[]).await;
-        self.switch_data_nodes(Power::Stopped).await;
+        self.env.set_role_power("datanode", Power::Stopped).await;
         self.drop_index().await;
         self.env.check_rows("without indexes").await;
         let request = GetRecoveryInfoRequestV2 { collection_id: self.env.collection_id, ..Default::default() };
         let loaded = call!(self.env, datacoord.get_recovery_info_v2(request)).segments;
         let records = self.env.records().await;
         call!(self.env, operator.resume_garbage_collection(ResumeGarbageCollectionRequest::default()));
-        self.switch_data_nodes(Power::Running).await;
+        self.env.set_role_power("datanode", Power::Running).await;
         loaded.iter().any(|segment| records.state(segment.id).is_none()).then_some(())
-    }
-
-    async fn switch_data_nodes(&self, power: Power) {
-        for node in self.env.sim.nodes().await.unwrap().iter().filter(|node| node.role == "datanode") {
-            self.env.sim.power(node.number, power).await.unwrap();
-        }
     }
 
     /// Creates an orphan file, as a lost worker would, and has it garbage collected.

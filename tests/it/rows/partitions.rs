@@ -22,12 +22,6 @@ fn create_request(name: &str) -> CreatePartitionRequest {
     CreatePartitionRequest { collection_name: NAME.into(), partition_name: name.into(), ..Default::default() }
 }
 
-async fn power_streaming_nodes(env: &TestEnv, power: Power) {
-    for node in env.sim.nodes().await.unwrap().iter().filter(|node| node.role == "streamingnode") {
-        env.sim.power(node.number, power).await.unwrap();
-    }
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_partition_is_searched_as_soon_as_its_creation_is_answered() {
     let mut env = TestEnv::start_with(Settings::new(), SESSION_S).await;
@@ -56,7 +50,7 @@ async fn a_new_partition_is_searched_as_soon_as_its_creation_is_answered() {
     env.check_rows("created by a proxy").await;
 
     // Paused delegators would resume with the old partitions.
-    power_streaming_nodes(&env, Power::Paused).await;
+    env.set_role_power("streamingnode", Power::Paused).await;
     let client = env.client();
     soon("the creation is refused with its cause", async || {
         let mut request = Request::new(create_request("while_paused"));
@@ -66,7 +60,7 @@ async fn a_new_partition_is_searched_as_soon_as_its_creation_is_answered() {
         status.reason.ends_with(UNFINISHED_SUFFIX).then_some(())
     })
     .await;
-    power_streaming_nodes(&env, Power::Running).await;
+    env.set_role_power("streamingnode", Power::Running).await;
     let partition_id = env.ensure_partition("while_paused").await;
     env.insert(200..300, partition_id).await;
     env.check_rows("created again").await;
@@ -78,9 +72,9 @@ async fn a_partition_is_created_without_streaming_nodes_and_searched_when_they_r
     let mut env = TestEnv::start().await;
     env.create_index().await;
     env.load().await;
-    power_streaming_nodes(&env, Power::Crashed).await;
+    env.set_role_power("streamingnode", Power::Crashed).await;
     let partition_id = env.ensure_partition("alone").await;
-    power_streaming_nodes(&env, Power::Running).await;
+    env.set_role_power("streamingnode", Power::Running).await;
     env.cluster.wait_for_broadcasts().await;
     env.insert(0..100, partition_id).await;
     env.check_rows("the nodes have returned").await;

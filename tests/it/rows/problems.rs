@@ -17,25 +17,6 @@ use super::upgrade::{DATA, NEW, QUERY};
 use crate::support::etcd::EtcdClient;
 use crate::support::{eventually, soon};
 
-impl TestEnv {
-    async fn node_numbers(&self, role: &str) -> Vec<u32> {
-        let nodes = self.sim.nodes().await.unwrap();
-        nodes.iter().filter(|node| node.role == role).map(|node| node.number).collect()
-    }
-
-    async fn set_role_knobs(&self, role: &str, knobs: Knobs) {
-        for number in self.node_numbers(role).await {
-            self.sim.set_knobs(number, knobs).await.unwrap();
-        }
-    }
-
-    async fn set_role_power(&self, role: &str, power: Power) {
-        for number in self.node_numbers(role).await {
-            self.sim.power(number, power).await.unwrap();
-        }
-    }
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_troubles_of_workers_are_problems() {
     let mut env = TestEnv::start_with(Vec::new(), 20).await;

@@ -78,7 +78,7 @@ async fn wals_open_and_are_saved_with_changes_that_the_backup_has_not_sent_or_do
     let (mut env, _backups) = TestEnv::with_backups().await;
     // With 16 shards, this collection has a vchannel on every WAL.
     let wide = env.create("wide", 16).await;
-    env.set_wal_knobs(Knobs { mute: true, ..Knobs::default() }).await;
+    env.set_role_knobs("streamingnode", Knobs { mute: true, ..Knobs::default() }).await;
     let creations = ["first", "second"].map(|name| {
         let mut client = env.client();
         let request =
@@ -91,7 +91,7 @@ async fn wals_open_and_are_saved_with_changes_that_the_backup_has_not_sent_or_do
     })
     .await;
     env.ctl("backup now").await;
-    env.set_wal_knobs(Knobs::default()).await;
+    env.set_role_knobs("streamingnode", Knobs::default()).await;
     futures::future::join_all(creations).await;
     env.cluster.wait_for_broadcasts().await;
     for (name, keys) in [("first", 10..20), ("second", 20..30)] {

@@ -22,7 +22,6 @@ use crate::support::soon;
 
 /// Woodpecker's interval between syncs on an object store.
 const SYNC_MS: u32 = 200;
-const STREAMING_NODES: [u32; 2] = [1, 2];
 
 pub(super) fn new_field(name: &str) -> AddCollectionFieldRequest {
     let field =
@@ -46,18 +45,6 @@ fn assert_unfinished(status: &common::Status) {
 }
 
 impl TestEnv {
-    pub(super) async fn set_wal_knobs(&self, knobs: Knobs) {
-        for number in STREAMING_NODES {
-            self.sim.set_knobs(number, knobs).await.unwrap();
-        }
-    }
-
-    async fn set_wal_power(&self, power: Power) {
-        for number in STREAMING_NODES {
-            self.sim.power(number, power).await.unwrap();
-        }
-    }
-
     /// Returns the types of the pending broadcasts.
     async fn pending_broadcasts(&self) -> Vec<Value> {
         let listed = self.ctl("broadcast list").await;
@@ -93,7 +80,7 @@ async fn changes_behind_many_aliases_are_in_the_logs_when_they_are_answered() {
     env.insert(0..100, 0).await;
     env.create_index().await;
     env.load().await;
-    env.set_wal_knobs(Knobs { slow_ms: SYNC_MS, ..Knobs::default() }).await;
+    env.set_role_knobs("streamingnode", Knobs { slow_ms: SYNC_MS, ..Knobs::default() }).await;
     for number in 0..200 {
         let alias = format!("alias_{number}");
         call!(
@@ -124,7 +111,7 @@ async fn a_change_that_the_logs_lack_is_neither_a_success_nor_unknown() {
     env.create_index().await;
     env.load().await;
     env.insert(0..100, 0).await;
-    env.set_wal_knobs(Knobs { mute: true, ..Knobs::default() }).await;
+    env.set_role_knobs("streamingnode", Knobs { mute: true, ..Knobs::default() }).await;
     let mut client = env.client();
     let response = client.milvus.truncate_collection(with_deadline(truncate_request())).await.unwrap();
     assert_unfinished(&response.into_inner().status.unwrap());
@@ -139,7 +126,7 @@ async fn a_change_that_the_logs_lack_is_neither_a_success_nor_unknown() {
     let adding = tokio::spawn(async move { client.milvus.add_collection_field(new_field("added")).await });
     env.wait_for_late_broadcast().await;
     assert!(!adding.is_finished());
-    env.set_wal_knobs(Knobs::default()).await;
+    env.set_role_knobs("streamingnode", Knobs::default()).await;
     check_status(Some(adding.await.unwrap().unwrap().into_inner())).unwrap();
     env.insert(1000..1050, 0).await;
     soon("the old rows are gone", async || (env.sim.keys(env.collection_id).await.ok()?.len() == 50).then_some(()))
@@ -154,7 +141,7 @@ async fn a_partition_that_the_logs_lack_is_hidden_from_proxies_and_awaited_under
     let alias = CreateAliasRequest { alias: "other".into(), collection_name: NAME.into(), ..Default::default() };
     call!(env, milvus.create_alias(alias.clone()));
     env.cluster.wait_for_broadcasts().await;
-    env.set_wal_knobs(Knobs { mute: true, ..Knobs::default() }).await;
+    env.set_role_knobs("streamingnode", Knobs { mute: true, ..Knobs::default() }).await;
     let mut client = env.client();
     let partition =
         CreatePartitionRequest { collection_name: "other".into(), partition_name: "new".into(), ..Default::default() };
@@ -168,7 +155,7 @@ async fn a_partition_that_the_logs_lack_is_hidden_from_proxies_and_awaited_under
     assert_eq!(shown(&mut env).await.partition_names, ["_default"]);
     env.wait_for_late_broadcast().await;
     assert!(!creating.is_finished());
-    env.set_wal_knobs(Knobs::default()).await;
+    env.set_role_knobs("streamingnode", Knobs::default()).await;
     check_status(Some(creating.await.unwrap().unwrap().into_inner())).unwrap();
     let partition_id = shown(&mut env).await.partition_i_ds[1];
     env.insert(0..10, partition_id).await;
@@ -187,19 +174,19 @@ async fn rows_between_two_copies_of_a_creation_are_kept() {
     let count_broadcasts =
         async |env: &TestEnv| env.sim.wals().await.unwrap().wals.iter().map(|wal| wal.broadcasts.len()).sum::<usize>();
     let before = count_broadcasts(&env).await;
-    env.set_wal_knobs(Knobs { mute: true, ..Knobs::default() }).await;
+    env.set_role_knobs("streamingnode", Knobs { mute: true, ..Knobs::default() }).await;
     let creator = client.clone();
     let creating = tokio::spawn(async move { creator.create(NAME).await });
     soon("the log has the creation", async || (count_broadcasts(&env).await > before).then_some(())).await;
-    env.set_wal_power(Power::Crashed).await;
+    env.set_role_power("streamingnode", Power::Crashed).await;
     creating.await.unwrap().expect("DDL works without streaming nodes");
     env.collection_id = client.describe(NAME).await.unwrap().collection_id;
 
     // The proxy's rows reach the WAL before the duplicate message does.
-    env.set_wal_knobs(Knobs { slow_ms: SYNC_MS, ..Knobs::default() }).await;
-    env.set_wal_power(Power::Running).await;
+    env.set_role_knobs("streamingnode", Knobs { slow_ms: SYNC_MS, ..Knobs::default() }).await;
+    env.set_role_power("streamingnode", Power::Running).await;
     env.insert(0..150, 0).await;
-    env.set_wal_knobs(Knobs::default()).await;
+    env.set_role_knobs("streamingnode", Knobs::default()).await;
     env.create_index().await;
     env.load().await;
     env.check_rows("growing").await;

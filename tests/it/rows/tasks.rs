@@ -25,12 +25,6 @@ fn allow_duplicate(status: Status) -> Result<Status, ClientError> {
 }
 
 impl TestEnv {
-    async fn power_data_nodes(&mut self, power: Power) {
-        for node in self.sim.nodes().await.unwrap().iter().filter(|node| node.role == "datanode") {
-            self.sim.power(node.number, power).await.unwrap();
-        }
-    }
-
     /// Moves the insert binlogs out of the object store, or back into it.
     fn hide_binlogs(&self, is_hidden: bool) {
         let [there, away] = ["insert_log", "away"].map(|dir| self.store.path().join(dir));
@@ -64,12 +58,12 @@ impl TestEnv {
     async fn with_failing_sorts(settings: Settings) -> (Self, i64) {
         let mut env = TestEnv::start_with(settings, SESSION_S).await;
         env.create_index().await;
-        env.power_data_nodes(Power::Stopped).await;
+        env.set_role_power("datanode", Power::Stopped).await;
         env.insert(0..3000, 0).await;
         env.flush().await;
         let flushed = env.wait_for_segments("flushed", |segment| segment.is_invisible).await;
         env.hide_binlogs(true);
-        env.power_data_nodes(Power::Running).await;
+        env.set_role_power("datanode", Power::Running).await;
         (env, flushed[0].id)
     }
 
@@ -115,9 +109,7 @@ async fn operators_list_and_cancel_tasks() {
     let (mut env, unsorted) = TestEnv::with_failing_sorts(Settings::new()).await;
     env.wait_for_output(&format!("task list --collection {NAME}"), &["sort", &unsorted.to_string(), NO_FILE]).await;
     let slow_down = async |env: &TestEnv, slow_ms| {
-        for node in env.sim.nodes().await.unwrap().iter().filter(|node| node.role == "datanode") {
-            env.sim.set_knobs(node.number, Knobs { slow_ms, ..Knobs::default() }).await.unwrap();
-        }
+        env.set_role_knobs("datanode", Knobs { slow_ms, ..Knobs::default() }).await;
     };
     // Slow the nodes down so that an attempt lasts long enough to be listed.
     slow_down(&env, 400).await;
