@@ -9,7 +9,6 @@ use roost::state::PCHANNELS;
 
 use crate::support::client::channel;
 use crate::support::config::Settings;
-use crate::support::sim::Sim;
 use crate::support::streaming::Discovery;
 use crate::support::{Cluster, program, soon};
 
@@ -19,13 +18,6 @@ fn settings() -> Settings {
         ("ROOST_STREAMING_BALANCER_CHECK_INTERVAL_MS", "300".into()),
         ("ROOST_ETCD_ENABLED", "true".into()),
     ]
-}
-
-fn start_streaming_nodes(cluster: &Cluster) -> Sim {
-    let mut arguments = vec!["--nodes=2".to_owned(), "--ttl=60".into(), "--register=session".into()];
-    arguments.extend(cluster.endpoints().iter().map(|endpoint| format!("--endpoint={endpoint}")));
-    arguments.extend(cluster.ids().iter().map(|id| format!("--etcd-endpoint={}", cluster.addrs(*id).client)));
-    Sim::start(&program("roost-sim"), cluster.home(), &cluster.addrs(9).client, &arguments).unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -38,7 +30,7 @@ async fn an_own_policy_places_the_channels_once_an_own_interceptor_allows_it() {
     node.settings.push(("HOLD_FILE", hold.display().to_string()));
     node.start();
     cluster.ready().await;
-    let _sim = start_streaming_nodes(&cluster);
+    let _sim = cluster.start_sim(9, &["--nodes=2", "--ttl=60", "--register=session"]);
     let internal = cluster.addrs(1).internal;
 
     let plan = soon("both nodes and all channels are in the plan", async || {

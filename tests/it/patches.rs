@@ -5,8 +5,7 @@ use roost::pb::milvus::{CreateResourceGroupRequest, GetVersionRequest};
 
 use crate::support::client::channel;
 use crate::support::etcd::enabled;
-use crate::support::sim::Sim;
-use crate::support::{Cluster, program, soon};
+use crate::support::{Cluster, soon};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_newer_patch_is_named_and_brings_its_rules() {
@@ -17,10 +16,8 @@ async fn a_newer_patch_is_named_and_brings_its_rules() {
     soon("a leader", async || (cluster.ctl(&["collection", "list"]).await.code == 0).then_some(())).await;
     assert_eq!(client.create_resource_group(group.clone()).await.unwrap().into_inner().code, 1100);
 
-    let flags = "--nodes=1 --query-nodes=1 --store-root=files --milvus-version=3.0.8";
-    let line = format!("--register=etcd --endpoint={} --etcd-endpoint={} {flags}", at.internal, at.client);
-    let arguments: Vec<String> = line.split(' ').map(str::to_owned).collect();
-    let _nodes = Sim::start(&program("roost-sim"), cluster.home(), &cluster.addrs(5).client, &arguments).unwrap();
+    let flags = ["--register=etcd", "--nodes=1", "--query-nodes=1", "--store-root=files", "--milvus-version=3.0.8"];
+    let _nodes = cluster.start_sim(5, &flags);
     let expected = "2 of 2 nodes are healthy; version 3.0.8 is newer than 3.0.0";
     soon(expected, async || cluster.ctl(&["health"]).await.stdout.contains(expected).then_some(())).await;
 

@@ -11,7 +11,7 @@ use tonic::Code;
 
 use crate::support::etcd::{EtcdClient, RealEtcd, enabled};
 use crate::support::sim::Sim;
-use crate::support::{Cluster, ctl, program, soon};
+use crate::support::{Cluster, ctl, soon};
 
 const TTL_S: u64 = 2;
 /// The log id counter of a Woodpecker with a different key prefix.
@@ -30,12 +30,8 @@ async fn terms(sim: &Sim) -> Vec<i64> {
 }
 
 async fn start_streaming_nodes(cluster: &Cluster, ttl_s: u64) -> Sim {
-    let at = cluster.addrs(1);
-    let endpoints = [format!("--endpoint={}", at.internal), format!("--etcd-endpoint={}", at.client)];
     // Milvus 2.6 nodes get no channel once Woodpecker has keys under the root path.
-    let flags = ["--register=etcd".into(), format!("--ttl={ttl_s}"), "--milvus-version=3.0.0".into()];
-    let arguments = [&flags[..], &endpoints].concat();
-    let sim = Sim::start(&program("roost-sim"), cluster.home(), &cluster.addrs(9).client, &arguments).unwrap();
+    let sim = cluster.start_sim(9, &["--register=etcd", &format!("--ttl={ttl_s}"), "--milvus-version=3.0.0"]);
     soon("all channels are open", async || (terms(&sim).await.len() == 16).then_some(())).await;
     sim
 }

@@ -24,13 +24,8 @@ async fn start(ttl_s: u32) -> (Cluster, Sim) {
     settings.push(("ROOST_QUOTA_COLLECT_INTERVAL_MS", "100".into()));
     settings.push(("ROOST_STREAMING_BALANCER_CHECK_INTERVAL_MS", "300".into()));
     let cluster = Cluster::start_with(3, settings).await;
-    let mut arguments: Vec<String> =
-        ["--nodes=1", "--query-nodes=2", "--data-nodes=2", "--register=both"].map(Into::into).into();
-    arguments.push(format!("--ttl={ttl_s}"));
-    arguments.extend(cluster.endpoints().iter().map(|endpoint| format!("--endpoint={endpoint}")));
-    arguments.extend(cluster.ids().iter().map(|id| format!("--etcd-endpoint={}", cluster.addrs(*id).client)));
-    let program = &program("roost-sim");
-    let sim = Sim::start(program, cluster.home(), &cluster.addrs(9).client, &arguments).unwrap();
+    let ttl = format!("--ttl={ttl_s}");
+    let sim = cluster.start_sim(9, &["--nodes=1", "--query-nodes=2", "--data-nodes=2", "--register=both", &ttl]);
     (cluster, sim)
 }
 

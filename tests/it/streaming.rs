@@ -10,7 +10,7 @@ use roost_sim::invariant;
 
 use crate::support::sim::Sim;
 use crate::support::streaming::{AppendError, Assignment, Discovery, Owner, Producer};
-use crate::support::{Cluster, program, soon};
+use crate::support::{Cluster, soon};
 
 /// The balancer runs at short intervals, so that no test waits for minutes.
 fn settings() -> Vec<(&'static str, String)> {
@@ -29,11 +29,8 @@ async fn start(count: u32, register: &str) -> (Cluster, Sim) {
 
 async fn start_with_sessions(count: u32, register: &str, ttl_s: u32) -> (Cluster, Sim) {
     let cluster = Cluster::start_with(3, settings()).await;
-    let mut arguments = vec![format!("--nodes={count}"), format!("--ttl={ttl_s}"), format!("--register={register}")];
-    arguments.extend(cluster.endpoints().iter().map(|endpoint| format!("--endpoint={endpoint}")));
-    arguments.extend(cluster.ids().iter().map(|id| format!("--etcd-endpoint={}", cluster.addrs(*id).client)));
-    let program = &program("roost-sim");
-    let sim = Sim::start(program, cluster.home(), &cluster.addrs(9).client, &arguments).unwrap();
+    let sim = cluster
+        .start_sim(9, &[&format!("--nodes={count}"), &format!("--ttl={ttl_s}"), &format!("--register={register}")]);
     (cluster, sim)
 }
 

@@ -6,9 +6,8 @@ use std::time::Duration;
 use serde_json::Value;
 
 use crate::support::etcd::{EtcdClient, enabled};
-use crate::support::sim::Sim;
 use crate::support::writers::Writers;
-use crate::support::{Cluster, program, soon};
+use crate::support::{Cluster, soon};
 
 /// The last apply version without workers, pchannels and broadcasts.
 const OLD_VERSION: u64 = 5;
@@ -50,11 +49,7 @@ async fn workers_appear_when_the_last_node_is_upgraded_and_nothing_is_lost() {
     .await;
     // Nodes with odd numbers register through Roost's API. Nodes with even numbers register through the etcd API, which
     // an old cluster has too.
-    let mut arguments: Vec<String> = ["--nodes=2", "--ttl=5", "--register=both"].map(Into::into).into();
-    arguments.extend(cluster.endpoints().iter().map(|endpoint| format!("--endpoint={endpoint}")));
-    arguments.extend(cluster.ids().iter().map(|id| format!("--etcd-endpoint={}", cluster.addrs(*id).client)));
-    let program = &program("roost-sim");
-    let sim = Sim::start(program, cluster.home(), &cluster.addrs(9).client, &arguments).unwrap();
+    let sim = cluster.start_sim(9, &["--nodes=2", "--ttl=5", "--register=both"]);
     let etcd = EtcdClient::new(&cluster.addrs(1).client);
     soon("a node has written its session key", async || {
         let keys = etcd.get_prefix("by-dev/meta/session/streamingnode-").await.ok()?;

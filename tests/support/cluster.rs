@@ -14,6 +14,8 @@ use super::config::{self, Settings};
 use super::ctl::{self, CmdOutput};
 use super::node::Node;
 use super::ports::{Addresses, Ports};
+use super::program::program;
+use super::sim::Sim;
 use super::wait::soon;
 
 /// The maximum time for a graceful stop.
@@ -75,6 +77,14 @@ impl Cluster {
             ("ROOST_CLUSTER_JOIN", list.join(",")),
             ("ROOST_CLUSTER_REPLACE_AFTER_MS", "1s".to_owned()),
         ]);
+    }
+
+    /// Starts simulated Milvus nodes that know all endpoints. Their control API takes a port of node `unused_id`.
+    pub fn start_sim(&self, unused_id: u64, flags: &[&str]) -> Sim {
+        let mut arguments: Vec<String> = flags.iter().map(|flag| (*flag).to_owned()).collect();
+        arguments.extend(self.endpoints().iter().map(|endpoint| format!("--endpoint={endpoint}")));
+        arguments.extend(self.ids().iter().map(|id| format!("--etcd-endpoint={}", self.addrs(*id).client)));
+        Sim::start(&program("roost-sim"), self.home(), &self.addrs(unused_id).client, &arguments).unwrap()
     }
 
     pub fn node(&mut self, id: u64) -> &mut Node {

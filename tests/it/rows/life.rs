@@ -19,7 +19,7 @@ use crate::support::client::{new_collection, new_index, with_timeout};
 use crate::support::config::{Settings, slow_elections};
 use crate::support::etcd::enabled;
 use crate::support::sim::Sim;
-use crate::support::{Client, Cluster, eventually, program, soon};
+use crate::support::{Client, Cluster, eventually, soon};
 
 pub const NAME: &str = "rows";
 
@@ -69,18 +69,10 @@ impl TestEnv {
         }
         let nodes_root = nodes_root.unwrap_or(&root);
         let mut cluster = Cluster::start_with(3, settings).await;
-        let mut arguments: Vec<String> =
-            ["--nodes=2", "--query-nodes=2", "--data-nodes=2", "--register=etcd"].map(Into::into).into();
-        arguments.extend(cluster.endpoints().iter().map(|endpoint| format!("--endpoint={endpoint}")));
-        arguments.extend(cluster.ids().iter().map(|id| format!("--etcd-endpoint={}", cluster.addrs(*id).client)));
-        arguments.extend([
-            format!("--store={root}"),
-            format!("--store-root={nodes_root}"),
-            format!("--ttl={session_s}"),
-        ]);
-        arguments.extend_from_slice(flags);
-        let program = &program("roost-sim");
-        let sim = Sim::start(program, cluster.home(), &cluster.addrs(9).client, &arguments).unwrap();
+        let options = [format!("--store={root}"), format!("--store-root={nodes_root}"), format!("--ttl={session_s}")];
+        let mut arguments = vec!["--nodes=2", "--query-nodes=2", "--data-nodes=2", "--register=etcd"];
+        arguments.extend(options.iter().chain(flags).map(String::as_str));
+        let sim = cluster.start_sim(9, &arguments);
         soon("the streaming nodes have all channels", async || {
             let nodes = sim.nodes().await.ok()?;
             (nodes.iter().map(|node| node.channels.len()).sum::<usize>() == 16).then_some(())
