@@ -1,7 +1,7 @@
 //! Tests what the nodes log during startup, shutdown and an outage.
 
+use crate::support::Cluster;
 use crate::support::config::Settings;
-use crate::support::{Cluster, soon};
 
 /// These warnings are ignored, because they only show that the tests overload the machine.
 const OVERLOAD_WARNINGS: [&str; 2] = ["syncing the write-ahead log", "process was suspended"];
@@ -21,16 +21,12 @@ fn long_timeouts() -> Settings {
     times.map(|(variable, ms)| (variable, ms.to_string())).into()
 }
 
-async fn wait_for_log_line(cluster: &Cluster, id: u64, text: &str) {
-    soon(text, async || cluster.log_of(id).contains(text).then_some(())).await;
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_start_and_a_stop_are_quiet_and_an_outage_costs_a_line() {
     let mut cluster = Cluster::start_with(3, long_timeouts()).await;
     cluster.client(1).create("books").await.unwrap();
     for (id, peer) in [(1, 2), (1, 3), (2, 1), (2, 3), (3, 1), (3, 2)] {
-        wait_for_log_line(&cluster, id, &format!("peer reached peer={peer}")).await;
+        cluster.wait_for_log_line(id, &format!("peer reached peer={peer}")).await;
     }
     let first = cluster.leader().await;
     cluster.stop(first).await;
@@ -38,15 +34,15 @@ async fn a_start_and_a_stop_are_quiet_and_an_outage_costs_a_line() {
 
     let (leader, follower) = (cluster.leader().await, cluster.followers().await[0]);
     for id in [leader, follower] {
-        wait_for_log_line(&cluster, id, "peer unreachable").await;
+        cluster.wait_for_log_line(id, "peer unreachable").await;
         let log = cluster.log_of(id);
         assert!(matches!(warnings_and_errors(&log)[..], [line] if line.contains("Connection refused")), "{log}");
     }
     let before = cluster.log_of(leader).lines().count();
     cluster.node(follower).kill();
-    wait_for_log_line(&cluster, leader, "quorum lost").await;
+    cluster.wait_for_log_line(leader, "quorum lost").await;
     assert!(cluster.log_of(leader).lines().count() < before + 10);
     cluster.node(first).start();
-    wait_for_log_line(&cluster, leader, "peer is back").await;
-    wait_for_log_line(&cluster, leader, "quorum regained").await;
+    cluster.wait_for_log_line(leader, "peer is back").await;
+    cluster.wait_for_log_line(leader, "quorum regained").await;
 }

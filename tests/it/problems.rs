@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use roost::pb::migration::BeginImportRequest;
@@ -13,6 +13,7 @@ use roost_raft::kv::{Batch, Space};
 use roost_raft::storage::engine::Engine;
 use roost_raft::storage::rocks::{RocksBudget, RocksEngine};
 
+use crate::manual::page::root;
 use crate::support::client::channel;
 use crate::support::cluster::Cluster;
 use crate::support::ctl;
@@ -45,12 +46,8 @@ const ALERTS: &[(&str, Option<&str>)] = &[
     ("RoostNodesDiffer", Some("settings_differ")),
 ];
 
-fn repo_root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
-}
-
 fn kinds() -> BTreeSet<String> {
-    let source = fs::read_to_string(repo_root().join("src/roostd/monitor/problems/kinds.rs")).unwrap();
+    let source = fs::read_to_string(root().join("src/roostd/monitor/problems/kinds.rs")).unwrap();
     let declared = source.lines().skip_while(|line| *line != "kinds! {").take_while(|line| *line != "}");
     declared.filter_map(|line| Some(line.split('"').nth(1)?.to_owned())).collect()
 }
@@ -65,10 +62,10 @@ fn read_recursively(path: &Path) -> String {
 #[test]
 fn some_test_waits_for_each_kind() {
     let paths = ["tests/it", "tests/chaos/src", "tests/monitoring/expected_problems.py", "src/roostd/server/tests"];
-    let tests: String = paths.iter().map(|path| read_recursively(&repo_root().join(path))).collect();
+    let tests: String = paths.iter().map(|path| read_recursively(&root().join(path))).collect();
     let waits = |line: &&str| ["_problem", "kind ==", "[\"kind\"] =="].iter().any(|call| line.contains(call));
     let waiting: String = tests.lines().filter(waits).collect();
-    let python = read_recursively(&repo_root().join(paths[2]));
+    let python = read_recursively(&root().join(paths[2]));
     let is_caused = |kind: &String| [&waiting, &python].iter().any(|text| text.contains(&format!("\"{kind}\"")));
     let untested: Vec<String> = kinds().into_iter().filter(|kind| !is_caused(kind)).collect();
     assert_eq!(untested, [""; 0]);
@@ -76,7 +73,7 @@ fn some_test_waits_for_each_kind() {
 
 #[test]
 fn each_alert_has_a_kind() {
-    let rules = fs::read_to_string(repo_root().join("scripts/deploy/monitoring/alerts.yaml")).unwrap();
+    let rules = fs::read_to_string(root().join("scripts/deploy/monitoring/alerts.yaml")).unwrap();
     let mut alerts: Vec<&str> = rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")).collect();
     // RoostProblem is the catch-all alert for kinds that have no alert of their own.
     alerts.retain(|alert| *alert != "RoostProblem");

@@ -14,10 +14,6 @@ async fn get_setting(cluster: &Cluster, id: u64, key: &str) -> Value {
     all["settings"].as_array().unwrap().iter().find(|setting| setting["key"] == key).unwrap().clone()
 }
 
-async fn wait_for_log_line(cluster: &Cluster, id: u64, text: &str) {
-    soon(text, async || cluster.log_of(id).contains(text).then_some(())).await;
-}
-
 /// Appends lines to a node's configuration file, and signals the node to reload it.
 fn reconfigure(cluster: &mut Cluster, id: u64, lines: &str) {
     let file = cluster.node(id).home.join("roost.yaml");
@@ -54,16 +50,16 @@ async fn settings_change_while_the_nodes_run() {
     assert_eq!((&window["value"], &window["pending"]), (&json!("2000"), &Value::Null));
 
     reconfigure(&mut cluster, id, "limits: { max_fields: 33, max_shards: 9 }\nraft: { heartbeat_ms: 90 }\n");
-    wait_for_log_line(&cluster, id, "the configuration was read again").await;
+    cluster.wait_for_log_line(id, "the configuration was read again").await;
     assert_eq!(get_setting(&cluster, id, "limits.max_shards").await["value"], "3", "the cluster wins over the file");
     assert_eq!(get_setting(&cluster, id, "raft.heartbeat_ms").await["pending"], "90");
     reconfigure(&mut cluster, id, "no_section: 1\n");
-    wait_for_log_line(&cluster, id, "the settings stay as they are").await;
+    cluster.wait_for_log_line(id, "the settings stay as they are").await;
     let diff = cluster.ctl(&["-o", "json", "config", "diff"]).await.json();
     let fields = diff["settings"].as_array().unwrap().iter().find(|row| row["key"] == "limits.max_fields").unwrap();
     assert_eq!((&fields["differs"], &fields["values"][id.to_string()]), (&json!(true), &json!("33")));
 
     cluster.ctl(&["log", "level", "inf"]).await.fails_with(1, "is not a level");
     cluster.ctl(&["log", "level", "trace", "--for", "1m", "--node", &id.to_string()]).await.ok();
-    wait_for_log_line(&cluster, id, "TRACE").await;
+    cluster.wait_for_log_line(id, "TRACE").await;
 }

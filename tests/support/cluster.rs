@@ -211,6 +211,10 @@ impl Cluster {
         soon(kind, async || problems().await.contains(&format!("[{kind}]")).then_some(())).await;
     }
 
+    pub async fn wait_for_log_line(&self, id: u64, text: &str) {
+        soon(text, async || self.log_of(id).contains(text).then_some(())).await;
+    }
+
     /// Waits until no broadcast is in flight.
     pub async fn wait_for_broadcasts(&self) {
         soon("every broadcast has finished", async || {

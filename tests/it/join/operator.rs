@@ -1,15 +1,8 @@
 //! Tests recovery, restore and manual membership changes on clusters that use `cluster.join`.
 
 use super::{ALL, bootstrap_cluster, wait_for_voters, wait_until_blocked, wipe};
-use crate::support::{Cluster, CmdOutput, ctl, soon};
-
-/// Runs an offline roostctl command with a node's configuration file and environment.
-async fn run_offline(cluster: &mut Cluster, node: u64, words: &[&str]) {
-    let mut command = ctl::command(&[], words);
-    let node = cluster.node(node);
-    command.args(["--yes", "--config"]).arg(node.home.join("roost.yaml")).envs(node.settings.clone());
-    CmdOutput::new(command.output().await.unwrap()).ok();
-}
+use crate::backup::run_offline;
+use crate::support::{Cluster, soon};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_wiped_nodes_wait_for_a_recovery() {
@@ -26,7 +19,7 @@ async fn two_wiped_nodes_wait_for_a_recovery() {
     cluster.node(3).start();
     wait_until_blocked(&cluster, 1, "roostctl cluster recover").await;
     cluster.node(3).kill();
-    run_offline(&mut cluster, 3, &["cluster", "recover"]).await;
+    run_offline(&mut cluster, 3, &["cluster", "recover"]).await.ok();
     cluster.node(3).start();
     assert_eq!(wait_for_voters(&cluster, &ALL).await[2], 3);
     cluster.client(1).describe("kept").await.unwrap();
@@ -41,7 +34,7 @@ async fn a_restore_needs_no_ids_and_a_node_that_missed_it_joins() {
     cluster.kill_all();
     wipe(&mut cluster, 1);
     for node in [2, 3] {
-        run_offline(&mut cluster, node, &["snapshot", "restore", &file]).await;
+        run_offline(&mut cluster, node, &["snapshot", "restore", &file]).await.ok();
     }
     cluster.start_all();
     assert_eq!(wait_for_voters(&cluster, &ALL).await, [4, 2, 3]);

@@ -11,20 +11,14 @@ use roost::pb::milvus::{
     ManualCompactionRequest, ReleasePartitionsRequest,
 };
 use roost::pb::sim::{Knobs, Power};
-use tonic::Request;
 
 use super::TIMEOUT;
 use super::leader::call;
 use super::life::{NAME, TestEnv};
 use super::operator::{SESSION_S, items};
+use super::slow_logs::with_deadline;
 use crate::support::client::{check_status, new_collection, with_timeout};
 use crate::support::{eventually, soon};
-
-fn with_deadline<T>(message: T) -> Request<T> {
-    let mut request = Request::new(message);
-    request.set_timeout(Duration::from_secs(1));
-    request
-}
 
 fn alter_ttl(collection: &str) -> AlterCollectionRequest {
     let properties = vec![KeyValuePair { key: "collection.ttl.seconds".into(), value: "86400".into() }];

@@ -33,7 +33,7 @@ fn truncate_request() -> TruncateCollectionRequest {
     TruncateCollectionRequest { collection_name: NAME.into(), ..Default::default() }
 }
 
-fn with_deadline<T>(message: T) -> Request<T> {
+pub(super) fn with_deadline<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.set_timeout(Duration::from_secs(1));
     request
