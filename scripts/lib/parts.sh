@@ -19,7 +19,10 @@ part() {
     )
     status=$?
     set -e
-    ((status == 0)) || result=FAILED
+    if ((status != 0)); then
+        result=FAILED
+        step "The part $1 has failed"
+    fi
     printf '%s\t%s\t%s s\n' "$1" "$result" $((SECONDS - started)) >>"$parts_results"
 }
 
