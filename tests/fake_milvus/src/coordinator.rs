@@ -5,12 +5,14 @@ use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
-use tonic::{Response, Status};
+use tonic::{Code, Response, Status};
 
 use crate::limits;
-use crate::reactions::{CallOutcome, MISSED_DEADLINES_MAX, Reaction, reaction_to};
+use crate::reactions::{ATTEMPTS_MAX, CallOutcome, MISSED_DEADLINES_MAX, Reaction, reaction_to};
 use roost_core::cluster::peers::{AuthInterceptor, Peers};
 use roost_core::process::backoff::Backoff;
+
+const OUTAGE_CODES: [Code; 4] = [Code::Unavailable, Code::DeadlineExceeded, Code::Cancelled, Code::Unknown];
 
 /// The transport of the generated gRPC clients.
 pub type AuthChannel = InterceptedService<Channel, AuthInterceptor>;
@@ -45,12 +47,13 @@ impl CoordinatorClient {
         }
     }
 
-    /// Retries gRPC errors as Milvus does, but without its limit of attempts. The response may carry an error status.
+    /// Retries gRPC errors as Milvus does, but waits out an outage. The response may carry an error status.
     pub async fn call<R, F>(&self, send: impl Fn(AuthChannel) -> F) -> Result<R, Status>
     where
         F: Future<Output = Result<Response<R>, Status>>,
     {
         let mut backoff = Backoff::new(limits::RETRY_MIN, limits::RETRY_MAX);
+        let mut attempts = 0;
         loop {
             let index = self.index.load(Ordering::Relaxed);
             let endpoint = self.endpoints.get(index % self.endpoints.len().max(1));
@@ -64,6 +67,10 @@ impl CoordinatorClient {
                 }
                 Err(status) => status,
             };
+            attempts += u32::from(!OUTAGE_CODES.contains(&status.code()));
+            if attempts == ATTEMPTS_MAX {
+                return Err(status);
+            }
             let reconnect = match reaction_to(CallOutcome::GrpcError(&status)) {
                 Reaction::Fail(_) => return Err(status),
                 Reaction::RetryAfterDeadline => {

@@ -10,6 +10,8 @@ use tonic::{Code, Status};
 
 /// Milvus reconnects when more calls than this have missed their deadlines in a row (`grpc.client.maxCancelError`).
 pub const MISSED_DEADLINES_MAX: u32 = 32;
+/// Milvus' `grpc.client.maxMaxAttempts`.
+pub const ATTEMPTS_MAX: u32 = 10;
 
 /// The outcome of one attempt.
 #[derive(Clone, Copy, Debug)]
