@@ -166,6 +166,11 @@ pub unsafe fn write(fd: c_int, buffer: *const c_void, length: usize) -> isize {
             scheduler::maybe_preempt();
             length as isize
         }
+        Some((DescriptionKind::WritableFile, _)) => {
+            let count = real::write(fd, buffer, length);
+            files::touch(fd);
+            count
+        }
         None if is_pipe(fd) => {
             await_pipe(fd, libc::POLLOUT);
             epoll::notify_kernel_event();

@@ -28,10 +28,20 @@ pub unsafe fn open(path: *const c_char, flags: c_int, mode: mode_t) -> c_int {
             libc::pwrite(fd, MEMINFO.as_ptr().cast(), MEMINFO.len(), 0);
             fd
         }
-        name if name.starts_with(b"/proc/") || name.starts_with(b"/sys/") => libc_result(Err(libc::ENOENT)),
+        name if describes_machine(name) => libc_result(Err(libc::ENOENT)),
         _ if flags & libc::O_CREAT == 0 => real::open(path, flags, mode),
         _ => descriptors::simulate(DescriptionKind::WritableFile, touch(real::open(path, flags, mode))),
     }
+}
+
+/// RocksDB reads a random UUID from `/proc` through a C++ stream, which bypasses [`open`].
+pub unsafe fn open_stream(path: *const c_char, mode: *const c_char) -> *mut libc::FILE {
+    let is_hidden = describes_machine(CStr::from_ptr(path).to_bytes());
+    real::fopen64(if is_hidden { c"".as_ptr() } else { path }, mode)
+}
+
+fn describes_machine(path: &[u8]) -> bool {
+    path.starts_with(b"/proc/") || path.starts_with(b"/sys/")
 }
 
 /// Sets a file's times from the simulated clock, because garbage collection depends on them.

@@ -127,6 +127,7 @@ interpose! {
 
     fn open(path: *const c_char, flags: c_int, mode: mode_t) -> c_int { files::open(path, flags, mode) }
     fn open64(path: *const c_char, flags: c_int, mode: mode_t) -> c_int { files::open(path, flags, mode) }
+    fn fopen64(path: *const c_char, mode: *const c_char) -> *mut libc::FILE { files::open_stream(path, mode) }
     fn fsync(fd: c_int) -> c_int { files::sync(fd) }
     fn fdatasync(fd: c_int) -> c_int { files::sync(fd) }
     fn fallocate(fd: c_int, mode: c_int, at: off_t, length: off_t) -> c_int { files::allocate(fd, mode, at + length) }

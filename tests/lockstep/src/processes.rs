@@ -5,6 +5,7 @@ use std::ffi::{CStr, CString};
 use std::path::Path;
 use std::ptr::null;
 use std::str::FromStr;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use libc::{c_char, c_int, pid_t};
 
@@ -36,6 +37,8 @@ pub struct Process {
     /// The simulated host, for network partitions.
     pub host: Cell<u8>,
     pending_signals: Cell<u64>,
+    /// Set by the new process while its parent has the turn.
+    has_started: AtomicBool,
     pub descriptors: DescriptorTable,
 }
 
@@ -64,6 +67,7 @@ extern "C" fn join() {
         std::process::abort();
     }
     let process = Process::by_slot(env_var("LOCKSTEP_PROCESS").unwrap_or_else(begin_run));
+    process.has_started.store(true, Ordering::Release);
     scheduler::enter(process.first_thread.get());
     process.host.set(env_var("LOCKSTEP_HOST").unwrap_or(0));
     unsafe { libc::signal(libc::SIGABRT, leave as *const () as libc::sighandler_t) };
@@ -119,13 +123,17 @@ pub fn abort_run(reason: &str) -> ! {
 
 /// Waits in real time until the kernel has closed the files of a process.
 pub fn await_exit(pid: pid_t) {
+    await_exit_or(pid, &AtomicBool::new(false));
+}
+
+fn await_exit_or(pid: pid_t, flag: &AtomicBool) {
     unsafe {
         let fd = real::syscall(libc::SYS_pidfd_open, pid.into(), 0, 0, 0, 0, 0) as c_int;
         if fd < 0 && real::kill(pid, 0) == 0 {
             abort_run("pidfd_open fails; it needs Linux 5.3");
         }
         let mut exit = libc::pollfd { fd, events: libc::POLLIN, revents: 0 };
-        while fd >= 0 && real::poll(&raw mut exit, 1, -1) < 0 {}
+        while fd >= 0 && !flag.load(Ordering::Acquire) && real::poll(&raw mut exit, 1, 1) <= 0 {}
         real::close(fd);
     }
 }
@@ -144,12 +152,17 @@ pub unsafe fn spawn(
     if let Some(slot) = slot {
         let start_time = START_TIME_MIN.max(world().scheduler.turn_cost.get() * TURNS_PER_START);
         Process::by_slot(slot).first_thread.set(scheduler::add_thread(slot, start_time));
+        Process::by_slot(slot).has_started.store(false, Ordering::Relaxed);
     }
     let variables = child_environment(environment, slot);
     let pointers: Vec<_> = variables.iter().map(|variable| variable.as_ptr()).chain([null()]).collect();
     let error = start(pointers.as_ptr());
     match (slot, error) {
-        (Some(slot), 0) => Process::by_slot(slot).pid.set(*pid),
+        (Some(slot), 0) => {
+            Process::by_slot(slot).pid.set(*pid);
+            // The child may still hold copies of the parent's pipes and locks.
+            await_exit_or(*pid, &Process::by_slot(slot).has_started);
+        }
         (Some(slot), _) => scheduler::remove_threads(slot),
         (None, 0) => await_exit(*pid),
         (None, _) => {}

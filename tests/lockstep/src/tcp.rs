@@ -80,7 +80,9 @@ fn sockets() -> impl Iterator<Item = &'static Description> {
 extern "C" fn lockstep_cut(from: u8, to: u8, is_cut: bool) {
     for entry in sockets().filter(|entry| [[from, to], [to, from]].contains(&entry.socket.hosts.get())) {
         entry.advance();
-        entry.socket.cut_since.set(now());
+        if !entry.socket.is_cut_either_way() {
+            entry.socket.cut_since.set(now());
+        }
         notify(entry, now());
     }
     world().network.cuts[usize::from(from)][usize::from(to)].set(is_cut);
@@ -99,7 +101,9 @@ fn bound_to(address: SocketAddrV4, is_udp: bool) -> Option<&'static Description>
 fn ephemeral_port() -> u16 {
     let counter = &world().network.port_counter;
     counter.update(|count| (count + 1) % (EPHEMERAL_PORTS.end - EPHEMERAL_PORTS.start));
-    EPHEMERAL_PORTS.start + counter.get()
+    let port = EPHEMERAL_PORTS.start + counter.get();
+    let is_taken = sockets().any(|entry| entry.socket.local.get().port() == port);
+    if is_taken { ephemeral_port() } else { port }
 }
 
 impl Socket {
@@ -304,16 +308,21 @@ impl Description {
         Ok(count as isize)
     }
 
+    /// Frees the bytes that were read, once no others remain or they fill half the window.
     fn reopen_window(&self) {
         let socket = &self.socket;
-        if socket.read_offset.get() == socket.in_flight.get().offset {
-            if let Some(peer) = self.peer().filter(|_| self.free_space() == 0) {
-                notify(peer, now());
-            }
-            socket.read_offset.set(0);
-            socket.arrived.update(|end| StreamEnd { offset: 0, ..end });
-            socket.in_flight.update(|end| StreamEnd { offset: 0, ..end });
+        let read = socket.read_offset.get();
+        let unread = socket.in_flight.get().offset - read;
+        if unread > 0 && read < WINDOW_BYTES / 2 {
+            return;
         }
+        if let Some(peer) = self.peer().filter(|_| self.free_space() == 0) {
+            notify(peer, now());
+        }
+        unsafe { self.window().add(read).copy_to(self.window(), unread) };
+        socket.read_offset.set(0);
+        socket.arrived.update(|end| StreamEnd { offset: end.offset - read, ..end });
+        socket.in_flight.update(|end| StreamEnd { offset: unread, ..end });
     }
 
     pub fn shutdown(&self, how: c_int) -> SysResult<c_int> {
@@ -328,7 +337,9 @@ impl Description {
             self.peer().inspect(|peer| peer.deliver(|end| end.has_fin = true));
         }
         if how != libc::SHUT_WR {
-            self.deliver(|end| end.has_fin = true);
+            // No packet is needed, so a partition does not delay this.
+            self.socket.arrived.update(|end| StreamEnd { has_fin: true, ..end });
+            self.socket.in_flight.update(|end| StreamEnd { has_fin: true, ..end });
         }
         Ok(0)
     }
