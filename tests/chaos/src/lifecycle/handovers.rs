@@ -226,7 +226,7 @@ impl World<'_> {
         Ok(files)
     }
 
-    pub async fn export(&mut self, reimport: bool, with_problems: bool) -> Result<()> {
+    pub async fn export(&mut self, reimport: bool, abort_first: bool) -> Result<()> {
         if !self.older.is_empty() || self.has_troubled_workers {
             return Ok(());
         }
@@ -249,7 +249,7 @@ impl World<'_> {
         self.site.expect_problem(&["exported"]).await?;
         self.site.command("doctor").await?;
         if reimport && self.site.is_whole() && self.snapshot.is_none() {
-            return self.import_into_empty_cluster(&addrs, with_problems).await;
+            return self.import_into_empty_cluster(&addrs, abort_first).await;
         }
         drop(etcd);
         self.site.command("export undo").await?;
@@ -275,14 +275,14 @@ impl World<'_> {
     }
 
     /// An export contains only Milvus metadata, so the test's own etcd keys are lost.
-    async fn import_into_empty_cluster(&mut self, etcd: &Addresses, with_problems: bool) -> Result<()> {
+    async fn import_into_empty_cluster(&mut self, etcd: &Addresses, abort_first: bool) -> Result<()> {
         self.writers.abort_all();
         self.site.indexes().try_for_each(|node| self.site.wipe(node))?;
-        if with_problems {
-            self.cause_problems_of_empty_cluster().await?;
-        }
         self.site.start_all()?;
         self.check_members().await?;
+        if abort_first {
+            self.abort_migration().await?;
+        }
         self.site.command(&format!("import milvus --etcd {}", etcd.client)).await?;
         self.model.keys.clear();
         self.backup = None;

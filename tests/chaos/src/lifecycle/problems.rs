@@ -318,13 +318,8 @@ impl World<'_> {
         Ok(kind)
     }
 
-    /// All nodes must be stopped and wiped. Afterwards they run, and the cluster is still empty.
-    pub async fn cause_problems_of_empty_cluster(&mut self) -> Result<()> {
-        self.site.nodes[0].start()?;
-        insist(Promise::Problems, async || self.find_problem_at(0, "uninitialized").await).await?;
-        self.site.start_all()?;
-        self.check_members().await?;
-        self.site.expect_end_of_problem("uninitialized").await?;
+    /// The cluster must be empty, and stays so.
+    pub async fn abort_migration(&self) -> Result<()> {
         let begin =
             BeginImportRequest { digest: vec![1; 32], batches: 1, root_path: "by-dev".into(), ..Default::default() };
         insist(Promise::Progress, async || {
