@@ -28,6 +28,8 @@ impl World<'_> {
         if !is_simulated() || !self.site.is_whole() || !self.older.is_empty() || self.has_troubled_workers {
             return Ok(());
         }
+        // Waits until the pchannels have owners. After a restore they have none for a session's TTL, and inserts fail.
+        self.flush().await?;
         let kind = match variant % 19 {
             0 => self.deny_writes().await?,
             1 => self.drain_data_node().await?,
