@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use roost::pb::common::{CompactionState, KeyValuePair, LoadState};
 use roost::pb::data::SegmentLevel;
+use roost::pb::internal::{ImportFile, ImportRequestInternal};
 use roost::pb::milvus::{
     AlterCollectionRequest, CreatePartitionRequest, DescribeCollectionRequest, FlushAllRequest,
     GetCompactionStateRequest, GetLoadStateRequest, HasPartitionRequest, LoadCollectionRequest,
@@ -71,6 +72,41 @@ async fn partitions_rotate_while_one_of_two_replicas_is_lost() {
         .await;
     env.check_rows("the node is back").await;
     env.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replica_that_cannot_load_an_import_stops_answering() {
+    for changes_leader in [false, true] {
+        let mut env = TestEnv::start_with(Vec::new(), SESSION_S).await;
+        env.create_index().await;
+        let load = LoadCollectionRequest { collection_name: NAME.into(), replica_number: 2, ..Default::default() };
+        call!(env, milvus.load_collection(load));
+        env.wait_loaded().await;
+        // Without sealed segments, the delegators stay serviceable.
+        let worker = env.pick_node("querynode").await;
+        env.set_role_power("querynode", Power::Crashed).await;
+        let import = ImportRequestInternal {
+            collection_id: env.collection_id,
+            partition_i_ds: vec![env.partition_id("_default").await],
+            schema: Some(env.schema.clone()),
+            files: vec![ImportFile { id: 0, paths: vec!["/import/0-99.json".into()] }],
+            ..Default::default()
+        };
+        let show = format!("import-job show {}", call!(env, datacoord.import_v2(import), Ok).job_id);
+        soon("the import completes", async || (env.ctl(&show).await["state"] == "completed").then_some(())).await;
+        if changes_leader {
+            env.ctl("leader transfer").await;
+        }
+        let is_served_by = async |replicas: u64| {
+            let has_rows = env.sim.keys(env.collection_id).await.ok()?.len() == 100;
+            (has_rows && env.ctl("load list").await["loads"][0]["answering"] == replicas).then_some(())
+        };
+        env.sim.power(worker, Power::Running).await.unwrap();
+        soon("only the replica with a query node answers", async || is_served_by(1).await).await;
+        env.set_role_power("querynode", Power::Running).await;
+        soon("both replicas answer", async || is_served_by(2).await).await;
+        env.finish().await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -261,6 +261,8 @@ impl ControlLoop<'_> {
         state.pacer.adopt_newest(unchanged.is_none());
         (new.version, new.created_at) =
             unchanged.map_or((version, new.created_at), |old| (old.version, old.created_at));
+        let import_version = std::mem::take(&mut state.import_version).min(new.version);
+        state.awaited_version = state.awaited_version.max(import_version);
         if changes_partitions {
             state.awaited_version = new.version;
         }

@@ -5,12 +5,13 @@
 //! - `pacer` and `handoff`: when a newer target is adopted; `record`: what a check commits;
 //! - `nodes`: sessions and reports; `operator`: operator queries and transfers; `state`: kept between checks;
 //! - `stalled`: loads that make no progress; `restarts`: delegators whose worker seems to have lost a segment;
-//! - `faults`: node faults inferred from failed actions, and why a collection is waiting.
+//! - `faults`: node faults inferred from failed actions, and why a collection is waiting; `imports`: completed imports.
 
 mod actions;
 mod collection;
 mod faults;
 mod handoff;
+mod imports;
 mod meta;
 mod nodes;
 mod operator;
@@ -81,6 +82,9 @@ pub struct ControlLoop<'t> {
     /// The data of each worker, according to the last plans of all collections.
     totals: LiteMap<i64, DataSize>,
     sessions_changed: bool,
+    /// The import jobs that have changed since the last step. A new leader has missed such events, and scans all jobs.
+    changed_imports: BTreeSet<i64>,
+    must_scan_imports: bool,
     policy: SegmentPolicy,
     is_suspended: bool,
     /// Why balancing is paused; `None` if it may run.
@@ -179,6 +183,8 @@ impl<'t> ControlLoop<'t> {
             node_groups: LiteMap::new(),
             totals: LiteMap::new(),
             sessions_changed: true,
+            changed_imports: BTreeSet::new(),
+            must_scan_imports: true,
             policy: task.config.get().query.balancer,
             is_suspended: false,
             balance_blocker: None,
@@ -211,6 +217,9 @@ impl<'t> ControlLoop<'t> {
         self.update_balance_blocker();
         if !self.has_reports() {
             return Ok(due.min(now + limits::FAST_POLL_INTERVAL));
+        }
+        if let Err(error) = self.read_imports() {
+            tracing::warn!(%error, "could not read the completed imports");
         }
         if self.next_round_at <= now && self.round_started.is_none() {
             (self.next_round_at, self.round_started) = (now + limits::FULL_CHECK_INTERVAL, Some(now));
@@ -297,7 +306,10 @@ impl<'t> ControlLoop<'t> {
     fn handle_change(&mut self, change: StateChange) {
         match change {
             StateChange::Events(events) => self.handle_events(&events),
-            StateChange::Reset => self.invalidate_all(),
+            StateChange::Reset => {
+                self.must_scan_imports = true;
+                self.invalidate_all();
+            }
         }
     }
 
@@ -339,6 +351,9 @@ impl<'t> ControlLoop<'t> {
                 Event::AssignmentsChanged { .. } => {
                     self.state.values_mut().for_each(|state| state.meta = None);
                     self.next_round_at = self.next_round_at.min(Instant::now() + limits::SERVING_RETRY_MIN);
+                }
+                Event::ImportsChanged { job } => {
+                    self.changed_imports.insert(*job);
                 }
                 Event::ServingChanged { collection_id } => self.invalidate_meta(*collection_id),
                 _ => {}

@@ -31,7 +31,10 @@ pub(super) struct CollectionState {
     pub cooldown: Duration,
     pub timer: LoadTimer,
     pub faults: Faults,
-    /// The version of the last target that callers wait for, because it changed the partitions or was read on request.
+    /// Older targets lack imported rows. The next adopted target has them, and moves this into `awaited_version`.
+    pub import_version: i64,
+    /// The version of the last target that callers wait for, because it changed the partitions, followed an import or
+    /// was read on request.
     pub awaited_version: i64,
     /// The version of the last target that was read for a refresh or a truncation.
     pub refresh_version: i64,
@@ -59,6 +62,7 @@ impl CollectionState {
             cooldown,
             timer: LoadTimer::start(),
             faults: Faults::default(),
+            import_version: 0,
             awaited_version: 0,
             refresh_version: 0,
             usage,

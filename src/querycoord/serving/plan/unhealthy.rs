@@ -66,8 +66,9 @@ impl Planner<'_> {
         })
     }
 
-    /// Stops stuck delegators on an old target, which silently miss new partitions and return released ones. Nothing
-    /// else protects a proxy with stale shard leaders. The replacement starts serving once it has the target.
+    /// Stops stuck delegators on an old target, which silently miss new partitions and imports, and return released
+    /// partitions. Nothing else protects a proxy with stale shard leaders. The replacement serves once it has the
+    /// target.
     pub(super) fn stop_lagging(&mut self) {
         for (ReplicaShard { nodes, name, pos, .. }, delegator, has_routes) in std::mem::take(&mut self.lagging) {
             let cannot_catch_up = !has_routes && (self.is_blocked(nodes) || self.is_recovering(nodes, pos));
