@@ -1,0 +1,70 @@
+//! Decides what the loop must read again after each change of the committed state.
+
+use std::time::Instant;
+
+use roost_core::cluster::raft_node::StateChange;
+use roost_core::pb::common::LoadPriority;
+use roost_core::state::Event;
+
+use super::ControlLoop;
+use crate::limits;
+
+impl ControlLoop<'_> {
+    pub(super) fn handle_change(&mut self, change: StateChange) {
+        match change {
+            StateChange::Events(events) => self.handle_events(&events),
+            StateChange::Reset => {
+                self.must_scan_imports = true;
+                self.invalidate_all();
+            }
+        }
+    }
+
+    fn handle_events(&mut self, events: &[Event]) {
+        for event in events {
+            match event {
+                Event::WorkerChanged { .. } | Event::ServingChanged { collection_id: Event::CLUSTER_WIDE } => {
+                    self.sessions_changed = true
+                }
+                Event::LoadChanged { collection_id } | Event::LoadEnded { collection_id } => {
+                    // Queued actions may be for replicas that no longer exist.
+                    self.tracker.cancel_waiting(*collection_id);
+                    self.invalidate_target(*collection_id);
+                }
+                Event::IndexDropped { collection_id, .. }
+                | Event::PartitionCreated { collection_id, .. }
+                | Event::PartitionDropped { collection_id, .. } => self.invalidate_target(*collection_id),
+                Event::CollectionDropped { collection_id, .. } => {
+                    self.task.cache.set_priority(*collection_id, LoadPriority::default());
+                    self.invalidate_target(*collection_id);
+                }
+                // Streaming nodes trigger these events on every binlog save, even for collections without a target.
+                Event::SegmentsChanged { collection_id }
+                | Event::UnsortedSegmentsChanged { collection_id }
+                | Event::TasksChanged { collection_id }
+                | Event::IndexCreated { collection_id, .. }
+                    if self.state.contains_key(collection_id) =>
+                {
+                    self.invalidate_target(*collection_id);
+                }
+                // Only delegators that start later need the new positions.
+                Event::CheckpointsChanged { collection_id } => {
+                    let interval = self.scale_interval(limits::CHECKPOINT_SYNC_INTERVAL);
+                    if self.state.get(collection_id).is_some_and(|state| state.read_at.elapsed() > interval) {
+                        self.invalidate_target(*collection_id);
+                    }
+                }
+                // Delegators should run on the node that owns their WAL, but moving them is not urgent.
+                Event::AssignmentsChanged { .. } => {
+                    self.state.values_mut().for_each(|state| state.meta = None);
+                    self.next_round_at = self.next_round_at.min(Instant::now() + limits::SERVING_RETRY_MIN);
+                }
+                Event::ImportsChanged { job } => {
+                    self.changed_imports.insert(*job);
+                }
+                Event::ServingChanged { collection_id } => self.invalidate_meta(*collection_id),
+                _ => {}
+            }
+        }
+    }
+}
