@@ -10,12 +10,14 @@ use roost_core::nodes::milvus_channel::MilvusCluster;
 use roost_core::state::{Command, Reply, TaskCommand, TaskReply};
 
 use crate::data_nodes::DataNodes;
+use crate::task::ManifestWriter;
 
 pub(crate) struct TermContext {
     pub(crate) leader: Leader,
     pub(crate) nodes: Arc<DataNodes>,
     pub(crate) cluster: MilvusCluster,
     pub(crate) config: LiveConfig,
+    pub(crate) manifests: ManifestWriter,
 }
 
 impl TermContext {

@@ -10,9 +10,9 @@ use crate::segments::RejectedSave;
 
 #[derive(Clone, Debug)]
 pub enum DataCoordFinding {
-    StorageV3 {
+    DamagedManifest {
         segment: i64,
-        collection_id: i64,
+        reason: String,
     },
     CheckpointLag {
         vchannel: String,
@@ -71,11 +71,7 @@ pub enum DataCoordFinding {
 impl fmt::Display for DataCoordFinding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::StorageV3 { segment, collection_id } => write!(
-                f,
-                "segment {segment} of collection {collection_id} has the storage format V3, so Roost compacts no \
-                 deletes that concern it: set common.storage.useLoonFFI to false for all nodes of Milvus"
-            ),
+            Self::DamagedManifest { segment, reason } => write!(f, "segment {segment}: {reason}"),
             Self::CheckpointLag { vchannel, lag_ms, .. } => {
                 let minutes = lag_ms / 60_000;
                 write!(f, "checkpoint lag: {minutes}(min): channel checkpoint exceed max lag[channel={vchannel}]")

@@ -34,6 +34,7 @@ mod restore;
 pub mod segments;
 mod service;
 pub mod statistics;
+mod storage_version;
 mod task;
 mod undrop;
 pub mod usage;
@@ -62,13 +63,14 @@ use tonic::service::Routes;
 pub use finding::DataCoordFinding;
 use gc::StoreProbe;
 pub use gc::{CloneDetector, MarkerHeartbeat, StoreFault, is_orphan};
-pub use index::{builds, index_problems, to_index_info};
+pub use index::{builds, function_index, index_problems, to_index_info};
 use loops::LeaderLoops;
 pub use operator::task_name;
 use operator::{OperatorService, SnapshotService};
 use restore::QuarantineTask;
 pub use restore::RestoreFinding;
 pub use segments::RejectedSave;
+pub use storage_version::writes_storage_v3;
 
 /// The DataCoord service. Cheap to clone.
 #[derive(Clone)]

@@ -53,6 +53,7 @@ impl LeaderLoops {
             return context;
         }
         let context = Arc::new(TermContext {
+            manifests: Default::default(),
             leader: leader.clone(),
             nodes: DataNodes::new(leader.raft().clone(), self.cluster.clone()),
             cluster: self.cluster.clone(),

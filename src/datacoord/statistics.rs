@@ -1,9 +1,10 @@
 //! Statistics: row counts for users, sizes for quotas, and vchannel checkpoint lag.
 
 use std::collections::BTreeMap;
+use std::io;
 
 use roost_core::cluster::call_error::CallError;
-use roost_core::pb::common::{self, KeyValuePair};
+use roost_core::pb::common::{self, KeyValuePair, SegmentLevel, SegmentState};
 use roost_core::pb::data::{
     GetCollectionStatisticsRequest, GetCollectionStatisticsResponse, GetPartitionStatisticsRequest,
     GetPartitionStatisticsResponse,
@@ -15,6 +16,7 @@ use roost_core::state::{View, physical_ms};
 use serde_json::json;
 
 use super::{DataCoord, DataCoordFinding};
+use crate::compaction::fields_to_backfill;
 
 /// Maximum number of lagging checkpoints that are reported.
 const LAGS_MAX: usize = 16;
@@ -28,15 +30,38 @@ pub fn row_count(rows: i64) -> Vec<KeyValuePair> {
     vec![KeyValuePair { key: "row_count".to_owned(), value: rows.to_string() }]
 }
 
+/// Returns a collection's row count. If it may have a function that was added later, the progress of the backfill
+/// follows, under the keys of Milvus 3.0.
+pub fn collection_stats(view: &View<'_>, collection_id: i64) -> io::Result<Vec<KeyValuePair>> {
+    let mut stats = row_count(view.segments().row_count(collection_id, &[])?);
+    let Some(collection) = view.collection_by_id(collection_id)?.filter(|row| row.schema_version > 0) else {
+        return Ok(stats);
+    };
+    let fields = fields_to_backfill(view, &collection.decoded_schema()?)?;
+    if fields.is_empty() {
+        return Ok(stats);
+    }
+    let mut segments = view.segments().by_collection(collection_id, None)?;
+    segments.retain(|row| row.state() == SegmentState::Flushed && row.level() != SegmentLevel::L0 && !row.importing);
+    let mut done = 0;
+    for segment in &segments {
+        let files = view.segments().files(segment.id)?;
+        done += usize::from(!fields.iter().any(|id| files.lacks_field(*id)));
+    }
+    let counts = [("schema_version_consistent_segments", done), ("schema_version_total_segments", segments.len())];
+    stats.extend(counts.map(|(key, count)| KeyValuePair { key: key.to_owned(), value: count.to_string() }));
+    Ok(stats)
+}
+
 impl DataCoord {
     /// Returns 0 rows for an unknown collection.
     pub(super) async fn collection_statistics(
         &self,
         request: &CallContext<GetCollectionStatisticsRequest>,
     ) -> Result<GetCollectionStatisticsResponse, CallError> {
-        let view = self.metastore.view(&request.call).await?;
-        let rows = view.segments().row_count(request.message.collection_id, &[])?;
-        Ok(GetCollectionStatisticsResponse { stats: row_count(rows), status: ok() })
+        let id = request.message.collection_id;
+        let stats = self.metastore.list(&request.call, move |view| Ok(collection_stats(view, id)?)).await?;
+        Ok(GetCollectionStatisticsResponse { stats, status: ok() })
     }
 
     /// Counts the rows of the given partitions, or of all if the list is empty.
@@ -79,9 +104,8 @@ impl DataCoord {
 
     pub async fn health<T>(&self, request: &CallContext<T>) -> Result<CheckHealthResponse, CallError> {
         let (checkpoints, now_ms) = self.metastore.list(&request.call, checkpoint_times).await?;
-        let findings =
-            self.unsupported_format()?.into_iter().chain(self.checkpoint_lags(checkpoints.into_iter(), now_ms));
-        let reasons: Vec<String> = findings.map(|finding| finding.to_string()).collect();
+        let findings = self.checkpoint_lags(checkpoints.into_iter(), now_ms);
+        let reasons: Vec<String> = findings.iter().map(ToString::to_string).collect();
         let is_healthy = reasons.is_empty();
         Ok(CheckHealthResponse { status: ok(), is_healthy, reasons, ..CheckHealthResponse::default() })
     }
@@ -98,13 +122,6 @@ impl DataCoord {
             (lag_ms > lag_max_ms).then_some(DataCoordFinding::CheckpointLag { vchannel, checkpoint_ms, lag_ms })
         };
         checkpoints.filter_map(lag).take(LAGS_MAX).collect()
-    }
-
-    /// Returns a finding if any segment has a storage format that Roost cannot compact.
-    pub fn unsupported_format(&self) -> Result<Option<DataCoordFinding>, CallError> {
-        let segment = self.metastore.local_view()?.segments().v3_segments(1)?.pop();
-        Ok(segment
-            .map(|segment| DataCoordFinding::StorageV3 { segment: segment.id, collection_id: segment.collection_id }))
     }
 }
 

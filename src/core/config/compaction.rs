@@ -71,8 +71,8 @@ pub struct CompactionConfig {
     /// A force merge (a merge with a target size) caps its segments at a node's memory divided by this factor.
     pub data_node_memory_factor: f64,
     pub query_node_memory_factor: f64,
-    /// Rewrites segments that use an older storage format.
-    pub storage_upgrade: bool,
+    /// Rewrites segments whose storage version is not the one that tasks write. `None`: only to Storage V3.
+    pub storage_upgrade: Option<bool>,
     /// Number of segments that are upgraded per `storage_upgrade_interval_ms`.
     pub storage_upgrade_segments: usize,
     pub storage_upgrade_interval_ms: u64,
@@ -120,7 +120,7 @@ impl Default for CompactionConfig {
             clustering_max_ratio: 1.0,
             data_node_memory_factor: 4.0,
             query_node_memory_factor: 4.0,
-            storage_upgrade: false,
+            storage_upgrade: None,
             storage_upgrade_segments: 3,
             storage_upgrade_interval_ms: 120_000,
             json_shredding: true,

@@ -82,7 +82,7 @@ pub use sections::{
 pub use sources::{ConfigOverrides, ConfigSources, ResolvedConfig};
 pub use store_keys::{KeyRotation, StoreCredentials};
 pub use streaming::StreamingConfig;
-pub use tasks::TasksConfig;
+pub use tasks::{StorageFormat, TasksConfig};
 pub use text::{read_text, unquote};
 pub use tls::{LinkKind, LinkSettings, MILVUS_SERVER_NAME, PemFile, TlsConfig, TlsMode};
 pub use trace::{TraceConfig, TraceProtocol};

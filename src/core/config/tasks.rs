@@ -37,6 +37,16 @@ pub struct TasksConfig {
     pub json_batch_rows: i64,
     /// Whether data nodes fetch file resources per task (Milvus' `ref` mode). Nodes in `sync` mode fail such tasks.
     pub file_resources_by_task: bool,
+    /// Whether tasks write Storage V3, once all nodes run Milvus 3.0.
+    pub storage_v3: bool,
+    /// The file format of V3 segments.
+    pub storage_format: StorageFormat,
+    /// A TEXT value of at least this size goes into a LOB file.
+    pub text_inline_bytes: u64,
+    pub lob_file_bytes: u64,
+    pub lob_buffer_bytes: u64,
+    /// A compaction rewrites LOB files of which at least this share is deleted. It reuses the others.
+    pub lob_rewrite_ratio: f64,
     /// Number of files per pre-import task, which counts their rows.
     pub import_files_per_scan: u32,
     /// Maximum total file size per import task. A larger file gets its own task.
@@ -53,6 +63,13 @@ pub struct TasksConfig {
     pub import_delete_segment_bytes: u64,
     /// How long a finished import job remains queryable.
     pub import_retention_ms: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum StorageFormat {
+    Parquet,
+    Vortex,
 }
 
 impl Default for TasksConfig {
@@ -74,6 +91,12 @@ impl Default for TasksConfig {
             json_column_ratio: 0.3,
             json_batch_rows: 81_920,
             file_resources_by_task: false,
+            storage_v3: false,
+            storage_format: StorageFormat::Parquet,
+            text_inline_bytes: 64 << 10,
+            lob_file_bytes: 64 << 20,
+            lob_buffer_bytes: 16 << 20,
+            lob_rewrite_ratio: 0.3,
             import_files_per_scan: 2,
             import_task_bytes: 16 << 30,
             import_ids_per_value: 10,
@@ -94,6 +117,9 @@ impl TasksConfig {
             ("tasks.delete_batch", self.delete_batch.into()),
             ("tasks.binlog_bytes", self.binlog_bytes),
             ("tasks.ids_per_log", self.ids_per_log.into()),
+            ("tasks.text_inline_bytes", self.text_inline_bytes),
+            ("tasks.lob_file_bytes", self.lob_file_bytes),
+            ("tasks.lob_buffer_bytes", self.lob_buffer_bytes),
             ("tasks.import_files_per_scan", self.import_files_per_scan.into()),
             ("tasks.import_task_bytes", self.import_task_bytes),
             ("tasks.import_ids_per_value", self.import_ids_per_value.into()),
@@ -102,6 +128,8 @@ impl TasksConfig {
             ("tasks.import_delete_segment_bytes", self.import_delete_segment_bytes),
         ];
         let errors = positive.into_iter().filter_map(|(key, value)| check_range((key, value, POSITIVE)));
-        errors.chain(check_ratio(("tasks.json_column_ratio", self.json_column_ratio))).collect()
+        let ratios =
+            [("tasks.json_column_ratio", self.json_column_ratio), ("tasks.lob_rewrite_ratio", self.lob_rewrite_ratio)];
+        errors.chain(ratios.into_iter().filter_map(check_ratio)).collect()
     }
 }

@@ -3,6 +3,7 @@
 
 use std::fmt;
 
+use super::manifest::ManifestFile;
 use crate::error::Rejection;
 use crate::pb::common::IndexState;
 use crate::pb::data::{Binlog, FieldBinlog, TextIndexStats};
@@ -49,6 +50,17 @@ impl BinlogKind {
     }
 }
 
+impl SegmentPath {
+    pub fn of(segment: &store::Segment) -> Self {
+        SegmentPath { collection_id: segment.collection_id, partition_id: segment.partition_id, segment_id: segment.id }
+    }
+
+    /// Returns the directory of the segment's rows. With Storage V3 it also has its deletes and statistics.
+    pub fn insert_dir(self) -> String {
+        format!("{}/{self}", BinlogKind::Insert.prefix())
+    }
+}
+
 impl fmt::Display for SegmentPath {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}/{}", self.collection_id, self.partition_id, self.segment_id)
@@ -78,7 +90,7 @@ pub fn index_prefix(root: &str, index: &store::SegmentIndex) -> String {
     join_root(root, &format!("{INDEX_PREFIX}/{build_id}/{version}/{partition_id}/{segment_id}"))
 }
 
-/// Returns the paths of a segment's binlogs and finished index files, relative to the root path.
+/// Returns the paths of a segment's binlogs or manifest and of its finished index files, relative to the root path.
 pub fn segment_file_paths<'i>(
     segment: &store::Segment,
     files: &store::SegmentFiles,
@@ -91,13 +103,11 @@ pub fn segment_file_paths<'i>(
     }
     // If the segment has a manifest, its binlog paths are recorded only there.
     if !segment.manifest_path.is_empty() {
+        let manifest = ManifestFile::of(segment).ok().filter(|manifest| segment.is_v3() && manifest.is_written());
+        names.extend(manifest.map(|manifest| manifest.name()));
         return names;
     }
-    let location = SegmentPath {
-        collection_id: segment.collection_id,
-        partition_id: segment.partition_id,
-        segment_id: segment.id,
-    };
+    let location = SegmentPath::of(segment);
     let lists = [
         (BinlogKind::Insert, &files.binlogs),
         (BinlogKind::Stats, &files.statslogs),

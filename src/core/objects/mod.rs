@@ -1,7 +1,7 @@
 //! The client for the object store that Milvus nodes use. Roost lists and deletes files, and writes a few small ones.
 //!
 //! - `files`: the paths of a segment's files; `sample`: a quick existence check on some of them
-//! - `checklist`: finds expected files that are missing from a listing
+//! - `checklist`: finds expected files that are missing from a listing; `manifest`: the manifests of Storage V3
 //! - `clients`: a client for each cloud provider; `region`: bucket region discovery
 //! - `keys`, `google`: credential providers
 //! - `listing`: pagination and retries; `transport`: HTTP and TLS; `xml`: parsing that `object_store` lacks
@@ -12,6 +12,7 @@ pub mod files;
 mod google;
 mod keys;
 mod listing;
+pub mod manifest;
 mod region;
 pub mod sample;
 #[cfg(any(test, feature = "testing"))]
@@ -28,7 +29,7 @@ use futures::stream::BoxStream;
 use futures::{StreamExt, stream};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{Error, ObjectMeta, ObjectStore, ObjectStoreExt, PutPayload};
+use object_store::{Error, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutPayload};
 
 use crate::config::{CloudProvider, ObjectStoreConfig, Secret, StorageKind};
 use listing::{ListingKind, StoreLister};
@@ -75,7 +76,7 @@ impl StorageClient {
     pub async fn connect(settings: &ObjectStoreConfig) -> Result<Self, String> {
         if settings.kind == StorageKind::Local {
             let files = LocalFileSystem::new_with_prefix(settings.root()).map_err(|error| error.to_string())?;
-            return Self::new(Box::new(files), "");
+            return Self::new(Box::new(files.with_fsync(true)), "");
         }
         let transport = StoreTransport::new(settings)?;
         if !has_full_s3_api(settings) || !settings.region.is_empty() {
@@ -165,19 +166,31 @@ impl StorageClient {
     }
 
     pub async fn write(&self, file: &str, content: Vec<u8>) -> Result<(), String> {
-        let result = async { self.put(&self.path(file)?, content.into()).await }.await;
+        let result = async { self.put(&self.path(file)?, content.into(), PutMode::Overwrite).await }.await;
         result.map_err(|error| self.format_error(&error))
     }
 
-    async fn put(&self, path: &Path, content: PutPayload) -> Result<(), Error> {
-        let Some(fallback) = &self.fallback else { return self.inner.put(path, content).await.map(drop) };
+    /// Writes a file unless it exists, and returns whether it did. A store without conditional writes overwrites it.
+    pub async fn create(&self, file: &str, content: Vec<u8>) -> Result<bool, String> {
+        match async { self.put(&self.path(file)?, content.clone().into(), PutMode::Create).await }.await {
+            Ok(()) => Ok(true),
+            Err(Error::AlreadyExists { .. }) => Ok(false),
+            Err(error) if is_unsupported(&error.to_string()) => self.write(file, content).await.map(|()| true),
+            Err(error) => Err(self.format_error(&error)),
+        }
+    }
+
+    async fn put(&self, path: &Path, content: PutPayload, mode: PutMode) -> Result<(), Error> {
+        let Some(fallback) = &self.fallback else {
+            return self.inner.put_opts(path, content, mode.into()).await.map(drop);
+        };
         if !fallback.needs_checksum.load(Ordering::Relaxed) {
-            match self.inner.put(path, content.clone()).await {
+            match self.inner.put_opts(path, content.clone(), mode.clone().into()).await {
                 Err(error) if is_checksum_required(&error) => fallback.needs_checksum.store(true, Ordering::Relaxed),
                 result => return result.map(drop),
             }
         }
-        fallback.client.put(path, content).await.map(drop)
+        fallback.client.put_opts(path, content, mode.into()).await.map(drop)
     }
 
     /// Recursively lists the files under a prefix. Keys that are not valid paths, such as `a//b`, are skipped.

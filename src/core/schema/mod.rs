@@ -39,7 +39,7 @@ use crate::state::memory;
 pub use alterations::{
     AlterTarget, Alteration, SchemaAction, check_alter_field_size, check_alteration, check_altered_analyzer,
     check_function_change, check_function_request, check_set_or_delete, parse_alteration, parse_schema_action,
-    prepare_new_field, prepare_new_struct, retired_function_rpc_error,
+    prepare_function_field, prepare_new_field, prepare_new_struct, retired_function_rpc_error,
 };
 pub use analyzers::collect_analyzers;
 pub use database::{
@@ -158,7 +158,7 @@ pub fn build_collection(
     schema.struct_array_fields.iter().try_for_each(|parent| structs::check_stored(parent, limits))?;
     fields::check_no_system_names(&schema)?;
     schema.fields.iter().try_for_each(|field| analyzers::check(field, &schema, limits.dialect))?;
-    schema.fields.iter().try_for_each(types::check_storable)?;
+    schema.fields.iter().try_for_each(|field| types::check_storable(field, limits))?;
     let mut properties = properties::normalize(&req.properties)?;
     properties.retain(|(key, _)| key != properties::ENCRYPTION_ZONE);
     let consistency = match properties::take_consistency(&mut properties) {

@@ -2,6 +2,7 @@
 
 use crate::error::Rejection;
 use crate::limits::Limits;
+use crate::limits::Limits;
 use crate::pb::schema::{CollectionSchema, DataType, FieldSchema};
 use crate::state::param_key::{DIM, MAX_CAPACITY, MAX_LENGTH};
 
@@ -36,11 +37,15 @@ pub(super) fn check_declared(schema: &CollectionSchema) -> Result<(), Rejection>
     Ok(())
 }
 
-/// Rejects types that Milvus does not know or cannot store. Milvus accepts Text fields, but its streaming nodes crash
-/// when they receive one.
-pub(super) fn check_storable(field: &FieldSchema) -> Result<(), Rejection> {
+/// Rejects types that Milvus does not know or cannot store. Milvus 2.6 accepts Text fields, but its streaming nodes
+/// crash when they receive one.
+pub(super) fn check_storable(field: &FieldSchema, limits: &Limits) -> Result<(), Rejection> {
     match DataType::try_from(field.data_type) {
         Ok(DataType::String) => Err(Rejection::invalid(STRING_UNSUPPORTED)),
+        Ok(DataType::Text) if limits.has_storage_v3 => Ok(()),
+        Ok(DataType::Text) if limits.dialect.is_v3() => {
+            Err(Rejection::invalid("TEXT field requires StorageV3; enable common.storage.useLoonFFI"))
+        }
         Ok(DataType::Text | DataType::Struct | DataType::None) | Err(_) => Err(Rejection::ParameterUnexpected {
             expected: "Invalid field".to_owned(),
             actual: format!("field data type: {} is not supported", type_name(field.data_type)),

@@ -32,8 +32,8 @@ const MILVUS3_FIELDS: [(&str, u32, &str, &str); 9] = [
     ("ValueField", 9, "date_data", "the type Date"),
     ("ValueField", 10, "time_data", "the type Time"),
 ];
-/// Enum values of the Milvus 3.0 data types and function types that Roost lacks. TEXT needs Milvus' Storage V3 format.
-const MILVUS3_TYPES: [(i32, &str); 5] = [(25, "TEXT"), (27, "Mol"), (28, "Date"), (29, "Time"), (30, "Decimal")];
+/// Enum values of the Milvus 3.0 data types and function types that Roost lacks.
+const MILVUS3_TYPES: [(i32, &str); 4] = [(27, "Mol"), (28, "Date"), (29, "Time"), (30, "Decimal")];
 const MOL_FINGERPRINT: i32 = 5;
 
 /// A property that turns a feature on.

@@ -6,6 +6,7 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
+use futures::{StreamExt, stream};
 use roost_raft::kv::Read;
 use roost_raft::machine::Machine;
 use roost_raft::storage::rocks::{RocksBudget, RocksEngine};
@@ -19,6 +20,7 @@ use crate::cluster::restore::{RestoreOptions, restore};
 use crate::config::Config;
 use crate::objects::StorageClient;
 use crate::objects::files::segment_file_paths;
+use crate::objects::manifest::{CONCURRENT_MANIFESTS, ManifestError, ManifestFile};
 use crate::pb::backup::Verification;
 use crate::pb::common::SegmentState;
 use crate::pb::store::{self, Backup};
@@ -98,13 +100,44 @@ pub async fn verify(
 ) -> Result<Verification, String> {
     // Spill to the parent directory, because the scratch directory is removed after the restore.
     let dir = scratch.dir.parent().unwrap_or(&scratch.dir).to_owned();
-    let (report, files) = with_restored(config, store, backup, scratch, move |read| collect_files(read, dir)).await?;
-    let report = Verification { name: backup.name.clone(), ..report };
+    let read = move |read: &dyn Read| Ok((collect_files(read, dir)?, collect_manifests(read)?));
+    let ((report, mut files), manifests) = with_restored(config, store, backup, scratch, read).await?;
+    let mut report = Verification { name: backup.name.clone(), ..report };
     if report.files == 0 {
         return Ok(report);
     }
-    let (missing_files, examples) = files.find_missing(&StorageClient::connect(&config.object_storage).await?).await?;
+    let objects = StorageClient::connect(&config.object_storage).await?;
+    report.files += add_listed_files(&objects, manifests, &mut files).await?;
+    let (missing_files, examples) = files.find_missing(&objects).await?;
     Ok(Verification { missing_files, examples, ..report })
+}
+
+/// Returns the manifests of the live Storage V3 segments.
+fn collect_manifests(read: &dyn Read) -> io::Result<Vec<ManifestFile>> {
+    let segments = View::new(read).segments().v3_segments(usize::MAX)?;
+    let with_manifest = segments.iter().filter(|segment| segment.has_manifest());
+    with_manifest.map(|segment| ManifestFile::of(segment).map_err(io::Error::other)).collect()
+}
+
+/// Adds the files that the manifests list, and returns their number.
+async fn add_listed_files(
+    objects: &StorageClient,
+    manifests: Vec<ManifestFile>,
+    files: &mut ReferencedFiles,
+) -> Result<u64, String> {
+    let read = |manifest: ManifestFile| async move { manifest.listed_files(objects).await };
+    let mut lists = stream::iter(manifests).map(read).buffered(CONCURRENT_MANIFESTS);
+    let mut count = 0;
+    while let Some(list) = lists.next().await {
+        let names = match list {
+            // The manifest is among the referenced files, so it is reported with them.
+            Err(ManifestError::Missing(_)) => continue,
+            list => list.map_err(|error| error.to_string())?,
+        };
+        names.iter().try_for_each(|name| files.add(name)).map_err(|error| error.to_string())?;
+        count += names.len() as u64;
+    }
+    Ok(count)
 }
 
 /// Counts the collections, the live segments and their files, and returns these files.

@@ -22,7 +22,6 @@ use roost_core::state::{Command, Reply, TaskCommand, TaskReply, View};
 use super::policy::manual::{ManualKind, ManualPlan, ManualRequest, plan_manual};
 use super::{clustering, deferred, into_batches, read};
 use crate::DataCoord;
-use crate::task::versions::RebuildPolicy;
 
 /// Milvus' compaction id if there is nothing to compact, and its target segment id for an unfinished compaction.
 pub(super) const NO_ID: i64 = -1;
@@ -185,7 +184,7 @@ fn plan_request(
         can_queue_l0: version >= QUEUED_L0_SINCE,
         ..manual.clone()
     };
-    let collection = read::collection(view, collection_id, settings, RebuildPolicy::default())?;
+    let collection = read::collection(view, collection_id, settings, read::RewriteGoal::default())?;
     Ok(collection.map(|collection| plan_manual(&collection, &manual, settings)).transpose()?.unwrap_or_default())
 }
 

@@ -34,7 +34,7 @@ pub(crate) use calls::{ManualCompactionStatus, manual_status};
 use changes::ChangeTracker;
 pub(super) use metrics::RoundMetrics;
 use planner::Planner;
-pub(crate) use read::{auto_compaction_property, max_segment_bytes};
+pub(crate) use read::{auto_compaction_property, fields_to_backfill, max_segment_bytes};
 
 /// Maximum number of compactions in one Raft log entry.
 const BATCH_TASKS_MAX: usize = 64;

@@ -13,10 +13,12 @@ use roost_core::state::{Command, TaskCommand, View};
 use tokio::time::Instant;
 
 use super::changes::{ChangeSet, ChangeTracker};
+use super::read::RewriteGoal;
 use super::summary::Collection;
 use super::{DeleteBacklog, RoundMetrics, into_batches, policy, read};
 use crate::context::TermContext;
 use crate::task::versions::RebuildPolicy;
+use crate::writes_storage_v3;
 
 /// Changes within one interval are handled together.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
@@ -36,7 +38,7 @@ pub(super) struct Planner {
     ctx: Arc<TermContext>,
     /// The settings with which the cache was built.
     settings: CompactionConfig,
-    rebuild: RebuildPolicy,
+    goal: RewriteGoal,
     metrics: RoundMetrics,
     backlog: Arc<DeleteBacklog>,
     cache: BTreeMap<i64, CachedCollection>,
@@ -72,7 +74,7 @@ impl Planner {
         Planner {
             ctx,
             settings,
-            rebuild: RebuildPolicy::default(),
+            goal: RewriteGoal::default(),
             metrics,
             backlog,
             cache: BTreeMap::new(),
@@ -133,12 +135,16 @@ impl Planner {
     /// Invalidates the cache if the settings or the target index versions have changed.
     fn refresh_settings(&mut self) -> io::Result<()> {
         let config = self.ctx.config.get();
-        let rebuild = RebuildPolicy::read(&self.ctx.leader.view()?, &config.index)?;
-        if config.compaction == self.settings && rebuild == self.rebuild {
+        let view = self.ctx.leader.view()?;
+        let goal = RewriteGoal {
+            rebuild: RebuildPolicy::read(&view, &config.index)?,
+            writes_v3: writes_storage_v3(&view, &config.tasks)?,
+        };
+        if config.compaction == self.settings && goal == self.goal {
             return Ok(());
         }
         self.settings = config.compaction;
-        self.rebuild = rebuild;
+        self.goal = goal;
         self.needs_full_reload = true;
         self.cache.values_mut().for_each(|cached| cached.is_stale = true);
         let after = |interval_ms| Instant::now() + Duration::from_millis(interval_ms);
@@ -162,11 +168,11 @@ impl Planner {
         pending.rotate_left(next);
         pending.reverse();
         let settings = self.settings;
-        let rebuild = self.rebuild;
+        let goal = self.goal;
         let mut spent = Duration::ZERO;
         while !pending.is_empty() && spent < READ_BUDGET {
             let read = move |view: &View<'_>| {
-                let results = read_batch(view, &mut pending, &settings, rebuild)?;
+                let results = read_batch(view, &mut pending, &settings, goal)?;
                 Ok((results, pending))
             };
             let (results, rest) = self.ctx.leader.read(read).await?;
@@ -219,7 +225,8 @@ impl Planner {
 
     /// Proposes rewrites of a limited number of segments that use an older storage version.
     async fn upgrade_storage(&mut self, now: Instant) -> Result<(), CallError> {
-        if !self.settings.enabled || !self.settings.storage_upgrade || now < self.next_upgrade {
+        let is_on = self.settings.storage_upgrade.unwrap_or(self.goal.writes_v3);
+        if !self.settings.enabled || !is_on || now < self.next_upgrade {
             return Ok(());
         }
         self.next_upgrade = now + Duration::from_millis(self.settings.storage_upgrade_interval_ms);
@@ -266,14 +273,14 @@ fn read_batch(
     view: &View<'_>,
     ids: &mut Vec<i64>,
     settings: &CompactionConfig,
-    rebuild: RebuildPolicy,
+    goal: RewriteGoal,
 ) -> io::Result<Vec<CollectionRead>> {
     let (started, mut results) = (time::Instant::now(), Vec::new());
     while started.elapsed() < TIME_SLICE
         && let Some(id) = ids.pop()
     {
         let read_start = time::Instant::now();
-        let collection = read::collection(view, id, settings, rebuild)?;
+        let collection = read::collection(view, id, settings, goal)?;
         results.push((id, collection, read_start.elapsed()));
     }
     Ok(results)

@@ -11,27 +11,41 @@ use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema};
 use roost_core::pb::store::{self, TaskKind};
 use roost_core::state::collection_snapshot::{CompactionProtection, SnapshotView};
 use roost_core::state::param_key::{AUTO_COMPACTION, INDEX_TYPE};
+use roost_core::state::segment::STORAGE_V3_SINCE;
 use roost_core::state::task::IndexCoverage;
 use roost_core::state::vector::{is_vector, vector_fields};
-use roost_core::state::{View, parse_bool, physical_ms};
+use roost_core::state::worker::is_rollback_blocked;
+use roost_core::state::{View, backfilled_fields, parse_bool, physical_ms};
 
 use super::summary::{Channel, ClusteringKey, Collection, Group, L0Segment, NEVER, Segment};
+use crate::storage_version::storage_version;
 use crate::task::versions::RebuildPolicy;
 
 const TRUNCATING_PROPERTY: &str = "collection.on.truncating";
 const DISK_INDEXES: [&str; 2] = ["DISKANN", "AISAQ"];
-/// The storage format that data nodes write.
-const STORAGE_VERSION: i64 = 2;
 /// Segment states in which the binlogs are not final yet.
 const UNFLUSHED_STATES: [SegmentState; 4] =
     [SegmentState::Growing, SegmentState::Sealed, SegmentState::Flushing, SegmentState::Importing];
+
+/// The formats that segments should have. It depends on the settings and on the nodes' versions.
+#[derive(Clone, Copy, Default, PartialEq)]
+pub(super) struct RewriteGoal {
+    pub rebuild: RebuildPolicy,
+    pub writes_v3: bool,
+}
+
+/// Returns the function outputs that some segments may lack. Only nodes of Milvus 3.0 can compute them.
+pub(crate) fn fields_to_backfill(view: &View<'_>, schema: &CollectionSchema) -> io::Result<Vec<i64>> {
+    let fields = backfilled_fields(schema);
+    Ok(if !fields.is_empty() && is_rollback_blocked(view.as_ref())? { fields } else { Vec::new() })
+}
 
 /// Returns `None` if the collection does not exist.
 pub(super) fn collection(
     view: &View<'_>,
     id: i64,
     settings: &CompactionConfig,
-    rebuild: RebuildPolicy,
+    goal: RewriteGoal,
 ) -> io::Result<Option<Collection>> {
     let Some(row) = view.collection_by_id(id)? else { return Ok(None) };
     let (schema, indexes) = (row.decoded_schema()?, view.indexes(id)?);
@@ -46,7 +60,9 @@ pub(super) fn collection(
         protection: SnapshotView::new(view.as_ref()).protection(id)?,
         ttl_ms: crate::expiry::ttl_ms(view, &row, settings)?.filter(|ttl_ms| *ttl_ms > 0),
         has_ttl_field: row.ttl_field().is_some(),
-        rebuild,
+        rebuild: goal.rebuild,
+        storage_version: storage_version(&schema, goal.writes_v3),
+        backfilled_fields: fields_to_backfill(view, &schema)?,
         indexes: indexes.iter().map(|index| (index.id, is_vector_index(index))).collect(),
     };
     Ok(Some(Collection {
@@ -99,6 +115,9 @@ struct SummaryReader<'v> {
     /// Whether a field of the collection gives each row its own expiry time.
     has_ttl_field: bool,
     rebuild: RebuildPolicy,
+    /// The storage version that compactions write.
+    storage_version: i64,
+    backfilled_fields: Vec<i64>,
     /// The id of each index, and whether it is a vector index.
     indexes: Vec<(i64, bool)>,
 }
@@ -126,8 +145,8 @@ impl SummaryReader<'_> {
             if row.level() == SegmentLevel::L2 {
                 group.clustered_ms = group.clustered_ms.max(physical_ms(row.last_expire_ts));
             }
-            // Storage V3 segments are never compacted, so they hold back deletes just like unflushed rows.
-            if row.importing || row.is_v3() {
+            // Until all Roost nodes can compact Storage V3, such segments hold back deletes just like unflushed rows.
+            if row.importing || (row.is_v3() && self.apply_version < STORAGE_V3_SINCE) {
                 self.record_unflushed(group, &row)?;
             } else if row.level() == SegmentLevel::L0 {
                 group.l0.push(self.l0_segment(&row)?);
@@ -155,8 +174,9 @@ impl SummaryReader<'_> {
     }
 
     fn segment(&self, row: &store::Segment) -> io::Result<Segment> {
-        // The file list is only needed for deletes and TTLs, so most segments skip this read.
-        let files = match row.deleted_rows > 0 || self.ttl_ms.is_some() || self.has_ttl_field {
+        // The file list is only needed for deletes, TTLs and functions, so most segments skip this read.
+        let expires = self.ttl_ms.is_some() || self.has_ttl_field;
+        let files = match row.deleted_rows > 0 || expires || !self.backfilled_fields.is_empty() {
             true => self.view.segments().files(row.id)?,
             false => store::SegmentFiles::default(),
         };
@@ -181,7 +201,8 @@ impl SummaryReader<'_> {
             indexed: !self.settings.only_indexed || self.coverage.covers(row)?,
             has_stale_index: self.has_stale_index(row.id)?,
             clustered: row.level() == SegmentLevel::L2,
-            has_old_format: row.storage_version != STORAGE_VERSION,
+            has_old_format: row.storage_version != self.storage_version,
+            needs_backfill: self.backfilled_fields.iter().any(|id| files.lacks_field(*id)),
             expires_ms: by_age.min(quantile_ms(quantiles, self.settings.rewrite_ratio)),
         })
     }

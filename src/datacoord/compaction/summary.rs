@@ -73,8 +73,10 @@ pub(super) struct Segment {
     pub indexed: bool,
     /// The segment is a result of clustering (level 2).
     pub clustered: bool,
-    /// The binlogs use an older storage version.
+    /// The binlogs have another storage version than compactions write.
     pub has_old_format: bool,
+    /// The files lack the output of a function that was added later.
+    pub needs_backfill: bool,
     /// An index must be rebuilt because of its version, according to the settings.
     pub has_stale_index: bool,
     /// Time when enough rows have expired for a rewrite.

@@ -105,6 +105,7 @@ impl Fixture {
 
     fn spawn_planner_with(&self, config: LiveConfig) -> tokio::task::JoinHandle<()> {
         let ctx = Arc::new(TermContext {
+            manifests: Default::default(),
             leader: Leader::new(self.proposer.clone(), 1),
             nodes: DataNodes::new(self.raft.clone(), "by-dev".into()),
             cluster: "by-dev".into(),
@@ -183,7 +184,7 @@ async fn the_leader_sees_when_a_collection_may_be_compacted_again() {
 async fn settings_choose_the_size_of_segments_and_enable_upgrades() {
     let mut fixture = fixture().await;
     fixture.settings =
-        CompactionConfig { segment_bytes: 1 << 20, storage_upgrade: true, ..CompactionConfig::default() };
+        CompactionConfig { segment_bytes: 1 << 20, storage_upgrade: Some(true), ..CompactionConfig::default() };
     fixture.write(5001, |segment, _| segment.storage_version = 1);
     assert_eq!(fixture.read().max_bytes, 1 << 20);
     let leading = fixture.spawn_planner();

@@ -23,6 +23,8 @@ impl DataCoord {
                 sampled.filter(|finding| problems.is_empty() || !matches!(finding, DataCoordFinding::Store(_)));
             let garbage = view.garbage();
             problems.extend(sampled.or(missing_files_finding(garbage)?));
+            let damaged = garbage.status()?.damaged_manifests.into_iter();
+            problems.extend(damaged.map(|(segment, reason)| DataCoordFinding::DamagedManifest { segment, reason }));
             // A hold suspends all but dry runs until an operator releases it, so omit failed runs that cannot be
             // retried.
             let (hold, mut runs) = (hold_finding(garbage)?, garbage.runs()?);

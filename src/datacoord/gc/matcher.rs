@@ -181,7 +181,12 @@ impl<'v> FileMatcher<'v> {
         };
         let (Some(collection), Some(segment)) = (id_at(position), id_at(position + 2)) else { return Ok(None) };
         // A binlog is identified by its log id, any other file by the id of the build that wrote it.
-        let file_id = if position == 1 { parts.last().and_then(|part| part.parse().ok()) } else { id_at(position - 2) };
+        let file_id = match position {
+            // The files of a V3 segment live as long as its record.
+            1 if parts.get(4).is_some_and(|dir| dir.starts_with('_')) => None,
+            1 => parts.last().and_then(|part| part.parse().ok()),
+            _ => id_at(position - 2),
+        };
         if self.reserved.is_in_flight(segment, file_id.map_or(0, strip_cluster_id)) {
             return Ok(None);
         }

@@ -6,6 +6,7 @@
 //! - `paths`: the file paths of a record; `usage`: the segments in use on query nodes;
 //! - `precheck`: compares metadata and store before a scan; `missing`: referenced files that do not exist;
 //! - `referenced`: the files that must exist; `migrated`: spot-checks them after a migration;
+//! - `manifests`: checks the files of Storage V3 segments; `lobs`: deletes unused files of TEXT values;
 //! - `marker`: detects clusters that share a root path; `probe`: renews the marker; `clone_detector`: detects copies;
 //! - `calls`: the GC RPCs; `health`, `metrics`: monitoring.
 
@@ -13,6 +14,8 @@ mod calls;
 mod clone_detector;
 mod collector;
 mod health;
+mod lobs;
+mod manifests;
 mod marker;
 mod matcher;
 mod metrics;

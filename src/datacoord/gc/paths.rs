@@ -24,11 +24,7 @@ pub(super) struct RecordFiles {
 /// Returns the files of a segment and of its indexes.
 pub(super) fn segment_files(row: &store::DiscardedSegment) -> RecordFiles {
     let (Some(segment), Some(files)) = (&row.segment, &row.files) else { return RecordFiles::default() };
-    let location = SegmentPath {
-        collection_id: segment.collection_id,
-        partition_id: segment.partition_id,
-        segment_id: segment.id,
-    };
+    let location = SegmentPath::of(segment);
     let lists = [
         (BinlogKind::Insert, &files.binlogs),
         (BinlogKind::Stats, &files.statslogs),
@@ -36,7 +32,8 @@ pub(super) fn segment_files(row: &store::DiscardedSegment) -> RecordFiles {
         (BinlogKind::Bm25, &files.bm25_logs),
     ];
     let mut result = RecordFiles::default();
-    for (kind, groups) in lists {
+    // The binlog lists of a V3 segment are only summaries.
+    for (kind, groups) in lists.into_iter().filter(|_| !segment.has_manifest()) {
         for group in groups {
             let name = |log_id| binlog_path("", kind, location, group.field_id, log_id);
             let entry = |binlog: &roost_core::pb::data::Binlog| {
@@ -47,7 +44,7 @@ pub(super) fn segment_files(row: &store::DiscardedSegment) -> RecordFiles {
     }
     // The manifest lists further files under the same prefix.
     if !segment.manifest_path.is_empty() {
-        result.prefixes.push(format!("insert_log/{location}"));
+        result.prefixes.push(location.insert_dir());
     }
     let texts =
         files.text_stats.values().map(|text| format!("{TEXT_LOG}/{}/{}/{location}", text.build_id, text.version));
@@ -78,6 +75,10 @@ fn index_prefix(index: &store::SegmentIndex) -> Option<String> {
 
 /// Returns the highest id in a path, or 0 if there is none. The cluster that wrote the file allocated that id.
 pub(super) fn highest_id(name: &str) -> i64 {
+    // A restore copies the directory of a V3 segment as it is, so the ids inside it may be those of any cluster.
+    if let Some((segment_dir, _)) = name.split_once("/_").filter(|_| name.starts_with(BinlogKind::Insert.prefix())) {
+        return segment_dir.split('/').filter_map(|part| part.parse().ok()).max().unwrap_or(0);
+    }
     let (dirs, file) = name.rsplit_once('/').unwrap_or_default();
     // Index libraries choose these file names, so a number there is not an id.
     let has_custom_name =

@@ -20,7 +20,8 @@ use super::missing::ExpectedFiles;
 impl Collector {
     /// Aborts the run if the findings put GC on hold, unless it is a dry run.
     pub(super) async fn precheck(&mut self) -> Result<(), GcError> {
-        let findings = self.compare().await?;
+        let mut findings = self.compare().await?;
+        self.check_manifests(&mut findings).await?;
         self.report_invalid_keys().await?;
         if findings.missing_files > 0 || findings.foreign_files > 0 {
             tracing::warn!(?findings, "the records and the object store differ");

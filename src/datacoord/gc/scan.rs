@@ -1,5 +1,6 @@
 //! Deletes orphan files: the output of failed tasks, and of nodes that died before reporting it.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use futures::{StreamExt, TryStreamExt};
@@ -11,6 +12,7 @@ use roost_core::state::garbage::{FileOrigin, GarbageView};
 use roost_raft::injected_bug;
 
 use super::collector::{Collector, FILES_PER_STEP, GarbageFile, GcError};
+use super::lobs::LobPartition;
 use super::matcher::{FileMatcher, SCAN_PREFIXES};
 use super::{Markers, marker, paths};
 
@@ -33,25 +35,41 @@ impl Collector {
         // Only its age protects a file that a node has yet to report. Use the store's clock, as ours may be ahead.
         let markers = Markers::new(&self.store, self.leader.raft().as_ref(), &self.settings)?;
         self.store_now_ms = markers.store_time_ms().await;
+        let mut with_lobs = BTreeSet::new();
         for prefix in SCAN_PREFIXES {
             let mut listing = self.store.scan(prefix).try_chunks(FILES_PER_STEP);
             while let Some(files) = listing.next().await {
                 let files = files.map_err(|error| self.list_error(prefix, &error.1))?;
+                let names = files.iter().filter_map(|file| self.store.relative_path(&file.location));
+                with_lobs.extend(names.filter_map(LobPartition::of));
                 let orphans = self.find_orphans(files).await?;
                 self.delete(&orphans.deletable).await?;
             }
         }
+        for partition in with_lobs {
+            self.delete_unused_lobs(partition).await?;
+        }
         Ok(())
+    }
+
+    pub(super) async fn read_barrier(&self) -> Result<(), CallError> {
+        self.leader.raft().read_barrier(Instant::now() + READ_TIMEOUT).await?;
+        Ok(())
+    }
+
+    /// Returns the time against which the age of files is measured.
+    pub(super) fn scan_time_ms(&self) -> u64 {
+        self.store_now_ms.unwrap_or_else(|| self.leader.now_ms())
     }
 
     /// Returns the orphans among `files`. The metadata is read after the listing, so it includes every file that was
     /// reported before the listing.
     pub(super) async fn find_orphans(&self, files: Vec<ObjectMeta>) -> Result<Orphans, GcError> {
-        self.leader.raft().read_barrier(Instant::now() + READ_TIMEOUT).await.map_err(CallError::from)?;
+        self.read_barrier().await?;
         let with_name = |file: ObjectMeta| Some((self.store.relative_path(&file.location)?.to_owned(), file));
         let files: Vec<_> = files.into_iter().filter_map(with_name).collect();
         let (tolerance_ms, dry) = (self.settings.gc_missing_tolerance_ms, self.run.dry);
-        let wall_ms = self.store_now_ms.unwrap_or_else(|| self.leader.now_ms());
+        let wall_ms = self.scan_time_ms();
         self.read(move |read| {
             let pins = BackupPins::read(read)?;
             let (garbage, now_ms, mut matcher) =

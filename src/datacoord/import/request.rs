@@ -6,15 +6,15 @@ use roost_core::pb::data::{IdRange, ImportRequest, ImportRequestSegment, PreImpo
 use roost_core::pb::internal::ImportFile;
 use roost_core::pb::schema::CollectionSchema;
 use roost_core::pb::store;
+use roost_core::state::segment::{V2, V3};
 use roost_core::state::to_pairs;
 
 use super::task::ImportSpec;
 use crate::data_nodes::node::{TaskKey, TaskRequest};
+use crate::storage_version::storage_version;
 
 const PRE_IMPORT: &str = "PreImport";
 const IMPORT: &str = "Import";
-/// The format of new segments.
-const STORAGE_VERSION: i64 = 2;
 
 pub(super) fn task_key(task: &store::ImportTask) -> TaskKey {
     TaskKey { id: task.task_id(), kind: if task.writes { IMPORT } else { PRE_IMPORT } }
@@ -41,10 +41,10 @@ pub(super) fn slots(spec: &ImportSpec, settings: &TasksConfig) -> i64 {
     i64::try_from(memory_slots.max(file_slots).max(1)).unwrap_or(i64::MAX)
 }
 
-pub(super) fn build(spec: &ImportSpec, slots: i64, cluster: &str, config: &Config) -> TaskRequest {
+pub(super) fn build(spec: &ImportSpec, slots: i64, cluster: &str, config: &Config, writes_v3: bool) -> TaskRequest {
     let storage = &config.object_storage;
     let payload = match spec.task.writes {
-        true => build_import(spec, slots, cluster, storage, config.milvus.auto_id_prefix()).encode_to_vec(),
+        true => build_import(spec, slots, cluster, storage, config.milvus.auto_id_prefix(), writes_v3).encode_to_vec(),
         false => build_pre_import(spec, slots, storage).encode_to_vec(),
     };
     TaskRequest { payload, properties: vec![("task_slot", slots.to_string())] }
@@ -73,6 +73,7 @@ pub(super) fn build_import(
     cluster: &str,
     storage: &ObjectStoreConfig,
     auto_id_prefix: i64,
+    writes_v3: bool,
 ) -> ImportRequest {
     let ImportSpec { job, input, task } = spec;
     let first_id = task.first_id | auto_id_prefix;
@@ -82,6 +83,10 @@ pub(super) fn build_import(
         partition_id: job.partitions.get(placement.partition as usize).copied().unwrap_or_default(),
         vchannel: job.vchannels.get(placement.vchannel as usize).cloned().unwrap_or_default(),
     };
+    let schema = schema(input);
+    // Segments of deletes never have a manifest.
+    let storage_version =
+        schema.as_ref().filter(|_| !job.is_l0).map_or(V2, |schema| storage_version(schema, writes_v3));
     ImportRequest {
         cluster_id: cluster.to_owned(),
         job_id: job.id,
@@ -89,7 +94,7 @@ pub(super) fn build_import(
         collection_id: job.collection_id,
         partition_i_ds: job.partitions.clone(),
         vchannels: job.vchannels.clone(),
-        schema: schema(input),
+        schema,
         files: files(spec),
         options: to_pairs(&input.options),
         ts: job.data_ts,
@@ -97,7 +102,8 @@ pub(super) fn build_import(
         request_segments: task.places.iter().zip(task.first_segment..).map(segment).collect(),
         storage_config: Some(storage.to_proto()),
         task_slot: slots,
-        storage_version: STORAGE_VERSION,
+        storage_version,
+        use_loon_ffi: storage_version == V3,
         ..ImportRequest::default()
     }
 }

@@ -19,6 +19,7 @@ use crate::data_nodes::QueueTicket;
 use crate::data_nodes::node::DataNode;
 use crate::data_nodes::poll::{AttemptError, TaskPoller};
 use crate::task::time_limit::TimeLimit;
+use crate::writes_storage_v3;
 
 /// How often a task's row count is committed, so that users can see the progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
@@ -105,7 +106,9 @@ impl TaskRunner<'_> {
         if (previous.node, previous.task_id()) != (node.id, spec.task.task_id()) {
             self.ctx.nodes.abandon(previous.node, previous.node_revision, request::drop_key(&previous));
         }
-        let request = request::build(&spec, slots, &self.ctx.cluster.name, &self.ctx.config.get());
+        let config = self.ctx.config.get();
+        let writes_v3 = writes_storage_v3(&self.ctx.leader.view()?, &config.tasks)?;
+        let request = request::build(&spec, slots, &self.ctx.cluster.name, &config, writes_v3);
         node.create_task(&request, &request::task_key(&spec.task)).await?;
         self.wait_for_result(&spec, &node).await
     }

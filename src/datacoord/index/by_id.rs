@@ -27,7 +27,7 @@ use super::{builds, json_path, milvus3, params, scalar, vector_types};
 use crate::DataCoord;
 
 /// Field parameters that an index does not inherit.
-const PER_INDEX_PARAMS: [&str; 2] = ["mmap.enabled", "warmup"];
+pub(super) const PER_INDEX_PARAMS: [&str; 2] = ["mmap.enabled", "warmup"];
 
 /// Limits the index definition's size. Parameters copied from the field are exempt, as they may hold word lists.
 fn check_size(request: &CreateIndexRequest, field: &FieldSchema) -> Result<(), Rejection> {

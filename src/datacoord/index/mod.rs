@@ -9,6 +9,7 @@ mod automatic;
 pub mod builds;
 mod by_id;
 mod by_name;
+mod function_output;
 mod json_path;
 mod metric_types;
 mod milvus3;
@@ -22,3 +23,4 @@ mod vector_types;
 
 pub use automatic::index_problems;
 pub use by_id::to_index_info;
+pub use function_output::function_index;

@@ -64,6 +64,9 @@ pub(crate) fn build_spec(
         }
     }
     let data_type = DataType::try_from(field.data_type).unwrap_or_default();
+    if is_v3 && data_type == DataType::Text {
+        return Err(Rejection::invalid("TEXT field does not support user-created scalar index"));
+    }
     if let Some(index_type) = params.get(INDEX_TYPE).filter(|index_type| !index_type.is_empty()) {
         check_mmap(index_type, &params)
             .map_err(|reason| Rejection::invalid(format!("invalid mmap type params: {reason}")))?;
@@ -108,7 +111,7 @@ pub(crate) fn build_spec(
 }
 
 /// Merges the top-level parameters and those nested under [`PARAMS`] into one map.
-fn flatten(extra: &[KeyValuePair]) -> Result<ParamMap, Rejection> {
+pub(super) fn flatten(extra: &[KeyValuePair]) -> Result<ParamMap, Rejection> {
     let mut seen = BTreeSet::new();
     if let Some(pair) = extra.iter().find(|pair| !seen.insert(&pair.key)) {
         let KeyValuePair { key, value } = pair;

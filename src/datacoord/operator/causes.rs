@@ -151,7 +151,6 @@ impl<'a> Explainer<'a> {
         let auto_compaction = auto_compaction_property(collection);
         Ok(match segment.level() {
             _ if segment.state() != SegmentState::Flushed => "only flushed segments are merged",
-            _ if segment.is_v3() => "its files have the storage format V3, which Roost does not compact",
             _ if !settings.enabled => "the setting `compaction.enabled` (dataCoord.enableCompaction) is false",
             SegmentLevel::L0 if !settings.automatic => AUTO_COMPACTION_OFF,
             SegmentLevel::L0 => "its deletes will be written into the files of other segments when there are enough",

@@ -11,7 +11,7 @@ use roost_core::rpc::handler::CallContext;
 use roost_core::state::View;
 use roost_core::state::segment::{collection_of, is_dropped};
 
-use super::{RecoveryInfo, channel_recovery, recovery_info, successor_deltalogs};
+use super::{RecoveryInfo, SuccessorDeletes, channel_recovery, recovery_info};
 use crate::DataCoord;
 
 impl DataCoord {
@@ -65,7 +65,7 @@ impl DataCoord {
             let mut binlogs = Vec::with_capacity(segments.len());
             for segment in segments {
                 let mut files = view.segments().files(segment.id)?;
-                files.deltalogs.extend(successor_deltalogs(view, segment.id, &root)?);
+                files.deltalogs.extend(SuccessorDeletes::read(view, segment.id, &root)?.deltalogs);
                 binlogs.push(SegmentBinlogs {
                     segment_id: segment.id,
                     field_binlogs: files.binlogs,

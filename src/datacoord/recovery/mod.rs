@@ -13,7 +13,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::io;
 
-pub use deletes::successor_deltalogs;
+pub use deletes::SuccessorDeletes;
 use roost_core::pb::common::{SegmentLevel, SegmentState};
 use roost_core::pb::msg::MsgPosition;
 use roost_core::pb::{data, store};

@@ -73,7 +73,7 @@ fn restore_inputs<'s>(
     dropped: &mut SegmentMap<'s>,
     is_indexed: impl Fn(&store::Segment) -> io::Result<bool>,
 ) -> io::Result<()> {
-    let excluded = merged_with_deleted(all);
+    let excluded = unrestorable(all);
     loop {
         let mut changed = false;
         let outputs: Vec<_> = flushed.values().copied().filter(|row| has_inputs(all, row)).collect();
@@ -99,11 +99,13 @@ fn restore_inputs<'s>(
     }
 }
 
-/// Returns the segments whose rows were later merged with those of a segment that has since been deleted. The output of
-/// that merge cannot fall back to its inputs, so these segments must not be restored.
-fn merged_with_deleted(all: &AllSegments<'_>) -> BTreeSet<i64> {
-    let lacks_input = |row: &&&store::Segment| row.compaction_from.iter().any(|id| !all.contains_key(id));
-    let inputs = all.values().filter(lacks_input).flat_map(|row| &row.compaction_from);
+/// Returns the ancestors of each output that cannot fall back to its inputs. Either an input has since been deleted, or
+/// it has Storage V3 and the output has not: a node would not read the output's deltalogs for it.
+fn unrestorable(all: &AllSegments<'_>) -> BTreeSet<i64> {
+    let has_no_fallback = |row: &&&store::Segment| {
+        row.compaction_from.iter().any(|id| all.get(id).is_none_or(|input| input.is_v3() && !row.is_v3()))
+    };
+    let inputs = all.values().filter(has_no_fallback).flat_map(|row| &row.compaction_from);
     let mut stack: Vec<i64> = inputs.copied().collect();
     let mut excluded = BTreeSet::new();
     while let Some(id) = stack.pop() {

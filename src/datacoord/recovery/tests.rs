@@ -19,7 +19,7 @@ use roost_core::state::testing::*;
 use roost_core::state::{Command, IndexCommand, Reply, TaskCommand, TaskReply};
 use roost_raft::kv::Txn;
 
-use super::{recovery_info, successor_deltalogs, to_outline};
+use super::{SuccessorDeletes, recovery_info, to_outline};
 
 /// A key, and when it was written or deleted.
 type Row = (i64, u64);
@@ -309,7 +309,7 @@ impl Cluster {
         for id in channel.unflushed_segment_ids.iter().chain(&channel.flushed_segment_ids) {
             let files = self.files(*id);
             let mut own = self.read_binlogs(&files.deltalogs);
-            own.extend(self.read_binlogs(&successor_deltalogs(&view, *id, "").unwrap()));
+            own.extend(self.read_binlogs(&SuccessorDeletes::read(&view, *id, "").unwrap().deltalogs));
             own.extend(&deletes);
             let rows = self.growing.get(id).map_or_else(|| self.read_binlogs(&files.binlogs), |(_, rows)| rows.clone());
             shown.extend(rows.into_iter().filter(|row| !is_deleted(row, &own)));

@@ -15,7 +15,7 @@ use roost_core::rpc::handler::CallContext;
 use roost_core::state::View;
 
 use super::segment_infos;
-use crate::recovery::successor_deltalogs;
+use crate::recovery::SuccessorDeletes;
 use crate::{DataCoord, recovery};
 
 fn ok() -> Option<common::Status> {
@@ -35,7 +35,7 @@ impl DataCoord {
         let read = move |view: &View<'_>| {
             let mut infos = segment_infos(view, &ids)?;
             for info in &mut infos {
-                info.deltalogs.extend(successor_deltalogs(view, info.id, &root)?);
+                SuccessorDeletes::read(view, info.id, &root)?.add_to(info);
             }
             let is_visible = |info: &data::SegmentInfo| with_dropped || info.state() != SegmentState::Dropped;
             let visible: BTreeMap<i64, ()> =

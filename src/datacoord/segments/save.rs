@@ -4,12 +4,14 @@
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::metastore::reply;
 use roost_core::error::Rejection;
-use roost_core::objects::files::{self, BinlogKind, SegmentPath};
-use roost_core::pb::data::{AllocSegmentRequest, AllocSegmentResponse, FieldBinlog, SaveBinlogPathsRequest};
+use roost_core::objects::files::{self, SegmentPath};
+use roost_core::pb::data::{
+    AllocSegmentRequest, AllocSegmentResponse, CheckPoint, FieldBinlog, SaveBinlogPathsRequest,
+};
 use roost_core::pb::{common, store};
 use roost_core::rpc::handler::CallContext;
 use roost_core::state::segment::{
-    AllocDetails, AllocSegment, FilesChange, SaveSegment, V3, WalPosition, initial_manifest,
+    AllocDetails, AllocSegment, FilesChange, ManifestPath, SaveSegment, V3, WalPosition, summarize_v3,
 };
 use roost_core::state::{Command, Reply, SegmentCommand, SegmentReply};
 
@@ -46,9 +48,9 @@ impl DataCoord {
         let mut details = AllocDetails { schema_version, manifest_path: String::new() };
         if alloc.storage_version >= V3 {
             let AllocSegment { collection_id, partition_id, segment_id, .. } = alloc;
-            let prefix =
-                format!("{}/{}", BinlogKind::Insert.prefix(), SegmentPath { collection_id, partition_id, segment_id });
-            details.manifest_path = initial_manifest(files::join_root(self.storage.root(), &prefix));
+            let dir = SegmentPath { collection_id, partition_id, segment_id }.insert_dir();
+            let base_path = files::join_root(self.storage.root(), &dir);
+            details.manifest_path = ManifestPath { version: 0, base_path }.to_json();
         }
         if details == AllocDetails::default() {
             return Ok(SegmentCommand::Alloc(alloc));
@@ -62,13 +64,7 @@ impl DataCoord {
     /// Saves a segment's binlog paths. The request lists all files, but only new ones are written to the Raft log.
     pub(crate) async fn save_binlog_paths(&self, ctx: &CallContext<SaveBinlogPathsRequest>) -> Result<(), CallError> {
         let request = &ctx.message;
-        let reported = store::SegmentFiles {
-            binlogs: files::without_paths(&request.field2_binlog_paths)?,
-            statslogs: files::without_paths(&request.field2_statslog_paths)?,
-            deltalogs: files::without_paths(&request.deltalogs)?,
-            bm25_logs: files::without_paths(&request.field2_bm25log_paths)?,
-            ..store::SegmentFiles::default()
-        };
+        let reported = reported_files(request)?;
         let is_replayed = request.dropped && self.is_replayed_drop(&ctx.call, &request.channel, Some(request)).await?;
         for _ in 0..MAX_ATTEMPTS {
             let change = {
@@ -105,8 +101,31 @@ impl DataCoord {
     }
 }
 
+fn reported_files(request: &SaveBinlogPathsRequest) -> Result<store::SegmentFiles, Rejection> {
+    let mut reported = store::SegmentFiles {
+        binlogs: files::without_paths(&request.field2_binlog_paths)?,
+        statslogs: files::without_paths(&request.field2_statslog_paths)?,
+        deltalogs: files::without_paths(&request.deltalogs)?,
+        bm25_logs: files::without_paths(&request.field2_bm25log_paths)?,
+        ..store::SegmentFiles::default()
+    };
+    // A node may report only totals for a V3 segment, at most with the summary that it was given at a takeover.
+    let has_files = reported.binlogs.iter().flat_map(|group| &group.binlogs).any(|log| log.log_id != 0);
+    if request.storage_version >= V3 && !has_files && !request.manifest_path.is_empty() {
+        let rows = own_checkpoint(request).map_or(0, |point| point.num_of_rows);
+        summarize_v3(&mut reported, rows, &request.stats.clone().unwrap_or_default());
+        reported.binlogs = files::without_paths(&reported.binlogs)?;
+        reported.deltalogs = files::without_paths(&reported.deltalogs)?;
+    }
+    Ok(reported)
+}
+
+fn own_checkpoint(request: &SaveBinlogPathsRequest) -> Option<&CheckPoint> {
+    request.check_points.iter().find(|point| point.segment_id == request.segment_id)
+}
+
 fn save_command(request: &SaveBinlogPathsRequest, files: FilesChange) -> SaveSegment {
-    let checkpoint = request.check_points.iter().find(|point| point.segment_id == request.segment_id);
+    let checkpoint = own_checkpoint(request);
     let to_start = |start: &roost_core::pb::data::SegmentStartPosition| {
         start.start_position.as_ref().map(|position| (start.segment_id, WalPosition::from_proto(position)))
     };

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use roost_core::cluster::call_error::CallError;
 use roost_core::error::Rejection;
 use roost_core::pb::store::{self, TaskKind};
-use roost_core::state::task::{AssignTask, FailAttempt, FinishTask, is_compaction};
-use roost_core::state::worker::{Feature, first_uses};
+use roost_core::state::task::{AssignTask, FailAttempt, is_compaction};
+use roost_core::state::worker::{Feature, was_used};
 use roost_core::state::{TaskCommand, TaskReply};
 
 use super::guard;
@@ -100,14 +100,16 @@ impl TermContext {
                     return Err(limit.to_error());
                 }
                 TaskStatus::Running => {}
-                TaskStatus::Finished(output) => {
-                    let finish = FinishTask { id: task.id, attempt: task.attempt, output };
-                    let reply = self.propose(TaskCommand::Finish(finish)).await?;
-                    if reply == TaskReply::Outdated {
+                TaskStatus::Finished(output, written) => {
+                    let reply = self.finish_task(task, output, &written).await;
+                    if matches!(reply, Ok(TaskReply::Outdated)) {
                         tracing::info!(id = task.id, "segments have changed during a data node's task");
                     }
-                    self.nodes.drop_task(node, task_key(task)).await;
-                    return Ok(());
+                    // After a failed proposal, the next leader may still need the result.
+                    if !matches!(reply, Err(AttemptError::Raft(_))) {
+                        self.nodes.drop_task(node, task_key(task)).await;
+                    }
+                    return reply.map(drop);
                 }
                 TaskStatus::Failed(reason) if !may_be_unknown => {
                     self.nodes.drop_task(node, task_key(task)).await;
@@ -153,8 +155,7 @@ impl TermContext {
     }
 
     fn is_new_version_recorded(&self) -> io::Result<bool> {
-        let uses = first_uses(self.leader.view()?.as_ref())?;
-        Ok(uses.iter().any(|(name, _)| name == Feature::NewIndexVersion.name()))
+        was_used(self.leader.view()?.as_ref(), Feature::NewIndexVersion)
     }
 
     fn is_needed(&self, task: &store::Task) -> io::Result<bool> {

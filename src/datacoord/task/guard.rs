@@ -2,31 +2,30 @@
 //! cannot read while a rollback is still possible.
 
 use roost_core::pb::store::{self, TaskKind};
+use roost_core::state::segment::V3;
 use roost_core::state::task::missing_statistics;
 use roost_core::state::vector::is_vector_field;
 
 use super::input::TaskInput;
 use super::versions::{NEW_SCALAR_VERSION, NEW_VECTOR_VERSION};
 
-/// Returns why the task is unsafe on its node. Milvus 3.0 keeps a segment's deletes in its manifest, if it has one, and
-/// Roost cannot write manifests. Milvus 2.6 may have created a manifest for a storage V2 segment.
+/// Returns why the task is unsafe on its node.
 pub(super) fn why_unsafe(input: &TaskInput, kind: TaskKind) -> Option<&'static str> {
-    let uses_manifest = |row: &store::Segment| row.is_v3() || (input.node_is_v3 && !row.manifest_path.is_empty());
-    match kind {
-        TaskKind::L0Compaction => {
-            let mut segments = input.inputs().map(|(row, _)| row).chain(input.targets.iter().map(|(row, _)| row));
-            segments.any(uses_manifest).then_some("the deletes concern a segment of storage V3")
-        }
-        TaskKind::Sort | TaskKind::Merge | TaskKind::Cluster => input.inputs().find_map(|(row, files)| {
-            if row.is_v3() && !input.node_is_v3 {
-                return Some("only a data node of Milvus 3.0 can read a segment of storage V3");
-            }
-            let has_deletes = files.deltalogs.iter().any(|group| !group.binlogs.is_empty());
-            let reason = "a data node of Milvus 3.0 would skip the deletes that the segment's manifest lacks";
-            (has_deletes && uses_manifest(row)).then_some(reason)
-        }),
-        TaskKind::Index | TaskKind::Text | TaskKind::Json | TaskKind::Unspecified => None,
+    let mut segments = input.inputs().map(|(row, _)| row).chain(input.targets.iter().map(|(row, _)| row));
+    if !input.node_is_v3 {
+        let needs_v3 = input.storage_version == V3 || segments.any(store::Segment::is_v3);
+        return needs_v3.then_some("only a data node of Milvus 3.0 can work with a segment of storage V3");
     }
+    // Milvus 2.6 may have given a V2 segment a manifest, in an older format. A 3.0 node looks for deletes only there.
+    let has_old_manifest = |row: &store::Segment| !row.is_v3() && !row.manifest_path.is_empty();
+    let loses_deletes = match kind {
+        TaskKind::L0Compaction => segments.any(has_old_manifest),
+        TaskKind::Sort | TaskKind::Merge | TaskKind::Cluster => input
+            .inputs()
+            .any(|(row, files)| has_old_manifest(row) && files.deltalogs.iter().any(|group| !group.binlogs.is_empty())),
+        TaskKind::Index | TaskKind::Text | TaskKind::Json | TaskKind::Unspecified => false,
+    };
+    loses_deletes.then_some("a data node of Milvus 3.0 would skip the deletes that the segment's manifest lacks")
 }
 
 /// Whether the node will write an index that Milvus 2.6 cannot read.

@@ -20,6 +20,7 @@ use super::versions::IndexVersions;
 use super::{build, compact, sort, statistics};
 use crate::compaction::max_segment_bytes;
 use crate::data_nodes::node::TaskRequest;
+use crate::storage_version::{storage_version, writes_storage_v3};
 
 /// Binlog ids reserved for an L0 compaction. Fixed, because its target segments are not known until it is assigned.
 const L0_LOG_IDS: u64 = 1_000_000;
@@ -44,6 +45,8 @@ pub(super) struct TaskInput {
     pub(super) versions: IndexVersions,
     /// Whether the assigned node runs Milvus 3.0.
     pub(super) node_is_v3: bool,
+    /// The storage version of the segments that the task writes.
+    pub(super) storage_version: i64,
     pub(super) ttl_ms: Option<u64>,
     /// The replicated clock.
     pub(super) now_ms: u64,
@@ -90,6 +93,7 @@ impl TaskInput {
             node_is_v3: view
                 .worker_with_role(task.node, WorkerRole::DataNode)?
                 .is_some_and(|node| is_milvus3(&node.version)),
+            storage_version: storage_version(&schema, writes_storage_v3(&view, &config.tasks)?),
             ttl_ms: crate::expiry::ttl_ms(&view, &row, &config.compaction)?,
             now_ms: view.clock_ms()?,
             properties: row.properties,

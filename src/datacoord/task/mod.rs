@@ -3,7 +3,7 @@
 //! is in the state machine (`state/task`). A new leader polls the nodes that have tasks, and restarts any lost tasks.
 //!
 //! - `schedule`, `queue`: decide which tasks run now; `drive`: runs one attempt of a task;
-//! - `time_limit`: attempt timeouts; `response`: interprets a node's responses;
+//! - `time_limit`: attempt timeouts; `response`: interprets a node's responses; `manifests`: Storage V3 results;
 //! - `input`: the input of a task; `sort`, `compact`, `build`, `statistics`: the requests, as Milvus' own coordinator
 //!   sends them;
 //! - `slots`: the slots that a task needs; `versions`: index versions that query nodes can load;
@@ -19,6 +19,7 @@ mod guard;
 mod index_backfill;
 mod input;
 mod inspect;
+mod manifests;
 mod queue;
 mod response;
 mod rules;
@@ -37,6 +38,7 @@ use roost_core::cluster::raft_node::ChangeFeed;
 use roost_core::state::Event;
 
 pub(crate) use ages::TaskAges;
+pub(crate) use manifests::ManifestWriter;
 
 use crate::context::TermContext;
 

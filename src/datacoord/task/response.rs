@@ -1,6 +1,8 @@
 //! Interprets a data node's QueryTask response: running, finished with a result, failed, or to be retried. An ambiguous
 //! response means a retry, never success.
 
+use std::collections::BTreeMap;
+
 use prost::Message;
 use roost_core::pb::common::IndexState;
 use roost_core::pb::data::{
@@ -11,6 +13,8 @@ use roost_core::pb::index::{IndexTaskInfo, JobState, QueryJobsV2Response, QueryT
 use roost_core::pb::store::{self, TaskKind};
 use roost_core::state::task::{BuiltIndex, CompactedSegment, SortedSegment, TaskOutput, WrittenDeletes};
 
+use super::manifests::NodeManifest;
+
 /// Number of row expiry quantiles that a node reports for a segment.
 const QUANTILE_COUNT: usize = 5;
 
@@ -18,7 +22,7 @@ const QUANTILE_COUNT: usize = 5;
 #[derive(Debug, PartialEq)]
 pub(super) enum TaskStatus {
     Running,
-    Finished(TaskOutput),
+    Finished(TaskOutput, NodeManifest),
     Failed(String),
     Retry(String),
 }
@@ -40,6 +44,10 @@ pub(super) fn parse_response(task: &store::Task, response: QueryTaskResponse) ->
     }
 }
 
+fn finished(output: TaskOutput) -> TaskStatus {
+    TaskStatus::Finished(output, NodeManifest::default())
+}
+
 /// Milvus' data nodes give no reason for a failed compaction.
 fn reason_or_default(reason: String) -> String {
     if reason.is_empty() { "the node gave no reason, which only its own log has".to_owned() } else { reason }
@@ -51,7 +59,7 @@ fn parse_result(task: &store::Task, payload: &[u8]) -> Result<TaskStatus, String
         let result =
             results.into_iter().find(|result| result.plan_id == task.task_id()).ok_or("is not of this plan")?;
         return match result.state() {
-            CompactionTaskState::Completed => compaction_output(task, &result).map(TaskStatus::Finished),
+            CompactionTaskState::Completed => compaction_output(task, &result).map(finished),
             state => Ok(TaskStatus::Retry(format!("the plan is {}", state.as_str_name()))),
         };
     }
@@ -81,14 +89,7 @@ fn compaction_output(task: &store::Task, result: &CompactionPlanResult) -> Resul
         }
         (TaskKind::Sort, [segment]) => Err(format!("is segment {}, not {}", segment.segment_id, task.id + 1)),
         (TaskKind::Sort, segments) => Err(format!("has {} segments, not one", segments.len())),
-        (TaskKind::L0Compaction, segments) => {
-            let convert = |segment: &CompactionSegment| {
-                let deltalogs = with_log_ids(&segment.deltalogs)?;
-                let files = store::SegmentFiles { deltalogs, ..store::SegmentFiles::default() };
-                Ok(WrittenDeletes { segment_id: segment.segment_id, files: files.encode_to_vec() })
-            };
-            Ok(TaskOutput::Deletes(segments.iter().map(convert).collect::<Result<_, String>>()?))
-        }
+        (TaskKind::L0Compaction, segments) => written_deletes(segments).map(TaskOutput::Deletes),
         // Only a merge may end without segments, if all rows were deleted. Milvus rejects this result too.
         (TaskKind::Cluster, []) => Err("has no segments".to_owned()),
         (_, segments) => {
@@ -99,6 +100,18 @@ fn compaction_output(task: &store::Task, result: &CompactionPlanResult) -> Resul
             Ok(TaskOutput::Compacted(segments.iter().map(convert).collect::<Result<_, String>>()?))
         }
     }
+}
+
+/// Returns one entry per segment, because each gets one new manifest.
+fn written_deletes(segments: &[CompactionSegment]) -> Result<Vec<WrittenDeletes>, String> {
+    let mut by_id = BTreeMap::<i64, store::SegmentFiles>::new();
+    for segment in segments {
+        by_id.entry(segment.segment_id).or_default().deltalogs.extend(with_log_ids(&segment.deltalogs)?);
+    }
+    Ok(by_id
+        .into_iter()
+        .map(|(segment_id, files)| WrittenDeletes { segment_id, files: files.encode_to_vec() })
+        .collect())
 }
 
 fn segment_content(segment: &CompactionSegment) -> Result<SortedSegment, String> {
@@ -137,7 +150,7 @@ fn with_log_ids(groups: &[FieldBinlog]) -> Result<Vec<FieldBinlog>, String> {
 
 fn index_status(result: IndexTaskInfo) -> TaskStatus {
     match result.state() {
-        IndexState::Finished => TaskStatus::Finished(TaskOutput::Index(BuiltIndex {
+        IndexState::Finished => finished(TaskOutput::Index(BuiltIndex {
             files: result.index_file_keys,
             disk_bytes: result.serialized_size,
             memory_bytes: result.mem_size,
@@ -154,7 +167,8 @@ fn stats_status(result: StatsResult) -> TaskStatus {
         JobState::Finished => {
             let (text_stats, json_stats) = (result.text_stats_logs, result.json_key_stats_logs);
             let files = store::SegmentFiles { text_stats, json_stats, ..store::SegmentFiles::default() };
-            TaskStatus::Finished(TaskOutput::Statistics(files.encode_to_vec()))
+            let written = NodeManifest { base: result.base_manifest, new: result.manifest };
+            TaskStatus::Finished(TaskOutput::Statistics(files.encode_to_vec()), written)
         }
         JobState::Failed => TaskStatus::Failed(result.fail_reason),
         state => TaskStatus::Retry(format!("the statistics are {}: {}", state.as_str_name(), result.fail_reason)),

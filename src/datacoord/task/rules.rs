@@ -1,13 +1,16 @@
 //! Commits the settings that the state machine needs to queue tasks, whenever they differ from the committed values.
 
+use std::io;
 use std::time::Duration;
 
 use roost_core::cluster::call_error::CallError;
 use roost_core::config::Config;
 use roost_core::state::task::TaskRules;
+use roost_core::state::worker::{Feature, was_used};
 use roost_core::state::{Command, TaskCommand};
 
 use crate::context::TermContext;
+use crate::writes_storage_v3;
 
 /// The command needs a minimum apply version (cluster-wide feature version). No event signals a raise, so poll for it.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -32,7 +35,15 @@ async fn commit(ctx: &TermContext) -> Result<(), CallError> {
     if is_due {
         ctx.propose(command).await?;
     }
+    if is_storage_v3_new(ctx)? {
+        ctx.propose(TaskCommand::UseStorageV3).await?;
+    }
     Ok(())
+}
+
+fn is_storage_v3_new(ctx: &TermContext) -> io::Result<bool> {
+    let view = ctx.leader.view()?;
+    Ok(writes_storage_v3(&view, &ctx.config.get().tasks)? && !was_used(view.as_ref(), Feature::StorageV3)?)
 }
 
 /// Clamps all values to at least 1, to match the values that the state machine returns.

@@ -1,9 +1,10 @@
 //! The request to sort a segment: a compaction plan with one input.
 
-use roost_core::config::{Config, ObjectStoreConfig};
+use roost_core::config::{Config, ObjectStoreConfig, StorageFormat};
 use roost_core::pb::data::{CompactionPlan, CompactionSegmentBinlogs, CompactionType, IdRange, SegmentLevel};
 use roost_core::pb::index::StorageConfig;
 use roost_core::pb::store;
+use roost_core::state::segment::V3;
 use serde::Serialize;
 
 use super::input::TaskInput;
@@ -31,7 +32,7 @@ pub(super) fn plan(input: &TaskInput, task: &store::Task, slots: i64, storage: &
         slot_usage: slots,
         max_size: i64::try_from(input.max_bytes).unwrap_or(i64::MAX),
         pre_allocated_log_i_ds: ids(task.first_log, task.logs),
-        json_params: json_params(&input.config, storage),
+        json_params: json_params(&input.config, input.storage_version, storage),
         file_resources: input.resources.clone(),
         current_scalar_index_version: input.versions.scalar,
         ..CompactionPlan::default()
@@ -65,6 +66,18 @@ struct JsonParams<'s> {
     prefer_segment_size_ratio: f64,
     bloom_filter_apply_batch_size: i64,
     storage_config: StorageJson<'s>,
+    #[serde(flatten)]
+    v3: Option<V3Params>,
+}
+
+#[derive(Serialize)]
+struct V3Params {
+    use_loon_ffi: bool,
+    storage_format: StorageFormat,
+    lob_hole_ratio_threshold: f64,
+    text_inline_threshold: u64,
+    text_max_lob_file_bytes: u64,
+    text_flush_threshold_bytes: u64,
 }
 
 /// A [`StorageConfig`] as Go writes it: with Go's field names, and without empty fields.
@@ -140,16 +153,24 @@ impl<'s> From<&'s StorageConfig> for StorageJson<'s> {
     }
 }
 
-fn json_params(settings: &Config, storage: &ObjectStoreConfig) -> String {
+fn json_params(settings: &Config, storage_version: i64, storage: &ObjectStoreConfig) -> String {
     let config = storage.to_proto();
     let params = JsonParams {
-        storage_version: 2,
+        storage_version,
         binlog_max_size: settings.tasks.binlog_bytes,
         use_merge_sort: settings.tasks.merge_sort,
         max_segment_merge_sort: settings.tasks.merge_sort_segments,
         prefer_segment_size_ratio: settings.compaction.clustering_preferred_ratio,
         bloom_filter_apply_batch_size: settings.tasks.delete_batch.into(),
         storage_config: StorageJson::from(&config),
+        v3: (storage_version == V3).then_some(V3Params {
+            use_loon_ffi: true,
+            storage_format: settings.tasks.storage_format,
+            lob_hole_ratio_threshold: settings.tasks.lob_rewrite_ratio,
+            text_inline_threshold: settings.tasks.text_inline_bytes,
+            text_max_lob_file_bytes: settings.tasks.lob_file_bytes,
+            text_flush_threshold_bytes: settings.tasks.lob_buffer_bytes,
+        }),
     };
     // Serializing plain data cannot fail.
     serde_json::to_string(&params).unwrap_or_default()

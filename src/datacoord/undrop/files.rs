@@ -8,6 +8,7 @@ use roost_core::cluster::call_error::CallError;
 use roost_core::error::Rejection;
 use roost_core::objects::StorageClient;
 use roost_core::objects::files::{BinlogKind, SegmentPath, binlog_path, index_prefix};
+use roost_core::objects::manifest::{ManifestError, ManifestFile};
 use roost_core::pb::store;
 use roost_core::state::View;
 use roost_core::state::undrop::UndropView;
@@ -18,10 +19,14 @@ use crate::DataCoord;
 const PAGE_SIZE: usize = 256;
 const CONCURRENT_LISTINGS: usize = 32;
 
-/// The files that must exist under one prefix.
-struct ExpectedFiles {
-    prefix: String,
-    names: Vec<String>,
+/// Files that must exist.
+enum ExpectedFiles {
+    Named {
+        prefix: String,
+        names: Vec<String>,
+    },
+    /// The manifest of a Storage V3 segment, and all that it lists.
+    InManifest(Box<store::Segment>),
 }
 
 impl DataCoord {
@@ -49,12 +54,30 @@ fn store_error(reason: String) -> Rejection {
 }
 
 async fn check(store: &StorageClient, expected: &ExpectedFiles) -> Result<(), Rejection> {
-    let listing = store.list(&expected.prefix).try_collect::<Vec<_>>().await;
-    let listing = listing.map_err(|error| store_error(store.format_error(&error)))?;
-    let present: BTreeSet<&str> = listing.iter().filter_map(|file| store.relative_path(&file.location)).collect();
-    match expected.names.iter().find(|name| !present.contains(name.as_str())) {
+    let missing = match expected {
+        ExpectedFiles::Named { prefix, names } => first_unlisted(store, prefix, names).await,
+        ExpectedFiles::InManifest(segment) => first_missing_of_manifest(store, segment).await,
+    };
+    match missing.map_err(store_error)? {
         Some(name) => Err(Rejection::invalid(format!("too late: the object store no longer has the file {name}"))),
         None => Ok(()),
+    }
+}
+
+async fn first_unlisted(store: &StorageClient, prefix: &str, names: &[String]) -> Result<Option<String>, String> {
+    if names.is_empty() {
+        return Ok(None);
+    }
+    let listing: Vec<_> = store.list(prefix).try_collect().await.map_err(|error| store.format_error(&error))?;
+    let present: BTreeSet<&str> = listing.iter().filter_map(|file| store.relative_path(&file.location)).collect();
+    Ok(names.iter().find(|name| !present.contains(name.as_str())).cloned())
+}
+
+async fn first_missing_of_manifest(store: &StorageClient, segment: &store::Segment) -> Result<Option<String>, String> {
+    match async { ManifestFile::of(segment)?.missing_files(store).await }.await {
+        Ok(names) => Ok(names.into_iter().next()),
+        Err(ManifestError::Missing(name)) => Ok(Some(name)),
+        Err(error) => Err(error.to_string()),
     }
 }
 
@@ -70,16 +93,14 @@ fn next_page(read: &dyn Read, id: i64, after: Option<i64>) -> Result<(Vec<Expect
         expected.extend(binlog_files(&segment, &segments.files(*id)?));
         expected.extend(dropped.segment_indexes(*id)?.iter().map(index_files));
     }
-    expected.retain(|expected| !expected.names.is_empty());
     Ok((expected, ids.last().copied()))
 }
 
 fn binlog_files(segment: &store::Segment, files: &store::SegmentFiles) -> Vec<ExpectedFiles> {
-    let location = SegmentPath {
-        collection_id: segment.collection_id,
-        partition_id: segment.partition_id,
-        segment_id: segment.id,
-    };
+    if segment.has_manifest() {
+        return vec![ExpectedFiles::InManifest(Box::new(segment.clone()))];
+    }
+    let location = SegmentPath::of(segment);
     // If the segment has a manifest, only the manifest lists its insert files.
     let inserts = if segment.manifest_path.is_empty() { files.binlogs.as_slice() } else { &[] };
     let lists = [
@@ -94,14 +115,14 @@ fn binlog_files(segment: &store::Segment, files: &store::SegmentFiles) -> Vec<Ex
         for group in groups {
             names.extend(group.binlogs.iter().map(|log| binlog_path("", kind, location, group.field_id, log.log_id)));
         }
-        expected.push(ExpectedFiles { prefix: format!("{}/{location}", kind.prefix()), names });
+        expected.push(ExpectedFiles::Named { prefix: format!("{}/{location}", kind.prefix()), names });
     }
     expected
 }
 
 fn index_files(build: &store::SegmentIndex) -> ExpectedFiles {
     let prefix = index_prefix("", build);
-    ExpectedFiles { names: build.files.iter().map(|file| format!("{prefix}/{file}")).collect(), prefix }
+    ExpectedFiles::Named { names: build.files.iter().map(|file| format!("{prefix}/{file}")).collect(), prefix }
 }
 
 #[cfg(test)]

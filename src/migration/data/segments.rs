@@ -1,7 +1,7 @@
 //! Converts segments into import records. Their binlogs and indexes are stored under separate prefixes but in the same
 //! key order, so they are merge-joined in one pass over each prefix.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use prost::Message;
 use roost_core::error::Rejection;
@@ -12,7 +12,7 @@ use roost_core::pb::migration::data_record::Kind;
 use roost_core::pb::migration::{Segment, Segments};
 use roost_core::pb::{index, store};
 use roost_core::state::migration::MAX_BATCH_BYTES;
-use roost_core::state::segment::from_info;
+use roost_core::state::segment::{from_info, summarize_v3};
 
 use super::import::add;
 use super::lineage::Lineage;
@@ -133,8 +133,6 @@ struct SegmentReader<'a> {
     deltalogs: ChildCursor<'a>,
     bm25_logs: ChildCursor<'a>,
     indexes: ChildCursor<'a>,
-    /// The collections that were refused for their storage format.
-    refused: BTreeSet<i64>,
     unfinished_builds: u64,
     repairs: Repairs,
     tally: RowTally,
@@ -150,7 +148,6 @@ impl<'a> SegmentReader<'a> {
             deltalogs: ChildCursor::new(meta, path::DELTALOGS)?,
             bm25_logs: ChildCursor::new(meta, path::BM25_LOGS)?,
             indexes: ChildCursor::new(meta, path::SEGMENT_INDEXES)?,
-            refused: BTreeSet::new(),
             unfinished_builds: 0,
             repairs: Repairs::default(),
             tally: RowTally::default(),
@@ -158,7 +155,7 @@ impl<'a> SegmentReader<'a> {
     }
 
     fn read_segment(&mut self, entry: &KvEntry, report: &mut MigrationReport) -> Result<Option<Segment>> {
-        let info: SegmentInfo = entry.decode()?;
+        let mut info: SegmentInfo = entry.decode()?;
         if info.is_fake {
             report.skip("placeholders for segments, from Milvus 2.2");
             return Ok(None);
@@ -166,6 +163,7 @@ impl<'a> SegmentReader<'a> {
         if has_unused_fields(&info) {
             report.skip("hints on segments that Milvus 2.6 does not act on, such as their level before a clustering");
         }
+        let totals = info.stats.take();
         let (mut row, mut files) = from_info(info);
         let was_live = row.state() != SegmentState::Dropped;
         self.count_orphans(Some(entry.suffix()), report)?;
@@ -173,6 +171,9 @@ impl<'a> SegmentReader<'a> {
         self.statslogs.fill(&mut files.statslogs, entry.suffix(), report)?;
         self.deltalogs.fill(&mut files.deltalogs, entry.suffix(), report)?;
         self.bm25_logs.fill(&mut files.bm25_logs, entry.suffix(), report)?;
+        if row.has_manifest() && (totals.is_some() || files.binlogs.is_empty()) {
+            summarize_v3(&mut files, row.rows, &totals.unwrap_or_default());
+        }
         upgrade_files(&mut files, report).map_err(|err| entry.damaged(err.reason()))?;
         self.apply_lineage(&mut row);
         upgrade_row(&mut row, &files);
@@ -232,19 +233,13 @@ impl<'a> SegmentReader<'a> {
     }
 
     /// Refuses a live segment that Roost cannot serve.
-    fn check_servable(&mut self, row: &store::Segment, report: &mut MigrationReport) {
+    fn check_servable(&self, row: &store::Segment, report: &mut MigrationReport) {
         let collection = self.catalog.collections.get(&row.collection_id);
         let Some(collection) = collection.filter(|_| row.state() != SegmentState::Dropped) else { return };
         let name = &collection.row.name;
         if !collection.row.vchannels.contains(&row.vchannel) {
             let store::Segment { id, vchannel, .. } = row;
             report.refusals.add(format!("The segment {id} is on {vchannel:?}, which is not a vchannel of {name}."));
-        }
-        if row.is_v3() && self.refused.insert(row.collection_id) {
-            report.refusals.add(format!(
-                "The collection {name} has segments in the storage format V3, into which Roost cannot write deletes: \
-                 copy its rows into a new collection while common.storage.useLoonFFI is false, and drop it."
-            ));
         }
     }
 

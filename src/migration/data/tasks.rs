@@ -1,7 +1,7 @@
 //! Handles unfinished compaction and stats tasks. None is imported, because the data nodes have stopped and Roost plans
 //! its own. The tasks do show, however, which writes of the old coordinator may be incomplete.
 
-use roost_core::pb::data::{CompactionTask, CompactionTaskState as State, CompactionType};
+use roost_core::pb::data::{CompactionTask, CompactionTaskState as State, CompactionType, SegmentInfo};
 use roost_core::pb::index::{JobState, StatsTask};
 
 use super::lineage::Lineage;
@@ -47,12 +47,21 @@ pub(super) fn repair(meta: &MetaKv<'_>, task: &CompactionTask, lineage: &mut Lin
 /// Whether a sort's result is still live and has no deletes, so that it has the same rows as its input.
 fn is_result_unchanged(meta: &MetaKv<'_>, task: &CompactionTask, input: i64, lineage: &Lineage) -> Result<bool> {
     for result in lineage.results(input) {
-        let deletes = format!("{}{}/{}/{result}/", path::DELTALOGS, task.collection_id, task.partition_id);
-        if !lineage.is_live(result) || meta.scan(&deletes).next().transpose()?.is_some() {
+        let ids = format!("{}/{}/{result}", task.collection_id, task.partition_id);
+        if !lineage.is_live(result) || has_deletes(meta, &ids)? {
             return Ok(false);
         }
     }
     Ok(true)
+}
+
+/// `ids` is the `collection/partition/segment` part of a segment's keys.
+fn has_deletes(meta: &MetaKv<'_>, ids: &str) -> Result<bool> {
+    let info: Option<SegmentInfo> =
+        meta.get(&format!("{}{ids}", path::SEGMENTS))?.map(|key| key.decode()).transpose()?;
+    // A Storage V3 segment may have only totals.
+    let has_total = info.and_then(|info| info.stats).is_some_and(|stats| stats.delete_num_rows > 0);
+    Ok(has_total || meta.scan(&format!("{}{ids}/", path::DELTALOGS)).next().transpose()?.is_some())
 }
 
 /// A clustering compaction makes its results visible before it completes, and drops its inputs afterwards. The

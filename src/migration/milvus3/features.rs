@@ -2,13 +2,15 @@
 
 use std::collections::BTreeSet;
 
+use roost_core::pb::common::SegmentState;
 use roost_core::pb::data::{ImportJob, SegmentInfo};
 use roost_core::pb::index::SegmentIndex;
 use roost_core::pb::migration::record::Subject;
 use roost_core::state::param_key::MAX_FIELD_ID;
+use roost_core::state::segment::V3;
 use roost_core::state::system_field::FIRST_USER_ID;
 use roost_core::state::worker::Feature;
-use roost_core::state::{file_resource, index_kind, property_features, schema_features, to_pairs};
+use roost_core::state::{file_resource, has_text_field, index_kind, property_features, schema_features, to_pairs};
 
 use crate::catalog::{Catalog, LiveCollection};
 use crate::cluster::Wals;
@@ -51,6 +53,7 @@ fn collection_features(collection: &LiveCollection) -> Result<Vec<Feature>> {
     let last_id = last_id.and_then(|property| property.value.parse::<i64>().ok()).unwrap_or(0);
     let checks = [
         (Feature::DropField, (FIRST_USER_ID..=last_id).any(|id| !ids.contains(&id))),
+        (Feature::StorageV3, has_text_field(&schema)),
         // Check by name: Milvus does not store resource ids for fields that were added or altered.
         (Feature::FileResourcesInSchema, !file_resource::names_in_schema(&schema).is_empty()),
         (Feature::NewIndexKind, collection.indexes.values().any(|index| index_kind::needs_milvus_3(&schema, index))),
@@ -65,11 +68,15 @@ fn data_features(meta: &MetaKv<'_>) -> Result<Vec<Feature>> {
     let is_new = |build: SegmentIndex| {
         build.current_index_version > MAX_VECTOR_VERSION || build.current_scalar_index_version > MAX_SCALAR_VERSION
     };
+    let is_v3 = |segment: SegmentInfo| segment.storage_version >= V3 && segment.state() != SegmentState::Dropped;
     // Milvus 3.0 commits every bulk import, either on request or automatically.
     let has_commit = any(meta, path::SEGMENTS, |segment: SegmentInfo| segment.commit_timestamp != 0)?
         || any(meta, path::IMPORT_JOBS, |job: ImportJob| is_two_phase(&job))?;
-    let checks =
-        [(Feature::TwoPhaseImport, has_commit), (Feature::NewIndexVersion, any(meta, path::SEGMENT_INDEXES, is_new)?)];
+    let checks = [
+        (Feature::StorageV3, any(meta, path::SEGMENTS, is_v3)?),
+        (Feature::TwoPhaseImport, has_commit),
+        (Feature::NewIndexVersion, any(meta, path::SEGMENT_INDEXES, is_new)?),
+    ];
     Ok(checks.into_iter().filter_map(|(feature, is_used)| is_used.then_some(feature)).collect())
 }
 

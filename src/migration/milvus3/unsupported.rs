@@ -1,21 +1,18 @@
-//! Refuses the Milvus 3.0 features that Roost does not support. Storage V3 is checked in `data::segments`.
+//! Refuses the Milvus 3.0 features that Roost does not support.
 //!
 //! The protobuf types here are subsets of Milvus' messages, with only the fields that reveal such a feature.
 
 use std::collections::BTreeSet;
 
 use prost::Message;
-use roost_core::pb::data::{CompactionTask, CompactionTaskState};
 use roost_core::pb::index::SegmentIndex;
-use roost_core::pb::schema::{DataType, FieldSchema};
+use roost_core::pb::schema::FieldSchema;
 use roost_core::state::parse_bool;
 
 use super::RESTORES;
 use crate::catalog::{self, Catalog, LiveCollection};
 use crate::{MetaKv, MigrationReport, Result, data};
 
-/// `BumpSchemaVersionCompaction`, which computes the output of a new function for old rows.
-const BACKFILL: i32 = 12;
 /// The types Mol, Date, Time and Decimal.
 const NEWER_TYPES: std::ops::RangeInclusive<i32> = 27..=30;
 /// The Pending and Executing states of a copy-segment job.
@@ -72,10 +69,8 @@ pub(super) fn check(meta: &MetaKv<'_>, catalog: &Catalog, report: &mut Migration
         catalog.collections.iter().filter(|(_, entry)| test(entry)).map(|(id, _)| *id).collect::<BTreeSet<i64>>()
     };
     refuse(find_external(meta)?, "Roost does not support external collections: drop it; the files of its source stay");
-    refuse(select(has_text), &format!("Roost does not support fields of the type TEXT: {ADVICE}"));
     refuse(select(has_newer_type), &format!("Roost does not support the types Mol, Date, Time and Decimal: {ADVICE}"));
     refuse(select(has_row_security), "Roost does not support row-level security: remove the property rls.enabled");
-    refuse(find_backfills(meta)?, &format!("Roost does not support the backfill of a function's output: {ADVICE}"));
     let problem = "Roost does not support index files below index_v1";
     let advice = "set dataCoord.index.storePathVersion to 0, and drop and create its indexes";
     refuse(find_new_index_paths(meta, catalog)?, &format!("{problem}: {advice}"));
@@ -86,10 +81,6 @@ fn has_field(collection: &LiveCollection, predicate: impl Fn(&FieldSchema) -> bo
     let schema = collection.row.decoded_schema().unwrap_or_default();
     let subfields = schema.struct_array_fields.iter().flat_map(|parent| &parent.fields);
     schema.fields.iter().chain(subfields).any(predicate)
-}
-
-fn has_text(collection: &LiveCollection) -> bool {
-    has_field(collection, |field| field.data_type == i32::from(DataType::Text))
 }
 
 fn has_newer_type(collection: &LiveCollection) -> bool {
@@ -112,17 +103,6 @@ fn find_external(meta: &MetaKv<'_>) -> Result<BTreeSet<i64>> {
         let entry = entry?;
         if !entry.decode::<Field>()?.external_field.is_empty() {
             ids.extend(entry.ids::<1>()?);
-        }
-    }
-    Ok(ids)
-}
-
-fn find_backfills(meta: &MetaKv<'_>) -> Result<BTreeSet<i64>> {
-    let mut ids = BTreeSet::new();
-    for entry in meta.scan(data::path::COMPACTIONS) {
-        let task: CompactionTask = entry?.decode()?;
-        if task.r#type == BACKFILL && task.state() != CompactionTaskState::Cleaned {
-            ids.insert(task.collection_id);
         }
     }
     Ok(ids)

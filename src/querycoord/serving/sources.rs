@@ -7,7 +7,8 @@ use roost_core::objects::files::{BinlogKind, SegmentPath, add_text_paths, with_p
 use roost_core::pb::data::SegmentInfo;
 use roost_core::pb::index;
 use roost_core::state::View;
-use roost_datacoord::recovery::{self, RecoveryInfo, successor_deltalogs};
+use roost_core::state::segment::V3;
+use roost_datacoord::recovery::{self, RecoveryInfo, SuccessorDeletes};
 use roost_datacoord::{builds, segments, to_index_info};
 
 /// Returns all segments of a collection that must be loaded, and the WAL seek positions of its vchannels.
@@ -19,22 +20,27 @@ pub fn recovery_info(view: &View<'_>, collection_id: i64) -> io::Result<Recovery
 pub fn segments(view: &View<'_>, ids: &[i64], root: &str) -> io::Result<Vec<SegmentInfo>> {
     let mut infos = segments::segment_infos(view, ids)?;
     for info in &mut infos {
-        let SegmentInfo { collection_id, partition_id, id, .. } = *info;
-        let location = SegmentPath { collection_id, partition_id, segment_id: id };
-        let lists = [
-            (BinlogKind::Insert, &mut info.binlogs),
-            (BinlogKind::Stats, &mut info.statslogs),
-            (BinlogKind::Deltas, &mut info.deltalogs),
-            (BinlogKind::Bm25, &mut info.bm25statslogs),
-        ];
-        for (kind, list) in lists {
-            *list = with_paths(root, kind, location, list);
-        }
-        info.text_stats_logs.values_mut().for_each(|index| add_text_paths(root, location, index));
+        add_paths(info, root);
         // Queries fall back to a compaction's inputs until its output is indexed, so include later deletes.
-        info.deltalogs.extend(successor_deltalogs(view, id, root)?);
+        SuccessorDeletes::read(view, info.id, root)?.add_to(info);
     }
     Ok(infos)
+}
+
+fn add_paths(info: &mut SegmentInfo, root: &str) {
+    let SegmentInfo { collection_id, partition_id, id: segment_id, .. } = *info;
+    let location = SegmentPath { collection_id, partition_id, segment_id };
+    info.binlogs = with_paths(root, BinlogKind::Insert, location, &info.binlogs);
+    // A node finds the files of a V3 segment in its manifest. The other lists only tell it the sizes.
+    if info.storage_version >= V3 && !info.manifest_path.is_empty() {
+        info.statslogs.clear();
+        info.bm25statslogs.clear();
+        return;
+    }
+    info.statslogs = with_paths(root, BinlogKind::Stats, location, &info.statslogs);
+    info.deltalogs = with_paths(root, BinlogKind::Deltas, location, &info.deltalogs);
+    info.bm25statslogs = with_paths(root, BinlogKind::Bm25, location, &info.bm25statslogs);
+    info.text_stats_logs.values_mut().for_each(|index| add_text_paths(root, location, index));
 }
 
 /// Returns the finished indexes of segments, by segment.

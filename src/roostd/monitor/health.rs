@@ -208,7 +208,6 @@ impl Monitor {
         freshness: Freshness,
     ) -> Result<CheckOutcome, CallError> {
         let mut problems = Vec::from_iter(self.datacoord.lost_rows()?);
-        problems.extend(self.datacoord.unsupported_format()?);
         problems.extend(self.checkpoint_lags(freshness).await?);
         problems.extend(self.datacoord.store_problems().await?);
         problems.extend_from_slice(&self.sampler.failing_tasks(call, freshness).await?);

@@ -1,22 +1,28 @@
 //! The schema RPCs added in Milvus 3.0, and the choice of which Milvus version's rules validate a schema.
 
 use prost::Message;
+use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
 use roost_core::limits::{Limits, MilvusDialect};
 use roost_core::pb::common::Status;
+use roost_core::pb::milvus::alter_collection_schema_request::FieldInfo;
 use roost_core::pb::milvus::{
     AddCollectionStructFieldRequest, AlterCollectionSchemaRequest, AlterCollectionSchemaResponse,
 };
+use roost_core::pb::schema::FunctionSchema;
 use roost_core::rpc::handler::CallContext;
 use roost_core::schema::{self, SchemaAction};
 use roost_core::state::worker::PatchChange;
 use roost_core::state::worker::{self, Feature};
-use roost_core::state::{self, AddStructField, CollectionChange, DropField, FieldLimits};
+use roost_core::state::{
+    self, AddFunctionField, AddStructField, CollectionChange, CreateIndex, DropField, FieldLimits,
+};
+use roost_datacoord::{function_index, writes_storage_v3};
 
 use crate::catalog::Catalog;
 
 impl Catalog {
-    /// Must run on the leader. Adds a field (supported with nodes of any version), or drops a field or a function.
+    /// Must run on the leader. Adds or drops a field or a function. Only adding a field works with 2.6 nodes.
     pub async fn alter_collection_schema(
         &self,
         request: &CallContext<AlterCollectionSchemaRequest>,
@@ -25,6 +31,12 @@ impl Catalog {
         let database = request.database(&request.message.db_name);
         match schema::parse_schema_action(&request.message) {
             Ok(SchemaAction::Add(field)) => self.add_field(call, database, collection, field).await?,
+            Ok(SchemaAction::AddFunction(function, output)) => {
+                match self.prepare_function(call, database, collection, function, output).await {
+                    Ok(command) => self.change_collection(call, CollectionChange::AddFunctionField(command)).await?,
+                    Err(error) => self.unless_committed(call, Err(error)).await?,
+                }
+            }
             Ok(SchemaAction::Drop(part)) => {
                 let ts = self.metastore.timestamp(call).await?;
                 let command = DropField { database: database.to_owned(), collection: collection.clone(), part, ts };
@@ -37,6 +49,32 @@ impl Catalog {
             }
         }
         Ok(AlterCollectionSchemaResponse { status: Some(Status::default()) })
+    }
+
+    async fn prepare_function(
+        &self,
+        call: &Call,
+        database: &str,
+        collection: &str,
+        function: &FunctionSchema,
+        output: &FieldInfo,
+    ) -> Result<Box<AddFunctionField>, CallError> {
+        let (row, mut schema) = self.read_schema(call, database, collection).await?;
+        worker::check_available(self.metastore.local_view()?.as_ref(), Feature::AddFunction)?;
+        let limits = self.schema_limits_for(MilvusDialect::Milvus3)?;
+        let field = schema::prepare_function_field(function, output.field_schema(), &row, &mut schema, &limits)?;
+        let config = self.metastore.config();
+        let index = function_index(&self.metastore.local_view()?, &config.index, &schema, &field, output)?;
+        self.check_next_field_id(call, database, collection).await?;
+        Ok(Box::new(AddFunctionField {
+            database: database.to_owned(),
+            collection: collection.to_owned(),
+            schema_version: row.schema_version,
+            field: field.encode_to_vec(),
+            function: function.encode_to_vec(),
+            index: CreateIndex { collection_id: row.id, ts: self.metastore.timestamp(call).await?, ..index },
+            limits: FieldLimits::from(&limits),
+        }))
     }
 
     /// Must run on the leader. Adds a nullable struct field.
@@ -78,9 +116,11 @@ impl Catalog {
     }
 
     fn schema_limits_for(&self, dialect: MilvusDialect) -> Result<Limits, CallError> {
+        let (view, config) = (self.metastore.local_view()?, self.metastore.config());
         // Newer Milvus releases reserve the field name `like` regardless of letter case.
-        let like_in_any_case = PatchChange::LikeInAnyCase.is_in_any_node(self.metastore.local_view()?.as_ref())?;
-        Ok(Limits { like_in_any_case, ..self.metastore.config().limits.with_dialect(dialect) })
+        let like_in_any_case = PatchChange::LikeInAnyCase.is_in_any_node(view.as_ref())?;
+        let has_storage_v3 = writes_storage_v3(&view, &config.tasks)?;
+        Ok(Limits { like_in_any_case, has_storage_v3, ..config.limits.with_dialect(dialect) })
     }
 
     /// During an upgrade, rejects Milvus 3.0 features with an error that names the outdated node. The 2.6 rules would

@@ -16,7 +16,7 @@ use roost_core::pb::rootcoord::{DbCollections, ShowCollectionIDsRequest, ShowCol
 use roost_core::pb::{common, store};
 use roost_core::rpc::handler::CallContext;
 use roost_core::state::View;
-use roost_datacoord::statistics::row_count;
+use roost_datacoord::statistics::collection_stats;
 
 use crate::LookupScope;
 use crate::cache::CachedCollection;
@@ -116,9 +116,9 @@ impl Catalog {
         request: &CallContext<GetCollectionStatisticsRequest>,
     ) -> Result<GetCollectionStatisticsResponse, CallError> {
         let GetCollectionStatisticsRequest { db_name, collection_name, .. } = &request.message;
-        let view = self.metastore.view(&request.call).await?;
-        let row = require_collection(&view, request.database(db_name), collection_name)?;
-        let stats = row_count(view.segments().row_count(row.id, &[])?);
+        let (database, name) = (request.database(db_name).to_owned(), collection_name.clone());
+        let read = move |view: &View<'_>| Ok(collection_stats(view, require_collection(view, &database, &name)?.id)?);
+        let stats = self.metastore.list(&request.call, read).await?;
         Ok(GetCollectionStatisticsResponse { status: Some(common::Status::default()), stats })
     }
 

@@ -67,6 +67,9 @@ pub struct Limits {
     /// Whether the Milvus nodes treat `like` as a case-insensitive keyword. Not configurable.
     #[serde(skip)]
     pub like_in_any_case: bool,
+    /// Whether the cluster writes Storage V3, which TEXT fields need. Derived from `tasks.storage_v3`.
+    #[serde(skip)]
+    pub has_storage_v3: bool,
     /// Derived from the Milvus nodes' version, and not configurable. See [`Limits::with_dialect`].
     #[serde(skip)]
     pub dialect: MilvusDialect,
@@ -125,6 +128,7 @@ impl Default for Limits {
             name_chars: "$".to_owned(),
             require_partition_key: false,
             like_in_any_case: false,
+            has_storage_v3: false,
             dialect: MilvusDialect::Milvus2,
         }
     }

@@ -154,6 +154,7 @@ fn collection(command: &CollectionChange) -> Properties {
         // Dropping a field also drops its indexes.
         Undrop(_) | DropField(_) => since(10).sent_to_secondaries().long_running(),
         AddStructField(_) => since(10).sent_to_secondaries(),
+        AddFunctionField(_) => since(12).sent_to_secondaries().long_running(),
         AdvanceDropped(_) => since(10).frees_space().long_running(),
     }
 }
@@ -265,6 +266,8 @@ fn task(command: &TaskCommand) -> Properties {
         Start { .. } | Compact(_) | BeginCompaction { .. } => since(9).long_running(),
         FailAttempt(_) | Statistics { .. } | EndClustering(_) => since(10).long_running(),
         Configure(_) | UseNewIndexVersion => since(10),
+        FinishWithManifests(..) => since(12).long_running(),
+        UseStorageV3 => since(12),
         DeferCompaction(_) | EndDeferral { .. } => since(super::task::DEFERRED_SINCE),
     }
 }
@@ -308,6 +311,7 @@ fn garbage(command: &GarbageCommand) -> Properties {
         Step(_) | Discard(_) | Purge(_) => since(9).frees_space().long_running(),
         RecordFindings(_) | Adopt => since(10).frees_space(),
         Skipped { .. } => since(11).frees_space(),
+        DamagedManifests(_) => since(12).frees_space(),
     }
 }
 

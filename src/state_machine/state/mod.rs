@@ -241,9 +241,10 @@ pub use collection::dialect::{check_warmup_policy, dialect, has_seen_milvus3, pr
 pub use collection::field_ids::{check_next_id_unused, check_not_reserved};
 pub use collection::undrop;
 pub use collection::{
-    AddField, AddStructField, AlterField, AlterSettings, ChangeFunction, ConditionalChange, ConditionalCommand,
-    DropField, EnableDynamicField, EraseCollection, FieldLimits, FunctionChange, ParamLimits, RenameCollection,
-    SchemaPart, TruncateCollection, check_added_field, check_ttl, check_unique_name, user_field_count,
+    AddField, AddFunctionField, AddStructField, AlterField, AlterSettings, ChangeFunction, ConditionalChange,
+    ConditionalCommand, DropField, EnableDynamicField, EraseCollection, FieldLimits, FunctionChange, ParamLimits,
+    RenameCollection, SchemaPart, TruncateCollection, backfilled_fields, can_backfill, check_added_field, check_ttl,
+    check_unique_name, user_field_count,
 };
 pub use command::{
     AccessCommand, AllocId, AlterCollectionProperties, AlterDatabase, CollectionChange, Command, CreateCollection,
@@ -267,6 +268,7 @@ pub use pchannel::{AssignPChannel, BalancePolicyChange, PChannelCommand, PChanne
 pub use property::{Properties, parse_bool, to_pairs};
 pub use reply::Reply;
 pub use rewind::RewindClock;
+pub use schema::has_text_field;
 pub use segment::{SegmentCommand, SegmentReply, SegmentView};
 pub use serving::{
     ChangeReplicas, DEFAULT_GROUP, GroupConfig, PartitionProgress, RecordServing, SLOW_SWITCHES_SINCE, ServedReplica,

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::io;
 
 use prost::Message;
+use roost_machine::kv::Read;
 
 use super::limits::MAX_SCHEMA_BYTES;
 use super::tables::COLLECTIONS;
@@ -12,6 +13,8 @@ use crate::error::Rejection;
 use crate::pb::common::KeyValuePair;
 use crate::pb::schema::{CollectionSchema, DataType, FieldSchema};
 use crate::pb::store;
+use crate::state::segment::STORAGE_V3_SINCE;
+use crate::state::worker::{self, Feature};
 
 /// Decodes a proposed schema and checks it.
 pub(super) fn check(bytes: &[u8], collection: &str) -> Result<CollectionSchema, Rejection> {
@@ -148,6 +151,11 @@ pub(super) fn has_partition_key(schema: &CollectionSchema) -> bool {
     schema.fields.iter().any(|field| field.is_partition_key)
 }
 
+/// A collection with a TEXT field always uses Storage V3.
+pub fn has_text_field(schema: &CollectionSchema) -> bool {
+    schema.fields.iter().any(|field| field.data_type() == DataType::Text)
+}
+
 impl store::Collection {
     /// Returns the stored schema. An error means that the row is corrupt.
     pub fn decoded_schema(&self) -> io::Result<CollectionSchema> {
@@ -155,9 +163,13 @@ impl store::Collection {
             .map_err(|error| COLLECTIONS.undecodable(&COLLECTIONS.key(&self.id), &format!("schema: {error}")))
     }
 
-    /// Older Roost versions accepted Text fields, which crash every Milvus 2.6.20 streaming node that reads them.
-    pub fn has_text_field(&self) -> io::Result<bool> {
-        Ok(self.decoded_schema()?.fields.iter().any(|field| field.data_type() == DataType::Text))
+    /// Whether streaming nodes may read the schema. Older Roost versions accepted Text fields without Storage V3, and
+    /// these crash every streaming node of Milvus 2.6.20.
+    pub fn is_safe_for_wal(&self, read: &dyn Read, apply_version: u32) -> io::Result<bool> {
+        if !has_text_field(&self.decoded_schema()?) {
+            return Ok(true);
+        }
+        Ok(apply_version >= STORAGE_V3_SINCE && worker::was_used(read, Feature::StorageV3)?)
     }
 
     /// Returns the creation time in milliseconds since the Unix epoch.

@@ -77,7 +77,7 @@ impl CollectionAnnouncer {
     }
 }
 
-/// Returns the collections that lack a start position in some WAL. Skips those with a Text field: they store no rows.
+/// Returns the collections that lack a start position in some WAL. Skips those that would crash a streaming node.
 fn find_unannounced(view: &View<'_>) -> std::io::Result<Vec<i64>> {
     let lacks_start = |row: &store::Collection| row.start_positions.len() < row.vchannels.len();
     let (mut ids, mut database) = (Vec::new(), None);
@@ -89,8 +89,8 @@ fn find_unannounced(view: &View<'_>) -> std::io::Result<Vec<i64>> {
             let Some(last) = page.last() else { break };
             after = Some(last.name.clone());
             for row in page.iter().filter(|row| lacks_start(row)) {
-                if row.has_text_field()? {
-                    tracing::warn!(collection = row.name, "a collection with a Text field cannot store rows; drop it");
+                if !row.is_safe_for_wal(view.as_ref(), view.apply_version()?)? {
+                    tracing::warn!(collection = row.name, "a collection with a Text field needs Storage V3");
                 } else {
                     ids.push(row.id);
                 }

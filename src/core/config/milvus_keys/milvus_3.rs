@@ -2,18 +2,19 @@
 
 use super::KeySpec;
 
-const STORAGE_V3: &str = "it concerns Storage V3, which Roost does not serve";
+const BACKFILL: &str = "Roost always backfills the output of a new function, by ordinary compactions";
+const LOB_SCAN: &str = "the scan of garbage collection also deletes unused LOB files";
 const EXTERNAL: &str = "Roost does not serve external collections";
 const IN_RAFT_STATE: &str = "Roost keeps the records of snapshots in its state, not in the object store";
 const OWN_BACKOFF: &str = "Roost has its own retry backoff";
 
 pub(super) const KEYS: &[KeySpec] = &[
-    KeySpec::unused("dataCoord.compaction.bumpSchemaVersion.enabled", "false", STORAGE_V3),
-    KeySpec::unused("dataCoord.compaction.bumpSchemaVersion.triggerInterval", "20", STORAGE_V3),
-    KeySpec::unused("dataCoord.slot.bumpSchemaVersionCompactionUsage", "1", STORAGE_V3),
-    KeySpec::unused("dataCoord.gc.lob.enabled", "true", STORAGE_V3),
-    KeySpec::unused("dataCoord.gc.lob.checkInterval", "1800", STORAGE_V3),
-    KeySpec::unused("dataCoord.gc.lob.safetyWindow", "3600", STORAGE_V3),
+    KeySpec::unused("dataCoord.compaction.bumpSchemaVersion.enabled", "false", BACKFILL),
+    KeySpec::unused("dataCoord.compaction.bumpSchemaVersion.triggerInterval", "20", BACKFILL),
+    KeySpec::unused("dataCoord.slot.bumpSchemaVersionCompactionUsage", "1", BACKFILL),
+    KeySpec::unused("dataCoord.gc.lob.enabled", "true", LOB_SCAN),
+    KeySpec::unused("dataCoord.gc.lob.checkInterval", "1800", LOB_SCAN),
+    KeySpec::unused("dataCoord.gc.lob.safetyWindow", "3600", LOB_SCAN),
     KeySpec::unused("dataCoord.taskRetryBackoffInterval", "1", OWN_BACKOFF),
     KeySpec::unused("dataCoord.taskRetryBackoffMaxInterval", "60", OWN_BACKOFF),
     KeySpec::unused(
@@ -22,8 +23,16 @@ pub(super) const KEYS: &[KeySpec] = &[
         "Roost keeps the paths of index files that Milvus 2.6 reads too",
     ),
     KeySpec::unused("queryCoord.enableDataDistributionDelta", "true", "Roost asks query nodes for complete reports"),
-    KeySpec::unused("dataCoord.compaction.levelzero.manifestUpdatePoolSize", "16", STORAGE_V3),
-    KeySpec::unused("dataCoord.compaction.storageFormat.enabled", "false", STORAGE_V3),
+    KeySpec::unused(
+        "dataCoord.compaction.levelzero.manifestUpdatePoolSize",
+        "16",
+        "a task writes 16 manifests at once",
+    ),
+    KeySpec::unused(
+        "dataCoord.compaction.storageFormat.enabled",
+        "false",
+        "a segment changes its file format only with its next compaction",
+    ),
     KeySpec::unused(
         "dataCoord.compaction.storageVersion.sessionVersionRequirement",
         "2.6.9",

@@ -9,8 +9,8 @@ use crate::limits::{Limits, MAX_SCHEMA_BYTES, MilvusDialect};
 use crate::pb::milvus::AlterCollectionSchemaRequest;
 use crate::pb::milvus::alter_collection_schema_request::action::Op;
 use crate::pb::milvus::alter_collection_schema_request::drop_request::Identifier;
-use crate::pb::milvus::alter_collection_schema_request::{AddRequest, DropRequest};
-use crate::pb::schema::{CollectionSchema, FieldSchema, FieldState, StructArrayFieldSchema};
+use crate::pb::milvus::alter_collection_schema_request::{AddRequest, DropRequest, FieldInfo};
+use crate::pb::schema::{CollectionSchema, DataType, FieldSchema, FieldState, FunctionSchema, StructArrayFieldSchema};
 use crate::pb::store;
 use crate::schema::{analyzers, defaults, fields, names, structs, times, types, unsupported};
 use crate::state::system_field::{SYSTEM_NAMES, VIRTUAL_KEY_FIELD};
@@ -19,10 +19,12 @@ use crate::state::{
 };
 
 /// The change that AlterCollectionSchema requests.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq)]
 pub enum SchemaAction<'a> {
     /// An encoded `FieldSchema`.
     Add(&'a [u8]),
+    /// A function, with its output field and that field's index.
+    AddFunction(&'a FunctionSchema, &'a FieldInfo),
     Drop(SchemaPart),
 }
 
@@ -30,27 +32,36 @@ pub enum SchemaAction<'a> {
 pub fn parse_schema_action(req: &AlterCollectionSchemaRequest) -> Result<SchemaAction<'_>, Rejection> {
     let action = req.action.as_ref().ok_or_else(|| Rejection::invalid("action is nil in alter schema task"))?;
     match &action.op {
-        Some(Op::AddRequest(add)) => parse_add(add).map(SchemaAction::Add),
+        Some(Op::AddRequest(add)) => parse_add(add),
         Some(Op::DropRequest(drop)) => parse_drop(drop).map(SchemaAction::Drop),
         None => Err(Rejection::invalid("unknown action type in alter collection schema request")),
     }
 }
 
-fn parse_add(add: &AddRequest) -> Result<&[u8], Rejection> {
+fn parse_add(add: &AddRequest) -> Result<SchemaAction<'_>, Rejection> {
     let info = match (add.field_infos.as_slice(), add.func_schema.len()) {
         (_, 2..) => return Err(Rejection::invalid("For now, at most one function schema is supported")),
         ([_, _, ..], _) => return Err(Rejection::invalid("For now, only one field info is supported")),
-        (_, 1) => return Err(unsupported::backfill_error("a function for an existing collection")),
+        ([], 1) => {
+            return Err(Rejection::invalid(
+                "adding a function over existing fields is not supported; use add_function_field to add the function \
+                 together with its new output field",
+            ));
+        }
         ([], _) => return Err(Rejection::invalid("fieldInfos and function schema are both empty")),
         ([info], _) => info,
     };
+    let field = info.field_schema.as_deref().ok_or_else(|| Rejection::invalid("fieldSchema is nil in fieldInfos"))?;
+    if let Some(function) = add.func_schema.first() {
+        return Ok(SchemaAction::AddFunction(function, info));
+    }
     if add.do_physical_backfill {
         return Err(unsupported::backfill_error("do_physical_backfill"));
     }
     if !info.index_name.is_empty() || !info.extra_params.is_empty() {
         return Err(unsupported::backfill_error("an index with the added field"));
     }
-    info.field_schema.as_deref().ok_or_else(|| Rejection::invalid("fieldSchema is nil in fieldInfos"))
+    Ok(SchemaAction::Add(field))
 }
 
 fn parse_drop(drop: &DropRequest) -> Result<SchemaPart, Rejection> {
@@ -66,7 +77,11 @@ fn parse_drop(drop: &DropRequest) -> Result<SchemaPart, Rejection> {
     }
 }
 
-fn decode_field<M: Message + Default>(bytes: &[u8], message: &str, dialect: MilvusDialect) -> Result<M, Rejection> {
+pub(super) fn decode_field<M: Message + Default>(
+    bytes: &[u8],
+    message: &str,
+    dialect: MilvusDialect,
+) -> Result<M, Rejection> {
     if bytes.len() > MAX_SCHEMA_BYTES {
         let detail = format!("the field has {} bytes, at most {MAX_SCHEMA_BYTES} are accepted", bytes.len());
         return Err(Rejection::ParameterTooLarge { detail });
@@ -93,7 +108,7 @@ pub fn prepare_new_field(
     fields::check(&field, &schema.name, limits)?;
     check_unique_name(schema, &field.name)?;
     defaults::check(std::slice::from_mut(&mut field)).map_err(|err| err.context("failed to check field schema"))?;
-    types::check_storable(&field)?;
+    types::check_storable(&field, limits)?;
     analyzers::check(&field, schema, limits.dialect)?;
     defaults::resolve_time(&mut field, times::zone_or_utc(&to_pairs(&collection.properties)))
         .map_err(|err| err.context(format!("invalid default value of field, name: {}", field.name)))?;
@@ -107,6 +122,10 @@ fn check_milvus3_rules(schema: &CollectionSchema, field: &FieldSchema, limits: &
     let under_limit = user_field_count(schema) < limits.max_fields;
     if under_limit && !is_reserved(name) && check_unique_name(schema, name).is_err() {
         return Err(Rejection::invalid(format!("duplicated field name {name}")));
+    }
+    if field.data_type() == DataType::Text && field.default_value.is_some() {
+        let detail = format!("default value is not supported when adding TEXT field, field name = {name}");
+        return Err(Rejection::invalid(detail));
     }
     if under_limit && name == VIRTUAL_KEY_FIELD {
         return Err(reserved_name_error(name));

@@ -2,10 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use prost::Message;
+
+use super::field::{decode_field, prepare_new_field};
 use crate::error::{Rejection, trim_for_error};
-use crate::limits::MilvusDialect;
-use crate::pb::schema::{CollectionSchema, FunctionSchema, FunctionType};
-use crate::schema::{RequestOrigin, embeddings, functions};
+use crate::limits::{Limits, MilvusDialect};
+use crate::pb::schema::{CollectionSchema, DataType, FieldSchema, FunctionSchema, FunctionType};
+use crate::pb::store;
+use crate::schema::{RequestOrigin, embeddings, functions, min_hash};
+use crate::state::can_backfill;
 
 /// Embedding function parameters that do not affect the generated vectors.
 const CONNECTION_PARAMS: [&str; 10] = [
@@ -76,6 +81,57 @@ pub fn check_function_change(
     match origin {
         RequestOrigin::Client => embeddings::check(function, &new_schema),
         RequestOrigin::Proxy => Ok(()),
+    }
+}
+
+/// Validates a function that is added together with its output, an encoded `FieldSchema`. Appends both to `schema`,
+/// without ids, and returns the field.
+pub fn prepare_function_field(
+    function: &FunctionSchema,
+    output: &[u8],
+    collection: &store::Collection,
+    schema: &mut CollectionSchema,
+    limits: &Limits,
+) -> Result<FieldSchema, Rejection> {
+    let given: FieldSchema = decode_field(output, "FieldSchema", limits.dialect)?;
+    let nullable = given.nullable;
+    // All rules for added fields apply, except that they must be nullable.
+    let as_nullable = FieldSchema { nullable: true, ..given }.encode_to_vec();
+    let field = FieldSchema { nullable, ..prepare_new_field(&as_nullable, collection, schema, limits)? };
+    check_backfill(function, &field, schema)?;
+    schema.fields.push(field.clone());
+    schema.functions.push(function.clone());
+    functions::check(schema, limits.dialect)?;
+    min_hash::check(function, schema)?;
+    Ok(FieldSchema { is_function_output: true, ..field })
+}
+
+/// Checks that data nodes can compute `field` for the existing rows.
+fn check_backfill(function: &FunctionSchema, field: &FieldSchema, schema: &CollectionSchema) -> Result<(), Rejection> {
+    if !can_backfill(function) {
+        let detail = "For now, only BM25 and MinHash functions are supported in add_function_field interface";
+        return Err(Rejection::invalid(detail));
+    }
+    let kind = function.r#type().as_str_name();
+    let ([input], [output]) = (function.input_field_names.as_slice(), function.output_field_names.as_slice()) else {
+        let detail = format!("{kind} function should have exactly one input field and exactly one output field");
+        return Err(Rejection::invalid(detail));
+    };
+    if *output != field.name {
+        let output = trim_for_error(output);
+        let detail = format!("function output field {output:?} must be the newly-added field {:?}", field.name);
+        return Err(Rejection::invalid(detail));
+    }
+    match schema.fields.iter().find(|field| field.name == *input) {
+        Some(field) if field.is_function_output => Err(Rejection::invalid(format!(
+            "function {} input field {input} is the output of another function; function cascade is not supported",
+            trim_for_error(&function.name)
+        ))),
+        Some(field) if field.data_type() == DataType::Text => Err(Rejection::invalid(format!(
+            "adding a {kind} function with a TEXT input field ({input}) is not supported: its output cannot be \
+             backfilled into existing segments; use a VARCHAR input field"
+        ))),
+        _ => Ok(()),
     }
 }
 

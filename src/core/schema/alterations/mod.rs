@@ -15,7 +15,7 @@ use crate::state::{check_not_reserved, check_ttl};
 use super::{names, params, properties, times, unsupported};
 
 pub use field::{SchemaAction, check_altered_analyzer, parse_schema_action, prepare_new_field, prepare_new_struct};
-pub use function::{check_function_change, check_function_request, retired_function_rpc_error};
+pub use function::{check_function_change, check_function_request, prepare_function_field, retired_function_rpc_error};
 
 /// Sent as a property, but stored in the schema.
 const DESCRIPTION: &str = "collection.description";

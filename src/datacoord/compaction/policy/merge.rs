@@ -68,6 +68,18 @@ pub(super) fn to_spec(
     collection.build_spec(channel, group, TaskKind::Merge, pack.into_ids(), max_bytes)
 }
 
+/// Plans rewrites of the segments that lack the output of a function.
+pub(super) fn plan_backfills(
+    collection: &Collection,
+    channel: &Channel,
+    group: &Group,
+    settings: &CompactionConfig,
+) -> Vec<CompactionSpec> {
+    let free_slots = CONCURRENT_MERGES_MAX.saturating_sub(group.merge_tasks);
+    let due = group.segments.iter().filter(|segment| segment.needs_backfill).take(free_slots);
+    due.map(|segment| to_spec(collection, channel, group, Pack::new(*segment), settings)).collect()
+}
+
 /// Plans rewrites of up to `limit` segments that use an older storage format.
 pub(super) fn plan_upgrades(
     collection: &Collection,

@@ -55,11 +55,16 @@ fn plan_channel(
             specs.extend(batches.into_iter().map(to_spec));
         }
     }
-    if !collection.auto_compaction {
-        return;
-    }
     for group in &channel.groups {
         if l0_partitions.iter().any(|partition| group.overlaps(*partition)) {
+            continue;
+        }
+        // Searches miss rows until the backfill is done, so it does not depend on automatic compaction.
+        if group.segments.iter().any(|segment| segment.needs_backfill) {
+            specs.extend(merge::plan_backfills(collection, channel, group, settings));
+            continue;
+        }
+        if !collection.auto_compaction {
             continue;
         }
         if settings.automatic && settings.clustering && cluster::is_due(collection, group, settings, now_ms) {

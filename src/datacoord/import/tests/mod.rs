@@ -95,6 +95,7 @@ impl Fixture {
         self.clock.mark_verified(term);
         self.raft.lead(term);
         let ctx = Arc::new(TermContext {
+            manifests: Default::default(),
             leader: Leader::new(self.proposer.clone(), term),
             nodes: DataNodes::new(self.raft.clone(), "by-dev".into()),
             cluster: "by-dev".into(),

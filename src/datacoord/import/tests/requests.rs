@@ -61,7 +61,8 @@ fn the_request_to_count_rows() {
 #[test]
 fn the_request_to_write_rows() {
     let spec = import_spec(true);
-    let request = request::build_import(&spec, request::slots(&spec, &TasksConfig::default()), "by-dev", &storage(), 0);
+    let request =
+        request::build_import(&spec, request::slots(&spec, &TasksConfig::default()), "by-dev", &storage(), 0, false);
     assert_eq!((request.cluster_id.as_str(), request.task_slot, request.storage_version), ("by-dev", 1, 2));
     assert_eq!((request.ts, request.files.len()), (471220699877081106, 1));
     let ids = request.id_range.unwrap();
@@ -79,7 +80,7 @@ fn generated_keys_begin_with_the_id_of_the_cluster() {
     for (cluster_id, prefix) in [(0, 0), (1, 0b100 << 60), (6, 0b011 << 60), (7, 0b111 << 60)] {
         let mut config = Config::default();
         config.milvus.cluster_id = cluster_id;
-        let order = request::build(&import_spec(true), 1, "by-dev", &config);
+        let order = request::build(&import_spec(true), 1, "by-dev", &config, false);
         let ids = ImportRequest::decode(order.payload.as_slice()).unwrap().id_range.unwrap();
         assert_eq!((ids.begin, ids.end), (prefix + 269, prefix + 35_339));
     }

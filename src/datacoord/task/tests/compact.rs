@@ -48,6 +48,7 @@ fn plan(
     let (segment, files) = inputs.remove(0);
     let key = FieldSchema { field_id: 102, is_clustering_key: true, ..FieldSchema::default() };
     let input = TaskInput {
+        storage_version: 2,
         segment,
         files,
         others: inputs,

@@ -41,6 +41,7 @@ fn task_input(rows: i64) -> TaskInput {
         ..store::Index::default()
     };
     TaskInput {
+        storage_version: 2,
         resources: Vec::new(),
         ttl_ms: None,
         segment: store::Segment {

@@ -122,6 +122,7 @@ impl RpcBuilder<'_> {
             json_key_stats_logs: info.json_key_stats.clone(),
             priority: priority.into(),
             manifest_path: info.manifest_path.clone(),
+            child_manifest_paths: info.child_manifest_paths.clone(),
             ..Default::default()
         })
     }

@@ -62,7 +62,7 @@ impl Diagnosis<'_> {
                 Some(self.checkpoint_lag(vchannel, *checkpoint_ms, *lag_ms))
             }
             DataCoordFinding::SaveRejected(save) => self.rejected_save(save),
-            DataCoordFinding::StorageV3 { segment, .. } => Some(storage_v3(*segment)),
+            DataCoordFinding::DamagedManifest { segment, reason } => Some(damaged_manifest(*segment, reason)),
             DataCoordFinding::ImportFailing { job, reason } => Some(failing_import(*job, reason)),
             DataCoordFinding::UnrestrictedImportDirs(reason) => Some(open_import_dirs(reason)),
             DataCoordFinding::ResourceSyncFailing { nodes, reason } => Some(missing_resources(*nodes, reason)),
@@ -272,15 +272,15 @@ fn gc_held(reason: &str, blocker: Option<&String>, is_reviewed: bool) -> Problem
     }
 }
 
-fn storage_v3(segment: i64) -> ProblemDraft {
-    degraded(STORAGE_FORMAT, "segments")
-        .title("Segments have the storage format V3, so their deletes are never compacted")
-        .cause(format!("A node of Milvus has written segment {segment} in that format."))
+fn damaged_manifest(segment: i64, reason: &str) -> ProblemDraft {
+    degraded(STORAGE_FORMAT, format!("segment {segment}"))
+        .title(format!("Roost cannot read the manifest of segment {segment}, so its partition's TEXT files all stay"))
+        .cause(sentence(reason))
         .remedy(
-            "Set common.storage.useLoonFFI to false for all nodes of Milvus, and restart them. Then flush the \
-            collections: a data node of 3.0 sorts each such segment into the format V2.",
+            "If a newer Milvus has written the file, upgrade Roost. Otherwise restore the file from a copy of the \
+            object store, or drop the partition. The next scan checks it again.",
         )
-        .command_with("segment show", &[&segment.to_string()])
+        .command("gc run")
 }
 
 fn failing_import(job: i64, reason: &str) -> ProblemDraft {

@@ -144,8 +144,8 @@ kinds! {
     /// A garbage collection run has failed, so unused files stay.
     /// Remove the cause that the report names, and use `roostctl gc run`.
     GC_FAILING = "gc_failing",
-    /// Segments have the storage format V3, so their deletes are never compacted.
-    /// Set `common.storage.useLoonFFI` to false for all Milvus nodes, restart them, and flush the collections.
+    /// The manifest of a Storage V3 segment is damaged, or has a format that Roost does not know.
+    /// Restore the file or upgrade Roost, and use `roostctl gc run`.
     STORAGE_FORMAT = "storage_format",
     /// A Milvus process has a version that Roost does not support.
     /// Replace it with a process of a supported version.

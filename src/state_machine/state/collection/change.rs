@@ -5,6 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::add_field::{AddField, EnableDynamicField};
+use super::add_function::AddFunctionField;
 use super::add_struct::AddStructField;
 use super::alter_field::AlterField;
 use super::drop::EraseCollection;
@@ -30,6 +31,7 @@ pub enum CollectionChange {
     AdvanceDropped(AdvanceDropped),
     DropField(DropField),
     AddStructField(AddStructField),
+    AddFunctionField(Box<AddFunctionField>),
 }
 
 impl CollectionChange {
@@ -47,6 +49,7 @@ impl CollectionChange {
             CollectionChange::AdvanceDropped(_) => "tend_dropped_collection",
             CollectionChange::DropField(_) => "drop_collection_field",
             CollectionChange::AddStructField(_) => "add_collection_struct_field",
+            CollectionChange::AddFunctionField(_) => "add_function_field",
         }
     }
 
@@ -64,6 +67,7 @@ impl CollectionChange {
             CollectionChange::AdvanceDropped(command) => command.apply(ctx),
             CollectionChange::DropField(command) => command.apply(ctx),
             CollectionChange::AddStructField(command) => command.apply(ctx),
+            CollectionChange::AddFunctionField(command) => command.apply(ctx),
         }
     }
 }
@@ -83,6 +87,7 @@ impl fmt::Display for CollectionChange {
             CollectionChange::AdvanceDropped(command) => command.fmt(f),
             CollectionChange::DropField(command) => command.fmt(f),
             CollectionChange::AddStructField(command) => command.fmt(f),
+            CollectionChange::AddFunctionField(command) => command.fmt(f),
         }
     }
 }

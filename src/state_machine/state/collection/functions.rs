@@ -60,12 +60,12 @@ impl ChangeFunction {
     }
 }
 
-fn decode_function(bytes: &[u8]) -> Result<FunctionSchema, Rejection> {
+pub(super) fn decode_function(bytes: &[u8]) -> Result<FunctionSchema, Rejection> {
     FunctionSchema::decode(bytes)
         .map_err(|error| Rejection::invalid(format!("failed to unmarshal function schema: {error}")))
 }
 
-fn add(schema: &mut CollectionSchema, mut function: FunctionSchema) -> Result<bool, Rejection> {
+pub(super) fn add(schema: &mut CollectionSchema, mut function: FunctionSchema) -> Result<bool, Rejection> {
     if schema.functions.iter().any(|f| f.name == function.name) {
         return Err(Rejection::invalid(format!("function name already exists: {}", function.name)));
     }

@@ -2,6 +2,7 @@
 //! steps. A collection that is being dropped can be found only by id, and is hidden from clients.
 
 mod add_field;
+mod add_function;
 mod add_struct;
 mod alter_field;
 pub(super) mod alterable;
@@ -34,6 +35,8 @@ use crate::pb::store;
 pub use add_field::{
     AddField, EnableDynamicField, FieldLimits, check_added_field, check_unique_name, user_field_count,
 };
+pub(super) use add_function::ADD_FUNCTION_SINCE;
+pub use add_function::{AddFunctionField, backfilled_fields, can_backfill};
 pub use add_struct::AddStructField;
 pub use alter_field::{AlterField, ParamLimits};
 pub use change::CollectionChange;

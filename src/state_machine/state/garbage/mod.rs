@@ -99,6 +99,8 @@ pub enum GarbageCommand {
         keys: u64,
         examples: Vec<String>,
     },
+    /// Replaces the list of segments whose manifests a scan could not decode. Each has the reason.
+    DamagedManifests(Vec<(i64, String)>),
 }
 
 /// Variants are stored by index: only append them, never reorder, change or remove them.
@@ -143,6 +145,7 @@ impl GarbageCommand {
             GarbageCommand::RecordFindings(_) => "report_garbage_findings",
             GarbageCommand::Adopt => "adopt_foreign_files",
             GarbageCommand::Skipped { .. } => "report_odd_keys",
+            GarbageCommand::DamagedManifests(_) => "report_damaged_manifests",
         }
     }
 
@@ -163,6 +166,7 @@ impl GarbageCommand {
             GarbageCommand::RecordFindings(findings) => ownership::record_findings(ctx, findings),
             GarbageCommand::Adopt => ownership::adopt(ctx),
             GarbageCommand::Skipped { run, keys, examples } => run::record_skipped(ctx, *run, *keys, examples),
+            GarbageCommand::DamagedManifests(segments) => ownership::record_damaged_manifests(ctx, segments),
         }
         .map(Reply::Garbage)
     }
@@ -187,6 +191,7 @@ impl fmt::Display for GarbageCommand {
             }
             GarbageCommand::Adopt => write!(f, "adopt foreign files"),
             GarbageCommand::Skipped { run, keys, .. } => write!(f, "garbage run {run} skipped keys={keys}"),
+            GarbageCommand::DamagedManifests(segments) => write!(f, "report damaged manifests={}", segments.len()),
             GarbageCommand::Begin(_) => write!(f, "begin garbage run"),
             GarbageCommand::Step(GcStep { run, progress, .. }) => write!(f, "step garbage run {run}: {progress}"),
             GarbageCommand::End { run, progress } => write!(f, "end garbage run {run}: {progress}"),

@@ -134,6 +134,16 @@ impl FileOwnership {
     }
 }
 
+pub(super) fn record_damaged_manifests(
+    ctx: &mut CommandContext<'_, '_>,
+    segments: &[(i64, String)],
+) -> Result<GarbageReply, ApplyError> {
+    let damaged_manifests = segments.iter().map(|(id, reason)| (*id, run::truncate(reason))).collect();
+    let row = store::Garbage { damaged_manifests, ..run::load(ctx)? };
+    run::save(ctx, &row);
+    Ok(GarbageReply::Done)
+}
+
 /// Records the first id of a new or restored cluster.
 pub fn set_first_id(txn: &mut Txn<'_>, first_id: i64) -> io::Result<()> {
     let row = OWNERSHIP.get_or_default(txn, &())?;

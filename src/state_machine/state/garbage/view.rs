@@ -172,6 +172,15 @@ impl<'a> GarbageView<'a> {
         DISCARDED_SEGMENTS.get(self.read, &id)
     }
 
+    /// Returns the discarded segments of a partition. A backup or a snapshot may still need their files.
+    pub fn discarded_in_partition(&self, collection_id: i64, partition_id: i64) -> io::Result<Vec<store::Segment>> {
+        let mut segments = Vec::new();
+        for ((_, _, id), _) in COLLECTION_DISCARDED.page(self.read, &(collection_id, partition_id), None, usize::MAX)? {
+            segments.extend(self.discarded_segment(id)?.and_then(|row| row.segment));
+        }
+        Ok(segments)
+    }
+
     /// Returns up to `limit` indexes whose files are being deleted, after the segment and index `after`.
     pub fn discarded_indexes(&self, after: Option<(i64, i64)>, limit: usize) -> io::Result<Vec<store::DiscardedIndex>> {
         let page = DISCARDED_INDEXES.page(self.read, &(), after.as_ref(), limit)?;

@@ -25,8 +25,6 @@ use crate::state::{id, segment, task};
 const ADDED_COLUMNS: usize = 4;
 /// Maximum number of ids for one attempt. The clock that seeds the id counter gains this many in about an hour.
 const MAX_ATTEMPT_IDS: i64 = 1 << 40;
-/// The storage version of non-L0 segments, the same that streaming nodes write.
-const STORAGE_VERSION: i64 = 2;
 /// From this apply version on, each attempt has its own id, and a finished task records the rows actually written.
 const ATTEMPT_IDS_SINCE: u32 = 10;
 
@@ -296,6 +294,8 @@ fn write_segment(
     if is_empty && SEGMENTS.get(ctx.txn, &written.id)?.is_none() {
         return Ok(());
     }
+    let is_v3 = ctx.apply_version >= segment::STORAGE_V3_SINCE && !written.manifest_path.is_empty();
+    let storage_version = if is_v3 { segment::V3 } else { segment::V2 };
     let (channel_name, timestamp) = (vchannel.clone(), job.data_ts);
     let position = Some(MsgPosition { channel_name, timestamp, ..MsgPosition::default() });
     let row = store::Segment {
@@ -308,7 +308,7 @@ fn write_segment(
         rows: if job.is_l0 { 0 } else { written.rows },
         start_position: position.clone(),
         dml_position: position,
-        storage_version: if job.is_l0 { 0 } else { STORAGE_VERSION },
+        storage_version: if job.is_l0 { 0 } else { storage_version },
         manifest_path: written.manifest_path.clone(),
         importing: true,
         awaits_commit: job.has_two_phases,

@@ -1,9 +1,9 @@
-//! Tracks segments in Milvus' storage format V3, whose files are listed only in a manifest. Roost cannot compact
-//! deletes into them. Rejecting one would crash the node, so it is accepted and listed for operators.
+//! Milvus' Storage V3. A manifest in the object store lists the files of such a segment. The segment's record points to
+//! one version of that manifest, and its binlog lists only summarize rows and sizes.
 
 use std::io;
 
-use roost_machine::kv::Txn;
+use roost_machine::kv::{Read, Txn};
 use serde::{Deserialize, Serialize};
 
 use crate::pb::common::SegmentState;
@@ -14,32 +14,55 @@ use crate::state::worker::{self, Feature};
 
 /// The first apply version that tracks V3 segments.
 pub(super) const SINCE: u32 = 10;
+/// The first apply version that can move the pointer to a manifest, and thus compact V3 segments.
+pub const STORAGE_V3_SINCE: u32 = 12;
+pub const V2: i64 = 2;
 pub const V3: i64 = 3;
 
 /// The JSON object that nodes send as a "manifest path".
-#[derive(Serialize, Deserialize)]
-struct ManifestPath {
-    /// The manifest version; 0 if nothing has been written yet.
-    ver: i64,
-    base_path: String,
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ManifestPath {
+    /// Version 0 has no file: nothing has been written yet.
+    #[serde(rename = "ver")]
+    pub version: i64,
+    /// The segment's directory, with the root path.
+    pub base_path: String,
 }
 
-/// Returns the manifest path of a segment that has no files yet. A node that takes over the segment needs it.
-pub fn initial_manifest(base_path: String) -> String {
-    // Serializing this struct cannot fail.
-    serde_json::to_string(&ManifestPath { ver: 0, base_path }).unwrap_or_default()
+impl ManifestPath {
+    pub fn parse(text: &str) -> Option<Self> {
+        serde_json::from_str(text).ok()
+    }
+
+    pub fn to_json(&self) -> String {
+        // Serializing this struct cannot fail.
+        serde_json::to_string(self).unwrap_or_default()
+    }
 }
 
 /// Whether the manifest may list files. An unparsable manifest path is assumed to.
 pub(super) fn may_list_files(manifest_path: &str) -> bool {
-    let is_initial = serde_json::from_str::<ManifestPath>(manifest_path).is_ok_and(|manifest| manifest.ver == 0);
+    let is_initial = ManifestPath::parse(manifest_path).is_some_and(|manifest| manifest.version == 0);
     !manifest_path.is_empty() && !is_initial
+}
+
+/// Whether all nodes, of Roost and of Milvus, can work with V3 segments.
+pub fn is_v3_available(read: &dyn Read) -> io::Result<bool> {
+    if roost_machine::system::apply_version(read)? < STORAGE_V3_SINCE {
+        return Ok(false);
+    }
+    Ok(worker::was_used(read, Feature::StorageV3)? || worker::blocker(read, Feature::StorageV3)?.is_none())
 }
 
 impl store::Segment {
     /// Whether the files have the storage format V3, or a later one.
     pub fn is_v3(&self) -> bool {
         self.storage_version >= V3
+    }
+
+    /// Whether a V3 manifest lists the files. A segment of deletes may have the storage version, but never a manifest.
+    pub fn has_manifest(&self) -> bool {
+        self.is_v3() && !self.manifest_path.is_empty()
     }
 }
 

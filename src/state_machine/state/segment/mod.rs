@@ -2,7 +2,7 @@
 //!
 //! - `rows`: writes a segment with its totals and secondary indexes; `files`, `encoded`: binlog list diffs;
 //! - `alloc`, `save`: segment reports from streaming nodes; `channel`: their vchannel reports;
-//! - `format`: storage format V3, which Roost does not support; `info`: conversion to and from `SegmentInfo`;
+//! - `format`: Storage V3; `statistics`: its binlog summaries; `info`: conversion to and from `SegmentInfo`;
 //! - `sweep`: segments of dropped partitions and truncated collections; `read`, `summary`: queries for services;
 //! - `position`: which WAL positions are valid; `revival`: segments of undropped collections.
 //!
@@ -20,6 +20,7 @@ mod read;
 mod revival;
 mod rows;
 mod save;
+mod statistics;
 mod summary;
 mod sweep;
 mod timestamps;
@@ -32,7 +33,7 @@ pub use alloc::{AllocDetails, AllocSegment};
 pub use channel::{SaveCheckpoints, collection_of, is_dropped};
 pub(super) use channel::{delete_channel, drop_batch, init_checkpoint};
 pub use files::{BinlogGroupChange, FilesChange};
-pub use format::{V3, initial_manifest};
+pub use format::{ManifestPath, STORAGE_V3_SINCE, V2, V3, is_v3_available};
 pub use info::{from_info, to_info};
 pub use position::is_seekable;
 pub(super) use position::is_valid_start;
@@ -41,6 +42,7 @@ pub(super) use revival::{precedes, revive, shard_of};
 pub use rows::insert;
 pub(super) use rows::{drop_segment, emit_changed, remove, save_files, write};
 pub use save::SaveSegment;
+pub use statistics::summarize_v3;
 pub use sweep::SetSegmentState;
 pub(super) use sweep::{on_partition_dropped, on_truncated};
 

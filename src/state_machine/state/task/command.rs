@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::clustering::EndClustering;
 use super::compaction::{self, CompactionSpec};
 use super::failure::FailAttempt;
+use super::manifests::ManifestUpdate;
 use super::manual::{self, DeferCompaction};
 use super::outcome::{self, TaskOutput};
 use super::rules::TaskRules;
@@ -57,6 +58,10 @@ pub enum TaskCommand {
     EndDeferral {
         id: i64,
     },
+    /// Finishes a task whose result is listed in new manifests of Storage V3 segments.
+    FinishWithManifests(FinishTask, Vec<ManifestUpdate>),
+    /// Rules out a rollback to Milvus 2.6, because the operator has turned Storage V3 on.
+    UseStorageV3,
 }
 
 /// Variants are stored by index: only append them, never reorder, change or remove them.
@@ -106,7 +111,7 @@ impl TaskCommand {
     pub fn name(&self) -> &'static str {
         match self {
             TaskCommand::Assign(_) => "give_work",
-            TaskCommand::Finish(_) => "finish_work",
+            TaskCommand::Finish(_) | TaskCommand::FinishWithManifests(..) => "finish_work",
             TaskCommand::Fail { .. } => "fail_work",
             TaskCommand::Start { .. } => "start_index",
             TaskCommand::Compact(_) => "order_compactions",
@@ -119,13 +124,16 @@ impl TaskCommand {
             TaskCommand::UseNewIndexVersion => "use_new_index_version",
             TaskCommand::DeferCompaction(_) => "defer_compaction",
             TaskCommand::EndDeferral { .. } => "end_deferral",
+            TaskCommand::UseStorageV3 => "use_storage_v3",
         }
     }
 
     pub(in crate::state) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
         match self {
             TaskCommand::Assign(command) => queue::assign(ctx, command),
-            TaskCommand::Finish(FinishTask { id, attempt, output }) => outcome::finish(ctx, *id, *attempt, output),
+            TaskCommand::Finish(command) => outcome::finish(ctx, command, &[]),
+            TaskCommand::FinishWithManifests(command, updates) => outcome::finish(ctx, command, updates),
+            TaskCommand::UseStorageV3 => use_feature(ctx, Feature::StorageV3).map(|()| TaskReply::Done),
             TaskCommand::Fail { id, attempt, reason } => outcome::fail(ctx, *id, *attempt, reason),
             TaskCommand::Start { collection_id, index_id } => backfill::step(ctx, *collection_id, *index_id),
             TaskCommand::Compact(plans) => compaction::enqueue_all(ctx, plans),
@@ -150,6 +158,10 @@ impl fmt::Display for TaskCommand {
         match self {
             TaskCommand::Assign(AssignTask { id, node, .. }) => write!(f, "give work {id} to node {node}"),
             TaskCommand::Finish(FinishTask { id, attempt, .. }) => write!(f, "finish work {id} attempt={attempt}"),
+            TaskCommand::FinishWithManifests(FinishTask { id, attempt, .. }, updates) => {
+                write!(f, "finish work {id} attempt={attempt} manifests={}", updates.len())
+            }
+            TaskCommand::UseStorageV3 => write!(f, "use Storage V3"),
             TaskCommand::Fail { id, attempt, reason } => {
                 write!(f, "fail work {id} attempt={attempt}: {}", reason.escape_debug())
             }

@@ -4,7 +4,8 @@
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
-use super::command::TaskReply;
+use super::command::{FinishTask, TaskReply};
+use super::manifests::{self, ManifestUpdate};
 use super::queue::{is_compaction, live_inputs, remove, unassign};
 use super::{deletes, exclusion, failure, manual, replace, totals};
 use crate::error::Rejection;
@@ -71,10 +72,10 @@ pub struct BuiltIndex {
 
 pub(super) fn finish(
     ctx: &mut CommandContext<'_, '_>,
-    id: i64,
-    attempt: i64,
-    output: &TaskOutput,
+    command: &FinishTask,
+    updates: &[ManifestUpdate],
 ) -> Result<TaskReply, ApplyError> {
+    let FinishTask { id, attempt, ref output } = *command;
     let is_current = |task: &store::Task| task.attempt == attempt && task.node != 0;
     let Some(task) = TASKS.get(ctx.txn, &id)?.filter(is_current) else { return Ok(TaskReply::Gone) };
     let is_truncating = exclusion::is_truncating(ctx.txn, task.kind(), &task.vchannel)?;
@@ -82,7 +83,7 @@ pub(super) fn finish(
         end(ctx, &task, CompactionPlanState::Failed, Vec::new())?;
         return Ok(TaskReply::Gone);
     };
-    if is_outdated(ctx, &task, &segments)? {
+    if is_outdated(ctx, &task, &segments)? || !manifests::swap_all(ctx, &task, output, updates)? {
         unassign(ctx, &task);
         return Ok(TaskReply::Outdated);
     }

@@ -3,6 +3,7 @@
 use crate::pb::data::{Binlog, FieldBinlog};
 use crate::pb::schema::{CollectionSchema, DataType, FieldSchema};
 use crate::pb::store;
+use crate::state::collection::{ADD_FUNCTION_SINCE, backfilled_fields};
 use crate::state::param_key::{DIM, INDEX_TYPE, METRIC_TYPE};
 use crate::state::vector::vector_fields;
 
@@ -25,9 +26,18 @@ pub(super) struct IndexCandidate<'a> {
 
 impl IndexCandidate<'_> {
     pub fn is_worth_building(&self, apply_version: u32, min_rows: i64) -> bool {
+        // The segment is rewritten with the output soon, and the result gets the index.
+        if apply_version >= ADD_FUNCTION_SINCE && self.awaits_backfill() {
+            return false;
+        }
         let values = if apply_version < VECTOR_COUNT_SINCE { self.rows_without_nulls() } else { self.value_count() };
         let index_type = self.index.param(INDEX_TYPE).unwrap_or_default();
         values >= min_rows && !FLAT_TYPES.contains(&index_type)
+    }
+
+    fn awaits_backfill(&self) -> bool {
+        let field_id = self.index.field_id;
+        backfilled_fields(self.schema).contains(&field_id) && self.files.lacks_field(field_id)
     }
 
     fn value_count(&self) -> i64 {

@@ -34,15 +34,15 @@ pub enum Feature {
     FileResourcesInSchema,
     Snapshots,
     TwoPhaseImport,
-    /// Roost never enables this format, but a node's own settings can.
     StorageV3,
+    AddFunction,
     /// Woodpecker's keys are under the root path, as in clusters created by 3.0. 2.6 nodes would start empty WALs.
     WalUnderRootPath,
 }
 
 impl Feature {
     /// The features that users can request.
-    pub const USER_FACING: [Feature; 12] = [
+    pub const USER_FACING: [Feature; 14] = [
         Feature::DropField,
         Feature::AddStructField,
         Feature::NullableStruct,
@@ -55,6 +55,8 @@ impl Feature {
         Feature::FileResourcesInSchema,
         Feature::Snapshots,
         Feature::TwoPhaseImport,
+        Feature::StorageV3,
+        Feature::AddFunction,
     ];
 
     /// Returns the display name. It is also the key of the first-use record, so it must not change.
@@ -73,6 +75,7 @@ impl Feature {
             Feature::Snapshots => "a snapshot",
             Feature::TwoPhaseImport => "an import in two phases",
             Feature::StorageV3 => "Storage V3",
+            Feature::AddFunction => "adding a function",
             Feature::WalUnderRootPath => "Woodpecker below the root path",
         }
     }
@@ -122,6 +125,11 @@ pub fn is_rollback_blocked(read: &dyn Read) -> io::Result<bool> {
 /// Returns the first use of each feature that blocks rollback, by feature name.
 pub fn first_uses(read: &dyn Read) -> io::Result<Vec<(String, store::FirstUse)>> {
     FIRST_USES.page(read, &(), None, usize::MAX)
+}
+
+/// Whether the first use of a feature that blocks rollback is recorded.
+pub fn was_used(read: &dyn Read, feature: Feature) -> io::Result<bool> {
+    Ok(FIRST_USES.get(read, &feature.name().to_owned())?.is_some())
 }
 
 /// Returns why a feature is unavailable, or `None` if it is available.

@@ -25,7 +25,8 @@ use crate::pb::store::{self, WorkerRole};
 
 pub use command::{WorkerCommand, WorkerReply};
 pub use feature::{
-    Feature, MILVUS_3, blocker, check_available, first_uses, has_milvus3, is_milvus3, is_rollback_blocked, runs_milvus3,
+    Feature, MILVUS_3, blocker, check_available, first_uses, has_milvus3, is_milvus3, is_rollback_blocked,
+    runs_milvus3, was_used,
 };
 pub(super) use feature::{record_use, use_feature};
 pub use patch::{PatchChange, exact_version, last_tested_before};

@@ -125,8 +125,7 @@ fn ensure_backfilled(ctx: &mut CommandContext<'_, '_>, collection_id: i64) -> Re
     let (Some(control), Some(row)) = (control_channel(ctx.txn)?, COLLECTIONS.get(ctx.txn, &collection_id)?) else {
         return Ok(());
     };
-    // A Text field would crash Milvus 2.6.20 streaming nodes.
-    if needs_backfill(ctx, &row)? && !row.has_text_field()? {
+    if needs_backfill(ctx, &row)? && row.is_safe_for_wal(ctx.txn, ctx.apply_version)? {
         collection::backfill_create(ctx, &control, &row)?;
     }
     Ok(())
