@@ -9,6 +9,7 @@ pub mod etcd;
 mod etcd_json;
 pub mod etcdctl;
 pub mod failing_disk;
+pub mod files;
 pub mod forwarder;
 pub mod hostile;
 pub mod intervals;

@@ -15,6 +15,7 @@ use crate::cluster::Cluster;
 use crate::ctl::Roostctl;
 use crate::history::{Checker, Violation};
 use crate::support::client::{ClientError, channel, check_status, with_timeout};
+use crate::support::files::segment_files;
 use crate::work::WorkKind;
 use crate::workload::{Workload, lock};
 
@@ -102,7 +103,7 @@ async fn check_files(cluster: &Cluster) -> Result<Option<Violation>, ClientError
     Ok(missing.first().map(|first| Checker::Files.violation(describe(first))))
 }
 
-/// Returns the binlog and index files of all live segments. Fails if a segment is dropped in the meantime.
+/// Returns the data and index files of all live segments. Fails if a segment is dropped in the meantime.
 async fn referenced_files(cluster: &Cluster) -> Result<BTreeSet<PathBuf>, ClientError> {
     let slots = cluster.slots();
     referenced_files_at(&cluster.addresses(slots[rand::random_range(0..slots.len())]).internal, &cluster.store_dir())
@@ -111,42 +112,37 @@ async fn referenced_files(cluster: &Cluster) -> Result<BTreeSet<PathBuf>, Client
 
 /// Like `referenced_files`, but queries the node at the address `internal`. `store` is the storage root path.
 pub async fn referenced_files_at(internal: &str, store: &Path) -> Result<BTreeSet<PathBuf>, ClientError> {
+    let segments = live_segments_at(internal).await?;
+    let mut files = BTreeSet::from_iter(segments.iter().flat_map(|segment| segment_files(store, segment)));
+    let mut datacoord = DataCoordClient::new(channel(internal));
+    for batch in segments.chunk_by(|one, next| one.collection_id == next.collection_id) {
+        let (collection_id, segment_i_ds) = (batch[0].collection_id, batch.iter().map(|segment| segment.id).collect());
+        let request = GetIndexInfoRequest { collection_id, segment_i_ds, index_name: String::new() };
+        let response = with_timeout(datacoord.get_index_infos(request)).await?;
+        check_status(response.status)?;
+        let indexes = response.segment_info.into_values().flat_map(|segment| segment.index_infos);
+        files.extend(indexes.flat_map(|index| index.index_file_paths).map(PathBuf::from));
+    }
+    Ok(files)
+}
+
+/// Fails if a segment is dropped in the meantime.
+pub async fn live_segments_at(internal: &str) -> Result<Vec<SegmentInfo>, ClientError> {
     let internal = channel(internal);
     let (mut operator, mut datacoord) = (DataClient::new(internal.clone()), DataCoordClient::new(internal));
-    let (mut files, mut after) = (BTreeSet::new(), String::new());
+    let (mut segments, mut after) = (Vec::new(), String::new());
     loop {
-        let mut page = with_timeout(operator.list_segments(Filter { after, limit: 1000, ..Filter::default() })).await?;
-        page.segments.retain(|row| row.state != "dropped");
-        // Only the collection with rows has segments.
-        if let Some(collection_id) = page.segments.first().map(|row| row.collection_id) {
-            let ids: Vec<i64> = page.segments.iter().map(|row| row.id).collect();
-            let request = GetSegmentInfoRequest { base: None, segment_i_ds: ids.clone(), include_un_healthy: false };
-            let segments = with_timeout(datacoord.get_segment_info(request)).await?;
-            check_status(segments.status)?;
-            files.extend(segments.infos.iter().flat_map(binlog_paths).map(|name| store.join(name)));
-            let request = GetIndexInfoRequest { collection_id, segment_i_ds: ids, index_name: String::new() };
-            let response = with_timeout(datacoord.get_index_infos(request)).await?;
+        let page = with_timeout(operator.list_segments(Filter { after, limit: 1000, ..Filter::default() })).await?;
+        let ids = Vec::from_iter(page.segments.iter().filter(|row| row.state != "dropped").map(|row| row.id));
+        if !ids.is_empty() {
+            let request = GetSegmentInfoRequest { base: None, segment_i_ds: ids, include_un_healthy: false };
+            let response = with_timeout(datacoord.get_segment_info(request)).await?;
             check_status(response.status)?;
-            let indexes = response.segment_info.into_values().flat_map(|segment| segment.index_infos);
-            files.extend(indexes.flat_map(|index| index.index_file_paths).map(PathBuf::from));
+            segments.extend(response.infos);
         }
         after = page.next;
         if after.is_empty() {
-            return Ok(files);
+            return Ok(segments);
         }
     }
-}
-
-/// Returns a segment's binlog paths, relative to the storage root path.
-fn binlog_paths(segment: &SegmentInfo) -> Vec<String> {
-    let ids = format!("{}/{}/{}", segment.collection_id, segment.partition_id, segment.id);
-    let mut names = Vec::new();
-    for (dir, groups) in [("insert_log", &segment.binlogs), ("stats_log", &segment.statslogs)] {
-        for group in groups {
-            names.extend(group.binlogs.iter().map(|log| format!("{dir}/{ids}/{}/{}", group.field_id, log.log_id)));
-        }
-    }
-    let deletes = segment.deltalogs.iter().flat_map(|group| &group.binlogs);
-    names.extend(deletes.map(|log| format!("delta_log/{ids}/{}", log.log_id)));
-    names
 }

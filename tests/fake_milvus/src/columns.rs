@@ -20,7 +20,7 @@ pub fn empty_column(schema: &FieldSchema) -> Option<FieldData> {
         DataType::Int64 => scalars(Scalars::LongData(Default::default())),
         DataType::Float => scalars(Scalars::FloatData(Default::default())),
         DataType::Double => scalars(Scalars::DoubleData(Default::default())),
-        DataType::VarChar | DataType::Timestamptz => scalars(Scalars::StringData(Default::default())),
+        DataType::VarChar | DataType::Text | DataType::Timestamptz => scalars(Scalars::StringData(Default::default())),
         DataType::Json => scalars(Scalars::JsonData(Default::default())),
         DataType::Array => {
             scalars(Scalars::ArrayData(ArrayArray { element_type: schema.element_type, ..ArrayArray::default() }))

@@ -71,7 +71,7 @@ impl NodeService {
                 if plan.file_resources.is_empty() {
                     self.node.query_state().file_resources.check(plan.schema.as_ref())?;
                 }
-                work::compact(&self.node.world, &plan)
+                work::compact(&self.node.world, &plan, self.node.is_v3())
             }
             "Index" if self.node.knobs().full_disk => {
                 work::disk_full(&CreateJobRequest::decode(bytes).map_err(decode_error)?)
@@ -118,6 +118,12 @@ impl IndexNode for NodeService {
         };
         let by_id = tasks.by_id.lock();
         let response = match by_id.get(&key) {
+            // Lets tests change a manifest between the node's commit and its report.
+            Some(_) if key.0 == "Stats" && self.node.knobs().mute => QueryTaskResponse {
+                status: Some(ok_status()),
+                payload: Vec::new(),
+                properties: [("task_state".to_owned(), "JobStateInProgress".to_owned())].into(),
+            },
             Some(result) => QueryTaskResponse {
                 status: Some(ok_status()),
                 payload: result.payload.clone(),

@@ -13,7 +13,7 @@ use super::flusher_calls::call_datacoord;
 use super::message;
 use super::node::Node;
 use super::replay::report_drop;
-use super::segment_writer::{SegmentWriter, WriteBuffer, storage_version};
+use super::segment_writer::{SegmentWriter, WriteBuffer};
 use super::store::Row;
 use super::wal::WalRecord;
 use crate::limits;
@@ -209,7 +209,8 @@ impl Flusher {
             }
             return self.report_checkpoints().await;
         }
-        let format = storage_version(&self.node);
+        let prefers_v3 = self.node.knobs().storage_v3 && self.node.is_v3();
+        let format = |id| self.pchannel.wal.shards().storage_version(&vchannel, id, record.time_tick, prefers_v3);
         let Some(channel) = self.channels.get_mut(&vchannel) else { return Ok(()) };
         if record.time_tick <= channel.start.timestamp {
             return Ok(());
@@ -218,8 +219,8 @@ impl Flusher {
         match kind {
             MessageType::CreateSegment => {
                 let FlushMessageHeader { collection_id, partition_id, segment_id } = message::header(properties);
-                let buffer =
-                    channel.segments.entry(segment_id).or_insert_with(|| WriteBuffer::new(partition_id, format));
+                let buffer = channel.segments.entry(segment_id);
+                let buffer = buffer.or_insert_with(|| WriteBuffer::new(partition_id, format(segment_id)));
                 let request = AllocSegmentRequest {
                     collection_id,
                     partition_id,
@@ -236,7 +237,7 @@ impl Flusher {
                 for partition in header.partitions {
                     let segment_id = partition.segment_assignment.unwrap_or_default().segment_id;
                     let buffer = channel.segments.entry(segment_id);
-                    let buffer = buffer.or_insert_with(|| WriteBuffer::new(partition.partition_id, format));
+                    let buffer = buffer.or_insert_with(|| WriteBuffer::new(partition.partition_id, format(segment_id)));
                     buffer.add(&position, message::rows(record));
                 }
                 channel.last = position;

@@ -9,7 +9,8 @@ use prost::Message;
 use super::advice::with_advice;
 use super::data_node::TaskResult;
 use super::query_state::{MilvusError, code};
-use super::store::{Row, SimStore};
+use super::store::{Row, SegmentFiles, SimStore};
+use super::v3::{TextSource, V2, V3, V3Segment, has_text};
 use super::work::{FAILED, FINISHED};
 use roost_core::error::ok_status;
 use roost_core::objects::files::SegmentPath;
@@ -146,7 +147,8 @@ pub fn import(store: &SimStore, payload: &[u8]) -> Result<TaskResult, MilvusErro
         slot: request.task_slot,
     };
     task.check()?;
-    if request.cluster_id.is_empty() || request.ts == 0 || request.storage_version != 2 {
+    let version = if request.use_loon_ffi || task.schema.is_some_and(has_text) { V3 } else { V2 };
+    if request.cluster_id.is_empty() || request.ts == 0 || request.storage_version != version {
         let detail = "the import lacks the cluster, the time of the rows or the format of segments".to_owned();
         return Err(MilvusError(code::INTERNAL, detail));
     }
@@ -191,7 +193,14 @@ fn write(store: &SimStore, request: &ImportRequest, task: &Task<'_>) -> Result<V
             partition_id: partition,
             segment_id: segment.segment_id,
         };
-        let files = store.write(location, &schema, &rows, || ids.next().unwrap_or_default());
+        let next_id = || ids.next().unwrap_or_default();
+        let (files, manifest_path) = if request.storage_version == V3 {
+            let mut segment = V3Segment::new(store, task.storage.map_or("", |storage| &storage.root_path), location);
+            let inserts = segment.append(&schema, &rows, TextSource::Client, next_id);
+            (SegmentFiles { inserts, stats: Vec::new() }, segment.commit()?)
+        } else {
+            (store.write(location, &schema, &rows, next_id), String::new())
+        };
         if ids.is_empty() {
             return Err("the ids do not suffice for the files".to_owned());
         }
@@ -200,6 +209,7 @@ fn write(store: &SimStore, request: &ImportRequest, task: &Task<'_>) -> Result<V
             imported_rows: to_i64(rows.len()),
             binlogs: with_paths("insert_log", location, files.inserts),
             statslogs: with_paths("stats_log", location, files.stats),
+            manifest_path,
             ..ImportSegmentInfo::default()
         });
     }

@@ -39,7 +39,6 @@ pub mod invariant;
 mod legacy_code;
 mod limits;
 mod manager;
-mod manifest;
 mod message;
 mod names;
 mod node;
@@ -54,6 +53,7 @@ mod shards;
 mod store;
 #[cfg(test)]
 mod tests;
+mod v3;
 mod wal;
 mod wire;
 mod work;
@@ -87,6 +87,7 @@ use roost_core::process::{shutdown, telemetry};
 
 pub use handler::{CREATE_CONSUMER, CREATE_PRODUCER, producer_metadata};
 pub use message::offset as message_offset;
+pub use v3::manifest;
 
 /// Runs the command line of this process.
 pub fn main() -> ExitCode {

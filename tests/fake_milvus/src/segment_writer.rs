@@ -4,9 +4,10 @@ use tonic::Status;
 
 use super::flusher::SaveMode;
 use super::flusher_calls::call_datacoord;
-use super::manifest;
+use super::limits;
 use super::node::Node;
 use super::store::Row;
+use super::v3::{FORMAT, TextSource, V3, V3Segment};
 use roost_core::objects::files::{BinlogKind, SegmentPath};
 use roost_core::pb::common::MsgBase;
 use roost_core::pb::data::{
@@ -14,13 +15,6 @@ use roost_core::pb::data::{
 };
 use roost_core::pb::msg::MsgPosition;
 use roost_core::pb::schema::CollectionSchema;
-
-pub const STORAGE_VERSION: i64 = 2;
-
-/// Returns the storage version of the node's new segments.
-pub fn storage_version(node: &Node) -> i64 {
-    if node.knobs().storage_v3 && node.is_v3() { manifest::V3 } else { STORAGE_VERSION }
-}
 
 /// The write buffer of one growing segment.
 pub struct WriteBuffer {
@@ -60,8 +54,8 @@ impl WriteBuffer {
 
     /// Whether a real node could resume writing the segment from this description.
     pub fn can_recover(segment: &SegmentInfo) -> bool {
-        let has_formats = segment.binlogs.iter().all(|group| group.format == manifest::FORMAT);
-        segment.storage_version != manifest::V3 || (has_formats && !segment.manifest_path.is_empty())
+        let has_formats = segment.binlogs.iter().all(|group| group.format == FORMAT);
+        segment.storage_version != V3 || (has_formats && !segment.manifest_path.is_empty())
     }
 
     /// Restores the buffer from the coordinator's segment info.
@@ -110,6 +104,11 @@ impl SegmentWriter<'_> {
         position: &MsgPosition,
         mode: SaveMode,
     ) -> Result<(), Status> {
+        let store = &self.node.world.store;
+        let location = SegmentPath { collection_id: self.collection_id, partition_id: buffer.partition_id, segment_id };
+        if buffer.storage_version == V3 && buffer.manifest.is_empty() {
+            buffer.manifest = V3Segment::new(store, store.root(), location).manifest_path();
+        }
         let rows = std::mem::take(&mut buffer.rows);
         if !rows.is_empty() {
             let mut ids = Vec::new();
@@ -117,15 +116,14 @@ impl SegmentWriter<'_> {
             for _ in 0..schema.fields.len() + 2 {
                 ids.push(self.node.world.alloc_id().await?);
             }
-            let location =
-                SegmentPath { collection_id: self.collection_id, partition_id: buffer.partition_id, segment_id };
-            let written = self.node.world.store.write(location, schema, &rows, || ids.pop().unwrap_or_default());
-            merge_binlogs(&mut buffer.binlogs, written.inserts);
-            if buffer.storage_version == manifest::V3 {
-                buffer.binlogs.iter_mut().for_each(|group| manifest::FORMAT.clone_into(&mut group.format));
-                buffer.manifest = manifest::commit(&self.node.world.store, location, &buffer.manifest);
-            } else {
+            let next_id = || ids.pop().unwrap_or_default();
+            if buffer.storage_version != V3 {
+                let written = store.write(location, schema, &rows, next_id);
+                merge_binlogs(&mut buffer.binlogs, written.inserts);
                 merge_binlogs(&mut buffer.statslogs, written.stats);
+            } else if let Some(mut segment) = self.reopen(&buffer.manifest, mode).await {
+                merge_binlogs(&mut buffer.binlogs, segment.append(schema, &rows, TextSource::Client, next_id));
+                buffer.manifest = segment.commit().map_err(Status::internal)?;
             }
         }
         let start_position = buffer.start.take();
@@ -149,6 +147,17 @@ impl SegmentWriter<'_> {
         self.send(request).await?;
         (buffer.first_unsaved, buffer.saved_up_to) = (None, position.timestamp);
         Ok(())
+    }
+
+    /// Waits until the manifest can be read. Gives up for a dropped segment, whose files tests collect at once.
+    async fn reopen(&self, manifest_path: &str, mode: SaveMode) -> Option<V3Segment<'_>> {
+        loop {
+            match V3Segment::open(&self.node.world.store, manifest_path) {
+                Err(reason) if mode != SaveMode::Dropped => tracing::error!(reason, "nothing is flushed"),
+                result => return result.ok().flatten(),
+            }
+            tokio::time::sleep(limits::RETRY_MAX).await;
+        }
     }
 
     /// Saves deletes as a new L0 segment.

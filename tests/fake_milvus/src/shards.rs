@@ -9,6 +9,7 @@ use prost::Message as _;
 use super::message::{self, new_message};
 use super::wal::{Wal, WalError, WalRecord};
 use crate::limits;
+use crate::v3::{V2, V3, has_text};
 use roost_core::pb::messages::{
     AlterCollectionMessageBody, AlterCollectionMessageHeader, CreatePartitionMessageHeader, DeleteMessageHeader,
     DropCollectionMessageHeader, DropPartitionMessageHeader, FlushMessageHeader, InsertMessageHeader, Message,
@@ -39,6 +40,8 @@ pub struct Shard {
     /// The initial schema. `changes` holds the later schemas by time tick.
     schema: CollectionSchema,
     changes: BTreeMap<u64, CollectionSchema>,
+    /// By segment id.
+    storage_versions: BTreeMap<i64, i64>,
     pub partitions: BTreeSet<i64>,
     /// By partition: the id and row count of the growing segment.
     growing: BTreeMap<i64, (i64, usize)>,
@@ -82,6 +85,13 @@ impl Shards {
         self.by_vchannel.get(vchannel)
     }
 
+    /// Milvus writes a segment's storage version into the WAL. So the first choice also binds a node that replays it.
+    pub fn storage_version(&mut self, vchannel: &str, segment_id: i64, time_tick: u64, prefers_v3: bool) -> i64 {
+        let Some(shard) = self.by_vchannel.get_mut(vchannel) else { return V2 };
+        let version = if prefers_v3 || has_text(shard.schema_at(time_tick)) { V3 } else { V2 };
+        *shard.storage_versions.entry(segment_id).or_insert(version)
+    }
+
     pub fn remove(&mut self, vchannel: &str) {
         self.by_vchannel.remove(vchannel);
     }
@@ -109,6 +119,7 @@ impl Shards {
                     created: (record.time_tick, body.virtual_channel_names),
                     schema: body.collection_schema.unwrap_or_default(),
                     changes: BTreeMap::new(),
+                    storage_versions: BTreeMap::new(),
                     partitions: body.partition_i_ds.into_iter().collect(),
                     growing: BTreeMap::new(),
                 };

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
@@ -53,7 +54,7 @@ pub struct SimStore {
     /// The directory that holds the files. If `None`, they are kept in memory.
     dir: Option<PathBuf>,
     /// Files by their path relative to the root.
-    memory: Mutex<BTreeMap<String, Vec<Row>>>,
+    memory: Mutex<BTreeMap<String, Vec<u8>>>,
 }
 
 /// The new files of a segment.
@@ -75,17 +76,47 @@ impl SimStore {
         }
     }
 
-    /// Writes a file that Roost itself reads, by its relative path. The in-memory store keeps only an empty file.
+    pub fn root(&self) -> &str {
+        self.root.as_deref().unwrap_or_default()
+    }
+
+    /// Writes a file by its relative path.
     pub fn put_text(&self, name: &str, text: &str) {
-        self.put_relative(name, &[]);
-        if let Some(Err(error)) = self.dir.as_ref().map(|dir| fs::write(dir.join(name), text)) {
+        let Some(file) = self.dir.as_ref().map(|dir| dir.join(name)) else {
+            self.memory.lock().insert(name.to_owned(), text.into());
+            return;
+        };
+        if let Err(error) = create_parent(&file).and_then(|()| fs::write(&file, text)) {
             tracing::error!(name, %error, "a file was not written, so its readers will fail");
         }
     }
 
+    /// Writes a file by its relative path. Returns false if it exists already.
+    pub fn create(&self, name: &str, bytes: &[u8]) -> Result<bool, String> {
+        let Some(file) = self.dir.as_ref().map(|dir| dir.join(name)) else {
+            let mut memory = self.memory.lock();
+            return Ok(!memory.contains_key(name) && memory.insert(name.to_owned(), bytes.to_vec()).is_none());
+        };
+        match create_parent(&file).and_then(|()| fs::File::create_new(&file)?.write_all(bytes)) {
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(format!("writing {name}: {error}")),
+            result => Ok(result.is_ok()),
+        }
+    }
+
+    /// Returns the file names in a folder, which is relative to the root path.
+    pub fn list(&self, folder: &str) -> Vec<String> {
+        let Some(dir) = &self.dir else {
+            let (memory, prefix) = (self.memory.lock(), format!("{folder}/"));
+            let names = memory.range(prefix.clone()..).map_while(|(name, _)| name.strip_prefix(&prefix));
+            return names.map(str::to_owned).collect();
+        };
+        let entries = fs::read_dir(dir.join(folder)).into_iter().flatten();
+        entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok()).collect()
+    }
+
     /// Reads a file by its full path.
     pub fn open(&self, path: &str) -> Option<Vec<Row>> {
-        self.open_relative(self.strip_root(path)?)
+        self.read_rows(self.strip_root(path)?).ok()
     }
 
     /// `name` is relative to the root path.
@@ -101,25 +132,27 @@ impl SimStore {
         self.root.as_ref().is_none_or(|expected| expected == root.trim_end_matches('/'))
     }
 
-    fn put_relative(&self, name: &str, rows: &[Row]) {
-        let Some(dir) = &self.dir else {
-            self.memory.lock().insert(name.to_owned(), rows.to_vec());
-            return;
-        };
-        if let Err(error) = write_file(&dir.join(name), rows) {
-            tracing::error!(name, %error, "a file was not written, so its readers will fail");
-        }
+    pub fn put_relative(&self, name: &str, rows: &[Row]) {
+        self.put_text(name, &rows.iter().copied().map(Row::to_line).collect::<String>());
     }
 
-    fn open_relative(&self, name: &str) -> Option<Vec<Row>> {
-        match &self.dir {
-            Some(dir) => fs::read_to_string(dir.join(name)).ok()?.lines().map(Row::from_line).collect(),
+    /// `name` is relative to the root path.
+    pub fn read_bytes(&self, name: &str) -> Result<Vec<u8>, String> {
+        let bytes = match &self.dir {
+            Some(dir) => fs::read(dir.join(name)).ok(),
             None => self.memory.lock().get(name).cloned(),
-        }
+        };
+        bytes.ok_or_else(|| format!("there is no file {name}"))
+    }
+
+    /// `name` is relative to the root path.
+    pub fn read_rows(&self, name: &str) -> Result<Vec<Row>, String> {
+        let rows: Option<_> = String::from_utf8_lossy(&self.read_bytes(name)?).lines().map(Row::from_line).collect();
+        rows.ok_or_else(|| format!("{name} is damaged"))
     }
 
     /// Returns `None` for a path outside the root path or the known prefixes.
-    fn strip_root<'p>(&self, path: &'p str) -> Option<&'p str> {
+    pub fn strip_root<'p>(&self, path: &'p str) -> Option<&'p str> {
         let start = PREFIXES.iter().filter_map(|prefix| path.rfind(prefix)).max()?;
         let (root, name) = path.split_at_checked(start)?;
         let root_matches = match self.root.as_deref() {
@@ -136,7 +169,7 @@ impl SimStore {
         for group in groups {
             for binlog in &group.binlogs {
                 let name = binlog_path(kind, location, group.field_id, binlog.log_id);
-                rows.extend(self.open_relative(&name).ok_or_else(|| format!("there is no file {name}"))?);
+                rows.extend(self.read_rows(&name)?);
             }
         }
         Ok(rows)
@@ -186,12 +219,11 @@ fn binlog_path(kind: BinlogKind, location: SegmentPath, field_id: i64, log_id: i
     }
 }
 
-fn write_file(file: &Path, rows: &[Row]) -> std::io::Result<()> {
-    file.parent().map_or(Ok(()), fs::create_dir_all)?;
-    fs::write(file, rows.iter().copied().map(Row::to_line).collect::<String>())
+fn create_parent(file: &Path) -> io::Result<()> {
+    file.parent().map_or(Ok(()), fs::create_dir_all)
 }
 
-fn binlog(log_id: i64, rows: &[Row]) -> Binlog {
+pub fn binlog(log_id: i64, rows: &[Row]) -> Binlog {
     let count = i64::try_from(rows.len()).unwrap_or(i64::MAX);
     let ticks = || rows.iter().map(|row| row.time_tick);
     Binlog {
@@ -205,22 +237,24 @@ fn binlog(log_id: i64, rows: &[Row]) -> Binlog {
     }
 }
 
-fn primary_field_id(schema: &CollectionSchema) -> i64 {
+pub fn primary_field_id(schema: &CollectionSchema) -> i64 {
     schema.fields.iter().find(|field| field.is_primary_key).map_or(100, |field| field.field_id)
 }
 
-fn column_groups(schema: &CollectionSchema) -> Vec<(i64, Vec<i64>)> {
+/// Returns each group's id and fields. Writers compute the outputs of functions, so these are included.
+pub fn column_groups(schema: &CollectionSchema) -> Vec<(i64, Vec<i64>)> {
     let key = primary_field_id(schema);
     let mut groups = vec![(0, [&[key], SYSTEM_FIELDS.as_slice()].concat())];
     let others = schema.fields.iter().filter(|field| field.field_id != key && !SYSTEM_FIELDS.contains(&field.field_id));
-    let (vectors, scalars): (Vec<_>, Vec<_>) = others.partition(|field| is_vector(field.data_type()));
+    let (wide, scalars): (Vec<_>, Vec<_>) = others.partition(|field| has_own_group(field.data_type()));
     if !scalars.is_empty() {
         groups.push((SCALAR_GROUP, scalars.iter().map(|field| field.field_id).collect()));
     }
-    groups.extend(vectors.iter().map(|field| (field.field_id, vec![field.field_id])));
+    groups.extend(wide.iter().map(|field| (field.field_id, vec![field.field_id])));
     groups
 }
 
-fn is_vector(data_type: DataType) -> bool {
-    (DataType::BinaryVector as i32..DataType::ArrayOfStruct as i32).contains(&(data_type as i32))
+fn has_own_group(data_type: DataType) -> bool {
+    data_type == DataType::Text
+        || (DataType::BinaryVector as i32..DataType::ArrayOfStruct as i32).contains(&(data_type as i32))
 }

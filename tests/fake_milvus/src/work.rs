@@ -14,12 +14,15 @@ pub use copy::copy_segments;
 
 use super::data_node::TaskResult;
 use super::engine;
-use super::store::SimStore;
+use super::store::{Row, SimStore};
+use super::v3::V3Segment;
 use super::world::World;
 use roost_core::error::ok_status;
 use roost_core::objects::files::{BinlogKind, SegmentPath};
 use roost_core::pb::common::IndexState;
-use roost_core::pb::data::{CompactionPlan, CompactionPlanResult, CompactionStateResponse, CompactionTaskState};
+use roost_core::pb::data::{
+    CompactionPlan, CompactionPlanResult, CompactionStateResponse, CompactionTaskState, FieldBinlog,
+};
 use roost_core::pb::index::query_jobs_v2_response::Result as Job;
 use roost_core::pb::index::{
     CreateJobRequest, CreateStatsRequest, IndexJobResults, IndexTaskInfo, JobState, QueryJobsV2Response,
@@ -32,8 +35,8 @@ pub const FAILED: &str = "JobStateFailed";
 const RETRY: &str = "JobStateRetry";
 
 /// Runs a compaction. An invalid plan fails, as it would on every attempt on a real node.
-pub fn compact(world: &World, plan: &CompactionPlan) -> TaskResult {
-    match compaction::run(&world.store, &world.fields, plan) {
+pub fn compact(world: &World, plan: &CompactionPlan, is_v3: bool) -> TaskResult {
+    match compaction::run(&world.store, &world.fields, plan, is_v3) {
         Ok(segments) => {
             let result = CompactionPlanResult {
                 plan_id: plan.plan_id,
@@ -71,7 +74,7 @@ pub fn disk_full(job: &CreateJobRequest) -> TaskResult {
     let file = format!("/var/lib/milvus/data/raw_datas/{}/{}/raw_data", job.segment_id, job.field_id);
     let reason =
         format!("Error: write local file '{file} failed, No space left on device: segcore error[segcoreCode=2015]");
-    TaskResult { state: RETRY, reason, payload: Vec::new() }
+    retry(reason)
 }
 
 /// Builds an index, which consists of one empty file.
@@ -80,21 +83,24 @@ pub fn build_index(store: &SimStore, job: &CreateJobRequest, is_v3: bool) -> Tas
     if let Some(reason) =
         (engine::IndexSpec { params: &job.index_params, vector_version, scalar_version }).unsupported_reason(is_v3)
     {
-        return TaskResult { state: RETRY, reason, payload: Vec::new() };
+        return retry(reason);
     }
-    let mut groups = job.insert_logs.iter();
-    let has_field = groups.any(|group| group.field_id == job.field_id || group.child_fields.contains(&job.field_id));
+    let segment = match V3Segment::open(store, &job.manifest) {
+        Ok(segment) => segment,
+        Err(reason) => return retry(reason),
+    };
+    let in_group = |group: &FieldBinlog| group.field_id == job.field_id || group.child_fields.contains(&job.field_id);
+    let has_field = match &segment {
+        Some(segment) => segment.has_field(job.field_id),
+        None => job.insert_logs.iter().any(in_group),
+    };
     // The engine fills in missing values only for scalars, and nodes report nearly all engine errors as retriable.
     if has_vectors(job.field_type()) && !has_field {
-        return TaskResult {
-            state: RETRY,
-            reason: "the segment has no vectors of the field".to_owned(),
-            payload: Vec::new(),
-        };
+        return retry("the segment has no vectors of the field".to_owned());
     }
     let location =
         SegmentPath { collection_id: job.collection_id, partition_id: job.partition_id, segment_id: job.segment_id };
-    let has_rows = store.read(BinlogKind::Insert, location, &job.insert_logs).is_ok_and(|rows| !rows.is_empty());
+    let has_rows = read_rows(store, segment.as_ref(), location, &job.insert_logs).is_ok_and(|rows| !rows.is_empty());
     let has_store = job.storage_config.is_some();
     let reason = match (has_rows && has_store, job.num_rows > 0) {
         (true, true) => String::new(),
@@ -123,20 +129,23 @@ pub fn build_index(store: &SimStore, job: &CreateJobRequest, is_v3: bool) -> Tas
 
 /// Builds the text indexes or the JSON key statistics of a segment.
 pub fn build_stats(store: &SimStore, job: &CreateStatsRequest) -> TaskResult {
+    try_build_stats(store, job).unwrap_or_else(retry)
+}
+
+fn try_build_stats(store: &SimStore, job: &CreateStatsRequest) -> Result<TaskResult, String> {
     let location = SegmentPath {
         collection_id: job.collection_id,
         partition_id: job.partition_id,
         segment_id: job.target_segment_id,
     };
-    let retry = |reason: String| TaskResult { state: RETRY, reason, payload: Vec::new() };
     let (Some(schema), Some(storage)) = (&job.schema, &job.storage_config) else {
-        return retry("no schema, or no store".to_owned());
+        return Err("no schema, or no store".to_owned());
     };
-    if let Err(reason) = store.read(BinlogKind::Insert, location, &job.insert_logs) {
-        return retry(reason);
-    }
+    let segment = V3Segment::open(store, &job.manifest_path)?;
+    read_rows(store, segment.as_ref(), location, &job.insert_logs)?;
     let root = &storage.root_path;
-    let build = statistics::StatsBuilder { store, root, schema, location, id: job.task_id, version: job.task_version };
+    let (id, version) = (job.task_id, job.task_version);
+    let mut build = statistics::StatsBuilder { store, segment, root, schema, location, id, version };
     let mut built = StatsResult::default();
     let wants_json = job.enable_json_key_stats && job.json_key_stats_data_format == statistics::JSON_FORMAT;
     match job.sub_job_type() {
@@ -144,6 +153,7 @@ pub fn build_stats(store: &SimStore, job: &CreateStatsRequest) -> TaskResult {
         StatsSubJob::JsonKeyIndexJob if wants_json => built.json_key_stats_logs = build.json_key_stats(),
         _ => {}
     }
+    let is_changed = built != StatsResult::default();
     let result = StatsResult {
         task_id: job.task_id,
         state: JobState::Finished.into(),
@@ -152,9 +162,25 @@ pub fn build_stats(store: &SimStore, job: &CreateStatsRequest) -> TaskResult {
         segment_id: job.target_segment_id,
         channel: job.insert_channel.clone(),
         num_rows: job.num_rows,
+        manifest: if is_changed { build.commit()? } else { job.manifest_path.clone() },
+        base_manifest: job.manifest_path.clone(),
         ..built
     };
-    job_result(&job.cluster_id, Job::StatsJobResults(StatsResults { results: vec![result] }), String::new())
+    Ok(job_result(&job.cluster_id, Job::StatsJobResults(StatsResults { results: vec![result] }), String::new()))
+}
+
+/// With a manifest, the binlogs are ignored.
+fn read_rows(
+    store: &SimStore,
+    segment: Option<&V3Segment<'_>>,
+    location: SegmentPath,
+    binlogs: &[FieldBinlog],
+) -> Result<Vec<Row>, String> {
+    segment.map_or_else(|| store.read(BinlogKind::Insert, location, binlogs), V3Segment::rows)
+}
+
+fn retry(reason: String) -> TaskResult {
+    TaskResult { state: RETRY, reason, payload: Vec::new() }
 }
 
 fn job_result(cluster_id: &str, result: Job, reason: String) -> TaskResult {

@@ -12,8 +12,9 @@ use roost::pb::index::GetIndexInfoRequest;
 use super::leader::{HasStatus, Leader};
 use super::life::TestEnv;
 use crate::support::client::{ClientError, with_timeout};
+use crate::support::files::segment_files;
 
-/// The live segments, with their binlogs and index files.
+/// The live segments, with their binlogs, manifests, LOB files and index files.
 #[derive(Default)]
 pub struct Records {
     pub segments: Vec<SegmentInfo>,
@@ -31,7 +32,7 @@ impl Records {
         }
         let request = GetSegmentInfoRequest { base: None, segment_i_ds: ids.clone(), include_un_healthy: false };
         let segments = with_timeout(leader.datacoord.get_segment_info(request)).await?.into_result()?.infos;
-        let mut files: BTreeSet<PathBuf> = segments.iter().flat_map(binlog_paths).map(|name| root.join(name)).collect();
+        let mut files: BTreeSet<PathBuf> = segments.iter().flat_map(|segment| segment_files(root, segment)).collect();
         let request = GetIndexInfoRequest { collection_id, segment_i_ds: ids, index_name: String::new() };
         let indexed = with_timeout(leader.datacoord.get_index_infos(request)).await?.into_result()?.segment_info;
         let indexes = indexed.into_values().flat_map(|segment| segment.index_infos);
@@ -46,19 +47,6 @@ impl Records {
 
 fn segment_dir(segment: &SegmentInfo) -> String {
     format!("{}/{}/{}", segment.collection_id, segment.partition_id, segment.id)
-}
-
-/// Returns the paths of a segment's binlogs, relative to the root path.
-fn binlog_paths(segment: &SegmentInfo) -> Vec<String> {
-    let (prefix, mut names) = (segment_dir(segment), Vec::new());
-    for (dir, groups) in [("insert_log", &segment.binlogs), ("stats_log", &segment.statslogs)] {
-        for group in groups {
-            names.extend(group.binlogs.iter().map(|log| format!("{dir}/{prefix}/{}/{}", group.field_id, log.log_id)));
-        }
-    }
-    let deletes = segment.deltalogs.iter().flat_map(|group| &group.binlogs);
-    names.extend(deletes.map(|log| format!("delta_log/{prefix}/{}", log.log_id)));
-    names
 }
 
 /// Returns all files under a directory, except cluster markers.

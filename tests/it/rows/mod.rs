@@ -12,7 +12,8 @@
 //! - `garbage`: clusters that share an object store, and backups whose files are gone;
 //! - `root_path`: object paths in a bucket; `backup`: the files that backups retain;
 //! - `undrop`: recovering dropped collections; `replay`: WALs that are newer than a restored backup;
-//! - `upgrade`: mixed Milvus 2.6 and 3.0 nodes; `way_back`: indexes and segments that prevent a rollback to 2.6;
+//! - `upgrade`: mixed Milvus 2.6 and 3.0 nodes; `way_back`: indexes that prevent a rollback to 2.6;
+//! - `storage_v3`: deletes, statistics and TEXT files of segments with manifests;
 //! - `tasks`: data node tasks that fail, or that added fields trigger;
 //! - `model`: random steps that also compact, import and collect garbage; `files`: object store consistency checks.
 
@@ -35,6 +36,7 @@ mod reactions;
 mod replay;
 mod root_path;
 mod slow_logs;
+mod storage_v3;
 mod tasks;
 mod tls;
 mod undrop;

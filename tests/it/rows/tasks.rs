@@ -42,7 +42,11 @@ impl TestEnv {
     }
 
     /// Waits until all segments meet a condition, and returns them.
-    async fn wait_for_segments(&mut self, what: &str, predicate: impl Fn(&SegmentInfo) -> bool) -> Vec<SegmentInfo> {
+    pub(super) async fn wait_for_segments(
+        &mut self,
+        what: &str,
+        predicate: impl Fn(&SegmentInfo) -> bool,
+    ) -> Vec<SegmentInfo> {
         let started = std::time::Instant::now();
         loop {
             let segments = self.records().await.segments;

@@ -1,23 +1,18 @@
-//! Tests that 3.0-only index and segment formats are used only once all nodes run 3.0, and then prevent a rollback.
+//! Tests that 3.0-only index formats are used only once all nodes run 3.0, and then prevent a rollback.
 
 use std::collections::BTreeSet;
 
 use roost::pb::common::KeyValuePair;
-use roost::pb::data::SegmentLevel;
 use roost::pb::index::{self, ListIndexesRequest};
 use roost::pb::milvus::CreateIndexRequest;
-use roost::pb::sim::{Knobs, Power};
 
-use super::TIMEOUT;
-use super::files::files_in;
 use super::leader::call;
 use super::life::{NAME, TestEnv};
 use super::loaded::{create_index, drop_index, loaded_segments, recreate_with_scalars, wait_for_indexes};
 use super::operator::items;
-use super::upgrade::{DATA, NEW, OLD, STREAMING};
+use super::upgrade::{NEW, OLD, STREAMING};
 use crate::support::client::with_timeout;
 use crate::support::config::Settings;
-use crate::support::eventually;
 
 /// Returns the id of the JSON field that `recreate_with_scalars` adds.
 async fn json_field(env: &mut TestEnv) -> i64 {
@@ -101,58 +96,5 @@ async fn new_index_versions_and_kinds_wait_for_the_last_node() {
     assert_eq!(automatic_json_index(&mut env, "late").await, "HYBRID");
     wait_for_indexes(&env, &["IVF_FLAT", "BITMAP", "INVERTED", "STL_SORT", "HYBRID"]).await;
     assert_eq!(used_features(&env).await.len(), 2);
-    env.finish().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn segments_of_storage_v3_keep_their_deletes_and_files_until_they_are_sorted() {
-    let eager = ["ROOST_OBJECT_STORAGE_GC_DROP_TOLERANCE_MS", "ROOST_OBJECT_STORAGE_GC_MISSING_TOLERANCE_MS"];
-    let settings: Settings = eager.into_iter().map(|name| (name, "0".to_owned())).collect();
-    let mut env = TestEnv::start_with_flags(settings, 10, None, &[format!("--milvus-version={NEW}")]).await;
-    env.create_index().await;
-    env.load().await;
-    for number in DATA {
-        env.sim.power(number, Power::Stopped).await.unwrap();
-    }
-    for number in STREAMING {
-        env.sim.set_knobs(number, Knobs { storage_v3: true, ..Knobs::default() }).await.unwrap();
-    }
-    env.insert(0..3000, 0).await;
-    env.flush().await;
-    env.delete(0..100).await;
-    env.flush().await;
-    env.insert(3000..6000, 0).await;
-    env.check_rows("in storage V3").await;
-    env.cluster.wait_for_problem("storage_format").await;
-    eventually("the setting is named", TIMEOUT, async || {
-        env.cluster.ctl(&["problems"]).await.stdout.contains("common.storage.useLoonFFI").then_some(())
-    })
-    .await;
-    assert!(!env.can_roll_back().await);
-
-    let root = env.store.path().to_owned();
-    let manifests = || files_in(&root).into_iter().filter(|file| file.extension().is_some_and(|end| end == "avro"));
-    let written: Vec<_> = manifests().collect();
-    env.ctl("--timeout 60s gc run --wait").await;
-    assert!(!written.is_empty() && written.iter().all(|file| file.exists()));
-    assert!(env.records().await.segments.iter().any(|segment| segment.level() == SegmentLevel::L0));
-
-    // Now fix the streaming nodes. Each replacement takes over growing segments that are in storage v3.
-    for number in STREAMING {
-        env.sim.set_knobs(number, Knobs::default()).await.unwrap();
-        env.sim.set_version(number, NEW).await.unwrap();
-    }
-    for number in DATA {
-        env.sim.power(number, Power::Running).await.unwrap();
-    }
-    env.wait_all_registered().await;
-    env.flush().await;
-    eventually("the problem is gone", TIMEOUT, async || {
-        let output = env.cluster.ctl(&["problems"]).await.stdout;
-        (!output.contains("useLoonFFI")).then_some(())
-    })
-    .await;
-    wait_for_indexes(&env, &["IVF_FLAT"]).await;
-    env.check_rows("sorted into V2").await;
     env.finish().await;
 }

@@ -4,7 +4,7 @@
 import grpc
 import pytest
 from local_cluster import CALL_SECONDS, RECONNECT_SECONDS
-from pymilvus import DataType, Function, FunctionType, MilvusClient, MilvusException
+from pymilvus import DataType, MilvusClient, MilvusException
 from pymilvus.client.types import CompactionTaskState, CompactionType, ResourceGroupConfig, SegmentState, State
 from waiting import wait_for
 
@@ -83,15 +83,6 @@ def test_segments_by_their_state_and_the_compactions_of_a_collection(client, ref
     assert (task.channel, task.partition_id) == (merged.insert_channel, merged.partition_id) and task.channel
     assert sorted(merged.compaction_from) == sources
     assert set(sources) <= {one.segment_id for one in segments(SegmentState.Dropped)}
-
-
-def test_a_function_is_not_added_to_a_collection(client, refused, books):
-    field = MilvusClient.create_field_schema("words", DataType.SPARSE_FLOAT_VECTOR)
-    function = Function("bm25", FunctionType.BM25, input_field_names=["text"], output_field_names=["words"])
-    index = MilvusClient.prepare_index_params()
-    index.add_index("words", index_type="SPARSE_INVERTED_INDEX", metric_type="BM25")
-    why = refused(UNIMPLEMENTED, lambda: client.add_function_field(books, field, function, index, **SOON))
-    assert "backfill" in why
 
 
 def test_calls_about_a_loaded_collection(client, refused, books):

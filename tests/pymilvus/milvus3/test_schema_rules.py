@@ -84,7 +84,6 @@ def test_parameters_of_fields_change(client: MilvusClient, refused: Refused, nam
 @pytest.mark.parametrize(
     ("change", "feature"),
     [
-        (lambda schema: schema.fields.add(name="f", data_type=25), "the type TEXT"),
         (lambda schema: schema.fields.add(name="f", data_type=27), "the type Mol"),
         (lambda schema: schema.fields.add(name="f", data_type=28), "the type Date"),
         (lambda schema: schema.fields.add(name="f", data_type=DataType.ARRAY, element_type=29), "the type Time"),
@@ -104,18 +103,6 @@ def test_refused_by_name(public: grpc.Channel, name: str, change: Callable[[Any]
     status = milvus_pb2_grpc.MilvusServiceStub(public).CreateCollection(request, timeout=CALL_SECONDS)
     assert status.code == 10
     assert status.reason.startswith(f"Roost does not support {feature}")
-
-
-def test_a_function_is_not_added_to_existing_rows(client: MilvusClient, public: grpc.Channel, name: str) -> None:
-    schema = books().add_field("text", DataType.VARCHAR, max_length=99, enable_analyzer=True)
-    client.create_collection(name, schema=schema)
-    scores = schema_pb2.FieldSchema(name="scores", data_type=DataType.SPARSE_FLOAT_VECTOR)
-    function = Function("bm25", FunctionType.BM25, ["text"], ["scores"])
-    request = Prepare.alter_collection_schema_request(name, field_schema=scores, func=function)
-    status = milvus_pb2_grpc.MilvusServiceStub(public).AlterCollectionSchema(request, timeout=CALL_SECONDS).alter_status
-    assert (status.code, status.reason.partition(" (")[0]) == (10, "Roost does not support backfill")
-    assert "scores" not in ids_of_fields(client, name)
-    client.drop_collection(name)
 
 
 def test_older_nodes_allow_only_the_addition_of_a_field(refused: Refused, tmp_path: Path) -> None:

@@ -65,6 +65,8 @@ const EXEMPT: &[(&str, &str)] = &[
     ("broadcast cancel", "it gives up a message on purpose, after which the model would be wrong"),
     ("channel move", "crashes and drains of workers move channels, and the older chaos checks their owners"),
     ("cluster init", "only for fixed ids"),
+    ("collection-snapshot export", "a step begins the same job with Milvus' call"),
+    ("collection-snapshot restore-bundle", "a step begins the same job with Milvus' call"),
     ("collection-snapshot unpin", "only clients make pins"),
     ("export etcd", "it only reads this cluster"),
     ("group transfer", "it sets the sizes of groups, as `group alter` does"),

@@ -212,8 +212,11 @@ impl World<'_> {
     pub fn select_binary(&mut self, node: usize, is_older: bool) {
         let released = self.env.released.clone().filter(|_| is_older);
         let fakes_version = is_older && released.is_none();
+        let exports = ("ROOST_OBJECT_STORAGE_SNAPSHOT_LOCATIONS", format!("[{:?}]", self.exports_dir()));
         let node = &mut self.site.nodes[node];
         node.variables = Vec::from_iter(fakes_version.then(|| ("ROOST_OFFER_APPLY_VERSION", OLDER_VERSION.to_owned())));
+        // A released binary would refuse this setting.
+        node.variables.extend(released.is_none().then_some(exports));
         node.roostd = released.unwrap_or_else(|| self.env.program.roostd.clone());
     }
 
@@ -267,6 +270,7 @@ impl World<'_> {
         for number in WORKERS {
             self.sim.set_knobs(number, Knobs::default()).await?;
         }
+        self.configure_streaming_nodes().await?;
         self.has_troubled_workers = false;
         self.set_worker_power(Power::Running).await
     }

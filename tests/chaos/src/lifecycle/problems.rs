@@ -15,7 +15,7 @@ use roost_core::state::pchannel::RecoveryCheckpoint;
 use super::checks::{Promise, insist, items};
 use super::clients::put_op;
 use super::runner::is_simulated;
-use super::world::{DATA_NODE, STREAMING_NODES, World};
+use super::world::{DATA_NODE, World};
 use crate::support::client::{channel, with_timeout};
 use crate::support::etcd::EtcdClient;
 
@@ -48,7 +48,7 @@ impl World<'_> {
             12 => self.freeze_query_nodes().await?,
             13 => self.mix_wal_kinds().await?,
             14 => self.use_wrong_root_path().await?,
-            15 => self.write_storage_v3().await?,
+            15 => self.damage_manifests().await?,
             16 => self.lose_file_resource().await?,
             17 => self.use_expiring_certificate(node).await?,
             _ => self.leave_removed_member_running(node).await?,
@@ -254,20 +254,24 @@ impl World<'_> {
         .await
     }
 
-    async fn write_storage_v3(&mut self) -> Result<&'static str> {
+    async fn damage_manifests(&mut self) -> Result<&'static str> {
         self.upgrade_workers().await?;
-        self.backup = None;
-        // A growing segment keeps its format, and the data node would sort the new ones into V2 at once.
-        self.flush().await?;
+        self.set_storage_v3(true).await?;
+        // Otherwise a compaction could replace the segments.
         self.sim.power(DATA_NODE, Power::Stopped).await?;
-        for number in STREAMING_NODES {
-            self.sim.set_knobs(number, Knobs { storage_v3: true, ..Knobs::default() }).await?;
-        }
         self.insert().await?;
         self.flush().await?;
-        let kind = self.reported("storage_format").await?;
-        self.heal_workers().await?;
-        Ok(kind)
+        let mut files = self.site.referenced_files().await?;
+        files.retain(|file| file.extension().is_some_and(|extension| extension == "avro"));
+        let contents = files.iter().map(fs::read).collect::<Result<Vec<_>, _>>()?;
+        files.iter().zip(&contents).try_for_each(|(file, content)| fs::write(file, &content[..content.len() / 2]))?;
+        self.scan_until("storage_format", true).await?;
+        self.run_gc_without_tolerance().await?;
+        files.iter().zip(contents).try_for_each(|(file, content)| fs::write(file, content))?;
+        self.scan_until("storage_format", false).await?;
+        self.site.check_files().await?;
+        self.sim.power(DATA_NODE, Power::Running).await?;
+        Ok("storage_format")
     }
 
     async fn lose_file_resource(&mut self) -> Result<&'static str> {

@@ -44,6 +44,15 @@ pub enum Verb {
     DropAndUndrop,
     /// Takes a snapshot of the collection. The next one, a drop or a cure restores and checks it.
     Snapshot,
+    /// Exports a snapshot, drops it, and restores the export. With an odd variant the node restarts in both jobs.
+    ExportSnapshot,
+    /// Turns Storage V3 on or off amid writes. With an even variant it waits until all segments are rewritten.
+    SwitchStorage,
+    /// Turns Storage V3 on, and adds a TEXT field.
+    AddText,
+    /// Adds a BM25 function and waits for its backfill. With an odd variant the node restarts in between.
+    AddFunction,
+    /// With an odd variant and a TEXT field, even the newest garbage goes.
     Collect,
     Backup,
     /// Gives some changing commands of `roostctl`, each twice.
@@ -127,23 +136,33 @@ pub struct Step {
 }
 
 /// Groups of verbs whose features interact. A run that uses a theme always includes the theme's first verb.
-const THEMES: [&[Verb]; 4] = {
+const THEMES: [&[Verb]; 6] = {
     use Verb::*;
     [
         &[Cure, Kill, Restart, Freeze, Cut, LosePower, SpoilReads, HangDisk, Damage, Lead, CallSlowly, Wait],
         &[TroubleWorker, SetReplicas, AddPartition, DropPartition, Import, FillQueryNodes, Wait],
         &[DeleteRows, Compact, CompactDeletes, Import, Truncate, LoseDataNode, Snapshot, Collect, Lead, CauseProblem],
         &[Restore, Backup, DropAndUndrop, StallWal, DeleteRows, Export],
+        &[SwitchStorage, AddFunction, DeleteRows, Compact, CompactDeletes, Import, ExportSnapshot, Restart, Export],
+        &[Collect, AddText, DeleteRows, Compact, CompactDeletes, Snapshot, Backup, Restore, DropAndUndrop],
     ]
 };
 
 impl Verb {
-    /// Real Milvus nodes have no fault injection, run a fixed version, and use their own clocks.
+    /// Real Milvus nodes have no fault injection, get only keys and vectors, and use their own clocks.
     pub fn needs_simulated_nodes(self) -> bool {
         use Verb::*;
         matches!(
             self,
-            ImportOld | Snapshot | LeapClocks | SlowLog | LoseAnswers | StallWal | FillQueryNodes | RestoreDropped
+            ImportOld
+                | AddText
+                | AddFunction
+                | LeapClocks
+                | SlowLog
+                | LoseAnswers
+                | StallWal
+                | FillQueryNodes
+                | RestoreDropped
         )
     }
 }
@@ -182,10 +201,12 @@ pub fn generate(seed: u64) -> Vec<Step> {
     verbs.extend(Verb::value_variants().sample(rng, 4));
     verbs.retain(|verb| ![Verb::BeginOlder, Verb::BeginFive, Verb::Upgrade, Verb::Downgrade].contains(verb));
     verbs.extend([Verb::Put, Verb::Insert, Verb::Flush]);
-    let first = match rng.random_range(0..8) {
+    let first = match rng.random_range(0..10) {
         0 => Verb::BeginOlder,
         1 => Verb::BeginFive,
         2..5 => Verb::SetReplicas,
+        5 => Verb::SwitchStorage,
+        6 => Verb::AddText,
         _ => Verb::Insert,
     };
     if first == Verb::BeginOlder {

@@ -81,6 +81,7 @@ pub struct World<'t> {
     pub has_troubled_workers: bool,
     pub have_clocks_jumped: bool,
     pub runs_milvus_3: bool,
+    pub writes_v3: bool,
     home: TempDir,
 }
 
@@ -107,6 +108,7 @@ impl<'t> World<'t> {
             has_troubled_workers: false,
             have_clocks_jumped: false,
             runs_milvus_3: false,
+            writes_v3: false,
             home,
         })
     }
@@ -186,6 +188,11 @@ impl<'t> World<'t> {
             Verb::SetReplicas => self.set_replicas(if variant % 4 == 1 { 1 } else { 2 }).await,
             Verb::DropAndUndrop => self.drop_and_undrop(variant % 2 == 1).await,
             Verb::Snapshot => self.take_snapshot().await,
+            Verb::ExportSnapshot => self.export_snapshot((variant % 2 == 1).then_some(node)).await,
+            Verb::SwitchStorage => self.switch_storage(variant % 2 == 0).await,
+            Verb::AddText => self.add_text().await,
+            Verb::AddFunction => self.add_function((variant % 2 == 1).then_some(node)).await,
+            Verb::Collect if variant % 2 == 1 && self.has_text() => self.collect_eagerly().await,
             Verb::Collect => self.run_gc().await,
             Verb::Backup => self.back_up().await.map(drop),
             Verb::Routine => self.run_routine(variant).await,

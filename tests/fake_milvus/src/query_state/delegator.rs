@@ -8,7 +8,7 @@ use std::sync::Arc;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
-use super::segments::{RowSet, read_binlogs};
+use super::segments::{RowSet, read_deletes, read_rows};
 use super::{MilvusError, code};
 use crate::message;
 use crate::store::Row;
@@ -95,10 +95,11 @@ impl Delegator {
         for id in info.unflushed_segment_ids.iter().chain(&info.level_zero_segment_ids) {
             let segment = request.segment_infos.get(id);
             let segment = segment.ok_or_else(|| invalid(&format!("segment {id} is named and not described")))?;
-            let deletes = read_binlogs(&world.store, &segment.deltalogs)?;
+            let manifest = &segment.manifest_path;
+            let deletes = read_deletes(&world.store, manifest, &segment.deltalogs, &[])?;
             state.deletes.extend(deletes);
             if segment.level() != SegmentLevel::L0 {
-                let rows = read_binlogs(&world.store, segment.binlogs.get(..1).unwrap_or_default())?;
+                let rows = read_rows(&world.store, manifest, segment.binlogs.get(..1).unwrap_or_default())?;
                 let saved_up_to = segment.dml_position.as_ref().map_or(0, |position| position.timestamp);
                 let (partition_id, start) = (segment.partition_id, segment.start_position.clone());
                 let rows = RowSet::new(rows);
@@ -227,9 +228,10 @@ impl Delegator {
         }
         let visible = |route: &SegmentRoute| route.readable && searched.contains(&route.partition_id);
         for (id, route) in state.routes.iter().filter(|(_, route)| visible(route)) {
-            let segment_rows = self.world.node(route.node).and_then(|node| node.query_state().segments.rows(*id));
+            let segment_rows =
+                self.world.node(route.node).and_then(|node| node.query_state().segments.rows(&self.world.store, *id));
             let not_found = || MilvusError(code::NODE_NOT_FOUND, format!("node {} has no segment {id}", route.node));
-            rows.extend(segment_rows.ok_or_else(not_found)?);
+            rows.extend(segment_rows.ok_or_else(not_found)??);
         }
         Ok(rows)
     }

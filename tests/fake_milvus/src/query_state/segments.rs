@@ -8,9 +8,11 @@ use super::indexes::SegmentIndexes;
 use super::{MilvusError, code};
 use crate::engine;
 use crate::node::Node;
-use crate::store::{Row, SimStore, with_commit_ts};
+use crate::store::{Row, SimStore, primary_field_id, with_commit_ts};
+use crate::v3::{BLOOM_FILTER, JSON_STATS, TEXT_INDEX, V3Segment};
 use roost_core::pb::data::FieldBinlog;
 use roost_core::pb::query::{LoadScope, LoadSegmentsRequest, SegmentLoadInfo, SegmentVersionInfo};
+use roost_core::pb::schema::CollectionSchema;
 
 /// The sealed segments that one node has loaded.
 #[derive(Default)]
@@ -23,6 +25,7 @@ struct LoadedSegment {
     version: i64,
     rows: RowSet,
     indexes: SegmentIndexes,
+    lob_names: Vec<String>,
 }
 
 impl SealedSegments {
@@ -44,7 +47,9 @@ impl SealedSegments {
         if let Some(loaded) = by_id.get_mut(&info.segment_id) {
             match request.load_scope() {
                 LoadScope::Reopen | LoadScope::Stats if is_v3 => {
-                    loaded.indexes = SegmentIndexes::new(store, schema, info)?
+                    check_manifest(store, schema, info)?;
+                    loaded.indexes = SegmentIndexes::new(store, schema, info)?;
+                    loaded.info.manifest_path.clone_from(&info.manifest_path);
                 }
                 // Milvus 2.6 does not report what a reopen has loaded.
                 LoadScope::Reopen => {}
@@ -61,7 +66,11 @@ impl SealedSegments {
             let reason = "segment request resource failed[resourceType=Memory]";
             return Err(MilvusError(code::SEGMENT_REQUEST_RESOURCE_FAILED, reason.to_owned()));
         }
-        let rows = read_rows(store, info)?;
+        if !is_v3 && (!info.manifest_path.is_empty() || !info.child_manifest_paths.is_empty()) {
+            return Err(MilvusError(code::SEGCORE, "Milvus 2.6 has no Storage V3".to_owned()));
+        }
+        let lob_names = check_manifest(store, schema, info)?;
+        let rows = read_rows(store, &info.manifest_path, &info.binlog_paths)?;
         if i64::try_from(rows.len()) != Ok(info.num_of_rows) {
             let reason = format!("segment {} has {} rows and not {}", info.segment_id, rows.len(), info.num_of_rows);
             return Err(MilvusError(code::INTERNAL, reason));
@@ -69,15 +78,16 @@ impl SealedSegments {
         read_binlogs(store, &info.statslogs)?;
         let indexes = SegmentIndexes::new(store, schema, info)?;
         let mut rows = RowSet::new(with_commit_ts(rows, info.commit_timestamp));
-        rows.delete(&read_binlogs(store, &info.deltalogs)?);
-        by_id.insert(info.segment_id, LoadedSegment { info: info.clone(), version: request.version, rows, indexes });
+        rows.delete(&read_deletes(store, &info.manifest_path, &info.deltalogs, &info.child_manifest_paths)?);
+        let loaded = LoadedSegment { info: info.clone(), version: request.version, rows, indexes, lob_names };
+        by_id.insert(info.segment_id, loaded);
         Ok(())
     }
 
     /// Applies a loaded segment's deltalogs, because it misses deletes while no delegator routes to it.
     pub fn load_deletes(&self, store: &SimStore, info: &SegmentLoadInfo, version: i64) -> Result<(), MilvusError> {
         if let Some(loaded) = self.by_id.lock().get_mut(&info.segment_id) {
-            loaded.rows.delete(&read_binlogs(store, &info.deltalogs)?);
+            loaded.rows.delete(&read_deletes(store, &info.manifest_path, &info.deltalogs, &info.child_manifest_paths)?);
             loaded.version = loaded.version.max(version);
         }
         Ok(())
@@ -100,8 +110,14 @@ impl SealedSegments {
         }
     }
 
-    pub fn rows(&self, segment_id: i64) -> Option<Vec<Row>> {
-        self.by_id.lock().get(&segment_id).map(|loaded| loaded.rows.iter().collect())
+    /// Long TEXT values stay in the object store, so each query needs their files.
+    pub fn rows(&self, store: &SimStore, segment_id: i64) -> Option<Result<Vec<Row>, MilvusError>> {
+        let by_id = self.by_id.lock();
+        let loaded = by_id.get(&segment_id)?;
+        Some(match loaded.lob_names.iter().find(|name| !store.exists(name)) {
+            Some(name) => Err(unreadable(format!("there is no file {name}"))),
+            None => Ok(loaded.rows.iter().collect()),
+        })
     }
 
     pub fn clear(&self) {
@@ -154,21 +170,59 @@ impl RowSet {
     }
 }
 
-fn read_rows(store: &SimStore, info: &SegmentLoadInfo) -> Result<Vec<Row>, MilvusError> {
+fn unreadable(reason: String) -> MilvusError {
+    tracing::warn!(reason, "a segment cannot be read");
+    MilvusError(code::SEGCORE, reason)
+}
+
+/// Checks that the manifest, if any, has the statistics that the coordinator announces. Returns its LOB files.
+fn check_manifest(
+    store: &SimStore,
+    schema: &CollectionSchema,
+    info: &SegmentLoadInfo,
+) -> Result<Vec<String>, MilvusError> {
+    let Some(segment) = V3Segment::open(store, &info.manifest_path).map_err(unreadable)? else { return Ok(Vec::new()) };
+    let texts = info.text_stats_logs.keys().map(|id| (TEXT_INDEX, *id));
+    let json = info.json_key_stats_logs.keys().map(|id| (JSON_STATS, *id));
+    for (kind, field_id) in texts.chain(json).chain([(BLOOM_FILTER, primary_field_id(schema))]) {
+        segment.statistics(kind, field_id).map_err(unreadable)?;
+    }
+    Ok(segment.lob_names())
+}
+
+/// With a manifest, the binlogs are ignored.
+pub fn read_rows(store: &SimStore, manifest_path: &str, binlogs: &[FieldBinlog]) -> Result<Vec<Row>, MilvusError> {
+    if let Some(segment) = V3Segment::open(store, manifest_path).map_err(unreadable)? {
+        return segment.rows().map_err(unreadable);
+    }
     // Every column group has all rows.
-    let first = info.binlog_paths.first().map_or(&[][..], std::slice::from_ref);
-    let rows = read_binlogs(store, first)?;
-    for group in info.binlog_paths.get(1..).unwrap_or_default() {
+    let rows = read_binlogs(store, binlogs.get(..1).unwrap_or_default())?;
+    for group in binlogs.get(1..).unwrap_or_default() {
         if read_binlogs(store, std::slice::from_ref(group))?.len() != rows.len() {
-            let reason = format!("segment {}: the groups of columns differ in length", info.segment_id);
-            return Err(MilvusError(code::INTERNAL, reason));
+            return Err(MilvusError(code::INTERNAL, "the groups of columns differ in length".to_owned()));
         }
     }
     Ok(rows)
 }
 
+/// With a manifest, the deltalogs are ignored. `children` are the manifest paths of the segment's successors.
+pub fn read_deletes(
+    store: &SimStore,
+    manifest_path: &str,
+    deltalogs: &[FieldBinlog],
+    children: &[String],
+) -> Result<Vec<Row>, MilvusError> {
+    let mut deletes = if manifest_path.is_empty() { read_binlogs(store, deltalogs)? } else { Vec::new() };
+    for path in children.iter().map(String::as_str).chain([manifest_path]) {
+        if let Some(segment) = V3Segment::open(store, path).map_err(unreadable)? {
+            deletes.extend(segment.deletes().map_err(unreadable)?);
+        }
+    }
+    Ok(deletes)
+}
+
 /// Reads all rows of the binlogs, by path.
-pub fn read_binlogs(store: &SimStore, groups: &[FieldBinlog]) -> Result<Vec<Row>, MilvusError> {
+fn read_binlogs(store: &SimStore, groups: &[FieldBinlog]) -> Result<Vec<Row>, MilvusError> {
     let mut rows = Vec::new();
     for binlog in groups.iter().flat_map(|binlog| &binlog.binlogs) {
         let file_rows = store.open(&binlog.log_path);

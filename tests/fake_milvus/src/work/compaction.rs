@@ -9,9 +9,8 @@ use super::statistics;
 use crate::advice::with_advice;
 use crate::expiry::RowExpiry;
 use crate::fields::FieldStore;
-use crate::manifest;
-use crate::segment_writer::STORAGE_VERSION;
-use crate::store::{Row, SimStore, with_commit_ts};
+use crate::store::{Row, SegmentFiles, SimStore, primary_field_id, with_commit_ts};
+use crate::v3::{BLOOM_FILTER, LongValues, TextSource, V2, V3, V3Segment, has_text};
 use roost_core::objects::files::{BinlogKind, SegmentPath, with_paths};
 use roost_core::pb::data::{
     CompactionPlan, CompactionSegment, CompactionSegmentBinlogs, CompactionType, FieldBinlog, IdRange, SegmentLevel,
@@ -34,10 +33,20 @@ struct Task<'p> {
     root: String,
     /// The preallocated log ids that are still unused.
     log_ids: Range<i64>,
+    /// The storage version of the output.
+    storage_version: i64,
+    long_values: LongValues,
+    /// The share of unused values from which LOB files are rewritten.
+    hole_ratio: f64,
 }
 
 /// Runs the plan. Returns the new segments or, for an L0 compaction, the segments that received deletes.
-pub fn run(store: &SimStore, fields: &FieldStore, plan: &CompactionPlan) -> Result<Vec<CompactionSegment>, String> {
+pub fn run(
+    store: &SimStore,
+    fields: &FieldStore,
+    plan: &CompactionPlan,
+    is_v3: bool,
+) -> Result<Vec<CompactionSegment>, String> {
     let settings = serde_json::from_str::<serde_json::Value>(&plan.json_params).map_err(|error| error.to_string())?;
     if !settings["storage_config"].is_object() {
         return Err("no storage_config".to_owned());
@@ -54,7 +63,20 @@ pub fn run(store: &SimStore, fields: &FieldStore, plan: &CompactionPlan) -> Resu
         return Err(format!("there are no files below {root:?}"));
     }
     let schema = plan.schema.as_ref().ok_or("no schema")?;
-    let task = Task { store, plan, schema, expiry: RowExpiry::new(schema, fields), root, log_ids };
+    let storage_version = if settings["use_loon_ffi"] == true || has_text(schema) { V3 } else { V2 };
+    if settings["storage_version"] != storage_version {
+        return Err(format!("the plan needs the storage version {storage_version}"));
+    }
+    if !is_v3 && (storage_version == V3 || plan.segment_binlogs.iter().any(|input| !input.manifest.is_empty())) {
+        return Err("Milvus 2.6 has no Storage V3".to_owned());
+    }
+    let hole_ratio = match plan.r#type() {
+        CompactionType::SortCompaction => f64::INFINITY,
+        CompactionType::MixCompaction => settings["lob_hole_ratio_threshold"].as_f64().unwrap_or_default(),
+        _ => 0.0,
+    };
+    let (expiry, long_values) = (RowExpiry::new(schema, fields), LongValues::default());
+    let task = Task { store, plan, schema, expiry, root, log_ids, storage_version, long_values, hole_ratio };
     match plan.r#type() {
         CompactionType::SortCompaction => task.sort(),
         CompactionType::MixCompaction => task.merge(),
@@ -120,6 +142,10 @@ impl Task<'_> {
         let max_rows = usize::try_from(self.plan.max_size / ROW_BYTES).unwrap_or(usize::MAX).max(1);
         // Without rows, there is still one segment in the result.
         let parts: Vec<&[Row]> = if rows.is_empty() { vec![&[]] } else { rows.chunks(max_rows).collect() };
+        // Two outputs never share a LOB file.
+        if parts.len() > 1 {
+            self.hole_ratio = 0.0;
+        }
         let mut outputs = Vec::new();
         for part in parts {
             let id = ids.next().ok_or("too few ids for segments")?;
@@ -129,29 +155,18 @@ impl Task<'_> {
     }
 
     /// The rows of all inputs that are neither deleted nor expired.
-    fn live_rows(&self) -> Result<Vec<Row>, String> {
+    fn live_rows(&mut self) -> Result<Vec<Row>, String> {
         let (mut total, mut live) = (0, BTreeSet::new());
         for input in &self.plan.segment_binlogs {
             if input.level() == SegmentLevel::L0 {
                 return Err(format!("segment {} has no rows", input.segment_id));
             }
-            if !manifest::exists(self.store, &input.manifest) {
-                return Err(format!("segment {} has lost its manifest", input.segment_id));
-            }
-            // With a manifest, a node reads only the deletes that the manifest lists.
-            let deltalogs = if input.manifest.is_empty() { input.deltalogs.as_slice() } else { &[] };
+            let (rows, deletes) = self.read_input(input)?;
+            let rows = with_commit_ts(rows, input.commit_timestamp);
             let mut deleted = BTreeMap::new();
-            for row in self.read(BinlogKind::Deltas, input, deltalogs)? {
+            for row in deletes {
                 let last = deleted.entry(row.key).or_insert(row.time_tick);
                 *last = row.time_tick.max(*last);
-            }
-            // Every column group has all rows.
-            let first = input.field_binlogs.first().map_or(&[][..], std::slice::from_ref);
-            let rows = with_commit_ts(self.read(BinlogKind::Insert, input, first)?, input.commit_timestamp);
-            for group in &input.field_binlogs {
-                if self.read(BinlogKind::Insert, input, std::slice::from_ref(group))?.len() != rows.len() {
-                    return Err(format!("segment {}: the groups of columns differ in length", input.segment_id));
-                }
             }
             total += rows.len();
             let is_deleted = |row: &Row| deleted.get(&row.key).is_some_and(|tick| row.time_tick < *tick);
@@ -161,6 +176,23 @@ impl Task<'_> {
             return Err(format!("there are {total} rows and not {}", self.plan.total_rows));
         }
         Ok(live.into_iter().collect())
+    }
+
+    /// Returns the rows and the deletes. With a manifest, the plan's binlogs and deltalogs are ignored.
+    fn read_input(&mut self, input: &CompactionSegmentBinlogs) -> Result<(Vec<Row>, Vec<Row>), String> {
+        if let Some(segment) = V3Segment::open(self.store, &input.manifest)? {
+            self.long_values.add(&segment)?;
+            return Ok((segment.rows()?, segment.deletes()?));
+        }
+        let deletes = self.read(BinlogKind::Deltas, input, &input.deltalogs)?;
+        // Every column group has all rows.
+        let rows = self.read(BinlogKind::Insert, input, input.field_binlogs.get(..1).unwrap_or_default())?;
+        for group in &input.field_binlogs {
+            if self.read(BinlogKind::Insert, input, std::slice::from_ref(group))?.len() != rows.len() {
+                return Err(format!("segment {}: the groups of columns differ in length", input.segment_id));
+            }
+        }
+        Ok((rows, deletes))
     }
 
     fn is_expired(&self, row: &Row) -> bool {
@@ -194,7 +226,7 @@ impl Task<'_> {
             num_of_rows,
             channel: self.plan.channel.clone(),
             is_sorted,
-            storage_version: STORAGE_VERSION,
+            storage_version: self.storage_version,
             expir_quantiles: self.expiry.quantiles(&rows),
             ..CompactionSegment::default()
         };
@@ -202,12 +234,19 @@ impl Task<'_> {
             return Ok(common);
         }
         let location = location_of(input, id);
-        let files = self.store.write(location, self.schema, &rows, || self.log_ids.next().unwrap_or_default());
+        let mut segment = (self.storage_version == V3).then(|| V3Segment::new(self.store, &self.root, location));
+        let texts = TextSource::Compaction { inputs: &self.long_values, hole_ratio: self.hole_ratio };
+        let next_id = || self.log_ids.next().unwrap_or_default();
+        let files = match &mut segment {
+            Some(v3) => SegmentFiles { inserts: v3.append(self.schema, &rows, texts, next_id), stats: Vec::new() },
+            None => self.store.write(location, self.schema, &rows, next_id),
+        };
         if self.log_ids.is_empty() {
             return Err("too few ids for logs".to_owned());
         }
-        let build = statistics::StatsBuilder {
+        let mut build = statistics::StatsBuilder {
             store: self.store,
+            segment,
             root: &self.root,
             schema: self.schema,
             location,
@@ -222,6 +261,7 @@ impl Task<'_> {
             },
             insert_logs: self.to_report(BinlogKind::Insert, location, &files.inserts),
             field2_statslog_paths: self.to_report(BinlogKind::Stats, location, &files.stats),
+            manifest: build.commit()?,
             ..common
         })
     }
@@ -253,10 +293,14 @@ impl Task<'_> {
         }
         let mut changed = Vec::new();
         for target in targets {
-            if target.field2_statslog_paths.iter().all(|group| group.binlogs.is_empty()) {
-                return Err(format!("segment {} has no statistics of its keys", target.segment_id));
-            }
-            let statistics = self.read(BinlogKind::Stats, target, &target.field2_statslog_paths)?;
+            let segment = V3Segment::open(self.store, &target.manifest)?;
+            let statistics = match &segment {
+                Some(segment) => segment.statistics(BLOOM_FILTER, primary_field_id(self.schema))?,
+                None if target.field2_statslog_paths.iter().all(|group| group.binlogs.is_empty()) => {
+                    return Err(format!("segment {} has no statistics of its keys", target.segment_id));
+                }
+                None => self.read(BinlogKind::Stats, target, &target.field2_statslog_paths)?,
+            };
             let keys: BTreeSet<i64> = statistics.iter().map(|row| row.key).collect();
             let matching: Vec<Row> = deletes.iter().filter(|row| keys.contains(&row.key)).copied().collect();
             if matching.is_empty() {
@@ -264,11 +308,16 @@ impl Task<'_> {
             }
             let (log_id, location) =
                 (self.log_ids.next().ok_or("too few ids for logs")?, location_of(target, target.segment_id));
-            let group = self.store.write_binlog(BinlogKind::Deltas, location, 0, log_id, &matching);
+            let deltalogs = if let Some(segment) = segment {
+                vec![segment.write_deletes(log_id, &matching)]
+            } else {
+                let group = self.store.write_binlog(BinlogKind::Deltas, location, 0, log_id, &matching);
+                self.to_report(BinlogKind::Deltas, location, &[group])
+            };
             changed.push(CompactionSegment {
                 plan_id: self.plan.plan_id,
                 segment_id: target.segment_id,
-                deltalogs: self.to_report(BinlogKind::Deltas, location, &[group]),
+                deltalogs,
                 channel: self.plan.channel.clone(),
                 ..CompactionSegment::default()
             });

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::store::SimStore;
+use crate::v3::{JSON_STATS, TEXT_INDEX, V3Segment};
 use roost_core::objects::files::{SegmentPath, join_root};
 use roost_core::pb::data::{JsonKeyStats, TextIndexStats};
 use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema};
@@ -15,6 +16,8 @@ const FILE_BYTES: i64 = 512;
 /// One stats task on one segment.
 pub struct StatsBuilder<'a> {
     pub store: &'a SimStore,
+    /// `None` for a segment without a manifest.
+    pub segment: Option<V3Segment<'a>>,
     pub root: &'a str,
     pub schema: &'a CollectionSchema,
     pub location: SegmentPath,
@@ -24,30 +27,26 @@ pub struct StatsBuilder<'a> {
 
 impl StatsBuilder<'_> {
     /// Nodes report the files of a text index by their full paths.
-    pub fn text_indexes(&self, scalar_version: i32) -> BTreeMap<i64, TextIndexStats> {
-        let build = |field_id| TextIndexStats {
+    pub fn text_indexes(&mut self, scalar_version: i32) -> BTreeMap<i64, TextIndexStats> {
+        let fields = self.schema.fields.iter().filter(|field| has_text_match(field));
+        let mut build = |field_id| TextIndexStats {
             field_id,
             version: self.version,
             build_id: self.id,
-            files: vec![self.write("text_log", field_id, "index_0")],
+            files: vec![self.write(TEXT_INDEX, "text_log", field_id, "index_0")],
             log_size: FILE_BYTES,
             memory_size: FILE_BYTES,
             current_scalar_index_version: scalar_version,
         };
-        self.schema
-            .fields
-            .iter()
-            .filter(|field| has_text_match(field))
-            .map(|field| (field.field_id, build(field.field_id)))
-            .collect()
+        fields.map(|field| (field.field_id, build(field.field_id))).collect()
     }
 
     /// Nodes report the files of JSON key statistics relative to the field's prefix.
-    pub fn json_key_stats(&self) -> BTreeMap<i64, JsonKeyStats> {
+    pub fn json_key_stats(&mut self) -> BTreeMap<i64, JsonKeyStats> {
         const FILE: &str = "meta.json";
         let mut by_field = BTreeMap::new();
         for field in self.schema.fields.iter().filter(|field| field.data_type() == DataType::Json) {
-            self.write(&format!("json_stats/{JSON_FORMAT}"), field.field_id, FILE);
+            self.write(JSON_STATS, &format!("json_stats/{JSON_FORMAT}"), field.field_id, FILE);
             let stats = JsonKeyStats {
                 field_id: field.field_id,
                 version: self.version,
@@ -62,7 +61,15 @@ impl StatsBuilder<'_> {
         by_field
     }
 
-    fn write(&self, prefix: &str, field_id: i64, file: &str) -> String {
+    /// Returns the new manifest path, which is empty for a segment without a manifest.
+    pub fn commit(self) -> Result<String, String> {
+        self.segment.map_or(Ok(String::new()), V3Segment::commit)
+    }
+
+    fn write(&mut self, kind: &str, prefix: &str, field_id: i64, file: &str) -> String {
+        if let Some(segment) = &mut self.segment {
+            return segment.add_statistics(kind, field_id, file, &[]);
+        }
         let path =
             join_root(self.root, &format!("{prefix}/{}/{}/{}/{field_id}/{file}", self.id, self.version, self.location));
         self.store.put(&path, &[]);
@@ -73,5 +80,5 @@ impl StatsBuilder<'_> {
 fn has_text_match(field: &FieldSchema) -> bool {
     let is_on =
         field.type_params.iter().any(|param| param.key == "enable_match" && parse_bool(&param.value) == Some(true));
-    is_on && field.data_type() == DataType::VarChar
+    is_on && matches!(field.data_type(), DataType::VarChar | DataType::Text)
 }
