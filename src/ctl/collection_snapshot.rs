@@ -1,4 +1,4 @@
-//! `roostctl collection-snapshot list|show|create|drop|unpin|restore|jobs`: manages snapshots of single collections.
+//! `roostctl collection-snapshot`: manages snapshots of single collections, their restores and their exports.
 
 use clap::{Subcommand, value_parser};
 use serde::Serialize;
@@ -14,8 +14,9 @@ use super::session::AuthChannel;
 use super::storage::format_size;
 use roost_core::client::data::collection_snapshots_client::CollectionSnapshotsClient;
 use roost_core::client::data::{
-    CollectionSnapshot, CreateCollectionSnapshotRequest, ListCollectionSnapshotsResponse, ListRestoreJobsResponse,
-    RestoreCollectionSnapshotRequest, RestoreJob, SnapshotName, SnapshotPin, UnpinCollectionSnapshotRequest,
+    CollectionSnapshot, CreateCollectionSnapshotRequest, ExportCollectionSnapshotRequest, ExportJob,
+    ListCollectionSnapshotsResponse, ListRestoreJobsResponse, RestoreBundleRequest, RestoreCollectionSnapshotRequest,
+    RestoreJob, SnapshotName, SnapshotPin, UnpinCollectionSnapshotRequest,
 };
 use roost_core::limits;
 
@@ -23,7 +24,7 @@ const LIST_JSON: &str = "\
 JSON: {\"snapshots\": [{\"name\", \"id\", \"database\", \"collection\", \"collection_id\", \"state\", \"description\",
   \"created_ms\", \"complete_until_ms\", \"protected_until_ms\": or null, \"segments\", \"rows\", \"bytes\",
   \"pins\": [{\"id\", \"expires_ms\": or null, \"of_restore\"}]}], \"next\": value for --after, or null at the end}
-The state is taking, ready, or orphaned: its collection is dropped, and it is removed with its last pin.
+The state is taking, reading, ready, or orphaned: its collection is dropped, and it is removed with its last pin.
 The rows include deleted ones. Snapshots share their bytes with the collection and with each other.";
 const SHOW_JSON: &str = "JSON: as in list, and \"partitions\": [name], \"indexes\": [name]";
 const CREATE_HELP: &str = "\
@@ -36,10 +37,16 @@ const RESTORE_HELP: &str = "\
 The new collection exists at once, and has its rows when the job is completed. Dropping it ends the job.
 
 JSON: {\"job\", \"database\", \"collection\"}";
+const EXPORT_HELP: &str = "\
+The target must lie in object_storage.snapshot_locations. `jobs` shows the URI of the bundle's metadata file.
+
+JSON: {\"job\"}";
 const JOBS_JSON: &str = "\
 JSON: {\"jobs\": [{\"id\", \"snapshot\", \"database\", \"collection\", \"state\", \"reason\": or null, \"segments\",
-  \"copied_segments\", \"created_ms\", \"ended_ms\": or null}], \"next\": value for --after, or null at the end}
-The state is planning, copying, revealing, undoing, completed or failed. The collection is the new one.";
+  \"copied_segments\", \"created_ms\", \"ended_ms\": or null}], \"next\": value for --after, or null at the end,
+  \"exports\": [{\"id\", \"snapshot\", \"database\", \"collection\", \"state\", \"reason\": or null, \"metadata_uri\",
+  \"files\", \"copied_files\", \"created_ms\", \"ended_ms\": or null}]}
+The state is reading, planning, copying, revealing, undoing, completed or failed. A restore names its new collection.";
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
@@ -82,7 +89,27 @@ pub enum Command {
         #[arg(long, value_name = "DATABASE")]
         to_db: Option<String>,
     },
-    /// List restores, oldest first; an ended one stays for three hours
+    /// Begin to copy a snapshot and its files into a bundle outside the cluster
+    #[command(after_help = EXPORT_HELP)]
+    Export {
+        #[command(flatten)]
+        snapshot: SnapshotArgs,
+        /// A place in the cluster's object store, such as s3://bucket/path
+        #[arg(long, value_name = "URI")]
+        to: String,
+    },
+    /// Begin to restore an exported bundle into a new collection
+    #[command(after_help = RESTORE_HELP)]
+    RestoreBundle {
+        /// The bundle's metadata file
+        uri: String,
+        /// Name of the new collection
+        #[arg(long = "as", value_name = "NEW_NAME")]
+        new_name: String,
+        #[command(flatten)]
+        scope: DatabaseArg,
+    },
+    /// List restores and exports, oldest first; an ended one stays for three hours
     #[command(after_help = JOBS_JSON)]
     Jobs(ListArgs),
 }
@@ -159,6 +186,21 @@ pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
             let job = call(ctx, Route::Leader, request, rpc).await?.job_id;
             ctx.output.print(&RestoreReport { job, database, collection: new_name })
         }
+        Command::Export { snapshot, to } => {
+            let request = ExportCollectionSnapshotRequest { snapshot: Some(snapshot.into()), target: to };
+            let rpc = |mut client: Client, request| async move { client.export_collection_snapshot(request).await };
+            ctx.output.print(&ExportReport { job: call(ctx, Route::Leader, request, rpc).await?.job_id })
+        }
+        Command::RestoreBundle { uri, new_name, scope } => {
+            let request = RestoreBundleRequest {
+                metadata_uri: uri,
+                new_db_name: scope.db.clone(),
+                new_collection: new_name.clone(),
+            };
+            let rpc = |mut client: Client, request| async move { client.restore_bundle(request).await };
+            let job = call(ctx, Route::Leader, request, rpc).await?.job_id;
+            ctx.output.print(&RestoreReport { job, database: scope.db, collection: new_name })
+        }
         Command::Jobs(selection) => {
             let rpc = |mut client: Client, request| async move { client.list_restore_jobs(request).await };
             ctx.output.print(&call(ctx, Route::AnyNode, selection.into_filter(None, None), rpc).await?)
@@ -231,7 +273,7 @@ impl Report for SnapshotDetails {
             return text;
         }
         let row = |pin: &SnapshotPin| {
-            let holder = if pin.of_restore { "restore" } else { "client" };
+            let holder = if pin.of_restore { "job" } else { "client" };
             vec![pin.id.to_string(), holder.to_owned(), time_or_dash(pin.expires_ms)]
         };
         format!("{text}\n\n{}", table(&["PIN", "OF", "EXPIRES"], info.pins.iter().map(row)))
@@ -252,6 +294,17 @@ impl Report for RestoreReport {
     }
 }
 
+#[derive(Debug, Serialize)]
+struct ExportReport {
+    job: i64,
+}
+
+impl Report for ExportReport {
+    fn table(&self) -> String {
+        format!("export {} has begun; see `roostctl collection-snapshot jobs`", self.job)
+    }
+}
+
 impl Report for ListRestoreJobsResponse {
     fn table(&self) -> String {
         let row = |job: &RestoreJob| {
@@ -266,6 +319,22 @@ impl Report for ListRestoreJobsResponse {
             ]
         };
         let header = ["ID", "SNAPSHOT", "INTO", "STATE", "SEGMENTS", "CREATED", "REASON"];
-        with_page_hint(table(&header, self.jobs.iter().map(row)), &self.next)
+        let restores = with_page_hint(table(&header, self.jobs.iter().map(row)), &self.next);
+        if self.exports.is_empty() {
+            return restores;
+        }
+        let row = |job: &ExportJob| {
+            vec![
+                job.id.to_string(),
+                one_line(&job.snapshot),
+                format!("{}.{}", job.database, job.collection),
+                job.state.clone(),
+                format!("{} of {}", job.copied_files, job.files),
+                one_line(&job.metadata_uri),
+                text_or_dash(&job.reason),
+            ]
+        };
+        let header = ["EXPORT", "SNAPSHOT", "OF", "STATE", "FILES", "METADATA", "REASON"];
+        format!("{restores}\n\n{}", table(&header, self.exports.iter().map(row)))
     }
 }

@@ -117,6 +117,10 @@ service! {
         write("GetRestoreSnapshotState").unaudited() => |this, request| this.restore_state_by_id(request);
     list_restore_snapshot_jobs(data::ListRestoreSnapshotJobsRequest) -> data::ListRestoreSnapshotJobsResponse:
         write("ListRestoreSnapshotJobs").unaudited() => |this, request| this.restore_jobs_by_id(request);
+    export_snapshot(data::ExportSnapshotRequest) -> data::ExportSnapshotResponse:
+        write("ExportSnapshot") => |this, request| this.export_snapshot_by_id(request);
+    get_export_snapshot_state(data::GetExportSnapshotStateRequest) -> data::GetExportSnapshotStateResponse:
+        write("GetExportSnapshotState").unaudited() => |this, request| this.export_state_for_proxy(request);
     pin_snapshot_data(data::PinSnapshotDataRequest) -> data::PinSnapshotDataResponse:
         write("PinSnapshotData") => |this, request| this.pin_snapshot_by_id(request);
     unpin_snapshot_data(data::UnpinSnapshotDataRequest) -> common::Status:

@@ -40,10 +40,11 @@ const SERIALIZED_PATHS: [&str; 15] = [
     ".roost.settings.v1",
 ];
 /// Messages of `roost.data.v1` that derive `Serialize`, each with the fields that print as null when 0 or empty.
-const SERIALIZED_DATA_MESSAGES: [(&str, &[&str]); 24] = [
+const SERIALIZED_DATA_MESSAGES: [(&str, &[&str]); 25] = [
     ("Cause", &[]),
     ("CollectionSnapshot", &["protected_until_ms"]),
     ("Compaction", &["kind", "partition_id", "vchannel", "node", "request", "started_ms"]),
+    ("ExportJob", &["reason", "ended_ms"]),
     ("FileResource", &[]),
     ("GarbagePause", &["collection_id"]),
     ("GarbageRun", &["started_ms", "ended_ms", "foreign_written_ms"]),

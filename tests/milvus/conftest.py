@@ -6,6 +6,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
+import servers
 from deployment import ROLES, Milvus, UnderRoost, under_roost
 from processes import PATIENCE_SECONDS
 from pymilvus import MilvusClient
@@ -55,7 +56,8 @@ def cluster(milvus: Milvus, tmp_path_factory: pytest.TempPathFactory) -> Iterato
     home = tmp_path_factory.mktemp(milvus.log)
     # Under its own coordinators too, Milvus 2.6.20 panics at a batch of inserts with and without an added field.
     milvus = replace(milvus, settings={"QUERYNODE_DATASYNC_DMLMICROBATCH_MAXMSGNUM": "1"})
-    with under_roost(milvus, home, roles, ROOST_QUOTA_FLUSH="{enabled: false}") as running:
+    locations = {"ROOST_OBJECT_STORAGE_SNAPSHOT_LOCATIONS": f'["s3://{servers.BACKUP_BUCKET}"]'}
+    with under_roost(milvus, home, roles, ROOST_QUOTA_FLUSH="{enabled: false}", **locations) as running:
         yield running
 
 

@@ -10,6 +10,7 @@ from object_stores import place
 from processes import Process, answers, listens
 
 BUCKET = "a-bucket"
+BACKUP_BUCKET = "backups"
 ETCD = "127.0.0.1:2379"
 KAFKA = "127.0.0.1:9092"
 

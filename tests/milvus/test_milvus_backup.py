@@ -1,4 +1,4 @@
-"""milvus-backup saves and restores rows, indexes and grants, and pauses garbage collection while it copies files."""
+"""milvus-backup saves and restores rows, indexes and grants: by copying their files, and on 3.0 through snapshots."""
 
 import json
 import re
@@ -14,7 +14,7 @@ import books
 import pytest
 import servers
 from books import NAME, book
-from deployment import ROOT, UnderRoost
+from deployment import PROXY_URI, ROOT, UnderRoost
 from life import WAITING
 from local_cluster import NODES
 from processes import PATIENCE_SECONDS
@@ -63,23 +63,27 @@ class Tool:
         self.program = program
         self.home = home
         self.relay = relay
+        self.configure(relay.cluster.uri, servers.BUCKET)
+
+    def configure(self, uri: str, bucket: str) -> None:
         user, password = ROOT.split(":")
-        port = relay.cluster.roost.ports(NODES[0])[0]
+        port = int(uri.rsplit(":", 1)[1])
+        target = {"backupBucketName": bucket, "backupRootPath": "backup"}
         settings = {
             "log": {"level": "info", "console": True},
             "milvus": {"address": "127.0.0.1", "port": port, "user": user, "password": password},
-            "minio": {"bucketName": servers.BUCKET, "rootPath": "files", "backupRootPath": "backup"},
-            "backup": {"gcPause": {"enable": True, "address": f"http://127.0.0.1:{relay.server_port}"}},
+            "minio": {"bucketName": servers.BUCKET, "rootPath": "files"} | target,
+            "backup": {"gcPause": {"enable": True, "address": f"http://127.0.0.1:{self.relay.server_port}"}},
         }
-        (home / "backup.yaml").write_text(json.dumps(settings))
+        (self.home / "backup.yaml").write_text(json.dumps(settings))
 
     def run(self, *arguments: str) -> None:
-        """The command must succeed without a warning."""
+        """The command must succeed without a warning, except that newer versions prefer another form of settings."""
         command = [str(self.program), *arguments]
         done = subprocess.run(command, cwd=self.home, env={}, capture_output=True, text=True, timeout=PATIENCE_SECONDS)
         output = done.stdout + done.stderr
         assert done.returncode == 0 and "[INFO]" in output, output
-        assert not re.findall(r".*\[(?:WARN|ERROR)\].*", output)
+        assert not [line for line in re.findall(r".*\[(?:WARN|ERROR)\].*", output) if "v1 configuration" not in line]
 
 
 @pytest.fixture(scope="session")
@@ -124,6 +128,8 @@ def drop_user_and_role(client: MilvusClient) -> None:
 def test_a_backup_returns_rows_indexes_and_grants(
     tool: Tool, cluster: UnderRoost, client: MilvusClient, way: list[str]
 ) -> None:
+    if cluster.version() != "2.6":
+        pytest.skip("the tool exports snapshots")
     keys = fill(client)
     client.create_user(USER, PASSWORD, **WAITING)
     client.create_role(ROLE, **WAITING)
@@ -145,3 +151,29 @@ def test_a_backup_returns_rows_indexes_and_grants(
     assert books.search(reader) == books.expected_search(keys)
     assert books.filter_rows(reader) == books.expected_filter(keys)
     drop_user_and_role(client)
+
+
+@pytest.mark.parametrize("through_proxy", [False, True], ids=["roost", "proxy"])
+def test_a_snapshot_returns_from_another_bucket(
+    tool: Tool, cluster: UnderRoost, client: MilvusClient, through_proxy: bool
+) -> None:
+    if cluster.version() == "2.6":
+        pytest.skip("snapshots need Milvus 3.0")
+    store = servers.store()
+    if not store.bucket_exists(servers.BACKUP_BUCKET):
+        store.make_bucket(servers.BACKUP_BUCKET)
+    tool.configure(PROXY_URI if through_proxy else cluster.uri, servers.BACKUP_BUCKET)
+    keys = fill(client)
+    saved_indexes = indexes(client)
+    name = f"of_{client.describe_collection(NAME, **WAITING)['collection_id']}"
+
+    tool.run("create", "--name", name)
+    files = store.list_objects(servers.BACKUP_BUCKET, f"backup/{name}/", recursive=True)
+    assert any("/snapshots/" in file.object_name for file in files)
+
+    client.drop_collection(NAME, **WAITING)
+    tool.run("restore", "--name", name)
+    assert indexes(client) == saved_indexes
+    client.load_collection(NAME, **WAITING)
+    assert books.search(client) == books.expected_search(keys)
+    assert books.filter_rows(client) == books.expected_filter(keys)

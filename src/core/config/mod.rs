@@ -36,6 +36,7 @@ mod secrets;
 mod sections;
 mod sources;
 mod store_keys;
+mod store_location;
 mod streaming;
 mod tasks;
 mod text;
@@ -81,6 +82,7 @@ pub use sections::{
 };
 pub use sources::{ConfigOverrides, ConfigSources, ResolvedConfig};
 pub use store_keys::{KeyRotation, StoreCredentials};
+pub use store_location::StoreLocation;
 pub use streaming::StreamingConfig;
 pub use tasks::{StorageFormat, TasksConfig};
 pub use text::{read_text, unquote};

@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::cloud::{self, CloudProvider};
-use super::{ConfigProblem, HostPort, KeyRotation, Secret, read_text};
+use super::{ConfigProblem, HostPort, KeyRotation, Secret, StoreLocation, read_text};
 use crate::pb::index::StorageConfig;
 
 /// More frequent GC runs would find nothing new.
@@ -30,6 +30,9 @@ pub struct ObjectStoreConfig {
     pub root_path: String,
     /// For the kind `local`: directories besides the root path from which backups may be imported.
     pub import_folders: Vec<PathBuf>,
+    /// The URI prefixes to which snapshots may be exported, and from which they may be restored. For the kind `local`
+    /// also directories.
+    pub snapshot_locations: Vec<String>,
     /// minio.accessKeyID.
     pub access_key_id: Secret,
     /// A file that contains the key instead.
@@ -118,6 +121,7 @@ impl Default for ObjectStoreConfig {
             bucket: "a-bucket".to_owned(),
             root_path: "files".to_owned(),
             import_folders: Vec::new(),
+            snapshot_locations: Vec::new(),
             access_key_id: Secret::new("minioadmin"),
             access_key_id_file: None,
             secret_access_key: Secret::new("minioadmin"),
@@ -200,6 +204,9 @@ impl ObjectStoreConfig {
         ];
         for (key, _) in intervals.into_iter().filter(|(_, interval_ms)| *interval_ms < GC_INTERVAL_MS_MIN) {
             errors.push((key, format!("must be at least {GC_INTERVAL_MS_MIN}")));
+        }
+        for reason in self.snapshot_locations.iter().filter_map(|entry| StoreLocation::parse(entry, self).err()) {
+            errors.push(("object_storage.snapshot_locations", format!("an entry {reason}")));
         }
         if self.kind == StorageKind::Local {
             if !self.root_path.starts_with('/') {

@@ -7,7 +7,7 @@ pub const REDACTED: &str = "(secret)";
 /// A name denotes a secret if it contains one of these words or ends with one of the suffixes below.
 const SECRET_WORDS: [&str; 8] =
     ["password", "passwd", "secret", "credential", "accesskey", "apikey", "authparams", "privatekey"];
-const SECRET_SUFFIXES: [&str; 4] = ["token", "jaasconfig", "keypem", "headers"];
+const SECRET_SUFFIXES: [&str; 5] = ["token", "jaasconfig", "keypem", "headers", "externalspec"];
 /// These words also occur in harmless Milvus keys, so they mark a secret only in names that are not known Milvus keys.
 const AMBIGUOUS_WORDS: [&str; 5] = ["token", "hash", "signature", "authorization", "ezk"];
 

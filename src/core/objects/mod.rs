@@ -2,12 +2,15 @@
 //!
 //! - `files`: the paths of a segment's files; `sample`: a quick existence check on some of them
 //! - `checklist`: finds expected files that are missing from a listing; `manifest`: the manifests of Storage V3
+//! - `bundle`: the files that describe a collection snapshot; `copier`: copies files within and between stores
 //! - `clients`: a client for each cloud provider; `region`: bucket region discovery
 //! - `keys`, `google`: credential providers
 //! - `listing`: pagination and retries; `transport`: HTTP and TLS; `xml`: parsing that `object_store` lacks
 
+pub mod bundle;
 mod checklist;
 mod clients;
+pub mod copier;
 pub mod files;
 mod google;
 mod keys;

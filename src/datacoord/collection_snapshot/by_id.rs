@@ -73,9 +73,12 @@ impl DataCoord {
         ctx: &CallContext<RestoreSnapshotRequest>,
     ) -> Result<RestoreSnapshotResponse, CallError> {
         let request = &ctx.message;
-        if request.external || !request.snapshot_s3_location.is_empty() || !request.external_spec.is_empty() {
-            let detail = "Roost does not support the restore of an external snapshot".to_owned();
-            return Err(Rejection::Unimplemented { detail }.into());
+        let target = (request.target_db_name.as_str(), request.target_collection_name.as_str());
+        if request.external {
+            let id = self
+                .begin_bundle_restore(&ctx.call, &request.snapshot_s3_location, &request.external_spec, target)
+                .await?;
+            return Ok(RestoreSnapshotResponse { status: Some(ok_status()), job_id: id, collection_id: id });
         }
         if request.name.is_empty() {
             return Err(Rejection::missing("snapshot name is required").into());
@@ -83,7 +86,6 @@ impl DataCoord {
         if request.target_collection_name.is_empty() {
             return Err(Rejection::missing("target collection name is required").into());
         }
-        let target = (request.target_db_name.as_str(), request.target_collection_name.as_str());
         let id = self.begin_restore(&ctx.call, (request.source_collection_id, &request.name), target).await?;
         Ok(RestoreSnapshotResponse { status: Some(ok_status()), job_id: id, collection_id: id })
     }
@@ -125,12 +127,13 @@ impl DataCoord {
     }
 }
 
-fn snapshot_info(row: store::CollectionSnapshot) -> SnapshotInfo {
+pub(super) fn snapshot_info(row: store::CollectionSnapshot) -> SnapshotInfo {
     let expiring = row.pins.iter().filter(|pin| pin.expires_ms != 0);
     SnapshotInfo {
         id: row.id,
         collection_id: row.collection_id,
         create_ts: row.complete_until_ts().cast_signed(),
+        s3_location: String::new(),
         state: SnapshotState::Committed.into(),
         compaction_expire_time: row.protected_until_ms / 1000,
         pin_ids: row.pins.iter().map(|pin| pin.id).collect(),
@@ -142,10 +145,10 @@ fn snapshot_info(row: store::CollectionSnapshot) -> SnapshotInfo {
     }
 }
 
-fn describe_collection(
+pub(super) fn describe_collection(
     row: store::Collection,
     partitions: Vec<store::Partition>,
-) -> Result<CollectionDescription, CallError> {
+) -> std::io::Result<CollectionDescription> {
     Ok(CollectionDescription {
         schema: Some(row.decoded_schema()?),
         num_partitions: row.partitions.into(),

@@ -21,7 +21,7 @@ const PROTECTION_SECS_MAX: i64 = 7 * 24 * 3600;
 const PIN_SECS_MAX: i64 = 30 * 24 * 3600;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Time reserved for sending the response before the call's deadline.
-const RESPONSE_MARGIN: Duration = Duration::from_millis(500);
+pub(super) const RESPONSE_MARGIN: Duration = Duration::from_millis(500);
 
 /// Checks the compaction protection period against Milvus' limit and converts it to milliseconds.
 pub(crate) fn protection_ms(seconds: i64) -> Result<u64, Rejection> {
@@ -102,12 +102,15 @@ pub(super) struct RestoreProgress {
 impl RestoreProgress {
     pub fn from_job(job: &store::RestoreJob) -> Self {
         let state = match job.stage() {
-            RestoreStage::Planning | RestoreStage::Unspecified => RestoreSnapshotState::RestoreSnapshotPending,
+            RestoreStage::Reading | RestoreStage::Planning | RestoreStage::Unspecified => {
+                RestoreSnapshotState::RestoreSnapshotPending
+            }
             RestoreStage::Completed => RestoreSnapshotState::RestoreSnapshotCompleted,
             RestoreStage::Failed => RestoreSnapshotState::RestoreSnapshotFailed,
             _ => RestoreSnapshotState::RestoreSnapshotExecuting,
         };
-        let percent = job.copied_segments.saturating_mul(100).checked_div(job.segments).unwrap_or(100);
+        let percent = job.copied_segments.saturating_mul(100).checked_div(job.segments);
+        let percent = percent.unwrap_or(if job.stage() == RestoreStage::Completed { 100 } else { 0 });
         // Report 100 only on completion: a client that waits for it expects all rows to be visible.
         let percent_max = if job.stage() == RestoreStage::Completed { 100 } else { 99 };
         let percent = i32::try_from(percent.min(percent_max)).unwrap_or_default();

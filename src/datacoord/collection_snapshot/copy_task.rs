@@ -1,27 +1,22 @@
 //! Runs the segment copy tasks of restore jobs on data nodes. Every attempt starts from the committed state, so a new
 //! leader resumes polling assigned tasks and reassigns lost ones.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::time::{Duration, Instant};
 
-use futures::StreamExt;
-use futures::future::{AbortHandle, abortable};
-use futures::stream::{self, FuturesUnordered};
-use roost_core::cluster::raft_node::StateChange;
+use futures::{StreamExt, stream};
 use roost_core::pb::store::{self, RestoreStage, TaskKind};
 use roost_core::process::backoff::Backoff;
-use roost_core::state::Event;
 use roost_core::state::collection_snapshot::{AssignCopy, SnapshotCommand, SnapshotReply, SnapshotView};
 use roost_core::state::task::kind_rank;
+use tokio::sync::Semaphore;
 
-use super::propose;
 use super::request::{CopySpec, SLOTS};
+use super::{leader_copy, propose};
 use crate::context::TermContext;
 use crate::data_nodes::node::{DataNode, TaskKey};
 use crate::data_nodes::poll::{AttemptError, TaskPoller};
 use crate::data_nodes::{DataNodes, QueueTicket};
-use crate::limits;
 use crate::task::time_limit::TimeLimit;
 
 /// Maximum number of queued or running tasks per job.
@@ -32,50 +27,12 @@ const BACKOFF_MAX: Duration = Duration::from_secs(10);
 /// The job fails after this many failures of one task. A single failure may be a transient object store error.
 const FAULTS_MAX: u32 = 3;
 
-/// Runs the tasks of every job that is in the copying stage.
-pub(super) async fn run(ctx: &TermContext) {
-    let mut changes = ctx.leader.changes();
-    let (mut running, mut handles) = (FuturesUnordered::new(), BTreeMap::<i64, AbortHandle>::new());
-    let mut needs_reload = true;
-    loop {
-        if needs_reload {
-            let jobs = match ctx.leader.read(|view| copying_jobs(SnapshotView::new(view.as_ref()))).await {
-                Ok(jobs) => jobs,
-                Err(error) => {
-                    tracing::error!(%error, "could not read the restores");
-                    tokio::time::sleep(limits::TASK_RETRY_DELAY).await;
-                    continue;
-                }
-            };
-            handles.iter().filter(|(id, _)| !jobs.contains_key(id)).for_each(|(_, handle)| handle.abort());
-            handles.retain(|id, _| jobs.contains_key(id));
-            for (id, tasks) in jobs {
-                handles.entry(id).or_insert_with(|| {
-                    let (job, handle) = abortable(run_job(ctx, id, tasks));
-                    running.push(job);
-                    handle
-                });
-            }
+pub(super) async fn run_job(ctx: &TermContext, job: i64, task_count: u64, slots: &Semaphore) {
+    let run_task = |number| async move {
+        if !leader_copy::run(ctx, job, number, slots).await {
+            CopyTask { ctx, job, number }.execute().await;
         }
-        needs_reload = tokio::select! {
-            change = changes.next() => affects_snapshots(&change),
-            Some(_) = running.next() => false,
-        };
-    }
-}
-
-fn affects_snapshots(change: &StateChange) -> bool {
-    change.may_include(|event| matches!(event, Event::CollectionSnapshotsChanged { .. }))
-}
-
-/// Returns the jobs that are copying, each with its number of tasks.
-fn copying_jobs(snapshots: SnapshotView<'_>) -> io::Result<BTreeMap<i64, u64>> {
-    let jobs = snapshots.jobs(None, usize::MAX)?.into_iter();
-    Ok(jobs.filter(|job| job.stage() == RestoreStage::Copying).map(|job| (job.id, job.tasks)).collect())
-}
-
-async fn run_job(ctx: &TermContext, job: i64, task_count: u64) {
-    let run_task = |number| CopyTask { ctx, job, number }.execute();
+    };
     stream::iter(0..task_count).for_each_concurrent(CONCURRENT_TASKS_MAX, run_task).await;
 }
 

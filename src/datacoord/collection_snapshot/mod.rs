@@ -1,13 +1,22 @@
 //! Collection snapshots and restores. The state transitions are in `state/collection_snapshot`.
 //!
 //! - `calls`: logic shared by all RPCs; `by_id`: proxy RPCs; `by_name`: client RPCs;
+//! - `bundle_calls`: the RPCs about bundles; `location`: where these may be; `definition`: checks their collections;
+//! - `jobs`: runs the long work: `export`, `ingest` (reads a snapshot's files), `leader_copy` and `copy_task`;
 //! - `copy_task`: runs copy tasks on data nodes; `request`: builds their requests and verifies their results;
 //! - this file: the leader loop that advances snapshots and restores step by step.
 
+mod bundle_calls;
 mod by_id;
 mod by_name;
 pub(crate) mod calls;
 mod copy_task;
+mod definition;
+mod export;
+mod ingest;
+mod jobs;
+mod leader_copy;
+mod location;
 mod request;
 
 use std::time::Duration;
@@ -19,6 +28,7 @@ use roost_core::state::collection_snapshot::{SnapshotCommand, SnapshotReply, Sna
 use roost_core::state::{Command, Event, Reply};
 
 pub(crate) use by_name::current_names;
+pub(crate) use export::metadata_uri;
 
 use crate::context::TermContext;
 use crate::limits;
@@ -30,7 +40,7 @@ const PAGE_SIZE: usize = 64;
 
 /// Runs while this node leads.
 pub(crate) async fn run(ctx: &TermContext) {
-    tokio::join!(advance_loop(ctx), copy_task::run(ctx));
+    tokio::join!(advance_loop(ctx), jobs::run(ctx));
 }
 
 async fn advance_loop(ctx: &TermContext) {

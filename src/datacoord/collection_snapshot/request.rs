@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use prost::Message;
 use roost_core::config::ObjectStoreConfig;
-use roost_core::objects::files::{BinlogKind, SegmentPath, TEXT_LOG_PREFIX, index_prefix, join_root, with_paths};
+use roost_core::objects::bundle::{json_dir, text_dir};
+use roost_core::objects::files::{BinlogKind, SegmentPath, index_prefix, join_root, with_paths};
 use roost_core::pb::data::{
     CopySegmentRequest, CopySegmentResult, CopySegmentSource, CopySegmentTarget, FieldBinlog, QueryCopySegmentResponse,
 };
@@ -93,14 +94,12 @@ fn to_copy_source(root: &str, entry: store::SnapshotSegment) -> CopySegmentSourc
         names.iter_mut().for_each(|name| *name = join_root(root, &format!("{prefix}/{name}")));
     };
     for (field_id, text) in &mut files.text_stats {
-        expand_paths(
-            &mut text.files,
-            format!("{TEXT_LOG_PREFIX}/{}/{}/{location}/{field_id}", text.build_id, text.version),
-        );
+        let dir = text_dir(location, *field_id, text);
+        expand_paths(&mut text.files, dir);
     }
     for (field_id, json) in &mut files.json_stats {
-        let (format, build_id, version) = (json.json_key_stats_data_format, json.build_id, json.version);
-        expand_paths(&mut json.files, format!("json_stats/{format}/{build_id}/{version}/{location}/{field_id}"));
+        let dir = json_dir(location, *field_id, json);
+        expand_paths(&mut json.files, dir);
     }
     let path_info = |index: &store::SegmentIndex| IndexFilePathInfo {
         segment_id: index.segment_id,
@@ -176,7 +175,12 @@ mod tests {
         CopySpec {
             job_id: 10,
             task: store::RestoreTask { copies: vec![copy], ..Default::default() },
-            sources: vec![store::SnapshotSegment { segment: Some(segment), files: Some(files), indexes: vec![index] }],
+            sources: vec![store::SnapshotSegment {
+                segment: Some(segment),
+                files: Some(files),
+                indexes: vec![index],
+                ..Default::default()
+            }],
         }
     }
 

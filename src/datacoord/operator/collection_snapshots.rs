@@ -17,7 +17,7 @@ use tonic::Request;
 use super::RpcResult;
 use super::page::{self, Cursor};
 use crate::DataCoord;
-use crate::collection_snapshot::{calls, current_names};
+use crate::collection_snapshot::{calls, current_names, metadata_uri};
 
 #[derive(Clone)]
 pub(crate) struct SnapshotService(pub(crate) DataCoord);
@@ -33,6 +33,8 @@ impl SnapshotService {
             MethodSpec::write("DropCollectionSnapshot"),
             MethodSpec::write("UnpinCollectionSnapshot"),
             MethodSpec::write("RestoreCollectionSnapshot"),
+            MethodSpec::write("ExportCollectionSnapshot"),
+            MethodSpec::write("RestoreBundle"),
             MethodSpec::local("ListRestoreJobs").unaudited().viewer(),
         ],
     };
@@ -67,6 +69,12 @@ impl SnapshotService {
         let collection_id = self.collection_id(call, &snapshot).await?;
         let command = SnapshotCommand::Drop { collection_id, name: snapshot.name };
         Ok(SnapshotChanged { changed: self.0.drop_or_unpin(call, command).await? })
+    }
+
+    async fn export(&self, call: &Call, request: ExportCollectionSnapshotRequest) -> Result<i64, CallError> {
+        let snapshot = request.snapshot.unwrap_or_default();
+        let collection_id = self.collection_id(call, &snapshot).await?;
+        self.0.begin_export(call, (collection_id, &snapshot.name), &request.target, "").await
     }
 
     async fn restore(&self, call: &Call, request: RestoreCollectionSnapshotRequest) -> Result<i64, CallError> {
@@ -122,6 +130,24 @@ impl CollectionSnapshots for SnapshotService {
         to_grpc(self.restore(&call, message).await.map(|job_id| RestoreCollectionSnapshotResponse { job_id }))
     }
 
+    async fn export_collection_snapshot(
+        &self,
+        request: Request<ExportCollectionSnapshotRequest>,
+    ) -> RpcResult<ExportCollectionSnapshotResponse> {
+        let CallContext { call, message, .. } = CallContext::from_request(request)?;
+        to_grpc(self.export(&call, message).await.map(|job_id| ExportCollectionSnapshotResponse { job_id }))
+    }
+
+    async fn restore_bundle(
+        &self,
+        request: Request<RestoreBundleRequest>,
+    ) -> RpcResult<RestoreCollectionSnapshotResponse> {
+        let CallContext { call, message, .. } = CallContext::from_request(request)?;
+        let target = (message.new_db_name.as_str(), message.new_collection.as_str());
+        let job_id = self.0.begin_bundle_restore(&call, &message.metadata_uri, "", target).await;
+        to_grpc(job_id.map(|job_id| RestoreCollectionSnapshotResponse { job_id }))
+    }
+
     async fn list_restore_jobs(&self, request: Request<Filter>) -> RpcResult<ListRestoreJobsResponse> {
         self.read(request, list_jobs).await
     }
@@ -154,6 +180,7 @@ fn describe(view: &View<'_>, request: &SnapshotName) -> Result<DescribeCollectio
 
 fn to_proto(view: &View<'_>, row: store::CollectionSnapshot) -> io::Result<CollectionSnapshot> {
     let state = match (row.is_ready(), view.collection_by_id(row.collection_id)?) {
+        (false, _) if row.is_reading() => "reading",
         (false, _) => "taking",
         (true, Some(_)) => "ready",
         (true, None) => "orphaned",
@@ -193,7 +220,29 @@ fn list_jobs(view: &View<'_>, filter: &Filter) -> Result<ListRestoreJobsResponse
         job.map(|job| job_to_proto(view, job)).transpose()
     };
     let page = page::read(filter, keys, load)?;
-    Ok(ListRestoreJobsResponse { next: page.next_token(), jobs: page.rows })
+    let mut exports = if filter.after.is_empty() { snapshots.exports()? } else { Vec::new() };
+    exports.retain(|job| collection_id.is_none_or(|id| id == job.collection_id));
+    let exports = exports.into_iter().map(|job| export_to_proto(view, job)).collect::<io::Result<_>>()?;
+    Ok(ListRestoreJobsResponse { next: page.next_token(), jobs: page.rows, exports })
+}
+
+fn export_to_proto(view: &View<'_>, job: store::ExportJob) -> io::Result<ExportJob> {
+    let state = job.stage().as_str_name().trim_start_matches("EXPORT_STAGE_").to_lowercase();
+    let metadata_uri = metadata_uri(&job);
+    let (database, collection) = current_names(view, job.collection_id, (job.database, job.collection))?;
+    Ok(ExportJob {
+        id: job.id,
+        snapshot: job.snapshot_name,
+        database,
+        collection,
+        state,
+        reason: job.reason,
+        metadata_uri,
+        files: job.files,
+        copied_files: job.copied_files,
+        created_ms: job.begun_ms,
+        ended_ms: job.ended_ms,
+    })
 }
 
 fn job_to_proto(view: &View<'_>, job: store::RestoreJob) -> io::Result<RestoreJob> {

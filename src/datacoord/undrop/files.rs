@@ -134,9 +134,9 @@ mod tests {
     #[tokio::test]
     async fn a_missing_file_is_noticed_in_every_store() {
         with_every_store(async |bucket| {
-            let names = (0..6).map(|log| format!("insert_log/1/{log}")).collect();
-            let expected = ExpectedFiles { prefix: "insert_log/1".into(), names };
-            bucket.add(&expected.names);
+            let names: Vec<String> = (0..6).map(|log| format!("insert_log/1/{log}")).collect();
+            bucket.add(&names);
+            let expected = ExpectedFiles::Named { prefix: "insert_log/1".into(), names };
             let store = StorageClient::connect(&bucket.settings).await.unwrap();
             assert_eq!(check(&store, &expected).await, Ok(()), "{:?}", bucket.quirk);
             bucket.files.lock().pop_last();

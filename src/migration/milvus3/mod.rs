@@ -1,11 +1,12 @@
 //! Migrates the metadata that is new in Milvus 3.0. All other keys are the same as in 2.6.
 //!
-//! - `resources`: the import and export of file resources;
+//! - `resources`: the import and export of file resources; `snapshots`: the import of collection snapshots;
 //! - `features`: features that Roost supports, but whose use blocks a rollback to 2.6;
 //! - `unsupported`: features that Roost does not support.
 
 mod features;
 mod resources;
+mod snapshots;
 #[cfg(test)]
 mod tests;
 mod unsupported;
@@ -28,12 +29,8 @@ pub(crate) const KINDS: &[KeyKind] = &[
         prefix: resources::VERSION,
         action: Action::Skip("the version of the file resources, which nodes learn anew"),
     },
-    KeyKind {
-        prefix: "datacoord-meta/snapshot/",
-        action: Action::Refuse(
-            "Roost cannot take over Milvus' snapshots: restore those that you need into collections, and drop all",
-        ),
-    },
+    KeyKind { prefix: snapshots::PREFIX, action: Action::Read },
+    KeyKind { prefix: "datacoord-meta/export-snapshot-job/", action: Action::Skip("exports of snapshots") },
     KeyKind { prefix: RESTORES, action: Action::Read },
     KeyKind { prefix: "datacoord-meta/copy-segment-task/", action: Action::Skip("tasks of restores of snapshots") },
     KeyKind { prefix: "datacoord-meta/external-collection-refresh-job/", action: SKIP_REFRESH },
@@ -48,6 +45,7 @@ pub(crate) fn import(
     records: &mut dyn RecordSink,
     report: &mut MigrationReport,
 ) -> Result<()> {
+    snapshots::import(meta, catalog, records, report)?;
     if !cluster::has_milvus3_version(meta)? {
         return Ok(());
     }

@@ -2,13 +2,15 @@
 
 use prost::Message;
 use roost_core::pb::common::KeyValuePair;
-use roost_core::pb::data::{CompactionTask, SegmentInfo};
+use roost_core::pb::data::{CompactionTask, SegmentInfo, SnapshotInfo};
 use roost_core::pb::etcd_meta::CollectionInfo;
 use roost_core::pb::index::SegmentIndex;
 use roost_core::pb::internal::FileResourceInfo;
 use roost_core::pb::schema::{DataType, FieldSchema};
+use roost_core::pb::store;
 use roost_core::pb::streaming::StreamingVersion;
 use roost_core::state::access::{ANY, AccessCommand, Grant, GrantKey, ObjectType};
+use roost_core::state::collection_snapshot::{IngestBatch, SnapshotCommand, SnapshotView};
 use roost_core::state::testing::World;
 use roost_core::state::{Command, file_resource, worker};
 
@@ -142,10 +144,9 @@ fn file_resources_move_in_both_directions_with_their_users() {
 
 #[test]
 fn each_feature_that_roost_lacks_is_named() {
-    let cases: [(Change, &str); 7] = [
+    let cases: [(Change, &str); 6] = [
         (|keys| add_field(keys, DataType::Text, Vec::new()), "the type TEXT"),
         (|keys| set_property(keys, "rls.enabled", "true"), "row-level security"),
-        (|keys| put(keys, "datacoord-meta/snapshot/1/2", vec![8, 1]), "Milvus' snapshots"),
         (|keys| extend(keys, data::path::SEGMENT_INDEXES, &IndexBuild { store_path_version: 1 }), "index_v1"),
         (
             |keys| {
@@ -175,4 +176,25 @@ fn each_feature_that_roost_lacks_is_named() {
         let refusals = report(&keys).refusals.lines;
         assert!(matches!(&refusals[..], [only] if only.contains(name)), "{name}: {refusals:?}");
     }
+}
+
+#[test]
+fn a_snapshot_stops_deletions_in_its_collection_until_the_leader_has_read_it() {
+    let mut keys = milvus3_keys();
+    let info = SnapshotInfo { id: 2, collection_id: COLLECTION, name: "s".into(), ..Default::default() };
+    put(&mut keys, &format!("{}{COLLECTION}/2", super::snapshots::PREFIX), info.encode_to_vec());
+    let (mut world, _) = run_import(&keys);
+    assert!(world.view().garbage().is_paused(COLLECTION).unwrap());
+
+    let segment = world.view().segments().by_collection(COLLECTION, None).unwrap().remove(0);
+    let (id, collection) = (segment.id, world.view().collection_by_id(COLLECTION).unwrap());
+    let partitions = world.view().partitions(COLLECTION).unwrap();
+    let batch = store::SnapshotBatch {
+        definition: Some(store::SnapshotDefinition { collection, partitions, indexes: Vec::new() }),
+        segments: vec![store::SnapshotSegment { segment: Some(segment), ..Default::default() }],
+    };
+    let ingest = IngestBatch { id: 2, batch: batch.encode_to_vec(), is_last: true };
+    world.run(Command::CollectionSnapshot(SnapshotCommand::Ingest(ingest)));
+    assert!(SnapshotView::new(world.view().as_ref()).is_referenced(id).unwrap());
+    assert!(!world.view().garbage().is_paused(COLLECTION).unwrap());
 }

@@ -290,6 +290,13 @@ service! {
         local("GetRestoreSnapshotState").unaudited() => |this, request| this.datacoord.restore_state_by_name(request);
     list_restore_snapshot_jobs(milvus::ListRestoreSnapshotJobsRequest) -> milvus::ListRestoreSnapshotJobsResponse:
         local("ListRestoreSnapshotJobs").unaudited() => |this, request| this.datacoord.restore_jobs_by_name(request);
+    restore_external_snapshot(milvus::RestoreExternalSnapshotRequest) -> milvus::RestoreExternalSnapshotResponse:
+        write("RestoreExternalSnapshot").rate(RateType::DdlCollection) =>
+        |this, request| this.datacoord.restore_bundle_for_client(request);
+    export_snapshot(milvus::ExportSnapshotRequest) -> milvus::ExportSnapshotResponse:
+        write("ExportSnapshot") => |this, request| this.datacoord.export_snapshot_by_name(request);
+    get_export_snapshot_state(milvus::GetExportSnapshotStateRequest) -> milvus::GetExportSnapshotStateResponse:
+        local("GetExportSnapshotState").unaudited() => |this, request| this.datacoord.export_state_for_client(request);
     pin_snapshot_data(milvus::PinSnapshotDataRequest) -> milvus::PinSnapshotDataResponse:
         write("PinSnapshotData") => |this, request| this.datacoord.pin_snapshot_by_name(request);
     unpin_snapshot_data(milvus::UnpinSnapshotDataRequest) -> common::Status:

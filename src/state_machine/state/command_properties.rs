@@ -322,6 +322,8 @@ fn snapshot(command: &SnapshotCommand) -> Properties {
         Create(_) | Pin { .. } | Assign(_) | Finish { .. } => base,
         // A restore creates a collection.
         Restore(_) => base.sent_to_secondaries(),
+        Claim { .. } | Ingest(_) | Export(_) | ReportExport(_) => since(collection_snapshot::BUNDLES_SINCE),
+        RestoreBundle(_) => since(collection_snapshot::BUNDLES_SINCE).sent_to_secondaries(),
         Drop { .. } | Unpin { .. } | Advance { .. } | Fail { .. } => base.frees_space(),
     }
 }

@@ -54,6 +54,7 @@
 //! | 0x3c | due dropped collection | time u64, collection i64   | `Present`        |
 //! | 0x40 | partition             | collection, partition i64   | `Partition`      |
 //! | 0x41 | partition name        | collection i64, name        | `Reference`      |
+//! | 0x43 | unread snapshot       | collection, snapshot i64    | `Present`        |
 //! | 0x44 | collection snapshot   | id i64                      | `CollectionSnapshot` |
 //! | 0x45 | collection snapshot name | collection i64, name     | `Reference`      |
 //! | 0x46 | snapshot's definition | snapshot i64                | `SnapshotDefinition` |
@@ -65,6 +66,7 @@
 //! | 0x4c | restore job           | id i64                      | `RestoreJob`     |
 //! | 0x4d | restore task          | job i64, number u64         | `RestoreTask`    |
 //! | 0x4e | due snapshot or restore | time u64, id i64          | `Present`        |
+//! | 0x4f | export job            | id i64                      | `ExportJob`      |
 //! | 0x50 | channel use           | pchannel number u16         | `ChannelUse`     |
 //! | 0x51 | channel order         |                             | `ChannelOrder`   |
 //! | 0x52 | channel by use        | vchannels u64, number u16   | `Present`        |

@@ -5,9 +5,12 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
+import grpc
 import pytest
 from local_cluster import NODES, LocalCluster
 from pymilvus import DataType, MilvusClient, MilvusException
+from pymilvus.grpc_gen import milvus_pb2
+from pymilvus.grpc_gen.milvus_pb2_grpc import MilvusServiceStub
 from waiting import wait_for
 
 # Enough rows for index files in both shards.
@@ -165,11 +168,22 @@ def test_wrong_calls_get_the_errors_of_milvus(client, books):
         assert found[0] == code and text in found[1], found
 
 
+def test_no_location_is_allowed_by_default(client, public, books, tmp_path):
+    client.create_snapshot(snapshot_name="s", collection_name=books)
+    stub, uri = MilvusServiceStub(public), f"{tmp_path}/snapshots/1/metadata/2.json"
+    export = milvus_pb2.ExportSnapshotRequest(name="s", collection_name=books, target_s3_path=str(tmp_path))
+    restore = milvus_pb2.RestoreExternalSnapshotRequest(target_collection_name="copy", snapshot_metadata_uri=uri)
+    for status in (stub.ExportSnapshot(export).status, stub.RestoreExternalSnapshot(restore).status):
+        assert status.code == 1100
+        assert f"add {tmp_path}," in status.reason and "object_storage.snapshot_locations" in status.reason
+
+
 @pytest.fixture
 def eager(tmp_path: Path) -> Iterator[LocalCluster]:
-    """A cluster whose garbage collection has no grace periods."""
+    """A cluster whose garbage collection has no grace periods, and which may export to `bundles`."""
     tolerances = {f"ROOST_OBJECT_STORAGE_GC_{kind}_TOLERANCE_MS": "0" for kind in ("DROP", "MISSING")}
-    with LocalCluster(tmp_path, **tolerances).running(wipe=False) as cluster:
+    locations = {"ROOST_OBJECT_STORAGE_SNAPSHOT_LOCATIONS": json.dumps([str(tmp_path / "bundles")])}
+    with LocalCluster(tmp_path, **tolerances, **locations).running(wipe=False) as cluster:
         cluster.simulate("3.0.0")
         yield cluster
 
@@ -211,4 +225,50 @@ def test_old_rows_return_after_their_files_were_garbage_and_the_leader_died(eage
     assert ended(client, job).state == "RestoreSnapshotCompleted"
     assert keys_of(client, "copy") == list(range(ROWS))
     wait_for(lambda: files().isdisjoint(old), "the snapshot's files have gone with it")
+    assert ctl("doctor")["findings"] == []
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_v3", [False, True], ids=["v2", "v3"])
+def test_a_moved_bundle_returns_the_rows_of_a_dropped_collection(eager, tmp_path, is_v3):
+    def ctl(*arguments: str) -> Any:
+        return json.loads(eager.command("ctl", "--yes", "-o", "json", *arguments) or "null")
+
+    ctl("config", "set", f"tasks.storage_v3={json.dumps(is_v3)}")
+    leader = eager.leader()
+    node = next(node for node in NODES if node != leader)
+    client = eager.client(node)
+    create_books(client, "books")
+    insert(client, "books", range(ROWS))
+    client.delete("books", ids=[0, 1])
+    client.flush("books")
+    settled(ctl, "books")
+    client.create_snapshot(snapshot_name="s", collection_name="books")
+    assert ended(client, client.restore_snapshot("s", "books", "near")).state == "RestoreSnapshotCompleted"
+
+    job = ctl("collection-snapshot", "export", "books", "s", "--to", str(tmp_path / "bundles"))["job"]
+    eager.kill(leader)
+    client.drop_collection("books")
+    wait_for(lambda: ctl("collection-snapshot", "jobs")["exports"][0]["ended_ms"], "the export ends")
+    with grpc.insecure_channel(eager.uri(node).removeprefix("http://")) as channel:
+        request = milvus_pb2.GetExportSnapshotStateRequest(job_id=int(job))
+        info = MilvusServiceStub(channel).GetExportSnapshotState(request).info
+    assert (info.state, info.copied_files) == (milvus_pb2.ExportSnapshotCompleted, info.total_files), info.reason
+
+    bundle = Path(info.snapshot_metadata_uri).parents[3].rename(tmp_path / "bundles/moved")
+    assert bool(list(bundle.rglob("manifest-*.avro"))) == is_v3
+    (metadata,) = bundle.glob("snapshots/*/metadata/*.json")
+
+    def restore(name: str) -> Any:
+        return ended(client, ctl("collection-snapshot", "restore-bundle", str(metadata), "--as", name)["job"])
+
+    assert restore("far").state == "RestoreSnapshotCompleted"
+    ctl("gc", "run", "--wait")
+    assert keys_of(client, "near") == keys_of(client, "far") == list(range(2, ROWS))
+    # A delete reaches the shard of its row.
+    client.delete("far", ids=list(range(100)))
+    assert keys_of(client, "far") == list(range(100, ROWS))
+
+    next(file for file in (bundle / "files/insert_log").rglob("*") if file.is_file()).unlink()
+    assert restore("damaged").state == "RestoreSnapshotFailed" and not client.has_collection("damaged")
     assert ctl("doctor")["findings"] == []

@@ -81,15 +81,6 @@ const UNSUPPORTED: &[UnsupportedFeature] = &[
     },
     UnsupportedFeature {
         services: &[MILVUS, DATA_COORD],
-        feature: "snapshots outside the cluster",
-        methods: &[
-            ("ExportSnapshot", FIELD_1),
-            ("GetExportSnapshotState", FIELD_1),
-            ("RestoreExternalSnapshot", FIELD_1),
-        ],
-    },
-    UnsupportedFeature {
-        services: &[MILVUS, DATA_COORD],
         feature: "backfill, which needs Storage V3",
         methods: &[("BatchUpdateManifest", WHOLE), ("CommitBackfillResult", FIELD_1)],
     },

@@ -9,8 +9,8 @@ use super::checker::{Checker, RowCheck, count_rows, index_entry};
 use super::segments::data_rows;
 use crate::pb::store::{self, CollectionSnapshot, CollectionSnapshotState, Reference};
 use crate::state::collection_snapshot::{
-    DEFINITIONS, DUE, EXCLUDED_GROUP, HOLDS, IN_PROGRESS, JOBS, NAMES, PINS, PROTECTING, SNAPSHOT_SEGMENTS, SNAPSHOTS,
-    TASKS,
+    DEFINITIONS, DUE, EXCLUDED_GROUP, EXPORTS, HOLDS, IN_PROGRESS, JOBS, NAMES, PINS, PROTECTING, SNAPSHOT_SEGMENTS,
+    SNAPSHOTS, TASKS, UNREAD,
 };
 use crate::state::garbage::{DISCARDED_INDEXES, DISCARDED_SEGMENTS};
 use crate::state::tables::{COLLECTIONS, SEGMENT_INDEXES, SEGMENTS};
@@ -28,6 +28,7 @@ pub(super) fn check(checker: &mut Checker<'_>) {
     checker.for_each(&SNAPSHOT_SEGMENTS, |row, (id, _, _), member| check_member(row, *id, &member));
     checker.for_each(&HOLDS, |row, (_, id), _| row.require_key(&SNAPSHOTS, id));
     checker.for_each(&JOBS, |row, id, job| check_job(row, *id, &job));
+    checker.for_each(&EXPORTS, |row, id, job| check_export(row, *id, &job));
     checker.for_each(&TASKS, |row, (id, _), task| {
         let job = row.require_get(&JOBS, id)?;
         row.require(job.is_none_or(|job| !job.has_ended()), "its job has ended");
@@ -36,7 +37,8 @@ pub(super) fn check(checker: &mut Checker<'_>) {
     checker.for_each(&DUE, |row, (due_ms, id), _| {
         let snapshot_due = SNAPSHOTS.get(row.read, id)?.and_then(|snapshot| snapshot.due_ms());
         let job_due = JOBS.get(row.read, id)?.map(|job| job.due_ms());
-        row.require(snapshot_due.or(job_due) == Some(*due_ms), "nothing is due at that time");
+        let export_due = EXPORTS.get(row.read, id)?.map(|job| job.due_ms());
+        row.require(snapshot_due.or(job_due).or(export_due) == Some(*due_ms), "nothing is due at that time");
         Ok(())
     });
 }
@@ -52,6 +54,8 @@ fn check_secondary_indexes(checker: &mut Checker<'_>) {
         (row.protected_until_ms != 0).then(|| index_entry((row.collection_id, *id)))
     };
     checker.check_index((&SNAPSHOTS, &PROTECTING), protection, |(_, id), _| *id);
+    let unread = |_: &i64, row: CollectionSnapshot| row.unread_key().map(index_entry);
+    checker.check_index((&SNAPSHOTS, &UNREAD), unread, |(_, id), _| *id);
 }
 
 fn check_snapshot(row: &mut RowCheck<'_>, id: i64, snapshot: &CollectionSnapshot) -> io::Result<()> {
@@ -60,12 +64,15 @@ fn check_snapshot(row: &mut RowCheck<'_>, id: i64, snapshot: &CollectionSnapshot
         row.require_key(&DUE, &(due_ms, id))?;
     }
     for pin in snapshot.pins.iter().filter(|pin| pin.of_restore) {
+        if EXPORTS.get(row.read, &pin.id)?.is_some_and(|job| !job.has_ended()) {
+            continue;
+        }
         let job = row.require_get(&JOBS, &pin.id)?;
         row.require(job.is_none_or(|job| job.needs_snapshot()), "it has the pin of a restore that no longer reads it");
     }
     match snapshot.state() {
         CollectionSnapshotState::Taking => row.require_key(&IN_PROGRESS, &snapshot.collection_id),
-        CollectionSnapshotState::Ready => {
+        CollectionSnapshotState::Reading | CollectionSnapshotState::Ready => {
             let members = count_rows(row.read, &SNAPSHOT_SEGMENTS, &id)?.saturating_sub(count_rows(
                 row.read,
                 &SNAPSHOT_SEGMENTS,
@@ -84,7 +91,9 @@ fn check_snapshot(row: &mut RowCheck<'_>, id: i64, snapshot: &CollectionSnapshot
 }
 
 fn check_member(row: &mut RowCheck<'_>, snapshot_id: i64, member: &store::SnapshotSegment) -> io::Result<()> {
-    row.require_key(&SNAPSHOTS, &snapshot_id)?;
+    if row.require_get(&SNAPSHOTS, &snapshot_id)?.is_some_and(|snapshot| snapshot.bundle.is_some()) {
+        return Ok(());
+    }
     member.held_ids().try_for_each(|id| row.require_key(&HOLDS, &(id, snapshot_id)))?;
     let Some(segment) = &member.segment else { return Ok(()) };
     let discarded = DISCARDED_SEGMENTS.get(row.read, &segment.id)?;
@@ -110,9 +119,20 @@ fn check_job(row: &mut RowCheck<'_>, id: i64, job: &store::RestoreJob) -> io::Re
     row.require_key(&DUE, &(job.due_ms(), id))?;
     if job.needs_snapshot() {
         row.require_count("tasks", job.tasks, count_rows(row.read, &TASKS, &id)?);
-        let snapshot = row.require_get(&SNAPSHOTS, &job.snapshot_id)?;
-        let is_pinned = snapshot.is_none_or(|snapshot| snapshot.pins.iter().any(|pin| pin.id == id));
-        row.require(is_pinned, "its snapshot lacks its pin");
+        check_pin(row, id, job.snapshot_id)?;
     }
+    Ok(())
+}
+
+fn check_export(row: &mut RowCheck<'_>, id: i64, job: &store::ExportJob) -> io::Result<()> {
+    row.require_key(&DUE, &(job.due_ms(), id))?;
+    row.require(!job.has_ended() || job.spec.is_empty(), "it has ended, but still has credentials");
+    if job.has_ended() { Ok(()) } else { check_pin(row, id, job.snapshot_id) }
+}
+
+fn check_pin(row: &mut RowCheck<'_>, job: i64, snapshot_id: i64) -> io::Result<()> {
+    let snapshot = row.require_get(&SNAPSHOTS, &snapshot_id)?;
+    let is_pinned = snapshot.is_none_or(|snapshot| snapshot.pins.iter().any(|pin| pin.id == job));
+    row.require(is_pinned, "its snapshot lacks its pin");
     Ok(())
 }

@@ -1,10 +1,13 @@
-//! Commands for collection snapshots. Client commands come first, then those that the leader proposes.
+//! Commands for collection snapshots.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{AssignCopy, CreateSnapshot, JOBS, RestoreSnapshot, SNAPSHOTS, SnapshotResult, copy, lifecycle, restore};
+use super::{
+    AssignCopy, CreateSnapshot, EXPORTS, ExportProgress, ExportSnapshot, IngestBatch, JOBS, RestoreBundle,
+    RestoreSnapshot, SNAPSHOTS, SnapshotResult, copy, export, lifecycle, restore,
+};
 use crate::state::context::{CommandContext, CommandResult};
 use crate::state::reply::Reply;
 
@@ -28,7 +31,7 @@ pub enum SnapshotCommand {
         pin: i64,
     },
     Restore(RestoreSnapshot),
-    /// Advances a snapshot or restore job by one step. Succeeds if no step is due.
+    /// Advances a snapshot or job by one step. Succeeds if no step is due.
     Advance {
         id: i64,
     },
@@ -39,11 +42,34 @@ pub enum SnapshotCommand {
         task: u64,
         attempt: i64,
     },
-    /// Aborts a restore whose files are not all copied yet.
+    /// Aborts a restore or an export whose files are not all copied yet.
     Fail {
         job: i64,
         reason: String,
     },
+    /// Gives a copy task to the leader. Its successors continue the same attempt.
+    Claim {
+        job: i64,
+        task: u64,
+    },
+    RestoreBundle(Box<RestoreBundle>),
+    Ingest(IngestBatch),
+    Export(ExportSnapshot),
+    ReportExport(ExportProgress),
+}
+
+/// Where a bundle is, as a caller has named it.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BundleAddress {
+    pub uri: String,
+    /// Milvus' `external_spec`. It has credentials, and must not be shown.
+    pub spec: String,
+}
+
+impl fmt::Debug for BundleAddress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?}", self.uri)
+    }
 }
 
 /// Variants are stored by index: only append them, never reorder, change or remove them.
@@ -52,7 +78,7 @@ pub enum SnapshotReply {
     Done,
     /// The command changed nothing, because its target does not exist or has already moved to a later state.
     Gone,
-    /// The id of the new snapshot or pin. A large snapshot is not ready yet.
+    /// The id of the new snapshot, pin or export. A large snapshot is not ready yet.
     Created {
         id: i64,
     },
@@ -70,6 +96,11 @@ impl SnapshotCommand {
             SnapshotCommand::Assign(_) => "assign_restore_task",
             SnapshotCommand::Finish { .. } => "finish_restore_task",
             SnapshotCommand::Fail { .. } => "fail_restore",
+            SnapshotCommand::Claim { .. } => "claim_restore_task",
+            SnapshotCommand::RestoreBundle(_) => "restore_bundle",
+            SnapshotCommand::Ingest(_) => "ingest_collection_snapshot",
+            SnapshotCommand::Export(_) => "export_collection_snapshot",
+            SnapshotCommand::ReportExport(_) => "report_snapshot_export",
         }
     }
 
@@ -84,7 +115,15 @@ impl SnapshotCommand {
             SnapshotCommand::Advance { id } => advance(ctx, *id),
             SnapshotCommand::Assign(command) => command.apply(ctx),
             SnapshotCommand::Finish { job, task, attempt } => copy::finish(ctx, *job, *task, *attempt),
-            SnapshotCommand::Fail { job, reason } => restore::abort(ctx, *job, reason),
+            SnapshotCommand::Fail { job, reason } => match EXPORTS.get(ctx.txn, job)? {
+                Some(job) => export::fail(ctx, job, reason),
+                None => restore::abort(ctx, *job, reason),
+            },
+            SnapshotCommand::Claim { job, task } => copy::claim(ctx, *job, *task),
+            SnapshotCommand::RestoreBundle(command) => return command.apply(ctx),
+            SnapshotCommand::Ingest(command) => command.apply(ctx),
+            SnapshotCommand::Export(command) => command.apply(ctx),
+            SnapshotCommand::ReportExport(command) => command.apply(ctx),
         }
         .map(Reply::CollectionSnapshot)
     }
@@ -95,6 +134,8 @@ fn advance(ctx: &mut CommandContext<'_, '_>, id: i64) -> SnapshotResult {
         lifecycle::advance(ctx, row)?;
     } else if let Some(job) = JOBS.get(ctx.txn, &id)? {
         restore::advance(ctx, job)?;
+    } else if let Some(job) = EXPORTS.get(ctx.txn, &id)? {
+        export::advance(ctx, job)?;
     }
     Ok(SnapshotReply::Done)
 }
@@ -129,6 +170,21 @@ impl fmt::Display for SnapshotCommand {
                 write!(f, "finish restore job={job} task={task} attempt={attempt}")
             }
             SnapshotCommand::Fail { job, reason } => write!(f, "fail restore job={job}: {}", reason.escape_debug()),
+            SnapshotCommand::Claim { job, task } => write!(f, "claim restore job={job} task={task}"),
+            SnapshotCommand::RestoreBundle(command) => {
+                let RestoreBundle { address, restore, .. } = command.as_ref();
+                let (database, new_name) = (restore.database.escape_debug(), restore.new_name.escape_debug());
+                write!(f, "restore bundle {address:?} as {database}.{new_name}")
+            }
+            SnapshotCommand::Ingest(IngestBatch { id, is_last, .. }) => {
+                write!(f, "ingest snapshot id={id} last={is_last}")
+            }
+            SnapshotCommand::Export(ExportSnapshot { collection_id, name, address }) => {
+                write!(f, "export snapshot {} collection={collection_id} to {address:?}", name.escape_debug())
+            }
+            SnapshotCommand::ReportExport(ExportProgress { job, copied_files, is_complete, .. }) => {
+                write!(f, "report export job={job} files={copied_files} complete={is_complete}")
+            }
         }
     }
 }

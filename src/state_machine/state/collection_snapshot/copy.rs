@@ -2,8 +2,10 @@
 //! segments' metadata is known in advance. It is written first, so that garbage collection can always find the files.
 //!
 //! Each attempt gets new segment and build ids, because a node may delete a failed attempt's files at any time.
+//! The leader deletes nothing. It copies the segments of bundles, and those of Storage V3, whose LOB files have the
+//! same names in all attempts and tasks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use roost_machine::kv::Read;
@@ -15,9 +17,13 @@ use crate::pb::common::SegmentState;
 use crate::pb::msg::MsgPosition;
 use crate::pb::store::{self, RestoreStage};
 use crate::state::context::{ApplyError, CommandContext};
+use crate::state::segment::ManifestPath;
 use crate::state::tables::{COLLECTIONS, INDEXES, SEGMENT_INDEXES, SEGMENTS};
 use crate::state::task::{self, TaskView};
 use crate::state::{id, partition, segment};
+
+/// The `node` of a task that the leader copies.
+pub const LEADER_NODE: i64 = -1;
 
 /// Starts a new attempt of a copy task on a data node, and drops the segments of the previous attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,6 +40,7 @@ struct Destination<'a> {
     job: &'a store::RestoreJob,
     collection: store::Collection,
     definition: store::SnapshotDefinition,
+    is_from_bundle: bool,
 }
 
 impl AssignCopy {
@@ -41,19 +48,25 @@ impl AssignCopy {
         if self.node <= 0 {
             return Err(Rejection::invalid(format!("a task of restore {} for node {}", self.job, self.node)).into());
         }
+        self.begin_attempt(ctx)
+    }
+
+    fn begin_attempt(&self, ctx: &mut CommandContext<'_, '_>) -> SnapshotResult {
         let Some((job, mut task)) = active_task(ctx.txn, self.job, self.task)? else { return Ok(SnapshotReply::Gone) };
         let collection = COLLECTIONS.get(ctx.txn, &job.id)?.ok_or_else(|| COLLECTIONS.missing(&job.id))?;
         let view = SnapshotView::new(ctx.txn);
         let sources = task.sources.iter().map(|id| view.source(&job, &task, *id)).collect::<io::Result<Vec<_>>>()?;
+        let is_from_bundle = view.get(job.snapshot_id)?.is_some_and(|snapshot| snapshot.bundle.is_some());
         // A node copies only the listed binlogs, so a copied manifest would still point to the source's files.
-        if let Some(old) = sources.iter().flat_map(|source| &source.segment).find(|old| !old.manifest_path.is_empty()) {
+        let can_copy = |old: &store::Segment| old.manifest_path.is_empty() || (self.node == LEADER_NODE && old.is_v3());
+        if let Some(old) = sources.iter().flat_map(|source| &source.segment).find(|old| !can_copy(old)) {
             restore::fail(ctx, job, &format!("Roost cannot copy the segment {}, which has a manifest", old.id))?;
             return Ok(SnapshotReply::Gone);
         }
         discard(ctx, &task)?;
         let definition = DEFINITIONS.get(ctx.txn, &job.snapshot_id)?;
         let definition = definition.ok_or_else(|| DEFINITIONS.missing(&job.snapshot_id))?;
-        let destination = Destination { job: &job, collection, definition };
+        let destination = Destination { job: &job, collection, definition, is_from_bundle };
         let mut copies = Vec::with_capacity(task.sources.len());
         for source in sources {
             copies.extend(destination.write_hidden_segment(ctx, source)?);
@@ -65,6 +78,13 @@ impl AssignCopy {
         TASKS.put(ctx.txn, &(self.job, self.task), &task);
         Ok(SnapshotReply::Done)
     }
+}
+
+pub(super) fn claim(ctx: &mut CommandContext<'_, '_>, job: i64, task: u64) -> SnapshotResult {
+    if active_task(ctx.txn, job, task)?.is_some_and(|(_, task)| task.node == LEADER_NODE) {
+        return Ok(SnapshotReply::Done);
+    }
+    AssignCopy { job, task, node: LEADER_NODE, node_revision: 0 }.begin_attempt(ctx)
 }
 
 fn active_task(read: &dyn Read, job: i64, number: u64) -> io::Result<Option<(store::RestoreJob, store::RestoreTask)>> {
@@ -87,7 +107,13 @@ impl Destination<'_> {
         for build_id in text_ids.chain(files.json_stats.values_mut().map(|json| &mut json.build_id)) {
             *build_id = map_build_id(ctx, &mut copy, *build_id)?;
         }
-        segment::save_files(ctx, self.build_hidden_segment(old, &copy)?, &files)?;
+        let mut new = self.build_hidden_segment(old, &copy)?;
+        if new.has_manifest() {
+            move_manifest(&mut new, &mut files, copy.source);
+        } else if self.is_from_bundle {
+            renumber_logs(ctx, &mut files)?;
+        }
+        segment::save_files(ctx, new, &files)?;
         for index in source.indexes {
             let Some(index_id) = self.job.indexes.get(&index.index_id).copied() else { continue };
             let build_id = map_build_id(ctx, &mut copy, index.build_id)?;
@@ -135,6 +161,38 @@ impl Destination<'_> {
             ..old
         })
     }
+}
+
+/// Points the copy of a V3 segment to its own directory. Paths inside a manifest are relative, and stay valid.
+fn move_manifest(new: &mut store::Segment, files: &mut store::SegmentFiles, old_id: i64) {
+    // The leader fails the task if a pointer is damaged.
+    let Some(old) = ManifestPath::parse(&new.manifest_path) else { return };
+    let insert_log = old.base_path.rsplitn(4, '/').last().unwrap_or_default();
+    let base_path = format!("{insert_log}/{}/{}/{}", new.collection_id, new.partition_id, new.id);
+    let texts = files.text_stats.values_mut().flat_map(|text| &mut text.files);
+    for name in texts.chain(files.json_stats.values_mut().flat_map(|json| &mut json.files)) {
+        if let Some((_, relative)) = name.split_once(&format!("/{old_id}/_stats/")) {
+            *name = format!("{base_path}/_stats/{relative}");
+        }
+    }
+    new.manifest_path = ManifestPath { base_path, ..old }.to_json();
+}
+
+/// Replaces another cluster's log ids, in their order. Garbage collection takes a file for an orphan if this cluster
+/// has not allocated its id.
+fn renumber_logs(ctx: &mut CommandContext<'_, '_>, files: &mut store::SegmentFiles) -> Result<(), ApplyError> {
+    // Nodes recognise the merged statistics of a segment by this name.
+    const MERGED_STATS: i64 = 1;
+    let lists = [&mut files.binlogs, &mut files.statslogs, &mut files.deltalogs, &mut files.bm25_logs];
+    let logs = lists.into_iter().flatten().flat_map(|group| &mut group.binlogs);
+    let ids: Vec<&mut i64> = logs.map(|log| &mut log.log_id).filter(|id| **id != MERGED_STATS).collect();
+    let old: BTreeSet<i64> = ids.iter().map(|id| **id).collect();
+    let first = id::alloc(ctx, u32::try_from(old.len()).unwrap_or(u32::MAX))?;
+    let new: BTreeMap<i64, i64> = old.into_iter().zip(first..).collect();
+    for id in ids {
+        *id = new.get(id).copied().unwrap_or(first);
+    }
+    Ok(())
 }
 
 /// Returns the new id for a build, allocating it on first use. The stats of several fields may share a build.

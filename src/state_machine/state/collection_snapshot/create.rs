@@ -4,11 +4,12 @@
 use std::io;
 
 use roost_machine::kv::{Read, Txn};
+use roost_machine::system::apply_version;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    BATCH_SIZE, DATA_GROUP, DEFINITIONS, EXCLUDED_GROUP, HOLDS, IN_PROGRESS, L0_GROUP, NAMES, SNAPSHOT_SEGMENTS,
-    SNAPSHOTS, SnapshotReply, SnapshotResult, SnapshotView, save,
+    BATCH_SIZE, BUNDLES_SINCE, DATA_GROUP, DEFINITIONS, EXCLUDED_GROUP, HOLDS, IN_PROGRESS, L0_GROUP, NAMES,
+    SNAPSHOT_SEGMENTS, SNAPSHOTS, SnapshotReply, SnapshotResult, SnapshotView, save,
 };
 use crate::error::Rejection;
 use crate::pb::common::{IndexState, SegmentLevel, SegmentState};
@@ -29,7 +30,7 @@ use crate::state::{collection, id, index, journal};
 /// Maximum number of snapshots per collection. Dropping a collection processes all of them in one Raft entry.
 pub(super) const MAX_SNAPSHOTS: usize = 1024;
 /// The oldest JSON stats format that query nodes can read. Older stats are rebuilt after a restore.
-const JSON_FORMAT_MIN: i64 = 2;
+pub const JSON_FORMAT_MIN: i64 = 2;
 
 /// Creates a snapshot. Not idempotent: an existing name is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,7 +45,7 @@ pub struct CreateSnapshot {
 impl CreateSnapshot {
     pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> SnapshotResult {
         use_feature(ctx, Feature::Snapshots)?;
-        self.validate(ctx.txn)?;
+        self.validate(ctx.txn, ctx.apply_version)?;
         let collection = collection::find_by_id(ctx.txn, self.collection_id)?;
         check_not_busy(ctx.txn, &collection, ctx.apply_version)?;
         let partitions = PARTITIONS.page(ctx.txn, &collection.id, None, collection.partitions as usize)?;
@@ -65,6 +66,7 @@ impl CreateSnapshot {
             size: None,
             database: DATABASES.get_or_default(ctx.txn, &collection.database_id)?.name,
             collection: collection.name.clone(),
+            bundle: None,
         };
         let id = row.id;
         DEFINITIONS.put(ctx.txn, &id, &store::SnapshotDefinition { collection: Some(collection), partitions, indexes });
@@ -75,7 +77,7 @@ impl CreateSnapshot {
         Ok(SnapshotReply::Created { id })
     }
 
-    fn validate(&self, read: &dyn Read) -> Result<(), ApplyError> {
+    fn validate(&self, read: &dyn Read, apply_version: u32) -> Result<(), ApplyError> {
         let CreateSnapshot { collection_id, name, description, .. } = self;
         if name.is_empty() || name.len() > MAX_NAME_BYTES {
             return Err(Rejection::invalid(format!("a snapshot name has 1 to {MAX_NAME_BYTES} bytes")).into());
@@ -91,7 +93,7 @@ impl CreateSnapshot {
         if NAMES.page(read, collection_id, None, test_scaled(MAX_SNAPSHOTS))?.len() == test_scaled(MAX_SNAPSHOTS) {
             return Err(Rejection::invalid(format!("a collection may have {MAX_SNAPSHOTS} snapshots at most")).into());
         }
-        if may_use_storage_v3(read, *collection_id)? {
+        if apply_version < BUNDLES_SINCE && may_use_storage_v3(read, *collection_id)? {
             let detail = "Roost does not support snapshots with segments of Storage V3".to_owned();
             return Err(Rejection::Unimplemented { detail }.into());
         }
@@ -220,25 +222,38 @@ fn copy_segment(
     }
     let files = with_relative_paths(segment, SEGMENT_FILES.get_or_default(txn, &segment.id)?);
     // A data node fails the whole copy task if one segment has no binlogs.
-    if files.binlogs.iter().chain(&files.deltalogs).all(|group| group.binlogs.is_empty()) {
+    let has_no_logs = files.binlogs.iter().chain(&files.deltalogs).all(|group| group.binlogs.is_empty());
+    if has_no_logs && !(segment.has_manifest() && segment.rows > 0 && apply_version(txn)? >= BUNDLES_SINCE) {
         return Ok(false);
     }
     let mut indexes = TaskView::new(txn).indexes(segment.id)?;
     indexes.retain(|index| index.state() == IndexState::Finished && !index.files.is_empty());
     indexes.retain(|index| row.indexes.binary_search(&index.index_id).is_ok());
 
+    let copy =
+        store::SnapshotSegment { segment: Some(segment.clone()), files: Some(files), indexes, ..Default::default() };
+    add_member(txn, row, &copy, progress.size.get_or_insert_default());
+    Ok(true)
+}
+
+/// Writes a segment of a snapshot with its holds, and adds it to `size`.
+pub(super) fn add_member(
+    txn: &mut Txn<'_>,
+    row: &store::CollectionSnapshot,
+    member: &store::SnapshotSegment,
+    size: &mut store::SnapshotSize,
+) {
+    let Some(segment) = &member.segment else { return };
     let group = if segment.level() == SegmentLevel::L0 { L0_GROUP } else { DATA_GROUP };
     let rows = if group == DATA_GROUP { u64::try_from(segment.rows).unwrap_or(0) } else { 0 };
-    let bytes = indexes.iter().map(|index| index.disk_bytes).fold(segment.disk_bytes, u64::saturating_add);
-    let size = progress.size.get_or_insert_default();
+    let bytes = member.indexes.iter().map(|index| index.disk_bytes).fold(segment.disk_bytes, u64::saturating_add);
     size.segments += 1;
     size.rows = size.rows.saturating_add(rows);
     size.bytes = size.bytes.saturating_add(bytes);
-
-    let copy = store::SnapshotSegment { segment: Some(segment.clone()), files: Some(files), indexes };
-    copy.held_ids().for_each(|id| HOLDS.put(txn, &(id, row.id), &store::Present {}));
-    SNAPSHOT_SEGMENTS.put(txn, &(row.id, group, segment.id), &copy);
-    Ok(true)
+    if row.bundle.is_none() {
+        member.held_ids().for_each(|id| HOLDS.put(txn, &(id, row.id), &store::Present {}));
+    }
+    SNAPSHOT_SEGMENTS.put(txn, &(row.id, group, segment.id), member);
 }
 
 /// As in Milvus, a segment must start before its channel's checkpoint: deletes of later rows may not be flushed yet.

@@ -1,4 +1,4 @@
-//! The lifecycle of a collection snapshot: pins, expiry of compaction protection, and drop. Clients and restore jobs
+//! The lifecycle of a collection snapshot: pins, expiry of compaction protection, and drop. Clients and jobs
 //! (`of_restore`) may pin a snapshot. A pinned snapshot outlives its collection until the last pin is removed.
 
 use std::io;
@@ -18,7 +18,7 @@ use crate::state::tables::COLLECTIONS;
 use crate::state::{collection, garbage, id, journal};
 
 /// Maximum number of pins per snapshot. All pins are stored in the snapshot's row.
-const MAX_PINS: usize = 1024;
+pub(super) const MAX_PINS: usize = 1024;
 
 pub(super) fn find_ready(
     ctx: &CommandContext<'_, '_>,
@@ -100,7 +100,7 @@ pub(in crate::state) fn on_collection_dropped(ctx: &mut CommandContext<'_, '_>, 
 pub(super) fn advance(ctx: &mut CommandContext<'_, '_>, row: store::CollectionSnapshot) -> io::Result<()> {
     match row.state() {
         CollectionSnapshotState::Taking => create::copy_batch(ctx, row),
-        CollectionSnapshotState::Ready => save_or_drop(ctx, row),
+        CollectionSnapshotState::Reading | CollectionSnapshotState::Ready => save_or_drop(ctx, row),
         CollectionSnapshotState::Dropping | CollectionSnapshotState::Unspecified => purge_batch(ctx, &row),
     }
 }
@@ -108,7 +108,7 @@ pub(super) fn advance(ctx: &mut CommandContext<'_, '_>, row: store::CollectionSn
 /// Clears expired pins and protection, then saves the snapshot, or drops it if it has no pin and no collection.
 fn save_or_drop(ctx: &mut CommandContext<'_, '_>, mut row: store::CollectionSnapshot) -> io::Result<()> {
     clear_expired(&mut row, ctx.now_ms);
-    if row.pins.is_empty() && !has_collection(ctx.txn, row.collection_id)? {
+    if row.pins.is_empty() && (row.bundle.is_some() || !has_collection(ctx.txn, row.collection_id)?) {
         return begin_drop(ctx, row, "with its last pin, after its collection");
     }
     save(ctx, &row)
@@ -132,6 +132,10 @@ fn begin_drop(ctx: &mut CommandContext<'_, '_>, mut row: store::CollectionSnapsh
     }
     row.set_state(CollectionSnapshotState::Dropping);
     row.protected_until_ms = 0;
+    if let Some(bundle) = &mut row.bundle {
+        bundle.spec.clear();
+        return save(ctx, &row);
+    }
     save(ctx, &row)?;
     let event = journal::event(journal::COLLECTION_SNAPSHOT, "dropped", &row.name);
     event.collection(row.collection_id).detail(reason.to_owned()).write(ctx)
@@ -141,9 +145,11 @@ fn begin_drop(ctx: &mut CommandContext<'_, '_>, mut row: store::CollectionSnapsh
 fn purge_batch(ctx: &mut CommandContext<'_, '_>, row: &store::CollectionSnapshot) -> io::Result<()> {
     let page = SNAPSHOT_SEGMENTS.page(ctx.txn, &row.id, None, test_scaled(BATCH_SIZE))?;
     for (key, segment) in &page {
-        segment.held_ids().for_each(|id| HOLDS.delete(ctx.txn, &(id, row.id)));
         SNAPSHOT_SEGMENTS.delete(ctx.txn, key);
-        garbage::reset_discard_time(ctx, key.2, &segment.indexes)?;
+        if row.bundle.is_none() {
+            segment.held_ids().for_each(|id| HOLDS.delete(ctx.txn, &(id, row.id)));
+            garbage::reset_discard_time(ctx, key.2, &segment.indexes)?;
+        }
     }
     if page.len() < test_scaled(BATCH_SIZE) {
         DEFINITIONS.delete(ctx.txn, &row.id);

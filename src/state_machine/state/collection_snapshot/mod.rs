@@ -2,15 +2,19 @@
 //!
 //! A snapshot copies only metadata: the collection's definition, and its segments with their file lists and indexes. It
 //! places a hold on each segment id and build id in its file paths, and garbage collection skips held files. A restore
-//! creates a new collection, and data nodes copy the files into hidden segments of that collection.
+//! creates a new collection, and data nodes or the leader copy the files into hidden segments of that collection. A
+//! *bundle* is a copy of a snapshot and its files outside the cluster.
 //!
 //! - `command`: the commands; `create`: copies the metadata; `lifecycle`: pins, drops and expiry;
 //! - `restore`: the stages of a restore job; `copy`: the job's copy tasks;
+//! - `export`: jobs that write a bundle; `ingest`: snapshots that the leader reads from files;
 //! - `view`: queries for services, compaction and garbage collection.
 
 mod command;
 mod copy;
 mod create;
+mod export;
+mod ingest;
 mod lifecycle;
 mod restore;
 mod view;
@@ -24,10 +28,13 @@ use super::event::Event;
 use super::table::Table;
 use crate::pb::store::{self, CollectionSnapshotState, RestoreStage};
 
-pub use command::{SnapshotCommand, SnapshotReply};
-pub use copy::AssignCopy;
-pub use create::CreateSnapshot;
+pub use command::{BundleAddress, SnapshotCommand, SnapshotReply};
+pub use copy::{AssignCopy, LEADER_NODE};
 pub(super) use create::before_segment_write;
+pub use create::{CreateSnapshot, JSON_FORMAT_MIN};
+pub use export::{ExportProgress, ExportSnapshot};
+pub(super) use ingest::insert_migrated;
+pub use ingest::{IngestBatch, RestoreBundle};
 pub(super) use lifecycle::on_collection_dropped;
 pub use restore::RestoreSnapshot;
 pub(super) use restore::on_target_truncated;
@@ -35,7 +42,12 @@ pub use view::{CompactionProtection, SnapshotView};
 
 /// The first apply version that supports collection snapshots.
 pub(super) const SINCE: u32 = 10;
+/// The first apply version that supports bundles, migrated snapshots, and snapshots of Storage V3 segments.
+pub const BUNDLES_SINCE: u32 = 12;
 
+/// Migrated snapshots whose segments are not all known yet, so that garbage collection must spare their whole
+/// collection. Keyed by collection, snapshot.
+pub(super) const UNREAD: Table<(i64, i64), store::Present> = Table::new(0x43, "unread snapshot");
 /// Keyed by id.
 pub(super) const SNAPSHOTS: Table<i64, store::CollectionSnapshot> = Table::new(0x44, "collection snapshot");
 /// Keyed by collection, name.
@@ -59,6 +71,8 @@ pub(super) const JOBS: Table<i64, store::RestoreJob> = Table::new(0x4c, "restore
 pub(super) const TASKS: Table<(i64, u64), store::RestoreTask> = Table::new(0x4d, "restore task");
 /// The leader's schedule. Keyed by the time of the next step (or [`DUE_NOW`]), snapshot id or job id.
 pub(super) const DUE: Table<(u64, i64), store::Present> = Table::new(0x4e, "due snapshot or restore");
+/// Keyed by job id.
+pub(super) const EXPORTS: Table<i64, store::ExportJob> = Table::new(0x4f, "export job");
 
 /// L0 segments. They sort first, so that a restore never exposes a row before the deletes that apply to it.
 const L0_GROUP: u8 = 0;
@@ -71,7 +85,7 @@ const DUE_NOW: u64 = 0;
 const BATCH_SIZE: usize = 256;
 /// A restore fails if its files are not copied within this time, as in Milvus.
 const COPY_TIMEOUT_MS: u64 = 24 * 60 * 60 * 1000;
-/// How long a finished restore job is still listed, as in Milvus.
+/// How long a finished job is still listed, as in Milvus.
 const JOB_RETENTION_MS: u64 = 3 * 60 * 60 * 1000;
 
 type SnapshotResult = Result<SnapshotReply, ApplyError>;
@@ -81,6 +95,14 @@ impl store::CollectionSnapshot {
         self.state() == CollectionSnapshotState::Ready
     }
 
+    pub fn is_reading(&self) -> bool {
+        self.state() == CollectionSnapshotState::Reading
+    }
+
+    pub(super) fn unread_key(&self) -> Option<(i64, i64)> {
+        (self.is_reading() && self.bundle.is_none()).then_some((self.collection_id, self.id))
+    }
+
     /// Returns the timestamp before which the snapshot contains all inserts and deletes.
     pub fn complete_until_ts(&self) -> u64 {
         self.positions.iter().map(|position| position.timestamp).min().unwrap_or_default()
@@ -88,14 +110,15 @@ impl store::CollectionSnapshot {
 
     pub(super) fn due_ms(&self) -> Option<u64> {
         if !self.is_ready() {
-            return Some(DUE_NOW);
+            return (!self.is_reading()).then_some(DUE_NOW);
         }
         let expiries = self.pins.iter().map(|pin| pin.expires_ms).chain([self.protected_until_ms]);
         expiries.filter(|end_ms| *end_ms != 0).min()
     }
 
     pub(super) fn name_key(&self) -> Option<(i64, String)> {
-        (self.state() != CollectionSnapshotState::Dropping).then(|| (self.collection_id, self.name.clone()))
+        let is_listed = self.state() != CollectionSnapshotState::Dropping && self.bundle.is_none();
+        is_listed.then(|| (self.collection_id, self.name.clone()))
     }
 
     pub(super) fn client_pins(&self) -> impl Iterator<Item = i64> {
@@ -117,12 +140,12 @@ impl store::RestoreJob {
 
     /// Whether the job still reads the snapshot, and therefore pins it.
     pub(super) fn needs_snapshot(&self) -> bool {
-        matches!(self.stage(), RestoreStage::Planning | RestoreStage::Copying)
+        matches!(self.stage(), RestoreStage::Reading | RestoreStage::Planning | RestoreStage::Copying)
     }
 
     pub(super) fn due_ms(&self) -> u64 {
         match self.stage() {
-            RestoreStage::Copying => self.begun_ms.saturating_add(COPY_TIMEOUT_MS),
+            RestoreStage::Reading | RestoreStage::Copying => self.begun_ms.saturating_add(COPY_TIMEOUT_MS),
             RestoreStage::Completed | RestoreStage::Failed => self.ended_ms.saturating_add(JOB_RETENTION_MS),
             _ => DUE_NOW,
         }
@@ -138,6 +161,9 @@ fn save(ctx: &mut CommandContext<'_, '_>, row: &store::CollectionSnapshot) -> io
     }
     if let Some(due_ms) = row.due_ms() {
         DUE.put(ctx.txn, &(due_ms, row.id), &store::Present {});
+    }
+    if let Some(key) = row.unread_key() {
+        UNREAD.put(ctx.txn, &key, &store::Present {});
     }
     if row.protected_until_ms != 0 {
         PROTECTING.put(ctx.txn, &(row.collection_id, row.id), &store::Present {});
@@ -155,6 +181,9 @@ fn remove(txn: &mut Txn<'_>, id: i64) -> io::Result<()> {
     }
     if let Some(due_ms) = old.due_ms() {
         DUE.delete(txn, &(due_ms, id));
+    }
+    if let Some(key) = old.unread_key() {
+        UNREAD.delete(txn, &key);
     }
     PROTECTING.delete(txn, &(old.collection_id, id));
     old.client_pins().for_each(|pin| PINS.delete(txn, &pin));

@@ -49,8 +49,17 @@ impl RestoreSnapshot {
         let snapshot =
             lifecycle::find_ready(ctx, self.collection_id, &self.name).map_err(|err| add_context(err, context))?;
         let definition = DEFINITIONS.get(ctx.txn, &snapshot.id)?.ok_or_else(|| DEFINITIONS.missing(&snapshot.id))?;
+        self.begin(ctx, snapshot, definition)
+    }
+
+    pub(super) fn begin(
+        &self,
+        ctx: &mut CommandContext<'_, '_>,
+        mut snapshot: store::CollectionSnapshot,
+        definition: store::SnapshotDefinition,
+    ) -> CommandResult {
         let new = self.create_target(ctx, &definition).map_err(|err| add_context(err, CREATE_CONTEXT))?;
-        let job = store::RestoreJob {
+        let mut job = store::RestoreJob {
             id: new.id,
             stage: RestoreStage::Planning.into(),
             snapshot_id: snapshot.id,
@@ -63,10 +72,18 @@ impl RestoreSnapshot {
             indexes: self.create_indexes(ctx, new.id, definition.indexes)?,
             ..store::RestoreJob::default()
         };
-        let source = format!("snapshot {} of {}.{}", snapshot.name, snapshot.database, snapshot.collection);
+        let mut source = format!("snapshot {} of {}.{}", snapshot.name, snapshot.database, snapshot.collection);
+        if let Some(bundle) = &snapshot.bundle {
+            source.clone_from(&bundle.uri);
+            snapshot.collection_id = job.id;
+            job.set_stage(RestoreStage::Reading);
+        }
         lifecycle::add_pin(ctx, snapshot, store::SnapshotPin { id: job.id, expires_ms: 0, of_restore: true })?;
         record_event(ctx, &job, "started", source)?;
-        plan(ctx, job)?;
+        match job.stage() {
+            RestoreStage::Reading => save_job(ctx, &job)?,
+            _ => plan(ctx, job)?,
+        }
         Ok(Reply::CollectionCreated { collection_id: new.id, existed: false })
     }
 
@@ -147,7 +164,7 @@ pub(super) fn advance(ctx: &mut CommandContext<'_, '_>, job: store::RestoreJob) 
     }
     match job.stage() {
         RestoreStage::Planning => plan(ctx, job)?,
-        RestoreStage::Copying => fail(ctx, job, "timeout")?,
+        RestoreStage::Reading | RestoreStage::Copying => fail(ctx, job, "timeout")?,
         RestoreStage::Revealing => reveal(ctx, job)?,
         RestoreStage::Undoing => roll_back(ctx, job)?,
         RestoreStage::Completed | RestoreStage::Failed | RestoreStage::Unspecified => remove_job(ctx.txn, job.id)?,

@@ -5,8 +5,8 @@ use std::io;
 use roost_machine::kv::Read;
 
 use super::{
-    BATCH_SIZE, DATA_GROUP, DEFINITIONS, DUE, HOLDS, IN_PROGRESS, JOBS, L0_GROUP, NAMES, PROTECTING, SNAPSHOT_SEGMENTS,
-    SNAPSHOTS, TASKS,
+    BATCH_SIZE, DATA_GROUP, DEFINITIONS, DUE, EXPORTS, HOLDS, IN_PROGRESS, JOBS, L0_GROUP, NAMES, PROTECTING,
+    SNAPSHOT_SEGMENTS, SNAPSHOTS, TASKS, UNREAD,
 };
 use crate::pb::common::SegmentState;
 use crate::pb::store::{self, CollectionSnapshotState};
@@ -46,7 +46,8 @@ impl<'a> SnapshotView<'a> {
     /// Returns all restorable snapshots, including those whose collection was dropped.
     pub fn ready(&self) -> io::Result<Vec<store::CollectionSnapshot>> {
         let mut ready = Vec::new();
-        SNAPSHOTS.for_each(self.read, &(), |_, row| ready.extend(row.is_ready().then_some(row)))?;
+        SNAPSHOTS
+            .for_each(self.read, &(), |_, row| ready.extend((row.is_ready() && row.bundle.is_none()).then_some(row)))?;
         Ok(ready)
     }
 
@@ -117,6 +118,29 @@ impl<'a> SnapshotView<'a> {
     /// Returns up to `limit` restores after the id `after`, oldest first.
     pub fn jobs(&self, after: Option<i64>, limit: usize) -> io::Result<Vec<store::RestoreJob>> {
         Ok(JOBS.page(self.read, &(), after.as_ref(), limit)?.into_iter().map(|(_, job)| job).collect())
+    }
+
+    pub fn export(&self, id: i64) -> io::Result<Option<store::ExportJob>> {
+        EXPORTS.get(self.read, &id)
+    }
+
+    /// Returns all exports, oldest first.
+    pub fn exports(&self) -> io::Result<Vec<store::ExportJob>> {
+        Ok(EXPORTS.page(self.read, &(), None, usize::MAX)?.into_iter().map(|(_, job)| job).collect())
+    }
+
+    /// Returns the migrated snapshots whose files the leader has yet to read.
+    pub fn unread(&self) -> io::Result<Vec<i64>> {
+        Ok(UNREAD.page(self.read, &(), None, usize::MAX)?.into_iter().map(|((_, id), _)| id).collect())
+    }
+
+    /// Whether such a snapshot may need any file of this collection. 0 stands for an unknown collection.
+    pub fn has_unread(&self, collection_id: i64) -> io::Result<bool> {
+        let page = match collection_id {
+            0 => UNREAD.page(self.read, &(), None, 1)?,
+            id => UNREAD.page(self.read, &id, None, 1)?,
+        };
+        Ok(!page.is_empty())
     }
 
     pub fn is_restoring(&self, collection_id: i64) -> io::Result<bool> {

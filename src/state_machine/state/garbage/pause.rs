@@ -8,6 +8,7 @@ use roost_machine::kv::Read;
 use super::{GarbageReply, PAUSES};
 use crate::error::Rejection;
 use crate::pb::store;
+use crate::state::collection_snapshot::SnapshotView;
 use crate::state::context::{ApplyError, CommandContext};
 use crate::state::event::Event;
 use crate::state::limits::{MAX_NAME_BYTES, test_scaled};
@@ -83,7 +84,8 @@ pub(super) fn list_active(read: &dyn Read, now_ms: u64) -> io::Result<Vec<Active
 /// Whether deletions are paused for the collection. Id 0 means an unknown collection, to which every pause applies.
 pub(super) fn is_paused(read: &dyn Read, collection_id: i64, now_ms: u64) -> io::Result<bool> {
     let applies = |paused: i64| paused == 0 || collection_id == 0 || paused == collection_id;
-    Ok(list_active(read, now_ms)?.iter().any(|pause| applies(pause.collection_id)))
+    Ok(list_active(read, now_ms)?.iter().any(|pause| applies(pause.collection_id))
+        || SnapshotView::new(read).has_unread(collection_id)?)
 }
 
 pub(super) fn is_all_paused(read: &dyn Read, now_ms: u64) -> io::Result<bool> {

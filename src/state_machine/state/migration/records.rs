@@ -14,7 +14,7 @@ use crate::state::keyspace::{self, MvccError};
 use crate::state::limits::{MAX_ENTRY_BYTES, MAX_NAME_BYTES, MAX_TSO_BOUND_MS};
 use crate::state::tables::{ID_COUNTER, MIGRATION};
 use crate::state::worker::Feature;
-use crate::state::{Event, file_resource, id, settings, worker};
+use crate::state::{Event, collection_snapshot, file_resource, id, settings, worker};
 
 /// Maximum size of an encoded batch. It leaves space in the Raft log entry for the caller's identity.
 pub const MAX_BATCH_BYTES: usize = MAX_ENTRY_BYTES - (64 << 10);
@@ -86,7 +86,12 @@ fn put(
         Some(Subject::Serving(record)) => serving::put(ctx, record),
         Some(Subject::FileResource(resource)) => file_resource::insert(ctx, &resource),
         Some(Subject::FirstUse(name)) => put_first_use(ctx, &name),
-        None => Err(Rejection::invalid("its kind is unknown: use the roostctl of this cluster's version").into()),
+        Some(Subject::Snapshot(row)) if ctx.apply_version >= collection_snapshot::BUNDLES_SINCE => {
+            collection_snapshot::insert_migrated(ctx, row)
+        }
+        Some(Subject::Snapshot(_)) | None => {
+            Err(Rejection::invalid("its kind is unknown: use the roostctl of this cluster's version").into())
+        }
     }
 }
 

@@ -1,8 +1,10 @@
-//! Generates random commands for collection snapshots and their restores.
+//! Generates random commands for collection snapshots, their restores and their exports.
+
+use prost::Message;
 
 use super::data;
 use super::picker::Picker;
-use crate::pb::store::WorkerRole;
+use crate::pb::store::{SnapshotBatch, WorkerRole};
 use crate::state::collection_snapshot::*;
 use crate::state::tables::{CHECKPOINTS, COLLECTIONS, SEGMENTS};
 use crate::state::tests::worker::registration;
@@ -13,6 +15,9 @@ pub fn any(picker: &mut Picker<'_>) -> Option<Command> {
     if !has_milvus3(&picker.world.tables).unwrap() {
         let node = RegisterWorker { version: "3.0.0".into(), ..registration("copier", WorkerRole::DataNode) };
         return Some(Command::Worker(WorkerCommand::Register(node)));
+    }
+    if picker.world.apply_version >= BUNDLES_SINCE && picker.one_in(4) {
+        return bundle_command(picker).map(Command::CollectionSnapshot);
     }
     Some(Command::CollectionSnapshot(match picker.below(32) {
         0..=6 => return create_snapshot(picker),
@@ -63,5 +68,36 @@ fn task_command(picker: &mut Picker<'_>) -> Option<SnapshotCommand> {
         0 => SnapshotCommand::Fail { job, reason: "r".into() },
         1..=8 if row.node != 0 => SnapshotCommand::Finish { job, task, attempt: picker.attempt(row.attempt) },
         _ => SnapshotCommand::Assign(AssignCopy { job, task, node: 7, node_revision: 1 }),
+    })
+}
+
+/// The cluster's own snapshots serve as bundles. A segment of another snapshot is like a damaged file.
+fn bundle_command(picker: &mut Picker<'_>) -> Option<SnapshotCommand> {
+    let address = BundleAddress { uri: "u".into(), spec: "x".into() };
+    Some(match picker.below(12) {
+        0 => {
+            let ((collection_id, name), _) = picker.row(&NAMES)?;
+            SnapshotCommand::Export(ExportSnapshot { collection_id, name, address })
+        }
+        1 => SnapshotCommand::Fail { job: picker.row(&EXPORTS)?.0, reason: "r".into() },
+        2 | 3 => {
+            let (job, is_complete) = (picker.row(&EXPORTS)?.0, picker.one_in(2));
+            SnapshotCommand::ReportExport(ExportProgress { job, files: 2, is_complete, ..Default::default() })
+        }
+        4 | 5 => {
+            let SnapshotCommand::Restore(restore) = snapshot_command(picker)? else { return None };
+            let (files_dir, definition) = (String::new(), picker.row(&DEFINITIONS)?.1.encode_to_vec());
+            SnapshotCommand::RestoreBundle(Box::new(RestoreBundle { address, files_dir, definition, restore }))
+        }
+        6..=9 => {
+            let segments = Vec::from_iter(picker.row(&SNAPSHOT_SEGMENTS).map(|(_, member)| member));
+            let batch = SnapshotBatch { definition: None, segments }.encode_to_vec();
+            SnapshotCommand::Ingest(IngestBatch {
+                id: picker.row(&JOBS)?.1.snapshot_id,
+                batch,
+                is_last: picker.one_in(2),
+            })
+        }
+        _ => picker.row(&TASKS).map(|((job, task), _)| SnapshotCommand::Claim { job, task })?,
     })
 }

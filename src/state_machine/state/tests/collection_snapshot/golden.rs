@@ -53,3 +53,32 @@ fn stored_bytes() {
     ];
     golden::check(&found, &pinned);
 }
+
+#[test]
+fn stored_bytes_of_bundles() {
+    let of = |command| codec::encode(&Command::CollectionSnapshot(command)).unwrap();
+    let address = BundleAddress { uri: "u".into(), spec: "x".into() };
+    let (name, database, new_name, limits) = ("s".into(), "d".into(), "n".into(), DdlLimits::default());
+    let restore = RestoreSnapshot { collection_id: 1, name, database, new_name, ts: 5, limits };
+    let restore = RestoreBundle { address: address.clone(), files_dir: "f".into(), definition: vec![7], restore };
+    let progress = ExportProgress { job: 1, files: 3, copied_files: 4, copied_bytes: 5, is_complete: true };
+    let found = [
+        ("claim", of(SnapshotCommand::Claim { job: 1, task: 3 })),
+        ("restore", of(SnapshotCommand::RestoreBundle(Box::new(restore)))[..19].to_vec()),
+        ("ingest", of(SnapshotCommand::Ingest(IngestBatch { id: 1, batch: vec![7], is_last: true }))),
+        ("export", of(SnapshotCommand::Export(ExportSnapshot { collection_id: 1, name: "s".into(), address }))),
+        ("report", of(SnapshotCommand::ReportExport(progress))),
+        ("unread", UNREAD.key(&(1, 3))),
+        ("job", EXPORTS.key(&1)),
+    ];
+    let pinned = [
+        ("claim", "011f090203"),
+        ("restore", "011f0a01750178016601070201730164016e05"),
+        ("ingest", "011f0b02010701"),
+        ("export", "011f0c02017301750178"),
+        ("report", "011f0d0203040501"),
+        ("unread", "4380000000000000018000000000000003"),
+        ("job", "4f8000000000000001"),
+    ];
+    golden::check(&found, &pinned);
+}

@@ -1,5 +1,6 @@
 //! Tests of collection snapshots: what they retain and for how long, restores, and the stored bytes.
 
+mod bundles;
 mod golden;
 mod lifecycle;
 mod restores;
@@ -151,7 +152,7 @@ impl Fixture {
 
     /// Counts the rows of all tables of snapshots and restores.
     fn snapshot_row_count(&self) -> usize {
-        (SNAPSHOTS.tag()..=DUE.tag()).map(|tag| self.world.count(tag)).sum()
+        (UNREAD.tag()..=EXPORTS.tag()).map(|tag| self.world.count(tag)).sum()
     }
 }
 

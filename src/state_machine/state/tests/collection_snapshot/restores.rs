@@ -14,7 +14,7 @@ impl Fixture {
     }
 
     /// Takes the snapshot `s`, and plans its restore into `copy`. Returns the job.
-    fn begin_restore(&mut self) -> i64 {
+    pub(super) fn begin_restore(&mut self) -> i64 {
         self.take_snapshot("s");
         let reply = self.run_at(START_MS, Command::CollectionSnapshot(self.restore_command("s", "copy")));
         let Reply::CollectionCreated { collection_id: job, .. } = reply else { panic!("{reply:?}") };
@@ -34,11 +34,11 @@ impl Fixture {
         }
     }
 
-    fn job(&self, id: i64) -> store::RestoreJob {
+    pub(super) fn job(&self, id: i64) -> store::RestoreJob {
         self.snapshots().job(id).unwrap().unwrap()
     }
 
-    fn segments_in(&self, job: i64, state: SegmentState) -> Vec<store::Segment> {
+    pub(super) fn segments_in(&self, job: i64, state: SegmentState) -> Vec<store::Segment> {
         let mut all = self.world.view().segments().by_collection(job, None).unwrap();
         all.retain(|row| row.state() == state);
         all

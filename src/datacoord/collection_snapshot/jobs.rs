@@ -1,0 +1,137 @@
+//! Runs one future for each job that copies or reads files, for as long as the committed state asks for it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::time::{Duration, Instant};
+
+use futures::future::{AbortHandle, abortable};
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+use roost_core::cluster::call_error::CallError;
+use roost_core::error::Rejection;
+use roost_core::objects::copier::CopyError;
+use roost_core::pb::store::RestoreStage;
+use roost_core::process::backoff::Backoff;
+use roost_core::state::collection_snapshot::{SnapshotCommand, SnapshotView};
+use tokio::sync::Semaphore;
+
+use super::{copy_task, export, ingest, propose, wait_for_change};
+use crate::context::TermContext;
+use crate::limits;
+
+/// How many exports the leader copies at once, and how many tasks of restores. It bounds the memory for files.
+const SLOTS: usize = 2;
+/// How many files one of these reads or copies at once.
+pub(super) const CONCURRENT_FILES: usize = 8;
+const BACKOFF_MIN: Duration = Duration::from_millis(200);
+const BACKOFF_MAX: Duration = Duration::from_secs(10);
+/// A job fails after this many transient errors in a row, which take more than a minute.
+const FAULTS_MAX: u32 = 20;
+/// An attempt that has lasted longer than any request has made progress, and ends such a row.
+const PROGRESS_TIME: Duration = Duration::from_secs(600);
+const MIGRATED_BACKOFF_MAX: Duration = Duration::from_secs(300);
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Work {
+    Restore { job: i64, tasks: u64 },
+    ReadBundle { job: i64, snapshot: i64 },
+    ReadMigrated { snapshot: i64 },
+    Export { job: i64 },
+}
+
+pub(super) async fn run(ctx: &TermContext) {
+    let slots = [Semaphore::new(SLOTS), Semaphore::new(SLOTS)];
+    let mut changes = ctx.leader.changes();
+    let (mut running, mut handles) = (FuturesUnordered::new(), BTreeMap::<Work, AbortHandle>::new());
+    let mut needs_reload = true;
+    loop {
+        if needs_reload {
+            let wanted = match ctx.leader.read(|view| wanted_work(SnapshotView::new(view.as_ref()))).await {
+                Ok(wanted) => wanted,
+                Err(error) => {
+                    tracing::error!(%error, "could not read the restores and exports");
+                    tokio::time::sleep(limits::TASK_RETRY_DELAY).await;
+                    continue;
+                }
+            };
+            handles.extract_if(.., |work, _| !wanted.contains(work)).for_each(|(_, handle)| handle.abort());
+            for work in wanted {
+                handles.entry(work).or_insert_with(|| {
+                    let (future, handle) = abortable(execute(ctx, work, &slots).boxed());
+                    running.push(future);
+                    handle
+                });
+            }
+        }
+        needs_reload = tokio::select! {
+            () = wait_for_change(&mut changes) => true,
+            Some(_) = running.next() => false,
+        };
+    }
+}
+
+fn wanted_work(snapshots: SnapshotView<'_>) -> io::Result<BTreeSet<Work>> {
+    let restores = snapshots.jobs(None, usize::MAX)?.into_iter().filter_map(|job| match job.stage() {
+        RestoreStage::Reading => Some(Work::ReadBundle { job: job.id, snapshot: job.snapshot_id }),
+        RestoreStage::Copying => Some(Work::Restore { job: job.id, tasks: job.tasks }),
+        _ => None,
+    });
+    let exports = snapshots.exports()?.into_iter().filter(|job| !job.has_ended());
+    let migrated = snapshots.unread()?.into_iter().map(|snapshot| Work::ReadMigrated { snapshot });
+    Ok(restores.chain(exports.map(|job| Work::Export { job: job.id })).chain(migrated).collect())
+}
+
+async fn execute(ctx: &TermContext, work: Work, [restores, exports]: &[Semaphore; 2]) {
+    match work {
+        Work::Restore { job, tasks } => copy_task::run_job(ctx, job, tasks, restores).await,
+        Work::ReadBundle { job, snapshot } => {
+            _ = retry_or_fail(ctx, job, || ingest::run(ctx, snapshot, restores)).await
+        }
+        Work::Export { job } => _ = retry_or_fail(ctx, job, || export::run(ctx, job, exports)).await,
+        Work::ReadMigrated { snapshot } => {
+            // Only an operator may give a snapshot up.
+            let mut backoff = Backoff::new(BACKOFF_MIN, MIGRATED_BACKOFF_MAX);
+            while let Err(error) = ingest::run(ctx, snapshot, restores).await {
+                tracing::warn!(snapshot, %error, "could not read a snapshot that Milvus has taken; retrying");
+                tokio::time::sleep(backoff.next_delay()).await;
+            }
+        }
+    }
+}
+
+/// Repeats an attempt until it succeeds. Returns `None` if it has failed the job instead.
+pub(super) async fn retry_or_fail<T, F>(ctx: &TermContext, job: i64, attempt: impl Fn() -> F) -> Option<T>
+where
+    F: Future<Output = Result<T, CopyError>>,
+{
+    let (mut backoff, mut faults) = (Backoff::new(BACKOFF_MIN, BACKOFF_MAX), 0_u32);
+    loop {
+        let started = Instant::now();
+        let error = match attempt().await {
+            Ok(value) => return Some(value),
+            Err(error) => error,
+        };
+        faults = if started.elapsed() > PROGRESS_TIME { 1 } else { faults.saturating_add(1) };
+        tracing::info!(job, %error, faults, "an attempt to restore or export a snapshot has failed");
+        let is_final = faults >= FAULTS_MAX || matches!(error, CopyError::Permanent(_));
+        if is_final && propose(ctx, SnapshotCommand::Fail { job, reason: error.to_string() }).await.is_ok() {
+            return None;
+        }
+        tokio::time::sleep(backoff.next_delay()).await;
+    }
+}
+
+/// Proposes a step of a job. A rejection of its content is permanent, unlike one by a full disk.
+pub(super) async fn commit(ctx: &TermContext, command: SnapshotCommand) -> Result<(), CopyError> {
+    match propose(ctx, command).await {
+        Err(CallError::Rejected(reason @ (Rejection::ParameterInvalid { .. } | Rejection::Unimplemented { .. }))) => {
+            Err(refused(reason))
+        }
+        Ok(_) => Ok(()),
+        Err(error) => Err(CopyError::Transient(error.to_string())),
+    }
+}
+
+pub(super) fn refused(reason: Rejection) -> CopyError {
+    CopyError::Permanent(reason.to_string())
+}

@@ -1,0 +1,159 @@
+//! The tasks of restores that the leader copies itself: those of bundles, and those with Storage V3 segments. It
+//! deletes nothing, so a new leader continues with the same targets and skips the files that exist.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt, stream};
+use roost_core::objects::StorageClient;
+use roost_core::objects::bundle::recorded_files;
+use roost_core::objects::copier::{CopyError, FileCopier};
+use roost_core::objects::files::{SegmentPath, join_root};
+use roost_core::objects::manifest::ManifestFile;
+use roost_core::pb::store::{self, RestoreStage, SnapshotSegment};
+use roost_core::state::View;
+use roost_core::state::collection_snapshot::{SnapshotCommand, SnapshotView};
+use tokio::sync::Semaphore;
+
+use super::jobs::{CONCURRENT_FILES, commit, refused, retry_or_fail};
+use super::location;
+use crate::context::TermContext;
+
+/// Maps each target to its source. Segments may share LOB files.
+#[derive(Default)]
+pub(super) struct CopyPlan {
+    files: BTreeMap<String, String>,
+    /// Copied last, so that a manifest never lists a file that is missing.
+    manifests: BTreeMap<String, String>,
+}
+
+impl CopyPlan {
+    /// Plans the copies for pairs of source and target.
+    pub async fn new(
+        store: &StorageClient,
+        pairs: Vec<(&SnapshotSegment, &SnapshotSegment)>,
+    ) -> Result<Self, CopyError> {
+        let mut plan = CopyPlan::default();
+        for chunk in pairs.chunks(CONCURRENT_FILES) {
+            let parts: Vec<_> = chunk.iter().map(|(source, target)| Self::of_segment(store, source, target)).collect();
+            for part in futures::future::try_join_all(parts).await? {
+                plan.files.extend(part.files);
+                plan.manifests.extend(part.manifests);
+            }
+        }
+        Ok(plan)
+    }
+
+    async fn of_segment(
+        store: &StorageClient,
+        source: &SnapshotSegment,
+        target: &SnapshotSegment,
+    ) -> Result<Self, CopyError> {
+        let files = recorded_files(target).into_iter().zip(recorded_files(source)).collect();
+        let mut plan = CopyPlan { files, manifests: BTreeMap::new() };
+        let (Some(old), Some(new)) = (&source.segment, &target.segment) else { return Ok(plan) };
+        if old.manifest_path.is_empty() {
+            return Ok(plan);
+        }
+        if !old.is_v3() {
+            return Err(CopyError::Permanent(format!(
+                "Roost cannot copy the segment {}, which has a manifest",
+                old.id
+            )));
+        }
+        let names = ManifestFile::of(old)?.listed_files(store).await?;
+        plan.manifests.extend(plan.files.remove_entry(&ManifestFile::of(new)?.name()));
+        let (from, to) = (SegmentPath::of(old).insert_dir(), SegmentPath::of(new).insert_dir());
+        for name in names {
+            // LOB files lie in the partition's directory.
+            let (from, to) = if name.starts_with(&from) { (&*from, &*to) } else { (parent(&from), parent(&to)) };
+            plan.files.insert(name.replacen(from, to, 1), name);
+        }
+        Ok(plan)
+    }
+
+    pub fn file_count(&self) -> u64 {
+        (self.files.len() + self.manifests.len()) as u64
+    }
+
+    /// Copies into the target's directory `dir`, and yields the size of each file. The caller must stop at an error.
+    pub fn copy<'c>(self, copier: &'c FileCopier, dir: &'c str) -> BoxStream<'c, Result<u64, CopyError>> {
+        let copy = move |(to, from): (String, String)| async move { copier.copy(&from, &join_root(dir, &to)).await };
+        let copy_all =
+            |files: BTreeMap<String, String>| stream::iter(files).map(copy).buffer_unordered(CONCURRENT_FILES);
+        copy_all(self.files).chain(copy_all(self.manifests)).boxed()
+    }
+}
+
+fn parent(dir: &str) -> &str {
+    dir.rsplit_once('/').unwrap_or_default().0
+}
+
+struct LeaderTask {
+    attempt: i64,
+    bundle: Option<store::BundleSource>,
+    /// Sources and targets.
+    pairs: Vec<(SnapshotSegment, SnapshotSegment)>,
+}
+
+/// Returns false at once if the task is not the leader's.
+pub(super) async fn run(ctx: &TermContext, job: i64, task: u64, slots: &Semaphore) -> bool {
+    retry_or_fail(ctx, job, || attempt(ctx, job, task, slots)).await.unwrap_or(true)
+}
+
+async fn attempt(ctx: &TermContext, job: i64, task: u64, slots: &Semaphore) -> Result<bool, CopyError> {
+    let read = || ctx.leader.read(move |view| read_task(view, job, task));
+    if read().await?.is_none() {
+        return Ok(false);
+    }
+    let _slot = slots.acquire().await;
+    commit(ctx, SnapshotCommand::Claim { job, task }).await?;
+    let Some(LeaderTask { attempt, bundle, pairs }) = read().await? else { return Ok(true) };
+    let config = ctx.config.get();
+    let mut source = config.object_storage.clone();
+    if let Some(bundle) = bundle {
+        (source, _) = location::of_metadata(&config, &bundle.uri, &bundle.spec).map_err(refused)?;
+        source.root_path = join_root(source.root(), &bundle.files_dir);
+    }
+    let copier = FileCopier::connect(&source, &config.object_storage).await?;
+    let pairs = pairs.iter().map(|(source, target)| (source, target)).collect();
+    let mut copies = CopyPlan::new(&copier.source, pairs).await?.copy(&copier, "");
+    while copies.try_next().await?.is_some() {}
+    commit(ctx, SnapshotCommand::Finish { job, task, attempt }).await.map(|()| true)
+}
+
+/// Returns `None` if the task is done, or if a data node can copy it.
+fn read_task(view: &View<'_>, job: i64, number: u64) -> io::Result<Option<LeaderTask>> {
+    let snapshots = SnapshotView::new(view.as_ref());
+    let task = snapshots.task(job, number)?.filter(|task| !task.done);
+    let job = snapshots.job(job)?.filter(|job| job.stage() == RestoreStage::Copying);
+    let Some((job, task)) = job.zip(task) else { return Ok(None) };
+    let bundle = snapshots.get(job.snapshot_id)?.and_then(|snapshot| snapshot.bundle);
+    let (mut is_for_leader, mut pairs) = (bundle.is_some(), Vec::new());
+    for id in &task.sources {
+        let source = snapshots.source(&job, &task, *id)?;
+        is_for_leader |= source.segment.as_ref().is_some_and(store::Segment::is_v3);
+        if let Some(copy) = task.copies.iter().find(|copy| copy.source == *id) {
+            let target = read_target(view, &source, copy)?;
+            pairs.push((source, target));
+        }
+    }
+    Ok(is_for_leader.then_some(LeaderTask { attempt: task.attempt, bundle, pairs }))
+}
+
+fn read_target(view: &View<'_>, source: &SnapshotSegment, copy: &store::SegmentCopy) -> io::Result<SnapshotSegment> {
+    // The record of an index is gone if a client has dropped that index since.
+    let index = |old: &store::SegmentIndex| store::SegmentIndex {
+        segment_id: copy.target,
+        partition_id: copy.partition_id,
+        build_id: copy.builds.get(&old.build_id).copied().unwrap_or_default(),
+        ..old.clone()
+    };
+    Ok(SnapshotSegment {
+        segment: view.segments().get(copy.target)?,
+        files: Some(view.segments().files(copy.target)?),
+        indexes: source.indexes.iter().map(index).collect(),
+        moved_files: BTreeMap::new(),
+    })
+}

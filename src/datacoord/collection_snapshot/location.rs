@@ -1,0 +1,80 @@
+//! Decides where a bundle may be. Each leader decides again, by its own settings.
+
+use object_store::path::Path;
+use roost_core::config::{BackupLocation, Config, ObjectStoreConfig, StorageKind, StoreLocation};
+use roost_core::error::Rejection;
+use roost_core::objects::bundle::SnapshotFiles;
+use roost_core::objects::files::join_root;
+
+use crate::gc::SCAN_PREFIXES;
+
+/// The directories of the root path that have an owner, besides those that garbage collection scans.
+const OWNED_DIRS: [&str; 5] = ["wp", "index_v1", "snapshots", "roost_clusters", "roost_backups"];
+
+/// Fails unless the operator has allowed this URI.
+pub(super) fn check_allowed(config: &Config, uri: &str) -> Result<StoreLocation, Rejection> {
+    let location = StoreLocation::parse(uri, &config.object_storage);
+    let location = location.map_err(|reason| Rejection::invalid(format!("the location of a snapshot {reason}")))?;
+    if !location.is_allowed(&config.object_storage) {
+        let advice = "or a directory above it, to object_storage.snapshot_locations on all nodes of Roost";
+        return Err(Rejection::invalid(format!("the location is not allowed: add {uri}, {advice}")));
+    }
+    Ok(location)
+}
+
+/// Returns the settings of a client for the bundle with this root.
+pub(super) fn of_root(config: &Config, uri: &str, spec: &str) -> Result<ObjectStoreConfig, Rejection> {
+    let location = check_allowed(config, uri)?;
+    // Endpoints are not compared, because the cluster's own store may have other names.
+    for (_, dir) in owned_dirs(config).into_iter().filter(|(bucket, _)| *bucket == location.bucket) {
+        let key = Path::parse(&dir).unwrap_or_else(|_| Path::from(dir.as_str()));
+        if location.key.prefix_matches(&key) || key.prefix_matches(&location.key) {
+            return Err(Rejection::invalid(format!("{uri} overlaps {dir}, which has the cluster's own files")));
+        }
+    }
+    location.settings(spec, &config.object_storage).map_err(Rejection::invalid)
+}
+
+/// Like [`of_root`], for the URI of a bundle's metadata file.
+pub(super) fn of_metadata(
+    config: &Config,
+    uri: &str,
+    spec: &str,
+) -> Result<(ObjectStoreConfig, SnapshotFiles), Rejection> {
+    let expected = "restore metadata URI must end with snapshots/{collectionID}/metadata/{snapshotID}.json";
+    let (root, files) = SnapshotFiles::parse(uri).ok_or_else(|| Rejection::invalid(expected))?;
+    Ok((of_root(config, root, spec)?, files))
+}
+
+/// Returns pairs of bucket and directory. A local directory has an empty bucket.
+fn owned_dirs(config: &Config) -> Vec<(String, String)> {
+    let own = &config.object_storage;
+    let bucket = if own.kind == StorageKind::Local { "" } else { &own.bucket };
+    let local = |dir: &std::path::Path| {
+        (String::new(), std::path::absolute(dir).unwrap_or(dir.to_owned()).display().to_string())
+    };
+    let backups = config.backup.location(own).ok().flatten().map(|location| match location {
+        BackupLocation::Dir(dir) => local(&dir),
+        BackupLocation::Bucket(store) => (store.bucket, store.root_path),
+    });
+    let dirs = SCAN_PREFIXES.iter().chain(&OWNED_DIRS).map(|dir| (bucket.to_owned(), join_root(own.root(), dir)));
+    dirs.chain(backups).chain([local(&config.node.data_dir)]).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_clusters_own_directories_are_never_allowed() {
+        let mut config = Config::default();
+        let refusal = of_root(&config, "s3://a-bucket/backup", "").unwrap_err().to_string();
+        assert!(refusal.contains("add s3://a-bucket/backup") && refusal.contains("snapshot_locations"));
+        config.object_storage.snapshot_locations = vec!["s3://a-bucket".into()];
+        config.backup.url = Some("s3://a-bucket/state".into());
+        for dir in ["", "files", "files/insert_log/1", "files/wp", "state/a"] {
+            assert!(of_root(&config, &format!("s3://a-bucket/{dir}"), "").is_err(), "{dir}");
+        }
+        assert_eq!(of_root(&config, "s3://a-bucket/files/mine", "").unwrap().root(), "files/mine");
+    }
+}
