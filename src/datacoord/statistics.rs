@@ -42,7 +42,7 @@ pub fn collection_stats(view: &View<'_>, collection_id: i64) -> io::Result<Vec<K
         return Ok(stats);
     }
     let mut segments = view.segments().by_collection(collection_id, None)?;
-    segments.retain(|row| row.state() == SegmentState::Flushed && row.level() != SegmentLevel::L0 && !row.importing);
+    segments.retain(|row| row.state() != SegmentState::Dropped && row.level() != SegmentLevel::L0 && !row.importing);
     let mut done = 0;
     for segment in &segments {
         let files = view.segments().files(segment.id)?;

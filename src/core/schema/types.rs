@@ -2,7 +2,6 @@
 
 use crate::error::Rejection;
 use crate::limits::Limits;
-use crate::limits::Limits;
 use crate::pb::schema::{CollectionSchema, DataType, FieldSchema};
 use crate::state::param_key::{DIM, MAX_CAPACITY, MAX_LENGTH};
 

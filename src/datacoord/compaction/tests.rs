@@ -271,11 +271,12 @@ async fn a_request_waits_for_a_sort_unless_the_sort_itself_keeps_failing() {
 }
 
 #[tokio::test]
-async fn deletes_stay_while_a_segment_of_storage_v3_may_have_their_rows() {
+async fn deletes_stay_until_all_nodes_can_compact_storage_v3() {
     let fixture = fixture().await;
     fixture.write_l0(6001);
-    for (storage_version, expected) in [(3, 0), (2, 1)] {
-        fixture.write(5001, |segment, _| segment.storage_version = storage_version);
+    fixture.write(5001, |segment, _| segment.storage_version = 3);
+    for (apply_version, expected) in [(11, 0), (12, 1)] {
+        fixture.raft.raise_apply_version(apply_version);
         assert_eq!(policy::plan(&fixture.read(), fixture.settings, u64::MAX).len(), expected);
     }
 }

@@ -11,7 +11,8 @@ use super::LOB_DIR;
 
 /// The type of a delta log whose entries are primary keys.
 const BY_PRIMARY_KEY: i32 = 0;
-const KNOWN_SECTIONS: [&str; 5] = ["column_groups", "delta_logs", "stats", "indexes", "lob_files"];
+/// The section `indexes` is not among them: Milvus 3.0.0 leaves it empty, so the layout of its files is unknown.
+const KNOWN_SECTIONS: [&str; 4] = ["column_groups", "delta_logs", "stats", "lob_files"];
 
 #[derive(Clone, Debug)]
 pub struct Manifest {

@@ -4,6 +4,9 @@
 //! - `content`: the Avro format; this file: where manifests lie, and how they are read, written and checked.
 
 mod content;
+#[cfg(any(test, feature = "testing"))]
+#[allow(clippy::unwrap_used, reason = "only tests use it")]
+pub mod testing;
 #[cfg(test)]
 mod tests;
 

@@ -10,7 +10,7 @@ const OLD_SEGMENT: i64 = 1 << 52;
 const NEW_SEGMENT: i64 = OLD_SEGMENT + 1;
 
 impl Fixture {
-    async fn begin_backup(&self) -> rows::Backup {
+    pub(super) async fn begin_backup(&self) -> rows::Backup {
         let reply = self.run(Command::Backup(BackupCommand::Begin { series: 1 })).await;
         let Reply::Backup(BackupReply::Begun { name }) = reply else { panic!("{reply:?}") };
         BACKUPS.get(self.raft.view().unwrap().as_ref(), &name).unwrap().unwrap()
@@ -21,7 +21,7 @@ impl Fixture {
         self.run(Command::Backup(BackupCommand::Keep(row.encode_to_vec()))).await;
     }
 
-    async fn files_after_a_run(&self) -> BTreeSet<String> {
+    pub(super) async fn files_after_a_run(&self) -> BTreeSet<String> {
         self.collect().await.unwrap();
         self.all_files().await
     }

@@ -7,6 +7,7 @@ mod guards;
 mod model;
 mod quirks;
 mod referenced;
+mod storage_v3;
 mod stores;
 
 use std::collections::BTreeSet;

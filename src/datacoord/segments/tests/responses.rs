@@ -167,23 +167,23 @@ async fn import_options_without_an_effect_are_refused_by_name() {
 }
 
 #[tokio::test]
-async fn a_segment_of_storage_v3_is_accepted_and_reported() {
+async fn a_segment_of_storage_v3_without_binlogs_has_the_rows_of_its_checkpoint() {
     let cluster = Cluster::new().await;
-    let reasons =
-        async || cluster.service().check_health(grpc_request(Default::default())).await.unwrap().into_inner().reasons;
     cluster.alloc().await;
-    assert_eq!(reasons().await, [""; 0]);
-    let save = SaveBinlogPathsRequest {
+    let mut save = SaveBinlogPathsRequest {
         storage_version: 3,
         manifest_path: "manifest".into(),
         field2_binlog_paths: Vec::new(),
         ..cluster.save_flushed_request()
     };
-    assert_eq!(cluster.service().save_binlog_paths(grpc_request(save.clone())).await.unwrap().into_inner().code, 0);
-    assert_eq!(cluster.infos(false).await.infos[0].state(), SegmentState::Flushed);
-    assert!(reasons().await.concat().contains("common.storage.useLoonFFI"));
-    cluster.service().save_binlog_paths(grpc_request(SaveBinlogPathsRequest { dropped: true, ..save })).await.unwrap();
-    assert_eq!(reasons().await, [""; 0]);
+    for (rows, flushed) in [(7, false), (12, true)] {
+        (save.check_points[0].num_of_rows, save.flushed) = (rows, flushed);
+        assert_eq!(cluster.service().save_binlog_paths(grpc_request(save.clone())).await.unwrap().into_inner().code, 0);
+        let saved = cluster.infos(false).await.infos.remove(0);
+        assert_eq!(saved.num_of_rows, rows);
+        // A node that takes the segment over sends this summary back.
+        save.field2_binlog_paths = saved.binlogs;
+    }
 }
 
 #[tokio::test]

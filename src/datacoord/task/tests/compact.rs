@@ -250,7 +250,7 @@ async fn a_users_merge_waits_for_the_deletes_of_its_partition() {
 }
 
 #[tokio::test]
-async fn no_node_gets_deletes_for_a_segment_of_storage_v3() {
+async fn no_node_of_2_6_gets_deletes_for_a_segment_of_storage_v3() {
     let fixture = setup().await;
     let (segment, files) = flushed(5000, &fixture.collection, 10);
     let segment = store::Segment { sorted: true, invisible: false, storage_version: 3, ..segment };

@@ -203,6 +203,7 @@ fn no_node_gets_a_segment_whose_deletes_it_would_skip() {
         crate::task::guard::why_unsafe(&input, kind).is_some()
     };
     assert!(!harm(3, false, true, TaskKind::Sort) && harm(3, false, false, TaskKind::Sort));
+    assert!(!harm(3, true, true, TaskKind::Merge) && !harm(3, true, true, TaskKind::L0Compaction));
     assert!(!harm(2, true, false, TaskKind::Sort) && harm(2, true, true, TaskKind::Sort));
     assert!(!harm(2, false, false, TaskKind::L0Compaction) && harm(2, false, true, TaskKind::L0Compaction));
 }

@@ -1,6 +1,7 @@
 //! Tests the migration of segments, binlogs, segment indexes, checkpoints and partition stats.
 
 use roost_core::pb::common;
+use roost_core::pb::data::Statistics;
 use roost_core::pb::data::{FileResourceInfo, JsonKeyStats, PartitionStatsInfo};
 use roost_core::pb::migration::data_record::Kind;
 use roost_core::pb::migration::record::Subject;
@@ -123,16 +124,23 @@ fn segments_without_a_collection_or_a_partition_are_dropped() {
 #[test]
 fn segments_that_roost_cannot_serve_are_refused() {
     for (info, text) in [
-        (SegmentInfo { storage_version: 3, ..flushed(1, &[]) }, "storage format V3"),
         (SegmentInfo { insert_channel: "other".into(), ..flushed(1, &[]) }, "which is not a vchannel of"),
         (SegmentInfo { partition_id: -1, ..flushed(2, &[]) }, "The segment 2 has several keys"),
         (SegmentInfo { manifest_path: "x".repeat(8 << 20), ..flushed(1, &[]) }, "too many files"),
     ] {
         assert_mentions(&report(&keys_with(&[info, flushed(2, &[])])).refusals, text);
     }
-    assert!(
-        report(&keys_with(&[compacted(SegmentInfo { storage_version: 3, ..flushed(1, &[]) })])).refusals.is_empty()
-    );
+}
+
+#[test]
+fn a_segment_of_storage_v3_gets_its_sizes_from_its_totals() {
+    let stats = Statistics { insert_binlog_size: 900, delta_binlog_size: 50, delete_num_rows: 3, ..Default::default() };
+    let info = SegmentInfo { storage_version: 3, manifest_path: "m".into(), stats: Some(stats), ..flushed(1, &[]) };
+    let mut keys = keys_with(&[]);
+    let key = format!("{}{COLLECTION}/{}/1", crate::data::path::SEGMENTS, info.partition_id);
+    crate::testing::put(&mut keys, &key, prost::Message::encode_to_vec(&info));
+    let imported = row(&run_import(&keys).0, 1);
+    assert_eq!((imported.rows, imported.deleted_rows, imported.memory_bytes), (info.num_of_rows, 3, 950));
 }
 
 #[test]

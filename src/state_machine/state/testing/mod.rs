@@ -188,6 +188,26 @@ pub fn add_field(collection: &str, field: Vec<u8>) -> AddField {
     AddField { database, collection, expected_id: 0, field, ts: TS + 7, limits }
 }
 
+/// Adds a BM25 function of the field `id`. The function, its output and the index all get this name.
+pub fn add_function_field(collection: &crate::pb::store::Collection, name: &str) -> crate::state::AddFunctionField {
+    let function = crate::pb::schema::FunctionSchema {
+        name: name.to_owned(),
+        r#type: crate::pb::schema::FunctionType::Bm25.into(),
+        input_field_names: vec!["id".to_owned()],
+        output_field_names: vec![name.to_owned()],
+        ..Default::default()
+    };
+    crate::state::AddFunctionField {
+        database: String::new(),
+        collection: collection.name.clone(),
+        schema_version: collection.schema_version,
+        field: field(0, name, DataType::SparseFloatVector).encode_to_vec(),
+        function: function.encode_to_vec(),
+        index: index_command(collection.id, 0, name),
+        limits: add_field("", Vec::new()).limits,
+    }
+}
+
 pub fn add_struct_field(collection: &str, field: Vec<u8>) -> Command {
     let AddField { database, collection, field, ts, limits, .. } = add_field(collection, field);
     change(CollectionChange::AddStructField(AddStructField { database, collection, field, ts, limits }))

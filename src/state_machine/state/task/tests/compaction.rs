@@ -7,7 +7,7 @@ use crate::pb::msg::MsgPosition;
 use crate::pb::store::CompactionPlanState;
 use crate::state::segment::SetSegmentState;
 use crate::state::tables::TRUNCATIONS;
-use crate::state::task::{CompactedSegment, CompactionSpec, WrittenDeletes};
+use crate::state::task::{CompactedSegment, CompactionSpec, ManifestUpdate, WrittenDeletes};
 use crate::state::testing::migration;
 
 const PARTITION: i64 = 7;
@@ -461,4 +461,30 @@ fn unfit_segments_are_not_compacted() {
     assert_eq!(world.run_rejected(Command::Task(TaskCommand::Compact(vec![sort]))).code(), 1100);
     let many = TaskCommand::Compact(vec![merge(&[5000]); 257]);
     assert_eq!(world.run_rejected(Command::Task(many)).code(), 1102);
+}
+
+#[test]
+fn deletes_leave_level_0_only_with_manifests_that_are_based_on_the_current_ones() {
+    let mut world = World::default();
+    let collection = world.new_collection();
+    for id in [5000, 5001] {
+        world.add_sorted(id, &collection, TS);
+        let row = store::Segment { storage_version: 3, manifest_path: "current".into(), ..world.get_segment(id) };
+        world.put_segment(&row, &flushed(id, &collection, 2000).1);
+    }
+    world.add_deletes(6000, &collection, -1, TS + 100);
+    let id = world.enqueue_compactions(vec![l0_spec(&collection, &[6000])])[0];
+    let mut finish = |bases: &[&str]| {
+        let TaskReply::Assigned { attempt } = world.assign_task(id) else { panic!("not assigned") };
+        let output = TaskOutput::Deletes(vec![written_deletes(5000, 77), written_deletes(5001, 78)]);
+        let update =
+            |(segment_id, base): (i64, &&str)| ManifestUpdate { segment_id, base: base.to_string(), new: "new".into() };
+        let updates = (5000..).zip(bases).map(update).collect();
+        let reply = world.task_command(TaskCommand::FinishWithManifests(FinishTask { id, attempt, output }, updates));
+        (reply, world.get_segment(5000).manifest_path, world.get_segment(6000).state())
+    };
+    for bases in [&["current"][..], &["current", "older"]] {
+        assert_eq!(finish(bases), (TaskReply::Outdated, "current".into(), SegmentState::Flushed));
+    }
+    assert_eq!(finish(&["current", "current"]), (TaskReply::Done, "new".into(), SegmentState::Dropped));
 }

@@ -128,7 +128,8 @@ pub fn segments(picker: &mut Picker<'_>) -> Option<Command> {
 fn output(picker: &mut Picker<'_>, task: &store::Task) -> Option<TaskOutput> {
     let count = picker.pick(&[0, ROWS, ROWS, ROWS, ROWS])?;
     let files = rows(picker, count).encode_to_vec();
-    let content = SortedSegment { rows: count, storage_version: 2, manifest_path: String::new(), files };
+    let storage_version = picker.pick(&[V2, V2, V2, V3])?;
+    let content = SortedSegment { rows: count, storage_version, manifest_path: String::new(), files };
     Some(match task.kind() {
         TaskKind::Sort => TaskOutput::Sorted(content),
         TaskKind::Index => TaskOutput::Index(BuiltIndex {
@@ -180,6 +181,7 @@ pub fn tasks(picker: &mut Picker<'_>) -> Option<Command> {
             let store::Clustering { vchannel, partition_id, version, .. } = picker.row(&CLUSTERINGS)?.1;
             TaskCommand::EndClustering(EndClustering { vchannel, partition_id, version, has_statistics: true })
         }
+        7 if picker.one_in(3) => TaskCommand::UseStorageV3,
         7 => TaskCommand::Configure(crate::state::task::TaskRules { files_per_scan: 1, ..Default::default() }),
         8 => match picker.row(&COMPACTIONS).filter(|(_, row)| row.deferred.is_some()) {
             Some((id, _)) => TaskCommand::EndDeferral { id },
@@ -202,9 +204,29 @@ fn task_step(picker: &mut Picker<'_>, task: &store::Task) -> Option<TaskCommand>
         0 => TaskCommand::Fail { id, attempt, reason },
         1 => TaskCommand::Abandon { id, attempt },
         2 => TaskCommand::FailAttempt(FailAttempt { id, attempt, reason, is_final: picker.one_in(2) }),
-        4.. if task.node != 0 => TaskCommand::Finish(FinishTask { id, attempt, output: output(picker, task)? }),
+        4.. if task.node != 0 => {
+            let finish = FinishTask { id, attempt, output: output(picker, task)? };
+            let updates = manifest_updates(picker, task);
+            if updates.is_empty() {
+                TaskCommand::Finish(finish)
+            } else {
+                TaskCommand::FinishWithManifests(finish, updates)
+            }
+        }
         _ => TaskCommand::Assign(AssignTask { id, node: 3, node_revision: 9, log_id_count: 10 }),
     })
+}
+
+/// Returns an update for each Storage V3 segment of the task. Some have an outdated base.
+fn manifest_updates(picker: &mut Picker<'_>, task: &store::Task) -> Vec<ManifestUpdate> {
+    let mut rows = picker.rows(&SEGMENTS);
+    rows.retain(|(id, row)| row.is_v3() && (task.targets.contains(id) || task.segment_id == *id));
+    let update = |(segment_id, row): (i64, store::Segment)| {
+        let base = if picker.one_in(8) { "outdated".to_owned() } else { row.manifest_path };
+        let new = ManifestPath { version: picker.ts.cast_signed(), base_path: "b".into() }.to_json();
+        ManifestUpdate { segment_id, base, new }
+    };
+    rows.into_iter().map(update).collect()
 }
 
 pub fn imports(picker: &mut Picker<'_>) -> Option<Command> {
@@ -277,6 +299,7 @@ pub fn garbage(picker: &mut Picker<'_>) -> Option<Command> {
         5..=9 => GarbageCommand::Request { dry: !picker.one_in(3) },
         10..=13 => GarbageCommand::Begin(GcSchedule { interval_ms: 60_000, scan_interval_ms: 600_000 }),
         14 => GarbageCommand::Step(GcStep { run, progress, collections: vec![collection_id] }),
+        15 if picker.one_in(2) => GarbageCommand::DamagedManifests(vec![(picker.row(&SEGMENTS)?.0, "r".into())]),
         15 => GarbageCommand::Skipped { run, keys: 2, examples: vec!["a//b".into()] },
         16..=20 => GarbageCommand::End { run, progress },
         21..=27 => {

@@ -12,10 +12,11 @@ pub fn fields(picker: &mut Picker<'_>) -> Option<Command> {
     let row = picker.collection()?;
     let database = DATABASES.get(&picker.world.tables, &row.database_id).unwrap()?.name;
     let schema = row.decoded_schema().unwrap();
+    let function = add_function_field(&row, &picker.name(&["f", "h"]));
     let (collection, name, ts) = (row.name, picker.name(&["f", "g"]), picker.ts);
     let added = FieldSchema { nullable: true, ..field(0, &name, DataType::Int64) };
     let add = AddField { database: database.clone(), ts, ..add_field(&collection, added.encode_to_vec()) };
-    Some(change(match picker.below(8) {
+    Some(change(match picker.below(9) {
         0 | 1 => CollectionChange::AddField(add),
         2 => {
             let member = field(0, &format!("{name}[m]"), DataType::Array);
@@ -28,6 +29,7 @@ pub fn fields(picker: &mut Picker<'_>) -> Option<Command> {
             CollectionChange::EnableDynamicField(EnableDynamicField { database, collection, enable, ts })
         }
         4 => CollectionChange::DropField(DropField { database, collection, part: SchemaPart::Field(name), ts }),
+        5 => CollectionChange::AddFunctionField(Box::new(AddFunctionField { database, ..function })),
         _ => {
             let part = SchemaPart::FieldId(schema.fields.last()?.field_id);
             CollectionChange::DropField(DropField { database, collection, part, ts })

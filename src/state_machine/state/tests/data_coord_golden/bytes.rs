@@ -33,6 +33,8 @@ pub const TASK_ENTRIES: &[(&str, &str)] = &[
     ("use_new_index_version", "01150b"),
     ("defer_compaction", "01150c0204017608010506"),
     ("end_deferral", "01150d02"),
+    ("finish_work", "01150e020402010301080162016e"),
+    ("use_storage_v3", "01150f"),
 ];
 
 pub const TASK_OUTPUTS: &[(&str, &str)] = &[
@@ -75,6 +77,7 @@ pub const GARBAGE_ENTRIES: &[(&str, &str)] = &[
     ("report_garbage_findings", "01180a02030101630405010178060107"),
     ("adopt_foreign_files", "01180b"),
     ("report_odd_keys", "01180c0203010178"),
+    ("report_damaged_manifests", "01180d01020172"),
 ];
 
 pub const REPLIES: &[(&str, &str)] = &[

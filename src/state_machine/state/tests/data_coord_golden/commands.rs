@@ -120,6 +120,11 @@ pub fn task_commands() -> Vec<TaskCommand> {
             query_nodes: 6,
         }),
         TaskCommand::EndDeferral { id: 1 },
+        TaskCommand::FinishWithManifests(
+            FinishTask { id: 1, attempt: 2, output: TaskOutput::Statistics(vec![3]) },
+            vec![crate::state::task::ManifestUpdate { segment_id: 4, base: "b".into(), new: "n".into() }],
+        ),
+        TaskCommand::UseStorageV3,
     ]
 }
 
@@ -187,5 +192,6 @@ pub fn gc_commands() -> Vec<GarbageCommand> {
         }),
         GarbageCommand::Adopt,
         GarbageCommand::Skipped { run: 1, keys: 3, examples: vec!["x".into()] },
+        GarbageCommand::DamagedManifests(vec![(1, "r".into())]),
     ]
 }

@@ -57,6 +57,34 @@ fn task_outputs() {
 }
 
 #[test]
+fn added_function_entry() {
+    let pair = |key: &str| vec![(key.to_owned(), String::new())];
+    let index = CreateIndex {
+        collection_id: 4,
+        field_id: 5,
+        name: "n".into(),
+        default_name: "m".into(),
+        type_params: pair("t"),
+        index_params: pair("i"),
+        user_params: pair("u"),
+        is_auto: true,
+        metric_is_default: false,
+        ts: 6,
+    };
+    let command = AddFunctionField {
+        database: "d".into(),
+        collection: "c".into(),
+        schema_version: 1,
+        field: vec![2],
+        function: vec![3],
+        index,
+        limits: FieldLimits { max_fields: 7, max_vector_fields: 8 },
+    };
+    let golden = [("add_function_field", "010a0c016401630201020103080a016e016d0101740001016900010175000100060708")];
+    check_entries([Command::Collection(CollectionChange::AddFunctionField(Box::new(command)))], &golden);
+}
+
+#[test]
 fn import_entries() {
     check_entries(
         assert_exhaustive(commands::import_commands()).into_iter().map(Command::Import),
