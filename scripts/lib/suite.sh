@@ -7,6 +7,8 @@ suite_choose() {
     [[ -f ${2:-}/conftest.py ]] || usage_error "--suite takes the folder tests/python_client of Milvus' sources"
     workers_find "$1"
     SUITE_FROM=$PWD
+    SUITE_CLIENT=client-2.txt
+    ! grep -qs '^pymilvus==3' "$2/requirements.txt" || SUITE_CLIENT=client-3.txt
     SUITE_ARGUMENTS=(--program="$WORKER_PROGRAM" --configs="$(realpath -- "$WORKER_CONFIGS")"
         --libraries="$WORKER_LIBRARIES" --python="$SUITE_VENV/bin/python" --suite="$(realpath -- "$2")"
         --results="$SUITE_RESULTS" "${@:3}")
@@ -17,6 +19,7 @@ suite_run() {
     setup_minio
     setup_program ip iproute2
     setup_environment "$SUITE_VENV" "$CHECKOUT/tests/milvus/suite/requirements.txt" "the packages of Milvus' suite"
+    INSTALLED_AS=client setup_environment "$SUITE_VENV" "$CHECKOUT/tests/milvus/suite/$SUITE_CLIENT" 'its pymilvus'
     step "Milvus' suite on real nodes of $WORKER_PROGRAM"
     "$CHECKOUT/scripts/lib/isolated" env -C "$SUITE_FROM" -u ROOST_HOME -u ROOST_PORT_OFFSET \
         PYTHONPATH="$CHECKOUT/tests/milvus:$CHECKOUT/tests/pymilvus" "$PYTHON" -BP -m suite "${SUITE_ARGUMENTS[@]}"

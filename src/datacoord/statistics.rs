@@ -45,8 +45,11 @@ pub fn collection_stats(view: &View<'_>, collection_id: i64) -> io::Result<Vec<K
     segments.retain(|row| row.state() != SegmentState::Dropped && row.level() != SegmentLevel::L0 && !row.importing);
     let mut done = 0;
     for segment in &segments {
+        // A schema change seals the growing segments, but they may have no files yet.
+        let is_flushing =
+            segment.state() != SegmentState::Flushed && segment.schema_version < collection.schema_version;
         let files = view.segments().files(segment.id)?;
-        done += usize::from(!fields.iter().any(|id| files.lacks_field(*id)));
+        done += usize::from(!is_flushing && !fields.iter().any(|id| files.lacks_field(*id)));
     }
     let counts = [("schema_version_consistent_segments", done), ("schema_version_total_segments", segments.len())];
     stats.extend(counts.map(|(key, count)| KeyValuePair { key: key.to_owned(), value: count.to_string() }));

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 import servers
+from backup_tool import BackupTool
 from deployment import ROLES, Milvus, UnderRoost, under_roost
 from processes import PATIENCE_SECONDS
 from pymilvus import MilvusClient
@@ -47,6 +48,13 @@ def older(pytestconfig: pytest.Config) -> Milvus:
     assert option.older, "start this test with scripts/test --milvus PROGRAM --upgrade-from=PROGRAM"
     program, configs, libraries = option.older
     return Milvus(Path(program), Path(configs), libraries, option.log)
+
+
+@pytest.fixture(scope="session")
+def backup_tool(pytestconfig: pytest.Config, tmp_path_factory: pytest.TempPathFactory) -> BackupTool:
+    if not pytestconfig.option.milvus_backup:
+        pytest.skip("--milvus-backup names no program")
+    return BackupTool(Path(pytestconfig.option.milvus_backup), tmp_path_factory.mktemp("backup_tool"))
 
 
 @pytest.fixture(scope="session")

@@ -52,6 +52,7 @@ SERVERS = {
 }
 # Applied only without a user configuration. The timeout is the value from the manual.
 WITHOUT_CONFIGURATION = {"COMMON_SECURITY_AUTHORIZATIONENABLED": "true", "GRPC_CLIENT_KEEPALIVETIMEOUT": "2000"}
+V3_SETTINGS = {"COMMON_STORAGE_USELOONFFI": "true", "DATACOORD_COMPACTION_BUMPSCHEMAVERSION_ENABLED": "true"}
 
 
 @dataclass(frozen=True)

@@ -11,11 +11,12 @@ from deployment import ROOT, Deployment
 from life import WAITING
 from processes import PATIENCE_SECONDS, eventually
 from protocol import ask
-from pymilvus import DataType, MilvusClient
+from pymilvus import DataType, MilvusClient, MilvusException
 
 NAME = "rows"
 # Smaller segments get no index.
 INDEXED_ROWS = 1500
+SEGMENT_NOT_FOUND = 600
 
 
 def schema(**version: object) -> Any:
@@ -44,12 +45,21 @@ def insert(client: MilvusClient, keys: Iterable[int], **more: object) -> None:
     client.insert(NAME, [row(key, key % 10) | more for key in keys], **WAITING)
 
 
+def segments(client: MilvusClient) -> list[Any]:
+    """A proxy asks for the ids first, and fails if one of these segments is compacted before its second call."""
+    while True:
+        try:
+            return list(client.list_persistent_segments(NAME, **WAITING))
+        except MilvusException as error:
+            if error.code != SEGMENT_NOT_FOUND:
+                raise
+
+
 def flush_and_sort(client: MilvusClient) -> None:
     client.flush(NAME, **WAITING)
 
     def is_sorted() -> bool:
-        segments = client.list_persistent_segments(NAME, **WAITING)
-        return all(segment.is_sorted or segment.level_name == "L0" for segment in segments)
+        return all(segment.is_sorted or segment.level_name == "L0" for segment in segments(client))
 
     eventually("all segments are sorted", is_sorted)
 

@@ -1,20 +1,18 @@
 """milvus-backup saves and restores rows, indexes and grants: by copying their files, and on 3.0 through snapshots."""
 
 import json
-import re
-import subprocess
 from collections.abc import Iterator
 from contextlib import closing
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, HTTPServer
-from pathlib import Path
 from threading import Thread
 
 import books
 import pytest
 import servers
+from backup_tool import BackupTool
 from books import NAME, book
-from deployment import PROXY_URI, ROOT, UnderRoost
+from deployment import PROXY_URI, UnderRoost
 from life import WAITING
 from local_cluster import NODES
 from processes import PATIENCE_SECONDS
@@ -58,47 +56,12 @@ class Forwarder(BaseHTTPRequestHandler):
         self.wfile.write(body)
 
 
-class Tool:
-    def __init__(self, program: Path, home: Path, relay: Relay) -> None:
-        self.program = program
-        self.home = home
-        self.relay = relay
-        self.configure(relay.cluster.uri, servers.BUCKET)
-
-    def configure(self, uri: str, bucket: str) -> None:
-        user, password = ROOT.split(":")
-        port = int(uri.rsplit(":", 1)[1])
-        target = {"backupBucketName": bucket, "backupRootPath": "backup"}
-        settings = {
-            "log": {"level": "info", "console": True},
-            "milvus": {"address": "127.0.0.1", "port": port, "user": user, "password": password},
-            "minio": {"bucketName": servers.BUCKET, "rootPath": "files"} | target,
-            "backup": {"gcPause": {"enable": True, "address": f"http://127.0.0.1:{self.relay.server_port}"}},
-        }
-        (self.home / "backup.yaml").write_text(json.dumps(settings))
-
-    def run(self, *arguments: str) -> None:
-        """The command must succeed without a warning, except that newer versions prefer another form of settings."""
-        command = [str(self.program), *arguments]
-        done = subprocess.run(command, cwd=self.home, env={}, capture_output=True, text=True, timeout=PATIENCE_SECONDS)
-        output = done.stdout + done.stderr
-        assert done.returncode == 0 and "[INFO]" in output, output
-        assert not [line for line in re.findall(r".*\[(?:WARN|ERROR)\].*", output) if "v1 configuration" not in line]
-
-
-@pytest.fixture(scope="session")
-def program(pytestconfig: pytest.Config) -> Path:
-    if not pytestconfig.option.milvus_backup:
-        pytest.skip("--milvus-backup names no program")
-    return Path(pytestconfig.option.milvus_backup)
-
-
 @pytest.fixture
-def tool(program: Path, cluster: UnderRoost, tmp_path: Path) -> Iterator[Tool]:
-    with Relay(cluster) as relay:
-        Thread(target=relay.serve_forever, daemon=True).start()
-        yield Tool(program, tmp_path, relay)
-        relay.shutdown()
+def relay(cluster: UnderRoost) -> Iterator[Relay]:
+    with Relay(cluster) as server:
+        Thread(target=server.serve_forever, daemon=True).start()
+        yield server
+        server.shutdown()
 
 
 def fill(client: MilvusClient) -> set[int]:
@@ -126,10 +89,11 @@ def drop_user_and_role(client: MilvusClient) -> None:
 
 @pytest.mark.parametrize("way", [[], ["--use_v2_restore"]], ids=["grpc", "rest"])
 def test_a_backup_returns_rows_indexes_and_grants(
-    tool: Tool, cluster: UnderRoost, client: MilvusClient, way: list[str]
+    backup_tool: BackupTool, relay: Relay, cluster: UnderRoost, client: MilvusClient, way: list[str]
 ) -> None:
     if cluster.version() != "2.6":
         pytest.skip("the tool exports snapshots")
+    backup_tool.configure(cluster.uri, servers.BUCKET, gc_port=relay.server_port)
     keys = fill(client)
     client.create_user(USER, PASSWORD, **WAITING)
     client.create_role(ROLE, **WAITING)
@@ -139,12 +103,12 @@ def test_a_backup_returns_rows_indexes_and_grants(
     saved_indexes = indexes(client)
     name = f"of_{collection}"
 
-    tool.run("create", "--name", name, "--rbac")
-    assert tool.relay.pauses == [[collection], []]
+    backup_tool.run("create", "--name", name, "--rbac")
+    assert relay.pauses == [[collection], []]
 
     client.drop_collection(NAME, **WAITING)
     drop_user_and_role(client)
-    tool.run("restore", "--name", name, "--rebuild_index", "--rbac", *way)
+    backup_tool.run("restore", "--name", name, "--rebuild_index", "--rbac", *way)
     assert indexes(client) == saved_indexes
     client.load_collection(NAME, **WAITING)
     reader = cluster.client(f"{USER}:{PASSWORD}")
@@ -155,24 +119,21 @@ def test_a_backup_returns_rows_indexes_and_grants(
 
 @pytest.mark.parametrize("through_proxy", [False, True], ids=["roost", "proxy"])
 def test_a_snapshot_returns_from_another_bucket(
-    tool: Tool, cluster: UnderRoost, client: MilvusClient, through_proxy: bool
+    backup_tool: BackupTool, cluster: UnderRoost, client: MilvusClient, through_proxy: bool
 ) -> None:
     if cluster.version() == "2.6":
         pytest.skip("snapshots need Milvus 3.0")
-    store = servers.store()
-    if not store.bucket_exists(servers.BACKUP_BUCKET):
-        store.make_bucket(servers.BACKUP_BUCKET)
-    tool.configure(PROXY_URI if through_proxy else cluster.uri, servers.BACKUP_BUCKET)
+    backup_tool.configure(PROXY_URI if through_proxy else cluster.uri, servers.BACKUP_BUCKET)
     keys = fill(client)
     saved_indexes = indexes(client)
     name = f"of_{client.describe_collection(NAME, **WAITING)['collection_id']}"
 
-    tool.run("create", "--name", name)
-    files = store.list_objects(servers.BACKUP_BUCKET, f"backup/{name}/", recursive=True)
+    backup_tool.run("create", "--name", name)
+    files = servers.store().list_objects(servers.BACKUP_BUCKET, f"backup/{name}/", recursive=True)
     assert any("/snapshots/" in file.object_name for file in files)
 
     client.drop_collection(NAME, **WAITING)
-    tool.run("restore", "--name", name)
+    backup_tool.run("restore", "--name", name)
     assert indexes(client) == saved_indexes
     client.load_collection(NAME, **WAITING)
     assert books.search(client) == books.expected_search(keys)

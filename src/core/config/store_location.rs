@@ -88,8 +88,12 @@ impl StoreLocation {
 
     /// Whether the location lies in an entry of `snapshot_locations`.
     pub fn is_allowed(&self, own: &ObjectStoreConfig) -> bool {
+        self.entry(own).is_some()
+    }
+
+    fn entry(&self, own: &ObjectStoreConfig) -> Option<Self> {
         let mut entries = own.snapshot_locations.iter().filter_map(|entry| Self::parse(entry, own).ok());
-        entries.any(|entry| {
+        entries.find(|entry| {
             entry.endpoint == self.endpoint && entry.bucket == self.bucket && self.key.prefix_matches(&entry.key)
         })
     }
@@ -105,7 +109,8 @@ impl StoreLocation {
             Some(_) if !spec.has_keys() => {
                 return Err("external_spec needs access keys: Roost uses its own only for its own store".into());
             }
-            Some(host) => self.foreign_settings(host, &spec, own)?,
+            // The operator's entry chooses the protocol, so a caller cannot turn TLS off.
+            Some(host) => self.entry(own).ok_or("the location is not allowed")?.foreign_settings(host, &spec, own)?,
         };
         if spec.has_keys() {
             (settings.iam, settings.rotation) = (false, Default::default());
@@ -113,8 +118,11 @@ impl StoreLocation {
             settings.secret_access_key = Secret::new(spec.get("access_key_value"));
             settings.gcp_credential = spec.service_account()?;
         }
-        if !spec.get("region").is_empty() {
-            settings.region = spec.get("region").to_owned();
+        match spec.get("region") {
+            region if region.is_empty() || region == settings.region => {}
+            region if spec.has_keys() => region.clone_into(&mut settings.region),
+            // A region is part of the host that gets Roost's IAM token, so only the store itself may name it.
+            _ => settings.region.clear(),
         }
         // On Azure, the key's id is the account, and thus a part of the host name.
         let is_azure = settings.provider() == Some(CloudProvider::Azure);
@@ -153,7 +161,11 @@ impl StoreLocation {
             request_timeout_ms: own.request_timeout_ms,
             ..ObjectStoreConfig::default()
         };
-        settings.provider().ok_or("external_spec has an unknown cloud_provider")?;
+        let provider = settings.provider().ok_or("external_spec has an unknown cloud_provider")?;
+        let names_s3 = matches!(self.scheme.as_str(), "s3" | "minio" | "http" | "https");
+        if names_s3 && matches!(provider, CloudProvider::Azure | CloudProvider::GcpNative) {
+            return Err("the cloud_provider of external_spec does not fit the location".into());
+        }
         Ok(settings)
     }
 }
@@ -197,6 +209,10 @@ impl ExternalSpec {
         }
         if spec.get("access_key_id").is_empty() != spec.get("access_key_value").is_empty() {
             return Err("extfs.access_key_id and extfs.access_key_value must be set together".into());
+        }
+        // In a host name of AWS, it would turn the part before it into a bucket.
+        if spec.get("region").to_lowercase().starts_with("s3") {
+            return Err("extfs.region is not a region".into());
         }
         // Both go into headers and host names.
         for (key, punctuation) in [("region", "-_"), ("access_key_id", "-._@+=:$")] {
@@ -263,5 +279,7 @@ mod tests {
         let far = settings("https://other.test/far/b", keys).unwrap();
         assert_eq!((far.address.as_str(), far.keys().secret_access_key.expose()), ("other.test:443", "theirs"));
         assert_eq!(settings("s3://vault/a", "").unwrap().keys(), own().keys());
+        assert!(settings("http://other.test/far", keys).unwrap().ssl);
+        assert_eq!(settings("s3://vault/a", r#"{"extfs": {"region": "theirs"}}"#).unwrap().region, "");
     }
 }

@@ -52,6 +52,8 @@ pub(super) struct Planner {
     next_l0_round: Instant,
     next_round: Instant,
     next_upgrade: Instant,
+    /// Collections take turns, so that segments whose rewrite fails do not stop those of others.
+    last_upgraded_id: i64,
 }
 
 struct CachedCollection {
@@ -85,6 +87,7 @@ impl Planner {
             next_l0_round: now + Duration::from_millis(settings.level0_interval_ms),
             next_round: now + Duration::from_millis(settings.interval_ms),
             next_upgrade: now,
+            last_upgraded_id: 0,
         }
     }
 
@@ -231,9 +234,12 @@ impl Planner {
         }
         self.next_upgrade = now + Duration::from_millis(self.settings.storage_upgrade_interval_ms);
         let limit = self.settings.storage_upgrade_segments;
-        let cached = self.cache.values().filter(|cached| !cached.is_stale);
+        let next = self.last_upgraded_id.saturating_add(1);
+        let in_turn = self.cache.range(next..).chain(self.cache.range(..next));
+        let cached = in_turn.map(|(_, cached)| cached).filter(|cached| !cached.is_stale);
         let upgrades = cached.flat_map(|cached| policy::plan_upgrades(&cached.collection, limit));
-        let specs = upgrades.take(limit).collect();
+        let specs: Vec<_> = upgrades.take(limit).collect();
+        self.last_upgraded_id = specs.last().map_or(0, |spec| spec.collection_id);
         self.propose(specs).await
     }
 

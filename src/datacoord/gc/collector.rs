@@ -14,6 +14,7 @@ use roost_core::config::ObjectStoreConfig;
 use roost_core::error::Rejection;
 use roost_core::objects::StorageClient;
 use roost_core::pb::store;
+use roost_core::state::collection_snapshot::SnapshotView;
 use roost_core::state::garbage::{GcProgress, GcStep};
 use roost_core::state::{Command, GarbageCommand, GarbageReply, Reply};
 use roost_raft::kv::Read;
@@ -91,6 +92,12 @@ impl Collector {
     }
 
     async fn delete_garbage(&mut self) -> Result<(), GcError> {
+        let unread = self.read(|read| SnapshotView::new(read).unread()).await?;
+        if let Some(id) = unread.first().filter(|_| !self.run.dry) {
+            let advice = "see the leader's log, and repair or drop it";
+            self.progress
+                .add_error(format!("Milvus' snapshot {id} is not read yet, so its collection is spared: {advice}"));
+        }
         if self.run.scan {
             self.precheck().await?;
         }

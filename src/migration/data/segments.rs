@@ -172,7 +172,13 @@ impl<'a> SegmentReader<'a> {
         self.deltalogs.fill(&mut files.deltalogs, entry.suffix(), report)?;
         self.bm25_logs.fill(&mut files.bm25_logs, entry.suffix(), report)?;
         if row.has_manifest() && (totals.is_some() || files.binlogs.is_empty()) {
-            summarize_v3(&mut files, row.rows, &totals.unwrap_or_default());
+            let totals = totals.unwrap_or_default();
+            // A streaming node continues a segment with the column groups that it is told, and exits at wrong ones.
+            let is_open = matches!(row.state(), SegmentState::Growing | SegmentState::Sealed);
+            if is_open && row.rows > 0 && files.binlogs.is_empty() && totals.load_resource.is_none() {
+                report.refusals.add(format!("Milvus has stored no columns of the segment {}: flush it first.", row.id));
+            }
+            summarize_v3(&mut files, row.rows, &totals);
         }
         upgrade_files(&mut files, report).map_err(|err| entry.damaged(err.reason()))?;
         self.apply_lineage(&mut row);

@@ -2,7 +2,7 @@
 
 use prost::Message;
 use roost_core::pb::common::KeyValuePair;
-use roost_core::pb::data::{CompactionTask, SegmentInfo, SnapshotInfo};
+use roost_core::pb::data::{SegmentInfo, SnapshotInfo};
 use roost_core::pb::etcd_meta::CollectionInfo;
 use roost_core::pb::index::SegmentIndex;
 use roost_core::pb::internal::FileResourceInfo;
@@ -144,8 +144,7 @@ fn file_resources_move_in_both_directions_with_their_users() {
 
 #[test]
 fn each_feature_that_roost_lacks_is_named() {
-    let cases: [(Change, &str); 6] = [
-        (|keys| add_field(keys, DataType::Text, Vec::new()), "the type TEXT"),
+    let cases: [(Change, &str); 4] = [
         (|keys| set_property(keys, "rls.enabled", "true"), "row-level security"),
         (|keys| extend(keys, data::path::SEGMENT_INDEXES, &IndexBuild { store_path_version: 1 }), "index_v1"),
         (
@@ -154,13 +153,6 @@ fn each_feature_that_roost_lacks_is_named() {
                 extend(keys, catalog::path::COLLECTIONS, &Collection { id: COLLECTION, schema });
             },
             "external collections",
-        ),
-        (
-            |keys| {
-                let task = CompactionTask { r#type: 12, collection_id: COLLECTION, ..CompactionTask::default() };
-                put(keys, &format!("{}12/1/1", data::path::COMPACTIONS), task.encode_to_vec());
-            },
-            "backfill",
         ),
         (
             |keys| {

@@ -6,12 +6,13 @@ use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::change_barrier::BarrierScope;
 use roost_core::cluster::lookup::require_collection;
-use roost_core::pb::common::KeyValuePair;
+use roost_core::error::Rejection;
+use roost_core::pb::common::{KeyValuePair, SegmentLevel, SegmentState};
 use roost_core::pb::milvus::{
     AddCollectionFieldRequest, AddCollectionFunctionRequest, AlterCollectionFieldRequest,
     AlterCollectionFunctionRequest, DropCollectionFunctionRequest,
 };
-use roost_core::pb::schema::FunctionSchema;
+use roost_core::pb::schema::{DataType, FunctionSchema};
 use roost_core::rpc::handler::CallContext;
 use roost_core::schema::{self, RequestOrigin};
 use roost_core::state::{
@@ -23,6 +24,18 @@ use crate::catalog::Catalog;
 
 /// Skips the check of the expected collection id.
 const ANY_COLLECTION_ID: i64 = 0;
+
+/// Data nodes cannot rewrite a V2 segment once its collection has a TEXT field.
+fn check_only_v3(view: &View<'_>, collection_id: i64) -> Result<(), CallError> {
+    let mut old = view.segments().by_collection(collection_id, None)?;
+    old.retain(|row| !row.is_v3() && row.state() != SegmentState::Dropped && row.level() != SegmentLevel::L0);
+    if old.is_empty() {
+        return Ok(());
+    }
+    let advice = "flush the collection, and wait until they are rewritten";
+    Err(Rejection::invalid(format!("TEXT field requires StorageV3, but {} segments are older: {advice}", old.len()))
+        .into())
+}
 
 impl Catalog {
     /// Must run on the leader. Adds a nullable field.
@@ -51,6 +64,10 @@ impl Catalog {
         };
         if let Err(error) = self.check_analyzers(call, std::slice::from_ref(&field)).await {
             return self.unless_committed(call, Err(error)).await;
+        }
+        if field.data_type() == DataType::Text {
+            let check = move |view: &View<'_>| check_only_v3(view, row.id);
+            self.unless_committed(call, self.metastore.list(call, check).await).await?;
         }
         self.check_next_field_id(call, database, collection).await?;
         let command = AddField {

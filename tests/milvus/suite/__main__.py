@@ -9,7 +9,7 @@ import time
 from functools import partial
 from pathlib import Path
 
-from deployment import Milvus
+from deployment import V3_SETTINGS, Milvus
 
 from suite import clusters
 from suite.cases import in_order
@@ -35,11 +35,12 @@ def parsed() -> argparse.Namespace:
         parser.add_argument(from_script, type=Path, required=True, help=argparse.SUPPRESS)
     parser.add_argument("--libraries", required=True, help=argparse.SUPPRESS)
     option = parser.add_argument
-    option("paths", nargs="*", default=FOLDERS, metavar="PATH", help="files or folders within DIR")
+    option("paths", nargs="*", metavar="PATH", help="files or folders within DIR")
     option("--only", type=re.compile, default="", metavar="REGEX", help="the cases whose FILE::CLASS::NAME#N matches")
     option("--results", type=Path, required=True, metavar="FOLDER", help="of the journal and the logs")
     option("--minutes", type=float, default=math.inf, help="begin no case after this time; 0 only reports")
     option("--again", action="store_true", help="forget the results of the chosen cases that failed or were slow")
+    option("--storage-v3", action="store_true", help="turn it on, as the tests of Milvus 3.0 expect")
     option("--jobs", type=positive, default=4, help="cases at a time (default: 4)")
     option("--case-seconds", type=positive, default=300, metavar="S", help="a case fails after this (default: 300)")
     option("--quick-seconds", type=float, default=1, metavar="S", help="compare no time below this (default: 1)")
@@ -57,7 +58,8 @@ def run(chosen: argparse.Namespace, forks: Forks, limits: Limits) -> int:
         for state in (*LISTED, Verdict.BOTH_FAIL):
             for case in earlier.by_state[state]:
                 journal.forget(case)
-    milvus = Milvus(chosen.program, chosen.configs, chosen.libraries, "woodpecker")
+    settings = V3_SETTINGS if chosen.storage_v3 else {}
+    milvus = Milvus(chosen.program, chosen.configs, chosen.libraries, "woodpecker", settings)
     runner = Runner(forks, journal, partial(clusters.started, milvus, chosen.results / "clusters"), limits)
     runner.run(cases)
     report = Report(cases, journal, limits.quick_seconds)
@@ -71,6 +73,7 @@ def run(chosen: argparse.Namespace, forks: Forks, limits: Limits) -> int:
 def main() -> int:
     chosen = parsed()
     chosen.results = chosen.results.resolve()
+    chosen.paths = chosen.paths or [folder for folder in FOLDERS if (chosen.suite / folder).is_dir()]
     # pymilvus logs each retry with a traceback.
     logging.getLogger("pymilvus").setLevel(logging.CRITICAL)
     limits = Limits(time.monotonic() + 60 * chosen.minutes, chosen.case_seconds, chosen.quick_seconds, chosen.jobs)

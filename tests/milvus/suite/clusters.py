@@ -16,6 +16,7 @@ from suite.verdicts import Side
 
 # Under its own coordinators too, Milvus 2.6.20 panics at a batch of inserts with and without an added field.
 SETTINGS = {"QUERYNODE_DATASYNC_DMLMICROBATCH_MAXMSGNUM": "1"}
+LOCATIONS = {"ROOST_OBJECT_STORAGE_SNAPSHOT_LOCATIONS": f'["s3://{servers.BUCKET}"]'}
 # Nothing reads the requests, and their capture would take CPU time.
 CAPTURED = False
 
@@ -47,7 +48,7 @@ def started(milvus: Milvus, folder: Path, side: Side, query_nodes: int) -> Itera
     roles = (*ROLES, "streamingnode", *["querynode"] * (query_nodes - 1))
     under = under_roost if side == Side.ROOST else under_mixcoord
     try:
-        with under(replace(milvus, settings=SETTINGS), home, roles, CAPTURED) as deployment:
+        with under(replace(milvus, settings=milvus.settings | SETTINGS | LOCATIONS), home, roles, CAPTURED) as deployment:
             yield RealCluster(deployment)
     finally:
         for data in [*home.glob("*/data"), *home.glob("roost/*/data"), *home.glob("etcd/*.etcd")]:

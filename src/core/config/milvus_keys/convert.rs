@@ -116,6 +116,14 @@ pub(super) fn parse_bool(value: &str) -> Option<bool> {
     }
 }
 
+/// An empty value leaves the setting unset.
+pub(super) fn optional_bool(value: &str, _: &KeyLookup<'_>) -> Result<Option<String>, String> {
+    if value.is_empty() {
+        return Ok(None);
+    }
+    Ok(Some(parse_bool(value).ok_or(NOT_BOOL)?.to_string()))
+}
+
 fn split_list(value: &str) -> Vec<&str> {
     value.split(',').map(str::trim).filter(|item| !item.is_empty()).collect()
 }

@@ -1,5 +1,6 @@
 //! Maps Milvus' DataCoord keys for segments, compaction and garbage collection to Roost settings.
 
+use super::convert::optional_bool;
 use super::{Format, KeyLookup, KeySpec};
 
 const OBSOLETE: &str = "Milvus 2.6.20 does not use it either";
@@ -99,7 +100,13 @@ pub(super) const KEYS: &[KeySpec] = &[
         "4.0",
         "compaction.query_node_memory_factor",
     ),
-    KeySpec::as_is("dataCoord.compaction.storageVersion.enabled", "false", "compaction.storage_upgrade"),
+    // No shipped file has this key, and its built-in default is false in Milvus 2.6 and true in 3.0.
+    KeySpec::mapped(
+        "dataCoord.compaction.storageVersion.enabled",
+        "",
+        "compaction.storage_upgrade",
+        Format::Custom(optional_bool),
+    ),
     KeySpec::as_is("dataCoord.compaction.storageVersion.rateLimitTokens", "3", "compaction.storage_upgrade_segments"),
     KeySpec::mapped(
         "dataCoord.compaction.storageVersion.rateLimitInterval",

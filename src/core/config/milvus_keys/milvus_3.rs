@@ -51,6 +51,11 @@ pub(super) const KEYS: &[KeySpec] = &[
         "Roost allows 7 days, and refuses a snapshot that asks for more",
     ),
     KeySpec::unused("dataCoord.snapshot.restorePinTTLSeconds", "86400", "a restore holds its snapshot until it ends"),
+    KeySpec::unused("dataCoord.snapshot.exportCopyConcurrency", "16", "an export copies 8 files at once"),
+    KeySpec::unused("dataCoord.snapshot.exportJobTimeout", "43200", "an export always has 12 hours"),
+    KeySpec::unused("dataCoord.snapshot.exportJobRetention", "10800", "a finished export is listed for 3 hours"),
+    KeySpec::unused("dataCoord.snapshot.exportMaxConcurrentJobs", "1", "two exports run at once"),
+    KeySpec::unused("common.fileResource.mode.proxy", "close", "Roost sends no file resources to proxies"),
     KeySpec::unused("dataCoord.import.enableInReplicatingCluster", "false", "Roost does not replicate"),
     KeySpec::unused(
         "dataCoord.import.enableL0Import",

@@ -101,6 +101,7 @@ fn every_key_is_set_by_its_variable() {
         "json",
         "local",
         "scorebased",
+        "vortex",
         "prefer",
         "http",
         "::1",

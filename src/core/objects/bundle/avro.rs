@@ -6,11 +6,15 @@ use apache_avro::writer::datum::GenericDatumWriter;
 use apache_avro::{AvroResult, Reader, Schema, types};
 use serde_json::{Value, json};
 
+use crate::objects::manifest::limit_avro_allocations;
+
 /// The newest format without a header, which every Milvus 3.0 reads.
 pub const FORMAT_VERSION: i32 = 4;
 const HEADER_MAGIC: &[u8] = b"Obj\x01";
 
 pub(super) fn encode(record: Value) -> Result<Vec<u8>, String> {
+    // The first use of the library fixes the limit.
+    limit_avro_allocations();
     let write = || {
         let schema = schema(FORMAT_VERSION)?;
         let record = types::Value::try_from(record)?.resolve(&schema)?;
@@ -20,6 +24,7 @@ pub(super) fn encode(record: Value) -> Result<Vec<u8>, String> {
 }
 
 pub(super) fn decode(mut bytes: &[u8], version: i32) -> Result<Value, String> {
+    limit_avro_allocations();
     let describe = |error: apache_avro::Error| error.to_string();
     let (record, has_more) = if bytes.starts_with(HEADER_MAGIC) {
         let mut reader = Reader::new(bytes).map_err(describe)?;

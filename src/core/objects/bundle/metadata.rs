@@ -14,6 +14,8 @@ use crate::pb::{FILE_DESCRIPTOR_SET, store};
 use crate::state::system_field::FIRST_USER_ID;
 
 const METADATA: &str = "milvus.proto.data.SnapshotMetadata";
+/// A decoded value takes far more memory than its text. A segment has about ten.
+const VALUES_MAX: usize = 1 << 20;
 /// Milvus 3.0.0 has the properties only in the schema, and the consistency level among them.
 const CONSISTENCY: &str = "consistency_level";
 
@@ -41,6 +43,9 @@ pub fn encode_metadata(mut metadata: SnapshotMetadata) -> Result<Vec<u8>, String
 
 /// Ignores unknown fields, except in the schema, where they stand for features that Roost lacks.
 pub(super) fn decode(bytes: &[u8]) -> Result<SnapshotMetadata, String> {
+    if bytes.iter().filter(|byte| b",[{".contains(byte)).count() > VALUES_MAX {
+        return Err(format!("it has more than {VALUES_MAX} values"));
+    }
     let mut json: Value = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
     let schema = json.pointer_mut("/collection/schema").and_then(Value::as_object_mut).ok_or("it has no schema")?;
     // It only says how an earlier change was requested.

@@ -17,11 +17,13 @@ use crate::pb::msg::MsgPosition;
 use crate::pb::store;
 use crate::state::collection_snapshot::JSON_FORMAT_MIN;
 use crate::state::param_key::INDEX_TYPE;
-use crate::state::segment::{ManifestPath, V3};
+use crate::state::segment::{ManifestPath, V3, may_list_files};
 
 /// Enough for about 100,000 segments.
 const METADATA_BYTES_MAX: u64 = 64 << 20;
 const SEGMENT_BYTES_MAX: u64 = 16 << 20;
+/// Merging groups takes quadratic time. Milvus may list one for each compaction of deletes.
+const GROUPS_MAX: usize = 10_000;
 /// Maximum number of rows or bytes of anything, so that sums cannot overflow.
 const SIZE_MAX: i64 = 1 << 40;
 
@@ -135,7 +137,7 @@ impl SnapshotReader {
                 }
                 row.manifest_path = ManifestPath { base_path: join_root(own_root, &dir), ..path }.to_json();
             }
-            (V3, _) if row.level() == SegmentLevel::L0 => {}
+            (V3, pointer) if row.level() == SegmentLevel::L0 && pointer.is_none_or(|path| !may_list_files(path)) => {}
             (0..V3, None) => {}
             (version, _) => return Err(format!("Roost does not support this kind of storage version {version}")),
         }
@@ -231,6 +233,9 @@ impl Converter<'_> {
     }
 
     fn logs(&mut self, kind: BinlogKind, groups: &[Value]) -> Result<Vec<FieldBinlog>, String> {
+        if groups.len() > GROUPS_MAX {
+            return Err(format!("it has more than {GROUPS_MAX} groups of files"));
+        }
         let mut converted = Vec::new();
         for group in groups {
             let (field_id, mut binlogs) = (counter(group, "field_id")?, Vec::new());

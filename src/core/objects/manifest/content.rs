@@ -22,6 +22,7 @@ pub struct Manifest {
 
 impl Manifest {
     pub fn decode(bytes: &[u8]) -> Result<Self, String> {
+        limit_avro_allocations();
         let mut reader = Reader::new(bytes).map_err(|error| error.to_string())?;
         let schema = reader.writer_schema().clone();
         match (reader.next().transpose().map_err(|error| error.to_string())?, reader.next()) {
@@ -105,6 +106,11 @@ impl Manifest {
     fn section_mut(&mut self, name: &str) -> Option<&mut Value> {
         self.sections.iter_mut().find(|(key, _)| key == name).map(|(_, value)| value)
     }
+}
+
+/// A few bytes can declare an array of any length, and the library's own limit is 512 MiB.
+pub(in crate::objects) fn limit_avro_allocations() {
+    apache_avro::util::max_allocation_bytes(16 << 20);
 }
 
 /// Each item is a path relative to `dir`, or a record with such a `path`.

@@ -16,6 +16,7 @@ use std::ops::Range;
 use futures::TryStreamExt;
 
 pub use content::Manifest;
+pub(super) use content::limit_avro_allocations;
 
 use super::StorageClient;
 use super::files::SegmentPath;

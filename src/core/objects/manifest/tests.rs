@@ -1,3 +1,5 @@
+//! Tests of reading, changing and committing manifests.
+
 use apache_avro::Reader;
 use object_store::memory::InMemory;
 use proptest::prelude::*;

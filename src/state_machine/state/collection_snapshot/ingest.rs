@@ -172,7 +172,12 @@ fn match_records(
     member: &mut store::SnapshotSegment,
 ) -> Result<(), ApplyError> {
     let id = segment.id;
-    require(SEGMENTS.get(read, &id)?.is_some(), &format!("segment {id} has no record"))?;
+    let record = SEGMENTS.get(read, &id)?;
+    require(record.is_some(), &format!("segment {id} has no record"))?;
+    if let Some((copy, record)) = member.segment.as_mut().zip(record) {
+        // Milvus leaves it out of its snapshots, and earlier deletes would then hit imported rows.
+        copy.commit_ts = copy.commit_ts.max(record.commit_ts);
+    }
     require(member.moved_files.is_empty(), &format!("segment {id} has files outside its directories"))?;
     let key = |index: &store::SegmentIndex| (index.index_id, index.build_id, index.version);
     let recorded: BTreeSet<_> = TaskView::new(read).indexes(id)?.iter().map(key).collect();

@@ -109,8 +109,8 @@ impl store::CollectionSnapshot {
     }
 
     pub(super) fn due_ms(&self) -> Option<u64> {
-        if !self.is_ready() {
-            return (!self.is_reading()).then_some(DUE_NOW);
+        if !self.is_ready() && !self.is_reading() {
+            return Some(DUE_NOW);
         }
         let expiries = self.pins.iter().map(|pin| pin.expires_ms).chain([self.protected_until_ms]);
         expiries.filter(|end_ms| *end_ms != 0).min()

@@ -41,7 +41,7 @@ impl ManifestPath {
 }
 
 /// Whether the manifest may list files. An unparsable manifest path is assumed to.
-pub(super) fn may_list_files(manifest_path: &str) -> bool {
+pub fn may_list_files(manifest_path: &str) -> bool {
     let is_initial = ManifestPath::parse(manifest_path).is_some_and(|manifest| manifest.version == 0);
     !manifest_path.is_empty() && !is_initial
 }

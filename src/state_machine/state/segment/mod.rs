@@ -33,7 +33,7 @@ pub use alloc::{AllocDetails, AllocSegment};
 pub use channel::{SaveCheckpoints, collection_of, is_dropped};
 pub(super) use channel::{delete_channel, drop_batch, init_checkpoint};
 pub use files::{BinlogGroupChange, FilesChange};
-pub use format::{ManifestPath, STORAGE_V3_SINCE, V2, V3, is_v3_available};
+pub use format::{ManifestPath, STORAGE_V3_SINCE, V2, V3, is_v3_available, may_list_files};
 pub use info::{from_info, to_info};
 pub use position::is_seekable;
 pub(super) use position::is_valid_start;

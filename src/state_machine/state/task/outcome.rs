@@ -11,10 +11,11 @@ use super::{deletes, exclusion, failure, manual, replace, totals};
 use crate::error::Rejection;
 use crate::pb::common::{IndexState, SegmentState};
 use crate::pb::store::{self, CompactionPlanState, TaskKind};
+use crate::state::collection::ADD_FUNCTION_SINCE;
 use crate::state::context::{ApplyError, CommandContext};
 use crate::state::event::Event;
-use crate::state::segment;
 use crate::state::tables::{COLLECTIONS, SEGMENT_FILES, SEGMENT_INDEXES, SEGMENTS, TASKS};
+use crate::state::{segment, worker};
 
 /// The first apply version in which an attempt records the row expiry (TTL) rule that it uses.
 const EXPIRY_RULE_SINCE: u32 = 11;
@@ -112,6 +113,15 @@ pub(super) fn expiry_rule(ctx: &CommandContext<'_, '_>, task: &store::Task) -> R
         return Ok(String::new());
     }
     Ok(COLLECTIONS.get(ctx.txn, &task.collection_id)?.map(|row| row.expiry_rule()).unwrap_or_default())
+}
+
+/// Returns the schema version of the segments that an attempt which starts now would write. After a move back, Milvus
+/// builds no index for a segment that is behind a schema with functions.
+pub(super) fn schema_version(ctx: &CommandContext<'_, '_>, task: &store::Task) -> Result<i32, ApplyError> {
+    if ctx.apply_version < ADD_FUNCTION_SINCE || !worker::is_rollback_blocked(ctx.txn)? {
+        return Ok(0);
+    }
+    Ok(COLLECTIONS.get(ctx.txn, &task.collection_id)?.map_or(0, |row| row.schema_version))
 }
 
 /// Whether the result is stale: it misses deletes or target rows written after the task was assigned (at Raft index

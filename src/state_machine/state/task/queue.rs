@@ -180,6 +180,7 @@ pub(super) fn assign(ctx: &mut CommandContext<'_, '_>, command: &AssignTask) -> 
     // Record the Raft index and time of the assignment, and reserve the binlog ids for this attempt.
     (task.given_index, task.given_ms) = (ctx.index, ctx.now_ms);
     task.expiry_rule = outcome::expiry_rule(ctx, &task)?;
+    task.schema_version = outcome::schema_version(ctx, &task)?;
     task.logs = command.log_id_count.into();
     task.first_log = if command.log_id_count == 0 { 0 } else { id::alloc(ctx, command.log_id_count)? };
     // After a restore, the original cluster may already have written files under the task's id.

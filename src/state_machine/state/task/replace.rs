@@ -28,6 +28,7 @@ pub(super) fn finish_sort(
         compaction_from: vec![old.id],
         // The data node has written the commit timestamp into the rows.
         commit_ts: 0,
+        schema_version: old.schema_version.max(task.schema_version),
         ..old.clone()
     };
     drop_inputs(ctx, inputs, &[new.id])?;
@@ -54,7 +55,7 @@ pub(super) fn finish_merge(
         dml_position: ends.max_by_key(|position| position.timestamp),
         created_by_compaction: true,
         compaction_from: task.inputs.clone(),
-        schema_version: inputs.iter().map(|row| row.schema_version).min().unwrap_or(0),
+        schema_version: inputs.iter().map(|row| row.schema_version).min().unwrap_or(0).max(task.schema_version),
         last_expire_ts: task.given_ms << LOGICAL_BITS,
         ..store::Segment::default()
     };

@@ -81,6 +81,8 @@ impl World<'_> {
 
     pub async fn lose_data_node(&mut self) -> Result<()> {
         self.sim.power(DATA_NODE, Power::Crashed).await?;
+        // After a restore, an insert fails until the WALs are open, and then leaves no task.
+        self.flush().await?;
         self.insert().await?;
         self.flush().await?;
         self.site.expect_problem(&["no_data_node"]).await?;
