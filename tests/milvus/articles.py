@@ -91,6 +91,9 @@ class Articles:
     def add_function(self) -> None:
         add_bm25(self.client)
         self.has_function = True
+        eventually("the index is built", lambda: not self.client.describe_index(NAME, "words")["pending_index_rows"])
+        counts = self.client.get_collection_stats(NAME, **WAITING)
+        assert counts["schema_version_consistent_segments"] == counts["schema_version_total_segments"]
         eventually("the older rows are found", lambda: search_rare(self.client) == self.keys & set(RARE))
 
     def assert_rows(self) -> None:

@@ -191,7 +191,8 @@ def test_a_serving_cluster_turns_v3_on_and_off(milvus: Milvus, tmp_path: Path) -
 
         cluster.roost.command("ctl", "config", "set", "common.storage.useLoonFFI=true")
         eventually("all segments are V3", partial(serves_only, 3))
-        cluster.roost.command("ctl", "config", "set", "common.storage.useLoonFFI=false", "compaction.storage_upgrade=true")
+        cluster.roost.command("ctl", "config", "set", "common.storage.useLoonFFI=false")
+        cluster.roost.command("ctl", "config", "set", "compaction.storage_upgrade=true")
         eventually("all segments are V2", partial(serves_only, 2))
         reload(client)
         assert search_rare(client) == keys
@@ -202,6 +203,7 @@ def test_v3_segments_and_a_snapshot_move_in_and_the_segments_move_back(milvus: M
         cluster = Moving(replace(milvus, settings=MOVING_SETTINGS | with_v3(milvus).settings), tmp_path, stack, ROLES)
         cluster.start()
         require_3(cluster)
+        servers.allow_listings()
         articles = Articles(cluster.client())
         articles.write()
         articles.delete()

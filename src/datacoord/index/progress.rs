@@ -9,6 +9,8 @@ use roost_core::pb::common::{IndexState, SegmentLevel, SegmentState};
 use roost_core::pb::store::{self, TaskKind};
 use roost_core::state::View;
 
+use crate::compaction::fields_to_backfill;
+
 /// Maximum number of failed segments listed in a response.
 const REASONS_MAX: usize = 16;
 /// The `last_expire_ts` of imported segments and of their sorted successors.
@@ -38,6 +40,10 @@ pub(crate) struct IndexProgress {
 impl IndexProgress {
     /// Returns the progress from the state machine's running totals, in which every flushed segment counts.
     pub(crate) fn read(view: &View<'_>, index: &store::Index) -> io::Result<Self> {
+        Self::of_builds(view, index)?.with_backfill(view, index)
+    }
+
+    fn of_builds(view: &View<'_>, index: &store::Index) -> io::Result<Self> {
         let flushed = view.tasks().flushed_totals(index.collection_id)?;
         let mut progress = Self::from_totals(&flushed, view.tasks().index_totals(index.collection_id, index.id)?);
         if progress.state == IndexState::InProgress {
@@ -52,7 +58,7 @@ impl IndexProgress {
         let mut channels = None;
         let mut results = Vec::with_capacity(indexes.len());
         for index in indexes {
-            let totals = Self::read(view, index)?;
+            let totals = Self::of_builds(view, index)?;
             if totals.state == IndexState::Finished {
                 results.push(totals);
                 continue;
@@ -66,7 +72,18 @@ impl IndexProgress {
             }
             results.push(totals.with_unindexed(unindexed, view, index)?);
         }
-        Ok(results)
+        results.into_iter().zip(indexes).map(|(progress, index)| progress.with_backfill(view, index)).collect()
+    }
+
+    /// Clients wait for the index of an added function to learn when all rows can be searched.
+    fn with_backfill(self, view: &View<'_>, index: &store::Index) -> io::Result<Self> {
+        let rows = rows_to_backfill(view, index)?;
+        Ok(IndexProgress {
+            state: if rows > 0 && self.state == IndexState::Finished { IndexState::InProgress } else { self.state },
+            indexed_rows: self.indexed_rows.saturating_sub(rows).max(0),
+            pending_rows: self.pending_rows.saturating_add(rows),
+            ..self
+        })
     }
 
     fn with_unindexed(self, unindexed: UnindexedSegments, view: &View<'_>, index: &store::Index) -> io::Result<Self> {
@@ -99,6 +116,24 @@ impl IndexProgress {
             fail_reason: totals.fail_reason,
         }
     }
+}
+
+/// Counts the rows whose build was skipped, because they lack the function output that is to be indexed.
+fn rows_to_backfill(view: &View<'_>, index: &store::Index) -> io::Result<i64> {
+    let altered = view.collection_by_id(index.collection_id)?.filter(|row| row.schema_version > 0);
+    let Some(collection) = altered else { return Ok(0) };
+    if !fields_to_backfill(view, &collection.decoded_schema()?)?.contains(&index.field_id) {
+        return Ok(0);
+    }
+    let mut rows: i64 = 0;
+    for row in segments_by_channel(view, collection.id)?.iter().flatten().filter(|row| is_indexable(row)) {
+        let build = view.tasks().index(row.id, index.id)?;
+        let is_skipped = build.is_some_and(|build| build.state() == IndexState::Finished && build.files.is_empty());
+        if is_skipped && view.segments().files(row.id)?.lacks_field(index.field_id) {
+            rows = rows.saturating_add(row.rows);
+        }
+    }
+    Ok(rows)
 }
 
 fn segments_by_channel(view: &View<'_>, collection_id: i64) -> io::Result<Vec<Vec<store::Segment>>> {

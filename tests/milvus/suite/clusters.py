@@ -47,8 +47,9 @@ def started(milvus: Milvus, folder: Path, side: Side, query_nodes: int) -> Itera
     # Each replica needs a streaming node and a query node of its own.
     roles = (*ROLES, "streamingnode", *["querynode"] * (query_nodes - 1))
     under = under_roost if side == Side.ROOST else under_mixcoord
+    milvus = replace(milvus, settings=milvus.settings | SETTINGS | LOCATIONS)
     try:
-        with under(replace(milvus, settings=milvus.settings | SETTINGS | LOCATIONS), home, roles, CAPTURED) as deployment:
+        with under(milvus, home, roles, CAPTURED) as deployment:
             yield RealCluster(deployment)
     finally:
         for data in [*home.glob("*/data"), *home.glob("roost/*/data"), *home.glob("etcd/*.etcd")]:
