@@ -89,6 +89,7 @@ def test_a_creation_loses_its_answer_and_all_streaming_nodes(cluster: UnderRoost
             node.start()
         # An insert that overtakes the only copy of the broadcast is rejected.
         if isinstance(inserting.exception(), MilvusException):
+            eventually("the broadcast arrives", lambda: not broadcasts(cluster))
             table.insert(client, range(150))
     table.load(client)
     assert once_served(lambda: table.count(client)) == 150

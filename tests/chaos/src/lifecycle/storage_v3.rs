@@ -124,6 +124,10 @@ impl World<'_> {
             return Ok(());
         }
         self.set_storage_v3(true).await?;
+        // The field is refused until all segments are V3.
+        self.flush().await?;
+        let is_v3 = |segment: &SegmentInfo| segment.storage_version == 3;
+        insist(Promise::Work, async || self.check_segments("rewritten", is_v3).await).await?;
         self.ensure_field(new_field(TEXT_FIELD, DataType::Text), None).await?;
         self.insert().await?;
         self.flush().await?;
