@@ -100,14 +100,14 @@ impl World<'_> {
         let files = self.site.referenced_files().await?;
         let contents = files.iter().map(fs::read).collect::<Result<Vec<_>, _>>()?;
         files.iter().try_for_each(fs::remove_file)?;
-        self.scan_until("files_missing", true).await?;
+        self.scan_until_problem("files_missing", true).await?;
         files.iter().zip(contents).try_for_each(|(file, content)| fs::write(file, content))?;
-        self.scan_until("files_missing", false).await?;
+        self.scan_until_problem("files_missing", false).await?;
         self.sim.power(DATA_NODE, Power::Running).await?;
         Ok("files_missing")
     }
 
-    async fn scan_until(&self, kind: &str, is_expected: bool) -> Result<()> {
+    async fn scan_until_problem(&self, kind: &str, is_expected: bool) -> Result<()> {
         insist(Promise::Problems, async || {
             let _ = self.site.try_command("gc run --dry-run --wait").await;
             let report = self.site.problems().await.to_string();
@@ -265,10 +265,10 @@ impl World<'_> {
         files.retain(|file| file.extension().is_some_and(|extension| extension == "avro"));
         let contents = files.iter().map(fs::read).collect::<Result<Vec<_>, _>>()?;
         files.iter().zip(&contents).try_for_each(|(file, content)| fs::write(file, &content[..content.len() / 2]))?;
-        self.scan_until("storage_format", true).await?;
+        self.scan_until_problem("storage_format", true).await?;
         self.run_gc_without_tolerance().await?;
         files.iter().zip(contents).try_for_each(|(file, content)| fs::write(file, content))?;
-        self.scan_until("storage_format", false).await?;
+        self.scan_until_problem("storage_format", false).await?;
         self.site.check_files().await?;
         self.sim.power(DATA_NODE, Power::Running).await?;
         Ok("storage_format")
