@@ -19,6 +19,8 @@ use crate::server::tests::tables;
 
 const MILVUS: &str = Gateway::METHODS.service;
 const SECRET: &str = "hunter2";
+/// Parts of the names of fields that must not be logged. `external_spec` holds the keys of a bucket.
+const SECRET_FIELDS: [&str; 4] = ["password", "token", "secret", "external_spec"];
 
 #[derive(Clone, Default)]
 struct LogBuffer(Arc<Mutex<Vec<u8>>>);
@@ -84,9 +86,7 @@ fn fill_message(descriptor: &MessageDescriptor, markers: &mut Vec<String>, depth
     for field in descriptor.fields().filter(|field| field.containing_oneof().is_none() && field.name() != "base") {
         let name = field.name().to_lowercase();
         let value = match field.kind() {
-            Kind::String if ["password", "token", "secret"].iter().any(|word| name.contains(word)) => {
-                Field::String(SECRET.into())
-            }
+            Kind::String if SECRET_FIELDS.iter().any(|word| name.contains(word)) => Field::String(SECRET.into()),
             Kind::String => {
                 markers.push(format!("mark{}.", markers.len()));
                 Field::String(markers.last().unwrap().clone())
