@@ -47,6 +47,8 @@ def test_a_dropped_collection_returns_and_lives_on(cluster: UnderRoost, client: 
 
     keys: set[int] = set()
     client.create_collection(NAME, schema=books.schema(), num_shards=2, num_partitions=1, **WAITING)
+    # Other tests have dropped collections of the same name.
+    collection_id = str(client.describe_collection(NAME, **WAITING)["collection_id"])
     for index in books.INDEXES:
         books.create_index(client, NAME, **index)
     write(client, keys, range(ROWS), range(0, ROWS, 50))
@@ -57,7 +59,7 @@ def test_a_dropped_collection_returns_and_lives_on(cluster: UnderRoost, client: 
 
     client.insert(NAME, [book(9 * ROWS)], **WAITING)
     client.drop_collection(NAME, **WAITING)
-    assert ctl(cluster, "collection", "undrop", NAME)["done"]
+    assert ctl(cluster, "collection", "undrop", "--id", collection_id)["done"]
     check(client, keys)
     assert index_tasks(cluster) == built
 
@@ -72,7 +74,7 @@ def test_a_dropped_collection_returns_and_lives_on(cluster: UnderRoost, client: 
     # The segments of the last write may not be sorted yet.
     write(client, keys, range(ROWS + 200, ROWS + 300), range(2, ROWS, 50))
     client.drop_collection(NAME, **WAITING)
-    assert ctl(cluster, "collection", "undrop", NAME)["done"]
+    assert ctl(cluster, "collection", "undrop", "--id", collection_id)["done"]
     check(client, keys)
 
     # The nodes read the drops and the creations again.
