@@ -218,6 +218,7 @@ fn add_v3_properties(
     properties: &mut Vec<store::Property>,
 ) -> Result<(), ApplyError> {
     dialect::use_features(ctx, &dialect::schema_features(schema))?;
+    dialect::record_text_use(ctx, schema)?;
     dialect::use_features(ctx, &dialect::property_features(&to_pairs(properties)))?;
     if !dialect::for_command(ctx)?.is_v3() {
         return Ok(());

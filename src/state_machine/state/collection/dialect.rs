@@ -10,6 +10,8 @@ use crate::pb::common::KeyValuePair;
 use crate::pb::schema::{CollectionSchema, FunctionType};
 use crate::state::context::{ApplyError, CommandContext};
 use crate::state::param_key::{TTL_FIELD, WARMUP, WARMUPS};
+use crate::state::schema::has_text_field;
+use crate::state::segment::STORAGE_V3_SINCE;
 use crate::state::worker::{self, Feature};
 
 /// The first apply version that knows the rules of Milvus 3.0.
@@ -66,6 +68,14 @@ fn filter_used<const N: usize>(candidates: [(Feature, bool); N]) -> Vec<Feature>
 /// Rejects the command unless all features are available, and records their first use.
 pub(super) fn use_features(ctx: &mut CommandContext<'_, '_>, features: &[Feature]) -> Result<(), ApplyError> {
     features.iter().try_for_each(|feature| worker::use_feature(ctx, *feature))
+}
+
+/// Rules out a rollback if the schema has a TEXT field. Even without rows, it would crash a streaming node of 2.6.
+pub(super) fn record_text_use(ctx: &mut CommandContext<'_, '_>, schema: &CollectionSchema) -> io::Result<()> {
+    if ctx.apply_version >= STORAGE_V3_SINCE && has_text_field(schema) && for_command(ctx)?.is_v3() {
+        worker::record_use(ctx, Feature::StorageV3)?;
+    }
+    Ok(())
 }
 
 /// Validates a warmup policy. The error message prints `label` for the policy.

@@ -13,7 +13,7 @@ use crate::state::context::{ApplyError, CommandContext, CommandResult};
 use crate::state::event::Event;
 use crate::state::limits::MAX_SCHEMA_BYTES;
 use crate::state::reply::Reply;
-use crate::state::{file_resource, memory};
+use crate::state::{file_resource, has_text_field, memory};
 
 pub(super) struct EditTarget<'a> {
     pub database: &'a str,
@@ -61,6 +61,9 @@ pub(super) fn update_with_ids(
     let mut features = dialect::schema_features(&schema);
     features.retain(|feature| !old_features.contains(feature));
     dialect::use_features(ctx, &features)?;
+    if !has_text_field(&old) {
+        dialect::record_text_use(ctx, &schema)?;
+    }
     drop_field::cascade(ctx, &row, &old, &schema)?;
     write(ctx, row, target.ts)
 }

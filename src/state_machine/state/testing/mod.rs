@@ -148,6 +148,12 @@ pub fn create_collection(database: &str, name: &str) -> CreateCollection {
     }
 }
 
+pub fn create_with_text(name: &str) -> Command {
+    let mut schema = schema(name);
+    schema.fields.push(field(102, "body", DataType::Text));
+    Command::CreateCollection(CreateCollection { schema: schema.encode_to_vec(), ..create_collection("", name) })
+}
+
 pub fn create_database(name: &str) -> Command {
     let (name, limits) = (name.into(), DdlLimits::default());
     Command::CreateDatabase(CreateDatabase { name, properties: Vec::new(), ts: TS, limits })

@@ -136,3 +136,13 @@ fn a_function_arrives_with_its_field_and_index_or_not_at_all() {
     let outdated = world.run_rejected(command(add_function_field(&before, "more")));
     assert!(outdated.reason().contains("the schema has changed"));
 }
+
+#[test]
+fn a_text_field_blocks_rollback_before_it_has_rows() {
+    for command in [create_with_text("articles"), add("body", DataType::Text)] {
+        let mut world = world("3.0.0");
+        assert!(!worker::is_rollback_blocked(world.view().as_ref()).unwrap());
+        world.run(command);
+        assert!(worker::is_rollback_blocked(world.view().as_ref()).unwrap());
+    }
+}
