@@ -8,7 +8,6 @@ use std::io;
 
 use prost::Message as _;
 use roost_core::pb::messages::{AlterCollectionMessageHeader, MessageType};
-use roost_core::pb::schema::DataType;
 use roost_core::pb::store::{self, BroadcastState};
 use roost_core::pb::streaming::{AckedCheckpoint, BroadcastTask, BroadcastTaskState};
 use roost_core::state::broadcast::ResourceKey;
@@ -128,7 +127,7 @@ impl Exporter<'_, '_, '_> {
             && !self.is_known_to_nodes(row)?;
         if has_drop || !(changes.is_empty() || is_untouched) {
             self.report.refusals.add(format!("several messages about {subject} have not reached its WALs: {ADVICE}"));
-        } else if row.decoded_schema()?.fields.iter().any(|field| field.data_type() == DataType::Text) {
+        } else if !row.is_safe_for_wal(self.view.as_ref(), self.view.apply_version()?)? {
             self.report.refusals.add(format!("{subject} has a Text field, which stops streaming nodes: drop it"));
         } else {
             changes.iter().for_each(|_| self.report.skip("pending messages that a collection's creation contains"));

@@ -4,8 +4,10 @@ use roost_core::pb::messages::AlterCollectionMessageHeader;
 use roost_core::pb::msg::CreateCollectionRequest;
 use roost_core::pb::schema::{DataType, FieldSchema};
 use roost_core::state::CollectionChange;
+use roost_core::state::testing::imports::register_milvus3_node;
 use roost_core::state::testing::{
-    add_field, alter, change, create_collection, create_database, create_partition, drop_collection, field,
+    add_field, alter, change, create_collection, create_database, create_partition, create_with_text, drop_collection,
+    field,
 };
 
 use super::*;
@@ -90,6 +92,16 @@ fn a_collection_that_no_node_has_seen_is_created_as_it_is_now() {
         assert_eq!(body.partition_names, ["_default", "a", "b"]);
         assert!(body.collection_schema.unwrap().properties.iter().any(|pair| pair.key == "consistency_level"));
     }
+}
+
+#[test]
+fn a_text_field_is_refused_only_without_storage_v3() {
+    assert!(refusals(&world_after([create_with_text("new")]))[0].contains("has a Text field"));
+    let mut world = World::default();
+    register_milvus3_node(&mut world);
+    world.run(create_with_text("new"));
+    assert_eq!(collection(&world, 1, "new").name, "new");
+    assert_eq!(refusals(&world), Vec::<String>::new());
 }
 
 #[test]
