@@ -96,12 +96,17 @@ fn a_collection_that_no_node_has_seen_is_created_as_it_is_now() {
 
 #[test]
 fn a_text_field_is_refused_only_without_storage_v3() {
-    assert!(refusals(&world_after([create_with_text("new")]))[0].contains("has a Text field"));
-    let mut world = World::default();
-    register_milvus3_node(&mut world);
-    world.run(create_with_text("new"));
-    assert_eq!(collection(&world, 1, "new").name, "new");
-    assert_eq!(refusals(&world), Vec::<String>::new());
+    for (has_milvus3, apply_version, is_refused) in [(false, 12, true), (true, 11, true), (true, 12, false)] {
+        let mut world = World::default();
+        if has_milvus3 {
+            register_milvus3_node(&mut world);
+        }
+        world.run(create_with_text("new"));
+        world.store_apply_version(apply_version);
+        let found = refusals(&world);
+        assert_eq!(found.len(), usize::from(is_refused), "{found:?}");
+        assert!(found.iter().all(|line| line.contains("has a Text field")), "{found:?}");
+    }
 }
 
 #[test]

@@ -10,6 +10,7 @@ use std::ops::ControlFlow;
 use prost::Message;
 use roost_machine::kv::{KeyRange, MemTables, Read, Space, Txn};
 use roost_machine::machine::{ApplyContext, Machine};
+use roost_machine::{codec, system};
 
 use crate::error::Rejection;
 use crate::pb::schema::{CollectionSchema, DataType, FieldSchema};
@@ -36,6 +37,14 @@ impl Default for World {
 }
 
 impl World {
+    /// Stores the version for views, as the Raft host does.
+    pub fn store_apply_version(&mut self, version: u32) {
+        let mut txn = Txn::new(&self.tables);
+        txn.put(Space::SYSTEM, system::VERSION_KEY, codec::encode(&version).unwrap());
+        let rows = txn.into_rows();
+        self.tables.commit(rows);
+    }
+
     /// Applies an entry in its own transaction.
     pub fn apply(&mut self, entry: &Entry) -> (Vec<u8>, Vec<Event>) {
         let mut results = self.apply_batch(std::slice::from_ref(entry));
