@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import signal
 import subprocess
 import time
@@ -133,10 +134,13 @@ class Moving(UnderRoost):
         self.start_mixcoord(MILVUS_COLLECTS)
         self.mixcoord.wait_until_ready()
         eventually("Milvus deletes the garbage", lambda: not garbage & servers.files("files/"))
-        ends = ("recycleUnusedIndexFiles done", "recycleUnusedJSONStatsFiles done")
-        counts = {end: self.mixcoord.log.read_text().count(end) for end in ends}
+        ends = ("recycleUnusedIndexFiles(V0)? done", "recycleUnusedJSONStatsFiles done")
+        counts = {end: self._count_logged(end) for end in ends}
         for end, count in counts.items():
             eventually(f"a whole further round: {end}", partial(self._has_logged, end, count + 2))
 
-    def _has_logged(self, text: str, times: int) -> bool:
-        return self.mixcoord.log.read_text().count(text) >= times
+    def _count_logged(self, pattern: str) -> int:
+        return len(re.findall(pattern, self.mixcoord.log.read_text()))
+
+    def _has_logged(self, pattern: str, times: int) -> bool:
+        return self._count_logged(pattern) >= times
