@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any
 
 import grpc
-from deployment import PROXY_PORT, Milvus, Node, assert_isolated
+from deployment import PROXY_PORT, Milvus, Node, assert_isolated, link_doubled_root
 from protocol import ask, message_type, pool
 from pymilvus.grpc_gen import milvus_pb2, milvus_pb2_grpc
 
@@ -74,6 +74,7 @@ def start_node(store: Path, etcd: list[str], number: int, role: str) -> PoweredN
     }
     program, configs, libraries = (os.environ[f"WORKER_{name}"] for name in ("PROGRAM", "CONFIGS", "LIBRARIES"))
     milvus = Milvus(Path(program), Path(configs), libraries, "woodpecker", settings)
+    link_doubled_root(store, store)
     node = PoweredNode(milvus, store.parent / "milvus", role, number, ",".join(etcd))
     # With a local store, Milvus 2.6 keeps scalar and text indexes below its working directory.
     for folder in ("index_files", "text_log"):

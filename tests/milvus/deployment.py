@@ -7,12 +7,13 @@ directories, the WAL and the object store credentials.
 
 import base64
 import json
+import os
 import re
 import secrets
 import shutil
 import socket
 from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from http.client import HTTPConnection
@@ -124,6 +125,16 @@ class Node(Process):
         found = re.search(r'^milvus_build_info\{.*version="v?(\d+(?:\.\d+)+)', metrics, re.MULTILINE)
         assert found, f"{self.home.name} tells no version"
         return found[1]
+
+
+def link_doubled_root(store: Path, root_path: Path) -> None:
+    """Milvus 3.0.0 and 3.0.1 repeat a local store's root path below it. The links put files where 3.0.2 has them."""
+    doubled = store / root_path.relative_to("/")
+    doubled.mkdir(parents=True, exist_ok=True)
+    for folder in ("insert_log", "json_stats"):
+        (store / folder).mkdir(exist_ok=True)
+        with suppress(FileExistsError):
+            (doubled / folder).symlink_to(os.path.relpath(store / folder, doubled))
 
 
 def assert_isolated() -> None:

@@ -9,7 +9,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from deployment import PROXY_PORT, ROOT, Milvus, assert_isolated, forwards
+from deployment import PROXY_PORT, ROOT, Milvus, assert_isolated, forwards, link_doubled_root
 from moving import GRACE_SECONDS, ROOST_COLLECTS
 from object_stores import place
 from processes import PATIENCE_SECONDS, Process, eventually
@@ -51,6 +51,7 @@ class Standalone:
         self._milvus = milvus
         for folder in ("roost", "volumes/milvus/data", "volumes/minio", "volumes/roost"):
             (self.folder / folder).mkdir(parents=True)
+        link_doubled_root(self.folder / "volumes/milvus/data", Path("/var/lib/milvus/data"))
         (self.folder / "user.yaml").write_text(USER_YAML)
         shutil.copyfile(DEPLOY / "standalone.yaml", self.folder / "roost/compose.yaml")
         shutil.copytree(milvus.configs, home / "configs")

@@ -17,7 +17,7 @@ import servers
 import table
 from books import STRONG
 from busy_backup import BusyBackup
-from deployment import ROLES, Milvus, UnderRoost, under_roost
+from deployment import ROLES, Milvus, UnderRoost, link_doubled_root, under_roost
 from life import WAITING, compact
 from local_cluster import NODES
 from processes import eventually
@@ -42,7 +42,7 @@ def cluster(milvus: Milvus, tmp_path: Path, request: pytest.FixtureRequest) -> I
     if getattr(request, "param", "s3") == "local":
         if milvus.log != "woodpecker":
             pytest.skip("only Woodpecker keeps its WAL in the store")
-        (tmp_path / "store").mkdir()
+        link_doubled_root(tmp_path / "store", tmp_path / "store")
         settings["ROOST_BACKUP_URL"] = "store"
         variables |= {
             "COMMON_STORAGETYPE": "local",

@@ -34,21 +34,26 @@ fn new_field(name: &str, data_type: DataType) -> FieldSchema {
 impl World<'_> {
     /// Upgrades the workers. Returns false if the cluster cannot use these features now.
     pub async fn prepare_storage_v3(&mut self) -> Result<bool> {
-        Ok(self.older.is_empty() && !self.has_troubled_workers && self.upgrade_workers().await?)
+        // Real nodes cannot read their own V3 segments from a local store.
+        Ok(self.older.is_empty()
+            && !self.has_troubled_workers
+            && !self.env.has_real_nodes
+            && self.upgrade_workers().await?)
     }
 
     pub async fn set_storage_v3(&mut self, is_on: bool) -> Result<()> {
         self.backup = None;
         self.writes_v3 = is_on;
-        // Real streaming nodes see only Milvus' name.
-        let key = if self.env.has_real_nodes { "common.storage.useLoonFFI" } else { "tasks.storage_v3" };
-        self.site.command(&format!("config set {key}={is_on} compaction.storage_upgrade_interval_ms=1000")).await?;
+
+        self.site
+            .command(&format!("config set tasks.storage_v3={is_on} compaction.storage_upgrade_interval_ms=1000"))
+            .await?;
         self.configure_streaming_nodes().await
     }
 
     /// Only real nodes read settings. Faults reset this knob until the next cure, which mixes the formats further.
     pub async fn configure_streaming_nodes(&self) -> Result<()> {
-        let knobs = Knobs { storage_v3: self.writes_v3 && !self.env.has_real_nodes, ..Knobs::default() };
+        let knobs = Knobs { storage_v3: self.writes_v3, ..Knobs::default() };
         for number in STREAMING_NODES {
             self.sim.set_knobs(number, knobs).await?;
         }
