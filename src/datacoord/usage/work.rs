@@ -20,6 +20,8 @@ const KINDS: [TaskKind; 7] = [
     TaskKind::Cluster,
 ];
 const IMPORT: &str = "import";
+/// The size of a larger backlog is extrapolated from this many segments of each kind, so that a scrape stays cheap.
+const SAMPLED_INPUTS_MAX: usize = 2048;
 
 /// The unfinished tasks of one kind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -32,6 +34,8 @@ pub struct TaskBacklog {
     pub waiting_since_ms: Option<u64>,
     /// When the oldest running attempt began.
     pub running_since_ms: Option<u64>,
+    /// The uncompressed size of the segments that the tasks replace. Only compactions have any.
+    pub input_bytes: u64,
 }
 
 /// Backlogs keyed by task kind, as named in `roostctl task list`, plus `import`.
@@ -50,18 +54,32 @@ impl TaskBacklog {
     }
 }
 
+fn estimate_bytes(view: &View<'_>, segments: &[i64]) -> io::Result<u64> {
+    let stride = segments.len().div_ceil(SAMPLED_INPUTS_MAX).max(1);
+    let mut bytes = 0_u64;
+    for id in segments.iter().step_by(stride) {
+        bytes = bytes.saturating_add(view.segments().get(*id)?.map_or(0, |row| row.memory_bytes));
+    }
+    Ok(bytes.saturating_mul(stride as u64))
+}
+
 impl DataCoord {
     /// Scans all tasks and unfinished imports. A task is running if it has a node; `given_ms` is when it was assigned.
     pub fn backlogs(&self, view: &View<'_>, now_ms: u64) -> io::Result<TaskBacklogs> {
         let mut backlogs: TaskBacklogs =
             KINDS.map(kind_name).into_iter().chain([IMPORT]).map(|kind| (kind, TaskBacklog::default())).collect();
+        let mut inputs = BTreeMap::<_, Vec<i64>>::new();
         TASKS.for_each(view.as_ref(), &(), |_, task| {
+            inputs.entry(kind_name(task.kind())).or_default().extend(&task.inputs);
             let started_ms = (task.node != 0).then_some(task.given_ms);
             backlogs
                 .entry(kind_name(task.kind()))
                 .or_default()
                 .add(self.task_ages.created_ms(&task, now_ms), started_ms);
         })?;
+        for (kind, segments) in inputs {
+            backlogs.entry(kind).or_default().input_bytes = estimate_bytes(view, &segments)?;
+        }
         for id in view.imports().open_job_ids()? {
             let Some(job) = view.imports().job(id)?.filter(|job| !job.has_ended()) else { continue };
             // The job is waiting for the user to commit it, so it is not part of the cluster's backlog.

@@ -95,13 +95,15 @@ fn streaming(stats: &ClusterStats, channels: &PChannelStats) -> [Series; 2] {
     ]
 }
 
-fn tasks(stats: &ClusterStats, backlogs: &TaskBacklogs) -> [Series; 2] {
+fn tasks(stats: &ClusterStats, backlogs: &TaskBacklogs) -> [Series; 3] {
     let counts = backlogs.iter().flat_map(|(kind, backlog)| {
         let labels = |state: &str| vec![("kind", (*kind).to_owned()), ("state", state.to_owned())];
         [(labels("waiting"), backlog.waiting as f64), (labels("running"), backlog.running as f64)]
     });
     let ages = backlogs.iter().map(|(kind, backlog)| (kind, stats.age_secs(backlog.created_ms)));
+    let input_bytes: f64 = backlogs.values().map(|backlog| backlog.input_bytes as f64).sum();
     [
+        Series::gauge("compaction_backlog_bytes", "Uncompressed input of unfinished compactions", input_bytes),
         Series::gauges("tasks", "Unfinished tasks of data nodes, and imports", counts),
         Series::by_label("task_oldest_seconds", "Age of the oldest unfinished task", "kind", ages),
     ]
