@@ -16,7 +16,8 @@ use roost_core::pb::serving::*;
 
 const LIST_JSON: &str = "\
 JSON: {\"loads\": [{\"collection_id\", \"database\", \"collection\", \"percent\", \"groups\", \"error\", \"replicas\",
-  \"answering\": replicas that answer searches, or null before the leader's first check}]}";
+  \"answering\": replicas that answer searches, or null before the leader's first check,
+  \"idle\": released until its next search}]}";
 const PLAN_JSON: &str = "\
 JSON: {\"policy\", \"loaded\", \"notes\",
   \"channels\" and \"segments\": [{\"replica\", \"channel\", \"segment\", \"rows\", \"node\", \"reason\",
@@ -140,8 +141,9 @@ pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
 
 async fn list(ctx: &Context, only_unfinished: bool) -> Result<(), CtlError> {
     let mut response = call_serving(ctx, ListLoadsRequest {}, async |api, req| api.list_loads(req).await).await?;
-    let is_finished =
-        |load: &Load| load.percent == 100 && load.error.is_empty() && load.answering == Some(load.replicas);
+    let is_finished = |load: &Load| {
+        load.percent == 100 && load.error.is_empty() && (load.idle || load.answering == Some(load.replicas))
+    };
     response.loads.retain(|load| !(only_unfinished && is_finished(load)));
     ctx.output.print(&response)
 }
@@ -153,6 +155,7 @@ async fn explain(ctx: &Context, target: CollectionArg) -> Result<(), CtlError> {
     let loads = call_serving(ctx, ListLoadsRequest {}, async |api, req| api.list_loads(req).await).await?.loads;
     let progress = match loads.iter().find(|load| load.collection_id == id) {
         None => "no load is requested; `roostctl load start` begins one".to_owned(),
+        Some(load) if load.idle => "the collection is idle; its next search loads it".to_owned(),
         Some(load) if load.error.is_empty() => format!("the load is at {}%", load.percent),
         Some(load) => format!("the load is at {}%: {}", load.percent, one_line(&load.error)),
     };
@@ -170,7 +173,11 @@ impl Report for ListLoadsResponse {
                 load.collection.clone(),
                 percent,
                 join_list(&load.groups),
-                load.answering.map_or("-".to_owned(), |answering| format!("{answering}/{}", load.replicas)),
+                if load.idle {
+                    "idle".to_owned()
+                } else {
+                    or_dash(load.answering.map(|answering| format!("{answering}/{}", load.replicas)))
+                },
                 one_line(&load.error),
             ]
         };

@@ -61,7 +61,7 @@ fn first_violation(view: &View<'_>, cache: &ServingCache, desired: &ClusterRepli
         let percent = collection_percent(view, load.collection_id)?.unwrap_or(0);
         let violation = find_mismatch(&load, desired)
             .or_else(|| (percent < 100).then(|| format!("loaded to {percent} %")))
-            .or_else(|| find_unserved_channel(&load, &serving))
+            .or_else(|| find_unserved_channel(&load, &serving).filter(|_| !serving.is_idle()))
             .or_else(|| find_leaked_data(cache, &load, &serving, &groups, &nodes));
         if let Some(violation) = violation {
             return Ok(Some(format!("collection {}: {violation}", load.collection_id)));

@@ -83,7 +83,15 @@ impl QueryCoord {
         let cluster = &services.milvus;
         let storage_root = config.object_storage.root();
         let settings = services.config.clone();
-        let serving = ServingTask::new(services.raft.clone(), &config.etcd.root_path, cluster, storage_root, settings);
+        let serving = ServingTask::new(
+            services.raft.clone(),
+            &config.etcd.root_path,
+            cluster,
+            storage_root,
+            settings,
+            services.proxies.clone(),
+            services.node_loads.clone(),
+        );
         let load_requests = RequestCounts::default();
         services.metrics.register_unprefixed(|registry| {
             load_requests.register(registry, "milvus_querycoord_load_req_count", "Requests to load");

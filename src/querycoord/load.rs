@@ -149,7 +149,12 @@ impl QueryCoord {
             }
         };
         let extract = reply!(Reply::Load(LoadReply::Loaded { .. }) => ());
-        self.metastore.propose(call, Command::Load(command), extract).await
+        self.metastore.propose(call, Command::Load(command), extract).await?;
+        if self.metastore.local_view()?.serving(collection_id)?.is_idle() {
+            // If the term has ended, the next search wakes it.
+            _ = self.wake(collection_id).await;
+        }
+        Ok(())
     }
 }
 

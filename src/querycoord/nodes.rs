@@ -14,6 +14,7 @@ use roost_core::pb::query::{
     GetQueryNodeDistributionResponse, ListCheckersResponse, ListQueryNodeRequest, ListQueryNodeResponse, NodeInfo,
 };
 use roost_core::pb::serving::SetBalanceRequest;
+use roost_core::pb::store::Residency;
 use roost_core::pb::store::Worker;
 use roost_core::rpc::handler::CallContext;
 use roost_core::state::{Command, Reply, WorkerCommand, WorkerReply};
@@ -157,11 +158,9 @@ impl QueryCoord {
                         continue;
                     }
                     let serving = view.serving(id)?;
-                    let is_served = |channel: &String| {
-                        let mut delegators = serving.replicas.iter().flat_map(|replica| &replica.delegators);
-                        delegators.any(|delegator| delegator.channel == *channel && delegator.serviceable)
-                    };
-                    if let Some(channel) = serving.channels.iter().find(|channel| !is_served(channel)) {
+                    if let Some(channel) =
+                        serving.unserved_channel().filter(|_| serving.residency() == Residency::Resident)
+                    {
                         reasons.push(format!("collection {id}: no delegator serves channel {channel}"));
                     }
                 }

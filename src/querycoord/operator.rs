@@ -43,6 +43,7 @@ impl QueryCoord {
                     percent: collection_percent(view, row.id)?.unwrap_or(0),
                     replicas: saturating_u32(load.replicas.len()),
                     answering: None,
+                    idle: view.serving(row.id)?.is_idle(),
                     groups: load.replicas.into_iter().map(|replica| replica.resource_group).collect(),
                     error: cache.stall_reason(row.id).unwrap_or_default(),
                 });

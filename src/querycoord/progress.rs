@@ -110,6 +110,9 @@ impl QueryCoord {
         let view = self.metastore.view(&request.call).await?;
         let row = require_collection(&view, request.database(db_name), collection_name)?;
         let mut progress = self.percent(&view, row.id, partition_names)?;
+        if let Some(detail) = self.serving.cache.shortage(row.id).filter(|_| progress < COMPLETE) {
+            return Err(Rejection::CollectionNotLoaded { collection: row.id.to_string(), detail }.into());
+        }
         let overall = LoadProgress::read(&view, row.id)?;
         if let Some(overall) = overall.as_ref().filter(|_| partition_names.is_empty()) {
             self.check_aborted(overall)?;

@@ -53,9 +53,10 @@ impl QueryCoord {
         response.load_fields.push(LongArray { data: progress.fields().to_vec() });
     }
 
-    /// Returns 0 while a refresh is pending, else 100. A collection that is not served yet has nothing to refresh.
+    /// Returns 0 while a refresh is pending, else 100. A collection that is idle or not served yet has nothing to refresh.
     pub(super) fn refresh_percent(&self, progress: &LoadProgress) -> i64 {
-        let is_served = progress.serving.as_ref().is_some_and(|serving| serving.target_version != 0);
+        let is_served =
+            progress.serving.as_ref().is_some_and(|serving| serving.target_version != 0 && !serving.is_idle());
         if !is_served || self.serving.cache.is_refreshed(progress.load.collection_id) { COMPLETE } else { 0 }
     }
 

@@ -120,6 +120,7 @@ interface Recovery {
   cause: string;
   segments: number;
   collections_left: number;
+  time_left_ms: number | null;
   detected_ms: number;
   failures: string[];
 }

@@ -139,10 +139,11 @@ pub enum SegmentPolicy {
     RoundRobin,
     WeightedRoundRobin,
     LeastConnections,
+    Size,
 }
 
 impl SegmentPolicy {
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::ChannelLevelScore,
         Self::Score,
         Self::MultipleTarget,
@@ -150,6 +151,7 @@ impl SegmentPolicy {
         Self::RoundRobin,
         Self::WeightedRoundRobin,
         Self::LeastConnections,
+        Self::Size,
     ];
 
     /// The first five are Milvus' names.
@@ -162,6 +164,7 @@ impl SegmentPolicy {
             Self::RoundRobin => "RoundRobinBalancer",
             Self::WeightedRoundRobin => "WeightedRoundRobinBalancer",
             Self::LeastConnections => "LeastConnectionsBalancer",
+            Self::Size => "SizeBasedBalancer",
         }
     }
 }

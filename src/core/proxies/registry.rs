@@ -64,6 +64,11 @@ impl ProxyRegistry {
         Ok(())
     }
 
+    /// Makes every proxy call GetShardLeaders before its next search of the collection. Does not wait.
+    pub fn invalidate_shard_leaders(&self, collection_id: i64) {
+        self.connections.lock().iter().for_each(|conn| conn.invalidate(&[Invalidation::ShardLeaders(collection_id)]));
+    }
+
     /// Waits until each proxy has processed the invalidations of all changes that were applied before this call.
     /// Returns `None` on success, or the id of a lagging proxy if the deadline expires first.
     pub async fn wait_and_find_lagging(&self, deadline: Instant) -> Option<i64> {

@@ -1,9 +1,10 @@
 //! Validation of database properties. Milvus validates only the time zone; other values are stored unchecked.
 
-use super::{params, times, unsupported};
+use super::{params, properties, times, unsupported};
 use crate::error::Rejection;
 use crate::limits::{MAX_PROPERTIES, MilvusDialect};
 use crate::pb::common::KeyValuePair;
+use crate::state::IDLE_TIMEOUT_KEYS;
 use crate::state::param_key::REPLICATE_ID;
 
 const ENCRYPTED: &str = "cipher.enabled";
@@ -76,6 +77,7 @@ pub fn altered_database_properties(
 
 fn to_properties(pairs: &[KeyValuePair], dialect: MilvusDialect) -> Result<Vec<(String, String)>, Rejection> {
     unsupported::check_properties(pairs, dialect)?;
+    properties::check_idle_timeout(pairs, IDLE_TIMEOUT_KEYS[1])?;
     if pairs.len() > MAX_PROPERTIES {
         let detail = format!("a database with {} properties, at most {MAX_PROPERTIES} are accepted", pairs.len());
         return Err(Rejection::ParameterTooLarge { detail });

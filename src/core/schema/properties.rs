@@ -4,8 +4,8 @@ use super::{params, times};
 use crate::error::{Rejection, trim_for_error};
 use crate::limits::{MAX_PROPERTIES, MAX_PROPERTY_BYTES, MilvusDialect};
 use crate::pb::common::{ConsistencyLevel, KeyValuePair};
-use crate::state::check_warmup_policy;
 use crate::state::param_key::{ISOLATION, TTL_SECONDS, WARMUP, WARMUPS};
+use crate::state::{IDLE_TIMEOUT_KEYS, check_warmup_policy};
 
 /// Sent as a property, but stored in a separate field.
 const CONSISTENCY: &str = "consistency_level";
@@ -18,13 +18,14 @@ const LARGE_TOPK: &str = "large_topk";
 /// Stops a proxy from test-calling a function's provider when the function is declared.
 const DISABLE_FUNC_CHECK: &str = "disable_func_runtime_check";
 
-/// Enforces the size limits on properties and removes duplicate keys. The last value of a key wins.
+/// Checks the size limits and Roost's own properties, and removes duplicate keys. The last value of a key wins.
 pub(super) fn normalize(pairs: &[KeyValuePair]) -> Result<Vec<(String, String)>, Rejection> {
     if pairs.len() > MAX_PROPERTIES {
         let count = pairs.len();
         let detail = format!("the collection has {count} properties, at most {MAX_PROPERTIES} are accepted");
         return Err(Rejection::ParameterTooLarge { detail });
     }
+    check_idle_timeout(pairs, IDLE_TIMEOUT_KEYS[0])?;
     let mut unique: Vec<(String, String)> = Vec::with_capacity(pairs.len());
     for KeyValuePair { key, value } in pairs {
         if key.len().saturating_add(value.len()) > MAX_PROPERTY_BYTES {
@@ -120,6 +121,20 @@ pub(super) fn check_warmups(pairs: &[KeyValuePair], dialect: MilvusDialect) -> R
         }
         check_warmup(value, dialect)
             .map_err(|err| Rejection::invalid(format!("invalid warmup value for key {key}: {}", err.reason())))?;
+    }
+    Ok(())
+}
+
+/// `own_key` is the key of a collection or that of a database. The other one would have no effect.
+pub(super) fn check_idle_timeout(pairs: &[KeyValuePair], own_key: &str) -> Result<(), Rejection> {
+    for KeyValuePair { key, value } in pairs.iter().filter(|pair| IDLE_TIMEOUT_KEYS.contains(&pair.key.as_str())) {
+        if key != own_key {
+            return Err(Rejection::invalid(format!("invalid property key {key:?}, did you mean {own_key:?}?")));
+        }
+        if value.parse::<u32>().is_err() {
+            let value = trim_for_error(value);
+            return Err(Rejection::invalid(format!("{key} must be an integer in 0..={}, got {value:?}", u32::MAX)));
+        }
     }
     Ok(())
 }

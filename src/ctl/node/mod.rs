@@ -32,7 +32,7 @@ JSON: {\"revision\", \"stale\": no leader answered, \
 \"load\": 0 to 1 or null, \"used\": as capacity, \"load_age_ms\" or null}]}";
 const RECOVERIES_JSON: &str = "\
 JSON: {\"recoveries\": [{\"node\", \"state\", \"cause\", \"segments\", \"channels\", \"collections_left\",
-  \"detected_ms\", \"planned_ms\", \"completed_ms\", \"failures\"}]}";
+  \"detected_ms\", \"planned_ms\", \"completed_ms\", \"failures\", \"time_left_ms\" or null}]}";
 const DONE_JSON: &str = "JSON: {\"kind\": \"node\", \"name\", \"done\"}";
 /// How long `--stale` waits for a leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -304,9 +304,11 @@ impl Report for ListRecoveriesResponse {
             let took = or_dash(item.completed_ms.checked_sub(item.detected_ms).map(|ms| format!("{ms}ms")));
             let counts = [item.segments, item.channels, item.collections_left].map(|count| count.to_string());
             let first = [item.node.to_string(), item.state.clone(), format_time(item.detected_ms), took];
-            first.into_iter().chain(counts).chain([one_line(&item.cause)]).collect()
+            let time_left = or_dash(item.time_left_ms.map(|ms| format!("{}s", ms.div_ceil(1000))));
+            first.into_iter().chain(counts).chain([time_left, one_line(&item.cause)]).collect()
         };
-        let header = ["NODE", "STATE", "DETECTED", "TOOK", "SEGMENTS", "CHANNELS", "COLLECTIONS_LEFT", "CAUSE"];
+        let header =
+            ["NODE", "STATE", "DETECTED", "TOOK", "SEGMENTS", "CHANNELS", "COLLECTIONS_LEFT", "TIME_LEFT", "CAUSE"];
         let mut lines = vec![table(&header, self.recoveries.iter().map(row))];
         for Recovery { node, failures, .. } in &self.recoveries {
             lines.extend(failures.iter().map(|failure| format!("node {node}: {}", one_line(failure))));

@@ -46,7 +46,7 @@ impl DataCoord {
     ) -> Result<GetRecoveryInfoResponseV2, CallError> {
         let (collection_id, partitions) = (request.message.collection_id, request.message.partition_i_ds.clone());
         let read = move |view: &View<'_>| {
-            let RecoveryInfo { channels, segments } = recovery_info(view, collection_id, &partitions)?;
+            let RecoveryInfo { channels, segments, .. } = recovery_info(view, collection_id, &partitions)?;
             Ok(GetRecoveryInfoResponseV2 { status: Some(common::Status::default()), channels, segments })
         };
         self.metastore.list(&request.call, read).await
@@ -61,7 +61,7 @@ impl DataCoord {
         let root = self.storage.root().to_owned();
         let read = move |view: &View<'_>| {
             let partitions = (partition_id > 0).then_some(partition_id);
-            let RecoveryInfo { channels, segments } = recovery_info(view, collection_id, partitions.as_slice())?;
+            let RecoveryInfo { channels, segments, .. } = recovery_info(view, collection_id, partitions.as_slice())?;
             let mut binlogs = Vec::with_capacity(segments.len());
             for segment in segments {
                 let mut files = view.segments().files(segment.id)?;

@@ -32,6 +32,8 @@ pub struct RecoveryInfo {
     pub channels: Vec<data::VchannelInfo>,
     /// The segments to load from object storage, without their binlog lists.
     pub segments: Vec<data::SegmentOutline>,
+    /// The uncompressed size of each of `segments`.
+    pub memory_bytes: Vec<u64>,
 }
 
 /// Returns the recovery information of these partitions, or of all if the list is empty. It is empty for a missing
@@ -42,7 +44,7 @@ pub fn recovery_info(view: &View<'_>, collection_id: i64, partitions: &[i64]) ->
     let by_channel = collection.vchannels.iter().map(|vchannel| view.segments().summaries(vchannel));
     let by_channel = by_channel.collect::<io::Result<Vec<_>>>()?;
     let mut info =
-        RecoveryInfo { channels: Vec::new(), segments: Vec::with_capacity(by_channel.iter().map(Vec::len).sum()) };
+        RecoveryInfo { segments: Vec::with_capacity(by_channel.iter().map(Vec::len).sum()), ..RecoveryInfo::default() };
     for (vchannel, segments) in collection.vchannels.iter().zip(by_channel) {
         let seek = seek_position(view, vchannel)?;
         let lists = SegmentLists::select(&segments, partitions, |row| coverage.covers(row))?;
@@ -61,7 +63,10 @@ pub fn recovery_info(view: &View<'_>, collection_id: i64, partitions: &[i64]) ->
             partition_stats_versions: stats_versions(view, vchannel, partitions)?,
             ..data::VchannelInfo::default()
         });
-        info.segments.extend(lists.flushed.into_iter().filter(|row| row.rows > 0).map(|row| to_outline(row, vchannel)));
+        for row in lists.flushed.into_iter().filter(|row| row.rows > 0) {
+            info.segments.push(to_outline(row, vchannel));
+            info.memory_bytes.push(row.memory_bytes);
+        }
     }
     Ok(info)
 }

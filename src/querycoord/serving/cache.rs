@@ -35,6 +35,10 @@ struct Inner {
     wait_reasons: BTreeMap<i64, String>,
     /// Why a load was aborted. The entry outlives the release that follows.
     abort_reasons: BTreeMap<i64, String>,
+    /// Why the data that searches miss cannot fit on the query nodes.
+    shortages: BTreeMap<i64, String>,
+    /// When a proxy last asked for the delegators. It does so only for a search or a query.
+    searched_at: BTreeMap<i64, Instant>,
     /// The version of the target that a refresh waits for.
     refreshes: BTreeMap<i64, i64>,
     /// Collections loaded with low priority. As in Milvus, this is lost when the leader changes.
@@ -127,6 +131,7 @@ impl ServingCache {
             inner.searched.remove(&collection);
             inner.refreshes.remove(&collection);
             inner.workers.remove(&collection);
+
             return;
         };
         let old = inner.targets.insert(collection, target.clone());
@@ -218,7 +223,10 @@ impl ServingCache {
     /// Returns why the collection's load does not advance, if that is known.
     pub fn stall_reason(&self, collection: i64) -> Option<String> {
         let inner = self.inner.lock();
-        inner.errors.get(&collection).or(inner.wait_reasons.get(&collection)).cloned()
+        [&inner.shortages, &inner.errors, &inner.wait_reasons]
+            .iter()
+            .find_map(|reasons| reasons.get(&collection))
+            .cloned()
     }
 
     pub fn set_abort_reason(&self, collection: i64, reason: Option<String>) {
@@ -228,6 +236,29 @@ impl ServingCache {
     /// Returns why the last load of the collection, or of some of its partitions, was aborted.
     pub fn abort_reason(&self, collection: i64) -> Option<String> {
         self.inner.lock().abort_reasons.get(&collection).cloned()
+    }
+
+    pub fn set_shortage(&self, collection: i64, reason: Option<String>) {
+        let changed = set_message(&mut self.inner.lock().shortages, collection, reason);
+        if changed {
+            self.notify();
+        }
+    }
+
+    pub fn shortage(&self, collection: i64) -> Option<String> {
+        self.inner.lock().shortages.get(&collection).cloned()
+    }
+
+    pub fn record_search(&self, collection: i64) {
+        self.inner.lock().searched_at.insert(collection, Instant::now());
+    }
+
+    pub fn forget_searches(&self, collection: i64) {
+        self.inner.lock().searched_at.remove(&collection);
+    }
+
+    pub fn searched_at(&self, collection: i64) -> Option<Instant> {
+        self.inner.lock().searched_at.get(&collection).copied()
     }
 
     pub fn last_error(&self, collection: i64) -> Option<String> {

@@ -13,12 +13,14 @@ use super::plan::QueryNodeView;
 
 /// The `MultipleTarget` policy weighs each segment as this many additional rows.
 const ROWS_PER_SEGMENT: f64 = 100_000.0;
+pub const MIB: f64 = 1024.0 * 1024.0;
 
 /// An amount of sealed data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DataSize {
     pub segments: i64,
     pub rows: i64,
+    pub bytes: i64,
 }
 
 impl DataSize {
@@ -26,6 +28,7 @@ impl DataSize {
     pub fn add(&mut self, other: DataSize, sign: i64) {
         self.segments += sign * other.segments;
         self.rows = self.rows.saturating_add(other.rows.saturating_mul(sign));
+        self.bytes = self.bytes.saturating_add(other.bytes.saturating_mul(sign));
     }
 }
 
@@ -50,6 +53,7 @@ pub struct Assignment {
     /// The index of the segment's vchannel in the target.
     pub channel: usize,
     pub rows: i64,
+    pub bytes: i64,
     /// The node to which the delegator currently routes the segment.
     pub route: Option<i64>,
     /// The index in `workers` of the worker that holds the segment or will load it.
@@ -121,22 +125,22 @@ impl ReplicaLayout {
     }
 
     pub fn push(&mut self, assignment: Assignment) {
-        self.add_usage(assignment.worker, assignment.rows, 1);
+        self.add_usage(assignment.worker, assignment.size(), 1);
         self.assignments.push(assignment);
     }
 
     /// Assigns the segment at index `pos` to a worker, and counts the planned load.
     pub fn assign(&mut self, pos: usize, worker: usize, reason: AssignReason) {
         let old = self.assignments[pos];
-        self.add_usage(old.worker, old.rows, -1);
-        self.add_usage(Some(worker), old.rows, 1);
+        self.add_usage(old.worker, old.size(), -1);
+        self.add_usage(Some(worker), old.size(), 1);
         self.workers[worker].planned += 1;
         self.assignments[pos] = Assignment { worker: Some(worker), reason, ..old };
     }
 
-    fn add_usage(&mut self, worker: Option<usize>, rows: i64, sign: i64) {
+    fn add_usage(&mut self, worker: Option<usize>, size: DataSize, sign: i64) {
         if let Some(worker) = worker {
-            self.workers[worker].own.add(DataSize { segments: 1, rows }, sign);
+            self.workers[worker].own.add(size, sign);
         }
     }
 
@@ -161,6 +165,7 @@ impl ReplicaLayout {
                 (rows + segments * ROWS_PER_SEGMENT) / capacity
             }
             SegmentPolicy::RowCount => own.rows as f64,
+            SegmentPolicy::Size => (own.bytes as f64 + others.bytes as f64) / MIB / capacity,
             SegmentPolicy::RoundRobin => (own.segments + others.segments) as f64,
             SegmentPolicy::WeightedRoundRobin => (own.segments + others.segments) as f64 / capacity,
             // Connections change faster than segments can move, so no move gains anything.
@@ -236,8 +241,7 @@ impl ReplicaLayout {
             if gap <= scores[from] * self.tolerance {
                 continue;
             }
-            let weight =
-                |worker| self.weigh(worker, DataSize { segments: 1, rows: assignment.rows }, DataSize::default());
+            let weight = |worker| self.weigh(worker, assignment.size(), DataSize::default());
             let combined = weight(source) + weight(target);
             let (gain, cost) = (gap - (gap - combined).abs(), combined / 4.0);
             if gain - cost > best_net {
@@ -245,6 +249,12 @@ impl ReplicaLayout {
             }
         }
         best
+    }
+}
+
+impl Assignment {
+    fn size(&self) -> DataSize {
+        DataSize { segments: 1, rows: self.rows, bytes: self.bytes }
     }
 }
 

@@ -1,6 +1,7 @@
 //! The priority queue of loads for one query node. The most urgent load runs next, but reserved slots keep a collection
 //! with many or hung loads from starving the others.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Instant;
 
@@ -13,8 +14,25 @@ const RESERVED_SLOTS: usize = 8;
 
 /// A collection id and an action key.
 pub type TrackerKey = (i64, ActionKey);
-/// A position in the queue: the priority, then a sequence number.
-pub type QueueTicket = (LoadCause, u64);
+
+/// A position in the queue. The smallest runs first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct QueueTicket {
+    pub cause: LoadCause,
+    pub rank: SearchRank,
+    pub sequence: u64,
+}
+
+/// Orders the loads without which searches fail.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum SearchRank {
+    /// Searches have kept arriving since this time. It does not advance, or busy collections would overtake each other.
+    Current(Instant),
+    /// The time of the last search.
+    Past(Reverse<Instant>),
+    #[default]
+    Unknown,
+}
 
 #[derive(Default)]
 pub struct LoadQueue {
@@ -36,7 +54,7 @@ struct CollectionLoads {
 
 impl CollectionLoads {
     fn starved(&self) -> Option<QueueTicket> {
-        self.waiting.first().copied().filter(|(cause, _)| self.running == 0 && *cause != LoadCause::Balance)
+        self.waiting.first().copied().filter(|ticket| self.running == 0 && ticket.cause != LoadCause::Balance)
     }
 }
 

@@ -55,6 +55,8 @@ pub struct ServingMetrics {
     pub rounds: Counter,
     pub round_seconds: Gauge<f64, AtomicU64>,
     pub actions: Gauge,
+    pub idle: Gauge,
+    pub wakes: Counter,
 }
 
 impl ServingMetrics {
@@ -63,10 +65,17 @@ impl ServingMetrics {
         registry.register("rounds", "Rounds that planned all loaded collections", self.rounds.clone());
         registry.register("round_seconds", "Duration of the last round over all loads", self.round_seconds.clone());
         registry.register("orders", "Unfinished query node tasks", self.actions.clone());
+        registry.register(
+            "idle_collections",
+            "Collections that are released until their next search",
+            self.idle.clone(),
+        );
+        registry.register("wakes", "Loads of idle collections", self.wakes.clone());
     }
 
     pub fn clear(&self) {
         self.round_seconds.set(0.0);
         self.actions.set(0);
+        self.idle.set(0);
     }
 }

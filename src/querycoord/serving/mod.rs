@@ -47,8 +47,10 @@ use roost_core::cluster::raft_node::{RaftNode, RaftNodeError};
 use roost_core::config::{LiveConfig, SegmentPolicy};
 use roost_core::nodes::milvus_channel::MilvusCluster;
 use roost_core::nodes::proxy;
+use roost_core::proxies::ProxyRegistry;
+use roost_core::quota::load::NodeLoads;
 use roost_core::state::View;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 use tonic::async_trait;
 
 use control_loop::{ControlLoop, StateCallback};
@@ -62,6 +64,8 @@ pub use request::index_info;
 
 /// For this long after an election, a load sent by the previous leader may still reach a delegator.
 const LATE_LOAD_WINDOW: Duration = Duration::from_secs(300);
+/// A quarter of the streams of one connection, so that a proxy's other calls always get through.
+const HELD_SEARCHES_MAX: usize = 256;
 
 /// The leader task that controls the query nodes, with the state that other calls read.
 pub struct ServingTask {
@@ -73,6 +77,10 @@ pub struct ServingTask {
     /// The prefix of all paths in the object store (Milvus: minio.rootPath).
     storage_root: String,
     pub(super) config: LiveConfig,
+    proxies: Arc<ProxyRegistry>,
+    node_loads: Arc<NodeLoads>,
+    /// Permits for calls that wait for an idle collection.
+    pub(super) held_searches: Semaphore,
     late_load_window: Duration,
     /// The channel to the control loop of the latest term.
     callbacks: Mutex<Option<mpsc::Sender<StateCallback>>>,
@@ -87,6 +95,8 @@ impl ServingTask {
         cluster: &MilvusCluster,
         storage_root: &str,
         config: LiveConfig,
+        proxies: Arc<ProxyRegistry>,
+        node_loads: Arc<NodeLoads>,
     ) -> Arc<Self> {
         Arc::new(ServingTask {
             raft,
@@ -96,6 +106,9 @@ impl ServingTask {
             cluster: cluster.clone(),
             storage_root: storage_root.to_owned(),
             config,
+            proxies,
+            node_loads,
+            held_searches: Semaphore::new(HELD_SEARCHES_MAX),
             late_load_window: LATE_LOAD_WINDOW,
             callbacks: Mutex::default(),
             metrics: metrics::ServingMetrics::default(),

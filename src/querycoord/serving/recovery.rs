@@ -29,6 +29,8 @@ struct Task {
     unplanned: BTreeSet<i64>,
     remaining: BTreeSet<i64>,
     failures: BTreeMap<i64, String>,
+    /// When the first collection was recovered, and how many have followed. The wait before it says nothing of the pace.
+    pace: Option<(u64, u64)>,
 }
 
 impl Task {
@@ -42,10 +44,22 @@ impl Task {
         }
     }
 
-    fn to_proto(&self) -> Recovery {
+    fn mark_recovered(&mut self, id: i64, now_ms: u64) {
+        self.remaining.remove(&id);
+        let (first_ms, followers) = self.pace.map_or((now_ms, 0), |(first_ms, count)| (first_ms, count + 1));
+        self.pace = Some((first_ms, followers));
+    }
+
+    fn time_left_ms(&self, now_ms: u64) -> Option<u64> {
+        let (first_ms, followers) = self.pace.filter(|_| self.state() == RecoveryState::Executing)?;
+        now_ms.saturating_sub(first_ms).saturating_mul(self.remaining.len() as u64).checked_div(followers)
+    }
+
+    fn to_proto(&self, now_ms: u64) -> Recovery {
         let failures = self.failures.iter().take(FAILURES_MAX).map(|(id, reason)| format!("collection {id}: {reason}"));
         let (state, collections_left) = (format!("{:?}", self.state()), self.remaining.len() as u64);
-        Recovery { state, collections_left, failures: failures.collect(), ..self.info.clone() }
+        let time_left_ms = self.time_left_ms(now_ms);
+        Recovery { state, collections_left, time_left_ms, failures: failures.collect(), ..self.info.clone() }
     }
 }
 
@@ -100,7 +114,7 @@ impl RecoveryTracker {
             }
             task.failures.remove(&id);
             match can_serve_without(*node) {
-                true => _ = task.remaining.remove(&id),
+                true => task.mark_recovered(id, now_ms),
                 false => task.failures.extend(failure.map(|reason| (id, reason.clone()))),
             }
             finished.extend(task.remaining.is_empty().then_some(*node));
@@ -131,8 +145,9 @@ impl RecoveryTracker {
     }
 
     /// Returns all recoveries, oldest first.
-    pub fn list(&self) -> Vec<Recovery> {
-        let mut all: Vec<_> = self.completed.iter().cloned().chain(self.active.values().map(Task::to_proto)).collect();
+    pub fn list(&self, now_ms: u64) -> Vec<Recovery> {
+        let mut all: Vec<_> =
+            self.completed.iter().cloned().chain(self.active.values().map(|task| task.to_proto(now_ms))).collect();
         all.sort_by_key(|recovery| recovery.detected_ms);
         all
     }

@@ -44,6 +44,8 @@ pub struct TargetChannel {
 pub struct TargetSegment {
     pub partition: i64,
     pub rows: i64,
+    /// The estimated memory on a query node: all fields and indexes, without the vectors that an index replaces.
+    pub bytes: i64,
     /// The segment's indexes that have files. `is_indexed` says whether all of its index builds have finished.
     pub indexes: IdList,
     pub is_indexed: bool,
@@ -82,7 +84,7 @@ impl QueryTarget {
             let retired = info.dropped_segment_ids.iter().chain(&info.flushed_segment_ids).copied().collect();
             channels.insert(info.channel_name.clone(), TargetChannel { info, retired, ..TargetChannel::default() });
         }
-        for segment in recovery.segments {
+        for (segment, bytes) in recovery.segments.into_iter().zip(recovery.memory_bytes) {
             let is_loaded = partitions.binary_search(&segment.partition_id).is_ok();
             // A delegator would never become serviceable with an empty segment.
             if let Some(channel) = channels.get_mut(&segment.insert_channel)
@@ -92,6 +94,7 @@ impl QueryTarget {
                 let sealed = TargetSegment {
                     partition: segment.partition_id,
                     rows: segment.num_of_rows,
+                    bytes: i64::try_from(bytes).unwrap_or(i64::MAX),
                     ..TargetSegment::default()
                 };
                 channel.sealed.insert(segment.id, sealed);
@@ -114,9 +117,11 @@ impl QueryTarget {
     }
 
     /// Adds each sealed segment's finished indexes. They never change, so `old` is reused where possible.
+    /// `vector_bytes` has the size of one vector for each of `indexes`, or 0.
     pub fn add_indexes(
         &mut self,
         indexes: Vec<i64>,
+        vector_bytes: &[i64],
         old: Option<&QueryTarget>,
         read: impl Fn(i64, i64) -> io::Result<Option<store::SegmentIndex>>,
     ) -> io::Result<()> {
@@ -126,12 +131,17 @@ impl QueryTarget {
                 sealed.is_indexed = true;
                 if let Some(cached) = old.and_then(|old| old.sealed.get(segment)).filter(|cached| cached.is_indexed) {
                     sealed.indexes.clone_from(&cached.indexes);
+                    sealed.bytes = cached.bytes;
                     continue;
                 }
-                for index in &indexes {
+                for (index, vector_bytes) in indexes.iter().zip(vector_bytes) {
                     let built = read(*segment, *index)?.filter(|built| built.state() == IndexState::Finished);
                     sealed.is_indexed &= built.is_some();
-                    sealed.indexes.extend(built.filter(|built| !built.files.is_empty()).map(|_| *index));
+                    if let Some(built) = built.filter(|built| !built.files.is_empty()) {
+                        sealed.indexes.push(*index);
+                        let rest = sealed.bytes.saturating_sub(sealed.rows.saturating_mul(*vector_bytes)).max(0);
+                        sealed.bytes = rest.saturating_add_unsigned(built.memory_bytes);
+                    }
                 }
             }
         }
@@ -160,8 +170,12 @@ impl QueryTarget {
         Ok(())
     }
 
-    pub fn has_segment(&self, segment: i64) -> bool {
-        self.channels.values().any(|channel| channel.sealed.contains_key(&segment))
+    pub fn segment(&self, id: i64) -> Option<&TargetSegment> {
+        self.channels.values().find_map(|channel| channel.sealed.get(&id))
+    }
+
+    pub fn has_segment(&self, id: i64) -> bool {
+        self.segment(id).is_some()
     }
 
     pub fn has_partition(&self, id: i64) -> bool {

@@ -1,6 +1,7 @@
 //! Tracks pending query node actions and their retries. Loads wait in a per-node priority queue. An action is complete
 //! once every node that it changed has answered a distribution poll sent after the action finished.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
@@ -8,7 +9,7 @@ use roost_core::process::backoff::Backoff;
 use tokio::task::AbortHandle;
 
 use super::action::{Action, ActionKey, LoadCause};
-use super::load_queue::{LoadQueue, QueueTicket, TrackerKey};
+use super::load_queue::{LoadQueue, QueueTicket, SearchRank, TrackerKey};
 use super::target::QueryTarget;
 use crate::limits;
 
@@ -18,6 +19,8 @@ const REPEAT_DELAY: Duration = Duration::from_secs(1);
 const REPEAT_DELAY_MAX: Duration = Duration::from_secs(600);
 /// The number of consecutive failures after which an action is reported to operators.
 const FAILURE_THRESHOLD: u32 = 3;
+/// A collection counts as being searched for this long after a call of a proxy.
+const SEARCH_TTL: Duration = Duration::from_secs(15);
 
 /// Tracks actions by collection and action key.
 #[derive(Default)]
@@ -27,6 +30,8 @@ pub struct ActionTracker {
     /// By node.
     queues: BTreeMap<i64, LoadQueue>,
     last_ticket: u64,
+    /// By collection.
+    ranks: BTreeMap<i64, SearchRank>,
     /// The target version and send time of recent actions that may leave a node's report unchanged.
     repeatable: BTreeMap<TrackerKey, (i64, Instant)>,
     /// Executed maintenance actions by collection, and when each may be sent again.
@@ -185,11 +190,29 @@ impl ActionTracker {
         }
         let stage = action.queue().map_or(Stage::Running(None), |(node, cause)| {
             self.last_ticket += 1;
-            self.queues.entry(node).or_default().add((cause, self.last_ticket), key.clone());
-            Stage::Waiting((cause, self.last_ticket))
+            let rank = self.ranks.get(&collection).copied().filter(|_| cause == LoadCause::Missing).unwrap_or_default();
+            let ticket = QueueTicket { cause, rank, sequence: self.last_ticket };
+            self.queues.entry(node).or_default().add(ticket, key.clone());
+            Stage::Waiting(ticket)
         });
         self.pending.insert(key, Entry { action: action.clone(), stage, since: Instant::now() });
         action.queue().is_none()
+    }
+
+    /// Ranks a collection by its last search. If that changes the rank, its queued loads must be planned again.
+    pub fn rank(&mut self, collection: i64, searched_at: Option<Instant>) {
+        let Some(searched_at) = searched_at else {
+            self.ranks.remove(&collection);
+            return;
+        };
+        let rank = match self.ranks.get(&collection) {
+            _ if searched_at.elapsed() > SEARCH_TTL => SearchRank::Past(Reverse(searched_at)),
+            Some(SearchRank::Current(_)) => return,
+            _ => SearchRank::Current(searched_at),
+        };
+        if self.ranks.insert(collection, rank) != Some(rank) {
+            self.cancel_tickets(collection, |ticket| ticket.cause == LoadCause::Missing);
+        }
     }
 
     /// Pops the most urgent queued action whose node has a free slot. The caller must send or cancel it.
@@ -302,7 +325,12 @@ impl ActionTracker {
     }
 
     pub fn cancel_waiting(&mut self, collection: i64) {
-        let waiting = entries(&self.pending, collection).filter(|(_, entry)| matches!(entry.stage, Stage::Waiting(_)));
+        self.cancel_tickets(collection, |_| true);
+    }
+
+    fn cancel_tickets(&mut self, collection: i64, predicate: impl Fn(QueueTicket) -> bool) {
+        let waiting = entries(&self.pending, collection)
+            .filter(|(_, entry)| matches!(entry.stage, Stage::Waiting(ticket) if predicate(ticket)));
         let keys: Vec<TrackerKey> = waiting.map(|(key, _)| (collection, key.clone())).collect();
         keys.iter().for_each(|key| self.cancel(key));
     }

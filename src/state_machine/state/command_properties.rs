@@ -285,6 +285,7 @@ fn serving(command: &ServingCommand) -> Properties {
         CompleteReplicas { .. } => since(11),
         TransferReplicas(_) => since(11).long_running(),
         SetSlowSwitches { .. } => since(super::SLOW_SWITCHES_SINCE),
+        ReleaseIdle { .. } | Wake { .. } => since(super::IDLE_RELEASE_SINCE),
     }
 }
 

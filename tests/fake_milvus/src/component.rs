@@ -78,7 +78,8 @@ fn system_info(node: &Node, server_id: i64) -> Value {
     let (role, memory) = (node.role_name(), node.memory_bytes());
     let memory_share = |percent: u32| memory / 100 * u64::from(percent.min(100));
     let address = node.address().to_string();
-    let hardware = json!({ "ip": address, "memory": memory, "memory_usage": memory_share(memory_percent) });
+    let used = memory_share(memory_percent).max(node.query_state().segments.memory_bytes());
+    let hardware = json!({ "ip": address, "memory": memory, "memory_usage": used });
     // A node without channels reports the largest uint64 as its minimum time tick.
     let time_tick = match collections.is_empty() {
         true => u64::MAX,

@@ -151,7 +151,11 @@ impl QueryNode for NodeService {
         request: Request<query::GetDataDistributionRequest>,
     ) -> RpcResult<query::GetDataDistributionResponse> {
         let server_id = self.admit(&request).await?;
-        Ok(Response::new(self.node.query_state().distribution(server_id, request.get_ref().last_update_ts)))
+        Ok(Response::new(self.node.query_state().distribution(
+            server_id,
+            self.node.memory_bytes(),
+            request.get_ref().last_update_ts,
+        )))
     }
 
     async fn drop_index(&self, request: Request<query::DropIndexRequest>) -> RpcResult<common::Status> {

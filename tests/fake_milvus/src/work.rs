@@ -118,7 +118,8 @@ pub fn build_index(store: &SimStore, job: &CreateJobRequest, is_v3: bool) -> Tas
         state: state.into(),
         index_file_keys: vec![file],
         serialized_size: 1024,
-        mem_size: 2048,
+        // Like most real ones, a vector index contains the vectors.
+        mem_size: 2048 + (job.num_rows * job.dim * 4).unsigned_abs(),
         fail_reason: reason.clone(),
         current_index_version: job.current_index_version,
         current_scalar_index_version: job.current_scalar_index_version,

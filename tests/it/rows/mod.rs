@@ -4,7 +4,7 @@
 //! - `life`: the test environment; `leader`: calls that are retried across elections; `operator`: roostctl;
 //! - `manual`: the examples in the command reference; `partitions`: creating partitions in a loaded collection;
 //! - `flush`: flushes sent to Roost's client port; `announced`: when changes become visible to proxies;
-//! - `caches`: proxy cache invalidation;
+//! - `caches`: proxy cache invalidation; `idle`: collections that are released until their next search;
 //! - `slow_logs`: DDL on WALs that are slow, lose responses or receive a message twice;
 //! - `loaded`: changes that must reach the query nodes of a loaded collection;
 //! - `isolation`: faults must not spread, and stalled work must be reported;
@@ -23,6 +23,7 @@ mod caches;
 mod files;
 mod flush;
 mod garbage;
+mod idle;
 mod isolation;
 mod leader;
 mod life;

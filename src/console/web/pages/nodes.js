@@ -119,6 +119,7 @@ function recoveryTable(recoveries) {
     ["State", (one) => pill(one.state === "Completed" ? "good" : "warn", one.state)],
     ["Noticed", (one) => moment(one.detected_ms)],
     ["Segments", (one) => count(one.segments), "number"],
+    ["Time left", (one) => (one.time_left_ms === null ? "–" : duration(one.time_left_ms)), "number"],
     ["Cause", (one) => [one.cause, one.failures.map((text) => detail(failure(text)))], "wide"],
   ]);
 }

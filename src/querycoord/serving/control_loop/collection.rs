@@ -34,12 +34,15 @@ impl ControlLoop<'_> {
             self.recoveries.observe(id, |_| true, None, task.clock.wall_ms());
             return Ok(());
         };
+        let is_waking = meta.recorded.residency() == store::Residency::Waking;
+        self.tracker.rank(id, if is_waking { Some(started) } else { task.cache.searched_at(id) });
         let (replica_nodes, mut plan) = self.plan(&meta, &target, self.policy, self.balance_blocker.is_none());
         // A new delegator reads growing segments and deletes from files, which may be gone for an older target.
         if plan.actions.iter().any(|action| matches!(action, Action::Watch { .. })) && self.supersede_target(id) {
             return Ok(());
         }
         self.defer_restarts(id, &mut plan);
+        self.report_shortage(id, &mut plan);
         let is_recording = self.record(&meta, &target, &replica_nodes, &plan);
         self.record_slow_switches(id, meta.recorded.has_slow_switches)?;
         self.update_totals(id, plan.usage());
@@ -56,6 +59,7 @@ impl ControlLoop<'_> {
             self.reissue_target(id, &target);
         }
         self.pace_target(id, &target, &plan, is_recording);
+        self.release_if_idle(&meta);
         let failure = plan.stuck.clone().or_else(|| self.tracker.persistent_error(id));
         let time_ms = task.clock.wall_ms();
         self.recoveries.observe(id, |node| plan.can_serve_without(node), failure.as_ref(), time_ms);
@@ -161,9 +165,10 @@ impl ControlLoop<'_> {
     }
 
     /// Releases the data of a load that has ended. Returns whether another load may begin.
-    fn end_load(&mut self, id: i64) -> bool {
+    pub(super) fn end_load(&mut self, id: i64) -> bool {
         self.update_totals(id, Vec::new());
         self.state.remove(&id);
+        self.tracker.rank(id, None);
         let is_cleared = self.release(id);
         if is_cleared {
             self.releasing.remove(&id);
@@ -190,10 +195,21 @@ impl ControlLoop<'_> {
         let view = self.leader.view()?;
         let (Some(load), Some(row)) = (view.load(id)?, view.collection_by_id(id)?) else {
             self.end_load(id);
+            self.end_idleness(id);
+            task.cache.forget_searches(id);
+            task.cache.set_shortage(id, None);
             task.cache.set_wait_reason(id, None);
             return Ok(None);
         };
-        if self.has_previous_load(&load) && !self.end_load(id) {
+        let meta = Arc::new(CollectionMeta::read(&view, &row, load, self.config.compaction.json_shredding)?);
+        if meta.recorded.is_idle() {
+            self.check_idle(&view, &meta)?;
+            return Ok(None);
+        }
+        if self.end_idleness(id) {
+            task.metrics.wakes.inc();
+        }
+        if self.has_previous_load(&meta.load) && !self.end_load(id) {
             self.mark_waiting(id, "query nodes still release the data of the previous load");
             return Ok(None);
         }
@@ -201,7 +217,6 @@ impl ControlLoop<'_> {
             task.cache.set_settled(id, true);
             return Ok(None);
         }
-        let meta = Arc::new(CollectionMeta::read(&view, &row, load, self.config.compaction.json_shredding)?);
         let target = self.update_target(&view, id, &meta)?;
         if target.is_none() {
             self.mark_waiting(id, "no streaming node has reported a WAL position for the collection yet");

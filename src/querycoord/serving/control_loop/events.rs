@@ -54,11 +54,14 @@ impl ControlLoop<'_> {
                         self.invalidate_target(*collection_id);
                     }
                 }
-                // Delegators should run on the node that owns their WAL, but moving them is not urgent.
-                Event::AssignmentsChanged { .. } => {
+                // Delegators should run on the node that owns their WAL, but moving them is not urgent. Nor is the
+                // new idle timeout of a database.
+                Event::AssignmentsChanged { .. } | Event::DatabaseAltered { .. } => {
                     self.state.values_mut().for_each(|state| state.meta = None);
                     self.next_round_at = self.next_round_at.min(Instant::now() + limits::SERVING_RETRY_MIN);
                 }
+                // The idle timeout may have changed.
+                Event::CollectionAltered { collection_id, .. } => self.invalidate_meta(*collection_id),
                 Event::ImportsChanged { job } => {
                     self.changed_imports.insert(*job);
                 }

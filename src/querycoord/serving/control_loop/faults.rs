@@ -11,7 +11,7 @@ use roost_core::error::code::OUT_OF_RESOURCES;
 use roost_core::state::{Command, SLOW_SWITCHES_SINCE, ServingCommand};
 use roost_raft::injected_bug;
 
-use super::super::action::Action;
+use super::super::action::{Action, LoadCause};
 use super::super::node::QueryNodeError;
 use super::super::plan::{LoadPlan, QueryNodeView};
 use super::super::switch::{self, SLOW_SWITCH_DEADLINE};
@@ -21,6 +21,8 @@ use super::ControlLoop;
 const SWITCH_TIMEOUTS_MIN: u32 = 2;
 /// How long the extended switch deadline stays in effect after a node was slow.
 const SLOW_SWITCHES_TTL: Duration = Duration::from_secs(600);
+/// The time that a node gets to release evicted collections before a load is tried again.
+const EVICTION_PAUSE: Duration = Duration::from_secs(1);
 /// An action that has been pending this long is reported to operators.
 const SLOW_ACTION_THRESHOLD: Duration = Duration::from_secs(10);
 
@@ -28,6 +30,8 @@ const SLOW_ACTION_THRESHOLD: Duration = Duration::from_secs(10);
 pub(super) struct Faults {
     /// Nodes that ran out of memory or disk, and the time until which they get no more data of this collection.
     exhausted: BTreeMap<i64, Instant>,
+    /// When other collections were last evicted from each node to make room for this one.
+    pub evicted_at: BTreeMap<i64, Instant>,
     /// When a delegator was last too slow for a switch.
     slow_at: Option<Instant>,
     /// Whether target switches may use the extended deadline. It is committed so that the next leader waits as long.
@@ -59,9 +63,13 @@ impl ControlLoop<'_> {
         state.timer.has_failed = true;
         match error {
             QueryNodeError::Rejected { code, .. } if OUT_OF_RESOURCES.contains(code) => {
-                let until = now + Duration::from_millis(self.config.query.exhausted_pause_ms);
-                faults.exhausted.retain(|_, until| *until > now);
-                faults.exhausted.insert(action.worker().unwrap_or(action.callee()), until);
+                let node = action.worker().unwrap_or(action.callee());
+                if !faults.is_exhausted(node) {
+                    if !matches!(action, Action::Load { cause: LoadCause::Balance, .. }) {
+                        self.make_room(id, node);
+                    }
+                    self.mark_exhausted(id, node);
+                }
             }
             QueryNodeError::SwitchTimeout(_) if injected_bug::is_active("starve-busy-delegator") => {}
             QueryNodeError::SwitchTimeout(_) if self.tracker.failure_count(id, action) >= SWITCH_TIMEOUTS_MIN => {
@@ -69,6 +77,16 @@ impl ControlLoop<'_> {
             }
             _ => {}
         }
+    }
+
+    fn mark_exhausted(&mut self, id: i64, node: i64) {
+        let is_evicting = self.is_evicting(node);
+        let Some(faults) = self.state.get_mut(&id).map(|state| &mut state.faults) else { return };
+        let pause =
+            if is_evicting { EVICTION_PAUSE } else { Duration::from_millis(self.config.query.exhausted_pause_ms) };
+        let now = Instant::now();
+        faults.exhausted.retain(|_, until| *until > now);
+        faults.exhausted.insert(node, now + pause);
     }
 
     /// Commits the slow-switch flag, and clears it once the last extended deadline has passed.

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
+use litemap::LiteMap;
 use roost_core::pb::common::SegmentState;
 use roost_core::pb::schema::{DataType, FieldSchema};
 use roost_core::pb::store;
-use roost_core::state::vector::is_vector_field;
-use roost_core::state::{View, physical_ms};
+use roost_core::state::vector::{vector_bytes, vector_fields};
+use roost_core::state::{IDLE_RELEASE_SINCE, View, idle_timeout, physical_ms};
 
 use super::super::node_data::Distribution;
 use super::super::sources;
@@ -20,8 +21,11 @@ pub(super) struct CollectionMeta {
     pub recorded: store::Serving,
     /// The streaming node that owns each vchannel's WAL.
     pub owners: BTreeMap<String, i64>,
-    /// The ids of all vector fields, and of the JSON fields whose statistics are to be loaded.
-    vector_fields: Vec<i64>,
+    /// How long the collection stays on query nodes without a search. `None` means forever.
+    pub idle_timeout: Option<Duration>,
+    /// The size of one vector, by the id of its field.
+    vector_fields: LiteMap<i64, i64>,
+    /// The ids of the JSON fields whose statistics are to be loaded.
     json_fields: Vec<i64>,
 }
 
@@ -34,12 +38,20 @@ impl CollectionMeta {
             }
         }
         let schema = row.decoded_schema()?;
-        let fields = schema.fields.iter().chain(schema.struct_array_fields.iter().flat_map(|parent| &parent.fields));
-        let vector_fields = fields.filter(|field| is_vector_field(field)).map(|field| field.field_id).collect();
+        let vector_fields = vector_fields(&schema).map(|field| (field.field_id, vector_bytes(field))).collect();
         let is_json = |field: &&FieldSchema| field.data_type() == DataType::Json;
         let json_fields = schema.fields.iter().filter(is_json).map(|field| field.field_id);
         let json_fields = json_fields.filter(|id| json_shredding && load.fields.contains(id)).collect();
-        Ok(CollectionMeta { load, recorded: view.serving(row.id)?, owners, vector_fields, json_fields })
+        let database = view.database_by_id(row.database_id)?.unwrap_or_default();
+        let idle_timeout =
+            if view.apply_version()? >= IDLE_RELEASE_SINCE { idle_timeout(row, &database) } else { None };
+        Ok(CollectionMeta { load, recorded: view.serving(row.id)?, owners, idle_timeout, vector_fields, json_fields })
+    }
+
+    /// Returns the partitions that the load includes, ascending.
+    pub fn read_partitions(&self, view: &View<'_>) -> io::Result<Vec<i64>> {
+        let partitions = view.partitions(self.load.collection_id)?.into_iter().map(|partition| partition.id);
+        Ok(partitions.filter(|partition| self.load.includes(*partition)).collect())
     }
 
     /// Returns the load's creation time in Unix nanoseconds, which is comparable with target versions.
@@ -55,19 +67,20 @@ impl CollectionMeta {
         dist: &Distribution,
     ) -> io::Result<Option<QueryTarget>> {
         let id = self.load.collection_id;
-        let partitions = view.partitions(id)?.into_iter().map(|partition| partition.id);
-        let partitions = partitions.filter(|partition| self.load.includes(*partition)).collect();
+        let partitions = self.read_partitions(view)?;
         let Some(mut new) = QueryTarget::from_recovery(sources::recovery_info(view, id)?, partitions, 0) else {
             return Ok(None);
         };
         let indexes = view.indexes(id)?;
-        let vector_indexes = indexes.iter().filter(|index| self.vector_fields.contains(&index.field_id));
+        let vector_indexes = indexes.iter().filter(|index| self.vector_fields.contains_key(&index.field_id));
         new.late_index =
             vector_indexes.filter(|index| index.created_ts > self.load.created_ts).map(|index| index.id).max();
-        new.vector_fields = self.vector_fields.as_slice().into();
+        new.vector_fields = self.vector_fields.keys().copied().collect();
         new.load_started = self.load_started();
+        let vector_bytes =
+            Vec::from_iter(indexes.iter().map(|index| self.vector_fields.get(&index.field_id).copied().unwrap_or(0)));
         let indexes = indexes.iter().map(|index| index.id).collect();
-        new.add_indexes(indexes, old, |segment, index| view.tasks().index(segment, index))?;
+        new.add_indexes(indexes, &vector_bytes, old, |segment, index| view.tasks().index(segment, index))?;
         new.add_statistics(&self.json_fields, old, |segment| view.segments().files(segment))?;
         mark_dropped(view, dist, &mut new)?;
         Ok(Some(new))

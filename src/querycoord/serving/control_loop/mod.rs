@@ -6,14 +6,17 @@
 //! - `nodes`: sessions and reports; `operator`: operator queries and transfers; `state`: kept between checks;
 //! - `stalled`: loads that make no progress; `restarts`: delegators whose worker seems to have lost a segment;
 //! - `faults`: node faults inferred from failed actions, and why a collection is waiting;
-//! - `events`: what a committed change invalidates; `imports`: completed imports.
+//! - `events`: what a committed change invalidates; `imports`: completed imports;
+//! - `idle`: collections that nobody searches; `memory`: query nodes that are full.
 
 mod actions;
 mod collection;
 mod events;
 mod faults;
 mod handoff;
+mod idle;
 mod imports;
+mod memory;
 mod meta;
 mod nodes;
 mod operator;
@@ -94,6 +97,14 @@ pub struct ControlLoop<'t> {
     state: BTreeMap<i64, CollectionState>,
     /// Released collections that still have data on responsive nodes.
     releasing: BTreeSet<i64>,
+    /// The idle collections, and those that a caller wants to wake.
+    idle: BTreeSet<i64>,
+    wake_requests: BTreeSet<i64>,
+    /// The collections that did not fit when they woke: until when they stay idle, and why.
+    failed_wakes: BTreeMap<i64, (Instant, String)>,
+    /// The nodes that may still be releasing evicted collections, and since when.
+    evictions: BTreeMap<i64, Instant>,
+    next_memory_check: Instant,
     queue: CheckQueue,
     next_round_at: Instant,
     /// When the current round started, if one is running. A round checks every collection once.
@@ -191,6 +202,11 @@ impl<'t> ControlLoop<'t> {
             balanced_at: None,
             state: BTreeMap::new(),
             releasing: BTreeSet::new(),
+            idle: BTreeSet::new(),
+            wake_requests: BTreeSet::new(),
+            failed_wakes: BTreeMap::new(),
+            evictions: BTreeMap::new(),
+            next_memory_check: now,
             queue: CheckQueue::default(),
             next_round_at: now,
             round_started: None,
@@ -240,6 +256,8 @@ impl<'t> ControlLoop<'t> {
             self.first_round_done = true;
         }
         self.update_balance_blocker();
+        self.relieve_full_nodes();
+        self.task.metrics.idle.set(i64::try_from(self.idle.len()).unwrap_or(i64::MAX));
         // Hold loads back during recovery planning: they change node reports, and reading those would delay it.
         let is_planning = now < self.planning_deadline
             && !self.queue.changed.is_empty()

@@ -55,7 +55,7 @@ impl ControlLoop<'_> {
     }
 
     pub fn recoveries(&self) -> Vec<Recovery> {
-        self.recoveries.list()
+        self.recoveries.list(self.task.clock.wall_ms())
     }
 
     /// Returns up to `limit` pending actions as (collection id, action, whether it was sent).
@@ -63,13 +63,15 @@ impl ControlLoop<'_> {
         self.tracker.all().take(limit).map(|(id, action, sent)| (id, action.clone(), sent)).collect()
     }
 
-    /// Returns the health of the loaded collections, and whether all have been checked.
+    /// Returns the health of the collections that should answer, and whether all have been checked.
     pub fn health(&self) -> (BTreeMap<i64, CollectionHealth>, bool) {
-        (self.state.iter().map(|(id, state)| (*id, state.health.clone())).collect(), self.first_round_done)
+        let states = self.state.iter().filter(|(_, state)| !state.is_waking_normally());
+        (states.map(|(id, state)| (*id, state.health.clone())).collect(), self.first_round_done)
     }
 
     pub fn counts(&self) -> ServingCounts {
         let unserved = self.state.values().filter(|state| state.health.is_loaded && state.health.serving_replicas == 0);
+        let unserved = unserved.filter(|state| !state.is_waking_normally());
         let actions = count_by_task_type(self.tracker.all().map(|(_, action, _)| action));
         ServingCounts { unserved: self.first_round_done.then(|| unserved.count()), actions }
     }

@@ -12,6 +12,7 @@ use super::super::target::QueryTarget;
 use super::CollectionHealth;
 use super::faults::Faults;
 use super::handoff::{HandoffDelay, is_handoff};
+use super::idle::IdleTimer;
 use super::meta::CollectionMeta;
 use super::pacer::TargetPacer;
 use super::restarts::PendingRestarts;
@@ -30,6 +31,9 @@ pub(super) struct CollectionState {
     pub read_at: Instant,
     pub cooldown: Duration,
     pub timer: LoadTimer,
+    pub idle_timer: IdleTimer,
+    /// When this leader began to load the collection after it was idle.
+    pub woken_at: Option<Instant>,
     pub faults: Faults,
     /// Older targets lack imported rows. The next adopted target has them, and moves this into `awaited_version`.
     pub import_version: i64,
@@ -61,6 +65,8 @@ impl CollectionState {
             read_at: now,
             cooldown,
             timer: LoadTimer::start(),
+            idle_timer: IdleTimer::Active(now),
+            woken_at: None,
             faults: Faults::default(),
             import_version: 0,
             awaited_version: 0,

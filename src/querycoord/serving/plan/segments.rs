@@ -78,7 +78,15 @@ impl Planner<'_> {
             } else {
                 (None, AssignReason::Needed(if route.is_some() { LoadCause::Drain } else { LoadCause::Fresh }))
             };
-            layout.push(Assignment { segment, channel: shard.pos, rows: sealed.rows, route, worker, reason });
+            layout.push(Assignment {
+                segment,
+                channel: shard.pos,
+                rows: sealed.rows,
+                bytes: sealed.bytes,
+                route,
+                worker,
+                reason,
+            });
         }
         self.serving.extend(can_serve.then_some((shard.pos, shard.nodes.replica)));
         has_routes

@@ -70,7 +70,8 @@ impl Fixture {
         let mut config = Config::default();
         config.query.load_timeout_ms = u64::try_from(load_timeout.as_millis()).unwrap_or(u64::MAX);
         let config = LiveConfig::new(config);
-        let mut task = ServingTask::new(raft.clone(), ROOT, &ROOT.into(), "files", config.clone());
+        let mut task =
+            ServingTask::new(raft.clone(), ROOT, &ROOT.into(), "files", config.clone(), Arc::default(), Arc::default());
         Arc::get_mut(&mut task).unwrap().late_load_window = late_load_window;
         let oracle = TsoAllocator::new(raft.clone(), clock.clone(), 3000);
         let clocks = Arc::new(PeerClocks::new(raft.clone(), Arc::new(Peers::new(None))));

@@ -27,7 +27,15 @@ fn layout_with(
     let mut layout = ReplicaLayout::new(policy, settings, 2, (0..).zip(memory_mb).map(worker).collect());
     for (segment, &(worker, channel, rows)) in (0..).zip(segments) {
         let worker = Some(worker % memory_mb.len());
-        layout.push(Assignment { segment, channel, rows, route: None, worker, reason: AssignReason::Loaded });
+        layout.push(Assignment {
+            segment,
+            channel,
+            rows,
+            bytes: rows,
+            route: None,
+            worker,
+            reason: AssignReason::Loaded,
+        });
     }
     layout
 }
@@ -67,9 +75,17 @@ fn a_move_that_gains_less_than_it_costs_is_left_out() {
 fn scores_count_other_collections_and_row_counts_do_not() {
     for (policy, best) in [(Score, 0), (RowCount, 1)] {
         let mut layout = layout(policy, &[1, 1], &[(0, 0, 100)]);
-        layout.workers[1].others = DataSize { segments: 1, rows: 10_000 };
+        layout.workers[1].others = DataSize { segments: 1, rows: 10_000, bytes: 0 };
         assert_eq!(layout.best_worker(0, |_| true), Some(best));
     }
+}
+
+#[test]
+fn sizes_count_the_bytes_of_all_collections() {
+    let mut layout = layout(Size, &[1, 1], &[(0, 0, 100); 8]);
+    layout.workers[0].others = DataSize { segments: 1, rows: 1, bytes: 500 };
+    layout.workers[1].others = DataSize { segments: 9, rows: 10_000, bytes: 100 };
+    assert_eq!(balance(&mut layout), [2, 6]);
 }
 
 #[test]
@@ -97,7 +113,7 @@ fn the_settings_change_tolerance_scores_and_division() {
 
     let mut alone =
         layout_with(Score, &QueryConfig { global_row_factor: 0.0, ..QueryConfig::default() }, &[1, 1], &[(0, 0, 100)]);
-    alone.workers[1].others = DataSize { segments: 1, rows: 10_000 };
+    alone.workers[1].others = DataSize { segments: 1, rows: 10_000, bytes: 0 };
     assert_eq!(alone.best_worker(0, |_| true), Some(1));
 
     for (nodes_per_channel, is_divided) in [(1, true), (2, false)] {
@@ -111,7 +127,7 @@ fn the_settings_change_tolerance_scores_and_division() {
 proptest! {
     #[test]
     fn moves_come_to_an_end(
-        policy in 0..7_usize,
+        policy in 0..SegmentPolicy::ALL.len(),
         memory_mb in vec(1..5_u32, 1..10),
         segments in vec((0..6_usize, 0..2_usize, 1..1_000_000_i64), 0..60),
     ) {

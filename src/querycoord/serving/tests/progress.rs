@@ -52,7 +52,7 @@ fn an_action_is_complete_when_both_nodes_have_reported_after_it() {
 
 #[test]
 fn a_recovery_passes_its_states_and_names_what_failed() {
-    let (mut all, state) = (RecoveryTracker::default(), |all: &RecoveryTracker| all.list()[0].state.clone());
+    let (mut all, state) = (RecoveryTracker::default(), |all: &RecoveryTracker| all.list(0)[0].state.clone());
     all.suspect(2, "silent".into(), 10);
     assert_eq!(state(&all), "Detecting");
     all.confirm(2, "dead", &ReportSummary { collections: [(7, 0), (8, 0)].into(), ..ReportSummary::default() }, 11);
@@ -62,8 +62,33 @@ fn a_recovery_passes_its_states_and_names_what_failed() {
     assert_eq!(state(&all), "Executing");
     all.observe(8, |_| true, None, 14);
     assert_eq!(state(&all), "PartiallyFailed");
-    assert_eq!(all.list()[0].failures, ["collection 7: no memory"]);
+    assert_eq!(all.list(0)[0].failures, ["collection 7: no memory"]);
     all.observe(7, |_| true, None, 15);
-    let done = &all.list()[0];
+    let done = &all.list(0)[0];
     assert_eq!((done.state.as_str(), done.detected_ms, done.planned_ms, done.completed_ms), ("Completed", 10, 13, 15));
+}
+
+#[test]
+fn collections_are_recovered_in_the_order_of_their_use_and_each_to_its_end() {
+    let (mut tracker, start) = (ActionTracker::default(), Instant::now());
+    let plan = |tracker: &mut ActionTracker| {
+        (0..6).for_each(|segment| _ = tracker.add(7 + segment % 3, &load(segment, LoadCause::Missing)));
+    };
+    for (seconds, collection) in [(0, 9), (1, 8), (2, 9)] {
+        plan(&mut tracker);
+        tracker.rank(collection, Some(start + Duration::from_secs(seconds)));
+    }
+    plan(&mut tracker);
+    assert_eq!(Vec::from_iter(std::iter::from_fn(|| Some(tracker.pop_ready()?.0))), [9, 9, 8, 8, 7, 7]);
+}
+
+#[test]
+fn the_time_left_follows_the_pace_since_the_first_recovered_collection() {
+    let mut recoveries = RecoveryTracker::default();
+    let summary = ReportSummary { collections: (0..5).map(|id| (id, 0)).collect(), ..ReportSummary::default() };
+    recoveries.confirm(2, "it has died", &summary, 0);
+    (0..5).for_each(|id| recoveries.observe(id, |_| id == 0, None, 60_000));
+    assert_eq!(recoveries.list(61_000)[0].time_left_ms, None);
+    recoveries.observe(1, |_| true, None, 62_000);
+    assert_eq!(recoveries.list(62_000)[0].time_left_ms, Some(6000));
 }

@@ -26,7 +26,7 @@ use crate::state::vector::is_vector_field;
 pub use abort::{AbortLoad, LOAD_ABORT_SINCE};
 pub(super) use replicas::change_replicas;
 pub use settings::{ClusterReplicas, LoadSettings, SKIP_LOAD, default_load_fields};
-pub(super) use settings::{configure, on_properties_set, preload};
+pub(super) use settings::{configure, inherited_property, on_properties_set, preload};
 
 /// The first apply version that records what a load request is waiting for: new replicas, or the whole collection.
 const AWAITED_SINCE: u32 = 11;

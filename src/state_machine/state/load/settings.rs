@@ -80,14 +80,19 @@ fn property_value<'p>(properties: &'p [store::Property], key: &str) -> Option<&'
     properties.iter().find(|property| property.key == key).map(|property| property.value.as_str())
 }
 
+/// Returns a property of a collection, or else the corresponding one of its database.
+pub(in crate::state) fn inherited_property<'p>(
+    row: &'p store::Collection,
+    database: &'p store::Database,
+    [key, database_key]: [&str; 2],
+) -> Option<&'p str> {
+    property_value(&row.properties, key).or_else(|| property_value(&database.properties, database_key))
+}
+
 impl LoadSettings {
     /// Returns the settings in the properties of a collection, or else in those of its database.
     pub fn from_properties(row: &store::Collection, database: &store::Database) -> Self {
-        let property = |[key, db_key]: [&str; 2]| {
-            property_value(&row.properties, key)
-                .or_else(|| property_value(&database.properties, db_key))
-                .unwrap_or_default()
-        };
+        let property = |keys| inherited_property(row, database, keys).unwrap_or_default();
         let groups = property(GROUP_KEYS).split(',').map(str::trim).filter(|group| !group.is_empty());
         LoadSettings {
             replicas: property(REPLICA_KEYS).parse().unwrap_or(0),

@@ -2,9 +2,10 @@
 //! proxies need immediately: the current target, the delegator of each vchannel, and the load progress.
 //!
 //! - `group`: the configured resource groups; `placement`: the assignment of query nodes to groups;
-//! - `transfer`: replica transfers between groups.
+//! - `transfer`: replica transfers between groups; `idle`: collections that are released until their next search.
 
 mod group;
+mod idle;
 mod placement;
 mod transfer;
 
@@ -25,6 +26,7 @@ use crate::pb::store;
 pub use group::{
     ChangeReplicas, DEFAULT_GROUP, GroupConfig, UNBOUNDED, all as groups, needs_placement, replica_counts,
 };
+pub use idle::{IDLE_RELEASE_SINCE, IDLE_TIMEOUT_KEYS, idle_timeout};
 pub use placement::{GroupMap, group_label, place_nodes};
 pub use transfer::TransferReplicas;
 
@@ -79,6 +81,16 @@ pub enum ServingCommand {
     SetSlowSwitches {
         collection_id: i64,
         are_slow: bool,
+    },
+    /// Makes a collection idle, unless a load request is pending. `load_ts` is as in [`RecordServing`].
+    ReleaseIdle {
+        collection_id: i64,
+        load_ts: u64,
+    },
+    /// Begins to load an idle collection again. `ts` is later than the version of any data on query nodes.
+    Wake {
+        collection_id: i64,
+        ts: u64,
     },
 }
 
@@ -146,6 +158,8 @@ impl ServingCommand {
             ServingCommand::CompleteReplicas { .. } => "complete_replicas",
             ServingCommand::TransferReplicas(_) => "transfer_replicas",
             ServingCommand::SetSlowSwitches { .. } => "set_slow_switches",
+            ServingCommand::ReleaseIdle { .. } => "release_idle",
+            ServingCommand::Wake { .. } => "wake_collection",
         }
     }
 
@@ -170,6 +184,8 @@ impl ServingCommand {
             ServingCommand::SetSlowSwitches { collection_id, are_slow } => {
                 set_slow_switches(ctx.txn, *collection_id, *are_slow)
             }
+            ServingCommand::ReleaseIdle { collection_id, load_ts } => idle::release(ctx, *collection_id, *load_ts),
+            ServingCommand::Wake { collection_id, ts } => idle::wake(ctx, *collection_id, *ts),
         }
         .map(Reply::Serving)
     }
@@ -230,10 +246,10 @@ fn set_slow_switches(txn: &mut Txn<'_>, collection_id: i64, are_slow: bool) -> R
 impl RecordServing {
     fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<ServingReply, ApplyError> {
         let collection_id = self.collection_id;
-        if !is_load_current(ctx.txn, collection_id, self.load_ts)? {
+        let old = SERVINGS.get_or_default(ctx.txn, &collection_id)?;
+        if (old.is_idle() && self.replicas.is_some()) || !is_load_current(ctx.txn, collection_id, self.load_ts)? {
             return Ok(ServingReply::Recorded { changed: false });
         }
-        let old = SERVINGS.get_or_default(ctx.txn, &collection_id)?;
         let mut row = store::Serving { collection_id, ..old.clone() };
         if let Some(target) = &self.target {
             row.target_version = target.version;
@@ -249,6 +265,9 @@ impl RecordServing {
         }
         if let Some(replicas) = &self.replicas {
             row.replicas = replicas.iter().map(store::ServingReplica::from).collect();
+        }
+        if !row.is_idle() && row.unserved_channel().is_none() {
+            row.set_residency(store::Residency::Resident);
         }
         let changed = row != old;
         if changed {
@@ -354,6 +373,8 @@ impl fmt::Display for ServingCommand {
             ServingCommand::SetSlowSwitches { collection_id, are_slow } => {
                 write!(f, "slow switches collection={collection_id} are_slow={are_slow}")
             }
+            ServingCommand::ReleaseIdle { collection_id, .. } => write!(f, "release idle collection={collection_id}"),
+            ServingCommand::Wake { collection_id, .. } => write!(f, "wake collection={collection_id}"),
         }
     }
 }

@@ -4,8 +4,8 @@ use crate::pb::data::{Binlog, FieldBinlog};
 use crate::pb::schema::{CollectionSchema, DataType, FieldSchema};
 use crate::pb::store;
 use crate::state::collection::{ADD_FUNCTION_SINCE, backfilled_fields};
-use crate::state::param_key::{DIM, INDEX_TYPE, METRIC_TYPE};
-use crate::state::vector::vector_fields;
+use crate::state::param_key::{INDEX_TYPE, METRIC_TYPE};
+use crate::state::vector::{vector_bytes, vector_fields};
 
 /// The first apply version that counts the vectors in a segment's files.
 pub(super) const VECTOR_COUNT_SINCE: u32 = 10;
@@ -80,17 +80,5 @@ impl IndexCandidate<'_> {
         }
         let logs = self.files.binlogs.iter().flat_map(|group| &group.binlogs);
         self.segment.rows.saturating_sub(logs.map(|log| self.null_count(log)).fold(0, i64::saturating_add))
-    }
-}
-
-/// Returns the size of one vector of an array.
-fn vector_bytes(field: &FieldSchema) -> i64 {
-    let dim = field.type_params.iter().find(|param| param.key == DIM);
-    let dim: i64 = dim.and_then(|param| param.value.parse().ok()).unwrap_or(0);
-    match field.element_type() {
-        DataType::BinaryVector => dim.saturating_add(7) / 8,
-        DataType::Int8Vector => dim,
-        DataType::Float16Vector | DataType::BFloat16Vector => dim.saturating_mul(2),
-        _ => dim.saturating_mul(4),
     }
 }

@@ -290,6 +290,8 @@ fn commands_keep_their_bytes() {
         ("complete replicas", ServingCommand::CompleteReplicas { collection_id: 300, load_ts: 1 }),
         ("transfer replicas", transfer_replica(300, "a", "b")),
         ("slow switches", ServingCommand::SetSlowSwitches { collection_id: 300, are_slow: true }),
+        ("release idle", ServingCommand::ReleaseIdle { collection_id: 300, load_ts: 1 }),
+        ("wake", ServingCommand::Wake { collection_id: 300, ts: 1 }),
     ];
     let entries: Vec<_> = commands
         .into_iter()
@@ -319,4 +321,6 @@ const GOLDEN: &[(&str, &str)] = &[
     ("complete replicas", "01fd9883df51930100000004726f6f740f3132372e302e302e313a3430303030160afb580201"),
     ("transfer replicas", "01fd9883df51930100000004726f6f740f3132372e302e302e313a3430303030160bfb5802016101620201"),
     ("slow switches", "01fd9883df51930100000004726f6f740f3132372e302e302e313a3430303030160cfb580201"),
+    ("release idle", "01fd9883df51930100000004726f6f740f3132372e302e302e313a3430303030160dfb580201"),
+    ("wake", "01fd9883df51930100000004726f6f740f3132372e302e302e313a3430303030160efb580201"),
 ];

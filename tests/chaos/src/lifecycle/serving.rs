@@ -138,6 +138,30 @@ impl World<'_> {
         self.check_rows().await
     }
 
+    pub async fn release_when_idle(&mut self, node: usize, variant: usize) -> Result<()> {
+        if !self.older.is_empty() {
+            return Ok(());
+        }
+        self.site.command(&format!("collection alter {COLLECTION} --set collection.idle_release.seconds=2")).await?;
+        insist(Promise::Work, async || {
+            let list = self.site.try_command("load list").await.map_err(|err| err.text)?;
+            let is_idle = |load: &Value| load["collection"] == COLLECTION && load["idle"] == true;
+            if items(&list["loads"]).iter().any(is_idle) { Ok(()) } else { Err(format!("it is not idle: {list}")) }
+        })
+        .await?;
+        let state = self.load_state().await?;
+        Promise::Commands.require(state == LoadState::Loaded, || format!("an idle collection is {state:?}"))?;
+        match variant % 6 {
+            0 => self.delete_rows().await?,
+            1 => self.truncate().await?,
+            2 => self.add_partition().await?,
+            3 => self.drop_oldest_partition().await?,
+            4 => self.add_field().await?,
+            _ => self.restart(node).await?,
+        }
+        self.check_rows().await
+    }
+
     /// Later inserts go into the new partition.
     pub async fn add_partition(&mut self) -> Result<()> {
         let name = self.model.next_name();

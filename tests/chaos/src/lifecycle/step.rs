@@ -40,6 +40,8 @@ pub enum Verb {
     AddPartition,
     DropPartition,
     SetReplicas,
+    /// From now on the collection is released when idle. The variant chooses what happens before the next search.
+    Idle,
     /// With an odd variant, a backup is made in between.
     DropAndUndrop,
     /// Takes a snapshot of the collection. The next one, a drop or a cure restores and checks it.
@@ -140,7 +142,7 @@ const THEMES: [&[Verb]; 6] = {
     use Verb::*;
     [
         &[Cure, Kill, Restart, Freeze, Cut, LosePower, SpoilReads, HangDisk, Damage, Lead, CallSlowly, Wait],
-        &[TroubleWorker, SetReplicas, AddPartition, DropPartition, Import, FillQueryNodes, Wait],
+        &[TroubleWorker, SetReplicas, AddPartition, DropPartition, Import, FillQueryNodes, Wait, Idle],
         &[DeleteRows, Compact, CompactDeletes, Import, Truncate, LoseDataNode, Snapshot, Collect, Lead, CauseProblem],
         &[Restore, Backup, DropAndUndrop, StallWal, DeleteRows, Export],
         &[SwitchStorage, AddFunction, DeleteRows, Compact, CompactDeletes, Import, ExportSnapshot, Restart, Export],
@@ -207,6 +209,7 @@ pub fn generate(seed: u64) -> Vec<Step> {
         2..5 => Verb::SetReplicas,
         5 => Verb::SwitchStorage,
         6 => Verb::AddText,
+        7 => Verb::Idle,
         _ => Verb::Insert,
     };
     if first == Verb::BeginOlder {

@@ -186,6 +186,7 @@ impl<'t> World<'t> {
             Verb::AddPartition => self.add_partition().await,
             Verb::DropPartition => self.drop_oldest_partition().await,
             Verb::SetReplicas => self.set_replicas(if variant % 4 == 1 { 1 } else { 2 }).await,
+            Verb::Idle => self.release_when_idle(node, variant).await,
             Verb::DropAndUndrop => self.drop_and_undrop(variant % 2 == 1).await,
             Verb::Snapshot => self.take_snapshot().await,
             Verb::ExportSnapshot => self.export_snapshot((variant % 2 == 1).then_some(node)).await,

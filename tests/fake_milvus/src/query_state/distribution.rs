@@ -10,7 +10,7 @@ use roost_core::pb::query::{
 impl QueryState {
     /// Omits the distribution if no request has changed it since `since_ts`. A delegator that catches up or loses a
     /// worker does not count as a change.
-    pub fn distribution(&self, node_id: i64, since_ts: i64) -> GetDataDistributionResponse {
+    pub fn distribution(&self, node_id: i64, memory_bytes: u64, since_ts: i64) -> GetDataDistributionResponse {
         let last_modify_ts = self.modified_ns();
         let status = Some(ok_status());
         if since_ts != 0 && since_ts >= last_modify_ts {
@@ -29,7 +29,7 @@ impl QueryState {
             channels: delegators.iter().map(channel).collect(),
             leader_views: delegators.iter().map(|delegator| delegator.leader_view()).collect(),
             last_modify_ts,
-            mem_capacity_in_mb: 8192.0,
+            mem_capacity_in_mb: (memory_bytes >> 20) as f64,
             cpu_num: 4,
         }
     }

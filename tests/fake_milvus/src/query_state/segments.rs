@@ -62,7 +62,8 @@ impl SealedSegments {
         if request.load_scope() != LoadScope::Full {
             return Ok(());
         }
-        if is_full {
+        let used: u64 = by_id.values().map(|loaded| memory_bytes(&loaded.info)).sum();
+        if is_full || used + memory_bytes(info) > node.memory_bytes() {
             let reason = "segment request resource failed[resourceType=Memory]";
             return Err(MilvusError(code::SEGMENT_REQUEST_RESOURCE_FAILED, reason.to_owned()));
         }
@@ -120,6 +121,10 @@ impl SealedSegments {
         })
     }
 
+    pub fn memory_bytes(&self) -> u64 {
+        self.by_id.lock().values().map(|loaded| memory_bytes(&loaded.info)).sum()
+    }
+
     pub fn clear(&self) {
         self.by_id.lock().clear();
     }
@@ -168,6 +173,10 @@ impl RowSet {
     pub fn iter(&self) -> impl Iterator<Item = Row> {
         self.0.values().flatten().copied()
     }
+}
+
+fn memory_bytes(info: &SegmentLoadInfo) -> u64 {
+    info.binlog_paths.iter().flat_map(|group| &group.binlogs).map(|log| log.memory_size.unsigned_abs()).sum()
 }
 
 fn unreadable(reason: String) -> MilvusError {

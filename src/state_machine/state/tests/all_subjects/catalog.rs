@@ -109,7 +109,7 @@ pub fn parts(picker: &mut Picker<'_>) -> Option<Command> {
 pub fn loads(picker: &mut Picker<'_>) -> Option<Command> {
     let (collection_id, ts) = (picker.collection()?.id, picker.ts);
     let (partitions, replicas) = (vec![picker.partition_of(collection_id)?], vec![picker.name(&GROUPS)]);
-    Some(match picker.below(13) {
+    Some(match picker.below(15) {
         0 | 1 => Command::Load(LoadCommand::Collection(LoadCollection { replicas, ts, ..load_command(collection_id) })),
         2 => {
             let load = LoadPartitions { collection_id, partitions, replicas, fields: vec![100, 101], ts };
@@ -138,6 +138,11 @@ pub fn loads(picker: &mut Picker<'_>) -> Option<Command> {
             Command::Load(LoadCommand::Abort(give_up))
         }
         10 => Command::Serving(ServingCommand::SetSlowSwitches { collection_id, are_slow: picker.one_in(2) }),
+        11 => {
+            let (collection_id, load) = picker.row(&LOADS)?;
+            Command::Serving(ServingCommand::ReleaseIdle { collection_id, load_ts: load.updated_ts })
+        }
+        12 => Command::Serving(ServingCommand::Wake { collection_id, ts }),
         _ => {
             let (collection_id, load) = picker.row(&LOADS)?;
             let target = Some(ServedTarget { version: ts.cast_signed(), channels: Vec::new(), partitions });

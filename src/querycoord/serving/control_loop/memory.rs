@@ -1,0 +1,112 @@
+//! Handles query nodes that are full: evicts collections that may become idle, and reports data that cannot fit.
+
+use std::collections::btree_map::Entry;
+use std::time::{Duration, Instant};
+
+use super::super::layout::{MIB, ReplicaLayout};
+use super::super::plan::LoadPlan;
+use super::ControlLoop;
+use super::idle::IdleTimer;
+use super::state::CollectionState;
+
+/// Only a collection that nobody has searched for this long is evicted, so busy ones cannot evict each other.
+const EVICTION_AGE_MIN: Duration = Duration::from_secs(30);
+/// Long enough for the metrics of a node to show the last evictions.
+const MEMORY_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Nodes refuse loads above this share of their memory (Milvus: queryCoord.overloadedMemoryThresholdPercentage).
+const USABLE_FRACTION: f64 = 0.9;
+/// Nodes do not report the size of a delegator with its growing segments.
+const ASSUMED_DELEGATOR_BYTES: i64 = 16 << 20;
+
+fn bytes_on(state: &CollectionState, node: i64) -> Option<i64> {
+    state.usage.iter().find(|(id, _)| *id == node).map(|(_, size)| size.bytes)
+}
+
+impl ControlLoop<'_> {
+    /// Evicts collections from the nodes whose memory use throttles writes.
+    pub(super) fn relieve_full_nodes(&mut self) {
+        if Instant::now() < self.next_memory_check || !self.config.quota.protections.memory.enabled {
+            return;
+        }
+        self.next_memory_check = Instant::now() + MEMORY_CHECK_INTERVAL;
+        let limit = self.config.quota.protections.memory.query_node_low;
+        for node in Vec::from_iter(self.views.keys().copied().filter(|node| !self.is_evicting(*node))) {
+            if let Some(excess) = self.bytes_below(node, limit).map(i64::saturating_neg).filter(|bytes| *bytes > 0) {
+                self.evict(node, excess);
+            }
+        }
+    }
+
+    /// Evicts collections from a node that has refused data of this one.
+    pub(super) fn make_room(&mut self, id: i64, node: i64) {
+        let Some((state, target)) = self.state.get_mut(&id).zip(self.task.cache.target(id)) else { return };
+        state.faults.evicted_at.retain(|_, at| at.elapsed() < MEMORY_CHECK_INTERVAL / 2);
+        let Entry::Vacant(evicted_at) = state.faults.evicted_at.entry(node) else { return };
+        evicted_at.insert(Instant::now());
+        let dist = self.task.cache.dist(id);
+        let sizes = dist.segments_on(node).filter_map(|segment| target.segment(segment)).map(|segment| segment.bytes);
+        let missing = sizes.fold(bytes_on(state, node).unwrap_or(0), i64::saturating_sub);
+        self.evict(node, missing);
+    }
+
+    pub(super) fn is_evicting(&self, node: i64) -> bool {
+        self.evictions.get(&node).is_some_and(|at| at.elapsed() < MEMORY_CHECK_INTERVAL)
+    }
+
+    /// Makes the least recently searched collections of a node idle, until they free `bytes`.
+    fn evict(&mut self, node: i64, mut bytes: i64) {
+        self.evictions.retain(|_, at| at.elapsed() < MEMORY_CHECK_INTERVAL);
+        let candidate = |(id, state): (&i64, &CollectionState)| {
+            let IdleTimer::Probed(since) = state.idle_timer.after_search(self.task.cache.searched_at(*id)) else {
+                return None;
+            };
+            let of_delegator = || self.task.cache.dist(*id).channels_on(node).next().map(|_| ASSUMED_DELEGATOR_BYTES);
+            (since.elapsed() >= EVICTION_AGE_MIN).then_some((since, *id, bytes_on(state, node).or_else(of_delegator)?))
+        };
+        let mut candidates: Vec<_> = self.state.iter().filter_map(candidate).collect();
+        candidates.sort_unstable();
+        for (_, collection, freed) in candidates {
+            self.evictions.insert(node, Instant::now());
+            tracing::info!(collection, node, "query node is short of memory; releasing an unused collection");
+            self.release_idle(collection);
+            bytes = bytes.saturating_sub(freed);
+            if bytes <= 0 {
+                break;
+            }
+        }
+    }
+
+    /// Publishes whether the collection fits in no replica, so that its callers need not wait.
+    pub(super) fn report_shortage(&self, id: i64, plan: &mut LoadPlan) {
+        let shortages: Option<Vec<_>> = plan.layouts.iter().map(|layout| self.shortage(layout)).collect();
+        let reason = shortages.and_then(|mut all| all.pop());
+        plan.stuck = reason.clone().or(plan.stuck.take());
+        self.task.cache.set_shortage(id, reason);
+    }
+
+    /// Sizes are estimates, and nodes may map files instead. So they count only after every worker has refused data.
+    fn shortage(&self, layout: &ReplicaLayout) -> Option<String> {
+        if layout.workers.is_empty()
+            || !layout.workers.iter().all(|worker| worker.view.exhausted && !self.is_evicting(worker.id))
+        {
+            return None;
+        }
+        let missing =
+            layout.assignments.iter().filter(|assignment| assignment.worker.is_none() && assignment.route.is_none());
+        let needed = missing.map(|assignment| assignment.bytes).fold(0, i64::saturating_add);
+        let mut free = 0_i64;
+        for worker in &layout.workers {
+            free = free.saturating_add(self.bytes_below(worker.id, USABLE_FRACTION)?.max(0));
+        }
+        (needed > free)
+            .then(|| format!("it needs about {needed} more bytes of memory, and its query nodes have {free} free"))
+    }
+
+    /// Returns how many bytes a node can take until it uses this fraction of its memory. Negative above that.
+    fn bytes_below(&self, node: i64, fraction: f64) -> Option<i64> {
+        let used = self.task.node_loads.latest()?.nodes.iter().find(|load| load.id == node)?.memory_ratio?;
+        let total_mb = self.views.get(&node).map(|view| view.memory_mb).filter(|total| *total > 0)?;
+        Some(((fraction - used) * f64::from(total_mb) * MIB) as i64)
+    }
+}

@@ -1,0 +1,114 @@
+//! Tests of collections that are released when nobody searches them, and of query nodes that are full.
+
+use std::time::{Duration, Instant};
+
+use roost::pb::milvus::{GetLoadingProgressRequest, LoadCollectionRequest};
+use roost::pb::sim::{Power, WriteRequest};
+
+use super::TIMEOUT;
+use super::leader::call;
+use super::life::{NAME, TestEnv};
+use super::operator::{SESSION_S, items};
+use crate::support::client::{new_collection, new_index, with_timeout};
+use crate::support::{eventually, soon};
+
+/// A query node of 1 MiB holds two such collections.
+const TENANT_ROWS: i64 = 12_000;
+
+impl TestEnv {
+    async fn idle_collections(&self) -> Vec<String> {
+        let list = self.ctl("load list").await;
+        let idle = items(&list["loads"]).iter().filter(|load| load["idle"] == true);
+        idle.map(|load| load["collection"].as_str().unwrap().to_owned()).collect()
+    }
+
+    async fn wait_until_idle(&self, names: &[&str]) {
+        soon("the expected collections are idle", async || (self.idle_collections().await == names).then_some(()))
+            .await;
+    }
+
+    /// Begins to load a new collection, and returns its id.
+    async fn add_tenant(&mut self, name: &str) -> i64 {
+        let request = new_collection(name).into_inner();
+        call!(self, milvus.create_collection(request));
+        let collection_id = self.client().describe(name).await.unwrap().collection_id;
+        let write = WriteRequest { collection_id, inserts: (0..TENANT_ROWS).collect(), ..Default::default() };
+        self.sim.write(write).await.unwrap();
+        self.sim.flush(collection_id).await.unwrap();
+        let index = new_index(name);
+        call!(self, milvus.create_index(index));
+        soon("its segments are sorted and indexed", async || {
+            items(&self.ctl("task list").await["tasks"]).is_empty().then_some(())
+        })
+        .await;
+        let load = LoadCollectionRequest { collection_name: name.into(), ..Default::default() };
+        call!(self, milvus.load_collection(load));
+        collection_id
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_first_search_of_an_idle_collection_finds_what_was_written_meanwhile() {
+    let mut env = TestEnv::on_two_nodes().await;
+    for property in ["collection.idle_release.seconds=soon", "database.idle_release.seconds=1"] {
+        assert_ne!(env.cluster.ctl(&["collection", "alter", NAME, "--set", property]).await.code, 0, "{property}");
+    }
+    env.ctl("db alter default --set database.idle_release.seconds=1").await;
+    env.wait_until_idle(&[NAME]).await;
+    env.insert(3000..3100, 0).await;
+    env.delete(0..50).await;
+    env.flush().await;
+    env.ctl("leader transfer").await;
+    let partition_id = env.ensure_partition("part").await;
+    env.insert(3100..3200, partition_id).await;
+    env.wait_loaded().await;
+    assert_eq!(env.idle_collections().await, [NAME]);
+    assert_eq!(env.sim.keys(env.collection_id).await.unwrap(), Vec::from_iter(50..3200));
+
+    env.wait_until_idle(&[NAME]).await;
+    env.ctl(&format!("collection alter {NAME} --set collection.idle_release.seconds=0")).await;
+    soon("it is loaded without a search", async || {
+        (env.ctl("load list").await["loads"][0]["answering"] == 1).then_some(())
+    })
+    .await;
+    env.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_full_node_says_what_is_missing_and_then_gives_up_the_collection_that_was_unused_longest() {
+    let mut env = TestEnv::start_with_flags(Vec::new(), SESSION_S, None, &["--memory-bytes=1048576".into()]).await;
+    env.sim.power(env.pick_node("querynode").await, Power::Stopped).await.unwrap();
+    let mut ids = Vec::new();
+    for name in ["busy", "unused"] {
+        let id = env.add_tenant(name).await;
+        soon("it is loaded", async || env.sim.keys(id).await.ok()).await;
+        ids.push(id);
+    }
+    let (late, started) = (env.add_tenant("late").await, Instant::now());
+    let request = GetLoadingProgressRequest { collection_name: "late".into(), ..Default::default() };
+    soon("the load names the missing memory", async || {
+        let status = with_timeout(env.client().milvus.get_loading_progress(request.clone())).await.ok()?.status?;
+        status.reason.contains("more bytes of memory").then_some(())
+    })
+    .await;
+    assert!(started.elapsed() < Duration::from_secs(15));
+
+    env.ctl("db alter default --set database.idle_release.seconds=86400").await;
+    eventually("the load completes", TIMEOUT * 3, async || {
+        env.sim.keys(ids[0]).await.unwrap();
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        env.sim.keys(late).await.ok()
+    })
+    .await;
+    assert_eq!(env.idle_collections().await, ["unused"]);
+
+    soon("a search that cannot evict the busy ones fails with the cause", async || {
+        for id in [ids[0], late] {
+            env.sim.keys(id).await.unwrap();
+        }
+        env.sim.keys(ids[1]).await.unwrap_err().message().contains("more bytes of memory").then_some(())
+    })
+    .await;
+    env.wait_until_idle(&["unused"]).await;
+    env.finish().await;
+}
