@@ -40,7 +40,7 @@ class ChangingCollection(Collection):
         for column in added:
             column.scalars.long_data.data.append(1)
         where = {"collection_name": self._alias, "partition_name": self._partition}
-        self._send("Insert", milvus.InsertRequest(fields_data=columns(range(1)) + added, num_rows=1, **where))
+        self._send("Insert", milvus.InsertRequest(fields_data=columns(range(1), 8) + added, num_rows=1, **where))
 
     def create_role(self, role: str) -> None:
         self._send("CreateRole", milvus.CreateRoleRequest(entity={"name": role}))

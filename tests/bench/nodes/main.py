@@ -21,8 +21,8 @@ from changes import time_changes
 from deployment import Deployment, Milvus, Node, forwards
 from outage import Outage
 from processes import eventually
-from protocol import ask
 from rows import Collection
+from scenarios import Scenarios, distribution
 from session import Session
 
 # Smaller segments get no index.
@@ -83,6 +83,10 @@ class Bench:
             collections = [Collection(channel, f"idle_{number}", poll_seconds=0.5) for number in range(count)]
             list(loaders.map(lambda collection: collection.live(ROWS_OF_IDLE), collections))
 
+    def scenario(self, entry: str, name: str, size: int) -> list[float]:
+        with connect(entry) as channel:
+            return list(getattr(Scenarios(self._deployment, channel, is_roost=not self._mixcoords), name)(size))
+
     def outage(self, entry: str, victim: int | str, hangs: bool) -> dict[str, object]:
         """`victim` is a pid, or a role whose busiest node will fail."""
         with connect(entry) as channel:
@@ -119,7 +123,7 @@ class Bench:
 
     def _busiest(self, role: str) -> Node:
         def holdings(node: Node) -> int:
-            held = ask(node.query_port, "milvus.proto.query.QueryNode/GetDataDistribution")
+            held = distribution(node)
             return len(held.channels if role == "streamingnode" else held.segments)
 
         busiest = max(self._deployment.having(role), key=holdings)

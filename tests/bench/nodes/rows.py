@@ -4,19 +4,20 @@ pymilvus retries failed calls, which can store a row twice. It also polls at int
 """
 
 import base64
-import struct
 import time
-from collections.abc import Callable
+from array import array
+from collections.abc import Callable, Sequence
+from functools import lru_cache
 from typing import Any
 
 import grpc
+import numpy
 from processes import PATIENCE_SECONDS
 from pymilvus.grpc_gen import common_pb2 as common
 from pymilvus.grpc_gen import milvus_pb2 as milvus
 from pymilvus.grpc_gen import schema_pb2 as schema
 from pymilvus.grpc_gen.milvus_pb2_grpc import MilvusServiceStub
 
-DIMENSIONS = 8
 # A proxy requires a user for a grant, even with authorization disabled.
 AS_ROOT = [("authorization", base64.b64encode(b"root:Milvus").decode())]
 
@@ -32,25 +33,29 @@ def pairs(**values: object) -> list[Any]:
     return [common.KeyValuePair(key=key, value=str(value)) for key, value in values.items()]
 
 
-def vector(key: int) -> list[float]:
-    return [float(key)] * DIMENSIONS
+def vector(key: int, dimensions: int) -> bytes:
+    """Random values, because files compress regular ones to almost nothing."""
+    return bytes(numpy.random.default_rng(key).random(dimensions, numpy.float32).tobytes())
 
 
-def columns(keys: range) -> list[Any]:
+@lru_cache(maxsize=8)
+def columns(keys: Sequence[int], dimensions: int) -> list[Any]:
     ids = schema.FieldData(field_name="id", type=schema.Int64)
     ids.scalars.long_data.data.extend(keys)
     vectors = schema.FieldData(field_name="vector", type=schema.FloatVector)
-    vectors.vectors.dim = DIMENSIONS
-    vectors.vectors.float_vector.data.extend(value for key in keys for value in vector(key))
+    vectors.vectors.dim = dimensions
+    values = array("f", b"".join(vector(key, dimensions) for key in keys))
+    vectors.vectors.float_vector.data.extend(values)
     return [ids, vectors]
 
 
 class Collection:
-    def __init__(self, channel: grpc.Channel, name: str, poll_seconds: float = 0.01) -> None:
+    def __init__(self, channel: grpc.Channel, name: str, poll_seconds: float = 0.01, dimensions: int = 8) -> None:
+        self.dimensions = dimensions
         self.call_seconds = PATIENCE_SECONDS
         self._stub = MilvusServiceStub(channel)
         self._name = name
-        self._poll_seconds = poll_seconds
+        self.poll_seconds = poll_seconds
 
     def live(self, rows: int, shards: int = 1) -> dict[str, float]:
         """Runs the steps from creating a collection to its first search. Returns each step's duration in seconds."""
@@ -59,8 +64,8 @@ class Collection:
             "insert": lambda: self.insert(range(rows)),
             "flush": self._flush,
             "index": self._index,
-            "load": self._load,
-            "search": lambda: self._search(rows // 2),
+            "load": self.load,
+            "search": lambda: self.search(rows // 2),
         }
         seconds = {}
         for name, step in steps.items():
@@ -70,7 +75,20 @@ class Collection:
         return seconds
 
     def insert(self, keys: range) -> None:
-        self._call("Insert", fields_data=columns(keys), num_rows=len(keys))
+        self._call("Insert", fields_data=columns(keys, self.dimensions), num_rows=len(keys))
+
+    def upsert(self, keys: tuple[int, ...]) -> None:
+        self._call("Upsert", fields_data=columns(keys, self.dimensions), num_rows=len(keys))
+
+    def release(self) -> None:
+        self._call("ReleaseCollection")
+
+    def set_property(self, key: str, value: object) -> None:
+        self._call("AlterCollection", properties=pairs(**{key: value}))
+
+    def segments(self) -> list[Any]:
+        request = milvus.GetPersistentSegmentInfoRequest(collectionName=self._name)
+        return list(self._send("GetPersistentSegmentInfo", request).infos)
 
     def count(self) -> int:
         """Counts rows with the same key separately."""
@@ -85,7 +103,8 @@ class Collection:
 
     def _create(self, shards: int) -> None:
         key = schema.FieldSchema(name="id", data_type=schema.Int64, is_primary_key=True)
-        vectors = schema.FieldSchema(name="vector", data_type=schema.FloatVector, type_params=pairs(dim=DIMENSIONS))
+        parameters = pairs(dim=self.dimensions)
+        vectors = schema.FieldSchema(name="vector", data_type=schema.FloatVector, type_params=parameters)
         declared = schema.CollectionSchema(name=self._name, fields=[key, vectors])
         self._call("CreateCollection", schema=declared.SerializeToString(), shards_num=shards)
 
@@ -100,13 +119,12 @@ class Collection:
         self._call("CreateIndex", field_name="vector", extra_params=parameters)
         self._poll("indexed", lambda: self._call("DescribeIndex").index_descriptions[0].state == common.Finished)
 
-    def _load(self) -> None:
+    def load(self) -> None:
         self._call("LoadCollection")
         self._poll("loaded", lambda: self._call("GetLoadingProgress").progress == 100)
 
-    def _search(self, key: int) -> None:
-        packed = struct.pack(f"<{DIMENSIONS}f", *vector(key))
-        wanted = common.PlaceholderValue(tag="$0", type=common.FloatVector, values=[packed])
+    def search(self, key: int) -> None:
+        wanted = common.PlaceholderValue(tag="$0", type=common.FloatVector, values=[vector(key, self.dimensions)])
         found = self._call(
             "Search",
             placeholder_group=common.PlaceholderGroup(placeholders=[wanted]).SerializeToString(),
@@ -121,7 +139,7 @@ class Collection:
         deadline = time.monotonic() + PATIENCE_SECONDS
         while not holds():
             assert time.monotonic() < deadline, f"{self._name} is not {what} after {PATIENCE_SECONDS:.0f} s"
-            time.sleep(self._poll_seconds)
+            time.sleep(self.poll_seconds)
 
     def _call(self, method: str, **fields: object) -> Any:
         return self._send(method, getattr(milvus, f"{method}Request")(collection_name=self._name, **fields))

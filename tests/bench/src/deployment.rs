@@ -32,6 +32,8 @@ pub struct Topology {
     pub standby: bool,
     /// Whether to fill Roost's Raft log before the workload starts.
     pub full_log: bool,
+    /// Further lines of Roost's configuration file.
+    pub settings: &'static str,
 }
 
 impl Topology {
@@ -40,6 +42,7 @@ impl Topology {
         roles: &["streamingnode", "querynode", "datanode", "proxy"],
         standby: false,
         full_log: false,
+        settings: "",
     };
     /// For workloads that first create many collections. On Woodpecker, Milvus creates only five per second.
     pub const ON_KAFKA: Topology = Topology { wal: "kafka", ..Topology::ONE_OF_EACH };
@@ -59,7 +62,7 @@ pub struct Deployment {
 impl Deployment {
     /// Starts the deployment and waits until it serves clients.
     pub async fn start(env: &BenchEnv, side: Side, topology: Topology) -> Result<Self> {
-        let mut settings = if topology.full_log { full_log::SETTINGS } else { "" }.to_owned();
+        let mut settings = if topology.full_log { full_log::SETTINGS } else { "" }.to_owned() + topology.settings;
         let (mut nodes, mut env_vars) = (None, BTreeMap::new());
         if let Some(milvus) = &env.milvus {
             let dir = tempfile::Builder::new().prefix("roost-bench-").tempdir_in(&env.data_dir)?;

@@ -26,6 +26,7 @@ mod root_coord;
 mod save_binlog_paths;
 mod steady;
 mod streaming;
+mod tenants;
 mod timestamps;
 mod tls;
 mod watch;
@@ -83,6 +84,14 @@ pub enum Workload {
     Recovery,
     /// CPU time and memory of idle coordinators with 1,000 loaded collections. Needs --milvus.
     Footprint,
+    /// All query and streaming nodes start again with 500 loaded collections. Needs --milvus.
+    Reload,
+    /// The nodes' memory with 500 collections of which few are in use; the first search of another. Needs --milvus.
+    Tenants,
+    /// Collections with very different row sizes on three query nodes. Needs --milvus.
+    Balance,
+    /// What compaction rewrites and leaves in 20 minutes of upserts. Needs --milvus.
+    Upserts,
     /// Pauses after a killed or hung coordinator, query node or streaming node, on Woodpecker. Needs --milvus.
     Pauses,
     /// The same on Kafka. Needs --milvus.
@@ -106,7 +115,7 @@ pub enum Workload {
 }
 
 impl Workload {
-    pub const ALL: [Workload; 30] = [
+    pub const ALL: [Workload; 34] = [
         Workload::Machine,
         Workload::Writes,
         Workload::Steady,
@@ -128,6 +137,10 @@ impl Workload {
         Workload::Life,
         Workload::Recovery,
         Workload::Footprint,
+        Workload::Reload,
+        Workload::Tenants,
+        Workload::Balance,
+        Workload::Upserts,
         Workload::Pauses,
         Workload::PausesKafka,
         Workload::Catalogue,
@@ -162,6 +175,10 @@ impl Workload {
                 | Workload::Life
                 | Workload::Recovery
                 | Workload::Footprint
+                | Workload::Reload
+                | Workload::Tenants
+                | Workload::Balance
+                | Workload::Upserts
                 | Workload::Pauses
                 | Workload::PausesKafka
         )
@@ -203,6 +220,10 @@ impl Workload {
             Workload::Life => lifecycle::run(env, side).await,
             Workload::Recovery => recovery::run(env, side).await,
             Workload::Footprint => footprint::run(env, side).await,
+            Workload::Reload => tenants::RELOAD.run(env, side).await,
+            Workload::Tenants => tenants::TENANTS.run(env, side).await,
+            Workload::Balance => tenants::BALANCE.run(env, side).await,
+            Workload::Upserts => tenants::UPSERTS.run(env, side).await,
             Workload::Pauses => pauses::run(env, side, Wal::Woodpecker).await,
             Workload::PausesKafka => pauses::run(env, side, Wal::Kafka).await,
             Workload::Catalogue if side == Side::Roost => catalog::run(env).await,
