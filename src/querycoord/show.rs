@@ -53,7 +53,7 @@ impl QueryCoord {
         response.load_fields.push(LongArray { data: progress.fields().to_vec() });
     }
 
-    /// Returns 0 while a refresh is pending, else 100. A collection that is idle or not served yet has nothing to refresh.
+    /// Returns 0 while a refresh is pending, else 100. An idle or not yet served collection has nothing to refresh.
     pub(super) fn refresh_percent(&self, progress: &LoadProgress) -> i64 {
         let is_served =
             progress.serving.as_ref().is_some_and(|serving| serving.target_version != 0 && !serving.is_idle());

@@ -29,7 +29,8 @@ MILVUS_COLLECTS = {
     "DATACOORD_GC_INTERVAL": "1",
     "DATACOORD_GC_SCANINTERVAL": "0.0005",
     "DATACOORD_GC_DROPTOLERANCE": "0",
-    "DATACOORD_GC_MISSINGTOLERANCE": "0",
+    # With 0, Milvus 3.0 deletes the files of its own running tasks. Those from before the move are older than this.
+    "DATACOORD_GC_MISSINGTOLERANCE": "15",
 }
 
 

@@ -29,7 +29,7 @@ struct Task {
     unplanned: BTreeSet<i64>,
     remaining: BTreeSet<i64>,
     failures: BTreeMap<i64, String>,
-    /// When the first collection was recovered, and how many have followed. The wait before it says nothing of the pace.
+    /// When the first collection was recovered, and how many have followed. The wait before it does not count.
     pace: Option<(u64, u64)>,
 }
 

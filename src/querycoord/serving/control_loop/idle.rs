@@ -115,7 +115,7 @@ impl ControlLoop<'_> {
         Ok(())
     }
 
-    /// Completes the creation or release of a partition. No delegator must confirm it, because the next ones start anew.
+    /// Completes the creation or release of a partition. No delegator must confirm it: the next ones start anew.
     fn record_partitions(&mut self, meta: &CollectionMeta, partitions: Vec<i64>) {
         let CollectionMeta { load, recorded, .. } = meta;
         if recorded.partitions == partitions || recorded.has_pending_load() {
