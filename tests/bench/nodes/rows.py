@@ -62,7 +62,7 @@ class Collection:
         steps: dict[str, Callable[[], None]] = {
             "create": lambda: self._create(shards),
             "insert": lambda: self.insert(range(rows)),
-            "flush": self._flush,
+            "flush": self.flush,
             "index": self._index,
             "load": self.load,
             "search": lambda: self.search(rows // 2),
@@ -108,7 +108,7 @@ class Collection:
         declared = schema.CollectionSchema(name=self._name, fields=[key, vectors])
         self._call("CreateCollection", schema=declared.SerializeToString(), shards_num=shards)
 
-    def _flush(self) -> None:
+    def flush(self) -> None:
         flush = self._send("Flush", milvus.FlushRequest(collection_names=[self._name]))
         sealed = {"segmentIDs": flush.coll_segIDs[self._name].data, "flush_ts": flush.coll_flush_ts[self._name]}
         self._poll("flushed", lambda: self._call("GetFlushState", **sealed).flushed)

@@ -13,7 +13,7 @@ from typing import Any
 import grpc
 import servers
 from deployment import Deployment, Node
-from processes import PATIENCE_SECONDS, eventually
+from processes import PATIENCE_SECONDS
 from protocol import ask
 from pymilvus.grpc_gen import common_pb2 as common
 from rows import FAILURES, Collection
@@ -124,10 +124,12 @@ class Scenarios:
         for second in range(1, seconds + 1):
             collection.upsert(tuple(choices.sample(range(UPSERTED_KEYS), UPSERTS_PER_SECOND)))
             time.sleep(max(0, began + second - time.monotonic()))
-        eventually("each key has one row", lambda: collection.count() == UPSERTED_KEYS)
+        levels = [info.level for info in collection.segments()]
+        # Rows that are only in the WAL would make the rewritten bytes look smaller.
+        collection.flush()
+        assert collection.count() == UPSERTED_KEYS
         # The first rows were stored twice: by their flush, and by its sort.
         written = before / 2 / UPSERTED_KEYS * seconds * UPSERTS_PER_SECOND
-        levels = [info.level for info in collection.segments()]
         deletes = levels.count(common.L0)
         return [(stored_row_bytes() - before) / written - 1, len(levels) - deletes, deletes]
 
