@@ -1,4 +1,4 @@
-//! The tasks of restores that the leader copies itself: those of bundles, and those with Storage V3 segments. It
+//! The tasks of restores that the leader copies itself: those of bundles, of Storage V3 and of a local store. It
 //! deletes nothing, so a new leader continues with the same targets and skips the files that exist.
 
 use std::collections::BTreeMap;
@@ -6,6 +6,7 @@ use std::io;
 
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt, stream};
+use roost_core::config::StorageKind;
 use roost_core::objects::StorageClient;
 use roost_core::objects::bundle::recorded_files;
 use roost_core::objects::copier::{CopyError, FileCopier};
@@ -13,7 +14,7 @@ use roost_core::objects::files::{SegmentPath, join_root};
 use roost_core::objects::manifest::ManifestFile;
 use roost_core::pb::store::{self, RestoreStage, SnapshotSegment};
 use roost_core::state::View;
-use roost_core::state::collection_snapshot::{SnapshotCommand, SnapshotView};
+use roost_core::state::collection_snapshot::{BUNDLES_SINCE, SnapshotCommand, SnapshotView};
 use tokio::sync::Semaphore;
 
 use super::jobs::{CONCURRENT_FILES, commit, refused, retry_or_fail};
@@ -103,7 +104,8 @@ pub(super) async fn run(ctx: &TermContext, job: i64, task: u64, slots: &Semaphor
 }
 
 async fn attempt(ctx: &TermContext, job: i64, task: u64, slots: &Semaphore) -> Result<bool, CopyError> {
-    let read = || ctx.leader.read(move |view| read_task(view, job, task));
+    let kind = ctx.config.get().object_storage.kind;
+    let read = || ctx.leader.read(move |view| read_task(view, job, task, kind));
     if read().await?.is_none() {
         return Ok(false);
     }
@@ -124,13 +126,15 @@ async fn attempt(ctx: &TermContext, job: i64, task: u64, slots: &Semaphore) -> R
 }
 
 /// Returns `None` if the task is done, or if a data node can copy it.
-fn read_task(view: &View<'_>, job: i64, number: u64) -> io::Result<Option<LeaderTask>> {
+fn read_task(view: &View<'_>, job: i64, number: u64, kind: StorageKind) -> io::Result<Option<LeaderTask>> {
     let snapshots = SnapshotView::new(view.as_ref());
     let task = snapshots.task(job, number)?.filter(|task| !task.done);
     let job = snapshots.job(job)?.filter(|job| job.stage() == RestoreStage::Copying);
     let Some((job, task)) = job.zip(task) else { return Ok(None) };
     let bundle = snapshots.get(job.snapshot_id)?.and_then(|snapshot| snapshot.bundle);
-    let (mut is_for_leader, mut pairs) = (bundle.is_some(), Vec::new());
+    // A data node drops the leading slash of a target, writes below its working directory, and reports success.
+    let is_local = kind == StorageKind::Local && view.apply_version()? >= BUNDLES_SINCE;
+    let (mut is_for_leader, mut pairs) = (bundle.is_some() || is_local, Vec::new());
     for id in &task.sources {
         let source = snapshots.source(&job, &task, *id)?;
         is_for_leader |= source.segment.as_ref().is_some_and(store::Segment::is_v3);

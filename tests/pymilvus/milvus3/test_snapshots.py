@@ -113,7 +113,7 @@ def test_a_failed_restore_frees_the_name_and_the_snapshot(client, ctl, books, st
     for file in files_of(storage, "stats_log", client.describe_collection(books)["collection_id"]):
         file.unlink()
     job = ended(client, client.restore_snapshot("damaged", books, f"{books}_copy"))
-    assert job.state == "RestoreSnapshotFailed" and "failed to copy file" in job.reason
+    assert job.state == "RestoreSnapshotFailed" and "stats_log" in job.reason
     assert not client.has_collection(f"{books}_copy")
     client.drop_snapshot(snapshot_name="damaged", collection_name=books)
     assert client.list_snapshots(collection_name=books) == []
@@ -216,7 +216,7 @@ def test_old_rows_return_after_their_files_were_garbage_and_the_leader_died(eage
     client.truncate_collection("books")
     wait_for(lambda: files() == old, "only the snapshot's files are left")
 
-    # The restore waits for the data node, which returns under another leader.
+    # In a local store the restore needs no data node.
     eager.command("sim", "switch", "5", "pause")
     job = client.restore_snapshot("before", "books", "copy")
     client.drop_collection("books")
