@@ -131,7 +131,7 @@ def link_doubled_root(store: Path, root_path: Path) -> None:
     """Milvus 3.0.0 and 3.0.1 repeat a local store's root path below it. The links put files where 3.0.2 has them."""
     doubled = store / root_path.relative_to("/")
     doubled.mkdir(parents=True, exist_ok=True)
-    for folder in ("insert_log", "json_stats"):
+    for folder in ("insert_log", "index_files", "text_log", "json_stats"):
         (store / folder).mkdir(exist_ok=True)
         with suppress(FileExistsError):
             (doubled / folder).symlink_to(os.path.relpath(store / folder, doubled))
