@@ -196,6 +196,7 @@ impl ControlLoop<'_> {
         let (Some(load), Some(row)) = (view.load(id)?, view.collection_by_id(id)?) else {
             self.end_load(id);
             self.end_idleness(id);
+            self.failed_wakes.remove(&id);
             task.cache.forget_searches(id);
             task.cache.set_shortage(id, None);
             task.cache.set_wait_reason(id, None);

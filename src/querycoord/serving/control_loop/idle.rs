@@ -3,6 +3,7 @@
 //! Searches do not pass through QueryCoord, and nodes do not report them. So the leader *probes* a collection: it
 //! evicts the delegators from the caches of all proxies. The next search then calls GetShardLeaders.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::time::{Duration, Instant};
 
@@ -11,14 +12,22 @@ use roost_core::state::{Command, LOGICAL_BITS, RecordServing, ServedTarget, Serv
 
 use super::ControlLoop;
 use super::meta::CollectionMeta;
+use super::operator::CollectionHealth;
 use super::state::CollectionState;
 
 /// A probe follows a known search after half the idle timeout, or after this long.
 const PROBE_DELAY_MAX: Duration = Duration::from_secs(30);
 /// How long the searches of a collection that did not fit fail without another attempt.
 const WAKE_RETRY_DELAY: Duration = Duration::from_secs(30);
+/// How long such a collection counts as unserved. That outlasts the pauses between attempts, so an alert can fire.
+const FAILED_WAKE_TTL: Duration = Duration::from_secs(120);
 /// A collection that wakes for longer counts as unserved.
 const WAKE_GRACE_PERIOD: Duration = Duration::from_secs(60);
+
+pub(super) struct FailedWake {
+    at: Instant,
+    health: CollectionHealth,
+}
 
 #[derive(Clone, Copy)]
 pub(super) enum IdleTimer {
@@ -38,7 +47,7 @@ impl IdleTimer {
 
 impl CollectionState {
     /// Whether replicas are missing only because the collection was idle a moment ago.
-    pub fn is_waking_normally(&self) -> bool {
+    fn is_waking_normally(&self) -> bool {
         self.woken_at.is_some_and(|at| at.elapsed() < WAKE_GRACE_PERIOD)
             && self.health.serving_replicas < self.health.replicas
             && self.health.failure.is_none()
@@ -53,18 +62,31 @@ impl ControlLoop<'_> {
         self.state.get(&id).and_then(|state| state.woken_at).map_or(Duration::ZERO, |at| at.elapsed())
     }
 
+    /// Returns the health of the collections that should answer. An idle one is among them only after a failed wake.
+    pub(super) fn expected_to_serve(&self) -> BTreeMap<i64, &CollectionHealth> {
+        let failed = self.failed_wakes.iter().filter(|(_, wake)| wake.at.elapsed() < FAILED_WAKE_TTL);
+        let on_nodes = self.state.iter().filter(|(_, state)| !state.is_waking_normally());
+        failed.map(|(id, wake)| (*id, &wake.health)).chain(on_nodes.map(|(id, state)| (*id, &state.health))).collect()
+    }
+
     /// Advances the idle timer of a collection that is on query nodes.
     pub(super) fn release_if_idle(&mut self, meta: &CollectionMeta) {
         let (id, now) = (meta.load.collection_id, Instant::now());
         let Some(state) = self.state.get_mut(&id) else { return };
+        if meta.recorded.residency() == Residency::Resident {
+            self.failed_wakes.remove(&id);
+            state.woken_at.take_if(|_| state.health.serving_replicas == state.health.replicas);
+        }
         // A wake may take longer than the idle timeout. Only one that seems stuck is given up.
         let load_timeout = Duration::from_millis(self.config.query.load_timeout_ms);
         let is_waking = meta.recorded.residency() == Residency::Waking
             && state.woken_at.get_or_insert(now).elapsed() < load_timeout;
         let timeout = meta.idle_timeout.filter(|_| !meta.recorded.has_pending_load());
         if let Some(shortage) = self.task.cache.shortage(id).filter(|_| timeout.is_some() && is_waking) {
+            let (replicas, failure) = (meta.load.replicas.len(), Some(shortage));
+            let health = CollectionHealth { is_loaded: true, replicas, failure, ..Default::default() };
+            self.failed_wakes.insert(id, FailedWake { at: now, health });
             // Its partial data would only take memory from collections that can answer.
-            self.failed_wakes.insert(id, (now + WAKE_RETRY_DELAY, shortage));
             return self.release_idle(id);
         }
         let Some(timeout) = timeout.filter(|_| !is_waking) else {
@@ -99,11 +121,11 @@ impl ControlLoop<'_> {
         self.end_load(id);
         self.task.cache.set_wait_reason(id, None);
         self.task.cache.set_error(id, None);
-        let failure = self.failed_wakes.get(&id).filter(|(until, _)| Instant::now() < *until);
-        self.task.cache.set_shortage(id, failure.map(|(_, shortage)| shortage.clone()));
-        if let Some((until, _)) = failure {
+        let failure = self.failed_wakes.get(&id).filter(|wake| wake.at.elapsed() < WAKE_RETRY_DELAY);
+        self.task.cache.set_shortage(id, failure.and_then(|wake| wake.health.failure.clone()));
+        if let Some(wake) = failure {
             self.wake_requests.remove(&id);
-            self.queue.schedule(id, *until);
+            self.queue.schedule(id, wake.at + WAKE_RETRY_DELAY);
         }
         self.record_partitions(meta, meta.read_partitions(view)?);
         if self.wake_requests.contains(&id) || meta.idle_timeout.is_none() || meta.recorded.has_pending_load() {
@@ -131,10 +153,6 @@ impl ControlLoop<'_> {
     /// Records that the collection is not idle. Returns whether it was.
     pub(super) fn end_idleness(&mut self, id: i64) -> bool {
         self.wake_requests.remove(&id);
-        let was_idle = self.idle.remove(&id);
-        if was_idle {
-            self.failed_wakes.remove(&id);
-        }
-        was_idle
+        self.idle.remove(&id)
     }
 }

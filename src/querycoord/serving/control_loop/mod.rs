@@ -100,8 +100,8 @@ pub struct ControlLoop<'t> {
     /// The idle collections, and those that a caller wants to wake.
     idle: BTreeSet<i64>,
     wake_requests: BTreeSet<i64>,
-    /// The collections that did not fit when they woke: until when they stay idle, and why.
-    failed_wakes: BTreeMap<i64, (Instant, String)>,
+    /// The collections that did not fit when they woke, and have not answered since.
+    failed_wakes: BTreeMap<i64, idle::FailedWake>,
     /// The nodes that may still be releasing evicted collections, and since when.
     evictions: BTreeMap<i64, Instant>,
     next_memory_check: Instant,

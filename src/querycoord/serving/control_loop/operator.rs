@@ -65,13 +65,13 @@ impl ControlLoop<'_> {
 
     /// Returns the health of the collections that should answer, and whether all have been checked.
     pub fn health(&self) -> (BTreeMap<i64, CollectionHealth>, bool) {
-        let states = self.state.iter().filter(|(_, state)| !state.is_waking_normally());
-        (states.map(|(id, state)| (*id, state.health.clone())).collect(), self.first_round_done)
+        let all = self.expected_to_serve().into_iter();
+        (all.map(|(id, health)| (id, health.clone())).collect(), self.first_round_done)
     }
 
     pub fn counts(&self) -> ServingCounts {
-        let unserved = self.state.values().filter(|state| state.health.is_loaded && state.health.serving_replicas == 0);
-        let unserved = unserved.filter(|state| !state.is_waking_normally());
+        let all = self.expected_to_serve().into_values();
+        let unserved = all.filter(|health| health.is_loaded && health.serving_replicas == 0);
         let actions = count_by_task_type(self.tracker.all().map(|(_, action, _)| action));
         ServingCounts { unserved: self.first_round_done.then(|| unserved.count()), actions }
     }

@@ -163,7 +163,8 @@ impl Diagnosis<'_> {
         let remedy = match has_lost_channels(all) {
             true => "Bring a streaming node back first: every search passes through one.",
             false => {
-                "Roost loads the data on the other nodes by itself. If it does not advance, start more query nodes."
+                "Roost loads the data on the other nodes by itself. If it does not advance, start more query nodes. \
+                 An idle collection then needs another search."
             }
         };
         let causes = [lost.causes, vec![reason.to_owned()]].concat();
