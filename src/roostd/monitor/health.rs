@@ -178,8 +178,9 @@ impl Monitor {
         for reason in super::unfenced::wait_reasons(view.as_ref(), &self.root, has_failed)? {
             add(reason.clone(), Finding::Unfenced(reason));
         }
-        let late_before_ms = view.clock_ms()?.saturating_sub(BROADCAST_AGE_MAX_MS);
-        if let Some(oldest) = stats.oldest_broadcast.clone().filter(|task| task.created_ms < late_before_ms) {
+        // After the clocks were ahead, the state's clock advances only with writes, and a task may be from the future.
+        let is_late = |created_ms| now_ms().abs_diff(created_ms) > BROADCAST_AGE_MAX_MS;
+        if let Some(oldest) = stats.oldest_broadcast.clone().filter(|task| is_late(task.created_ms)) {
             add(
                 oldest.timeout_reason(),
                 Finding::LateBroadcast { oldest, pending: view.broadcasts().totals()?.pending },
