@@ -8,7 +8,7 @@ use crate::support::Op;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn proposals_are_checked_for_term_size_and_apply_version() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::start_steady().await;
     cluster.propose(&Op::put("key", "v")).await;
     let leader = cluster.leader().await;
     let term = leader.leadership().borrow().term;

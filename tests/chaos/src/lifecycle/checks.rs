@@ -277,7 +277,6 @@ impl World<'_> {
     pub async fn finish(&mut self) -> Result<()> {
         self.log_marker("the last cure")?;
         self.heal_and_check().await?;
-        self.site.check_no_panic()?;
         let hashes = insist(Promise::Progress, async || {
             let output = self.site.try_command("state hash --all").await.unwrap_or_else(|err| err.output);
             if output["equal"].is_boolean() { Ok(output) } else { Err(format!("the hashes are {output}")) }
@@ -290,7 +289,7 @@ impl World<'_> {
             Promise::Protocol.require(violations.is_empty(), || format!("{violations:?}"))?;
             self.expect_no_problem().await?;
         }
-        Ok(())
+        self.site.check_no_panic()
     }
 
     async fn expect_no_problem(&self) -> Result<()> {

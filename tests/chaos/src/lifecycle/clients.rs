@@ -113,15 +113,20 @@ impl World<'_> {
 
     pub async fn insert(&mut self) -> Result<()> {
         self.check_rows().await?;
+        insist(Promise::Progress, async || self.try_insert().await).await?;
+        self.check_rows().await
+    }
+
+    /// Each attempt takes new keys, because a failed one may still have effect.
+    async fn try_insert(&mut self) -> Result<(), String> {
         let inserts = self.model.next_numbers(ROW_BATCH);
         let collection_id = self.collection.collection_id;
         let partition_id = self.partitions.last().map_or(0, |partition| partition.id);
         let write = WriteRequest { collection_id, partition_id, inserts: inserts.clone(), deletes: Vec::new() };
-        match self.sim.write(write).await {
-            Ok(()) => self.model.rows.extend(inserts),
-            Err(_) => self.model.uncertain_rows.extend(inserts),
-        }
-        self.check_rows().await
+        let result = self.sim.write(write).await;
+        let rows = if result.is_ok() { &mut self.model.rows } else { &mut self.model.uncertain_rows };
+        rows.extend(inserts);
+        result.map_err(|status| status.to_string())
     }
 
     pub async fn delete_rows(&mut self) -> Result<()> {
@@ -142,25 +147,30 @@ impl World<'_> {
         self.await_import(job).await
     }
 
-    /// Returns `None` if the outcome is unknown. Simulated workers backdate rows imported from the `backup` directory.
-    pub async fn submit_import(&mut self, folder: &str) -> Result<Option<SubmittedImport>> {
+    /// Simulated workers backdate rows imported from the `backup` directory.
+    pub async fn submit_import(&mut self, folder: &str) -> Result<SubmittedImport> {
+        insist(Promise::Progress, async || self.try_submit_import(folder).await).await
+    }
+
+    async fn try_submit_import(&mut self, folder: &str) -> Result<SubmittedImport, String> {
         let keys = self.model.next_numbers(ROW_BATCH);
-        let paths = vec![self.create_import_file(folder, &keys)?];
+        let paths = vec![self.create_import_file(folder, &keys).map_err(|error| error.to_string())?];
         let mut request = ImportRequestInternal { files: vec![ImportFile { id: 0, paths }], ..self.collection.clone() };
         if let Some(partition) = self.partitions.last() {
             request.partition_i_ds = vec![partition.id];
         }
         let mut datacoord = DataCoordClient::new(channel(&self.site.any_healthy().internal));
         let result = with_timeout(datacoord.import_v2(request)).await;
-        let Some(job) = result.ok().filter(|response| check_status(response.status.clone()).is_ok()) else {
-            self.model.uncertain_rows.extend(keys);
-            return Ok(None);
-        };
-        Ok(Some(SubmittedImport { job_id: job.job_id, keys }))
+        match result.and_then(|response| check_status(response.status).map(|()| response.job_id)) {
+            Ok(job_id) => Ok(SubmittedImport { job_id, keys }),
+            Err(error) => {
+                self.model.uncertain_rows.extend(keys);
+                Err(format!("{error:?}"))
+            }
+        }
     }
 
-    pub async fn await_import(&mut self, job: Option<SubmittedImport>) -> Result<()> {
-        let Some(SubmittedImport { job_id, keys }) = job else { return Ok(()) };
+    pub async fn await_import(&mut self, SubmittedImport { job_id, keys }: SubmittedImport) -> Result<()> {
         // The segments are loaded after the job completes, so the rows may appear a little later.
         insist(Promise::Rows, async || {
             let found = self.sim.keys(self.collection.collection_id).await.map_err(|status| status.to_string())?;
@@ -207,12 +217,16 @@ impl World<'_> {
         let field = FieldSchema { name, data_type: DataType::Int64.into(), nullable: true, ..Default::default() };
         let schema = field.encode_to_vec();
         let request = AddCollectionFieldRequest { collection_name: COLLECTION.into(), schema, ..Default::default() };
-        let result = with_timeout(self.site.client().milvus.add_collection_field(request)).await;
-        self.refresh_schema().await?;
-        let has_field =
-            self.collection.schema.iter().flat_map(|schema| &schema.fields).any(|other| other.name == field.name);
-        let is_acknowledged = result.is_ok_and(|status| check_status(Some(status)).is_ok());
-        Promise::Commands.require(has_field || !is_acknowledged, || format!("the field {} is missing", field.name))?;
+        insist(Promise::Progress, async || {
+            let result = with_timeout(self.site.client().milvus.add_collection_field(request.clone())).await;
+            self.refresh_schema().await.map_err(|error| error.to_string())?;
+            match result.and_then(|status| check_status(Some(status))) {
+                Err(error) if self.field_id(&field.name).is_none() => Err(format!("{error:?}")),
+                _ => Ok(()),
+            }
+        })
+        .await?;
+        Promise::Commands.require(self.field_id(&field.name).is_some(), || format!("{} is missing", field.name))?;
         self.check_rows().await
     }
 

@@ -9,13 +9,14 @@ use roost_core::pb::etcd::api::request_op::Request;
 use roost_core::pb::etcd::api::{DeleteRangeRequest, RequestOp, TxnRequest};
 use roost_core::pb::migration::BeginImportRequest;
 use roost_core::pb::migration::migration_client::MigrationClient;
+use roost_core::pb::milvus::FlushAllRequest;
 use roost_core::pb::sim::{Knobs, Power};
 use roost_core::state::pchannel::RecoveryCheckpoint;
 
 use super::checks::{Promise, insist, items};
 use super::clients::put_op;
 use super::runner::is_simulated;
-use super::world::{DATA_NODE, World};
+use super::world::{DATA_NODE, QUERY_NODES, STREAMING_NODES, World};
 use crate::support::client::{channel, with_timeout};
 use crate::support::etcd::EtcdClient;
 
@@ -30,7 +31,7 @@ impl World<'_> {
         }
         // Waits until the pchannels have owners. After a restore they have none for a session's TTL, and inserts fail.
         self.flush().await?;
-        let kind = match variant % 19 {
+        let kind = match variant % 23 {
             0 => self.deny_writes().await?,
             1 => self.drain_data_node().await?,
             2 => self.lose_object_store().await?,
@@ -51,7 +52,11 @@ impl World<'_> {
             15 => self.damage_manifests().await?,
             16 => self.lose_file_resource().await?,
             17 => self.use_expiring_certificate(node).await?,
-            _ => self.leave_removed_member_running(node).await?,
+            18 => self.leave_removed_member_running(node).await?,
+            19 => self.lose_backup_folder().await?,
+            20 => self.lose_query_nodes().await?,
+            21 => self.fail_gc().await?,
+            _ => self.delay_broadcast().await?,
         };
         self.site.expect_end_of_problem(kind).await?;
         self.check_rows().await
@@ -61,7 +66,7 @@ impl World<'_> {
         self.site.expect_problem(&[kind]).await.map(|()| kind)
     }
 
-    /// For problems that only this node knows.
+    /// Some problems are known to only one node.
     async fn find_problem_at(&self, node: usize, kind: &'static str) -> Result<&'static str, String> {
         let report = self.site.problems_at(&[node]).await;
         let is_reported = items(&report["problems"]).iter().any(|problem| problem["kind"] == kind);
@@ -119,9 +124,7 @@ impl World<'_> {
     async fn fill_data_node(&mut self) -> Result<&'static str> {
         self.sim.set_knobs(DATA_NODE, Knobs { full_disk: true, ..Knobs::default() }).await?;
         let job = self.submit_import("import").await?;
-        if job.is_some() {
-            self.site.expect_problem(&["import_failing"]).await?;
-        }
+        self.site.expect_problem(&["import_failing"]).await?;
         self.sim.set_knobs(DATA_NODE, Knobs::default()).await?;
         self.await_import(job).await?;
         Ok("import_failing")
@@ -203,6 +206,7 @@ impl World<'_> {
     }
 
     async fn freeze_query_nodes(&mut self) -> Result<&'static str> {
+        self.set_idle_timeout(0).await?;
         // Gives restarted query nodes the time to register.
         self.import("import").await?;
         self.command_query_nodes("node freeze").await?;
@@ -321,6 +325,56 @@ impl World<'_> {
         self.heal_and_check().await?;
         let report = self.site.problems_at(&[node]).await.to_string();
         Promise::ProblemsClear.require(!report.contains(kind), || format!("{kind} lasts: {report}"))?;
+        Ok(kind)
+    }
+
+    async fn lose_backup_folder(&mut self) -> Result<&'static str> {
+        self.back_up().await?;
+        let (dir, aside) = (&self.site.dirs.backups, self.home().join("backups-aside"));
+        fs::rename(dir, &aside)?;
+        fs::write(dir, "not a folder")?;
+        let has_failed = self.site.try_command("backup now").await.is_err();
+        Promise::Commands.require(has_failed, || "a backup succeeded without its folder".to_owned())?;
+        let kind = self.reported("backup_failing").await?;
+        fs::remove_file(dir)?;
+        fs::rename(aside, dir)?;
+        self.back_up().await?;
+        Ok(kind)
+    }
+
+    async fn lose_query_nodes(&mut self) -> Result<&'static str> {
+        self.import("import").await?;
+        for number in QUERY_NODES {
+            self.sim.power(number, Power::Crashed).await?;
+        }
+        // An idle collection is missed only when it is searched.
+        let kind = insist(Promise::Problems, async || {
+            let _ = self.sim.keys(self.collection.collection_id).await;
+            self.find_problem_at(0, "collection_unserved").await
+        })
+        .await?;
+        self.set_worker_power(Power::Running).await?;
+        Ok(kind)
+    }
+
+    async fn fail_gc(&mut self) -> Result<&'static str> {
+        self.heal().await?;
+        // No step makes partition statistics. A symlink loop makes their folder inaccessible even to root.
+        let dir = self.site.dirs.store.join("part_stats");
+        std::os::unix::fs::symlink(&dir, &dir)?;
+        self.scan_until_problem("gc_failing", true).await?;
+        fs::remove_file(dir)?;
+        self.run_gc().await?;
+        Ok("gc_failing")
+    }
+
+    async fn delay_broadcast(&mut self) -> Result<&'static str> {
+        for number in STREAMING_NODES {
+            self.sim.set_knobs(number, Knobs { mute: true, ..Knobs::default() }).await?;
+        }
+        let _ = with_timeout(self.site.client().milvus.flush_all(FlushAllRequest::default())).await;
+        let kind = self.reported("broadcast_late").await?;
+        self.heal_workers().await?;
         Ok(kind)
     }
 

@@ -81,8 +81,6 @@ impl World<'_> {
 
     pub async fn lose_data_node(&mut self) -> Result<()> {
         self.sim.power(DATA_NODE, Power::Crashed).await?;
-        // After a restore, an insert fails until the WALs are open, and then leaves no task.
-        self.flush().await?;
         self.insert().await?;
         self.flush().await?;
         self.site.expect_problem(&["no_data_node"]).await?;
@@ -138,11 +136,17 @@ impl World<'_> {
         self.check_rows().await
     }
 
+    /// With 0 the collection stays on its nodes.
+    pub async fn set_idle_timeout(&self, seconds: u32) -> Result<()> {
+        let line = format!("collection alter {COLLECTION} --set collection.idle_release.seconds={seconds}");
+        self.site.command(&line).await.map(drop)
+    }
+
     pub async fn release_when_idle(&mut self, node: usize, variant: usize) -> Result<()> {
         if !self.older.is_empty() {
             return Ok(());
         }
-        self.site.command(&format!("collection alter {COLLECTION} --set collection.idle_release.seconds=2")).await?;
+        self.set_idle_timeout(2).await?;
         insist(Promise::Work, async || {
             let list = self.site.try_command("load list").await.map_err(|err| err.text)?;
             let is_idle = |load: &Value| load["collection"] == COLLECTION && load["idle"] == true;

@@ -98,7 +98,7 @@ impl World<'_> {
             .map_or(Ok(()), |segment| Err(format!("not {what}: {segment:?}")))
     }
 
-    fn field_id(&self, name: &str) -> Option<i64> {
+    pub fn field_id(&self, name: &str) -> Option<i64> {
         Some(self.collection.schema.as_ref()?.fields.iter().find(|field| field.name == name)?.field_id)
     }
 
