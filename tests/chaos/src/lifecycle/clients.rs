@@ -219,15 +219,23 @@ impl World<'_> {
         let request = AddCollectionFieldRequest { collection_name: COLLECTION.into(), schema, ..Default::default() };
         insist(Promise::Progress, async || {
             let result = with_timeout(self.site.client().milvus.add_collection_field(request.clone())).await;
-            self.refresh_schema().await.map_err(|error| error.to_string())?;
             match result.and_then(|status| check_status(Some(status))) {
-                Err(error) if self.field_id(&field.name).is_none() => Err(format!("{error:?}")),
-                _ => Ok(()),
+                Ok(()) => self.refresh_schema().await.map_err(|error| error.to_string()),
+                Err(error) => self.check_field_added(&field.name, format!("{error:?}")).await,
             }
         })
         .await?;
         Promise::Commands.require(self.field_id(&field.name).is_some(), || format!("{} is missing", field.name))?;
         self.check_rows().await
+    }
+
+    /// After a restore, Roost asks for a flush before it adds a field. This does so for the next attempt.
+    pub async fn check_field_added(&mut self, name: &str, response: String) -> Result<(), String> {
+        if response.contains("flush the collection") {
+            self.flush().await.map_err(|error| error.to_string())?;
+        }
+        self.refresh_schema().await.map_err(|error| error.to_string())?;
+        self.field_id(name).map(drop).ok_or_else(|| format!("{name} is missing after {response}"))
     }
 
     /// Runs a DDL while streaming nodes drop their responses. `variant` selects the DDL and the node that then crashes.

@@ -118,8 +118,7 @@ impl World<'_> {
         let request = AlterCollectionSchemaRequest { collection_name: COLLECTION.into(), action, ..Default::default() };
         insist(Promise::Progress, async || {
             let outcome = with_timeout(self.site.client().milvus.alter_collection_schema(request.clone())).await;
-            self.refresh_schema().await.map_err(|error| error.to_string())?;
-            self.field_id(&field.name).map(drop).ok_or_else(|| format!("{} is missing after {outcome:?}", field.name))
+            self.check_field_added(&field.name, format!("{outcome:?}")).await
         })
         .await
     }
