@@ -294,3 +294,12 @@ PORT_OFFSET=$(nodes_port_offset)
 if ! [[ $PORT_OFFSET =~ ^[0-9]{1,5}$ ]] || ((PORT_OFFSET + 23145 > 65535)); then
     usage_error "ROOST_PORT_OFFSET must be a number from 0 to 42390, not '$PORT_OFFSET'"
 fi
+
+# only_slow_syncs REPORT: checks that slow syncs are the health report's only finding. Waiting would not clear it.
+only_slow_syncs() {
+    # The report blames either the disk or the processor for them.
+    local slow='node [0-9]+ (syncs its (Raft )?log [^;]*; |waits for a processor )[^;]*;?'
+    [[ $1 =~ $slow ]] || return 1
+    sed -E "s/$slow//g" <<<"$1" |
+        awk '$3 ~ /^(Degraded|Unhealthy)$/ && NF > 4 { found = 1 } END { exit found }'
+}

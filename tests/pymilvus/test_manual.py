@@ -45,6 +45,24 @@ def test_the_quick_start_replaces_the_leader_and_leaves_a_healthy_cluster(starte
     assert json.loads(started.command("ctl", "-o", "json", "backup", "list"))["backups"]
 
 
+SLOW_DISK = "node 1 syncs its Raft log in 40 ms (p99); more than 25 ms endangers its leases"
+STARVED_CPU = "node 2 waits for a processor 97 % of the time"
+
+
+@pytest.mark.parametrize(("findings", "is_accepted"), [
+    (SLOW_DISK, True),
+    (STARVED_CPU, True),
+    (f"{SLOW_DISK}; {STARVED_CPU}", True),
+    (f"{STARVED_CPU}; node 3 does not answer", False),
+    (f"{STARVED_CPU}\ncoordinator  datacoord  Degraded  5.6ms  a checkpoint lags", False),
+    ("node 3 does not answer", False),
+])
+def test_the_quick_start_accepts_a_slow_machine_and_no_other_finding(findings, is_accepted):
+    report = f"cluster  members  Degraded  159.8ms  {findings}\nroostctl: the cluster is degraded"
+    check = 'source scripts/lib/places.sh && source scripts/lib/nodes.sh && only_slow_syncs "$0"'
+    assert subprocess.run(["bash", "-c", check, report], cwd=CHECKOUT).returncode == (0 if is_accepted else 1)
+
+
 def vector(row):
     """The nearer two rows' ids are, the smaller is the angle between their vectors."""
     return [1.0, row / 4] + [0.0] * (DIMENSION - 2)

@@ -60,7 +60,8 @@ impl TestEnv {
             assert!(started.elapsed() < TIMEOUT, "{line}: {output:?}");
             // Print every attempt, because the last one alone would not explain a timeout.
             eprintln!("repeating {line}: {output:?}");
-            if output.stdout.contains("syncs its Raft log in") || output.stdout.contains("[slow_disk]") {
+            let slow_syncs = ["syncs its Raft log in", "[slow_disk]", "waits for a processor", "[starved_cpu]"];
+            if slow_syncs.iter().any(|finding| output.stdout.contains(finding)) {
                 self.sync_more().await;
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
