@@ -183,11 +183,8 @@ impl Collector {
         }
     }
 
-    /// Lists the files under a prefix that belongs to one collection.
-    pub(super) async fn list_files(&self, prefix: &str, collection_id: i64) -> Result<Vec<GarbageFile>, GcError> {
-        let to_garbage =
-            |file: object_store::ObjectMeta| GarbageFile { path: file.location, bytes: file.size, collection_id };
-        self.store.list(prefix).map_ok(to_garbage).try_collect().await.map_err(|error| self.list_error(prefix, &error))
+    pub(super) async fn list_files(&self, prefix: &str) -> Result<Vec<object_store::ObjectMeta>, GcError> {
+        self.store.list(prefix).try_collect().await.map_err(|error| self.list_error(prefix, &error))
     }
 
     pub(super) fn list_error(&self, prefix: &str, error: &object_store::Error) -> GcError {

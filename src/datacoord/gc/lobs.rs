@@ -15,6 +15,7 @@ use roost_core::pb::common::SegmentState;
 use roost_core::pb::store::{self, TaskKind};
 use roost_core::state::backup::BackupPins;
 use roost_core::state::collection_snapshot::SnapshotView;
+use roost_core::state::garbage::FileOwnership;
 use roost_core::state::import::ImportView;
 use roost_core::state::{View, physical_ms};
 use roost_raft::kv::Read;
@@ -38,6 +39,7 @@ struct LobUsers {
     /// Files from this time on may be the unreported work of a node.
     writing_since_ms: u64,
     pins: BackupPins,
+    ownership: FileOwnership,
 }
 
 impl LobPartition {
@@ -59,7 +61,12 @@ impl LobPartition {
         let writing_since_ms = self.writing_since_ms(&view, &segments)?.saturating_sub(CLOCK_SKEW_MS);
         segments.extend(view.garbage().discarded_in_partition(self.collection_id, self.partition_id)?);
         segments.retain(|row| !row.manifest_path.is_empty());
-        Ok(LobUsers { segments, writing_since_ms, pins: BackupPins::read(read)? })
+        Ok(LobUsers {
+            segments,
+            writing_since_ms,
+            pins: BackupPins::read(read)?,
+            ownership: view.garbage().ownership()?,
+        })
     }
 
     /// Returns when the oldest unfinished writer began.
@@ -98,10 +105,11 @@ impl Collector {
     /// failed. A later compaction can only reuse files that these records list.
     pub(super) async fn delete_unused_lobs(&mut self, partition: LobPartition) -> Result<(), GcError> {
         let dir = partition.dir();
-        let listing: Vec<ObjectMeta> =
-            self.store.list(&dir).try_collect().await.map_err(|error| self.list_error(&dir, &error))?;
+        let mut listing = self.list_files(&dir).await?;
         self.read_barrier().await?;
-        let LobUsers { segments, writing_since_ms, pins } = self.read(move |read| partition.users(read)).await?;
+        let LobUsers { segments, writing_since_ms, pins, ownership } =
+            self.read(move |read| partition.users(read)).await?;
+        listing.retain(|file| !ownership.may_be_foreign(partition.partition_id, marker::modified_ms(file)));
         let now_ms = self.leader.view()?.clock_ms()?.min(self.scan_time_ms());
         let is_settled = |written_ms: u64| {
             written_ms < writing_since_ms && now_ms.saturating_sub(written_ms) >= self.settings.gc_missing_tolerance_ms
@@ -110,7 +118,8 @@ impl Collector {
             return Ok(());
         }
         let used = match self.listed_lobs(segments, &dir).await {
-            Ok(used) => used,
+            Ok(Some(used)) => used,
+            Ok(None) => return Ok(()),
             Err(error) => {
                 self.progress.add_error(format!("all files in {dir} stay: {error}"));
                 return Ok(());
@@ -127,19 +136,28 @@ impl Collector {
         self.delete(&garbage).await.map(drop)
     }
 
-    async fn listed_lobs(&self, segments: Vec<store::Segment>, dir: &str) -> Result<BTreeSet<String>, ManifestError> {
+    /// Returns `None` while a dropped segment lacks its manifest. That is normal during its deletion, but an undrop or
+    /// a snapshot may also need its files.
+    async fn listed_lobs(
+        &self,
+        segments: Vec<store::Segment>,
+        dir: &str,
+    ) -> Result<Option<BTreeSet<String>>, ManifestError> {
         let read = |segment: store::Segment| async move {
             match ManifestFile::of(&segment)?.listed_files(&self.store).await {
-                // The deletion of its files has begun, or a failed restore has never copied them.
-                Err(ManifestError::Missing(_)) if segment.state() == SegmentState::Dropped => Ok(Vec::new()),
-                listed => listed,
+                Err(ManifestError::Missing(_)) if segment.state() == SegmentState::Dropped => {
+                    tracing::info!(segment = segment.id, dir, "LOB files stay while a manifest is missing");
+                    Ok(None)
+                }
+                listed => listed.map(Some),
             }
         };
         let mut lists = stream::iter(segments).map(read).buffered(CONCURRENT_MANIFESTS);
         let mut used = BTreeSet::new();
-        while let Some(names) = lists.try_next().await? {
+        while let Some(listed) = lists.try_next().await? {
+            let Some(names) = listed else { return Ok(None) };
             used.extend(names.into_iter().filter(|name| name.starts_with(dir)));
         }
-        Ok(used)
+        Ok(Some(used))
     }
 }

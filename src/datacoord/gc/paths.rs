@@ -13,12 +13,14 @@ pub(super) const LEGACY_JSON: &str = "json_key_index_log";
 const ID_MASK: i64 = i64::MAX >> 3;
 
 /// The files of a record, below the store's root path.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default, PartialEq)]
 pub(super) struct RecordFiles {
     /// Object names with their sizes in bytes.
     pub objects: Vec<(String, u64)>,
     /// Prefixes whose entire content belongs to the record.
     pub prefixes: Vec<String>,
+    /// A segment whose manifest lists further files in its directory.
+    pub with_manifest: Option<store::Segment>,
 }
 
 /// Returns the files of a segment and of its indexes.
@@ -42,9 +44,8 @@ pub(super) fn segment_files(row: &store::DiscardedSegment) -> RecordFiles {
             result.objects.extend(group.binlogs.iter().map(entry));
         }
     }
-    // The manifest lists further files under the same prefix.
     if !segment.manifest_path.is_empty() {
-        result.prefixes.push(location.insert_dir());
+        result.with_manifest = Some(segment.clone());
     }
     let texts =
         files.text_stats.values().map(|text| format!("{TEXT_LOG}/{}/{}/{location}", text.build_id, text.version));
@@ -64,7 +65,7 @@ pub(super) fn segment_files(row: &store::DiscardedSegment) -> RecordFiles {
 
 /// Returns the files of an index of one segment.
 pub(super) fn index_files(row: &store::DiscardedIndex) -> RecordFiles {
-    RecordFiles { objects: Vec::new(), prefixes: row.index.iter().filter_map(index_prefix).collect() }
+    RecordFiles { prefixes: row.index.iter().filter_map(index_prefix).collect(), ..RecordFiles::default() }
 }
 
 /// Returns an index build's prefix, or `None` if nothing had to be built. The orphan scan covers other attempts.

@@ -6,6 +6,9 @@
 use std::collections::BTreeSet;
 use std::io;
 
+use object_store::ObjectMeta;
+use roost_core::objects::files::SegmentPath;
+use roost_core::objects::manifest::{ManifestError, ManifestFile};
 use roost_core::pb::store;
 use roost_core::state::backup::BackupPins;
 use roost_core::state::collection_snapshot::SnapshotView;
@@ -13,6 +16,7 @@ use roost_core::state::garbage::{DiscardRecords, GarbageView, INDEX_BATCH_SIZE, 
 use roost_core::state::{GarbageCommand, View};
 
 use super::collector::{Collector, GarbageFile, GcError};
+use super::marker;
 use super::paths::{self, RecordFiles};
 use super::unused::UnusedRecords;
 
@@ -211,11 +215,38 @@ impl Collector {
             let path = self.store.path(&name).map_err(|error| GcError::Failed(error.to_string()))?;
             targets.push(GarbageFile { path, bytes, collection_id });
         }
+        let to_garbage = |file: ObjectMeta| GarbageFile { path: file.location, bytes: file.size, collection_id };
         for prefix in &files.prefixes {
-            targets.extend(self.list_files(prefix, collection_id).await?);
+            targets.extend(self.list_files(prefix).await?.into_iter().map(to_garbage));
+        }
+        if let Some(segment) = &files.with_manifest {
+            targets.extend(self.own_files_in_dir(segment).await?.into_iter().map(to_garbage));
         }
         targets.sort_by(|a, b| a.path.cmp(&b.path));
         targets.dedup_by(|a, b| a.path == b.path);
         Ok(targets)
+    }
+
+    /// Leaves out what the original of a restored cluster may have added to the segment after the backup.
+    async fn own_files_in_dir(&self, segment: &store::Segment) -> Result<Vec<ObjectMeta>, GcError> {
+        let mut files = self.list_files(&SegmentPath::of(segment).insert_dir()).await?;
+        let ownership = self.leader.view()?.garbage().ownership()?;
+        let is_own = |file: &ObjectMeta| !ownership.may_be_foreign(segment.id, marker::modified_ms(file));
+        if files.iter().all(is_own) {
+            return Ok(files);
+        }
+        let mut recorded = BTreeSet::new();
+        // If the manifest is lost or damaged, the files stay until they are adopted.
+        if let Ok(manifest) = ManifestFile::of(segment) {
+            match manifest.listed_files(&self.store).await {
+                Err(ManifestError::Store(reason)) => return Err(GcError::Failed(reason)),
+                listed => recorded.extend(listed.unwrap_or_default()),
+            }
+            recorded.insert(manifest.name());
+        }
+        let is_recorded =
+            |file: &ObjectMeta| self.store.relative_path(&file.location).is_some_and(|name| recorded.contains(name));
+        files.retain(|file| is_own(file) || is_recorded(file));
+        Ok(files)
     }
 }

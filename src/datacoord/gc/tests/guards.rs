@@ -46,7 +46,7 @@ impl Fixture {
         Markers::new(&self.store(), self.raft.as_ref(), &self.settings).unwrap().delete_foreign().await
     }
 
-    async fn remove(&self, name: &str) {
+    pub(super) async fn remove(&self, name: &str) {
         self.files.delete(&Path::from(format!("files/{name}"))).await.unwrap();
     }
 
@@ -54,12 +54,12 @@ impl Fixture {
         self.raft.view().unwrap().garbage().status().unwrap().held
     }
 
-    async fn dry_run(&self) -> rows::GarbageFindings {
+    pub(super) async fn dry_run(&self) -> rows::GarbageFindings {
         self.run(Command::Garbage(GarbageCommand::Request { dry: true })).await;
         self.collect().await.unwrap().findings.unwrap()
     }
 
-    async fn release(&self) -> Result<GarbageReply, String> {
+    pub(super) async fn release(&self) -> Result<GarbageReply, String> {
         propose(&self.leader(), GarbageCommand::Release).await.map_err(|error| error.to_string())
     }
 
@@ -72,7 +72,7 @@ impl Fixture {
     }
 }
 
-async fn next_millisecond() {
+pub(super) async fn next_millisecond() {
     let began_ms = now_ms();
     while now_ms() <= began_ms + 1 {
         tokio::task::yield_now().await;

@@ -3,10 +3,12 @@
 use roost_core::objects::files::SegmentPath;
 use roost_core::objects::manifest::ManifestFile;
 use roost_core::objects::manifest::testing::manifest_bytes;
+use roost_core::state::garbage::{HOLD_RESTORED, hold_after_restore};
 use roost_core::state::segment::ManifestPath;
 use roost_core::state::tables::V3_SEGMENTS;
 use serde_json::json;
 
+use super::guards::next_millisecond;
 use super::*;
 
 const FIRST: i64 = 1 << 52;
@@ -107,8 +109,47 @@ async fn a_damaged_manifest_is_reported_and_keeps_the_lob_files_of_its_partition
 async fn a_missing_file_of_a_manifest_holds_all_deletions() {
     let env = Fixture::with_storage_v3().await;
     env.add_v3(FIRST, SegmentState::Flushed, &["own"]).await;
-    env.files.inner.delete(&Path::from(format!("files/{}", env.lob("own")))).await.unwrap();
+    env.remove(&env.lob("own")).await;
     env.put(&env.lob("orphan")).await;
     assert_eq!(env.lobs_after_a_run().await, ["orphan"]);
     assert_eq!(env.view(|view| view.garbage().findings().unwrap().missing_files), 1);
+}
+
+#[tokio::test]
+async fn a_lost_manifest_frees_no_lob_file_that_a_backup_needs() {
+    let env = Fixture::with_storage_v3().await;
+    let manifest = env.add_v3(FIRST, SegmentState::Flushed, &["own"]).await;
+    env.begin_backup().await;
+    env.drop_segment(FIRST);
+    env.remove(&manifest).await;
+    assert_eq!(env.lobs_after_a_run().await, ["own"]);
+}
+
+#[tokio::test]
+async fn a_restored_cluster_keeps_what_its_original_added_to_their_directories() {
+    let env = Fixture::with_storage_v3().await;
+    env.add_v3(FIRST, SegmentState::Flushed, &[]).await;
+    let collection = env.collection.id;
+    let dirs = [format!("7/{FIRST}"), format!("{SECOND}/lobs/102")];
+    let write_as = async |name: &str| {
+        let names = dirs.iter().map(|dir| format!("insert_log/{collection}/{dir}/_data/{name}"));
+        let names = BTreeSet::from_iter(names);
+        for name in &names {
+            env.put(name).await;
+        }
+        next_millisecond().await;
+        names
+    };
+    let of_original = write_as("original").await;
+    env.write(|txn| hold_after_restore(txn, HOLD_RESTORED).unwrap());
+    env.dry_run().await;
+    env.release().await.unwrap();
+
+    write_as("restored").await;
+    env.drop_segment(FIRST);
+    assert_eq!(env.files_after_a_run().await, of_original);
+
+    env.dry_run().await;
+    env.run(Command::Garbage(GarbageCommand::Adopt)).await;
+    assert_eq!(env.files_after_a_run().await, BTreeSet::new());
 }

@@ -92,6 +92,8 @@ pub struct FileOwnership {
     ids: Range<i64>,
     /// When the cluster was created, or 0 if it may own files older than that.
     since_ms: u64,
+    /// Until when another cluster may have written. The dry run of a release ends that time.
+    shared_until_ms: u64,
     adopted_until_ms: u64,
     imported_below_id: i64,
     imported_until_ms: u64,
@@ -105,9 +107,11 @@ impl FileOwnership {
         // Older versions did not record the first id. They seeded the counter at creation, or later at an upgrade.
         let estimate = id::from_time(created_ms).map(|created| created.max(next.saturating_sub(id::RESTORE_MARGIN)));
         let first = Some(row.first_id).filter(|first| id::is_time_based(*first)).or(estimate);
+        let status = GARBAGE.get_or_default(read, &())?;
         Ok(FileOwnership {
             ids: first.unwrap_or(i64::MAX)..next,
-            since_ms: GARBAGE.get_or_default(read, &())?.since_ms,
+            since_ms: status.since_ms,
+            shared_until_ms: if status.held.is_empty() { row.seen_until_ms } else { u64::MAX },
             adopted_until_ms: row.adopted_until_ms,
             imported_below_id: row.imported_below_id,
             imported_until_ms: row.imported_until_ms,
@@ -126,6 +130,12 @@ impl FileOwnership {
             true if self.adopted_until_ms > 0 && written_ms <= self.adopted_until_ms => FileOrigin::Adopted,
             true => FileOrigin::Foreign,
         }
+    }
+
+    /// Storage V3 gives files random names, so only the id of their directory is known. A restored cluster goes on
+    /// writing into the directories of its original, where only the time tells their files apart.
+    pub fn may_be_foreign(&self, dir_id: i64, written_ms: u64) -> bool {
+        written_ms <= self.shared_until_ms && self.origin(dir_id, written_ms) == FileOrigin::Foreign
     }
 
     /// Whether the id is higher than any this cluster has allocated, so that no record can refer to it.
