@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use prost::Message;
+use roost_core::error::Rejection;
 use roost_core::objects::files;
 use roost_core::pb::data::{
     FieldBinlog, ImportFileStats, ImportSegmentInfo, QueryImportResponse, QueryPreImportResponse,
@@ -156,7 +157,11 @@ fn row_count_mismatch(spec: &ImportSpec, written: i64) -> Option<String> {
     ))
 }
 
-fn to_written_segment(id: i64, info: &ImportSegmentInfo) -> Result<WrittenSegment, roost_core::error::Rejection> {
+fn to_written_segment(id: i64, info: &ImportSegmentInfo) -> Result<WrittenSegment, Rejection> {
+    // The node takes both from the file that reported last, which need not have written last.
+    if !info.manifest_path.is_empty() && info.imported_rows < rows_in_files(info) {
+        return Err(Rejection::invalid(format!("the manifest of segment {id} lacks some of its rows")));
+    }
     let files = store::SegmentFiles {
         binlogs: files::without_paths(&info.binlogs)?,
         statslogs: files::without_paths(&info.statslogs)?,
@@ -166,4 +171,21 @@ fn to_written_segment(id: i64, info: &ImportSegmentInfo) -> Result<WrittenSegmen
     };
     let (rows, manifest_path) = (info.imported_rows.max(0), info.manifest_path.clone());
     Ok(WrittenSegment { id, rows, manifest_path, files: files.encode_to_vec() })
+}
+
+#[cfg(test)]
+mod tests {
+    use roost_core::pb::data::Binlog;
+
+    use super::*;
+
+    #[test]
+    fn a_manifest_from_before_the_last_file_is_not_committed() {
+        let binlogs = [1, 2].map(|log_id| Binlog { log_id, entries_num: 5, ..Binlog::default() }).to_vec();
+        let binlogs = vec![FieldBinlog { binlogs, ..FieldBinlog::default() }];
+        let v2 = ImportSegmentInfo { imported_rows: 5, binlogs, ..ImportSegmentInfo::default() };
+        let stale = ImportSegmentInfo { manifest_path: "first".to_owned(), ..v2.clone() };
+        let whole = ImportSegmentInfo { imported_rows: 10, ..stale.clone() };
+        assert_eq!([v2, stale, whole].map(|info| to_written_segment(1, &info).is_ok()), [true, false, true]);
+    }
 }
