@@ -146,10 +146,9 @@ impl StoreLocation {
             "az" | "azure" => ("azure", host.split_once(".blob.").map_or(host, |(_, domain)| domain)),
             _ => (spec.get("cloud_provider"), host),
         };
-        let ssl = match (self.scheme.as_str(), spec.get("use_ssl")) {
-            ("minio", "") => own.ssl,
-            ("minio", flag) => flag == "true",
-            (scheme, _) => scheme != "http",
+        let ssl = match self.scheme.as_str() {
+            "minio" => own.ssl || spec.get("use_ssl") == "true",
+            scheme => scheme != "http",
         };
         let address = host.parse().or_else(|_| format!("{host}:{}", if ssl { 443 } else { 80 }).parse());
         let settings = ObjectStoreConfig {
@@ -267,6 +266,14 @@ mod tests {
         {
             assert!(!is_allowed(uri), "{uri}");
         }
+    }
+
+    #[test]
+    fn a_caller_cannot_turn_tls_off() {
+        let uri = "minio://other.test/far";
+        let own = ObjectStoreConfig { ssl: true, snapshot_locations: vec![uri.into()], ..own() };
+        let spec = r#"{"extfs": {"access_key_id": "id", "access_key_value": "theirs", "use_ssl": "false"}}"#;
+        assert!(StoreLocation::parse(uri, &own).unwrap().settings(spec, &own).unwrap().ssl);
     }
 
     #[test]
