@@ -83,7 +83,6 @@ pub async fn validate_analyzers(
     if analyzer_infos.is_empty() {
         return Ok(());
     }
-    let are_built_in = analyzer_infos.iter().all(|info| is_built_in(&info.params));
     let synced_ids = sync_resources(metastore, cluster, call, &analyzer_infos).await?;
     let request = ValidateAnalyzerRequest { base: None, analyzer_infos };
     match validate_on_node(metastore, cluster, call, &request).await {
@@ -91,7 +90,7 @@ pub async fn validate_analyzers(
             check_status(&response.status.unwrap_or_default())?;
             Ok(check_resources(&response.resource_ids, &synced_ids)?)
         }
-        Err(CallError::Rejected(Rejection::Unavailable { .. })) if are_built_in => Ok(()),
+        Err(CallError::Rejected(Rejection::Unavailable { .. })) if are_built_in(&request) => Ok(()),
         Err(error) => Err(error),
     }
 }
@@ -108,7 +107,7 @@ async fn sync_resources(
         return Ok(Vec::new());
     }
     metastore.read_barrier(call).await?;
-    let deadline = wait_deadline(call, Some(limits::QUERY_RPC_TIMEOUT));
+    let deadline = wait_deadline(call, Some(half_remaining(call).max(limits::QUERY_RPC_TIMEOUT)));
     let list = file_resources::sync_streaming_nodes(metastore, cluster, deadline).await?;
     Ok(list.resources.iter().filter(|resource| names.contains(&resource.name)).map(|resource| resource.id).collect())
 }
@@ -127,10 +126,23 @@ async fn validate_on_node(
     call: &Call,
     request: &ValidateAnalyzerRequest,
 ) -> Result<ValidateAnalyzerResponse, CallError> {
-    // Leave half of the remaining time for the schema change that follows validation.
-    let half_remaining = call.deadline.saturating_duration_since(Instant::now()) / 2;
-    let deadline = wait_deadline(call, Some(half_remaining.min(limits::QUERY_RPC_TIMEOUT)));
+    let deadline = wait_deadline(call, Some(validation_timeout(call, request)));
     call_any_node!(metastore, cluster, call, deadline, validate_analyzer(request))
+}
+
+/// A node may need long to read a large dictionary. Only built-in analyzers can do without its answer.
+fn validation_timeout(call: &Call, request: &ValidateAnalyzerRequest) -> Duration {
+    let timeout = half_remaining(call);
+    if are_built_in(request) { timeout.min(limits::QUERY_RPC_TIMEOUT) } else { timeout }
+}
+
+/// Leaves the other half for the steps that follow.
+fn half_remaining(call: &Call) -> Duration {
+    call.deadline.saturating_duration_since(Instant::now()) / 2
+}
+
+fn are_built_in(request: &ValidateAnalyzerRequest) -> bool {
+    request.analyzer_infos.iter().all(|info| is_built_in(&info.params))
 }
 
 fn check_status(status: &common::Status) -> Result<(), Rejection> {
@@ -170,7 +182,7 @@ impl QueryCoord {
         &self,
         request: &CallContext<RunAnalyzerRequest>,
     ) -> Result<RunAnalyzerResponse, CallError> {
-        let deadline = wait_deadline(&request.call, Some(limits::QUERY_RPC_TIMEOUT));
+        let deadline = wait_deadline(&request.call, None);
         call_any_node!(&self.metastore, &self.serving.cluster, &request.call, deadline, run_analyzer(request.message))
     }
 
@@ -247,4 +259,21 @@ fn check_field_request(request: &milvus::RunAnalyzerRequest) -> Result<(), Rejec
         return Ok(());
     };
     Err(Rejection::invalid(detail))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_dictionary_may_take_half_of_the_call() {
+        let deadline = Instant::now() + Duration::from_secs(3600);
+        let call = Call { request: None, principal: String::new(), source: String::new(), deadline };
+        let timeout = |params: &str| {
+            let analyzer_infos = vec![AnalyzerInfo { params: params.into(), ..AnalyzerInfo::default() }];
+            validation_timeout(&call, &ValidateAnalyzerRequest { base: None, analyzer_infos })
+        };
+        assert_eq!(timeout(r#"{"type": "standard"}"#), limits::QUERY_RPC_TIMEOUT);
+        assert!(timeout(r#"{"tokenizer": {"type": "lindera"}}"#) > Duration::from_secs(1200));
+    }
 }
