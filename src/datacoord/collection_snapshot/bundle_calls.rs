@@ -150,7 +150,10 @@ impl DataCoord {
         check_collection(target.1)?;
         let extract_id = reply!(Reply::CollectionCreated { collection_id, .. } => collection_id);
         match Box::pin(self.prepare_bundle_restore(call, uri, spec, target)).await {
-            Ok(command) => self.metastore.propose(call, Command::CollectionSnapshot(command), extract_id).await,
+            Ok(command) => {
+                let result = self.metastore.propose(call, Command::CollectionSnapshot(command), extract_id).await;
+                result.map_err(|error| error.map(|reason| reason.with_alias_database(target.0)))
+            }
             // An earlier leader may have accepted this request.
             Err(CallError::Rejected(reason)) => self.metastore.reject(call, reason, extract_id).await,
             Err(error) => Err(error),

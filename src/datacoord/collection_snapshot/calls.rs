@@ -164,7 +164,8 @@ impl DataCoord {
             limits: DdlLimits::from(&self.config.get().limits),
         };
         let extract_id = reply!(Reply::CollectionCreated { collection_id, .. } => collection_id);
-        self.propose_if_enabled(call, SnapshotCommand::Restore(command), extract_id).await
+        let result = self.propose_if_enabled(call, SnapshotCommand::Restore(command), extract_id).await;
+        result.map_err(|error| error.map(|reason| reason.with_alias_database(database)))
     }
 
     /// Returns the id of the new pin.

@@ -78,15 +78,7 @@ impl Catalog {
         let extract = reply!(Reply::CollectionCreated { .. } => ());
         let command = to_command(revision, ConditionalChange::Create(command));
         let result = self.metastore.propose(&request.call, command, extract).await;
-        result.map_err(|error| {
-            error.map(|error| match error {
-                Rejection::CollectionNameIsAlias { collection: alias } => {
-                    let database = database.to_owned();
-                    Rejection::AliasIsCollection { database, alias }.context("please choose a unique name")
-                }
-                other => other,
-            })
-        })
+        result.map_err(|error| error.map(|reason| reason.with_alias_database(database)))
     }
 
     /// Commits the pchannel configuration in case the balancer has not yet, because the first collection freezes it.

@@ -233,6 +233,20 @@ impl Rejection {
         Self::WithContext { context: context.into(), legacy_code: 0, cause: Box::new(self) }
     }
 
+    /// Rewords a new collection's conflict with an alias as Milvus does. Apply must keep its released result.
+    #[must_use]
+    pub fn with_alias_database(self, database: &str) -> Self {
+        match self {
+            Self::CollectionNameIsAlias { collection: alias } => {
+                Self::AliasIsCollection { database: database.to_owned(), alias }.context("please choose a unique name")
+            }
+            Self::WithContext { context, legacy_code, cause } => {
+                Self::WithContext { context, legacy_code, cause: Box::new(cause.with_alias_database(database)) }
+            }
+            other => other,
+        }
+    }
+
     /// Overrides the legacy error code, which Milvus 2.2 clients read.
     #[must_use]
     pub fn with_legacy_code(self, code: ErrorCode) -> Self {

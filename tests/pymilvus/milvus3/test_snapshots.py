@@ -153,6 +153,7 @@ def test_wrong_calls_get_the_errors_of_milvus(client, books):
     def named(name: str, **more: object) -> dict[str, object]:
         return {"snapshot_name": name, "collection_name": books, **more}
 
+    client.create_alias(books, f"{books}_alias")
     create = client.create_snapshot
     for found, code, text in [
         (failure(create, **named("s")), 1100, "snapshot name s already exists in collection"),
@@ -163,9 +164,11 @@ def test_wrong_calls_get_the_errors_of_milvus(client, books):
         (failure(client.pin_snapshot_data, **named("s", ttl_seconds=2592001)), 1100, "exceeds maximum of 2592000"),
         (failure(client.restore_snapshot, "t", books, f"{books}_copy"), 2600, "snapshot not found"),
         (failure(client.restore_snapshot, "s", books, books), 1100, "duplicate collection"),
+        (failure(client.restore_snapshot, "s", books, f"{books}_alias"), 1601, "alias and collection name conflict"),
         (failure(client.get_restore_snapshot_state, 7), 2101, "restore job not found: jobID=7"),
     ]:
         assert found[0] == code and text in found[1], found
+    client.drop_alias(f"{books}_alias")
 
 
 def test_no_location_is_allowed_by_default(client, public, books, tmp_path):
