@@ -99,7 +99,7 @@ class LocalCluster:
     def alive(self, node: int) -> bool:
         try:
             state = Path(f"/proc/{self.pid(node)}/stat").read_text().rpartition(") ")[2][:1]
-        except FileNotFoundError:
+        except (FileNotFoundError, ProcessLookupError):
             return False
         # A container may have no init process that reaps zombies.
         return state not in "XZ"
