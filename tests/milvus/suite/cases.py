@@ -6,14 +6,15 @@ from itertools import groupby
 
 # These rules look at a function's name, which begins with its file and class.
 OF_COORDINATORS = re.compile(
-    r"collection|partition|alias|database|alter|add_field|index|load|release|rbac|resource_?group|utility",
+    r"collection|partition|alias|database|alter|add_field|index|load|release|rbac|resource_?group|utility"
+    r"|snapshot|file_resource|compact|force_merge|optimize|drop_field|add_function|ttl|bulk_insert|flush|text_lob",
     re.IGNORECASE,
 )
 # These cases count or remove objects that other cases created. Also, most cases end by dropping all roles.
 NEEDS_SOLITUDE = re.compile(r"rbac|role|user|privilege|resource_?group|database|_db|flush_all|list_coll", re.IGNORECASE)
 # These rules match a function's source code.
 FOREIGN_ENDPOINT = re.compile(r"endpoint\W+https?://(?!localhost|127\.)", re.IGNORECASE)
-KUBERNETES = re.compile(r"k8s|kubernetes|MilvusOperator")
+KUBERNETES = re.compile(r"k8s|kubernetes|MilvusOperator|_pods\(")
 
 USUAL_QUERY_NODES = 2
 # The suite expects this number for the cases with the tag MultiQueryNodes.
