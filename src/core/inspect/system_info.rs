@@ -266,6 +266,12 @@ impl SystemInfo {
         format!("{role}{}", self.raft.node_id())
     }
 
+    /// Clients read the segment size, because the target of a compaction must not be smaller.
+    fn configurations(&self, role: &str) -> Value {
+        let mib = self.settings.load().get("dataCoord.segment.maxSize").and_then(|text| text.parse::<f64>().ok());
+        if role == "datacoord" { json!({ "segment_max_size": mib }) } else { json!({}) }
+    }
+
     /// Builds this node's `infos` object, which is Milvus' name for a component's entry in the topology.
     fn infos(&self, role: &str) -> Value {
         let node_id = self.raft.node_id();
@@ -289,6 +295,7 @@ impl SystemInfo {
                 "build_time": "",
                 "used_go_version": "",
             },
+            "system_configurations": self.configurations(role),
             "created_time": format_time(self.started),
             "updated_time": format_time(SystemTime::now()),
             "type": role,

@@ -60,6 +60,10 @@ def books(client, name):
     client.drop_collection(name, **SOON)
 
 
+def test_a_small_target_size_is_refused(client, refused, books):
+    assert "targetSize 1 MB" in refused(1100, lambda: client.compact(books, target_size=1, **SOON))
+
+
 def test_segments_by_their_state_and_the_compactions_of_a_collection(client, refused, books):
     def segments(*states):
         return client.list_segments(books, states=states, **SOON)

@@ -136,7 +136,8 @@ fn target_bytes(collection: &Collection, kind: ManualKind) -> Result<u64, Reject
     let target = u64::try_from(mib).unwrap_or(0).saturating_mul(MIB);
     if target < collection.max_bytes {
         let min_mib = collection.max_bytes / MIB;
-        return Err(Rejection::invalid(format!("target size {mib} MB is below the segment size {min_mib} MB")));
+        let detail = format!("targetSize {mib} MB should be greater than or equal to configMaxSize {min_mib} MB");
+        return Err(Rejection::invalid(detail));
     }
     Ok(target)
 }

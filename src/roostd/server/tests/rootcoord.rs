@@ -121,6 +121,7 @@ async fn a_node_reports_on_itself_and_its_machine() {
     let told: serde_json::Value = serde_json::from_str(&reply.response).unwrap();
     let kinds: Vec<_> = told["nodes_info"].as_array().unwrap().iter().map(|node| &node["infos"]["name"]).collect();
     assert_eq!(kinds, ["proxy3", "rootcoord3", "datacoord3", "querycoord3", "mixcoord1", "mixcoord2"]);
+    assert_eq!(told["nodes_info"][2]["infos"]["system_configurations"]["segment_max_size"], 1024.0);
     let unknown = GetMetricsRequest { request: "{\"metric_type\":\"x\"}".into(), ..Default::default() };
     let refused = nodes[0].rootcoord().await.get_metrics(unknown).await.unwrap().into_inner().status.unwrap();
     assert_eq!((refused.code, refused.reason.as_str()), (1200, "metric not found[metric=x]"));
