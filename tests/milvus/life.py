@@ -77,6 +77,7 @@ class Steps(ABC):
 class Life(Steps):
     rows: int
     newer_rows: int
+    adds_cover_first = False
     version = "2.6"  # of the nodes
 
     def __init__(self, client: MilvusClient) -> None:
@@ -163,6 +164,8 @@ class Life(Steps):
     def create(self) -> object:
         layout = {"num_shards": SHARDS, "num_partitions": PARTITIONS}
         self.client.create_collection(NAME, schema=books.schema(), **layout, **WAITING)
+        if self.adds_cover_first:
+            self.add_cover()
         return self.fields()
 
     def fields(self) -> object:
@@ -194,10 +197,14 @@ class Life(Steps):
     def add_fields(self) -> object:
         review = {"max_length": 100, "enable_analyzer": True, "enable_match": True, "nullable": True}
         self.client.add_collection_field(NAME, "review", DataType.VARCHAR, **review, **WAITING)
+        if not self.adds_cover_first:
+            self.add_cover()
+        return self.fields()
+
+    def add_cover(self) -> None:
         cover = {"dim": books.DIMENSION, "nullable": True}
         self.client.add_collection_field(NAME, "cover", DataType.FLOAT_VECTOR, **cover, **WAITING)
         create_index(self.client, NAME, field_name="cover", index_type="AUTOINDEX", metric_type="L2")
-        return self.fields()
 
     def compact(self, is_l0: bool = False) -> None:
         compact(self.client, NAME, is_l0=is_l0)

@@ -52,8 +52,11 @@ class Run:
     release: str
 
 
-def run(deployment: Deployment) -> Run:
+def run(deployment: Deployment, is_recording: bool) -> Run:
     life = RealLife(deployment)
+    # In a collection with a function, Milvus' coordinators after 3.0.0 never index a V2 segment of an older schema.
+    # A recording must keep the order of the simulated life.
+    life.adds_cover_first = life.version != "2.6" and not is_recording
     try:
         life.live()
     finally:
@@ -67,16 +70,16 @@ def run(deployment: Deployment) -> Run:
 @pytest.fixture(scope="module")
 def with_milvus(milvus: Milvus, tmp_path_factory: pytest.TempPathFactory, pytestconfig: pytest.Config) -> Run:
     with under_mixcoord(milvus, tmp_path_factory.mktemp("mixcoord")) as deployment:
-        done = run(deployment)
+        done = run(deployment, pytestconfig.option.record)
     if pytestconfig.option.record:
         calls.save(done.calls, differences.RECORDINGS[done.version])
     return done
 
 
 @pytest.fixture(scope="module")
-def with_roost(milvus: Milvus, tmp_path_factory: pytest.TempPathFactory) -> Run:
+def with_roost(milvus: Milvus, tmp_path_factory: pytest.TempPathFactory, pytestconfig: pytest.Config) -> Run:
     with under_roost(milvus, tmp_path_factory.mktemp("roost")) as deployment:
-        return run(deployment)
+        return run(deployment, pytestconfig.option.record)
 
 
 def test_the_results_are_the_same(with_milvus: Run, with_roost: Run) -> None:
