@@ -54,6 +54,8 @@ pub struct Cluster {
     nodes: Vec<Option<Node>>,
     workers: Option<Sim>,
     forwarders: Vec<Forwarder>,
+    /// The log files of all nodes, including removed ones.
+    logs: Vec<PathBuf>,
     /// The path of `roost-sim`, until the simulated nodes are started.
     pending_sim: Option<PathBuf>,
     pub wal: WalKind,
@@ -87,6 +89,7 @@ impl Cluster {
             nodes: (0..SLOTS).map(|_| None).collect(),
             workers: None,
             forwarders: Vec::new(),
+            logs: Vec::new(),
             pending_sim: workers,
             wal,
             links,
@@ -140,6 +143,7 @@ impl Cluster {
         let text = text + if self.program.trust_clock { ", trust_clock: true }\n" } else { " }\n" };
         let mut node = Node::new(id, &home, self.program.clone(), routes, &text, slot == HIDDEN_PAUSE_SLOT)?;
         node.roostd = roostd;
+        self.logs.push(node.log());
         self.nodes[slot] = Some(node);
         Ok(())
     }

@@ -113,7 +113,12 @@ async fn check_wals(
     let mut violations = append::check(&appends, &wals.wals, cluster.wal.has_fencing());
     violations.extend(wals.violations.into_iter().map(|message| Checker::Channels.violation(message)));
     violations.extend(broadcast::check(&acknowledged, &wals.wals, after, up_to));
-    let early_deaths = sim.violations().await.map_err(format_error)?;
+    let mut early_deaths = sim.violations().await.map_err(format_error)?;
+    if cluster.wal.has_fencing() && !early_deaths.is_empty() {
+        for id in cluster.bypassed_owners().map_err(|error| format!("reading the logs: {error}"))? {
+            early_deaths.retain(|message| !message.starts_with(&format!("node {id} was declared dead ")));
+        }
+    }
     violations.extend(early_deaths.into_iter().map(|message| Checker::Sessions.violation(message)));
     Ok(violations)
 }

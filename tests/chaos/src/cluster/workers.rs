@@ -126,6 +126,18 @@ impl Cluster {
         Ok(())
     }
 
+    /// Returns the server ids whose sessions a leader ended on purpose, because they kept a channel and did not answer.
+    /// A live node behind a dead forwarder does that, unless the leader takes it for exited.
+    pub fn bypassed_owners(&self) -> Result<Vec<i64>> {
+        const MESSAGE: &str = "previous owner does not answer; ending its session node=";
+        let mut ids = Vec::new();
+        for log in self.logs.iter().filter(|log| log.exists()) {
+            let text = String::from_utf8_lossy(&std::fs::read(log)?).into_owned();
+            ids.extend(text.lines().filter_map(|line| line.split_once(MESSAGE)?.1.parse::<i64>().ok()));
+        }
+        Ok(ids)
+    }
+
     /// Sends the drain request to each node in turn. Returns whether any node accepted it.
     pub async fn set_draining(&self, server_id: i64, draining: bool) -> bool {
         for slot in self.slots() {
