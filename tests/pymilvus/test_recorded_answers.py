@@ -31,6 +31,7 @@ METHODS = milvus_pb2.DESCRIPTOR.services_by_name["MilvusService"].methods_by_nam
 # Requests that carry a schema as bytes; the recording has it as an object.
 NESTED = {"CreateCollection": schema_pb2.CollectionSchema, "AddCollectionField": schema_pb2.FieldSchema}
 ROOT = (("authorization", "cm9vdDpNaWx2dXM="),)
+OUTCOME_UNKNOWN = 10001
 # Fields that no client compares.
 IGNORED = {"extra_info", "detail"}
 # The function and line of a C++ exception, which each compiler formats differently.
@@ -74,6 +75,10 @@ def answer(stub: milvus_pb2_grpc.MilvusServiceStub, call: str, fields: dict[str,
     return comparable(json_format.MessageToDict(reply, preserving_proto_field_name=True))
 
 
+def code_of(reply: Any) -> int:
+    return int(reply.get("status", reply).get("code", 0))
+
+
 @contextmanager
 def simulated(home: Path, version: str) -> Iterator[milvus_pb2_grpc.MilvusServiceStub]:
     """A cluster of its own with simulated nodes: the calls leave databases, roles and resource groups behind."""
@@ -97,7 +102,11 @@ def answered(
         return case["call"] == "CreateIndex" and case["answer"].get("code") == 1100 and not matching(exceptions, case)
 
     def ask(case: dict[str, Any]) -> object:
-        return answer(milvus, case["call"], case["req"])
+        given = answer(milvus, case["call"], case["req"])
+        # A refusal after a change of leader proves nothing about the interrupted attempt, so Roost does not return it.
+        if code_of(given) == OUTCOME_UNKNOWN and code_of(case["answer"]):
+            return answer(milvus, case["call"], case["req"])
+        return given
 
     patient_until = 0.0
     for concurrent, adjacent in itertools.groupby(cases, is_invalid_index):
