@@ -54,6 +54,8 @@ pub struct Cluster {
     nodes: Vec<Option<Node>>,
     workers: Option<Sim>,
     forwarders: Vec<Forwarder>,
+    /// The server ids that a fault has made unreachable while they lived.
+    cut_off: Vec<i64>,
     /// The log files of all nodes, including removed ones.
     logs: Vec<PathBuf>,
     /// The path of `roost-sim`, until the simulated nodes are started.
@@ -89,6 +91,7 @@ impl Cluster {
             nodes: (0..SLOTS).map(|_| None).collect(),
             workers: None,
             forwarders: Vec::new(),
+            cut_off: Vec::new(),
             logs: Vec::new(),
             pending_sim: workers,
             wal,

@@ -123,11 +123,14 @@ impl Cluster {
                 self.set_draining(server_id, true).await;
             }
         }
+        if matches!(fault, WorkerFault::Pause | WorkerFault::Isolate | WorkerFault::KillForwarder) {
+            self.cut_off.extend(sim.nodes().await?.get(number as usize - 1).map(|node| node.server_id));
+        }
         Ok(())
     }
 
-    /// Returns the server ids whose sessions a leader ended on purpose, because they kept a channel and did not answer.
-    /// A live node behind a dead forwarder does that, unless the leader takes it for exited.
+    /// Returns the nodes that were cut off and whose sessions a leader ended on purpose. They keep their channels
+    /// and do not answer, so a leader must do that unless it takes them for exited.
     pub fn bypassed_owners(&self) -> Result<Vec<i64>> {
         const MESSAGE: &str = "previous owner does not answer; ending its session node=";
         let mut ids = Vec::new();
@@ -135,6 +138,7 @@ impl Cluster {
             let text = String::from_utf8_lossy(&std::fs::read(log)?).into_owned();
             ids.extend(text.lines().filter_map(|line| line.split_once(MESSAGE)?.1.parse::<i64>().ok()));
         }
+        ids.retain(|id| self.cut_off.contains(id));
         Ok(ids)
     }
 
