@@ -87,7 +87,8 @@ mod tests {
     use super::*;
 
     fn collection(ids: std::ops::Range<i64>, change: impl FnOnce(&mut Group)) -> Collection {
-        let l0 = ids.map(|id| L0Segment { id, max_ts: id.cast_unsigned(), deltalogs: 1, bytes: 1 }).collect();
+        let l0 =
+            ids.map(|id| L0Segment { id, max_ts: id.cast_unsigned(), deltalogs: 1, ..L0Segment::default() }).collect();
         let mut group = Group { l0, ..Group::new(-1) };
         change(&mut group);
         Collection { channels: vec![Channel { groups: vec![group], ..Channel::default() }], ..Collection::default() }

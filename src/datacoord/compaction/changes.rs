@@ -15,7 +15,7 @@ pub(crate) struct ChangeSet {
     /// A Raft snapshot has replaced the state, or events were missed.
     pub reload_all: bool,
     pub collections: BTreeSet<i64>,
-    /// Collections whose unsorted segments or checkpoints have changed, which only affects L0 compaction.
+    /// Collections whose unsorted segments or checkpoints have changed, which only matters while deletes may wait.
     pub l0_collections: BTreeSet<i64>,
 }
 

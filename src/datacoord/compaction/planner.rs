@@ -101,8 +101,8 @@ impl Planner {
     }
 
     async fn tick(&mut self, changed: ChangeSet) -> Result<(), CallError> {
-        let has_deletes = |id: &i64| self.cache.get(id).is_some_and(|cached| cached.collection.has_deletes());
-        self.dirty.extend(changed.l0_collections.into_iter().filter(has_deletes));
+        let awaits_flushes = |id: &i64| self.cache.get(id).is_some_and(|cached| cached.collection.awaits_flushes());
+        self.dirty.extend(changed.l0_collections.into_iter().filter(awaits_flushes));
         self.dirty.extend(changed.collections);
         self.needs_full_reload |= changed.reload_all;
         self.refresh_settings()?;

@@ -140,6 +140,8 @@ impl SummaryReader<'_> {
         }
         let busy: BTreeSet<i64> = tasks.iter().flat_map(|task| &task.inputs).copied().collect();
         let flushed = segments.by_channel_state(vchannel, SegmentState::Flushed)?;
+        let flushed_ts = flushed.iter().map(|row| position_ts(row.dml_position.as_ref())).max().unwrap_or(0);
+        let has_buffered_writes = segments.checkpoint(vchannel)?.is_some_and(|saved| saved.timestamp < flushed_ts);
         for row in flushed.into_iter().filter(|row| !busy.contains(&row.id)) {
             let group = group_entry(&mut groups, row.partition_id);
             if row.level() == SegmentLevel::L2 {
@@ -156,7 +158,8 @@ impl SummaryReader<'_> {
         }
         let mut groups: Vec<Group> = groups.into_values().collect();
         groups.iter_mut().for_each(|group| group.segments.shrink_to_fit());
-        Ok(Channel { name: vchannel.to_owned(), truncating: segments.is_truncating(vchannel)?, groups })
+        let truncating = segments.is_truncating(vchannel)?;
+        Ok(Channel { name: vchannel.to_owned(), truncating, has_buffered_writes, groups })
     }
 
     /// Lowers the group's `unflushed_ts` to the segment's oldest row, which keeps later deletes out of L0 compaction.
@@ -170,7 +173,8 @@ impl SummaryReader<'_> {
     fn l0_segment(&self, row: &store::Segment) -> io::Result<L0Segment> {
         let files = self.view.segments().files(row.id)?;
         let deltalogs = files.deltalogs.iter().map(|group| group.binlogs.len() as u64).sum();
-        Ok(L0Segment { id: row.id, max_ts: position_ts(row.dml_position.as_ref()), deltalogs, bytes: row.memory_bytes })
+        let max_ts = position_ts(row.dml_position.as_ref());
+        Ok(L0Segment { id: row.id, max_ts, deleted_rows: to_u64(row.deleted_rows), deltalogs, bytes: row.memory_bytes })
     }
 
     fn segment(&self, row: &store::Segment) -> io::Result<Segment> {

@@ -39,6 +39,8 @@ pub(super) struct Channel {
     pub name: String,
     /// A truncation is in progress. A merge would mix rows from before and after it.
     pub truncating: bool,
+    /// The checkpoint is behind a flushed segment. The streaming node still buffers deletes, or other segments' rows.
+    pub has_buffered_writes: bool,
     /// One group per partition, including [`ALL_PARTITIONS`].
     pub groups: Vec<Group>,
 }
@@ -89,6 +91,7 @@ pub(super) struct L0Segment {
     pub id: i64,
     /// The timestamp of the last delete.
     pub max_ts: u64,
+    pub deleted_rows: u64,
     pub deltalogs: u64,
     pub bytes: u64,
 }
@@ -116,6 +119,11 @@ impl Collection {
     /// Whether level 0 segments wait to be compacted.
     pub(super) fn has_deletes(&self) -> bool {
         self.groups().any(|group| !group.l0.is_empty())
+    }
+
+    /// Whether a new checkpoint or a flush can make a compaction due.
+    pub(super) fn awaits_flushes(&self) -> bool {
+        self.has_deletes() || self.channels.iter().any(|channel| channel.has_buffered_writes)
     }
 
     /// Removes segments that must not be compacted now.

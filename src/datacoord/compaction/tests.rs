@@ -13,7 +13,7 @@ use roost_core::pb::data::{Binlog, FieldBinlog};
 use roost_core::pb::milvus::ManualCompactionRequest;
 use roost_core::pb::msg::MsgPosition;
 use roost_core::pb::store::{self, TaskKind};
-use roost_core::state::tables::TASK_FAILURES;
+use roost_core::state::tables::{CHECKPOINTS, TASK_FAILURES};
 use roost_core::state::task::DEFERRED_SINCE;
 use roost_core::state::testing::segments::{flushed, write};
 use roost_core::state::testing::{TS, TS_MS, alter, create_collection, index_command};
@@ -133,6 +133,27 @@ async fn the_leader_merges_old_and_new_segments() {
     fixture.wait_for(std::slice::from_ref(&first)).await;
     (4..=6).for_each(|id| fixture.write(5000 + id, |_, _| {}));
     fixture.wait_for(&[first, (TaskKind::Merge, vec![5004, 5005, 5006])]).await;
+    leading.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_leader_sees_the_checkpoint_that_a_merge_waits_for() {
+    let fixture = fixture().await;
+    let save_checkpoint = |ts| {
+        fixture.raft.write(|txn| {
+            let row = store::Checkpoint { position: Some(position(ts)) };
+            CHECKPOINTS.put(txn, &fixture.collection.vchannels[0], &row);
+            vec![Event::CheckpointsChanged { collection_id: fixture.collection.id }]
+        });
+    };
+    save_checkpoint(TS - 1);
+    (1..=3).for_each(|id| fixture.write(5000 + id, |segment, _| segment.dml_position = Some(position(TS))));
+    let leading = fixture.spawn_planner();
+    // The clock is paused, so this time passes only once the planner has nothing left to do.
+    tokio::time::sleep(Duration::from_secs(30)).await;
+    assert_eq!(fixture.compactions(), []);
+    save_checkpoint(TS);
+    fixture.wait_for(&[(TaskKind::Merge, vec![5001, 5002, 5003])]).await;
     leading.abort();
 }
 

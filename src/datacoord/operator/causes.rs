@@ -162,7 +162,7 @@ impl<'a> Explainer<'a> {
             _ if settings.only_indexed && !self.view.tasks().coverage(collection.id)?.covers(segment)? => {
                 "only indexed segments are merged"
             }
-            _ => "it is large, or no others of a similar size are ready; `roostctl compaction run` rewrites it anyway",
+            _ => "it is large, or too few of a similar size are ready; `roostctl compaction run` rewrites it anyway",
         }
         .to_owned())
     }

@@ -21,6 +21,16 @@ pub(super) fn is_small(segment: &Segment, max_bytes: u64, settings: &CompactionC
     segment.bytes < pack::scale(max_bytes, settings.small_ratio)
 }
 
+/// Returns the settings for a channel's merges. While many deletes may be on their way, a merge takes twice as many
+/// small segments, because its result would soon be rewritten again.
+pub(super) fn settings_for(channel: &Channel, settings: &CompactionConfig) -> CompactionConfig {
+    let rows: f64 = channel.groups.iter().flat_map(|group| &group.segments).map(|segment| segment.rows as f64).sum();
+    let deletes: f64 = channel.groups.iter().flat_map(|group| &group.l0).map(|l0| l0.deleted_rows as f64).sum();
+    let expects_rewrite = channel.has_buffered_writes || deletes > rows * settings.rewrite_ratio;
+    let factor = if expects_rewrite { 2 } else { 1 };
+    CompactionConfig { min_segments: settings.min_segments.saturating_mul(factor), ..*settings }
+}
+
 /// Appends the group's due merges to `specs`. By default, unindexed segments are skipped, because a merge would delay
 /// searches on them.
 pub(super) fn plan(

@@ -55,6 +55,7 @@ fn plan_channel(
             specs.extend(batches.into_iter().map(to_spec));
         }
     }
+    let merge_settings = merge::settings_for(channel, settings);
     for group in &channel.groups {
         if l0_partitions.iter().any(|partition| group.overlaps(*partition)) {
             continue;
@@ -70,7 +71,7 @@ fn plan_channel(
         if settings.automatic && settings.clustering && cluster::is_due(collection, group, settings, now_ms) {
             specs.extend(cluster::plan(collection, channel, group));
         } else {
-            merge::plan(collection, channel, group, settings, now_ms, specs);
+            merge::plan(collection, channel, group, &merge_settings, now_ms, specs);
         }
     }
 }

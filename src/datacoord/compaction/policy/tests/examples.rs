@@ -34,6 +34,24 @@ fn small_segments_are_merged_if_they_fill_a_segment_or_are_several() {
 }
 
 #[test]
+fn a_few_small_segments_wait_for_many_deletes() {
+    for (count, deleted_rows, has_buffered_writes, merges) in [
+        (3, 600, false, 1),
+        (3, 601, false, 0),
+        (5, 9000, false, 0),
+        (6, 9000, false, 1),
+        (5, 0, true, 0),
+        (6, 0, true, 1),
+    ] {
+        let rows = Group { unflushed_ts: ts_ago(100), ..group(7, segments(&vec![100; count])) };
+        let deletes = Group { l0: vec![L0Segment { deleted_rows, ..l0_segment(9, 50, 1, 1) }], ..Group::new(-1) };
+        let mut collection = collection(vec![deletes, rows]);
+        collection.channels[0].has_buffered_writes = has_buffered_writes;
+        assert_eq!(auto_plan(&collection).len(), merges, "{count} segments, {deleted_rows} deletes");
+    }
+}
+
+#[test]
 fn a_merge_that_takes_leftovers_makes_one_larger_segment() {
     let size =
         |sizes: &[u64]| plan(&collection(vec![group(7, segments(sizes))]), CompactionConfig::default(), 0)[0].max_bytes;
@@ -98,7 +116,7 @@ fn deletes_are_compacted_although_merges_are_off() {
 fn segments_of_different_partitions_and_vchannels_stay_apart() {
     let groups = || vec![group(7, segments(&[10, 10])), group(8, segments(&[10, 10]))];
     let mut two = collection(groups());
-    two.channels.push(Channel { name: "c_1v1".into(), truncating: false, groups: groups() });
+    two.channels.push(Channel { name: "c_1v1".into(), groups: groups(), ..Channel::default() });
     assert_eq!(auto_plan(&two), []);
 }
 

@@ -24,7 +24,7 @@ pub fn segments(sizes: &[u64]) -> Vec<Segment> {
 
 /// Returns a level 0 segment whose last delete was some seconds ago.
 pub fn l0_segment(id: i64, age_s: u64, logs: u64, mib: u64) -> L0Segment {
-    L0Segment { id, max_ts: ts_ago(age_s), deltalogs: logs, bytes: mib * MIB }
+    L0Segment { id, max_ts: ts_ago(age_s), deleted_rows: 1, deltalogs: logs, bytes: mib * MIB }
 }
 
 pub fn ts_ago(age_s: u64) -> u64 {
@@ -42,7 +42,7 @@ pub fn collection(groups: Vec<Group>) -> Collection {
         indexed: true,
         clustering_key: ClusteringKey::None,
         max_bytes: FULL_BYTES,
-        channels: vec![Channel { name: "c_1v0".into(), truncating: false, groups }],
+        channels: vec![Channel { name: "c_1v0".into(), groups, ..Channel::default() }],
     }
 }
 
