@@ -3,6 +3,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::RangeBounds;
 use std::time::Instant;
 
 use super::action::{ActionKey, LoadCause};
@@ -21,6 +22,14 @@ pub struct QueueTicket {
     pub cause: LoadCause,
     pub rank: SearchRank,
     pub sequence: u64,
+    /// Whether the load waits during the head start of the collections in use.
+    pub may_be_held: bool,
+}
+
+impl QueueTicket {
+    /// Precedes the loads of all other causes, which have no rank.
+    const AFTER_MISSING: Self =
+        QueueTicket { cause: LoadCause::Fresh, rank: SearchRank::Unknown, sequence: 0, may_be_held: false };
 }
 
 /// Orders the loads without which searches fail.
@@ -70,10 +79,15 @@ impl LoadQueue {
     }
 
     /// Returns the load that may start now.
-    pub fn peek(&self) -> Option<QueueTicket> {
+    pub fn peek(&self, has_head_start: bool) -> Option<QueueTicket> {
+        let first = self.first_ready(..)?;
+        if has_head_start && first.may_be_held { self.first_ready(QueueTicket::AFTER_MISSING..) } else { Some(first) }
+    }
+
+    fn first_ready(&self, range: impl RangeBounds<QueueTicket>) -> Option<QueueTicket> {
         match self.running {
-            ..SLOTS => self.waiting.keys().next().copied(),
-            running => self.starved.first().copied().filter(|_| running < SLOTS + RESERVED_SLOTS),
+            ..SLOTS => self.waiting.range(range).next().map(|(ticket, _)| *ticket),
+            running => self.starved.range(range).next().copied().filter(|_| running < SLOTS + RESERVED_SLOTS),
         }
     }
 

@@ -7,6 +7,7 @@
 //! - `action`, `request`, `inherit`: actions and their RPCs; `sources`: reads segments from DataCoord's state;
 //! - `node`: the query node client; `switch`: the fenced RPC that switches a delegator's target;
 //! - `tracker`: pending actions; `load_queue`: the loads of one node; `recovery`: node replacement;
+//! - `head_start`: holds loads back while the collections in use recover;
 //! - `control_loop`: the main loop; `cache`: the state that it shares with RPC handlers.
 //!
 //! The data distribution is not replicated: each new leader polls it before deciding anything. Delegators and served
@@ -16,6 +17,7 @@ mod action;
 mod cache;
 mod control_loop;
 mod explain;
+mod head_start;
 mod inherit;
 mod layout;
 mod load_queue;

@@ -140,6 +140,10 @@ impl RecoveryTracker {
         self.active.get(&node).is_some_and(|task| task.is_confirmed)
     }
 
+    pub fn is_replacing_any(&self) -> bool {
+        self.active.values().any(|task| task.is_confirmed)
+    }
+
     pub fn any_in(&self, state: RecoveryState) -> bool {
         self.active.values().any(|task| task.state() == state)
     }

@@ -9,6 +9,7 @@ use roost_core::process::backoff::Backoff;
 use tokio::task::AbortHandle;
 
 use super::action::{Action, ActionKey, LoadCause};
+use super::head_start::RecoveryHeadStart;
 use super::load_queue::{LoadQueue, QueueTicket, SearchRank, TrackerKey};
 use super::target::QueryTarget;
 use crate::limits;
@@ -32,6 +33,7 @@ pub struct ActionTracker {
     last_ticket: u64,
     /// By collection.
     ranks: BTreeMap<i64, SearchRank>,
+    pub head_start: RecoveryHeadStart,
     /// The target version and send time of recent actions that may leave a node's report unchanged.
     repeatable: BTreeMap<TrackerKey, (i64, Instant)>,
     /// Executed maintenance actions by collection, and when each may be sent again.
@@ -191,7 +193,10 @@ impl ActionTracker {
         let stage = action.queue().map_or(Stage::Running(None), |(node, cause)| {
             self.last_ticket += 1;
             let rank = self.ranks.get(&collection).copied().filter(|_| cause == LoadCause::Missing).unwrap_or_default();
-            let ticket = QueueTicket { cause, rank, sequence: self.last_ticket };
+            // Watches are not held: those that arrive before the WAL is open share one reader of it.
+            let may_be_held = matches!(action, Action::Load { cause: LoadCause::Missing, .. })
+                && !matches!(rank, SearchRank::Current(_));
+            let ticket = QueueTicket { cause, rank, sequence: self.last_ticket, may_be_held };
             self.queues.entry(node).or_default().add(ticket, key.clone());
             Stage::Waiting(ticket)
         });
@@ -215,9 +220,16 @@ impl ActionTracker {
         }
     }
 
+    /// Records whether the searches of a collection fail. That matters only while some arrive.
+    pub fn set_unserved(&mut self, collection: i64, is_unserved: bool) {
+        let is_searched = matches!(self.ranks.get(&collection), Some(SearchRank::Current(_)));
+        self.head_start.set_awaited(collection, is_searched && is_unserved);
+    }
+
     /// Pops the most urgent queued action whose node has a free slot. The caller must send or cancel it.
     pub fn pop_ready(&mut self) -> Option<(i64, Action)> {
-        let ready = self.queues.values_mut().filter_map(|queue| Some((queue.peek()?, queue)));
+        let has_head_start = self.head_start.is_active(Instant::now());
+        let ready = self.queues.values_mut().filter_map(|queue| Some((queue.peek(has_head_start)?, queue)));
         let (ticket, queue) = ready.min_by_key(|(ticket, _)| *ticket)?;
         let key = queue.start(ticket)?;
         let entry = self.pending.get_mut(&key)?;

@@ -41,6 +41,7 @@ impl ControlLoop<'_> {
         if plan.actions.iter().any(|action| matches!(action, Action::Watch { .. })) && self.supersede_target(id) {
             return Ok(());
         }
+        self.tracker.set_unserved(id, plan.serving_replicas == 0);
         self.defer_restarts(id, &mut plan);
         self.report_shortage(id, &mut plan);
         let is_recording = self.record(&meta, &target, &replica_nodes, &plan);
@@ -169,6 +170,7 @@ impl ControlLoop<'_> {
         self.update_totals(id, Vec::new());
         self.state.remove(&id);
         self.tracker.rank(id, None);
+        self.tracker.set_unserved(id, false);
         let is_cleared = self.release(id);
         if is_cleared {
             self.releasing.remove(&id);

@@ -99,6 +99,9 @@ impl ControlLoop<'_> {
                         streams = worker.can_be_delegator(),
                         "query node joined"
                     );
+                    if worker.can_be_delegator() && self.recoveries.is_replacing_any() {
+                        self.tracker.head_start.begin(Instant::now());
+                    }
                     self.nodes.insert(id, TrackedNode::new(&task.cluster, worker));
                 }
             }

@@ -92,3 +92,19 @@ fn the_time_left_follows_the_pace_since_the_first_recovered_collection() {
     recoveries.observe(1, |_| true, None, 62_000);
     assert_eq!(recoveries.list(62_000)[0].time_left_ms, Some(6000));
 }
+
+#[test]
+fn unsearched_collections_wait_until_the_searched_ones_answer() {
+    let mut tracker = ActionTracker::default();
+    tracker.head_start.begin(Instant::now());
+    tracker.rank(8, Some(Instant::now()));
+    for collection in [7, 8] {
+        tracker.set_unserved(collection, true);
+        tracker.add(collection, &load(collection, LoadCause::Missing));
+    }
+    let started = |tracker: &mut ActionTracker| Vec::from_iter(std::iter::from_fn(|| Some(tracker.pop_ready()?.0)));
+    tracker.add(9, &load(9, LoadCause::Fresh));
+    assert_eq!(started(&mut tracker), [8, 9]);
+    tracker.set_unserved(8, false);
+    assert_eq!(started(&mut tracker), [7]);
+}

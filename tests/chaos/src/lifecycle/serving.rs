@@ -14,10 +14,15 @@ use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
 use super::checks::{FAILOVER_LIMIT, Promise, insist, insist_within, items};
+use super::runner::is_simulated;
 use super::world::{DATA_NODE, QUERY_NODES, STREAMING_NODES, World};
 use crate::support::client::{Client, ClientError, check_status, with_timeout};
 use crate::workload::rows::COLLECTION;
 
+/// Variants from this one on choose the rare form of a step.
+const RARE_VARIANTS: usize = 80;
+/// A collection is evicted at the earliest this long after its last search.
+const EVICTION_DELAY: Duration = Duration::from_secs(60);
 const OVERLOAD_DELAY_MS: u32 = 2_500;
 const ABANDON_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -60,6 +65,7 @@ impl World<'_> {
         self.has_troubled_workers = true;
         let number = [STREAMING_NODES, QUERY_NODES].concat()[variant % 4];
         match variant / 4 % if self.env.has_real_nodes { 3 } else { 6 } {
+            _ if variant >= RARE_VARIANTS => self.restart_serving_nodes().await?,
             0 => self.sim.power(number, Power::Crashed).await?,
             1 => self.sim.power(number, Power::Paused).await?,
             2 => self.sim.power(number, Power::Stopped).await?,
@@ -70,6 +76,15 @@ impl World<'_> {
         self.check_rows().await?;
         // Imported rows appear only if every coordinator still makes progress. Busy delegators need version 12.
         if self.older.is_empty() { self.import("import").await } else { Ok(()) }
+    }
+
+    async fn restart_serving_nodes(&self) -> Result<()> {
+        for power in [Power::Crashed, Power::Running] {
+            for number in [STREAMING_NODES, QUERY_NODES].concat() {
+                self.sim.power(number, power).await?;
+            }
+        }
+        Ok(())
     }
 
     async fn overload(&self, numbers: &[u32]) -> Result<()> {
@@ -142,17 +157,35 @@ impl World<'_> {
         self.site.command(&line).await.map(drop)
     }
 
-    pub async fn release_when_idle(&mut self, node: usize, variant: usize) -> Result<()> {
-        if !self.older.is_empty() {
-            return Ok(());
-        }
-        self.set_idle_timeout(2).await?;
+    async fn wait_until_idle(&self) -> Result<()> {
         insist(Promise::Work, async || {
             let list = self.site.try_command("load list").await.map_err(|err| err.text)?;
             let is_idle = |load: &Value| load["collection"] == COLLECTION && load["idle"] == true;
             if items(&list["loads"]).iter().any(is_idle) { Ok(()) } else { Err(format!("it is not idle: {list}")) }
         })
-        .await?;
+        .await
+    }
+
+    /// Full query nodes must give up the collection long before its idle timeout.
+    async fn evict(&mut self) -> Result<()> {
+        self.set_idle_timeout(86_400).await?;
+        self.import("import").await?;
+        self.report_memory(100).await?;
+        sleep(EVICTION_DELAY).await;
+        self.wait_until_idle().await?;
+        self.report_memory(0).await
+    }
+
+    pub async fn release_when_idle(&mut self, node: usize, variant: usize) -> Result<()> {
+        if !self.older.is_empty() {
+            return Ok(());
+        }
+        if variant >= RARE_VARIANTS && is_simulated() && !self.has_troubled_workers {
+            self.evict().await?;
+        } else {
+            self.set_idle_timeout(2).await?;
+            self.wait_until_idle().await?;
+        }
         let state = self.load_state().await?;
         Promise::Commands.require(state == LoadState::Loaded, || format!("an idle collection is {state:?}"))?;
         match variant % 6 {

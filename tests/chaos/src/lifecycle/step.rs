@@ -41,6 +41,7 @@ pub enum Verb {
     DropPartition,
     SetReplicas,
     /// From now on the collection is released when idle. The variant chooses what happens before the next search.
+    /// From 80 on, full query nodes evict it.
     Idle,
     /// With an odd variant, a backup is made in between.
     DropAndUndrop,
@@ -98,6 +99,7 @@ pub enum Verb {
     LoseAnswers,
     StallWal,
     /// Until the next cure, a streaming or query node is lost, hangs or is busy, or all of them are busy.
+    /// With a variant from 80 on, all of them crash and start again.
     TroubleWorker,
     LoseDataNode,
     FillQueryNodes,
