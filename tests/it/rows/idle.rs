@@ -118,5 +118,14 @@ async fn a_full_node_says_what_is_missing_and_then_gives_up_the_collection_that_
             .then_some(())
     })
     .await;
+
+    env.ctl("load release late").await;
+    let started = Instant::now();
+    eventually("it fits again", TIMEOUT * 3, async || env.sim.keys(ids[1]).await.ok()).await;
+    soon("the problem ends", async || {
+        (!env.cluster.ctl(&["-o", "json", "problems"]).await.stdout.contains("collection_unserved")).then_some(())
+    })
+    .await;
+    assert!(started.elapsed() < Duration::from_secs(90), "the problem has only expired");
     env.finish().await;
 }

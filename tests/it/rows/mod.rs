@@ -18,6 +18,7 @@
 //! - `model`: random steps that also compact, import and collect garbage; `files`: object store consistency checks.
 
 mod announced;
+mod backlog;
 mod backup;
 mod caches;
 mod files;

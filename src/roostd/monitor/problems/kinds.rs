@@ -97,7 +97,7 @@ kinds! {
     /// Correct `object_storage`, put the files back, or drop their owners. Then use `roostctl gc run --dry-run`.
     FILES_MISSING = "files_missing",
     /// No replica of a loaded collection answers, so its searches fail.
-    /// Start the missing query or streaming node. Roost then loads the collection by itself.
+    /// Start the missing query or streaming node, or add memory. Roost then loads the collection by itself.
     COLLECTION_UNSERVED = "collection_unserved",
     /// A Milvus process does not answer, so its work waits.
     /// Restart it or repair the network. When its session ends, other nodes take its work.
