@@ -63,6 +63,9 @@ class Bench:
         """Returns the pid of the active mixcoord."""
         return self._mixcoords[0].pid
 
+    def node_pids(self) -> list[int]:
+        return [node.pid for node in self._deployment.nodes]
+
     def stop_mixcoord(self) -> None:
         self._mixcoords[0].stop()
 

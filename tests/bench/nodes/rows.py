@@ -39,12 +39,12 @@ def vector(key: int, dimensions: int) -> bytes:
 
 
 @lru_cache(maxsize=8)
-def columns(keys: Sequence[int], dimensions: int) -> list[Any]:
+def columns(keys: Sequence[int], dimensions: int, version: int = 0) -> list[Any]:
     ids = schema.FieldData(field_name="id", type=schema.Int64)
     ids.scalars.long_data.data.extend(keys)
     vectors = schema.FieldData(field_name="vector", type=schema.FloatVector)
     vectors.vectors.dim = dimensions
-    values = array("f", b"".join(vector(key, dimensions) for key in keys))
+    values = array("f", b"".join(vector(version << 32 | key, dimensions) for key in keys))
     vectors.vectors.float_vector.data.extend(values)
     return [ids, vectors]
 
@@ -77,8 +77,9 @@ class Collection:
     def insert(self, keys: range) -> None:
         self._call("Insert", fields_data=columns(keys, self.dimensions), num_rows=len(keys))
 
-    def upsert(self, keys: tuple[int, ...]) -> None:
-        self._call("Upsert", fields_data=columns(keys, self.dimensions), num_rows=len(keys))
+    def upsert(self, keys: tuple[int, ...], version: int) -> None:
+        """Each version has other vectors. A sorted file would compress equal ones."""
+        self._call("Upsert", fields_data=columns(keys, self.dimensions, version), num_rows=len(keys))
 
     def release(self) -> None:
         self._call("ReleaseCollection")

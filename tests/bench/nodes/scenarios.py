@@ -122,7 +122,7 @@ class Scenarios:
         (collection,) = self._load([128], rows=UPSERTED_KEYS)
         before, choices, began = stored_row_bytes(), random.Random(1), time.monotonic()
         for second in range(1, seconds + 1):
-            collection.upsert(tuple(choices.sample(range(UPSERTED_KEYS), UPSERTS_PER_SECOND)))
+            collection.upsert(tuple(choices.sample(range(UPSERTED_KEYS), UPSERTS_PER_SECOND)), version=second)
             time.sleep(max(0, began + second - time.monotonic()))
         levels = [info.level for info in collection.segments()]
         # Rows that are only in the WAL would make the rewritten bytes look smaller.

@@ -136,6 +136,11 @@ impl Deployment {
         Ok(self.cluster.cpu()? + self.mixcoord_pid.map_or(Ok(Duration::ZERO), cpu_of)?)
     }
 
+    /// Returns the CPU time of the proxy and of the query, streaming and data nodes.
+    pub fn nodes_cpu(&mut self) -> Result<Duration> {
+        self.call::<Vec<u32>>("node_pids", json!({}))?.into_iter().map(cpu_of).sum()
+    }
+
     /// Returns the memory of Roost, or that of mixcoord and etcd.
     pub fn resident_bytes(&self) -> Result<u64> {
         Ok(self.cluster.resident_bytes()? + self.mixcoord_pid.map_or(Ok(0), resident_bytes_of)?)

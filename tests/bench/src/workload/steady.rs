@@ -1,5 +1,5 @@
-//! Runs puts for minutes, to include all periodic work: both sides compact their history every minute and purge their
-//! Raft logs, and Roost compares state hashes. The first large compaction happens when a cluster is two minutes old.
+//! Runs puts for minutes, to include all periodic work: both sides keep a minute of history and purge their Raft
+//! logs, and Roost compares state hashes. etcd's first large compaction happens when it is two minutes old.
 
 use std::process::Stdio;
 use std::time::{Duration, Instant};
@@ -26,7 +26,7 @@ const MANY_CLIENTS: usize = 256;
 const FEW_CLIENTS: [usize; 2] = [1, 64];
 const MINUTE: Duration = Duration::from_secs(60);
 const TWO_MINUTES: Duration = Duration::from_secs(120);
-/// Like Roost's default, this keeps one to two minutes of history. A fast machine would exceed etcd's default quota.
+/// Like Roost's default, this keeps at least a minute of history. A fast machine would exceed etcd's default quota.
 const ETCD_FLAGS: [&str; 3] =
     ["--auto-compaction-mode=periodic", "--auto-compaction-retention=1m", "--quota-backend-bytes=8589934592"];
 
@@ -82,7 +82,7 @@ impl Bench {
         ensure!(remaining > MINUTE, "filling the log took more than the first minute");
         let early = self.put_for(remaining).await?;
         let revision = self.get(0).await?;
-        let late = self.put_for(TWO_MINUTES).await?;
+        let (late, stored_mib) = tokio::try_join!(self.put_for(TWO_MINUTES), self.peak_stored_mib(TWO_MINUTES))?;
         self.ensure_compacted(revision / 2).await?;
         let rate = self.metric("put of 256 B, minutes 3 and 4", "puts/s", put_goal(self.clients));
         let ratio = self.metric("puts in minutes 3 and 4 over minutes 1 and 2", "x", Goal::OursAtLeast(0.85));
@@ -91,7 +91,10 @@ impl Bench {
             Sample::throughput(rate, &late),
             Sample::cpu("put of 256 B, minutes 3 and 4: servers' CPU", rate, &late),
             Sample::new(ratio, late.per_second() / early.per_second()),
-            Sample::new(self.metric("data of a node after minute 4", "MiB", Goal::None), self.stored_mib().await?),
+            Sample::new(
+                self.metric("most data of a node in minutes 3 and 4", "MiB", Goal::RatioAtMost(1.0)),
+                stored_mib,
+            ),
         ])
     }
 
@@ -107,10 +110,15 @@ impl Bench {
         Ok(reply.header.unwrap_or_default().revision)
     }
 
-    /// Returns the database size in use, which shows whether the compacted history was actually deleted.
-    async fn stored_mib(&self) -> Result<f64> {
-        let status = MaintenanceClient::new(self.channels[0].clone()).status(StatusRequest {}).await?;
-        Ok((status.into_inner().db_size_in_use >> 20) as f64)
+    /// Returns the largest database size in use, without logs. A single sample would depend on the last compaction.
+    async fn peak_stored_mib(&self, duration: Duration) -> Result<f64> {
+        let mut client = MaintenanceClient::new(self.channels[0].clone());
+        let (started, mut peak) = (Instant::now(), 0);
+        while started.elapsed() < duration {
+            peak = peak.max(client.status(StatusRequest {}).await?.into_inner().db_size_in_use);
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+        Ok((peak >> 20) as f64)
     }
 
     /// Fails unless `revision` was compacted, because a side that skipped compaction would have had less work.
