@@ -13,13 +13,9 @@ use roost_core::state::{Command, Reply};
 
 /// How often to check for new compactions. Callers never wait for this: a physical compaction deletes its own rows.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Interval between automatic compactions. Under steady writes, the history is most of the stored data.
-const COMPACT_INTERVAL: Duration = Duration::from_secs(15);
-/// The history of this many intervals is kept, however much was written, because a watcher may reconnect that late.
-const KEPT_INTERVALS: usize = 4;
-
-/// The revisions that were current at the last automatic compactions, oldest first.
-type RecentRevisions = [i64; KEPT_INTERVALS];
+/// Interval between automatic compactions. Each keeps the revision that was current at the previous one, however much
+/// was written since, because a watcher may reconnect that late.
+const COMPACT_INTERVAL: Duration = Duration::from_secs(60);
 
 pub struct HistoryCompactor {
     /// Number of revisions that automatic compaction keeps; 0 turns it off.
@@ -36,7 +32,8 @@ struct Progress {
     /// All compacted rows below this revision were reclaimed.
     reclaimed: i64,
     compacted_at: Instant,
-    recent: RecentRevisions,
+    /// The revision that was current at the last automatic compaction.
+    prev_revision: i64,
 }
 
 #[tonic::async_trait]
@@ -51,8 +48,7 @@ impl CleanupTask for HistoryCompactor {
 
     async fn clean(&self, leader: &Leader) -> Result<(), CallError> {
         // A new leader does not know what its predecessor reclaimed, so it starts from revision 0.
-        let initial =
-            Progress { term: leader.term(), reclaimed: 0, compacted_at: Instant::now(), recent: [0; KEPT_INTERVALS] };
+        let initial = Progress { term: leader.term(), reclaimed: 0, compacted_at: Instant::now(), prev_revision: 0 };
         let mut progress = self.progress.lock().filter(|saved| saved.term == leader.term()).unwrap_or(initial);
         let result = self.check(leader, &mut progress).await;
         *self.progress.lock() = Some(progress);
@@ -72,7 +68,7 @@ impl HistoryCompactor {
     async fn check(&self, leader: &Leader, progress: &mut Progress) -> Result<(), CallError> {
         if self.keep_revisions > 0 && progress.compacted_at.elapsed() >= self.compact_period {
             progress.compacted_at = Instant::now();
-            self.compact(leader, &mut progress.recent).await?;
+            self.compact(leader, &mut progress.prev_revision).await?;
         }
         let compacted = keyspace::revisions(leader.view()?.as_ref())?.compacted;
         if progress.reclaimed == compacted {
@@ -85,11 +81,10 @@ impl HistoryCompactor {
         Ok(())
     }
 
-    async fn compact(&self, leader: &Leader, recent: &mut RecentRevisions) -> Result<(), CallError> {
+    async fn compact(&self, leader: &Leader, prev_revision: &mut i64) -> Result<(), CallError> {
         let Revisions { current, compacted } = keyspace::revisions(leader.view()?.as_ref())?;
         let oldest_retained = current.saturating_sub(i64::try_from(self.keep_revisions).unwrap_or(i64::MAX));
-        let revision = oldest_retained.min(std::mem::replace(&mut recent[0], current));
-        recent.rotate_left(1);
+        let revision = oldest_retained.min(std::mem::replace(prev_revision, current));
         if revision > compacted {
             // The command is rejected if a client has compacted further in the meantime.
             leader.propose(Command::Keyspace(KeyspaceCommand::Compact { revision })).await?;
@@ -197,14 +192,14 @@ mod tests {
         fixture.tasks.abort();
         let task = HistoryCompactor::new(10);
         let leader = Leader::new(fixture.proposer.clone(), 1);
-        let mut recent = RecentRevisions::default();
+        let mut prev_revision = 0;
         let mut compacted = Vec::new();
-        for puts in [30, 200, 0, 0, 0, 0] {
+        for puts in [30, 200, 0] {
             fixture.put(puts).await;
-            task.compact(&leader, &mut recent).await.unwrap();
+            task.compact(&leader, &mut prev_revision).await.unwrap();
             compacted.push(keyspace::revisions(leader.view().unwrap().as_ref()).unwrap().compacted);
         }
-        assert_eq!(compacted, [0, 0, 0, 0, 31, 221]);
+        assert_eq!(compacted, [0, 31, 221]);
         fixture.tasks = tokio::spawn(async {});
     }
 }
