@@ -92,23 +92,20 @@ impl ControlLoop<'_> {
                     (true, false) if node.failures == 0 => self.cancel_recovery(id),
                     _ => {}
                 },
-                None => {
-                    tracing::info!(
-                        node = id,
-                        address = worker.address,
-                        streams = worker.can_be_delegator(),
-                        "query node joined"
-                    );
-                    if worker.can_be_delegator() && self.recoveries.is_replacing_any() {
-                        self.tracker.head_start.begin(Instant::now());
-                    }
-                    self.nodes.insert(id, TrackedNode::new(&task.cluster, worker));
-                }
+                None => self.add_node(id, worker),
             }
             self.next_round_at = Instant::now();
         }
         self.sessions_changed = false;
         Ok(())
+    }
+
+    fn add_node(&mut self, id: i64, worker: Worker) {
+        tracing::info!(node = id, address = worker.address, streams = worker.can_be_delegator(), "query node joined");
+        if worker.can_be_delegator() && self.recoveries.is_replacing_any() {
+            self.tracker.head_start.begin(Instant::now());
+        }
+        self.nodes.insert(id, TrackedNode::new(&self.task.cluster, worker));
     }
 
     /// Makes other nodes take over the data of a node.
