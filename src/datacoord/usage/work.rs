@@ -34,7 +34,7 @@ pub struct TaskBacklog {
     pub waiting_since_ms: Option<u64>,
     /// When the oldest running attempt began.
     pub running_since_ms: Option<u64>,
-    /// The uncompressed size of the segments that the tasks replace. Only compactions have any.
+    /// The uncompressed size of the segments that the tasks replace. Only sorts and compactions have any.
     pub input_bytes: u64,
 }
 
@@ -70,7 +70,8 @@ impl DataCoord {
             KINDS.map(kind_name).into_iter().chain([IMPORT]).map(|kind| (kind, TaskBacklog::default())).collect();
         let mut inputs = BTreeMap::<_, Vec<i64>>::new();
         TASKS.for_each(view.as_ref(), &(), |_, task| {
-            inputs.entry(kind_name(task.kind())).or_default().extend(&task.inputs);
+            let sorted = (task.kind() == TaskKind::Sort).then_some(&task.segment_id);
+            inputs.entry(kind_name(task.kind())).or_default().extend(task.inputs.iter().chain(sorted));
             let started_ms = (task.node != 0).then_some(task.given_ms);
             backlogs
                 .entry(kind_name(task.kind()))

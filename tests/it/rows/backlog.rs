@@ -1,5 +1,7 @@
 //! Tests of the metric by which operators scale data nodes.
 
+use std::time::Duration;
+
 use roost::pb::sim::Power;
 
 use super::TIMEOUT;
@@ -10,6 +12,8 @@ use crate::support::eventually;
 impl TestEnv {
     /// Only the leader has the metric.
     async fn backlog_bytes(&self) -> Option<f64> {
+        // Scrapes are costly, and the leader samples its tasks only every few seconds.
+        tokio::time::sleep(Duration::from_secs(1)).await;
         let mut text = String::new();
         for node in 1..=3 {
             text += &get(&self.cluster.addrs(node).http, "/metrics").await.1;

@@ -103,7 +103,11 @@ fn tasks(stats: &ClusterStats, backlogs: &TaskBacklogs) -> [Series; 3] {
     let ages = backlogs.iter().map(|(kind, backlog)| (kind, stats.age_secs(backlog.created_ms)));
     let input_bytes: f64 = backlogs.values().map(|backlog| backlog.input_bytes as f64).sum();
     [
-        Series::gauge("compaction_backlog_bytes", "Uncompressed input of unfinished compactions", input_bytes),
+        Series::gauge(
+            "compaction_backlog_bytes",
+            "Uncompressed input of unfinished sorts and compactions",
+            input_bytes,
+        ),
         Series::gauges("tasks", "Unfinished tasks of data nodes, and imports", counts),
         Series::by_label("task_oldest_seconds", "Age of the oldest unfinished task", "kind", ages),
     ]
