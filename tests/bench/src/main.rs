@@ -75,7 +75,7 @@ struct Options {
     /// Program for simulated streaming nodes.
     #[arg(long, value_name = "FILE")]
     roost_sim: PathBuf,
-    /// The Milvus 2.6 to compare with. Its nodes need the network of scripts/lib/isolated.
+    /// The Milvus 2.6 or 3.0 to compare with. Its nodes need the network of scripts/lib/isolated.
     #[arg(long, value_name = "PROGRAM", requires = "milvus_configs")]
     milvus: Option<PathBuf>,
     /// The folder of its milvus.yaml.
