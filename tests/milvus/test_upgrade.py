@@ -1,6 +1,7 @@
 """All nodes switch from Milvus 2.6 to 3.0 and back, one at a time, under inserts, flushes, searches and DDL."""
 
 import itertools
+import json
 import threading
 import time
 from collections import Counter
@@ -141,4 +142,6 @@ def test_all_nodes_go_to_3_and_back(older: Milvus, milvus: Milvus, tmp_path: Pat
         assert not calls.missed
         assert_nothing_is_lost(client, traffic)
         assert table.count(client) == len(table.versions(client)), "a row is there twice"
+        listing = ("ctl", "-o", "json", "broadcast", "list")
+        eventually("all broadcasts are delivered", lambda: json.loads(cluster.roost.command(*listing))["pending"] == 0)
         wal.assert_each_broadcast_is_written_once(cluster.capture.calls())

@@ -29,8 +29,8 @@ use crate::DataCoord;
 
 /// Number of collections scanned per list page.
 const PAGE_SIZE: usize = 1000;
-/// How long an undrop waits for the preceding drop to finish.
-const DROP_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long an undrop waits for the preceding drop to finish. The broadcaster may hold back a DropAlias for 5 s.
+const DROP_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Time reserved for responding before the call's deadline.
 const RESPONSE_MARGIN: Duration = Duration::from_millis(500);

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use roost_core::cluster::leader::{Leader, LeaderTask};
 use roost_core::cluster::raft_node::StateChange;
@@ -14,9 +15,11 @@ use roost_core::state::Event;
 use roost_core::state::limits::MAX_BROADCAST_BATCH;
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
 use super::drive::{BroadcastContext, drive};
 use super::metrics::BroadcastMetrics;
+use super::notice_limiter::NoticeLimiter;
 use super::notices::{self, NoticeBatchResult};
 use super::producer_pool::ProducerPool;
 use super::progress::BroadcastProgress;
@@ -53,7 +56,9 @@ impl LeaderTask for Broadcaster {
                 continue;
             }
             state.start_ready();
+            let notice_delay = state.start_notices();
             tokio::select! {
+                () = tokio::time::sleep(notice_delay.unwrap_or_default()), if notice_delay.is_some() => {}
                 change = changes.next() => match change {
                     StateChange::Events(events) => state.handle_events(&events),
                     StateChange::Reset => state.reload(),
@@ -96,6 +101,7 @@ struct LeaderState<'t> {
     notices: VecDeque<i64>,
     /// The backoff between failed notice batches; `None` while a batch is in flight.
     notice_backoff: Option<Backoff>,
+    notice_limiter: NoticeLimiter,
     wake_notices: Arc<Notify>,
     running: JoinSet<Completion>,
 }
@@ -122,6 +128,7 @@ impl<'t> LeaderState<'t> {
             wakers: BTreeMap::new(),
             notices: VecDeque::new(),
             notice_backoff: Some(Backoff::new(limits::BROADCAST_RETRY_MIN, limits::BROADCAST_RETRY_MAX)),
+            notice_limiter: NoticeLimiter::default(),
             wake_notices: Arc::default(),
             running: JoinSet::new(),
         }
@@ -166,20 +173,26 @@ impl<'t> LeaderState<'t> {
                 Completion::Broadcast(id)
             });
         }
-        self.start_notices();
         self.broadcaster.metrics.set_waiting(self.locks.len().saturating_sub(self.wakers.len()) + self.notices.len());
         self.broadcaster.progress.set_queued_notices(self.notices.len());
     }
 
-    fn start_notices(&mut self) {
-        let Some(backoff) = self.notice_backoff.take_if(|_| !self.notices.is_empty()) else { return };
+    /// Returns when to try again if the notices are held back.
+    fn start_notices(&mut self) -> Option<Duration> {
+        let delay = self.notice_limiter.delay(Instant::now(), self.notices.len());
+        let is_due = delay.is_none() && !self.notices.is_empty();
+        let Some(backoff) = self.notice_backoff.take_if(|_| is_due) else { return delay };
         let ids: Vec<i64> = self.notices.iter().take(MAX_BROADCAST_BATCH).copied().collect();
         let ctx = self.ctx.clone();
         let wake = self.wake_notices.clone();
         self.running.spawn(async move { Completion::Notices(notices::deliver(&ctx, &ids, backoff, &wake).await) });
+        None
     }
 
     fn finish_notices(&mut self, batch: NoticeBatchResult) {
+        if batch.remaining.len() < batch.count {
+            self.notice_limiter.record_batch(Instant::now());
+        }
         self.notices.drain(..batch.count);
         batch.remaining.into_iter().rev().for_each(|id| self.notices.push_front(id));
         self.notice_backoff = Some(batch.backoff);

@@ -22,7 +22,7 @@ use crate::broadcast::BroadcastProgress;
 
 /// Callers are throttled while more notices (control channel messages) than this are queued. A node acknowledges each
 /// notice with an RPC, and flushes no rows of that WAL in the meantime.
-const NOTICES_QUEUED_MAX: usize = 64;
+pub(super) const NOTICES_QUEUED_MAX: usize = 64;
 /// Bounds the throttling. The change is already usable, so an unowned control channel only slows callers down.
 const THROTTLE_TIMEOUT: Duration = Duration::from_secs(1);
 

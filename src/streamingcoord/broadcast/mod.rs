@@ -2,7 +2,7 @@
 //!
 //! - `service`: StreamingCoordBroadcastService; `request`: converts its requests to commands;
 //! - `broadcaster`: the leader task; `resource_locks`: orders conflicting broadcasts; `drive`: executes one broadcast;
-//! - `notices`: sends the messages that go only to the control channel;
+//! - `notices`: sends the messages that go only to the control channel; `notice_limiter`: limits how often;
 //! - `sweep`: deletes old broadcasts; `announcer`: backfills CreateCollection messages for old collections;
 //! - `producer`: an append stream to one node; `producer_pool`: the streams of all pchannels;
 //! - `writer`: WAL access for other coordinators; `progress`: in-memory results for waiting callers;
@@ -19,6 +19,7 @@ mod broadcaster;
 mod change_barrier;
 mod drive;
 mod metrics;
+mod notice_limiter;
 mod notices;
 pub mod operator;
 mod orphans;

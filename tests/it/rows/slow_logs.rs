@@ -99,8 +99,9 @@ async fn changes_behind_many_aliases_are_in_the_logs_when_they_are_answered() {
 
     let status = with_timeout(env.client().milvus.add_collection_field(new_field("added"))).await;
     check_status(status.ok()).unwrap();
-    // Broadcasting the aliases one at a time would take 40 s.
-    assert_eq!(env.pending_broadcasts().await, [""; 0]);
+    // Broadcasting the aliases one at a time would take 40 s. Only a last, incomplete batch may be held back.
+    let pending = env.pending_broadcasts().await;
+    assert!(pending.len() < 32 && pending.iter().all(|kind| kind == "CreateAlias"), "{pending:?}");
     env.check_rows("written to after the truncation").await;
     env.finish().await;
 }

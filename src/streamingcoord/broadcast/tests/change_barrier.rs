@@ -12,6 +12,7 @@ use roost_core::state::testing::{alter, create_alias, create_collection, create_
 
 use super::*;
 use crate::broadcast::CatalogBarrier;
+use crate::broadcast::notice_limiter::{BATCH_BURST, BATCH_INTERVAL};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn creations_return_once_all_wals_have_them() {
@@ -121,6 +122,17 @@ async fn waiting_notices_are_sent_together_and_in_order() {
     let mut seen = BTreeSet::new();
     ids.retain(|id| seen.insert(*id));
     assert!(ids.len() == 50 && ids.is_sorted(), "{ids:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_notice_after_a_burst_is_held_back_and_then_sent() {
+    let (fixture, _node) = Fixture::with_collection().await;
+    let began = Instant::now();
+    for number in 0..=BATCH_BURST {
+        fixture.propose(create_alias("", &format!("a{number}"), "c")).await;
+        wait_until("it is delivered", || fixture.totals().pending == 0).await;
+    }
+    assert!(began.elapsed() >= BATCH_INTERVAL);
 }
 
 #[tokio::test(flavor = "multi_thread")]
