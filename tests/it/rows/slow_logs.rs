@@ -103,6 +103,7 @@ async fn changes_behind_many_aliases_are_in_the_logs_when_they_are_answered() {
     let pending = env.pending_broadcasts().await;
     assert!(pending.len() < 32 && pending.iter().all(|kind| kind == "CreateAlias"), "{pending:?}");
     env.check_rows("written to after the truncation").await;
+    env.cluster.wait_for_broadcasts().await;
     env.finish().await;
 }
 
