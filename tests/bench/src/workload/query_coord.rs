@@ -36,6 +36,8 @@ const STREAMERS: i64 = 10;
 const CLIENTS: [u64; 2] = [1, 4];
 const REPEATS: usize = 9;
 const TIMEOUT: Duration = Duration::from_secs(600);
+/// The deliberate delay of a handoff would hide the cost of a flush.
+const SETTINGS: &str = "query: { handoff_delay_ms: 0 }\n";
 
 const ROUND: Metric = metric("round over all loaded collections, median", 0, "ms", 300.0);
 const FLUSH: Metric = metric("segment flushed, until it is sorted, loaded and searched, slowest", 1, "s", 1.0);
@@ -60,7 +62,7 @@ pub async fn run(env: &BenchEnv) -> Result<Vec<Sample>> {
         STREAMING.put(txn, &(), &streaming);
         Ok(())
     })?;
-    let mut cluster = fixture::start(env, "", state).await?;
+    let mut cluster = fixture::start(env, SETTINGS, state).await?;
     let (started, leader) = (Instant::now(), cluster.leader().await?);
     let (http, channel) = (cluster.http()[leader].clone(), connect(&cluster.internal()[leader]).await?);
     wait_for_round(&http, 1.0).await?;
