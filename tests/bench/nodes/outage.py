@@ -79,7 +79,7 @@ class Outage:
         return pauses | {"short_counts": self._short_counts, "rows": self._check_rows() if over else None}
 
     def _insert(self) -> None:
-        # No key is sent twice, so a duplicate is the cluster's fault.
+        # No key is sent twice, so a duplicate arose in the cluster. A proxy's retry of an append can cause one.
         keys = range(self._next_key, self._next_key + BATCH)
         self._next_key += BATCH
         self._collection.insert(keys)
