@@ -14,6 +14,8 @@ use crate::support::{eventually, soon};
 
 /// A query node of 1 MiB holds two such collections.
 const TENANT_ROWS: i64 = 12_000;
+/// A collection can be evicted after a minute without searches. No call shows that.
+const EVICTION_DELAY: Duration = Duration::from_secs(65);
 
 impl TestEnv {
     async fn idle_collections(&self) -> Vec<String> {
@@ -28,11 +30,11 @@ impl TestEnv {
     }
 
     /// Begins to load a new collection, and returns its id.
-    async fn add_tenant(&mut self, name: &str) -> i64 {
+    async fn add_tenant(&mut self, name: &str, rows: i64) -> i64 {
         let request = new_collection(name).into_inner();
         call!(self, milvus.create_collection(request));
         let collection_id = self.client().describe(name).await.unwrap().collection_id;
-        let write = WriteRequest { collection_id, inserts: (0..TENANT_ROWS).collect(), ..Default::default() };
+        let write = WriteRequest { collection_id, inserts: (0..rows).collect(), ..Default::default() };
         self.sim.write(write).await.unwrap();
         self.sim.flush(collection_id).await.unwrap();
         let index = new_index(name);
@@ -44,6 +46,27 @@ impl TestEnv {
         let load = LoadCollectionRequest { collection_name: name.into(), ..Default::default() };
         call!(self, milvus.load_collection(load));
         collection_id
+    }
+
+    async fn with_full_node(tenants: [&str; 2]) -> (Self, Vec<i64>) {
+        let mut env = TestEnv::start_with_flags(Vec::new(), SESSION_S, None, &["--memory-bytes=1048576".into()]).await;
+        env.sim.power(env.pick_node("querynode").await, Power::Stopped).await.unwrap();
+        let mut ids = Vec::new();
+        for name in tenants {
+            let id = env.add_tenant(name, TENANT_ROWS).await;
+            soon("it is loaded", async || env.sim.keys(id).await.ok()).await;
+            ids.push(id);
+        }
+        (env, ids)
+    }
+
+    async fn wait_for_shortage(&mut self, name: &str) {
+        let request = GetLoadingProgressRequest { collection_name: name.into(), ..Default::default() };
+        soon("the load names the missing memory", async || {
+            let status = with_timeout(self.client().milvus.get_loading_progress(request.clone())).await.ok()?.status?;
+            status.reason.contains("more bytes of memory").then_some(())
+        })
+        .await;
     }
 }
 
@@ -75,22 +98,28 @@ async fn the_first_search_of_an_idle_collection_finds_what_was_written_meanwhile
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_node_says_what_is_missing_and_then_gives_up_the_collection_that_was_unused_longest() {
-    let mut env = TestEnv::start_with_flags(Vec::new(), SESSION_S, None, &["--memory-bytes=1048576".into()]).await;
-    env.sim.power(env.pick_node("querynode").await, Power::Stopped).await.unwrap();
-    let mut ids = Vec::new();
-    for name in ["busy", "unused"] {
-        let id = env.add_tenant(name).await;
-        soon("it is loaded", async || env.sim.keys(id).await.ok()).await;
-        ids.push(id);
+async fn a_full_node_gives_up_the_collection_that_was_unused_longest_but_only_if_that_helps() {
+    let (mut env, _) = TestEnv::with_full_node(["newer", "older"]).await;
+    for name in ["older", "newer"] {
+        env.ctl(&format!("collection alter {name} --set collection.idle_release.seconds=86400")).await;
+        tokio::time::sleep(EVICTION_DELAY).await;
     }
-    let (late, started) = (env.add_tenant("late").await, Instant::now());
-    let request = GetLoadingProgressRequest { collection_name: "late".into(), ..Default::default() };
-    soon("the load names the missing memory", async || {
-        let status = with_timeout(env.client().milvus.get_loading_progress(request.clone())).await.ok()?.status?;
-        status.reason.contains("more bytes of memory").then_some(())
-    })
-    .await;
+    env.add_tenant("huge", 6 * TENANT_ROWS).await;
+    env.wait_for_shortage("huge").await;
+    assert_eq!(env.idle_collections().await, [""; 0]);
+    env.ctl("load release huge").await;
+
+    let late = env.add_tenant("late", TENANT_ROWS - 100).await;
+    soon("it is loaded", async || env.sim.keys(late).await.ok()).await;
+    assert_eq!(env.idle_collections().await, ["older"]);
+    env.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_full_node_says_what_is_missing_and_never_gives_up_a_busy_collection() {
+    let (mut env, ids) = TestEnv::with_full_node(["busy", "unused"]).await;
+    let (late, started) = (env.add_tenant("late", TENANT_ROWS).await, Instant::now());
+    env.wait_for_shortage("late").await;
     assert!(started.elapsed() < Duration::from_secs(15));
 
     env.ctl("db alter default --set database.idle_release.seconds=86400").await;

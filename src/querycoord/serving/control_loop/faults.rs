@@ -32,6 +32,8 @@ pub(super) struct Faults {
     exhausted: BTreeMap<i64, Instant>,
     /// When other collections were last evicted from each node to make room for this one.
     pub evicted_at: BTreeMap<i64, Instant>,
+    /// Whether, at the last refusal, the collection would not have fitted even after all possible evictions.
+    pub is_too_large: bool,
     /// When a delegator was last too slow for a switch.
     slow_at: Option<Instant>,
     /// Whether target switches may use the extended deadline. It is committed so that the next leader waits as long.
@@ -80,7 +82,7 @@ impl ControlLoop<'_> {
     }
 
     fn mark_exhausted(&mut self, id: i64, node: i64) {
-        let is_evicting = self.is_evicting(node);
+        let is_evicting = self.awaits_eviction(id, node);
         let Some(faults) = self.state.get_mut(&id).map(|state| &mut state.faults) else { return };
         let pause =
             if is_evicting { EVICTION_PAUSE } else { Duration::from_millis(self.config.query.exhausted_pause_ms) };

@@ -5,6 +5,8 @@ use std::time::{Duration, Instant};
 
 use super::super::layout::{MIB, ReplicaLayout};
 use super::super::plan::LoadPlan;
+use super::super::replica_nodes::assign_nodes;
+use super::super::target::QueryTarget;
 use super::ControlLoop;
 use super::idle::IdleTimer;
 use super::state::CollectionState;
@@ -18,6 +20,13 @@ const MEMORY_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const USABLE_FRACTION: f64 = 0.9;
 /// Nodes do not report the size of a delegator with its growing segments.
 const ASSUMED_DELEGATOR_BYTES: i64 = 16 << 20;
+
+/// A collection that was made idle to free memory on a node.
+pub(super) struct Eviction {
+    node: i64,
+    bytes: i64,
+    at: Instant,
+}
 
 fn bytes_on(state: &CollectionState, node: i64) -> Option<i64> {
     state.usage.iter().find(|(id, _)| *id == node).map(|(_, size)| size.bytes)
@@ -38,7 +47,7 @@ impl ControlLoop<'_> {
         }
     }
 
-    /// Evicts collections from a node that has refused data of this one.
+    /// Evicts collections from a node that has refused data of this one, unless that cannot help.
     pub(super) fn make_room(&mut self, id: i64, node: i64) {
         let Some((state, target)) = self.state.get_mut(&id).zip(self.task.cache.target(id)) else { return };
         state.faults.evicted_at.retain(|_, at| at.elapsed() < MEMORY_CHECK_INTERVAL / 2);
@@ -47,16 +56,61 @@ impl ControlLoop<'_> {
         let dist = self.task.cache.dist(id);
         let sizes = dist.segments_on(node).filter_map(|segment| target.segment(segment)).map(|segment| segment.bytes);
         let missing = sizes.fold(bytes_on(state, node).unwrap_or(0), i64::saturating_sub);
-        self.evict(node, missing);
+        let is_too_large = self.replica_workers(id, node).is_some_and(|all| self.is_too_large(id, &target, &all));
+        self.state.get_mut(&id).into_iter().for_each(|state| state.faults.is_too_large = is_too_large);
+        if !is_too_large {
+            self.evict(node, missing);
+        }
     }
 
-    pub(super) fn is_evicting(&self, node: i64) -> bool {
-        self.evictions.get(&node).is_some_and(|at| at.elapsed() < MEMORY_CHECK_INTERVAL)
+    /// Returns all workers of the replica that this node is a worker of.
+    fn replica_workers(&self, id: i64, node: i64) -> Option<Vec<i64>> {
+        let (load, recorded) = (&self.state.get(&id)?.load, self.leader.view().ok()?.serving(id).ok()?);
+        let is_strict = self.config.query.strict_group_isolation;
+        let replicas = assign_nodes(load, &recorded, &self.views, &self.node_groups, is_strict);
+        replicas.into_iter().map(|replica| replica.workers).find(|workers| workers.contains(&node))
     }
 
-    /// Makes the least recently searched collections of a node idle, until they free `bytes`.
-    fn evict(&mut self, node: i64, mut bytes: i64) {
-        self.evictions.retain(|_, at| at.elapsed() < MEMORY_CHECK_INTERVAL);
+    /// Whether the segments that these workers lack exceed all the memory that they can free.
+    fn is_too_large(&self, id: i64, target: &QueryTarget, workers: &[i64]) -> bool {
+        let dist = self.task.cache.dist(id);
+        let is_loaded = |segment| dist.copies_of(segment).any(|(_, copy)| workers.contains(&copy.node));
+        let segments = target.channels.values().flat_map(|channel| channel.sealed.iter());
+        let missing = segments.filter(|(segment, _)| !is_loaded(**segment));
+        let mut needed = missing.map(|(_, segment)| segment.bytes).fold(0, i64::saturating_add);
+        for worker in workers {
+            match self.obtainable_bytes(*worker) {
+                Some(bytes) if bytes < needed => needed = needed.saturating_sub(bytes),
+                _ => return false,
+            }
+        }
+        true
+    }
+
+    /// Returns the free memory that a node would have after all possible evictions.
+    fn obtainable_bytes(&self, node: i64) -> Option<i64> {
+        let free = self.bytes_below(node, USABLE_FRACTION)?.max(0);
+        let evicted = self.recent_evictions(node).map(|eviction| eviction.bytes);
+        let evictable = self.eviction_candidates(node).into_iter().map(|(_, bytes)| bytes);
+        Some(evicted.chain(evictable).fold(free, i64::saturating_add))
+    }
+
+    /// Returns the evictions that the metrics of a node may not show yet.
+    fn recent_evictions(&self, node: i64) -> impl Iterator<Item = &Eviction> {
+        self.evictions.iter().filter(move |each| each.node == node && each.at.elapsed() < MEMORY_CHECK_INTERVAL)
+    }
+
+    fn is_evicting(&self, node: i64) -> bool {
+        self.recent_evictions(node).next().is_some()
+    }
+
+    /// Whether the node may soon have room for the collection.
+    pub(super) fn awaits_eviction(&self, id: i64, node: i64) -> bool {
+        self.is_evicting(node) && self.state.get(&id).is_some_and(|state| !state.faults.is_too_large)
+    }
+
+    /// Returns the collections that a node may give up with their bytes, the least recently searched first.
+    fn eviction_candidates(&self, node: i64) -> Vec<(i64, i64)> {
         let candidate = |(id, state): (&i64, &CollectionState)| {
             let IdleTimer::Probed(since) = state.idle_timer.after_search(self.task.cache.searched_at(*id)) else {
                 return None;
@@ -66,8 +120,14 @@ impl ControlLoop<'_> {
         };
         let mut candidates: Vec<_> = self.state.iter().filter_map(candidate).collect();
         candidates.sort_unstable();
-        for (_, collection, freed) in candidates {
-            self.evictions.insert(node, Instant::now());
+        candidates.into_iter().map(|(_, id, bytes)| (id, bytes)).collect()
+    }
+
+    /// Makes collections of a node idle, until they free `bytes`.
+    fn evict(&mut self, node: i64, mut bytes: i64) {
+        self.evictions.retain(|eviction| eviction.at.elapsed() < MEMORY_CHECK_INTERVAL);
+        for (collection, freed) in self.eviction_candidates(node) {
+            self.evictions.push(Eviction { node, bytes: freed, at: Instant::now() });
             tracing::info!(collection, node, "query node is short of memory; releasing an unused collection");
             self.release_idle(collection);
             bytes = bytes.saturating_sub(freed);
@@ -79,16 +139,16 @@ impl ControlLoop<'_> {
 
     /// Publishes whether the collection fits in no replica, so that its callers need not wait.
     pub(super) fn report_shortage(&self, id: i64, plan: &mut LoadPlan) {
-        let shortages: Option<Vec<_>> = plan.layouts.iter().map(|layout| self.shortage(layout)).collect();
+        let shortages: Option<Vec<_>> = plan.layouts.iter().map(|layout| self.shortage(id, layout)).collect();
         let reason = shortages.and_then(|mut all| all.pop());
         plan.stuck = reason.clone().or(plan.stuck.take());
         self.task.cache.set_shortage(id, reason);
     }
 
     /// Sizes are estimates, and nodes may map files instead. So they count only after every worker has refused data.
-    fn shortage(&self, layout: &ReplicaLayout) -> Option<String> {
+    fn shortage(&self, id: i64, layout: &ReplicaLayout) -> Option<String> {
         if layout.workers.is_empty()
-            || !layout.workers.iter().all(|worker| worker.view.exhausted && !self.is_evicting(worker.id))
+            || !layout.workers.iter().all(|worker| worker.view.exhausted && !self.awaits_eviction(id, worker.id))
         {
             return None;
         }

@@ -102,8 +102,7 @@ pub struct ControlLoop<'t> {
     wake_requests: BTreeSet<i64>,
     /// The collections that did not fit when they woke, and have not answered since.
     failed_wakes: BTreeMap<i64, idle::FailedWake>,
-    /// The nodes that may still be releasing evicted collections, and since when.
-    evictions: BTreeMap<i64, Instant>,
+    evictions: Vec<memory::Eviction>,
     next_memory_check: Instant,
     queue: CheckQueue,
     next_round_at: Instant,
@@ -205,7 +204,7 @@ impl<'t> ControlLoop<'t> {
             idle: BTreeSet::new(),
             wake_requests: BTreeSet::new(),
             failed_wakes: BTreeMap::new(),
-            evictions: BTreeMap::new(),
+            evictions: Vec::new(),
             next_memory_check: now,
             queue: CheckQueue::default(),
             next_round_at: now,
