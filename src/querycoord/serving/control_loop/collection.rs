@@ -212,8 +212,10 @@ impl ControlLoop<'_> {
         if self.end_idleness(id) {
             task.metrics.wakes.inc();
         }
+        let woken_at = self.state.get(&id).and_then(|state| state.woken_at);
         if self.has_previous_load(&meta.load) && !self.end_load(id) {
             self.mark_waiting(id, "query nodes still release the data of the previous load");
+            self.report_blocked_wake(&meta, woken_at);
             return Ok(None);
         }
         if !view.streaming()?.ever_enabled {

@@ -23,6 +23,8 @@ const WAKE_RETRY_DELAY: Duration = Duration::from_secs(30);
 const FAILED_WAKE_TTL: Duration = Duration::from_secs(120);
 /// A collection that wakes for longer counts as unserved.
 const WAKE_GRACE_PERIOD: Duration = Duration::from_secs(60);
+/// The same for one that cannot begin, because nodes still release its data.
+const BLOCKED_WAKE_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 pub(super) struct FailedWake {
     at: Instant,
@@ -67,6 +69,17 @@ impl ControlLoop<'_> {
         let failed = self.failed_wakes.iter().filter(|(_, wake)| wake.at.elapsed() < FAILED_WAKE_TTL);
         let on_nodes = self.state.iter().filter(|(_, state)| !state.is_waking_normally());
         failed.map(|(id, wake)| (*id, &wake.health)).chain(on_nodes.map(|(id, state)| (*id, &state.health))).collect()
+    }
+
+    /// Unlike a first load that waits for a release, a wake keeps clients from a collection that they see as loaded.
+    pub(super) fn report_blocked_wake(&mut self, meta: &CollectionMeta, woken_at: Option<Instant>) {
+        let is_waking = meta.recorded.residency() == Residency::Waking;
+        let Some(state) = self.state.get_mut(&meta.load.collection_id).filter(|_| is_waking) else { return };
+        let woken_at = woken_at.unwrap_or_else(Instant::now);
+        let failure = state.health.failure.take().filter(|_| woken_at.elapsed() >= BLOCKED_WAKE_GRACE_PERIOD);
+        let replicas = meta.load.replicas.len();
+        state.health = CollectionHealth { is_loaded: true, replicas, failure, ..Default::default() };
+        state.woken_at = Some(woken_at);
     }
 
     /// Advances the idle timer of a collection that is on query nodes.
