@@ -38,6 +38,7 @@ mod show;
 #[cfg(test)]
 mod tests;
 mod transit;
+mod wake;
 mod web_ui;
 
 pub use analyzer::validate_analyzers;

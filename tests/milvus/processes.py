@@ -1,10 +1,11 @@
 """Starts and ends the processes of a test, and waits for conditions."""
 
 import os
+import signal
 import socket
 import subprocess
-from collections.abc import Callable, Sequence
-from contextlib import closing, suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, contextmanager, suppress
 from http.client import HTTPConnection
 from pathlib import Path
 
@@ -78,6 +79,14 @@ class Process:
         with suppress(subprocess.TimeoutExpired):
             self._child.wait(seconds)
         self.kill()
+
+    @contextmanager
+    def paused(self) -> Iterator[None]:
+        self._child.send_signal(signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            self._child.send_signal(signal.SIGCONT)
 
     def kill(self) -> None:
         self._child.kill()

@@ -1,8 +1,6 @@
 """Acknowledged DDL is usable at once and loses no rows, even behind a backlog or with the streaming nodes down."""
 
 import json
-import os
-import signal
 import time
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
@@ -75,14 +73,11 @@ def test_a_creation_loses_its_answer_and_all_streaming_nodes(cluster: UnderRoost
     nodes = cluster.having("streamingnode")
     with ThreadPoolExecutor() as threads:
         # On Woodpecker, the message then waits in the store's socket.
-        os.kill(cluster.store.pid, signal.SIGSTOP)
-        try:
+        with cluster.store.paused():
             creating = threads.submit(table.create, client)
             eventually("it is sent", lambda: creating.done() or any(it["begun"] for it in broadcasts(cluster)))
             for node in nodes:
                 node.kill()
-        finally:
-            os.kill(cluster.store.pid, signal.SIGCONT)
         creating.result()
         inserting = threads.submit(table.insert, client, range(150))
         for node in nodes:

@@ -17,6 +17,7 @@ pytestmark = pytest.mark.real_nodes
 
 IDLE_SECONDS = 4
 ROWS = 100
+ALIAS = "latest"
 COUNT = {"filter": "", "outputFields": ["count(*)"], "consistencyLevel": "Strong", "limit": 0}
 
 
@@ -30,14 +31,19 @@ def collection(client: MilvusClient) -> int:
     return table.collection_id(client)
 
 
-def count_at_proxy() -> int:
+def count_at_proxy(name: str = NAME) -> int:
     """Unlike pymilvus, this repeats no failed call."""
-    return int(table.rest_data(PROXY_URI, "entities/query", **COUNT)[0]["count(*)"])
+    return int(table.rest_data(PROXY_URI, "entities/query", collectionName=name, **COUNT)[0]["count(*)"])
 
 
 def delegator_versions(cluster: UnderRoost, collection: int) -> set[int]:
     channels = [channel for distribution in table.distributions(cluster) for channel in distribution.channels]
     return {channel.version for channel in channels if channel.collection == collection}
+
+
+def is_idle(cluster: UnderRoost) -> bool:
+    loads = json.loads(cluster.roost.command("ctl", "-o", "json", "load", "list"))["loads"]
+    return any(load["idle"] for load in loads)
 
 
 def wait_until_released(cluster: UnderRoost, collection: int) -> None:
@@ -82,4 +88,29 @@ def test_a_user_without_the_right_wakes_nothing(cluster: UnderRoost, client: Mil
     _, answer = table.rest(PROXY_URI, "/v2/vectordb/entities/query", query, "stranger:password")
     client.drop_user("stranger", **WAITING)
     assert "permission deny" in answer["message"]
-    assert json.loads(cluster.roost.command("ctl", "-o", "json", "load", "list"))["loads"][0]["idle"]
+    assert is_idle(cluster)
+
+
+def test_an_alias_that_moves_during_a_wake_reads_its_new_collection(
+    cluster: UnderRoost, client: MilvusClient, collection: int
+) -> None:
+    client.rename_collection(NAME, "old", **WAITING)
+    client.create_alias("old", ALIAS, **WAITING)
+    table.create(client, shards=2)
+    table.insert(client, range(2 * ROWS))
+    table.flush_and_sort(client)
+    table.load(client)
+    wait_until_released(cluster, collection)
+    client.alter_collection_properties("old", {"collection.idle_release.seconds": 3600}, **WAITING)
+    [query_node] = cluster.having("querynode")
+    with ThreadPoolExecutor(1) as pool:
+        with query_node.paused():
+            query = {"collectionName": ALIAS, **COUNT}
+            waiting = pool.submit(table.rest, PROXY_URI, "/v2/vectordb/entities/query", query)
+            eventually("it wakes", lambda: not is_idle(cluster))
+            client.alter_alias(NAME, ALIAS, **WAITING)
+        _, answer = waiting.result()
+    count = count_at_proxy(ALIAS)
+    client.drop_alias(ALIAS, **WAITING)
+    assert count == 2 * ROWS
+    assert "lost a name" in answer["message"]

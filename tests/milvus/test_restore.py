@@ -1,9 +1,7 @@
 """Roost is restored while Milvus' processes run. The rows of the backup, and all later ones, must be there."""
 
 import json
-import os
 import shutil
-import signal
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
@@ -288,13 +286,10 @@ def test_a_backup_with_a_change_that_is_not_sent_yet(cluster: UnderRoost) -> Non
     [node] = cluster.having("streamingnode")
     with ThreadPoolExecutor() as pool:
         # The pause must be shorter than the node's session TTL.
-        os.kill(node.pid, signal.SIGSTOP)
-        try:
+        with node.paused():
             creations = [pool.submit(client.create_partition, NAME, name, **WAITING) for name in partitions]
             eventually("one creation waits for the other", one_waits)
             ctl(cluster, "backup", "now")
-        finally:
-            os.kill(node.pid, signal.SIGCONT)
         for creation in creations:
             creation.result()
     for key, name in enumerate(partitions, 100):

@@ -55,6 +55,7 @@ use roost_core::state::View;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tonic::async_trait;
 
+use crate::wake::ExpectedRetries;
 use control_loop::{ControlLoop, StateCallback};
 
 pub use action::Action;
@@ -83,6 +84,7 @@ pub struct ServingTask {
     node_loads: Arc<NodeLoads>,
     /// Permits for calls that wait for an idle collection.
     pub(super) held_searches: Semaphore,
+    pub(super) expected_retries: ExpectedRetries,
     late_load_window: Duration,
     /// The channel to the control loop of the latest term.
     callbacks: Mutex<Option<mpsc::Sender<StateCallback>>>,
@@ -111,6 +113,7 @@ impl ServingTask {
             proxies,
             node_loads,
             held_searches: Semaphore::new(HELD_SEARCHES_MAX),
+            expected_retries: ExpectedRetries::default(),
             late_load_window: LATE_LOAD_WINDOW,
             callbacks: Mutex::default(),
             metrics: metrics::ServingMetrics::default(),

@@ -62,6 +62,8 @@ impl ControlLoop<'_> {
                 }
                 // The idle timeout may have changed.
                 Event::CollectionAltered { collection_id, .. } => self.invalidate_meta(*collection_id),
+                // Searches that wait for an idle collection must notice that it has lost a name.
+                Event::AliasDropped { .. } | Event::CollectionRenamed { .. } => self.task.cache.notify(),
                 Event::ImportsChanged { job } => {
                     self.changed_imports.insert(*job);
                 }

@@ -16,6 +16,7 @@ mod policies;
 mod progress;
 mod settings;
 mod steady;
+mod wake;
 
 use litemap::LiteMap;
 use proptest::prelude::*;
