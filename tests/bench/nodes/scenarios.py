@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from threading import Event
+from threading import Event, Semaphore
 from typing import Any
 
 import grpc
@@ -20,12 +20,21 @@ from rows import FAILURES, Collection
 
 # Each loader mostly waits for the nodes' periodic tasks.
 LOADERS = 32
+# Each load reads its WAL's open segment. With more at once, those on the control channel's WAL take minutes on two
+# cores, under both coordinators.
+LOAD_SLOTS = Semaphore(8)
 BUSY_COLLECTIONS = 20
 IDLE_SECONDS = 20
 # Long enough for balancing, and for the nodes' allocators to return freed memory.
 SETTLE_SECONDS = 150
 UPSERTED_KEYS = 100_000
 UPSERTS_PER_SECOND = 1000
+
+
+class Tenant(Collection):
+    def load(self) -> None:
+        with LOAD_SLOTS:
+            super().load()
 
 
 def distribution(node: Node) -> Any:
@@ -134,7 +143,9 @@ class Scenarios:
         return [(stored_row_bytes() - before) / written - 1, len(levels) - deletes, deletes]
 
     def _load(self, dimensions: list[int], rows: int) -> list[Collection]:
-        collections = [Collection(self._channel, f"tenant_{at}", 0.5, each) for at, each in enumerate(dimensions)]
+        collections: list[Collection] = [
+            Tenant(self._channel, f"tenant_{at}", 0.5, each) for at, each in enumerate(dimensions)
+        ]
         with ThreadPoolExecutor(LOADERS) as loaders:
             list(loaders.map(lambda collection: collection.live(rows), collections))
         return collections
