@@ -208,11 +208,16 @@ def kill_the_leader_while_writing(cluster):
     assert max(waits) < FAILOVER_SECONDS
 
 
-def pytest_runtest_logreport(report):
-    """Shows the nodes' logs with the first failure, to make it easier to diagnose."""
-    if report.failed and _cluster is not None and not _cluster.failed:
-        _cluster.failed = True
-        report.sections.append(("logs of the nodes", _cluster.logs()))
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item):
+    """Shows the warnings of a failed test's clusters, and keeps their logs."""
+    report = yield
+    for fixture in item.funcargs.values() if report.failed else []:
+        if isinstance(fixture, LocalCluster):
+            fixture.failed = True
+            title = f"warnings until {time.strftime('%T', time.gmtime())}Z in {fixture.home}"
+            report.sections.append((title, fixture.last_warnings()))
+    return report
 
 
 def pytest_terminal_summary(terminalreporter):

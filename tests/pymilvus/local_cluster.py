@@ -31,6 +31,8 @@ NO_BACKUPS = {"ROOST_BACKUP_URL": "", "ROOST_BACKUP_SCHEDULE": "", "ROOST_BACKUP
 # For tests that hash hundreds of passwords. The default cost takes 64 times as long.
 CHEAP_HASHES = {"ROOST_SECURITY_BCRYPT_COST": "4"}
 SECURED = CHEAP_HASHES | {"ROOST_SECURITY_AUTHORIZATION_ENABLED": "true"}
+# Few enough to fit into the lines that .ci/run repeats for a failed part.
+WARNINGS_SHOWN = 25
 SLOW_SYNCS = re.compile(r"node \d (syncs its (?:Raft )?log [^;]*; |waits for a processor )[^;]*(; )?")
 
 # Ports are reused as late as possible: gRPC would still be backing off from the stopped cluster that had them.
@@ -159,6 +161,16 @@ class LocalCluster:
 
     def logs(self) -> str:
         return self.command("logs")
+
+    def last_warnings(self) -> str:
+        """Returns the latest warnings and errors of all nodes in order of time, which begins each line."""
+        lines = [
+            line.replace(" ", f" {log.parent.name} ", 1)
+            for log in self.home.glob("node*/roostd.log")
+            for line in log.read_text(errors="replace").splitlines()
+            if " WARN " in line or " ERROR " in line
+        ]
+        return "\n".join(sorted(lines)[-WARNINGS_SHOWN:])
 
 
 def free_port_offset() -> int:

@@ -18,12 +18,12 @@ VERSION = "3.0.0"
 
 
 @pytest.fixture(scope="session")
-def cluster(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
     with LocalCluster(tmp_path_factory.mktemp("milvus3")).running() as cluster:
         cluster.failed = True  # keeps the logs of a failed start
         cluster.simulate(VERSION)
+        cluster.failed = False
         yield cluster
-        cluster.failed = request.session.testsfailed > 0
 
 
 @pytest.fixture
