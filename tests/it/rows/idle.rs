@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use roost::pb::milvus::{GetLoadingProgressRequest, LoadCollectionRequest};
-use roost::pb::sim::{Power, WriteRequest};
+use roost::pb::sim::WriteRequest;
 
 use super::TIMEOUT;
 use super::leader::call;
@@ -16,6 +16,8 @@ use crate::support::{eventually, soon};
 const TENANT_ROWS: i64 = 12_000;
 /// A collection can be evicted after a minute without searches. No call shows that.
 const EVICTION_DELAY: Duration = Duration::from_secs(65);
+/// The leader looks for full nodes twice in this time.
+const MEMORY_CHECKS: Duration = Duration::from_secs(25);
 
 impl TestEnv {
     async fn idle_collections(&self) -> Vec<String> {
@@ -31,12 +33,18 @@ impl TestEnv {
 
     /// Begins to load a new collection, and returns its id.
     async fn add_tenant(&mut self, name: &str, rows: i64) -> i64 {
+        self.add_tenant_in_segments(name, 1, rows).await
+    }
+
+    async fn add_tenant_in_segments(&mut self, name: &str, segments: i64, rows: i64) -> i64 {
         let request = new_collection(name).into_inner();
         call!(self, milvus.create_collection(request));
         let collection_id = self.client().describe(name).await.unwrap().collection_id;
-        let write = WriteRequest { collection_id, inserts: (0..rows).collect(), ..Default::default() };
-        self.sim.write(write).await.unwrap();
-        self.sim.flush(collection_id).await.unwrap();
+        for segment in 0..segments {
+            let inserts = (segment * rows..(segment + 1) * rows).collect();
+            self.sim.write(WriteRequest { collection_id, inserts, ..Default::default() }).await.unwrap();
+            self.sim.flush(collection_id).await.unwrap();
+        }
         let index = new_index(name);
         call!(self, milvus.create_index(index));
         soon("its segments are sorted and indexed", async || {
@@ -48,9 +56,16 @@ impl TestEnv {
         collection_id
     }
 
+    async fn ctl_for_query_node(&self, command: &str, position: usize) {
+        let nodes = self.sim.nodes().await.unwrap();
+        let node = nodes.iter().filter(|node| node.role == "querynode").nth(position).unwrap();
+        self.ctl(&format!("{command} {}", node.server_id)).await;
+    }
+
+    /// The first query node stays empty and frozen, so its memory is of no use.
     async fn with_full_node(tenants: [&str; 2]) -> (Self, Vec<i64>) {
         let mut env = TestEnv::start_with_flags(Vec::new(), SESSION_S, None, &["--memory-bytes=1048576".into()]).await;
-        env.sim.power(env.pick_node("querynode").await, Power::Stopped).await.unwrap();
+        env.ctl_for_query_node("node freeze", 0).await;
         let mut ids = Vec::new();
         for name in tenants {
             let id = env.add_tenant(name, TENANT_ROWS).await;
@@ -104,8 +119,11 @@ async fn a_full_node_gives_up_the_collection_that_was_unused_longest_but_only_if
         env.ctl(&format!("collection alter {name} --set collection.idle_release.seconds=86400")).await;
         tokio::time::sleep(EVICTION_DELAY).await;
     }
-    env.add_tenant("huge", 6 * TENANT_ROWS).await;
+    // Its first segments fit, and fill the node so far that it throttles writes.
+    env.ctl("config set compaction.automatic=false").await;
+    env.add_tenant_in_segments("huge", 16, TENANT_ROWS / 4).await;
     env.wait_for_shortage("huge").await;
+    tokio::time::sleep(MEMORY_CHECKS).await;
     assert_eq!(env.idle_collections().await, [""; 0]);
     env.ctl("load release huge").await;
 
@@ -156,5 +174,24 @@ async fn a_full_node_says_what_is_missing_and_never_gives_up_a_busy_collection()
     })
     .await;
     assert!(started.elapsed() < Duration::from_secs(90), "the problem has only expired");
+    env.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_wake_that_is_refused_after_the_load_timeout_becomes_idle_again() {
+    let (mut env, _) = TestEnv::with_full_node(["busy", "unused"]).await;
+    env.ctl("collection alter unused --set collection.idle_release.seconds=1").await;
+    env.wait_until_idle(&["unused"]).await;
+    env.ctl("collection alter unused --set collection.idle_release.seconds=86400").await;
+    let late = env.add_tenant("late", TENANT_ROWS).await;
+    soon("it is loaded", async || env.sim.keys(late).await.ok()).await;
+
+    env.ctl("config set query.load_timeout_ms=2000").await;
+    env.ctl_for_query_node("node freeze", 1).await;
+    env.ctl("load start unused").await;
+    env.wait_until_idle(&[]).await;
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    env.ctl_for_query_node("node freeze --undo", 1).await;
+    env.wait_until_idle(&["unused"]).await;
     env.finish().await;
 }

@@ -90,10 +90,7 @@ impl ControlLoop<'_> {
             self.failed_wakes.remove(&id);
             state.woken_at.take_if(|_| state.health.serving_replicas == state.health.replicas);
         }
-        // A wake may take longer than the idle timeout. Only one that seems stuck is given up.
-        let load_timeout = Duration::from_millis(self.config.query.load_timeout_ms);
-        let is_waking = meta.recorded.residency() == Residency::Waking
-            && state.woken_at.get_or_insert(now).elapsed() < load_timeout;
+        let is_waking = meta.recorded.residency() == Residency::Waking;
         let timeout = meta.idle_timeout.filter(|_| !meta.recorded.has_pending_load());
         if let Some(shortage) = self.task.cache.shortage(id).filter(|_| timeout.is_some() && is_waking) {
             let (replicas, failure) = (meta.load.replicas.len(), Some(shortage));
@@ -102,7 +99,10 @@ impl ControlLoop<'_> {
             // Its partial data would only take memory from collections that can answer.
             return self.release_idle(id);
         }
-        let Some(timeout) = timeout.filter(|_| !is_waking) else {
+        // A wake may take longer than the idle timeout. Only one that seems stuck is given up.
+        let load_timeout = Duration::from_millis(self.config.query.load_timeout_ms);
+        let is_recent_wake = is_waking && state.woken_at.get_or_insert(now).elapsed() < load_timeout;
+        let Some(timeout) = timeout.filter(|_| !is_recent_wake) else {
             state.idle_timer = IdleTimer::Active(now);
             return;
         };

@@ -4,7 +4,7 @@ use std::collections::btree_map::Entry;
 use std::time::{Duration, Instant};
 
 use super::super::layout::{MIB, ReplicaLayout};
-use super::super::plan::LoadPlan;
+use super::super::plan::{LoadPlan, QueryNodeView};
 use super::super::replica_nodes::assign_nodes;
 use super::super::target::QueryTarget;
 use super::ControlLoop;
@@ -32,6 +32,11 @@ fn bytes_on(state: &CollectionState, node: i64) -> Option<i64> {
     state.usage.iter().find(|(id, _)| *id == node).map(|(_, size)| size.bytes)
 }
 
+/// Whether the free memory of a worker can help a load. A frozen or leaving one is never asked, so it never refuses.
+fn offers_memory(view: &QueryNodeView) -> bool {
+    view.accepts_data() || view.exhausted || (view.unreported && !view.leaving)
+}
+
 impl ControlLoop<'_> {
     /// Evicts collections from the nodes whose memory use throttles writes.
     pub(super) fn relieve_full_nodes(&mut self) {
@@ -41,10 +46,26 @@ impl ControlLoop<'_> {
         self.next_memory_check = Instant::now() + MEMORY_CHECK_INTERVAL;
         let limit = self.config.quota.protections.memory.query_node_low;
         for node in Vec::from_iter(self.views.keys().copied().filter(|node| !self.is_evicting(*node))) {
-            if let Some(excess) = self.bytes_below(node, limit).map(i64::saturating_neg).filter(|bytes| *bytes > 0) {
+            let Some(free) = self.bytes_below(node, limit).filter(|free| *free < 0) else { continue };
+            let excess = free.saturating_neg().saturating_sub(self.oversized_bytes(node));
+            if excess > 0 {
                 self.evict(node, excess);
             }
         }
+    }
+
+    /// Returns what a node holds of loads that cannot fit. They would take any memory that was freed because of them.
+    fn oversized_bytes(&self, node: i64) -> i64 {
+        let is_oversized = |state: &CollectionState| state.faults.is_too_large && state.health.serving_replicas == 0;
+        let oversized = self.state.iter().filter(|(_, state)| is_oversized(state));
+        oversized.map(|(id, _)| self.loaded_bytes(*id, node)).fold(0, i64::saturating_add)
+    }
+
+    fn loaded_bytes(&self, id: i64, node: i64) -> i64 {
+        let Some(target) = self.task.cache.target(id) else { return 0 };
+        let dist = self.task.cache.dist(id);
+        let loaded = dist.segments_on(node).filter_map(|segment| target.segment(segment));
+        loaded.map(|segment| segment.bytes).fold(0, i64::saturating_add)
     }
 
     /// Evicts collections from a node that has refused data of this one, unless that cannot help.
@@ -53,9 +74,7 @@ impl ControlLoop<'_> {
         state.faults.evicted_at.retain(|_, at| at.elapsed() < MEMORY_CHECK_INTERVAL / 2);
         let Entry::Vacant(evicted_at) = state.faults.evicted_at.entry(node) else { return };
         evicted_at.insert(Instant::now());
-        let dist = self.task.cache.dist(id);
-        let sizes = dist.segments_on(node).filter_map(|segment| target.segment(segment)).map(|segment| segment.bytes);
-        let missing = sizes.fold(bytes_on(state, node).unwrap_or(0), i64::saturating_sub);
+        let missing = bytes_on(state, node).unwrap_or(0).saturating_sub(self.loaded_bytes(id, node));
         let is_too_large = self.replica_workers(id, node).is_some_and(|all| self.is_too_large(id, &target, &all));
         self.state.get_mut(&id).into_iter().for_each(|state| state.faults.is_too_large = is_too_large);
         if !is_too_large {
@@ -78,7 +97,7 @@ impl ControlLoop<'_> {
         let segments = target.channels.values().flat_map(|channel| channel.sealed.iter());
         let missing = segments.filter(|(segment, _)| !is_loaded(**segment));
         let mut needed = missing.map(|(_, segment)| segment.bytes).fold(0, i64::saturating_add);
-        for worker in workers {
+        for worker in workers.iter().filter(|worker| self.views.get(worker).is_some_and(offers_memory)) {
             match self.obtainable_bytes(*worker) {
                 Some(bytes) if bytes < needed => needed = needed.saturating_sub(bytes),
                 _ => return false,
@@ -139,24 +158,24 @@ impl ControlLoop<'_> {
 
     /// Publishes whether the collection fits in no replica, so that its callers need not wait.
     pub(super) fn report_shortage(&self, id: i64, plan: &mut LoadPlan) {
-        let shortages: Option<Vec<_>> = plan.layouts.iter().map(|layout| self.shortage(id, layout)).collect();
-        let reason = shortages.and_then(|mut all| all.pop());
+        let refused = plan.layouts.iter().rfind(|layout| layout.workers.iter().any(|worker| worker.view.exhausted));
+        let fits_nowhere = || plan.layouts.iter().all(|layout| self.shortage(id, layout).is_some());
+        let reason = refused.filter(|_| fits_nowhere()).and_then(|layout| self.shortage(id, layout));
         plan.stuck = reason.clone().or(plan.stuck.take());
         self.task.cache.set_shortage(id, reason);
     }
 
     /// Sizes are estimates, and nodes may map files instead. So they count only after every worker has refused data.
     fn shortage(&self, id: i64, layout: &ReplicaLayout) -> Option<String> {
-        if layout.workers.is_empty()
-            || !layout.workers.iter().all(|worker| worker.view.exhausted && !self.awaits_eviction(id, worker.id))
-        {
+        let workers = || layout.workers.iter().filter(|worker| offers_memory(&worker.view));
+        if !workers().all(|worker| worker.view.exhausted && !self.awaits_eviction(id, worker.id)) {
             return None;
         }
         let missing =
             layout.assignments.iter().filter(|assignment| assignment.worker.is_none() && assignment.route.is_none());
         let needed = missing.map(|assignment| assignment.bytes).fold(0, i64::saturating_add);
         let mut free = 0_i64;
-        for worker in &layout.workers {
+        for worker in workers() {
             free = free.saturating_add(self.bytes_below(worker.id, USABLE_FRACTION)?.max(0));
         }
         (needed > free)
