@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use roost::pb::milvus::{GetLoadingProgressRequest, LoadCollectionRequest};
-use roost::pb::sim::WriteRequest;
+use roost::pb::milvus::{GetLoadingProgressRequest, LoadCollectionRequest, LoadPartitionsRequest};
+use roost::pb::sim::{Knobs, WriteRequest};
 
 use super::TIMEOUT;
 use super::leader::call;
@@ -14,6 +14,8 @@ use crate::support::{eventually, soon};
 
 /// A query node of 1 MiB holds two such collections.
 const TENANT_ROWS: i64 = 12_000;
+/// It holds one segment of this size.
+const LARGE_ROWS: i64 = 18_000;
 /// A collection can be evicted after a minute without searches. No call shows that.
 const EVICTION_DELAY: Duration = Duration::from_secs(65);
 /// The leader looks for full nodes twice in this time.
@@ -37,6 +39,13 @@ impl TestEnv {
     }
 
     async fn add_tenant_in_segments(&mut self, name: &str, segments: i64, rows: i64) -> i64 {
+        let collection_id = self.create_tenant(name, segments, rows).await;
+        let load = LoadCollectionRequest { collection_name: name.into(), ..Default::default() };
+        call!(self, milvus.load_collection(load));
+        collection_id
+    }
+
+    async fn create_tenant(&mut self, name: &str, segments: i64, rows: i64) -> i64 {
         let request = new_collection(name).into_inner();
         call!(self, milvus.create_collection(request));
         let collection_id = self.client().describe(name).await.unwrap().collection_id;
@@ -51,8 +60,6 @@ impl TestEnv {
             items(&self.ctl("task list").await["tasks"]).is_empty().then_some(())
         })
         .await;
-        let load = LoadCollectionRequest { collection_name: name.into(), ..Default::default() };
-        call!(self, milvus.load_collection(load));
         collection_id
     }
 
@@ -62,9 +69,15 @@ impl TestEnv {
         self.ctl(&format!("{command} {}", node.server_id)).await;
     }
 
+    async fn with_small_nodes() -> Self {
+        let env = TestEnv::start_with_flags(Vec::new(), SESSION_S, None, &["--memory-bytes=1048576".into()]).await;
+        env.ctl("config set compaction.automatic=false").await;
+        env
+    }
+
     /// The first query node stays empty and frozen, so its memory is of no use.
     async fn with_full_node(tenants: [&str; 2]) -> (Self, Vec<i64>) {
-        let mut env = TestEnv::start_with_flags(Vec::new(), SESSION_S, None, &["--memory-bytes=1048576".into()]).await;
+        let mut env = TestEnv::with_small_nodes().await;
         env.ctl_for_query_node("node freeze", 0).await;
         let mut ids = Vec::new();
         for name in tenants {
@@ -75,13 +88,29 @@ impl TestEnv {
         (env, ids)
     }
 
-    async fn wait_for_shortage(&mut self, name: &str) {
+    async fn has_shortage(&mut self, name: &str) -> bool {
         let request = GetLoadingProgressRequest { collection_name: name.into(), ..Default::default() };
-        soon("the load names the missing memory", async || {
-            let status = with_timeout(self.client().milvus.get_loading_progress(request.clone())).await.ok()?.status?;
-            status.reason.contains("more bytes of memory").then_some(())
+        let response = with_timeout(self.client().milvus.get_loading_progress(request)).await;
+        response.ok().and_then(|r| r.status).is_some_and(|status| status.reason.contains("more bytes of memory"))
+    }
+
+    async fn wait_for_shortage(&mut self, name: &str) {
+        soon("the load names the missing memory", async || self.has_shortage(name).await.then_some(())).await;
+    }
+
+    /// Loads `late`, which fits once `unused` is evicted. One query node refuses it later than the other.
+    async fn replace_unused(&mut self, late: i64, replicas: usize, slow_position: usize) {
+        self.ctl("collection alter unused --set collection.idle_release.seconds=86400").await;
+        tokio::time::sleep(EVICTION_DELAY).await;
+        let slow_node = self.node_numbers("querynode").await[slow_position];
+        self.sim.set_knobs(slow_node, Knobs { slow_ms: 300, ..Knobs::default() }).await.unwrap();
+        self.ctl(&format!("load start late --replicas {replicas}")).await;
+        soon("a replica is loaded", async || {
+            assert!(!self.has_shortage("late").await);
+            self.sim.keys(late).await.ok()
         })
         .await;
+        assert_eq!(self.idle_collections().await, ["unused"]);
     }
 }
 
@@ -120,7 +149,6 @@ async fn a_full_node_gives_up_the_collection_that_was_unused_longest_but_only_if
         tokio::time::sleep(EVICTION_DELAY).await;
     }
     // Its first segments fit, and fill the node so far that it throttles writes.
-    env.ctl("config set compaction.automatic=false").await;
     env.add_tenant_in_segments("huge", 16, TENANT_ROWS / 4).await;
     env.wait_for_shortage("huge").await;
     tokio::time::sleep(MEMORY_CHECKS).await;
@@ -130,6 +158,57 @@ async fn a_full_node_gives_up_the_collection_that_was_unused_longest_but_only_if
     let late = env.add_tenant("late", TENANT_ROWS - 100).await;
     soon("it is loaded", async || env.sim.keys(late).await.ok()).await;
     assert_eq!(env.idle_collections().await, ["older"]);
+    env.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_oversized_partition_of_a_served_collection_evicts_nothing() {
+    let (mut env, _) = TestEnv::with_full_node(["busy", "unused"]).await;
+    env.ctl("collection alter unused --set collection.idle_release.seconds=86400").await;
+    let (partition_id, rows) = (env.ensure_partition("huge").await, TENANT_ROWS / 4);
+    for segment in 0..16 {
+        env.insert(segment * rows..(segment + 1) * rows, partition_id).await;
+        env.flush().await;
+    }
+    env.create_index().await;
+    env.wait_indexed(16 * rows).await;
+    let load = |partition: &str| LoadPartitionsRequest {
+        collection_name: NAME.into(),
+        partition_names: vec![partition.into()],
+        ..Default::default()
+    };
+    call!(env, milvus.load_partitions(load("_default")));
+    env.wait_loaded().await;
+    tokio::time::sleep(EVICTION_DELAY).await;
+
+    call!(env, milvus.load_partitions(load("huge")));
+    env.wait_for_shortage(NAME).await;
+    tokio::time::sleep(MEMORY_CHECKS).await;
+    assert_eq!(env.idle_collections().await, [""; 0]);
+    env.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_eviction_counts_on_every_node_that_it_frees() {
+    let mut env = TestEnv::with_small_nodes().await;
+    let unused = env.add_tenant_in_segments("unused", 2, LARGE_ROWS).await;
+    soon("it is loaded", async || env.sim.keys(unused).await.ok()).await;
+    let late = env.create_tenant("late", 2, LARGE_ROWS).await;
+    env.replace_unused(late, 1, 1).await;
+    env.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replica_that_cannot_fit_does_not_fail_the_one_that_can() {
+    let mut env = TestEnv::with_small_nodes().await;
+    for (frozen, name) in [(1, "busy"), (0, "unused")] {
+        env.ctl_for_query_node("node freeze", frozen).await;
+        let id = env.add_tenant(name, LARGE_ROWS).await;
+        soon("it is loaded", async || env.sim.keys(id).await.ok()).await;
+        env.ctl_for_query_node("node freeze --undo", frozen).await;
+    }
+    let late = env.create_tenant("late", 1, LARGE_ROWS).await;
+    env.replace_unused(late, 2, 0).await;
     env.finish().await;
 }
 

@@ -43,6 +43,7 @@ impl ControlLoop<'_> {
         }
         self.tracker.set_unserved(id, plan.serving_replicas == 0);
         self.defer_restarts(id, &mut plan);
+        self.forget_too_large(id, &plan);
         self.report_shortage(id, &mut plan);
         let is_recording = self.record(&meta, &target, &replica_nodes, &plan);
         self.record_slow_switches(id, meta.recorded.has_slow_switches)?;

@@ -2,7 +2,7 @@
 //! waiting. Faults are kept per collection, so that other collections are unaffected.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::{Duration, Instant};
 
@@ -32,8 +32,8 @@ pub(super) struct Faults {
     exhausted: BTreeMap<i64, Instant>,
     /// When other collections were last evicted from each node to make room for this one.
     pub evicted_at: BTreeMap<i64, Instant>,
-    /// Whether, at the last refusal, the collection would not have fitted even after all possible evictions.
-    pub is_too_large: bool,
+    /// The workers of each replica that, at its last refusal, would not have fitted even after all possible evictions.
+    pub too_large_on: BTreeSet<i64>,
     /// When a delegator was last too slow for a switch.
     slow_at: Option<Instant>,
     /// Whether target switches may use the extended deadline. It is committed so that the next leader waits as long.

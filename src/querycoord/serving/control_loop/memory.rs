@@ -4,7 +4,7 @@ use std::collections::btree_map::Entry;
 use std::time::{Duration, Instant};
 
 use super::super::layout::{MIB, ReplicaLayout};
-use super::super::plan::{LoadPlan, QueryNodeView};
+use super::super::plan::LoadPlan;
 use super::super::replica_nodes::assign_nodes;
 use super::super::target::QueryTarget;
 use super::ControlLoop;
@@ -21,7 +21,7 @@ const USABLE_FRACTION: f64 = 0.9;
 /// Nodes do not report the size of a delegator with its growing segments.
 const ASSUMED_DELEGATOR_BYTES: i64 = 16 << 20;
 
-/// A collection that was made idle to free memory on a node.
+/// The memory that a node gets back because a collection was evicted, from this node or from another.
 pub(super) struct Eviction {
     node: i64,
     bytes: i64,
@@ -32,12 +32,12 @@ fn bytes_on(state: &CollectionState, node: i64) -> Option<i64> {
     state.usage.iter().find(|(id, _)| *id == node).map(|(_, size)| size.bytes)
 }
 
-/// Whether the free memory of a worker can help a load. A frozen or leaving one is never asked, so it never refuses.
-fn offers_memory(view: &QueryNodeView) -> bool {
-    view.accepts_data() || view.exhausted || (view.unreported && !view.leaving)
-}
-
 impl ControlLoop<'_> {
+    /// Whether a worker's free memory can help a load. A frozen or leaving one is never asked, so it never refuses.
+    fn offers_memory(&self, node: i64) -> bool {
+        self.views.get(&node).is_some_and(|view| view.accepts_data() || (view.unreported && !view.leaving))
+    }
+
     /// Evicts collections from the nodes whose memory use throttles writes.
     pub(super) fn relieve_full_nodes(&mut self) {
         if Instant::now() < self.next_memory_check || !self.config.quota.protections.memory.enabled {
@@ -56,8 +56,7 @@ impl ControlLoop<'_> {
 
     /// Returns what a node holds of loads that cannot fit. They would take any memory that was freed because of them.
     fn oversized_bytes(&self, node: i64) -> i64 {
-        let is_oversized = |state: &CollectionState| state.faults.is_too_large && state.health.serving_replicas == 0;
-        let oversized = self.state.iter().filter(|(_, state)| is_oversized(state));
+        let oversized = self.state.iter().filter(|(_, state)| state.faults.too_large_on.contains(&node));
         oversized.map(|(id, _)| self.loaded_bytes(*id, node)).fold(0, i64::saturating_add)
     }
 
@@ -75,11 +74,23 @@ impl ControlLoop<'_> {
         let Entry::Vacant(evicted_at) = state.faults.evicted_at.entry(node) else { return };
         evicted_at.insert(Instant::now());
         let missing = bytes_on(state, node).unwrap_or(0).saturating_sub(self.loaded_bytes(id, node));
-        let is_too_large = self.replica_workers(id, node).is_some_and(|all| self.is_too_large(id, &target, &all));
-        self.state.get_mut(&id).into_iter().for_each(|state| state.faults.is_too_large = is_too_large);
-        if !is_too_large {
+        let workers = self.replica_workers(id, node).unwrap_or_default();
+        let is_too_large = !workers.is_empty() && self.is_too_large(id, &target, &workers);
+        let Some(faults) = self.state.get_mut(&id).map(|state| &mut state.faults) else { return };
+        if is_too_large {
+            faults.too_large_on.extend(workers);
+        } else {
+            faults.too_large_on.retain(|worker| !workers.contains(worker));
             self.evict(node, missing);
         }
+    }
+
+    /// A replica that has all its segments is no longer too large: it has found room, or its load was aborted.
+    pub(super) fn forget_too_large(&mut self, id: i64, plan: &LoadPlan) {
+        let Some(state) = self.state.get_mut(&id) else { return };
+        let lacks_segments = |layout: &ReplicaLayout| layout.assignments.iter().any(|each| each.route.is_none());
+        let layout_of = |node: &i64| plan.layouts.iter().find(|layout| layout.position(*node).is_some());
+        state.faults.too_large_on.retain(|node| layout_of(node).is_some_and(lacks_segments));
     }
 
     /// Returns all workers of the replica that this node is a worker of.
@@ -97,7 +108,7 @@ impl ControlLoop<'_> {
         let segments = target.channels.values().flat_map(|channel| channel.sealed.iter());
         let missing = segments.filter(|(segment, _)| !is_loaded(**segment));
         let mut needed = missing.map(|(_, segment)| segment.bytes).fold(0, i64::saturating_add);
-        for worker in workers.iter().filter(|worker| self.views.get(worker).is_some_and(offers_memory)) {
+        for worker in workers.iter().filter(|worker| self.offers_memory(**worker)) {
             match self.obtainable_bytes(*worker) {
                 Some(bytes) if bytes < needed => needed = needed.saturating_sub(bytes),
                 _ => return false,
@@ -125,7 +136,7 @@ impl ControlLoop<'_> {
 
     /// Whether the node may soon have room for the collection.
     pub(super) fn awaits_eviction(&self, id: i64, node: i64) -> bool {
-        self.is_evicting(node) && self.state.get(&id).is_some_and(|state| !state.faults.is_too_large)
+        self.is_evicting(node) && self.state.get(&id).is_some_and(|state| !state.faults.too_large_on.contains(&node))
     }
 
     /// Returns the collections that a node may give up with their bytes, the least recently searched first.
@@ -146,7 +157,10 @@ impl ControlLoop<'_> {
     fn evict(&mut self, node: i64, mut bytes: i64) {
         self.evictions.retain(|eviction| eviction.at.elapsed() < MEMORY_CHECK_INTERVAL);
         for (collection, freed) in self.eviction_candidates(node) {
-            self.evictions.push(Eviction { node, bytes: freed, at: Instant::now() });
+            let usage = self.state.get(&collection).into_iter().flat_map(|state| &state.usage);
+            let elsewhere = usage.filter(|(other, _)| *other != node).map(|(other, size)| (*other, size.bytes));
+            let at = Instant::now();
+            self.evictions.extend(elsewhere.chain([(node, freed)]).map(|(node, bytes)| Eviction { node, bytes, at }));
             tracing::info!(collection, node, "query node is short of memory; releasing an unused collection");
             self.release_idle(collection);
             bytes = bytes.saturating_sub(freed);
@@ -167,7 +181,7 @@ impl ControlLoop<'_> {
 
     /// Sizes are estimates, and nodes may map files instead. So they count only after every worker has refused data.
     fn shortage(&self, id: i64, layout: &ReplicaLayout) -> Option<String> {
-        let workers = || layout.workers.iter().filter(|worker| offers_memory(&worker.view));
+        let workers = || layout.workers.iter().filter(|worker| self.offers_memory(worker.id));
         if !workers().all(|worker| worker.view.exhausted && !self.awaits_eviction(id, worker.id)) {
             return None;
         }
