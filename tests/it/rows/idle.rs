@@ -98,13 +98,18 @@ impl TestEnv {
         soon("the load names the missing memory", async || self.has_shortage(name).await.then_some(())).await;
     }
 
-    /// Loads `late`, which fits once `unused` is evicted. One query node refuses it later than the other.
-    async fn replace_unused(&mut self, late: i64, replicas: usize, slow_position: usize) {
+    /// Starts to load `late`, which fits once `unused` is evicted. A slow delegator passes on its refusals later.
+    async fn start_late_load(&mut self, replicas: usize, slow_streaming_nodes: &[usize]) {
         self.ctl("collection alter unused --set collection.idle_release.seconds=86400").await;
         tokio::time::sleep(EVICTION_DELAY).await;
-        let slow_node = self.node_numbers("querynode").await[slow_position];
-        self.sim.set_knobs(slow_node, Knobs { slow_ms: 300, ..Knobs::default() }).await.unwrap();
+        let numbers = self.node_numbers("streamingnode").await;
+        for position in slow_streaming_nodes {
+            self.sim.set_knobs(numbers[*position], Knobs { slow_ms: 300, ..Knobs::default() }).await.unwrap();
+        }
         self.ctl(&format!("load start late --replicas {replicas}")).await;
+    }
+
+    async fn wait_for_late_load(&mut self, late: i64) {
         soon("a replica is loaded", async || {
             assert!(!self.has_shortage("late").await);
             self.sim.keys(late).await.ok()
@@ -193,8 +198,17 @@ async fn an_eviction_counts_on_every_node_that_it_frees() {
     let mut env = TestEnv::with_small_nodes().await;
     let unused = env.add_tenant_in_segments("unused", 2, LARGE_ROWS).await;
     soon("it is loaded", async || env.sim.keys(unused).await.ok()).await;
-    let late = env.create_tenant("late", 2, LARGE_ROWS).await;
-    env.replace_unused(late, 1, 1).await;
+    let late = env.create_tenant("late", 1, LARGE_ROWS).await;
+    env.ctl("config set query.exhausted_pause_ms=600000").await;
+    // The evicted segments stay for a moment.
+    for number in env.node_numbers("querynode").await {
+        env.sim.set_knobs(number, Knobs { slow_ms: 900, ..Knobs::default() }).await.unwrap();
+    }
+    env.start_late_load(1, &[0, 1]).await;
+    soon("it is evicted", async || (env.idle_collections().await == ["unused"]).then_some(())).await;
+    // The first node has caused the eviction. The second refuses the segment while that is under way.
+    env.ctl_for_query_node("node freeze", 0).await;
+    env.wait_for_late_load(late).await;
     env.finish().await;
 }
 
@@ -208,7 +222,9 @@ async fn a_replica_that_cannot_fit_does_not_fail_the_one_that_can() {
         env.ctl_for_query_node("node freeze --undo", frozen).await;
     }
     let late = env.create_tenant("late", 1, LARGE_ROWS).await;
-    env.replace_unused(late, 2, 0).await;
+    // The replica that cannot fit is refused last.
+    env.start_late_load(2, &[1]).await;
+    env.wait_for_late_load(late).await;
     env.finish().await;
 }
 
