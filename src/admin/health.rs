@@ -49,6 +49,10 @@ pub enum MemberFinding {
         actual: String,
         expected: String,
     },
+    /// The cluster's id matches, but not the disk: for example, the cluster's backup was restored on this node again.
+    OtherDisk {
+        node: u64,
+    },
     Lagging {
         node: u64,
         entries: u64,
@@ -104,6 +108,9 @@ impl fmt::Display for MemberFinding {
             Self::Stopping { node } => write!(f, "node {node} is stopping or was stopped by an error"),
             Self::OtherCluster { node, actual, expected } => {
                 write!(f, "node {node} belongs to cluster {actual}, not {expected}")
+            }
+            Self::OtherDisk { node } => {
+                write!(f, "node {node} has another data directory than the cluster has on record")
             }
             Self::Lagging { node, entries } => write!(f, "node {node} is {entries} entries behind"),
             Self::Isolated { node } => write!(f, "node {node} does not follow the leader"),
@@ -238,6 +245,8 @@ fn check_member(report: &MemberReport, leader: Option<&NodeStatus>) -> Vec<Membe
         if status.cluster_id != leader.cluster_id {
             let (actual, expected) = (status.cluster_id.clone(), leader.cluster_id.clone());
             findings.push(MemberFinding::OtherCluster { node, actual, expected });
+        } else if has_other_disk(report, status) {
+            return vec![MemberFinding::OtherDisk { node }];
         }
         let entries = leader.committed_index.saturating_sub(status.applied_index);
         if entries > HEALTHY_LAG_ENTRIES_MAX {
@@ -248,6 +257,11 @@ fn check_member(report: &MemberReport, leader: Option<&NodeStatus>) -> Vec<Membe
     }
     findings.extend(check_sync_latency(node, status));
     findings
+}
+
+fn has_other_disk(report: &MemberReport, status: &NodeStatus) -> bool {
+    let recorded = report.member.as_ref().map(|member| &member.incarnation).filter(|id| !id.is_empty());
+    recorded.is_some_and(|id| *id != status.incarnation)
 }
 
 /// Attributes slow syncs to the disk or to the CPU: a thread that is starved of CPU also returns late from a sync.
@@ -353,6 +367,19 @@ mod tests {
         assert_eq!(health.verdict(), Verdict::Degraded);
         assert_eq!(health.reasons.len(), 1, "{:?}", health.reasons);
         assert!(health.reasons[0].contains("node 3 syncs its Raft log in 40 ms"));
+    }
+
+    #[test]
+    fn a_disk_is_foreign_only_if_another_is_on_record() {
+        let reasons = |recorded: &str| {
+            let mut third = report(3, None);
+            third.member.as_mut().unwrap().incarnation = recorded.into();
+            third.status.as_mut().unwrap().incarnation = "b".into();
+            evaluate_reports(vec![report(1, Some(1)), report(2, Some(1)), third]).reasons
+        };
+        assert_eq!(reasons("a"), ["node 3 has another data directory than the cluster has on record"]);
+        assert!(reasons("b").is_empty());
+        assert!(reasons("").is_empty());
     }
 
     #[test]

@@ -84,11 +84,12 @@ impl MemberDiagnosis<'_> {
                 .cause(sentence(text))
                 .remedy("Stop it. To take it back, start it with an empty data directory, and add it as a member.")
                 .command("member list"),
-            OtherCluster { node, actual, expected } => degraded(MEMBER_FOREIGN, subject(*node))
-                .title(format!("Roost {} belongs to another cluster, and takes no part", self.name(*node)))
-                .cause(format!("Its data directory is that of cluster {actual}, and this is cluster {expected}."))
-                .remedy("Start it with its own data directory, or replace it with an empty node.")
-                .command("status"),
+            OtherCluster { node, actual, expected } => self
+                .foreign(*node, "belongs to another cluster")
+                .cause(format!("Its data directory is that of cluster {actual}, and this is cluster {expected}.")),
+            OtherDisk { node } => self
+                .foreign(*node, "has the wrong data directory")
+                .cause("Its data directory was swapped, or a backup was restored on this node alone."),
             Lagging { node, .. } | Isolated { node } if is_full(*node) => return None,
             Isolated { node } if *node == self.cluster.asked_node => return None,
             Isolated { node } => self.partitioned(*node, "the leader"),
@@ -110,6 +111,13 @@ impl MemberDiagnosis<'_> {
                 .command("status"),
             BrokenInvariant(alarm) => broken_invariant(alarm),
         })
+    }
+
+    fn foreign(&self, node: u64, fault: &str) -> ProblemDraft {
+        degraded(MEMBER_FOREIGN, subject(node))
+            .title(format!("Roost {} {fault}, and takes no part", self.name(node)))
+            .remedy("Start it with its own data directory, or replace it with an empty node.")
+            .command("status")
     }
 
     fn partitioned(&self, node: u64, other: &str) -> ProblemDraft {

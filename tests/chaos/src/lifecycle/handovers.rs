@@ -104,6 +104,8 @@ impl World<'_> {
         self.site.offline_command(node, &format!("backup restore {}", backup.name)).await?;
         self.site.impairments[node] = Some(Impairment::ForeignDisk);
         self.site.nodes[node].start()?;
+        // The restart itself shows as `member_down` for a moment.
+        sleep(SETTLE_TIME).await;
         self.site.expect_problem(&["member_foreign", "member_down"]).await?;
         self.put().await
     }
