@@ -104,8 +104,10 @@ impl World<'_> {
         self.site.offline_command(node, &format!("backup restore {}", backup.name)).await?;
         self.site.impairments[node] = Some(Impairment::ForeignDisk);
         self.site.nodes[node].start()?;
-        // The restart itself shows as `member_down` for a moment.
-        sleep(SETTLE_TIME).await;
+        // The restart itself shows as `member_down` for a moment. With short timeouts the node may heal just as soon.
+        if uses_default_timeouts() {
+            sleep(SETTLE_TIME).await;
+        }
         self.site.expect_problem(&["member_foreign", "member_down"]).await?;
         self.put().await
     }
