@@ -33,7 +33,7 @@ kinds! {
     /// A node was removed from the cluster, but still runs.
     /// Stop it. To add it again, start it with an empty data directory and use `roostctl member add`.
     MEMBER_REMOVED = "member_removed",
-    /// A node has the data directory of another cluster.
+    /// A node has the data directory of another cluster, or a backup was restored on it alone.
     /// Start it with its own data directory, or with an empty one.
     MEMBER_FOREIGN = "member_foreign",
     /// A node syncs its Raft log so slowly that writes wait and elections may follow.
