@@ -76,7 +76,9 @@ def answer(stub: milvus_pb2_grpc.MilvusServiceStub, call: str, fields: dict[str,
 
 
 def code_of(reply: Any) -> int:
-    return int(reply.get("status", reply).get("code", 0))
+    """A reply is a status or holds one, which AlterCollectionSchema's names `alter_status`."""
+    status = reply.get("status") or reply.get("alter_status") or reply
+    return int(status.get("code", 0))
 
 
 @contextmanager
