@@ -241,13 +241,13 @@ fn check_member(report: &MemberReport, leader: Option<&NodeStatus>) -> Vec<Membe
     if status.state() == NodeState::Shutdown {
         findings.push(MemberFinding::Stopping { node });
     }
+    if let Some(leader) = leader.filter(|leader| leader.cluster_id != status.cluster_id) {
+        let (actual, expected) = (status.cluster_id.clone(), leader.cluster_id.clone());
+        findings.push(MemberFinding::OtherCluster { node, actual, expected });
+    } else if has_other_disk(report, status) {
+        return vec![MemberFinding::OtherDisk { node }];
+    }
     if let Some(leader) = leader {
-        if status.cluster_id != leader.cluster_id {
-            let (actual, expected) = (status.cluster_id.clone(), leader.cluster_id.clone());
-            findings.push(MemberFinding::OtherCluster { node, actual, expected });
-        } else if has_other_disk(report, status) {
-            return vec![MemberFinding::OtherDisk { node }];
-        }
         let entries = leader.committed_index.saturating_sub(status.applied_index);
         if entries > HEALTHY_LAG_ENTRIES_MAX {
             findings.push(MemberFinding::Lagging { node, entries });

@@ -34,7 +34,7 @@ kinds! {
     /// Stop it. To add it again, start it with an empty data directory and use `roostctl member add`.
     MEMBER_REMOVED = "member_removed",
     /// A node has the data directory of another cluster, or a backup was restored on it alone.
-    /// Start it with its own data directory, or with an empty one.
+    /// Start it with its own data directory. If that is lost, replace the node as the report says.
     MEMBER_FOREIGN = "member_foreign",
     /// A node syncs its Raft log so slowly that writes wait and elections may follow.
     /// Stop other programs that write to this disk, or move the data directory to a faster one.

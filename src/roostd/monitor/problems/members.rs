@@ -114,9 +114,13 @@ impl MemberDiagnosis<'_> {
     }
 
     fn foreign(&self, node: u64, fault: &str) -> ProblemDraft {
+        let if_lost = self.lost_disk_remedy(node);
         degraded(MEMBER_FOREIGN, subject(node))
             .title(format!("Roost {} {fault}, and takes no part", self.name(node)))
-            .remedy("Start it with its own data directory, or replace it with an empty node.")
+            .remedy(format!(
+                "Stop no other node meanwhile. Start it with its own data directory; a restore keeps the old data \
+                 in the folder `replaced-<time>`. {if_lost}"
+            ))
             .command("status")
     }
 
@@ -177,7 +181,19 @@ impl MemberDiagnosis<'_> {
             true => "one more failure stops the cluster",
             false => "the others continue",
         };
-        let if_lost = match self.replace_after_ms {
+        let if_lost = self.lost_disk_remedy(node);
+        degraded(MEMBER_DOWN, subject(node))
+            .title(format!("Roost {} is down; {effect}", self.name(node)))
+            .cause(cause)
+            .remedy(format!(
+                "Start roostd again on node {node}, or repair the network to it; its log says why it ended. {if_lost}"
+            ))
+            .since(self.last_seen_ms.get(&node).copied())
+            .command("status")
+    }
+
+    fn lost_disk_remedy(&self, node: u64) -> String {
+        match self.replace_after_ms {
             Some(ms) => format!(
                 "If its disk is lost, start it with an empty data directory. If you have done that, wait: it takes \
                  this member's place after {} s of silence.",
@@ -187,15 +203,7 @@ impl MemberDiagnosis<'_> {
                 "If its disk is lost, its id cannot return: start an empty node with an unused node.id and without \
                  cluster.initial_members, and run `roostctl member replace {node} NEW_ID` with its addresses."
             ),
-        };
-        degraded(MEMBER_DOWN, subject(node))
-            .title(format!("Roost {} is down; {effect}", self.name(node)))
-            .cause(cause)
-            .remedy(format!(
-                "Start roostd again on node {node}, or repair the network to it; its log says why it ended. {if_lost}"
-            ))
-            .since(self.last_seen_ms.get(&node).copied())
-            .command("status")
+        }
     }
 
     fn disk_full(&self, node: u64, rejects_writes: bool) -> ProblemDraft {

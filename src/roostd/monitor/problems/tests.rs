@@ -67,6 +67,20 @@ fn one_dead_member_only_degrades() {
 }
 
 #[test]
+fn a_foreign_disk_is_named_with_and_without_a_leader() {
+    let problems = |leader_is_up: bool| {
+        let mut reports = vec![member(1, leader_is_up), member(2, true), member(3, true)];
+        reports[2].member.as_mut().unwrap().incarnation = "recorded".into();
+        reports[2].status.as_mut().unwrap().incarnation = "restored".into();
+        member_problems(reports, false)
+    };
+    let found = problems(true);
+    assert_eq!(kinds(&found), [MEMBER_FOREIGN]);
+    assert!(found[0].remedy.contains("`roostctl member replace 3 NEW_ID`"), "{}", found[0].remedy);
+    assert_eq!(kinds(&problems(false)), [NO_LEADER, MEMBER_DOWN, MEMBER_FOREIGN]);
+}
+
+#[test]
 fn members_that_answer_do_not_hide_a_broken_raft() {
     assert_eq!(kinds(&member_problems((1..=3).map(|id| member(id, true)).collect(), true)), [NO_LEADER]);
 }
