@@ -23,7 +23,7 @@ import grpc
 import pulsar
 import servers
 from capture import Capture
-from local_cluster import NODES, LocalCluster
+from local_cluster import NODES, FailoverCluster, LocalCluster
 from processes import PATIENCE_SECONDS, Process, answers, eventually, listens
 from pymilvus import MilvusClient, MilvusException
 from pymilvus.grpc_gen.milvus_pb2 import QueryRequest
@@ -209,7 +209,7 @@ class Deployment:
 
 class UnderRoost(Deployment):
     def start_roost(self, settings: dict[str, str]) -> None:
-        self.roost = LocalCluster(self.home / "roost", **self.milvus.variables(), **settings)
+        self.roost = FailoverCluster(self.home / "roost", **self.milvus.variables(), **settings)
         secret = configure(self.roost, self.milvus.configs)
         self._stack.callback(self.roost.command, "down")
         self.roost.command("up")

@@ -13,7 +13,7 @@ import zlib
 
 import pytest
 from callers import CALLERS
-from local_cluster import CALL_SECONDS, NODES, LocalCluster
+from local_cluster import CALL_SECONDS, NODES, FailoverCluster, LocalCluster
 from pymilvus import DataType, MilvusClient, MilvusException
 
 REFUSED_SECONDS = 3.0  # far below what retries would take
@@ -61,7 +61,7 @@ def pytest_configure(config):
 @pytest.fixture(scope="session")
 def cluster(tmp_path_factory):
     global _cluster
-    _cluster = LocalCluster(tmp_path_factory.mktemp("roost"))
+    _cluster = FailoverCluster(tmp_path_factory.mktemp("roost"))
     with _cluster.running():
         yield _cluster
 

@@ -28,6 +28,13 @@ NODES = (1, 2, 3)
 RELEASED_OFFSET = 5000
 # A backup would add files to the store, and keep those whose deletion a test awaits.
 NO_BACKUPS = {"ROOST_BACKUP_URL": "", "ROOST_BACKUP_SCHEDULE": "", "ROOST_BACKUP_EXTERNAL": "true"}
+# On a busy machine, unoptimised nodes can miss the shipped timeouts, and the elections then delay calls for seconds.
+SLOW_ELECTIONS = {
+    "ROOST_RAFT_HEARTBEAT_MS": "250",
+    "ROOST_RAFT_ELECTION_MIN_MS": "1000",
+    "ROOST_RAFT_ELECTION_MAX_MS": "1500",
+    "ROOST_RAFT_QUORUM_LOSS_PROBE_MS": "3000",
+}
 # For tests that hash hundreds of passwords. The default cost takes 64 times as long.
 CHEAP_HASHES = {"ROOST_SECURITY_BCRYPT_COST": "4"}
 SECURED = CHEAP_HASHES | {"ROOST_SECURITY_AUTHORIZATION_ENABLED": "true"}
@@ -40,10 +47,12 @@ _offsets = itertools.cycle(sorted(range(100, 9000, 100), key=lambda _: random.ra
 
 
 class LocalCluster:
+    DEFAULT_SETTINGS = NO_BACKUPS | SLOW_ELECTIONS
+
     def __init__(self, home: Path, **settings: str):
         """`settings` are environment variables of the nodes: ROOST_SECTION_KEY."""
         self.home = home
-        self.settings = NO_BACKUPS | settings
+        self.settings = self.DEFAULT_SETTINGS | settings
         self.offset = free_port_offset()
         self.acknowledged: set[str] = set()  # names of the collections that must be there
         self.findings: list[str] = []  # measurements, printed at the end of the run
@@ -171,6 +180,12 @@ class LocalCluster:
             if " WARN " in line or " ERROR " in line
         ]
         return "\n".join(sorted(lines)[-WARNINGS_SHOWN:])
+
+
+class FailoverCluster(LocalCluster):
+    """Has the shipped election timeouts, for the tests that measure a failover or meet real nodes."""
+
+    DEFAULT_SETTINGS = NO_BACKUPS
 
 
 def free_port_offset() -> int:
