@@ -28,7 +28,7 @@ use crate::milvus::check_status;
 use crate::offline::{OfflineState, VECTOR_FIELD};
 use crate::report::{Metric, Sample};
 use crate::{metrics, stub_server};
-use nodes::SimNodes;
+use nodes::{SERVED_VERSION, SimNodes};
 
 /// Server ids start at 1 with the workers (query nodes), followed by the streaming nodes and one data node.
 const WORKERS: i64 = 50;
@@ -131,7 +131,7 @@ fn load_collection(state: &mut OfflineState, nodes: &SimNodes, meta: &Collection
     state.apply(Command::Serving(ServingCommand::Record(RecordServing {
         collection_id,
         load_ts: 1,
-        target: Some(ServedTarget { version: 1, channels, partitions: vec![meta.partition_id] }),
+        target: Some(ServedTarget { version: SERVED_VERSION, channels, partitions: vec![meta.partition_id] }),
         waiting: None,
         replicas: Some(vec![ServedReplica { id, delegators, ..Default::default() }]),
     })))?;

@@ -21,6 +21,8 @@ const CHANNELS_TAG: u32 = 4;
 const VIEWS_TAG: u32 = 5;
 /// Sorted segments are so small that they need no index.
 const SORTED_ROWS: i64 = 500;
+/// The target that the previous leader has committed as served. Delegators below it would be hidden from proxies.
+pub const SERVED_VERSION: i64 = 2;
 
 /// A shared handle to all simulated nodes.
 #[derive(Clone, Default)]
@@ -77,6 +79,7 @@ impl SimState {
     fn shard(&mut self, node: i64, collection: i64, channel: &str) -> &mut Shard {
         let shard = self.touch(node).shards.entry(channel.to_owned()).or_default();
         (shard.view.collection, shard.view.channel, shard.encoded) = (collection, channel.to_owned(), None);
+        shard.view.target_version = shard.view.target_version.max(SERVED_VERSION);
         shard.view.status = Some(LeaderViewStatus { serviceable: true, ..Default::default() });
         shard
     }
