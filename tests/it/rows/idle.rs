@@ -194,6 +194,25 @@ async fn an_oversized_partition_of_a_served_collection_evicts_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_oversized_new_segment_does_not_keep_writes_throttled() {
+    let (env, ids) = TestEnv::with_full_node(["busy", "unused"]).await;
+    env.ctl("collection alter unused --set collection.idle_release.seconds=86400").await;
+    tokio::time::sleep(EVICTION_DELAY).await;
+    let (collection_id, inserts) = (ids[0], (TENANT_ROWS..3 * TENANT_ROWS).collect());
+    env.sim.write(WriteRequest { collection_id, inserts, ..Default::default() }).await.unwrap();
+    env.sim.flush(collection_id).await.unwrap();
+    soon("the new segment does not fit", async || {
+        env.ctl("load list").await.to_string().contains("more bytes of memory").then_some(())
+    })
+    .await;
+    assert_eq!(env.idle_collections().await, [""; 0]);
+
+    env.ctl("config set quota.protections.memory.query_node_low=0.6").await;
+    env.wait_until_idle(&["unused"]).await;
+    env.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_eviction_counts_on_every_node_that_it_frees() {
     let mut env = TestEnv::with_small_nodes().await;
     let unused = env.add_tenant_in_segments("unused", 2, LARGE_ROWS).await;

@@ -32,6 +32,12 @@ fn bytes_on(state: &CollectionState, node: i64) -> Option<i64> {
     state.usage.iter().find(|(id, _)| *id == node).map(|(_, size)| size.bytes)
 }
 
+/// Whether a load, a partition or a replica is incomplete. Otherwise the nodes lack only newer segments.
+fn is_loading(state: &CollectionState) -> bool {
+    state.health.serving_replicas < state.health.replicas
+        || state.meta.as_ref().is_none_or(|meta| meta.recorded.has_pending_load())
+}
+
 impl ControlLoop<'_> {
     /// Whether a worker's free memory can help a load. A frozen or leaving one is never asked, so it never refuses.
     fn offers_memory(&self, node: i64) -> bool {
@@ -56,7 +62,8 @@ impl ControlLoop<'_> {
 
     /// Returns what a node holds of loads that cannot fit. They would take any memory that was freed because of them.
     fn oversized_bytes(&self, node: i64) -> i64 {
-        let oversized = self.state.iter().filter(|(_, state)| state.faults.too_large_on.contains(&node));
+        let is_oversized = |state: &CollectionState| state.faults.too_large_on.contains(&node) && is_loading(state);
+        let oversized = self.state.iter().filter(|(_, state)| is_oversized(state));
         oversized.map(|(id, _)| self.loaded_bytes(*id, node)).fold(0, i64::saturating_add)
     }
 
