@@ -64,6 +64,7 @@ impl MemberDiagnosis<'_> {
     fn draft(&self, finding: &MemberFinding, all: &[MemberFinding]) -> Option<ProblemDraft> {
         use MemberFinding::*;
         let lacks_quorum = all.iter().any(|item| matches!(item, NoMajority { .. }));
+        let lacks_leader = all.iter().any(|item| matches!(item, NoLeader { .. }));
         let is_full = |node: u64| all.iter().any(|item| matches!(item, LowSpace(alarm) if alarm.node_id == node));
         let is_corrupt = |node: u64| all.iter().any(|item| matches!(item, FatalAlarm(alarm) if alarm.node_id == node));
         Some(match finding {
@@ -87,6 +88,7 @@ impl MemberDiagnosis<'_> {
             OtherCluster { node, actual, expected } => self
                 .foreign(*node, "belongs to another cluster")
                 .cause(format!("Its data directory is that of cluster {actual}, and this is cluster {expected}.")),
+            OtherDisk { node } if lacks_leader && *node != self.cluster.asked_node => self.disputed_disk(*node),
             OtherDisk { node } => self
                 .foreign(*node, "has the wrong data directory")
                 .cause("Its data directory was swapped, or a backup was restored on this node alone."),
@@ -111,6 +113,19 @@ impl MemberDiagnosis<'_> {
                 .command("status"),
             BrokenInvariant(alarm) => broken_invariant(alarm),
         })
+    }
+
+    /// Without a leader, the record is the asked node's own, and that node may be the one with the wrong disk.
+    fn disputed_disk(&self, node: u64) -> ProblemDraft {
+        let (asked, other) = (self.name(self.cluster.asked_node), self.name(node));
+        degraded(MEMBER_FOREIGN, subject(node))
+            .title(format!("Roost {other} has another data directory than {asked} has on record"))
+            .cause("One of the two has a swapped data directory, or was restored from a backup without the other.")
+            .remedy(
+                "Delete and replace no data directory: it may be the only good copy. Start the members that are \
+                 down. A leader then shows which node is wrong.",
+            )
+            .command("status")
     }
 
     fn foreign(&self, node: u64, fault: &str) -> ProblemDraft {

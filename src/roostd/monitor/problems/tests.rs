@@ -67,7 +67,7 @@ fn one_dead_member_only_degrades() {
 }
 
 #[test]
-fn a_foreign_disk_is_named_with_and_without_a_leader() {
+fn a_foreign_disk_is_always_named_but_only_a_leader_advises_its_replacement() {
     let problems = |leader_is_up: bool| {
         let mut reports = vec![member(1, leader_is_up), member(2, true), member(3, true)];
         reports[2].member.as_mut().unwrap().incarnation = "recorded".into();
@@ -77,7 +77,9 @@ fn a_foreign_disk_is_named_with_and_without_a_leader() {
     let found = problems(true);
     assert_eq!(kinds(&found), [MEMBER_FOREIGN]);
     assert!(found[0].remedy.contains("`roostctl member replace 3 NEW_ID`"), "{}", found[0].remedy);
-    assert_eq!(kinds(&problems(false)), [NO_LEADER, MEMBER_DOWN, MEMBER_FOREIGN]);
+    let found = problems(false);
+    assert_eq!(kinds(&found), [NO_LEADER, MEMBER_DOWN, MEMBER_FOREIGN]);
+    assert!(found[2].remedy.starts_with("Delete and replace no data directory"), "{}", found[2].remedy);
 }
 
 #[test]
