@@ -15,7 +15,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from local_cluster import CHECKOUT, NODES, OTHER_PORTS, LocalCluster
+from local_cluster import CHECKOUT, NODES, OTHER_PORTS, FailoverCluster
 from object_stores import Moto, place
 from pymilvus import DataType, MilvusClient
 from waiting import wait_for
@@ -62,7 +62,7 @@ def data_dir(home: Path, node: int) -> Path:
     return home / f"node{node}/data"
 
 
-class WatchedCluster(LocalCluster):
+class WatchedCluster(FailoverCluster):
     """Node 1 stays up during every fault."""
 
     def __init__(self, home: Path, store: Moto, disks: SmallDisks, **settings: str) -> None:
