@@ -117,9 +117,9 @@ impl MemberDiagnosis<'_> {
 
     /// Without a leader, the record is the asked node's own, and that node may be the one with the wrong disk.
     fn disputed_disk(&self, node: u64) -> ProblemDraft {
-        let (asked, other) = (self.name(self.cluster.asked_node), self.name(node));
+        let (local, other) = (self.name(self.cluster.asked_node), self.name(node));
         degraded(MEMBER_FOREIGN, subject(node))
-            .title(format!("Roost {other} has another data directory than {asked} has on record"))
+            .title(format!("Roost {other} has another data directory than {local} has on record"))
             .cause("One of the two has a swapped data directory, or was restored from a backup without the other.")
             .remedy(
                 "Delete and replace no data directory: it may be the only good copy. Start the members that are \
