@@ -192,7 +192,7 @@ interpose! {
     fn bind(fd: c_int, to: *const sockaddr_in, length: socklen_t) -> c_int {
         on_socket(fd, |sock| sock.bind(address(to)))
     }
-    fn listen(fd: c_int, backlog: c_int) -> c_int { on_socket(fd, Description::listen) }
+    fn listen(fd: c_int, backlog: c_int) -> c_int { on_socket(fd, |sock| sock.listen(backlog)) }
     fn connect(fd: c_int, to: *const sockaddr_in, length: socklen_t) -> c_int {
         on_socket(fd, |sock| sock.connect(address(to)))
     }

@@ -12,11 +12,14 @@ use crate::epoll::notify;
 use crate::processes::Process;
 use crate::scheduler::{self, WaitKey};
 use crate::world::{DESCRIPTIONS_MAX, now, random_in, trace_bytes, world};
-use crate::{MICROSECOND, NEVER, SysResult};
+use crate::{MICROSECOND, NEVER, SECOND, SysResult};
 
 const WINDOW_BYTES: usize = 256 << 10;
 const LATENCY: Range<u64> = 50 * MICROSECOND..400 * MICROSECOND;
 const EPHEMERAL_PORTS: Range<u16> = 32_768..61_000;
+/// Linux' default `net.core.somaxconn`.
+const BACKLOG_MAX: usize = 4096;
+const SYN_RETRY_DELAY: u64 = SECOND;
 
 pub struct Network {
     port_counter: Cell<u16>,
@@ -59,6 +62,7 @@ pub struct Socket {
     peer: Cell<usize>,
     /// A listener and its unaccepted connections form a linked list.
     next_in_backlog: Cell<usize>,
+    backlog_max: Cell<usize>,
     has_sent_fin: Cell<bool>,
     read_offset: Cell<usize>,
     arrived: Cell<StreamEnd>,
@@ -143,7 +147,8 @@ impl Description {
         Ok(0)
     }
 
-    pub fn listen(&self) -> SysResult<c_int> {
+    pub fn listen(&self, backlog: c_int) -> SysResult<c_int> {
+        self.socket.backlog_max.set(BACKLOG_MAX.min(backlog as usize));
         self.socket.state.set(SocketState::Listening);
         Ok(0)
     }
@@ -174,6 +179,10 @@ impl Description {
         if socket.is_cut_either_way() {
             return;
         }
+        // Like Linux, a listener with a full backlog drops the SYN.
+        if listener.backlog().count() > listener.socket.backlog_max.get() {
+            return socket.arrival_time.set(now() + SYN_RETRY_DELAY);
+        }
         let accepted = Description::create(DescriptionKind::Socket);
         accepted.socket.hosts.set([remote, local]);
         accepted.socket.local.set(socket.remote.get());
@@ -182,10 +191,13 @@ impl Description {
             end.socket.peer.set(peer.id.get());
             end.socket.state.set(SocketState::Established);
         }
-        let backlog =
-            std::iter::successors(Some(listener), |entry| Description::by_id(entry.socket.next_in_backlog.get()));
-        backlog.last().unwrap_or(listener).socket.next_in_backlog.set(accepted.id.get());
+        listener.backlog().last().unwrap_or(listener).socket.next_in_backlog.set(accepted.id.get());
         notify(listener, now());
+    }
+
+    fn backlog(&self) -> impl Iterator<Item = &'static Description> {
+        let next = |entry: &&Description| Description::by_id(entry.socket.next_in_backlog.get());
+        std::iter::successors(next(&self), next)
     }
 
     pub fn accept(&self) -> SysResult<&'static Description> {
