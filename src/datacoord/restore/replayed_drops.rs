@@ -12,17 +12,15 @@ use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::leader::Leader;
 use roost_core::pb::common::SegmentState;
 use roost_core::pb::data::{SaveBinlogPathsRequest, SegmentLevel};
-use roost_core::pb::etcd::api::{PutRequest, RangeRequest};
+use roost_core::pb::etcd::api::PutRequest;
 use roost_core::pb::store::Collection;
-use roost_core::state::keyspace::{self, KeyspaceCommand};
+use roost_core::state::keyspace::KeyspaceCommand;
 use roost_core::state::quarantine::CLOSED_PREFIX;
 use roost_core::state::segment::collection_of;
 use roost_core::state::{Command, View, quarantine};
 use roost_raft::kv::Read;
 
 use crate::DataCoord;
-
-const CLOSED_RANGE_END: &str = "roost/closed0";
 
 fn owner_of(read: &dyn Read, vchannel: &str) -> io::Result<Option<Collection>> {
     let collection = View::new(read).collection_by_id(collection_of(vchannel).unwrap_or_default())?;
@@ -67,12 +65,9 @@ impl DataCoord {
 
 /// Returns the comma-separated names of the collections with a closed vchannel, if any.
 pub(super) fn closed_collections(read: &dyn Read) -> io::Result<Option<String>> {
-    let range =
-        RangeRequest { key: CLOSED_PREFIX.into(), range_end: CLOSED_RANGE_END.into(), ..RangeRequest::default() };
     let mut names = BTreeSet::new();
-    for row in keyspace::range(read, &range).map_err(io::Error::other)?.kvs {
-        let key = String::from_utf8_lossy(&row.key);
-        names.extend(owner_of(read, key.trim_start_matches(CLOSED_PREFIX))?.map(|collection| collection.name));
+    for vchannel in quarantine::closed_vchannels(read)? {
+        names.extend(owner_of(read, &vchannel)?.map(|collection| collection.name));
     }
     let names = Vec::from_iter(names).join(", ");
     Ok((!names.is_empty()).then_some(names))

@@ -16,6 +16,11 @@ use crate::backup::{run_offline, settings};
 use crate::support::{Cluster, eventually};
 
 impl TestEnv {
+    async fn wait_for_replayed_drop(&self) {
+        let is_reported = async || self.cluster.ctl(&["problems"]).await.stdout.contains("take no writes");
+        eventually("the drop is replayed", TIMEOUT, async || is_reported().await.then_some(())).await;
+    }
+
     /// Compacts until no metadata references any of these files, and returns the files of the resulting segments.
     async fn compact_away(&mut self, files: &BTreeSet<PathBuf>) -> BTreeSet<PathBuf> {
         eventually("the segments are replaced", TIMEOUT, async || {
@@ -192,8 +197,7 @@ async fn a_restore_undoes_the_drop_of_a_partition_and_a_new_field() {
     env.restore_backup(&[]).await;
     env.power_all(Power::Running).await;
     env.load().await;
-    let is_referenced = async || env.cluster.ctl(&["problems"]).await.stdout.contains("take no writes").then_some(());
-    eventually("the drop is replayed", TIMEOUT, is_referenced).await;
+    env.wait_for_replayed_drop().await;
     assert_eq!(env.check_rows("restored").await.len(), 110);
     env.cluster.ctl(&["collection", "alter", NAME, "--set", "a=b"]).await.fails_with(1, "drop and undrop it");
 
@@ -201,6 +205,32 @@ async fn a_restore_undoes_the_drop_of_a_partition_and_a_new_field() {
     env.load().await;
     env.insert(110..120, partition).await;
     assert_eq!(env.check_rows("mended").await.len(), 120);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replayed_drop_is_no_checkpoint_lag_and_hides_none() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut env = TestEnv::start_with(settings(dir.path(), 2), 2).await;
+    env.client().create("dropped").await.unwrap();
+    env.insert(0..10, 0).await;
+    env.flush().await;
+    env.ctl("backup now").await;
+    env.client().remove("dropped").await.unwrap();
+    env.cluster.wait_for_broadcasts().await;
+
+    env.restore_backup(&[]).await;
+    env.power_all(Power::Running).await;
+    env.wait_for_replayed_drop().await;
+    // Unflushed rows hold back the other collection's checkpoint, which is newer.
+    env.ctl("config set compaction.checkpoint_lag_max_ms=1000").await;
+    env.insert(10..20, 0).await;
+    eventually("only the live collection lags", TIMEOUT, async || {
+        let output = env.cluster.ctl(&["-o", "json", "problems"]).await.stdout;
+        let report: serde_json::Value = serde_json::from_str(&output).ok()?;
+        let lags = report["problems"].as_array()?.iter().filter(|problem| problem["kind"] == "checkpoint_lag");
+        lags.map(|problem| problem["collection"].as_str()).eq([Some(NAME)]).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

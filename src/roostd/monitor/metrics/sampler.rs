@@ -16,7 +16,7 @@ use roost_core::quota::load::NodeLoads;
 use roost_core::services::NodeServices;
 use roost_core::state::segment::is_dropped;
 use roost_core::state::tables::CHECKPOINTS;
-use roost_core::state::{View, physical_ms};
+use roost_core::state::{View, physical_ms, quarantine};
 use roost_datacoord::usage::TaskBacklogs;
 use roost_datacoord::{DataCoord, DataCoordFinding};
 use roost_querycoord::{QueryCoord, ServingCounts};
@@ -269,8 +269,13 @@ async fn checkpoints(leader: &Leader) -> SampleResult<OldestCheckpoints> {
     let read = move |view: &View<'_>| {
         let mut oldest = BTreeSet::new();
         if uses_streaming(view)? {
+            // Milvus may never flush these again. `restore_unfinished` reports them, and they would hide real lags.
+            let closed = quarantine::closed_vchannels(view.as_ref())?;
             CHECKPOINTS.for_each(view.as_ref(), &(), |vchannel, row| {
                 let Some(position) = row.position.filter(|position| !is_dropped(position)) else { return };
+                if closed.contains(&vchannel) {
+                    return;
+                }
                 oldest.insert((physical_ms(position.timestamp), vchannel));
                 if oldest.len() > CHECKPOINTS_MAX {
                     oldest.pop_last();
