@@ -90,6 +90,10 @@ pub(super) fn export(view: &View<'_>, sink: &mut KvSink<'_>, report: &mut Migrat
     // After a restore or an import, a quarantine blocks WAL metadata writes until the old streaming nodes have exited.
     if quarantine::duration(view.as_ref())?.is_some() {
         report.refusals.add("the cluster was just restored: wait until its quarantine has ended".to_owned());
+    } else if orphan::may_have_unknown(view.as_ref())? {
+        // Milvus would take a drop from after the backup for a new one, and discard the restored segments.
+        let advice = "start the streaming nodes, and wait until all channels are assigned";
+        report.refusals.add(format!("the WALs are not replayed since the restore: {advice}"));
     }
     // An orphan vchannel is left in a WAL by a restore. Milvus would never trim that WAL, and after a re-import an
     // undrop (the recovery of a dropped collection) could pick the same pchannel.

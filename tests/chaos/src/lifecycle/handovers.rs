@@ -241,10 +241,14 @@ impl World<'_> {
         let etcd = self.start_etcd(&addrs, &data)?;
         insist(Promise::Progress, async || read_keys(&addrs).await).await?;
         let export = format!("export milvus --etcd {}", addrs.client);
+        if self.is_restore_unfinished().await {
+            self.expect_export_refused(&export).await?;
+        }
         if self.site.try_command(&export).await.is_err() {
             // Unfinished work may block the export, but only until the remedies have been applied.
             self.site.command("export undo").await?;
             self.heal_and_check().await?;
+            self.finish_restore(&export).await?;
             self.set_worker_power(Power::Stopped).await?;
             self.site.command(&export).await?;
         }
@@ -260,6 +264,38 @@ impl World<'_> {
         self.set_worker_power(Power::Running).await?;
         self.put().await?;
         self.check_rows().await
+    }
+
+    async fn is_restore_unfinished(&self) -> bool {
+        items(&self.site.problems().await["problems"]).iter().any(|problem| problem["kind"] == "restore_unfinished")
+    }
+
+    /// The refusal must outlast the quarantine, whose end alone does not finish a restore.
+    async fn expect_export_refused(&self, export: &str) -> Result<()> {
+        let is_refused = insist(Promise::Progress, async || match self.site.try_command(export).await {
+            Err(err) if err.text.contains("until its quarantine has ended") => Err(err.text),
+            outcome => Ok(outcome.is_err()),
+        });
+        Promise::Commands.require(is_refused.await?, || "a cluster with an unfinished restore was exported".to_owned())
+    }
+
+    /// Waits until all WALs are replayed, and drops the other collections that a restore has brought back.
+    async fn finish_restore(&self, export: &str) -> Result<()> {
+        insist(Promise::Progress, async || {
+            let list = self.site.try_command("channel list").await.map_err(|err| err.text)?;
+            let waiting = items(&list["channels"]).iter().find(|channel| channel["state"] != "assigned");
+            waiting.map_or(Ok(()), |channel| Err(format!("this channel is not assigned: {channel}")))
+        })
+        .await?;
+        if !self.is_restore_unfinished().await {
+            return Ok(());
+        }
+        self.expect_export_refused(&format!("{export} --dry-run")).await?;
+        let list = async || self.site.client().names().await.map_err(|error| format!("{error:?}"));
+        for name in insist(Promise::Progress, list).await?.iter().filter(|name| *name != COLLECTION) {
+            self.site.command(&format!("collection drop {name}")).await?;
+        }
+        self.site.expect_end_of_problem("restore_unfinished").await
     }
 
     /// etcd stops when the result is dropped. Go bypasses libc, so the simulation substitutes a Roost node.
