@@ -26,7 +26,7 @@ use roost_core::pb::etcd::api::{PutRequest, RequestOp, TxnRequest};
 use roost_core::rpc::handler::CallContext;
 use roost_core::state::keyspace::{KeyspaceCommand, KeyspaceReply};
 use roost_core::state::undrop::UndropView;
-use roost_core::state::{Command, LOGICAL_BITS, Reply, quarantine};
+use roost_core::state::{Command, LOGICAL_BITS, Reply, quarantine, replayed_drop};
 
 use self::woodpecker::{StoredSegments, Wal, WalLoss};
 use crate::DataCoord;
@@ -216,7 +216,8 @@ impl DataCoord {
     pub fn restore_problem(&self) -> Result<Option<RestoreFinding>, CallError> {
         let view = self.metastore.local_view()?;
         let Some(duration) = quarantine::duration(view.as_ref())? else {
-            return Ok(replayed_drops::closed_collections(view.as_ref())?.map(RestoreFinding::ClosedChannels));
+            let names = Vec::from_iter(replayed_drop::closed_collections(view.as_ref())?);
+            return Ok((!names.is_empty()).then(|| RestoreFinding::ClosedChannels(names.join(", "))));
         };
         let reason =
             format!("it waits {} s, until the streaming nodes of the old cluster have ended", duration.as_secs());

@@ -1,7 +1,5 @@
 //! Exports databases, collections, partitions, aliases and index definitions in the format of Milvus 2.6.20.
 
-use std::collections::BTreeSet;
-
 use prost::Message;
 use roost_core::limits::LIST_PAGE_SIZE;
 use roost_core::pb::common::KeyDataPair;
@@ -12,15 +10,14 @@ use roost_core::pb::index::{FieldIndex, IndexInfo};
 use roost_core::pb::schema::CollectionSchema;
 use roost_core::pb::store::{self, DroppedState};
 use roost_core::state::undrop::UndropView;
-use roost_core::state::{DEFAULT_DATABASE, DEFAULT_DATABASE_ID, View, quarantine, to_pairs};
+use roost_core::state::{DEFAULT_DATABASE, DEFAULT_DATABASE_ID, View, to_pairs};
 
 use super::{NS_PER_MS, path};
 use crate::{KvSink, MigrationReport, Result};
 
 pub(crate) fn export(view: &View<'_>, sink: &mut KvSink<'_>, report: &mut MigrationReport) -> Result<()> {
-    let closed_vchannels = quarantine::closed_vchannels(view.as_ref())?;
     for row in view.databases(None, usize::MAX)? {
-        put_database(view, &row, &closed_vchannels, sink, report)?;
+        put_database(view, &row, sink, report)?;
     }
     for (_, id) in view.dropping(None, usize::MAX)? {
         export_dropped(sink, id)?;
@@ -59,7 +56,6 @@ pub(crate) fn export_dropped(sink: &mut KvSink<'_>, id: i64) -> Result<()> {
 fn put_database(
     view: &View<'_>,
     row: &store::Database,
-    closed_vchannels: &BTreeSet<String>,
     sink: &mut KvSink<'_>,
     report: &mut MigrationReport,
 ) -> Result<()> {
@@ -79,11 +75,6 @@ fn put_database(
         let Some(last) = page.last() else { return Ok(()) };
         after = Some(last.name.clone());
         for collection in &page {
-            // Milvus would neither report such a collection nor be able to repair it.
-            if collection.vchannels.iter().any(|vchannel| closed_vchannels.contains(vchannel)) {
-                let label = format!("collection {}.{}", row.name, collection.name);
-                report.refusals.add(format!("{label} takes no writes since a restore: see `roostctl problems`"));
-            }
             put_collection(&row.name, collection, sink, report)?;
             put_partitions(view, collection, sink, report)?;
             put_aliases(view, collection, sink, report)?;

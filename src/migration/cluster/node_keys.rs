@@ -8,7 +8,7 @@ use prost::Message;
 use roost_core::pb::migration::Key;
 use roost_core::pb::migration::record::Subject;
 use roost_core::pb::store::KeyRow;
-use roost_core::state::{View, orphan, quarantine, settings, woodpecker, worker};
+use roost_core::state::{View, orphan, quarantine, replayed_drop, settings, woodpecker, worker};
 use roost_raft::kv::Space;
 
 use super::woodpecker::{ClusterWals, SKIP_LEASED};
@@ -86,7 +86,8 @@ fn refuse_wal_switch(key: &[u8], value: &[u8], report: &mut MigrationReport) {
     }
 }
 
-pub(super) fn export(view: &View<'_>, sink: &mut KvSink<'_>, report: &mut MigrationReport) -> Result<()> {
+/// An export does not say that the cluster was restored, so its metadata must match the WALs.
+fn refuse_unfinished_restore(view: &View<'_>, report: &mut MigrationReport) -> Result<()> {
     // After a restore or an import, a quarantine blocks WAL metadata writes until the old streaming nodes have exited.
     if quarantine::duration(view.as_ref())?.is_some() {
         report.refusals.add("the cluster was just restored: wait until its quarantine has ended".to_owned());
@@ -102,6 +103,14 @@ pub(super) fn export(view: &View<'_>, sink: &mut KvSink<'_>, report: &mut Migrat
             "a restore has left {vchannel} in its WAL: start the streaming nodes, and release garbage collection"
         ));
     }
+    for name in replayed_drop::closed_collections(view.as_ref())? {
+        report.refusals.add(format!("collection {name} takes no writes since the restore: see `roostctl problems`"));
+    }
+    Ok(())
+}
+
+pub(super) fn export(view: &View<'_>, sink: &mut KvSink<'_>, report: &mut MigrationReport) -> Result<()> {
+    refuse_unfinished_restore(view, report)?;
     report_roost_settings(view, sink.root_path, report)?;
     let groups = key_groups(sink.root_path, &woodpecker::prefixes(view.as_ref(), sink.root_path)?);
     let sessions = worker::session_prefix(sink.root_path);

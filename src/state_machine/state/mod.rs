@@ -206,6 +206,7 @@ mod partition;
 pub mod pchannel;
 mod property;
 pub mod quarantine;
+pub mod replayed_drop;
 mod reply;
 mod reply_gc;
 mod rewind;

@@ -8,7 +8,6 @@
 //!
 //! The quarantine is stored as a key in the etcd key space, so it needs no command and works at every apply version.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
@@ -18,8 +17,8 @@ use roost_machine::kv::{Read, Txn};
 use super::context::CommandContext;
 use super::keyspace::{self, KeyspaceCommand};
 use super::{Command, pchannel, woodpecker, worker};
-use crate::pb::etcd::api::{DeleteRangeRequest, PutRequest, RangeRequest};
-use crate::pb::store::{self, WorkerRole};
+use crate::pb::etcd::api::{DeleteRangeRequest, PutRequest};
+use crate::pb::store::WorkerRole;
 
 /// The first apply version that handles WAL messages that are newer than a restored backup.
 const REPLAY_SINCE: u32 = 11;
@@ -36,9 +35,6 @@ const RECOVERY_INFIX: &[u8] = b"/streamingnode-meta/";
 const KEY: &[u8] = b"roost/quarantine";
 /// Marks a restored cluster permanently. Once the quarantine has ended, the value is the timestamp of its end.
 const RESTORED_KEY: &[u8] = b"roost/restored";
-/// Followed by the name of a vchannel whose WAL contains a drop of its collection or of one of its partitions.
-pub const CLOSED_PREFIX: &str = "roost/closed/";
-const CLOSED_RANGE_END: &str = "roost/closed0";
 /// Milvus' default `common.session.ttl`, used if the backup has no streaming node session.
 const DEFAULT_TTL_S: i64 = 15;
 
@@ -118,24 +114,6 @@ pub fn ended_ts(read: &dyn Read) -> io::Result<u64> {
 /// Returns the put that records when the quarantine ended.
 pub fn end_marker(timestamp: u64) -> PutRequest {
     PutRequest { key: RESTORED_KEY.to_vec(), value: timestamp.to_string().into_bytes(), ..PutRequest::default() }
-}
-
-/// Whether the vchannel's WAL contains a drop that is newer than the restored backup.
-pub(super) fn is_closed(read: &dyn Read, vchannel: &str) -> io::Result<bool> {
-    Ok(expects_replay(read)? && keyspace::get(read, format!("{CLOSED_PREFIX}{vchannel}").as_bytes())?.is_some())
-}
-
-/// Returns the vchannels for which a streaming node has reported a drop that is newer than the restored backup.
-pub fn closed_vchannels(read: &dyn Read) -> io::Result<BTreeSet<String>> {
-    let range =
-        RangeRequest { key: CLOSED_PREFIX.into(), range_end: CLOSED_RANGE_END.into(), ..RangeRequest::default() };
-    let rows = keyspace::range(read, &range).map_err(io::Error::other)?.kvs;
-    Ok(rows.iter().map(|row| String::from_utf8_lossy(&row.key).trim_start_matches(CLOSED_PREFIX).to_owned()).collect())
-}
-
-/// Whether streaming nodes may refuse all messages about this collection.
-pub(super) fn has_closed_vchannel(read: &dyn Read, row: &store::Collection) -> io::Result<bool> {
-    row.vchannels.iter().try_fold(false, |found, vchannel| Ok(found || is_closed(read, vchannel)?))
 }
 
 /// Whether commands must expect nodes to report replayed WAL messages that are unknown to the restored state.

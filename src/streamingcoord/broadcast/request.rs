@@ -6,7 +6,8 @@ use prost::Message as _;
 use roost_core::error::Rejection;
 use roost_core::pb::common::{ImmutableMessage, MessageId, WalName};
 use roost_core::pb::messages::{
-    AlterReplicateConfigMessageHeader, BroadcastHeader, Message, MessageType, ResourceKey as WireKey,
+    AlterReplicateConfigMessageHeader, BroadcastHeader, DropPartitionMessageHeader, Message, MessageType,
+    ResourceKey as WireKey,
 };
 use roost_core::pb::streaming::{AckedCheckpoint, BroadcastAckRequest};
 use roost_core::state::broadcast::{AckBroadcast, ReplicatedUpdate, ResourceKey, SubmitBroadcast, message};
@@ -109,7 +110,27 @@ fn parse_replicated(
     }))
 }
 
-pub(super) fn message_type(message: &ImmutableMessage) -> Option<MessageType> {
+/// The acknowledged messages that matter even if their broadcast is unknown, because a restore may have undone them.
+#[derive(Clone, Copy)]
+pub(super) enum VChannelChange {
+    CreateCollection,
+    DropCollection,
+    DropPartition(i64),
+}
+
+pub(super) fn vchannel_change(message: &ImmutableMessage) -> Option<VChannelChange> {
+    match message_type(message)? {
+        MessageType::CreateCollection => Some(VChannelChange::CreateCollection),
+        MessageType::DropCollection => Some(VChannelChange::DropCollection),
+        MessageType::DropPartition => {
+            let header: DropPartitionMessageHeader = message::decode_header(message.properties.get(message::HEADER)?)?;
+            Some(VChannelChange::DropPartition(header.partition_id))
+        }
+        _ => None,
+    }
+}
+
+fn message_type(message: &ImmutableMessage) -> Option<MessageType> {
     MessageType::try_from(message.properties.get(message::TYPE)?.parse::<i32>().ok()?).ok()
 }
 

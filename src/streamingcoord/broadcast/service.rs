@@ -14,7 +14,6 @@ use roost_core::cluster::raft_node::{RaftNode, RaftNodeError};
 use roost_core::cluster::retry;
 use roost_core::error::Rejection;
 use roost_core::nodes::streaming_error::streaming_status;
-use roost_core::pb::messages::MessageType;
 use roost_core::pb::store;
 use roost_core::pb::streaming::streaming_coord_broadcast_service_server::StreamingCoordBroadcastService;
 use roost_core::pb::streaming::{
@@ -23,12 +22,13 @@ use roost_core::pb::streaming::{
 };
 use roost_core::state::broadcast::{AckBroadcast, is_newer_duplicate};
 use roost_core::state::keyspace::KeyspaceReply;
+use roost_core::state::replayed_drop::{self, DropScope};
 use roost_core::state::{BroadcastCommand, BroadcastReply, Command, Reply, View, orphan};
 use roost_core::trace::{self, CallPhase};
 use tonic::{Request, Response, Status};
 
 use super::progress::{AppendResults, BroadcastProgress, BroadcastStatus};
-use super::request::{self, Acknowledgement};
+use super::request::{self, Acknowledgement, VChannelChange};
 
 /// How often a waiting caller polls the replicated state, because old results are evicted from memory.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -116,10 +116,10 @@ impl BroadcastService {
     /// Records an ack, which states what a WAL already contains. The node retries it forever and consumes nothing
     /// meanwhile, so an ack must never be rejected because of the replicated state.
     async fn acknowledge(&self, call: &Call, request: BroadcastAckRequest) -> Result<BroadcastAckResponse, CallError> {
-        let kind = request.message.as_ref().and_then(request::message_type);
+        let change = request.message.as_ref().and_then(request::vchannel_change);
         match request::parse_ack(request, &self.cluster)? {
             Acknowledgement::Local(acked) => {
-                let command = ack_command(&self.metastore.view(call).await?, kind, acked)?;
+                let command = ack_command(&self.metastore.view(call).await?, change, acked)?;
                 match command {
                     Some(command @ Command::Keyspace(_)) => {
                         let extract = reply!(Reply::Keyspace(KeyspaceReply::Done(_)) => ());
@@ -155,17 +155,10 @@ impl BroadcastService {
 
 /// Returns the command to propose for an ack, or `None` if it adds nothing. Nodes acknowledge every broadcast twice,
 /// and again whenever they open a WAL, so duplicates are kept out of the Raft log.
-fn ack_command(view: &View<'_>, kind: Option<MessageType>, acked: AckBroadcast) -> io::Result<Option<Command>> {
+fn ack_command(view: &View<'_>, change: Option<VChannelChange>, acked: AckBroadcast) -> io::Result<Option<Command>> {
     let Some(task) = view.broadcasts().task(acked.id)? else {
-        // The broadcast finished long ago, or is newer than the restored backup. In the latter case its vchannel may be
-        // an orphan, which exists only in the WAL and must be tracked until it is dropped.
-        return match (kind, acked.checkpoints.first()) {
-            (Some(MessageType::CreateCollection), Some((vchannel, _))) => {
-                orphan::record_command(view.as_ref(), vchannel)
-            }
-            (Some(MessageType::DropCollection), Some((vchannel, _))) => orphan::remove_command(view.as_ref(), vchannel),
-            _ => Ok(None),
-        };
+        let Some((change, (vchannel, _))) = change.zip(acked.checkpoints.first()) else { return Ok(None) };
+        return replay_command(view, change, vchannel);
     };
     let is_unacked =
         |vchannel: &String| task.channels.iter().any(|channel| channel.vchannel == *vchannel && !channel.acked);
@@ -173,6 +166,23 @@ fn ack_command(view: &View<'_>, kind: Option<MessageType>, acked: AckBroadcast) 
     let advances = task.unacked() == 0 || acked.checkpoints.iter().any(|(vchannel, _)| is_unacked(vchannel));
     let is_new = (task.is_pending() && advances) || is_newer_duplicate(view, &task, &acked.checkpoints)?;
     Ok(is_new.then_some(Command::Broadcast(BroadcastCommand::Acked(acked))))
+}
+
+/// An unknown broadcast finished long ago, or is newer than the restored backup. In the latter case it may have created
+/// an orphan, which exists only in the WAL, or closed a vchannel that the restored state still has.
+fn replay_command(view: &View<'_>, change: VChannelChange, vchannel: &str) -> io::Result<Option<Command>> {
+    let read = view.as_ref();
+    match change {
+        VChannelChange::CreateCollection => orphan::record_command(read, vchannel),
+        VChannelChange::DropCollection if replayed_drop::is_undone(read, vchannel, None)? => {
+            replayed_drop::record_command(read, vchannel, DropScope::Collection)
+        }
+        VChannelChange::DropCollection => orphan::remove_command(read, vchannel),
+        VChannelChange::DropPartition(id) if replayed_drop::is_undone(read, vchannel, Some(id))? => {
+            replayed_drop::record_command(read, vchannel, DropScope::Partition)
+        }
+        VChannelChange::DropPartition(_) => Ok(None),
+    }
 }
 
 /// Rebuilds the append results from the checkpoints in the replicated state.

@@ -14,9 +14,10 @@ use roost_core::nodes::proxy::SessionPrefix;
 use roost_core::pb::store::{AccessTotals, BroadcastTask, PChannelState, WorkerRole};
 use roost_core::quota::load::NodeLoads;
 use roost_core::services::NodeServices;
+use roost_core::state::replayed_drop::{self, DropScope};
 use roost_core::state::segment::is_dropped;
 use roost_core::state::tables::CHECKPOINTS;
-use roost_core::state::{View, physical_ms, quarantine};
+use roost_core::state::{View, physical_ms};
 use roost_datacoord::usage::TaskBacklogs;
 use roost_datacoord::{DataCoord, DataCoordFinding};
 use roost_querycoord::{QueryCoord, ServingCounts};
@@ -269,11 +270,11 @@ async fn checkpoints(leader: &Leader) -> SampleResult<OldestCheckpoints> {
     let read = move |view: &View<'_>| {
         let mut oldest = BTreeSet::new();
         if uses_streaming(view)? {
-            // Milvus may never flush these again. `restore_unfinished` reports them, and they would hide real lags.
-            let closed = quarantine::closed_vchannels(view.as_ref())?;
+            let closed = replayed_drop::closed_vchannels(view.as_ref())?;
             CHECKPOINTS.for_each(view.as_ref(), &(), |vchannel, row| {
                 let Some(position) = row.position.filter(|position| !is_dropped(position)) else { return };
-                if closed.contains(&vchannel) {
+                // This one never advances, and would hide real lags. `restore_unfinished` reports it.
+                if closed.get(&vchannel) == Some(&DropScope::Collection) {
                     return;
                 }
                 oldest.insert((physical_ms(position.timestamp), vchannel));

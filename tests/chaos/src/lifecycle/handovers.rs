@@ -82,16 +82,36 @@ impl World<'_> {
     }
 
     /// The drop is still in the WALs after the restore, so the manual says to drop and undrop the collection.
-    pub async fn restore_dropped(&mut self) -> Result<()> {
+    pub async fn restore_dropped(&mut self, only_partition: bool) -> Result<()> {
         if !self.may_hand_over() || self.has_troubled_workers {
             return Ok(());
         }
         self.check_snapshot().await?;
         self.flush().await?;
-        self.back_up().await?;
-        self.site.command(&format!("collection drop {COLLECTION}")).await?;
-        self.restore(None).await?;
+        if only_partition {
+            self.restore_dropped_partition().await?;
+        } else {
+            self.back_up().await?;
+            self.site.command(&format!("collection drop {COLLECTION}")).await?;
+            self.restore(None).await?;
+        }
         self.renew_channels(false).await
+    }
+
+    /// The partition is empty, so no report about a segment reveals its drop.
+    async fn restore_dropped_partition(&mut self) -> Result<()> {
+        let name = self.model.next_name();
+        self.site.command(&format!("partition create {COLLECTION} {name}")).await?;
+        self.wait_for_broadcasts().await?;
+        self.back_up().await?;
+        self.site.command(&format!("load release {COLLECTION}")).await?;
+        self.site.command(&format!("partition drop {COLLECTION} {name}")).await?;
+        self.wait_for_broadcasts().await?;
+        self.restore(None).await?;
+        self.wait_for_replay().await?;
+        let is_reported = self.is_restore_unfinished().await?;
+        Promise::Problems.require(is_reported, || format!("the undone drop of {name} is not reported"))?;
+        self.flush().await
     }
 
     /// Restores a backup on one node only. The other nodes must keep serving.
@@ -241,7 +261,7 @@ impl World<'_> {
         let etcd = self.start_etcd(&addrs, &data)?;
         insist(Promise::Progress, async || read_keys(&addrs).await).await?;
         let export = format!("export milvus --etcd {}", addrs.client);
-        if self.is_restore_unfinished().await {
+        if self.is_restore_unfinished().await? {
             self.expect_export_refused(&export).await?;
         }
         if self.site.try_command(&export).await.is_err() {
@@ -266,31 +286,41 @@ impl World<'_> {
         self.check_rows().await
     }
 
-    async fn is_restore_unfinished(&self) -> bool {
-        items(&self.site.problems().await["problems"]).iter().any(|problem| problem["kind"] == "restore_unfinished")
+    async fn is_restore_unfinished(&self) -> Result<bool> {
+        insist(Promise::Progress, async || {
+            let report = self.site.problems().await;
+            let is_shown = items(&report["problems"]).iter().any(|problem| problem["kind"] == "restore_unfinished");
+            if report["complete"] == true { Ok(is_shown) } else { Err(format!("the problems are {report}")) }
+        })
+        .await
     }
 
     /// The refusal must outlast the quarantine, whose end alone does not finish a restore.
     async fn expect_export_refused(&self, export: &str) -> Result<()> {
-        let is_refused = insist(Promise::Progress, async || match self.site.try_command(export).await {
-            Err(err) if err.text.contains("until its quarantine has ended") => Err(err.text),
+        let dry_run = format!("{export} --dry-run");
+        let is_refused = insist(Promise::Progress, async || match self.site.try_command(&dry_run).await {
+            Err(err) if !err.text.contains("since the restore") => Err(err.text),
             outcome => Ok(outcome.is_err()),
         });
-        Promise::Commands.require(is_refused.await?, || "a cluster with an unfinished restore was exported".to_owned())
+        Promise::Commands.require(is_refused.await?, || "an unfinished restore can be exported".to_owned())
     }
 
-    /// Waits until all WALs are replayed, and drops the other collections that a restore has brought back.
-    async fn finish_restore(&self, export: &str) -> Result<()> {
+    async fn wait_for_replay(&self) -> Result<()> {
         insist(Promise::Progress, async || {
             let list = self.site.try_command("channel list").await.map_err(|err| err.text)?;
             let waiting = items(&list["channels"]).iter().find(|channel| channel["state"] != "assigned");
             waiting.map_or(Ok(()), |channel| Err(format!("this channel is not assigned: {channel}")))
         })
-        .await?;
-        if !self.is_restore_unfinished().await {
+        .await
+    }
+
+    /// Drops the other collections if a restore has undone the drop of one.
+    async fn finish_restore(&self, export: &str) -> Result<()> {
+        self.wait_for_replay().await?;
+        if !self.is_restore_unfinished().await? {
             return Ok(());
         }
-        self.expect_export_refused(&format!("{export} --dry-run")).await?;
+        self.expect_export_refused(export).await?;
         let list = async || self.site.client().names().await.map_err(|error| format!("{error:?}"));
         for name in insist(Promise::Progress, list).await?.iter().filter(|name| *name != COLLECTION) {
             self.site.command(&format!("collection drop {name}")).await?;

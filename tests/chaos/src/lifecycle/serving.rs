@@ -258,13 +258,17 @@ impl World<'_> {
         }
         self.back_up().await?;
         self.sim.set_knobs(stalled, Knobs::default()).await?;
+        self.wait_for_broadcasts().await?;
+        insist(Promise::Progress, async || self.site.client().remove(&bystander).await.map_err(format_error)).await?;
+        self.insert().await
+    }
+
+    pub async fn wait_for_broadcasts(&self) -> Result<()> {
         insist(Promise::Work, async || {
             let response = self.site.try_command("broadcast list").await.map_err(|err| err.text)?;
             if response["pending"] == 0 { Ok(()) } else { Err(format!("the broadcasts are {response}")) }
         })
-        .await?;
-        insist(Promise::Progress, async || self.site.client().remove(&bystander).await.map_err(format_error)).await?;
-        self.insert().await
+        .await
     }
 
     async fn send_ddl(&mut self, choice: usize) {

@@ -114,7 +114,7 @@ pub enum Verb {
     Restore,
     /// Restores the same backup again while the node is down, and then starts all.
     RestoreWithout,
-    /// Drops the collection by mistake, and restores a backup.
+    /// Drops the collection by mistake, or with an odd variant a partition, and restores a backup.
     RestoreDropped,
     /// Restores only this node, while the others run.
     RestoreOnly,

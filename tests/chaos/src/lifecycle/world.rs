@@ -229,7 +229,7 @@ impl<'t> World<'t> {
             Verb::Downgrade => self.change_binary(node, true).await,
             Verb::Restore => self.restore(None).await,
             Verb::RestoreWithout => self.restore(Some(node)).await,
-            Verb::RestoreDropped => self.restore_dropped().await,
+            Verb::RestoreDropped => self.restore_dropped(variant % 2 == 1).await,
             Verb::RestoreOnly => self.restore_only(node).await,
             Verb::Recover => self.recover(node).await,
             Verb::Drill => self.drill(variant % 2 == 1).await,

@@ -27,7 +27,7 @@ use crate::state::broadcast::lock::ResourceKey;
 use crate::state::broadcast::{message, start_position, task};
 use crate::state::collection::{dialect, field_ids};
 use crate::state::context::{ApplyError, CommandContext};
-use crate::state::quarantine;
+use crate::state::replayed_drop;
 use crate::state::tables::{COLLECTIONS, PARTITIONS};
 use crate::state::{file_resource, pchannel, to_pairs};
 
@@ -147,7 +147,7 @@ pub(in crate::state) fn dropped(ctx: &mut CommandContext<'_, '_>, row: &store::C
     // After a restore, a WAL may already contain a drop that closed the vchannel. Nodes then reject its messages
     // forever, which would block this drop, so cancel begun tasks too.
     let PendingTasks { rows, is_complete } =
-        pending_tasks(ctx, row.id, quarantine::has_closed_vchannel(ctx.txn, row)?)?;
+        pending_tasks(ctx, row.id, replayed_drop::has_closed_vchannel(ctx.txn, row)?)?;
     let is_create = |task: &store::BroadcastTask| has_type(task, &[MessageType::CreateCollection]);
     let created_ms = rows.iter().find(|task| is_create(task)).map(|task| task.created_ms);
     let never_seen = match created_ms.filter(|_| is_complete) {
@@ -261,7 +261,7 @@ fn cache_expirations(row: &store::Collection, database: &str) -> CacheExpiration
 /// Rejects the change if a WAL has a drop newer than the restored backup, which makes messages undeliverable. Proxies
 /// wait for alter and truncate messages, so the collection's searches would block.
 fn ensure_vchannels_open(ctx: &CommandContext<'_, '_>, row: &store::Collection) -> Result<(), ApplyError> {
-    if quarantine::has_closed_vchannel(ctx.txn, row)? {
+    if replayed_drop::has_closed_vchannel(ctx.txn, row)? {
         let reason = "its log has a drop from after the restored backup; drop and undrop it with roostctl";
         return Err(Rejection::invalid(format!("collection {} cannot be changed: {reason}", row.name)).into());
     }

@@ -11,7 +11,7 @@ use crate::pb::messages::MessageType;
 use crate::pb::store::{self, DroppedState};
 use crate::state::broadcast::BroadcastView;
 use crate::state::context::CommandContext;
-use crate::state::quarantine;
+use crate::state::replayed_drop;
 use crate::state::tables::{SEGMENT_SWEEPS, TRUNCATIONS};
 
 /// From this apply version on, only a truncation still pending at the drop excludes segments from an undrop. Earlier
@@ -83,7 +83,7 @@ pub(in crate::state) fn retain_segment(txn: &mut Txn<'_>, segment: &store::Segme
     // After a restore, the WAL may contain a drop of the collection that happened after the backup was taken. Such a
     // vchannel is closed and never flushes again, so its growing segments are final.
     let is_final = segment.state() == SegmentState::Flushed
-        || (segment.rows > 0 && quarantine::is_closed(txn, &segment.vchannel)?);
+        || (segment.rows > 0 && replayed_drop::is_closed(txn, &segment.vchannel)?);
     if !is_final || segment.importing || partition_gone || is_truncated(txn, segment, row.truncated_ts)? {
         return Ok(());
     }
