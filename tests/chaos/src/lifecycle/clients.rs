@@ -181,6 +181,10 @@ impl World<'_> {
             Err(format!("the rows of this import are not found: {}", output.map_err(|err| err.text)?))
         })
         .await?;
+        // Each replica switches on its own, so a troubled one may still lack the rows. Busy delegators need version 12.
+        if self.has_troubled_workers && self.older.is_empty() {
+            self.refresh_load().await?;
+        }
         self.backup.iter_mut().for_each(|backup| backup.later_imports.extend(&keys));
         self.model.rows.extend(keys);
         self.check_rows().await

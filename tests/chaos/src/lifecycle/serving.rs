@@ -7,7 +7,7 @@ use anyhow::Result;
 use roost_core::pb::common::{KeyValuePair, LoadState};
 use roost_core::pb::milvus::{
     AlterCollectionRequest, CreatePartitionRequest, DescribeCollectionRequest, FlushAllRequest, GetLoadStateRequest,
-    ReleasePartitionsRequest, ShowPartitionsRequest,
+    GetLoadingProgressRequest, LoadCollectionRequest, ReleasePartitionsRequest, ShowPartitionsRequest,
 };
 use roost_core::pb::sim::{Knobs, Metrics, Power};
 use serde_json::Value;
@@ -141,6 +141,24 @@ impl World<'_> {
             let response =
                 with_timeout(self.site.client().milvus.get_load_state(request.clone())).await.map_err(format_error)?;
             check_status(response.status.clone()).map(|()| response.state()).map_err(format_error)
+        })
+        .await
+    }
+
+    /// Returns when every delegator searches the segments that exist now.
+    pub async fn refresh_load(&self) -> Result<()> {
+        let refresh = LoadCollectionRequest { collection_name: COLLECTION.into(), refresh: true, ..Default::default() };
+        insist(Promise::Progress, async || {
+            let response = with_timeout(self.site.client().milvus.load_collection(refresh.clone())).await;
+            response.and_then(|status| check_status(Some(status))).map_err(format_error)
+        })
+        .await?;
+        let request = GetLoadingProgressRequest { collection_name: COLLECTION.into(), ..Default::default() };
+        insist(Promise::Work, async || {
+            match with_timeout(self.site.client().milvus.get_loading_progress(request.clone())).await {
+                Ok(response) if response.refresh_progress == 100 => Ok(()),
+                other => Err(format!("the refresh has not ended: {other:?}")),
+            }
         })
         .await
     }
