@@ -13,7 +13,7 @@ use super::life::{NAME, TestEnv};
 use super::slow_logs::new_field;
 use super::upgrade::{DATA, STREAMING};
 use crate::backup::{run_offline, settings};
-use crate::support::{Cluster, eventually};
+use crate::support::{Cluster, etcd, eventually};
 
 impl TestEnv {
     async fn wait_for_replayed_drop(&self) {
@@ -231,6 +231,29 @@ async fn a_replayed_drop_is_no_checkpoint_lag_and_hides_none() {
         lags.map(|problem| problem["collection"].as_str()).eq([Some(NAME)]).then_some(())
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_export_waits_until_an_undone_drop_is_replayed_and_repaired() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut env = TestEnv::start_with(settings(dir.path(), 2), 2).await;
+    let target =
+        Cluster::start_with(1, [etcd::enabled(), vec![("ROOST_ETCD_ROOT_PATH", "unused".into())]].concat()).await;
+    let export = ["export", "milvus", "--dry-run", "--etcd", &target.addrs(1).client];
+    env.ensure_partition("empty").await;
+    env.ctl("backup now").await;
+    env.drop_partition("empty").await;
+    env.cluster.wait_for_broadcasts().await;
+
+    env.restore_backup(&[]).await;
+    let is_refused = async || env.cluster.ctl(&export).await.stderr.contains("not replayed").then_some(());
+    eventually("the refusal outlasts the quarantine", TIMEOUT, is_refused).await;
+    env.power_all(Power::Running).await;
+    env.wait_for_replayed_drop().await;
+    let refused = env.cluster.ctl(&export).await.assert_code(1);
+    assert!(refused.stdout.contains("takes no writes"), "{refused:?}");
+    env.renew_channels().await;
+    env.cluster.ctl(&export).await.ok();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
