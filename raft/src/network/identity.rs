@@ -204,7 +204,7 @@ impl NodeIdentity {
         if lineage::epochs_differ(claims.epoch, self.epoch()) {
             return refuse(format!("node {from} belongs to another restore of the same backup"));
         }
-        self.check_caller(from, claims.from_disk)?;
+        self.check_caller(from, claims)?;
         if let Some(expected) = claims.to_disk
             && expected != self.incarnation
         {
@@ -217,17 +217,25 @@ impl NodeIdentity {
         Ok(VerifiedPeer { node_id: from })
     }
 
-    fn check_caller(&self, from: NodeId, disk: Option<u64>) -> Result<(), IdentityError> {
+    /// Until its first election, a later restore of this cluster's backup has the same cluster id and no epoch.
+    fn may_be_later_restore(&self, claims: &PeerClaims) -> io::Result<bool> {
+        let is_restored = Lineage::read(self.engine.as_ref())?.is_some_and(|lineage| lineage.is_restored);
+        Ok(is_restored && claims.cluster.is_some() && claims.epoch.is_none())
+    }
+
+    fn check_caller(&self, from: NodeId, claims: &PeerClaims) -> Result<(), IdentityError> {
         let Some(record) = system::member_record(self.engine.as_ref() as &dyn Read, from)? else {
             return Ok(());
         };
-        if record.retired {
+        let has_recorded_disk = claims.from_disk == Some(record.incarnation);
+        // A node stops serving when one peer says that it was removed, and a restore reuses the ids of removed nodes.
+        if record.retired && (has_recorded_disk || !self.may_be_later_restore(claims)?) {
             let mut status = Status::permission_denied(format!("node {from} was removed from this cluster"));
             let time_ms = removed_ms(self.engine.as_ref() as &dyn Read, from)?.unwrap_or_default();
             status.metadata_mut().insert(REMOVED_KEY, MetadataValue::from(time_ms));
             return Err(IdentityError::Rejected(status));
         }
-        if disk != Some(record.incarnation) {
+        if !has_recorded_disk {
             let reason = format!(
                 "node {from} is on record with disk {:016x}; calls from another disk are rejected",
                 record.incarnation
@@ -263,9 +271,13 @@ mod tests {
     }
 
     fn record(engine: &MemEngine, node: NodeId, incarnation: u64) {
+        execute(engine, &SystemCommand::Announce { node, incarnation, apply_version: 1 });
+    }
+
+    fn execute(engine: &MemEngine, command: &SystemCommand) {
         let view = engine.pin();
         let mut txn = crate::kv::Txn::new(view.as_ref());
-        apply(&SystemCommand::Announce { node, incarnation, apply_version: 1 }, &mut txn).unwrap();
+        apply(command, &mut txn).unwrap();
         let ops = txn.into_rows().into_ops().collect();
         engine.write(Batch { ops, range_deletes: Vec::new() }).unwrap();
     }
@@ -310,6 +322,19 @@ mod tests {
         assert_eq!(fresh.cluster_id(), None);
         fresh.check(&node1.claims(4), true).ok().unwrap();
         assert_eq!(fresh.cluster_id(), Some(ClusterId(7)));
+    }
+
+    #[test]
+    fn a_later_restore_is_not_told_of_a_removal_in_an_earlier_one() {
+        let (earlier, engine) = identity(1, Some(7), "secret");
+        let [removed, later, wiped] = [Some(7), Some(7), None].map(|cluster| identity(2, cluster, "secret").0);
+        record(&engine, 2, removed.incarnation);
+        execute(&engine, &SystemCommand::RecordLineage(Lineage { epoch: 1, is_restored: true, ancestors: Vec::new() }));
+        execute(&engine, &SystemCommand::Retire { node: 2 });
+        for (caller, reason) in [(removed, "was removed"), (wiped, "was removed"), (later, "another disk")] {
+            let message = error_message(earlier.check(&caller.claims(1), false));
+            assert!(message.contains(reason), "{message}");
+        }
     }
 
     #[test]

@@ -45,7 +45,7 @@ impl DataCoord {
         };
         tracing::warn!(vchannel, "the WAL has a drop from after the backup; the collection keeps its rows");
         if let Some(command) = command {
-            // The call has no request id, but the put is idempotent.
+            // The call has no request id, but a repeated put is harmless.
             self.quarantine.propose(&Leader::current(self.metastore.proposer())?, command).await?;
         }
         Ok(true)

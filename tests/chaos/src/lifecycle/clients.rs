@@ -181,7 +181,8 @@ impl World<'_> {
             Err(format!("the rows of this import are not found: {}", output.map_err(|err| err.text)?))
         })
         .await?;
-        // Each replica switches on its own, so a troubled one may still lack the rows. Busy delegators need version 12.
+        // Each replica switches on its own, so a troubled one may still lack the rows.
+        // Before apply version 12 a busy delegator cannot switch, so a refresh might never end.
         if self.has_troubled_workers && self.older.is_empty() {
             self.refresh_load().await?;
         }

@@ -5,7 +5,7 @@ use roost_machine::kv::Txn;
 use super::*;
 use crate::pb::common::{IndexState, SegmentLevel, SegmentState};
 use crate::pb::msg::MsgPosition;
-use crate::pb::store::TaskKind;
+use crate::pb::store::{PChannel, TaskKind};
 use crate::state::garbage::DiscardRecords;
 use crate::state::limits::ERASE_BATCH;
 use crate::state::segment::{AllocSegment, FilesChange, SaveSegment};
@@ -410,6 +410,12 @@ fn an_undrop_waits_for_the_replay_and_takes_no_pchannel_of_an_orphan() {
     fixture.assert_rejected(fixture.undrop_command("books"), "have not replayed");
     fixture.world.run(Command::Keyspace(KeyspaceCommand::Put(quarantine::end_marker(TS).encode_to_vec())));
     fixture.world.run(quarantine::end_command());
+    fixture.edit(|txn| {
+        let ahead = PChannel { name: "ahead".into(), last_assigned_ms: u64::MAX, ..Default::default() };
+        PCHANNEL_ROWS.put(txn, &ahead.name, &ahead);
+        assert!(orphan::may_have_unknown(txn).unwrap(), "a pchannel without a node is not replayed");
+        PCHANNEL_ROWS.delete(txn, &ahead.name);
+    });
 
     assert_eq!(orphan::record_command(&fixture.world.tables, &fixture.old.vchannels[0]).unwrap(), None);
     let orphans: Vec<_> =
