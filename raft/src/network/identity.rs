@@ -219,7 +219,11 @@ impl NodeIdentity {
 
     /// Until its first election, a later restore of this cluster's backup has the same cluster id and no epoch.
     fn may_be_later_restore(&self, claims: &PeerClaims) -> io::Result<bool> {
-        let is_restored = Lineage::read(self.engine.as_ref())?.is_some_and(|lineage| lineage.is_restored);
+        let rows = self.engine.as_ref();
+        let is_restored = match Lineage::read(rows)? {
+            Some(lineage) => lineage.is_restored,
+            None => lineage::pending_ancestors(rows)?.is_some(),
+        };
         Ok(is_restored && claims.cluster.is_some() && claims.epoch.is_none())
     }
 
@@ -335,6 +339,17 @@ mod tests {
             let message = error_message(earlier.check(&caller.claims(1), false));
             assert!(message.contains(reason), "{message}");
         }
+    }
+
+    #[test]
+    fn a_restore_without_a_lineage_tells_no_later_one_of_a_removal() {
+        let ((earlier, engine), (later, _)) = (identity(1, Some(7), "secret"), identity(2, Some(7), "secret"));
+        let mut local = Batch::default();
+        lineage::inherit(&mut crate::kv::Txn::new(engine.pin().as_ref()), None, &mut local).unwrap();
+        engine.write(local).unwrap();
+        execute(&engine, &SystemCommand::Retire { node: 2 });
+        let message = error_message(earlier.check(&later.claims(1), false));
+        assert!(message.contains("another disk"), "{message}");
     }
 
     #[test]
