@@ -167,6 +167,23 @@ async fn an_undone_export_finds_the_segments_that_milvus_has_written() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_second_export_waits_for_the_replay_of_what_milvus_has_written() {
+    let store = tempfile::tempdir().unwrap();
+    let (cluster, etcd) = start_with_local_wal(store.path()).await;
+    let target = Cluster::start_with(1, [enabled(), vec![("ROOST_ETCD_ROOT_PATH", "unused".into())]].concat()).await;
+    let export = ["export", "milvus", "--etcd", &target.addrs(1).client];
+    drop(start_streaming_nodes(&cluster, TTL_S).await);
+    soon("the nodes' sessions have expired", async || (cluster.ctl(&export).await.code == 0).then_some(())).await;
+    write_segment(store.path(), 1);
+    cluster.ctl(&["--yes", "export", "undo"]).await.ok();
+    soon("the segment has a key", async || segments(&etcd).await.filter(|found| *found == [0, 1])).await;
+
+    let dry_run = [&export[..], &["--dry-run"]].concat();
+    let is_refused = async || cluster.ctl(&dry_run).await.stderr.contains("not replayed").then_some(());
+    soon("the refusal outlasts the quarantine", is_refused).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn woodpecker_numbers_the_logs_of_a_new_cluster_behind_those_of_an_earlier_one() {
     let cluster = Cluster::start_with(1, enabled()).await;
     let mut etcd = EtcdClient::new(&cluster.addrs(1).client);

@@ -104,7 +104,8 @@ fn refuse_unfinished_restore(view: &View<'_>, report: &mut MigrationReport) -> R
         ));
     }
     for name in replayed_drop::closed_collections(view.as_ref())? {
-        report.refusals.add(format!("collection {name} takes no writes since the restore: see `roostctl problems`"));
+        let finding = format!("collection {name} or a partition of it takes no writes since the restore");
+        report.refusals.add(format!("{finding}: see `roostctl problems`"));
     }
     Ok(())
 }

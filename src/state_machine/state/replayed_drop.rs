@@ -1,7 +1,7 @@
 //! Tracks closed vchannels: after a restore, those whose WAL has a drop that is newer than the backup.
 //!
-//! A streaming node acknowledges each drop in a WAL before its Assign RPC returns, so all closed vchannels of an
-//! assigned pchannel are known. Each is stored as a key in the etcd key space.
+//! A streaming node acknowledges each broadcast drop in a WAL before its Assign RPC returns. The drop of an orphan is
+//! no broadcast, and is reported a little later. Each closed vchannel is stored as a key in the etcd key space.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -6,7 +6,7 @@ use roost_machine::kv::{Read, Txn};
 
 use super::command::{AssignPChannel, PChannelReply};
 use super::read::{find, streaming_meta, streaming_node};
-use super::restore::min_next_term;
+use super::restore::{is_first_assignment, min_first_term};
 use crate::error::Rejection;
 use crate::pb::store::{self, PChannelState};
 use crate::state::channel::{self, ChannelNames, PCHANNELS};
@@ -161,15 +161,19 @@ fn assign_one(
     if is_owner && row.state() == PChannelState::Assigned {
         return Ok(Some(AssignOutcome::Unchanged(row.term)));
     }
-    let min_term = min_next_term(ctx, &row)?;
+    let is_first_since_restore = is_first_assignment(ctx, &row)?;
     let (txn, now_ms) = (&mut *ctx.txn, ctx.now_ms);
     if let Some(node) = row.node.take() {
         let entry = store::PChannelTerm { term: row.term, node: Some(node), ..store::PChannelTerm::default() };
         row.histories.push(entry);
     }
     row.histories = prune_histories(txn, std::mem::take(&mut row.histories))?;
-    let next = row.term.checked_add(1).ok_or_else(|| Rejection::Internal { detail: "no term is left".into() })?;
-    row.term = next.max(min_term);
+    row.term = row.term.checked_add(1).ok_or_else(|| Rejection::Internal { detail: "no term is left".into() })?;
+    if is_first_since_restore {
+        row.term = row.term.max(min_first_term(now_ms));
+        // The backup's clock may have been ahead, which would make the WAL look replayed.
+        row.last_assigned_ms = 0;
+    }
     row.node = Some(store::StreamingNode { server_id: worker.id, address: worker.address });
     row.set_state(PChannelState::Assigning);
     row.changed_ms = now_ms;

@@ -17,13 +17,15 @@ const TERMS_PER_MS: i64 = 1 << 10;
 /// Reached in the year 2109. Whatever the clock says, terms stay below 2^53, where JSON's numbers are exact.
 const MAX_CLOCK_TERM: i64 = 1 << 52;
 
-/// Returns the lowest term under which the pchannel may be assigned now. Its first term in a restored cluster is
-/// derived from the clock, because other restores, unknown to the backup, may have used the same WAL.
-pub(super) fn min_next_term(ctx: &CommandContext<'_, '_>, row: &PChannel) -> io::Result<i64> {
-    if ctx.apply_version < CLOCK_TERMS_SINCE || row.node.is_some() || !quarantine::is_restored(ctx.txn)? {
-        return Ok(0);
-    }
-    Ok(i64::try_from(ctx.now_ms).unwrap_or(i64::MAX).saturating_mul(TERMS_PER_MS).min(MAX_CLOCK_TERM))
+/// Whether the pchannel is about to get its first node in a restored cluster.
+pub(super) fn is_first_assignment(ctx: &CommandContext<'_, '_>, row: &PChannel) -> io::Result<bool> {
+    Ok(ctx.apply_version >= CLOCK_TERMS_SINCE && row.node.is_none() && quarantine::is_restored(ctx.txn)?)
+}
+
+/// Returns the lowest term for a pchannel's first assignment in a restored cluster. It is derived from the clock,
+/// because other restores, unknown to the backup, may have used the same WAL.
+pub(super) fn min_first_term(now_ms: u64) -> i64 {
+    i64::try_from(now_ms).unwrap_or(i64::MAX).saturating_mul(TERMS_PER_MS).min(MAX_CLOCK_TERM)
 }
 
 /// Skips `margin` terms and revisions, because the old cluster may have used some after the backup. Also unassigns

@@ -1,6 +1,7 @@
 //! Tests of the assignment of pchannels, and of commands that must not change it.
 
 use super::*;
+use crate::state::tables::PCHANNEL_ROWS;
 
 #[test]
 fn a_channel_moves_between_nodes_under_new_terms() {
@@ -216,7 +217,7 @@ fn a_later_restore_assigns_higher_terms() {
         let mut world = World { apply_version, ..world(1) };
         let node = join(&mut world, WorkerRole::StreamingNode);
         let mut txn = roost_machine::kv::Txn::new(&world.tables);
-        crate::state::quarantine::begin(&mut txn).unwrap();
+        quarantine::begin(&mut txn).unwrap();
         pchannel::skip_terms(&mut txn, restores << 20).unwrap();
         let rows = txn.into_rows();
         world.tables.commit(rows);
@@ -235,4 +236,23 @@ fn a_later_restore_assigns_higher_terms() {
     assert!(first_term(12, 1, 1) + 1 < first_term(12, 1, 3), "of the same backup");
     assert!(first_term(12, 2, 1) + 1 < first_term(12, 1, 3), "of an older backup");
     assert_eq!(first_term(11, 1, 1), (1 << 20) + 2);
+}
+
+#[test]
+fn a_wal_is_not_replayed_until_it_is_open_although_the_backups_clock_was_ahead() {
+    let mut world = world(1);
+    let node = join(&mut world, WorkerRole::StreamingNode);
+    let ahead = store::PChannel { last_assigned_ms: u64::MAX, ..row(&world, 0) };
+    let mut txn = roost_machine::kv::Txn::new(&world.tables);
+    PCHANNEL_ROWS.put(&mut txn, &ahead.name, &ahead);
+    pchannel::skip_terms(&mut txn, 1000).unwrap();
+    let end = quarantine::end_marker(START_MS << LOGICAL_BITS);
+    keyspace::put_all(&mut txn, &mut Vec::new(), 0, vec![end]).unwrap();
+    let rows = txn.into_rows();
+    world.tables.commit(rows);
+
+    let term = assign(&mut world, 0, ahead.term + 1000, node).unwrap();
+    assert!(orphan::may_have_unknown(&world.tables).unwrap());
+    assert!(mark_assigned(&mut world, 0, term));
+    assert!(!orphan::may_have_unknown(&world.tables).unwrap());
 }
