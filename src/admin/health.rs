@@ -137,12 +137,13 @@ pub fn evaluate(cluster: &ClusterStatusResponse) -> HealthResponse {
         Some(_) => Verdict::Degraded,
         None => Verdict::Healthy,
     };
+    let leader = find_leader(statuses(cluster));
     HealthResponse {
         verdict: verdict.into(),
         reasons: findings.iter().map(ToString::to_string).collect(),
         alarms: active_alarms(cluster),
-        leader: find_leader(statuses(cluster)).map(|status| status.node_id),
-        term: statuses(cluster).map(|status| status.term).max().unwrap_or(0),
+        leader: leader.map(|status| status.node_id),
+        term: leader.or_else(|| statuses(cluster).max_by_key(|status| status.term)).map_or(0, |status| status.term),
         voters: u32::try_from(voters.len()).unwrap_or(u32::MAX),
         voters_reachable: u32::try_from(reachable).unwrap_or(u32::MAX),
     }
