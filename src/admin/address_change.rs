@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use roost_core::cluster::peers::Peers;
+use roost_core::cluster::status::find_member;
 use roost_core::pb::admin::admin_client::AdminClient;
 use roost_core::pb::admin::{Address, MemberMoveRequest, NodeStatus};
 use tokio::net::TcpStream;
 use tonic::Code;
 
 use super::AdminNode;
-use super::status::find_member;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long one member may take to reach the leader and to record the addresses.

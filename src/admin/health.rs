@@ -3,13 +3,12 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use roost_core::cluster::status::{find_leader, is_voter};
 use roost_core::pb::admin::{
     Alarm, ClusterStatusResponse, HealthResponse, MemberReport, NodeState, NodeStatus, Verdict,
 };
 use roost_core::state::invariant;
 use roost_raft::system::AlarmKind;
-
-use super::status::{find_leader, is_voter};
 
 /// A member that lags further than this is reported. Under typical load, this is more than one second of entries.
 const HEALTHY_LAG_ENTRIES_MAX: u64 = 10_000;

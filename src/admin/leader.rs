@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use roost_core::cluster::status::{find_member, is_voter, member_address};
 use roost_core::pb::admin::{LeaderShowResponse, LeaderTransferRequest, LeaderTransferResponse, NodeStatus};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::status::{find_member, is_voter, member_address};
 use super::{AdminError, AdminNode};
 use crate::limits;
 

@@ -2,13 +2,13 @@
 //! clear errors; the Raft host makes the final decision. A change that is already in effect succeeds.
 
 use roost_core::cluster::peers::MemberAddress;
+use roost_core::cluster::status::{find_member, is_voter};
 use roost_core::pb::admin::{
     Address, InitRequest, InitResponse, Member, MemberAddRequest, MemberChangeResponse, MemberListResponse,
     MemberMoveRequest, MemberPromoteRequest, MemberRemoveRequest, NodeStatus,
 };
 
 use super::leader::{ensure_leader, step_down};
-use super::status::{find_member, is_voter};
 use super::{AdminError, AdminNode, MemberClient};
 
 /// Maximum lag at which a learner may be promoted. It will receive the remaining entries before its vote is needed.

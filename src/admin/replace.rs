@@ -2,6 +2,7 @@
 //! is derived from the current membership, so a repeated call resumes after any interruption, even on a new leader.
 
 use roost_core::cluster::peers::MemberAddress;
+use roost_core::cluster::status::{find_member, is_voter};
 use roost_core::pb::admin::{Address, Member, MemberReplaceProgress, MemberReplaceRequest, NodeStatus, ReplacePhase};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
@@ -9,7 +10,6 @@ use tonic::Status;
 
 use super::leader::{ensure_leader, step_down};
 use super::member::{ensure_address_unused, ensure_caught_up, validate_address};
-use super::status::{find_member, is_voter};
 use super::{AdminError, AdminNode, MemberClient};
 use crate::limits;
 

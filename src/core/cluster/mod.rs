@@ -20,3 +20,4 @@ pub mod recover;
 pub mod relay;
 pub mod restore;
 pub mod retry;
+pub mod status;
