@@ -220,10 +220,9 @@ impl NodeIdentity {
     /// Until its first election, a later restore of this cluster's backup has the same cluster id and no epoch.
     fn may_be_later_restore(&self, claims: &PeerClaims) -> io::Result<bool> {
         let rows = self.engine.as_ref();
-        let is_restored = match Lineage::read(rows)? {
-            Some(lineage) => lineage.is_restored,
-            None => lineage::pending_ancestors(rows)?.is_some(),
-        };
+        // Before apply version 11 there is no lineage, and a member that joined since may have recorded it wrongly.
+        let is_disk_restored = lineage::pending_ancestors(rows)?.is_some();
+        let is_restored = is_disk_restored || Lineage::read(rows)?.is_some_and(|lineage| lineage.is_restored);
         Ok(is_restored && claims.cluster.is_some() && claims.epoch.is_none())
     }
 
