@@ -23,7 +23,6 @@ use roost_core::error::Rejection;
 use roost_core::objects::StorageClient;
 use roost_core::pb::etcd::api::request_op::Request;
 use roost_core::pb::etcd::api::{PutRequest, RequestOp, TxnRequest};
-use roost_core::pb::store::PChannelState;
 use roost_core::rpc::handler::CallContext;
 use roost_core::state::keyspace::{KeyspaceCommand, KeyspaceReply};
 use roost_core::state::limits::MAX_PCHANNEL_BATCH;
@@ -78,7 +77,9 @@ impl QuarantineTask {
             }
             tracing::warn!(loss, "an operator has accepted that a part of the WAL is skipped");
         }
-        mark_pchannels_unavailable(leader).await?;
+        if !puts.is_empty() {
+            mark_pchannels_unavailable(leader).await?;
+        }
         self.put_all(leader, puts).await?;
         self.propose(leader, quarantine::end_command()).await?;
         *self.blocker.lock() = None;
@@ -170,7 +171,7 @@ impl QuarantineTask {
 /// After an undone export, the pchannels are still assigned to the stopped nodes. They must not count as replayed.
 async fn mark_pchannels_unavailable(leader: &Leader) -> Result<(), CallError> {
     let rows = leader.view()?.pchannels()?;
-    let assigned = rows.into_iter().filter(|row| row.state() == PChannelState::Assigned);
+    let assigned = rows.into_iter().filter(|row| row.node.is_some());
     let lost: Vec<_> = assigned.map(|row| (row.name, row.term)).collect();
     for batch in lost.chunks(MAX_PCHANNEL_BATCH) {
         leader.propose(Command::PChannel(PChannelCommand::MarkUnavailable { lost: batch.to_vec() })).await?;

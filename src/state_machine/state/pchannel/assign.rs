@@ -6,7 +6,7 @@ use roost_machine::kv::{Read, Txn};
 
 use super::command::{AssignPChannel, PChannelReply};
 use super::read::{find, streaming_meta, streaming_node};
-use super::restore::{is_first_assignment, min_first_term};
+use super::restore::{is_first_assignment, min_first_term, reset_last_assigned};
 use crate::error::Rejection;
 use crate::pb::store::{self, PChannelState};
 use crate::state::channel::{self, ChannelNames, PCHANNELS};
@@ -235,6 +235,8 @@ pub(super) fn mark_assigned(ctx: &mut CommandContext<'_, '_>, channels: &[(Strin
 }
 
 pub(super) fn mark_unavailable(ctx: &mut CommandContext<'_, '_>, channels: &[(String, i64)]) -> PChannelResult {
+    check_count(channels.len(), MAX_PCHANNEL_BATCH)?;
+    reset_last_assigned(ctx, channels)?;
     transition(ctx, channels, PChannelState::Assigned, |_, _, row| {
         row.set_state(PChannelState::Unavailable);
         Ok(())

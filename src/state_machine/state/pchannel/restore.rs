@@ -28,6 +28,20 @@ pub(super) fn min_first_term(now_ms: u64) -> i64 {
     i64::try_from(now_ms).unwrap_or(i64::MAX).saturating_mul(TERMS_PER_MS).min(MAX_CLOCK_TERM)
 }
 
+/// During a quarantine, forgets when the pchannels were last opened. That time is from the replicated clock, which may
+/// be ahead of the quarantine's end and would then make their WALs look replayed.
+pub(super) fn reset_last_assigned(ctx: &mut CommandContext<'_, '_>, channels: &[(String, i64)]) -> io::Result<()> {
+    if ctx.apply_version < CLOCK_TERMS_SINCE || quarantine::duration(ctx.txn)?.is_none() {
+        return Ok(());
+    }
+    for (name, _) in channels {
+        if let Some(row) = PCHANNEL_ROWS.get(ctx.txn, name)? {
+            PCHANNEL_ROWS.put(ctx.txn, name, &PChannel { last_assigned_ms: 0, ..row });
+        }
+    }
+    Ok(())
+}
+
 /// Skips `margin` terms and revisions, because the old cluster may have used some after the backup. Also unassigns
 /// every pchannel.
 pub fn skip_terms(txn: &mut Txn<'_>, margin: u32) -> io::Result<()> {

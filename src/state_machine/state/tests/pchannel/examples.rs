@@ -256,3 +256,21 @@ fn a_wal_is_not_replayed_until_it_is_open_although_the_backups_clock_was_ahead()
     assert!(mark_assigned(&mut world, 0, term));
     assert!(!orphan::may_have_unknown(&world.tables).unwrap());
 }
+
+#[test]
+fn a_wal_is_not_replayed_after_an_undone_export_although_the_clock_is_ahead() {
+    let mut world = world(1);
+    let node = join(&mut world, WorkerRole::StreamingNode);
+    let term = assign(&mut world, 0, 1, node).unwrap();
+    assert!(mark_assigned(&mut world, 0, term));
+    let mut txn = roost_machine::kv::Txn::new(&world.tables);
+    quarantine::begin(&mut txn).unwrap();
+    let end = quarantine::end_marker((START_MS - 1) << LOGICAL_BITS);
+    keyspace::put_all(&mut txn, &mut Vec::new(), 0, vec![end]).unwrap();
+    let rows = txn.into_rows();
+    world.tables.commit(rows);
+
+    assert!(mark_unavailable(&mut world, 0, term));
+    world.run(quarantine::end_command());
+    assert!(orphan::may_have_unknown(&world.tables).unwrap());
+}
