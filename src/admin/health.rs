@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use roost_core::cluster::status::{find_leader, is_voter};
+use roost_core::cluster::status::{find_leader, member_status, member_statuses, voter_reports};
 use roost_core::pb::admin::{
     Alarm, ClusterStatusResponse, HealthResponse, MemberReport, NodeState, NodeStatus, Verdict,
 };
@@ -130,13 +130,13 @@ impl fmt::Display for MemberFinding {
 
 pub fn evaluate(cluster: &ClusterStatusResponse) -> HealthResponse {
     let (findings, voters) = (member_findings(cluster), voters(cluster));
-    let reachable = voters.iter().filter(|report| report.status.is_some()).count();
+    let reachable = voters.iter().filter_map(|report| member_status(report)).count();
     let verdict = match findings.first() {
         Some(worst) if worst.is_fatal() => Verdict::Unhealthy,
         Some(_) => Verdict::Degraded,
         None => Verdict::Healthy,
     };
-    let leader = find_leader(statuses(cluster));
+    let leader = find_leader(&cluster.reports);
     HealthResponse {
         verdict: verdict.into(),
         reasons: findings.iter().map(ToString::to_string).collect(),
@@ -150,8 +150,8 @@ pub fn evaluate(cluster: &ClusterStatusResponse) -> HealthResponse {
 
 /// Returns the problems of the members, fatal ones first.
 pub fn member_findings(cluster: &ClusterStatusResponse) -> Vec<MemberFinding> {
-    let (leader, voters, alarms) = (find_leader(statuses(cluster)), voters(cluster), active_alarms(cluster));
-    let reachable = voters.iter().filter(|report| report.status.is_some()).count();
+    let (leader, voters, alarms) = (find_leader(&cluster.reports), voters(cluster), active_alarms(cluster));
+    let reachable = voters.iter().filter_map(|report| member_status(report)).count();
     let mut findings = Vec::new();
     if voters.is_empty() {
         findings.push(MemberFinding::Uninitialized);
@@ -185,16 +185,16 @@ fn check_peers(status: &NodeStatus) -> Option<MemberFinding> {
     Some(MemberFinding::PeerUnreachable { node: status.node_id, peer: *status.vitals.as_ref()?.unreached.first()? })
 }
 
-fn statuses(cluster: &ClusterStatusResponse) -> impl Iterator<Item = &NodeStatus> + Clone {
-    cluster.reports.iter().filter_map(|report| report.status.as_ref())
+fn statuses(cluster: &ClusterStatusResponse) -> impl Iterator<Item = &NodeStatus> {
+    member_statuses(&cluster.reports)
 }
 
 fn voters(cluster: &ClusterStatusResponse) -> Vec<&MemberReport> {
-    cluster.reports.iter().filter(|report| is_from_voter(report)).collect()
+    voter_reports(&cluster.reports).collect()
 }
 
 fn active_alarms(cluster: &ClusterStatusResponse) -> Vec<Alarm> {
-    let (leader, mut alarms) = (find_leader(statuses(cluster)), merge_alarms(statuses(cluster)));
+    let (leader, mut alarms) = (find_leader(&cluster.reports), merge_alarms(statuses(cluster)));
     // A member that is low on disk space stops following the Raft log, so it may report alarms that were cleared.
     alarms.retain(|alarm| !is_space_alarm(alarm) || leader.is_none_or(|leader| has_alarm(leader, alarm)));
     alarms
@@ -213,12 +213,8 @@ fn is_out_of_space(voters: &[&MemberReport], low_space: &[&Alarm]) -> bool {
     let is_low = |report: &MemberReport| {
         report.member.as_ref().is_some_and(|member| low_space.iter().any(|alarm| alarm.node_id == member.id))
     };
-    let writable = voters.iter().filter(|report| report.status.is_some() && !is_low(report));
+    let writable = voters.iter().filter(|report| member_status(report).is_some() && !is_low(report));
     voters.iter().any(|report| is_low(report)) && writable.count() * 2 <= voters.len()
-}
-
-fn is_from_voter(report: &MemberReport) -> bool {
-    report.member.as_ref().is_some_and(is_voter)
 }
 
 /// Merges the alarms of all members. Alarms are replicated, but a lagging member may not have the newest yet.
@@ -244,7 +240,7 @@ fn check_member(report: &MemberReport, leader: Option<&NodeStatus>) -> Vec<Membe
     if let Some(leader) = leader.filter(|leader| leader.cluster_id != status.cluster_id) {
         let (actual, expected) = (status.cluster_id.clone(), leader.cluster_id.clone());
         findings.push(MemberFinding::OtherCluster { node, actual, expected });
-    } else if has_other_disk(report, status) {
+    } else if member_status(report).is_none() {
         return vec![MemberFinding::OtherDisk { node }];
     }
     if let Some(leader) = leader {
@@ -257,11 +253,6 @@ fn check_member(report: &MemberReport, leader: Option<&NodeStatus>) -> Vec<Membe
     }
     findings.extend(check_sync_latency(node, status));
     findings
-}
-
-fn has_other_disk(report: &MemberReport, status: &NodeStatus) -> bool {
-    let recorded = report.member.as_ref().map(|member| &member.incarnation).filter(|id| !id.is_empty());
-    recorded.is_some_and(|id| *id != status.incarnation)
 }
 
 /// Attributes slow syncs to the disk or to the CPU: a thread that is starved of CPU also returns late from a sync.
@@ -380,6 +371,17 @@ mod tests {
         assert_eq!(reasons("a"), ["node 3 has another data directory than the cluster has on record"]);
         assert!(reasons("b").is_empty());
         assert!(reasons("").is_empty());
+    }
+
+    #[test]
+    fn a_foreign_disk_gives_no_vote_and_no_alarm() {
+        let mut third = report(3, None);
+        third.member.as_mut().unwrap().incarnation = "a".into();
+        third.status.as_mut().unwrap().alarms.push(Alarm { kind: "CORRUPT".into(), ..Default::default() });
+        let health = evaluate_reports(vec![report(1, Some(1)), report(2, Some(1)), third.clone()]);
+        assert_eq!((health.verdict(), health.alarms), (Verdict::Degraded, vec![]));
+        let health = evaluate_reports(vec![report(1, Some(1)), unreachable_report(2), third]);
+        assert_eq!((health.verdict(), health.voters_reachable), (Verdict::Unhealthy, 1));
     }
 
     #[test]

@@ -46,7 +46,7 @@ async fn fetch_report(member: Member, client: &dyn MemberClient) -> MemberReport
 
 /// Copies the members' replication progress from the leader's report, because only the leader tracks it.
 fn copy_leader_progress(reports: &mut [MemberReport]) {
-    let Some(leader) = find_leader(reports.iter().filter_map(|report| report.status.as_ref())).cloned() else { return };
+    let Some(leader) = find_leader(reports).cloned() else { return };
     for report in reports {
         let Some(member) = &mut report.member else { continue };
         match leader.members.iter().find(|entry| entry.id == member.id) {

@@ -15,7 +15,7 @@ use super::exit::{CtlError, one_line};
 use super::member::MemberArg;
 use super::output::{Report, format_pairs, or_dash, table};
 use super::view::{AlarmView, MemberView, hex, state_name, to_views};
-use roost_core::cluster::status::find_leader;
+use roost_core::cluster::status::{find_leader, member_statuses};
 use roost_core::pb::admin::{
     ClusterStatusRequest, ClusterStatusResponse, InitRequest, InitResponse, MemberReport, NodeStatus,
 };
@@ -134,10 +134,10 @@ struct StatusView {
 
 impl From<ClusterStatusResponse> for ClusterView {
     fn from(response: ClusterStatusResponse) -> Self {
-        let statuses = || response.reports.iter().filter_map(|report| report.status.as_ref());
         // Without a leader's report the members may disagree: the highest term is the most recent one.
-        let highest_term = statuses().max_by_key(|status| (status.term, status.leader.is_some()));
-        let newest = find_leader(statuses()).or(highest_term);
+        let highest_term =
+            member_statuses(&response.reports).max_by_key(|status| (status.term, status.leader.is_some()));
+        let newest = find_leader(&response.reports).or(highest_term);
         ClusterView {
             cluster_id: newest.map(|status| status.cluster_id.clone()).unwrap_or_default(),
             asked_node: response.asked_node,
