@@ -12,6 +12,9 @@ use super::world::{WORKERS, World};
 use crate::support::client::{check_status, with_timeout};
 use crate::workload::rows::COLLECTION;
 
+/// More time ticks than the simulated nodes use in a run.
+const MAX_TIME_TICKS: u32 = 200_000;
+
 pub struct TrackedSnapshot {
     name: String,
     rows: BTreeSet<i64>,
@@ -109,12 +112,22 @@ impl World<'_> {
         let uri = self.await_export(job_id).await?;
         self.site.command(&format!("collection-snapshot drop {COLLECTION} {}", snapshot.name)).await?;
         self.delete_rows().await?;
+        if self.have_clocks_jumped {
+            self.overtake_time_ticks().await?;
+        }
         let copy = format!("{}_copy", snapshot.name);
         self.begin_external_restore(uri, &copy).await?;
         if let Some(node) = restarted {
             self.restart(node).await?;
         }
         self.check_and_drop_copy(&copy, &snapshot).await
+    }
+
+    /// Real nodes get their time ticks from the TSO. Simulated ones count on from its last timestamp, and so outrun a
+    /// TSO that waits for the clock. Their rows would then be from the future.
+    async fn overtake_time_ticks(&self) -> Result<()> {
+        let allocate = async || self.site.client().timestamps(MAX_TIME_TICKS).await.map_err(|err| format!("{err:?}"));
+        insist(Promise::Progress, allocate).await.map(drop)
     }
 
     async fn begin_export(&self, name: &str) -> Result<i64> {
