@@ -39,8 +39,18 @@ pub struct RecoveryInfo {
 /// Returns the recovery information of these partitions, or of all if the list is empty. It is empty for a missing
 /// collection.
 pub fn recovery_info(view: &View<'_>, collection_id: i64, partitions: &[i64]) -> io::Result<RecoveryInfo> {
+    recovery_info_since(view, collection_id, partitions, view.clock_ms()?)
+}
+
+/// Like [`recovery_info`], but counts the drop tolerance back from `since_ms` on the replicated clock.
+pub fn recovery_info_since(
+    view: &View<'_>,
+    collection_id: i64,
+    partitions: &[i64],
+    since_ms: u64,
+) -> io::Result<RecoveryInfo> {
     let Some(collection) = view.collection_by_id(collection_id)? else { return Ok(RecoveryInfo::default()) };
-    let (now_ms, coverage) = (view.clock_ms()?, view.tasks().coverage(collection_id)?);
+    let coverage = view.tasks().coverage(collection_id)?;
     let by_channel = collection.vchannels.iter().map(|vchannel| view.segments().summaries(vchannel));
     let by_channel = by_channel.collect::<io::Result<Vec<_>>>()?;
     let mut info =
@@ -57,7 +67,7 @@ pub fn recovery_info(view: &View<'_>, collection_id: i64, partitions: &[i64]) ->
             seek_position: seek,
             unflushed_segment_ids: ids(&lists.growing),
             flushed_segment_ids: ids(&lists.flushed),
-            dropped_segment_ids: recently_dropped(&lists.dropped, now_ms, seek_ts),
+            dropped_segment_ids: recently_dropped(&lists.dropped, since_ms, seek_ts),
             level_zero_segment_ids: ids(&lists.l0),
             delete_checkpoint,
             partition_stats_versions: stats_versions(view, vchannel, partitions)?,

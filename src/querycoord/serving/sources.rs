@@ -12,8 +12,9 @@ use roost_datacoord::recovery::{self, RecoveryInfo, SuccessorDeletes};
 use roost_datacoord::{builds, segments, to_index_info};
 
 /// Returns all segments of a collection that must be loaded, and the WAL seek positions of its vchannels.
-pub fn recovery_info(view: &View<'_>, collection_id: i64) -> io::Result<RecoveryInfo> {
-    recovery::recovery_info(view, collection_id, &[])
+/// The segments that were dropped after `since_ms` are listed as such.
+pub fn recovery_info(view: &View<'_>, collection_id: i64, since_ms: u64) -> io::Result<RecoveryInfo> {
+    recovery::recovery_info_since(view, collection_id, &[], since_ms)
 }
 
 /// Returns segment infos with full binlog paths under the object store's root path.

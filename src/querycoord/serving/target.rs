@@ -11,7 +11,7 @@ use roost_core::pb::store;
 use roost_core::state::segment::is_seekable;
 use roost_datacoord::recovery::RecoveryInfo;
 
-use super::node_data::{IdList, LoadedIndex, LoadedParts};
+use super::node_data::{Distribution, IdList, LoadedIndex, LoadedParts};
 
 #[derive(Clone, Debug)]
 pub struct QueryTarget {
@@ -27,6 +27,8 @@ pub struct QueryTarget {
     pub vector_fields: IdList,
     /// The load's creation time in Unix nanoseconds. All actions of this load have greater versions.
     pub load_started: i64,
+    /// The replicated clock when the target was read.
+    pub read_ms: u64,
     pub created_at: Instant,
 }
 
@@ -112,6 +114,7 @@ impl QueryTarget {
             late_index: None,
             vector_fields: IdList::new(),
             load_started: 0,
+            read_ms: 0,
             created_at: Instant::now(),
         })
     }
@@ -214,10 +217,54 @@ impl QueryTarget {
             TargetChange::Segments
         }
     }
+
+    /// Returns the growing segments of delegators that this target names neither as unflushed nor as retired.
+    pub fn unnamed_growing(&self, dist: &Distribution) -> Vec<i64> {
+        let mut unnamed = Vec::new();
+        for delegator in dist.delegators.iter().filter(|delegator| !delegator.shard.growing.is_empty()) {
+            let Some(channel) = self.channels.get(&*delegator.channel) else { continue };
+            let unflushed = BTreeSet::from_iter(&channel.info.unflushed_segment_ids);
+            unnamed.extend(delegator.shard.growing.difference(&channel.retired).filter(|id| !unflushed.contains(id)));
+        }
+        unnamed
+    }
 }
 
 impl TargetChannel {
+    /// Lists the segments as dropped that `old` has retired, and that this channel does not name.
+    pub fn inherit_retired(&mut self, old: &TargetChannel) {
+        let unflushed = BTreeSet::from_iter(self.info.unflushed_segment_ids.iter().copied());
+        for segment in old.retired.difference(&unflushed) {
+            if self.retired.insert(*segment) {
+                self.info.dropped_segment_ids.push(*segment);
+            }
+        }
+        // Another order would count as a change of the target.
+        self.info.dropped_segment_ids.sort_unstable();
+    }
+
     pub fn row_counts(&self) -> BTreeMap<i64, i64> {
         self.sealed.iter().map(|(id, sealed)| (*id, sealed.rows)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn channel(unflushed: &[i64], flushed: &[i64], dropped: &[i64]) -> TargetChannel {
+        let info = VchannelInfo {
+            unflushed_segment_ids: unflushed.to_vec(),
+            dropped_segment_ids: dropped.to_vec(),
+            ..VchannelInfo::default()
+        };
+        TargetChannel { info, retired: flushed.iter().chain(dropped).copied().collect(), ..TargetChannel::default() }
+    }
+
+    #[test]
+    fn only_the_retired_segments_that_a_channel_no_longer_names_are_inherited_as_dropped() {
+        let mut new = channel(&[3], &[4], &[5]);
+        new.inherit_retired(&channel(&[6], &[1], &[2, 3, 4, 5]));
+        assert_eq!(new, channel(&[3], &[4], &[1, 2, 5]));
     }
 }

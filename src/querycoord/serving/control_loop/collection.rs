@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use roost_core::config::SegmentPolicy;
+use roost_core::pb::common::SegmentState;
 use roost_core::pb::store;
 use roost_core::state::View;
 
@@ -30,6 +31,7 @@ impl ControlLoop<'_> {
     pub(super) fn check_collection(&mut self, id: i64) -> io::Result<()> {
         let (task, started) = (self.task, Instant::now());
         self.begin_due_handoff(id);
+        self.reread_for_missed_drop(id)?;
         let Some((meta, target)) = self.read_inputs(id)? else {
             self.recoveries.observe(id, |_| true, None, task.clock.wall_ms());
             return Ok(());
@@ -103,6 +105,21 @@ impl ControlLoop<'_> {
         }
     }
 
+    /// Rejects a target that does not tell a delegator of an old drop, because the delegator had not reported the
+    /// growing segment when the target was read. Switching to it would serve the rows twice.
+    fn reread_for_missed_drop(&mut self, id: i64) -> io::Result<()> {
+        let Some(state) = self.state.get_mut(&id) else { return Ok(()) };
+        let Some(target) = state.target.clone() else { return Ok(()) };
+        for segment in target.unnamed_growing(&self.task.cache.dist(id)) {
+            let row = self.leader.view()?.segments().get(segment)?;
+            if row.is_some_and(|row| row.state() == SegmentState::Dropped && row.dropped_at_ms <= target.read_ms) {
+                state.demand_newest_target();
+                break;
+            }
+        }
+        Ok(())
+    }
+
     /// Makes the next check adopt the postponed target. Returns whether there is one.
     pub(super) fn supersede_target(&mut self, id: i64) -> bool {
         let has_next = self.state.get_mut(&id).is_some_and(|state| state.pacer.supersede() | state.handoff.expire());
@@ -149,9 +166,8 @@ impl ControlLoop<'_> {
 
     /// Rereads the target immediately. Returns its version, or `None` if the collection has no target yet.
     pub fn read_target(&mut self, id: i64) -> io::Result<Option<i64>> {
-        self.supersede_target(id);
-        self.state.get_mut(&id).into_iter().for_each(|state| state.handoff = HandoffDelay::Elapsed);
-        self.invalidate_now(id);
+        self.state.get_mut(&id).into_iter().for_each(CollectionState::demand_newest_target);
+        self.invalidate_target(id);
         let version = self.read_inputs(id)?.map(|(_, target)| target.version);
         if let Some((state, version)) = self.state.get_mut(&id).zip(version) {
             (state.awaited_version, state.refresh_version) = (version, version);

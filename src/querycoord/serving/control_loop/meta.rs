@@ -68,9 +68,11 @@ impl CollectionMeta {
     ) -> io::Result<Option<QueryTarget>> {
         let id = self.load.collection_id;
         let partitions = self.read_partitions(view)?;
-        let Some(mut new) = QueryTarget::from_recovery(sources::recovery_info(view, id)?, partitions, 0) else {
-            return Ok(None);
-        };
+        let now_ms = view.clock_ms()?;
+        // The clock may have leapt past the drop tolerance, so it counts from the previous target.
+        let recovery = sources::recovery_info(view, id, old.map_or(now_ms, |old| old.read_ms.min(now_ms)))?;
+        let Some(mut new) = QueryTarget::from_recovery(recovery, partitions, 0) else { return Ok(None) };
+        new.read_ms = now_ms;
         let indexes = view.indexes(id)?;
         let vector_indexes = indexes.iter().filter(|index| self.vector_fields.contains_key(&index.field_id));
         new.late_index =
@@ -82,8 +84,22 @@ impl CollectionMeta {
         let indexes = indexes.iter().map(|index| index.id).collect();
         new.add_indexes(indexes, &vector_bytes, old, |segment, index| view.tasks().index(segment, index))?;
         new.add_statistics(&self.json_fields, old, |segment| view.segments().files(segment))?;
+        if let Some(old) = old {
+            inherit_retired(old, dist, &mut new);
+        }
         mark_dropped(view, dist, &mut new)?;
         Ok(Some(new))
+    }
+}
+
+/// Keeps naming what `old` has retired to the delegators that skip `old`. Their reports cannot replace this: a new
+/// growing segment does not count as a change of a node's distribution.
+fn inherit_retired(old: &QueryTarget, dist: &Distribution, new: &mut QueryTarget) {
+    // A delegator that was started with a target reports its version minus one.
+    for delegator in dist.delegators.iter().filter(|delegator| delegator.shard.target < old.version - 1) {
+        if let Some((new, old)) = new.channels.get_mut(&*delegator.channel).zip(old.channels.get(&*delegator.channel)) {
+            new.inherit_retired(old);
+        }
     }
 }
 

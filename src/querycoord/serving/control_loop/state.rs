@@ -83,6 +83,13 @@ impl CollectionState {
         (self.meta, self.stale) = (None, true);
     }
 
+    /// Makes the next check read the target, and adopt it without any delay.
+    pub fn demand_newest_target(&mut self) {
+        self.invalidate();
+        self.pacer.supersede();
+        (self.handoff, self.cooldown) = (HandoffDelay::Elapsed, Duration::ZERO);
+    }
+
     /// Decides whether to keep the current target for now instead of adopting `new`, which is for the same load.
     pub fn should_keep_target(&mut self, new: &QueryTarget, dist: &Distribution, handoff_delay: Duration) -> bool {
         let Some(old) = &self.target else { return false };

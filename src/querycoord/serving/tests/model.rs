@@ -226,6 +226,7 @@ impl World {
             late_index: None,
             vector_fields: [101].as_slice().into(),
             load_started: 0,
+            read_ms: 0,
             created_at: Instant::now(),
         }
     }

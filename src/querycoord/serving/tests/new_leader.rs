@@ -3,6 +3,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use roost_core::cluster::leader::tso::compose;
+use roost_core::pb::common::{SegmentLevel, SegmentState};
 use roost_core::pb::milvus::{DescribeResourceGroupRequest, GetReplicasRequest};
 use roost_core::pb::query::LoadScope;
 use roost_core::state::testing::{TS, load_command};
@@ -36,6 +37,26 @@ async fn a_truncation_waits_for_a_delegator_that_has_not_reported() {
     fixture.nodes.hung.lock().clear();
     truncated(20).await.unwrap();
     assert_eq!(fixture.nodes.search(1, &fixture.vchannel()).unwrap().0, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_delegator_that_reports_late_is_told_of_an_old_drop() {
+    const DROPPED: i64 = 1002;
+    let mut fixture = Fixture::loaded_with(1001).await;
+    let vchannel = fixture.vchannel();
+    fixture.put_segment(DEFAULT_PARTITION, SegmentLevel::L1, SegmentState::Dropped, DROPPED, 5);
+    // DataCoord no longer lists it.
+    fixture.drop_silently_in(SegmentState::Dropped, DROPPED);
+    fixture.lead_without(1).await;
+    fixture.nodes.with_growing(1, &vchannel, |growing| growing.insert(DROPPED));
+    fixture.querycoord.wait_for_first_round(&call(Duration::from_secs(20))).await.unwrap();
+    fixture.flush(1003, 5);
+    let target = || fixture.querycoord.serving.cache.target(fixture.collection.id);
+    let has_successor = || target().is_some_and(|target| target.channels[&vchannel].sealed.contains_key(&1003));
+    until("the target is read without the report", has_successor).await;
+    fixture.nodes.hung.lock().clear();
+    until("its successor is searched", || fixture.search() == Some(15)).await;
+    assert!(fixture.nodes.with_growing(1, &vchannel, |growing| growing.is_empty()));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -72,6 +72,7 @@ struct Shard {
     wants: BTreeSet<i64>,
     routes: BTreeMap<i64, SegmentDist>,
     partitions: Vec<i64>,
+    growing: BTreeSet<i64>,
 }
 
 impl Shard {
@@ -148,6 +149,11 @@ impl MockNodes {
                 dist.shards.values_mut().for_each(|shard| shard.remove_route(segment));
             }
         });
+    }
+
+    /// Gives access to the growing segments of a delegator.
+    pub fn with_growing<T>(&self, id: i64, channel: &str, access: impl FnOnce(&mut BTreeSet<i64>) -> T) -> T {
+        self.change(id, |dist| access(&mut dist.get_mut(&id).unwrap().shards.get_mut(channel).unwrap().growing))
     }
 
     /// Returns the row count and the partitions that a search through this delegator sees, or `None` if it fails.
@@ -272,6 +278,7 @@ impl QueryNode for Node {
                 collection,
                 channel,
                 segment_dist: shard.routes.clone(),
+                growing_segments: shard.growing.iter().map(|id| (*id, Default::default())).collect(),
                 target_version: shard.target,
                 status: Some(LeaderViewStatus { serviceable, catching_up_streaming_data: false }),
                 ..Default::default()
@@ -395,6 +402,7 @@ impl QueryNode for Node {
                     (shard.target, shard.is_synced) = (action.target_version, true);
                     self.nodes.delete_checkpoints.lock().push(action.delete_cp.unwrap().timestamp);
                     shard.partitions = request.load_meta.clone().unwrap_or_default().partition_i_ds;
+                    shard.growing.retain(|id| !action.dropped_in_target.contains(id));
                     shard.wants = action.sealed_in_target.iter().copied().collect();
                     shard.reads = action.sealed_segment_row_count;
                     shard.reads.retain(|id, _| shard.routes.contains_key(id));
