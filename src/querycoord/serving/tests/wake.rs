@@ -38,6 +38,8 @@ impl Fixture {
 
     async fn make_idle(&self) {
         until("loaded", || self.is_loaded()).await;
+        // Below this version the timeout is ignored, and the collection would wake without a search.
+        self.raft.raise_apply_version(IDLE_RELEASE_SINCE);
         self.run(alter("books", &[(IDLE_TIMEOUT_KEYS[0], "3600")], &[])).await;
         let collection_id = self.collection.id;
         let load_ts = self.view(|view| view.load(collection_id).unwrap().unwrap().updated_ts);
