@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use roost_admin::MemberFinding;
+use roost_core::cluster::status::member_status;
 use roost_core::pb::admin::{Alarm, ClusterStatusResponse, MemberReport, Role};
 use roost_core::pb::monitor::Problem;
 
@@ -167,7 +168,10 @@ impl MemberDiagnosis<'_> {
         let describe = |report: &&MemberReport| {
             format!("Roost {} does not answer at {}", self.name(id(report)), with_period(&report.error))
         };
-        let causes: Vec<String> = unreachable.iter().map(describe).collect();
+        let is_foreign = |report: &&MemberReport| report.status.is_some() && member_status(report).is_none();
+        let foreign = voters(self.cluster).filter(is_foreign).map(|report| self.name(id(report)));
+        let foreign = foreign.map(|name| format!("Roost {name} has another data directory than the one on record."));
+        let causes: Vec<String> = unreachable.iter().map(describe).chain(foreign).collect();
         let (majority, local) = (total / 2 + 1, self.cluster.asked_node);
         let missing = majority.saturating_sub(reachable);
         // Quorum was lost at the last time when enough of the now unreachable voters still responded.
@@ -176,16 +180,23 @@ impl MemberDiagnosis<'_> {
         contacts.sort_unstable();
         let since_ms = contacts.into_iter().rev().nth(missing.saturating_sub(1));
         let nodes = join_list(unreachable.iter().map(|report| subject(id(report))));
+        let remedy = if causes.len() > unreachable.len() {
+            "Start each node with its own data directory. Before you delete or recover one, compare the `roostctl \
+             status` of all nodes: this node's record may be the wrong one."
+                .to_owned()
+        } else {
+            format!(
+                "Start roostd again on {nodes}; the cluster continues by itself when {missing} more can be reached. \
+                 If roostd runs there, repair the network to node {local}. Only if those disks are permanently lost, \
+                 stop all nodes and run `roostctl cluster recover` on a survivor, which may lack the latest changes."
+            )
+        };
         unhealthy(NO_QUORUM, CLUSTER)
             .title(format!(
                 "No quorum: only {reachable} of {total} Roost nodes can be reached, so reads and writes fail"
             ))
             .cause(format!("{} The cluster needs {majority} nodes.", causes.join(" ")))
-            .remedy(format!(
-                "Start roostd again on {nodes}; the cluster continues by itself when {missing} more can be reached. \
-                 If roostd runs there, repair the network to node {local}. Only if those disks are permanently lost, \
-                 stop all nodes and run `roostctl cluster recover` on a survivor, which may lack the latest changes."
-            ))
+            .remedy(remedy)
             .since(since_ms)
             .command("status")
     }

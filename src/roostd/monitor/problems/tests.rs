@@ -78,8 +78,10 @@ fn a_foreign_disk_is_always_named_but_only_a_leader_advises_its_replacement() {
     assert_eq!(kinds(&found), [MEMBER_FOREIGN]);
     assert!(found[0].remedy.contains("`roostctl member replace 3 NEW_ID`"), "{}", found[0].remedy);
     let found = problems(false);
-    assert_eq!(kinds(&found), [NO_LEADER, MEMBER_DOWN, MEMBER_FOREIGN]);
-    assert!(found[2].remedy.starts_with("Delete and replace no data directory"), "{}", found[2].remedy);
+    assert_eq!(kinds(&found), [NO_QUORUM, MEMBER_FOREIGN]);
+    assert!(found[0].cause.contains("node 3 has another data directory"), "{}", found[0].cause);
+    assert!(found[0].remedy.starts_with("Start each node with its own"), "{}", found[0].remedy);
+    assert!(found[1].remedy.starts_with("Delete and replace no data directory"), "{}", found[1].remedy);
 }
 
 #[test]
