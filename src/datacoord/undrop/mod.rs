@@ -67,9 +67,11 @@ fn is_listed(row: &store::DroppedCollection) -> bool {
 
 /// Finds the dropped collection by id, or by name if the name is unambiguous.
 fn find(read: &dyn Read, request: &UndropCollectionRequest) -> Result<store::DroppedCollection, CallError> {
-    let dropped = UndropView::new(read);
+    let (dropped, view) = (UndropView::new(read), View::new(read));
     if let Some(id) = request.id {
-        return Ok(dropped.get(id)?.ok_or_else(|| Rejection::CollectionIdNotFound { id }.context(NOT_RETAINED))?);
+        let live = view.collection_by_id(id)?;
+        let row = dropped.get(id)?.filter(|row| row.state() != DroppedState::Returned);
+        return Ok(row.ok_or_else(|| not_retained(Rejection::CollectionIdNotFound { id }, live))?);
     }
     let (database, name) = (database_or_default(&request.db_name), &request.name);
     let mut matches = dropped.find_by_name(database, name)?;
@@ -80,7 +82,15 @@ fn find(read: &dyn Read, request: &UndropCollectionRequest) -> Result<store::Dro
         return Err(Rejection::invalid(detail).into());
     }
     let not_found = || Rejection::CollectionNotFound { database: database.to_owned(), collection: name.clone() };
-    Ok(matches.pop().ok_or_else(|| not_found().context(NOT_RETAINED))?)
+    let live = view.database(database)?.map(|row| view.collection(row.id, name)).transpose()?.flatten();
+    Ok(matches.pop().ok_or_else(|| not_retained(not_found(), live))?)
+}
+
+/// An operator who repeats an undrop after a timeout must not be told that the collection is lost.
+fn not_retained(not_found: Rejection, live: Option<store::Collection>) -> Rejection {
+    let Some(store::Collection { id, name, .. }) = live else { return not_found.context(NOT_RETAINED) };
+    let exists = format!("collection {} (id {id}) exists", name.escape_debug());
+    not_found.context(format!("no such dropped collection is kept: {exists}, so an earlier undrop may have succeeded"))
 }
 
 impl DataCoord {

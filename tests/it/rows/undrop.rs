@@ -59,12 +59,18 @@ async fn a_dropped_collection_returns_with_its_flushed_rows_and_indexes() {
     env.delete(50..100).await;
     env.flush().await;
     env.check_rows("undropped and written to").await;
+    let id = env.collection_id.to_string();
+    for selector in [NAME, &format!("--id={id}")] {
+        env.cluster
+            .ctl(&["collection", "undrop", selector])
+            .await
+            .fails_with(1, "an earlier undrop may have succeeded");
+    }
 
     // A second collection takes the same name for a while, and is then dropped too.
     env.drop_and_collect().await;
     let client = env.client();
     client.create(NAME).await.unwrap();
-    let id = env.collection_id.to_string();
     env.cluster.ctl(&["collection", "undrop", NAME]).await.fails_with(1, "choose a new name");
     client.remove(NAME).await.unwrap();
     env.cluster.ctl(&["collection", "undrop", NAME]).await.fails_with(1, "choose one by its id");

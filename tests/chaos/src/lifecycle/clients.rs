@@ -303,7 +303,8 @@ impl World<'_> {
     }
 
     pub async fn undrop(&mut self) -> Result<()> {
-        self.site.command(&format!("collection undrop --id {}", self.collection.collection_id)).await?;
+        let undrop = format!("collection undrop --id {}", self.collection.collection_id);
+        self.site.command_until(&undrop, "collection list", &format!(r#""name":"{COLLECTION}""#)).await?;
         self.site.command("gc resume").await?;
         self.site.command(&format!("load start {}", rows::COLLECTION)).await?;
         self.check_rows().await
