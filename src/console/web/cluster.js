@@ -18,7 +18,7 @@ export function hasQuorum() {
 /** Ignores a leader that has lost its quorum but still reports itself as the leader. */
 export function leader() {
   const { data, error } = status();
-  if (!data || error) return undefined;
+  if (!data || error || !hasQuorum()) return undefined;
   const voters = data.nodes.filter((node) => node.member.role === "voter");
   if (2 * voters.filter((node) => node.reachable).length <= voters.length) return undefined;
   return data.nodes.find((node) => node.member.id === data.leader && node.status?.state === "leader");

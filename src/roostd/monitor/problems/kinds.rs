@@ -15,7 +15,7 @@ kinds! {
     /// This node belongs to no cluster yet, so it serves no calls.
     /// Start all nodes that its configuration lists, or add it to a running cluster.
     UNINITIALIZED = "uninitialized",
-    /// No majority of the Roost nodes can be reached, so reads and writes fail.
+    /// No majority of the Roost nodes can be reached with their own disks, so reads and writes fail.
     /// Start the missing nodes or repair the network. If their disks are lost, use `roostctl cluster recover`.
     NO_QUORUM = "no_quorum",
     /// The nodes answer, but no leader can be reached.

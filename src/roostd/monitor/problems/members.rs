@@ -65,7 +65,7 @@ impl MemberDiagnosis<'_> {
     fn draft(&self, finding: &MemberFinding, all: &[MemberFinding]) -> Option<ProblemDraft> {
         use MemberFinding::*;
         let lacks_quorum = all.iter().any(|item| matches!(item, NoMajority { .. }));
-        let lacks_leader = all.iter().any(|item| matches!(item, NoLeader { .. }));
+        let lacks_leader = lacks_quorum || all.iter().any(|item| matches!(item, NoLeader { .. }));
         let is_full = |node: u64| all.iter().any(|item| matches!(item, LowSpace(alarm) if alarm.node_id == node));
         let is_corrupt = |node: u64| all.iter().any(|item| matches!(item, FatalAlarm(alarm) if alarm.node_id == node));
         Some(match finding {
@@ -179,31 +179,37 @@ impl MemberDiagnosis<'_> {
             unreachable.iter().filter_map(|item| self.last_seen_ms.get(&id(item)).copied()).collect();
         contacts.sort_unstable();
         let since_ms = contacts.into_iter().rev().nth(missing.saturating_sub(1));
-        let nodes = join_list(unreachable.iter().map(|report| subject(id(report))));
-        let remedy = if causes.len() > unreachable.len() {
-            "Start each node with its own data directory. Before you delete or recover one, compare the `roostctl \
-             status` of all nodes: this node's record may be the wrong one."
-                .to_owned()
-        } else {
-            format!(
+        let mut remedies = Vec::new();
+        if !unreachable.is_empty() {
+            let nodes = join_list(unreachable.iter().map(|report| subject(id(report))));
+            remedies.push(format!(
                 "Start roostd again on {nodes}; the cluster continues by itself when {missing} more can be reached. \
-                 If roostd runs there, repair the network to node {local}. Only if those disks are permanently lost, \
-                 stop all nodes and run `roostctl cluster recover` on a survivor, which may lack the latest changes."
-            )
-        };
+                 If roostd runs there, repair the network to node {local}."
+            ));
+        }
+        if causes.len() > unreachable.len() {
+            remedies.push(format!(
+                "Start each node with its own data directory. Compare the `roostctl status` of all nodes first: the \
+                 record of node {local} may be the wrong one."
+            ));
+        }
         unhealthy(NO_QUORUM, CLUSTER)
             .title(format!(
                 "No quorum: only {reachable} of {total} Roost nodes can be reached, so reads and writes fail"
             ))
             .cause(format!("{} The cluster needs {majority} nodes.", causes.join(" ")))
-            .remedy(remedy)
+            .remedy(format!(
+                "{} Only if those disks are permanently lost, stop all nodes and run `roostctl cluster recover` on a \
+                 survivor, which may lack the latest changes.",
+                remedies.join(" ")
+            ))
             .since(since_ms)
             .command("status")
     }
 
     fn member_down(&self, node: u64, cause: &str) -> ProblemDraft {
-        let (total, down) = (voters(self.cluster).count(), voters(self.cluster).filter(|item| item.status.is_none()));
-        let effect = match total.saturating_sub(down.count()) == total / 2 + 1 {
+        let working = voters(self.cluster).filter_map(member_status).count();
+        let effect = match working == voters(self.cluster).count() / 2 + 1 {
             true => "one more failure stops the cluster",
             false => "the others continue",
         };

@@ -68,20 +68,25 @@ fn one_dead_member_only_degrades() {
 
 #[test]
 fn a_foreign_disk_is_always_named_but_only_a_leader_advises_its_replacement() {
-    let problems = |leader_is_up: bool| {
-        let mut reports = vec![member(1, leader_is_up), member(2, true), member(3, true)];
+    let problems = |down: Option<u64>| {
+        let mut reports = Vec::from([1, 2, 3].map(|id| member(id, down != Some(id))));
         reports[2].member.as_mut().unwrap().incarnation = "recorded".into();
         reports[2].status.as_mut().unwrap().incarnation = "restored".into();
         member_problems(reports, false)
     };
-    let found = problems(true);
+    let found = problems(None);
     assert_eq!(kinds(&found), [MEMBER_FOREIGN]);
     assert!(found[0].remedy.contains("`roostctl member replace 3 NEW_ID`"), "{}", found[0].remedy);
-    let found = problems(false);
-    assert_eq!(kinds(&found), [NO_QUORUM, MEMBER_FOREIGN]);
-    assert!(found[0].cause.contains("node 3 has another data directory"), "{}", found[0].cause);
-    assert!(found[0].remedy.starts_with("Start each node with its own"), "{}", found[0].remedy);
-    assert!(found[1].remedy.starts_with("Delete and replace no data directory"), "{}", found[1].remedy);
+    // Node 1 still calls itself the leader when node 2 is down.
+    for down in [1, 2] {
+        let found = problems(Some(down));
+        assert_eq!(kinds(&found), [NO_QUORUM, MEMBER_FOREIGN]);
+        assert!(found[0].cause.contains("node 3 has another data directory"), "{}", found[0].cause);
+        for advice in [&format!("Start roostd again on node {down}"), "its own data directory", "cluster recover"] {
+            assert!(found[0].remedy.contains(advice), "{}", found[0].remedy);
+        }
+        assert!(found[1].remedy.starts_with("Delete and replace no data directory"), "{}", found[1].remedy);
+    }
 }
 
 #[test]
