@@ -82,7 +82,10 @@ fn find(read: &dyn Read, request: &UndropCollectionRequest) -> Result<store::Dro
         return Err(Rejection::invalid(detail).into());
     }
     let not_found = || Rejection::CollectionNotFound { database: database.to_owned(), collection: name.clone() };
-    let live = view.database(database)?.map(|row| view.collection(row.id, name)).transpose()?.flatten();
+    let new_name = if request.new_name.is_empty() { name } else { &request.new_name };
+    let live = view.database(database)?.map(|row| view.collection(row.id, new_name)).transpose()?.flatten();
+    // The lookup also resolves aliases.
+    let live = live.filter(|row| row.name == *new_name);
     Ok(matches.pop().ok_or_else(|| not_retained(not_found(), live))?)
 }
 
@@ -90,7 +93,7 @@ fn find(read: &dyn Read, request: &UndropCollectionRequest) -> Result<store::Dro
 fn not_retained(not_found: Rejection, live: Option<store::Collection>) -> Rejection {
     let Some(store::Collection { id, name, .. }) = live else { return not_found.context(NOT_RETAINED) };
     let exists = format!("collection {} (id {id}) exists", name.escape_debug());
-    not_found.context(format!("no such dropped collection is kept: {exists}, so an earlier undrop may have succeeded"))
+    not_found.context(format!("{exists}, so an earlier undrop may have succeeded; otherwise {NOT_RETAINED}"))
 }
 
 impl DataCoord {

@@ -80,6 +80,7 @@ async fn a_dropped_collection_returns_with_its_flushed_rows_and_indexes() {
     env.check_files("undropped twice").await;
     let other = env.ctl(&format!("collection undrop {NAME} --as other")).await;
     assert_eq!((&other["name"], env.list_dropped().await), (&"other".into(), Vec::new()));
+    env.cluster.ctl(&["collection", "undrop", NAME, "--as", "other"]).await.fails_with(1, "collection other (id");
     env.finish().await;
 }
 
