@@ -219,8 +219,8 @@ impl QueryTarget {
     }
 
     /// Returns the growing segments of delegators that this target names neither as unflushed nor as retired.
-    pub fn unnamed_growing(&self, dist: &Distribution) -> Vec<i64> {
-        let mut unnamed = Vec::new();
+    pub fn unnamed_growing(&self, dist: &Distribution) -> BTreeSet<i64> {
+        let mut unnamed = BTreeSet::new();
         for delegator in dist.delegators.iter().filter(|delegator| !delegator.shard.growing.is_empty()) {
             let Some(channel) = self.channels.get(&*delegator.channel) else { continue };
             let unflushed = BTreeSet::from_iter(&channel.info.unflushed_segment_ids);

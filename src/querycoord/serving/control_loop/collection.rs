@@ -110,8 +110,13 @@ impl ControlLoop<'_> {
     fn reread_for_missed_drop(&mut self, id: i64) -> io::Result<()> {
         let Some(state) = self.state.get_mut(&id) else { return Ok(()) };
         let Some(target) = state.target.clone() else { return Ok(()) };
-        for segment in target.unnamed_growing(&self.task.cache.dist(id)) {
-            let row = self.leader.view()?.segments().get(segment)?;
+        let unnamed = target.unnamed_growing(&self.task.cache.dist(id));
+        if unnamed.is_empty() {
+            return Ok(());
+        }
+        let view = self.leader.view()?;
+        for segment in unnamed {
+            let row = view.segments().get(segment)?;
             if row.is_some_and(|row| row.state() == SegmentState::Dropped && row.dropped_at_ms <= target.read_ms) {
                 state.demand_newest_target();
                 break;
