@@ -21,7 +21,7 @@ use roost_core::pb::store::{self, DroppedState};
 use roost_core::rpc::handler::CallContext;
 use roost_core::state::name::database_or_default;
 use roost_core::state::undrop::{UndropCollection, UndropView};
-use roost_core::state::{CollectionChange, Command, DdlLimits, Reply, View};
+use roost_core::state::{CollectionChange, Command, DdlLimits, Reply, View, orphan};
 use roost_raft::kv::Read;
 pub(crate) use task::DroppedCollectionTask;
 
@@ -125,8 +125,11 @@ impl DataCoord {
             let detail = format!("the drop of collection {} has not ended: {reason}; try again later", row.id);
             return Err(Rejection::invalid(detail).into());
         }
-        if !message.skip_file_check && row.state() == DroppedState::Kept {
-            self.check_files(row.id).await?;
+        if row.state() == DroppedState::Kept {
+            self.check_orphans(row.id)?;
+            if !message.skip_file_check {
+                self.check_files(row.id).await?;
+            }
         }
         let definition = UndropView::new(self.metastore.local_view()?.as_ref()).definition(row.id)?;
         self.sync_file_resources_for(call, &definition.unwrap_or_default()).await?;
@@ -146,7 +149,16 @@ impl DataCoord {
 
     /// Whether a WAL has not been opened since a restore. It may hold unknown vchannels, which an undrop must avoid.
     fn has_unopened_wal(&self) -> Result<bool, CallError> {
-        Ok(roost_core::state::orphan::may_have_unknown(self.metastore.local_view()?.as_ref())?)
+        Ok(orphan::may_have_unknown(self.metastore.local_view()?.as_ref())?)
+    }
+
+    fn check_orphans(&self, id: i64) -> Result<(), CallError> {
+        match orphan::why_undrop_must_wait(self.metastore.local_view()?.as_ref(), id)? {
+            Some(reason) => {
+                Err(Rejection::invalid(format!("collection {id} cannot get new channels: {reason}")).into())
+            }
+            None => Ok(()),
+        }
     }
 
     /// Waits until the leader task finishes the undrop, or the call's deadline is near.

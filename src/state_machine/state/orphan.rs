@@ -24,6 +24,8 @@ use crate::pb::store::{self, PChannelState};
 
 /// The first apply version in which undrop takes orphans into account.
 pub(super) const SINCE: u32 = 12;
+pub(super) const NOT_REPLAYED: &str =
+    "the streaming nodes have not replayed all WALs since the restore; try again later";
 /// An orphan's key is this prefix followed by `<collection id>/<vchannel>`.
 const KEY_PREFIX: &str = "roost/orphans/";
 
@@ -89,6 +91,18 @@ pub fn may_have_unknown(read: &dyn Read) -> io::Result<bool> {
         row.state() != PChannelState::Assigned && (row.node.is_none() || row.last_assigned_ms < ended_ms)
     };
     Ok(quarantine::duration(read)?.is_some() || (ended_ms > 0 && pchannel::all(read)?.iter().any(is_unopened)))
+}
+
+/// Why an undrop could share a WAL with an orphan now. Below version 12 apply ignores orphans, so the leader must ask.
+pub fn why_undrop_must_wait(read: &dyn Read, collection_id: i64) -> io::Result<Option<&'static str>> {
+    if may_have_unknown(read)? {
+        return Ok(Some(NOT_REPLAYED));
+    }
+    let is_exposed = View::new(read).apply_version()? < SINCE && !pchannels(read, collection_id)?.is_empty();
+    Ok(is_exposed.then_some(
+        "WALs have it from an undrop after the restored backup; wait until all nodes run and the apply version is 12, \
+         or pause and then release garbage collection, which drops it there",
+    ))
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -303,11 +303,24 @@ impl World<'_> {
     }
 
     pub async fn undrop(&mut self) -> Result<()> {
-        let undrop = format!("collection undrop --id {}", self.collection.collection_id);
-        self.site.command_until(&undrop, "collection list", &format!(r#""name":"{COLLECTION}""#)).await?;
+        insist(Promise::Progress, async || self.try_undrop().await).await?;
         self.site.command("gc resume").await?;
         self.site.command(&format!("load start {}", rows::COLLECTION)).await?;
         self.check_rows().await
+    }
+
+    /// An undrop that has timed out may have succeeded, so only the list of collections tells the result.
+    async fn try_undrop(&self) -> Result<(), String> {
+        let undrop = format!("collection undrop --id {}", self.collection.collection_id);
+        let refusal = self.site.try_command(&undrop).await.err().map(|error| error.text);
+        if refusal.as_ref().is_some_and(|text| text.contains("pause and then release garbage collection")) {
+            for remedy in ["gc pause --minutes 10", "gc run --dry-run --wait", "gc release"] {
+                self.site.try_command(remedy).await.map_err(|error| error.text)?;
+            }
+        }
+        let listed = self.site.try_command("collection list").await.map_err(|error| error.text)?;
+        let is_listed = listed.to_string().contains(&format!(r#""name":"{COLLECTION}""#));
+        if is_listed { Ok(()) } else { Err(format!("the collection has not returned: {refusal:?}")) }
     }
 
     /// The command may fail, because it is rejected while GC is on hold.

@@ -58,7 +58,7 @@ fn check_orphans(
     channels: &channel::Allocation,
 ) -> Result<(), ApplyError> {
     let reason = if orphan::may_have_unknown(ctx.txn)? {
-        "the streaming nodes have not replayed all WALs since the restore; try again later"
+        orphan::NOT_REPLAYED
     } else if channels.vchannels.len() < collection.vchannels.len() {
         "too many WALs have it from an undrop after the restored backup; release garbage collection, which drops it \
          there, and try again"

@@ -107,6 +107,13 @@ impl Fixture {
     }
 
     /// Executes the leader's steps until none is due.
+    fn why_undrop_must_wait(&mut self, apply_version: u32) -> Option<&'static str> {
+        self.world.store_apply_version(apply_version);
+        let reason = orphan::why_undrop_must_wait(&self.world.tables, self.old.id).unwrap();
+        self.world.store_apply_version(self.world.apply_version);
+        reason
+    }
+
     fn run_due_steps(&mut self, at_ms: u64) {
         self.world.run_at(at_ms, None, alloc(1));
         while let [collection_id] = UndropView::new(&self.world.tables).due(HOUR_MS, 1).unwrap()[..] {
@@ -408,6 +415,7 @@ fn an_undrop_waits_for_the_replay_and_takes_no_pchannel_of_an_orphan() {
         garbage::hold_after_restore(txn, garbage::HOLD_RESTORED).unwrap();
     });
     fixture.assert_rejected(fixture.undrop_command("books"), "have not replayed");
+    assert!(fixture.why_undrop_must_wait(11).unwrap().contains("have not replayed"));
     fixture.world.run(Command::Keyspace(KeyspaceCommand::Put(quarantine::end_marker(TS).encode_to_vec())));
     fixture.world.run(quarantine::end_command());
     fixture.edit(|txn| {
@@ -417,6 +425,7 @@ fn an_undrop_waits_for_the_replay_and_takes_no_pchannel_of_an_orphan() {
         PCHANNEL_ROWS.delete(txn, &ahead.name);
     });
 
+    assert_eq!(fixture.why_undrop_must_wait(11), None);
     assert_eq!(orphan::record_command(&fixture.world.tables, &fixture.old.vchannels[0]).unwrap(), None);
     let orphans: Vec<_> =
         (0..PCHANNELS).map(|number| format!("{}_{}v2", pchannel_name(number), fixture.old.id)).collect();
@@ -428,6 +437,8 @@ fn an_undrop_waits_for_the_replay_and_takes_no_pchannel_of_an_orphan() {
     for vchannel in &orphans[7..9] {
         fixture.world.run(orphan::remove_command(&fixture.world.tables, vchannel).unwrap().unwrap());
     }
+    assert!(fixture.why_undrop_must_wait(11).unwrap().contains("the apply version is 12"));
+    assert_eq!(fixture.why_undrop_must_wait(12), None);
     fixture.undrop("books");
     assert_eq!(fixture.collection().unwrap().pchannels, [pchannel_name(7), pchannel_name(8)]);
     assert_eq!(orphan::decide_action(&fixture.world.tables, &orphans[7]).unwrap(), OrphanAction::Untrack);
