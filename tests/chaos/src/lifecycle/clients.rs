@@ -183,7 +183,7 @@ impl World<'_> {
         .await?;
         // Each replica switches on its own, so a troubled one may still lack the rows.
         // Before apply version 12 a busy delegator cannot switch, so a refresh might never end.
-        if self.has_troubled_workers && self.older.is_empty() {
+        if self.has_troubled_workers && !self.has_older_version() {
             self.refresh_load().await?;
         }
         self.backup.iter_mut().for_each(|backup| backup.later_imports.extend(&keys));

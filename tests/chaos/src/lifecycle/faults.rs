@@ -171,7 +171,7 @@ impl World<'_> {
     }
 
     pub async fn jump_clocks(&mut self) -> Result<()> {
-        if !self.older.is_empty() {
+        if self.has_older_version() {
             return Ok(());
         }
         self.site.nodes.iter().try_for_each(|node| node.step_clock(YEAR_MS))?;
@@ -263,7 +263,20 @@ impl World<'_> {
         }
         self.site.impairments.fill(None);
         self.heal_workers().await?;
-        self.release_gc().await
+        self.release_gc().await?;
+        self.wait_for_version().await
+    }
+
+    async fn wait_for_version(&mut self) -> Result<()> {
+        if std::mem::take(&mut self.is_version_stuck) {
+            insist(Promise::Progress, async || {
+                let status = self.site.try_command("status").await.map_err(|err| err.text)?.to_string();
+                let is_older = status.contains(&format!(r#""apply_version":{OLDER_VERSION}"#));
+                if is_older { Err(format!("the apply version has not risen: {status}")) } else { Ok(()) }
+            })
+            .await?;
+        }
+        Ok(())
     }
 
     pub async fn heal_workers(&mut self) -> Result<()> {

@@ -30,8 +30,9 @@ impl World<'_> {
     pub async fn back_up(&mut self) -> Result<TrackedBackup> {
         let output = self.site.command("backup now").await?;
         let name = output["name"].as_str().with_context(|| format!("no name in {output}"))?.to_owned();
+        let (keys, has_older_version) = (self.model.keys.clone(), self.has_older_version());
         let backup =
-            TrackedBackup { name, keys: self.model.keys.clone(), later_imports: BTreeSet::new(), dropped_rows: None };
+            TrackedBackup { name, keys, later_imports: BTreeSet::new(), dropped_rows: None, has_older_version };
         Ok(self.backup.insert(backup).clone())
     }
 
@@ -55,6 +56,9 @@ impl World<'_> {
             return Ok(());
         }
         let backup = self.usable_backup().await?;
+        // Below apply version 12 a second restore repeats channel terms. Unlike Milvus, simulated WALs refuse them.
+        let skipped = skipped.filter(|_| !(backup.has_older_version && self.was_restored));
+        (self.is_version_stuck, self.was_restored) = (backup.has_older_version && skipped.is_some(), true);
         self.set_worker_power(Power::Crashed).await?;
         self.site.kill_all()?;
         for node in self.site.indexes().filter(|node| Some(*node) != skipped) {

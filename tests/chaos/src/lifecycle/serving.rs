@@ -75,7 +75,7 @@ impl World<'_> {
         }
         self.check_rows().await?;
         // Imported rows appear only if every coordinator still makes progress. Busy delegators need version 12.
-        if self.older.is_empty() { self.import("import").await } else { Ok(()) }
+        if self.has_older_version() { Ok(()) } else { self.import("import").await }
     }
 
     async fn restart_serving_nodes(&self) -> Result<()> {
@@ -195,7 +195,7 @@ impl World<'_> {
     }
 
     pub async fn release_when_idle(&mut self, node: usize, variant: usize) -> Result<()> {
-        if !self.older.is_empty() {
+        if self.has_older_version() {
             return Ok(());
         }
         if variant >= RARE_VARIANTS && is_simulated() && !self.has_troubled_workers {

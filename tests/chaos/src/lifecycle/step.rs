@@ -10,6 +10,7 @@ use rand::{RngExt, SeedableRng};
 use serde::{Deserialize, Serialize};
 
 const STEPS_PER_RUN: usize = 30;
+const STEPS_BEFORE_OLDER_BACKUP: usize = 4;
 const NODES_MAX: usize = 5;
 /// One in this many runs ends with a wait of several hours.
 const RUNS_PER_LONGEST_WAIT: u64 = 200;
@@ -222,9 +223,21 @@ pub fn generate(seed: u64) -> Vec<Step> {
     let nodes = if first == Verb::BeginFive { NODES_MAX } else { 3 };
     let step = |verb| Step { verb, node: rng.random_range(0..nodes), variant: rng.random_range(0..100) };
     let mut steps: Vec<Step> = chosen.into_iter().map(step).collect();
+    if first == Verb::BeginOlder && rng.random_bool(0.5) {
+        steps.splice(STEPS_BEFORE_OLDER_BACKUP..STEPS_BEFORE_OLDER_BACKUP, restore_older_backup(rng));
+    }
     let longest_wait = Step { verb: Verb::Wait, node: 0, variant: 100 };
     steps.extend((seed % RUNS_PER_LONGEST_WAIT == RUNS_PER_LONGEST_WAIT - 1).then_some(longest_wait));
     steps
+}
+
+/// Leaves upgraded nodes at an older apply version, which random steps hardly ever do.
+fn restore_older_backup(rng: &mut StdRng) -> [Step; 5] {
+    use Verb::*;
+    let backup = if rng.random_bool(0.5) { Backup } else { DropAndUndrop };
+    let steps = [(backup, 0), (Upgrade, 0), (Upgrade, 1), (Upgrade, 2), (RestoreWithout, rng.random_range(0..3))];
+    // With an odd variant, a backup is taken between the drop and the undrop.
+    steps.map(|(verb, node)| Step { verb, node, variant: 1 })
 }
 
 #[cfg(test)]

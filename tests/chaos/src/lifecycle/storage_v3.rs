@@ -35,7 +35,7 @@ impl World<'_> {
     /// Upgrades the workers. Returns false if the cluster cannot use these features now.
     pub async fn prepare_storage_v3(&mut self) -> Result<bool> {
         // Real nodes cannot read their own V3 segments from a local store.
-        Ok(self.older.is_empty()
+        Ok(!self.has_older_version()
             && !self.has_troubled_workers
             && !self.env.has_real_nodes
             && self.upgrade_workers().await?)

@@ -59,6 +59,7 @@ pub struct TrackedBackup {
     pub later_imports: BTreeSet<i64>,
     /// The collection's rows, if the backup was taken while the collection was dropped.
     pub dropped_rows: Option<BTreeSet<i64>>,
+    pub has_older_version: bool,
 }
 
 pub struct World<'t> {
@@ -76,6 +77,9 @@ pub struct World<'t> {
     pub snapshot: Option<TrackedSnapshot>,
     /// The nodes that run an older binary.
     pub older: BTreeSet<usize>,
+    /// Whether a restored backup's older apply version cannot rise, because a node was not restored.
+    pub is_version_stuck: bool,
+    pub was_restored: bool,
     /// The directories that hold earlier copies of the disks, by node.
     pub volume_copies: BTreeMap<usize, PathBuf>,
     pub has_troubled_workers: bool,
@@ -104,6 +108,8 @@ impl<'t> World<'t> {
             backup: None,
             snapshot: None,
             older: (0..size).filter(|_| first == Some(Verb::BeginOlder)).collect(),
+            is_version_stuck: false,
+            was_restored: false,
             volume_copies: BTreeMap::new(),
             has_troubled_workers: false,
             have_clocks_jumped: false,
@@ -124,6 +130,11 @@ impl<'t> World<'t> {
         self.check_rows().await?;
         self.add_admin().await?;
         self.make_leader(0).await
+    }
+
+    /// Whether the cluster's apply version is below that of the binary under test.
+    pub fn has_older_version(&self) -> bool {
+        !self.older.is_empty() || self.is_version_stuck
     }
 
     pub fn home(&self) -> &Path {
