@@ -125,11 +125,9 @@ impl DataCoord {
             let detail = format!("the drop of collection {} has not ended: {reason}; try again later", row.id);
             return Err(Rejection::invalid(detail).into());
         }
-        if row.state() == DroppedState::Kept {
-            self.check_orphans(row.id)?;
-            if !message.skip_file_check {
-                self.check_files(row.id).await?;
-            }
+        self.check_orphans(row.id)?;
+        if !message.skip_file_check && row.state() == DroppedState::Kept {
+            self.check_files(row.id).await?;
         }
         let definition = UndropView::new(self.metastore.local_view()?.as_ref()).definition(row.id)?;
         self.sync_file_resources_for(call, &definition.unwrap_or_default()).await?;

@@ -98,11 +98,25 @@ pub fn why_undrop_must_wait(read: &dyn Read, collection_id: i64) -> io::Result<O
     if may_have_unknown(read)? {
         return Ok(Some(NOT_REPLAYED));
     }
-    let is_exposed = View::new(read).apply_version()? < SINCE && !pchannels(read, collection_id)?.is_empty();
-    Ok(is_exposed.then_some(
-        "WALs have it from an undrop after the restored backup; wait until all nodes run and the apply version is 12, \
-         or pause and then release garbage collection, which drops it there",
-    ))
+    if View::new(read).apply_version()? >= SINCE || !quarantine::is_restored(read)? {
+        return Ok(None);
+    }
+    Ok(if !quarantine::expects_replay(read)? {
+        Some(
+            "after a restore that needs apply version 11; pause garbage collection, start all nodes, and unset \
+             raft.apply_version_max",
+        )
+    } else if pchannel::all(read)?.iter().any(|row| row.state() != PChannelState::Assigned) {
+        // If the backup's clock was ahead, these versions cannot tell whether such a WAL was opened since the restore.
+        Some(NOT_REPLAYED)
+    } else if !pchannels(read, collection_id)?.is_empty() {
+        Some(
+            "WALs have it from an undrop after the restored backup; start all nodes and unset raft.apply_version_max, \
+             or pause and then release garbage collection, which drops it there",
+        )
+    } else {
+        None
+    })
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

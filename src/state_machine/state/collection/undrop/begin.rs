@@ -60,8 +60,8 @@ fn check_orphans(
     let reason = if orphan::may_have_unknown(ctx.txn)? {
         orphan::NOT_REPLAYED
     } else if channels.vchannels.len() < collection.vchannels.len() {
-        "too many WALs have it from an undrop after the restored backup; release garbage collection, which drops it \
-         there, and try again"
+        "too many WALs have it from an undrop after the restored backup; pause and then release garbage collection, \
+         which drops it there, and try again"
     } else {
         return Ok(());
     };

@@ -422,8 +422,12 @@ fn an_undrop_waits_for_the_replay_and_takes_no_pchannel_of_an_orphan() {
         let ahead = PChannel { name: "ahead".into(), last_assigned_ms: u64::MAX, ..Default::default() };
         PCHANNEL_ROWS.put(txn, &ahead.name, &ahead);
         assert!(orphan::may_have_unknown(txn).unwrap(), "a pchannel without a node is not replayed");
-        PCHANNEL_ROWS.delete(txn, &ahead.name);
+        let assigning = PChannel { node: Some(store::StreamingNode::default()), ..ahead };
+        PCHANNEL_ROWS.put(txn, &assigning.name, &assigning);
     });
+    assert!(fixture.why_undrop_must_wait(11).unwrap().contains("have not replayed"));
+    fixture.edit(|txn| PCHANNEL_ROWS.delete(txn, &"ahead".to_owned()));
+    assert!(fixture.why_undrop_must_wait(10).unwrap().contains("needs apply version 11"));
 
     assert_eq!(fixture.why_undrop_must_wait(11), None);
     assert_eq!(orphan::record_command(&fixture.world.tables, &fixture.old.vchannels[0]).unwrap(), None);
@@ -437,7 +441,7 @@ fn an_undrop_waits_for_the_replay_and_takes_no_pchannel_of_an_orphan() {
     for vchannel in &orphans[7..9] {
         fixture.world.run(orphan::remove_command(&fixture.world.tables, vchannel).unwrap().unwrap());
     }
-    assert!(fixture.why_undrop_must_wait(11).unwrap().contains("the apply version is 12"));
+    assert!(fixture.why_undrop_must_wait(11).unwrap().contains("WALs have it"));
     assert_eq!(fixture.why_undrop_must_wait(12), None);
     fixture.undrop("books");
     assert_eq!(fixture.collection().unwrap().pchannels, [pchannel_name(7), pchannel_name(8)]);
