@@ -20,7 +20,7 @@ use roost_core::pb::streaming::{
     AckedCheckpoint, BroadcastAckRequest, BroadcastAckResponse, BroadcastRequest, BroadcastResponse,
     ProduceMessageResponseResult, StreamingCode,
 };
-use roost_core::state::broadcast::{AckBroadcast, is_newer_duplicate};
+use roost_core::state::broadcast::{ACK_BEGINS_SINCE, AckBroadcast, is_newer_duplicate};
 use roost_core::state::keyspace::KeyspaceReply;
 use roost_core::state::replayed_drop::{self, DropScope};
 use roost_core::state::{BroadcastCommand, BroadcastReply, Command, Reply, View, orphan};
@@ -114,7 +114,7 @@ impl BroadcastService {
     }
 
     /// Records an ack, which states what a WAL already contains. The node retries it forever and consumes nothing
-    /// meanwhile, so an ack must never be rejected because of the replicated state.
+    /// meanwhile, so the replicated state must never reject an ack for good.
     async fn acknowledge(&self, call: &Call, request: BroadcastAckRequest) -> Result<BroadcastAckResponse, CallError> {
         let change = request.message.as_ref().and_then(request::vchannel_change);
         match request::parse_ack(request, &self.cluster)? {
@@ -124,6 +124,12 @@ impl BroadcastService {
                     Some(command @ Command::Keyspace(_)) => {
                         let extract = reply!(Reply::Keyspace(KeyspaceReply::Done(_)) => ());
                         self.metastore.propose(call, command, extract).await?;
+                    }
+                    Some(command @ Command::Broadcast(BroadcastCommand::Begin { .. })) => {
+                        let extract = reply!(Reply::Broadcast(BroadcastReply::Begun { .. }) => ());
+                        self.metastore.propose(call, command, extract).await?;
+                        // A call can commit only one such command. The node's next attempt is recorded.
+                        return Err(Rejection::invalid("the broadcast had not begun; try again").into());
                     }
                     Some(command) => {
                         let extract = reply!(Reply::Broadcast(BroadcastReply::Acked { .. }) => ());
@@ -162,6 +168,10 @@ fn ack_command(view: &View<'_>, change: Option<VChannelChange>, acked: AckBroadc
     };
     let is_unacked =
         |vchannel: &String| task.channels.iter().any(|channel| channel.vchannel == *vchannel && !channel.acked);
+    // After a restore, the node acknowledges while it opens the WAL, and the leader waits for that WAL to begin.
+    if task.is_pending() && !task.begun && view.apply_version()? < ACK_BEGINS_SINCE {
+        return Ok(Some(Command::Broadcast(BroadcastCommand::Begin { ids: vec![task.id] })));
+    }
     // The last acknowledgement finishes the task.
     let advances = task.unacked() == 0 || acked.checkpoints.iter().any(|(vchannel, _)| is_unacked(vchannel));
     let is_new = (task.is_pending() && advances) || is_newer_duplicate(view, &task, &acked.checkpoints)?;

@@ -30,6 +30,7 @@ pub use lock::{LockName, ResourceKey};
 pub use on_ack::{PARTITION_ANNOUNCED_SINCE, is_newer_duplicate};
 pub(super) use replicate::check_ddl_allowed;
 pub use replicate::{ReplicatedUpdate, UpdateReplication};
+pub use task::ACK_BEGINS_SINCE;
 pub(super) use task::adopt;
 
 use super::tables::{

@@ -31,7 +31,7 @@ const STRICT_CHECKS_SINCE: u32 = 7;
 /// The first apply version with notices: catalog tasks for the control channel, which take no locks.
 const NOTICES_SINCE: u32 = 11;
 /// The first apply version in which an acknowledgement marks its task as begun.
-const ACK_BEGINS_SINCE: u32 = 12;
+pub const ACK_BEGINS_SINCE: u32 = 12;
 
 pub(super) fn submit(ctx: &mut CommandContext<'_, '_>, command: &SubmitBroadcast) -> TaskResult {
     validate(command)?;

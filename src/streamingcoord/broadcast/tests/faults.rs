@@ -39,6 +39,22 @@ async fn nothing_begins_until_every_vchannel_can_be_reached() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[allow(deprecated, reason = "the shortest acknowledgement")]
+async fn a_replayed_ack_begins_its_broadcast_at_an_older_apply_version() {
+    let fixture = Fixture::new(config::BroadcastConfig::default()).await;
+    fixture.raft.apply_version_max.store(11, Ordering::Relaxed);
+    fixture.raft.raise_apply_version(11);
+    fixture.assign(&fixture.node().await, &[0]).await;
+    let _pending = fixture.spawn_broadcast(message(&[0, 1], "c"));
+    wait_until("it is submitted", || !fixture.tasks().is_empty()).await;
+    let id = fixture.tasks()[0].id;
+    let ack = BroadcastAckRequest { broadcast_id: id.unsigned_abs(), vchannel: vchannel(1), message: None };
+    fixture.acknowledge(ack.clone()).await.unwrap_err();
+    fixture.acknowledge(ack).await.unwrap();
+    assert!(fixture.task(id).unwrap().channels.iter().any(|channel| channel.acked && channel.vchannel == vchannel(1)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn one_order_for_each_resource_and_no_waiting_for_others() {
     let fixture = Fixture::new(config::BroadcastConfig::default()).await;
     let (one, two) = (fixture.node().await, fixture.node().await);
