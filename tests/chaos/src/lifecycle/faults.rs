@@ -170,6 +170,12 @@ impl World<'_> {
         self.site.nodes.iter().try_for_each(|node| node.slow_store(SLOW_STORE_US, error_percent))
     }
 
+    /// A step that needs a whole scan calls this first. One failed request ends a scan, so a throttled store with many
+    /// folders only ever shows `gc_failing`.
+    pub fn heal_store(&self) -> Result<()> {
+        self.site.nodes.iter().try_for_each(|node| node.slow_store(0, 0))
+    }
+
     pub async fn jump_clocks(&mut self) -> Result<()> {
         if self.has_older_version() {
             return Ok(());
@@ -246,7 +252,7 @@ impl World<'_> {
     pub async fn heal(&mut self) -> Result<()> {
         let _ = self.site.apply_remedies().await;
         self.writers.abort_all();
-        self.site.nodes.iter().try_for_each(|node| node.slow_store(0, 0))?;
+        self.heal_store()?;
         self.site.nodes.iter().try_for_each(|node| node.slow_sync(0))?;
         self.free_disks().await?;
         for node in self.site.indexes() {

@@ -94,7 +94,7 @@ impl World<'_> {
         self.site.nodes.iter().try_for_each(|node| node.slow_store(1, 100))?;
         let kind = self.reported("object_store").await?;
         self.insert().await?;
-        self.site.nodes.iter().try_for_each(|node| node.slow_store(0, 0))?;
+        self.heal_store()?;
         Ok(kind)
     }
 
@@ -113,6 +113,7 @@ impl World<'_> {
     }
 
     async fn scan_until_problem(&self, kind: &str, is_expected: bool) -> Result<()> {
+        self.heal_store()?;
         insist(Promise::Problems, async || {
             let _ = self.site.try_command("gc run --dry-run --wait").await;
             let report = self.site.problems().await.to_string();
