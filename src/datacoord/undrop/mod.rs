@@ -125,7 +125,10 @@ impl DataCoord {
             let detail = format!("the drop of collection {} has not ended: {reason}; try again later", row.id);
             return Err(Rejection::invalid(detail).into());
         }
-        self.check_orphans(row.id)?;
+        // Apply refuses an expired collection for good, so advice to wait would mislead.
+        if row.state() != DroppedState::Expired {
+            self.check_orphans(row.id)?;
+        }
         if !message.skip_file_check && row.state() == DroppedState::Kept {
             self.check_files(row.id).await?;
         }

@@ -114,12 +114,16 @@ impl BroadcastService {
     }
 
     /// Records an ack, which states what a WAL already contains. The node retries it forever and consumes nothing
-    /// meanwhile, so the replicated state must never reject an ack for good.
+    /// meanwhile, so from apply version 12 the replicated state never rejects an ack.
     async fn acknowledge(&self, call: &Call, request: BroadcastAckRequest) -> Result<BroadcastAckResponse, CallError> {
         let change = request.message.as_ref().and_then(request::vchannel_change);
         match request::parse_ack(request, &self.cluster)? {
             Acknowledgement::Local(acked) => {
-                let command = ack_command(&self.metastore.view(call).await?, change, acked)?;
+                let command = {
+                    let view = self.metastore.view(call).await?;
+                    check_can_begin(&view, acked.id)?;
+                    ack_command(&view, change, acked)?
+                };
                 match command {
                     Some(command @ Command::Keyspace(_)) => {
                         let extract = reply!(Reply::Keyspace(KeyspaceReply::Done(_)) => ());
@@ -159,6 +163,23 @@ impl BroadcastService {
     }
 }
 
+/// After a restore, the node acknowledges while it opens the WAL, and the leader waits for that WAL to begin.
+fn must_begin_first(view: &View<'_>, task: &store::BroadcastTask) -> io::Result<bool> {
+    Ok(task.is_pending() && !task.begun && view.apply_version()? < ACK_BEGINS_SINCE)
+}
+
+/// The old cluster may have cancelled the blocking broadcast after the backup, so that no ack will finish it.
+fn check_can_begin(view: &View<'_>, id: i64) -> Result<(), CallError> {
+    let Some(task) = view.broadcasts().task(id)? else { return Ok(()) };
+    if must_begin_first(view, &task)?
+        && let Some(blocker) = view.broadcasts().blocked_by(&task)?
+    {
+        let remedy = "if that lasts, start all nodes and unset raft.apply_version_max";
+        return Err(Rejection::invalid(format!("broadcast {id} waits for broadcast {blocker}; {remedy}")).into());
+    }
+    Ok(())
+}
+
 /// Returns the command to propose for an ack, or `None` if it adds nothing. Nodes acknowledge every broadcast twice,
 /// and again whenever they open a WAL, so duplicates are kept out of the Raft log.
 fn ack_command(view: &View<'_>, change: Option<VChannelChange>, acked: AckBroadcast) -> io::Result<Option<Command>> {
@@ -168,8 +189,7 @@ fn ack_command(view: &View<'_>, change: Option<VChannelChange>, acked: AckBroadc
     };
     let is_unacked =
         |vchannel: &String| task.channels.iter().any(|channel| channel.vchannel == *vchannel && !channel.acked);
-    // After a restore, the node acknowledges while it opens the WAL, and the leader waits for that WAL to begin.
-    if task.is_pending() && !task.begun && view.apply_version()? < ACK_BEGINS_SINCE {
+    if must_begin_first(view, &task)? {
         return Ok(Some(Command::Broadcast(BroadcastCommand::Begin { ids: vec![task.id] })));
     }
     // The last acknowledgement finishes the task.

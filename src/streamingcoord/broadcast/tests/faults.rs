@@ -55,6 +55,24 @@ async fn a_replayed_ack_begins_its_broadcast_at_an_older_apply_version() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[allow(deprecated, reason = "the shortest acknowledgement")]
+async fn a_replayed_ack_of_a_blocked_broadcast_names_the_remedy_at_an_older_apply_version() {
+    let fixture = Fixture::new(config::BroadcastConfig::default()).await;
+    fixture.raft.apply_version_max.store(11, Ordering::Relaxed);
+    fixture.raft.raise_apply_version(11);
+    fixture.assign(&fixture.node().await, &[0]).await;
+    let _pending = [(); 2].map(|()| fixture.spawn_broadcast(message(&[0, 1], "c")));
+    wait_until("both are submitted", || fixture.tasks().len() == 2).await;
+    let (blocker, id) = (fixture.tasks()[0].id, fixture.tasks()[1].id);
+    let ack = BroadcastAckRequest { broadcast_id: id.unsigned_abs(), vchannel: vchannel(1), message: None };
+    let refusal = format!("{:?}", fixture.acknowledge(ack.clone()).await.unwrap_err());
+    assert!(refusal.contains(&format!("waits for broadcast {blocker}; if that lasts")), "{refusal}");
+    fixture.raft.apply_version_max.store(12, Ordering::Relaxed);
+    fixture.raft.raise_apply_version(12);
+    fixture.acknowledge(ack).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn one_order_for_each_resource_and_no_waiting_for_others() {
     let fixture = Fixture::new(config::BroadcastConfig::default()).await;
     let (one, two) = (fixture.node().await, fixture.node().await);

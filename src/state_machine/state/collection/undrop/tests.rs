@@ -106,7 +106,6 @@ impl Fixture {
         assert_eq!(self.world.data_rows(), before);
     }
 
-    /// Executes the leader's steps until none is due.
     fn why_undrop_must_wait(&mut self, apply_version: u32) -> Option<&'static str> {
         self.world.store_apply_version(apply_version);
         let reason = orphan::why_undrop_must_wait(&self.world.tables, self.old.id).unwrap();
@@ -114,6 +113,7 @@ impl Fixture {
         reason
     }
 
+    /// Executes the leader's steps until none is due.
     fn run_due_steps(&mut self, at_ms: u64) {
         self.world.run_at(at_ms, None, alloc(1));
         while let [collection_id] = UndropView::new(&self.world.tables).due(HOUR_MS, 1).unwrap()[..] {
