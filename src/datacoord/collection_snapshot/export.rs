@@ -4,8 +4,8 @@
 use std::io;
 use std::time::{Duration, Instant};
 
-use futures::TryStreamExt;
 use futures::future::try_join_all;
+use futures::{TryFutureExt, TryStreamExt};
 use roost_core::objects::StorageClient;
 use roost_core::objects::bundle::{FILES_DIR, FORMAT_VERSION, SnapshotFiles, encode_metadata, encode_segment};
 use roost_core::objects::copier::{CopyError, FileCopier};
@@ -18,7 +18,7 @@ use roost_core::state::segment::ManifestPath;
 use tokio::sync::Semaphore;
 
 use super::by_id::{describe_collection, snapshot_info};
-use super::jobs::{CONCURRENT_FILES, commit, refused};
+use super::jobs::{CONCURRENT_FILES, commit, refused, retry_file};
 use super::leader_copy::CopyPlan;
 use super::location;
 use crate::context::TermContext;
@@ -94,8 +94,8 @@ impl Export {
     async fn describe(&self, store: &StorageClient, root: &str) -> Result<u64, CopyError> {
         let write = |name: String, content: Result<Vec<u8>, String>| async move {
             let content = content.map_err(CopyError::Permanent)?;
-            let size = content.len() as u64;
-            store.write(&name, content).await.map(|()| size).map_err(CopyError::Transient)
+            retry_file(|| store.write(&name, content.clone()).map_err(CopyError::Transient)).await?;
+            Ok::<_, CopyError>(content.len() as u64)
         };
         let (files, data_root) = (files_of(&self.job), join_root(root, FILES_DIR));
         let (mut metadata, mut bytes) = (self.metadata()?, 0);

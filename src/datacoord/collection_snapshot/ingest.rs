@@ -16,7 +16,7 @@ use roost_core::state::limits::MAX_ENTRY_BYTES;
 use roost_core::state::physical_ms;
 use tokio::sync::Semaphore;
 
-use super::jobs::{CONCURRENT_FILES, commit, refused};
+use super::jobs::{CONCURRENT_FILES, commit, refused, retry_file};
 use super::location;
 use crate::context::TermContext;
 
@@ -43,8 +43,9 @@ pub(super) async fn run(ctx: &TermContext, id: i64, slots: &Semaphore) -> Result
     };
     let mut batch = SnapshotBatch { definition: Some(reader.definition.clone()), segments: Vec::new() };
     let (mut ids, mut newest_ts, mut batch_bytes) = (BTreeSet::new(), 0, 0);
+    let root = config.object_storage.root();
     for names in reader.segments.chunks(CONCURRENT_FILES) {
-        let reads: Vec<_> = names.iter().map(|name| reader.segment(name, config.object_storage.root())).collect();
+        let reads: Vec<_> = names.iter().map(|name| retry_file(|| reader.segment(name, root))).collect();
         for mut member in try_join_all(reads).await? {
             let (segment_id, bytes) = (member.segment.as_ref().map_or(0, |segment| segment.id), member.encoded_len());
             if !ids.insert(segment_id) || bytes > RECORD_BYTES_MAX {

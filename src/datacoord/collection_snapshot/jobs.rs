@@ -29,6 +29,9 @@ const BACKOFF_MAX: Duration = Duration::from_secs(10);
 const FAULTS_MAX: u32 = 20;
 /// An attempt that has lasted longer than any request has made progress, and ends such a row.
 const PROGRESS_TIME: Duration = Duration::from_secs(600);
+/// How often one file is tried before its error ends the job's attempt.
+const FILE_ATTEMPTS: u32 = 4;
+const FILE_BACKOFF_MIN: Duration = Duration::from_millis(50);
 const MIGRATED_BACKOFF_MAX: Duration = Duration::from_secs(300);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -121,6 +124,23 @@ where
     }
 }
 
+/// Repeats the work on one file. A job's attempt begins again with its first file, so without this a job with many
+/// files would never end on a store that fails a few requests.
+pub(super) async fn retry_file<T, F>(attempt: impl Fn() -> F) -> Result<T, CopyError>
+where
+    F: Future<Output = Result<T, CopyError>>,
+{
+    let mut backoff = Backoff::new(FILE_BACKOFF_MIN, BACKOFF_MAX);
+    for _ in 1..FILE_ATTEMPTS {
+        match attempt().await {
+            Err(CopyError::Transient(error)) => tracing::debug!(%error, "retrying a file of a snapshot"),
+            result => return result,
+        }
+        tokio::time::sleep(backoff.next_delay()).await;
+    }
+    attempt().await
+}
+
 /// Proposes a step of a job. A rejection of its content is permanent, unlike one by a full disk.
 pub(super) async fn commit(ctx: &TermContext, command: SnapshotCommand) -> Result<(), CopyError> {
     match propose(ctx, command).await {
@@ -134,4 +154,29 @@ pub(super) async fn commit(ctx: &TermContext, command: SnapshotCommand) -> Resul
 
 pub(super) fn refused(reason: Rejection) -> CopyError {
     CopyError::Permanent(reason.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    /// Returns the result, and the number of attempts.
+    async fn retry_after(failures: u32, error: &CopyError) -> (Result<(), CopyError>, u32) {
+        let attempts = Cell::new(0);
+        let attempt = || {
+            attempts.set(attempts.get() + 1);
+            std::future::ready(if attempts.get() > failures { Ok(()) } else { Err(error.clone()) })
+        };
+        (retry_file(attempt).await, attempts.get())
+    }
+
+    #[tokio::test]
+    async fn a_file_is_retried_a_few_times_unless_its_error_is_permanent() {
+        let (busy, missing) = (CopyError::Transient("busy".into()), CopyError::Permanent("missing".into()));
+        assert_eq!(retry_after(3, &busy).await, (Ok(()), 4));
+        assert_eq!(retry_after(4, &busy).await, (Err(busy), 4));
+        assert_eq!(retry_after(1, &missing).await, (Err(missing), 1));
+    }
 }

@@ -17,7 +17,7 @@ use roost_core::state::View;
 use roost_core::state::collection_snapshot::{BUNDLES_SINCE, SnapshotCommand, SnapshotView};
 use tokio::sync::Semaphore;
 
-use super::jobs::{CONCURRENT_FILES, commit, refused, retry_or_fail};
+use super::jobs::{CONCURRENT_FILES, commit, refused, retry_file, retry_or_fail};
 use super::location;
 use crate::context::TermContext;
 
@@ -37,7 +37,8 @@ impl CopyPlan {
     ) -> Result<Self, CopyError> {
         let mut plan = CopyPlan::default();
         for chunk in pairs.chunks(CONCURRENT_FILES) {
-            let parts: Vec<_> = chunk.iter().map(|(source, target)| Self::of_segment(store, source, target)).collect();
+            let plan_segment = |&(source, target)| retry_file(move || Self::of_segment(store, source, target));
+            let parts: Vec<_> = chunk.iter().map(plan_segment).collect();
             for part in futures::future::try_join_all(parts).await? {
                 plan.files.extend(part.files);
                 plan.manifests.extend(part.manifests);
@@ -80,7 +81,10 @@ impl CopyPlan {
 
     /// Copies into the target's directory `dir`, and yields the size of each file. The caller must stop at an error.
     pub fn copy<'c>(self, copier: &'c FileCopier, dir: &'c str) -> BoxStream<'c, Result<u64, CopyError>> {
-        let copy = move |(to, from): (String, String)| async move { copier.copy(&from, &join_root(dir, &to)).await };
+        let copy = move |(to, from): (String, String)| async move {
+            let to = join_root(dir, &to);
+            retry_file(|| copier.copy(&from, &to)).await
+        };
         let copy_all =
             |files: BTreeMap<String, String>| stream::iter(files).map(copy).buffer_unordered(CONCURRENT_FILES);
         copy_all(self.files).chain(copy_all(self.manifests)).boxed()
