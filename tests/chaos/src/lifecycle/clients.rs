@@ -144,6 +144,10 @@ impl World<'_> {
 
     pub async fn import(&mut self, folder: &str) -> Result<()> {
         let job = self.submit_import(folder).await?;
+        // Before apply version 12 a busy delegator cannot switch to the target that has the imported rows.
+        if self.has_busy_workers && self.has_older_version() {
+            self.heal_workers().await?;
+        }
         self.await_import(job).await
     }
 
@@ -182,8 +186,7 @@ impl World<'_> {
         })
         .await?;
         // Each replica switches on its own, so a troubled one may still lack the rows.
-        // Before apply version 12 a busy delegator cannot switch, so a refresh might never end.
-        if self.has_troubled_workers && !self.has_older_version() {
+        if self.has_troubled_workers {
             self.refresh_load().await?;
         }
         self.backup.iter_mut().for_each(|backup| backup.later_imports.extend(&keys));

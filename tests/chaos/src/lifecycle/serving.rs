@@ -74,8 +74,8 @@ impl World<'_> {
             _ => self.overload(&[STREAMING_NODES, QUERY_NODES].concat()).await?,
         }
         self.check_rows().await?;
-        // Imported rows appear only if every coordinator still makes progress. Busy delegators need version 12.
-        if self.has_older_version() { Ok(()) } else { self.import("import").await }
+        // Imported rows appear only if every coordinator still makes progress.
+        self.import("import").await
     }
 
     async fn restart_serving_nodes(&self) -> Result<()> {
@@ -87,7 +87,8 @@ impl World<'_> {
         Ok(())
     }
 
-    async fn overload(&self, numbers: &[u32]) -> Result<()> {
+    async fn overload(&mut self, numbers: &[u32]) -> Result<()> {
+        self.has_busy_workers = true;
         for number in numbers {
             self.sim.set_knobs(*number, Knobs { slow_ms: OVERLOAD_DELAY_MS, ..Knobs::default() }).await?;
         }
