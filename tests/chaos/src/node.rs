@@ -289,7 +289,11 @@ impl Node {
     /// Delays each access to the `store` and `backups` directories, and fails `error_percent` of them.
     pub fn slow_store(&self, delay_us: i64, error_percent: i64) -> Result<()> {
         self.set_control(6, delay_us)?;
-        self.set_control(7, error_percent)
+        self.set_store_errors(error_percent)
+    }
+
+    pub fn set_store_errors(&self, percent: i64) -> Result<()> {
+        self.set_control(7, percent)
     }
 
     pub fn hang_disk(&self, hangs: bool) -> Result<()> {

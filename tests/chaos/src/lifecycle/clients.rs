@@ -317,7 +317,7 @@ impl World<'_> {
         let undrop = format!("collection undrop --id {}", self.collection.collection_id);
         let refusal = self.site.try_command(&undrop).await.err().map(|error| error.text);
         if refusal.as_ref().is_some_and(|text| text.contains("pause and then release garbage collection")) {
-            self.heal_store().map_err(|error| error.to_string())?;
+            self.end_store_errors().map_err(|error| error.to_string())?;
             for remedy in ["gc pause --minutes 10", "gc run --dry-run --wait", "gc release"] {
                 self.site.try_command(remedy).await.map_err(|error| error.text)?;
             }

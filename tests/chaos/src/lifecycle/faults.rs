@@ -172,8 +172,8 @@ impl World<'_> {
 
     /// A step that needs a whole scan calls this first. One failed request ends a scan, so a throttled store with many
     /// folders only ever shows `gc_failing`.
-    pub fn heal_store(&self) -> Result<()> {
-        self.site.nodes.iter().try_for_each(|node| node.slow_store(0, 0))
+    pub fn end_store_errors(&self) -> Result<()> {
+        self.site.nodes.iter().try_for_each(|node| node.set_store_errors(0))
     }
 
     pub async fn jump_clocks(&mut self) -> Result<()> {
@@ -252,7 +252,7 @@ impl World<'_> {
     pub async fn heal(&mut self) -> Result<()> {
         let _ = self.site.apply_remedies().await;
         self.writers.abort_all();
-        self.heal_store()?;
+        self.site.nodes.iter().try_for_each(|node| node.slow_store(0, 0))?;
         self.site.nodes.iter().try_for_each(|node| node.slow_sync(0))?;
         self.free_disks().await?;
         for node in self.site.indexes() {

@@ -94,7 +94,7 @@ impl World<'_> {
         self.site.nodes.iter().try_for_each(|node| node.slow_store(1, 100))?;
         let kind = self.reported("object_store").await?;
         self.insert().await?;
-        self.heal_store()?;
+        self.site.nodes.iter().try_for_each(|node| node.slow_store(0, 0))?;
         Ok(kind)
     }
 
@@ -113,7 +113,7 @@ impl World<'_> {
     }
 
     async fn scan_until_problem(&self, kind: &str, is_expected: bool) -> Result<()> {
-        self.heal_store()?;
+        self.end_store_errors()?;
         insist(Promise::Problems, async || {
             let _ = self.site.try_command("gc run --dry-run --wait").await;
             let report = self.site.problems().await.to_string();
