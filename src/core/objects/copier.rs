@@ -112,7 +112,10 @@ impl FileCopier {
         {
             let Err(error) = server.copy(&from, &to).await else { return Ok(size) };
             tracing::info!(error = self.target.format_error(&error), "the object store does not copy a file itself");
+            // If this fails too, the store may just be down for a moment.
+            self.stream(&from, &to, size).await?;
             self.server_has_failed.store(true, Ordering::Relaxed);
+            return Ok(size);
         }
         self.stream(&from, &to, size).await.map(|()| size)
     }

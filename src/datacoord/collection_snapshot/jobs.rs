@@ -32,6 +32,8 @@ const PROGRESS_TIME: Duration = Duration::from_secs(600);
 /// How often one file is tried before its error ends the job's attempt.
 const FILE_ATTEMPTS: u32 = 4;
 const FILE_BACKOFF_MIN: Duration = Duration::from_millis(50);
+/// A file is not tried again after this time. A store that hangs would otherwise outlast `PROGRESS_TIME`.
+const FILE_RETRY_TIME: Duration = Duration::from_secs(30);
 const MIGRATED_BACKOFF_MAX: Duration = Duration::from_secs(300);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -130,10 +132,12 @@ pub(super) async fn retry_file<T, F>(attempt: impl Fn() -> F) -> Result<T, CopyE
 where
     F: Future<Output = Result<T, CopyError>>,
 {
-    let mut backoff = Backoff::new(FILE_BACKOFF_MIN, BACKOFF_MAX);
+    let (mut backoff, started) = (Backoff::new(FILE_BACKOFF_MIN, BACKOFF_MAX), tokio::time::Instant::now());
     for _ in 1..FILE_ATTEMPTS {
         match attempt().await {
-            Err(CopyError::Transient(error)) => tracing::debug!(%error, "retrying a file of a snapshot"),
+            Err(CopyError::Transient(error)) if started.elapsed() < FILE_RETRY_TIME => {
+                tracing::debug!(%error, "retrying a file of a snapshot");
+            }
             result => return result,
         }
         tokio::time::sleep(backoff.next_delay()).await;
@@ -162,21 +166,23 @@ mod tests {
 
     use super::*;
 
-    /// Returns the result, and the number of attempts.
-    async fn retry_after(failures: u32, error: &CopyError) -> (Result<(), CopyError>, u32) {
+    /// Returns the result, and the number of attempts. Each attempt takes `seconds`.
+    async fn retry_after(failures: u32, seconds: u64, error: &CopyError) -> (Result<(), CopyError>, u32) {
         let attempts = Cell::new(0);
-        let attempt = || {
+        let attempt = || async {
+            tokio::time::sleep(Duration::from_secs(seconds)).await;
             attempts.set(attempts.get() + 1);
-            std::future::ready(if attempts.get() > failures { Ok(()) } else { Err(error.clone()) })
+            if attempts.get() > failures { Ok(()) } else { Err(error.clone()) }
         };
         (retry_file(attempt).await, attempts.get())
     }
 
-    #[tokio::test]
-    async fn a_file_is_retried_a_few_times_unless_its_error_is_permanent() {
+    #[tokio::test(start_paused = true)]
+    async fn a_file_is_retried_a_few_times_unless_its_error_is_permanent_or_slow() {
         let (busy, missing) = (CopyError::Transient("busy".into()), CopyError::Permanent("missing".into()));
-        assert_eq!(retry_after(3, &busy).await, (Ok(()), 4));
-        assert_eq!(retry_after(4, &busy).await, (Err(busy), 4));
-        assert_eq!(retry_after(1, &missing).await, (Err(missing), 1));
+        assert_eq!(retry_after(3, 1, &busy).await, (Ok(()), 4));
+        assert_eq!(retry_after(4, 1, &busy).await, (Err(busy.clone()), 4));
+        assert_eq!(retry_after(1, 120, &busy).await, (Err(busy), 1));
+        assert_eq!(retry_after(1, 1, &missing).await, (Err(missing), 1));
     }
 }
