@@ -15,10 +15,9 @@ use roost_core::pb::data::{SnapshotInfo, SnapshotLayout, SnapshotMetadata, Stora
 use roost_core::pb::store;
 use roost_core::state::collection_snapshot::{ExportProgress, SnapshotCommand, SnapshotView};
 use roost_core::state::segment::ManifestPath;
-use tokio::sync::Semaphore;
 
 use super::by_id::{describe_collection, snapshot_info};
-use super::jobs::{CONCURRENT_FILES, commit, refused, retry_file};
+use super::jobs::{CONCURRENT_FILES, JobSlot, commit, refused, retry_file};
 use super::leader_copy::CopyPlan;
 use super::location;
 use crate::context::TermContext;
@@ -42,8 +41,7 @@ pub(crate) fn metadata_uri(job: &store::ExportJob) -> String {
     format!("{}/{}", job.uri, files_of(job).metadata())
 }
 
-pub(super) async fn run(ctx: &TermContext, job: i64, slots: &Semaphore) -> Result<(), CopyError> {
-    let _slot = slots.acquire().await;
+pub(super) async fn run(ctx: &TermContext, job: i64, _slot: JobSlot<'_>) -> Result<(), CopyError> {
     let export = ctx.leader.read(move |view| Export::read(SnapshotView::new(view.as_ref()), job)).await?;
     let Some(mut export) = export else { return Ok(()) };
     export.sort_channels();

@@ -14,9 +14,8 @@ use roost_core::pb::store::{self, SnapshotBatch, SnapshotSegment};
 use roost_core::state::collection_snapshot::{IngestBatch, SnapshotCommand, SnapshotView};
 use roost_core::state::limits::MAX_ENTRY_BYTES;
 use roost_core::state::physical_ms;
-use tokio::sync::Semaphore;
 
-use super::jobs::{CONCURRENT_FILES, commit, refused, retry_file};
+use super::jobs::{CONCURRENT_FILES, JobSlot, commit, refused, retry_file};
 use super::location;
 use crate::context::TermContext;
 
@@ -28,8 +27,7 @@ const CLOCK_WAIT_MAX_MS: u64 = 10 * 60 * 1000;
 /// Timestamps follow the clock with a delay.
 const CLOCK_MARGIN_MS: u64 = 1000;
 
-pub(super) async fn run(ctx: &TermContext, id: i64, slots: &Semaphore) -> Result<(), CopyError> {
-    let slot = slots.acquire().await;
+pub(super) async fn run(ctx: &TermContext, id: i64, slot: JobSlot<'_>) -> Result<(), CopyError> {
     let row = SnapshotView::new(ctx.leader.view()?.as_ref()).get(id)?;
     let Some(row) = row.filter(|row| row.is_reading()) else { return Ok(()) };
     let config = ctx.config.get();

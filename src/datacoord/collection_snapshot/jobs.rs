@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::future::{AbortHandle, abortable};
 use futures::stream::FuturesUnordered;
@@ -13,7 +13,8 @@ use roost_core::objects::copier::CopyError;
 use roost_core::pb::store::RestoreStage;
 use roost_core::process::backoff::Backoff;
 use roost_core::state::collection_snapshot::{SnapshotCommand, SnapshotView};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::time::Instant;
 
 use super::{copy_task, export, ingest, propose, wait_for_change};
 use crate::context::TermContext;
@@ -35,6 +36,9 @@ const FILE_BACKOFF_MIN: Duration = Duration::from_millis(50);
 /// A file is not tried again after this time. A store that hangs would otherwise outlast `PROGRESS_TIME`.
 const FILE_RETRY_TIME: Duration = Duration::from_secs(30);
 const MIGRATED_BACKOFF_MAX: Duration = Duration::from_secs(300);
+
+/// One of the `SLOTS`. It is never `None`, because nothing closes the semaphores.
+pub(super) type JobSlot<'s> = Option<SemaphorePermit<'s>>;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Work {
@@ -90,13 +94,13 @@ async fn execute(ctx: &TermContext, work: Work, [restores, exports]: &[Semaphore
     match work {
         Work::Restore { job, tasks } => copy_task::run_job(ctx, job, tasks, restores).await,
         Work::ReadBundle { job, snapshot } => {
-            _ = retry_or_fail(ctx, job, || ingest::run(ctx, snapshot, restores)).await
+            _ = retry_or_fail(ctx, job, restores, |slot| ingest::run(ctx, snapshot, slot)).await
         }
-        Work::Export { job } => _ = retry_or_fail(ctx, job, || export::run(ctx, job, exports)).await,
+        Work::Export { job } => _ = retry_or_fail(ctx, job, exports, |slot| export::run(ctx, job, slot)).await,
         Work::ReadMigrated { snapshot } => {
             // Only an operator may give a snapshot up.
             let mut backoff = Backoff::new(BACKOFF_MIN, MIGRATED_BACKOFF_MAX);
-            while let Err(error) = ingest::run(ctx, snapshot, restores).await {
+            while let Err(error) = ingest::run(ctx, snapshot, restores.acquire().await.ok()).await {
                 tracing::warn!(snapshot, %error, "could not read a snapshot that Milvus has taken; retrying");
                 tokio::time::sleep(backoff.next_delay()).await;
             }
@@ -105,22 +109,49 @@ async fn execute(ctx: &TermContext, work: Work, [restores, exports]: &[Semaphore
 }
 
 /// Repeats an attempt until it succeeds. Returns `None` if it has failed the job instead.
-pub(super) async fn retry_or_fail<T, F>(ctx: &TermContext, job: i64, attempt: impl Fn() -> F) -> Option<T>
+pub(super) async fn retry_or_fail<'s, T, F>(
+    ctx: &TermContext,
+    job: i64,
+    slots: &'s Semaphore,
+    attempt: impl Fn(JobSlot<'s>) -> F,
+) -> Option<T>
 where
     F: Future<Output = Result<T, CopyError>>,
 {
-    let (mut backoff, mut faults) = (Backoff::new(BACKOFF_MIN, BACKOFF_MAX), 0_u32);
     loop {
-        let started = Instant::now();
-        let error = match attempt().await {
+        let reason = match retry_in_slot(job, slots, &attempt).await {
             Ok(value) => return Some(value),
+            Err(error) => error.to_string(),
+        };
+        if propose(ctx, SnapshotCommand::Fail { job, reason }).await.is_ok() {
+            return None;
+        }
+        tokio::time::sleep(BACKOFF_MAX).await;
+    }
+}
+
+/// Each attempt queues anew, so that a failing job does not keep the others waiting.
+async fn retry_in_slot<'s, T, F>(
+    job: i64,
+    slots: &'s Semaphore,
+    attempt: &impl Fn(JobSlot<'s>) -> F,
+) -> Result<T, CopyError>
+where
+    F: Future<Output = Result<T, CopyError>>,
+{
+    let (mut backoff, mut faults) = (Backoff::new(BACKOFF_MIN, BACKOFF_MAX), 0);
+    loop {
+        let slot = slots.acquire().await.ok();
+        // The time in the queue is no progress.
+        let started = Instant::now();
+        let error = match attempt(slot).await {
+            Ok(value) => return Ok(value),
             Err(error) => error,
         };
-        faults = if started.elapsed() > PROGRESS_TIME { 1 } else { faults.saturating_add(1) };
+        faults = if started.elapsed() > PROGRESS_TIME { 1 } else { faults + 1 };
         tracing::info!(job, %error, faults, "an attempt to restore or export a snapshot has failed");
-        let is_final = faults >= FAULTS_MAX || matches!(error, CopyError::Permanent(_));
-        if is_final && propose(ctx, SnapshotCommand::Fail { job, reason: error.to_string() }).await.is_ok() {
-            return None;
+        if faults >= FAULTS_MAX || matches!(error, CopyError::Permanent(_)) {
+            return Err(error);
         }
         tokio::time::sleep(backoff.next_delay()).await;
     }
@@ -132,7 +163,7 @@ pub(super) async fn retry_file<T, F>(attempt: impl Fn() -> F) -> Result<T, CopyE
 where
     F: Future<Output = Result<T, CopyError>>,
 {
-    let (mut backoff, started) = (Backoff::new(FILE_BACKOFF_MIN, BACKOFF_MAX), tokio::time::Instant::now());
+    let (mut backoff, started) = (Backoff::new(FILE_BACKOFF_MIN, BACKOFF_MAX), Instant::now());
     for _ in 1..FILE_ATTEMPTS {
         match attempt().await {
             Err(CopyError::Transient(error)) if started.elapsed() < FILE_RETRY_TIME => {
@@ -184,5 +215,23 @@ mod tests {
         assert_eq!(retry_after(4, 1, &busy).await, (Err(busy.clone()), 4));
         assert_eq!(retry_after(1, 120, &busy).await, (Err(busy), 1));
         assert_eq!(retry_after(1, 1, &missing).await, (Err(missing), 1));
+    }
+
+    /// Returns whether one of these tasks gives up within a day. Each of their attempts fails after `duration`.
+    async fn gives_up(tasks: i64, duration: Duration) -> bool {
+        let slots = Semaphore::new(SLOTS);
+        let attempt = |slot| async move {
+            tokio::time::sleep(duration).await;
+            drop(slot);
+            Err::<(), _>(CopyError::Transient("timed out".into()))
+        };
+        let mut running: FuturesUnordered<_> = (0..tasks).map(|job| retry_in_slot(job, &slots, &attempt)).collect();
+        tokio::time::timeout(Duration::from_hours(24), running.next()).await.is_ok()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_long_attempt_is_progress_but_a_long_queue_is_not() {
+        assert!(gives_up(20, PROGRESS_TIME / 5).await);
+        assert!(!gives_up(1, PROGRESS_TIME * 2).await);
     }
 }

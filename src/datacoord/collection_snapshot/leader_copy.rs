@@ -17,7 +17,7 @@ use roost_core::state::View;
 use roost_core::state::collection_snapshot::{BUNDLES_SINCE, SnapshotCommand, SnapshotView};
 use tokio::sync::Semaphore;
 
-use super::jobs::{CONCURRENT_FILES, commit, refused, retry_file, retry_or_fail};
+use super::jobs::{CONCURRENT_FILES, JobSlot, commit, refused, retry_file, retry_or_fail};
 use super::location;
 use crate::context::TermContext;
 
@@ -104,18 +104,24 @@ struct LeaderTask {
 
 /// Returns false at once if the task is not the leader's.
 pub(super) async fn run(ctx: &TermContext, job: i64, task: u64, slots: &Semaphore) -> bool {
-    retry_or_fail(ctx, job, || attempt(ctx, job, task, slots)).await.unwrap_or(true)
+    // After an error, the attempt reads again.
+    if let Ok(None) = load_task(ctx, job, task).await {
+        return false;
+    }
+    retry_or_fail(ctx, job, slots, |slot| attempt(ctx, job, task, slot)).await.unwrap_or(true)
 }
 
-async fn attempt(ctx: &TermContext, job: i64, task: u64, slots: &Semaphore) -> Result<bool, CopyError> {
+async fn load_task(ctx: &TermContext, job: i64, task: u64) -> io::Result<Option<LeaderTask>> {
     let kind = ctx.config.get().object_storage.kind;
-    let read = || ctx.leader.read(move |view| read_task(view, job, task, kind));
-    if read().await?.is_none() {
+    ctx.leader.read(move |view| read_task(view, job, task, kind)).await
+}
+
+async fn attempt(ctx: &TermContext, job: i64, task: u64, _slot: JobSlot<'_>) -> Result<bool, CopyError> {
+    if load_task(ctx, job, task).await?.is_none() {
         return Ok(false);
     }
-    let _slot = slots.acquire().await;
     commit(ctx, SnapshotCommand::Claim { job, task }).await?;
-    let Some(LeaderTask { attempt, bundle, pairs }) = read().await? else { return Ok(true) };
+    let Some(LeaderTask { attempt, bundle, pairs }) = load_task(ctx, job, task).await? else { return Ok(true) };
     let config = ctx.config.get();
     let mut source = config.object_storage.clone();
     if let Some(bundle) = bundle {
