@@ -22,13 +22,13 @@ const EVICTION_DELAY: Duration = Duration::from_secs(65);
 const MEMORY_CHECKS: Duration = Duration::from_secs(25);
 
 impl TestEnv {
-    async fn idle_collections(&self) -> Vec<String> {
+    pub(super) async fn idle_collections(&self) -> Vec<String> {
         let list = self.ctl("load list").await;
         let idle = items(&list["loads"]).iter().filter(|load| load["idle"] == true);
         idle.map(|load| load["collection"].as_str().unwrap().to_owned()).collect()
     }
 
-    async fn wait_until_idle(&self, names: &[&str]) {
+    pub(super) async fn wait_until_idle(&self, names: &[&str]) {
         soon("the expected collections are idle", async || (self.idle_collections().await == names).then_some(()))
             .await;
     }
@@ -96,6 +96,14 @@ impl TestEnv {
 
     async fn wait_for_shortage(&mut self, name: &str) {
         soon("the load names the missing memory", async || self.has_shortage(name).await.then_some(())).await;
+    }
+
+    /// A complete load that lacks only new segments has no progress to ask for.
+    async fn wait_for_listed_shortage(&self) {
+        soon("new segments do not fit", async || {
+            self.ctl("load list").await.to_string().contains("more bytes of memory").then_some(())
+        })
+        .await;
     }
 
     /// Starts to load `late`, which fits once `unused` is evicted. A slow delegator passes on its refusals later.
@@ -201,14 +209,32 @@ async fn an_oversized_new_segment_does_not_keep_writes_throttled() {
     let (collection_id, inserts) = (ids[0], (TENANT_ROWS..3 * TENANT_ROWS).collect());
     env.sim.write(WriteRequest { collection_id, inserts, ..Default::default() }).await.unwrap();
     env.sim.flush(collection_id).await.unwrap();
-    soon("the new segment does not fit", async || {
-        env.ctl("load list").await.to_string().contains("more bytes of memory").then_some(())
-    })
-    .await;
+    env.wait_for_listed_shortage().await;
     assert_eq!(env.idle_collections().await, [""; 0]);
 
     env.ctl("config set quota.protections.memory.query_node_low=0.6").await;
     env.wait_until_idle(&["unused"]).await;
+    env.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn new_segments_that_fit_only_in_part_evict_nothing() {
+    let (env, ids) = TestEnv::with_full_node(["busy", "unused"]).await;
+    env.ctl("collection alter unused --set collection.idle_release.seconds=86400").await;
+    // They reach the node together, like the segments of an import.
+    env.ctl_for_query_node("node freeze", 1).await;
+    let (collection_id, rows) = (ids[0], TENANT_ROWS / 8);
+    for segment in 8..40 {
+        let inserts = (segment * rows..(segment + 1) * rows).collect();
+        env.sim.write(WriteRequest { collection_id, inserts, ..Default::default() }).await.unwrap();
+        env.sim.flush(collection_id).await.unwrap();
+    }
+    tokio::time::sleep(EVICTION_DELAY).await;
+
+    env.ctl_for_query_node("node freeze --undo", 1).await;
+    env.wait_for_listed_shortage().await;
+    tokio::time::sleep(MEMORY_CHECKS).await;
+    assert_eq!(env.idle_collections().await, [""; 0]);
     env.finish().await;
 }
 

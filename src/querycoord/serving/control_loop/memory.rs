@@ -62,9 +62,19 @@ impl ControlLoop<'_> {
 
     /// Returns what a node holds of loads that cannot fit. They would take any memory that was freed because of them.
     fn oversized_bytes(&self, node: i64) -> i64 {
-        let is_oversized = |state: &CollectionState| state.faults.too_large_on.contains(&node) && is_loading(state);
-        let oversized = self.state.iter().filter(|(_, state)| is_oversized(state));
+        let too_large = self.state.iter().filter(|(_, state)| state.faults.too_large_on.contains(&node));
+        let oversized = too_large.filter(|(id, state)| is_loading(state) || self.would_fill_again(**id, node));
         oversized.map(|(id, _)| self.loaded_bytes(*id, node)).fold(0, i64::saturating_add)
+    }
+
+    /// Whether missing segments would take all that evictions can free. One that exceeds it by itself takes nothing.
+    fn would_fill_again(&self, id: i64, node: i64) -> bool {
+        let Some((target, obtainable)) = self.task.cache.target(id).zip(self.obtainable_bytes(node)) else {
+            return false;
+        };
+        let workers = self.replica_workers(id, node).unwrap_or_default();
+        let fitting = self.missing_sizes(id, &target, &workers).filter(|bytes| *bytes <= obtainable);
+        fitting.fold(0, i64::saturating_add) > obtainable
     }
 
     fn loaded_bytes(&self, id: i64, node: i64) -> i64 {
@@ -108,13 +118,17 @@ impl ControlLoop<'_> {
         replicas.into_iter().map(|replica| replica.workers).find(|workers| workers.contains(&node))
     }
 
+    /// Returns the bytes of each segment that none of these workers has.
+    fn missing_sizes(&self, id: i64, target: &QueryTarget, workers: &[i64]) -> impl Iterator<Item = i64> {
+        let dist = self.task.cache.dist(id);
+        let is_loaded = move |segment| dist.copies_of(segment).any(|(_, copy)| workers.contains(&copy.node));
+        let segments = target.channels.values().flat_map(|channel| channel.sealed.iter());
+        segments.filter(move |(segment, _)| !is_loaded(**segment)).map(|(_, segment)| segment.bytes)
+    }
+
     /// Whether the segments that these workers lack exceed all the memory that they can free.
     fn is_too_large(&self, id: i64, target: &QueryTarget, workers: &[i64]) -> bool {
-        let dist = self.task.cache.dist(id);
-        let is_loaded = |segment| dist.copies_of(segment).any(|(_, copy)| workers.contains(&copy.node));
-        let segments = target.channels.values().flat_map(|channel| channel.sealed.iter());
-        let missing = segments.filter(|(segment, _)| !is_loaded(**segment));
-        let mut needed = missing.map(|(_, segment)| segment.bytes).fold(0, i64::saturating_add);
+        let mut needed = self.missing_sizes(id, target, workers).fold(0, i64::saturating_add);
         for worker in workers.iter().filter(|worker| self.offers_memory(**worker)) {
             match self.obtainable_bytes(*worker) {
                 Some(bytes) if bytes < needed => needed = needed.saturating_sub(bytes),
