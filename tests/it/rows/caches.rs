@@ -60,16 +60,36 @@ async fn count(proxy: &str, collection: &str, partitions: &[&str]) -> i32 {
     status.code
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_proxy_forgets_what_is_taken_away_before_that_is_answered() {
+/// Returns a cluster with a loaded collection, and the address of its proxy.
+async fn start_with_proxy() -> (TestEnv, String) {
     let mut env = TestEnv::start_with_flags(Settings::new(), SESSION_S, None, &["--proxies=1".to_owned()]).await;
-    let proxy = &soon("the proxy is registered", async || {
+    let proxy = soon("the proxy is registered", async || {
         let nodes = env.sim.nodes().await.ok()?;
         nodes.into_iter().find(|node| node.role == "proxy" && node.server_id != 0).map(|node| node.address)
     })
     .await;
     env.create_index().await;
     env.load().await;
+    (env, proxy)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn searches_with_cached_shard_leaders_keep_a_collection_on_its_nodes() {
+    let (env, proxy) = start_with_proxy().await;
+    env.ctl(&format!("collection alter {NAME} --set collection.idle_release.seconds=6")).await;
+    for _ in 0..15 {
+        assert_eq!(count(&proxy, NAME, &[]).await, 0);
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert_eq!(env.idle_collections().await, [""; 0]);
+    }
+    env.wait_until_idle(&[NAME]).await;
+    env.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_proxy_forgets_what_is_taken_away_before_that_is_answered() {
+    let (mut env, proxy) = start_with_proxy().await;
+    let proxy = &proxy;
     assert_eq!(count(proxy, NAME, &[]).await, 0);
     env.release().await;
     assert_eq!(count(proxy, NAME, &[]).await, NOT_LOADED);
