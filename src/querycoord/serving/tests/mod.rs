@@ -330,7 +330,11 @@ proptest! {
 
     /// Actions may take arbitrarily long, and nodes join, leave and die in between.
     #[test]
-    fn a_search_finds_every_row_once_or_fails(replicas in 1..3_usize, policy in 0..7_usize, events in events()) {
+    fn a_search_finds_every_row_once_or_fails(
+        replicas in 1..3_usize,
+        policy in 0..SegmentPolicy::ALL.len(),
+        events in events(),
+    ) {
         let mut world = World::new(replicas, 2, 2);
         world.policy = SegmentPolicy::ALL[policy];
         for (event, luck) in events {

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use roost_core::config::SegmentPolicy;
 use roost_core::pb::common::{KeyValuePair, LoadState};
 use roost_core::pb::milvus::{
     AlterCollectionRequest, CreatePartitionRequest, DescribeCollectionRequest, FlushAllRequest, GetLoadStateRequest,
@@ -164,9 +165,12 @@ impl World<'_> {
         .await
     }
 
-    /// The command may be rejected if there are too few query nodes.
-    pub async fn set_replicas(&mut self, count: usize) -> Result<()> {
+    /// Also chooses a balancer. The commands may be rejected if there are too few query nodes, or by an older version.
+    pub async fn set_replicas(&mut self, variant: usize) -> Result<()> {
+        let count = if variant % 4 == 1 { 1 } else { 2 };
+        let policy = SegmentPolicy::ALL.get(variant / 8).unwrap_or(&SegmentPolicy::Size).name();
         let _ = self.site.try_command(&format!("replica set {COLLECTION} --replicas {count}")).await;
+        let _ = self.site.try_command(&format!("load balance --policy {policy}")).await;
         self.check_rows().await
     }
 

@@ -199,7 +199,7 @@ impl<'t> World<'t> {
             Verb::CompactDeletes => self.compact_deletes().await,
             Verb::AddPartition => self.add_partition().await,
             Verb::DropPartition => self.drop_oldest_partition().await,
-            Verb::SetReplicas => self.set_replicas(if variant % 4 == 1 { 1 } else { 2 }).await,
+            Verb::SetReplicas => self.set_replicas(variant).await,
             Verb::Idle => self.release_when_idle(node, variant).await,
             Verb::DropAndUndrop => self.drop_and_undrop(variant % 2 == 1).await,
             Verb::Snapshot => self.take_snapshot().await,
