@@ -161,8 +161,8 @@ async fn a_full_node_gives_up_the_collection_that_was_unused_longest_but_only_if
         env.ctl(&format!("collection alter {name} --set collection.idle_release.seconds=86400")).await;
         tokio::time::sleep(EVICTION_DELAY).await;
     }
-    // Its first segments fit, and fill the node so far that it throttles writes.
-    env.add_tenant_in_segments("huge", 16, TENANT_ROWS / 4).await;
+    // Its first segment fits, and fills the node so far that it throttles writes.
+    env.add_tenant_in_segments("huge", 10, 5_000).await;
     env.wait_for_shortage("huge").await;
     tokio::time::sleep(MEMORY_CHECKS).await;
     assert_eq!(env.idle_collections().await, [""; 0]);
@@ -218,7 +218,7 @@ async fn an_oversized_new_segment_does_not_keep_writes_throttled() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn new_segments_that_fit_only_in_part_evict_nothing() {
+async fn new_segments_that_fit_only_in_part_evict_only_if_that_helps() {
     let (env, ids) = TestEnv::with_full_node(["busy", "unused"]).await;
     env.ctl("collection alter unused --set collection.idle_release.seconds=86400").await;
     // They reach the node together, like the segments of an import.
@@ -235,6 +235,10 @@ async fn new_segments_that_fit_only_in_part_evict_nothing() {
     env.wait_for_listed_shortage().await;
     tokio::time::sleep(MEMORY_CHECKS).await;
     assert_eq!(env.idle_collections().await, [""; 0]);
+
+    // A frozen node takes no more of them, so an eviction ends its throttling.
+    env.ctl_for_query_node("node freeze", 1).await;
+    env.wait_until_idle(&["unused"]).await;
     env.finish().await;
 }
 

@@ -52,7 +52,14 @@ impl ControlLoop<'_> {
         self.next_memory_check = Instant::now() + MEMORY_CHECK_INTERVAL;
         let limit = self.config.quota.protections.memory.query_node_low;
         for node in Vec::from_iter(self.views.keys().copied().filter(|node| !self.is_evicting(*node))) {
-            let Some(free) = self.bytes_below(node, limit).filter(|free| *free < 0) else { continue };
+            if self.bytes_below(node, limit).is_none_or(|free| free >= 0) {
+                continue;
+            }
+            // Loads stop at the usable fraction, so evictions help at least down to there.
+            let fills_again = self.offers_memory(node) && self.would_fill_again(node, limit) == Some(true);
+            let Some(free) = self.bytes_below(node, if fills_again { USABLE_FRACTION } else { limit }) else {
+                continue;
+            };
             let excess = free.saturating_neg().saturating_sub(self.oversized_bytes(node));
             if excess > 0 {
                 self.evict(node, excess);
@@ -62,19 +69,25 @@ impl ControlLoop<'_> {
 
     /// Returns what a node holds of loads that cannot fit. They would take any memory that was freed because of them.
     fn oversized_bytes(&self, node: i64) -> i64 {
-        let too_large = self.state.iter().filter(|(_, state)| state.faults.too_large_on.contains(&node));
-        let oversized = too_large.filter(|(id, state)| is_loading(state) || self.would_fill_again(**id, node));
+        let is_oversized = |state: &CollectionState| state.faults.too_large_on.contains(&node) && is_loading(state);
+        let oversized = self.state.iter().filter(|(_, state)| is_oversized(state));
         oversized.map(|(id, _)| self.loaded_bytes(*id, node)).fold(0, i64::saturating_add)
     }
 
-    /// Whether missing segments would take all that evictions can free. One that exceeds it by itself takes nothing.
-    fn would_fill_again(&self, id: i64, node: i64) -> bool {
-        let Some((target, obtainable)) = self.task.cache.target(id).zip(self.obtainable_bytes(node)) else {
-            return false;
-        };
-        let workers = self.replica_workers(id, node).unwrap_or_default();
-        let fitting = self.missing_sizes(id, &target, &workers).filter(|bytes| *bytes <= obtainable);
-        fitting.fold(0, i64::saturating_add) > obtainable
+    /// Whether refused segments of served collections would fill a node beyond `limit` after all possible evictions.
+    fn would_fill_again(&self, node: i64, limit: f64) -> Option<bool> {
+        let free = self.bytes_below(node, USABLE_FRACTION)?;
+        let is_waiting = |state: &CollectionState| state.faults.too_large_on.contains(&node) && !is_loading(state);
+        let obtainable = self.obtainable_bytes(node)?.saturating_add(free.min(0));
+        let mut left = obtainable;
+        for (id, _) in self.state.iter().filter(|(_, state)| is_waiting(state)) {
+            let Some((target, workers)) = self.task.cache.target(*id).zip(self.replica_workers(*id, node)) else {
+                continue;
+            };
+            let load_if_it_fits = |left: i64, bytes| if bytes <= left { left.saturating_sub(bytes) } else { left };
+            left = self.missing_sizes(*id, &target, &workers).fold(left, load_if_it_fits);
+        }
+        Some(left < obtainable && left < free.saturating_sub(self.bytes_below(node, limit)?))
     }
 
     fn loaded_bytes(&self, id: i64, node: i64) -> i64 {

@@ -14,6 +14,9 @@ use roost_core::pb::data::FieldBinlog;
 use roost_core::pb::query::{LoadScope, LoadSegmentsRequest, SegmentLoadInfo, SegmentVersionInfo};
 use roost_core::pb::schema::CollectionSchema;
 
+/// Milvus: queryCoord.overloadedMemoryThresholdPercentage.
+const USABLE_MEMORY_PERCENT: u64 = 90;
+
 /// The sealed segments that one node has loaded.
 #[derive(Default)]
 pub struct SealedSegments {
@@ -63,7 +66,7 @@ impl SealedSegments {
             return Ok(());
         }
         let used: u64 = by_id.values().map(|loaded| memory_bytes(&loaded.info)).sum();
-        if is_full || used + memory_bytes(info) > node.memory_bytes() {
+        if is_full || used + memory_bytes(info) > node.memory_bytes() / 100 * USABLE_MEMORY_PERCENT {
             let reason = "segment request resource failed[resourceType=Memory]";
             return Err(MilvusError(code::SEGMENT_REQUEST_RESOURCE_FAILED, reason.to_owned()));
         }
