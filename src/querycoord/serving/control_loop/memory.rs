@@ -38,6 +38,20 @@ fn is_loading(state: &CollectionState) -> bool {
         || state.meta.as_ref().is_none_or(|meta| meta.recorded.has_pending_load())
 }
 
+/// Whether the `refused` segments take the freed memory, so that no number of evictions leaves `wanted` bytes free.
+fn are_evictions_futile(mut free: i64, wanted: i64, evictable: impl IntoIterator<Item = i64>, refused: &[i64]) -> bool {
+    let load_if_it_fits = |left: i64, bytes: &i64| if *bytes <= left { left.saturating_sub(*bytes) } else { left };
+    let mut left = free;
+    for bytes in evictable {
+        free = free.saturating_add(bytes);
+        left = refused.iter().fold(free, load_if_it_fits);
+        if left >= wanted {
+            return false;
+        }
+    }
+    left < free
+}
+
 impl ControlLoop<'_> {
     /// Whether a worker's free memory can help a load. A frozen or leaving one is never asked, so it never refuses.
     fn offers_memory(&self, node: i64) -> bool {
@@ -74,20 +88,19 @@ impl ControlLoop<'_> {
         oversized.map(|(id, _)| self.loaded_bytes(*id, node)).fold(0, i64::saturating_add)
     }
 
-    /// Whether refused segments of served collections would fill a node beyond `limit` after all possible evictions.
+    /// Whether refused segments of served collections would keep a node beyond `limit`, however much is evicted.
     fn would_fill_again(&self, node: i64, limit: f64) -> Option<bool> {
         let free = self.bytes_below(node, USABLE_FRACTION)?;
-        let is_waiting = |state: &CollectionState| state.faults.too_large_on.contains(&node) && !is_loading(state);
-        let obtainable = self.obtainable_bytes(node)?.saturating_add(free.min(0));
-        let mut left = obtainable;
-        for (id, _) in self.state.iter().filter(|(_, state)| is_waiting(state)) {
-            let Some((target, workers)) = self.task.cache.target(*id).zip(self.replica_workers(*id, node)) else {
-                continue;
-            };
-            let load_if_it_fits = |left: i64, bytes| if bytes <= left { left.saturating_sub(bytes) } else { left };
-            left = self.missing_sizes(*id, &target, &workers).fold(left, load_if_it_fits);
+        let wanted = free.saturating_sub(self.bytes_below(node, limit)?);
+        let is_refused = |state: &CollectionState| state.faults.too_large_on.contains(&node) && !is_loading(state);
+        let mut refused = Vec::new();
+        for (id, _) in self.state.iter().filter(|(_, state)| is_refused(state)) {
+            if let Some((target, workers)) = self.task.cache.target(*id).zip(self.replica_workers(*id, node)) {
+                refused.extend(self.missing_sizes(*id, &target, &workers));
+            }
         }
-        Some(left < obtainable && left < free.saturating_sub(self.bytes_below(node, limit)?))
+        let evictable = self.eviction_candidates(node).into_iter().map(|(_, bytes)| bytes);
+        Some(are_evictions_futile(free, wanted, evictable, &refused))
     }
 
     fn loaded_bytes(&self, id: i64, node: i64) -> i64 {
@@ -235,5 +248,18 @@ impl ControlLoop<'_> {
         let used = self.task.node_loads.latest()?.nodes.iter().find(|load| load.id == node)?.memory_ratio?;
         let total_mb = self.views.get(&node).map(|view| view.memory_mb).filter(|total| *total > 0)?;
         Some(((fraction - used) * f64::from(total_mb) * MIB) as i64)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::are_evictions_futile;
+
+    #[test]
+    fn evictions_are_futile_only_if_refused_segments_take_what_they_free() {
+        assert!(are_evictions_futile(2, 5, [10, 10], &[1; 40]));
+        assert!(!are_evictions_futile(3, 5, [30], &[20, 20]), "only one segment fits, and leaves enough");
+        assert!(!are_evictions_futile(2, 5, [4, 4, 4], &[12; 5]), "the first eviction makes room for no segment");
+        assert!(!are_evictions_futile(1, 5, [2], &[50]), "too little can be evicted, but it stays free");
     }
 }
