@@ -1,4 +1,4 @@
-# A tag such as v0.5.0 makes a draft of a release, with the packages of both architectures.
+# A tag such as v0.6.0 makes a draft of a release, with the packages of both architectures.
 name: release
 
 on:

@@ -2,7 +2,7 @@
 name: roost
 
 x-roost: &roost
-  image: roost:0.5.0
+  image: roost:0.6.0
   pull_policy: never # it comes from docker load
   restart: unless-stopped
   read_only: true

@@ -42,7 +42,7 @@ x-milvus: &milvus
 services:
   roost:
     <<: *common
-    image: roost:0.5.0
+    image: roost:0.6.0
     pull_policy: never # it comes from docker load
     hostname: roost
     # Roost writes backups among Milvus' files, and deletes the unused ones. Milvus 2.6 runs as root, and 3.0 does not.

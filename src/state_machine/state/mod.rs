@@ -299,7 +299,7 @@ pub struct Roost;
 impl Machine for Roost {
     type Event = Event;
 
-    const APPLY_VERSION: u32 = 12;
+    const APPLY_VERSION: u32 = 13;
     const BATCHES_SINCE: u32 = 3;
 
     fn apply(

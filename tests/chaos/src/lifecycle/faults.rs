@@ -27,7 +27,7 @@ const SLOW_STORE_US: i64 = 20_000;
 const STORE_ERROR_PERCENT: i64 = 3;
 const YEAR_MS: i64 = 365 * 86_400_000;
 /// The apply version of the last release.
-const OLDER_VERSION: &str = "11";
+const OLDER_VERSION: &str = "12";
 /// The leader checks the members' apply versions every second.
 const VERSION_BUMP_DELAY: Duration = Duration::from_secs(3);
 
