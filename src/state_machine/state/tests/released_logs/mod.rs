@@ -12,7 +12,7 @@ use crate::state::testing::World;
 use crate::state::{Entry, Reply, Roost, codec, wording};
 
 /// The state hash after each version's Raft log. Existing lines must never change.
-const RELEASED_HASHES: [(u32, &str); 11] = [
+const RELEASED_HASHES: [(u32, &str); 12] = [
     (1, "76192fbc463c543cc3dc7fea966c47672085ddde53a5154da1f5bf27fc71c6f1"),
     (2, "5935f06f2be4d8cd7bae20d131aa4edcbe3bbb00d88e3c4266a3cefe0afcb9e3"),
     (3, "94b43c47b28ab0e1173def91bcde59453d93d87c9a4db4f9eec393d0958655c8"),
@@ -24,6 +24,7 @@ const RELEASED_HASHES: [(u32, &str); 11] = [
     (9, "b59be1e9a86ad067bcf80e1f582018dffd71541a4e10886638cbc1267d8119f7"),
     (10, "9f89896d94357ee5d46e7ad52a893c7396727068c202c6ebb397a87aa2d90014"),
     (11, "1cbd20f0d5586011109262f55efd86c2f0ea991ca35842b0f1fbe4ad2fa912d7"),
+    (12, "a33aac59d9ecf4d02d39c7330eedf5033396e949111a6a14a2221a875ed7e788"),
 ];
 
 #[derive(Serialize, Deserialize)]
