@@ -48,6 +48,7 @@ use roost_core::client::data::collection_snapshots_server::CollectionSnapshotsSe
 use roost_core::client::data::data_server::DataServer;
 use roost_core::cluster::leader::LeaderTask;
 use roost_core::cluster::leader::clock::GuardedClock;
+use roost_core::cluster::leader::tso::TsoAllocator;
 use roost_core::cluster::metastore::Metastore;
 use roost_core::cluster::method_table::MethodTable;
 use roost_core::config::{Config, LiveConfig, ObjectStoreConfig};
@@ -61,6 +62,7 @@ use roost_streamingcoord::broadcast::WalWriter;
 use tonic::service::Routes;
 
 pub use finding::DataCoordFinding;
+pub use flush::{Cut, FlushError, Flusher};
 use gc::StoreProbe;
 pub use gc::{CloneDetector, MarkerHeartbeat, StoreFault, is_orphan};
 pub use index::{builds, function_index, index_problems, to_index_info};
@@ -77,6 +79,7 @@ pub use storage_version::writes_storage_v3;
 pub struct DataCoord {
     metastore: Metastore,
     wal: WalWriter,
+    oracle: Arc<TsoAllocator>,
     system: Arc<SystemInfo>,
     config: LiveConfig,
     /// The object store of Milvus' nodes. The `gc_*` settings can change at runtime, so read them from `config`.
@@ -106,6 +109,7 @@ impl DataCoord {
         DataCoord {
             metastore: services.metastore.clone(),
             wal,
+            oracle: services.oracle.clone(),
             system: services.system_info.clone(),
             config: services.config.clone(),
             probe: StoreProbe::new(services.config.clone()),

@@ -1,7 +1,7 @@
 //! Flush RPCs for clients that connect without a proxy: the coordinator appends the WAL messages that a proxy would. No
 //! rows exist before the first streaming node joins, so until then every flush completes immediately.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use futures::future::try_join_all;
 use roost_core::cluster::call::Call;
@@ -10,7 +10,6 @@ use roost_core::cluster::lookup::require_collection;
 use roost_core::error::Rejection;
 use roost_core::limits::COLLECTIONS_PER_FLUSH;
 use roost_core::pb::common::{self, SegmentState};
-use roost_core::pb::messages::{ManualFlushExtraResponse, ManualFlushMessageHeader, Message, MessageType};
 use roost_core::pb::milvus::flush_all_response::MessageEntry;
 use roost_core::pb::milvus::flush_response::{CheckpointEntry, SegmentsEntry};
 use roost_core::pb::milvus::{
@@ -23,10 +22,8 @@ use roost_core::pb::store;
 use roost_core::rpc::handler::CallContext;
 use roost_core::schema;
 use roost_core::state::View;
-use roost_core::state::broadcast::message;
-use roost_streamingcoord::broadcast::time_tick;
 
-use super::{is_flushed, read_flush_status, unix_seconds};
+use super::{is_flushed, manual_flush, read_flush_status, sealed_segments, unix_seconds};
 use crate::{DataCoord, recovery};
 
 impl DataCoord {
@@ -73,22 +70,9 @@ impl DataCoord {
 
     /// Writes the flush message to all vchannels. Returns the segments that the streaming nodes have sealed.
     async fn append_flush(&self, call: &Call, row: &store::Collection, ts: u64) -> Result<Vec<i64>, CallError> {
-        let header = ManualFlushMessageHeader { collection_id: row.id, flush_ts: ts, ..Default::default() };
-        let mut properties: BTreeMap<String, String> =
-            message::properties(MessageType::ManualFlush, &header).into_iter().collect();
-        // The barrier orders the flush after all rows written before the client's call.
-        properties.extend([time_tick::barrier(ts)]);
-        let append = |vchannel: &String| {
-            let (vchannel, mut properties) = (vchannel.clone(), properties.clone());
-            properties.insert(message::VCHANNEL.to_owned(), vchannel.clone());
-            async move { self.wal.append(call, &vchannel, Message { payload: Vec::new(), properties }).await }
-        };
-        let results = try_join_all(row.vchannels.iter().map(append)).await?;
-        let sealed = |extra: prost_types::Any| {
-            let extra: Result<ManualFlushExtraResponse, _> = prost::Message::decode(extra.value.as_slice());
-            extra.map(|extra| extra.segment_ids).unwrap_or_default()
-        };
-        Ok(results.into_iter().filter_map(|result| result.extra).flat_map(sealed).collect())
+        let append = |vchannel| self.wal.append(call, vchannel, manual_flush(row.id, vchannel, ts));
+        let results = try_join_all(row.vchannels.iter().map(String::as_str).map(append)).await?;
+        Ok(results.iter().flat_map(sealed_segments).collect())
     }
 
     /// Returns the state of a flush. Unknown segments count as flushed, as in Milvus.

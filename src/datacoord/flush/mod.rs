@@ -2,19 +2,42 @@
 //! message from the WAL. The coordinator or a proxy appends that message; the coordinator reports the progress.
 //!
 //! - this file: checks what has been flushed; `collection`: flushes started by a proxy; `flush_all`: flushes all WALs;
-//! - `client`: flushes for clients without a proxy.
+//! - `client`: flushes for clients without a proxy; `cut`: the flushes that precede drops, snapshots and backups.
 
 mod client;
 mod collection;
+mod cut;
 mod flush_all;
 
 use std::collections::BTreeMap;
 use std::io;
 
 use roost_core::pb::common::{SegmentLevel, SegmentState};
+use roost_core::pb::messages::{ManualFlushExtraResponse, ManualFlushMessageHeader, Message, MessageType};
 use roost_core::pb::msg::MsgPosition;
 use roost_core::pb::store;
+use roost_core::pb::streaming::ProduceMessageResponseResult;
+use roost_core::state::broadcast::message;
 use roost_core::state::{View, physical_ms};
+use roost_streamingcoord::broadcast::time_tick;
+
+pub use cut::{Cut, FlushError, Flusher};
+
+/// Builds the message at which a streaming node seals the vchannel's segments and saves all its buffers.
+fn manual_flush(collection_id: i64, vchannel: &str, flush_ts: u64) -> Message {
+    let header = ManualFlushMessageHeader { collection_id, flush_ts, ..Default::default() };
+    let mut properties: BTreeMap<String, String> =
+        message::properties(MessageType::ManualFlush, &header).into_iter().collect();
+    properties.extend([time_tick::barrier(flush_ts), (message::VCHANNEL.to_owned(), vchannel.to_owned())]);
+    Message { payload: Vec::new(), properties }
+}
+
+/// Returns the segments that the node has sealed for a [`manual_flush`].
+fn sealed_segments(result: &ProduceMessageResponseResult) -> Vec<i64> {
+    let decode = |extra: &prost_types::Any| prost::Message::decode(extra.value.as_slice()).ok();
+    let extra: Option<ManualFlushExtraResponse> = result.extra.as_ref().and_then(decode);
+    extra.unwrap_or_default().segment_ids
+}
 
 /// Whether `segments`, and all other writes to the collection before `flush_ts`, are persisted. The vchannel
 /// checkpoints are checked too, because some segments may not have been reported yet.
@@ -24,13 +47,17 @@ fn is_flushed(
     segments: &[i64],
     flush_ts: u64,
 ) -> io::Result<bool> {
+    are_flushed(view, collection.map(|row| row.vchannels.as_slice()).unwrap_or_default(), segments, flush_ts)
+}
+
+fn are_flushed(view: &View<'_>, vchannels: &[String], segments: &[i64], flush_ts: u64) -> io::Result<bool> {
     for id in segments {
         let state = view.segments().get(*id)?.map(|row| row.state());
         if !matches!(state, None | Some(SegmentState::Flushed | SegmentState::Dropped)) {
             return Ok(false);
         }
     }
-    for vchannel in collection.into_iter().flat_map(|row| &row.vchannels) {
+    for vchannel in vchannels {
         let checkpoint = view.segments().checkpoint(vchannel)?;
         if checkpoint.is_none_or(|position| position.timestamp < flush_ts) {
             return Ok(false);

@@ -45,4 +45,4 @@ pub use progress::BroadcastProgress;
 pub use replication::ReplicationApi;
 pub use service::{BroadcastService, to_streaming_status};
 pub use sweep::BroadcastSweeper;
-pub use writer::WalWriter;
+pub use writer::{AppendError, WalAppender, WalWriter};

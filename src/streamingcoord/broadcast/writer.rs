@@ -56,35 +56,62 @@ impl WalWriter {
             return Err(CallError::Retry(RaftNodeError::NotLeader));
         }
         let leader = Leader::new(self.service.metastore.proposer().clone(), initial.term);
-        let producers = ProducerPool::new(leader, self.nodes.clone());
+        let appender = self.appender(&leader);
         tokio::select! {
-            result = append_with_retry(call.deadline, &producers, vchannel, &message) => Ok(result?),
+            result = appender.append(vchannel, &message, call.deadline) => {
+                Ok(result.map_err(|error| Rejection::Unavailable { detail: error.to_string() })?)
+            }
             _ = leadership.wait_for(|current| *current != initial) => Err(CallError::Retry(RaftNodeError::NotLeader)),
         }
     }
+
+    pub fn appender(&self, leader: &Leader) -> WalAppender {
+        WalAppender { producers: ProducerPool::new(leader.clone(), self.nodes.clone()) }
+    }
 }
 
-async fn append_with_retry(
-    deadline: Instant,
-    producers: &ProducerPool,
-    vchannel: &str,
-    message: &Message,
-) -> Result<ProduceMessageResponseResult, Rejection> {
-    let _phase = trace::enter(CallPhase::Wal);
-    let mut backoff = Backoff::new(APPEND_RETRY_MIN, APPEND_RETRY_MAX);
-    loop {
-        let error = tokio::select! {
-            biased;
-            // A hung node never reports that it has lost the channel.
-            error = producers.wait_for_owner_change(vchannel) => error,
-            result = producers.append(vchannel, message.clone()) => match result {
-                Ok(result) => return Ok(result),
-                Err(error) => error,
-            },
-        };
-        if error.is_permanent() || Instant::now() + backoff.peek() >= deadline {
-            return Err(Rejection::Unavailable { detail: error.to_string() });
+/// Appends messages during one leader term, over one stream for each pchannel.
+pub struct WalAppender {
+    producers: ProducerPool,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum AppendError {
+    /// Every node would refuse the message again.
+    #[error("{0}")]
+    Refused(String),
+    /// Holds the error of the last attempt.
+    #[error("{0}")]
+    TimedOut(String),
+}
+
+impl WalAppender {
+    /// Retries across owner changes until `deadline`. The message may reach the WAL more than once, even on an error.
+    pub async fn append(
+        &self,
+        vchannel: &str,
+        message: &Message,
+        deadline: Instant,
+    ) -> Result<ProduceMessageResponseResult, AppendError> {
+        let _phase = trace::enter(CallPhase::Wal);
+        let mut backoff = Backoff::new(APPEND_RETRY_MIN, APPEND_RETRY_MAX);
+        loop {
+            let error = tokio::select! {
+                biased;
+                // A hung node never reports that it has lost the channel.
+                error = self.producers.wait_for_owner_change(vchannel) => error,
+                result = self.producers.append(vchannel, message.clone()) => match result {
+                    Ok(result) => return Ok(result),
+                    Err(error) => error,
+                },
+            };
+            if error.is_permanent() {
+                return Err(AppendError::Refused(error.to_string()));
+            }
+            if Instant::now() + backoff.peek() >= deadline {
+                return Err(AppendError::TimedOut(error.to_string()));
+            }
+            tokio::time::sleep(backoff.next_delay()).await;
         }
-        tokio::time::sleep(backoff.next_delay()).await;
     }
 }
