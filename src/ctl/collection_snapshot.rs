@@ -24,11 +24,11 @@ const LIST_JSON: &str = "\
 JSON: {\"snapshots\": [{\"name\", \"id\", \"database\", \"collection\", \"collection_id\", \"state\", \"description\",
   \"created_ms\", \"complete_until_ms\", \"protected_until_ms\": or null, \"segments\", \"rows\", \"bytes\",
   \"pins\": [{\"id\", \"expires_ms\": or null, \"of_restore\"}]}], \"next\": value for --after, or null at the end}
-The state is taking, reading, ready, or orphaned: its collection is dropped, and it is removed with its last pin.
+The state is flushing, taking, reading, ready, or orphaned: its collection is dropped, and it goes with its last pin.
 The rows include deleted ones. Snapshots share their bytes with the collection and with each other.";
 const SHOW_JSON: &str = "JSON: as in list, and \"partitions\": [name], \"indexes\": [name]";
 const CREATE_HELP: &str = "\
-It has the rows that are flushed. No file is copied.
+It flushes the collection, and has the writes that were acknowledged before. No file is copied.
 
 JSON: {\"kind\": \"snapshot\", \"name\", \"done\"}";
 const DROP_JSON: &str = "JSON: {\"kind\": \"snapshot\", \"name\", \"done\"}";

@@ -12,15 +12,15 @@ use roost_core::client::data::{DroppedCollection, ListDroppedCollectionsRequest,
 pub const LIST_JSON: &str = "\
 JSON: {\"collections\": [{\"name\", \"id\", \"state\", \"dropped_ms\", \"kept_until_ms\", \"segments\", \"rows\",
   \"failure\": or null}]}
-The state is kept or returning. After the time, a collection stays until garbage collection takes its first segment.
+The state is flushing, kept, incomplete (its last writes could not be saved) or returning.
+After the time, a collection stays until garbage collection takes its first segment.
 The rows include deleted ones.";
 pub const UNDROP_HELP: &str = "\
-Schema, properties, partitions, indexes, and flushed rows and deletes come back. Writes that were not flushed do not,
-and neither do the load and the grants.
+Schema, properties, partitions, indexes, and all acknowledged writes come back. The load and the grants do not.
 
 JSON: {\"name\", \"id\", \"done\": bool, \"not_restored\": [text]}";
 
-const NOT_RESTORED: [&str; 3] = ["unflushed inserts and deletes", "the load", "grants"];
+const NOT_RESTORED: [&str; 2] = ["the load", "grants"];
 
 #[derive(Debug, clap::Args)]
 pub struct UndropArgs {
@@ -36,6 +36,9 @@ pub struct UndropArgs {
     /// Do not look for its files in the object store; it cannot be loaded if one is missing
     #[arg(long)]
     skip_file_check: bool,
+    /// Bring it back although its drop could not save its last inserts and deletes
+    #[arg(long)]
+    allow_incomplete: bool,
     #[command(flatten)]
     scope: DatabaseArg,
 }
@@ -61,6 +64,7 @@ pub async fn undrop(ctx: &Context, args: UndropArgs) -> Result<(), CtlError> {
         id: args.id,
         new_name: args.new_name.unwrap_or_default(),
         skip_file_check: args.skip_file_check,
+        allow_incomplete: args.allow_incomplete,
     };
     let session = ctx.dialer.with_leader().await?;
     let resp = session.call(request, async |channel, req| client(channel).undrop_collection(req).await).await?;
@@ -76,7 +80,6 @@ struct DroppedList {
 struct DroppedView {
     name: String,
     id: i64,
-    // `kept` (recoverable), or `returning` while an undrop is running.
     state: &'static str,
     dropped_ms: u64,
     kept_until_ms: u64,
@@ -87,8 +90,13 @@ struct DroppedView {
 
 impl From<DroppedCollection> for DroppedView {
     fn from(row: DroppedCollection) -> Self {
-        let DroppedCollection { id, name, returning, dropped_ms, kept_until_ms, segments, rows, failure } = row;
-        let state = if returning { "returning" } else { "kept" };
+        let state = match row {
+            DroppedCollection { returning: true, .. } => "returning",
+            DroppedCollection { flushing: true, .. } => "flushing",
+            DroppedCollection { incomplete: true, .. } => "incomplete",
+            _ => "kept",
+        };
+        let DroppedCollection { id, name, dropped_ms, kept_until_ms, segments, rows, failure, .. } = row;
         DroppedView { name, id, state, dropped_ms, kept_until_ms, segments, rows, failure: non_empty(failure) }
     }
 }
@@ -121,7 +129,7 @@ struct UndropReport {
     name: String,
     id: i64,
     done: bool,
-    not_restored: [&'static str; 3],
+    not_restored: [&'static str; 2],
 }
 
 impl Report for UndropReport {

@@ -56,6 +56,7 @@ use roost_core::inspect::system_info::SystemInfo;
 use roost_core::pb::data::data_coord_server::DataCoordServer;
 use roost_core::process::series::RequestCounts;
 use roost_core::process::shutdown::Shutdown;
+use roost_core::proxies::ProxyRegistry;
 use roost_core::rpc::component::{Component, limited};
 use roost_core::services::NodeServices;
 use roost_streamingcoord::broadcast::WalWriter;
@@ -80,6 +81,7 @@ pub struct DataCoord {
     metastore: Metastore,
     wal: WalWriter,
     oracle: Arc<TsoAllocator>,
+    proxies: Arc<ProxyRegistry>,
     system: Arc<SystemInfo>,
     config: LiveConfig,
     /// The object store of Milvus' nodes. The `gc_*` settings can change at runtime, so read them from `config`.
@@ -110,6 +112,7 @@ impl DataCoord {
             metastore: services.metastore.clone(),
             wal,
             oracle: services.oracle.clone(),
+            proxies: services.proxies.clone(),
             system: services.system_info.clone(),
             config: services.config.clone(),
             probe: StoreProbe::new(services.config.clone()),
@@ -148,6 +151,7 @@ impl Component for DataCoord {
         tasks.push(self.resources.clone());
         tasks.push(Arc::new(segments::SegmentSweeper));
         tasks.push(Arc::new(dropped));
+        tasks.push(Arc::new(flush::FlushTask(self.clone())));
         tasks
     }
 

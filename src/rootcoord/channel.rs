@@ -61,7 +61,8 @@ fn info_on_pchannel(
     // Omit a collection whose CreateCollection message is not in the WAL yet. Rows written before that message would
     // precede the collection's start position.
     let has_start = row.start_positions.iter().any(|position| position.channel_name == vchannel);
-    if row.state == i32::from(store::CollectionState::Created) && !has_start && view.streaming()?.ever_enabled {
+    let is_open = roost_core::state::closing::is_open(view.as_ref(), row)?;
+    if is_open && !has_start && view.streaming()?.ever_enabled {
         return Ok(None);
     }
     let partitions = view.partitions_of(row)?;
@@ -69,6 +70,7 @@ fn info_on_pchannel(
         collection_id: row.id,
         partitions: partitions.into_iter().map(|p| PartitionInfoOnPChannel { partition_id: p.id }).collect(),
         vchannel,
-        state: row.state,
+        // A node drops the vchannel of a collection in state Dropping without a flush.
+        state: if is_open { store::CollectionState::Created.into() } else { row.state },
     }))
 }

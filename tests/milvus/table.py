@@ -64,6 +64,17 @@ def flush_and_sort(client: MilvusClient) -> None:
     eventually("all segments are sorted", is_sorted)
 
 
+def write_past_a_flush(client: MilvusClient) -> set[int]:
+    """Creates the collection, and leaves 40 of its writes in the buffers of the nodes. Returns its 80 keys."""
+    create(client, shards=2)
+    load(client)
+    insert(client, range(100))
+    client.flush(NAME, **WAITING)
+    client.delete(NAME, list(range(30)), **WAITING)
+    insert(client, range(100, 110))
+    return set(range(30, 110))
+
+
 def versions(client: MilvusClient) -> dict[int, int]:
     return {found["id"]: found["version"] for found in client.query(NAME, "id >= 0", ["version"], **STRONG)}
 

@@ -109,6 +109,17 @@ def restore(client: MilvusClient, snapshot: str, target: str) -> int:
     return int(client.describe_collection(target, **WAITING)["collection_id"])
 
 
+def test_a_snapshot_has_the_writes_that_were_not_flushed(client: MilvusClient) -> None:
+    keys = table.write_past_a_flush(client)
+    client.upsert(NAME, [table.row(key) for key in range(50, 60)], **WAITING)
+    client.create_snapshot("cut", NAME, **WAITING)
+    table.insert(client, range(110, 120))
+    restore(client, "cut", "restored")
+    client.load_collection("restored", **WAITING)
+    assert {row["id"] for row in client.query("restored", "id >= 0", ["id"], **STRONG)} == keys
+    assert client.query("restored", "", ["count(*)"], **STRONG)[0]["count(*)"] == len(keys)
+
+
 def test_a_snapshot_brings_back_rows_after_garbage_collection(cluster: UnderRoost, client: MilvusClient) -> None:
     rows = 2 * INDEXED_ROWS
     fill_with_all_kinds_of_files(cluster, client, rows)

@@ -203,7 +203,7 @@ def test_a_collection_that_was_dropped_after_the_backup(cluster: UnderRoost) -> 
 
     # An undrop keeps only what was flushed before the backup.
     ctl(cluster, "collection", "drop", NAME)
-    ctl(cluster, "collection", "undrop", NAME)
+    ctl(cluster, "collection", "undrop", NAME, "--allow-incomplete")
     assert "collection undrop" not in cluster.roost.command("ctl", "health", check=False)
     client.load_collection(NAME, **WAITING)
     table.insert(client, range(100, 200))

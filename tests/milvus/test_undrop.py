@@ -5,6 +5,7 @@ from typing import Any
 
 import books
 import pytest
+import table
 from books import NAME, book
 from decoding import decode
 from deployment import UnderRoost
@@ -41,6 +42,16 @@ def check(client: MilvusClient, keys: set[int]) -> None:
     assert books.filter_rows(client) == books.expected_filter(keys)
 
 
+def test_an_undrop_has_the_writes_that_were_not_flushed(cluster: UnderRoost, client: MilvusClient) -> None:
+    keys = table.write_past_a_flush(client)
+    collection_id = str(table.collection_id(client))
+    client.drop_collection(table.NAME, **WAITING)
+    assert ctl(cluster, "collection", "undrop", "--id", collection_id)["done"]
+    client.load_collection(table.NAME, **WAITING)
+    assert set(table.versions(client)) == keys
+    assert table.count(client) == len(keys)
+
+
 def test_a_dropped_collection_returns_and_lives_on(cluster: UnderRoost, client: MilvusClient) -> None:
     def wait_for_tasks() -> None:
         eventually("no task is left", lambda: not ctl(cluster, "task", "list")["tasks"])
@@ -57,7 +68,8 @@ def test_a_dropped_collection_returns_and_lives_on(cluster: UnderRoost, client: 
     built = index_tasks(cluster)
     assert built > 0
 
-    client.insert(NAME, [book(9 * ROWS)], **WAITING)
+    client.insert(NAME, [book(ROWS + 400)], **WAITING)
+    keys.add(ROWS + 400)
     client.drop_collection(NAME, **WAITING)
     assert ctl(cluster, "collection", "undrop", "--id", collection_id)["done"]
     check(client, keys)

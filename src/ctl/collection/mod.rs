@@ -88,7 +88,7 @@ pub enum Command {
         #[command(flatten)]
         scope: DatabaseArg,
     },
-    /// Bring a dropped collection back with its flushed rows and its indexes
+    /// Bring a dropped collection back with its rows and its indexes
     #[command(after_help = undrop::UNDROP_HELP)]
     Undrop(undrop::UndropArgs),
 }

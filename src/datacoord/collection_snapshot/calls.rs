@@ -4,24 +4,27 @@ use std::time::{Duration, Instant};
 
 use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::leader::Leader;
 use roost_core::cluster::metastore::reply;
 use roost_core::error::Rejection;
 use roost_core::pb::milvus::RestoreSnapshotState;
 use roost_core::pb::store::{self, RestoreStage};
 use roost_core::state::collection_snapshot::{
-    CreateSnapshot, RestoreSnapshot, SnapshotCommand, SnapshotReply, SnapshotView,
+    CUT_SINCE, CreateSnapshot, RestoreSnapshot, SnapshotCommand, SnapshotReply, SnapshotView,
 };
 use roost_core::state::name::for_error;
 use roost_core::state::worker::{Feature, check_available};
 use roost_core::state::{Command, DdlLimits, Reply, View};
 
-use crate::DataCoord;
+use crate::{DataCoord, FlushError};
 
 const PROTECTION_SECS_MAX: i64 = 7 * 24 * 3600;
 const PIN_SECS_MAX: i64 = 30 * 24 * 3600;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Time reserved for sending the response before the call's deadline.
 pub(super) const RESPONSE_MARGIN: Duration = Duration::from_millis(500);
+const DROPPED_EARLY: &str =
+    "the snapshot was dropped while it was taken, or its collection could not be flushed; see `roostctl event list`";
 
 /// Checks the compaction protection period against Milvus' limit and converts it to milliseconds.
 pub(crate) fn protection_ms(seconds: i64) -> Result<u64, Rejection> {
@@ -122,28 +125,54 @@ impl DataCoord {
     /// Creates a snapshot and waits until it is ready.
     pub(crate) async fn take_snapshot(&self, call: &Call, command: CreateSnapshot) -> Result<(), CallError> {
         let deadline = call.deadline.checked_sub(RESPONSE_MARGIN).unwrap_or(call.deadline);
-        let is_creating = || -> Result<bool, CallError> {
-            Ok(SnapshotView::new(self.metastore.local_view()?.as_ref()).is_creating(command.collection_id)?)
-        };
-        // A collection can have only one snapshot in progress.
-        while is_creating()? && Instant::now() < deadline {
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
         let extract_id = reply!(Reply::CollectionSnapshot(SnapshotReply::Created { id }) => id);
-        let id = self.propose_if_enabled(call, SnapshotCommand::Create(command), extract_id).await?;
+        let id = if self.metastore.local_view()?.apply_version()? >= CUT_SINCE {
+            self.propose_if_enabled(call, SnapshotCommand::Begin(command), extract_id).await?
+        } else if let Err(reason) = self.flush_without_cut(command.collection_id, deadline).await? {
+            self.metastore.reject(call, reason, extract_id).await?
+        } else {
+            self.propose_if_enabled(call, SnapshotCommand::Create(command), extract_id).await?
+        };
         loop {
             let row = SnapshotView::new(self.metastore.local_view()?.as_ref()).get(id)?;
             let reason = match row {
                 Some(row) if row.is_ready() => return Ok(()),
                 Some(_) if Instant::now() < deadline => None,
                 Some(_) => Some(Rejection::Unfinished { detail: "the snapshot is still being taken".into(), step: id }),
-                None => Some(Rejection::invalid("the snapshot was dropped while it was taken")),
+                None => Some(Rejection::invalid(DROPPED_EARLY)),
             };
             if let Some(reason) = reason {
                 return Err(CallError::Committed(reason));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// Prepares a snapshot below [`CUT_SINCE`], which has all earlier writes but may have a part of later ones.
+    async fn flush_without_cut(
+        &self,
+        collection_id: i64,
+        deadline: Instant,
+    ) -> Result<Result<(), Rejection>, CallError> {
+        let collection = {
+            let view = self.metastore.local_view()?;
+            let is_possible =
+                view.streaming()?.ever_enabled && check_available(view.as_ref(), Feature::Snapshots).is_ok();
+            view.collection_by_id(collection_id)?.filter(|_| is_possible)
+        };
+        let Some(collection) = collection else { return Ok(Ok(())) };
+        match self.flusher(&Leader::current(self.metastore.proposer())?).flush(&collection, deadline).await {
+            Ok(_) => {}
+            Err(FlushError::Call(error)) => return Err(error),
+            Err(error) => return Ok(Err(Rejection::Unavailable { detail: error.to_string() })),
+        }
+        // A collection can have only one snapshot in progress.
+        while SnapshotView::new(self.metastore.local_view()?.as_ref()).is_creating(collection_id)?
+            && Instant::now() < deadline
+        {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Ok(Ok(()))
     }
 
     /// Starts a restore and returns the job id, which is also the id of the new collection.

@@ -2,12 +2,14 @@
 //! message from the WAL. The coordinator or a proxy appends that message; the coordinator reports the progress.
 //!
 //! - this file: checks what has been flushed; `collection`: flushes started by a proxy; `flush_all`: flushes all WALs;
-//! - `client`: flushes for clients without a proxy; `cut`: the flushes that precede drops, snapshots and backups.
+//! - `client`: flushes for clients without a proxy; `cut`: the flushes that precede drops, snapshots and backups;
+//! - `task`: the leader task that flushes for drops and snapshots.
 
 mod client;
 mod collection;
 mod cut;
 mod flush_all;
+mod task;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -22,6 +24,7 @@ use roost_core::state::{View, physical_ms};
 use roost_streamingcoord::broadcast::time_tick;
 
 pub use cut::{Cut, FlushError, Flusher};
+pub(crate) use task::FlushTask;
 
 /// Builds the message at which a streaming node seals the vchannel's segments and saves all its buffers.
 fn manual_flush(collection_id: i64, vchannel: &str, flush_ts: u64) -> Message {

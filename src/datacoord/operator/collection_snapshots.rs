@@ -181,6 +181,7 @@ fn describe(view: &View<'_>, request: &SnapshotName) -> Result<DescribeCollectio
 fn to_proto(view: &View<'_>, row: store::CollectionSnapshot) -> io::Result<CollectionSnapshot> {
     let state = match (row.is_ready(), view.collection_by_id(row.collection_id)?) {
         (false, _) if row.is_reading() => "reading",
+        (false, _) if row.is_flushing() => "flushing",
         (false, _) => "taking",
         (true, Some(_)) => "ready",
         (true, None) => "orphaned",

@@ -8,8 +8,8 @@ use roost_core::pb::data::{
     GetRecoveryInfoResponse, GetRecoveryInfoResponseV2, SegmentBinlogs,
 };
 use roost_core::rpc::handler::CallContext;
-use roost_core::state::View;
 use roost_core::state::segment::{collection_of, is_dropped};
+use roost_core::state::{View, closing};
 
 use super::{RecoveryInfo, SuccessorDeletes, channel_recovery, recovery_info};
 use crate::DataCoord;
@@ -26,9 +26,11 @@ impl DataCoord {
             let collection_id = collection_of(&vchannel)
                 .ok_or_else(|| Rejection::invalid(format!("invalid vchannel name: {}", vchannel.escape_debug())))?;
             let not_available = || Rejection::ChannelNotAvailable { channel: vchannel.clone() };
-            let collection = view.collection_by_id(collection_id)?;
+            let collection = view.collection_in_any_state(collection_id)?;
             let collection = collection.filter(|row| !row.has_retired(&vchannel)).ok_or_else(not_available)?;
-            if view.segments().checkpoint(&vchannel)?.is_some_and(|position| is_dropped(&position)) {
+            if !closing::is_open(view.as_ref(), &collection)?
+                || view.segments().checkpoint(&vchannel)?.is_some_and(|position| is_dropped(&position))
+            {
                 return Err(not_available().into());
             }
             let detail = format!("collection {collection_id} has no WAL position on {vchannel} yet");

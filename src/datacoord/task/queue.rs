@@ -105,11 +105,15 @@ impl TaskQueue {
         self.blocked.entry(ticket.collection_id).or_default().push(ticket);
     }
 
-    pub fn finish(&mut self, ticket: Ticket, outcome: Outcome, now: Instant) {
-        self.release(&ticket);
-        for blocked in self.blocked.remove(&ticket.collection_id).unwrap_or_default() {
+    pub fn unblock(&mut self, collection_id: i64) {
+        for blocked in self.blocked.remove(&collection_id).unwrap_or_default() {
             self.add(blocked);
         }
+    }
+
+    pub fn finish(&mut self, ticket: Ticket, outcome: Outcome, now: Instant) {
+        self.release(&ticket);
+        self.unblock(ticket.collection_id);
         let ticket = Ticket { is_assigned: false, ..ticket };
         match outcome {
             Outcome::Removed => {}

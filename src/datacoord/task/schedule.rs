@@ -1,16 +1,19 @@
 //! The scheduler loop: reads new tasks from the state machine, and drives those that get a permit from the queue.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use roost_core::cluster::raft_node::ChangeFeed;
+use roost_core::state::Event;
+use roost_core::state::collection_snapshot::SnapshotView;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::Instant;
 
 use super::drive::drive;
+use super::is_task_event;
 use super::queue::{Outcome, TaskQueue, Ticket};
-use super::wait_for_change;
 use crate::context::TermContext;
 use crate::limits;
 
@@ -30,6 +33,8 @@ struct Scheduler {
     running: JoinSet<(Ticket, Outcome)>,
     /// The id of the newest task in the queue.
     last_read: i64,
+    /// The (collection id, snapshot id) of the snapshots whose flushes held tasks back in the last step.
+    flushing: BTreeSet<(i64, i64)>,
 }
 
 pub(super) async fn run(ctx: &Arc<TermContext>) {
@@ -67,6 +72,9 @@ impl Scheduler {
             self.queue.add(Ticket::new(task));
             self.last_read = task.id;
         }
+        let flushing = BTreeSet::from_iter(SnapshotView::new(view.as_ref()).flushing(None)?);
+        self.flushing.difference(&flushing).for_each(|(collection_id, _)| self.queue.unblock(*collection_id));
+        self.flushing = flushing;
         let now = Instant::now();
         while let Some(ticket) = self.queue.next(now) {
             // A task may have to wait for another. Check here, not in the spawned future: otherwise the other task
@@ -86,8 +94,10 @@ impl Scheduler {
     /// Waits until another task may start.
     async fn wait(&mut self, changes: &mut ChangeFeed) {
         let next_retry = self.queue.next_retry();
+        let is_relevant =
+            |event: &Event| is_task_event(event) || matches!(event, Event::CollectionSnapshotsChanged { .. });
         tokio::select! {
-            () = wait_for_change(changes) => {}
+            () = async { while !changes.next().await.may_include(is_relevant) {} } => {}
             Some(result) = self.running.join_next() => self.on_finished(result),
             () = tokio::time::sleep_until(next_retry.unwrap_or_else(Instant::now)), if next_retry.is_some() => {}
         }

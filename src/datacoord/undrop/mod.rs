@@ -5,8 +5,10 @@
 mod files;
 mod task;
 
+use std::io;
 use std::time::{Duration, Instant};
 
+use chrono::{DateTime, SecondsFormat};
 use roost_core::client::data::{
     DroppedCollection, ListDroppedCollectionsRequest, ListDroppedCollectionsResponse, UndropCollectionRequest,
     UndropCollectionResponse,
@@ -21,7 +23,7 @@ use roost_core::pb::store::{self, DroppedState};
 use roost_core::rpc::handler::CallContext;
 use roost_core::state::name::database_or_default;
 use roost_core::state::undrop::{UndropCollection, UndropView};
-use roost_core::state::{CollectionChange, Command, DdlLimits, Reply, View, orphan};
+use roost_core::state::{CollectionChange, Command, DdlLimits, Reply, View, closing, orphan, physical_ms};
 use roost_raft::kv::Read;
 pub(crate) use task::DroppedCollectionTask;
 
@@ -29,8 +31,9 @@ use crate::DataCoord;
 
 /// Number of collections scanned per list page.
 const PAGE_SIZE: usize = 1000;
-/// How long an undrop waits for the preceding drop to finish. The broadcaster may hold back a DropAlias for 5 s.
-const DROP_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long an undrop waits for the preceding drop to finish. Its flush takes seconds, and the broadcaster may hold
+/// back a DropAlias for 5 s.
+const DROP_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Time reserved for responding before the call's deadline.
 const RESPONSE_MARGIN: Duration = Duration::from_millis(500);
@@ -46,7 +49,25 @@ pub(crate) fn list(
     let page = UndropView::new(read).page(request.after, PAGE_SIZE)?;
     let next = page.last().map(|row| row.id).filter(|_| page.len() == PAGE_SIZE);
     let database = database_or_default(&request.db_name);
-    let to_proto = |row: store::DroppedCollection| DroppedCollection {
+    let rows = page.into_iter().filter(|row| row.database == database && is_listed(row));
+    let collections = rows.map(|row| to_proto(read, settings, row)).collect::<io::Result<_>>()?;
+    Ok(ListDroppedCollectionsResponse { collections, next })
+}
+
+fn to_proto(
+    read: &dyn Read,
+    settings: &ObjectStoreConfig,
+    mut row: store::DroppedCollection,
+) -> io::Result<DroppedCollection> {
+    let flushing = closing::is_closing(read, row.id)?;
+    if flushing {
+        let totals = View::new(read).tasks().flushed_totals(row.id)?;
+        row.segments = totals.segments;
+        row.rows = totals.rows;
+    }
+    Ok(DroppedCollection {
+        flushing,
+        incomplete: !flushing && is_incomplete(read, &row)?,
         id: row.id,
         // The API's name for an undrop in progress.
         returning: row.is_undropping(),
@@ -56,9 +77,31 @@ pub(crate) fn list(
         rows: row.rows,
         name: row.name,
         failure: row.failure,
+    })
+}
+
+/// Whether an undrop may lack writes that were acknowledged. Without a WAL there were none.
+fn is_incomplete(read: &dyn Read, row: &store::DroppedCollection) -> io::Result<bool> {
+    Ok(!row.is_complete && View::new(read).streaming()?.ever_enabled)
+}
+
+/// Refuses an undrop that may lack writes.
+fn check_complete(read: &dyn Read, id: i64) -> Result<(), CallError> {
+    let row = UndropView::new(read).get(id)?.filter(|row| row.state() == DroppedState::Kept);
+    let Some(row) = row else { return Ok(()) };
+    if !is_incomplete(read, &row)? {
+        return Ok(());
+    }
+    let saved_until = row.saved_until_ts.and_then(|ts| DateTime::from_timestamp_millis(physical_ms(ts).cast_signed()));
+    let writes = match saved_until {
+        Some(time) => format!("the inserts and deletes after {}", time.to_rfc3339_opts(SecondsFormat::Millis, true)),
+        None => "its last inserts and deletes".to_owned(),
     };
-    let rows = page.into_iter().filter(|row| row.database == database && is_listed(row));
-    Ok(ListDroppedCollectionsResponse { collections: rows.map(to_proto).collect(), next })
+    let detail = format!(
+        "collection {id} may lack {writes}, because its drop could not save them; \
+         to bring it back like that, repeat the undrop with --allow-incomplete"
+    );
+    Err(Rejection::invalid(detail).into())
 }
 
 fn is_listed(row: &store::DroppedCollection) -> bool {
@@ -131,6 +174,9 @@ impl DataCoord {
         }
         if !message.skip_file_check && row.state() == DroppedState::Kept {
             self.check_files(row.id).await?;
+        }
+        if !message.allow_incomplete {
+            check_complete(self.metastore.local_view()?.as_ref(), row.id)?;
         }
         let definition = UndropView::new(self.metastore.local_view()?.as_ref()).definition(row.id)?;
         self.sync_file_resources_for(call, &definition.unwrap_or_default()).await?;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::leader::Leader;
 use roost_core::cluster::leader::cleanup::CleanupTask;
-use roost_core::state::{CollectionChange, Command, EraseCollection, Reply};
+use roost_core::state::{CollectionChange, Command, EraseCollection, Reply, closing};
 
 /// How often to check for dropped collections. Callers never wait for this, since a drop frees the name immediately.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -39,7 +39,9 @@ impl CleanupTask for DroppedCollectionGc {
             }
             let mut more = false;
             for (_, collection_id) in page {
-                more |= self.erase_batch(leader, collection_id).await?;
+                if !closing::is_closing(leader.view()?.as_ref(), collection_id)? {
+                    more |= self.erase_batch(leader, collection_id).await?;
+                }
             }
             if more {
                 after = None;

@@ -156,6 +156,7 @@ fn collection(command: &CollectionChange) -> Properties {
         AddStructField(_) => since(10).sent_to_secondaries(),
         AddFunctionField(_) => since(12).sent_to_secondaries().long_running(),
         AdvanceDropped(_) => since(10).frees_space().long_running(),
+        Close(_) => since(super::closing::SINCE).frees_space().long_running(),
     }
 }
 
@@ -325,6 +326,7 @@ fn snapshot(command: &SnapshotCommand) -> Properties {
         Restore(_) => base.sent_to_secondaries(),
         Claim { .. } | Ingest(_) | Export(_) | ReportExport(_) => since(collection_snapshot::BUNDLES_SINCE),
         RestoreBundle(_) => since(collection_snapshot::BUNDLES_SINCE).sent_to_secondaries(),
+        Begin(_) | Cut { .. } => since(collection_snapshot::CUT_SINCE),
         Drop { .. } | Unpin { .. } | Advance { .. } | Fail { .. } => base.frees_space(),
     }
 }

@@ -52,6 +52,8 @@
 //! | 0x3a | kept index            | collection, index i64       | `Index`          |
 //! | 0x3b | kept segment          | collection, segment i64     | `Present`        |
 //! | 0x3c | due dropped collection | time u64, collection i64   | `Present`        |
+//! | 0x3d | closing collection    | id i64                      | `ClosingCollection` |
+//! | 0x3e | flushing snapshot     | collection, snapshot i64    | `SnapshotFlush`  |
 //! | 0x40 | partition             | collection, partition i64   | `Partition`      |
 //! | 0x41 | partition name        | collection i64, name        | `Reference`      |
 //! | 0x43 | unread snapshot       | collection, snapshot i64    | `Present`        |
@@ -242,13 +244,13 @@ pub use channel::{ChannelNames, PCHANNELS, pchannel_name};
 pub use clock::{LOGICAL_BITS, physical_ms};
 pub use collection::dialect::{check_warmup_policy, dialect, has_seen_milvus3, property_features, schema_features};
 pub use collection::field_ids::{check_next_id_unused, check_not_reserved};
-pub use collection::undrop;
 pub use collection::{
     AddField, AddFunctionField, AddStructField, AlterField, AlterSettings, ChangeFunction, ConditionalChange,
     ConditionalCommand, DropField, EnableDynamicField, EraseCollection, FieldLimits, FunctionChange, ParamLimits,
     RenameCollection, SchemaPart, TruncateCollection, backfilled_fields, can_backfill, check_added_field, check_ttl,
     check_unique_name, user_field_count,
 };
+pub use collection::{closing, undrop};
 pub use command::{
     AccessCommand, AllocId, AlterCollectionProperties, AlterDatabase, CollectionChange, Command, CreateCollection,
     CreateDatabase, CreatePartition, DropCollection, DropDatabase, DropPartition, ExtendTso,

@@ -86,6 +86,6 @@ pub(super) fn is_closed(read: &dyn Read, vchannel: &str) -> io::Result<bool> {
 }
 
 /// Whether streaming nodes may refuse all messages about this collection.
-pub(super) fn has_closed_vchannel(read: &dyn Read, row: &Collection) -> io::Result<bool> {
+pub fn has_closed_vchannel(read: &dyn Read, row: &Collection) -> io::Result<bool> {
     row.vchannels.iter().try_fold(false, |found, vchannel| Ok(found || is_closed(read, vchannel)?))
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use roost_core::cluster::loads::WorkerLoads;
 use roost_core::config;
 use roost_core::pb::store::{self, PChannelState, WorkerRole};
-use roost_core::state::{DEFAULT_GROUP, View, group_label};
+use roost_core::state::{DEFAULT_GROUP, View, closing, group_label};
 
 use super::arrivals::NodeArrivals;
 use super::channel_collections::ChannelCollections;
@@ -86,9 +86,10 @@ impl ClusterSnapshot {
             preferred_labels: ctx.config.balancer_preferred_labels.clone(),
             weights: ctx.config.balancer_weights,
         };
+        let closing = closing::busy_pchannels(view.as_ref())?;
         let mut view = ClusterView { nodes, channels, now_ms: ctx.now_ms };
         let arrivals = NodeArrivals::new(&view, |id| workers.get(&id).map_or(0, |worker| worker.registered_ms));
-        let notes = mark_movable(&mut view.channels, &rows, &arrivals, ctx);
+        let notes = mark_movable(&mut view.channels, &rows, &arrivals, &closing, ctx);
         let assign_delay = arrivals.assign_delay(ctx.prev_owners.last_owner_count()).filter(|_| !ctx.force);
         Ok(ClusterSnapshot { view, settings, terms, suspects, no_rebalance, notes, assign_delay })
     }
@@ -122,6 +123,7 @@ fn mark_movable(
     channels: &mut [ChannelView],
     rows: &[store::PChannel],
     arrivals: &NodeArrivals,
+    closing: &BTreeSet<String>,
     ctx: &SnapshotContext<'_>,
 ) -> Vec<String> {
     let mut recent = 0;
@@ -129,7 +131,7 @@ fn mark_movable(
     for (channel, row) in channels.iter_mut().zip(rows).filter(|(_, row)| row.state() == PChannelState::Assigned) {
         let must_stay = is_recently_assigned(row, ctx) && !arrivals.may_move_early(channel);
         let is_lagging = ctx.lagging.contains(&row.name);
-        channel.movable = !must_stay && !is_lagging;
+        channel.movable = !must_stay && !is_lagging && !closing.contains(&row.name);
         recent += usize::from(must_stay);
         lagging += usize::from(is_lagging);
     }

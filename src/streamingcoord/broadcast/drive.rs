@@ -63,7 +63,7 @@ pub(super) enum AttemptError {
 /// Returns when the broadcast is finished or abandoned. `wake` signals a change that may allow progress.
 pub(super) async fn drive(ctx: Arc<BroadcastContext>, id: i64, wake: Arc<Notify>) {
     let mut backoff = Backoff::new(limits::BROADCAST_RETRY_MIN, limits::BROADCAST_RETRY_MAX);
-    let started = Instant::now();
+    let mut started = Instant::now();
     loop {
         let error = match ctx.get_pending(id) {
             Ok(None) => {
@@ -72,6 +72,11 @@ pub(super) async fn drive(ctx: Arc<BroadcastContext>, id: i64, wake: Arc<Notify>
                     ctx.metrics.record_finished(started.elapsed());
                 }
                 return;
+            }
+            Ok(Some((task, _))) if task.awaits_flush => {
+                wake.notified().await;
+                started = Instant::now();
+                continue;
             }
             Ok(Some((task, payload))) => {
                 match ctx.with_permit(ctx.attempt(&task, &payload)).await {

@@ -13,8 +13,7 @@ use super::flusher_calls::call_datacoord;
 use super::message;
 use super::node::Node;
 use super::replay::report_drop;
-use super::segment_writer::{SegmentWriter, WriteBuffer};
-use super::store::Row;
+use super::segment_writer::{SaveMode, SegmentWriter, VChannelState, WriteBuffer};
 use super::wal::WalRecord;
 use crate::limits;
 use roost_core::pb::common::MsgBase;
@@ -53,18 +52,6 @@ pub struct Flusher {
     reported: Vec<MsgPosition>,
     resend_backoff: Backoff,
     resend_at: Instant,
-}
-
-#[derive(Default)]
-struct VChannelState {
-    collection_id: i64,
-    /// The seek position. Everything up to it is already saved.
-    start: MsgPosition,
-    segments: BTreeMap<i64, WriteBuffer>,
-    /// Deletes not yet saved in an L0 segment. `first_delete` is the position of the earliest.
-    deletes: Vec<Row>,
-    first_delete: Option<MsgPosition>,
-    last: MsgPosition,
 }
 
 impl Flusher {
@@ -185,10 +172,22 @@ impl Flusher {
 
     async fn process(&mut self, record: &WalRecord) -> Result<(), Status> {
         let properties = &record.message.properties;
-        if message::broadcast(properties).is_some() {
-            self.node.wait_unmuted().await;
-            self.node.world.acks.acknowledge(&record.message).await;
+        if message::broadcast(properties).is_none() {
+            return self.execute(record).await;
         }
+        self.node.wait_unmuted().await;
+        // Milvus acknowledges a drop when it has saved the vchannel's buffers.
+        if message::kind(properties) == Some(MessageType::DropCollection) {
+            self.execute(record).await?;
+            self.node.world.acks.acknowledge(&record.message).await;
+            return Ok(());
+        }
+        self.node.world.acks.acknowledge(&record.message).await;
+        self.execute(record).await
+    }
+
+    async fn execute(&mut self, record: &WalRecord) -> Result<(), Status> {
+        let properties = &record.message.properties;
         let Some(kind) = message::kind(properties).filter(|_| !message::is_control(properties)) else { return Ok(()) };
         let vchannel = message::vchannel(properties).unwrap_or_default().to_owned();
         if kind == MessageType::CreateCollection {
@@ -205,7 +204,7 @@ impl Flusher {
             self.advance(record, 0);
             for vchannel in self.channels.keys().cloned().collect::<Vec<_>>() {
                 self.save_buffers(&vchannel, 1).await?;
-                self.save_deletes(&vchannel).await?;
+                self.save_deletes(&vchannel, SaveMode::Flushed).await?;
             }
             return self.report_checkpoints().await;
         }
@@ -228,7 +227,6 @@ impl Flusher {
                     vchannel,
                     storage_version: buffer.storage_version,
                     is_created_by_streaming: true,
-                    ..AllocSegmentRequest::default()
                 };
                 call_datacoord!(&self.node, AllocSegment, alloc_segment, request).await?;
             }
@@ -265,8 +263,9 @@ impl Flusher {
             | MessageType::SchemaChange
             | MessageType::TruncateCollection => {
                 channel.last = position;
-                self.save_deletes(&vchannel).await?;
-                self.report_checkpoints().await?;
+                self.save_deletes(&vchannel, SaveMode::Flushed).await?;
+                let checkpoint = self.channels.get(&vchannel).map(VChannelState::checkpoint);
+                self.send_checkpoints(checkpoint.into_iter().collect()).await?;
             }
             _ => {}
         }
@@ -293,13 +292,15 @@ impl Flusher {
     }
 
     async fn drop_vchannel(&mut self, vchannel: &str, record: &WalRecord) -> Result<(), Status> {
-        if let Some(channel) = self.channels.get(vchannel) {
+        if let Some(channel) = self.channels.get_mut(vchannel) {
             let position = message::position(vchannel, record.offset, record.time_tick);
+            channel.last = position.clone();
             let buffered = channel.segments.iter().filter(|(_, buffer)| buffer.unsaved_rows() > 0);
             self.node.world.fields.mark_dropped(channel.collection_id);
             for segment_id in buffered.map(|(id, _)| *id).collect::<Vec<_>>() {
                 self.save(vchannel, segment_id, &position, SaveMode::Dropped).await?;
             }
+            self.save_deletes(vchannel, SaveMode::Dropped).await?;
         }
         if self.channels.remove(vchannel).is_some() || record.offset >= self.opened_at {
             report_drop(&self.node, &self.pchannel.wal, vchannel).await?;
@@ -344,13 +345,13 @@ impl Flusher {
         Ok(())
     }
 
-    async fn save_deletes(&mut self, vchannel: &str) -> Result<(), Status> {
+    async fn save_deletes(&mut self, vchannel: &str, mode: SaveMode) -> Result<(), Status> {
         let Some(channel) = self.channels.get_mut(vchannel) else { return Ok(()) };
         let (collection_id, last) = (channel.collection_id, channel.last.clone());
         let deletes = std::mem::take(&mut channel.deletes);
         let first = channel.first_delete.take();
         if let Some(first) = first.filter(|_| !deletes.is_empty()) {
-            self.writer(vchannel, collection_id).save_deletes(deletes, first, &last).await?;
+            self.writer(vchannel, collection_id).save_deletes(deletes, first, &last, mode).await?;
         }
         Ok(())
     }
@@ -364,6 +365,10 @@ impl Flusher {
             return Ok(());
         }
         self.resend_at = Instant::now() + self.resend_backoff.next_delay();
+        self.send_checkpoints(checkpoints).await
+    }
+
+    async fn send_checkpoints(&self, checkpoints: Vec<MsgPosition>) -> Result<(), Status> {
         if checkpoints.is_empty() {
             return Ok(());
         }
@@ -374,24 +379,5 @@ impl Flusher {
         };
         // An error status is ignored, because the next report carries the checkpoints again.
         call!(self.node.world.coordinator, DataCoordClient, update_channel_checkpoint, request).await.map(drop)
-    }
-}
-
-/// The state of a segment after it is saved.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SaveMode {
-    Growing,
-    Flushed,
-    Dropped,
-}
-
-impl VChannelState {
-    /// Returns the position just before the earliest unsaved row or delete.
-    fn checkpoint(&self) -> MsgPosition {
-        let unsaved = self.segments.values().filter_map(WriteBuffer::first_unsaved).chain(&self.first_delete);
-        match unsaved.min_by_key(|position| position.timestamp) {
-            Some(first) => MsgPosition { timestamp: first.timestamp - 1, ..first.clone() },
-            None => self.last.clone(),
-        }
     }
 }

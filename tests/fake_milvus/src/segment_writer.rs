@@ -1,8 +1,9 @@
 //! Buffers the rows of growing segments, writes them to binlogs, and reports the binlogs with SaveBinlogPaths.
 
+use std::collections::BTreeMap;
+
 use tonic::Status;
 
-use super::flusher::SaveMode;
 use super::flusher_calls::call_datacoord;
 use super::limits;
 use super::node::Node;
@@ -86,6 +87,38 @@ impl WriteBuffer {
     }
 }
 
+/// What a flusher buffers for one vchannel.
+#[derive(Default)]
+pub struct VChannelState {
+    pub collection_id: i64,
+    /// The seek position. Everything up to it is already saved.
+    pub start: MsgPosition,
+    pub segments: BTreeMap<i64, WriteBuffer>,
+    /// Deletes not yet saved in an L0 segment. `first_delete` is the position of the earliest.
+    pub deletes: Vec<Row>,
+    pub first_delete: Option<MsgPosition>,
+    pub last: MsgPosition,
+}
+
+impl VChannelState {
+    /// Returns the position just before the earliest unsaved row or delete.
+    pub fn checkpoint(&self) -> MsgPosition {
+        let unsaved = self.segments.values().filter_map(WriteBuffer::first_unsaved).chain(&self.first_delete);
+        match unsaved.min_by_key(|position| position.timestamp) {
+            Some(first) => MsgPosition { timestamp: first.timestamp - 1, ..first.clone() },
+            None => self.last.clone(),
+        }
+    }
+}
+
+/// The state of a segment after it is saved.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SaveMode {
+    Growing,
+    Flushed,
+    Dropped,
+}
+
 /// Saves the segments of one vchannel.
 pub struct SegmentWriter<'a> {
     pub node: &'a Node,
@@ -166,6 +199,7 @@ impl SegmentWriter<'_> {
         deletes: Vec<Row>,
         first_unsaved: MsgPosition,
         last: &MsgPosition,
+        mode: SaveMode,
     ) -> Result<(), Status> {
         let (segment_id, log_id) = (self.node.world.alloc_id().await?, self.node.world.alloc_id().await?);
         let location = SegmentPath { collection_id: self.collection_id, partition_id: -1, segment_id };
@@ -177,6 +211,7 @@ impl SegmentWriter<'_> {
             check_points: vec![CheckPoint { segment_id, position: Some(last.clone()), num_of_rows: 0 }],
             start_positions: vec![SegmentStartPosition { start_position: Some(first_unsaved), segment_id }],
             flushed: true,
+            dropped: mode == SaveMode::Dropped,
             seg_level: SegmentLevel::L0.into(),
             ..self.base_request()
         };

@@ -209,6 +209,9 @@ impl Wal {
                 format!("the collection of {vchannel} is dropped"),
             ));
         }
+        if kind == MessageType::ManualFlush {
+            shards.write_target(&vchannel)?;
+        }
         let mut sealed = Vec::new();
         if seals_segments(kind) {
             let is_flush_all = kind == MessageType::FlushAll;

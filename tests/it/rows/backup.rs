@@ -55,7 +55,7 @@ impl TestEnv {
 
     /// Gives the collection new channels, as the manual advises after a restore.
     async fn renew_channels(&mut self) {
-        for verb in ["drop", "undrop"] {
+        for verb in ["drop", "undrop --allow-incomplete"] {
             self.ctl(&format!("--timeout 60 collection {verb} {NAME}")).await;
             self.cluster.wait_for_broadcasts().await;
         }

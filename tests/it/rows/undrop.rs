@@ -3,6 +3,7 @@
 use std::fs;
 use std::process::Stdio;
 
+use roost::pb::sim::{Knobs, Power, WriteRequest};
 use serde_json::Value;
 
 use super::TIMEOUT;
@@ -20,10 +21,78 @@ impl TestEnv {
     async fn list_dropped(&self) -> Vec<Value> {
         items(&self.ctl("collection dropped").await["collections"]).to_vec()
     }
+
+    /// Leaves 80 rows, of which only a flush would have 100 in files.
+    async fn write_past_a_flush(&mut self) {
+        self.create_index().await;
+        self.insert(0..100, 0).await;
+        self.flush().await;
+        self.delete(0..30).await;
+        self.insert(100..110, 0).await;
+    }
+
+    async fn undrop_and_check(&mut self, flags: &str) -> usize {
+        self.ctl(&format!("--timeout 60 collection undrop --id {}{flags}", self.collection_id)).await;
+        self.load().await;
+        self.check_rows("undropped").await.len()
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_dropped_collection_returns_with_its_flushed_rows_and_indexes() {
+async fn an_undrop_has_every_write_that_was_acknowledged_until_the_wals_closed() {
+    let mut env = TestEnv::start().await;
+    env.write_past_a_flush().await;
+    env.client().remove(NAME).await.unwrap();
+    assert_eq!(env.undrop_and_check("").await, 80);
+
+    // This writer does not hear of the drop. Each of its keys is in one shard, so a refused write has no effect.
+    env.set_role_knobs("streamingnode", Knobs { slow_ms: 20, ..Knobs::default() }).await;
+    env.client().remove(NAME).await.unwrap();
+    let request = WriteRequest { collection_id: env.collection_id, ..WriteRequest::default() };
+    for key in 1000.. {
+        if env.sim.write(WriteRequest { inserts: vec![key], ..request.clone() }).await.is_err() {
+            break;
+        }
+        env.keys.insert(key);
+        if key % 2 == 1 && env.sim.write(WriteRequest { deletes: vec![key - 1], ..request.clone() }).await.is_ok() {
+            env.keys.remove(&(key - 1));
+        }
+    }
+    env.set_role_knobs("streamingnode", Knobs::default()).await;
+    assert!(env.undrop_and_check("").await > 80);
+    env.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_drop_without_streaming_nodes_answers_and_is_flushed_by_the_next_leader() {
+    let mut env = TestEnv::start().await;
+    env.write_past_a_flush().await;
+    env.set_role_power("streamingnode", Power::Crashed).await;
+    env.client().remove(NAME).await.unwrap();
+    assert_eq!(env.list_dropped().await[0]["state"], "flushing");
+    let leader = env.cluster.leader().await;
+    env.cluster.restart(leader);
+    env.cluster.ready().await;
+    env.set_role_power("streamingnode", Power::Running).await;
+    env.cluster.wait_for_broadcasts().await;
+    assert_eq!(env.undrop_and_check("").await, 80);
+    env.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_undrop_that_may_lack_writes_needs_consent() {
+    let mut env = TestEnv::start_with(vec![("ROOST_RAFT_APPLY_VERSION_MAX", "12".to_owned())], 3).await;
+    env.write_past_a_flush().await;
+    env.flush().await;
+    env.client().remove(NAME).await.unwrap();
+    assert_eq!(env.list_dropped().await[0]["state"], "incomplete");
+    env.cluster.ctl(&["collection", "undrop", NAME]).await.fails_with(1, "repeat the undrop with --allow-incomplete");
+    assert_eq!(env.undrop_and_check(" --allow-incomplete").await, 80);
+    env.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_dropped_collection_returns_with_its_rows_and_indexes() {
     let mut env = TestEnv::start().await;
     let partition_id = env.ensure_partition("part").await;
     env.create_index().await;
@@ -37,7 +106,7 @@ async fn a_dropped_collection_returns_with_its_flushed_rows_and_indexes() {
     let index_files = env.store.path().join("index_files");
     let built = files_in(&index_files);
     env.insert(9000..9010, 0).await;
-    env.keys.retain(|key| *key < 9000);
+    env.delete(100..130).await;
     env.drop_and_collect().await;
 
     let dropped = env.list_dropped().await;
@@ -50,11 +119,10 @@ async fn a_dropped_collection_returns_with_its_flushed_rows_and_indexes() {
     fs::copy(&aside, file).unwrap();
 
     assert_eq!(env.ctl(&format!("collection undrop {NAME}")).await["done"], true);
-    assert_eq!(env.ctl("task list").await["tasks"], Value::Array(Vec::new()), "nothing is built again");
     assert_eq!(env.partition_id("part").await, partition_id);
-    env.wait_indexed(3100).await;
     env.load().await;
     env.check_rows("undropped").await;
+    assert_eq!(files_in(&index_files), built, "nothing is built again");
     env.insert(3000..3100, 0).await;
     env.delete(50..100).await;
     env.flush().await;

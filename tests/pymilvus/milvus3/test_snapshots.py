@@ -1,7 +1,9 @@
 """Snapshots of collections: through pymilvus, and through roostctl."""
 
 import json
+import threading
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -45,9 +47,12 @@ def books(client: MilvusClient, name: str) -> Iterator[str]:
     client.drop_collection(f"{name}_copy")
 
 
+def book(key: int) -> dict[str, object]:
+    return {"id": key, "vector": [key, 1], "title": "a book", "notes": {"key": key}}
+
+
 def insert(client: MilvusClient, books: str, keys: range, partition: str = "") -> None:
-    rows = [{"id": key, "vector": [key, 1], "title": "a book", "notes": {"key": key}} for key in keys]
-    client.insert(books, rows, partition_name=partition)
+    client.insert(books, [book(key) for key in keys], partition_name=partition)
 
 
 def keys_of(client: MilvusClient, books: str, *partitions: str) -> list[int]:
@@ -103,6 +108,46 @@ def test_a_restore_has_the_rows_partitions_and_indexes_of_its_snapshot(client, c
     client.delete(copy, ids=list(range(ROWS)))
     assert keys_of(client, copy) == list(range(ROWS, ROWS + 10))
     assert ctl("doctor")["findings"] == []
+
+
+def restored_keys(client: MilvusClient, books: str, snapshot: str) -> list[int]:
+    copy = f"{books}_copy"
+    assert ended(client, client.restore_snapshot(snapshot, books, copy)).state == "RestoreSnapshotCompleted"
+    keys = keys_of(client, copy)
+    # A query returns a key once, but counts each of its rows.
+    assert client.query(copy, "", ["count(*)"])[0]["count(*)"] == len(keys)
+    client.drop_collection(copy)
+    return keys
+
+
+def test_a_snapshot_has_the_writes_that_were_not_flushed(client: MilvusClient, books: str) -> None:
+    insert(client, books, range(100))
+    client.flush(books)
+    client.delete(books, ids=list(range(30)))
+    insert(client, books, range(100, 110))
+    client.create_snapshot(snapshot_name="s", collection_name=books)
+    insert(client, books, range(110, 120))
+    assert restored_keys(client, books, "s") == list(range(30, 110))
+
+
+def test_a_snapshot_amid_upserts_has_each_key_once(client: MilvusClient, books: str) -> None:
+    insert(client, books, range(600))
+    done = threading.Event()
+
+    def upsert() -> None:
+        # So many rows fill a node's buffer, and are saved before their deletes.
+        while not done.is_set():
+            client.upsert(books, [book(key) for key in range(100, 600)])
+
+    with ThreadPoolExecutor() as pool:
+        upserts = pool.submit(upsert)
+        try:
+            list(pool.map(lambda name: client.create_snapshot(name, books), ["a", "b"]))
+        finally:
+            done.set()
+        upserts.result()
+    for name in ("a", "b"):
+        assert restored_keys(client, books, name) == list(range(600))
 
 
 def test_a_failed_restore_frees_the_name_and_the_snapshot(client, ctl, books, storage):

@@ -45,7 +45,7 @@ function list(page) {
 function undrop({ id, database, collection }) {
   return button("Undrop", {
     question: `Bring ${collection} back?`,
-    effect: "Its schema, indexes and flushed rows return. Its load and its grants do not.",
+    effect: "Its schema, indexes and rows return. Its load and its grants do not.",
     command: { verb: "collection undrop", options: { db: database, id } },
     role: "admin",
   });

@@ -90,7 +90,8 @@ impl<'a> BroadcastView<'a> {
         Ok(page.into_iter().map(|((_, id), _)| id).collect())
     }
 
-    /// Returns the pending tasks for the collection's own vchannels, in the order in which they are delivered.
+    /// Returns the pending tasks for the collection's own vchannels, in the order in which they are delivered. A drop
+    /// that awaits its flush is not due yet, and so is left out.
     pub fn undelivered(&self, collection_id: i64) -> io::Result<Vec<store::BroadcastTask>> {
         // Fast path: every DescribeCollection gets here, and reading one row is cheaper than a scan.
         if self.totals()?.pending == 0 {
@@ -98,7 +99,7 @@ impl<'a> BroadcastView<'a> {
         }
         let mut tasks = Vec::new();
         for id in self.pending_ids_for(collection_id, usize::MAX)? {
-            tasks.extend(self.task(id)?.filter(store::BroadcastTask::targets_shards));
+            tasks.extend(self.task(id)?.filter(|task| task.targets_shards() && !task.awaits_flush));
         }
         Ok(tasks)
     }
@@ -177,6 +178,7 @@ impl store::BroadcastTask {
 
     /// Returns the error detail for a caller that timed out waiting for this task.
     pub fn timeout_reason(&self) -> String {
-        format!("broadcast {} ({}) has not reached the streaming nodes", self.id, self.kind().as_str_name())
+        let state = if self.awaits_flush { "waits for a flush by" } else { "has not reached" };
+        format!("broadcast {} ({}) {state} the streaming nodes", self.id, self.kind().as_str_name())
     }
 }

@@ -13,7 +13,7 @@ use crate::state::collection::revision;
 use crate::state::context::{ApplyError, CommandContext};
 use crate::state::event::Event;
 use crate::state::tables::COLLECTIONS;
-use crate::state::{View, import, segment};
+use crate::state::{View, closing, import, segment};
 
 /// The first apply version that records the positions returned by the WALs.
 const WAL_POSITIONS_SINCE: u32 = 9;
@@ -34,6 +34,9 @@ pub(super) fn record(
         return Ok(());
     }
     let kind = task.kind();
+    if kind == MessageType::DropCollection {
+        return closing::on_acked(ctx, task, acks.iter().map(|(vchannel, _)| vchannel.as_str()));
+    }
     if kind == MessageType::TruncateCollection {
         for (vchannel, checkpoint) in decode_acks(acks) {
             segment::on_truncated(ctx, vchannel, checkpoint.time_tick)?;
@@ -85,10 +88,10 @@ fn update_collection(
     task: &store::BroadcastTask,
     acks: &[ChannelAck],
 ) -> Result<(), ApplyError> {
-    let created = i32::from(CollectionState::Created);
-    let Some(mut row) = COLLECTIONS.get(ctx.txn, &task.subject_id)?.filter(|row| row.state == created) else {
+    let Some(mut row) = COLLECTIONS.get(ctx.txn, &task.subject_id)? else { return Ok(()) };
+    if !closing::is_open(ctx.txn, &row)? {
         return Ok(());
-    };
+    }
     let mut changed = false;
     for (vchannel, checkpoint) in decode_acks(acks) {
         changed |= match task.kind() {
@@ -96,7 +99,9 @@ fn update_collection(
             _ => advance_updated_ts(&mut row, checkpoint.time_tick),
         };
     }
-    if changed {
+    if changed && row.state() == CollectionState::Dropping {
+        COLLECTIONS.put(ctx.txn, &row.id, &row);
+    } else if changed {
         revision::save(ctx, &mut row);
         let (database_id, collection_id, name) = (row.database_id, row.id, row.name);
         ctx.events.push(Event::CollectionAltered { database_id, collection_id, name });

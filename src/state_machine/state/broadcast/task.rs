@@ -166,6 +166,7 @@ pub(super) fn insert(
         creates: is_create,
         is_notice: ctx.apply_version >= NOTICES_SINCE && is_notice(command, origin),
         is_belated: matches!(origin, TaskOrigin::Catalog { is_backfill: true, .. }),
+        awaits_flush: false,
     };
     let property = |(key, value): &(String, String)| store::Property { key: key.clone(), value: value.clone() };
     let message = store::BroadcastMessage {
@@ -212,7 +213,7 @@ pub(super) fn begin(ctx: &mut CommandContext<'_, '_>, ids: &[i64]) -> TaskResult
     for &id in ids {
         let Some(mut row) = get_pending(ctx.txn, id)? else { continue };
         if !row.begun {
-            if lock::find_blocker(ctx.txn, &row)?.is_some() {
+            if row.awaits_flush || lock::find_blocker(ctx.txn, &row)?.is_some() {
                 continue;
             }
             row.begun = true;
@@ -232,6 +233,7 @@ pub(super) fn ack(ctx: &mut CommandContext<'_, '_>, command: &AckBroadcast) -> T
     }
     // After a restore, a WAL may have the message of an unbegun task. Its node would retry a rejected ack forever.
     let newly_begun = !std::mem::replace(&mut row.begun, true);
+    row.awaits_flush = false;
     let indexes: BTreeMap<String, usize> =
         row.channels.iter().enumerate().map(|(i, channel)| (channel.vchannel.clone(), i)).collect();
     let mut new_acks = Vec::new();

@@ -9,8 +9,8 @@ use super::checker::{Checker, RowCheck, count_rows, index_entry};
 use super::segments::data_rows;
 use crate::pb::store::{self, CollectionSnapshot, CollectionSnapshotState, Reference};
 use crate::state::collection_snapshot::{
-    DEFINITIONS, DUE, EXCLUDED_GROUP, EXPORTS, HOLDS, IN_PROGRESS, JOBS, NAMES, PINS, PROTECTING, SNAPSHOT_SEGMENTS,
-    SNAPSHOTS, TASKS, UNREAD,
+    DEFINITIONS, DUE, EXCLUDED_GROUP, EXPORTS, FLUSHING, HOLDS, IN_PROGRESS, JOBS, NAMES, PINS, PROTECTING,
+    SNAPSHOT_SEGMENTS, SNAPSHOTS, TASKS, UNREAD,
 };
 use crate::state::garbage::{DISCARDED_INDEXES, DISCARDED_SEGMENTS};
 use crate::state::tables::{COLLECTIONS, SEGMENT_INDEXES, SEGMENTS};
@@ -23,6 +23,11 @@ pub(super) fn check(checker: &mut Checker<'_>) {
         let snapshot = row.require_get(&SNAPSHOTS, &progress.snapshot_id)?;
         let is_taking = snapshot.is_none_or(|snapshot| snapshot.state() == CollectionSnapshotState::Taking);
         row.require(is_taking, "its snapshot is not being taken");
+        Ok(())
+    });
+    checker.for_each(&FLUSHING, |row, (_, id), _| {
+        let snapshot = row.require_get(&SNAPSHOTS, id)?;
+        row.require(snapshot.is_none_or(|snapshot| snapshot.is_flushing()), "its snapshot waits for no flush");
         Ok(())
     });
     checker.for_each(&SNAPSHOT_SEGMENTS, |row, (id, _, _), member| check_member(row, *id, &member));
@@ -71,6 +76,7 @@ fn check_snapshot(row: &mut RowCheck<'_>, id: i64, snapshot: &CollectionSnapshot
         row.require(job.is_none_or(|job| job.needs_snapshot()), "it has the pin of a restore that no longer reads it");
     }
     match snapshot.state() {
+        CollectionSnapshotState::Flushing => row.require_key(&FLUSHING, &(snapshot.collection_id, id)),
         CollectionSnapshotState::Taking => row.require_key(&IN_PROGRESS, &snapshot.collection_id),
         CollectionSnapshotState::Reading | CollectionSnapshotState::Ready => {
             let members = count_rows(row.read, &SNAPSHOT_SEGMENTS, &id)?.saturating_sub(count_rows(

@@ -6,9 +6,10 @@ use roost_machine::kv::Read;
 
 use super::checker::{Checker, count_rows, index_entry};
 use super::segments::data_rows;
-use crate::pb::store::{DroppedCollection, DroppedState};
+use crate::pb::store::{CollectionState, DroppedCollection, DroppedState};
+use crate::state::collection::closing::CLOSING;
 use crate::state::collection::undrop::{DEFINITIONS, DROPPED, DUE, KEPT_INDEXES, KEPT_PARTITIONS, KEPT_SEGMENTS};
-use crate::state::tables::SEGMENTS;
+use crate::state::tables::{COLLECTIONS, SEGMENTS, SUBJECT_BROADCASTS};
 
 pub(super) fn check(checker: &mut Checker<'_>) {
     let due = |id: &i64, row: DroppedCollection| row.due_since_ms.map(|since_ms| index_entry((since_ms, *id)));
@@ -20,6 +21,11 @@ pub(super) fn check(checker: &mut Checker<'_>) {
         row.require_count("segments", dropped.segments.cast_unsigned(), count_rows(row.read, &KEPT_SEGMENTS, id)?);
         row.require_count("rows", dropped.rows.cast_unsigned(), retained_rows(row.read, *id)?);
         row.require_key(&DEFINITIONS, id)
+    });
+    checker.for_each(&CLOSING, |row, id, closing| {
+        let state = row.require_get(&COLLECTIONS, id)?.map(|collection| collection.state());
+        row.require(state.is_none_or(|state| state == CollectionState::Dropping), "its collection is not dropped");
+        row.require_key(&SUBJECT_BROADCASTS, &(*id, closing.broadcast_id))
     });
     checker.for_each(&DEFINITIONS, |row, id, _| row.require_key(&DROPPED, id));
     checker.for_each(&KEPT_PARTITIONS, |row, (id, _), _| row.require_key(&DROPPED, id));

@@ -4,6 +4,7 @@ use super::checker::{Checker, enum_key, index_entry};
 use crate::pb::store::{self, BroadcastTask, PChannelState};
 use crate::state::ChannelNames;
 use crate::state::broadcast::LockName;
+use crate::state::closing::CLOSING;
 use crate::state::tables::*;
 
 pub(super) fn check(checker: &mut Checker<'_>) {
@@ -54,6 +55,9 @@ fn check_broadcasts(checker: &mut Checker<'_>) {
         if !task.is_pending() {
             totals.tombstones += 1;
             return Ok(());
+        }
+        if task.awaits_flush {
+            row.require_key(&CLOSING, &task.subject_id)?;
         }
         totals.pending += 1;
         totals.pending_bytes = totals.pending_bytes.saturating_add(task.bytes);

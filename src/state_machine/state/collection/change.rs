@@ -8,6 +8,7 @@ use super::add_field::{AddField, EnableDynamicField};
 use super::add_function::AddFunctionField;
 use super::add_struct::AddStructField;
 use super::alter_field::AlterField;
+use super::closing::CloseCollection;
 use super::drop::EraseCollection;
 use super::drop_field::DropField;
 use super::functions::ChangeFunction;
@@ -32,6 +33,7 @@ pub enum CollectionChange {
     DropField(DropField),
     AddStructField(AddStructField),
     AddFunctionField(Box<AddFunctionField>),
+    Close(CloseCollection),
 }
 
 impl CollectionChange {
@@ -50,6 +52,7 @@ impl CollectionChange {
             CollectionChange::DropField(_) => "drop_collection_field",
             CollectionChange::AddStructField(_) => "add_collection_struct_field",
             CollectionChange::AddFunctionField(_) => "add_function_field",
+            CollectionChange::Close(_) => "close_collection",
         }
     }
 
@@ -68,6 +71,7 @@ impl CollectionChange {
             CollectionChange::DropField(command) => command.apply(ctx),
             CollectionChange::AddStructField(command) => command.apply(ctx),
             CollectionChange::AddFunctionField(command) => command.apply(ctx),
+            CollectionChange::Close(command) => command.apply(ctx),
         }
     }
 }
@@ -88,6 +92,7 @@ impl fmt::Display for CollectionChange {
             CollectionChange::DropField(command) => command.fmt(f),
             CollectionChange::AddStructField(command) => command.fmt(f),
             CollectionChange::AddFunctionField(command) => command.fmt(f),
+            CollectionChange::Close(command) => command.fmt(f),
         }
     }
 }

@@ -1,16 +1,18 @@
-//! Drops a collection. Its name and quota are released immediately. A small collection is deleted by the same entry.
-//! For a large one, the leader proposes further batches, and the row stays in state Dropping until the last.
+//! Drops a collection. Its name and quota are released immediately. If a WAL knows the collection, its last
+//! writes are saved first (`closing`). One entry then deletes a small collection. For a large one, the leader proposes
+//! further batches, and the row stays in state Dropping until the last.
 
 use std::fmt;
 use std::io;
 
 use serde::{Deserialize, Serialize};
 
+use super::closing::{self, CLOSING};
 use super::{creator, lookup, undrop};
 use crate::error::Rejection;
 use crate::pb::store;
-use crate::state::broadcast::outbox;
-use crate::state::context::{CommandContext, CommandResult};
+use crate::state::broadcast::outbox::{self, DropMessage};
+use crate::state::context::{ApplyError, CommandContext, CommandResult};
 use crate::state::event::Event;
 use crate::state::limits::{ERASE_BATCH, test_scaled};
 use crate::state::reply::Reply;
@@ -49,8 +51,7 @@ impl DropCollection {
             return Err(Rejection::DropWithAliases { collection: row.name, aliases }.into());
         }
         let store::Collection { id, database_id, .. } = row;
-        outbox::collection_dropped(ctx, &row)?;
-        undrop::retain_collection(ctx, &database.name, &row)?;
+        let is_closing = announce_and_retain(ctx, &database.name, &row)?;
         file_resource::release(ctx, &row)?;
         totals::remove_capacity(ctx.txn, row.partitions.into(), row.shards)?;
         totals::remove_collection(ctx.txn)?;
@@ -60,7 +61,11 @@ impl DropCollection {
         DATABASE_COLLECTIONS.delete(ctx.txn, &(database_id, id));
         row.state = store::CollectionState::Dropping.into();
         let limit = if ctx.apply_version < BATCHED_DROP_SINCE { usize::MAX } else { test_scaled(ERASE_BATCH) };
-        if erase(ctx, &mut row, limit)? {
+        if is_closing {
+            load::remove(ctx.txn, id)?;
+            COLLECTIONS.put(ctx.txn, &id, &row);
+        }
+        if is_closing || erase(ctx, &mut row, limit)? {
             DROPPING.put(ctx.txn, &(database_id, id), &store::Present {});
         }
         collection_snapshot::on_collection_dropped(ctx, id)?;
@@ -70,17 +75,47 @@ impl DropCollection {
     }
 }
 
+/// Queues the drop's message, and keeps the definition for an undrop. Returns whether the collection is now closing.
+fn announce_and_retain(
+    ctx: &mut CommandContext<'_, '_>,
+    database: &str,
+    row: &store::Collection,
+) -> Result<bool, ApplyError> {
+    if ctx.apply_version < closing::SINCE {
+        outbox::collection_dropped(ctx, row)?;
+        undrop::retain_collection(ctx, database, row)?;
+        return Ok(false);
+    }
+    // This comes first, because it must see a truncation that the drop's message cancels.
+    undrop::retain_collection(ctx, database, row)?;
+    let message = outbox::collection_dropped(ctx, row)?;
+    let DropMessage::Held { broadcast_id } = message else {
+        undrop::record_last_writes(ctx.txn, row, message == DropMessage::Needless)?;
+        return Ok(false);
+    };
+    CLOSING.put(ctx.txn, &row.id, &store::ClosingCollection { broadcast_id, ..Default::default() });
+    Ok(true)
+}
+
 impl EraseCollection {
     pub(super) fn apply(self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
         let dropping = i32::from(store::CollectionState::Dropping);
         let row = COLLECTIONS.get(ctx.txn, &self.collection_id)?.filter(|row| row.state == dropping);
-        let Some(mut row) = row else { return Ok(Reply::CollectionErased { more: false }) };
-        let more = erase(ctx, &mut row, test_scaled(ERASE_BATCH))?;
-        if !more {
-            DROPPING.delete(ctx.txn, &(row.database_id, row.id));
-        }
+        let more = match row {
+            Some(row) if !closing::is_closing(ctx.txn, row.id)? => erase_next(ctx, row)?,
+            _ => false,
+        };
         Ok(Reply::CollectionErased { more })
     }
+}
+
+/// Erases one batch of a collection in state Dropping. Returns true if more remain.
+pub(super) fn erase_next(ctx: &mut CommandContext<'_, '_>, mut row: store::Collection) -> io::Result<bool> {
+    let more = erase(ctx, &mut row, test_scaled(ERASE_BATCH))?;
+    if !more {
+        DROPPING.delete(ctx.txn, &(row.database_id, row.id));
+    }
+    Ok(more)
 }
 
 /// Deletes up to `limit` each of segments, partitions and indexes, and finally the collection. Returns true if more

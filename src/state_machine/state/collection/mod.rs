@@ -7,6 +7,7 @@ mod add_struct;
 mod alter_field;
 pub(super) mod alterable;
 mod change;
+pub mod closing;
 mod conditional;
 mod create;
 mod creator;

@@ -1,12 +1,13 @@
 //! Commands for collection snapshots.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
 use super::{
     AssignCopy, CreateSnapshot, EXPORTS, ExportProgress, ExportSnapshot, IngestBatch, JOBS, RestoreBundle,
-    RestoreSnapshot, SNAPSHOTS, SnapshotResult, copy, export, lifecycle, restore,
+    RestoreSnapshot, SNAPSHOTS, SnapshotResult, copy, cut, export, lifecycle, restore,
 };
 use crate::state::context::{CommandContext, CommandResult};
 use crate::state::reply::Reply;
@@ -14,6 +15,7 @@ use crate::state::reply::Reply;
 /// The Raft log stores variants by index: only append variants, never reorder, change or remove them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SnapshotCommand {
+    /// Only for the apply versions without `Begin`.
     Create(CreateSnapshot),
     /// Dropping a missing snapshot succeeds.
     Drop {
@@ -42,7 +44,7 @@ pub enum SnapshotCommand {
         task: u64,
         attempt: i64,
     },
-    /// Aborts a restore or an export whose files are not all copied yet.
+    /// Aborts a restore or an export whose files are not all copied yet, or a snapshot that waits for its flush.
     Fail {
         job: i64,
         reason: String,
@@ -56,6 +58,13 @@ pub enum SnapshotCommand {
     Ingest(IngestBatch),
     Export(ExportSnapshot),
     ReportExport(ExportProgress),
+    /// Creates a snapshot that waits for its flush.
+    Begin(CreateSnapshot),
+    /// The leader has flushed the snapshot's collection up to this time tick in each vchannel.
+    Cut {
+        id: i64,
+        cut: BTreeMap<String, u64>,
+    },
 }
 
 /// Where a bundle is, as a caller has named it.
@@ -87,7 +96,8 @@ pub enum SnapshotReply {
 impl SnapshotCommand {
     pub fn name(&self) -> &'static str {
         match self {
-            SnapshotCommand::Create(_) => "create_collection_snapshot",
+            SnapshotCommand::Create(_) | SnapshotCommand::Begin(_) => "create_collection_snapshot",
+            SnapshotCommand::Cut { .. } => "cut_collection_snapshot",
             SnapshotCommand::Drop { .. } => "drop_collection_snapshot",
             SnapshotCommand::Pin { .. } => "pin_collection_snapshot",
             SnapshotCommand::Unpin { .. } => "unpin_collection_snapshot",
@@ -115,10 +125,9 @@ impl SnapshotCommand {
             SnapshotCommand::Advance { id } => advance(ctx, *id),
             SnapshotCommand::Assign(command) => command.apply(ctx),
             SnapshotCommand::Finish { job, task, attempt } => copy::finish(ctx, *job, *task, *attempt),
-            SnapshotCommand::Fail { job, reason } => match EXPORTS.get(ctx.txn, job)? {
-                Some(job) => export::fail(ctx, job, reason),
-                None => restore::abort(ctx, *job, reason),
-            },
+            SnapshotCommand::Fail { job, reason } => fail(ctx, *job, reason),
+            SnapshotCommand::Begin(command) => cut::begin(ctx, command),
+            SnapshotCommand::Cut { id, cut } => cut::take(ctx, *id, cut),
             SnapshotCommand::Claim { job, task } => copy::claim(ctx, *job, *task),
             SnapshotCommand::RestoreBundle(command) => return command.apply(ctx),
             SnapshotCommand::Ingest(command) => command.apply(ctx),
@@ -126,6 +135,17 @@ impl SnapshotCommand {
             SnapshotCommand::ReportExport(command) => command.apply(ctx),
         }
         .map(Reply::CollectionSnapshot)
+    }
+}
+
+fn fail(ctx: &mut CommandContext<'_, '_>, id: i64, reason: &str) -> SnapshotResult {
+    if let Some(row) = SNAPSHOTS.get(ctx.txn, &id)?.filter(|row| row.is_flushing()) {
+        lifecycle::begin_drop(ctx, row, reason)?;
+        return Ok(SnapshotReply::Done);
+    }
+    match EXPORTS.get(ctx.txn, &id)? {
+        Some(job) => export::fail(ctx, job, reason),
+        None => restore::abort(ctx, id, reason),
     }
 }
 
@@ -144,7 +164,9 @@ fn advance(ctx: &mut CommandContext<'_, '_>, id: i64) -> SnapshotResult {
 impl fmt::Display for SnapshotCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            SnapshotCommand::Create(CreateSnapshot { collection_id, name, .. }) => {
+            SnapshotCommand::Cut { id, .. } => write!(f, "cut snapshot id={id}"),
+            SnapshotCommand::Create(CreateSnapshot { collection_id, name, .. })
+            | SnapshotCommand::Begin(CreateSnapshot { collection_id, name, .. }) => {
                 write!(f, "create snapshot {} collection={collection_id}", name.escape_debug())
             }
             SnapshotCommand::Drop { collection_id, name } => {

@@ -43,38 +43,42 @@ pub struct CreateSnapshot {
 }
 
 impl CreateSnapshot {
+    /// Takes what precedes the checkpoints, without a flush.
     pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> SnapshotResult {
+        let collection = self.check(ctx)?;
+        if IN_PROGRESS.get(ctx.txn, &collection.id)?.is_some() {
+            return Err(busy(collection.id, "another snapshot of it is being taken"));
+        }
+        check_not_changing(ctx.txn, &collection, ctx.apply_version)?;
+        let mut row = self.new_row(ctx, &collection)?;
+        let id = row.id;
+        describe(ctx.txn, &mut row, collection)?;
+        begin_copy(ctx, row)?;
+        Ok(SnapshotReply::Created { id })
+    }
+
+    /// Returns the collection.
+    pub(super) fn check(&self, ctx: &mut CommandContext<'_, '_>) -> Result<store::Collection, ApplyError> {
         use_feature(ctx, Feature::Snapshots)?;
         self.validate(ctx.txn, ctx.apply_version)?;
-        let collection = collection::find_by_id(ctx.txn, self.collection_id)?;
-        check_not_busy(ctx.txn, &collection, ctx.apply_version)?;
-        let partitions = PARTITIONS.page(ctx.txn, &collection.id, None, collection.partitions as usize)?;
-        let partitions: Vec<store::Partition> = partitions.into_iter().map(|(_, partition)| partition).collect();
-        let indexes = index::list(ctx.txn, collection.id)?;
-        let row = store::CollectionSnapshot {
+        collection::find_by_id(ctx.txn, self.collection_id)
+    }
+
+    pub(super) fn new_row(
+        &self,
+        ctx: &mut CommandContext<'_, '_>,
+        collection: &store::Collection,
+    ) -> Result<store::CollectionSnapshot, ApplyError> {
+        Ok(store::CollectionSnapshot {
             id: id::alloc(ctx, 1)?,
             collection_id: collection.id,
             name: self.name.clone(),
             description: self.description.clone(),
-            state: CollectionSnapshotState::Taking.into(),
             created_ms: ctx.now_ms,
             protected_until_ms: if self.protection_ms == 0 { 0 } else { ctx.now_ms.saturating_add(self.protection_ms) },
-            positions: checkpoints(ctx.txn, &collection)?,
-            partitions: partitions.iter().map(|partition| partition.id).collect(),
-            indexes: indexes.iter().map(|index| index.id).collect(),
-            pins: Vec::new(),
-            size: None,
-            database: DATABASES.get_or_default(ctx.txn, &collection.database_id)?.name,
-            collection: collection.name.clone(),
-            bundle: None,
-        };
-        let id = row.id;
-        DEFINITIONS.put(ctx.txn, &id, &store::SnapshotDefinition { collection: Some(collection), partitions, indexes });
-        let progress = store::SnapshotProgress { snapshot_id: id, after_partition: i64::MIN, ..Default::default() };
-        IN_PROGRESS.put(ctx.txn, &row.collection_id, &progress);
-        save(ctx, &row)?;
-        copy_batch(ctx, row)?;
-        Ok(SnapshotReply::Created { id })
+            positions: checkpoints(ctx.txn, collection)?,
+            ..store::CollectionSnapshot::default()
+        })
     }
 
     fn validate(&self, read: &dyn Read, apply_version: u32) -> Result<(), ApplyError> {
@@ -101,6 +105,32 @@ impl CreateSnapshot {
     }
 }
 
+/// Copies the collection's names, partitions and indexes.
+pub(super) fn describe(
+    txn: &mut Txn<'_>,
+    row: &mut store::CollectionSnapshot,
+    collection: store::Collection,
+) -> io::Result<()> {
+    let partitions = PARTITIONS.page(txn, &collection.id, None, collection.partitions as usize)?;
+    let partitions: Vec<store::Partition> = partitions.into_iter().map(|(_, partition)| partition).collect();
+    let indexes = index::list(txn, collection.id)?;
+    row.partitions = partitions.iter().map(|partition| partition.id).collect();
+    row.indexes = indexes.iter().map(|index| index.id).collect();
+    row.database = DATABASES.get_or_default(txn, &collection.database_id)?.name;
+    row.collection.clone_from(&collection.name);
+    DEFINITIONS.put(txn, &row.id, &store::SnapshotDefinition { collection: Some(collection), partitions, indexes });
+    Ok(())
+}
+
+/// Fixes the snapshot's segments as they are now, and copies the first batch.
+pub(super) fn begin_copy(ctx: &mut CommandContext<'_, '_>, mut row: store::CollectionSnapshot) -> io::Result<()> {
+    row.set_state(CollectionSnapshotState::Taking);
+    let progress = store::SnapshotProgress { snapshot_id: row.id, after_partition: i64::MIN, ..Default::default() };
+    IN_PROGRESS.put(ctx.txn, &row.collection_id, &progress);
+    save(ctx, &row)?;
+    copy_batch(ctx, row)
+}
+
 /// No table lists Storage V3 segments by collection. If there are too many to scan, assume the collection has some.
 fn may_use_storage_v3(read: &dyn Read, collection_id: i64) -> io::Result<bool> {
     let segments = SegmentView::new(read).v3_segments(BATCH_SIZE)?;
@@ -108,24 +138,28 @@ fn may_use_storage_v3(read: &dyn Read, collection_id: i64) -> io::Result<bool> {
 }
 
 /// Rejects a collection whose segments are in the middle of an operation that spans several Raft entries.
-fn check_not_busy(read: &dyn Read, collection: &store::Collection, apply_version: u32) -> Result<(), ApplyError> {
-    let id = collection.id;
-    let reason = if IN_PROGRESS.get(read, &id)?.is_some() {
-        "another snapshot of it is being taken"
-    } else if SnapshotView::new(read).is_restoring(id)? {
-        "it is being restored"
-    } else if is_truncating(read, collection, apply_version)? {
-        "it is being truncated"
-    } else {
-        return Ok(());
-    };
-    Err(Rejection::Unavailable { detail: format!("no snapshot of collection {id} now: {reason}") }.into())
+pub(super) fn check_not_changing(
+    read: &dyn Read,
+    collection: &store::Collection,
+    apply_version: u32,
+) -> Result<(), ApplyError> {
+    if SnapshotView::new(read).is_restoring(collection.id)? {
+        return Err(busy(collection.id, "it is being restored"));
+    }
+    if is_truncating(read, collection, apply_version)? {
+        return Err(busy(collection.id, "it is being truncated"));
+    }
+    Ok(())
+}
+
+fn busy(collection_id: i64, reason: &str) -> ApplyError {
+    Rejection::Unavailable { detail: format!("no snapshot of collection {collection_id} now: {reason}") }.into()
 }
 
 /// The first apply version that assumes a truncation is pending if there are too many broadcasts to scan.
 const ASSUME_TRUNCATING_SINCE: u32 = 11;
 
-fn is_truncating(read: &dyn Read, collection: &store::Collection, apply_version: u32) -> io::Result<bool> {
+pub(super) fn is_truncating(read: &dyn Read, collection: &store::Collection, apply_version: u32) -> io::Result<bool> {
     for vchannel in &collection.vchannels {
         if TRUNCATIONS.get(read, vchannel)?.is_some() {
             return Ok(true);
@@ -144,7 +178,7 @@ fn is_truncating(read: &dyn Read, collection: &store::Collection, apply_version:
     Ok(false)
 }
 
-fn checkpoints(read: &dyn Read, collection: &store::Collection) -> Result<Vec<MsgPosition>, ApplyError> {
+pub(super) fn checkpoints(read: &dyn Read, collection: &store::Collection) -> Result<Vec<MsgPosition>, ApplyError> {
     let missing = || Rejection::Internal { detail: "no valid channel seek position for snapshot".to_owned() };
     let mut positions = Vec::with_capacity(collection.vchannels.len());
     for vchannel in &collection.vchannels {
@@ -256,7 +290,7 @@ pub(super) fn add_member(
     SNAPSHOT_SEGMENTS.put(txn, &(row.id, group, segment.id), member);
 }
 
-/// As in Milvus, a segment must start before its channel's checkpoint: deletes of later rows may not be flushed yet.
+/// A segment must start before the cut in its vchannel, and then it also ends there.
 fn includes(row: &store::CollectionSnapshot, segment: &store::Segment) -> bool {
     let is_hidden = segment.importing || (segment.invisible && segment.created_by_compaction);
     // The segments of a dropped partition may still be live for a moment.

@@ -7,8 +7,8 @@ use roost_machine::kv::Read;
 
 use super::create::{self, MAX_SNAPSHOTS};
 use super::{
-    BATCH_SIZE, DEFINITIONS, HOLDS, IN_PROGRESS, NAMES, PINS, SNAPSHOT_SEGMENTS, SNAPSHOTS, SnapshotReply,
-    SnapshotResult, SnapshotView, emit_changed, remove, restore, save,
+    BATCH_SIZE, DEFINITIONS, FLUSHING, HOLDS, IN_PROGRESS, NAMES, PINS, SNAPSHOT_SEGMENTS, SNAPSHOTS, SnapshotReply,
+    SnapshotResult, SnapshotView, cut, emit_changed, remove, restore, save,
 };
 use crate::error::Rejection;
 use crate::pb::store::{self, CollectionSnapshotState, CollectionState};
@@ -99,6 +99,7 @@ pub(in crate::state) fn on_collection_dropped(ctx: &mut CommandContext<'_, '_>, 
 
 pub(super) fn advance(ctx: &mut CommandContext<'_, '_>, row: store::CollectionSnapshot) -> io::Result<()> {
     match row.state() {
+        CollectionSnapshotState::Flushing => cut::expire(ctx, row),
         CollectionSnapshotState::Taking => create::copy_batch(ctx, row),
         CollectionSnapshotState::Reading | CollectionSnapshotState::Ready => save_or_drop(ctx, row),
         CollectionSnapshotState::Dropping | CollectionSnapshotState::Unspecified => purge_batch(ctx, &row),
@@ -126,9 +127,16 @@ fn clear_expired(row: &mut store::CollectionSnapshot, now_ms: u64) {
 }
 
 /// Marks the snapshot as dropping, which frees its name. The leader then deletes its rows in batches.
-fn begin_drop(ctx: &mut CommandContext<'_, '_>, mut row: store::CollectionSnapshot, reason: &str) -> io::Result<()> {
+pub(super) fn begin_drop(
+    ctx: &mut CommandContext<'_, '_>,
+    mut row: store::CollectionSnapshot,
+    reason: &str,
+) -> io::Result<()> {
     if row.state() == CollectionSnapshotState::Taking {
         IN_PROGRESS.delete(ctx.txn, &row.collection_id);
+    }
+    if row.is_flushing() {
+        FLUSHING.delete(ctx.txn, &(row.collection_id, row.id));
     }
     row.set_state(CollectionSnapshotState::Dropping);
     row.protected_until_ms = 0;

@@ -5,14 +5,15 @@
 //! creates a new collection, and data nodes or the leader copy the files into hidden segments of that collection. A
 //! *bundle* is a copy of a snapshot and its files outside the cluster.
 //!
-//! - `command`: the commands; `create`: copies the metadata; `lifecycle`: pins, drops and expiry;
-//! - `restore`: the stages of a restore job; `copy`: the job's copy tasks;
+//! - `command`: the commands; `cut`: the flush; `create`: copies the metadata;
+//! - `lifecycle`: pins, drops and expiry; `restore`: the stages of a restore job; `copy`: the job's copy tasks;
 //! - `export`: jobs that write a bundle; `ingest`: snapshots that the leader reads from files;
 //! - `view`: queries for services, compaction and garbage collection.
 
 mod command;
 mod copy;
 mod create;
+mod cut;
 mod export;
 mod ingest;
 mod lifecycle;
@@ -32,6 +33,8 @@ pub use command::{BundleAddress, SnapshotCommand, SnapshotReply};
 pub use copy::{AssignCopy, LEADER_NODE};
 pub(super) use create::before_segment_write;
 pub use create::{CreateSnapshot, JSON_FORMAT_MIN};
+pub use cut::CUT_SINCE;
+pub(super) use cut::on_rows_changed;
 pub use export::{ExportProgress, ExportSnapshot};
 pub(super) use ingest::insert_migrated;
 pub use ingest::{IngestBatch, RestoreBundle};
@@ -59,6 +62,8 @@ pub(super) const SNAPSHOT_SEGMENTS: Table<(i64, u8, i64), store::SnapshotSegment
     Table::new(0x47, "snapshot's segment");
 /// The ids whose files garbage collection must keep. Keyed by segment id or index build id, snapshot.
 pub(super) const HOLDS: Table<(i64, i64), store::Present> = Table::new(0x48, "snapshot's hold");
+/// The snapshots that wait for their flush. Keyed by collection, snapshot.
+pub(super) const FLUSHING: Table<(i64, i64), store::SnapshotFlush> = Table::new(0x3e, "flushing snapshot");
 /// The progress of snapshots that are being created. Keyed by collection.
 pub(super) const IN_PROGRESS: Table<i64, store::SnapshotProgress> = Table::new(0x49, "snapshot's progress");
 /// The snapshots that protect their segments from compaction. Keyed by collection, snapshot.
@@ -99,6 +104,10 @@ impl store::CollectionSnapshot {
         self.state() == CollectionSnapshotState::Reading
     }
 
+    pub fn is_flushing(&self) -> bool {
+        self.state() == CollectionSnapshotState::Flushing
+    }
+
     pub(super) fn unread_key(&self) -> Option<(i64, i64)> {
         (self.is_reading() && self.bundle.is_none()).then_some((self.collection_id, self.id))
     }
@@ -109,6 +118,9 @@ impl store::CollectionSnapshot {
     }
 
     pub(super) fn due_ms(&self) -> Option<u64> {
+        if self.is_flushing() {
+            return Some(self.created_ms.saturating_add(cut::FLUSH_TIMEOUT_MS));
+        }
         if !self.is_ready() && !self.is_reading() {
             return Some(DUE_NOW);
         }

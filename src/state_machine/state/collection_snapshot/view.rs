@@ -5,7 +5,7 @@ use std::io;
 use roost_machine::kv::Read;
 
 use super::{
-    BATCH_SIZE, DATA_GROUP, DEFINITIONS, DUE, EXPORTS, HOLDS, IN_PROGRESS, JOBS, L0_GROUP, NAMES, PROTECTING,
+    BATCH_SIZE, DATA_GROUP, DEFINITIONS, DUE, EXPORTS, FLUSHING, HOLDS, IN_PROGRESS, JOBS, L0_GROUP, NAMES, PROTECTING,
     SNAPSHOT_SEGMENTS, SNAPSHOTS, TASKS, UNREAD,
 };
 use crate::pb::common::SegmentState;
@@ -74,6 +74,20 @@ impl<'a> SnapshotView<'a> {
         Ok(IN_PROGRESS.get(self.read, &collection_id)?.is_some())
     }
 
+    /// Returns the (collection id, snapshot id) of the snapshots that wait for a flush, of one collection or of all.
+    pub fn flushing(&self, collection_id: Option<i64>) -> io::Result<Vec<(i64, i64)>> {
+        let page = match collection_id {
+            Some(id) => FLUSHING.page(self.read, &id, None, usize::MAX)?,
+            None => FLUSHING.page(self.read, &(), None, usize::MAX)?,
+        };
+        Ok(page.into_iter().map(|(key, _)| key).collect())
+    }
+
+    /// Returns the oldest snapshot of the collection that waits for its flush. Newer sorts and compactions wait for it.
+    pub fn oldest_flushing(&self, collection_id: i64) -> io::Result<Option<i64>> {
+        Ok(FLUSHING.page(self.read, &collection_id, None, 1)?.pop().map(|((_, id), _)| id))
+    }
+
     pub fn definition(&self, id: i64) -> io::Result<store::SnapshotDefinition> {
         DEFINITIONS.get(self.read, &id)?.ok_or_else(|| DEFINITIONS.missing(&id))
     }
@@ -98,7 +112,10 @@ impl<'a> SnapshotView<'a> {
     pub fn protection(&self, collection_id: i64) -> io::Result<CompactionProtection<'a>> {
         let newest = PROTECTING.page(self.read, &collection_id, None, usize::MAX)?.pop().map(|((_, id), _)| id);
         let is_creating = match newest {
-            Some(id) => IN_PROGRESS.get(self.read, &collection_id)?.is_some_and(|progress| progress.snapshot_id == id),
+            Some(id) => {
+                IN_PROGRESS.get(self.read, &collection_id)?.is_some_and(|progress| progress.snapshot_id == id)
+                    || FLUSHING.get(self.read, &(collection_id, id))?.is_some()
+            }
             None => false,
         };
         Ok(CompactionProtection { read: self.read, newest, is_creating })

@@ -130,6 +130,7 @@ pub(in crate::state) fn on_commit_acked(
     for row in segments.replaced {
         segment::write(ctx.txn, &store::Segment { importing: false, awaits_commit: false, ..row })?;
     }
+    crate::state::collection_snapshot::on_rows_changed(ctx.txn, job.collection_id, timestamps.values().max().copied())?;
     ctx.events.push(Event::SegmentsChanged { collection_id: job.collection_id });
     end::set_completed(ctx, job)
 }

@@ -15,8 +15,8 @@ use crate::pb::store::{self, CollectionState, ImportStage};
 use crate::state::broadcast::BroadcastView;
 use crate::state::context::{ApplyError, CommandContext};
 use crate::state::event::Event;
-use crate::state::segment;
 use crate::state::tables::{COLLECTIONS, PARTITIONS, SEGMENTS, TRUNCATIONS};
+use crate::state::{collection_snapshot, segment};
 
 type ImportResult = Result<ImportReply, ApplyError>;
 
@@ -94,6 +94,7 @@ pub(super) fn complete(ctx: &mut CommandContext<'_, '_>, id: i64) -> ImportResul
 }
 
 pub(super) fn set_completed(ctx: &mut CommandContext<'_, '_>, mut job: store::ImportJob) -> Result<(), ApplyError> {
+    collection_snapshot::on_rows_changed(ctx.txn, job.collection_id, Some(job.data_ts))?;
     job.set_stage(ImportStage::Completed);
     job.ended_ms = ctx.now_ms;
     job.tasks_left = 0;

@@ -13,7 +13,7 @@ use crate::pb::common::SegmentState;
 use crate::pb::msg::MsgPosition;
 use crate::pb::store;
 use crate::state::broadcast::message::to_pchannel;
-use crate::state::collection::undrop;
+use crate::state::collection::{closing, undrop};
 use crate::state::context::{ApplyError, CommandContext};
 use crate::state::event::Event;
 use crate::state::limits::test_scaled;
@@ -116,9 +116,10 @@ pub fn collection_of(vchannel: &str) -> Option<i64> {
 /// Whether the collection exists and the vchannel is not dropped, replaced by an undrop, or newer than a restored
 /// backup.
 pub(super) fn is_channel_live(read: &dyn Read, collection_id: i64, vchannel: &str) -> io::Result<bool> {
-    let created = i32::from(store::CollectionState::Created);
-    let row = COLLECTIONS.get(read, &collection_id)?;
-    let Some(row) = row.filter(|row| row.state == created && !row.has_retired(vchannel)) else { return Ok(false) };
+    let Some(row) = COLLECTIONS.get(read, &collection_id)? else { return Ok(false) };
+    if !closing::is_open(read, &row)? || row.has_retired(vchannel) {
+        return Ok(false);
+    }
     if !row.vchannels.iter().any(|name| name == vchannel) && quarantine::expects_replay(read)? {
         return Ok(false);
     }
@@ -161,7 +162,12 @@ pub(super) fn check_owner(ctx: &CommandContext<'_, '_>, vchannel: &str, node: i6
 /// Drops a vchannel. A repeated call drops segments again, because delayed calls may have added some since.
 pub(super) fn drop_channel(ctx: &mut CommandContext<'_, '_>, vchannel: &str) -> Result<SegmentReply, ApplyError> {
     check_vchannel_name(vchannel)?;
-    if is_channel_live(ctx.txn, collection_of(vchannel).unwrap_or_default(), vchannel)? {
+    let collection_id = collection_of(vchannel).unwrap_or_default();
+    // The end of the closing drops all shards together.
+    if closing::is_closing(ctx.txn, collection_id)? {
+        return Ok(SegmentReply::Done);
+    }
+    if is_channel_live(ctx.txn, collection_id, vchannel)? {
         let dropped =
             MsgPosition { channel_name: vchannel.to_owned(), timestamp: DROPPED_TS, ..MsgPosition::default() };
         put(ctx.txn, &vchannel.to_owned(), dropped);
@@ -180,7 +186,7 @@ pub(in crate::state) fn drop_batch(ctx: &mut CommandContext<'_, '_>, vchannel: &
         let page = CHANNEL_SEGMENTS.page(ctx.txn, &(name.clone(), state_key(state)), None, remaining)?;
         for ((_, (_, id)), _) in &page {
             let row = SEGMENTS.get(ctx.txn, id)?.ok_or_else(|| SEGMENTS.missing(id))?;
-            undrop::retain_segment(ctx.txn, &row)?;
+            undrop::retain_segment(ctx, &row)?;
             rows::drop_segment(ctx, row)?;
         }
         remaining = remaining.saturating_sub(page.len());

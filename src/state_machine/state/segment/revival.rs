@@ -8,7 +8,7 @@ use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::msg::MsgPosition;
 use crate::pb::store;
 use crate::state::context::CommandContext;
-use crate::state::quarantine;
+use crate::state::{closing, quarantine};
 
 /// Returns the trailing number of a vchannel name. That number modulo the shard count is the shard.
 pub(in crate::state) fn shard_of(vchannel: &str) -> Option<u32> {
@@ -40,8 +40,9 @@ pub(in crate::state) fn revive(
     };
     // A segment that was still growing stays invisible until it is sorted, like any newly flushed segment.
     let is_unsorted = old.created_by_streaming && !old.sorted && old.level() != SegmentLevel::L0;
+    let may_have_grown = ctx.apply_version >= closing::SINCE || quarantine::expects_replay(ctx.txn)?;
     let row = store::Segment {
-        invisible: old.invisible || (is_unsorted && quarantine::expects_replay(ctx.txn)?),
+        invisible: old.invisible || (is_unsorted && may_have_grown),
         vchannel: vchannel.to_owned(),
         state: SegmentState::Flushed.into(),
         dropped_at_ms: 0,

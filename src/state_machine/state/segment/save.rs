@@ -8,7 +8,7 @@ use super::{FilesChange, SegmentReply, WalPosition, format, revival, rows};
 use crate::error::Rejection;
 use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::store;
-use crate::state::collection::undrop;
+use crate::state::collection::{closing, undrop};
 use crate::state::collection_snapshot::SnapshotView;
 use crate::state::context::{ApplyError, CommandContext};
 use crate::state::tables::SEGMENTS;
@@ -44,6 +44,10 @@ impl SaveSegment {
     pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<SegmentReply, ApplyError> {
         check_vchannel_name(&self.vchannel)?;
         check_owner(ctx, &self.vchannel, self.node)?;
+        // A node that reads a drop saves its buffers as dropped. An undrop needs them.
+        if self.dropped && closing::is_closing(ctx.txn, self.collection_id)? {
+            return SaveSegment { dropped: false, flushed: true, ..self.clone() }.apply(ctx);
+        }
         let is_l0 = self.level == i32::from(SegmentLevel::L0);
         let row = match SEGMENTS.get(ctx.txn, &self.segment_id)? {
             Some(row) => row,
@@ -52,6 +56,9 @@ impl SaveSegment {
         };
         // An undrop of the collection may have moved the segment to a new vchannel since the report was sent.
         let has_moved = ctx.apply_version >= undrop::UNDROP_SINCE && revival::precedes(&self.vchannel, &row.vchannel);
+        if row.state() == SegmentState::Dropped && !self.dropped && self.is_newer(&row) {
+            undrop::on_late_save(ctx.txn, &row)?;
+        }
         if !has_moved && !self.is_stale(&row, is_l0) && !SnapshotView::new(ctx.txn).is_hidden(&row)? {
             if row.files_revision != self.files.base {
                 return Ok(SegmentReply::Conflict);
@@ -77,6 +84,10 @@ impl SaveSegment {
             rows::mark_dropped(&mut row, ctx.now_ms);
         }
         Ok(row)
+    }
+
+    fn is_newer(&self, row: &store::Segment) -> bool {
+        self.checkpoint.as_ref().map(|checkpoint| checkpoint.timestamp) > row.end_ts()
     }
 
     /// Whether the segment is already newer than this command.

@@ -9,7 +9,7 @@ use super::{DROP_BATCH_SIZE, SegmentReply, collection_of, rows, state_key};
 use crate::error::Rejection;
 use crate::pb::common::SegmentState;
 use crate::pb::store;
-use crate::state::collection_snapshot::SnapshotView;
+use crate::state::collection_snapshot::{self, SnapshotView};
 use crate::state::context::{ApplyError, CommandContext};
 use crate::state::event::Event;
 use crate::state::limits::test_scaled;
@@ -80,6 +80,7 @@ pub(in crate::state) fn on_partition_dropped(
     partition_id: i64,
 ) -> Result<(), ApplyError> {
     task::on_partition_dropped(ctx.txn, collection_id, partition_id)?;
+    collection_snapshot::on_rows_changed(ctx.txn, collection_id, None)?;
     sweep_partition(ctx, (collection_id, partition_id), &store::SegmentSweep::default())?;
     Ok(())
 }
@@ -127,6 +128,7 @@ pub(in crate::state) fn on_truncated(
     vchannel: &str,
     until_ts: u64,
 ) -> Result<(), ApplyError> {
+    collection_snapshot::on_rows_changed(ctx.txn, collection_of(vchannel).unwrap_or_default(), Some(until_ts))?;
     let vchannel = vchannel.to_owned();
     let old_ts = TRUNCATIONS.get_or_default(ctx.txn, &vchannel)?.until_ts;
     TRUNCATIONS.put(ctx.txn, &vchannel, &store::Truncation { until_ts: until_ts.max(old_ts) });

@@ -89,6 +89,7 @@ pub(super) fn is_blocked(read: &dyn Read, task: &store::Task) -> io::Result<bool
     let store::Task { id, partition_id, ref vchannel, .. } = *task;
     match task.kind() {
         _ if task.node != 0 => Ok(false),
+        _ if awaited_snapshot(read, task)?.is_some() => Ok(true),
         TaskKind::L0Compaction => Ok(has_task(read, &[TaskKind::Sort], vchannel, partition_id)?
             || is_behind(read, &MERGE_KINDS, vchannel, (id, partition_id))?),
         TaskKind::Merge | TaskKind::Cluster => is_behind(read, &L0_KINDS, vchannel, (id, partition_id)),
@@ -103,6 +104,14 @@ pub(super) fn is_blocked(read: &dyn Read, task: &store::Task) -> io::Result<bool
         }
         _ => Ok(false),
     }
+}
+
+/// Returns the snapshot whose flush the task waits for, because it could mix rows from both sides of the cut.
+fn awaited_snapshot(read: &dyn Read, task: &store::Task) -> io::Result<Option<i64>> {
+    if !REPLACING_KINDS.contains(&task.kind()) {
+        return Ok(None);
+    }
+    Ok(SnapshotView::new(read).oldest_flushing(task.collection_id)?.filter(|id| *id < task.id))
 }
 
 /// Whether a task will replace the segment.

@@ -291,7 +291,11 @@ impl World<'_> {
             return Ok(());
         }
         self.check_snapshot().await?;
-        self.flush().await?;
+        self.insert().await?;
+        self.delete_rows().await?;
+        if self.has_older_version() {
+            self.flush().await?;
+        }
         self.renew_channels(with_backup).await
     }
 
@@ -300,6 +304,7 @@ impl World<'_> {
         self.site.command(&format!("collection drop {COLLECTION}")).await?;
         self.backup = None;
         if with_backup {
+            self.wait_for_broadcasts().await?;
             self.backup = Some(TrackedBackup { dropped_rows: Some(self.model.rows.clone()), ..self.back_up().await? });
         }
         self.undrop().await
@@ -314,7 +319,9 @@ impl World<'_> {
 
     /// An undrop that has timed out may have succeeded, so only the list of collections tells the result.
     async fn try_undrop(&self) -> Result<(), String> {
-        let undrop = format!("collection undrop --id {}", self.collection.collection_id);
+        // The rows must be complete even then: these steps flush where the drop cannot.
+        let consent = if self.has_older_version() || self.was_restored { " --allow-incomplete" } else { "" };
+        let undrop = format!("collection undrop --id {}{consent}", self.collection.collection_id);
         let refusal = self.site.try_command(&undrop).await.err().map(|error| error.text);
         if refusal.as_ref().is_some_and(|text| text.contains("pause and then release garbage collection")) {
             self.end_store_errors().map_err(|error| error.to_string())?;

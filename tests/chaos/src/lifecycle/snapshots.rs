@@ -28,7 +28,8 @@ impl World<'_> {
             return Ok(());
         }
         self.check_snapshot().await?;
-        self.flush().await?;
+        self.insert().await?;
+        self.delete_rows().await?;
         let name = self.model.next_name();
         self.site
             .command_until(
@@ -37,6 +38,12 @@ impl World<'_> {
                 &name,
             )
             .await?;
+        // A command that has timed out leaves its snapshot to the leader.
+        insist(Promise::Progress, async || {
+            let show = format!("collection-snapshot show {COLLECTION} {name}");
+            self.site.try_command(&show).await.map_err(|error| error.text)
+        })
+        .await?;
         let (rows, uncertain_rows) = (self.model.rows.clone(), self.model.uncertain_rows.clone());
         self.snapshot = Some(TrackedSnapshot { name, rows, uncertain_rows });
         self.backup = None;

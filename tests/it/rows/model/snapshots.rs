@@ -20,7 +20,7 @@ const DROPPING_STEPS: [Step; 4] = [Step::Merge, Step::ApplyDeletes, Step::DropPa
 impl Model {
     pub(super) async fn snapshot(&mut self) {
         self.upgrade_nodes().await;
-        self.flush().await;
+        self.write().await;
         let keys = self.env.keys.clone();
         self.ensure(&["create", NAME, SNAPSHOT], "list", "snapshots", |row| row["state"] == "ready").await;
         self.write().await;

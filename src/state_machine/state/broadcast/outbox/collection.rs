@@ -7,29 +7,25 @@ use std::io;
 use prost_types::FieldMask;
 use roost_machine::kv::Read;
 
-use super::{
-    FULL_OUTBOX_SINCE, Outgoing, PendingTasks, cancel_create, control_channel, database_name, has_type, pending_tasks,
-    supersede,
-};
+use super::{FULL_OUTBOX_SINCE, Outgoing, cancel_create, control_channel, database_name, supersede};
 use crate::error::Rejection;
 use crate::pb::common::{ConsistencyLevel, KeyValuePair, MsgBase, MsgType};
 use crate::pb::messages::cache_expiration::Cache;
 use crate::pb::messages::{
     AlterCollectionMessageBody, AlterCollectionMessageHeader, AlterCollectionMessageUpdates, CacheExpiration,
-    CacheExpirations, CreateCollectionMessageHeader, CreatePartitionMessageHeader, DropCollectionMessageHeader,
-    DropPartitionMessageHeader, LegacyProxyCollectionMetaCache, MessageType, TruncateCollectionMessageBody,
-    TruncateCollectionMessageHeader,
+    CacheExpirations, CreateCollectionMessageHeader, CreatePartitionMessageHeader, DropPartitionMessageHeader,
+    LegacyProxyCollectionMetaCache, MessageType, TruncateCollectionMessageBody, TruncateCollectionMessageHeader,
 };
-use crate::pb::msg::{CreateCollectionRequest, CreatePartitionRequest, DropCollectionRequest, DropPartitionRequest};
+use crate::pb::msg::{CreateCollectionRequest, CreatePartitionRequest, DropPartitionRequest};
 use crate::pb::schema::CollectionSchema;
 use crate::pb::store;
 use crate::state::broadcast::lock::ResourceKey;
-use crate::state::broadcast::{message, start_position, task};
+use crate::state::broadcast::start_position;
 use crate::state::collection::{dialect, field_ids};
 use crate::state::context::{ApplyError, CommandContext};
 use crate::state::replayed_drop;
 use crate::state::tables::{COLLECTIONS, PARTITIONS};
-use crate::state::{file_resource, pchannel, to_pairs};
+use crate::state::to_pairs;
 
 /// Paths in the update mask of Milvus' AlterCollection message.
 const MASK_DATABASE: &str = "db";
@@ -41,12 +37,12 @@ const MASK_SCHEMA: &str = "schema";
 
 /// The first apply version that sends every schema field that nodes read, and the update masks and cache expirations
 /// that secondary clusters expect.
-const FULL_SCHEMA_SINCE: u32 = 9;
+pub(super) const FULL_SCHEMA_SINCE: u32 = 9;
 /// The first apply version that sends no copy to the control channel. Nodes ignore the copy, but lock that channel for
 /// a WAL sync. On Woodpecker that would limit the whole cluster to five changes per second.
 const ONLY_SHARDS_SINCE: u32 = 10;
 /// The first apply version in which a rename locks its two names instead of whole databases, and is never cancelled.
-const NAME_LOCKS_SINCE: u32 = 11;
+pub(super) const NAME_LOCKS_SINCE: u32 = 11;
 /// The update mask path that other Milvus clusters expect for a rename.
 const MASK_COLLECTION_NAME: &str = "collection_name";
 
@@ -61,7 +57,7 @@ fn full_schema(apply_version: u32, row: &store::Collection, database: &str) -> i
 }
 
 /// Addresses the message to the collection's vchannels. Locks the collection exclusively and its database as shared.
-fn to_shards(
+pub(super) fn to_shards(
     ctx: &CommandContext<'_, '_>,
     mut outgoing: Outgoing,
     control: &str,
@@ -77,7 +73,7 @@ fn to_shards(
     outgoing
 }
 
-fn msg_base(kind: MsgType) -> Option<MsgBase> {
+pub(super) fn msg_base(kind: MsgType) -> Option<MsgBase> {
     Some(MsgBase { msg_type: kind.into(), ..MsgBase::default() })
 }
 
@@ -140,60 +136,11 @@ fn build_create(read: &dyn Read, apply_version: u32, row: &store::Collection, da
     Ok(Outgoing::new(MessageType::CreateCollection, &header, &body))
 }
 
-/// Announces a drop. Must be called before the rows are deleted. Cancels the collection's pending messages, and sends
-/// nothing if no node can have learned of the collection.
-pub(in crate::state) fn dropped(ctx: &mut CommandContext<'_, '_>, row: &store::Collection) -> Result<(), ApplyError> {
-    let Some(control) = control_channel(ctx.txn)? else { return Ok(()) };
-    // After a restore, a WAL may already contain a drop that closed the vchannel. Nodes then reject its messages
-    // forever, which would block this drop, so cancel begun tasks too.
-    let PendingTasks { rows, is_complete } =
-        pending_tasks(ctx, row.id, replayed_drop::has_closed_vchannel(ctx.txn, row)?)?;
-    let is_create = |task: &store::BroadcastTask| has_type(task, &[MessageType::CreateCollection]);
-    let created_ms = rows.iter().find(|task| is_create(task)).map(|task| task.created_ms);
-    let never_seen = match created_ms.filter(|_| is_complete) {
-        // Nodes also receive the list of collections when they open a WAL.
-        Some(since_ms) if ctx.apply_version >= FULL_SCHEMA_SINCE => {
-            !pchannel::may_have_fetched_collections(ctx.txn, &row.pchannels, since_ms)?
-        }
-        since_ms => since_ms.is_some(),
-    };
-    for task in rows {
-        // Keep the create, which tasks beyond the scan limit may need. Keep alias drops, as the drop lists no aliases.
-        // Keep renames, which order the drop after the messages that locked the old name.
-        let is_needed =
-            is_create(&task) || has_type(&task, &[MessageType::DropAlias]) || is_uncancellable_rename(ctx, &task)?;
-        if never_seen || !is_needed || ctx.apply_version < FULL_OUTBOX_SINCE {
-            task::remove(ctx, &task)?;
-        }
-    }
-    if never_seen {
-        return Ok(());
-    }
-    let database = database_name(ctx.txn, row.database_id)?;
-    let header = DropCollectionMessageHeader { collection_id: row.id, db_id: row.database_id };
-    let body = DropCollectionRequest {
-        base: msg_base(MsgType::DropCollection),
-        db_name: database.clone(),
-        collection_name: row.name.clone(),
-        db_id: row.database_id,
-        collection_id: row.id,
-    };
-    let outgoing = Outgoing::new(MessageType::DropCollection, &header, &body);
-    // The collection's file resources must be kept until the nodes have consumed its WALs to the end.
-    let ack_sync_up = ctx.apply_version >= file_resource::SINCE && !row.decoded_schema()?.file_resource_ids.is_empty();
-    Outgoing { is_drop: true, ack_sync_up, ..to_shards(ctx, outgoing, &control, &database, row) }.send(ctx)
-}
-
-fn is_uncancellable_rename(ctx: &CommandContext<'_, '_>, task: &store::BroadcastTask) -> io::Result<bool> {
-    let is_alter = ctx.apply_version >= NAME_LOCKS_SINCE && has_type(task, &[MessageType::AlterCollection]);
-    Ok(is_alter && is_rename(&message::read_header(ctx.txn, task.id)?))
-}
-
 pub(in crate::state::broadcast) fn changes_schema(header: &AlterCollectionMessageHeader) -> bool {
     header.update_mask.as_ref().is_some_and(|mask| mask.paths.iter().any(|path| path == MASK_SCHEMA))
 }
 
-fn is_rename(header: &AlterCollectionMessageHeader) -> bool {
+pub(super) fn is_rename(header: &AlterCollectionMessageHeader) -> bool {
     let paths = header.update_mask.as_ref().map(|mask| mask.paths.as_slice()).unwrap_or_default();
     paths.iter().any(|path| [MASK_NAME, MASK_COLLECTION_NAME, MASK_DATABASE].contains(&path.as_str()))
 }

@@ -8,6 +8,7 @@
 mod access;
 mod collection;
 mod control;
+mod drop;
 mod import;
 mod index;
 
@@ -30,8 +31,9 @@ pub(in crate::state) use access::{
     granted, group_changed, group_created, group_dropped, rbac_restored, revoked, role_bound, role_dropped, role_set,
     role_unbound, user_dropped, user_set,
 };
-pub(in crate::state) use collection::{altered as collection_altered, dropped as collection_dropped};
+pub(in crate::state) use collection::altered as collection_altered;
 pub(super) use collection::{changes_schema, create_collection_message};
+pub(in crate::state) use drop::{DropMessage, cancel_for_drop, collection_dropped};
 pub(in crate::state) use import::{import_committed, import_submitted};
 
 /// The first apply version that announces index and RBAC changes, and detects a truncated scan of pending tasks.
@@ -211,14 +213,19 @@ impl Outgoing {
     }
 
     fn send(self, ctx: &mut CommandContext<'_, '_>) -> Result<(), ApplyError> {
+        self.enqueue(ctx)?;
+        Ok(())
+    }
+
+    /// Returns the id of the broadcast.
+    fn enqueue(self, ctx: &mut CommandContext<'_, '_>) -> Result<i64, ApplyError> {
         if self.requires_collection() {
             ensure_backfilled(ctx, self.subject_id)?;
         }
         let Outgoing { subject_id, is_drop, is_create, is_backfill, .. } = self;
         let Outgoing { kind, properties, payload, vchannels, keys, ack_sync_up, .. } = self;
         let submit = SubmitBroadcast { message_type: kind.into(), payload, properties, vchannels, keys, ack_sync_up };
-        task::insert(ctx, &submit, &TaskOrigin::Catalog { subject_id, is_drop, is_create, is_backfill })?;
-        Ok(())
+        task::insert(ctx, &submit, &TaskOrigin::Catalog { subject_id, is_drop, is_create, is_backfill })
     }
 }
 

@@ -23,7 +23,8 @@ use crate::state::wording;
 
 pub use begin::UndropCollection;
 pub(in crate::state) use retain::{
-    expire, is_index_retained, release_to_gc, retain_collection, retain_index, retain_partition, retain_segment,
+    expire, is_index_retained, on_late_save, record_last_writes, release_to_gc, retain_collection, retain_index,
+    retain_partition, retain_segment,
 };
 pub use step::AdvanceDropped;
 pub use view::UndropView;

@@ -11,8 +11,9 @@ use crate::pb::messages::MessageType;
 use crate::pb::store::{self, DroppedState};
 use crate::state::broadcast::BroadcastView;
 use crate::state::context::CommandContext;
-use crate::state::replayed_drop;
-use crate::state::tables::{SEGMENT_SWEEPS, TRUNCATIONS};
+use crate::state::segment::is_dropped;
+use crate::state::tables::{CHECKPOINTS, SEGMENT_SWEEPS, TRUNCATIONS};
+use crate::state::{closing, replayed_drop};
 
 /// From this apply version on, only a truncation still pending at the drop excludes segments from an undrop. Earlier
 /// versions also excluded segments with timestamps before a finished truncation.
@@ -41,6 +42,34 @@ pub(in crate::state) fn retain_collection(
     };
     transition(ctx.txn, &mut row, DroppedState::Kept);
     DEFINITIONS.put(ctx.txn, &collection.id, collection);
+    Ok(())
+}
+
+/// Records whether the segments have all writes, once no node saves any more of them.
+pub(in crate::state) fn record_last_writes(
+    txn: &mut Txn<'_>,
+    collection: &store::Collection,
+    is_complete: bool,
+) -> io::Result<()> {
+    let Some(mut row) = get_if_retaining(txn, collection.id)? else { return Ok(()) };
+    let mut checkpoints = Vec::with_capacity(collection.vchannels.len());
+    for vchannel in &collection.vchannels {
+        let position = CHECKPOINTS.get_or_default(txn, vchannel)?.position;
+        checkpoints.push(position.filter(|position| !is_dropped(position)).map(|position| position.timestamp));
+    }
+    row.is_complete = is_complete;
+    row.saved_until_ts = checkpoints.into_iter().min().flatten();
+    transition(txn, &mut row, DroppedState::Kept);
+    Ok(())
+}
+
+/// Notes that a node has reported writes of a dropped segment. It does not wait for earlier saves when it reads a drop.
+pub(in crate::state) fn on_late_save(txn: &mut Txn<'_>, segment: &store::Segment) -> io::Result<()> {
+    let id = segment.collection_id;
+    let Some(row) = get_if_retaining(txn, id)?.filter(|row| row.is_complete) else { return Ok(()) };
+    if DEFINITIONS.get_or_default(txn, &id)?.vchannels.contains(&segment.vchannel) {
+        DROPPED.put(txn, &id, &store::DroppedCollection { is_complete: false, ..row });
+    }
     Ok(())
 }
 
@@ -77,13 +106,14 @@ pub(in crate::state) fn retain_index(txn: &mut Txn<'_>, index: &store::Index) ->
 }
 
 /// Retains a live segment that is about to be dropped with its vchannel, if its rows still belong to the collection.
-pub(in crate::state) fn retain_segment(txn: &mut Txn<'_>, segment: &store::Segment) -> io::Result<()> {
+pub(in crate::state) fn retain_segment(ctx: &mut CommandContext<'_, '_>, segment: &store::Segment) -> io::Result<()> {
+    let txn = &mut *ctx.txn;
     let Some(mut row) = get_if_retaining(txn, segment.collection_id)? else { return Ok(()) };
     let partition_gone = SEGMENT_SWEEPS.get(txn, &(segment.collection_id, segment.partition_id))?.is_some();
-    // After a restore, the WAL may contain a drop of the collection that happened after the backup was taken. Such a
-    // vchannel is closed and never flushes again, so its growing segments are final.
-    let is_final = segment.state() == SegmentState::Flushed
-        || (segment.rows > 0 && replayed_drop::is_closed(txn, &segment.vchannel)?);
+    // A node seals no segment when it reads a drop, which after a restore may be one from after the backup.
+    let has_stopped_growing = (ctx.apply_version >= closing::SINCE && segment.state() != SegmentState::Importing)
+        || replayed_drop::is_closed(txn, &segment.vchannel)?;
+    let is_final = segment.state() == SegmentState::Flushed || (segment.rows > 0 && has_stopped_growing);
     if !is_final || segment.importing || partition_gone || is_truncated(txn, segment, row.truncated_ts)? {
         return Ok(());
     }

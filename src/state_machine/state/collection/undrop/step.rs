@@ -18,7 +18,7 @@ use crate::state::limits::{DdlLimits, ERASE_BATCH, MAX_INDEXES, test_scaled};
 use crate::state::reply::Reply;
 use crate::state::table::Table;
 use crate::state::tables::{COLLECTION_SEGMENTS, INDEX_TOTALS, SEGMENTS};
-use crate::state::{segment, task, wording};
+use crate::state::{closing, segment, task, wording};
 
 /// Proposed by the leader: runs the next step for a dropped collection in any state. Succeeds if there is none.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,11 +48,12 @@ impl AdvanceDropped {
         if ctx.now_ms.saturating_sub(row.dropped_ms) < self.drop_tolerance_ms {
             return Ok(());
         }
-        if row.segments == 0 {
+        if row.segments == 0 && !closing::is_closing(ctx.txn, row.id)? {
             transition(ctx.txn, &mut row, DroppedState::Expired);
             return purge(ctx.txn, row);
         }
-        // The collection is retained as long as its files exist. Garbage collection reschedules it.
+        // The collection is retained as long as its files exist. Garbage collection reschedules it, and so does the
+        // end of its closing.
         unschedule(ctx.txn, &mut row);
         DROPPED.put(ctx.txn, &row.id, &row);
         Ok(())

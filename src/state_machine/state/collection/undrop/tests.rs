@@ -190,14 +190,14 @@ fn a_collection_returns_with_its_ids_on_new_channels_again_and_again() {
 }
 
 #[test]
-fn only_flushed_rows_that_belonged_to_the_collection_return() {
+fn only_saved_rows_that_belonged_to_the_collection_return() {
     let mut fixture = Fixture::new();
     let truncate = TruncateCollection { database: "shelf".into(), ..truncate_collection("books", TS) };
     fixture.world.run(change(CollectionChange::Truncate(truncate)));
     let early = Some(MsgPosition { timestamp: TS - 1, ..MsgPosition::default() });
     fixture.put_indexed(1..2);
     fixture.put(store::Segment { level: SegmentLevel::L0.into(), partition_id: -1, ..fixture.sorted_segment(2) });
-    fixture.put(store::Segment { state: SegmentState::Growing.into(), ..fixture.sorted_segment(3) });
+    fixture.put(store::Segment { state: SegmentState::Importing.into(), ..fixture.sorted_segment(3) });
     fixture.put(store::Segment { state: SegmentState::Dropped.into(), compacted: true, ..fixture.sorted_segment(4) });
     fixture.put(store::Segment { importing: true, ..fixture.sorted_segment(5) });
     fixture.put(store::Segment { start_position: early, ..fixture.sorted_segment(6) });

@@ -10,7 +10,7 @@ use crate::pb::store;
 use crate::state::import::ImportView;
 use crate::state::tables::{COLLECTION_SUMMARIES, SUBJECT_BROADCASTS};
 use crate::state::task::TaskView;
-use crate::state::{clock, wording};
+use crate::state::{clock, closing, wording};
 
 #[derive(Clone, Copy)]
 pub struct UndropView<'a> {
@@ -98,6 +98,9 @@ impl<'a> UndropView<'a> {
 
     /// Returns why the drop is still unfinished, if it is. Its remaining work would damage an undropped collection.
     pub fn pending_drop_reason(&self, collection_id: i64) -> io::Result<Option<&'static str>> {
+        if closing::is_closing(self.read, collection_id)? {
+            return Ok(Some("the streaming nodes have not saved its last writes"));
+        }
         if COLLECTION_SUMMARIES.get(self.read, &collection_id)?.is_some() {
             return Ok(Some("its records are still being dropped"));
         }

@@ -78,7 +78,11 @@ pub fn dropped_collections(picker: &mut Picker<'_>) -> Option<Command> {
     };
     let (name, ts, limits) = (picker.name(&NAMES), picker.ts, limits());
     let is_unsettled = UndropView::new(&picker.world.tables).pending_drop_reason(collection_id).unwrap().is_some();
+    let is_held = closing::held_drop(&picker.world.tables, collection_id).unwrap().is_some();
     Some(change(match picker.below(8) {
+        0..=3 if is_held => {
+            CollectionChange::Close(closing::CloseCollection { collection_id, is_flushed: !picker.one_in(4) })
+        }
         0 | 1 if is_unsettled => CollectionChange::Erase(EraseCollection { collection_id }),
         2..=6 if is_unsettled => return super::cluster::deliver(picker),
         0..=4 if row.state() == DroppedState::Kept => {

@@ -19,6 +19,16 @@ pub fn any(picker: &mut Picker<'_>) -> Option<Command> {
     if picker.world.apply_version >= BUNDLES_SINCE && picker.one_in(4) {
         return bundle_command(picker).map(Command::CollectionSnapshot);
     }
+    if let Some(((collection_id, id), _)) = picker.row(&FLUSHING).filter(|_| picker.one_in(2)) {
+        let tables = &picker.world.tables;
+        let checkpoint = |vchannel: String| {
+            let ts = CHECKPOINTS.get(tables, &vchannel).unwrap()?.position?.timestamp;
+            Some((vchannel, ts))
+        };
+        let cut =
+            COLLECTIONS.get(tables, &collection_id).unwrap()?.vchannels.into_iter().filter_map(checkpoint).collect();
+        return Some(Command::CollectionSnapshot(SnapshotCommand::Cut { id, cut }));
+    }
     Some(Command::CollectionSnapshot(match picker.below(32) {
         0..=6 => return create_snapshot(picker),
         7..=11 => snapshot_command(picker)?,
@@ -41,7 +51,9 @@ fn create_snapshot(picker: &mut Picker<'_>) -> Option<Command> {
             return data::checkpoint(picker, vchannel).map(Command::Segment);
         }
     }
-    Some(Command::CollectionSnapshot(SnapshotCommand::Create(CreateSnapshot {
+    let has_cuts = picker.world.apply_version >= CUT_SINCE;
+    let command = if has_cuts && picker.one_in(2) { SnapshotCommand::Begin } else { SnapshotCommand::Create };
+    Some(Command::CollectionSnapshot(command(CreateSnapshot {
         collection_id: collection.id,
         name: picker.name(&["s", "t", "u", "v"]),
         description: String::new(),

@@ -95,6 +95,7 @@ const REQUIRED_COMMANDS: &str = "\
     grant drop_role sweep_grants etcd_put etcd_revoke_lease register_worker assign_pchannels \
     ack_broadcast keep_backup save_segment save_checkpoints finish_work order_compactions import_write import_complete \
     begin_garbage_run end_garbage_run discard_records forget_records change_settings change_operator \
+    close_collection cut_collection_snapshot \
     create_collection_snapshot drop_collection_snapshot restore_collection_snapshot finish_restore_task";
 
 /// Runs seeds until all these commands have had an effect.

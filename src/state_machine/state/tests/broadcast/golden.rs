@@ -87,6 +87,7 @@ fn keys_and_rows() {
         creates: false,
         is_notice: false,
         is_belated: false,
+        awaits_flush: false,
     };
     let creation = store::BroadcastTask { creates: true, subject_id: -2, ..task.clone() };
     let property = store::Property { key: "k".into(), value: "v".into() };

@@ -1,5 +1,6 @@
 //! Tests of broadcasts: examples, stored bytes, and comparisons with a model.
 
+mod closing;
 mod examples;
 mod golden;
 mod mirror_test;

@@ -39,7 +39,7 @@ pub fn assign_first_channel(world: &mut World) {
 }
 
 /// Writes rows without a command.
-fn put(world: &mut World, edit: impl FnOnce(&mut roost_machine::kv::Txn<'_>)) {
+pub(super) fn put(world: &mut World, edit: impl FnOnce(&mut roost_machine::kv::Txn<'_>)) {
     let mut txn = roost_machine::kv::Txn::new(&world.tables);
     edit(&mut txn);
     let rows = txn.into_rows();

@@ -15,13 +15,13 @@ use crate::state::segment::{SaveCheckpoints, SegmentCommand, WalPosition};
 use crate::state::tables::{CHECKPOINTS, PCHANNEL_ROWS};
 
 /// Returns the checkpoint that a node returns for an append to RocksMQ.
-fn checkpoint(id: &str, time_tick: u64) -> Vec<u8> {
+pub(super) fn checkpoint(id: &str, time_tick: u64) -> Vec<u8> {
     let message_id = Some(MessageId { id: id.into(), wal_name: 1 });
     AckedCheckpoint { message_id, last_confirmed_message_id: None, time_tick }.encode_to_vec()
 }
 
 impl World {
-    fn begin_pending(&mut self, kind: MessageType) -> store::BroadcastTask {
+    pub(super) fn begin_pending(&mut self, kind: MessageType) -> store::BroadcastTask {
         let tasks = self.view().broadcasts().tasks(None, usize::MAX).unwrap();
         let is_it = |task: &store::BroadcastTask| task.is_pending() && task.message_type == i32::from(kind);
         let task = tasks.into_iter().find(is_it).unwrap();
@@ -29,12 +29,12 @@ impl World {
         task
     }
 
-    fn ack_with_checkpoints(&mut self, id: i64, checkpoints: Vec<(String, Vec<u8>)>) -> Vec<Event> {
+    pub(super) fn ack_with_checkpoints(&mut self, id: i64, checkpoints: Vec<(String, Vec<u8>)>) -> Vec<Event> {
         let ack = BroadcastCommand::Acked(AckBroadcast { id, checkpoints, finish: true });
         self.apply(&entry(START_MS, None, command(ack))).1
     }
 
-    fn row(&self, name: &str) -> store::Collection {
+    pub(super) fn row(&self, name: &str) -> store::Collection {
         self.view().collection(1, name).unwrap().unwrap()
     }
 }

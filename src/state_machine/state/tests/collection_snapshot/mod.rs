@@ -1,6 +1,7 @@
 //! Tests of collection snapshots: what they retain and for how long, restores, and the stored bytes.
 
 mod bundles;
+mod cut;
 mod golden;
 mod lifecycle;
 mod restores;
