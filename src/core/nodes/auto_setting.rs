@@ -13,10 +13,12 @@ use crate::config::WRITE_BEFORE_KEY;
 use crate::config::milvus_keys::normalize;
 use crate::pb::etcd::api::PutRequest;
 use crate::pb::store::WorkerRole;
-use crate::state::Command;
 use crate::state::keyspace::{self, KeyspaceCommand};
 use crate::state::worker::{self, PatchChange};
+use crate::state::{Command, View, parse_bool};
 
+/// Older nodes crash at the rows that streaming nodes write once the setting is on. All of 3.0 can read them.
+pub(super) const OLDEST_READER: [u32; 3] = [2, 6, 23];
 /// How long all nodes must have supported the feature, as in Milvus. An older node may merely be restarting.
 const STABLE_PERIOD: Duration = Duration::from_secs(60);
 
@@ -29,7 +31,7 @@ pub(super) struct MaterializationGate {
 impl MaterializationGate {
     /// Returns the command that enables the setting once it is due. A stored value other than `auto` is left alone.
     pub fn poll(&mut self, read: &dyn Read, root: &str, now: Instant) -> io::Result<Option<Command>> {
-        let key = format!("{root}/config/{}", normalize(WRITE_BEFORE_KEY)).into_bytes();
+        let key = config_key(root);
         let row = keyspace::get(read, &key)?;
         let is_auto = row.as_ref().is_none_or(|row| row.value == b"auto");
         if !is_auto || !all_nodes_support(read)? {
@@ -42,6 +44,18 @@ impl MaterializationGate {
         let txn = put_if_unchanged(PutRequest { key, value: b"true".to_vec(), ..PutRequest::default() }, row.as_ref());
         Ok(Some(Command::Keyspace(KeyspaceCommand::Txn(txn.encode_to_vec()))))
     }
+}
+
+fn config_key(root: &str) -> Vec<u8> {
+    format!("{root}/config/{}", normalize(WRITE_BEFORE_KEY)).into_bytes()
+}
+
+/// Whether the setting is stored as on, whoever has stored it.
+pub(super) fn is_on(view: &View<'_>) -> io::Result<bool> {
+    let prefix = view.worker_meta()?.session_prefix;
+    let Some(root) = prefix.strip_suffix(&worker::session_prefix("")) else { return Ok(false) };
+    let row = keyspace::get(view.as_ref(), &config_key(root))?;
+    Ok(row.is_some_and(|row| parse_bool(&String::from_utf8_lossy(&row.value)) == Some(true)))
 }
 
 /// Returns whether all nodes support the feature. Proxies alone are not enough, since all older nodes may be down.

@@ -88,6 +88,7 @@ impl SessionTask {
         if let Some(command) = command {
             leader.propose(command).await?;
             tracing::info!("all nodes of Milvus have {WRITE_BEFORE_KEY}, which is now on");
+            self.configure(leader).await?;
         }
         Ok(())
     }

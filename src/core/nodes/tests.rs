@@ -268,6 +268,22 @@ async fn the_auto_setting_is_switched_a_minute_after_the_last_older_node() {
     assert_eq!(fixture.key(KEY).unwrap().value, b"true");
 }
 
+#[tokio::test(start_paused = true)]
+async fn older_nodes_get_no_work_while_the_auto_setting_is_on() {
+    const KEY: &str = "by-dev/config/functionenablewritebeforematerialization";
+    let fixture = fixture(PublishMode::Never).await;
+    let is_draining = |view: &View<'_>, id| view.worker(id).unwrap().unwrap().draining;
+    let (old, _) = fixture.register_version("old", 3600, "2.6.22").await;
+    fixture.put(KEY, "true").await;
+    fixture.wait_until("the older node is drained", |view| is_draining(view, old)).await;
+    for (version, is_refused) in [("2.6.20", true), ("2.6.23", false), ("3.0.0", false)] {
+        let (id, _) = fixture.register_version(version, 3600, version).await;
+        assert_eq!(is_draining(&fixture.raft.view().unwrap(), id), is_refused, "{version}");
+    }
+    fixture.put(KEY, "false").await;
+    fixture.wait_until("it gets work again", |view| !is_draining(view, old)).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_are_told_the_lowest_supported_version() {
     let fixture = fixture(PublishMode::Never).await;

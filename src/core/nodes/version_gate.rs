@@ -3,6 +3,7 @@
 
 use std::io;
 
+use super::auto_setting::{self, OLDEST_READER};
 use crate::MILVUS_VERSION;
 use crate::config::MilvusSettings;
 use crate::pb::store::{Worker, WorkerRole};
@@ -15,24 +16,31 @@ pub struct VersionGate {
     supported: VersionRange,
     /// `milvus.refuse_unsupported_versions`. If unset, it is on, except in clusters created by Roost 0.2 or older.
     enforce: Option<bool>,
-    requires_v3: bool,
+    /// Why older versions are no longer supported, as the end of a sentence.
+    since: &'static str,
 }
 
 impl VersionGate {
     pub fn from_config(settings: &MilvusSettings) -> Self {
         let enforce = settings.refuse_unsupported_versions;
-        VersionGate { supported: settings.supported_versions(), enforce, requires_v3: false }
+        VersionGate { supported: settings.supported_versions(), enforce, since: "" }
     }
 
-    /// Adjusts the gate to the replicated state: once a Milvus 3.0 feature was used, older nodes are unsupported.
+    /// Adjusts the gate to the replicated state: nodes that cannot read what the cluster writes are unsupported.
     pub fn for_view(self, view: &View<'_>) -> io::Result<Self> {
-        if !worker::is_rollback_blocked(view.as_ref())? {
-            return Ok(self);
+        if worker::is_rollback_blocked(view.as_ref())? {
+            return Ok(self.requiring(MILVUS_3, " since a feature of 3.0 was used (roostctl node features)"));
         }
-        let [major, minor, _] = MILVUS_3;
-        let supported =
-            VersionRange { oldest: MILVUS_3, newest_minor: self.supported.newest_minor.max([major, minor]) };
-        Ok(VersionGate { supported, enforce: self.enforce.or(Some(true)), requires_v3: true })
+        if auto_setting::is_on(view)? {
+            return Ok(self.requiring(OLDEST_READER, " while function.enableWriteBeforeMaterialization is on"));
+        }
+        Ok(self)
+    }
+
+    fn requiring(self, oldest: [u32; 3], since: &'static str) -> Self {
+        let [major, minor, _] = oldest;
+        let supported = VersionRange { oldest, newest_minor: self.supported.newest_minor.max([major, minor]) };
+        VersionGate { supported, enforce: self.enforce.or(Some(true)), since }
     }
 
     /// Returns the versions that a node must run to get work, or `None` if other versions only cause a warning.
@@ -61,7 +69,7 @@ impl VersionGate {
             (_, true) => "it gets no work",
             (_, false) => "it gets work until milvus.refuse_unsupported_versions is true",
         };
-        let since = if self.requires_v3 { " since a feature of 3.0 was used (roostctl node features)" } else { "" };
+        let since = self.since;
         let version = worker.version.escape_debug();
         Some(format!("unsupported version {version}, Roost serves {}{since}; {effect}", self.supported))
     }
