@@ -29,11 +29,14 @@ use crate::DataCoord;
 /// Field parameters that an index does not inherit.
 pub(super) const PER_INDEX_PARAMS: [&str; 2] = ["mmap.enabled", "warmup"];
 
-/// Limits the index definition's size. Parameters copied from the field are exempt, as they may hold word lists.
-fn check_size(request: &CreateIndexRequest, field: &FieldSchema) -> Result<(), Rejection> {
-    let extra = request.type_params.iter().filter(|param| !field.type_params.contains(param));
-    let params = extra.chain(&request.index_params).chain(&request.user_index_params);
-    let bytes = request.index_name.len() + params.map(|param| param.key.len() + param.value.len()).sum::<usize>();
+/// Limits the index definition's size. Parameters copied from the field are exempt, as they may hold word lists. The
+/// build parameters repeat the user's, so only the larger of the two lists counts.
+pub(super) fn check_size(index: &CreateIndex, field: &FieldSchema) -> Result<(), Rejection> {
+    let size = |(key, value): &(String, String)| key.len() + value.len();
+    let inherited = to_properties(&field.type_params);
+    let extra: usize = index.type_params.iter().filter(|param| !inherited.contains(param)).map(size).sum();
+    let params = index.index_params.iter().map(size).sum::<usize>().max(index.user_params.iter().map(size).sum());
+    let bytes = index.name.len() + extra + params;
     if bytes > MAX_INDEX_DEFINITION_BYTES {
         let detail = format!("an index's name and parameters have {bytes} bytes, at most {MAX_INDEX_DEFINITION_BYTES}");
         return Err(Rejection::ParameterTooLarge { detail });
@@ -54,7 +57,6 @@ impl DataCoord {
         let sub_fields = schema.struct_array_fields.iter().flat_map(|parent| &parent.fields);
         let field = schema.fields.iter().chain(sub_fields).find(|field| field.field_id == request.field_id);
         let field = field.ok_or_else(|| Rejection::FieldNotFound { field: request.field_id.to_string() })?;
-        check_size(request, field)?;
         let mut index_params = to_properties(&request.index_params);
         let mut default_name = field.name.clone();
         if field.data_type == i32::from(DataType::Json) {
@@ -95,6 +97,7 @@ impl DataCoord {
             metric_is_default: is_autoindex && !request.user_autoindex_metric_type_specified,
             ts: self.metastore.timestamp(&ctx.call).await?,
         };
+        check_size(&command, field)?;
         let done = reply!(Reply::Index(IndexReply::Created { .. }) => ());
         self.metastore.propose(&ctx.call, Command::Index(IndexCommand::Create(command)), done).await
     }

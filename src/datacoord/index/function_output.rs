@@ -10,7 +10,7 @@ use roost_core::schema;
 use roost_core::state::param_key::METRIC_TYPE;
 use roost_core::state::{CreateIndex, View};
 
-use super::by_id::PER_INDEX_PARAMS;
+use super::by_id::{PER_INDEX_PARAMS, check_size};
 use super::{metric_types, milvus3, params};
 
 /// Validates the index like CreateIndex. `schema` already has the function and `field`, its output. The caller sets the
@@ -29,7 +29,7 @@ pub fn function_index(
     milvus3::adapt_to_versions(view, settings, field, spec.is_auto, &mut spec.index_params)?;
     params::check_mutable(spec.index_params.iter())?;
     spec.type_params.retain(|(key, _)| !PER_INDEX_PARAMS.contains(&key.as_str()));
-    Ok(CreateIndex {
+    let index = CreateIndex {
         collection_id: 0,
         field_id: 0,
         name: request.index_name.clone(),
@@ -40,7 +40,9 @@ pub fn function_index(
         is_auto: spec.is_auto,
         metric_is_default: spec.metric_is_default,
         ts: 0,
-    })
+    };
+    check_size(&index, field)?;
+    Ok(index)
 }
 
 /// Only MinHash has a binary output, and no other metric can search it.

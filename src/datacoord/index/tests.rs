@@ -192,3 +192,15 @@ fn json_indexes_refer_to_a_path() {
     let color = spec_for("color", &[cast]).unwrap();
     assert_eq!(index_params(&color)[2], ("json_path", "color"), "a key of the dynamic field");
 }
+
+#[test]
+fn a_parameter_counts_once_towards_the_size_of_an_index() {
+    let check = |bytes: usize| {
+        let params = vec![("words".to_owned(), "x".repeat(bytes))];
+        let mut index = roost_core::state::testing::index_command(1, 101, "v");
+        index.index_params.extend(params.clone());
+        index.user_params = params;
+        super::by_id::check_size(&index, &FieldSchema::default()).map_err(|error| error.code())
+    };
+    assert_eq!((check(60_000), check(64 << 10)), (Ok(()), Err(1102)));
+}
