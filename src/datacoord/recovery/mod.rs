@@ -10,7 +10,7 @@ mod selection;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 pub use deletes::SuccessorDeletes;
@@ -57,7 +57,7 @@ pub fn recovery_info_since(
         RecoveryInfo { segments: Vec::with_capacity(by_channel.iter().map(Vec::len).sum()), ..RecoveryInfo::default() };
     for (vchannel, segments) in collection.vchannels.iter().zip(by_channel) {
         let seek = seek_position(view, vchannel)?;
-        let lists = SegmentLists::select(&segments, partitions, |row| coverage.covers(row))?;
+        let lists = SegmentLists::select(&segments, partitions, |row| coverage.is_handed_off(row))?;
         let starts = lists.l0.iter().filter_map(|row| row.start_position.clone());
         let delete_checkpoint = starts.min_by_key(|position| position.timestamp).or_else(|| seek.clone());
         let seek_ts = seek.as_ref().map_or(0, |position| position.timestamp);
@@ -79,6 +79,17 @@ pub fn recovery_info_since(
         }
     }
     Ok(info)
+}
+
+/// Returns the ids of those among a vchannel's `segments` that queries read from files. Some may be dropped.
+pub(crate) fn searched_ids(
+    view: &View<'_>,
+    collection_id: i64,
+    segments: &[store::Segment],
+) -> io::Result<BTreeSet<i64>> {
+    let coverage = view.tasks().coverage(collection_id)?;
+    let lists = SegmentLists::select(segments, &[], |row| coverage.is_handed_off(row))?;
+    Ok(lists.flushed.iter().map(|row| row.id).collect())
 }
 
 /// Returns the statistics version of each clustered partition. Delegators use these statistics to prune segments.

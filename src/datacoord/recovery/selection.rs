@@ -1,5 +1,5 @@
 //! Selects the segments of a vchannel so that every row appears exactly once. A compaction output replaces its inputs
-//! only once it is indexed, and thus equally fast to search.
+//! only once it is indexed, and thus equally fast to search. That handoff is never reversed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -26,7 +26,7 @@ impl<'s> SegmentLists<'s> {
     pub(super) fn select(
         segments: &'s [store::Segment],
         partitions: &[i64],
-        is_indexed: impl Fn(&store::Segment) -> io::Result<bool>,
+        is_handed_off: impl Fn(&store::Segment) -> io::Result<bool>,
     ) -> io::Result<Self> {
         let all: AllSegments<'s> = segments.iter().map(|row| (row.id, row)).collect();
         let mut lists = SegmentLists::default();
@@ -50,7 +50,7 @@ impl<'s> SegmentLists<'s> {
             let by_id = |rows: &[&'s store::Segment]| rows.iter().map(|row| (row.id, *row)).collect();
             let (mut flushed, mut dropped): (SegmentMap<'s>, SegmentMap<'s>) =
                 (by_id(&lists.flushed), by_id(&lists.dropped));
-            restore_inputs(&all, &mut flushed, &mut dropped, is_indexed)?;
+            restore_inputs(&all, &mut flushed, &mut dropped, is_handed_off)?;
             lists.flushed = flushed.into_values().collect();
             lists.dropped = dropped.into_values().collect();
         }
@@ -71,7 +71,7 @@ fn restore_inputs<'s>(
     all: &AllSegments<'s>,
     flushed: &mut SegmentMap<'s>,
     dropped: &mut SegmentMap<'s>,
-    is_indexed: impl Fn(&store::Segment) -> io::Result<bool>,
+    is_handed_off: impl Fn(&store::Segment) -> io::Result<bool>,
 ) -> io::Result<()> {
     let excluded = unrestorable(all);
     loop {
@@ -82,7 +82,7 @@ fn restore_inputs<'s>(
             // Inputs that have been deleted, or were never visible, cannot stand in for the output.
             let is_unusable = |parent: &store::Segment| parent.invisible || excluded.contains(&parent.id);
             let no_fallback = parents.iter().any(|parent| parent.is_none_or(is_unusable));
-            if !has_ancestor(all, row, flushed) && (no_fallback || is_indexed(row)?) {
+            if !has_ancestor(all, row, flushed) && (no_fallback || is_handed_off(row)?) {
                 continue;
             }
             changed = true;

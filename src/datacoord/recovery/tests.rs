@@ -1,9 +1,9 @@
 //! Model test: runs random flushes, deletes, sorts and compactions, whose results may arrive late or never. After each
-//! step, the recovery info must cover every row exactly once.
+//! step, the recovery info must cover every row exactly once, and no replaced segment may return.
 
 mod node;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -12,11 +12,12 @@ use prost::Message;
 use roost_core::pb::common::{SegmentLevel, SegmentState};
 use roost_core::pb::data::{Binlog, FieldBinlog, SegmentInfo};
 use roost_core::pb::msg::MsgPosition;
+use roost_core::pb::schema::{DataType, FieldSchema};
 use roost_core::pb::store::{self, TaskKind};
 use roost_core::state::task::{AssignTask, CompactionSpec, FinishTask};
 use roost_core::state::testing::segments::write;
 use roost_core::state::testing::*;
-use roost_core::state::{Command, IndexCommand, Reply, TaskCommand, TaskReply};
+use roost_core::state::{CollectionChange, Command, IndexCommand, Reply, TaskCommand, TaskReply};
 use roost_raft::kv::Txn;
 
 use super::{SuccessorDeletes, recovery_info, to_outline};
@@ -52,6 +53,8 @@ enum Op {
     },
     Fail(Pick),
     DropPartition(usize),
+    /// Adds a vector field, and perhaps its index.
+    AddVectors(bool),
 }
 
 fn step() -> impl Strategy<Value = Op> {
@@ -69,6 +72,7 @@ fn step() -> impl Strategy<Value = Op> {
         10 => (any::<Pick>(), any::<bool>()).prop_map(|(which, again)| Op::Finish { which, again }),
         1 => any::<Pick>().prop_map(Op::Fail),
         1 => (0..2_usize).prop_map(Op::DropPartition),
+        1 => any::<bool>().prop_map(Op::AddVectors),
     ]
 }
 
@@ -85,6 +89,9 @@ struct Cluster {
     growing: BTreeMap<i64, (i64, Vec<Row>)>,
     /// Task results that nodes have computed.
     results: Vec<FinishTask>,
+    /// The segments that queries read at the last check, and those that they have stopped reading.
+    searched: BTreeSet<i64>,
+    retired: BTreeSet<i64>,
 }
 
 fn is_deleted(row: &Row, deletes: &[Row]) -> bool {
@@ -98,9 +105,19 @@ impl Cluster {
         let Reply::CollectionCreated { collection_id, .. } = reply else { panic!("{reply:?}") };
         world.run(Command::Index(IndexCommand::Create(index_command(collection_id, 101, "v"))));
         let collection = world.view().collection_by_id(collection_id).unwrap().unwrap();
-        let (live_rows, logs, growing, results) = Default::default();
-        let mut cluster =
-            Cluster { world, collection, partitions: [0; 2], ts: TS, live_rows, binlogs: logs, growing, results };
+        let (live_rows, logs, growing, results, searched, retired) = Default::default();
+        let mut cluster = Cluster {
+            world,
+            collection,
+            partitions: [0; 2],
+            ts: TS,
+            live_rows,
+            binlogs: logs,
+            growing,
+            results,
+            searched,
+            retired,
+        };
         cluster.partitions = [0, 1].map(|number| cluster.create_partition(number));
         cluster
     }
@@ -293,12 +310,24 @@ impl Cluster {
                 self.growing.retain(|_, (partition, _)| *partition != dropped);
                 self.partitions[number] = self.create_partition(number);
             }
+            Op::AddVectors(is_indexed) => self.add_vectors(is_indexed),
             Op::Finish { .. } => {}
         }
     }
 
+    fn add_vectors(&mut self, is_indexed: bool) {
+        let name = format!("added_{}", self.ts);
+        let added = FieldSchema { nullable: true, ..field(0, &name, DataType::SparseFloatVector) };
+        self.world.run(change(CollectionChange::AddField(add_field("books", added.encode_to_vec()))));
+        let row = self.world.view().collection_by_id(self.collection.id).unwrap().unwrap();
+        let fields = row.decoded_schema().unwrap().fields;
+        if let Some(added) = fields.iter().find(|field| is_indexed && field.name == name) {
+            self.world.run(Command::Index(IndexCommand::Create(index_command(row.id, added.field_id, &name))));
+        }
+    }
+
     /// Compares what query nodes read with the rows that exist.
-    fn check(&self) {
+    fn check(&mut self) {
         let view = self.world.view();
         let found = recovery_info(&view, self.collection.id, &[]).unwrap();
         let [channel] = &found.channels[..] else { panic!("{found:?}") };
@@ -317,6 +346,10 @@ impl Cluster {
         shown.sort_unstable();
         let live_rows: Vec<Row> = self.live_rows.iter().map(|(key, (ts, _))| (*key, *ts)).collect();
         assert_eq!(shown, live_rows, "{channel:?}");
+        let searched = BTreeSet::from_iter(channel.flushed_segment_ids.iter().copied());
+        assert!(searched.is_disjoint(&self.retired), "a handoff was reversed: {channel:?}");
+        self.retired.extend(self.searched.difference(&searched));
+        self.searched = searched;
     }
 
     /// Finishes all tasks, and compacts all deletes into the segments that hold their rows.
