@@ -13,8 +13,10 @@ pub(crate) mod testing;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::collections::btree_map::{Entry, OccupiedEntry};
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::future::join_all;
 use parking_lot::Mutex;
@@ -33,6 +35,9 @@ use crate::limits;
 const QUERY_SLOTS_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often data nodes are asked for free slots while a task waits (Milvus: indexCoord.scheduler.interval).
 const SLOTS_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// A task that has waited for this long is starving. One in [`STARVING_EVERY`] assignments then ignores priorities.
+const STARVING_AFTER: Duration = Duration::from_secs(60);
+const STARVING_EVERY: u64 = 8;
 
 /// Assigns tasks to data nodes.
 pub(crate) struct DataNodes {
@@ -40,6 +45,8 @@ pub(crate) struct DataNodes {
     cluster: MilvusCluster,
     clients: Mutex<BTreeMap<i64, DataNode>>,
     queue: Mutex<BTreeMap<QueueKey, Waiter>>,
+    /// The number of assignments so far.
+    assigned: AtomicU64,
     /// The time of each node's last failed task attempt.
     failed_at: Mutex<BTreeMap<i64, Instant>>,
     /// Notified when a task is enqueued.
@@ -64,6 +71,7 @@ type QueueKey = (u8, u64, i64);
 struct Waiter {
     collection_id: i64,
     is_retry: bool,
+    since: Instant,
     /// The slots that the task needs.
     slots: i64,
     tx: oneshot::Sender<DataNode>,
@@ -71,8 +79,8 @@ struct Waiter {
 
 impl DataNodes {
     pub(crate) fn new(raft: Arc<dyn RaftNode>, cluster: MilvusCluster) -> Arc<Self> {
-        let (clients, queue, failed_at, abandoned) = Default::default();
-        Arc::new(DataNodes { raft, cluster, clients, queue, failed_at, enqueued: Notify::new(), abandoned })
+        let (clients, queue, assigned, failed_at, abandoned) = Default::default();
+        Arc::new(DataNodes { raft, cluster, clients, queue, assigned, failed_at, enqueued: Notify::new(), abandoned })
     }
 
     /// Waits for a node with free slots.
@@ -81,7 +89,7 @@ impl DataNodes {
         self.failed_at.lock().extend(is_retry.then(|| (ticket.failed_on, Instant::now())));
         loop {
             let (tx, rx) = oneshot::channel();
-            let key = self.enqueue(ticket, Waiter { collection_id, is_retry, slots, tx });
+            let key = self.enqueue(ticket, Waiter { collection_id, is_retry, since: Instant::now(), slots, tx });
             // Removes a task from the queue when it no longer waits.
             scopeguard::defer! { self.queue.lock().remove(&key); }
             self.enqueued.notify_one();
@@ -152,13 +160,15 @@ impl DataNodes {
     /// Milvus.
     fn assign_tasks(&self, mut free_slots: Vec<(i64, DataNode)>) {
         let (mut queue, failed_at) = (self.queue.lock(), self.failed_at.lock());
-        while let Some(first) = queue.first_entry() {
+        let now = Instant::now();
+        while let Some(first) = next_waiter(&mut queue, self.assigned.load(Ordering::Relaxed), now) {
             let last_failure = |node: &DataNode| failed_at.get(&node.id).filter(|_| first.get().is_retry).copied();
             let free = free_slots.iter_mut().filter(|(slots, _)| *slots > 0);
             let Some((slots, node)) = free.max_by_key(|(slots, node)| (Reverse(last_failure(node)), *slots)) else {
                 return;
             };
             let next = first.remove();
+            self.assigned.fetch_add(1, Ordering::Relaxed);
             if next.tx.send(node.clone()).is_ok() {
                 *slots = slots.saturating_sub(next.slots);
             }
@@ -186,5 +196,38 @@ impl DataNodes {
         let node = DataNode { id, revision, cluster, channel };
         clients.insert(id, node.clone());
         Some(node)
+    }
+}
+
+/// Returns the task that gets the next node, after `assigned` earlier assignments.
+fn next_waiter(
+    queue: &mut BTreeMap<QueueKey, Waiter>,
+    assigned: u64,
+    now: Instant,
+) -> Option<OccupiedEntry<'_, QueueKey, Waiter>> {
+    let oldest = || queue.iter().min_by_key(|(_, waiter)| waiter.since);
+    let oldest = assigned.is_multiple_of(STARVING_EVERY).then(oldest).flatten();
+    let starving = oldest.filter(|(_, waiter)| now.duration_since(waiter.since) >= STARVING_AFTER);
+    let key = *starving.or(queue.first_key_value())?.0;
+    match queue.entry(key) {
+        Entry::Occupied(entry) => Some(entry),
+        Entry::Vacant(_) => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn steady_urgent_tasks_leave_nodes_to_one_that_starves() {
+        let began = Instant::now();
+        let waiter = |since| Waiter { collection_id: 1, is_retry: false, since, slots: 1, tx: oneshot::channel().0 };
+        let later = began + Duration::from_secs(1);
+        let mut queue = BTreeMap::from([((1, 0, 9), waiter(later)), ((2, 0, 5), waiter(began))]);
+        let mut turns =
+            |now| (0..16).filter(|count| next_waiter(&mut queue, *count, now).unwrap().key().2 == 5).count();
+        assert_eq!(turns(later), 0);
+        assert_eq!(turns(began + STARVING_AFTER), 2);
     }
 }

@@ -9,9 +9,6 @@ use super::wait_for_change;
 use crate::context::TermContext;
 use crate::limits;
 
-/// Maximum number of indexes that are backfilled per round.
-const INDEXES_PER_ROUND: usize = 16;
-
 pub(super) async fn run(ctx: &Arc<TermContext>) {
     let mut changes = ctx.leader.changes();
     loop {
@@ -26,7 +23,7 @@ pub(super) async fn run(ctx: &Arc<TermContext>) {
 /// Executes one step for each index in turn until none is left, so that a large collection does not delay the others.
 async fn backfill(ctx: &TermContext) -> Result<(), CallError> {
     loop {
-        let pending = ctx.leader.view()?.tasks().backfills(INDEXES_PER_ROUND)?;
+        let pending = ctx.leader.view()?.tasks().backfills(usize::MAX)?;
         if pending.is_empty() {
             return Ok(());
         }

@@ -14,6 +14,8 @@ const PERMITS: usize = if cfg!(test) { 64 } else { 1024 };
 /// A collection with fewer permits than this may draw on the reserve when the regular permits are all taken.
 const MIN_SHARE: usize = 4;
 const RESERVE_PERMITS: usize = PERMITS / 2;
+/// One in this many of a collection's permits goes to its oldest task, so that urgent tasks cannot starve the others.
+const OLDEST_EVERY: u64 = 8;
 /// Bounds of the exponential backoff before a failed task is retried.
 const BACKOFF_MIN: Duration = Duration::from_millis(200);
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
@@ -158,12 +160,25 @@ type Rank = (usize, (u8, i64));
 #[derive(Default)]
 struct Share {
     active: usize,
+    /// The number of permits granted so far.
+    granted: u64,
     waiting: BTreeMap<(u8, i64), Ticket>,
 }
 
 impl Share {
     fn rank(&self) -> Option<Rank> {
         self.waiting.first_key_value().map(|(first, _)| (self.active, *first))
+    }
+
+    fn grant(&mut self) -> Option<Ticket> {
+        self.active += 1;
+        self.granted += 1;
+        let first = *self.waiting.first_key_value()?.0;
+        let next_priority =
+            |(priority, _): &(u8, i64)| Some(*self.waiting.range((priority.checked_add(1)?, i64::MIN)..).next()?.0);
+        let oldest = || std::iter::successors(Some(first), next_priority).min_by_key(|(_, id)| *id);
+        let key = if self.granted.is_multiple_of(OLDEST_EVERY) { oldest()? } else { first };
+        self.waiting.remove(&key)
     }
 }
 
@@ -175,10 +190,7 @@ impl Pool {
             return None;
         }
         self.active += 1;
-        self.update(collection_id, |share| {
-            share.active += 1;
-            share.waiting.pop_first().map(|(_, ticket)| ticket)
-        })
+        self.update(collection_id, Share::grant)
     }
 
     /// Updates a collection's share, and keeps its entry in `ready` in sync.
@@ -245,6 +257,15 @@ mod tests {
         queue.add(ticket(2, 1, TaskKind::Json));
         assert_eq!(take_all(&mut queue, now).iter().map(|ticket| ticket.id).collect::<Vec<_>>(), [2, 1]);
         assert_eq!(Ticket { failures: u32::MAX, ..ticket(1, 1, TaskKind::Sort) }.backoff(), BACKOFF_MAX);
+    }
+
+    #[test]
+    fn steady_index_builds_leave_permits_to_an_older_task() {
+        let mut queue = TaskQueue::default();
+        queue.add(ticket(1, 1, TaskKind::Json));
+        (2..5000).for_each(|id| queue.add(ticket(id, 1, TaskKind::Index)));
+        let granted = take_all(&mut queue, Instant::now());
+        assert_eq!(granted.iter().position(|ticket| ticket.id == 1), Some(7));
     }
 
     #[test]
