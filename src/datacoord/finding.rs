@@ -46,6 +46,8 @@ pub enum DataCoordFinding {
         description: String,
         age_ms: u64,
         cause: String,
+        /// The work is a backfill, until whose end searches of a function's output miss rows.
+        misses_rows: bool,
     },
     /// An index build that has failed permanently.
     IndexFailed {

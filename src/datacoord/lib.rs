@@ -3,7 +3,7 @@
 //! - `segments`: segments and vchannels;
 //! - `recovery`: which segments and WAL positions make up a collection;
 //! - `flush`: flushes; `statistics`: row counts and sizes;
-//! - `index`: index definitions and build progress;
+//! - `index`: index definitions and build progress; `backfill`: segments that lack the output of a function;
 //! - `task`: data node tasks; `data_nodes`: the nodes that run tasks and imports;
 //! - `compaction`: segment compaction; `import`: bulk imports; `gc`: deletion of unused files;
 //! - `loops`: the leader's background loops for all of these; `context`: the resources they share during a term;
@@ -15,6 +15,7 @@
 //! - `usage`: counts for metrics and operators.
 #![cfg_attr(not(test), warn(clippy::too_many_lines))]
 
+mod backfill;
 mod collection_snapshot;
 mod compaction;
 mod context;

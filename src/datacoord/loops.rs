@@ -17,7 +17,7 @@ pub(crate) struct LeaderLoops {
     cluster: MilvusCluster,
     config: LiveConfig,
     pub(crate) round_metrics: compaction::RoundMetrics,
-    pub(crate) delete_backlog: Arc<compaction::DeleteBacklog>,
+    pub(crate) backlog: Arc<compaction::Backlog>,
     /// Weak, so that the data node connections close when the term's last loop exits.
     context: Mutex<Weak<TermContext>>,
 }
@@ -25,13 +25,7 @@ pub(crate) struct LeaderLoops {
 impl LeaderLoops {
     pub(crate) fn new(cluster: MilvusCluster, config: LiveConfig) -> Arc<Self> {
         let round_metrics = compaction::RoundMetrics::default();
-        Arc::new(LeaderLoops {
-            cluster,
-            config,
-            round_metrics,
-            delete_backlog: Arc::default(),
-            context: Mutex::default(),
-        })
+        Arc::new(LeaderLoops { cluster, config, round_metrics, backlog: Arc::default(), context: Mutex::default() })
     }
 
     pub(crate) fn leader_tasks(self: &Arc<Self>) -> Vec<Arc<dyn LeaderTask>> {
@@ -98,7 +92,7 @@ impl LeaderTask for LeaderLoop {
             LoopKind::DataNodes => ctx.nodes.run().await,
             LoopKind::Tasks => task::run(&ctx).await,
             LoopKind::Compaction => {
-                compaction::run(&ctx, self.loops.round_metrics.clone(), self.loops.delete_backlog.clone()).await
+                compaction::run(&ctx, self.loops.round_metrics.clone(), self.loops.backlog.clone()).await
             }
             LoopKind::Import => import::run(&ctx).await,
             LoopKind::GarbageCollection => gc::run(&ctx).await,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 
 use roost_core::cluster::call_error::CallError;
-use roost_core::pb::common::{self, KeyValuePair, SegmentLevel, SegmentState};
+use roost_core::pb::common::{self, KeyValuePair};
 use roost_core::pb::data::{
     GetCollectionStatisticsRequest, GetCollectionStatisticsResponse, GetPartitionStatisticsRequest,
     GetPartitionStatisticsResponse,
@@ -12,11 +12,12 @@ use roost_core::pb::data::{
 use roost_core::pb::milvus::{CheckHealthResponse, GetMetricsRequest, GetMetricsResponse};
 use roost_core::rpc::handler::CallContext;
 use roost_core::state::segment::is_dropped;
+use roost_core::state::worker::is_rollback_blocked;
 use roost_core::state::{View, physical_ms};
 use serde_json::json;
 
 use super::{DataCoord, DataCoordFinding};
-use crate::compaction::fields_to_backfill;
+use crate::backfill::Backfill;
 
 /// Maximum number of lagging checkpoints that are reported.
 const LAGS_MAX: usize = 16;
@@ -34,24 +35,12 @@ pub fn row_count(rows: i64) -> Vec<KeyValuePair> {
 /// follows, under the keys of Milvus 3.0.
 pub fn collection_stats(view: &View<'_>, collection_id: i64) -> io::Result<Vec<KeyValuePair>> {
     let mut stats = row_count(view.segments().row_count(collection_id, &[])?);
-    let Some(collection) = view.collection_by_id(collection_id)?.filter(|row| row.schema_version > 0) else {
-        return Ok(stats);
-    };
-    let fields = fields_to_backfill(view, &collection.decoded_schema()?)?;
-    if fields.is_empty() {
-        return Ok(stats);
-    }
-    let mut segments = view.segments().by_collection(collection_id, None)?;
-    segments.retain(|row| row.state() != SegmentState::Dropped && row.level() != SegmentLevel::L0 && !row.importing);
-    let mut done = 0;
-    for segment in &segments {
-        // A schema change seals the growing segments, but they may have no files yet.
-        let is_flushing =
-            segment.state() != SegmentState::Flushed && segment.schema_version < collection.schema_version;
-        let files = view.segments().files(segment.id)?;
-        done += usize::from(!is_flushing && !fields.iter().any(|id| files.lacks_field(*id)));
-    }
-    let counts = [("schema_version_consistent_segments", done), ("schema_version_total_segments", segments.len())];
+    let Some(collection) = view.collection_by_id(collection_id)? else { return Ok(stats) };
+    let Backfill { pending, segments } = Backfill::read(view, &collection)?;
+    let may_be_added = collection.schema_version > 0 && is_rollback_blocked(view.as_ref())?;
+    let Some(total) = segments.filter(|_| may_be_added || !pending.is_empty()) else { return Ok(stats) };
+    let done = total.saturating_sub(pending.len());
+    let counts = [("schema_version_consistent_segments", done), ("schema_version_total_segments", total)];
     stats.extend(counts.map(|(key, count)| KeyValuePair { key: key.to_owned(), value: count.to_string() }));
     Ok(stats)
 }

@@ -1,7 +1,7 @@
 //! Tracks how long each collection's deletes have waited for L0 compaction. Task ages do not reveal this: waiting
-//! deletes have either no task, or a series of tasks that end without a result.
+//! deletes have either no task, or a series of tasks that end without a result. The same goes for backfills.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -13,9 +13,14 @@ use super::summary::Collection;
 /// A streaming node may keep a segment growing for a day, and later deletes must wait for it.
 const GROWING_AGE_MAX: Duration = Duration::from_secs(25 * 60 * 60);
 
-/// Each collection's oldest waiting L0 segment and when it was first seen, as of the planner's last read.
+/// The waiting work, as of the planner's last read.
 #[derive(Default)]
-pub(crate) struct DeleteBacklog(Mutex<BTreeMap<i64, (OldestL0, Instant)>>);
+pub(crate) struct Backlog {
+    /// Each collection's oldest waiting L0 segment, and when it was first seen.
+    deletes: Mutex<BTreeMap<i64, (OldestL0, Instant)>>,
+    /// The collections with an unfinished backfill, so that health checks need not read the others.
+    backfills: Mutex<BTreeSet<i64>>,
+}
 
 /// The oldest L0 segment of a collection that has enough deletes to trigger a compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,19 +39,29 @@ pub(crate) struct OverdueDeletes {
     pub cause: &'static str,
 }
 
-impl DeleteBacklog {
+impl Backlog {
     pub(super) fn clear(&self) {
-        self.0.lock().clear();
+        self.deletes.lock().clear();
+        self.backfills.lock().clear();
+    }
+
+    pub(crate) fn backfills(&self) -> BTreeSet<i64> {
+        self.backfills.lock().clone()
     }
 
     /// Updates a collection's entry when the planner reloads it. `None` means that the collection no longer exists.
     pub(super) fn record(&self, id: i64, collection: Option<&Collection>, settings: &CompactionConfig) {
+        if collection.is_some_and(|collection| collection.has_backfill) {
+            self.backfills.lock().insert(id);
+        } else {
+            self.backfills.lock().remove(&id);
+        }
         let collection = collection.filter(|_| settings.enabled && settings.automatic);
         // The inputs of a running L0 compaction are not listed, but reappear if it fails, so keep the entry.
         if collection.is_some_and(|collection| collection.groups().any(|group| group.l0_tasks > 0)) {
             return;
         }
-        let mut entries = self.0.lock();
+        let mut entries = self.deletes.lock();
         match collection.and_then(|collection| oldest(collection, settings)) {
             Some(current) if entries.get(&id).is_some_and(|(previous, _)| *previous == current) => {}
             Some(current) => _ = entries.insert(id, (current, Instant::now())),
@@ -64,7 +79,7 @@ impl DeleteBacklog {
             let waited = since.elapsed();
             (waited > limit).then_some(OverdueDeletes { collection_id: *id, segment_id: oldest.segment, waited, cause })
         };
-        self.0.lock().iter().filter_map(overdue).collect()
+        self.deletes.lock().iter().filter_map(overdue).collect()
     }
 }
 
@@ -97,7 +112,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn deletes_are_late_if_the_oldest_outlasts_its_compactions() {
         const HOUR: Duration = Duration::from_secs(3600);
-        let (backlog, settings) = (DeleteBacklog::default(), CompactionConfig::default());
+        let (backlog, settings) = (Backlog::default(), CompactionConfig::default());
         let record = |id, collection: Collection| backlog.record(id, Some(&collection), &settings);
         let overdue = || backlog.overdue(HOUR).into_iter().map(|deletes| deletes.collection_id).collect::<Vec<_>>();
         record(1, collection(1..26, |_| {}));

@@ -1,6 +1,7 @@
 //! Manual compaction RPCs: starting a compaction and querying its state.
 
 use std::io;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use roost_core::cluster::call::Call;
@@ -8,7 +9,7 @@ use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::leader::Leader;
 use roost_core::cluster::metastore::reply;
 use roost_core::cluster::proposer::decode_reply;
-use roost_core::config::CompactionConfig;
+use roost_core::config::Config;
 use roost_core::error::Rejection;
 use roost_core::pb::common::{self, CompactionState};
 use roost_core::pb::milvus::{
@@ -75,9 +76,9 @@ impl DataCoord {
         }
         let row = self.metastore.view(call).await?.tasks().compaction(compaction_id)?;
         if row.is_some_and(|row| row.deferred.is_none()) {
-            let (leader, settings) = (Leader::current(self.metastore.proposer())?, self.config.get().compaction);
+            let leader = Leader::current(self.metastore.proposer())?;
             let manual = ManualRequest { id_limit: compaction_id, ..manual };
-            propose_remaining(&leader, settings, collection_id, compaction_id, manual).await?;
+            propose_remaining(&leader, &self.config.get(), collection_id, compaction_id, manual).await?;
         }
         let plans = self.metastore.local_view()?.tasks().compaction(compaction_id)?.map_or(0, |row| row.plans.len());
         let compaction_plan_count = i32::try_from(plans).unwrap_or(i32::MAX);
@@ -126,7 +127,7 @@ impl DataCoord {
     /// Reads the collection and plans the compactions for a new request.
     async fn next_step(&self, call: &Call, collection_id: i64, manual: &ManualRequest) -> Result<NextStep, CallError> {
         let (request_id, manual) = (call.request, manual.clone());
-        let settings = self.config.get().compaction;
+        let config = self.config.get();
         let read = move |view: &View<'_>| {
             if let Some(reply) = view.stored_reply(request_id)? {
                 return Ok(NextStep::Duplicate(reply));
@@ -137,8 +138,8 @@ impl DataCoord {
                 return Ok(NextStep::Running(id));
             }
             // Planning also validates the request.
-            let plan = plan_request(view, collection_id, &manual, &settings)?;
-            Ok(match deferred::build_command(view, collection_id, &manual, &settings)? {
+            let plan = plan_request(view, collection_id, &manual, &config)?;
+            Ok(match deferred::build_command(view, collection_id, &manual, &config.compaction)? {
                 Some(command) => {
                     deferred::find_duplicate(view, &command)?.map_or(NextStep::Deferred(command), NextStep::Running)
                 }
@@ -176,29 +177,32 @@ fn plan_request(
     view: &View<'_>,
     collection_id: i64,
     manual: &ManualRequest,
-    settings: &CompactionConfig,
+    config: &Config,
 ) -> Result<ManualPlan, CallError> {
+    let settings = &config.compaction;
     let version = view.apply_version()?;
     let manual = ManualRequest {
         can_queue_merges: version >= QUEUED_MERGES_SINCE,
         can_queue_l0: version >= QUEUED_L0_SINCE,
+        now_ms: view.clock_ms()?,
         ..manual.clone()
     };
-    let collection = read::collection(view, collection_id, settings, read::RewriteGoal::default())?;
+    let collection = read::collection(view, collection_id, settings, read::RewriteGoal::read(view, config)?)?;
     Ok(collection.map(|collection| plan_manual(&collection, &manual, settings)).transpose()?.unwrap_or_default())
 }
 
 /// Proposes the remaining tasks of a recorded request. Plans from the current state, so a retry is safe.
 pub(super) async fn propose_remaining(
     leader: &Leader,
-    settings: CompactionConfig,
+    config: &Arc<Config>,
     collection_id: i64,
     request_id: i64,
     manual: ManualRequest,
 ) -> Result<(), CallError> {
     loop {
         let manual = manual.clone();
-        let read = move |view: &View<'_>| Ok(plan_request(view, collection_id, &manual, &settings));
+        let config = config.clone();
+        let read = move |view: &View<'_>| Ok(plan_request(view, collection_id, &manual, &config));
         let ManualPlan { specs, .. } = leader.read(read).await??;
         let mut has_progress = false;
         for batch in

@@ -174,7 +174,7 @@ impl DeferredQueue {
             let (request, elapsed) = ctx.leader.read(read).await?;
             read_time += elapsed;
             let Some((collection_id, manual)) = request else { continue };
-            match propose_remaining(&ctx.leader, settings, collection_id, id, manual).await {
+            match propose_remaining(&ctx.leader, &ctx.config.get(), collection_id, id, manual).await {
                 Err(CallError::Rejected(reason)) => {
                     tracing::warn!(id, %reason, "a user's compaction is no longer possible")
                 }

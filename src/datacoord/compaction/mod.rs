@@ -5,8 +5,8 @@
 //! - `policy`: decides what to compact; `planner`: proposes those compactions on the leader;
 //! - `changes`: tracks changed collections; `calls`: manual compaction RPCs; `metrics`: planner metrics;
 //! - `capacity`: the largest segment that the nodes can handle; `clustering`: finalizes clustering compactions;
-//! - `deferred`: requests that wait for sorts and index builds; `backlog`: deletes that wait too long;
-//! - `listing`: lists compaction plans for clients.
+//! - `deferred`: requests that wait for sorts and index builds; `backlog`: deletes and backfills that wait;
+//! - `listing`: lists compaction plans for clients; `explain`: why a segment is not compacted.
 
 mod backlog;
 mod calls;
@@ -14,6 +14,7 @@ mod capacity;
 pub(crate) mod changes;
 pub(crate) mod clustering;
 mod deferred;
+mod explain;
 mod listing;
 mod metrics;
 mod planner;
@@ -29,12 +30,13 @@ use roost_core::pb::store::TaskKind;
 use roost_core::state::task::CompactionSpec;
 
 use crate::context::TermContext;
-pub(crate) use backlog::DeleteBacklog;
+pub(crate) use backlog::Backlog;
 pub(crate) use calls::{ManualCompactionStatus, manual_status};
 use changes::ChangeTracker;
+pub(crate) use explain::why_not_compacted;
 pub(super) use metrics::RoundMetrics;
 use planner::Planner;
-pub(crate) use read::{auto_compaction_property, fields_to_backfill, max_segment_bytes};
+pub(crate) use read::max_segment_bytes;
 
 /// Maximum number of compactions in one Raft log entry.
 const BATCH_TASKS_MAX: usize = 64;
@@ -44,12 +46,12 @@ const BATCH_INPUTS_MAX: usize = 512;
 const L0_WEIGHT_MIN: usize = 64;
 
 /// Plans compactions and finalizes clusterings while this node is the leader.
-pub(crate) async fn run(ctx: &Arc<TermContext>, metrics: RoundMetrics, backlog: Arc<DeleteBacklog>) {
+pub(crate) async fn run(ctx: &Arc<TermContext>, metrics: RoundMetrics, backlog: Arc<Backlog>) {
     let _guard = metrics::ResetGuard(metrics.clone());
     tokio::join!(run_planner(ctx, metrics, backlog), clustering::run(ctx), deferred::run(ctx));
 }
 
-async fn run_planner(ctx: &Arc<TermContext>, metrics: RoundMetrics, backlog: Arc<DeleteBacklog>) {
+async fn run_planner(ctx: &Arc<TermContext>, metrics: RoundMetrics, backlog: Arc<Backlog>) {
     backlog.clear();
     let changes = ChangeTracker::default();
     let feed = ctx.leader.changes();

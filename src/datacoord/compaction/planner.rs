@@ -15,10 +15,8 @@ use tokio::time::Instant;
 use super::changes::{ChangeSet, ChangeTracker};
 use super::read::RewriteGoal;
 use super::summary::Collection;
-use super::{DeleteBacklog, RoundMetrics, into_batches, policy, read};
+use super::{Backlog, RoundMetrics, into_batches, policy, read};
 use crate::context::TermContext;
-use crate::task::versions::RebuildPolicy;
-use crate::writes_storage_v3;
 
 /// Changes within one interval are handled together.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
@@ -40,7 +38,7 @@ pub(super) struct Planner {
     settings: CompactionConfig,
     goal: RewriteGoal,
     metrics: RoundMetrics,
-    backlog: Arc<DeleteBacklog>,
+    backlog: Arc<Backlog>,
     cache: BTreeMap<i64, CachedCollection>,
     needs_full_reload: bool,
     /// Collections that must be reloaded.
@@ -70,7 +68,7 @@ struct CachedCollection {
 type CollectionRead = (i64, Option<Collection>, Duration);
 
 impl Planner {
-    pub(super) fn new(ctx: Arc<TermContext>, metrics: RoundMetrics, backlog: Arc<DeleteBacklog>) -> Self {
+    pub(super) fn new(ctx: Arc<TermContext>, metrics: RoundMetrics, backlog: Arc<Backlog>) -> Self {
         let settings = ctx.config.get().compaction;
         let now = Instant::now();
         Planner {
@@ -139,10 +137,7 @@ impl Planner {
     fn refresh_settings(&mut self) -> io::Result<()> {
         let config = self.ctx.config.get();
         let view = self.ctx.leader.view()?;
-        let goal = RewriteGoal {
-            rebuild: RebuildPolicy::read(&view, &config.index)?,
-            writes_v3: writes_storage_v3(&view, &config.tasks)?,
-        };
+        let goal = RewriteGoal::read(&view, &config)?;
         if config.compaction == self.settings && goal == self.goal {
             return Ok(());
         }

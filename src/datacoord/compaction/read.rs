@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-use roost_core::config::CompactionConfig;
+use roost_core::config::{CompactionConfig, Config};
 use roost_core::pb::common::{SegmentLevel, SegmentState};
 use roost_core::pb::data::{Binlog, FieldBinlog};
 use roost_core::pb::msg::MsgPosition;
@@ -12,13 +12,13 @@ use roost_core::pb::store::{self, TaskKind};
 use roost_core::state::collection_snapshot::{CompactionProtection, SnapshotView};
 use roost_core::state::param_key::{AUTO_COMPACTION, INDEX_TYPE};
 use roost_core::state::segment::STORAGE_V3_SINCE;
-use roost_core::state::task::IndexCoverage;
+use roost_core::state::task::{IndexCoverage, TURNS_SINCE};
 use roost_core::state::vector::{is_vector, vector_fields};
-use roost_core::state::worker::is_rollback_blocked;
-use roost_core::state::{View, backfilled_fields, parse_bool, physical_ms};
+use roost_core::state::{View, parse_bool, physical_ms};
 
 use super::summary::{Channel, ClusteringKey, Collection, Group, L0Segment, NEVER, Segment};
-use crate::storage_version::storage_version;
+use crate::backfill::Backfill;
+use crate::storage_version::{storage_version, writes_storage_v3};
 use crate::task::versions::RebuildPolicy;
 
 const TRUNCATING_PROPERTY: &str = "collection.on.truncating";
@@ -34,10 +34,13 @@ pub(super) struct RewriteGoal {
     pub writes_v3: bool,
 }
 
-/// Returns the function outputs that some segments may lack. Only nodes of Milvus 3.0 can compute them.
-pub(crate) fn fields_to_backfill(view: &View<'_>, schema: &CollectionSchema) -> io::Result<Vec<i64>> {
-    let fields = backfilled_fields(schema);
-    Ok(if !fields.is_empty() && is_rollback_blocked(view.as_ref())? { fields } else { Vec::new() })
+impl RewriteGoal {
+    pub(super) fn read(view: &View<'_>, config: &Config) -> io::Result<Self> {
+        Ok(RewriteGoal {
+            rebuild: RebuildPolicy::read(view, &config.index)?,
+            writes_v3: writes_storage_v3(view, &config.tasks)?,
+        })
+    }
 }
 
 /// Returns `None` if the collection does not exist.
@@ -62,7 +65,7 @@ pub(super) fn collection(
         has_ttl_field: row.ttl_field().is_some(),
         rebuild: goal.rebuild,
         storage_version: storage_version(&schema, goal.writes_v3),
-        backfilled_fields: fields_to_backfill(view, &schema)?,
+        to_backfill: Backfill::read(view, &row)?.pending.iter().map(|(segment, _)| segment.id).collect(),
         indexes: indexes.iter().map(|index| (index.id, is_vector_index(index))).collect(),
     };
     Ok(Some(Collection {
@@ -70,6 +73,8 @@ pub(super) fn collection(
         auto_compaction: auto_compaction_property(&row).unwrap_or(settings.automatic)
             && !is_on(TRUNCATING_PROPERTY).unwrap_or(false),
         indexed: vector_fields(&schema).all(|field| indexes.iter().any(|index| index.field_id == field.field_id)),
+        has_backfill: !reader.to_backfill.is_empty(),
+        can_queue_merges: reader.apply_version >= TURNS_SINCE,
         clustering_key: clustering_key(&schema),
         max_bytes: max_segment_bytes(&schema, &indexes, settings),
         channels: row.vchannels.iter().map(|vchannel| reader.channel(vchannel)).collect::<io::Result<_>>()?,
@@ -77,7 +82,7 @@ pub(super) fn collection(
 }
 
 /// Returns the collection's auto-compaction property, if set. As in Milvus, an invalid value counts as false.
-pub(crate) fn auto_compaction_property(collection: &store::Collection) -> Option<bool> {
+pub(super) fn auto_compaction_property(collection: &store::Collection) -> Option<bool> {
     let property = collection.properties.iter().find(|pair| pair.key == AUTO_COMPACTION)?;
     Some(parse_bool(&property.value) == Some(true))
 }
@@ -117,7 +122,8 @@ struct SummaryReader<'v> {
     rebuild: RebuildPolicy,
     /// The storage version that compactions write.
     storage_version: i64,
-    backfilled_fields: Vec<i64>,
+    /// The segments that lack the output of a function.
+    to_backfill: BTreeSet<i64>,
     /// The id of each index, and whether it is a vector index.
     indexes: Vec<(i64, bool)>,
 }
@@ -178,9 +184,9 @@ impl SummaryReader<'_> {
     }
 
     fn segment(&self, row: &store::Segment) -> io::Result<Segment> {
-        // The file list is only needed for deletes, TTLs and functions, so most segments skip this read.
+        // The file list is only needed for deletes and TTLs, so most segments skip this read.
         let expires = self.ttl_ms.is_some() || self.has_ttl_field;
-        let files = match row.deleted_rows > 0 || expires || !self.backfilled_fields.is_empty() {
+        let files = match row.deleted_rows > 0 || expires {
             true => self.view.segments().files(row.id)?,
             false => store::SegmentFiles::default(),
         };
@@ -206,7 +212,7 @@ impl SummaryReader<'_> {
             has_stale_index: self.has_stale_index(row.id)?,
             clustered: row.level() == SegmentLevel::L2,
             has_old_format: row.storage_version != self.storage_version,
-            needs_backfill: self.backfilled_fields.iter().any(|id| files.lacks_field(*id)),
+            needs_backfill: self.to_backfill.contains(&row.id),
             expires_ms: by_age.min(quantile_ms(quantiles, self.settings.rewrite_ratio)),
         })
     }

@@ -17,6 +17,10 @@ pub(super) struct Collection {
     pub auto_compaction: bool,
     /// Whether every vector field has an index.
     pub indexed: bool,
+    /// Whether any segment lacks the output of a function, also one that cannot be compacted now.
+    pub has_backfill: bool,
+    /// Whether an automatic merge can queue behind an L0 compaction. Until all members support that, it is discarded.
+    pub can_queue_merges: bool,
     pub clustering_key: ClusteringKey,
     /// The configured maximum segment size. A segment of this size counts as full.
     pub max_bytes: u64,

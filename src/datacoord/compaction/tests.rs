@@ -3,27 +3,30 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use prost::Message;
 use roost_core::cluster::leader::Leader;
 use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};
 use roost_core::cluster::proposer::Proposer;
 use roost_core::cluster::raft_node::RaftNode;
 use roost_core::config::{CompactionConfig, Config, LiveConfig};
-use roost_core::pb::common::{SegmentLevel, SegmentState};
+use roost_core::pb::common::{IndexState, SegmentLevel, SegmentState};
 use roost_core::pb::data::{Binlog, FieldBinlog};
 use roost_core::pb::milvus::ManualCompactionRequest;
 use roost_core::pb::msg::MsgPosition;
+use roost_core::pb::schema::{DataType, FunctionSchema, FunctionType};
 use roost_core::pb::store::{self, TaskKind};
 use roost_core::state::tables::{CHECKPOINTS, TASK_FAILURES};
 use roost_core::state::task::DEFERRED_SINCE;
 use roost_core::state::testing::segments::{flushed, write};
-use roost_core::state::testing::{TS, TS_MS, alter, create_collection, index_command};
-use roost_core::state::{Command, Event, IndexCommand, LOGICAL_BITS, Reply};
+use roost_core::state::testing::{TS, TS_MS, alter, create_collection, field, index_command, schema};
+use roost_core::state::{Command, CreateCollection, Event, IndexCommand, LOGICAL_BITS, Reply};
 use roost_core::testing::{SoloRaftNode, eventually};
 
 use super::policy::manual::ManualRequest;
 use super::summary::{ClusteringKey, Collection, NEVER};
 use super::*;
 use crate::data_nodes::DataNodes;
+use crate::index::progress::IndexProgress;
 use crate::limits::TASK_FAILURES_MIN;
 
 struct Fixture {
@@ -225,6 +228,33 @@ async fn the_leader_sees_a_change_of_the_settings() {
     assert_eq!(fixture.compactions(), []);
     live.replace(Config::default());
     fixture.wait_for(&[(TaskKind::Merge, vec![5001, 5002, 5003])]).await;
+    leading.abort();
+}
+
+/// A restored collection has its functions from the beginning, and an older version of Roost recorded no feature.
+#[tokio::test(start_paused = true)]
+async fn a_segment_that_lacks_an_output_is_backfilled_wherever_it_came_from() {
+    let mut fixture = fixture().await;
+    let mut schema = schema("restored");
+    schema.fields.push(field(102, "scores", DataType::SparseFloatVector));
+    let r#type = FunctionType::Bm25.into();
+    schema.functions.push(FunctionSchema { r#type, output_field_ids: vec![102], ..Default::default() });
+    let create = CreateCollection { schema: schema.encode_to_vec(), ..create_collection("", "restored") };
+    let reply = fixture.run(Command::CreateCollection(create)).await;
+    let Reply::CollectionCreated { collection_id, .. } = reply else { panic!("{reply:?}") };
+    fixture.run(Command::Index(IndexCommand::Create(index_command(collection_id, 102, "scores")))).await;
+    fixture.collection = fixture.raft.view().unwrap().collection_by_id(collection_id).unwrap().unwrap();
+    fixture.write(5001, |_, _| {});
+    fixture.write(5002, |_, files| files.binlogs[0].child_fields.push(102));
+    {
+        let view = fixture.raft.view().unwrap();
+        let progress = IndexProgress::read(&view, &view.indexes(collection_id).unwrap()[0]).unwrap();
+        assert_eq!((progress.state, progress.indexed_rows, progress.pending_rows), (IndexState::InProgress, 10, 10));
+        let stats = crate::statistics::collection_stats(&view, collection_id).unwrap();
+        assert_eq!(Vec::from_iter(stats.iter().map(|pair| pair.value.as_str())), ["20", "1", "2"]);
+    }
+    let leading = fixture.spawn_planner();
+    fixture.wait_for(&[(TaskKind::Merge, vec![5001])]).await;
     leading.abort();
 }
 

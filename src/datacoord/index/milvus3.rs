@@ -5,7 +5,7 @@ use roost_core::config::IndexConfig;
 use roost_core::error::Rejection;
 use roost_core::pb::schema::DataType::{BinaryVector, FloatVector};
 use roost_core::pb::schema::{DataType, FieldSchema};
-use roost_core::state::index_kind::NEW_JSON_INDEX_TYPES;
+use roost_core::state::index_kind::{NEW_JSON_INDEX_TYPES, NEW_SCALAR_VERSION, NEW_VECTOR_VERSION};
 use roost_core::state::param_key::INDEX_TYPE;
 use roost_core::state::worker::{self, Feature};
 use roost_core::state::{Properties, View};
@@ -14,7 +14,7 @@ use super::params::ParamMap;
 use super::rules::Rule::{self, Bools, Custom, Float, Floats, Integer, Integers, Required};
 use super::scalar::INVERTED;
 use super::vector_types::{DENSE, IVF, VectorIndexType, mmap, no_mmap};
-use crate::task::versions::{IndexVersions, NEW_SCALAR_VERSION, NEW_VECTOR_VERSION};
+use crate::task::versions::IndexVersions;
 
 /// Milvus' default of proxy.maxIndexParamsSize.
 const PARAMS_BYTES_MAX: usize = 100 << 10;

@@ -7,9 +7,9 @@ use std::io;
 
 use roost_core::pb::common::{IndexState, SegmentLevel, SegmentState};
 use roost_core::pb::store::{self, TaskKind};
-use roost_core::state::View;
+use roost_core::state::{View, backfilled_fields};
 
-use crate::compaction::fields_to_backfill;
+use crate::backfill::Backfill;
 
 /// Maximum number of failed segments listed in a response.
 const REASONS_MAX: usize = 16;
@@ -40,7 +40,8 @@ pub(crate) struct IndexProgress {
 impl IndexProgress {
     /// Returns the progress from the state machine's running totals, in which every flushed segment counts.
     pub(crate) fn read(view: &View<'_>, index: &store::Index) -> io::Result<Self> {
-        Self::of_builds(view, index)?.with_backfill(view, index)
+        let backfill = read_backfill(view, std::slice::from_ref(index))?;
+        Ok(Self::of_builds(view, index)?.with_backfill(&backfill, index))
     }
 
     fn of_builds(view: &View<'_>, index: &store::Index) -> io::Result<Self> {
@@ -72,18 +73,22 @@ impl IndexProgress {
             }
             results.push(totals.with_unindexed(unindexed, view, index)?);
         }
-        results.into_iter().zip(indexes).map(|(progress, index)| progress.with_backfill(view, index)).collect()
+        let backfill = read_backfill(view, indexes)?;
+        Ok(results.into_iter().zip(indexes).map(|(progress, index)| progress.with_backfill(&backfill, index)).collect())
     }
 
     /// Clients wait for the index of an added function to learn when all rows can be searched.
-    fn with_backfill(self, view: &View<'_>, index: &store::Index) -> io::Result<Self> {
-        let rows = rows_to_backfill(view, index)?;
-        Ok(IndexProgress {
-            state: if rows > 0 && self.state == IndexState::Finished { IndexState::InProgress } else { self.state },
-            indexed_rows: self.indexed_rows.saturating_sub(rows).max(0),
-            pending_rows: self.pending_rows.saturating_add(rows),
+    fn with_backfill(self, backfill: &Backfill, index: &store::Index) -> Self {
+        let rows = backfill.rows_without(index.field_id);
+        if rows == 0 {
+            return self;
+        }
+        IndexProgress {
+            state: if self.state == IndexState::Finished { IndexState::InProgress } else { self.state },
+            indexed_rows: self.indexed_rows.min(self.total_rows.saturating_sub(rows)).max(0),
+            pending_rows: self.pending_rows.max(rows.min(self.total_rows)).max(1),
             ..self
-        })
+        }
     }
 
     fn with_unindexed(self, unindexed: UnindexedSegments, view: &View<'_>, index: &store::Index) -> io::Result<Self> {
@@ -118,22 +123,15 @@ impl IndexProgress {
     }
 }
 
-/// Counts the rows whose build was skipped, because they lack the function output that is to be indexed.
-fn rows_to_backfill(view: &View<'_>, index: &store::Index) -> io::Result<i64> {
-    let altered = view.collection_by_id(index.collection_id)?.filter(|row| row.schema_version > 0);
-    let Some(collection) = altered else { return Ok(0) };
-    if !fields_to_backfill(view, &collection.decoded_schema()?)?.contains(&index.field_id) {
-        return Ok(0);
+/// Reads the backfill, unless none of these indexes of one collection is on a function's output.
+fn read_backfill(view: &View<'_>, indexes: &[store::Index]) -> io::Result<Backfill> {
+    let collection = indexes.first().map(|index| view.collection_by_id(index.collection_id)).transpose()?;
+    let Some(collection) = collection.flatten() else { return Ok(Backfill::default()) };
+    let outputs = backfilled_fields(&collection.decoded_schema()?);
+    if !indexes.iter().any(|index| outputs.contains(&index.field_id)) {
+        return Ok(Backfill::default());
     }
-    let mut rows: i64 = 0;
-    for row in segments_by_channel(view, collection.id)?.iter().flatten().filter(|row| is_indexable(row)) {
-        let build = view.tasks().index(row.id, index.id)?;
-        let is_skipped = build.is_some_and(|build| build.state() == IndexState::Finished && build.files.is_empty());
-        if is_skipped && view.segments().files(row.id)?.lacks_field(index.field_id) {
-            rows = rows.saturating_add(row.rows);
-        }
-    }
-    Ok(rows)
+    Backfill::read(view, &collection)
 }
 
 fn segments_by_channel(view: &View<'_>, collection_id: i64) -> io::Result<Vec<Vec<store::Segment>>> {

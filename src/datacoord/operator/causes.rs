@@ -3,7 +3,7 @@
 use std::io;
 
 use roost_core::client::data::Cause;
-use roost_core::config::{CompactionConfig, Config};
+use roost_core::config::Config;
 use roost_core::pb::common::{IndexState, SegmentLevel, SegmentState};
 use roost_core::pb::store::{self, TaskKind};
 use roost_core::state::View;
@@ -15,16 +15,14 @@ use roost_raft::kv::Read;
 
 use super::garbage;
 use super::tasks::{self, DataNodeList};
-use crate::compaction::auto_compaction_property;
+use crate::compaction::why_not_compacted;
+use crate::recovery::searched_ids;
 
 /// The states that a segment may not have reached; the values of `Cause::lacks`.
 const INDEXED: &str = "indexed";
 const MERGED: &str = "merged";
 const VISIBLE: &str = "visible";
 pub(super) const DELETED: &str = "deleted";
-
-const AUTO_COMPACTION_OFF: &str = "the setting `compaction.automatic` (dataCoord.compaction.enableAutoCompaction) is \
-                             false; use `roostctl compaction run`";
 
 /// Explains segment states from one consistent view.
 pub(super) struct Explainer<'a> {
@@ -52,7 +50,7 @@ impl<'a> Explainer<'a> {
         }
         if let Some(collection) = &collection {
             add(INDEXED, self.why_not_indexed(segment, collection)?);
-            add(MERGED, vec![self.why_not_merged(segment, collection, &config.compaction)?]);
+            add(MERGED, vec![self.why_not_merged(segment, collection, config)?]);
         }
         add(VISIBLE, self.why_invisible(segment, collection.as_ref())?);
         let reason = if collection.is_some() { "it is in use" } else { "it is about to be dropped" };
@@ -134,7 +132,7 @@ impl<'a> Explainer<'a> {
         &self,
         segment: &store::Segment,
         collection: &store::Collection,
-        settings: &CompactionConfig,
+        config: &Config,
     ) -> io::Result<String> {
         if let Some(task) = tasks::by_segment(self.read, segment.id)?.iter().find(|task| !task.inputs.is_empty()) {
             return Ok(format!(
@@ -148,23 +146,21 @@ impl<'a> Explainer<'a> {
         if let Some(failure) = compaction_failures.max_by_key(|failure| failure.at_ms) {
             return Ok(format!("its {} {failure}", tasks::task_name(failure)));
         }
-        let auto_compaction = auto_compaction_property(collection);
-        Ok(match segment.level() {
-            _ if segment.state() != SegmentState::Flushed => "only flushed segments are merged",
-            _ if !settings.enabled => "the setting `compaction.enabled` (dataCoord.enableCompaction) is false",
-            SegmentLevel::L0 if !settings.automatic => AUTO_COMPACTION_OFF,
-            SegmentLevel::L0 => "its deletes will be written into the files of other segments when there are enough",
-            _ if auto_compaction.is_none() && !settings.automatic => AUTO_COMPACTION_OFF,
-            _ if auto_compaction == Some(false) => {
-                "its collection has `collection.autocompaction.enabled=false`; use `roostctl compaction run`"
-            }
-            _ if !segment.sorted => "only sorted segments are merged",
-            _ if settings.only_indexed && !self.view.tasks().coverage(collection.id)?.covers(segment)? => {
-                "only indexed segments are merged"
-            }
-            _ => "it is large, or too few of a similar size are ready; `roostctl compaction run` rewrites it anyway",
+        why_not_compacted(&self.view, segment, collection, config)
+    }
+
+    /// Explains why queries still read a segment that lacks the output of a function.
+    pub(super) fn why_not_backfilled(
+        &self,
+        id: i64,
+        collection: &store::Collection,
+        config: &Config,
+    ) -> io::Result<String> {
+        let segment = self.view.segments().get(id)?.unwrap_or_default();
+        if segment.state() == SegmentState::Dropped {
+            return Ok("searches read it until the segments that replace it are indexed".to_owned());
         }
-        .to_owned())
+        self.why_not_indexable(&segment)?.map_or_else(|| self.why_not_merged(&segment, collection, config), Ok)
     }
 
     fn why_invisible(
@@ -206,13 +202,11 @@ impl<'a> Explainer<'a> {
 
     /// Whether query nodes still search the segment's compaction inputs, because the segment itself is not indexed yet.
     fn is_served_by_inputs(&self, segment: &store::Segment) -> io::Result<bool> {
-        for id in &segment.compaction_from {
-            if self.view.segments().get(*id)?.is_none_or(|input| input.invisible) {
-                return Ok(false);
-            }
+        if segment.compaction_from.is_empty() {
+            return Ok(false);
         }
-        let coverage = self.view.tasks().coverage(segment.collection_id)?;
-        Ok(!segment.compaction_from.is_empty() && !coverage.covers(segment)?)
+        let segments = self.view.segments().summaries(&segment.vchannel)?;
+        Ok(!searched_ids(&self.view, segment.collection_id, &segments)?.contains(&segment.id))
     }
 
     fn sort_status(&self, segment: &store::Segment) -> io::Result<String> {

@@ -7,11 +7,13 @@ use std::time::Duration;
 use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
 use roost_core::pb::store;
-use roost_core::state::View;
 use roost_core::state::import::ImportView;
+use roost_core::state::{View, physical_ms};
 use roost_raft::kv::Read;
 
+use super::causes::Explainer;
 use super::tasks::{self, DataNodeList};
+use crate::backfill::Backfill;
 use crate::limits::TASK_FAILURES_MIN;
 use crate::{DataCoord, DataCoordFinding};
 
@@ -23,6 +25,8 @@ const PROBLEMS_MAX: usize = 8;
 const FAILURE_SCAN_LIMIT: usize = 256;
 /// Only this many of the oldest tasks are checked for being overdue.
 const TASK_SCAN_LIMIT: usize = 1024;
+const CLUSTERING_CAUSE: &str =
+    "its segments are not sorted and indexed yet, or the leader cannot write its statistics to the object store";
 
 impl DataCoord {
     /// Returns a finding for each collection with failing or overdue tasks, each failed index, and each import that is
@@ -60,13 +64,25 @@ impl DataCoord {
                 overdue.insert(task.collection_id, (what, age_ms, nodes.wait_reason(view, &task)?));
             }
         }
-        for deletes in self.loops.delete_backlog.overdue(Duration::from_millis(limit_ms)) {
+        for deletes in self.loops.backlog.overdue(Duration::from_millis(limit_ms)) {
             let what = format!("the compaction of the deletes in segment {}", deletes.segment_id);
             let age_ms = u64::try_from(deletes.waited.as_millis()).unwrap_or(u64::MAX);
             overdue.entry(deletes.collection_id).or_insert((what, age_ms, deletes.cause.to_owned()));
         }
+        for clustering in view.tasks().clusterings(None)? {
+            let first = clustering.segments.first().map(|id| view.segments().get(*id)).transpose()?.flatten();
+            let age_ms = first.map_or(0, |row| now_ms.saturating_sub(physical_ms(row.last_expire_ts)));
+            if age_ms > limit_ms {
+                let what = format!("the clustering of partition {}", clustering.partition_id);
+                overdue.entry(clustering.collection_id).or_insert((what, age_ms, CLUSTERING_CAUSE.to_owned()));
+            }
+        }
+        // Searches miss rows during a backfill, so it goes before all other work.
+        let backfills = self.overdue_backfills(view, now_ms)?;
+        overdue.retain(|id, _| !backfills.contains_key(id));
+        let all = backfills.into_iter().map(|work| (work, true)).chain(overdue.into_iter().map(|work| (work, false)));
         let mut problems = Vec::new();
-        for (collection_id, (what, age_ms, cause)) in overdue.into_iter().take(PROBLEMS_MAX) {
+        for ((collection_id, (what, age_ms, cause)), misses_rows) in all.take(PROBLEMS_MAX) {
             let Some(collection) = view.collection_by_id(collection_id)?.map(|row| row.name) else { continue };
             problems.push(DataCoordFinding::WorkOverdue {
                 collection_id,
@@ -74,9 +90,28 @@ impl DataCoord {
                 description: what,
                 age_ms,
                 cause,
+                misses_rows,
             });
         }
         Ok(problems)
+    }
+
+    /// Returns the description, age and cause of each collection's backfill that is late, or cannot run at all.
+    fn overdue_backfills(&self, view: &View<'_>, now_ms: u64) -> io::Result<BTreeMap<i64, (String, u64, String)>> {
+        let config = self.config.get();
+        let mut overdue = BTreeMap::new();
+        for id in self.loops.backlog.backfills() {
+            let Some(collection) = view.collection_by_id(id)?.filter(|_| overdue.len() < PROBLEMS_MAX) else {
+                continue;
+            };
+            let Some((segment_id, since_ts)) = Backfill::read(view, &collection)?.oldest() else { continue };
+            let age_ms = now_ms.saturating_sub(physical_ms(since_ts));
+            if age_ms > config.compaction.task_wait_max_ms || !config.compaction.enabled {
+                let cause = Explainer::new(view.as_ref())?.why_not_backfilled(segment_id, &collection, &config)?;
+                overdue.insert(id, (format!("the backfill of segment {segment_id}"), age_ms, cause));
+            }
+        }
+        Ok(overdue)
     }
 }
 

@@ -6,11 +6,11 @@ use prost::Message;
 use roost_core::client::data::{DescribeIndexRequest, Filter, ListCompactionsRequest, RunCompactionRequest};
 use roost_core::cluster::call_error::CallError;
 use roost_core::config::Config;
-use roost_core::pb::common::SegmentState;
+use roost_core::pb::common::{SegmentLevel, SegmentState};
 use roost_core::pb::store::{self, TaskKind, WorkerRole};
 use roost_core::state::task::{AssignTask, CompactionSpec, FinishTask, SortedSegment, TaskOutput};
 use roost_core::state::testing::segments::{flushed, write};
-use roost_core::state::testing::{TS, World, create_collection};
+use roost_core::state::testing::{TS, TS_MS, World, alter, create_collection};
 use roost_core::state::worker::RegisterWorker;
 use roost_core::state::{
     Command, CreateIndex, GarbageCommand, GarbageReply, IndexCommand, IndexReply, Reply, TaskCommand, TaskReply,
@@ -166,6 +166,22 @@ fn a_segment_explains_itself_until_it_is_replaced() {
     assert!(merged(&config).contains("`compaction.enabled`"), "{}", merged(&config));
     let missing = segments::describe(&site.world.tables, &Config::default(), 1);
     assert!(error_message(missing).contains("segment not found"));
+}
+
+#[test]
+fn a_clustered_segment_names_the_command_that_rewrites_it() {
+    let mut site = Fixture::new();
+    site.index();
+    site.flush(5000, |segment| {
+        *segment = store::Segment { sorted: true, invisible: false, rows: 10, ..segment.clone() };
+        segment.set_level(SegmentLevel::L2);
+    });
+    let merged = |site: &Fixture| site.causes(5000).into_iter().find(|cause| cause.starts_with("merged")).unwrap();
+    assert!(merged(&site).ends_with("`roostctl compaction run --cluster` rewrites it now"), "{}", merged(&site));
+    site.world.run_at(TS_MS + 60_000, None, alter("books", &[("collection.ttl.seconds", "1")], &[]));
+    let expected =
+        "merged: many of its rows have expired, and it waits for its turn; `roostctl compaction run` rewrites it now";
+    assert_eq!(merged(&site), expected);
 }
 
 #[test]

@@ -2,12 +2,12 @@
 //! cannot read while a rollback is still possible.
 
 use roost_core::pb::store::{self, TaskKind};
+use roost_core::state::index_kind::{NEW_SCALAR_VERSION, NEW_VECTOR_VERSION};
 use roost_core::state::segment::V3;
 use roost_core::state::task::missing_statistics;
 use roost_core::state::vector::is_vector_field;
 
 use super::input::TaskInput;
-use super::versions::{NEW_SCALAR_VERSION, NEW_VECTOR_VERSION};
 
 /// Returns why the task is unsafe on its node.
 pub(super) fn why_unsafe(input: &TaskInput, kind: TaskKind) -> Option<&'static str> {

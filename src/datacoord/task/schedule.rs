@@ -80,7 +80,7 @@ impl Scheduler {
             // A task may have to wait for another. Check here, not in the spawned future: otherwise the other task
             // could finish before this one is parked, and the wake-up would be lost.
             let is_blocked =
-                tasks.task(ticket.id).and_then(|task| task.map_or(Ok(false), |task| tasks.is_blocked(&task)));
+                tasks.task(ticket.id).and_then(|task| task.map_or(Ok(false), |task| tasks.is_waiting(&task)));
             if is_blocked.inspect_err(|_| self.queue.finish(ticket, Outcome::Requeue, now))? {
                 self.queue.block(ticket);
                 continue;

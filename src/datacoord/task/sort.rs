@@ -3,8 +3,10 @@
 use roost_core::config::{Config, ObjectStoreConfig, StorageFormat};
 use roost_core::pb::data::{CompactionPlan, CompactionSegmentBinlogs, CompactionType, IdRange, SegmentLevel};
 use roost_core::pb::index::StorageConfig;
+use roost_core::pb::schema::{CollectionSchema, FunctionSchema};
 use roost_core::pb::store;
 use roost_core::state::segment::V3;
+use roost_core::state::{can_backfill, function_inputs};
 use serde::Serialize;
 
 use super::input::TaskInput;
@@ -24,7 +26,7 @@ pub(super) fn plan(input: &TaskInput, task: &store::Task, slots: i64, storage: &
         channel: segment.vchannel.clone(),
         collection_ttl: ttl_ms.unwrap_or(-1000).saturating_mul(NS_PER_MS),
         total_rows: segment.rows,
-        schema: Some(input.schema.clone()),
+        schema: Some(computable_schema(input)),
         // `first_log` and `logs` are the start and length of the attempt's reserved binlog id range.
         begin_log_id: task.first_log,
         // The id after the task's is reserved for the sorted segment.
@@ -37,6 +39,21 @@ pub(super) fn plan(input: &TaskInput, task: &store::Task, slots: i64, storage: &
         current_scalar_index_version: input.versions.scalar,
         ..CompactionPlan::default()
     }
+}
+
+/// Leaves out each function that the node would compute from a column that a segment lacks, because it panics then. It
+/// writes that column instead, with nulls or defaults, and the next backfill computes the output.
+fn computable_schema(input: &TaskInput) -> CollectionSchema {
+    let is_computable = |function: &FunctionSchema| {
+        let sources = function_inputs(&input.schema, function);
+        let lacks_any = |files: &store::SegmentFiles, ids: &[i64]| ids.iter().any(|id| files.lacks_field(*id));
+        !input.inputs().any(|(_, files)| lacks_any(files, &function.output_field_ids) && lacks_any(files, &sources))
+    };
+    let mut schema = input.schema.clone();
+    for function in schema.functions.extract_if(.., |function| can_backfill(function) && !is_computable(function)) {
+        schema.fields.retain(|field| !function.output_field_ids.contains(&field.field_id));
+    }
+    schema
 }
 
 pub(super) fn segment_binlogs(segment: &store::Segment, files: &store::SegmentFiles) -> CompactionSegmentBinlogs {

@@ -7,15 +7,10 @@ use std::io;
 
 use roost_core::config::IndexConfig;
 use roost_core::pb::store::{self, WorkerRole};
+use roost_core::state::index_kind::{NEW_SCALAR_VERSION, NEW_VECTOR_VERSION};
 use roost_core::state::worker::{self, Feature};
 use roost_core::state::{View, keyspace};
 use serde::Deserialize;
-
-/// The first vector index version that Milvus 3.0 writes in its own format. Milvus 2.6 nodes report this version too,
-/// but write and expect the older sparse vector format.
-pub(crate) const NEW_VECTOR_VERSION: i32 = 10;
-/// The first scalar index version that Milvus 2.6 does not support.
-pub(crate) const NEW_SCALAR_VERSION: i32 = 4;
 
 /// The highest versions that the data nodes may build now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -74,12 +74,35 @@ fn put_vchannels(
     for database in view.databases(None, usize::MAX)? {
         for id in view.collection_ids(database.id, None, usize::MAX)? {
             let Some(collection) = view.collection_by_id(id)? else { continue };
+            refuse_backfill(view, &database.name, &collection, report)?;
             for name in &collection.vchannels {
                 vchannels.insert(name.clone(), put_vchannel(view, &collection, name, sink, report)?);
             }
         }
     }
     Ok(vchannels)
+}
+
+/// Milvus backfills only segments of Storage V3, and none whose schema version is current.
+fn refuse_backfill(
+    view: &View<'_>,
+    database: &str,
+    collection: &store::Collection,
+    report: &mut MigrationReport,
+) -> Result<()> {
+    let outputs = view.tasks().function_outputs(collection)?;
+    let segments = if outputs.is_empty() { Vec::new() } else { view.segments().by_collection(collection.id, None)? };
+    for row in segments.iter().filter(|row| row.state() != SegmentState::Dropped) {
+        if !outputs.missing(row)?.is_empty() {
+            report.refusals.add(format!(
+                "The backfill of a function of {database}.{} has not ended, and Milvus would not continue it: let \
+                 Milvus' nodes run until the function's index has no pending rows.",
+                collection.name
+            ));
+            break;
+        }
+    }
+    Ok(())
 }
 
 fn put_vchannel(

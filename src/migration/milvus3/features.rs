@@ -6,20 +6,16 @@ use roost_core::pb::common::SegmentState;
 use roost_core::pb::data::{ImportJob, SegmentInfo};
 use roost_core::pb::index::SegmentIndex;
 use roost_core::pb::migration::record::Subject;
-use roost_core::state::param_key::MAX_FIELD_ID;
 use roost_core::state::segment::V3;
-use roost_core::state::system_field::FIRST_USER_ID;
 use roost_core::state::worker::Feature;
-use roost_core::state::{file_resource, has_text_field, index_kind, property_features, schema_features, to_pairs};
+use roost_core::state::{
+    file_resource, has_dropped_field, has_text_field, index_kind, property_features, schema_features, to_pairs,
+};
 
 use crate::catalog::{Catalog, LiveCollection};
 use crate::cluster::Wals;
 use crate::data::{is_two_phase, path};
 use crate::{MetaKv, MigrationReport, RecordSink, Result};
-
-/// The highest vector and scalar index versions that Milvus 3.0 writes in a format that 2.6 nodes can read.
-const MAX_VECTOR_VERSION: i32 = 9;
-const MAX_SCALAR_VERSION: i32 = 3;
 
 pub(super) fn import(
     meta: &MetaKv<'_>,
@@ -45,14 +41,8 @@ pub(super) fn import(
 
 fn collection_features(collection: &LiveCollection) -> Result<Vec<Feature>> {
     let schema = collection.row.decoded_schema()?;
-    let subfields = schema.struct_array_fields.iter().flat_map(|parent| &parent.fields);
-    let ids = schema.fields.iter().chain(subfields).map(|field| field.field_id);
-    let ids: BTreeSet<i64> = ids.chain(schema.struct_array_fields.iter().map(|parent| parent.field_id)).collect();
-    // Field ids are contiguous unless a field was dropped.
-    let last_id = collection.row.properties.iter().find(|property| property.key == MAX_FIELD_ID);
-    let last_id = last_id.and_then(|property| property.value.parse::<i64>().ok()).unwrap_or(0);
     let checks = [
-        (Feature::DropField, (FIRST_USER_ID..=last_id).any(|id| !ids.contains(&id))),
+        (Feature::DropField, has_dropped_field(&schema, &collection.row.properties)),
         (Feature::StorageV3, has_text_field(&schema)),
         // Check by name: Milvus does not store resource ids for fields that were added or altered.
         (Feature::FileResourcesInSchema, !file_resource::names_in_schema(&schema).is_empty()),
@@ -66,7 +56,7 @@ fn collection_features(collection: &LiveCollection) -> Result<Vec<Feature>> {
 
 fn data_features(meta: &MetaKv<'_>) -> Result<Vec<Feature>> {
     let is_new = |build: SegmentIndex| {
-        build.current_index_version > MAX_VECTOR_VERSION || build.current_scalar_index_version > MAX_SCALAR_VERSION
+        index_kind::has_new_version(build.current_index_version, build.current_scalar_index_version)
     };
     let is_v3 = |segment: SegmentInfo| segment.storage_version >= V3 && segment.state() != SegmentState::Dropped;
     // Milvus 3.0 commits every bulk import, either on request or automatically.

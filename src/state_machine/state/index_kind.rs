@@ -12,6 +12,17 @@ const NEW_SPARSE_ALGORITHMS: [&str; 3] = ["BLOCK_MAX_MAXSCORE", "BLOCK_MAX_WAND"
 /// The index types that a JSON path supports since scalar index version 4.
 pub const NEW_JSON_INDEX_TYPES: [&str; 3] = ["STL_SORT", "BITMAP", "HYBRID"];
 
+/// The first vector index version that Milvus 3.0 writes in its own format. Milvus 2.6 nodes report this version too,
+/// but write and expect the older sparse vector format.
+pub const NEW_VECTOR_VERSION: i32 = 10;
+/// The first scalar index version that Milvus 2.6 does not support.
+pub const NEW_SCALAR_VERSION: i32 = 4;
+
+/// Whether Milvus 2.6 cannot read a build of 3.0 with these versions.
+pub fn has_new_version(vector: i32, scalar: i32) -> bool {
+    vector >= NEW_VECTOR_VERSION || scalar >= NEW_SCALAR_VERSION
+}
+
 /// Rejects a 3.0-only index unless all nodes can serve it, and records the first use of the feature.
 pub(super) fn check_and_record_use(
     ctx: &mut CommandContext<'_, '_>,

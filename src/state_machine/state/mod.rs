@@ -243,12 +243,12 @@ pub use broadcast::{BroadcastCommand, BroadcastReply, PARTITION_ANNOUNCED_SINCE}
 pub use channel::{ChannelNames, PCHANNELS, pchannel_name};
 pub use clock::{LOGICAL_BITS, physical_ms};
 pub use collection::dialect::{check_warmup_policy, dialect, has_seen_milvus3, property_features, schema_features};
-pub use collection::field_ids::{check_next_id_unused, check_not_reserved};
+pub use collection::field_ids::{check_next_id_unused, check_not_reserved, has_dropped_field};
 pub use collection::{
     AddField, AddFunctionField, AddStructField, AlterField, AlterSettings, ChangeFunction, ConditionalChange,
     ConditionalCommand, DropField, EnableDynamicField, EraseCollection, FieldLimits, FunctionChange, ParamLimits,
     RenameCollection, SchemaPart, TruncateCollection, backfilled_fields, can_backfill, check_added_field, check_ttl,
-    check_unique_name, user_field_count,
+    check_unique_name, function_inputs, user_field_count,
 };
 pub use collection::{closing, undrop};
 pub use command::{

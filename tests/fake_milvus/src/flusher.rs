@@ -220,7 +220,9 @@ impl Flusher {
                 let FlushMessageHeader { collection_id, partition_id, segment_id } = message::header(properties);
                 let buffer = channel.segments.entry(segment_id);
                 let buffer = buffer.or_insert_with(|| WriteBuffer::new(partition_id, format(segment_id)));
+                let schema_version = self.pchannel.wal.shards().schema_version(&vchannel, record.time_tick);
                 let request = AllocSegmentRequest {
+                    schema_version: if self.node.is_v3() { schema_version } else { 0 },
                     collection_id,
                     partition_id,
                     segment_id,

@@ -92,6 +92,11 @@ impl Shards {
         *shard.storage_versions.entry(segment_id).or_insert(version)
     }
 
+    /// Returns the schema version of a segment that is created at this time tick.
+    pub fn schema_version(&self, vchannel: &str, time_tick: u64) -> i32 {
+        self.by_vchannel.get(vchannel).map_or(0, |shard| shard.schema_at(time_tick).version)
+    }
+
     pub fn remove(&mut self, vchannel: &str) {
         self.by_vchannel.remove(vchannel);
     }

@@ -14,10 +14,11 @@
 //! - `undrop`: recovering dropped collections; `replay`: WALs that are newer than a restored backup;
 //! - `upgrade`: mixed Milvus 2.6 and 3.0 nodes; `way_back`: indexes that prevent a rollback to 2.6;
 //! - `storage_v3`: deletes, statistics and TEXT files of segments with manifests;
-//! - `tasks`: data node tasks that fail, or that added fields trigger;
+//! - `tasks`: data node tasks that fail, or that added fields trigger; `backfill`: added functions;
 //! - `model`: random steps that also compact, import and collect garbage; `files`: object store consistency checks.
 
 mod announced;
+mod backfill;
 mod backlog;
 mod backup;
 mod caches;

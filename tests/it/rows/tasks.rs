@@ -32,7 +32,7 @@ impl TestEnv {
     }
 
     /// Repeats a roostctl command until it prints all of these texts.
-    async fn wait_for_output(&self, line: &str, texts: &[&str]) {
+    pub(super) async fn wait_for_output(&self, line: &str, texts: &[&str]) {
         let arguments: Vec<&str> = line.split(' ').collect();
         eventually(&format!("`{line}` shows {texts:?}"), TIMEOUT, async || {
             let output = self.cluster.ctl(&arguments).await;
@@ -71,7 +71,7 @@ impl TestEnv {
         (env, flushed[0].id)
     }
 
-    async fn add_field(&mut self, field: FieldSchema, params: &[(&str, &str)]) {
+    pub(super) async fn add_field(&mut self, field: FieldSchema, params: &[(&str, &str)]) {
         let pair = |(key, value): &(&str, &str)| KeyValuePair { key: (*key).into(), value: (*value).into() };
         let field = FieldSchema { nullable: true, type_params: params.iter().map(pair).collect(), ..field };
         let request = AddCollectionFieldRequest {

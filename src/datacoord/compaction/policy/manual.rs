@@ -8,6 +8,7 @@ use roost_core::pb::milvus::ManualCompactionRequest;
 use roost_core::pb::store::TaskKind;
 use roost_core::state::task::CompactionSpec;
 
+use super::due::{stays_alone, why_due};
 use super::{cluster, has_l0_task, has_merge_task, level0, merge, pack};
 use crate::compaction::summary::{Channel, ClusteringKey, Collection, Group, Segment};
 
@@ -32,6 +33,8 @@ pub(in crate::compaction) struct ManualRequest {
     pub can_queue_merges: bool,
     /// Whether an L0 compaction can queue behind a merge.
     pub can_queue_l0: bool,
+    /// The time by which rows count as expired.
+    pub now_ms: u64,
 }
 
 /// The limits that the nodes impose on merged segments.
@@ -77,6 +80,7 @@ impl ManualRequest {
             capacity: NodeCapacity { segment_bytes: u64::MAX, query_nodes: 1 },
             can_queue_merges: true,
             can_queue_l0: true,
+            now_ms: 0,
         }
     }
 
@@ -88,6 +92,23 @@ impl ManualRequest {
 
     fn selects_segment(&self, id: i64) -> bool {
         id < self.id_limit && (self.segments.is_empty() || self.segments.contains(&id))
+    }
+
+    /// Whether a request of this kind compacts the segment.
+    pub(in crate::compaction) fn takes(
+        &self,
+        collection: &Collection,
+        segment: &Segment,
+        settings: &CompactionConfig,
+    ) -> bool {
+        match self.kind {
+            // A collection without indexes is still compacted on request.
+            ManualKind::Rewrite if !segment.indexed && collection.indexed => false,
+            ManualKind::Rewrite => !stays_alone(segment) || why_due(segment, settings, self.now_ms).is_some(),
+            ManualKind::Merge(_) => !stays_alone(segment),
+            ManualKind::Cluster => !segment.needs_backfill,
+            ManualKind::L0 => false,
+        }
     }
 }
 
@@ -106,9 +127,9 @@ pub(in crate::compaction) fn plan_manual(
     for channel in &collection.channels {
         for group in channel.groups.iter().filter(|group| request.selects_group(channel, group)) {
             let mut group = group.clone();
-            group.segments.retain(|segment| {
-                request.selects_segment(segment.id) && is_eligible(collection, request.kind, segment)
-            });
+            group
+                .segments
+                .retain(|segment| request.selects_segment(segment.id) && request.takes(collection, segment, settings));
             group.l0.retain(|l0| request.selects_segment(l0.id));
             let target = balanced_size(collection, &group, target, request.capacity.query_nodes);
             let specs = plan_group(collection, channel, &group, request.kind, target, settings);
@@ -126,7 +147,7 @@ pub(in crate::compaction) fn plan_manual(
                 matches!(request.kind, ManualKind::Merge(_) | ManualKind::Cluster) && group.merge_tasks > 0;
         }
     }
-    validate_segment_ids(collection, request)?;
+    validate_segment_ids(collection, request, settings)?;
     Ok(plan)
 }
 
@@ -148,16 +169,6 @@ fn balanced_size(collection: &Collection, group: &Group, target: u64, nodes: u64
     if nodes > 1 && share >= collection.max_bytes { target.min(share) } else { target }
 }
 
-fn is_eligible(collection: &Collection, kind: ManualKind, segment: &Segment) -> bool {
-    match kind {
-        // A collection without indexes is still compacted on request.
-        ManualKind::Rewrite => !segment.clustered && (segment.indexed || !collection.indexed),
-        ManualKind::Merge(_) => !segment.clustered,
-        ManualKind::Cluster => true,
-        ManualKind::L0 => false,
-    }
-}
-
 fn plan_group(
     collection: &Collection,
     channel: &Channel,
@@ -169,8 +180,12 @@ fn plan_group(
     let segments = || group.segments.clone();
     match kind {
         ManualKind::Rewrite => {
-            let packs = pack::pack_all(segments(), collection.max_bytes, INPUTS_MAX);
-            packs.into_iter().map(|pack| merge::to_spec(collection, channel, group, pack, settings)).collect()
+            let (alone, others): (Vec<_>, Vec<_>) = segments().into_iter().partition(stays_alone);
+            let packs = pack::pack_all(others, collection.max_bytes, INPUTS_MAX).into_iter();
+            packs
+                .chain(alone.into_iter().map(pack::Pack::new))
+                .map(|pack| merge::to_spec(collection, channel, group, pack, settings))
+                .collect()
         }
         ManualKind::Merge(_) => {
             let to_spec =
@@ -193,7 +208,11 @@ fn plan_group(
 }
 
 /// Checks that every segment listed in a new rewrite request (no `id_limit` yet) is eligible.
-fn validate_segment_ids(collection: &Collection, request: &ManualRequest) -> Result<(), Rejection> {
+fn validate_segment_ids(
+    collection: &Collection,
+    request: &ManualRequest,
+    settings: &CompactionConfig,
+) -> Result<(), Rejection> {
     if request.kind != ManualKind::Rewrite || request.segments.is_empty() || request.id_limit != i64::MAX {
         return Ok(());
     }
@@ -202,7 +221,7 @@ fn validate_segment_ids(collection: &Collection, request: &ManualRequest) -> Res
         channels.flat_map(|channel| channel.groups.iter().filter(|group| request.selects_group(channel, group)));
     let eligible = groups
         .flat_map(|group| &group.segments)
-        .filter(|segment| request.segments.contains(&segment.id) && is_eligible(collection, request.kind, segment));
+        .filter(|segment| request.segments.contains(&segment.id) && request.takes(collection, segment, settings));
     if eligible.count() < request.segments.len() {
         let detail = "not all segment ids provided could be compacted".into();
         return Err(Rejection::Internal { detail });

@@ -4,18 +4,12 @@ use roost_core::config::CompactionConfig;
 use roost_core::pb::store::TaskKind;
 use roost_core::state::task::CompactionSpec;
 
+use super::due::{stays_alone, why_due};
 use super::pack::{self, Pack};
 use crate::compaction::summary::{Channel, Collection, Group, Segment};
 
 /// Limit per partition and vchannel, because an L0 compaction must wait for all of these merges.
 const CONCURRENT_MERGES_MAX: usize = 16;
-
-/// Whether the segment has enough deletes to justify a rewrite.
-pub(super) fn has_many_deletes(segment: &Segment, settings: &CompactionConfig) -> bool {
-    segment.deltalogs > settings.rewrite_delete_logs
-        || segment.delete_bytes > settings.rewrite_delete_bytes
-        || (segment.deleted_rows > 0 && segment.deleted_rows as f64 / segment.rows as f64 >= settings.rewrite_ratio)
-}
 
 pub(super) fn is_small(segment: &Segment, max_bytes: u64, settings: &CompactionConfig) -> bool {
     segment.bytes < pack::scale(max_bytes, settings.small_ratio)
@@ -47,14 +41,11 @@ pub(super) fn plan(
     let max_bytes = collection.max_bytes;
     let (mut standalone, mut to_rewrite, mut small) = (Vec::new(), Vec::new(), Vec::new());
     for segment in group.segments.iter().filter(|segment| segment.indexed) {
-        let is_due = segment.has_stale_index || has_many_deletes(segment, settings);
-        match segment.clustered {
-            // Merging a clustered segment with others would destroy its key locality.
-            true if is_due => standalone.push(*segment),
-            true => {}
-            false if is_due || segment.expires_ms <= now_ms => to_rewrite.push(*segment),
-            false if is_small(segment, max_bytes, settings) => small.push(*segment),
-            false => {}
+        match why_due(segment, settings, now_ms) {
+            Some(_) if stays_alone(segment) => standalone.push(*segment),
+            Some(_) => to_rewrite.push(*segment),
+            None if !stays_alone(segment) && is_small(segment, max_bytes, settings) => small.push(*segment),
+            None => {}
         }
     }
     let free_slots = CONCURRENT_MERGES_MAX.saturating_sub(group.merge_tasks);

@@ -2,12 +2,14 @@
 //!
 //! - `level0`: L0 segments; `merge`: small segments, and those with many deleted or expired rows;
 //! - `pack`: bin packing of merge inputs; `cluster`: clustering by a key;
-//! - `manual`: compactions requested by users.
+//! - `manual`: compactions requested by users; `due`: why a segment must be rewritten.
 //!
-//! L0 compaction has priority. It never runs at the same time as a merge in the same partition, because the merge would
-//! lose deletes that are applied to its inputs after it has started.
+//! An L0 compaction never runs at the same time as a merge in the same partition, because the merge would lose deletes
+//! that are applied to its inputs after it has started. They take turns: merges queue behind L0 compactions, and no
+//! merge is added while deletes wait for earlier ones.
 
 mod cluster;
+pub(super) mod due;
 pub(super) mod level0;
 pub(super) mod manual;
 mod merge;
@@ -42,22 +44,25 @@ fn plan_channel(
     now_ms: u64,
     specs: &mut Vec<CompactionSpec>,
 ) {
-    let running = channel.groups.iter().filter(|group| group.l0_tasks > 0);
-    let mut l0_partitions: Vec<i64> = running.map(|group| group.partition_id).collect();
+    let running = channel.groups.iter().filter(|group| group.l0_tasks > 0 && !collection.can_queue_merges);
+    let mut without_merges: Vec<i64> = running.map(|group| group.partition_id).collect();
     for group in channel.groups.iter().filter(|group| settings.automatic && !group.l0.is_empty()) {
         let batches = level0::batches(channel, group, is_idle, settings);
         if batches.is_empty() {
             continue;
         }
-        l0_partitions.push(group.partition_id);
-        if !has_merge_task(channel, group.partition_id) {
+        let waits_for_merges = has_merge_task(channel, group.partition_id);
+        if waits_for_merges || !collection.can_queue_merges {
+            without_merges.push(group.partition_id);
+        }
+        if !waits_for_merges {
             let to_spec = |inputs| collection.build_spec(channel, group, TaskKind::L0Compaction, inputs, 0);
             specs.extend(batches.into_iter().map(to_spec));
         }
     }
     let merge_settings = merge::settings_for(channel, settings);
     for group in &channel.groups {
-        if l0_partitions.iter().any(|partition| group.overlaps(*partition)) {
+        if without_merges.iter().any(|partition| group.overlaps(*partition)) {
             continue;
         }
         // Searches miss rows until the backfill is done, so it does not depend on automatic compaction.
@@ -80,7 +85,8 @@ fn plan_channel(
 pub(super) fn plan_upgrades(collection: &Collection, limit: usize) -> Vec<CompactionSpec> {
     let channels = collection.channels.iter().filter(|channel| collection.auto_compaction && !channel.truncating);
     let groups = channels.flat_map(|channel| channel.groups.iter().map(move |group| (channel, group)));
-    let eligible = groups.filter(|(channel, group)| !has_l0_task(channel, group.partition_id));
+    let eligible =
+        groups.filter(|(channel, group)| collection.can_queue_merges || !has_l0_task(channel, group.partition_id));
     eligible.flat_map(|(channel, group)| merge::plan_upgrades(collection, channel, group, limit)).take(limit).collect()
 }
 

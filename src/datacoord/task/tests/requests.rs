@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use roost_core::cluster::raft_node::RaftNode;
 use roost_core::pb::common::{KeyValuePair, SegmentLevel, SegmentState};
 use roost_core::pb::data::{Binlog, CompactionType, FieldBinlog};
-use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema};
+use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema, FunctionSchema, FunctionType};
 use roost_core::pb::store::{self, TaskKind};
+use roost_core::state::testing;
 
 use super::super::input::TaskInput;
 use super::super::sort;
@@ -206,4 +208,32 @@ fn no_node_gets_a_segment_whose_deletes_it_would_skip() {
     assert!(!harm(3, true, true, TaskKind::Merge) && !harm(3, true, true, TaskKind::L0Compaction));
     assert!(!harm(2, true, false, TaskKind::Sort) && harm(2, true, true, TaskKind::Sort));
     assert!(!harm(2, false, false, TaskKind::L0Compaction) && harm(2, false, true, TaskKind::L0Compaction));
+}
+
+#[tokio::test]
+async fn a_plan_leaves_out_a_function_whose_analyzer_field_a_segment_lacks() {
+    let fixture = super::setup().await;
+    fixture.flush(5000, 2000);
+    let view = fixture.raft.view().unwrap();
+    let task = view.tasks().tasks(0, 1).unwrap().remove(0);
+    let mut input = TaskInput::read(view.as_ref(), &task, super::config().into()).unwrap().unwrap();
+    let mut text = testing::field(102, "text", DataType::VarChar);
+    let value = r#"{"by_field": "language"}"#.into();
+    text.type_params.push(KeyValuePair { key: "multi_analyzer_params".into(), value });
+    let others = [
+        testing::field(103, "language", DataType::VarChar),
+        testing::field(104, "scores", DataType::SparseFloatVector),
+    ];
+    input.schema.fields.extend([text].into_iter().chain(others));
+    input.schema.functions.push(FunctionSchema {
+        r#type: FunctionType::Bm25.into(),
+        input_field_ids: vec![102],
+        output_field_ids: vec![104],
+        ..FunctionSchema::default()
+    });
+    for (column, functions, last_field) in [(102, 0, 103), (103, 1, 104)] {
+        input.files.binlogs[0].child_fields.push(column);
+        let schema = sort::plan(&input, &task, 1, &storage()).schema.unwrap();
+        assert_eq!((schema.functions.len(), schema.fields.last().unwrap().field_id), (functions, last_field));
+    }
 }

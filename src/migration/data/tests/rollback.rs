@@ -1,8 +1,9 @@
 //! Tests exporting segments, both right after an import and after Roost has processed them.
 
 use roost_core::pb::etcd_meta::{CollectionInfo, CollectionState};
+use roost_core::pb::schema::{FunctionSchema, FunctionType};
 use roost_core::state::garbage::DiscardRecords;
-use roost_core::state::tables::TRUNCATIONS;
+use roost_core::state::tables::{COLLECTIONS, TRUNCATIONS};
 use roost_core::state::task::{AssignTask, BuiltIndex, FinishTask, SortedSegment, TaskOutput};
 use roost_core::state::testing::drop_collection;
 use roost_core::state::{Command, DEFAULT_DATABASE_ID, GarbageCommand, GarbageReply, Reply, TaskCommand};
@@ -147,4 +148,19 @@ fn a_truncation_is_finished_or_refused() {
     let mut report = MigrationReport::default();
     crate::data::export(&world.view(), &mut KvSink::new(ROOT, &mut |_| Ok(())), &mut report).unwrap();
     assert_mentions(&report.refusals, "has not ended on by-dev-rootcoord-dml_0_");
+}
+
+#[test]
+fn an_export_is_refused_until_a_backfill_has_ended() {
+    let (mut world, _) = run_import(&recorded());
+    let mut row = world.view().collection_by_id(COLLECTION).unwrap().unwrap();
+    let mut schema = row.decoded_schema().unwrap();
+    let r#type = FunctionType::Bm25.into();
+    schema.functions.push(FunctionSchema { r#type, output_field_ids: vec![999], ..Default::default() });
+    row.schema = schema.encode_to_vec();
+    let mut txn = Txn::new(&world.tables);
+    COLLECTIONS.put(&mut txn, &COLLECTION, &row);
+    let rows = txn.into_rows();
+    world.tables.commit(rows);
+    assert_mentions(&run_export(&world).1.refusals, &format!("The backfill of a function of default.{}", row.name));
 }

@@ -47,8 +47,14 @@ impl Diagnosis<'_> {
             DataCoordFinding::WorkOverdue { .. } if all.iter().any(|draft| matches!(draft, Finding::NoDataNode)) => {
                 None
             }
-            DataCoordFinding::WorkOverdue { collection_id, description: task, age_ms, cause, .. } => {
-                self.late_tasks(*collection_id, &format!("{task} is unfinished after {} s: {cause}", age_ms / 1000))
+            DataCoordFinding::WorkOverdue { collection_id, description: task, age_ms, cause, misses_rows, .. } => {
+                let effect =
+                    if *misses_rows { "searches of an added function miss rows" } else { "searches get slower" };
+                self.late_tasks(
+                    *collection_id,
+                    effect,
+                    &format!("{task} is unfinished after {} s: {cause}", age_ms / 1000),
+                )
             }
             DataCoordFinding::Store(fault) => Some(self.store_problem(fault)),
             DataCoordFinding::FilesMissing(files) => Some(self.missing_files(files)),
@@ -184,11 +190,11 @@ impl Diagnosis<'_> {
         Some(draft.cause(cause).since(since_ms).collection_command("task list --collection", &[]))
     }
 
-    fn late_tasks(&self, collection_id: i64, cause: &str) -> Option<ProblemDraft> {
+    fn late_tasks(&self, collection_id: i64, effect: &str, cause: &str) -> Option<ProblemDraft> {
         let (database, collection) = self.collection_name(collection_id)?;
         let name = full_name(&database, &collection);
         let draft = degraded(TASKS_LATE, &name)
-            .title(format!("Sorts, indexes or compactions of collection {name} are late, so searches get slower"))
+            .title(format!("Sorts, indexes or compactions of collection {name} are late, so {effect}"))
             .cause(sentence(cause))
             .remedy(
                 "Remove that cause. If a data node hangs at a task, cancel the task. If such times are usual here, \

@@ -123,7 +123,7 @@ kinds! {
     /// Compactions or other non-index tasks of a collection keep failing, so its segments are not sorted or merged.
     /// Remove the cause on the data node, whose log says more. Roost tries again by itself.
     TASKS_FAILING = "tasks_failing",
-    /// A sort, an index or a compaction is unfinished after `compaction.task_wait_max_ms`.
+    /// A sort, an index, a compaction or a backfill is unfinished after `compaction.task_wait_max_ms`.
     /// The report says what it waits for. Start more data nodes, or end a hung task with `roostctl task cancel`.
     TASKS_LATE = "tasks_late",
     /// A bulk import keeps failing, so its rows do not appear.

@@ -33,8 +33,7 @@ fn check_queue(checker: &mut Checker<'_>) {
     };
     checker.check_index((&TASKS, &SEGMENT_TASKS), by_segment, |_, task| task.id);
     let by_channel = |id: &i64, task: Task| {
-        let is_indexed = is_compaction(task.kind()) || (task.kind() == TaskKind::Sort && task.node != 0);
-        is_indexed
+        task.excludes_others()
             .then(|| ((KeyName::from(task.vchannel), (enum_key(task.kind), *id)), Reference { id: task.partition_id }))
     };
     checker.check_index((&TASKS, &CHANNEL_COMPACTIONS), by_channel, |(_, (_, id)), _| *id);

@@ -1,7 +1,7 @@
 //! Adds a function to an existing collection, together with its output field and that field's index.
 //!
-//! Data nodes compute missing outputs whenever they rewrite a segment. So the backfill has no record of its own: the
-//! leader compacts each segment whose files lack an output.
+//! Data nodes compute missing outputs whenever they rewrite a segment. So the leader backfills by compacting each
+//! segment whose files lack an output.
 
 use std::fmt;
 
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::add_field::{FieldLimits, check_added_field, check_unique_name};
 use super::edit::{self, EditTarget};
-use super::functions;
+use super::{drop_field, functions};
 use crate::error::Rejection;
 use crate::pb::data::FieldBinlog;
 use crate::pb::schema::{CollectionSchema, FieldSchema, FunctionSchema, FunctionType};
@@ -73,6 +73,14 @@ pub fn can_backfill(function: &FunctionSchema) -> bool {
 pub fn backfilled_fields(schema: &CollectionSchema) -> Vec<i64> {
     let functions = schema.functions.iter().filter(|function| can_backfill(function));
     functions.flat_map(|function| &function.output_field_ids).copied().collect()
+}
+
+/// Returns the ids of the fields that a node reads to compute the function, including those that choose an analyzer.
+pub fn function_inputs(schema: &CollectionSchema, function: &FunctionSchema) -> Vec<i64> {
+    let inputs = schema.fields.iter().filter(|field| function.input_field_ids.contains(&field.field_id));
+    let names: Vec<String> = inputs.flat_map(drop_field::analyzer_selectors).collect();
+    let selectors = schema.fields.iter().filter(|field| names.contains(&field.name)).map(|field| field.field_id);
+    function.input_field_ids.iter().copied().chain(selectors).collect()
 }
 
 impl store::SegmentFiles {

@@ -4,11 +4,14 @@ use std::io;
 
 use roost_machine::kv::Read;
 
+use super::backfilled_fields;
 use crate::error::Rejection;
 use crate::limits::MilvusDialect;
 use crate::pb::common::KeyValuePair;
 use crate::pb::schema::{CollectionSchema, FunctionType};
+use crate::pb::store;
 use crate::state::context::{ApplyError, CommandContext};
+use crate::state::index_kind::has_new_version;
 use crate::state::param_key::{TTL_FIELD, WARMUP, WARMUPS};
 use crate::state::schema::has_text_field;
 use crate::state::segment::STORAGE_V3_SINCE;
@@ -16,6 +19,8 @@ use crate::state::worker::{self, Feature};
 
 /// The first apply version that knows the rules of Milvus 3.0.
 pub(in crate::state) const MILVUS3_SINCE: u32 = 10;
+/// The first apply version that derives used features from the collections and segments that come from elsewhere.
+pub(in crate::state) const DERIVED_FEATURES_SINCE: u32 = 13;
 /// The warmup policy that loads data in the background.
 const WARMUP_ASYNC: &str = "async";
 
@@ -61,12 +66,27 @@ pub fn property_features(properties: &[KeyValuePair]) -> Vec<Feature> {
     ])
 }
 
+/// Whether the segment still awaits the backfill of a function that was added after it.
+pub(in crate::state) fn predates_function(schema: &CollectionSchema, files: &store::SegmentFiles) -> bool {
+    backfilled_fields(schema).into_iter().any(|id| files.lacks_field(id))
+}
+
+/// Returns the features that a segment from another cluster uses, apart from its storage format.
+pub(in crate::state) fn segment_features(schema: &CollectionSchema, member: &store::SnapshotSegment) -> Vec<Feature> {
+    let is_new = |build: &store::SegmentIndex| has_new_version(build.engine_version, build.scalar_engine_version);
+    filter_used([
+        (Feature::AddFunction, member.files.as_ref().is_some_and(|files| predates_function(schema, files))),
+        (Feature::TwoPhaseImport, member.segment.as_ref().is_some_and(|segment| segment.commit_ts != 0)),
+        (Feature::NewIndexVersion, member.indexes.iter().any(is_new)),
+    ])
+}
+
 fn filter_used<const N: usize>(candidates: [(Feature, bool); N]) -> Vec<Feature> {
     candidates.into_iter().filter(|(_, is_used)| *is_used).map(|(feature, _)| feature).collect()
 }
 
 /// Rejects the command unless all features are available, and records their first use.
-pub(super) fn use_features(ctx: &mut CommandContext<'_, '_>, features: &[Feature]) -> Result<(), ApplyError> {
+pub(in crate::state) fn use_features(ctx: &mut CommandContext<'_, '_>, features: &[Feature]) -> Result<(), ApplyError> {
     features.iter().try_for_each(|feature| worker::use_feature(ctx, *feature))
 }
 

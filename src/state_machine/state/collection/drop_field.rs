@@ -132,15 +132,18 @@ fn check_unused(schema: &CollectionSchema, name: &str) -> Result<(), Rejection> 
             return Err(Rejection::invalid(detail));
         }
     }
-    let params = schema.fields.iter().flat_map(|field| &field.type_params);
-    let mut configs = params
-        .filter(|pair| pair.key == MULTI_ANALYZER_PARAMS)
-        .filter_map(|pair| serde_json::from_str::<Value>(&pair.value).ok());
-    if configs.any(|config| config.get("by_field").and_then(Value::as_str) == Some(name)) {
+    if schema.fields.iter().flat_map(analyzer_selectors).any(|selector| selector == name) {
         let detail = format!("multi analyzer dependent field {name:?} not exist in collection {}", schema.name);
         return Err(Rejection::invalid(detail));
     }
     Ok(())
+}
+
+/// Returns the names of the fields whose values choose among this field's analyzers.
+pub(super) fn analyzer_selectors(field: &FieldSchema) -> impl Iterator<Item = String> {
+    let params = field.type_params.iter().filter(|pair| pair.key == MULTI_ANALYZER_PARAMS);
+    let configs = params.filter_map(|pair| serde_json::from_str::<Value>(&pair.value).ok());
+    configs.filter_map(|config| Some(config.get("by_field")?.as_str()?.to_owned()))
 }
 
 fn drop_function(schema: &mut CollectionSchema, name: &str, with_outputs: bool) -> Result<(), Rejection> {

@@ -20,8 +20,7 @@ pub(super) struct FieldIdAllocator {
 impl FieldIdAllocator {
     /// Starts above the schema's field ids and above the `max_field_id` property.
     pub fn new(schema: &CollectionSchema, properties: &[store::Property]) -> Self {
-        let recorded = properties.iter().find(|property| property.key == MAX_FIELD_ID);
-        let recorded = recorded.and_then(|property| property.value.parse().ok());
+        let recorded = recorded_highest(properties);
         FieldIdAllocator { highest: all(schema).into_iter().chain(recorded).fold(FIRST_USER_ID - 1, i64::max) }
     }
 
@@ -44,6 +43,16 @@ pub(in crate::state) fn all(schema: &CollectionSchema) -> BTreeSet<i64> {
     let parents = &schema.struct_array_fields;
     let fields = schema.fields.iter().chain(parents.iter().flat_map(|parent| &parent.fields));
     fields.map(|field| field.field_id).chain(parents.iter().map(|parent| parent.field_id)).collect()
+}
+
+/// Whether the ids up to the recorded highest one have a gap. They are contiguous unless a field was dropped.
+pub fn has_dropped_field(schema: &CollectionSchema, properties: &[store::Property]) -> bool {
+    let ids = all(schema);
+    recorded_highest(properties).is_some_and(|highest| (FIRST_USER_ID..=highest).any(|id| !ids.contains(&id)))
+}
+
+fn recorded_highest(properties: &[store::Property]) -> Option<i64> {
+    properties.iter().find(|property| property.key == MAX_FIELD_ID)?.value.parse().ok()
 }
 
 /// Rejects adding a field while a segment already has a column with the next field id. A restored cluster replays such

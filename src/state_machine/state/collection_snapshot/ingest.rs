@@ -19,6 +19,8 @@ use crate::error::Rejection;
 use crate::pb::common::SegmentLevel;
 use crate::pb::schema::CollectionSchema;
 use crate::pb::store::{self, CollectionSnapshotState, RestoreStage};
+use crate::state::collection::dialect::{self, DERIVED_FEATURES_SINCE};
+use crate::state::collection::field_ids::has_dropped_field;
 use crate::state::context::{ApplyError, CommandContext, CommandResult};
 use crate::state::limits::{MAX_INDEXES, MAX_NAME_BYTES};
 use crate::state::tables::{COLLECTIONS, SEGMENTS};
@@ -77,6 +79,10 @@ impl RestoreBundle {
             ..store::CollectionSnapshot::default()
         };
         let schema = define(ctx, &mut row, &definition)?;
+        let is_gapped = definition.collection.as_ref().is_some_and(|old| has_dropped_field(&schema, &old.properties));
+        if is_gapped && ctx.apply_version >= DERIVED_FEATURES_SINCE {
+            use_feature(ctx, Feature::DropField)?;
+        }
         for index in &definition.indexes {
             if let Some(field) = schema::find_field(&schema, index.field_id) {
                 index_kind::check_and_record_use(ctx, field, index)?;
@@ -123,16 +129,21 @@ impl IngestBatch {
             definition = batch.definition.unwrap_or_default();
             define(ctx, &mut row, &definition)?;
         }
-        let (vchannels, mut size) = (definition.collection.unwrap_or_default().vchannels, row.size.unwrap_or_default());
+        let collection = definition.collection.unwrap_or_default();
+        let schema = collection.decoded_schema()?;
+        let mut size = row.size.unwrap_or_default();
         for mut member in batch.segments {
             let segment = member.segment.clone().unwrap_or_default();
-            check_segment(&row, &vchannels, &segment)?;
+            check_segment(&row, &collection.vchannels, &segment)?;
             require(are_distinct(member.indexes.iter().map(|index| index.index_id)), "a segment has an index twice")?;
             require(are_distinct(member.indexes.iter().map(|index| index.build_id)), "a segment has a build twice")?;
             if row.bundle.is_none() {
                 match_records(ctx.txn, &segment, &mut member)?;
             } else if segment.has_manifest() {
                 use_feature(ctx, Feature::StorageV3)?;
+            }
+            if row.bundle.is_some() && ctx.apply_version >= DERIVED_FEATURES_SINCE {
+                dialect::use_features(ctx, &dialect::segment_features(&schema, &member))?;
             }
             let known = |group| SNAPSHOT_SEGMENTS.get(ctx.txn, &(row.id, group, segment.id));
             if known(L0_GROUP)?.is_none() && known(DATA_GROUP)?.is_none() {

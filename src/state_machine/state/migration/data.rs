@@ -10,12 +10,14 @@ use crate::pb::migration::data_record::Kind;
 use crate::pb::migration::{self, BulkImport, DataRecord, Segments};
 use crate::pb::schema::CollectionSchema;
 use crate::pb::store::{self, ImportStage};
+use crate::state::collection::dialect::{DERIVED_FEATURES_SINCE, predates_function};
 use crate::state::context::{ApplyError, CommandContext};
 use crate::state::import::tables::{IMPORT_INPUTS, IMPORT_JOBS, IMPORT_TASKS, OPEN_IMPORTS};
 use crate::state::import::{self, MAX_IMPORT_FILES, MAX_IMPORT_TASKS, MAX_IMPORTS};
 use crate::state::limits::MAX_NAME_BYTES;
 use crate::state::table::KeyName;
 use crate::state::tables::{CHECKPOINTS, COLLECTIONS, PARTITION_STATS, PARTITIONS, SEGMENT_INDEXES, SEGMENTS};
+use crate::state::worker::{Feature, record_use};
 use crate::state::{LOGICAL_BITS, index, segment, task};
 
 pub(super) fn put(ctx: &mut CommandContext<'_, '_>, record: DataRecord) -> Result<(), ApplyError> {
@@ -89,6 +91,9 @@ fn put_segment(
         row.dropped_at_ms = ctx.now_ms;
     }
     let row = segment::save_files(ctx, row, &files)?;
+    if !is_dropped && ctx.apply_version >= DERIVED_FEATURES_SINCE && predates_function(&collection.schema, &files) {
+        record_use(ctx, Feature::AddFunction)?;
+    }
     let mut indexed = 0;
     for index in &record.indexes {
         if task::is_indexable(&row) && collection.indexes.contains(&index.index_id) {

@@ -128,7 +128,9 @@ fn try_enqueue(
 
 fn can_enqueue(ctx: &CommandContext<'_, '_>, spec: &CompactionSpec, request: i64) -> Result<bool, ApplyError> {
     let is_l0 = spec.kind() == TaskKind::L0Compaction;
-    let may_wait = request != 0 && ctx.apply_version >= if is_l0 { QUEUED_L0_SINCE } else { QUEUED_MERGES_SINCE };
+    let queued_since = if is_l0 { QUEUED_L0_SINCE } else { QUEUED_MERGES_SINCE };
+    let takes_turn = !is_l0 && ctx.apply_version >= exclusion::TURNS_SINCE;
+    let may_wait = takes_turn || (request != 0 && ctx.apply_version >= queued_since);
     let has_duplicates = spec.inputs.iter().collect::<BTreeSet<_>>().len() < spec.inputs.len();
     let is_created = |row: store::Collection| row.state() == CollectionState::Created;
     if spec.inputs.is_empty()

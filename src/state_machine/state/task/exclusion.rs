@@ -1,20 +1,22 @@
 //! Mutual exclusion between compactions. A segment is an input of at most one compaction. While an L0 compaction runs
 //! on a partition, none of its segments is sorted or merged, because the output would miss the deletes.
 //!
-//! Conflicts between merges and L0 compactions are rejected at queuing time. Sorts are queued automatically, so they
-//! wait instead: an L0 compaction starts after the running sorts, and other sorts start after it. Manual merges and L0
-//! compactions are not rejected either: each waits for the tasks of the other kind that were queued before it.
+//! A task waits for the conflicting ones that run or were queued before it, so no kind starves another. A sort counts
+//! as queued only once it has been held back. It loses that turn with each attempt, so that one which keeps failing
+//! stops no deletes. An automatic L0 compaction is not queued behind merges: the leader collects its deletes instead.
 
 use std::io;
 
 use roost_machine::kv::{Read, Txn};
 
-use super::queue::kind_key;
+use super::queue::{RANK_ASSIGNED, kind_key};
 use crate::pb::store::{self, TaskKind};
 use crate::state::collection_snapshot::SnapshotView;
 use crate::state::table::KeyName;
-use crate::state::tables::{CHANNEL_COMPACTIONS, COLLECTIONS, SEGMENT_TASKS, TASKS, TRUNCATIONS};
+use crate::state::tables::{CHANNEL_COMPACTIONS, COLLECTIONS, SEGMENT_TASKS, TASK_QUEUE, TASKS, TRUNCATIONS};
 
+/// The first apply version in which sorts and automatic merges take turns with L0 compactions.
+pub const TURNS_SINCE: u32 = 13;
 /// The kinds of tasks that replace their segments.
 const REPLACING_KINDS: [TaskKind; 4] = [TaskKind::Sort, TaskKind::L0Compaction, TaskKind::Merge, TaskKind::Cluster];
 const ALL_PARTITIONS: i64 = -1;
@@ -25,7 +27,7 @@ fn key(task: &store::Task) -> (KeyName, (u8, i64)) {
     (KeyName::from(task.vchannel.clone()), (kind_key(task.kind()), task.id))
 }
 
-/// Registers a compaction or an assigned sort under its vchannel.
+/// Registers a compaction, or a sort that is assigned or has its turn, under its vchannel.
 pub(super) fn register(txn: &mut Txn<'_>, task: &store::Task) {
     CHANNEL_COMPACTIONS.put(txn, &key(task), &store::Reference { id: task.partition_id });
 }
@@ -85,18 +87,29 @@ pub(super) fn has_conflict(read: &dyn Read, kind: TaskKind, vchannel: &str, part
 }
 
 /// Whether a queued task must wait. An assigned task is never blocked, so two tasks never wait for each other.
-pub(super) fn is_blocked(read: &dyn Read, task: &store::Task) -> io::Result<bool> {
+pub(super) fn is_blocked(read: &dyn Read, task: &store::Task, apply_version: u32) -> io::Result<bool> {
     let store::Task { id, partition_id, ref vchannel, .. } = *task;
+    let goes_first = |other: i64| {
+        io::Result::Ok(
+            apply_version < TURNS_SINCE || other < id || TASK_QUEUE.get(read, &(RANK_ASSIGNED, other))?.is_some(),
+        )
+    };
     match task.kind() {
         _ if task.node != 0 => Ok(false),
         _ if awaited_snapshot(read, task)?.is_some() => Ok(true),
-        TaskKind::L0Compaction => Ok(has_task(read, &[TaskKind::Sort], vchannel, partition_id)?
-            || is_behind(read, &MERGE_KINDS, vchannel, (id, partition_id))?),
+        TaskKind::L0Compaction => {
+            for (sort, _) in find_tasks(read, &[TaskKind::Sort], vchannel, partition_id)? {
+                if goes_first(sort)? {
+                    return Ok(true);
+                }
+            }
+            is_behind(read, &MERGE_KINDS, vchannel, (id, partition_id))
+        }
         TaskKind::Merge | TaskKind::Cluster => is_behind(read, &L0_KINDS, vchannel, (id, partition_id)),
         TaskKind::Sort => {
             for l0_task in find_tasks(read, &L0_KINDS, vchannel, partition_id)? {
                 // New segments must not stay unsorted during a long merge.
-                if !is_behind(read, &MERGE_KINDS, vchannel, l0_task)? {
+                if goes_first(l0_task.0)? && !is_behind(read, &MERGE_KINDS, vchannel, l0_task)? {
                     return Ok(true);
                 }
             }
@@ -112,6 +125,11 @@ fn awaited_snapshot(read: &dyn Read, task: &store::Task) -> io::Result<Option<i6
         return Ok(None);
     }
     Ok(SnapshotView::new(read).oldest_flushing(task.collection_id)?.filter(|id| *id < task.id))
+}
+
+/// Whether the task is a sort for which later L0 compactions do not wait yet.
+pub(super) fn needs_turn(task: &store::Task, apply_version: u32) -> bool {
+    apply_version >= TURNS_SINCE && task.kind() == TaskKind::Sort && !task.has_turn
 }
 
 /// Whether a task will replace the segment.

@@ -10,7 +10,8 @@
 //! - `failure`: failed attempts; `clustering`: the statistics of clustered partitions;
 //! - `threshold`: which segments are large enough for an index; `backfill`: segments that predate an index;
 //! - `totals`: index progress; `view`: queries for services; `rules`: the replicated settings;
-//! - `coverage`: whether a segment is indexed and can be served; `revive`: segments of undropped collections.
+//! - `coverage`: whether a segment is indexed and can be served; `revive`: segments of undropped collections;
+//! - `function_outputs`: which segments await the backfill of a function.
 
 mod backfill;
 mod clustering;
@@ -20,6 +21,7 @@ mod coverage;
 mod deletes;
 mod exclusion;
 mod failure;
+mod function_outputs;
 mod manifests;
 mod manual;
 mod outcome;
@@ -40,8 +42,10 @@ pub(super) use clustering::{on_channel_deleted, on_partition_dropped};
 pub use command::{AssignTask, FinishTask, TaskCommand, TaskReply};
 pub use compaction::{CompactionSpec, QUEUED_L0_SINCE, QUEUED_MERGES_SINCE};
 pub use coverage::IndexCoverage;
+pub use exclusion::TURNS_SINCE;
 pub use failure::FailAttempt;
 pub(super) use failure::{on_segment_dropped, truncate_reason};
+pub use function_outputs::{FunctionOutput, FunctionOutputs};
 pub use manifests::ManifestUpdate;
 pub use manual::{DEFERRED_SINCE, DeferCompaction};
 pub use outcome::{BuiltIndex, CompactedSegment, SortedSegment, TaskOutput, WrittenDeletes};

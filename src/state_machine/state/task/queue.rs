@@ -30,6 +30,11 @@ impl store::Task {
     pub fn task_id(&self) -> i64 {
         if self.plan_id == 0 { self.id } else { self.plan_id }
     }
+
+    /// Whether conflicting tasks may have to wait for this one.
+    pub(in crate::state) fn excludes_others(&self) -> bool {
+        is_compaction(self.kind()) || (self.kind() == TaskKind::Sort && (self.node != 0 || self.has_turn))
+    }
 }
 
 /// Returns the kind as encoded in keys. The enum values fit in a byte.
@@ -105,7 +110,7 @@ pub(super) fn remove(txn: &mut Txn<'_>, task: &store::Task) {
     for segment_id in inputs(task) {
         SEGMENT_TASKS.delete(txn, &(*segment_id, kind_key(task.kind()), task.index_id));
     }
-    if is_compaction(task.kind()) || (task.kind() == TaskKind::Sort && task.node != 0) {
+    if task.excludes_others() {
         exclusion::unregister(txn, task);
     }
     TASK_QUEUE.delete(txn, &(rank(task), task.id));
@@ -120,7 +125,7 @@ pub(super) fn unassign(ctx: &mut CommandContext<'_, '_>, task: &store::Task) {
 /// Makes a task pending again. Its next assignment gets the number `attempt + 1`.
 pub(super) fn requeue(ctx: &mut CommandContext<'_, '_>, task: &store::Task, attempt: i64) {
     remove(ctx.txn, task);
-    add(ctx.txn, &store::Task { node: 0, node_revision: 0, attempt, ..task.clone() });
+    add(ctx.txn, &store::Task { node: 0, node_revision: 0, has_turn: false, attempt, ..task.clone() });
     ctx.events.push(Event::TasksChanged { collection_id: task.collection_id });
 }
 
@@ -142,6 +147,11 @@ pub(super) fn live_inputs(read: &dyn Read, task: &store::Task) -> io::Result<Opt
     Ok(Some(segments))
 }
 
+fn take_turn(txn: &mut Txn<'_>, sort: &store::Task) {
+    exclusion::register(txn, sort);
+    TASKS.put(txn, &sort.id, &store::Task { has_turn: true, ..sort.clone() });
+}
+
 pub(super) fn assign(ctx: &mut CommandContext<'_, '_>, command: &AssignTask) -> Result<TaskReply, ApplyError> {
     if command.node <= 0 || command.log_id_count > MAX_BINLOG_IDS {
         let detail = format!("work {} for node {} with {} ids", command.id, command.node, command.log_id_count);
@@ -152,7 +162,10 @@ pub(super) fn assign(ctx: &mut CommandContext<'_, '_>, command: &AssignTask) -> 
         outcome::end(ctx, &task, CompactionPlanState::Failed, Vec::new())?;
         return Ok(TaskReply::Gone);
     };
-    if exclusion::is_blocked(ctx.txn, &task)? {
+    if exclusion::is_blocked(ctx.txn, &task, ctx.apply_version)? {
+        if exclusion::needs_turn(&task, ctx.apply_version) {
+            take_turn(ctx.txn, &task);
+        }
         return Ok(TaskReply::Held);
     }
     if trigger::skip_index(ctx, &task, &segments)? {

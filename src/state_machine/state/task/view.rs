@@ -5,6 +5,7 @@ use std::io;
 use roost_machine::kv::Read;
 
 use super::coverage::IndexCoverage;
+use super::function_outputs::FunctionOutputs;
 use super::rules::TaskRules;
 use super::{exclusion, failure, queue};
 use crate::pb::store::{self, TaskKind};
@@ -105,7 +106,13 @@ impl<'a> TaskView<'a> {
 
     /// Whether a queued task must wait until another one has ended.
     pub fn is_blocked(&self, task: &store::Task) -> io::Result<bool> {
-        exclusion::is_blocked(self.read, task)
+        exclusion::is_blocked(self.read, task, roost_machine::system::apply_version(self.read)?)
+    }
+
+    /// Whether assigning the task now would change nothing. A blocked sort needs one assignment to take its turn.
+    pub fn is_waiting(&self, task: &store::Task) -> io::Result<bool> {
+        let needs_turn = exclusion::needs_turn(task, roost_machine::system::apply_version(self.read)?);
+        Ok(!needs_turn && self.is_blocked(task)?)
     }
 
     /// Whether a sort or a compaction will replace the segment.
@@ -170,6 +177,11 @@ impl<'a> TaskView<'a> {
     /// Returns a checker for whether the collection's segments are indexed and can be served.
     pub fn coverage(&self, collection_id: i64) -> io::Result<IndexCoverage<'a>> {
         IndexCoverage::new(self.read, collection_id)
+    }
+
+    /// Returns a checker for which function outputs the collection's segments lack.
+    pub fn function_outputs(&self, collection: &store::Collection) -> io::Result<FunctionOutputs<'a>> {
+        FunctionOutputs::new(self.read, collection)
     }
 }
 

@@ -4,7 +4,8 @@
 use anyhow::Result;
 use prost::Message;
 use roost_core::pb::common::{KeyValuePair, SegmentState};
-use roost_core::pb::data::{SegmentInfo, SegmentLevel};
+use roost_core::pb::data::data_coord_client::DataCoordClient;
+use roost_core::pb::data::{GetRecoveryInfoRequestV2, SegmentInfo, SegmentLevel, VchannelInfo};
 use roost_core::pb::milvus::alter_collection_schema_request::action::Op;
 use roost_core::pb::milvus::alter_collection_schema_request::{Action, AddRequest, FieldInfo};
 use roost_core::pb::milvus::{AlterCollectionSchemaRequest, GetCollectionStatisticsRequest};
@@ -14,7 +15,7 @@ use roost_core::pb::sim::{Knobs, Power};
 use super::checks::{Promise, insist};
 use super::world::{DATA_NODE, STREAMING_NODES, World};
 use crate::storage::live_segments_at;
-use crate::support::client::with_timeout;
+use crate::support::client::{channel, check_status, with_timeout};
 use crate::workload::rows::COLLECTION;
 
 const TEXT_FIELD: &str = "story";
@@ -155,7 +156,12 @@ impl World<'_> {
             ..Default::default()
         };
         let output = FieldSchema { nullable: false, ..new_field(name, DataType::SparseFloatVector) };
+        let before = insist(Promise::Progress, async || self.target_channels().await).await?;
         self.ensure_field(output, Some(function)).await?;
+        let after = insist(Promise::Progress, async || self.target_channels().await).await?;
+        let mut replaced = before.iter().flat_map(|channel| &channel.dropped_segment_ids);
+        let returned = replaced.find(|id| after.iter().any(|channel| channel.flushed_segment_ids.contains(id)));
+        Promise::Rows.require(returned.is_none(), || format!("the replaced segment {returned:?} is searched again"))?;
         if let Some(node) = restarted {
             self.restart(node).await?;
         }
@@ -163,6 +169,15 @@ impl World<'_> {
         self.flush().await?;
         insist(Promise::Work, async || self.check_backfill(name).await).await?;
         self.check_rows().await
+    }
+
+    /// Returns the segments that query nodes are to search, and those that they are not.
+    async fn target_channels(&self) -> Result<Vec<VchannelInfo>, String> {
+        let mut datacoord = DataCoordClient::new(channel(&self.site.any_healthy().internal));
+        let request = GetRecoveryInfoRequestV2 { collection_id: self.collection.collection_id, ..Default::default() };
+        let info = with_timeout(datacoord.get_recovery_info_v2(request)).await.map_err(|error| format!("{error:?}"))?;
+        check_status(info.status).map_err(|error| format!("{error:?}"))?;
+        Ok(info.channels)
     }
 
     async fn check_backfill(&self, output: &str) -> Result<(), String> {

@@ -16,7 +16,7 @@ use roost_core::pb::data::{
     CompactionPlan, CompactionSegment, CompactionSegmentBinlogs, CompactionType, FieldBinlog, IdRange, SegmentLevel,
 };
 use roost_core::pb::schema::CollectionSchema;
-use roost_core::state::physical_ms;
+use roost_core::state::{function_inputs, physical_ms};
 
 /// The nominal size of a row in one binlog.
 const ROW_BYTES: i64 = 16;
@@ -70,6 +70,9 @@ pub fn run(
     if !is_v3 && (storage_version == V3 || plan.segment_binlogs.iter().any(|input| !input.manifest.is_empty())) {
         return Err("Milvus 2.6 has no Storage V3".to_owned());
     }
+    if plan.r#type() != CompactionType::Level0DeleteCompaction {
+        plan.segment_binlogs.iter().try_for_each(|input| check_functions(store, schema, input, is_v3))?;
+    }
     let hole_ratio = match plan.r#type() {
         CompactionType::SortCompaction => f64::INFINITY,
         CompactionType::MixCompaction => settings["lob_hole_ratio_threshold"].as_f64().unwrap_or_default(),
@@ -84,6 +87,35 @@ pub fn run(
         CompactionType::Level0DeleteCompaction => task.compact_l0(),
         other => Err(with_advice(&format!("no simulated node does {other:?}"))),
     }
+}
+
+/// A node of Milvus 3.0 computes the function outputs that a segment lacks, and panics if it lacks their inputs too.
+fn check_functions(
+    store: &SimStore,
+    schema: &CollectionSchema,
+    input: &CompactionSegmentBinlogs,
+    is_v3: bool,
+) -> Result<(), String> {
+    if schema.functions.is_empty() {
+        return Ok(());
+    }
+    let manifest = V3Segment::open(store, &input.manifest)?;
+    let has_field = |id: &i64| match &manifest {
+        Some(segment) => segment.has_field(*id),
+        None => input.field_binlogs.iter().any(|group| group.field_id == *id || group.child_fields.contains(id)),
+    };
+    for function in schema.functions.iter().filter(|function| !function.output_field_ids.iter().all(has_field)) {
+        if !is_v3 {
+            return Err(format!("Milvus 2.6 cannot compute {} for segment {}", function.name, input.segment_id));
+        }
+        if !function_inputs(schema, function).iter().all(has_field) {
+            return Err(format!(
+                "a real node panics: segment {} lacks an input of {}",
+                input.segment_id, function.name
+            ));
+        }
+    }
+    Ok(())
 }
 
 fn id_range(ids: Option<&IdRange>, purpose: &str) -> Result<Range<i64>, String> {

@@ -75,7 +75,7 @@ fn segments_with_many_dead_rows_are_rewritten() {
         // A segment is not rewritten while its index is still being built.
         (Segment { deleted_rows: 200, indexed: false, ..full }, false),
         (Segment { clustered: true, deleted_rows: 200, ..full }, true),
-        (Segment { clustered: true, expires_ms: NOW_MS, ..full }, false),
+        (Segment { clustered: true, expires_ms: NOW_MS, ..full }, true),
     ] {
         let expected = if is_due { vec![(Merge, 7, vec![1])] } else { vec![] };
         assert_eq!(auto_plan(&collection(vec![group(7, vec![segment])])), expected, "{segment:?}");
@@ -172,6 +172,19 @@ fn l0_compactions_and_merges_exclude_each_other() {
     assert_eq!(auto_plan(&collection(vec![deletes(-1), Group { merge_tasks: 1, ..small(7) }, small(8)])), []);
     assert_eq!(auto_plan(&collection(vec![Group { l0_tasks: 1, ..small(7) }, small(8)])), [merge(8)]);
     assert_eq!(auto_plan(&collection(vec![Group { l0_tasks: 1, ..Group::new(-1) }, small(8)])), []);
+}
+
+#[test]
+fn merges_and_backfills_take_turns_with_steady_deletes() {
+    let plan = |segments: Vec<Segment>, merge_tasks| {
+        let deletes = Group { l0: vec![l0_segment(9, 100, 1, 1)], l0_tasks: 1, ..Group::new(-1) };
+        let rows = Group { merge_tasks, ..group(7, segments) };
+        auto_plan(&Collection { can_queue_merges: true, ..collection(vec![deletes, rows]) })
+    };
+    let deletes = (TaskKind::L0Compaction, -1, vec![9]);
+    assert_eq!(plan(segments(&[10, 10, 10]), 0), [deletes.clone(), (Merge, 7, vec![1, 2, 3])]);
+    assert_eq!(plan(vec![Segment { needs_backfill: true, ..segment(1, 900) }], 0), [deletes, (Merge, 7, vec![1])]);
+    assert_eq!(plan(segments(&[10, 10, 10]), 1), [], "the deletes are next");
 }
 
 #[test]

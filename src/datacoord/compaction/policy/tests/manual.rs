@@ -44,6 +44,23 @@ fn without_conditions_everything_is_rewritten() {
 }
 
 #[test]
+fn due_clustered_segments_and_backfills_are_rewritten_alone() {
+    let expired = Segment { clustered: true, expires_ms: NOW_MS, ..segment(3, 10) };
+    let lacking = Segment { needs_backfill: true, ..segment(4, 10) };
+    let all = collection(vec![group(7, [segments(&[10, 10]), vec![expired, lacking]].concat())]);
+    let all = Collection { clustering_key: ClusteringKey::Scalar, ..all };
+    let plan = |request| {
+        let request = ManualRequest { now_ms: NOW_MS, ..ManualRequest::from_proto(&request) };
+        summarize(&plan_with_defaults(&all, &request).unwrap().specs)
+    };
+    let both = (Merge, 7, vec![1, 2]);
+    assert_eq!(plan(ManualCompactionRequest::default()), [both.clone(), (Merge, 7, vec![3]), (Merge, 7, vec![4])]);
+    assert_eq!(plan(ManualCompactionRequest { target_size: 2048, ..Default::default() }), [both]);
+    let clustering = ManualCompactionRequest { major_compaction: true, ..Default::default() };
+    assert_eq!(plan(clustering), [(Cluster, 7, vec![1, 2, 3])]);
+}
+
+#[test]
 fn requested_segments_must_all_be_usable() {
     for segment_ids in [vec![1, 77], vec![4], vec![8]] {
         let request = ManualCompactionRequest { segment_ids, ..Default::default() };

@@ -40,6 +40,8 @@ pub fn collection(groups: Vec<Group>) -> Collection {
         id: 1,
         auto_compaction: true,
         indexed: true,
+        has_backfill: false,
+        can_queue_merges: false,
         clustering_key: ClusteringKey::None,
         max_bytes: FULL_BYTES,
         channels: vec![Channel { name: "c_1v0".into(), groups, ..Channel::default() }],

@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 
 use proptest::prelude::*;
 
-use super::super::merge::{self, is_small};
+use super::super::due::why_due;
+use super::super::merge::is_small;
 use super::super::pack::expanded_size;
 use super::*;
 
@@ -25,7 +26,7 @@ fn any_segment() -> impl Strategy<Value = Segment> {
 }
 
 fn has_many_deletes(segment: &Segment) -> bool {
-    merge::has_many_deletes(segment, &CompactionConfig::default())
+    why_due(&Segment { expires_ms: NEVER, ..*segment }, &CompactionConfig::default(), NOW_MS).is_some()
 }
 
 fn any_l0_segment() -> impl Strategy<Value = L0Segment> {
@@ -71,7 +72,7 @@ fn find_group(collection: &Collection, partition_id: i64) -> &Group {
 /// Whether a rule requires a merge in the group: a segment must be rewritten, or the smallest ones fit together.
 fn needs_merge(group: &Group) -> bool {
     let usable: Vec<&Segment> = group.segments.iter().filter(|segment| segment.indexed).collect();
-    let must = |segment: &&Segment| has_many_deletes(segment) || (!segment.clustered && segment.expires_ms <= NOW_MS);
+    let must = |segment: &&Segment| has_many_deletes(segment) || segment.expires_ms <= NOW_MS;
     let small = usable.iter().filter(|segment| {
         !must(segment) && !segment.clustered && is_small(segment, FULL_BYTES, &CompactionConfig::default())
     });

@@ -277,13 +277,20 @@ fn merges_and_deletes_of_a_partition_exclude_each_other() {
     assert!(tasks[0] == 0 && tasks[1] > 0, "{tasks:?}");
     let failed = TaskCommand::Fail { id: first, attempt: 0, reason: "no such file".into() };
     assert_eq!(world.task_command(failed), TaskReply::Done);
+    let latest = std::mem::replace(&mut world.apply_version, 12);
     let tasks = world.enqueue_compactions(vec![delete(PARTITION, 6000), merge(5000), merge(5001)]);
     assert!(tasks[0] > 0 && tasks[1..] == [0, 0], "{tasks:?}");
+    world.apply_version = latest;
+    let behind = world.enqueue_compactions(vec![merge(5000)])[0];
+    assert_eq!(world.assign_task(behind), TaskReply::Held);
+    world.assign_task(tasks[0]);
+    world.finish_task(tasks[0], 1, TaskOutput::Deletes(Vec::new()));
+    assert_eq!(world.assign_task(behind), TaskReply::Assigned { attempt: 1 });
 }
 
 #[test]
-fn deletes_begin_after_running_sorts_and_before_others() {
-    let mut world = World::default();
+fn at_version_12_deletes_begin_after_running_sorts_and_before_others() {
+    let mut world = World { apply_version: 12, ..World::default() };
     let collection = world.new_collection();
     world.flush_rows(5000, &collection, 2000);
     world.flush_rows(5001, &collection, 2000);
@@ -314,10 +321,50 @@ fn deletes_go_before_a_sort_that_no_node_finishes() {
     let task = world.enqueue_compactions(vec![l0_spec(&collection, &[6000])])[0];
     assert_eq!(world.assign_task(task), TaskReply::Held);
     assert_eq!(world.task_command(TaskCommand::Abandon { id: sort, attempt: 1 }), TaskReply::Done);
-    assert_eq!(
-        (world.assign_task(sort), world.assign_task(task)),
-        (TaskReply::Held, TaskReply::Assigned { attempt: 1 })
-    );
+    assert_eq!(world.assign_task(task), TaskReply::Assigned { attempt: 1 });
+    assert_eq!(world.assign_task(sort), TaskReply::Held);
+}
+
+#[test]
+fn steady_deletes_do_not_starve_a_sort() {
+    let mut world = World::default();
+    world.store_apply_version(world.apply_version);
+    let collection = world.new_collection();
+    world.add_sorted(5000, &collection, TS);
+    let queue_deletes = |world: &mut World, id| {
+        world.add_deletes(id, &collection, -1, TS + 100);
+        world.enqueue_compactions(vec![l0_spec(&collection, &[id])])[0]
+    };
+    let finish_deletes = |world: &mut World, task| {
+        assert_eq!(world.finish_task(task, 1, TaskOutput::Deletes(Vec::new())), TaskReply::Done);
+    };
+    let earlier = queue_deletes(&mut world, 6000);
+    world.flush_rows(5001, &collection, 2000);
+    let sort = world.all_tasks().into_iter().find(|task| task.kind() == TaskKind::Sort).unwrap().id;
+    let is_waiting = |world: &World| world.view().tasks().is_waiting(&world.get_task(sort)).unwrap();
+    assert!(!is_waiting(&world), "the leader must propose it once");
+    assert_eq!(world.assign_task(sort), TaskReply::Held);
+    assert!(is_waiting(&world));
+    assert_eq!(world.assign_task(earlier), TaskReply::Assigned { attempt: 1 });
+    let later = queue_deletes(&mut world, 6010);
+    assert_eq!(world.assign_task(later), TaskReply::Held);
+    finish_deletes(&mut world, earlier);
+    assert_eq!(world.assign_task(later), TaskReply::Held);
+    assert_eq!(world.assign_task(sort), TaskReply::Assigned { attempt: 1 });
+
+    // A failed attempt ends its turn, and it takes another one.
+    world.task_command(TaskCommand::Abandon { id: sort, attempt: 1 });
+    assert_eq!(world.assign_task(later), TaskReply::Assigned { attempt: 1 });
+    assert_eq!(world.assign_task(sort), TaskReply::Held);
+    let last = queue_deletes(&mut world, 6020);
+    finish_deletes(&mut world, later);
+    assert_eq!(world.assign_task(last), TaskReply::Held);
+
+    // A turn ends with its task.
+    let drop = SetSegmentState { segments: vec![5001], state: SegmentState::Dropped.into() };
+    world.run(Command::Segment(SegmentCommand::SetState(drop)));
+    assert_eq!(world.assign_task(sort), TaskReply::Gone);
+    assert_eq!(world.assign_task(last), TaskReply::Assigned { attempt: 1 });
 }
 
 #[test]

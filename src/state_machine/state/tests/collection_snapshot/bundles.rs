@@ -4,6 +4,7 @@ use prost::Message;
 
 use super::*;
 use crate::pb::common::SegmentState;
+use crate::pb::schema::{CollectionSchema, DataType, FunctionSchema, FunctionType};
 use crate::pb::store::RestoreStage;
 
 const HOUR_MS: u64 = 3_600_000;
@@ -79,6 +80,33 @@ fn a_bundle_holds_nothing_and_its_logs_get_new_ids() {
     let log_id = view.segments().files(copy.id).unwrap().binlogs[0].binlogs[0].log_id;
     assert!((copy.id..view.next_id().unwrap()).contains(&log_id));
     assert_eq!(fixture.world.count(SNAPSHOTS.tag()), 0);
+}
+
+#[test]
+fn a_bundle_rules_out_a_rollback_by_what_it_contains() {
+    let used = |apply_version, change: fn(&mut CollectionSchema, &mut store::Segment)| {
+        let mut fixture = Fixture::new();
+        fixture.world.apply_version = apply_version;
+        let mut schema = fixture.books.decoded_schema().unwrap();
+        let mut segment = fixture.sorted(1);
+        change(&mut schema, &mut segment);
+        fixture.books.schema = schema.encode_to_vec();
+        let highest = schema.fields.last().unwrap().field_id.to_string();
+        fixture.books.properties = vec![store::Property { key: param_key::MAX_FIELD_ID.into(), value: highest }];
+        let (_, id) = fixture.begin_bundle();
+        fixture.run(fixture.ingest_command(id, segment, true));
+        Vec::from_iter(worker::first_uses(&fixture.world.tables).unwrap().into_iter().map(|(name, _)| name))
+    };
+    let add_function = |schema: &mut CollectionSchema, _: &mut store::Segment| {
+        schema.fields.push(field(102, "scores", DataType::SparseFloatVector));
+        let r#type = FunctionType::Bm25.into();
+        schema.functions.push(FunctionSchema { r#type, output_field_ids: vec![102], ..Default::default() });
+    };
+    assert_eq!(used(13, |_, _| {}), [""; 0]);
+    assert_eq!(used(12, add_function), [""; 0]);
+    assert_eq!(used(13, add_function), ["adding a function"]);
+    assert_eq!(used(13, |schema, _| schema.fields.push(field(103, "year", DataType::Int64))), ["dropping a field"]);
+    assert_eq!(used(13, |_, segment| segment.commit_ts = TS), ["an import in two phases"]);
 }
 
 #[test]
