@@ -46,3 +46,13 @@ async fn a_start_and_a_stop_are_quiet_and_an_outage_costs_a_line() {
     cluster.wait_for_log_line(leader, "peer is back").await;
     cluster.wait_for_log_line(leader, "quorum regained").await;
 }
+
+#[test]
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+fn the_allocator_has_a_thread_that_returns_memory() {
+    let mut roostd = std::process::Command::new(crate::support::program("roostd"));
+    // jemalloc then prints the options from each source. The simulation needs the thread to be off.
+    let output = roostd.arg("--version").env("MALLOC_CONF", "confirm_conf:true,background_thread:false").output();
+    let text = String::from_utf8(output.unwrap().stderr).unwrap();
+    assert!(text.contains("background_thread:true"), "{text}");
+}

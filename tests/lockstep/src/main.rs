@@ -26,6 +26,8 @@ fn main() -> io::Result<ExitCode> {
         .env("LD_PRELOAD", find_library()?)
         .env("LOCKSTEP_WORLD", prepare_process()?)
         .env("TMPDIR", &dir)
+        // jemalloc would start its thread before the simulation can schedule it.
+        .env("MALLOC_CONF", "background_thread:false")
         .stdin(Stdio::null())
         .status()?;
     if status.success() {
