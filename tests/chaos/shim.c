@@ -2,6 +2,7 @@
  * In addition to the journal of synced data:
  *   - connections to the first port of a pair in ROOST_SHIM_ROUTES (PORT=PORT,...) go to the second, the fault proxy's;
  *   - the file ROOST_SHIM_CLOCKSOURCE contains the kernel's clock source, as the node sees it;
+ *   - with ROOST_SHIM_STRICT, the node aborts if one of its server's threads accesses a folder that the nodes share;
  *   - the file ROOST_SHIM_CONTROL contains the 64-bit numbers below, in native byte order. Changes apply at once.
  * Clocks are also changed for code that bypasses libc and calls the kernel's function in the vDSO, as 0.4.0 does (only
  * on x86-64). RocksDB's wall clock, gettimeofday, stays correct, because RocksDB waits by it. */
@@ -31,6 +32,10 @@ struct control {
     int64_t disk_is_unreadable;
     /* Until the program starts again, those reads fail (1) or return a flipped bit (2). */
     int64_t spoiled_reads;
+    /* While it is set, accesses to the folders "store", "backups" and "exports" do not return. */
+    int64_t store_hangs;
+    /* While it is set, reads of synced.mark fail as on a bad sector. */
+    int64_t mark_is_unreadable;
 };
 
 static volatile struct control *control;
@@ -144,10 +149,17 @@ static void wait_for_disk(void) {
     while (control && control->disk_hangs) usleep(10000);
 }
 
+static int is_mark(int fd) {
+    char link[64], path[4096] = "";
+    snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
+    return readlink(link, path, sizeof path - 1) > 0 && strstr(path, "synced.mark");
+}
+
 ssize_t pread(int fd, void *data, size_t length, off_t offset) {
     if (!real_syscall) find_real();
     wait_for_disk();
-    if (control && (control->disk_is_unreadable || control->spoiled_reads == 1)) {
+    int is_bad_mark = control && control->mark_is_unreadable && is_mark(fd);
+    if (is_bad_mark || (control && (control->disk_is_unreadable || control->spoiled_reads == 1))) {
         errno = EIO;
         return -1;
     }
@@ -243,7 +255,37 @@ static const char *opened_for(const char *path) {
     return asked ? clock_source : path;
 }
 
+static int is_in(const char *path, const char *folder) {
+    const char *found = path ? strstr(path, folder) : NULL;
+    if (!found) return 0;
+    char next = found[strlen(folder)];
+    return next == '/' || !next || is_in(found + 1, folder);
+}
+
+static void wait_for_store(const char *path) {
+    if (!control || !(is_in(path, "/store") || is_in(path, "/backups") || is_in(path, "/exports"))) return;
+    char name[16];
+    if (getenv("ROOST_SHIM_STRICT") && !prctl(PR_GET_NAME, name) && !(strcmp(name, "roost") && strcmp(name, "raft"))) {
+        dprintf(STDERR_FILENO, "the thread %s accesses %s, which only a FilePool may do\n", name, path);
+        abort();
+    }
+    while (control->store_hangs) usleep(100000);
+}
+
+char *realpath(const char *path, char *resolved) {
+    char *(*real)(const char *, char *) = dlsym(RTLD_NEXT, "realpath");
+    wait_for_store(path);
+    return real(path, resolved);
+}
+
+int statx(int dir, const char *path, int flags, unsigned mask, struct statx *status) {
+    if (!real_syscall) find_real();
+    wait_for_store(path);
+    return (int)real_syscall(SYS_statx, dir, path, flags, mask, status);
+}
+
 static int store_refuses(const char *path) {
+    wait_for_store(path);
     if (!control || !control->store_delay_us || !(strstr(path, "/store/") || strstr(path, "/backups"))) return 0;
     usleep((useconds_t)control->store_delay_us);
     if (rand() % 100 >= control->store_refused_percent) return 0;

@@ -4,13 +4,13 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{Error, MultipartUpload, ObjectStore, ObjectStoreExt, PutMode};
 
 use super::manifest::ManifestError;
 use super::{StorageClient, StoreTransport, clients};
 use crate::config::{ObjectStoreConfig, StorageKind};
+use crate::process::file_pool::BUNDLE_FILES;
 
 const PART_BYTES: u64 = 8 << 20;
 /// The limit of S3.
@@ -48,11 +48,11 @@ impl StorageClient {
     /// Connects for large files, and to a root path that need not exist.
     pub async fn connect_for_copies(settings: &ObjectStoreConfig) -> Result<Self, CopyError> {
         let request_timeout_ms = settings.request_timeout_ms.max(TIMEOUT_MS_MIN);
-        match settings.kind {
-            StorageKind::Local => Self::new(Box::new(LocalFileSystem::new().with_fsync(true)), settings.root()),
-            _ => Self::connect(&ObjectStoreConfig { request_timeout_ms, ..settings.clone() }).await,
+        let settings = ObjectStoreConfig { request_timeout_ms, ..settings.clone() };
+        if settings.kind == StorageKind::Local {
+            return Self::local(&settings, &BUNDLE_FILES, "/", settings.root()).await.map_err(CopyError::Transient);
         }
-        .map_err(CopyError::Permanent)
+        Self::connect(&settings).await.map_err(CopyError::Permanent)
     }
 
     pub async fn size(&self, file: &str) -> Result<u64, CopyError> {
@@ -94,7 +94,8 @@ impl FileCopier {
     pub async fn connect(source: &ObjectStoreConfig, target: &ObjectStoreConfig) -> Result<Self, CopyError> {
         let source = StorageClient::connect_for_copies(source).await?;
         let target = StorageClient::connect_for_copies(target).await?;
-        Ok(FileCopier { server: server_client(&source, &target), source, target, server_has_failed: false.into() })
+        let server = server_client(&source, &target).await;
+        Ok(FileCopier { server, source, target, server_has_failed: false.into() })
     }
 
     /// Returns the file's size. Files never change and appear atomically, so a target of that size is complete.
@@ -157,7 +158,7 @@ impl FileCopier {
 }
 
 /// A local store has none: its copy would be a hard link, which shares the age and any damage of its source.
-fn server_client(source: &StorageClient, target: &StorageClient) -> Option<Arc<dyn ObjectStore>> {
+async fn server_client(source: &StorageClient, target: &StorageClient) -> Option<Arc<dyn ObjectStore>> {
     let (from, to) = (source.settings.as_deref()?, target.settings.as_deref()?);
     if from.address != to.address || from.provider() != to.provider() {
         return None;
@@ -166,7 +167,7 @@ fn server_client(source: &StorageClient, target: &StorageClient) -> Option<Arc<d
         return (from.bucket == to.bucket && from.access_key_id == to.access_key_id).then(|| target.inner.clone());
     }
     // The endpoint's URL names the target's bucket, so the client uses this name only for the source of a copy.
-    let builder = clients::s3_builder(to, StoreTransport::new(to).ok()?).ok()?.with_bucket_name(&from.bucket);
+    let builder = clients::s3_builder(to, StoreTransport::new(to).await.ok()?).ok()?.with_bucket_name(&from.bucket);
     Some(Arc::new(builder.build().ok()?))
 }
 

@@ -4,7 +4,7 @@
 //! - `checklist`: finds expected files that are missing from a listing; `manifest`: the manifests of Storage V3
 //! - `bundle`: the files that describe a collection snapshot; `copier`: copies files within and between stores
 //! - `clients`: a client for each cloud provider; `region`: bucket region discovery
-//! - `keys`, `google`: credential providers
+//! - `keys`, `google`: credential providers; `local`: a directory as a store
 //! - `listing`: pagination and retries; `transport`: HTTP and TLS; `xml`: parsing that `object_store` lacks
 
 pub mod bundle;
@@ -15,6 +15,7 @@ pub mod files;
 mod google;
 mod keys;
 mod listing;
+mod local;
 pub mod manifest;
 mod region;
 pub mod sample;
@@ -27,15 +28,17 @@ mod xml;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::SystemTime;
 
 use futures::stream::BoxStream;
 use futures::{StreamExt, stream};
-use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{Error, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutPayload};
 
 use crate::config::{CloudProvider, ObjectStoreConfig, Secret, StorageKind};
+use crate::process::file_pool::{CONFIG_FILES, FILE_TIMEOUT, FilePool, STORE_FILES};
 use listing::{ListingKind, StoreLister};
+use local::LocalStore;
 use transport::StoreTransport;
 
 pub use checklist::FileChecklist;
@@ -56,6 +59,8 @@ pub struct StorageClient {
     fallback: Option<FallbackClient>,
     /// The settings of a remote store, kept to redact their secrets from errors.
     settings: Option<Box<ObjectStoreConfig>>,
+    /// The same as `inner`, if that is a directory.
+    local: Option<LocalStore>,
 }
 
 /// A second client, for S3 stores that require checksums or reject bulk deletes.
@@ -72,21 +77,41 @@ impl StorageClient {
 
     fn from_arc(inner: Arc<dyn ObjectStore>, root: &str) -> Result<Self, String> {
         let root = Path::parse(root).map_err(|error| format!("object_storage.root_path: {error}"))?;
-        Ok(StorageClient { inner, root, lister: None, retry_listings: false, fallback: None, settings: None })
+        Ok(StorageClient {
+            inner,
+            root,
+            lister: None,
+            retry_listings: false,
+            fallback: None,
+            settings: None,
+            local: None,
+        })
+    }
+
+    /// `dir` must exist, and `root` below it need not.
+    async fn local(
+        settings: &ObjectStoreConfig,
+        pool: &'static FilePool,
+        dir: &str,
+        root: &str,
+    ) -> Result<Self, String> {
+        let store = LocalStore::open(dir, pool, settings.request_timeout()).await?;
+        Ok(StorageClient { local: Some(store.clone()), ..Self::new(Box::new(store), root)? })
     }
 
     /// Connects to the configured store, and discovers the region if none is set. The error contains no secrets.
     pub async fn connect(settings: &ObjectStoreConfig) -> Result<Self, String> {
         if settings.kind == StorageKind::Local {
-            let files = LocalFileSystem::new_with_prefix(settings.root()).map_err(|error| error.to_string())?;
-            return Self::new(Box::new(files.with_fsync(true)), "");
+            return Self::local(settings, &STORE_FILES, settings.root(), "").await;
         }
-        let transport = StoreTransport::new(settings)?;
-        if !has_full_s3_api(settings) || !settings.region.is_empty() {
-            return Self::remote(settings, transport);
+        let transport = StoreTransport::new(settings).await?;
+        let mut settings = settings.clone();
+        if has_full_s3_api(&settings) && settings.region.is_empty() {
+            settings.region = region::discover(&settings, &transport).await.unwrap_or_default();
         }
-        let region = region::discover(settings, &transport).await.unwrap_or_default();
-        Self::remote(&ObjectStoreConfig { region, ..settings.clone() }, transport)
+        // The builders look for files with credentials.
+        let client = CONFIG_FILES.run(FILE_TIMEOUT, move || Self::remote(&settings, transport)).await;
+        client.map_err(|error| format!("cannot read the credentials: {error}"))?
     }
 
     /// Creates the clients without sending any request, so it does not discover the bucket's region.
@@ -124,7 +149,7 @@ impl StorageClient {
     /// Connects without the root path, because users specify import files by their full paths.
     pub async fn connect_without_root(settings: &ObjectStoreConfig) -> Result<Self, String> {
         if settings.kind == StorageKind::Local {
-            return Self::new(Box::new(LocalFileSystem::new()), "");
+            return Self::local(settings, &STORE_FILES, "/", "").await;
         }
         Ok(StorageClient { root: Path::default(), ..Self::connect(settings).await? })
     }
@@ -243,6 +268,12 @@ impl StorageClient {
         // The same subdirectory may appear on several pages.
         names.dedup();
         Ok(names)
+    }
+
+    /// Removes the directories below `prefix` that were empty before this time. Only a local store has any.
+    pub async fn remove_empty_dirs(&self, prefix: &str, before: SystemTime) -> Result<(), Error> {
+        let Some(local) = &self.local else { return Ok(()) };
+        local.remove_empty_dirs(&self.path(prefix)?, before).await
     }
 
     /// Deletes files, and returns the failed paths with their errors. Missing files count as deleted.

@@ -17,6 +17,7 @@ use tokio_rustls::rustls::ClientConfig;
 
 use super::xml;
 use crate::config::{ObjectStoreConfig, PemFile};
+use crate::process::file_pool::{CONFIG_FILES, FILE_TIMEOUT};
 use crate::tls::CaBundle;
 
 const CA_SETTING: &str = "object_storage.ssl_ca_cert";
@@ -32,11 +33,11 @@ pub(super) struct StoreTransport {
 }
 
 impl StoreTransport {
-    pub(super) fn new(settings: &ObjectStoreConfig) -> Result<Self, String> {
-        let ca_bundle = match settings.ca_file().map(|file| PemFile { path: file.into(), setting: CA_SETTING.into() }) {
-            Some(file) => CaBundle::from_system_and_file(file).map_err(|error| error.to_string())?,
-            None => CaBundle::from_system(CA_SETTING),
-        };
+    pub(super) async fn new(settings: &ObjectStoreConfig) -> Result<Self, String> {
+        let file = settings.ca_file().map(|file| PemFile { path: file.into(), setting: CA_SETTING.into() });
+        let load = || file.map_or_else(|| Ok(CaBundle::from_system(CA_SETTING)), CaBundle::from_system_and_file);
+        let loaded = CONFIG_FILES.run(FILE_TIMEOUT, load).await.map_err(|error| format!("{CA_SETTING}: {error}"))?;
+        let ca_bundle = loaded.map_err(|error| error.to_string())?;
         let tls = ca_bundle.client_config().map_err(|error| error.to_string())?;
         tokio::spawn(ca_bundle.watch());
         Ok(StoreTransport { tls, ca_bundle, timeout: settings.request_timeout() })

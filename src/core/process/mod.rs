@@ -2,7 +2,9 @@
 
 pub mod backoff;
 pub mod boot_id;
+pub mod file_pool;
 pub mod host_stats;
+mod log_queue;
 pub mod manuals;
 pub mod metrics;
 mod noise;

@@ -2,14 +2,20 @@
 
 use std::collections::VecDeque;
 use std::io::{self, Write};
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
+
+use super::log_queue::LogQueue;
 
 const LINES_MAX: usize = 2000;
 /// Longer lines are truncated.
 const LINE_BYTES_MAX: usize = 2048;
 
 static RECENT: Mutex<Ring> = Mutex::new(Ring(VecDeque::new()));
+
+/// Once it is set, the lines go to stderr through it.
+pub(super) static QUEUE: OnceLock<Arc<LogQueue>> = OnceLock::new();
 
 struct Ring(VecDeque<Vec<u8>>);
 
@@ -30,11 +36,15 @@ pub(super) struct TeeWriter;
 impl Write for TeeWriter {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         RECENT.lock().push(line);
-        io::stderr().write_all(line).map(|()| line.len())
+        match QUEUE.get() {
+            Some(queue) => queue.push(line),
+            None => io::stderr().write_all(line)?,
+        }
+        Ok(line.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        io::stderr().flush()
+        Ok(())
     }
 }
 

@@ -2,17 +2,20 @@
 //! only from the configuration, not from `RUST_LOG`.
 
 use std::io::{self, IsTerminal};
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock, OnceLock};
 
+use rustix::fs::{FileType, fstat, stat};
 use thiserror::Error;
 use tracing_subscriber::filter::{EnvFilter, ParseError};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::reload;
 use tracing_subscriber::util::{SubscriberInitExt, TryInitError};
 
+use super::log_queue::LogQueue;
 use super::noise::NoiseFilter;
-use super::recent_log::TeeWriter;
+use super::recent_log::{QUEUE, TeeWriter};
 use crate::config::{LogConfig, LogFormat};
 
 /// Maps the log targets of earlier releases to their current module paths, so that existing filters keep working.
@@ -61,6 +64,17 @@ pub fn init(log: &LogConfig) -> Result<(), TelemetryError> {
         }
     };
     RELOAD.get_or_init(|| reload);
+    Ok(())
+}
+
+/// From now on, a stderr that hangs does not stop the threads that log. A file on the node's own disk is still written
+/// directly, because the node cannot work without that disk anyway.
+pub fn outlast_stderr(data_dir: &Path) -> io::Result<()> {
+    let disk = stat(data_dir)?.st_dev;
+    if !fstat(io::stderr()).is_ok_and(|log| FileType::from_raw_mode(log.st_mode).is_file() && log.st_dev == disk) {
+        let queue = LogQueue::start(io::stderr())?;
+        QUEUE.get_or_init(|| queue);
+    }
     Ok(())
 }
 

@@ -11,15 +11,20 @@ use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use tokio::io::AsyncWriteExt;
 
 use crate::config::{BackupLocation, Config};
 use crate::objects::StorageClient;
 use crate::pb::store::Backup;
+use crate::process::file_pool::BACKUP_FILES;
 use crate::state::backup::{parse_name, sort_newest_first, without_open_ids};
 
 pub use verify::{SCRATCH_DIR, ScratchDir, verify, with_restored};
+
+/// The time in which a directory must write and sync one part.
+const DIR_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub const NO_URL: &str = "backup.url is not set";
 
@@ -195,7 +200,7 @@ async fn run_on_path<T: Send + 'static>(
     task: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
 ) -> Result<T, String> {
     let path = path.to_owned();
-    run_blocking(move || task(&path)).await
+    BACKUP_FILES.run(DIR_TIMEOUT, move || task(&path)).await.flatten().map_err(|error| error.to_string())
 }
 
 fn ignore_not_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {

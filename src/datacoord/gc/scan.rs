@@ -1,7 +1,7 @@
 //! Deletes orphan files: the output of failed tasks, and of nodes that died before reporting it.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use futures::{StreamExt, TryStreamExt};
 use object_store::ObjectMeta;
@@ -48,6 +48,19 @@ impl Collector {
         }
         for partition in with_lobs {
             self.delete_unused_lobs(partition).await?;
+        }
+        self.remove_empty_dirs().await
+    }
+
+    /// A local store would otherwise keep the directories of all former segments, and every scan would walk them.
+    async fn remove_empty_dirs(&mut self) -> Result<(), GcError> {
+        if self.run.dry {
+            return Ok(());
+        }
+        let before_ms = self.scan_time_ms().saturating_sub(self.settings.gc_missing_tolerance_ms);
+        let before = SystemTime::UNIX_EPOCH + Duration::from_millis(before_ms);
+        for prefix in SCAN_PREFIXES {
+            self.store.remove_empty_dirs(prefix, before).await.map_err(|error| self.list_error(prefix, &error))?;
         }
         Ok(())
     }

@@ -6,6 +6,7 @@ use std::path::{Component, Path, PathBuf};
 use parking_lot::Mutex;
 use roost_core::config::{ObjectStoreConfig, StorageKind};
 use roost_core::error::Rejection;
+use roost_core::process::file_pool::{FILE_TIMEOUT, STORE_FILES};
 use roost_core::state::name::truncate;
 
 const SETTING: &str = "object_storage.import_folders";
@@ -37,7 +38,7 @@ impl<'t> AllowedDirs<'t> {
         }
         let mut allowed = Vec::new();
         for dir in storage.import_folders.iter().chain([&PathBuf::from(&storage.root_path)]) {
-            allowed.extend(tokio::fs::canonicalize(dir).await.ok());
+            allowed.extend(canonicalize(dir.clone()).await.ok());
         }
         let warn_only = is_legacy && storage.import_folders.is_empty();
         AllowedDirs { allowed: Some(allowed), tolerated: warn_only.then_some(tolerated) }
@@ -66,6 +67,10 @@ pub(crate) async fn is_allowed_path(storage: &ObjectStoreConfig, path: &str) -> 
     AllowedDirs::new(storage, false, &ToleratedPath::default()).await.check(path).await.is_ok()
 }
 
+async fn canonicalize(path: PathBuf) -> std::io::Result<PathBuf> {
+    STORE_FILES.run(FILE_TIMEOUT, move || path.canonicalize()).await?
+}
+
 /// Canonicalizes the longest existing prefix of a path. Returns `None` if the path contains `..`.
 async fn resolve(path: &str) -> Option<PathBuf> {
     // The local store resolves all names from the file system root.
@@ -77,7 +82,7 @@ async fn resolve(path: &str) -> Option<PathBuf> {
     let (mut prefix, mut real) = (PathBuf::new(), None);
     for part in path.components() {
         prefix.push(part);
-        match tokio::fs::canonicalize(&prefix).await {
+        match canonicalize(prefix.clone()).await {
             Ok(canonical) => real = Some(canonical),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => break,
             Err(_) => return None,

@@ -195,6 +195,8 @@ impl SettingsUpdater {
         check_wal_kind(self.raft.as_ref(), &merged.config)?;
         state.base = base;
         self.apply(&mut state, merged);
+        // The secrets' files may hang, and every call that needs the settings would then hold a thread.
+        drop(state);
         self.keyring.configure(&self.config.get());
         Ok(())
     }

@@ -14,11 +14,11 @@ use crate::support::config::Settings;
 
 /// Number of log lines shown when a node fails.
 const LOG_LINES_SHOWN: usize = 12;
-/// The control file holds eleven `i64` values.
-const CONTROL_BYTES: usize = 88;
+/// The control file holds thirteen `i64` values.
+const CONTROL_BYTES: usize = 104;
 /// The file from which a node installs a snapshot.
 const SNAPSHOT_FILE: &str = "installing.snapshot";
-/// The kernel's clock source: one that shows a hypervisor's pauses, and one that hides them.
+/// The kernel's clock source. Released binaries trust their clocks under the first.
 const CLOCK_SOURCES: [&str; 2] = ["tsc\n", "kvm-clock\n"];
 
 /// The configuration with which every node is started.
@@ -57,7 +57,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// Creates a stopped node with an empty disk under `home`. `hides_pauses` selects its clock source.
+    /// Creates a stopped node with an empty disk under `home`.
     pub fn new(
         id: u64,
         home: &Path,
@@ -78,7 +78,6 @@ impl Node {
         fs::write(home.join("roost.yaml"), config)?;
         let control = OpenOptions::new().write(true).create(true).truncate(true).open(home.join("control"))?;
         control.write_all_at(&[0; CONTROL_BYTES], 0)?;
-        fs::write(home.join("clocksource"), CLOCK_SOURCES[usize::from(hides_pauses)])?;
         let node = Node {
             id,
             home: home.to_owned(),
@@ -125,6 +124,8 @@ impl Node {
         } else if self.journal().exists() {
             Journal::read(&self.journal())?.write(&self.journal())?;
         }
+        let is_released = self.roostd != self.program.roostd;
+        fs::write(self.home.join("clocksource"), CLOCK_SOURCES[usize::from(self.hides_pauses && is_released)])?;
         let log = OpenOptions::new().create(true).append(true).open(self.log())?;
         // setpriv (util-linux) execs roostd with a parent death signal, so the node dies if this test is killed.
         let mut command = Command::new("setpriv");
@@ -147,8 +148,8 @@ impl Node {
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log);
-        if self.roostd == self.program.roostd {
-            command.envs(self.program.settings.iter().cloned());
+        if !is_released {
+            command.envs(self.program.settings.iter().cloned()).env("ROOST_SHIM_STRICT", "1");
         }
         command.envs(self.variables.iter().cloned());
         if let Some(mutation) = &self.program.mutation {
@@ -294,6 +295,10 @@ impl Node {
 
     pub fn set_store_errors(&self, percent: i64) -> Result<()> {
         self.set_control(7, percent)
+    }
+
+    pub fn hang_store(&self, hangs: bool) -> Result<()> {
+        self.set_control(11, hangs.into())
     }
 
     pub fn hang_disk(&self, hangs: bool) -> Result<()> {

@@ -21,6 +21,7 @@ use tokio::time::Instant;
 use super::clients::env_var;
 use super::transport::StoreTransport;
 use crate::config::{ObjectStoreConfig, Secret};
+use crate::process::file_pool::{CONFIG_FILES, FILE_TIMEOUT};
 use client::TokenClient;
 
 const GCLOUD_CREDENTIALS_FILE: &str = ".config/gcloud/application_default_credentials.json";
@@ -112,7 +113,9 @@ pub(super) fn base_url(credential: &Secret) -> Option<String> {
 }
 
 async fn read(file: &Path) -> Result<String, String> {
-    tokio::fs::read_to_string(file).await.map_err(|error| format!("cannot read {}: {error}", file.display()))
+    let path = file.to_owned();
+    let text = CONFIG_FILES.run(FILE_TIMEOUT, || std::fs::read_to_string(path)).await;
+    text.flatten().map_err(|error| format!("cannot read {}: {error}", file.display()))
 }
 
 /// Parses into an untyped value, because serde's type errors would quote secret field values.

@@ -161,7 +161,8 @@ async fn the_default_file_is_followed_and_may_be_half_written() {
     let (cloud, file) = (MockCloud::start().await, NamedTempFile::new().unwrap());
     let settings = ObjectStoreConfig { gcp_credential: Secret::new(""), ..cloud.settings(json!({})) };
     let tokens =
-        GoogleTokenProvider::new(&settings, Some(file.path().into()), StoreTransport::new(&settings).unwrap()).unwrap();
+        GoogleTokenProvider::new(&settings, Some(file.path().into()), StoreTransport::new(&settings).await.unwrap())
+            .unwrap();
     let user = |name: &str| cloud.account(json!({ "type": "authorized_user", "refresh_token": name })).to_string();
     for (content, expected) in [(user("old"), "old"), ("{".to_owned(), "old"), (user("new"), "new")] {
         std::fs::write(&file, content).unwrap();

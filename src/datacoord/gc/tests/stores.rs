@@ -85,3 +85,22 @@ async fn files_of_another_cluster_are_deleted_only_after_an_operator_has_adopted
     assert_eq!(run().await.unwrap().files, 2);
     assert!(!new.exists() && !old.exists());
 }
+
+#[tokio::test]
+async fn a_scan_removes_the_old_empty_directories_of_a_local_store() {
+    let env = Fixture::new().await;
+    let folder = tempfile::tempdir().unwrap();
+    let [old, new, other] = ["insert_log/1/2/3/0", "insert_log/5/2", "mine/1"].map(|name| folder.path().join(name));
+    for dir in [&old, &new, &other] {
+        fs::create_dir_all(dir).unwrap();
+    }
+    for dir in [&old, &other] {
+        fs::File::open(dir).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
+    }
+    let root_path = folder.path().to_str().unwrap().to_owned();
+    let settings = ObjectStoreConfig { kind: StorageKind::Local, root_path, ..ObjectStoreConfig::default() };
+    let begin = GarbageCommand::Begin(GcSchedule { interval_ms: 0, scan_interval_ms: 0 });
+    let GarbageReply::Begun { run: Some(run) } = propose(&env.leader(), begin).await.unwrap() else { unreachable!() };
+    env.execute(run, StorageClient::connect(&settings).await.unwrap()).await;
+    assert!(!folder.path().join("insert_log/1").exists() && new.exists() && other.exists());
+}

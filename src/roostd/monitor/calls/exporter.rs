@@ -16,6 +16,7 @@ use roost_core::pb::otlp::{
     AnyValue, ExportTracePartialSuccess, ExportTraceServiceRequest, ExportTraceServiceResponse, InstrumentationScope,
     KeyValue, Resource, ResourceSpans, ScopeSpans, Span, any_value,
 };
+use roost_core::process::file_pool::{CONFIG_FILES, FILE_TIMEOUT};
 use roost_core::tls::{CaBundle, ConnectService, Connector, open_socket};
 use tokio::sync::mpsc;
 use tower::BoxError;
@@ -152,7 +153,7 @@ impl Collector {
             Some(client) => client,
             None => {
                 let settings = self.settings.clone();
-                tokio::task::spawn_blocking(move || connect(&settings)).await??
+                CONFIG_FILES.run(FILE_TIMEOUT, move || connect(&settings)).await??
             }
         };
         let (parts, body) = client.request(self.request(message)?).await?.into_parts();

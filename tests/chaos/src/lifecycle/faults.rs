@@ -9,7 +9,7 @@ use roost_core::pb::sim::{Knobs, Power};
 use roost_core::state::physical_ms;
 use tokio::time::{sleep, timeout};
 
-use super::checks::{Promise, insist, items, uses_default_timeouts};
+use super::checks::{FAILOVER_LIMIT, Promise, insist, insist_within, items, uses_default_timeouts};
 use super::clients::write_untracked;
 use super::runner::is_simulated;
 use super::site::Impairment;
@@ -25,6 +25,8 @@ const SLOW_SYNC_US: i64 = 100_000;
 const SLOW_STORE_US: i64 = 20_000;
 /// The share of object store requests that still fail after the client's retries.
 const STORE_ERROR_PERCENT: i64 = 3;
+/// Longer than a node lives whose own threads hang.
+const STORE_HANG: Duration = Duration::from_secs(40);
 const YEAR_MS: i64 = 365 * 86_400_000;
 /// The apply version of the last release.
 const OLDER_VERSION: &str = "12";
@@ -168,6 +170,26 @@ impl World<'_> {
     pub fn slow_store(&mut self, throttles: bool) -> Result<()> {
         let error_percent = if throttles { STORE_ERROR_PERCENT } else { 0 };
         self.site.nodes.iter().try_for_each(|node| node.slow_store(SLOW_STORE_US, error_percent))
+    }
+
+    pub async fn hang_store(&mut self) -> Result<()> {
+        if !self.site.is_whole() || !self.older.is_empty() {
+            return Ok(());
+        }
+        self.site.nodes.iter().try_for_each(|node| node.hang_store(true))?;
+        let _ = self.site.try_command("gc run").await;
+        // A new leader connects to the store.
+        for node in self.site.indexes() {
+            self.make_leader(node).await?;
+            self.site.expect_problem(&["object_store"]).await?;
+            let allocate = async || self.site.client().timestamp().await.map_err(|error| format!("{error:?}"));
+            insist_within(FAILOVER_LIMIT, Promise::Progress, allocate).await?;
+            self.put().await?;
+        }
+        if is_simulated() {
+            sleep(STORE_HANG).await;
+        }
+        self.site.nodes.iter().try_for_each(|node| node.hang_store(false))
     }
 
     /// A step that needs a whole scan calls this first. One failed request ends a scan, so a throttled store with many

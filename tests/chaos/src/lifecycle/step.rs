@@ -96,6 +96,8 @@ pub enum Verb {
     /// Until the next cure, the object store and the backups' folder are slow. With an odd variant they also refuse
     /// some requests.
     SlowStore,
+    /// The mount of the object store and of the backups hangs for all nodes, which go on without it.
+    HangStore,
     /// A change reaches the logs, but its caller and Roost get no answer, and a streaming node crashes.
     LoseAnswers,
     StallWal,

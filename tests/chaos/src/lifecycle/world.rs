@@ -232,6 +232,7 @@ impl<'t> World<'t> {
             Verb::HangDisk => self.hang_disk(node, variant % 2 == 1).await,
             Verb::SlowLog => self.slow_wal().await,
             Verb::SlowStore => self.slow_store(variant % 2 == 1),
+            Verb::HangStore => self.hang_store().await,
             Verb::LoseAnswers => self.drop_responses(variant).await,
             Verb::StallWal => self.stall_wal(variant).await,
             Verb::TroubleWorker => self.inject_worker_fault(variant).await,
