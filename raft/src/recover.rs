@@ -47,7 +47,7 @@ pub fn replay<M: Machine>(
     expected: Option<NodeId>,
     machine: M,
 ) -> io::Result<ReplayedState> {
-    if !data_dir.join("db").join("CURRENT").exists() {
+    if !data_dir.join("db").join("CURRENT").try_exists()? {
         return Err(io::Error::new(io::ErrorKind::NotFound, "it contains no data of a node"));
     }
     let copy = work_dir.join("copy");
@@ -136,11 +136,11 @@ fn to_recovery_error(error: LogOpenError) -> io::Error {
 fn copy_disk(from: &Path, to: &Path) -> io::Result<()> {
     for dir in ["db", "snapshots"] {
         fs::create_dir_all(to.join(dir))?;
-        if from.join(dir).exists() {
+        if from.join(dir).try_exists()? {
             copy_files(&from.join(dir), &to.join(dir))?;
         }
     }
-    if from.join(MARK_FILE).exists() {
+    if from.join(MARK_FILE).try_exists()? {
         fs::copy(from.join(MARK_FILE), to.join(MARK_FILE))?;
     }
     Ok(())
@@ -154,7 +154,7 @@ fn copy_files(from: &Path, to: &Path) -> io::Result<()> {
         let is_immutable = source.extension().is_some_and(|extension| extension == "sst" || extension == "snapshot");
         // Some file systems do not support hard links.
         let is_linked = is_immutable && fs::hard_link(&source, &target).is_ok();
-        if !is_linked && source.is_file() {
+        if !is_linked && source.metadata()?.is_file() {
             fs::copy(&source, &target)?;
         }
     }

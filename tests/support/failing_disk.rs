@@ -10,6 +10,7 @@ const SOURCE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../chaos/shim.c");
 /// Field offsets in the shim's `struct control`.
 const DISK_HANGS: u64 = 64;
 const DISK_IS_UNREADABLE: u64 = 72;
+const MARK_IS_UNREADABLE: u64 = 96;
 
 pub struct FailingDisk {
     control: File,
@@ -24,7 +25,8 @@ impl FailingDisk {
         node.settings.push(("LD_PRELOAD", library.display().to_string()));
         node.settings.push(("ROOST_SHIM_CONTROL", control.display().to_string()));
         let disk = FailingDisk { control: File::create(control).unwrap() };
-        disk.set_unreadable(false);
+        // This gives the file its full length.
+        disk.set_mark_unreadable(false);
         disk
     }
 
@@ -34,6 +36,10 @@ impl FailingDisk {
 
     pub fn set_unreadable(&self, is_unreadable: bool) {
         self.set(DISK_IS_UNREADABLE, is_unreadable);
+    }
+
+    pub fn set_mark_unreadable(&self, is_unreadable: bool) {
+        self.set(MARK_IS_UNREADABLE, is_unreadable);
     }
 
     fn set(&self, offset: u64, flag: bool) {

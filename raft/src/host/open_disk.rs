@@ -13,7 +13,7 @@ use crate::storage::damage::damage_error;
 use crate::storage::engine::Engine;
 use crate::storage::fence;
 use crate::storage::marker::{self, DiskError, DiskMarker};
-use crate::storage::wal::{SyncMode, WalSyncer};
+use crate::storage::wal::{SyncMode, WalSyncer, has_mark};
 
 pub(super) struct OpenedDisk<M: Machine> {
     /// The disk's identity: the node and cluster that it belongs to.
@@ -41,14 +41,12 @@ impl<M: Machine> OpenedDisk<M> {
             marker.join(engine.as_ref(), cluster_id)?;
         }
         let watermark_path = config.data_dir.join("synced.mark");
-        let wal = WalSyncer::start_with(sync_mode, engine.clone(), &watermark_path)?;
-        let log = LogStore::open(engine.clone(), wal.clone());
-        if matches!(log, Err(LogOpenError::NoMark)) {
-            // The file that records how far the log was synced was missing. Remove the new one, or a restart would
-            // trust it.
-            std::fs::remove_file(&watermark_path)?;
+        // Checked before the syncer writes a new mark, which the next start would trust.
+        if !has_mark(&watermark_path)? && !LogStore::is_empty(engine.as_ref())? {
+            return Err(LogOpenError::NoMark.into());
         }
-        let log = log?;
+        let wal = WalSyncer::start_with(sync_mode, engine.clone(), &watermark_path)?;
+        let log = LogStore::open(engine.clone(), wal.clone())?;
         remove_partial_snapshots(&config.snapshot_dir())?;
         let store = StateStore::open(engine.clone(), wal.clone(), config.snapshot_dir(), machine)?;
         let mut row_check = RowCheck::new(store.shared().view(), &log);

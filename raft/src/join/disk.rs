@@ -31,7 +31,7 @@ impl JoinDisk {
     pub fn open(data_dir: &Path, budget: RocksBudget) -> Result<JoinDisk, HostStartError> {
         let engine = RocksEngine::open(&data_dir.join("db"), budget)?;
         let marker = DiskMarker::read(&engine)?;
-        if marker.is_none() && data_dir.join("synced.mark").exists() {
+        if marker.is_none() && data_dir.join("synced.mark").try_exists()? {
             return Err(DiskError::Unusable("its database is gone, but synced.mark is left".to_owned()).into());
         }
         let node = marker.filter(|marker| marker.cluster_id.is_some()).map(|marker| marker.node_id);

@@ -75,6 +75,15 @@ fn read_meta<T: StableFormat>(engine: &dyn Read, key: &[u8]) -> io::Result<Optio
     engine.get(Space::META, key)?.map(|bytes| record::decode(&bytes)).transpose()
 }
 
+fn read_last(engine: &dyn Read) -> io::Result<Option<LogId>> {
+    let mut newest = None;
+    engine.scan(Space::LOG, KeyRange::ALL, true, &mut |_, value| {
+        newest = Some(codec::decode_entry(Bytes::copy_from_slice(value))?.log_id);
+        Ok(ControlFlow::Break(()))
+    })?;
+    Ok(newest.max(read_meta(engine, PURGED_KEY)?))
+}
+
 /// Records in `batch` that the log begins after `log_id`.
 pub(crate) fn mark_purged(batch: &mut Batch, log_id: LogId) -> io::Result<()> {
     batch.put(Space::META, PURGED_KEY, record::encode(&log_id)?);
@@ -82,16 +91,16 @@ pub(crate) fn mark_purged(batch: &mut Batch, log_id: LogId) -> io::Result<()> {
 }
 
 impl LogStore {
+    /// Like [`Self::is_pristine`], for a log that is not open yet.
+    pub(crate) fn is_empty(engine: &dyn Read) -> io::Result<bool> {
+        Ok(read_meta::<Vote>(engine, VOTE_KEY)?.is_none() && read_last(engine)?.is_none())
+    }
+
     /// Opens the log. Fails if the log is shorter than what was durable before.
     pub fn open(engine: Arc<dyn Engine>, wal: WalSyncer) -> Result<Self, LogOpenError> {
         let vote: Option<Vote> = read_meta(engine.as_ref(), VOTE_KEY)?;
         let purged: Option<LogId> = read_meta(engine.as_ref(), PURGED_KEY)?;
-        let mut newest = None;
-        engine.scan(Space::LOG, KeyRange::ALL, true, &mut |_, value| {
-            newest = Some(codec::decode_entry(Bytes::copy_from_slice(value))?.log_id);
-            Ok(ControlFlow::Break(()))
-        })?;
-        let last = newest.max(purged);
+        let last = read_last(engine.as_ref())?;
         let found_index = last.map_or(0, |id| id.index());
         let found_term = vote.map_or(0, |vote| vote.leader_id().term);
         let synced = wal.synced();

@@ -34,9 +34,12 @@ pub(crate) fn is_damage(error: &io::Error) -> bool {
     error.get_ref().is_some_and(|cause| cause.is::<DamagedData>())
 }
 
-/// Whether a read has failed because the disk cannot return the data.
-pub(crate) fn is_unreadable(error: &io::Error) -> bool {
-    Errno::from_io_error(error).is_some_and(|errno| UNREADABLE.contains(&errno))
+/// Classifies a failed read of a file outside the database like one of RocksDB, and words it in the same way.
+pub(super) fn read_error(file: &Path, error: io::Error) -> io::Error {
+    if Errno::from_io_error(&error).is_some_and(|errno| UNREADABLE.contains(&errno)) {
+        return damage_error(format!("While reading file {}: {error}", file.display()));
+    }
+    error
 }
 
 /// Classifies a RocksDB error by its message, because the C API provides no error codes.
@@ -52,12 +55,11 @@ pub(super) fn from_rocksdb(text: &str) -> io::Error {
     }
 }
 
-/// Returns the unreadable database file, if the error message `text` describes a failed read.
+/// Returns the unreadable file, if the error message `text` describes a failed read.
 pub fn unreadable_file(text: &str, data_dir: &Path) -> Option<PathBuf> {
     let (_, rest) = ROCKSDB_READS.iter().find_map(|read| text.split_once(read))?;
-    let database = data_dir.join("db");
-    let (_, name) = rest.split_once(&format!("{}/", database.display()))?;
-    Some(database.join(name.split_once(": ")?.0))
+    let (_, name) = rest.split_once(&data_dir.join("").display().to_string())?;
+    Some(data_dir.join(name.split_once(": ")?.0))
 }
 
 /// Reads the whole file. A missing file is not an error, because RocksDB deletes files after compacting them.

@@ -22,7 +22,7 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use super::damage::is_unreadable;
+use super::damage::read_error;
 use super::engine::Engine;
 use super::sync_latency::SyncLatency;
 use crate::failpoint;
@@ -99,6 +99,11 @@ impl Drop for SyncThread {
             let _ = handle.join();
         }
     }
+}
+
+/// Returns whether the file has a valid mark. Changes nothing.
+pub(crate) fn has_mark(path: &Path) -> io::Result<bool> {
+    Ok(path.try_exists()? && MarkFile::open(path)?.sequence > 0)
 }
 
 /// Durably creates `synced.mark` for a disk that has not acknowledged anything yet.
@@ -307,8 +312,8 @@ impl MarkFile {
         for slot in 0..2 {
             let mut bytes = [0; SLOT_BYTES];
             match mark.file.read_exact_at(&mut bytes, slot * SLOT_BYTES as u64) {
-                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof || is_unreadable(&error) => continue,
-                read => read?,
+                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => continue,
+                read => read.map_err(|error| read_error(path, error))?,
             }
             if let Some((sequence, value)) = parse_slot(&bytes)
                 && sequence > mark.sequence

@@ -33,13 +33,14 @@ pub struct ReplaceOutcome<T> {
     pub old_dir: Option<PathBuf>,
 }
 
+/// An entry that cannot be examined counts as present.
 pub fn has_data(dir: &Path) -> bool {
-    DATA_ENTRIES.iter().chain(&[COMPLETE_DIR, MOVING_DIR]).any(|name| dir.join(name).exists())
+    DATA_ENTRIES.iter().chain(&[COMPLETE_DIR, MOVING_DIR]).any(|name| dir.join(name).try_exists().unwrap_or(true))
 }
 
 /// Fails if a node runs on the directory, or if its data is being replaced.
 pub fn check_unused(dir: &Path) -> io::Result<()> {
-    if dir.exists() { lock_exclusive(dir).map(drop) } else { Ok(()) }
+    if dir.try_exists()? { lock_exclusive(dir).map(drop) } else { Ok(()) }
 }
 
 /// Prepares the directory for a node. No restore can begin while the returned file is open.
@@ -74,7 +75,7 @@ fn restrict_to_owner(path: &Path) -> bool {
 /// Calls `populate` to write a node's data into a staging directory, and then swaps it in. The old data is still in
 /// `dir` while `populate` runs. If `populate` fails, nothing is changed.
 pub fn replace<T>(dir: &Path, populate: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<ReplaceOutcome<T>> {
-    let is_new = !dir.exists();
+    let is_new = !dir.try_exists()?;
     fs::create_dir_all(dir)?;
     let _lock = lock_exclusive(dir)?;
     restrict_to_owner(dir);
@@ -150,18 +151,19 @@ fn finish_replace(dir: &Path) -> io::Result<Option<PathBuf>> {
 /// Performs the next durable step, which depends only on the directory's contents. Returns false if none is left.
 fn replace_step(dir: &Path, old_data: &mut Option<PathBuf>) -> io::Result<bool> {
     let [complete, moving, old] = [COMPLETE_DIR, MOVING_DIR, OLD_DIR].map(|name| dir.join(name));
-    if complete.exists() {
+    if complete.try_exists()? {
+        let present = list_dir(dir)?;
         let mut names = list_dir(&complete)?.into_iter().chain(DATA_ENTRIES.map(OsString::from));
-        match names.find(|name| dir.join(name).symlink_metadata().is_ok()) {
+        match names.find(|name| present.contains(name)) {
             Some(name) => fs::create_dir_all(&old).and_then(|()| rename_durably(&dir.join(&name), &old.join(&name)))?,
             None => rename_durably(&complete, &moving)?,
         }
-    } else if moving.exists() {
+    } else if moving.try_exists()? {
         match list_dir(&moving)?.first() {
             Some(name) => rename_durably(&moving.join(name), &dir.join(name))?,
             None => fs::remove_dir(&moving).and_then(|()| sync_dir(dir))?,
         }
-    } else if old.exists() {
+    } else if old.try_exists()? {
         rename_durably(&old, old_data.insert(old_data_path(dir)))?;
     } else {
         return Ok(false);

@@ -12,7 +12,8 @@ const FILE: &str = "boot";
 pub fn next(data_dir: &Path) -> io::Result<u64> {
     fs::create_dir_all(data_dir)?;
     let path = data_dir.join(FILE);
-    let last: u64 = fs::read_to_string(&path).ok().and_then(|text| text.trim().parse().ok()).unwrap_or(0);
+    let content = if path.try_exists()? { fs::read(&path)? } else { Vec::new() };
+    let last: u64 = String::from_utf8_lossy(&content).trim().parse().unwrap_or(0);
     let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis());
     let boot = u64::try_from(now_ms).unwrap_or(u64::MAX).max(last.saturating_add(1));
     let temp_path = data_dir.join("boot.new");

@@ -112,6 +112,23 @@ async fn a_single_node_asks_for_a_restart_only_if_its_failed_read_succeeds_later
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failed_read_of_the_mark_costs_no_disk() {
+    let mut cluster = Cluster::prepare(1, enabled());
+    let disk = FailingDisk::attach(cluster.node(1));
+    cluster.start_all();
+    let etcd = EtcdClient::new(&cluster.addrs(1).client);
+    soon("a put", async || etcd.put("key", "value", 0).await.ok()).await;
+    cluster.stop(1).await;
+    disk.set_mark_unreadable(true);
+    cluster.node(1).start();
+    soon("the read fails", async || cluster.log_of(1).contains("reading the file again").then_some(())).await;
+    disk.set_mark_unreadable(false);
+    assert_eq!(cluster.node(1).wait_exit(Duration::from_secs(60)).code(), Some(1), "{}", cluster.log_of(1));
+    cluster.node(1).start();
+    assert!(soon("a read", async || etcd.get("key").await.ok()).await.is_some());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replacement_outlives_a_second_wipe_and_a_leader_that_dies_between_its_two_entries() {
     let mut cluster = prepare_cluster();
     start_with_failpoint(&mut cluster, 1, "joint-membership");
