@@ -182,3 +182,20 @@ async fn a_node_whose_disk_hangs_for_long_ends_itself() {
     eventually("the node ends", DEADLINE, async || cluster.node(1).has_exited().then_some(())).await;
     assert!(cluster.log_of(1).contains("this node has hung"), "{}", cluster.log_of(1));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "waits for the watchdog's half minute; scripts/test --long"]
+async fn nodes_whose_disks_all_hang_wait_for_them() {
+    let mut cluster = Cluster::prepare(3, enabled());
+    let disks = [1, 2, 3].map(|id| FailingDisk::attach(cluster.node(id)));
+    cluster.start_all();
+    cluster.ready().await;
+    let leader = cluster.leader().await;
+    disks.iter().for_each(|disk| disk.set_hanging(true));
+    let waits = async || cluster.log_of(leader).contains("the others have no majority either").then_some(());
+    eventually("the leader decides to wait", DEADLINE, waits).await;
+    disks.iter().for_each(|disk| disk.set_hanging(false));
+    for id in cluster.ids() {
+        wait_until_serving(&cluster, id).await;
+    }
+}

@@ -229,3 +229,21 @@ async fn impossible_counts_are_refused_and_move_nothing() {
     // The difference is less than a day, so the rejected requests did not move the upper bound.
     assert!((after - before) >> 18 < 86_400_000);
 }
+
+/// To the leader, silent followers look the same as a pause of its own that its clocks hide.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn by_default_no_timestamp_or_read_rests_on_a_lease() {
+    let mut cluster = Cluster::start_with(3, Vec::new()).await;
+    let leader = cluster.leader().await;
+    let client = cluster.client(leader);
+    soon("a timestamp", async || client.timestamp().await.ok()).await;
+    for follower in cluster.followers().await {
+        cluster.node(follower).pause();
+    }
+    // A signal takes a moment to stop a process.
+    tokio::time::sleep(10 * DELAY).await;
+    let timestamp = tokio::time::timeout(STREAM_TIMEOUT, client.timestamp());
+    let names = tokio::time::timeout(STREAM_TIMEOUT, client.names());
+    let results = tokio::join!(timestamp, names);
+    assert!(!matches!(results, (Ok(Ok(_)), _) | (_, Ok(Ok(_)))), "{results:?}");
+}

@@ -1,7 +1,7 @@
 //! Confirms leadership once for all waiting callers: calls that arrive during a confirmation share the next one.
 //!
-//! For reads and timestamps, the leader trusts only the first 3/4 of the lease that its followers granted. After the
-//! machine was suspended it confirms with a quorum instead. openraft's linearizer also refuses during a leadership
+//! A confirmation is a round of heartbeats to a quorum. If the clock is trusted and shows no suspension, the first 3/4
+//! of the lease that the followers granted serve instead. openraft's linearizer also refuses during a leadership
 //! transfer. The time since the last acknowledgement does not reveal a transfer, so [`LeaderChecks::holds_lease`]
 //! ignores the lease once a transfer has started.
 
@@ -110,11 +110,6 @@ impl LeaderChecks {
         let (metrics, detector) = (raft.metrics(), Arc::new(detector));
         tokio::spawn(run(raft, lease, waiters.clone(), detector.clone()));
         LeaderChecks { waiters, metrics, lease, detector, transfers: Arc::default() }
-    }
-
-    /// Disables the lease permanently: see [`SuspendDetector::disable_lease`].
-    pub fn disable_lease(&self) {
-        self.detector.disable_lease();
     }
 
     /// Must be called before asking Raft to transfer the leadership.

@@ -1,6 +1,6 @@
 //! Detects system suspends and VM pauses. They stop CLOCK_MONOTONIC, so an expired leader lease would still look valid.
+//! Some hypervisors stop all clocks, and no guest can tell, so a lease counts only if the operator trusts the clocks.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -14,19 +14,10 @@ const TOLERANCE_MAX: Duration = Duration::from_millis(50);
 /// system suspend, the second a paused VM. A wall-clock step also counts as a jump, which costs one quorum round.
 pub type ClockOffsets = [i128; 2];
 
-/// With this clock source, a VM pause stops every clock, including the wall clock, so the pause cannot be detected.
-const KVM_CLOCK: &str = "kvm-clock";
-
 #[cfg(target_os = "linux")]
 const BOOT_CLOCK: ClockId = ClockId::Boottime;
 #[cfg(not(target_os = "linux"))]
 const BOOT_CLOCK: ClockId = ClockId::Monotonic;
-
-/// Returns whether this machine's clocks reveal a pause by the hypervisor. That is only possible on Linux.
-pub fn can_detect_pauses() -> bool {
-    let source = std::fs::read_to_string("/sys/devices/system/clocksource/clocksource0/current_clocksource");
-    cfg!(target_os = "linux") && source.map_or(true, |source| source.trim() != KVM_CLOCK)
-}
 
 fn now_ns(clock: ClockId) -> i128 {
     let time = clock_gettime(clock);
@@ -49,8 +40,6 @@ pub struct SuspendDetector {
     lease: Duration,
     tolerance_ns: u128,
     read_offsets: Option<fn() -> ClockOffsets>,
-    /// Set once the clocks can no longer reveal a suspension.
-    is_disabled: AtomicBool,
     state: Mutex<State>,
 }
 
@@ -61,25 +50,12 @@ impl SuspendDetector {
     pub fn new(lease: Duration, offsets: Option<fn() -> ClockOffsets>) -> Self {
         let tolerance_ns = TOLERANCE_MAX.min(lease / 5).as_nanos();
         let state = State { offsets: offsets.map(|offsets| offsets()).unwrap_or_default(), distrust_until: None };
-        SuspendDetector {
-            lease,
-            tolerance_ns,
-            read_offsets: offsets,
-            is_disabled: AtomicBool::new(false),
-            state: Mutex::new(state),
-        }
-    }
-
-    /// Disables all leases permanently, because the machine's clocks would no longer reveal a suspension.
-    pub fn disable_lease(&self) {
-        self.is_disabled.store(true, Ordering::Relaxed);
+        SuspendDetector { lease, tolerance_ns, read_offsets: offsets, state: Mutex::new(state) }
     }
 
     /// Returns whether the lease may be based on acknowledgements from before a suspension, so a quorum must confirm.
     pub fn is_lease_unsafe(&self) -> bool {
-        let Some(offsets) = self.read_offsets.filter(|_| !self.is_disabled.load(Ordering::Relaxed)) else {
-            return true;
-        };
+        let Some(offsets) = self.read_offsets else { return true };
         self.detect_jump(offsets());
         self.state.lock().distrust_until.is_some_and(|until| Instant::now() < until)
     }
@@ -118,8 +94,6 @@ mod tests {
         assert!(SuspendDetector::new(Duration::from_millis(500), None).is_lease_unsafe());
         let detector = SuspendDetector::new(Duration::from_millis(500), Some(|| [0, 0]));
         assert!(!detector.is_lease_unsafe());
-        detector.disable_lease();
-        assert!(detector.is_lease_unsafe());
     }
 
     #[test]

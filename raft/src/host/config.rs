@@ -42,8 +42,8 @@ pub struct HostConfig {
     pub max_proposal_bytes_in_flight: usize,
     /// Limits for batching proposals into entries.
     pub batches: BatchLimits,
-    /// Whether the clocks can be trusted to reveal a VM pause. With `None`, the clock source decides.
-    pub trust_clock: Option<bool>,
+    /// Whether the clocks can be trusted to reveal a VM pause. Otherwise a quorum confirms every read.
+    pub trust_clock: bool,
     /// Caps the apply version (cluster-wide feature version). `None` means the highest that the binary supports.
     pub apply_version_max: Option<u32>,
     /// How often the nodes' state hashes are compared.
@@ -77,7 +77,7 @@ impl HostConfig {
             keep_log_bytes: 1 << 30,
             max_proposal_bytes_in_flight: 64 << 20,
             batches: BatchLimits::default(),
-            trust_clock: None,
+            trust_clock: false,
             apply_version_max: None,
             compare_interval: Duration::from_secs(60),
             min_free_bytes: 512 << 20,

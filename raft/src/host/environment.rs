@@ -17,19 +17,14 @@ pub struct HostEnvironment {
     pub sync_mode: SyncMode,
     /// Connects to peers.
     pub dial: Dialer,
-    /// Reads the [`ClockOffsets`]. `None` means that the clocks may hide a suspension, so no lease is trusted.
-    pub offsets: Option<fn() -> ClockOffsets>,
+    /// Reads the [`ClockOffsets`].
+    pub offsets: fn() -> ClockOffsets,
 }
 
 impl HostEnvironment {
     /// Returns the environment of this machine: RocksDB in the configured directory and the kernel's clocks.
     pub(super) fn system(config: &HostConfig, dial: Dialer) -> std::io::Result<Self> {
         let engine = Arc::new(RocksEngine::open(&config.data_dir.join("db"), config.budget)?);
-        let trusted = config.trust_clock.unwrap_or_else(clock::can_detect_pauses);
-        if !trusted {
-            tracing::info!("clocks may hide pauses of this machine; the leader confirms reads with a quorum");
-        }
-        let offsets = trusted.then_some(clock::offsets as fn() -> ClockOffsets);
-        Ok(HostEnvironment { engine, sync_mode: SyncMode::Thread, dial, offsets })
+        Ok(HostEnvironment { engine, sync_mode: SyncMode::Thread, dial, offsets: clock::offsets })
     }
 }

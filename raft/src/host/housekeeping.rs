@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
 
-use super::clock;
 use super::config::KEEP_LOG_ENTRIES;
 use super::hash_check::HashComparison;
 use super::start::HostCore;
@@ -57,10 +56,6 @@ pub(super) async fn run<M: Machine>(core: Arc<HostCore<M>>) {
 
 impl<M: Machine> HostCore<M> {
     fn check_environment(&self, warnings: &mut WarningLimiter) {
-        if self.config.trust_clock.is_none() && !clock::can_detect_pauses() {
-            // The kernel may change the clock source at run time.
-            self.leader_checks.disable_lease();
-        }
         self.transport.update_members(&self.members());
         let p99 = self.wal.sync_p99();
         if p99 > Duration::from_millis(self.config.election_min_ms) / 10

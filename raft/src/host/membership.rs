@@ -202,12 +202,17 @@ impl<M: Machine> HostCore<M> {
     /// Waits briefly for a voter that has the whole log. The returned permit pauses proposals, so that the voter stays
     /// caught up.
     async fn wait_for_successor(&self, eligible: Option<NodeId>) -> Option<(NodeId, Option<OwnedSemaphorePermit>)> {
-        let eligible = &self.candidates(eligible);
+        let candidates = self.candidates(eligible);
         let mut metrics = self.raft.metrics();
         let last = |metrics: &Metrics| metrics.last_log_index.unwrap_or(0);
-        {
+        let close: BTreeSet<NodeId> = {
             let current = metrics.borrow_watched();
-            self.pick_successor(&current, eligible, last(&current).saturating_sub(TRANSFER_LAG_MAX))?;
+            let index = last(&current).saturating_sub(TRANSFER_LAG_MAX);
+            candidates.iter().filter_map(|id| self.pick_successor(&current, &BTreeSet::from([*id]), index)).collect()
+        };
+        let eligible = &(&close - &self.query_blocked(close.iter().copied()).await);
+        if eligible.is_empty() {
+            return None;
         }
         // A timeout is harmless here: a slow entry blocks further proposals anyway.
         let permit = tokio::time::timeout(self.config.lease() / 5, self.batcher.pause()).await.ok().flatten();

@@ -5,6 +5,7 @@ mod apply_versions;
 mod barrier;
 mod batch;
 mod batch_estimator;
+mod blocked;
 mod bootstrap;
 mod catch_up;
 mod clock;

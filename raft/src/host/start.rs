@@ -25,7 +25,7 @@ use super::open_disk::{self, OpenedDisk};
 use super::promotion::{self, LastContact};
 use super::read::ReadIndexBatcher;
 use super::sweep::{self, SweepProgress};
-use super::{bootstrap, catch_up, housekeeping, peer_check, row_check};
+use super::{blocked, bootstrap, catch_up, housekeeping, peer_check, row_check};
 use crate::apply::{AppliedEvents, SharedState, StateStore};
 use crate::error::HostStartError;
 use crate::join::rpc::JoinRpcClient;
@@ -88,6 +88,10 @@ pub struct HostCore<M: Machine> {
     pub(super) admission_lock: tokio::sync::Mutex<()>,
     pub(super) last_contact: Mutex<LastContact>,
     pub(super) sweeps: SweepProgress,
+    /// Set by the application's watchdog.
+    pub(super) blocked: watch::Sender<bool>,
+    /// Whether the node leaves elections to the others, because it is blocked.
+    pub(super) is_abstaining: AtomicBool,
 }
 
 /// A running node. Dropping it without [`Host::stop`] is equivalent to a crash, which leaves the disk consistent.
@@ -223,8 +227,9 @@ impl<M: Machine> HostCore<M> {
         let raft = openraft::Raft::new(config.node_id, options, transport.clone(), log.clone(), store).await;
         let raft = raft.map_err(|error| open_disk::start_error(engine.as_ref(), &error))?;
         let (leadership, leader_changes) = publish_leadership(&raft);
+        let detector = SuspendDetector::new(lease, config.trust_clock.then_some(offsets));
         let core = Arc::new(HostCore {
-            leader_checks: LeaderChecks::start(raft.clone(), lease, SuspendDetector::new(lease, offsets)),
+            leader_checks: LeaderChecks::start(raft.clone(), lease, detector),
             join_client: JoinRpcClient { dial, secret: identity.secret().clone() },
             shared,
             identity,
@@ -254,6 +259,8 @@ impl<M: Machine> HostCore<M> {
             admission_lock: tokio::sync::Mutex::new(()),
             last_contact: Mutex::default(),
             sweeps: SweepProgress::default(),
+            blocked: watch::Sender::new(false),
+            is_abstaining: AtomicBool::new(false),
             raft,
             config,
         });
@@ -272,6 +279,7 @@ impl<M: Machine> HostCore<M> {
         tokio::spawn(bootstrap::run(self.clone()));
         tokio::spawn(housekeeping::run(self.clone()));
         tokio::spawn(disk_pressure::run(self.clone()));
+        tokio::spawn(blocked::run(self.clone()));
         tokio::spawn(catch_up::run(self.clone()));
         tokio::spawn(sweep::run(self.clone()));
         tokio::spawn(promotion::run(self.clone(), founders));
@@ -291,7 +299,8 @@ impl<M: Machine> HostCore<M> {
     /// Enables or disables campaigning. A removed node would get no votes, and openraft logs each rejection.
     pub(super) fn update_electability(&self) {
         let is_member = self.removal().borrow().is_none();
-        self.raft.runtime_config().elect(self.may_vote() && is_member && self.low_disk_mode().is_none());
+        let is_fit = self.low_disk_mode().is_none() && !self.is_abstaining.load(Ordering::Relaxed);
+        self.raft.runtime_config().elect(self.may_vote() && is_member && is_fit);
     }
 
     /// Returns how many new leaders this node has seen in the last 15 minutes.

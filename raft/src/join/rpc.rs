@@ -75,6 +75,7 @@ impl Join for JoinService {
 }
 
 /// Calls nodes by peer address. Each call opens a new connection, because another node may take over an address.
+#[derive(Clone)]
 pub(crate) struct JoinRpcClient {
     pub dial: Dialer,
     pub secret: SharedSecret,

@@ -106,6 +106,9 @@ impl<M: Machine> Peer for PeerService<M> {
         self.check_may_vote()?;
         let transfer: TransferLeaderRequest<TypeConfig> =
             record::decode(&request.into_inner().record).map_err(invalid_argument)?;
+        if self.host.is_blocked() && *transfer.to_node_id() == self.host.node_id() {
+            return Err(Status::unavailable("this node is blocked, and does not take the leadership"));
+        }
         reply(record::encode(&self.host.raft.handle_transfer_leader(transfer).await.map_err(unavailable)?))
     }
 
@@ -163,7 +166,7 @@ impl<M: Machine> Peer for PeerService<M> {
             self.host.transport.addresses.set_advertised(caller, address);
         }
         let engine = self.host.shared.engine.as_ref();
-        let record = caller.and_then(|id| system::member_record(engine, id).ok().flatten());
+        let record = caller.map(|id| system::member_record(engine, id)).transpose()?.flatten();
         let initialized = self.host.raft.is_initialized().await.map_err(unavailable)?;
         let lineage = self.host.lineage()?.as_ref().map(codec::encode).transpose()?;
         let ack = caller.map(|id| self.host.transport.acks.get(id)).unwrap_or_default();
@@ -183,6 +186,7 @@ impl<M: Machine> Peer for PeerService<M> {
             has_quorum: self.host.leader_checks.has_quorum(),
             your_term: ack.term,
             your_entries: ack.entries,
+            blocked: self.host.is_blocked(),
             common_index,
             common_digest: common_digest.map(|digest| digest.as_bytes().to_vec()).unwrap_or_default().into(),
         }))

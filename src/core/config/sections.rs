@@ -145,7 +145,7 @@ pub struct RaftConfig {
     /// Maximum time that a command waits under load to be batched with others; 0 disables waiting.
     pub batch_wait_max_ms: u64,
     /// Whether the clock keeps running during a VM pause, which the leader lease relies on. If false, every read and
-    /// timestamp needs a quorum. Defaults to true, except with kvm-clock.
+    /// timestamp needs a quorum, as it does by default.
     pub trust_clock: Option<bool>,
     /// Caps the apply version (the cluster-wide feature version), so that a release can still be rolled back.
     pub apply_version_max: Option<u32>,

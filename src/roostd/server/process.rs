@@ -217,6 +217,7 @@ async fn serve(config: &Config, base: &BaseConfig, reloader: ConfigReloader) -> 
     tokio::spawn(tls.clone().watch());
     let listeners = Listeners::bind(&config.listen, &MemoryBudget::from_config(config)).await?.with_tls(&tls);
     let (_dir_lock, boot) = claim_data_dir(config).map_err(ProcessError::Boot)?;
+    telemetry::outlast_stderr(&config.node.data_dir).map_err(ProcessError::Boot)?;
     let keyring = Keyring::from_config(config);
     tokio::spawn(keyring.clone().watch_files());
     let mut startup = Startup::begin(config, listeners, shutdown.clone());
@@ -324,7 +325,7 @@ fn host_config(config: &Config, keyring: &Keyring) -> HostConfig {
             commands_max: raft.batch_commands_max,
             wait_max: Duration::from_millis(raft.batch_wait_max_ms),
         },
-        trust_clock: raft.trust_clock,
+        trust_clock: raft.trust_clock.unwrap_or(false),
         apply_version_max: raft.apply_version_max,
         min_free_bytes: storage.min_free_bytes,
         ballast_bytes: storage.ballast_bytes,

@@ -1,6 +1,8 @@
 //! A thread that takes the node out of service when one of its parts hangs, usually on the disk. It runs outside the
 //! Raft and server Tokio runtimes, and never touches the disk.
 //!
+//! A hang that most nodes share is not helped by that, so they keep their roles and wait for it to end.
+//!
 //! Stalls are measured in watchdog polls, so a pause of the whole process or machine does not count.
 
 use std::fs;
@@ -13,7 +15,7 @@ use roost_core::cluster::raft_node::RaftNode;
 use roost_core::process::sockets;
 use roost_raft::host::HostProgress;
 use roost_raft::injected_bug;
-use tokio::runtime::Handle;
+use tokio::runtime::{Builder, Handle};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A blocked server disconnects its callers after this time, so that Milvus can write again within 3 s of an election.
@@ -22,6 +24,10 @@ const SERVER_BLOCKED_MAX: Duration = Duration::from_secs(2);
 const APPLY_STALL_MAX: Duration = Duration::from_secs(5);
 /// Time until the process aborts. Callers fail over much earlier, so it can outlast brief network disk stalls.
 const HANG_MAX: Duration = Duration::from_secs(30);
+/// The same if the other nodes hang too. The cause is then likely their storage, but a restart would end a deadlock.
+const SHARED_HANG_MAX: Duration = Duration::from_secs(600);
+/// Less than [`SERVER_BLOCKED_MAX`], so that the others have said that they are blocked when the leader resigns.
+const BLOCKED_MIN: Duration = Duration::from_secs(1);
 
 pub(super) const SERVER_THREADS: &str = "roost";
 pub(super) const RAFT_THREADS: &str = "raft";
@@ -41,20 +47,30 @@ enum WatchdogAction {
     Resign(&'static str),
     /// Also disconnects the callers, whom the server cannot answer.
     ResignAndDisconnect(&'static str),
+    /// Aborts if the other nodes work without this one.
+    AbortIfAlone(&'static str),
     Abort(&'static str),
 }
 
 impl Stalls {
+    fn is_blocked(self) -> bool {
+        self.server.max(self.sync) >= BLOCKED_MIN
+    }
+
     fn action(self) -> Option<WatchdogAction> {
         // Repeat the action periodically, because a leadership transfer may fail and callers may reconnect.
         let is_due =
             |stall: Duration, max: Duration| !stall.is_zero() && stall.as_millis().is_multiple_of(max.as_millis());
-        if self.sync >= HANG_MAX {
-            Some(WatchdogAction::Abort("a sync of the disk does not end"))
-        } else if self.raft >= HANG_MAX {
-            Some(WatchdogAction::Abort("Raft's thread is blocked"))
-        } else if self.server >= HANG_MAX {
-            Some(WatchdogAction::Abort("the server's threads are blocked"))
+        let hangs = [
+            (self.server, "the server's threads are blocked"),
+            (self.raft, "Raft's thread is blocked"),
+            (self.sync, "a sync of the disk does not end"),
+        ];
+        let (longest, reason) = hangs.into_iter().max_by_key(|(stall, _)| *stall)?;
+        if longest >= SHARED_HANG_MAX {
+            Some(WatchdogAction::Abort(reason))
+        } else if is_due(longest, HANG_MAX) {
+            Some(WatchdogAction::AbortIfAlone(reason))
         } else if is_due(self.server, SERVER_BLOCKED_MAX) {
             Some(WatchdogAction::ResignAndDisconnect("the server's threads are blocked"))
         } else if is_due(self.apply, APPLY_STALL_MAX) {
@@ -95,16 +111,30 @@ impl Watchdog {
                 raft: raft.poll(),
                 server: server.poll(),
             };
+            self.progress.set_blocked(stalls.is_blocked());
             match stalls.action() {
                 Some(WatchdogAction::Resign(reason)) => self.resign(reason),
                 Some(WatchdogAction::ResignAndDisconnect(reason)) => {
                     sockets::disconnect_callers(&self.caller_ports);
                     self.resign(reason);
                 }
+                Some(WatchdogAction::AbortIfAlone(reason)) => self.abort_if_alone(reason),
                 Some(WatchdogAction::Abort(reason)) => abort(reason),
                 None => {}
             }
         }
+    }
+
+    /// Asks the peers from a new thread and runtime, because the node's own may hang.
+    fn abort_if_alone(&self, reason: &'static str) {
+        let progress = self.progress.clone();
+        let _ = thread::Builder::new().spawn(move || {
+            let Ok(runtime) = Builder::new_current_thread().enable_all().build() else { return };
+            if runtime.block_on(progress.others_have_majority()) {
+                abort(reason);
+            }
+            tracing::error!(reason, "this node hangs, and waits because the others have no majority either");
+        });
     }
 
     fn resign(&self, reason: &'static str) {
@@ -121,7 +151,9 @@ impl Watchdog {
 /// Aborts, because an orderly exit would wait for RocksDB.
 fn abort(reason: &'static str) -> ! {
     sockets::shut_down_all();
-    spawn_log(move || tracing::error!(reason, "this node has hung for {HANG_MAX:?}, and stops; check its disk"));
+    spawn_log(move || {
+        tracing::error!(reason, "this node has hung for at least {HANG_MAX:?}, and stops; check its disk")
+    });
     thread::sleep(POLL_INTERVAL);
     std::process::abort()
 }
@@ -194,7 +226,7 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
     use std::sync::mpsc;
 
-    use tokio::runtime::{Builder, Runtime};
+    use tokio::runtime::Runtime;
 
     use super::*;
 
@@ -217,10 +249,11 @@ mod tests {
         let server = |server| Stalls { server, ..Stalls::default() };
         assert_eq!([after(0, server), after(1, server), after(3, server)], [None, None, None]);
         assert!(matches!(after(2, server), Some(WatchdogAction::ResignAndDisconnect(_))));
-        assert!(matches!(after(30, server), Some(WatchdogAction::Abort(_))));
+        assert!(matches!(after(30, server), Some(WatchdogAction::AbortIfAlone(_))));
+        assert!(matches!(after(600, server), Some(WatchdogAction::Abort(_))));
         let sync = |sync| Stalls { sync, ..Stalls::default() };
         assert_eq!(after(20, sync), None);
-        assert!(matches!(after(30, sync), Some(WatchdogAction::Abort(_))));
+        assert!(matches!(after(30, sync), Some(WatchdogAction::AbortIfAlone(_))));
         // An apply stall never aborts, because every node would hit the same slow entry again after a restart.
         assert!(matches!(after(60, |apply| Stalls { apply, ..Stalls::default() }), Some(WatchdogAction::Resign(_))));
     }

@@ -142,8 +142,9 @@ impl Cluster {
         };
         let routes = others.map(route).collect::<Vec<_>>().join(",");
         let text = config::yaml(id, &data_dir(&home), &self.addresses(slot), members) + TUNING;
-        // Released binaries do not support this setting.
-        let text = text + if self.program.trust_clock { ", trust_clock: true }\n" } else { " }\n" };
+        // Released binaries do not support this setting. Clocks that show pauses may be trusted, so leases are tested.
+        let may_trust = slot != HIDDEN_PAUSE_SLOT && slot.is_multiple_of(2) && self.released.is_none();
+        let text = text + if self.program.trust_clock || may_trust { ", trust_clock: true }\n" } else { " }\n" };
         let mut node = Node::new(id, &home, self.program.clone(), routes, &text, slot == HIDDEN_PAUSE_SLOT)?;
         node.roostd = roostd;
         self.logs.push(node.log());

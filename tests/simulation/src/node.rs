@@ -134,7 +134,7 @@ impl NodeSlot {
             sync_mode: SyncMode::Task(Arc::new(delay)),
             dial: dial(),
             // Simulated machines are never suspended.
-            offsets: Some(|| [0, 0]),
+            offsets: || [0, 0],
         }
     }
 
@@ -143,7 +143,7 @@ impl NodeSlot {
             snapshot_log_bytes: SNAPSHOT_LOG_BYTES,
             keep_log_bytes: 0,
             min_free_bytes: 0,
-            trust_clock: Some(true),
+            trust_clock: self.id % 2 == 1,
             ballast_bytes: 0,
             ..HostConfig::new(self.id, self.dir.clone(), self.members.clone(), SECRET)
         }

@@ -60,7 +60,7 @@ async fn a_barrier_waits_for_the_events_of_rows_that_can_be_seen() {
     let dir = tempfile::tempdir().unwrap();
     let members = BTreeMap::from([(1, member("127.0.0.1:1".into()))]);
     let config = HostConfig::new(1, dir.path().into(), members, "a secret");
-    let config = HostConfig { trust_clock: Some(true), min_free_bytes: 1, ballast_bytes: 0, ..config };
+    let config = HostConfig { trust_clock: true, min_free_bytes: 1, ballast_bytes: 0, ..config };
     let host = Host::start(config, SlowSender).await.unwrap();
     eventually("a leader", async || host.propose(proposal(&Op::put("first", "1"))).await.ok()).await;
 

@@ -51,7 +51,7 @@ impl Disk {
 
     fn environment(self, dial: Dialer) -> HostEnvironment {
         let sync_mode = SyncMode::Task(Arc::new(move || self.sync));
-        HostEnvironment { engine: Arc::new(self.engine), sync_mode, dial, offsets: Some(|| [0, 0]) }
+        HostEnvironment { engine: Arc::new(self.engine), sync_mode, dial, offsets: || [0, 0] }
     }
 }
 
