@@ -38,7 +38,8 @@ The new collection exists at once, and has its rows when the job is completed. D
 
 JSON: {\"job\", \"database\", \"collection\"}";
 const EXPORT_HELP: &str = "\
-The target must lie in object_storage.snapshot_locations. `jobs` shows the URI of the bundle's metadata file.
+The target must lie in the cluster's own bucket, or in object_storage.snapshot_locations.
+`jobs` shows the URI of the bundle's metadata file.
 
 JSON: {\"job\"}";
 const JOBS_JSON: &str = "\

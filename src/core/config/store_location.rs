@@ -24,8 +24,10 @@ const SPEC_KEYS: [&str; 8] = [
     "use_ssl",
     "use_virtual_host",
 ];
-/// Milvus accepts these too. Roost lets no caller choose a file or a further host to read.
-const IGNORED_SPEC_KEYS: [&str; 3] = ["iam_endpoint", "ssl_ca_cert", "storage_type"];
+/// Milvus accepts these too. Roost lets no caller choose a file or a further host to read, and needs no token for the
+/// source, because the leader reads it with its own keys.
+const IGNORED_SPEC_KEYS: [&str; 4] = ["iam_endpoint", "ssl_ca_cert", "storage_type", "source_sas_token"];
+const AWS_DOMAINS: [&str; 2] = [".amazonaws.com", ".amazonaws.com.cn"];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoreLocation {
@@ -75,20 +77,37 @@ impl StoreLocation {
         })
     }
 
-    /// Returns the URI of a key in the cluster's own bucket. Any other text stays as it is.
+    /// Returns the URI of a key in the cluster's own bucket, or of a relative path in a local store. Any other text
+    /// stays as it is.
     pub fn complete_uri(text: &str, own: &ObjectStoreConfig) -> String {
         let (bucket, key) = (&own.bucket, text.trim_start_matches('/'));
         match own.provider() {
-            _ if own.kind == StorageKind::Local || text.contains("://") => text.to_owned(),
+            _ if text.contains("://") => text.to_owned(),
+            _ if own.kind == StorageKind::Local => std::path::Path::new(own.root()).join(text).display().to_string(),
             Some(CloudProvider::Azure) => format!("azure://{}/{bucket}/{key}", own_host(own)),
             Some(CloudProvider::GcpNative) => format!("gs://{bucket}/{key}"),
             _ => format!("s3://{bucket}/{key}"),
         }
     }
 
-    /// Whether the location lies in an entry of `snapshot_locations`.
+    /// Whether the location lies in an entry of `snapshot_locations`, or is a bundle in the cluster's own bucket.
     pub fn is_allowed(&self, own: &ObjectStoreConfig) -> bool {
-        self.entry(own).is_some()
+        self.entry(own).is_some() || (self.is_in_own_bucket(own) && self.is_named_by_export())
+    }
+
+    fn is_in_own_bucket(&self, own: &ObjectStoreConfig) -> bool {
+        if own.kind == StorageKind::Local {
+            return self.bucket.is_empty() && Path::parse(own.root()).is_ok_and(|root| self.key.prefix_matches(&root));
+        }
+        self.endpoint.is_none() && self.bucket == own.bucket
+    }
+
+    /// An export writes into `exports/<random UUID>`. No other files are there, and only who was told the name has it.
+    fn is_named_by_export(&self) -> bool {
+        let mut parts = self.key.as_ref().rsplit('/');
+        let groups = parts.next().unwrap_or_default().split('-');
+        let digits = groups.map(|group| group.chars().all(|digit| digit.is_ascii_hexdigit()).then_some(group.len()));
+        digits.eq([8, 4, 4, 4, 12].map(Some)) && parts.next() == Some("exports")
     }
 
     fn entry(&self, own: &ObjectStoreConfig) -> Option<Self> {
@@ -106,9 +125,8 @@ impl StoreLocation {
         }
         let mut settings = match &self.endpoint {
             None => own.clone(),
-            Some(_) if !spec.has_keys() => {
-                return Err("external_spec needs access keys: Roost uses its own only for its own store".into());
-            }
+            Some(host) if !spec.has_keys() => in_other_region(host, own)
+                .ok_or("external_spec needs access keys: Roost uses its own only for its own store")?,
             // The operator's entry chooses the protocol, so a caller cannot turn TLS off.
             Some(host) => self.entry(own).ok_or("the location is not allowed")?.foreign_settings(host, &spec, own)?,
         };
@@ -167,6 +185,20 @@ impl StoreLocation {
         }
         Ok(settings)
     }
+}
+
+/// Returns the settings for a regional endpoint of AWS, if the cluster's own store is at AWS too. The credentials then
+/// stay with their issuer.
+fn in_other_region(host: &str, own: &ObjectStoreConfig) -> Option<ObjectStoreConfig> {
+    let is_aws = own.kind != StorageKind::Local && own.provider() == Some(CloudProvider::Aws);
+    let domain = AWS_DOMAINS.into_iter().find(|domain| is_aws && own_host(own).ends_with(domain))?;
+    let region = match host.strip_suffix(domain)?.strip_prefix("s3")? {
+        "" => "",
+        // With `s3`, the part before it would be somebody's bucket.
+        rest => rest.strip_prefix('.').filter(|region| is_name(region, "-") && !region.starts_with("s3"))?,
+    };
+    let address = format!("{host}:443").parse().ok()?;
+    Some(ObjectStoreConfig { address, region: region.to_owned(), ssl: true, ..own.clone() })
 }
 
 fn split_first(path: &str) -> (&str, &str) {
@@ -266,6 +298,22 @@ mod tests {
         {
             assert!(!is_allowed(uri), "{uri}");
         }
+    }
+
+    #[test]
+    fn the_own_identity_reaches_another_region_of_aws_and_no_other_host() {
+        let aws = ObjectStoreConfig { address: "s3.us-east-1.amazonaws.com:443".parse().unwrap(), iam: true, ..own() };
+        let spec = r#"{"extfs": {"use_iam": "true", "region": "eu-west-1", "source_sas_token": "sv=1"}}"#;
+        let settings = |host: &str, own: &ObjectStoreConfig| {
+            StoreLocation::parse(&format!("minio://{host}/far"), own)?.settings(spec, own)
+        };
+        let far = settings("s3.eu-west-1.amazonaws.com", &aws).unwrap();
+        assert_eq!((far.address.as_str(), far.region.as_str()), ("s3.eu-west-1.amazonaws.com:443", "eu-west-1"));
+        assert!(far.iam && far.ssl);
+        for host in ["other.test", "s3.s3.amazonaws.com", "s3.a.elb.amazonaws.com", "s3.cn-north-1.amazonaws.com.cn"] {
+            assert!(settings(host, &aws).is_err(), "{host}");
+        }
+        assert!(settings("s3.eu-west-1.amazonaws.com", &own()).is_err());
     }
 
     #[test]

@@ -48,6 +48,11 @@ pub enum StoreQuirk {
     DeniesAll,
     /// Like a gateway that has lost its route.
     FindsNothing,
+    /// Like Azure, accepts a copy, and shows an empty, pending target for some requests.
+    CopiesLate,
+    /// Accepts a copy, and leaves its target empty.
+    AbandonsCopies,
+    TruncatesWrites,
 }
 
 /// Runs a test against an empty bucket for each quirk that all users of the store must tolerate.
@@ -81,6 +86,8 @@ pub struct MockBucket {
     /// The continuation token of each list request.
     pub tokens: Mutex<Vec<String>>,
     pub last_headers: Mutex<String>,
+    /// The content of each target that is not copied yet, and the number of requests until it is.
+    pending_copies: Mutex<BTreeMap<String, (Vec<u8>, usize)>>,
     pub settings: ObjectStoreConfig,
     certificate: NamedTempFile,
 }
@@ -103,6 +110,14 @@ impl Request {
             return Err(io::ErrorKind::UnexpectedEof.into());
         };
         Ok(Request { method: method.to_owned(), url: format!("http://bucket{target}").parse().unwrap(), head, body })
+    }
+
+    fn key(&self) -> String {
+        key_of(self.url.path())
+    }
+
+    fn header(&self, name: &str) -> Option<&str> {
+        self.head.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
     }
 
     pub fn query(&self, name: &str) -> Option<String> {
@@ -129,6 +144,7 @@ impl MockBucket {
             files: Mutex::default(),
             tokens: Mutex::default(),
             last_headers: Mutex::default(),
+            pending_copies: Mutex::default(),
             settings,
             certificate,
         });
@@ -171,6 +187,8 @@ impl MockBucket {
         self.last_headers.lock().clone_from(&request.head);
         let kind = (request.method.clone(), request.query("list-type").is_some());
         let number = *self.requests.lock().entry(kind).and_modify(|count| *count += 1).or_insert(1);
+        let mut headers = self.advance_copy(&request.key()).to_owned();
+        let is_ranged = request.header("range").is_some();
         let answer = match request.query("list-type") {
             _ if request.query("location").is_some() => Some(error_response(404, "NoSuchKey")),
             _ if self.quirk == StoreQuirk::Throttles && number <= FAILED_ATTEMPTS => {
@@ -182,11 +200,32 @@ impl MockBucket {
             Some(_) => self.list(&request).await,
             None => Some(self.respond(request)),
         };
-        let Some((status, body)) = answer else { return Ok(()) };
+        let Some((mut status, body)) = answer else { return Ok(()) };
+        // Only ranges that cover the whole file are supported.
+        if is_ranged && status == 200 {
+            status = 206;
+            headers += &format!("content-range: bytes 0-{}/{}\r\n", body.len() - 1, body.len());
+        }
         let fixed = "connection: close\r\netag: \"1\"\r\nlast-modified: Thu, 01 Jan 2026 00:00:00 GMT";
-        let head = format!("HTTP/1.1 {status} -\r\n{fixed}\r\ncontent-length: {}\r\n\r\n", body.len());
+        let head = format!("HTTP/1.1 {status} -\r\n{headers}{fixed}\r\ncontent-length: {}\r\n\r\n", body.len());
         stream.write_all(&[head.as_bytes(), &body].concat()).await?;
         stream.shutdown().await
+    }
+
+    /// Returns the header with the status of a copy to this key.
+    fn advance_copy(&self, key: &str) -> &'static str {
+        let mut copies = self.pending_copies.lock();
+        let Some((content, requests)) = copies.get_mut(key) else { return "" };
+        if *requests > 0 {
+            *requests -= 1;
+            return "x-ms-copy-status: pending\r\n";
+        }
+        if self.quirk == StoreQuirk::AbandonsCopies {
+            copies.remove(key);
+            return "x-ms-copy-status: failed\r\n";
+        }
+        self.files.lock().insert(key.to_owned(), content.clone());
+        "x-ms-copy-status: success\r\n"
     }
 
     async fn list(&self, request: &Request) -> Option<(u16, Vec<u8>)> {
@@ -238,7 +277,11 @@ impl MockBucket {
     }
 
     fn respond(&self, request: Request) -> (u16, Vec<u8>) {
-        let key = request.url.path().trim_start_matches("/a-bucket/").to_owned();
+        let key = request.key();
+        if let Some(source) = request.header("x-ms-copy-source") {
+            let content = self.files.lock()[&key_of(source)].clone();
+            self.pending_copies.lock().insert(key.clone(), (content, 2));
+        }
         let has_checksum = request.head.contains("\nx-amz-checksum-");
         let mut files = self.files.lock();
         match (request.method.as_str(), self.quirk) {
@@ -246,6 +289,10 @@ impl MockBucket {
                 error_response(400, "Content-MD5 OR x-amz-checksum- HTTP header is required")
             }
             ("PUT", StoreQuirk::RefusesChecksums) if has_checksum => error_response(400, "Unsupported header"),
+            ("PUT", StoreQuirk::TruncatesWrites) => {
+                files.insert(key, request.body[..request.body.len() / 2].to_vec());
+                (200, Vec::new())
+            }
             ("PUT", _) => {
                 files.insert(key, request.body);
                 (200, Vec::new())
@@ -268,6 +315,11 @@ impl MockBucket {
             },
         }
     }
+}
+
+/// Azure has the account before the bucket.
+fn key_of(url: &str) -> String {
+    url.split_once("/a-bucket/").map_or(url, |(_, key)| key).to_owned()
 }
 
 fn error_response(status: u16, reason: &str) -> (u16, Vec<u8>) {

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::StatusCode;
 use http::response::Parts;
+use http::{Method, StatusCode};
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
 };
@@ -21,6 +21,9 @@ use crate::process::file_pool::{CONFIG_FILES, FILE_TIMEOUT};
 use crate::tls::CaBundle;
 
 const CA_SETTING: &str = "object_storage.ssl_ca_cert";
+
+/// Stands for a blob that Azure is still copying.
+pub(super) const COPY_PENDING: StatusCode = StatusCode::TOO_EARLY;
 
 const INITIAL_BACKOFF: Duration = Duration::from_millis(50);
 
@@ -151,11 +154,24 @@ impl StoreHttpClient {
 #[tonic::async_trait]
 impl HttpService for StoreHttpClient {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let (head, body) = match request.extensions().get::<PageTracker>().cloned() {
+        let is_read = [Method::GET, Method::HEAD].contains(request.method());
+        let (mut head, body) = match request.extensions().get::<PageTracker>().cloned() {
             Some(tracker) => self.send_list_request(request, tracker).await?,
             None => self.send(request, self.timeout).await?,
         };
+        if is_read {
+            hide_unfinished_copy(&mut head);
+        }
         Ok(HttpResponse::from_parts(head, body.into()))
+    }
+}
+
+/// Azure shows the target of a copy before it has its content, and keeps it if the copy fails.
+fn hide_unfinished_copy(head: &mut Parts) {
+    match head.headers.get("x-ms-copy-status").map(|status| status.as_bytes()) {
+        Some(b"pending") => head.status = COPY_PENDING,
+        Some(b"failed" | b"aborted") => head.status = StatusCode::NOT_FOUND,
+        _ => {}
     }
 }
 

@@ -8,7 +8,7 @@ use roost_core::config::StoreLocation;
 use roost_core::error::{Rejection, ok_status};
 use roost_core::limits::Limits;
 use roost_core::objects::StorageClient;
-use roost_core::objects::bundle::SnapshotReader;
+use roost_core::objects::bundle::{SnapshotFiles, SnapshotReader};
 use roost_core::objects::copier::CopyError;
 use roost_core::pb::milvus::{ExportSnapshotInfo, ExportSnapshotState};
 use roost_core::pb::store::ExportStage;
@@ -25,6 +25,8 @@ use roost_core::state::{Command, DdlLimits, Reply, dialect, file_resource};
 use super::calls::RESPONSE_MARGIN;
 use super::{current_names, definition, location, metadata_uri};
 use crate::DataCoord;
+
+const NO_SUCH_LOCATION: &str = "this cluster has no snapshot at that location; another cluster must export it first";
 
 fn require(value: &str, field: &str, method: &str) -> Result<(), Rejection> {
     if value.is_empty() { Err(Rejection::invalid(format!("{field} is required for {method}"))) } else { Ok(()) }
@@ -64,7 +66,6 @@ impl DataCoord {
         require(target, "target_s3_path", "export snapshot")?;
         let config = self.config.get();
         let target = StoreLocation::complete_uri(target, &config.object_storage);
-        location::check_allowed(&config, &target)?;
         let uri = format!("{}/exports/{}", target.trim_end_matches('/'), random_uuid());
         location::of_root(&config, &uri, spec)?;
         let address = BundleAddress { uri, spec: spec.to_owned() };
@@ -149,6 +150,16 @@ impl DataCoord {
         }
         check_collection(target.1)?;
         let extract_id = reply!(Reply::CollectionCreated { collection_id, .. } => collection_id);
+        if let Some(files) = location::of_snapshot(uri) {
+            let view = self.metastore.view(call).await?;
+            let is_own = uri == self.snapshot_location(files.collection_id, files.id);
+            let row = SnapshotView::new(view.as_ref()).get(files.id)?.filter(|_| is_own);
+            drop(view);
+            return match row {
+                Some(row) => self.begin_restore(call, (row.collection_id, &row.name), target).await,
+                None => self.metastore.reject(call, Rejection::invalid(NO_SUCH_LOCATION), extract_id).await,
+            };
+        }
         match Box::pin(self.prepare_bundle_restore(call, uri, spec, target)).await {
             Ok(command) => {
                 let result = self.metastore.propose(call, Command::CollectionSnapshot(command), extract_id).await;
@@ -158,6 +169,12 @@ impl DataCoord {
             Err(CallError::Rejected(reason)) => self.metastore.reject(call, reason, extract_id).await,
             Err(error) => Err(error),
         }
+    }
+
+    /// Returns the location that DescribeSnapshot reports. No file is there, but this cluster restores it.
+    pub(super) fn snapshot_location(&self, collection_id: i64, id: i64) -> String {
+        let cluster_id = self.metastore.raft().cluster_id();
+        location::snapshot_uri(&self.config.get(), &cluster_id, SnapshotFiles { collection_id, id })
     }
 
     async fn prepare_bundle_restore(

@@ -64,7 +64,8 @@ impl DataCoord {
             response.collection_info = Some(describe_collection(collection.unwrap_or_default(), partitions)?);
             response.index_infos = indexes.into_iter().map(to_index_info).collect();
         }
-        response.snapshot_info = Some(snapshot_info(row));
+        let location = self.snapshot_location(row.collection_id, row.id);
+        response.snapshot_info = Some(snapshot_info(row, location));
         Ok(response)
     }
 
@@ -127,13 +128,13 @@ impl DataCoord {
     }
 }
 
-pub(super) fn snapshot_info(row: store::CollectionSnapshot) -> SnapshotInfo {
+pub(super) fn snapshot_info(row: store::CollectionSnapshot, s3_location: String) -> SnapshotInfo {
     let expiring = row.pins.iter().filter(|pin| pin.expires_ms != 0);
     SnapshotInfo {
         id: row.id,
         collection_id: row.collection_id,
         create_ts: row.complete_until_ts().cast_signed(),
-        s3_location: String::new(),
+        s3_location,
         state: SnapshotState::Committed.into(),
         compaction_expire_time: row.protected_until_ms / 1000,
         pin_ids: row.pins.iter().map(|pin| pin.id).collect(),

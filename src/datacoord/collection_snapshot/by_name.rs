@@ -79,6 +79,7 @@ impl DataCoord {
         let partitions = SnapshotView::new(view.as_ref()).definition(row.id)?.partitions;
         Ok(DescribeSnapshotResponse {
             status: Some(ok_status()),
+            s3_location: self.snapshot_location(row.collection_id, row.id),
             create_ts: row.complete_until_ts().cast_signed(),
             name: row.name,
             description: row.description,

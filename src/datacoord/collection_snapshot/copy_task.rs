@@ -5,6 +5,7 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use futures::{StreamExt, stream};
+use roost_core::objects::copier::CopyError;
 use roost_core::pb::store::{self, RestoreStage, TaskKind};
 use roost_core::process::backoff::Backoff;
 use roost_core::state::collection_snapshot::{AssignCopy, SnapshotCommand, SnapshotReply, SnapshotView};
@@ -127,7 +128,11 @@ impl CopyTask<'_> {
                 return Err(limit.to_error());
             }
         }
-        self.finish(&spec.task).await
+        match leader_copy::verify(self.ctx, self.job, self.number).await {
+            Ok(()) => self.finish(&spec.task).await,
+            Err(CopyError::Permanent(reason)) => Err(AttemptError::Failed(reason)),
+            Err(CopyError::Transient(reason)) => Err(AttemptError::Retry(reason)),
+        }
     }
 
     async fn finish(&self, task: &store::RestoreTask) -> Result<(), AttemptError> {

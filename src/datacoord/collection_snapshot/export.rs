@@ -1,17 +1,20 @@
 //! Writes a bundle: the segments' files, their descriptions, and last the metadata file. Every attempt writes the same
 //! files, and skips those that exist. Nothing in the target is deleted.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::time::{Duration, Instant};
 
+use futures::TryStreamExt;
 use futures::future::try_join_all;
-use futures::{TryFutureExt, TryStreamExt};
 use roost_core::objects::StorageClient;
-use roost_core::objects::bundle::{FILES_DIR, FORMAT_VERSION, SnapshotFiles, encode_metadata, encode_segment};
+use roost_core::objects::bundle::{
+    FILES_DIR, FORMAT_VERSION, FileSizes, SnapshotFiles, encode_metadata, encode_segment,
+};
 use roost_core::objects::copier::{CopyError, FileCopier};
 use roost_core::objects::files::{SegmentPath, join_root};
 use roost_core::objects::manifest::ManifestFile;
-use roost_core::pb::data::{SnapshotInfo, SnapshotLayout, SnapshotMetadata, StorageV2SegmentManifest};
+use roost_core::pb::data::{SnapshotLayout, SnapshotMetadata, StorageV2SegmentManifest};
 use roost_core::pb::store;
 use roost_core::state::collection_snapshot::{ExportProgress, SnapshotCommand, SnapshotView};
 use roost_core::state::segment::ManifestPath;
@@ -32,6 +35,18 @@ struct Export {
     members: Vec<store::SnapshotSegment>,
 }
 
+struct CopiedFiles {
+    by_segment: BTreeMap<i64, Vec<String>>,
+    sizes: BTreeMap<String, u64>,
+}
+
+impl CopiedFiles {
+    fn sizes_of(&self, segment_id: i64) -> FileSizes {
+        let names = self.by_segment.get(&segment_id).into_iter().flatten();
+        FileSizes(names.filter_map(|name| Some((name.clone(), *self.sizes.get(name)?))).collect())
+    }
+}
+
 fn files_of(job: &store::ExportJob) -> SnapshotFiles {
     SnapshotFiles { collection_id: job.collection_id, id: job.snapshot_id }
 }
@@ -48,10 +63,12 @@ pub(super) async fn run(ctx: &TermContext, job: i64, _slot: JobSlot<'_>) -> Resu
     let config = ctx.config.get();
     let target = location::of_root(&config, &export.job.uri, &export.job.spec).map_err(refused)?;
     let copier = FileCopier::connect(&config.object_storage, &target).await?;
-    let plan = CopyPlan::new(&copier.source, export.members.iter().zip(&export.members).collect()).await?;
+    let mut plan = CopyPlan::new(&copier.source, export.members.iter().zip(&export.members).collect()).await?;
     let mut progress = ExportProgress { job, files: plan.file_count(), ..ExportProgress::default() };
+    let mut files = CopiedFiles { by_segment: std::mem::take(&mut plan.by_segment), sizes: BTreeMap::new() };
     let (mut copies, mut reported) = (plan.copy(&copier, FILES_DIR), Instant::now());
-    while let Some(bytes) = copies.try_next().await? {
+    while let Some((name, bytes)) = copies.try_next().await? {
+        files.sizes.insert(name, bytes);
         progress.copied_files += 1;
         progress.copied_bytes = progress.copied_bytes.saturating_add(bytes);
         if reported.elapsed() >= REPORT_INTERVAL {
@@ -59,7 +76,8 @@ pub(super) async fn run(ctx: &TermContext, job: i64, _slot: JobSlot<'_>) -> Resu
             reported = Instant::now();
         }
     }
-    let copied_bytes = progress.copied_bytes.saturating_add(export.describe(&copier.target, target.root()).await?);
+    let described_bytes = export.describe(&copier.target, target.root(), &files).await?;
+    let copied_bytes = progress.copied_bytes.saturating_add(described_bytes);
     commit(ctx, SnapshotCommand::ReportExport(ExportProgress { copied_bytes, is_complete: true, ..progress })).await
 }
 
@@ -88,12 +106,11 @@ impl Export {
         }
     }
 
-    /// Writes the files below `snapshots`, and returns their size. `root` is the key of the bundle's root.
-    async fn describe(&self, store: &StorageClient, root: &str) -> Result<u64, CopyError> {
+    /// Writes the files that describe the others, and returns their size. `root` is the key of the bundle's root.
+    async fn describe(&self, store: &StorageClient, root: &str, copied: &CopiedFiles) -> Result<u64, CopyError> {
         let write = |name: String, content: Result<Vec<u8>, String>| async move {
             let content = content.map_err(CopyError::Permanent)?;
-            retry_file(|| store.write(&name, content.clone()).map_err(CopyError::Transient)).await?;
-            Ok::<_, CopyError>(content.len() as u64)
+            retry_file(|| store.write_whole(&name, &content)).await
         };
         let (files, data_root) = (files_of(&self.job), join_root(root, FILES_DIR));
         let (mut metadata, mut bytes) = (self.metadata()?, 0);
@@ -113,6 +130,8 @@ impl Export {
                         .storagev2_manifest_list
                         .push(StorageV2SegmentManifest { segment_id: segment.id, manifest });
                 }
+                let sizes = copied.sizes_of(segment.id).encode();
+                writes.push(write(join_root(FILES_DIR, &FileSizes::file(segment.id)), sizes));
                 writes.push(write(name, encode_segment(member, &data_root, &self.definition.indexes)));
             }
             bytes += try_join_all(writes).await?.iter().sum::<u64>();
@@ -123,10 +142,10 @@ impl Export {
     /// Returns the metadata without the segments.
     fn metadata(&self) -> io::Result<SnapshotMetadata> {
         let store::SnapshotDefinition { collection, partitions, indexes } = self.definition.clone();
-        let info = snapshot_info(store::CollectionSnapshot { pins: Vec::new(), ..self.snapshot.clone() });
+        let snapshot = store::CollectionSnapshot { pins: Vec::new(), ..self.snapshot.clone() };
         Ok(SnapshotMetadata {
             format_version: FORMAT_VERSION,
-            snapshot_info: Some(SnapshotInfo { s3_location: metadata_uri(&self.job), ..info }),
+            snapshot_info: Some(snapshot_info(snapshot, metadata_uri(&self.job))),
             collection: Some(describe_collection(collection.unwrap_or_default(), partitions)?),
             indexes: indexes.into_iter().map(to_index_info).collect(),
             layout: SnapshotLayout::SelfContained.into(),

@@ -8,7 +8,7 @@ use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt, stream};
 use roost_core::config::StorageKind;
 use roost_core::objects::StorageClient;
-use roost_core::objects::bundle::recorded_files;
+use roost_core::objects::bundle::{FileSizes, recorded_files};
 use roost_core::objects::copier::{CopyError, FileCopier};
 use roost_core::objects::files::{SegmentPath, join_root};
 use roost_core::objects::manifest::ManifestFile;
@@ -27,6 +27,8 @@ pub(super) struct CopyPlan {
     files: BTreeMap<String, String>,
     /// Copied last, so that a manifest never lists a file that is missing.
     manifests: BTreeMap<String, String>,
+    /// The sources of each segment.
+    pub by_segment: BTreeMap<i64, Vec<String>>,
 }
 
 impl CopyPlan {
@@ -39,7 +41,9 @@ impl CopyPlan {
         for chunk in pairs.chunks(CONCURRENT_FILES) {
             let plan_segment = |&(source, target)| retry_file(move || Self::of_segment(store, source, target));
             let parts: Vec<_> = chunk.iter().map(plan_segment).collect();
-            for part in futures::future::try_join_all(parts).await? {
+            for (part, (source, _)) in futures::future::try_join_all(parts).await?.into_iter().zip(chunk) {
+                let names: Vec<String> = part.files.values().chain(part.manifests.values()).cloned().collect();
+                plan.by_segment.extend(source.segment.as_ref().map(|segment| (segment.id, names)));
                 plan.files.extend(part.files);
                 plan.manifests.extend(part.manifests);
             }
@@ -53,7 +57,7 @@ impl CopyPlan {
         target: &SnapshotSegment,
     ) -> Result<Self, CopyError> {
         let files = recorded_files(target).into_iter().zip(recorded_files(source)).collect();
-        let mut plan = CopyPlan { files, manifests: BTreeMap::new() };
+        let mut plan = CopyPlan { files, ..CopyPlan::default() };
         let (Some(old), Some(new)) = (&source.segment, &target.segment) else { return Ok(plan) };
         if old.manifest_path.is_empty() {
             return Ok(plan);
@@ -79,15 +83,25 @@ impl CopyPlan {
         (self.files.len() + self.manifests.len()) as u64
     }
 
-    /// Copies into the target's directory `dir`, and yields the size of each file. The caller must stop at an error.
-    pub fn copy<'c>(self, copier: &'c FileCopier, dir: &'c str) -> BoxStream<'c, Result<u64, CopyError>> {
+    /// Copies into the target's directory `dir`, and yields the source and the size of each file. The caller must stop
+    /// at an error.
+    pub fn copy<'c>(self, copier: &'c FileCopier, dir: &'c str) -> BoxStream<'c, Result<(String, u64), CopyError>> {
         let copy = move |(to, from): (String, String)| async move {
             let to = join_root(dir, &to);
-            retry_file(|| copier.copy(&from, &to)).await
+            let size = retry_file(|| copier.copy(&from, &to)).await?;
+            Ok((from, size))
         };
         let copy_all =
             |files: BTreeMap<String, String>| stream::iter(files).map(copy).buffer_unordered(CONCURRENT_FILES);
         copy_all(self.files).chain(copy_all(self.manifests)).boxed()
+    }
+
+    /// Reads the sizes that the sources had when they were exported.
+    async fn exported_sizes(&self, bundle: &StorageClient) -> Result<FileSizes, CopyError> {
+        let read = |id: i64| retry_file(move || FileSizes::read(bundle, id));
+        let ids: Vec<i64> = self.by_segment.keys().copied().collect();
+        let lists: Vec<_> = stream::iter(ids).map(read).buffer_unordered(CONCURRENT_FILES).try_collect().await?;
+        Ok(FileSizes(lists.into_iter().flat_map(|list| list.0).collect()))
     }
 }
 
@@ -95,8 +109,10 @@ fn parent(dir: &str) -> &str {
     dir.rsplit_once('/').unwrap_or_default().0
 }
 
-struct LeaderTask {
+struct CopyWork {
     attempt: i64,
+    /// Otherwise a data node can copy the files.
+    is_for_leader: bool,
     bundle: Option<store::BundleSource>,
     /// Sources and targets.
     pairs: Vec<(SnapshotSegment, SnapshotSegment)>,
@@ -111,9 +127,25 @@ pub(super) async fn run(ctx: &TermContext, job: i64, task: u64, slots: &Semaphor
     retry_or_fail(ctx, job, slots, |slot| attempt(ctx, job, task, slot)).await.unwrap_or(true)
 }
 
-async fn load_task(ctx: &TermContext, job: i64, task: u64) -> io::Result<Option<LeaderTask>> {
+async fn load_work(ctx: &TermContext, job: i64, task: u64) -> io::Result<Option<CopyWork>> {
     let kind = ctx.config.get().object_storage.kind;
     ctx.leader.read(move |view| read_task(view, job, task, kind)).await
+}
+
+/// Returns `None` if the task is done, or if a data node can copy it.
+async fn load_task(ctx: &TermContext, job: i64, task: u64) -> io::Result<Option<CopyWork>> {
+    Ok(load_work(ctx, job, task).await?.filter(|work| work.is_for_leader))
+}
+
+/// Checks the files that a data node has reported as copied. Its store may only have accepted the copies.
+pub(super) async fn verify(ctx: &TermContext, job: i64, task: u64) -> Result<(), CopyError> {
+    let Some(work) = load_work(ctx, job, task).await? else { return Ok(()) };
+    let config = ctx.config.get();
+    let copier = &FileCopier::connect(&config.object_storage, &config.object_storage).await?;
+    let pairs = work.pairs.iter().map(|(source, target)| (source, target)).collect();
+    let plan = CopyPlan::new(&copier.source, pairs).await?;
+    let verify = |(to, from): (String, String)| async move { retry_file(|| copier.verify(&from, &to)).await };
+    stream::iter(plan.files).map(verify).buffer_unordered(CONCURRENT_FILES).try_collect().await
 }
 
 async fn attempt(ctx: &TermContext, job: i64, task: u64, _slot: JobSlot<'_>) -> Result<bool, CopyError> {
@@ -121,22 +153,29 @@ async fn attempt(ctx: &TermContext, job: i64, task: u64, _slot: JobSlot<'_>) -> 
         return Ok(false);
     }
     commit(ctx, SnapshotCommand::Claim { job, task }).await?;
-    let Some(LeaderTask { attempt, bundle, pairs }) = load_task(ctx, job, task).await? else { return Ok(true) };
+    let Some(CopyWork { attempt, bundle, pairs, .. }) = load_task(ctx, job, task).await? else { return Ok(true) };
     let config = ctx.config.get();
     let mut source = config.object_storage.clone();
-    if let Some(bundle) = bundle {
+    if let Some(bundle) = &bundle {
         (source, _) = location::of_metadata(&config, &bundle.uri, &bundle.spec).map_err(refused)?;
         source.root_path = join_root(source.root(), &bundle.files_dir);
     }
     let copier = FileCopier::connect(&source, &config.object_storage).await?;
     let pairs = pairs.iter().map(|(source, target)| (source, target)).collect();
-    let mut copies = CopyPlan::new(&copier.source, pairs).await?.copy(&copier, "");
-    while copies.try_next().await?.is_some() {}
+    let plan = CopyPlan::new(&copier.source, pairs).await?;
+    let sizes = if bundle.is_some() { Some(plan.exported_sizes(&copier.source).await?) } else { None };
+    let sizes = sizes.as_ref();
+    let store = &copier.source;
+    let check = |(name, size): (String, u64)| async move {
+        let Some(sizes) = sizes else { return Ok(()) };
+        retry_file(|| sizes.check(store, &name, size)).await
+    };
+    plan.copy(&copier, "").try_for_each_concurrent(CONCURRENT_FILES, check).await?;
     commit(ctx, SnapshotCommand::Finish { job, task, attempt }).await.map(|()| true)
 }
 
-/// Returns `None` if the task is done, or if a data node can copy it.
-fn read_task(view: &View<'_>, job: i64, number: u64, kind: StorageKind) -> io::Result<Option<LeaderTask>> {
+/// Returns `None` if the task is done.
+fn read_task(view: &View<'_>, job: i64, number: u64, kind: StorageKind) -> io::Result<Option<CopyWork>> {
     let snapshots = SnapshotView::new(view.as_ref());
     let task = snapshots.task(job, number)?.filter(|task| !task.done);
     let job = snapshots.job(job)?.filter(|job| job.stage() == RestoreStage::Copying);
@@ -153,7 +192,7 @@ fn read_task(view: &View<'_>, job: i64, number: u64, kind: StorageKind) -> io::R
             pairs.push((source, target));
         }
     }
-    Ok(is_for_leader.then_some(LeaderTask { attempt: task.attempt, bundle, pairs }))
+    Ok(Some(CopyWork { attempt: task.attempt, is_for_leader, bundle, pairs }))
 }
 
 fn read_target(view: &View<'_>, source: &SnapshotSegment, copy: &store::SegmentCopy) -> io::Result<SnapshotSegment> {

@@ -11,11 +11,27 @@ use crate::gc::SCAN_PREFIXES;
 /// The directories of the root path that have an owner, besides those that garbage collection scans.
 const OWNED_DIRS: [&str; 5] = ["wp", "index_v1", "snapshots", "roost_clusters", "roost_backups"];
 
-/// Fails unless the operator has allowed this URI.
-pub(super) fn check_allowed(config: &Config, uri: &str) -> Result<StoreLocation, Rejection> {
+/// Has no files. It only marks the URI of a snapshot that lives in a cluster's state.
+const STATE_DIR: &str = "roost_snapshots";
+
+/// Only a caller who may describe the snapshot learns this URI, so the right to restore bundles opens no others.
+pub(super) fn snapshot_uri(config: &Config, cluster_id: &str, files: SnapshotFiles) -> String {
+    let name = format!("{STATE_DIR}/{}/{}", files.secret_name(cluster_id), files.metadata());
+    StoreLocation::complete_uri(&join_root(config.object_storage.root(), &name), &config.object_storage)
+}
+
+/// Returns the ids in a URI that has the form of a [`snapshot_uri`].
+pub(super) fn of_snapshot(uri: &str) -> Option<SnapshotFiles> {
+    let (root, files) = SnapshotFiles::parse(uri)?;
+    (root.rsplit('/').nth(1) == Some(STATE_DIR)).then_some(files)
+}
+
+/// Fails unless a bundle may have this root.
+fn check_allowed(config: &Config, uri: &str) -> Result<StoreLocation, Rejection> {
     let location = StoreLocation::parse(uri, &config.object_storage);
     let location = location.map_err(|reason| Rejection::invalid(format!("the location of a snapshot {reason}")))?;
     if !location.is_allowed(&config.object_storage) {
+        let uri = uri.rsplit_once("/exports/").map_or(uri, |(target, _)| target);
         let advice = "or a directory above it, to object_storage.snapshot_locations on all nodes of Roost";
         return Err(Rejection::invalid(format!("the location is not allowed: add {uri}, {advice}")));
     }
@@ -64,6 +80,21 @@ fn owned_dirs(config: &Config) -> Vec<(String, String)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn by_default_only_a_directory_that_an_export_has_named_is_allowed_in_the_own_bucket() {
+        let bundle = "exports/0f6c1e0a-5b1d-4c7e-8a35-9d2f6b7c8e01";
+        let is_allowed = |uri: String| of_root(&Config::default(), &uri, "").is_ok();
+        for target in ["s3://a-bucket", "s3://a-bucket/backup/a", "minio://localhost:9000/a-bucket/files"] {
+            assert!(is_allowed(format!("{target}/{bundle}")), "{target}");
+        }
+        for target in ["s3://other/backup", "minio://other.test/a-bucket", "s3://a-bucket/files/insert_log", "/tmp"] {
+            assert!(!is_allowed(format!("{target}/{bundle}")), "{target}");
+        }
+        for root in ["s3://a-bucket/neighbour", "s3://a-bucket/exports/1", &format!("s3://a-bucket/{bundle}/a")] {
+            assert!(!is_allowed(root.to_owned()), "{root}");
+        }
+    }
 
     #[test]
     fn the_clusters_own_directories_are_never_allowed() {

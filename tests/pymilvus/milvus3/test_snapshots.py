@@ -216,7 +216,7 @@ def test_wrong_calls_get_the_errors_of_milvus(client, books):
     client.drop_alias(f"{books}_alias")
 
 
-def test_no_location_is_allowed_by_default(client, public, books, tmp_path):
+def test_no_location_outside_the_own_store_is_allowed_by_default(client, public, books, tmp_path):
     client.create_snapshot(snapshot_name="s", collection_name=books)
     stub, uri = MilvusServiceStub(public), f"{tmp_path}/snapshots/1/metadata/2.json"
     export = milvus_pb2.ExportSnapshotRequest(name="s", collection_name=books, target_s3_path=str(tmp_path))
@@ -224,6 +224,42 @@ def test_no_location_is_allowed_by_default(client, public, books, tmp_path):
     for status in (stub.ExportSnapshot(export).status, stub.RestoreExternalSnapshot(restore).status):
         assert status.code == 1100
         assert f"add {tmp_path}," in status.reason and "object_storage.snapshot_locations" in status.reason
+
+
+def restore_external(stub: MilvusServiceStub, uri: str, name: str) -> Any:
+    request = milvus_pb2.RestoreExternalSnapshotRequest(target_collection_name=name, snapshot_metadata_uri=uri)
+    return stub.RestoreExternalSnapshot(request)
+
+
+def test_only_the_described_location_restores_a_snapshot(client, public, books):
+    insert(client, books, range(10))
+    client.flush(books)
+    client.create_snapshot(snapshot_name="s", collection_name=books)
+    stub = MilvusServiceStub(public)
+    uri = stub.DescribeSnapshot(milvus_pb2.DescribeSnapshotRequest(name="s", collection_name=books)).s3_location
+    secret = Path(uri).parents[3].name
+    for guess in (uri.replace(secret, "0" * len(secret)), uri.replace(f"roost_snapshots/{secret}/", "")):
+        assert restore_external(stub, guess, f"{books}_copy").status.code == 1100
+    assert ended(client, restore_external(stub, uri, f"{books}_copy").job_id).state == "RestoreSnapshotCompleted"
+    assert keys_of(client, f"{books}_copy") == list(range(10))
+
+
+def test_an_export_to_a_relative_path_is_restored_unless_a_file_is_cut_short(client, public, books):
+    insert(client, books, range(10))
+    client.flush(books)
+    client.create_snapshot(snapshot_name="s", collection_name=books)
+    stub = MilvusServiceStub(public)
+    export = stub.ExportSnapshot(milvus_pb2.ExportSnapshotRequest(name="s", collection_name=books, target_s3_path="b"))
+    assert export.status.code == 0, export.status.reason
+    request = milvus_pb2.GetExportSnapshotStateRequest(job_id=export.job_id)
+    uri = wait_for(lambda: stub.GetExportSnapshotState(request).info.snapshot_metadata_uri, "the export ends")
+    assert ended(client, restore_external(stub, uri, f"{books}_copy").job_id).state == "RestoreSnapshotCompleted"
+    assert keys_of(client, f"{books}_copy") == list(range(10))
+
+    rows = next(file for file in (Path(uri).parents[3] / "files/insert_log").rglob("*") if file.is_file())
+    rows.write_bytes(rows.read_bytes()[:-1])
+    job = ended(client, restore_external(stub, uri, f"{books}_short").job_id)
+    assert job.state == "RestoreSnapshotFailed" and "when it was exported" in job.reason
 
 
 @pytest.fixture

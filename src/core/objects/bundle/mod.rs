@@ -4,11 +4,12 @@
 //! - `snapshots/<collection>/manifests/<snapshot>/<segment>.avro`: the description of a segment;
 //! - in a bundle, `files/`: the segments' files, as below a root path.
 //!
-//! `metadata` and `avro` are the encodings, `read` and `write` convert segments.
+//! `metadata` and `avro` are the encodings, `read` and `write` convert segments, and `sizes` checks their files.
 
 mod avro;
 mod metadata;
 mod read;
+mod sizes;
 #[cfg(test)]
 mod tests;
 mod write;
@@ -20,6 +21,7 @@ use crate::pb::store;
 pub use avro::FORMAT_VERSION;
 pub use metadata::encode_metadata;
 pub use read::SnapshotReader;
+pub use sizes::FileSizes;
 pub use write::encode_segment;
 
 pub const FILES_DIR: &str = "files";
@@ -41,6 +43,13 @@ impl SnapshotFiles {
 
     pub fn metadata(self) -> String {
         format!("snapshots/{}/metadata/{}.json", self.collection_id, self.id)
+    }
+
+    /// Returns a name that nobody can guess from the ids, which are consecutive.
+    pub fn secret_name(self, cluster_id: &str) -> String {
+        let material = format!("{cluster_id}/{}", self.metadata());
+        let hash = blake3::Hash::from(blake3::derive_key("roost 2027 snapshot location v1", material.as_bytes()));
+        hash.to_hex().chars().take(32).collect()
     }
 
     /// Ends with a slash.
