@@ -2,14 +2,19 @@
 
 use std::fs;
 use std::sync::Arc;
+use std::time::Duration;
 
 use roost_core::VERSION;
+use roost_core::budget::MemoryBudget;
 use roost_core::config::LiveConfig;
 use roost_core::inspect::readiness::NodeHealth;
 use roost_core::pb::admin;
 use roost_core::tls::TlsLinks;
 
+const EVICTION_NOTICE: Duration = Duration::from_secs(300);
+
 pub struct VitalsSource {
+    pub budget: Arc<MemoryBudget>,
     pub config: LiveConfig,
     pub tls: TlsLinks,
     pub health: Arc<NodeHealth>,
@@ -29,6 +34,7 @@ impl VitalsSource {
             // Slower syncs make leases and elections unreliable.
             sync_limit_us: config.raft.election_min_ms.saturating_mul(1000) / 10,
             unreached,
+            evicts_callers: self.budget.since_interruption().is_some_and(|time| time < EVICTION_NOTICE),
             cpu_wait_percent: pressure_percent("cpu"),
             disk_wait_percent: pressure_percent("io"),
             without_quorum: !self.health.has_confirmed_read() && !self.health.is_detached(),

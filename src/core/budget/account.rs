@@ -4,10 +4,11 @@ use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, LazyLock};
 use std::task::Waker;
-use std::time::Instant;
+use std::time::Duration;
 
 use futures::task::AtomicWaker;
 use http::Extensions;
+use tokio::time::Instant;
 
 use super::{CallerGroup, MemoryBudget};
 
@@ -24,6 +25,8 @@ pub struct MemoryAccount {
     state: AtomicU64,
     pub(super) address: Option<IpAddr>,
     pub(super) opened_at: Instant,
+    /// When the last call ended, in microseconds after `opened_at`.
+    last_used_us: AtomicU64,
     waker: AtomicWaker,
     /// The number of live [`CallGuard`]s and [`WriteGuard`]s.
     calls: AtomicUsize,
@@ -42,6 +45,7 @@ impl MemoryBudget {
             state: AtomicU64::new((group as u64) << GROUP_SHIFT),
             address: address.map(|address| address.to_canonical()),
             opened_at: Instant::now(),
+            last_used_us: AtomicU64::new(0),
             waker: AtomicWaker::new(),
             calls: AtomicUsize::new(0),
             writes: AtomicUsize::new(0),
@@ -74,6 +78,12 @@ impl MemoryAccount {
 
     pub(super) fn is_idle(&self) -> bool {
         self.calls.load(Relaxed) == 0 && !self.has_open_write()
+    }
+
+    /// Returns `None` during a call.
+    pub(super) fn idle_time(&self) -> Option<Duration> {
+        let last_used = Duration::from_micros(self.last_used_us.load(Relaxed));
+        self.is_idle().then(|| self.opened_at.elapsed().saturating_sub(last_used))
     }
 
     pub(super) fn has_open_write(&self) -> bool {
@@ -152,6 +162,7 @@ impl CallGuard {
 
 impl Drop for CallGuard {
     fn drop(&mut self) {
+        self.0.last_used_us.store(self.0.opened_at.elapsed().as_micros() as u64, Relaxed);
         self.0.calls.fetch_sub(1, Relaxed);
     }
 }

@@ -1,8 +1,9 @@
 //! The node-wide budget for all memory that is allocated on behalf of callers.
 //!
 //! Each connection has a [`MemoryAccount`], and its authentication determines its [`CallerGroup`]. Unavoidable memory,
-//! such as connection buffers and unread replies, is always charged; if a group then exceeds its limit, its largest
-//! connections are evicted. Large buffers are rejected instead, early enough to leave capacity for small calls.
+//! such as connection buffers and unread replies, is always charged; if a group then exceeds its limit, its idle
+//! and then its largest connections are evicted. Large buffers are rejected instead, early enough to leave capacity
+//! for small calls.
 //!
 //! A call only updates atomic counters. Locks are taken when a connection opens or closes, and for eviction.
 
@@ -15,9 +16,9 @@ mod tests;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicIsize, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
-use std::time::Instant;
 
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use crate::config::Config;
 use crate::process::host_stats::HostStats;
@@ -98,6 +99,10 @@ pub struct MemoryBudget {
     accounts: Mutex<HashMap<usize, Weak<MemoryAccount>>>,
     /// Locked during eviction. Holds the time of the last failed reclaim.
     evicting: Mutex<Option<Instant>>,
+    /// The last time that too few idle clients could be closed to keep room for requests.
+    last_crowded: Mutex<Option<Instant>>,
+    /// The last time that an authenticated caller lost a call with its connection.
+    last_interruption: Mutex<Option<Instant>>,
 }
 
 /// Returns the size of a node's budget: half of the memory that its caches leave. The other half is for the
@@ -129,8 +134,9 @@ impl MemoryBudget {
             };
             Pool { reserved, connections_max: connections_max as isize, ..Pool::default() }
         });
-        let (write_reserve, accounts, evicting) = Default::default();
-        Arc::new(MemoryBudget { pools, shared: 12 * share, write_reserve, accounts, evicting })
+        let (write_reserve, accounts, evicting, last_crowded, last_interruption) = Default::default();
+        let shared = 12 * share;
+        Arc::new(MemoryBudget { pools, shared, write_reserve, accounts, evicting, last_crowded, last_interruption })
     }
 
     fn pool(&self, group: CallerGroup) -> &Pool {
@@ -166,6 +172,8 @@ impl MemoryBudget {
         let has_too_many = connections > 0 && pool.connections.fetch_add(connections, Relaxed) >= pool.connections_max;
         if is_over || has_too_many {
             self.enforce_limits(group);
+        } else if connections > 0 && group == CallerGroup::Clients {
+            self.keep_room();
         }
     }
 

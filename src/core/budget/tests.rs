@@ -1,6 +1,7 @@
 //! Tests of memory admission and eviction order.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use proptest::prelude::*;
 
@@ -101,6 +102,37 @@ fn idle_connections_give_up_their_buffers_first() {
     assert!(active[0].1.try_set(4 * MIB));
     active[0].1.set(12 * MIB);
     assert!(count_evicted(&active) == 0 && count_evicted(&idle) < 50);
+}
+
+/// A client that has made one call, and stays connected.
+fn idle_client(budget: &Arc<MemoryBudget>) -> Caller {
+    let (account, charge, _) = caller(budget, CallerGroup::Clients, 1, 50 << 10);
+    (account, charge, None)
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_longest_idle_connections_leave_room_for_requests() {
+    let budget = budget();
+    let working = [caller(&budget, CallerGroup::Clients, 1, 70 << 10)];
+    let mut idle = Vec::new();
+    for _ in 0..1000 {
+        idle.push(idle_client(&budget));
+        tokio::time::advance(Duration::from_millis(20)).await;
+        assert!(budget.free(CallerGroup::Clients) >= 3 * MIB.cast_signed());
+    }
+    assert_eq!((count_evicted(&idle[..700]), count_evicted(&idle[850..])), (700, 0));
+    assert!(working[0].1.try_set(8 * MIB));
+    assert_eq!((count_evicted(&working), budget.since_interruption()), (0, None));
+}
+
+#[test]
+fn a_burst_of_idle_connections_interrupts_no_call() {
+    let budget = budget();
+    let working = [caller(&budget, CallerGroup::Clients, 1, 70 << 10)];
+    let idle: Vec<_> = (0..1000).map(|_| idle_client(&budget)).collect();
+    assert!(count_evicted(&working) == 0 && count_evicted(&idle) > 0 && budget.since_interruption().is_none());
+    working[0].1.set(17 * MIB);
+    assert!(count_evicted(&working) == 1 && budget.since_interruption().is_some());
 }
 
 #[test]

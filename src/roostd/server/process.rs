@@ -215,7 +215,8 @@ async fn serve(config: &Config, base: &BaseConfig, reloader: ConfigReloader) -> 
     let (_trigger, shutdown) = shutdown::on_signals().map_err(ProcessError::Signals)?;
     let tls = TlsLinks::load(&config.tls)?;
     tokio::spawn(tls.clone().watch());
-    let listeners = Listeners::bind(&config.listen, &MemoryBudget::from_config(config)).await?.with_tls(&tls);
+    let budget = MemoryBudget::from_config(config);
+    let listeners = Listeners::bind(&config.listen, &budget).await?.with_tls(&tls);
     let (_dir_lock, boot) = claim_data_dir(config).map_err(ProcessError::Boot)?;
     telemetry::outlast_stderr(&config.node.data_dir).map_err(ProcessError::Boot)?;
     let keyring = Keyring::from_config(config);
@@ -235,7 +236,8 @@ async fn serve(config: &Config, base: &BaseConfig, reloader: ConfigReloader) -> 
     let health = services.health.clone();
     services.metrics.register(|registry| host.register_metrics(registry, move || !health.is_quorum_lost()));
     services.health.require_probe();
-    let vitals = VitalsSource { config: services.config.clone(), tls: tls.clone(), health: services.health.clone() };
+    let vitals =
+        VitalsSource { budget, config: services.config.clone(), tls: tls.clone(), health: services.health.clone() };
     let host_node =
         HostNode::new(host.clone(), services.oracle.clone(), services.proposer.clone(), advertised.clone(), vitals);
     let host_node = Arc::new(host_node);

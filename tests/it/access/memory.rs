@@ -175,4 +175,7 @@ async fn a_client_of_the_etcd_api_that_reads_no_reply_loses_only_its_own_connect
     }
     node.assert_healthy("unread ranges", 160).await;
     node.assert_evicted(&["milvus"]).await;
+    assert!(node.cluster.log_of(1).contains("callers hold too much memory"));
+    let problems = node.cluster.ctl(&["problems"]).await;
+    assert!(problems.stdout.contains("[callers_evicted]"), "{}{}", problems.stdout, problems.stderr);
 }

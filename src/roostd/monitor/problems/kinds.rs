@@ -42,6 +42,9 @@ kinds! {
     /// A node gets too little CPU time, which delays all calls.
     /// Stop other programs on its machine, or give it more CPUs.
     STARVED_CPU = "starved_cpu",
+    /// A node has closed connections with calls in progress, because its callers held too much memory.
+    /// Give the node more memory, or let the clients send fewer or smaller calls at once.
+    CALLERS_EVICTED = "callers_evicted",
     /// There were more than four new leaders in 15 minutes.
     /// Look for restarts, slow disks, CPU limits and lost packets, or raise the election timeouts.
     FREQUENT_ELECTIONS = "frequent_elections",

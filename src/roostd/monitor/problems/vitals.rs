@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use roost_core::pb::admin::{ClusterStatusResponse, Vitals};
 
 use super::draft::{ProblemDraft, degraded, join_list};
-use super::{CERT_EXPIRING, FEW_VOTERS, FREQUENT_ELECTIONS, SETTINGS_DIFFER, voters};
+use super::{CALLERS_EVICTED, CERT_EXPIRING, FEW_VOTERS, FREQUENT_ELECTIONS, SETTINGS_DIFFER, voters};
 
 /// These thresholds match the alerts RoostCertificateEnds and RoostLeaderChanges.
 const CERTIFICATE_NOTICE_MS: u64 = 14 * DAY_MS;
@@ -19,6 +19,7 @@ pub(super) fn drafts(cluster: &ClusterStatusResponse, now_ms: u64) -> Vec<Proble
         statuses.filter_map(|status| Some((status.node_id, status.vitals.as_ref()?))).collect();
     let mut drafts: Vec<ProblemDraft> =
         nodes.iter().filter_map(|(node, vitals)| expiring_cert(*node, vitals, now_ms)).collect();
+    drafts.extend(nodes.iter().filter(|(_, vitals)| vitals.evicts_callers).map(|(node, _)| evicted_callers(*node)));
     drafts.extend(
         [few_voters(&nodes, voters(cluster).count()), elections(&nodes), settings_drift(&nodes)].into_iter().flatten(),
     );
@@ -34,6 +35,14 @@ fn expiring_cert(node: u64, vitals: &Vitals, now_ms: u64) -> Option<ProblemDraft
             .remedy("Put a new certificate and its key into the same files. The node reads them without a restart.")
             .command("config show tls")
     })
+}
+
+fn evicted_callers(node: u64) -> ProblemDraft {
+    degraded(CALLERS_EVICTED, format!("node {node}"))
+        .title(format!("Roost node {node} has closed connections with calls in progress, so those calls have failed"))
+        .cause("In the last five minutes its callers held more memory or connections than they may.")
+        .remedy("Give the node more memory, or let the clients send fewer or smaller calls at once.")
+        .command("config show node")
 }
 
 fn few_voters(nodes: &[(u64, &Vitals)], voters: usize) -> Option<ProblemDraft> {
