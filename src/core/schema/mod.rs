@@ -51,6 +51,7 @@ pub use names::{
 pub use normalize::{client_schema, is_user_field};
 pub use params::parse_bool;
 pub use properties::check_warmup;
+pub use unsupported::{check_stored, check_types};
 
 /// A validated collection definition, with defaults for everything that the request left unspecified.
 #[derive(Debug, Clone, PartialEq)]

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 
 use prost::Message;
 use prost::encoding::key_len;
-use prost_reflect::{DescriptorPool, DynamicMessage, ReflectMessage, UnknownField, Value};
+use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor, ReflectMessage, UnknownField, Value};
 
 use super::params;
 use crate::error::{Rejection, trim_for_error};
@@ -14,6 +14,10 @@ use crate::pb::FILE_DESCRIPTOR_SET;
 use crate::pb::common::KeyValuePair;
 use crate::pb::schema::{CollectionSchema, FieldSchema};
 use crate::state::param_key::{NAMESPACE_SHARDING, TTL_FIELD};
+
+const PACKAGE: &str = "milvus.proto.schema";
+/// `do_physical_backfill`. In a stored schema it only says how an earlier change was requested.
+const BACKFILL_REQUESTED: (&str, u32) = ("CollectionSchema", 13);
 
 const EXTERNAL: &str = "external collections";
 const NAMESPACES: &str = "namespaces";
@@ -82,12 +86,17 @@ pub(super) fn check_schema(schema: &CollectionSchema, dialect: MilvusDialect) ->
     if !dialect.is_v3() && schema.struct_array_fields.iter().any(|parent| parent.nullable) {
         return Err(not_supported("nullable of StructArrayFieldSchema", dialect));
     }
+    check_types(schema, dialect)?;
+    check_properties(&schema.properties, dialect)
+}
+
+/// Rejects the types of fields and functions that Roost lacks.
+pub fn check_types(schema: &CollectionSchema, dialect: MilvusDialect) -> Result<(), Rejection> {
     if dialect.is_v3() && schema.functions.iter().any(|function| function.r#type == MOL_FINGERPRINT) {
         return Err(not_supported("the function MolFingerprint", dialect));
     }
     let members = schema.struct_array_fields.iter().flat_map(|parent| &parent.fields);
-    schema.fields.iter().chain(members).try_for_each(|field| check_type(field, dialect))?;
-    check_properties(&schema.properties, dialect)
+    schema.fields.iter().chain(members).try_for_each(|field| check_type(field, dialect))
 }
 
 /// Rejects unsupported Milvus 3.0 field and element types. For Milvus 2.6, the regular checks already reject them.
@@ -118,16 +127,34 @@ pub(super) fn decode_strict<M: Message + Default>(
     if message.encode_to_vec() == bytes {
         return Ok(message);
     }
-    let descriptor =
-        DESCRIPTORS.as_ref().and_then(|pool| pool.get_message_by_name(&format!("milvus.proto.schema.{name}")));
-    let descriptor = descriptor.ok_or_else(|| Rejection::Internal { detail: format!("no descriptor of {name}") })?;
-    check_unknown_fields(&DynamicMessage::decode(descriptor, bytes).map_err(malformed)?, dialect)?;
+    let dynamic = DynamicMessage::decode(descriptor(&format!("{PACKAGE}.{name}"))?, bytes).map_err(malformed)?;
+    check_unknown_fields(&dynamic, dialect, &|_, _| true)?;
     Ok(message)
 }
 
-fn check_unknown_fields(message: &DynamicMessage, dialect: MilvusDialect) -> Result<(), Rejection> {
-    if let Some(number) = message.unknown_fields().find(|field| is_set(field)).map(UnknownField::number) {
-        let descriptor = message.descriptor();
+/// Fails if a schema, or a part of one, inside a message that Milvus has stored sets a field that decoding would drop.
+/// `name` is the message's full name. A malformed message passes, because its reader reports that.
+pub fn check_stored(bytes: &[u8], name: &str) -> Result<(), Rejection> {
+    let Ok(message) = DynamicMessage::decode(descriptor(name)?, bytes) else { return Ok(()) };
+    let matters = |owner: &MessageDescriptor, number| {
+        owner.package_name() == PACKAGE && (owner.name(), number) != BACKFILL_REQUESTED
+    };
+    check_unknown_fields(&message, MilvusDialect::Milvus3, &matters)
+}
+
+fn descriptor(name: &str) -> Result<MessageDescriptor, Rejection> {
+    let descriptor = DESCRIPTORS.as_ref().and_then(|pool| pool.get_message_by_name(name));
+    descriptor.ok_or_else(|| Rejection::Internal { detail: format!("no descriptor of {name}") })
+}
+
+fn check_unknown_fields(
+    message: &DynamicMessage,
+    dialect: MilvusDialect,
+    matters: &dyn Fn(&MessageDescriptor, u32) -> bool,
+) -> Result<(), Rejection> {
+    let descriptor = message.descriptor();
+    let mut unknown = message.unknown_fields().filter(|field| is_set(field)).map(UnknownField::number);
+    if let Some(number) = unknown.find(|number| matters(&descriptor, *number)) {
         let entry = MILVUS3_FIELDS.iter().find(|(owner, tag, ..)| *owner == descriptor.name() && *tag == number);
         return Err(match entry {
             Some((owner, _, field, feature)) => field_error(feature, field, owner, dialect),
@@ -136,7 +163,10 @@ fn check_unknown_fields(message: &DynamicMessage, dialect: MilvusDialect) -> Res
     }
     for (_, value) in message.fields() {
         let values = value.as_list().unwrap_or(std::slice::from_ref(value));
-        values.iter().filter_map(Value::as_message).try_for_each(|inner| check_unknown_fields(inner, dialect))?;
+        values
+            .iter()
+            .filter_map(Value::as_message)
+            .try_for_each(|inner| check_unknown_fields(inner, dialect, matters))?;
     }
     Ok(())
 }

@@ -14,7 +14,7 @@ use roost_core::state::collection_snapshot::{IngestBatch, SnapshotCommand, Snaps
 use roost_core::state::testing::World;
 use roost_core::state::{Command, file_resource, worker};
 
-use super::unsupported::{Collection, IndexBuild, RestoreJob, Schema};
+use super::unsupported::{IndexBuild, RestoreJob};
 use super::{RESTORES, resources};
 use crate::testing::{KeyMap, key, message, paths, put, recorded, report, run_export, run_import};
 use crate::{catalog, data};
@@ -37,8 +37,12 @@ fn first_path(keys: &KeyMap, prefix: &str) -> String {
 
 /// Appends protobuf fields to the value of the collection's first key under a prefix.
 fn extend(keys: &mut KeyMap, prefix: &str, more: &impl Message) {
+    append(keys, prefix, &more.encode_to_vec());
+}
+
+fn append(keys: &mut KeyMap, prefix: &str, encoded: &[u8]) {
     let path = first_path(keys, prefix);
-    keys.get_mut(&key(&path)).unwrap().extend(more.encode_to_vec());
+    keys.get_mut(&key(&path)).unwrap().extend(encoded);
 }
 
 fn pair(key: &str, value: &str) -> KeyValuePair {
@@ -144,16 +148,16 @@ fn file_resources_move_in_both_directions_with_their_users() {
 
 #[test]
 fn each_feature_that_roost_lacks_is_named() {
-    let cases: [(Change, &str); 4] = [
+    let cases: [(Change, &str); 8] = [
         (|keys| set_property(keys, "rls.enabled", "true"), "row-level security"),
         (|keys| extend(keys, data::path::SEGMENT_INDEXES, &IndexBuild { store_path_version: 1 }), "index_v1"),
-        (
-            |keys| {
-                let schema = Some(Schema { external_source: "s3://a/b".into() });
-                extend(keys, catalog::path::COLLECTIONS, &Collection { id: COLLECTION, schema });
-            },
-            "external collections",
-        ),
+        // Field 2, the schema, with its field 11.
+        (|keys| append(keys, catalog::path::COLLECTIONS, b"\x12\x03\x5a\x01s"), "external collections"),
+        // The fields 18, 19 and 99.
+        (|keys| append(keys, catalog::path::FIELDS, b"\x92\x01\x02\x08\x05"), "nested types"),
+        (|keys| append(keys, catalog::path::FIELDS, b"\x98\x01\x01"), "nullable elements"),
+        (|keys| append(keys, catalog::path::FIELDS, b"\x98\x06\x01"), "field 99 of FieldSchema"),
+        (|keys| extend(keys, catalog::path::FIELDS, &FieldSchema { element_type: 28, ..Default::default() }), "Date"),
         (
             |keys| {
                 let restore = RestoreJob { collection_name: "c".into(), state: 2 };

@@ -2,45 +2,32 @@
 //!
 //! The protobuf types here are subsets of Milvus' messages, with only the fields that reveal such a feature.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message;
+use roost_core::error::Rejection;
+use roost_core::limits::MilvusDialect;
+use roost_core::pb::etcd_meta::CollectionInfo;
 use roost_core::pb::index::SegmentIndex;
-use roost_core::pb::schema::FieldSchema;
+use roost_core::schema;
 use roost_core::state::parse_bool;
 
 use super::RESTORES;
 use crate::catalog::{self, Catalog, LiveCollection};
 use crate::{MetaKv, MigrationReport, Result, data};
 
-/// The types Mol, Date, Time and Decimal.
-const NEWER_TYPES: std::ops::RangeInclusive<i32> = 27..=30;
 /// The Pending and Executing states of a copy-segment job.
 const RESTORING: [i32; 2] = [1, 2];
 const ADVICE: &str = "copy its rows into a collection without that, and drop it";
-
-/// A subset of `etcd.CollectionInfo`.
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct Collection {
-    #[prost(int64, tag = "1")]
-    pub id: i64,
-    #[prost(message, optional, tag = "2")]
-    pub schema: Option<Schema>,
-}
-
-/// A subset of `schema.CollectionSchema`.
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct Schema {
-    #[prost(string, tag = "11")]
-    pub external_source: String,
-}
-
-/// A subset of `schema.FieldSchema`.
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct Field {
-    #[prost(string, tag = "17")]
-    pub external_field: String,
-}
+const COLLECTION: &str = "milvus.proto.etcd.CollectionInfo";
+/// The keys that hold schemas, and their messages.
+const SCHEMA_PARTS: [(&str, &str); 5] = [
+    (catalog::path::COLLECTIONS, COLLECTION),
+    (catalog::path::OLD_COLLECTIONS, COLLECTION),
+    (catalog::path::FIELDS, "milvus.proto.schema.FieldSchema"),
+    (catalog::path::STRUCT_FIELDS, "milvus.proto.schema.StructArrayFieldSchema"),
+    (catalog::path::FUNCTIONS, "milvus.proto.schema.FunctionSchema"),
+];
 
 /// A subset of `index.SegmentIndex`.
 #[derive(Clone, PartialEq, Message)]
@@ -68,8 +55,10 @@ pub(super) fn check(meta: &MetaKv<'_>, catalog: &Catalog, report: &mut Migration
     let select = |test: fn(&LiveCollection) -> bool| {
         catalog.collections.iter().filter(|(_, entry)| test(entry)).map(|(id, _)| *id).collect::<BTreeSet<i64>>()
     };
-    refuse(find_external(meta)?, "Roost does not support external collections: drop it; the files of its source stay");
-    refuse(select(has_newer_type), &format!("Roost does not support the types Mol, Date, Time and Decimal: {ADVICE}"));
+    for (id, rejection) in find_unsupported_schemas(meta, catalog)? {
+        let reason = if let Rejection::Unimplemented { detail } = rejection { detail } else { rejection.to_string() };
+        refuse(BTreeSet::from([id]), &format!("{reason}: {ADVICE}"));
+    }
     refuse(select(has_row_security), "Roost does not support row-level security: remove the property rls.enabled");
     let problem = "Roost does not support index files below index_v1";
     let advice = "set dataCoord.index.storePathVersion to 0, and drop and create its indexes";
@@ -77,35 +66,31 @@ pub(super) fn check(meta: &MetaKv<'_>, catalog: &Catalog, report: &mut Migration
     check_restores(meta, report)
 }
 
-fn has_field(collection: &LiveCollection, predicate: impl Fn(&FieldSchema) -> bool) -> bool {
-    let schema = collection.row.decoded_schema().unwrap_or_default();
-    let subfields = schema.struct_array_fields.iter().flat_map(|parent| &parent.fields);
-    schema.fields.iter().chain(subfields).any(predicate)
-}
-
-fn has_newer_type(collection: &LiveCollection) -> bool {
-    has_field(collection, |field| NEWER_TYPES.contains(&field.data_type) || NEWER_TYPES.contains(&field.element_type))
-}
-
 fn has_row_security(collection: &LiveCollection) -> bool {
     let mut flags = collection.row.properties.iter().filter(|property| property.key == "rls.enabled");
     flags.any(|property| parse_bool(&property.value.to_lowercase()) == Some(true))
 }
 
-/// Checks the fields too, because an external collection's source may be set after its fields.
-fn find_external(meta: &MetaKv<'_>) -> Result<BTreeSet<i64>> {
-    let mut ids = BTreeSet::new();
-    for entry in meta.scan(catalog::path::COLLECTIONS) {
-        let Collection { id, schema } = entry?.decode()?;
-        ids.extend(schema.filter(|schema| !schema.external_source.is_empty()).map(|_| id));
-    }
-    for entry in meta.scan(catalog::path::FIELDS) {
-        let entry = entry?;
-        if !entry.decode::<Field>()?.external_field.is_empty() {
-            ids.extend(entry.ids::<1>()?);
+/// Returns the first part of each collection's schema that Roost would refuse in a new one.
+fn find_unsupported_schemas(meta: &MetaKv<'_>, catalog: &Catalog) -> Result<BTreeMap<i64, Rejection>> {
+    let mut found = BTreeMap::new();
+    for (prefix, message) in SCHEMA_PARTS {
+        for entry in meta.scan(prefix) {
+            let entry = entry?;
+            if let Err(rejection) = schema::check_stored(&entry.value, message) {
+                let id =
+                    if message == COLLECTION { entry.decode::<CollectionInfo>()?.id } else { entry.ids::<1>()?[0] };
+                found.entry(id).or_insert(rejection);
+            }
         }
     }
-    Ok(ids)
+    for (id, collection) in &catalog.collections {
+        let decoded = collection.row.decoded_schema().unwrap_or_default();
+        if let Err(rejection) = schema::check_types(&decoded, MilvusDialect::Milvus3) {
+            found.entry(*id).or_insert(rejection);
+        }
+    }
+    Ok(found)
 }
 
 fn find_new_index_paths(meta: &MetaKv<'_>, catalog: &Catalog) -> Result<BTreeSet<i64>> {

@@ -5,6 +5,7 @@ use roost_core::pb::messages::{self, BroadcastHeader, MessageType, ResourceKey};
 use roost_core::pb::migration::Broadcast;
 use roost_core::pb::store;
 use roost_core::pb::streaming::{AckedCheckpoint, BroadcastTask, BroadcastTaskState};
+use roost_core::schema;
 use roost_core::state::broadcast::message::{self, BROADCAST_HEADER, HEADER, REPLICATE_HEADER, TYPE};
 use roost_core::state::limits::MAX_BROADCAST_BYTES;
 
@@ -62,6 +63,14 @@ impl Task {
         }
         if properties.contains_key(CIPHER_HEADER) {
             return Some("its message is encrypted");
+        }
+        let body = match self.kind() {
+            MessageType::CreateCollection => Some("milvus.proto.msg.CreateCollectionRequest"),
+            MessageType::AlterCollection => Some("milvus.proto.messages.AlterCollectionMessageBody"),
+            _ => None,
+        };
+        if body.is_some_and(|name| schema::check_stored(&self.message.payload, name).is_err()) {
+            return Some("its schema has a part that Roost does not support");
         }
         (self.message.encoded_len() > MAX_BROADCAST_BYTES).then_some("its message is too large for Roost")
     }
