@@ -1,7 +1,8 @@
 //! Tests nodes that run a newer Milvus patch release than Roost was tested with.
 
 use roost::pb::milvus::milvus_service_client::MilvusServiceClient;
-use roost::pb::milvus::{CreateResourceGroupRequest, GetVersionRequest};
+use roost::pb::milvus::{CreateResourceGroupRequest, GetVersionRequest, ListDatabasesRequest};
+use roost::pb::rootcoord::root_coord_client::RootCoordClient;
 
 use crate::support::client::channel;
 use crate::support::etcd::enabled;
@@ -30,7 +31,9 @@ async fn a_newer_patch_is_named_and_brings_its_rules() {
         std::fs::write(&file, schema.to_string()).unwrap();
         cluster.ctl(&["collection", "create", "books", "--schema", file.to_str().unwrap()]).await
     };
-    create("Like").await.fails_with(1, "Like is keyword");
+    for operator in ["Like", "And", "Or", "Not", "In"] {
+        create(operator).await.fails_with(1, &format!("{operator} is keyword"));
+    }
     cluster.ctl(&["config", "set", "proxy.mustUsePartitionKey=true"]).await.ok();
     create("id").await.fails_with(1, "partition key must be set");
     cluster.ctl(&["config", "unset", "proxy.mustUsePartitionKey"]).await.ok();
@@ -38,4 +41,22 @@ async fn a_newer_patch_is_named_and_brings_its_rules() {
     // The WAL has its message by now.
     let events = cluster.ctl(&["event", "list", "--kind", "collection"]).await.ok().stdout;
     assert!(events.contains("created") && !events.contains("altered"), "{events}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unknown_metadata_of_a_milvus_process_is_a_problem_until_it_is_declared_harmless() {
+    let cluster = Cluster::start_with(1, enabled()).await;
+    let mut rootcoord = RootCoordClient::new(channel(&cluster.addrs(1).internal));
+    for keys in [&["cluster", "write-fence"][..], &["from-a-tool"]] {
+        let mut request = tonic::Request::new(ListDatabasesRequest::default());
+        for key in keys {
+            request.metadata_mut().insert(*key, "by-dev".parse().unwrap());
+        }
+        rootcoord.list_databases(request).await.unwrap();
+    }
+    let is_reported = async |text: &str| cluster.ctl(&["problems", "-o", "json"]).await.stdout.contains(text);
+    cluster.wait_for_problem("unknown_metadata").await;
+    assert!(is_reported("in their calls: write-fence.").await);
+    cluster.ctl(&["config", "set", "milvus.ignored_metadata=write-fence"]).await.ok();
+    soon("the problem ends", async || (!is_reported("unknown_metadata").await).then_some(())).await;
 }

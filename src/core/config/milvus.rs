@@ -48,6 +48,8 @@ pub struct MilvusSettings {
     pub default_partition_name: String,
     /// The client-facing addresses of Milvus' proxies. Defaults to each registered proxy's host at `proxy_client_port`.
     pub proxy_addresses: Vec<HostPort>,
+    /// Keys of request metadata from Milvus' processes that Roost does not know, and that the operator found harmless.
+    pub ignored_metadata: Vec<String>,
     /// `proxy.port` of the registered proxies.
     pub proxy_client_port: u16,
     /// `proxy.http.port`, if the REST API has a separate port, which it needs with TLS.
@@ -71,6 +73,7 @@ impl Default for MilvusSettings {
             dml_channel_prefix: "rootcoord-dml".to_owned(),
             default_partition_name: DEFAULT_PARTITION.to_owned(),
             proxy_addresses: Vec::new(),
+            ignored_metadata: Vec::new(),
             proxy_http_port: None,
             proxy_client_port: 19530,
             refuse_unsupported_versions: None,

@@ -53,6 +53,7 @@ const RULES: &[ScopeRule] = &[
     rule!(Restart, etcd.auto_compaction_revisions),
     rule!(Restart, etcd.publish_coordinators),
     rule!(Node, milvus),
+    rule!(Live, milvus.ignored_metadata),
     rule!(Restart, milvus.proxy_addresses),
     rule!(Restart, milvus.proxy_client_port),
     rule!(Restart, milvus.proxy_http_port),

@@ -10,6 +10,7 @@
 //! - `milvus_channel` connects to Milvus' processes. `streaming` calls streaming nodes, and `streaming_error` holds
 //!   their errors. `file_resources` distributes analyzer files.
 //! - `target_check` rejects calls addressed to another coordinator, and `strays` records their callers.
+//! - `unknown_metadata` notices what newer releases send with their calls.
 //! - `proxy` lists the registered proxies.
 //!
 //! The worker's side of the protocol is in `crate::client`.
@@ -30,6 +31,7 @@ mod target_check;
 mod task;
 #[cfg(test)]
 mod tests;
+mod unknown_metadata;
 mod version_gate;
 pub mod wal_kind;
 mod watch;

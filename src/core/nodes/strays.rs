@@ -8,6 +8,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::unknown_metadata::UnknownMetadata;
+
 /// How long a name must recur before it is reported. A process of another cluster may briefly try a stale address.
 const REPORT_AFTER: Duration = Duration::from_secs(3);
 const EXPIRE_AFTER: Duration = Duration::from_secs(30);
@@ -20,6 +22,8 @@ pub struct StrayCallers {
     pub clusters: RepeatedNames,
     /// The session prefixes under which callers found no coordinator.
     pub session_prefixes: RepeatedNames,
+    /// The metadata of accepted calls that Roost has ignored.
+    pub metadata: UnknownMetadata,
 }
 
 impl StrayCallers {

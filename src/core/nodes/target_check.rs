@@ -77,7 +77,13 @@ impl Identity {
 
 impl Middleware for TargetCheckLayer {
     fn handle(&self, _inner: &impl HttpService, request: Request<Body>) -> Dispatch {
-        let Some(reason) = self.identity.find_mismatch(request.headers()) else { return Dispatch::Pass(request) };
+        let Some(reason) = self.identity.find_mismatch(request.headers()) else {
+            // Only Milvus' processes name the cluster.
+            if request.headers().contains_key(CLUSTER_HEADER) {
+                self.identity.strays.metadata.record(request.headers());
+            }
+            return Dispatch::Pass(request);
+        };
         let status = match request.uri().path().starts_with(STREAMING_PREFIX) {
             true => streaming_status(StreamingCode::IgnoredOperation, reason),
             false => Status::new(Code::Unknown, reason),

@@ -104,8 +104,9 @@ pub(super) fn check_new_field(name: &str, limits: &Limits) -> Result<(), Rejecti
     check_field_name(name)?;
     super::bounds::check_untrimmed_len(name)?;
     let name = name.trim();
-    let is_keyword = |(word, applies): (&str, bool)| applies && name.eq_ignore_ascii_case(word);
-    if [("null", limits.dialect.is_v3()), ("like", limits.like_in_any_case)].into_iter().any(is_keyword) {
+    let is_operator = ["like", "and", "or", "not", "in"].iter().any(|word| name.eq_ignore_ascii_case(word));
+    let is_null = name.eq_ignore_ascii_case("null");
+    if (is_operator && limits.operators_in_any_case) || (is_null && limits.dialect.is_v3()) {
         let detail = format!("Invalid field name: {name}. {name} is keyword in milvus.");
         return Err(Rejection::FieldInvalidName { field: name.to_owned(), detail });
     }

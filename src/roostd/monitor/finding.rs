@@ -100,6 +100,8 @@ pub(super) enum Finding {
     /// An unidentified Milvus process uses a different root path, channel prefix or WAL kind than Roost.
     NameMismatch(NameMismatch),
     IgnoredSetting(Ignored),
+    /// Milvus' processes have sent these keys of metadata, which Roost does not know.
+    UnknownMetadata(Vec<String>),
 }
 
 #[derive(Clone, Debug, PartialEq)]

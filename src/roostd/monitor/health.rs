@@ -78,6 +78,7 @@ impl Monitor {
         ];
         main.extend([self.check_access(), self.check_backups()?, self.check_settings().await?].into_iter().flatten());
         main.extend(self.check_names(call).await?);
+        main.extend(self.check_metadata());
         Ok(CheckResults { main, nodes, collections, workers })
     }
 
@@ -113,6 +114,16 @@ impl Monitor {
             "names",
             CheckOutcome::new(HealthState::Degraded, message, mismatches.into_iter().map(Finding::NameMismatch)),
         )))
+    }
+
+    fn check_metadata(&self) -> Option<CheckResult> {
+        let keys = self.strays.metadata.recent(&self.metastore.config().milvus.ignored_metadata);
+        if keys.is_empty() {
+            return None;
+        }
+        let message = format!("Milvus' processes send metadata that Roost does not know: {}", keys.join(", "));
+        let outcome = CheckOutcome::new(HealthState::Degraded, message, [Finding::UnknownMetadata(keys)]);
+        Some(cluster_result("metadata", outcome))
     }
 
     /// Returns a result only if the cluster uses backups.

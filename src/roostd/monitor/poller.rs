@@ -227,6 +227,7 @@ impl Monitor {
         let mut problems = MemberDiagnosis { cluster, last_seen_ms, is_isolated, replace_after_ms }.problems(&findings);
         // A misconfigured process may call only this node, in which case the leader does not know about it.
         problems.extend(self.stray_mismatches().into_iter().map(problems::stray_caller));
+        problems.extend(problems::unknown_metadata(&self.strays.metadata.recent(&config.milvus.ignored_metadata)));
         start_times.assign(&mut problems, now_ms(), false);
         let mut checks =
             vec![members_outcome(cluster, &findings).into_result("cluster", "members", Duration::ZERO).check];

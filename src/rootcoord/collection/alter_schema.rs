@@ -117,10 +117,10 @@ impl Catalog {
 
     fn schema_limits_for(&self, dialect: MilvusDialect) -> Result<Limits, CallError> {
         let (view, config) = (self.metastore.local_view()?, self.metastore.config());
-        // Newer Milvus releases reserve the field name `like` regardless of letter case.
-        let like_in_any_case = PatchChange::LikeInAnyCase.is_in_any_node(view.as_ref())?;
+        // Newer Milvus releases reserve field names such as `like` regardless of letter case.
+        let operators_in_any_case = PatchChange::OperatorsInAnyCase.is_in_any_node(view.as_ref())?;
         let has_storage_v3 = writes_storage_v3(&view, &config.tasks)?;
-        Ok(Limits { like_in_any_case, has_storage_v3, ..config.limits.with_dialect(dialect) })
+        Ok(Limits { operators_in_any_case, has_storage_v3, ..config.limits.with_dialect(dialect) })
     }
 
     /// During an upgrade, rejects Milvus 3.0 features with an error that names the outdated node. The 2.6 rules would

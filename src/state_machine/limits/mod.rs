@@ -64,9 +64,9 @@ pub struct Limits {
     pub name_chars: String,
     /// Whether a new collection must have a partition key (proxy.mustUsePartitionKey).
     pub require_partition_key: bool,
-    /// Whether the Milvus nodes treat `like` as a case-insensitive keyword. Not configurable.
+    /// Whether the Milvus nodes treat operators such as `like` as case-insensitive keywords. Not configurable.
     #[serde(skip)]
-    pub like_in_any_case: bool,
+    pub operators_in_any_case: bool,
     /// Whether the cluster writes Storage V3, which TEXT fields need. Derived from `tasks.storage_v3`.
     #[serde(skip)]
     pub has_storage_v3: bool,
@@ -127,7 +127,7 @@ impl Default for Limits {
             role_name_chars: "$".to_owned(),
             name_chars: "$".to_owned(),
             require_partition_key: false,
-            like_in_any_case: false,
+            operators_in_any_case: false,
             has_storage_v3: false,
             dialect: MilvusDialect::Milvus2,
         }

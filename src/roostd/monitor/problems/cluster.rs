@@ -213,6 +213,17 @@ pub(super) fn no_backups() -> ProblemDraft {
         .command("config show backup")
 }
 
+pub(super) fn unknown_metadata(keys: &[String]) -> ProblemDraft {
+    degraded(super::UNKNOWN_METADATA, "request metadata")
+        .title("Milvus' processes send metadata that Roost does not know, so a feature of their release may not work")
+        .cause(format!("In the last hour Roost has ignored these keys in their calls: {}.", keys.join(", ")))
+        .remedy(
+            "Upgrade Roost, or report these keys with Milvus' version. If its release notes show that a key is \
+             harmless, list it in milvus.ignored_metadata.",
+        )
+        .command("node list")
+}
+
 pub(super) fn ignored_setting(Ignored { key, reason }: &Ignored) -> ProblemDraft {
     degraded(SETTING_IGNORED, key)
         .title(format!("The stored setting {key} is not in force"))

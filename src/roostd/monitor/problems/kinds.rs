@@ -153,6 +153,9 @@ kinds! {
     /// A Milvus process has a version that Roost does not support.
     /// Replace it with a process of a supported version.
     WORKER_VERSION = "worker_version",
+    /// Milvus' processes send request metadata that Roost does not know, so a feature of their release may not work.
+    /// Upgrade Roost. If Milvus' release notes show that a key is harmless, list it in `milvus.ignored_metadata`.
+    UNKNOWN_METADATA = "unknown_metadata",
     /// A Milvus node is draining or frozen.
     /// Stop it when it has no work left, or repeat the drain or the freeze with `--undo`.
     WORKER_CORDONED = "worker_withdrawn",

@@ -49,6 +49,11 @@ pub(super) fn stray_caller(mismatch: NameMismatch) -> Problem {
     serving::name_mismatch(None, &[mismatch]).build()
 }
 
+/// Returns the problem for metadata that this node has received and ignored.
+pub(super) fn unknown_metadata(keys: &[String]) -> Option<Problem> {
+    (!keys.is_empty()).then(|| cluster::unknown_metadata(keys).build())
+}
+
 fn has_store_fault(all: &[Finding]) -> bool {
     all.iter().any(|item| matches!(item, Finding::Data(roost_datacoord::DataCoordFinding::Store(_))))
 }
@@ -102,6 +107,7 @@ impl Diagnosis<'_> {
             Finding::Backup(BackupProblem::NotRemoved(_)) if has_store_fault(all) => None,
             Finding::Backup(finding) => Some(cluster::backup(finding)),
             Finding::NameMismatch(mismatch) => Some(serving::name_mismatch(None, std::slice::from_ref(mismatch))),
+            Finding::UnknownMetadata(keys) => Some(cluster::unknown_metadata(keys)),
             Finding::NoBackups => Some(cluster::no_backups()),
             Finding::IgnoredSetting(ignored) => Some(cluster::ignored_setting(ignored)),
         };

@@ -19,8 +19,8 @@ pub enum PatchChange {
     /// Local storage keeps its data directly under its root path, instead of repeating that path.
     SingleLocalRoot,
     HyphensInResourceGroups,
-    /// The field name `like` is reserved regardless of letter case.
-    LikeInAnyCase,
+    /// The field names `like`, `and`, `or`, `not` and `in` are reserved regardless of letter case.
+    OperatorsInAnyCase,
 }
 
 impl PatchChange {
@@ -31,7 +31,7 @@ impl PatchChange {
             // The exact 2.6 patch is unknown, but newer than the tested ones. Granting too early is harmless.
             PatchChange::ImportBinlogPrivilege => &[[2, 6, 23], [3, 0, 3]],
             PatchChange::SingleLocalRoot => &[[2, 6, 0], [3, 0, 2]],
-            PatchChange::HyphensInResourceGroups | PatchChange::LikeInAnyCase => &[[3, 0, 5]],
+            PatchChange::HyphensInResourceGroups | PatchChange::OperatorsInAnyCase => &[[3, 0, 5]],
         }
     }
 
@@ -75,7 +75,7 @@ mod tests {
         };
         assert_eq!(with(PatchChange::ImportBinlogPrivilege), "2.6.23 v3.0.5 3.1.0");
         assert_eq!(with(PatchChange::SingleLocalRoot), "2.6.22 2.6.23 3.0.2 v3.0.5 3.1.0");
-        assert_eq!(with(PatchChange::LikeInAnyCase), "v3.0.5 3.1.0");
+        assert_eq!(with(PatchChange::OperatorsInAnyCase), "v3.0.5 3.1.0");
     }
 
     #[test]
