@@ -104,9 +104,10 @@ def index_types(segment: Any) -> set[str]:
     return {pair.value for pair in params if pair.key == "index_type"}
 
 
-def rest(uri: str, path: str, body: Row, token: str = ROOT) -> tuple[int, Row]:
+def rest(uri: str, path: str, body: Row, token: str = ROOT, idempotency_key: str = "") -> tuple[int, Row]:
     """Posts to Milvus' REST API. Returns the HTTP status and the answer."""
     headers = {"Content-Type": "application/json"} | ({"Authorization": f"Bearer {token}"} if token else {})
+    headers |= {"Idempotency-Key": idempotency_key} if idempotency_key else {}
     with closing(HTTPConnection(uri.removeprefix("http://"), timeout=PATIENCE_SECONDS)) as connection:
         connection.request("POST", path, json.dumps(body), headers)
         response = connection.getresponse()

@@ -7,10 +7,12 @@ script does not: that every node returns the same rows, and that invalid calls a
 import time
 import uuid
 
+import grpc
 import pytest
 from conftest import book_schema
 from local_cluster import CALL_SECONDS, NODES, RECONNECT_SECONDS, LocalCluster
 from pymilvus import DataType, MilvusClient, MilvusException, connections, utility
+from pymilvus.grpc_gen import milvus_pb2, milvus_pb2_grpc
 from waiting import wait_for
 
 ROWS = 300
@@ -249,3 +251,17 @@ def test_an_import_shows_its_rows(served):
     assert utility.get_bulk_insert_state(task, using="import").row_count == 500
     connections.disconnect("import")
     assert client.get_collection_stats("imported", timeout=CALL_SECONDS)["row_count"] == 500
+
+
+def test_a_retried_import_runs_once_through_a_proxy_that_drops_its_key(served: LocalCluster) -> None:
+    served.client(1).create_collection("retried", schema=book_schema(), timeout=CALL_SECONDS)
+    request = milvus_pb2.ImportRequest(collection_name="retried", files=["/import/1-500.json"])
+
+    def submit(node: int, key: str) -> int:
+        with grpc.insecure_channel(served.uri(node).removeprefix("http://")) as channel:
+            stub = milvus_pb2_grpc.MilvusServiceStub(channel)
+            reply = stub.Import(request, metadata=[("idempotency-key", key)], timeout=CALL_SECONDS)
+        assert reply.status.code == 0, reply
+        return int(reply.tasks[0])
+
+    assert submit(1, "a") == submit(2, "a") != submit(3, "b")

@@ -16,6 +16,8 @@ pub struct CallContext<T> {
     pub message: T,
     /// The metadata `dbname`, which clients send with each call of a connection. Empty if missing.
     connection_database: String,
+    /// The client's key for recognizing its retries, unchecked.
+    pub idempotency_key: Option<String>,
 }
 
 impl<T> CallContext<T> {
@@ -23,12 +25,18 @@ impl<T> CallContext<T> {
     pub fn from_request(request: Request<T>) -> Result<Self, Status> {
         let call = Call::from_request(&request)?;
         let connection_database = connection_database(request.metadata().as_ref()).to_owned();
-        Ok(CallContext { call, message: request.into_inner(), connection_database })
+        let idempotency_key = super::idempotency::key(request.metadata().as_ref());
+        Ok(CallContext { call, message: request.into_inner(), connection_database, idempotency_key })
     }
 
     /// Returns a context for the same call with another message, typically a part of the original one.
     pub fn with_message<U>(&self, message: U) -> CallContext<U> {
-        CallContext { call: self.call.clone(), message, connection_database: self.connection_database.clone() }
+        CallContext {
+            call: self.call.clone(),
+            message,
+            connection_database: self.connection_database.clone(),
+            idempotency_key: self.idempotency_key.clone(),
+        }
     }
 
     /// Resolves the target database: the message's own field, or else the connection's, or else the default one.

@@ -8,6 +8,7 @@ pub mod encoded;
 pub mod fields;
 mod forwarded_call;
 pub mod handler;
+pub mod idempotency;
 pub mod json;
 mod middleware;
 

@@ -17,12 +17,16 @@ use roost_core::state::import::{ImportView, SubmitImport};
 use roost_core::state::{Command, Event, ImportCommand, ImportReply, Reply, worker};
 
 use super::allowed_dirs::AllowedDirs;
-use super::{backup, deletes, options, progress};
+use super::{backup, deletes, options, progress, retries};
 use crate::DataCoord;
 
 impl DataCoord {
     /// Starts an import for a proxy. Returns once the import is in the WALs, so that later deletes affect its rows.
     pub(crate) async fn import(&self, ctx: &CallContext<ImportRequestInternal>) -> Result<ImportResponse, CallError> {
+        let key = retries::key_of(ctx)?;
+        if let Some(job) = self.earlier_import(ctx, key.as_ref()).await? {
+            return self.announced_import(&ctx.call, job).await;
+        }
         let request = &ctx.message;
         let schema = request.schema.as_ref().filter(|schema| !schema.fields.is_empty());
         let schema = schema.ok_or_else(|| Rejection::invalid("collection schema has no fields"))?;
@@ -48,12 +52,15 @@ impl DataCoord {
             is_l0: options::is_l0(&request.options),
             timeout_ms: options::timeout_ms(&request.options)?,
         };
-        let to_command = if is_two_phase { ImportCommand::SubmitInTwoPhases } else { ImportCommand::Submit };
-        let command = Command::Import(to_command(Box::new(submit)));
+        let command = Command::Import(retries::command(submit, is_two_phase, key));
         let extract_job = reply!(Reply::Import(ImportReply::Submitted { job }) => job);
         let job = self.metastore.propose(&ctx.call, command, extract_job).await?;
+        self.announced_import(&ctx.call, job).await
+    }
+
+    async fn announced_import(&self, call: &Call, job: i64) -> Result<ImportResponse, CallError> {
         let detail = format!("import job {job} waits for streaming nodes, and starts when they have it");
-        self.wait_for_import(&ctx.call, job, ImportStage::Announced, detail).await?;
+        self.wait_for_import(call, job, ImportStage::Announced, detail).await?;
         Ok(ImportResponse { status: Some(common::Status::default()), job_id: job.to_string() })
     }
 
@@ -100,6 +107,7 @@ impl DataCoord {
                     response.reasons.push(progress::failure_reason(job));
                     response.progresses.push(percent);
                     response.collection_names.push(job.collection_name.clone());
+                    response.collection_ids.push(job.collection_id);
                 }
             }
         };

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::raft_node::StateChange;
+use roost_core::pb::store::ImportJob;
 use roost_core::state::{Event, ImportCommand};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
@@ -118,11 +119,14 @@ async fn purge_old_jobs(ctx: &TermContext) -> Result<(), CallError> {
     loop {
         let page = {
             let view = ctx.leader.view()?;
-            let cutoff_ms = view.clock_ms()?.saturating_sub(ctx.config.get().tasks.import_retention_ms);
+            let now_ms = view.clock_ms()?;
+            let cutoff_ms = now_ms.saturating_sub(ctx.config.get().tasks.import_retention_ms);
             let mut page = view.imports().jobs(after, PAGE_SIZE)?;
             // Jobs are listed oldest first, so a page without old jobs ends the loop.
             page.retain(|job| job.created_ms < cutoff_ms);
-            page.into_iter().map(|job| (job.id, job.has_ended() && job.ended_ms < cutoff_ms)).collect::<Vec<_>>()
+            let is_old =
+                |job: &ImportJob| job.has_ended() && job.ended_ms < cutoff_ms && !job.is_kept_for_retries(now_ms);
+            page.iter().map(|job| (job.id, is_old(job))).collect::<Vec<_>>()
         };
         let Some((last, _)) = page.last() else { return Ok(()) };
         after = Some(*last);

@@ -2,7 +2,7 @@
 //! executes them.
 //!
 //! - `calls`: proxy and client RPCs; `options`: request options; `progress`: progress reports;
-//! - `space`: segment size and disk quotas;
+//! - `space`: segment size and disk quotas; `retries`: idempotency keys;
 //! - `commit`: two-phase import RPCs; `deletes`: keeps L0 and two-phase imports apart;
 //! - `backup`: lists the segments of a backup; `allowed_dirs`: where a local backup may be located;
 //! - `jobs`: the leader task; `drive`: drives one job; `task`: runs one task of a job on data nodes;
@@ -19,6 +19,7 @@ mod options;
 mod progress;
 mod request;
 mod response;
+mod retries;
 mod space;
 mod task;
 #[cfg(test)]

@@ -1,7 +1,8 @@
-//! The import options that the coordinator interprets. All options are also forwarded to data nodes.
+//! The import options that the coordinator interprets. All but the idempotency key also go to data nodes.
 
 use roost_core::error::Rejection;
 use roost_core::pb::common::KeyValuePair;
+use roost_core::rpc::idempotency::IMPORT_OPTION;
 use roost_core::state::name::truncate;
 
 /// The job's timeout, as a Go duration string.
@@ -21,7 +22,8 @@ const BUCKET: &str = "bucket";
 /// for row-level security, which no collection has.
 const IGNORED: [&str; 3] = ["end_time", "rls_principal", "skip_rls"];
 /// The options that have an effect, here or on data nodes.
-const SUPPORTED: [&str; 7] = [TIMEOUT, BACKUP, L0_IMPORT, SKIP_DISK_QUOTA, "sep", "nullkey", "storage_version"];
+const SUPPORTED: [&str; 8] =
+    [TIMEOUT, BACKUP, L0_IMPORT, SKIP_DISK_QUOTA, IMPORT_OPTION, "sep", "nullkey", "storage_version"];
 /// Data nodes match these keys case-insensitively.
 const TIME_RANGE: [&str; 4] = ["start_ts", "startTs", "end_ts", "endTs"];
 

@@ -63,6 +63,7 @@ pub(super) fn build_response(view: &ImportView<'_>, job: &store::ImportJob) -> i
         imported_rows,
         total_rows,
         create_time: format_time(job.created_ms),
+        collection_id: job.collection_id,
     })
 }
 

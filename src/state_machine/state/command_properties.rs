@@ -301,6 +301,7 @@ fn import(command: &ImportCommand) -> Properties {
         Retry { .. } => since(10).long_running(),
         SubmitInTwoPhases(_) | Commit { .. } => since(10).long_running(),
         Abort { .. } => since(10).frees_space(),
+        SubmitOnce(_) => since(super::import::IMPORT_KEYS_SINCE).long_running(),
     }
 }
 

@@ -136,6 +136,7 @@
 //! | 0xe9 | import input          | job i64                     | `ImportInput`    |
 //! | 0xea | import task           | job, task i64               | `ImportTask`     |
 //! | 0xeb | open import           | job i64                     | `Present`        |
+//! | 0xec | import key            | collection i64, key         | `ImportKey`      |
 //! | 0xf0 | garbage               |                             | `Garbage`        |
 //! | 0xf1 | garbage run           | id i64                      | `GarbageRun`     |
 //! | 0xf2 | garbage pause         | collection i64, ticket      | `GarbagePause`   |

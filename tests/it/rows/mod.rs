@@ -7,7 +7,7 @@
 //! - `caches`: proxy cache invalidation; `idle`: collections that are released until their next search;
 //! - `slow_logs`: DDL on WALs that are slow, lose responses or receive a message twice;
 //! - `loaded`: changes that must reach the query nodes of a loaded collection;
-//! - `isolation`: faults must not spread, and stalled work must be reported;
+//! - `imports`: retried bulk imports; `isolation`: faults must not spread, and stalled work must be reported;
 //! - `reactions`: responses that would make a streaming node hang or exit;
 //! - `garbage`: clusters that share an object store, and backups whose files are gone;
 //! - `root_path`: object paths in a bucket; `backup`: the files that backups retain;
@@ -26,6 +26,7 @@ mod files;
 mod flush;
 mod garbage;
 mod idle;
+mod imports;
 mod isolation;
 mod leader;
 mod life;

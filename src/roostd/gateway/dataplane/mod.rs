@@ -1,9 +1,10 @@
-//! Forwards data plane calls (insert, search, ...) and Milvus' REST API unchanged from the client listener to a live
-//! Milvus proxy. Roost itself stores no rows.
+//! Forwards data plane calls (insert, search, ...) and Milvus' REST API from the client listener to a live Milvus
+//! proxy. Roost itself stores no rows. Only `import_key` changes a request.
 //!
 //! A proxy registers only the address of its internal listener. Its client address is configured, or assumed to be the
 //! same host at the usual port. Either is tested before use, because a Roost node may listen there.
 
+mod import_key;
 mod proxies;
 mod relay;
 

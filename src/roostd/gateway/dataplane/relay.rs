@@ -20,6 +20,7 @@ use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::body::Body;
 
+use super::import_key;
 use super::proxies::{ProxyGuard, ProxyPool, ProxyState};
 use crate::budget::body::over_budget;
 use crate::budget::{MemoryAccount, MemoryCharge, WriteGuard};
@@ -137,7 +138,8 @@ impl DataPlane {
         }
         let bytes_max = call.prefix.len() + if is_buffered { CALL_BYTES_MAX } else { STREAMED_CALL_BYTES_MAX };
         let write = (!idempotent).then(|| WriteGuard::admit(account, bytes_max).ok_or_else(over_budget)).transpose()?;
-        let headers = forwarded_headers(protocol, &parts.headers);
+        let mut headers = forwarded_headers(protocol, &parts.headers);
+        import_key::copy_to_options(&mut call, &mut headers)?;
         let path = parts.uri.path_and_query().map_or("/", |path| path.as_str());
         let (mut tried, mut last_error) = (Vec::new(), None);
         while let Some(proxy) = self.proxies.choose(require_auth, &tried) {

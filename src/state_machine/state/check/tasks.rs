@@ -7,7 +7,7 @@ use crate::pb::store::{self, CompactionPlanState, ImportStage, Reference, Task, 
 use crate::state::garbage::{
     COLLECTION_DISCARDED, DISCARDED_INDEXES, DISCARDED_SEGMENTS, GARBAGE, OWNERSHIP, PAUSES, RUNS,
 };
-use crate::state::import::tables::{IMPORT_INPUTS, IMPORT_JOBS, IMPORT_TASKS, OPEN_IMPORTS};
+use crate::state::import::tables::{IMPORT_INPUTS, IMPORT_JOBS, IMPORT_KEYS, IMPORT_TASKS, OPEN_IMPORTS};
 use crate::state::table::KeyName;
 use crate::state::tables::*;
 use crate::state::task::{RANK_ASSIGNED, is_compaction, kind_rank};
@@ -69,8 +69,12 @@ fn check_imports(checker: &mut Checker<'_>) {
             IMPORT_TASKS.for_each(row.read, id, |_, task| pending += u64::from(task.writes == writes && !task.done))?;
             row.require_count("unfinished tasks", job.tasks_left, pending);
         }
+        if !job.idempotency_key.is_empty() {
+            row.require_key(&IMPORT_KEYS, &(job.collection_id, job.idempotency_key.clone()))?;
+        }
         row.require_key(&IMPORT_INPUTS, id)
     });
+    checker.for_each(&IMPORT_KEYS, |row, _, key| row.require_key(&IMPORT_JOBS, &key.job_id));
     checker.for_each(&OPEN_IMPORTS, |row, id, _| {
         let job = row.require_get(&IMPORT_JOBS, id)?;
         row.require(job.is_none_or(|job| job.stage() != ImportStage::Completed), "its job is completed");

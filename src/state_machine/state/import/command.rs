@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::keys::SubmitImportOnce;
 use super::submit::SubmitImport;
 use super::task::{self, AssignImport, WriteImport};
 use super::{IMPORT_SEGMENT_BATCH, commit, end};
@@ -74,6 +75,7 @@ pub enum ImportCommand {
     Abort {
         job: i64,
     },
+    SubmitOnce(Box<SubmitImportOnce>),
 }
 
 /// Variants are stored by index: only append them, never reorder, change or remove them.
@@ -114,6 +116,7 @@ impl ImportCommand {
             ImportCommand::SubmitInTwoPhases(_) => "import_submit_in_two_phases",
             ImportCommand::Commit { .. } => "import_commit",
             ImportCommand::Abort { .. } => "import_abort",
+            ImportCommand::SubmitOnce(_) => "import_submit_once",
         }
     }
 
@@ -122,6 +125,7 @@ impl ImportCommand {
             ImportCommand::Purge { job } => end::purge(ctx, *job),
             ImportCommand::Submit(command) => command.apply(ctx, false),
             ImportCommand::SubmitInTwoPhases(command) => command.apply(ctx, true),
+            ImportCommand::SubmitOnce(command) => command.apply(ctx),
             ImportCommand::Assign(command) => command.apply(ctx),
             ImportCommand::Scan { job, task, attempt, files } => task::finish_scan(ctx, (*job, *task), *attempt, files),
             ImportCommand::Advance { job, task, attempt, rows } => {
@@ -149,6 +153,10 @@ impl fmt::Display for ImportCommand {
             ImportCommand::Submit(submit) | ImportCommand::SubmitInTwoPhases(submit) => {
                 let SubmitImport { collection_id, files, .. } = submit.as_ref();
                 write!(f, "import submit collection={collection_id} files={}", files.len())
+            }
+            ImportCommand::SubmitOnce(once) => {
+                let SubmitImport { collection_id, files, .. } = &once.submit;
+                write!(f, "import submit once collection={collection_id} files={}", files.len())
             }
             ImportCommand::Assign(AssignImport { job, task, node, .. }) => {
                 write!(f, "import give {job} task={task} to node {node}")

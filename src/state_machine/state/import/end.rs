@@ -7,7 +7,7 @@ use roost_machine::kv::Read;
 
 use super::command::ImportReply;
 use super::segments::ImportSegments;
-use super::tables::{IMPORT_INPUTS, IMPORT_JOBS, IMPORT_TASKS, OPEN_IMPORTS};
+use super::tables::{IMPORT_INPUTS, IMPORT_JOBS, IMPORT_KEYS, IMPORT_TASKS, OPEN_IMPORTS};
 use super::{MAX_IMPORT_TASKS, commit};
 use crate::pb::common::SegmentState;
 use crate::pb::messages::MessageType;
@@ -175,8 +175,10 @@ fn drop_hidden(ctx: &mut CommandContext<'_, '_>, row: store::Segment) -> Result<
 /// Deletes the records of a job that has left `OPEN_IMPORTS`. Its segments are kept.
 pub(super) fn purge(ctx: &mut CommandContext<'_, '_>, id: i64) -> ImportResult {
     let is_open = OPEN_IMPORTS.get(ctx.txn, &id)?.is_some();
-    if is_open || IMPORT_JOBS.get(ctx.txn, &id)?.is_none() {
-        return Ok(ImportReply::Gone);
+    let may_go = |job: &store::ImportJob| !is_open && !job.is_kept_for_retries(ctx.now_ms);
+    let Some(job) = IMPORT_JOBS.get(ctx.txn, &id)?.filter(may_go) else { return Ok(ImportReply::Gone) };
+    if !job.idempotency_key.is_empty() {
+        IMPORT_KEYS.delete(ctx.txn, &(job.collection_id, job.idempotency_key));
     }
     for (key, _) in IMPORT_TASKS.page(ctx.txn, &id, None, MAX_IMPORT_TASKS)? {
         IMPORT_TASKS.delete(ctx.txn, &key);

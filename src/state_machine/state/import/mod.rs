@@ -5,13 +5,14 @@
 //! and indexed as usual, but stay hidden until a single Raft entry makes them all visible. A two-phase job first waits
 //! for the user's commit. If any part fails, the job fails, and its segments are dropped without ever being visible.
 //!
-//! - `command`: all commands; `submit`: starts a job; `plan`: distributes files to tasks;
+//! - `command`: all commands; `submit`: starts a job; `keys`: only once; `plan`: distributes files to tasks;
 //! - `task`: data node tasks and their results; `commit`: two-phase commit; `end`: completion, failure and cleanup;
 //! - `segments`: the sort and index progress of a job's segments; `view`: queries for services; `tables`: the tables.
 
 mod command;
 mod commit;
 mod end;
+mod keys;
 mod plan;
 mod segments;
 mod submit;
@@ -23,6 +24,7 @@ mod view;
 
 pub use command::{ImportCommand, ImportReply};
 pub(super) use commit::on_commit_acked;
+pub use keys::{IMPORT_KEYS_SINCE, IdempotencyKey, SubmitImportOnce};
 pub use segments::ImportSegments;
 pub use submit::SubmitImport;
 pub(super) use submit::{create_scan_tasks, on_submit_acked};

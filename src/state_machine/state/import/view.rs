@@ -4,9 +4,11 @@ use std::io;
 
 use roost_machine::kv::Read;
 
+use super::keys::IdempotencyKey;
 use super::segments::ImportSegments;
 use super::tables::{IMPORT_INPUTS, IMPORT_JOBS, IMPORT_TASKS, OPEN_IMPORTS};
 use super::{MAX_IMPORTS, end};
+use crate::error::Rejection;
 use crate::pb::store::{self, ImportStage};
 use crate::state::limits::test_scaled;
 
@@ -22,6 +24,11 @@ impl<'a> ImportView<'a> {
 
     pub fn job(&self, id: i64) -> io::Result<Option<store::ImportJob>> {
         IMPORT_JOBS.get(self.read, &id)
+    }
+
+    /// Returns the job that a key has started. It is an error if that job has other files or partitions.
+    pub fn job_of_key(&self, collection_id: i64, key: &IdempotencyKey) -> io::Result<Result<Option<i64>, Rejection>> {
+        key.find_job(self.read, collection_id)
     }
 
     /// Returns up to `limit` jobs by id, after the id `after`. Later jobs have higher ids.

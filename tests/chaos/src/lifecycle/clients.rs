@@ -153,25 +153,42 @@ impl World<'_> {
 
     /// Simulated workers backdate rows imported from the `backup` directory.
     pub async fn submit_import(&mut self, folder: &str) -> Result<SubmittedImport> {
-        insist(Promise::Progress, async || self.try_submit_import(folder).await).await
+        if self.has_older_version() {
+            // Without an idempotency key each attempt needs rows of its own.
+            return insist(Promise::Progress, async || {
+                let keys = self.model.next_numbers(ROW_BATCH);
+                let job_id = self.try_submit_import(folder, &keys, "").await;
+                let job_id = job_id.inspect_err(|_| self.model.uncertain_rows.extend(&keys))?;
+                Ok(SubmittedImport { job_id, keys })
+            })
+            .await;
+        }
+        let keys = self.model.next_numbers(ROW_BATCH);
+        let key = format!("from-{}", keys[0]);
+        let job_id = insist(Promise::Progress, async || self.try_submit_import(folder, &keys, &key).await).await?;
+        insist(Promise::Rows, async || match self.try_submit_import(folder, &keys, &key).await? {
+            again if again == job_id => Ok(()),
+            again => Err(format!("the retry of import job {job_id} has started job {again}")),
+        })
+        .await?;
+        Ok(SubmittedImport { job_id, keys })
     }
 
-    async fn try_submit_import(&mut self, folder: &str) -> Result<SubmittedImport, String> {
-        let keys = self.model.next_numbers(ROW_BATCH);
-        let paths = vec![self.create_import_file(folder, &keys).map_err(|error| error.to_string())?];
+    /// Returns the id of the job.
+    async fn try_submit_import(&self, folder: &str, keys: &[i64], idempotency_key: &str) -> Result<String, String> {
+        let paths = vec![self.create_import_file(folder, keys).map_err(|error| error.to_string())?];
         let mut request = ImportRequestInternal { files: vec![ImportFile { id: 0, paths }], ..self.collection.clone() };
         if let Some(partition) = self.partitions.last() {
             request.partition_i_ds = vec![partition.id];
         }
+        let mut request = tonic::Request::new(request);
+        if !idempotency_key.is_empty() {
+            request.metadata_mut().insert("idempotency-key", idempotency_key.parse().map_err(|_| "a bad key")?);
+        }
         let mut datacoord = DataCoordClient::new(channel(&self.site.any_healthy().internal));
         let result = with_timeout(datacoord.import_v2(request)).await;
-        match result.and_then(|response| check_status(response.status).map(|()| response.job_id)) {
-            Ok(job_id) => Ok(SubmittedImport { job_id, keys }),
-            Err(error) => {
-                self.model.uncertain_rows.extend(keys);
-                Err(format!("{error:?}"))
-            }
-        }
+        let job_id = result.and_then(|response| check_status(response.status).map(|()| response.job_id));
+        job_id.map_err(|error| format!("{error:?}"))
     }
 
     pub async fn await_import(&mut self, SubmittedImport { job_id, keys }: SubmittedImport) -> Result<()> {

@@ -1,6 +1,7 @@
 //! Tests of bulk imports: examples, and random orderings of results, failures and retries.
 
 mod examples;
+mod keys;
 mod random;
 mod two_phases;
 

@@ -234,6 +234,11 @@ pub fn imports(picker: &mut Picker<'_>) -> Option<Command> {
         let collection = picker.collection()?;
         let submit = imports::submit(&collection, &[picker.partition_of(collection.id)?]);
         let submit = SubmitImport { files: picker.some(&submit.files, 2), ..submit };
+        if submit.files.len() > 1 {
+            let key = IdempotencyKey::new("k", submit.files.iter().flatten(), &submit.partitions).ok()?;
+            let once = SubmitImportOnce { submit, has_two_phases: false, key };
+            return Some(Command::Import(ImportCommand::SubmitOnce(Box::new(once))));
+        }
         return Some(Command::Import(ImportCommand::Submit(Box::new(submit))));
     };
     let tasks = IMPORT_TASKS.page(&picker.world.tables, &job, None, usize::MAX).unwrap();

@@ -61,6 +61,7 @@ pub const IMPORT_ENTRIES: &[(&str, &str)] = &[
     ("import_submit_in_two_phases", "01170c02010401030101016601016b01760105"),
     ("import_commit", "01170d02"),
     ("import_abort", "01170e02"),
+    ("import_submit_once", "01170f02010401030101016601016b017601050001690106"),
 ];
 
 pub const GARBAGE_ENTRIES: &[(&str, &str)] = &[
@@ -138,6 +139,7 @@ pub const KEYS: &[(&str, &str)] = &[
     ("import input", "e98000000000000001"),
     ("import task", "ea80000000000000018000000000000002"),
     ("open import", "eb8000000000000001"),
+    ("import key", "ec800000000000000176"),
     ("garbage", "f0"),
     ("garbage ownership", "f6"),
     ("garbage run", "f18000000000000001"),

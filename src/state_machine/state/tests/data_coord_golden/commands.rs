@@ -152,9 +152,14 @@ pub fn import_commands() -> Vec<ImportCommand> {
         ImportCommand::Drop { job: 1 },
         ImportCommand::Size { job: 1, segment_bytes: 2 },
         ImportCommand::Retry { job: 1, reason: "r".into() },
-        ImportCommand::SubmitInTwoPhases(Box::new(submit)),
+        ImportCommand::SubmitInTwoPhases(Box::new(submit.clone())),
         ImportCommand::Commit { job: 1 },
         ImportCommand::Abort { job: 1 },
+        ImportCommand::SubmitOnce(Box::new(SubmitImportOnce {
+            submit,
+            has_two_phases: false,
+            key: IdempotencyKey { key: "i".into(), digest: vec![6] },
+        })),
     ]
 }
 

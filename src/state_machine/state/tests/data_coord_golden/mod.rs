@@ -170,6 +170,7 @@ fn keys() {
         ("import input", imports::IMPORT_INPUTS.key(&1)),
         ("import task", imports::IMPORT_TASKS.key(&(1, 2))),
         ("open import", imports::OPEN_IMPORTS.key(&1)),
+        ("import key", imports::IMPORT_KEYS.key(&(1, name()))),
         ("garbage", garbage::GARBAGE.key(&())),
         ("garbage ownership", garbage::OWNERSHIP.key(&())),
         ("garbage run", garbage::RUNS.key(&1)),
