@@ -141,11 +141,13 @@ impl CompactionConfig {
             ("compaction.segment_bytes", self.segment_bytes, SEGMENT_BYTES_RANGE),
             ("compaction.disk_segment_bytes", self.disk_segment_bytes, SEGMENT_BYTES_RANGE),
         ];
-        let ratios = [
+        let fractions = [
             ("compaction.small_ratio", self.small_ratio),
             ("compaction.full_ratio", self.full_ratio),
-            ("compaction.expansion_ratio", self.expansion_ratio),
             ("compaction.rewrite_ratio", self.rewrite_ratio),
+        ];
+        let ratios = [
+            ("compaction.expansion_ratio", self.expansion_ratio),
             ("compaction.data_node_memory_factor", self.data_node_memory_factor),
             ("compaction.query_node_memory_factor", self.query_node_memory_factor),
         ];
@@ -154,6 +156,7 @@ impl CompactionConfig {
             ("compaction.clustering_max_ratio", self.clustering_max_ratio),
         ];
         let errors = bounded.into_iter().filter_map(check_range).chain(ratios.into_iter().filter_map(check_ratio));
+        let errors = errors.chain(fractions.into_iter().filter_map(check_fraction));
         errors.chain(clustering.into_iter().filter_map(check_clustering_ratio)).collect()
     }
 }
@@ -168,6 +171,11 @@ pub(super) fn check_range(
 /// Returns `(key, reason)` if the ratio is negative or not finite.
 pub(super) fn check_ratio((key, value): (&'static str, f64)) -> Option<(&'static str, String)> {
     (!(0.0..=f64::MAX).contains(&value)).then(|| (key, format!("{value} must be a number of 0 or more")))
+}
+
+/// Returns `(key, reason)` if the value is no share of a whole.
+pub(super) fn check_fraction((key, value): (&'static str, f64)) -> Option<(&'static str, String)> {
+    (!(0.0..=1.0).contains(&value)).then(|| (key, format!("{value} must be from 0 to 1")))
 }
 
 /// Rejects a tiny ratio, with which clustering would create a segment for nearly every key.

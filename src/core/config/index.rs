@@ -7,7 +7,7 @@ use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
 
-use super::compaction::check_ratio;
+use super::compaction::{check_fraction, check_ratio};
 
 /// Defaults for Knowhere, Milvus' vector index engine, copied from the `knowhere` section of the stock milvus.yaml.
 const ENGINE_PARAMS: [(&str, &str); 9] = [
@@ -143,12 +143,12 @@ impl IndexConfig {
 
     /// Returns a `(key, reason)` pair for each invalid setting. Rules of specific index types are not checked here.
     pub(super) fn validate(&self) -> Vec<(&'static str, String)> {
-        let ratios = [
+        let threads = check_ratio(("index.diskann.build_threads_ratio", self.diskann.build_threads_ratio));
+        let fractions = [
             ("index.diskann.pq_code_ratio", self.diskann.pq_code_ratio),
-            ("index.diskann.build_threads_ratio", self.diskann.build_threads_ratio),
             ("index.diskann.search_cache_ratio", self.diskann.search_cache_ratio),
         ];
-        ratios.into_iter().filter_map(check_ratio).collect()
+        fractions.into_iter().filter_map(check_fraction).chain(threads).collect()
     }
 }
 

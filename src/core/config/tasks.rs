@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
-use super::compaction::{check_range, check_ratio};
+use super::compaction::{check_fraction, check_range};
 
 const POSITIVE: RangeInclusive<u64> = 1..=i64::MAX.unsigned_abs();
 
@@ -130,6 +130,6 @@ impl TasksConfig {
         let errors = positive.into_iter().filter_map(|(key, value)| check_range((key, value, POSITIVE)));
         let ratios =
             [("tasks.json_column_ratio", self.json_column_ratio), ("tasks.lob_rewrite_ratio", self.lob_rewrite_ratio)];
-        errors.chain(ratios.into_iter().filter_map(check_ratio)).collect()
+        errors.chain(ratios.into_iter().filter_map(check_fraction)).collect()
     }
 }

@@ -233,3 +233,17 @@ fn misspelt_level_does_not_silence_logging() {
         assert_eq!(warnings.contains("is not a level") && warnings.contains("--log-level"), is_warned, "{warnings}");
     }
 }
+
+#[test]
+fn a_fraction_above_one_is_refused() {
+    const MULTIPLES: [&str; 4] =
+        ["expansion_ratio", "clustering_preferred_ratio", "clustering_max_ratio", "build_threads_ratio"];
+    let settings = load(MINIMAL, &[], &[]).unwrap().settings();
+    let ratios = settings.keys().filter(|key| key.ends_with("_ratio") || key.ends_with("_fraction"));
+    let fractions: Vec<&String> = ratios.filter(|key| !MULTIPLES.iter().any(|name| key.ends_with(name))).collect();
+    assert!(fractions.len() >= 9, "{fractions:?}");
+    for key in fractions {
+        let accepts = |value| load(MINIMAL, &[(&variable_name(key), value)], &[]).is_ok();
+        assert!(accepts("1") && !accepts("1.01") && !accepts("-0.1"), "{key}");
+    }
+}
