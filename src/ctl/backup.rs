@@ -31,8 +31,8 @@ Waits until the backup is verified. --timeout limits each wait for the leader, n
 JSON: one of the backups of `backup list`";
 const LIST_JSON: &str = "\
 With a node's configuration, it lists all backups at its backup.url instead (offline).
-JSON: {\"backups\": [{\"name\", \"time_ms\", \"bytes\", \"index\", \"cluster_id\", \"node_id\", \"missing\": bool}]}
-      the newest first";
+JSON: {\"backups\": [{\"name\", \"time_ms\", \"bytes\", \"index\", \"cluster_id\", \"node_id\", \"missing\": bool,
+      \"fault\": why its last verification failed, or null}]}, the newest first";
 const VERIFY_JSON: &str = "\
 With a node's configuration, it runs locally, in TMPDIR (offline).
 The exit code is 1 if the backup cannot be restored, or if a file is missing.
@@ -301,11 +301,21 @@ struct BackupView {
     cluster_id: String,
     node_id: u64,
     missing: bool,
+    fault: Option<String>,
 }
 
 impl From<Backup> for BackupView {
-    fn from(Backup { name, begun_ms, bytes, index, cluster_id, node_id, .. }: Backup) -> Self {
-        BackupView { name, time_ms: begun_ms, bytes, index, cluster_id, node_id, missing: false }
+    fn from(Backup { name, begun_ms, bytes, index, cluster_id, node_id, fault, .. }: Backup) -> Self {
+        BackupView {
+            name,
+            time_ms: begun_ms,
+            bytes,
+            index,
+            cluster_id,
+            node_id,
+            missing: false,
+            fault: super::data::non_empty(fault),
+        }
     }
 }
 
@@ -323,8 +333,12 @@ struct BackupList {
 impl Report for BackupList {
     fn table(&self) -> String {
         let row = |view: &BackupView| {
-            let (name, state) = (view.name.clone(), if view.missing { "missing" } else { "kept" }.to_owned());
-            vec![name, format_time(view.time_ms), view.bytes.to_string(), view.node_id.to_string(), state]
+            let state = match &view.fault {
+                _ if view.missing => "missing".to_owned(),
+                Some(fault) => format!("failed its verification: {}", one_line(fault)),
+                None => "kept".to_owned(),
+            };
+            vec![view.name.clone(), format_time(view.time_ms), view.bytes.to_string(), view.node_id.to_string(), state]
         };
         table(&["NAME", "TIME", "BYTES", "NODE", "STATE"], self.backups.iter().map(row))
     }

@@ -145,6 +145,8 @@ async fn a_failed_backup_is_shown_and_costs_no_good_one() {
     let piece = dir.join(format!("{good}.000000.part"));
     fs::write(&piece, [fs::read(&piece).unwrap(), vec![0]].concat()).unwrap();
     cluster.ctl(&["backup", "verify"]).await.fails_with(1, "damaged");
+    assert!(cluster.ctl(&["backup", "list"]).await.ok().stdout.contains("failed its verification"));
+    wait_for_health(&cluster, "Degraded", "is damaged").await;
     let next = back_up(&cluster).await;
     wait_for_files(&dir, &[&next]).await;
     wait_for_health(&cluster, "Healthy", &next).await;

@@ -3,7 +3,7 @@
 //!
 //! - `task` decides when a backup is due, and `write` creates it.
 //! - `retention` deletes old backups; `owner` detects other clusters that still use them.
-//! - `service` is the operator API; `status` reports health and metrics.
+//! - `service` is the operator API; `verdict` records its verifications; `status` reports health and metrics.
 
 mod owner;
 mod retention;
@@ -12,6 +12,7 @@ mod status;
 mod task;
 #[cfg(test)]
 mod tests;
+mod verdict;
 mod write;
 
 use std::collections::BTreeSet;

@@ -5,13 +5,13 @@ use roost_core::cluster::call_error::{CallError, to_grpc};
 use roost_core::cluster::method_table::{ApiKind, MethodSpec, MethodTable};
 use roost_core::error::Rejection;
 use roost_core::pb::backup::*;
-use roost_core::state::backup::{self, BackupCommand, BackupReply};
+use roost_core::state::backup::{BackupCommand, BackupReply};
 use roost_core::state::{Command, Reply};
-use roost_core::vault::{BackupStore, NO_URL, verify};
+use roost_core::vault::NO_URL;
 use tonic::{Request, Response, Status};
 
+use super::BackupService;
 use super::retention::BackupCatalog;
-use super::{BackupContext, BackupService};
 
 type RpcResult<T> = Result<Response<T>, Status>;
 
@@ -41,6 +41,7 @@ impl BackupService {
     /// Verification can outlast an RPC, so the first call starts it in the background and later calls poll it.
     fn poll_verification(
         &self,
+        call: Call,
         VerifyBackupRequest { name, ticket }: VerifyBackupRequest,
     ) -> Result<Option<Verification>, Status> {
         let mut jobs = self.ctx.verifications.lock();
@@ -53,25 +54,14 @@ impl BackupService {
             jobs.remove(finished);
         }
         jobs.push((ticket, None));
-        let ctx = self.ctx.clone();
+        let service = self.clone();
         tokio::spawn(async move {
-            let result = ctx.verify(name).await;
-            if let Some((_, slot)) = ctx.verifications.lock().iter_mut().find(|(id, _)| *id == ticket) {
+            let result = service.verify_and_record(call, name).await;
+            if let Some((_, slot)) = service.ctx.verifications.lock().iter_mut().find(|(id, _)| *id == ticket) {
                 *slot = Some(result);
             }
         });
         Ok(None)
-    }
-}
-
-impl BackupContext {
-    async fn verify(&self, mut name: String) -> Result<Verification, String> {
-        let (store, scratch) = (BackupStore::open(&self.config).await?, self.acquire_scratch_dir().await?);
-        if name.is_empty() {
-            let retained = self.read(backup::list_retained).map_err(|error| error.to_string())?;
-            name = retained.into_iter().next().ok_or("there is no backup")?.name;
-        }
-        verify(&self.config, &store, &store.backup(&name).await?, scratch).await
     }
 }
 
@@ -100,7 +90,8 @@ impl backups_server::Backups for BackupService {
     }
 
     async fn verify_backup(&self, request: Request<VerifyBackupRequest>) -> RpcResult<VerifyBackupResponse> {
-        Ok(Response::new(VerifyBackupResponse { verification: self.poll_verification(request.into_inner())? }))
+        let verification = self.poll_verification(Call::from_request(&request)?, request.into_inner())?;
+        Ok(Response::new(VerifyBackupResponse { verification }))
     }
 
     async fn remove_backup(&self, request: Request<RemoveBackupRequest>) -> RpcResult<RemoveBackupResponse> {

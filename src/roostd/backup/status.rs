@@ -42,6 +42,8 @@ pub enum BackupProblem {
         "backup {name}, which node {node} wrote, is not at {url}: it was deleted, or the nodes do not share the folder"
     )]
     Missing { name: String, node: u64, url: String },
+    #[error("backup {name} has failed its verification: {fault}")]
+    Faulty { name: String, fault: String },
 }
 
 impl BackupService {
@@ -80,6 +82,9 @@ impl BackupService {
         let mut expected = retained.iter().filter(|backup| catalog.is_own(&backup.name) && backup.url == url);
         if let Some(lost) = expected.find(|backup| status.missing.contains(&backup.name)) {
             problems.push(BackupProblem::Missing { name: lost.name.clone(), node: lost.node_id, url: url.clone() });
+        }
+        if let Some(backup) = retained.iter().find(|row| !row.fault.is_empty() && !status.missing.contains(&row.name)) {
+            problems.push(BackupProblem::Faulty { name: backup.name.clone(), fault: backup.fault.clone() });
         }
         let newest = retained.first().map_or("none", |backup| backup.name.as_str());
         Ok(Some((problems, format!("{} are kept, the newest is {newest}", retained.len()))))

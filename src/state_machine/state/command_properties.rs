@@ -337,6 +337,7 @@ fn backup(command: &BackupCommand) -> Properties {
     match command {
         // A backup to external storage matters most when the local disks are full or failing.
         Request | Begin { .. } | Keep(_) | Fail { .. } | Remove { .. } | Configure { .. } => since(10).frees_space(),
+        Verified { .. } => since(13).idempotent().frees_space(),
     }
 }
 

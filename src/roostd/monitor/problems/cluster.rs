@@ -192,6 +192,11 @@ pub(super) fn backup(finding: &BackupProblem) -> ProblemDraft {
             "Old backups cannot be removed, and use space",
             "Allow the nodes to delete at backup.url. Roost tries again by itself.",
         ),
+        BackupProblem::Faulty { .. } => (
+            "faulty backup",
+            "A backup has failed its verification, so a restore of it may fail",
+            "Remove the cause and verify it again. If it is damaged, write a new one and remove this one.",
+        ),
         BackupProblem::Missing { .. } => (
             "missing backup",
             "A backup is missing, and cannot be restored",

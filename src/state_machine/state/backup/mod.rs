@@ -67,6 +67,11 @@ pub enum BackupCommand {
     Configure {
         drop_tolerance_ms: u64,
     },
+    /// Records the result of an operator's verification. `fault` is empty if the backup has passed.
+    Verified {
+        name: String,
+        fault: String,
+    },
 }
 
 /// Variants are stored by index: only append them, never reorder, change or remove them.
@@ -91,6 +96,7 @@ impl BackupCommand {
             BackupCommand::Fail { .. } => "fail_backup",
             BackupCommand::Remove { .. } => "remove_backup",
             BackupCommand::Configure { .. } => "configure_backups",
+            BackupCommand::Verified { .. } => "record_backup_verification",
         }
     }
 
@@ -107,6 +113,12 @@ impl BackupCommand {
             BackupCommand::Fail { reason } => fail(ctx, &mut registry, reason),
             BackupCommand::Remove { name } => remove(ctx, &mut registry, name)?,
             BackupCommand::Configure { drop_tolerance_ms } => registry.drop_tolerance_ms = Some(*drop_tolerance_ms),
+            BackupCommand::Verified { name, fault } => {
+                if let Some(row) = BACKUPS.get(ctx.txn, name)? {
+                    let fault = fault.chars().take(MAX_FAILURE_CHARS).collect();
+                    BACKUPS.put(ctx.txn, name, &store::Backup { fault, ..row });
+                }
+            }
         }
         registry.revision = registry.revision.wrapping_add(1);
         BACKUP_REGISTRY.put(ctx.txn, &(), &registry);
@@ -125,6 +137,9 @@ impl fmt::Display for BackupCommand {
             }
             BackupCommand::Fail { reason } => write!(f, "fail backup: {}", reason.escape_debug()),
             BackupCommand::Remove { name } => write!(f, "remove backup {}", name.escape_debug()),
+            BackupCommand::Verified { name, fault } => {
+                write!(f, "verified backup {}: {}", name.escape_debug(), fault.escape_debug())
+            }
             BackupCommand::Configure { drop_tolerance_ms } => {
                 write!(f, "configure backups drop_tolerance_ms={drop_tolerance_ms}")
             }

@@ -172,6 +172,7 @@ fn stored_bytes_are_pinned() {
         (BackupCommand::Fail { reason: "r".into() }, "011a030172"),
         (BackupCommand::Remove { name: "n".into() }, "011a04016e"),
         (BackupCommand::Configure { drop_tolerance_ms: 5 }, "011a0505"),
+        (BackupCommand::Verified { name: "n".into(), fault: "f".into() }, "011a06016e0166"),
     ] {
         assert_eq!(hex(codec::encode(&Command::Backup(command)).unwrap()), golden);
     }

@@ -1,0 +1,46 @@
+//! Stores the result of an operator's verification with its backup, so that lists and health checks show it.
+
+use std::time::Instant;
+
+use roost_core::cluster::call::Call;
+use roost_core::cluster::call_error::CallError;
+use roost_core::limits;
+use roost_core::pb::backup::Verification;
+use roost_core::state::Command;
+use roost_core::state::backup::{self, BACKUPS, BackupCommand};
+use roost_core::vault::{BackupStore, verify};
+
+use super::BackupService;
+
+impl BackupService {
+    /// Verifies a backup, by default the newest one. The verification may outlast `call`.
+    pub(super) async fn verify_and_record(&self, call: Call, mut name: String) -> Result<Verification, String> {
+        let ctx = &self.ctx;
+        let store = BackupStore::open(&ctx.config).await?;
+        let scratch = ctx.acquire_scratch_dir().await?;
+        if name.is_empty() {
+            let retained = ctx.read(backup::list_retained).map_err(|error| error.to_string())?;
+            name = retained.into_iter().next().ok_or("there is no backup")?.name;
+        }
+        let result = async { verify(&ctx.config, &store, &store.backup(&name).await?, scratch).await }.await;
+        let fault = match &result {
+            Ok(Verification { missing_files: 0, .. }) => String::new(),
+            Ok(found) => format!("the object store lacks {} of its {} files", found.missing_files, found.files),
+            Err(reason) => reason.clone(),
+        };
+        let call = Call { deadline: Instant::now() + limits::CALL_TIMEOUT_DEFAULT, ..call };
+        if let Err(error) = self.record(&call, name, fault).await {
+            tracing::warn!(?error, "could not record the verification of a backup");
+        }
+        result
+    }
+
+    async fn record(&self, call: &Call, name: String, fault: String) -> Result<(), CallError> {
+        let is_news = self.ctx.read(|read| BACKUPS.get(read, &name))?.is_some_and(|row| row.fault != fault);
+        let command = Command::Backup(BackupCommand::Verified { name, fault });
+        if is_news && self.metastore.local_view()?.apply_version()? >= command.min_apply_version() {
+            self.metastore.propose(call, command, Ok).await?;
+        }
+        Ok(())
+    }
+}
