@@ -19,7 +19,8 @@ use roost_core::state::access::ROOT;
 
 const JSON_HELP: &str =
     "JSON: {\"grants\": [{\"role\", \"privilege\", \"database\", \"object\", \"type\", \"grantor\", \"condition\"}]}";
-const EXPLAIN_JSON: &str = "JSON: {\"allowed\", \"reason\", \"grants\": [{\"role\", ..., \"holds\"}]}";
+const EXPLAIN_JSON: &str =
+    "JSON: {\"allowed\", \"depends_on_address\", \"reason\", \"grants\": [{\"role\", ..., \"holds\"}]}";
 const DONE_JSON: &str = "JSON: {\"kind\": \"grant\", \"name\", \"done\"}";
 const CONDITION_HELP: &str = "\
 A condition is a CEL expression over user, database, collection, address (the client's), time (\"HH:MM\", UTC)
@@ -194,6 +195,7 @@ struct Grants {
 #[derive(Debug, Serialize)]
 struct Explanation {
     allowed: bool,
+    depends_on_address: bool,
     reason: String,
     grants: Vec<GrantView>,
 }
@@ -228,11 +230,11 @@ impl GrantView {
 
 impl From<ExplainResponse> for Explanation {
     fn from(response: ExplainResponse) -> Self {
-        let ExplainResponse { allowed, reason, grants } = response;
+        let ExplainResponse { allowed, depends_on_address, reason, grants } = response;
         let view = |relevant: roost_core::pb::access::RelevantGrant| {
             GrantView::new(relevant.grant.unwrap_or_default(), Some(relevant.holds))
         };
-        Explanation { allowed, reason, grants: grants.into_iter().map(view).collect() }
+        Explanation { allowed, depends_on_address, reason, grants: grants.into_iter().map(view).collect() }
     }
 }
 
@@ -244,7 +246,8 @@ impl Report for Grants {
 
 impl Report for Explanation {
     fn table(&self) -> String {
-        let decision = format!("{}: {}", if self.allowed { "allowed" } else { "denied" }, self.reason);
+        let refusal = if self.depends_on_address { "depends" } else { "denied" };
+        let decision = format!("{}: {}", if self.allowed { "allowed" } else { refusal }, self.reason);
         if self.grants.is_empty() {
             return decision;
         }
@@ -274,7 +277,7 @@ mod tests {
             condition: "weekday < 6".into(),
         };
         let relevant = roost_core::pb::access::RelevantGrant { grant: Some(grant), holds: false };
-        let response = ExplainResponse { allowed: false, reason: "why".into(), grants: vec![relevant] };
+        let response = ExplainResponse { reason: "why".into(), grants: vec![relevant], ..Default::default() };
         let expected = "denied: why\n\
                         ROLE    PRIVILEGE  ON         TYPE        CONDITION    HOLDS\n\
                         reader  Search     default.*  Collection  weekday < 6  no";

@@ -257,14 +257,14 @@ def test_conditions_and_explanations_by_roostctl(secured, root, everywhere, user
     for client in everywhere:
         denied(lambda: insert(client), "PrivilegeInsert", user)
     why = secured.command("ctl", "grant", "explain", user, "Insert", *place, "--address", "127.0.0.1")
-    assert why.startswith("denied: there are matching grants, but none of their conditions holds"), why
+    assert why.startswith("denied: Insert needs a grant without a condition"), why
     secured.command("ctl", "grant", "condition", user, "Insert", *place, f"user == '{user}' && address == '127.0.0.1'")
     for client in everywhere:
         with pytest.raises(MilvusException) as error:
             insert(client)
         assert error.value.code == 2
     why = secured.command("ctl", "grant", "explain", user, "Insert", *place, "--address", "127.0.0.1")
-    assert why.startswith(f"allowed: the role {user} has Insert on default.{name}"), why
+    assert why.startswith("denied: Insert needs a grant without a condition") and why.strip().endswith("yes"), why
     with pytest.raises(AssertionError, match="the condition is refused"):
         secured.command("ctl", "grant", "condition", user, "Insert", *place, "usr == 'a'")
     root.drop_collection(name, timeout=CALL_SECONDS)

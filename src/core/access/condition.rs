@@ -119,6 +119,10 @@ impl Condition {
         &self.source
     }
 
+    pub fn reads_address(&self) -> bool {
+        self.program.references().has_variable("address")
+    }
+
     pub fn holds(&self, ctx: &ConditionContext<'_>) -> bool {
         match self.evaluate(ctx) {
             Ok(Value::Bool(holds)) => holds,

@@ -4,11 +4,18 @@ use super::condition::ConditionContext;
 use super::grants::api_name;
 use super::policy::{Permission, compile_grant};
 use super::policy_cache::AccessPolicy;
+use super::privilege::{Privilege, PrivilegeSet};
+use crate::error::Rejection;
 use crate::state::access::{ADMIN, GrantKey, ObjectType, PUBLIC, ROOT};
+
+/// The privileges of the calls that Roost passes on to proxies, which do not see grants with a condition.
+const CHECKED_BY_PROXIES: [&str; 6] = ["Insert", "Upsert", "Delete", "Search", "Query", "Import"];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AccessExplanation {
     pub allowed: bool,
+    /// No address was given, and a condition on it decides. `allowed` is then false.
+    pub depends_on_address: bool,
     /// One sentence for the operator.
     pub reason: String,
     /// The grants that cover the request; those that allow it come first.
@@ -32,7 +39,8 @@ pub fn explain(
     ctx: &ConditionContext<'_>,
     root_needs_grants: bool,
 ) -> AccessExplanation {
-    let decision = |allowed, reason: String| AccessExplanation { allowed, reason, grants: Vec::new() };
+    let decision =
+        |allowed, reason: String| AccessExplanation { allowed, depends_on_address: false, reason, grants: Vec::new() };
     let Some(user_policy) = policy.user(user) else {
         return decision(false, format!("there is no user {user}"));
     };
@@ -47,6 +55,7 @@ pub fn explain(
     }
     let roles = std::iter::once(policy.public()).chain(user_policy.roles.iter().map(AsRef::as_ref));
     let mut grants = Vec::new();
+    let mut needs_address = false;
     for (key, condition) in roles.flat_map(|role| role.grants()) {
         let matches = |entry: &super::policy::PolicyEntry<'_>| {
             entry.object_type == required.object_type
@@ -55,14 +64,39 @@ pub fn explain(
                 && (entry.object == "*" || entry.object == required.object)
         };
         if compile_grant(key, policy.groups()).iter().any(matches) {
-            let holds = condition.as_ref().is_none_or(|condition| condition.holds(ctx));
+            let is_open = ctx.address.is_empty() && condition.as_ref().is_some_and(|item| item.reads_address());
+            needs_address |= is_open;
+            let holds = !is_open && condition.as_ref().is_none_or(|condition| condition.holds(ctx));
             let condition = condition.as_ref().map(|condition| condition.source().to_owned()).unwrap_or_default();
             grants.push(MatchingGrant { key: key.clone(), condition, holds });
         }
     }
-    grants.sort_by_key(|grant| !grant.holds);
+    grants.sort_by_key(|grant| (!grant.holds, !grant.condition.is_empty()));
     let (allowed, reason) = decide(user, required, grants.first());
-    AccessExplanation { allowed, reason, grants }
+    let has_only_conditions = grants.first().is_some_and(|grant| !grant.condition.is_empty());
+    let name = required.privilege.name();
+    if has_only_conditions && CHECKED_BY_PROXIES.contains(&name) {
+        let reason = format!("{name} needs a grant without a condition, because Milvus' proxies check it too");
+        return AccessExplanation { grants, ..decision(false, reason) };
+    }
+    if needs_address && !allowed {
+        let reason = "a matching grant has a condition on the client's address; name one to decide".to_owned();
+        return AccessExplanation { grants, depends_on_address: true, ..decision(false, reason) };
+    }
+    AccessExplanation { grants, ..decision(allowed, reason) }
+}
+
+/// Finds a privilege by its exact name. The error suggests the one that was probably meant.
+pub(super) fn find_privilege(name: &str) -> Result<Privilege, Rejection> {
+    let is_like = |privilege: &Privilege| {
+        [privilege.name(), privilege.stored_name()].iter().any(|known| known.eq_ignore_ascii_case(name))
+    };
+    let advice = match PrivilegeSet::ALL.iter().find(|privilege| !privilege.is_group() && is_like(privilege)) {
+        Some(privilege) if privilege.name() == name => return Ok(privilege),
+        Some(privilege) => format!("did you mean {}?", privilege.name()),
+        None => "privilege groups are not accepted here".to_owned(),
+    };
+    Err(Rejection::invalid(format!("there is no privilege {name} ({advice})")))
 }
 
 fn decide(user: &str, required: &Permission<'_>, first: Option<&MatchingGrant>) -> (bool, String) {

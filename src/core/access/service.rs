@@ -88,9 +88,7 @@ impl GrantService {
 
     async fn explain(&self, call: &Call, request: ExplainRequest) -> Result<ExplainResponse, CallError> {
         let ExplainRequest { user, privilege: name, database, object, address, at_ms } = request;
-        let unknown =
-            || Rejection::invalid(format!("there is no privilege {name} (privilege groups are not accepted here)"));
-        let privilege = Privilege::from_name(&name).filter(|privilege| !privilege.is_group()).ok_or_else(unknown)?;
+        let privilege = super::explain::find_privilege(&name)?;
         let database = if database.is_empty() { DEFAULT_DATABASE } else { &database };
         let object = if object.is_empty() { ANY } else { &object };
         self.raft.read_barrier(call.deadline).await?;
@@ -109,7 +107,8 @@ impl GrantService {
             holds: relevant.holds,
         };
         let grants = explanation.grants.into_iter().map(relevant).collect();
-        Ok(ExplainResponse { allowed: explanation.allowed, reason: explanation.reason, grants })
+        let depends_on_address = explanation.depends_on_address;
+        Ok(ExplainResponse { allowed: explanation.allowed, depends_on_address, reason: explanation.reason, grants })
     }
 }
 
