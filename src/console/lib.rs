@@ -130,9 +130,10 @@ impl Console {
 }
 
 /// Builds the response body. The JSON documents that `roostctl` printed are embedded verbatim.
-fn outcome_json(CommandOutput { documents, notes, error, exit_code }: &CommandOutput) -> String {
-    let (output, notes, error) = (documents.join(","), json!(notes), json!(error));
-    format!(r#"{{"exit_code":{exit_code},"error":{error},"notes":{notes},"output":[{output}]}}"#)
+fn outcome_json(CommandOutput { documents, texts, notes, error, exit_code }: &CommandOutput) -> String {
+    let output = documents.join(",");
+    let [texts, notes, error] = [json!(texts), json!(notes), json!(error)];
+    format!(r#"{{"exit_code":{exit_code},"error":{error},"notes":{notes},"texts":{texts},"output":[{output}]}}"#)
 }
 
 async fn read_json<T: DeserializeOwned>(body: Body) -> Result<T, HttpError> {

@@ -6,7 +6,7 @@ use serde::Serialize;
 use super::Context;
 use super::confirm::confirm;
 use super::exit::CtlError;
-use super::output::{DoneReport, Report, format_pairs, warn};
+use super::output::{DoneReport, Report, drop_outcome, format_pairs, warn};
 use roost_core::pb::milvus::{
     AlterAliasRequest, CreateAliasRequest, DescribeAliasRequest, DropAliasRequest, ListAliasesRequest,
 };
@@ -90,8 +90,8 @@ pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
     }
 }
 
-fn print_done(ctx: &Context, name: &str, done: &'static str) -> Result<(), CtlError> {
-    ctx.output.print(&DoneReport { kind: "alias", name, done })
+fn print_done(ctx: &Context, database: &str, name: &str, done: &'static str) -> Result<(), CtlError> {
+    ctx.output.print(&DoneReport { kind: "alias", name, done }.in_database(database))
 }
 
 async fn list(ctx: &Context, db_name: String, collection_name: String) -> Result<(), CtlError> {
@@ -110,24 +110,28 @@ async fn describe(ctx: &Context, db_name: String, alias: String) -> Result<(), C
 
 async fn create(ctx: &Context, db_name: String, collection_name: String, alias: &str) -> Result<(), CtlError> {
     let session = ctx.dialer.with_leader().await?;
-    let request = CreateAliasRequest { db_name, collection_name, alias: alias.to_owned(), ..Default::default() };
+    let request =
+        CreateAliasRequest { db_name: db_name.clone(), collection_name, alias: alias.to_owned(), ..Default::default() };
     session.call_root(request, async |mut client, req| client.create_alias(req).await).await?;
-    print_done(ctx, alias, "created")
+    print_done(ctx, &db_name, alias, "created")
 }
 
 async fn alter(ctx: &Context, db_name: String, collection_name: String, alias: &str) -> Result<(), CtlError> {
     let session = ctx.dialer.with_leader().await?;
-    let request = AlterAliasRequest { db_name, collection_name, alias: alias.to_owned(), ..Default::default() };
+    let request =
+        AlterAliasRequest { db_name: db_name.clone(), collection_name, alias: alias.to_owned(), ..Default::default() };
     session.call_root(request, async |mut client, req| client.alter_alias(req).await).await?;
-    print_done(ctx, alias, "altered")
+    print_done(ctx, &db_name, alias, "altered")
 }
 
 async fn drop(ctx: &Context, db_name: String, alias: &str) -> Result<(), CtlError> {
     confirm(ctx.yes, &format!("Drop alias {alias} of database {db_name}?"))?;
     let session = ctx.dialer.with_leader().await?;
-    let request = DropAliasRequest { db_name, alias: alias.to_owned(), ..Default::default() };
+    let request = ListAliasesRequest { db_name: db_name.clone(), ..Default::default() };
+    let known = session.call_root(request, async |mut client, req| client.list_aliases(req).await).await?;
+    let request = DropAliasRequest { db_name: db_name.clone(), alias: alias.to_owned(), ..Default::default() };
     session.call_root(request, async |mut client, req| client.drop_alias(req).await).await?;
-    print_done(ctx, alias, "dropped")
+    print_done(ctx, &db_name, alias, drop_outcome(known.aliases.iter().any(|name| name == alias)))
 }
 
 #[derive(Debug, Serialize)]

@@ -19,6 +19,7 @@ use roost_core::client::data::{
     RestoreJob, SnapshotName, SnapshotPin, UnpinCollectionSnapshotRequest,
 };
 use roost_core::limits;
+use roost_core::state::name::QualifiedName;
 
 const LIST_JSON: &str = "\
 JSON: {\"snapshots\": [{\"name\", \"id\", \"database\", \"collection\", \"collection_id\", \"state\", \"description\",
@@ -210,7 +211,8 @@ pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
 }
 
 async fn remove(ctx: &Context, snapshot: SnapshotArgs) -> Result<(), CtlError> {
-    let (name, collection) = (one_line(&snapshot.name), one_line(&snapshot.collection));
+    let name = one_line(&snapshot.name);
+    let collection = one_line(&QualifiedName::new(&snapshot.scope.db, &snapshot.collection).to_string());
     confirm(ctx.yes, &format!("Drop snapshot {name} of collection {collection}?"))?;
     let rpc = |mut client: Client, request| async move { client.drop_collection_snapshot(request).await };
     if !call(ctx, Route::Leader, SnapshotName::from(snapshot), rpc).await?.changed {
@@ -312,7 +314,7 @@ impl Report for ListRestoreJobsResponse {
             vec![
                 job.id.to_string(),
                 one_line(&job.snapshot),
-                format!("{}.{}", job.database, job.collection),
+                QualifiedName::new(&job.database, &job.collection).to_string(),
                 job.state.clone(),
                 format!("{} of {}", job.copied_segments, job.segments),
                 format_time(job.created_ms),
@@ -328,7 +330,7 @@ impl Report for ListRestoreJobsResponse {
             vec![
                 job.id.to_string(),
                 one_line(&job.snapshot),
-                format!("{}.{}", job.database, job.collection),
+                QualifiedName::new(&job.database, &job.collection).to_string(),
                 job.state.clone(),
                 format!("{} of {}", job.copied_files, job.files),
                 one_line(&job.metadata_uri),

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use super::confirm::confirm;
 use super::exit::CtlError;
-use super::output::{DoneReport, Report, format_pairs, table};
+use super::output::{DoneReport, Report, drop_outcome, format_pairs, table};
 use super::tso::format_ts;
 use super::{Context, property};
 use roost_core::pb::common::KeyValuePair;
@@ -106,9 +106,11 @@ async fn alter(ctx: &Context, name: &str, set: Vec<KeyValuePair>, unset: Vec<Str
 async fn drop(ctx: &Context, name: &str) -> Result<(), CtlError> {
     confirm(ctx.yes, &format!("Drop database {name}?"))?;
     let session = ctx.dialer.with_leader().await?;
+    let request = ListDatabasesRequest::default();
+    let known = session.call_root(request, async |mut client, req| client.list_databases(req).await).await?;
     let request = DropDatabaseRequest { db_name: name.to_owned(), ..Default::default() };
     session.call_root(request, async |mut client, req| client.drop_database(req).await).await?;
-    print_done(ctx, name, "dropped")
+    print_done(ctx, name, drop_outcome(known.db_names.iter().any(|other| other == name)))
 }
 
 #[derive(Debug, Serialize)]

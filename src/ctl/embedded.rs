@@ -15,7 +15,7 @@ use tokio::runtime::Handle;
 use super::connect::CtlDialer;
 use super::exit::{CtlError, one_line};
 use super::login::CtlLogin;
-use super::output::{self, Printer};
+use super::output::{self, OutputFormat, Printer};
 use super::*;
 
 pub use super::session::AuthChannel;
@@ -37,7 +37,7 @@ const ALLOWED_COMMANDS: &[(&str, &[&str], Duration)] = &[
     ("channel list", &[], READ_TIMEOUT),
     ("cluster status", &[], READ_TIMEOUT),
     ("collection describe", &["db"], READ_TIMEOUT),
-    ("collection undrop", &["db", "id"], ACTION_TIMEOUT),
+    ("collection undrop", &["as", "db", "id"], ACTION_TIMEOUT),
     ("collection-snapshot create", &["db"], ACTION_TIMEOUT),
     ("collection-snapshot drop", &["db"], ACTION_TIMEOUT),
     ("collection-snapshot jobs", &["after"], READ_TIMEOUT),
@@ -48,7 +48,7 @@ const ALLOWED_COMMANDS: &[(&str, &[&str], Duration)] = &[
     ("config set", &[], ACTION_TIMEOUT),
     ("config show", &[], READ_TIMEOUT),
     ("config unset", &[], ACTION_TIMEOUT),
-    ("event list", &["kind", "last", "stale"], READ_TIMEOUT),
+    ("event list", &["collection-id", "kind", "last", "stale"], READ_TIMEOUT),
     ("file-resource list", &[], READ_TIMEOUT),
     ("file-resource remove", &[], ACTION_TIMEOUT),
     ("gc list", &[], READ_TIMEOUT),
@@ -56,7 +56,7 @@ const ALLOWED_COMMANDS: &[(&str, &[&str], Duration)] = &[
     ("gc release", &[], ACTION_TIMEOUT),
     ("gc resume", &["collection", "ticket"], ACTION_TIMEOUT),
     ("gc run", &["dry-run"], ACTION_TIMEOUT),
-    ("grant explain", &["collection", "database"], READ_TIMEOUT),
+    ("grant explain", &["address", "collection", "database"], READ_TIMEOUT),
     ("grant list", &[], READ_TIMEOUT),
     ("import-job abort", &[], ACTION_TIMEOUT),
     ("import-job commit", &[], ACTION_TIMEOUT),
@@ -66,7 +66,7 @@ const ALLOWED_COMMANDS: &[(&str, &[&str], Duration)] = &[
     ("load list", &["unfinished"], READ_TIMEOUT),
     ("load plan", &["db"], READ_TIMEOUT),
     ("load release", &["db"], ACTION_TIMEOUT),
-    ("load start", &["db"], ACTION_TIMEOUT),
+    ("load start", &["db", "field", "group", "partition", "replicas"], ACTION_TIMEOUT),
     ("node drain", &["undo"], ACTION_TIMEOUT),
     ("node freeze", &["undo"], ACTION_TIMEOUT),
     ("node list", &["stale"], READ_TIMEOUT),
@@ -97,8 +97,10 @@ pub struct CommandLine {
 /// The captured output and exit status of a command.
 #[derive(Debug)]
 pub struct CommandOutput {
-    /// The JSON documents that `-o json` prints. A command may print a document and still fail.
+    /// The JSON documents that a read prints with `-o json`. A command may print and still fail.
     pub documents: Vec<String>,
+    /// What an action prints for people.
+    pub texts: Vec<String>,
     /// The messages that would go to stderr.
     pub notes: Vec<String>,
     pub error: Option<String>,
@@ -107,14 +109,16 @@ pub struct CommandOutput {
 
 /// Runs a command as if with `--yes`, and blocks the thread meanwhile. `node` names the node in messages.
 pub fn run(line: &CommandLine, node: &str, services: AuthChannel, runtime: &Handle) -> CommandOutput {
-    let (output, captured) = Printer::capturing();
+    let is_action = line.validate().is_ok_and(|timeout| timeout == ACTION_TIMEOUT);
+    let (output, captured) = Printer::capturing(if is_action { OutputFormat::Table } else { OutputFormat::Json });
     let (result, notes) = output::capture_notes(|| {
         let dialer = CtlDialer::local(node, services, line.validate()?);
         let ctx = Context { dialer, login: CtlLogin::default(), output, yes: true };
         runtime.block_on(start(&ctx, line)?)
     });
     let exit_code = result.as_ref().err().map_or(0, CtlError::exit_code);
-    CommandOutput { documents: captured.take(), notes, error: result.err().map(|err| err.to_string()), exit_code }
+    let (documents, texts) = if is_action { (Vec::new(), captured.take()) } else { (captured.take(), Vec::new()) };
+    CommandOutput { documents, texts, notes, error: result.err().map(|err| err.to_string()), exit_code }
 }
 
 type CommandFuture<'a> = LocalBoxFuture<'a, Result<(), CtlError>>;

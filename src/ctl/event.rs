@@ -17,12 +17,13 @@ use roost_core::pb::catalog::InspectCollectionRequest;
 use roost_core::pb::monitor::monitor_client::MonitorClient;
 use roost_core::pb::monitor::{Event, ReadEventsRequest, ReadEventsResponse};
 use roost_core::pb::settings::Setting;
-use roost_core::state::DEFAULT_DATABASE;
 use roost_core::state::journal::{COLLECTION, IMPORT, INDEX, KINDS, LOAD, RESTORE, SETTING};
+use roost_core::state::name::QualifiedName;
 
 const JSON_HELP: &str = "\
 JSON: one object a line: {\"id\", \"time_ms\", \"kind\", \"action\", \"subject\", \"collection_id\", \"detail\",
-  \"source\", \"user\", \"shown\": {\"subject\", \"detail\"}: for people, with names for ids where they are known},
+  \"source\", \"user\", \"database\": of a collection that is the subject, or empty,
+  \"shown\": {\"subject\", \"detail\"}: for people, with names for ids where they are known},
   and with --stale \"stale\": true if no leader answered.
 Missed events are reported on stderr.";
 const RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -38,6 +39,9 @@ pub enum Command {
         /// Only events of these kinds
         #[arg(long, value_delimiter = ',', ignore_case = true, value_parser = option::one_of(KINDS))]
         kind: Vec<String>,
+        /// Only events of the collection with this id
+        #[arg(long, value_name = "ID")]
+        collection_id: Option<i64>,
         /// Number of the newest events to show
         #[arg(short = 'n', long, value_name = "COUNT", default_value_t = 20, conflicts_with = "after")]
         #[arg(value_parser = value_parser!(u32).range(1..=1000))]
@@ -55,9 +59,9 @@ pub enum Command {
 }
 
 pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
-    let Command::List { kind: kinds, last, after, follow, stale } = command;
+    let Command::List { kind: kinds, collection_id, last, after, follow, stale } = command;
     let limit = if after.is_some() { 0 } else { last };
-    let mut request = ReadEventsRequest { after, kinds, limit, wait: false, allow_stale: stale };
+    let mut request = ReadEventsRequest { after, kinds, limit, wait: false, allow_stale: stale, collection_id };
     let timeout = ctx.dialer.timeout;
     let (mut response, mut names) = read_with_names(ctx, &request, Instant::now() + timeout).await?;
     if response.stale {
@@ -68,7 +72,8 @@ pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
             note(&format!("roostctl: missed {} events, which are no longer stored", response.missed));
         }
         let stale = stale.then_some(response.stale);
-        for event in &response.events {
+        // An older node does not filter by collection.
+        for event in response.events.iter().filter(|event| collection_id.is_none_or(|id| id == event.collection_id)) {
             ctx.output.print_line(&EventView { event, shown: names.display_text(event), stale })?;
         }
         if !response.more && !follow {
@@ -111,21 +116,26 @@ async fn read_events(session: &CtlSession, request: ReadEventsRequest) -> Result
 /// Supplies names and setting values for display. Stored events refer to most objects by id and hold no values.
 #[derive(Default)]
 struct NameResolver {
-    collections: BTreeMap<i64, String>,
+    /// The database and the name of each collection.
+    collections: BTreeMap<i64, (String, String)>,
     indexes: BTreeMap<String, String>,
     /// Current setting values, keyed by the id of each setting's last event, since earlier events set other values.
     values: BTreeMap<u64, String>,
 }
 
-/// Whether the event refers to a collection by id only.
+/// Whether the event refers to a collection, and lacks its name or its database.
 fn needs_name(event: &Event) -> bool {
-    event.collection_id != 0 && ![COLLECTION, IMPORT, RESTORE].contains(&event.kind.as_str())
+    event.collection_id != 0 && event.database.is_empty()
 }
 
 impl NameResolver {
     fn add_from_events(&mut self, events: &[Event]) {
         for event in events.iter().rev().filter(|event| event.kind == COLLECTION) {
-            self.collections.entry(event.collection_id).or_insert_with(|| event.subject.clone());
+            let (database, _) =
+                self.collections.entry(event.collection_id).or_insert_with(|| (String::new(), event.subject.clone()));
+            if database.is_empty() {
+                database.clone_from(&event.database);
+            }
         }
     }
 
@@ -156,10 +166,14 @@ impl NameResolver {
     }
 
     fn display_text(&self, event: &Event) -> DisplayText {
-        let collection = self.collections.get(&event.collection_id).filter(|_| needs_name(event));
+        let known = self.collections.get(&event.collection_id);
+        let collection = known.map(|(database, name)| QualifiedName::new(database, name));
+        let database = known.filter(|_| needs_name(event)).map_or(&event.database, |(database, _)| database);
         let name = self.indexes.get(&event.subject).filter(|_| event.kind == INDEX).unwrap_or(&event.subject);
         let subject = match (event.kind.as_str(), collection) {
             (SETTING, _) => config::display_name(name).to_owned(),
+            (COLLECTION | RESTORE, _) => QualifiedName::new(database, name).to_string(),
+            (IMPORT, _) => name.clone(),
             (LOAD, Some(collection)) => format!("of {collection}"),
             (_, Some(collection)) => format!("{name} of {collection}"),
             (_, None) => name.clone(),
@@ -167,16 +181,19 @@ impl NameResolver {
         // Stored details use the plural even for a count of 1. They must not change, so fix the grammar for display.
         let singular = |text: String, noun| text.replace(&format!(" 1 {noun}s"), &format!(" 1 {noun}"));
         let detail = ["partition", "record", "row", "segment"].into_iter().fold(format!(" {}", event.detail), singular);
+        let detail = match detail.strip_prefix(" into ").filter(|_| event.kind == IMPORT) {
+            Some(target) => format!("into {}", QualifiedName::new(database, target)),
+            None => detail,
+        };
         DisplayText { subject, detail: self.values.get(&event.id).unwrap_or(&detail).trim_start().to_owned() }
     }
 }
 
-async fn fetch_name(session: &CtlSession, id: i64) -> Option<(i64, String)> {
+async fn fetch_name(session: &CtlSession, id: i64) -> Option<(i64, (String, String))> {
     let request = InspectCollectionRequest { collection_id: id, ..Default::default() };
     let resp =
         session.call_catalog(request, async |mut client, req| client.inspect_collection(req).await).await.ok()?;
-    let (database, name) = resp.description.map(|req| (req.db_name, req.collection_name))?;
-    Some((id, if [DEFAULT_DATABASE, ""].contains(&database.as_str()) { name } else { format!("{database}.{name}") }))
+    Some((id, resp.description.map(|found| (found.db_name, found.collection_name))?))
 }
 
 fn format_value(setting: &Setting) -> String {

@@ -13,6 +13,9 @@ use roost_core::pb::common;
 /// The gRPC metadata key for an error's reason, which is more precise than the status code.
 pub const REASON_KEY: &str = "roost-reason";
 
+/// Part of every error text of a node that has found no leader.
+const NO_LEADER: &str = "no leader ";
+
 /// Shown below every `--help`.
 pub const EXIT_CODES: &str = "\
 Exit codes:
@@ -81,18 +84,20 @@ impl CtlError {
             Code::Unauthenticated if text.contains("secret") => {
                 format!("{node}: {text} (set ROOST_CLUSTER_SECRET or --secret-file, or log in with --operator)")
             }
-            // An existing service also returns this code, for operations that it does not support yet.
-            Code::Unimplemented if text.contains("unsupported operation") => format!("{node}: {text}"),
-            Code::Unimplemented => format!("{node}: no admin API here (is it a node's internal address?): {text}"),
+            Code::Unimplemented if is_unknown_method(&text) => {
+                format!("{node}: no admin API here (is it a node's internal address?): {text}")
+            }
             _ if text.is_empty() => format!("{node}: {}", status.code()),
             _ => format!("{node}: {text}"),
         })
     }
 
-    /// Converts a Milvus status. `UNAVAILABLE` means no leader, unless the reason says that the change was committed.
+    /// Converts a Milvus status. Many causes share the code `UNAVAILABLE`, so only the reason can blame the leader.
     pub fn from_milvus(node: &str, status: &common::Status) -> Self {
         let text = format!("{node}: {}", one_line(&status.reason));
-        let has_no_leader = status.code == UNAVAILABLE && !status.reason.ends_with(UNFINISHED_SUFFIX);
+        let has_no_leader = status.code == UNAVAILABLE
+            && status.reason.contains(NO_LEADER)
+            && !status.reason.ends_with(UNFINISHED_SUFFIX);
         if has_no_leader { CtlError::NoLeader(text) } else { CtlError::Failed(text) }
     }
 
@@ -107,10 +112,15 @@ impl CtlError {
     }
 }
 
+/// Tells a port without the method from a handler that refuses a feature, which uses the same gRPC code.
+fn is_unknown_method(text: &str) -> bool {
+    text.is_empty() || text.ends_with("on this port") || text.starts_with("unknown service")
+}
+
 /// Returns whether the server did nothing because it is not the leader, or because there is none.
 fn is_no_leader(status: &Status) -> bool {
     // Only the admin service sets a reason. Other services pass on the error text of the ingress or a read barrier.
-    let has_no_leader = status.code() == Code::Unavailable && status.message().contains("no leader ");
+    let has_no_leader = status.code() == Code::Unavailable && status.message().contains(NO_LEADER);
     has_no_leader || matches!(reason(status), Some("no-leader" | "not-leader"))
 }
 
@@ -185,7 +195,15 @@ mod tests {
             (failure.exit_code(), failure.to_string())
         };
         assert_eq!(convert(800, "database not\nfound"), (1, "n:1: database not found".to_owned()));
-        assert_eq!(convert(2, "service unavailable").0, 4);
+        assert_eq!(convert(2, "no leader answered in time; nothing was done: service unavailable").0, 4);
+        assert_eq!(convert(2, "the collection is being restored: service unavailable").0, 1);
+    }
+
+    #[test]
+    fn a_refused_feature_is_not_blamed_on_the_address() {
+        let convert = |text: &str| CtlError::from_status("n:1", &Status::unimplemented(text)).to_string();
+        assert_eq!(convert("it needs 3.0: service unimplemented"), "n:1: it needs 3.0: service unimplemented");
+        assert!(convert("Roost 1 does not serve /a on this port").contains("no admin API here"));
     }
 
     #[test]

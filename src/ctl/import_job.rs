@@ -12,6 +12,7 @@ use roost_core::client::data::{
     AbortImportJobRequest, CommitImportJobRequest, DescribeImportJobRequest, DescribeImportJobResponse, ImportFile,
     ImportJob, ListImportJobsResponse,
 };
+use roost_core::state::name::QualifiedName;
 
 const STATES: &[&str] =
     &["announced", "scanning", "writing", "building", "uncommitted", "committing", "completed", "failed"];
@@ -85,8 +86,8 @@ impl Report for ListImportJobsResponse {
     fn table(&self) -> String {
         let row = |job: &ImportJob| {
             let reason = text_or_dash(&job.reason);
-            let (collection, state) = (job.collection.clone(), job.state.clone());
-            vec![job.id.to_string(), collection, state, format_time(job.created_ms), reason]
+            let collection = QualifiedName::new(&job.database, &job.collection).to_string();
+            vec![job.id.to_string(), collection, job.state.clone(), format_time(job.created_ms), reason]
         };
         let header = ["ID", "COLLECTION", "STATE", "CREATED", "REASON"];
         with_page_hint(table(&header, self.jobs.iter().map(row)), &self.next)
@@ -115,7 +116,7 @@ impl Report for JobDetails {
         let job = &self.job;
         let text = format_pairs(&[
             ("id", job.id.to_string()),
-            ("collection", format!("{} ({})", job.collection, job.collection_id)),
+            ("collection", format!("{} ({})", QualifiedName::new(&job.database, &job.collection), job.collection_id)),
             ("state", job.state.clone()),
             ("reason", text_or_dash(&job.reason)),
             ("progress", format!("{} %", self.percent)),

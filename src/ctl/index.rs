@@ -11,6 +11,7 @@ use super::exit::{CtlError, one_line};
 use super::output::{Report, format_pairs, table};
 use super::{Context, option};
 use roost_core::client::data::{DescribeIndexRequest, DescribeIndexResponse, Index, IndexCause, ListIndexesResponse};
+use roost_core::state::name::QualifiedName;
 
 const LIST_JSON: &str = "\
 JSON: {\"indexes\": [{\"id\", \"name\", \"database\", \"collection\", \"collection_id\", \"field_id\", \"type\",
@@ -82,7 +83,8 @@ impl Report for ListIndexesResponse {
         let row = |index: &Index| {
             let segments = format!("{}/{}", index.indexed_segments, index.segments);
             let rows = format!("{}/{}", index.indexed_rows, index.rows);
-            let (name, collection) = (index.name.clone(), index.collection.clone());
+            let (name, collection) =
+                (index.name.clone(), QualifiedName::new(&index.database, &index.collection).to_string());
             vec![index.id.to_string(), name, collection, index.r#type.clone(), index.state.clone(), segments, rows]
         };
         let header = ["ID", "NAME", "COLLECTION", "TYPE", "STATE", "SEGMENTS", "ROWS"];
@@ -104,7 +106,10 @@ impl Report for IndexDetails {
         format_pairs(&[
             ("id", index.id.to_string()),
             ("name", index.name.clone()),
-            ("collection", format!("{} ({})", index.collection, index.collection_id)),
+            (
+                "collection",
+                format!("{} ({})", QualifiedName::new(&index.database, &index.collection), index.collection_id),
+            ),
             ("field", index.field_id.to_string()),
             ("type", index.r#type.clone()),
             ("parameters", one_line(&params.join(" "))),

@@ -1,17 +1,21 @@
 //! `roostctl load list|start|release|plan|explain|move|balance`: loads collections and controls segment placement.
 
+use std::collections::BTreeMap;
+
 use clap::Subcommand;
 use serde::Serialize;
 
-use super::Context;
 use super::confirm::confirm;
 use super::data::non_zero;
 use super::exit::{CtlError, one_line};
 use super::output::{Report, format_pairs, or_dash, table};
 use super::query::{CollectionArg, DONE_JSON, call_querycoord, call_serving, join_list};
 use super::replica::ReplicaArgs;
+use super::{Context, option, partition};
 use roost_core::config::SegmentPolicy;
-use roost_core::pb::query::{LoadBalanceRequest, LoadCollectionRequest, ReleaseCollectionRequest};
+use roost_core::pb::query::{
+    LoadBalanceRequest, LoadCollectionRequest, LoadPartitionsRequest, ReleaseCollectionRequest,
+};
 use roost_core::pb::serving::*;
 
 const LIST_JSON: &str = "\
@@ -40,6 +44,12 @@ pub enum Command {
         target: CollectionArg,
         #[command(flatten)]
         desired: ReplicaArgs,
+        /// Only these partitions, in addition to those that are loaded
+        #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = option::trim)]
+        partition: Vec<String>,
+        /// Only these fields
+        #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = option::trim)]
+        field: Vec<String>,
     },
     /// Release a collection; its searches fail from then on
     #[command(after_help = DONE_JSON)]
@@ -95,20 +105,13 @@ pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
     let policy_name = |policy: Option<SegmentPolicy>| policy.map_or("", SegmentPolicy::name).to_owned();
     match command {
         Command::List { unfinished } => list(ctx, unfinished).await,
-        Command::Start { target, desired } => {
-            let ((collection_id, _), (replica_number, resource_groups)) =
-                (target.resolve(ctx).await?, desired.into_parts());
-            let request =
-                LoadCollectionRequest { collection_id, replica_number, resource_groups, ..Default::default() };
-            call_querycoord(ctx, request, async |api, req| api.load_collection(req).await).await?;
-            target.print_done(ctx, "loading")
-        }
+        Command::Start { target, desired, partition, field } => start(ctx, &target, desired, &partition, &field).await,
         Command::Release(target) => {
-            confirm(ctx.yes, &format!("Release collection {}?", target.collection))?;
-            let request =
-                ReleaseCollectionRequest { collection_id: target.resolve(ctx).await?.0, ..Default::default() };
+            confirm(ctx.yes, &format!("Release collection {}?", target.name()))?;
+            let (collection_id, is_loaded) = target.resolve(ctx).await?;
+            let request = ReleaseCollectionRequest { collection_id, ..Default::default() };
             call_querycoord(ctx, request, async |api, req| api.release_collection(req).await).await?;
-            target.print_done(ctx, "released")
+            target.print_done(ctx, if is_loaded { "released" } else { "was not loaded" })
         }
         Command::Plan { target, policy, explain } => {
             let request = PlanLoadRequest {
@@ -137,6 +140,50 @@ pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
             ctx.output.print(&call_serving(ctx, request, async |api, req| api.set_balance(req).await).await?)
         }
     }
+}
+
+async fn start(
+    ctx: &Context,
+    target: &CollectionArg,
+    desired: ReplicaArgs,
+    partitions: &[String],
+    fields: &[String],
+) -> Result<(), CtlError> {
+    let description = target.inspect(ctx).await?.description.unwrap_or_default();
+    let (replica_number, resource_groups) = desired.into_parts();
+    let collection_id = description.collection_id;
+    let schema = description.schema.unwrap_or_default();
+    let members = schema.struct_array_fields.into_iter().flat_map(|parent| parent.fields);
+    let known = schema.fields.into_iter().chain(members).map(|field| (field.name, field.field_id));
+    let load_fields = ids_of(target, "field", fields, &known.collect())?;
+    if partitions.is_empty() {
+        let request =
+            LoadCollectionRequest { collection_id, replica_number, resource_groups, load_fields, ..Default::default() };
+        call_querycoord(ctx, request, async |api, req| api.load_collection(req).await).await?;
+    } else {
+        let known = partition::fetch_all(ctx, target.scope.db.clone(), target.collection.clone()).await?;
+        let known = known.into_iter().map(|partition| (partition.name, partition.id));
+        let request = LoadPartitionsRequest {
+            collection_id,
+            partition_i_ds: ids_of(target, "partition", partitions, &known.collect())?,
+            replica_number,
+            resource_groups,
+            load_fields,
+            ..Default::default()
+        };
+        call_querycoord(ctx, request, async |api, req| api.load_partitions(req).await).await?;
+    }
+    target.print_done(ctx, "loading")
+}
+
+fn ids_of(
+    target: &CollectionArg,
+    noun: &str,
+    names: &[String],
+    known: &BTreeMap<String, i64>,
+) -> Result<Vec<i64>, CtlError> {
+    let missing = |name| CtlError::Failed(one_line(&format!("collection {} has no {noun} {name}", target.name())));
+    names.iter().map(|name| known.get(name).copied().ok_or_else(|| missing(name))).collect()
 }
 
 async fn list(ctx: &Context, only_unfinished: bool) -> Result<(), CtlError> {

@@ -11,6 +11,7 @@ use serde::Serialize;
 
 use super::exit::{CtlError, one_line};
 use super::terminal;
+use roost_core::state::name::QualifiedName;
 
 /// The values of `-o`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -45,15 +46,15 @@ pub struct Printer {
 }
 
 impl Printer {
-    /// Returns a printer that collects its JSON in memory instead of printing it.
-    pub fn capturing() -> (Printer, CapturedOutput) {
+    /// Returns a printer that collects its output in memory instead of printing it.
+    pub fn capturing(format: OutputFormat) -> (Printer, CapturedOutput) {
         let captured = CapturedOutput::default();
         let texts = captured.0.clone();
         let capture = move |text: &str| {
             texts.lock().push(text.to_owned());
             Ok(())
         };
-        (Printer { format: OutputFormat::Json, write: Arc::new(capture) }, captured)
+        (Printer { format, write: Arc::new(capture) }, captured)
     }
 
     /// Prints one report as one document.
@@ -158,6 +159,11 @@ impl Report for DoneReport<'_> {
     }
 }
 
+/// Returns what a drop has done. Milvus' drops also succeed for a missing name, which may be a typing error.
+pub fn drop_outcome(existed: bool) -> &'static str {
+    if existed { "dropped" } else { "did not exist" }
+}
+
 /// A [`DoneReport`] with a custom message, for when "kind name done" does not read as a sentence. The JSON is the same.
 #[derive(Debug, Serialize)]
 pub struct DoneMessage<'a> {
@@ -170,6 +176,12 @@ pub struct DoneMessage<'a> {
 impl<'a> DoneReport<'a> {
     pub fn with_text(self, sentence: String) -> DoneMessage<'a> {
         DoneMessage { done: self, sentence }
+    }
+
+    /// Shows people the name together with its database.
+    pub fn in_database(self, database: &str) -> DoneMessage<'a> {
+        let sentence = format!("{} {} {}", self.kind, QualifiedName::new(database, self.name), self.done);
+        self.with_text(sentence)
     }
 }
 

@@ -7,9 +7,10 @@ use super::Context;
 use super::alias::DatabaseArg;
 use super::confirm::confirm;
 use super::exit::CtlError;
-use super::output::{DoneReport, Report, format_pairs, table};
+use super::output::{DoneReport, Report, drop_outcome, format_pairs, table};
 use super::tso::format_ts;
 use roost_core::pb::milvus::{CreatePartitionRequest, DropPartitionRequest, ShowPartitionsRequest};
+use roost_core::state::name::QualifiedName;
 
 const LIST_JSON: &str = "JSON: {\"partitions\": [{\"name\", \"id\", \"created_timestamp\"}]}";
 const DESCRIBE_JSON: &str = "JSON: {\"name\", \"id\", \"created_timestamp\"}";
@@ -67,7 +68,7 @@ pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
     }
 }
 
-async fn fetch_all(ctx: &Context, db_name: String, collection_name: String) -> Result<Vec<Partition>, CtlError> {
+pub async fn fetch_all(ctx: &Context, db_name: String, collection_name: String) -> Result<Vec<Partition>, CtlError> {
     let session = ctx.dialer.any_node().await?;
     let request = ShowPartitionsRequest { db_name, collection_name, ..Default::default() };
     let list = session.call_root(request, async |mut client, req| client.show_partitions(req).await).await?;
@@ -77,19 +78,27 @@ async fn fetch_all(ctx: &Context, db_name: String, collection_name: String) -> R
 
 async fn create(ctx: &Context, db_name: String, collection_name: String, name: &str) -> Result<(), CtlError> {
     let session = ctx.dialer.with_leader().await?;
+    let collection = QualifiedName::new(&db_name, &collection_name).to_string();
     let partition_name = name.to_owned();
     let request = CreatePartitionRequest { db_name, collection_name, partition_name, ..Default::default() };
     session.call_root(request, async |mut client, req| client.create_partition(req).await).await?;
-    ctx.output.print(&DoneReport { kind: "partition", name, done: "created" })
+    print_done(ctx, &collection, name, "created")
+}
+
+fn print_done(ctx: &Context, collection: &str, name: &str, done: &'static str) -> Result<(), CtlError> {
+    let sentence = format!("partition {name} of {collection} {done}");
+    ctx.output.print(&DoneReport { kind: "partition", name, done }.with_text(sentence))
 }
 
 async fn drop(ctx: &Context, db_name: String, collection_name: String, name: &str) -> Result<(), CtlError> {
-    confirm(ctx.yes, &format!("Drop partition {name} of {db_name}.{collection_name} and everything in it?"))?;
+    let collection = QualifiedName::new(&db_name, &collection_name).to_string();
+    confirm(ctx.yes, &format!("Drop partition {name} of {collection} and everything in it?"))?;
     let session = ctx.dialer.with_leader().await?;
+    let existed = fetch_all(ctx, db_name.clone(), collection_name.clone()).await?.iter().any(|item| item.name == name);
     let partition_name = name.to_owned();
     let request = DropPartitionRequest { db_name, collection_name, partition_name, ..Default::default() };
     session.call_root(request, async |mut client, req| client.drop_partition(req).await).await?;
-    ctx.output.print(&DoneReport { kind: "partition", name, done: "dropped" })
+    print_done(ctx, &collection, name, drop_outcome(existed))
 }
 
 #[derive(Debug, Serialize)]
@@ -98,9 +107,9 @@ struct Partitions {
 }
 
 #[derive(Debug, Serialize)]
-struct Partition {
-    name: String,
-    id: i64,
+pub struct Partition {
+    pub name: String,
+    pub id: i64,
     created_timestamp: u64,
 }
 

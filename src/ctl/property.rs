@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use super::output::warn;
 use roost_core::config::value;
 use roost_core::pb::common::KeyValuePair;
+use roost_core::state::IDLE_TIMEOUT_KEYS;
 use roost_core::state::param_key::{AUTO_COMPACTION, ISOLATION, MMAP, TTL_SECONDS};
 
 const MIB: f64 = 1_048_576.0;
@@ -17,7 +18,7 @@ type Conversion = fn(&str) -> Result<String, String>;
 
 /// Milvus' collection and database properties, grouped by the conversion that their values need.
 const KNOWN_PROPERTIES: [(Conversion, &[&str]); 5] = [
-    (to_seconds, &[TTL_SECONDS]),
+    (to_seconds, &[TTL_SECONDS, IDLE_TIMEOUT_KEYS[0], IDLE_TIMEOUT_KEYS[1]]),
     (
         to_megabytes,
         &[
@@ -173,6 +174,11 @@ pub fn to_line(properties: &BTreeMap<String, String>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_properties_of_idle_release_are_known() {
+        assert_eq!(IDLE_TIMEOUT_KEYS.map(|key| convert_value(key, "10m").unwrap()), ["600", "600"]);
+    }
 
     #[test]
     fn a_property_is_a_key_and_whatever_follows() {

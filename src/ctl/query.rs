@@ -8,9 +8,10 @@ use super::exit::CtlError;
 use super::output::DoneReport;
 use super::session::{AuthChannel, MilvusResponse};
 use roost_core::limits;
-use roost_core::pb::catalog::InspectCollectionRequest;
+use roost_core::pb::catalog::{InspectCollectionRequest, InspectCollectionResponse};
 use roost_core::pb::query::query_coord_client::QueryCoordClient;
 use roost_core::pb::serving::serving_client::ServingClient;
+use roost_core::state::name::QualifiedName;
 
 pub const DONE_JSON: &str = "JSON: {\"kind\", \"name\", \"done\"}";
 
@@ -23,12 +24,20 @@ pub struct CollectionArg {
 }
 
 impl CollectionArg {
-    /// Returns the collection's id, and whether it is loaded.
-    pub async fn resolve(&self, ctx: &Context) -> Result<(i64, bool), CtlError> {
+    pub fn name(&self) -> QualifiedName<'_> {
+        QualifiedName::new(&self.scope.db, &self.collection)
+    }
+
+    pub async fn inspect(&self, ctx: &Context) -> Result<InspectCollectionResponse, CtlError> {
         let (db_name, collection_name) = (self.scope.db.clone(), self.collection.clone());
         let request = InspectCollectionRequest { db_name, collection_name, collection_id: 0 };
         let session = ctx.dialer.any_node().await?;
-        let resp = session.call_catalog(request, async |mut client, req| client.inspect_collection(req).await).await?;
+        session.call_catalog(request, async |mut client, req| client.inspect_collection(req).await).await
+    }
+
+    /// Returns the collection's id, and whether it is loaded.
+    pub async fn resolve(&self, ctx: &Context) -> Result<(i64, bool), CtlError> {
+        let resp = self.inspect(ctx).await?;
         Ok((resp.description.unwrap_or_default().collection_id, resp.load_percent.is_some()))
     }
 
@@ -36,12 +45,12 @@ impl CollectionArg {
     pub async fn loaded_id(&self, ctx: &Context) -> Result<i64, CtlError> {
         match self.resolve(ctx).await? {
             (id, true) => Ok(id),
-            (_, false) => Err(CtlError::Failed(format!("collection {} is not loaded", self.collection))),
+            (_, false) => Err(CtlError::Failed(format!("collection {} is not loaded", self.name()))),
         }
     }
 
     pub fn print_done(&self, ctx: &Context, done: &'static str) -> Result<(), CtlError> {
-        ctx.output.print(&DoneReport { kind: "collection", name: &self.collection, done })
+        ctx.output.print(&DoneReport { kind: "collection", name: &self.collection, done }.in_database(&self.scope.db))
     }
 }
 

@@ -171,6 +171,7 @@ macro_rules! impl_milvus_response {
 impl_milvus_response!(
     catalog::InspectCollectionResponse,
     internal::GetQuotaMetricsResponse,
+    milvus::BoolResponse,
     milvus::DescribeAliasResponse,
     milvus::GetReplicasResponse,
     milvus::ListAliasesResponse,

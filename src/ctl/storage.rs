@@ -14,7 +14,8 @@ JSON: {\"counted_ms\": null while a new leader counts, \"matched\": count, \"tot
   \"segments\", \"data_bytes\", \"index_bytes\", \"garbage_bytes\", \"snapshot_bytes\"},
   \"collections\": [{\"database\", \"collection\", \"id\", \"dropped\", \"load_percent\": or null, \"rows\",
   \"segments\", \"data_bytes\", \"index_bytes\", \"garbage_bytes\", \"garbage_due_ms\": or null,
-  \"garbage_waits_for\": or null, \"snapshot_bytes\"}]}
+  \"garbage_waits_for\": or null, \"snapshot_bytes\", \"aliases\": [name], \"unloaded_partitions\": count, \"idle\",
+  \"kept\": {\"dropped_ms\", \"rows\", \"segments\"} for an undrop, or null}]}
 The bytes of snapshots are those of dropped segments and indexes that stay only for them.";
 const HEADER: [&str; 10] =
     ["DATABASE", "COLLECTION", "LOADED", "ROWS", "SEGMENTS", "DATA", "INDEXES", "SNAPSHOTS", "GARBAGE", "DUE"];
@@ -27,7 +28,7 @@ pub enum Command {
         /// Only those of this database
         #[arg(long, value_name = "NAME")]
         db: Option<String>,
-        /// Only those with this text in DATABASE.COLLECTION, in any case
+        /// Only those with this text in DATABASE.COLLECTION or DATABASE.ALIAS, in any case
         #[arg(long = "match", value_name = "TEXT", allow_hyphen_values = true)]
         text: Option<String>,
         /// The order; the largest come first
@@ -66,13 +67,14 @@ pub fn format_size(bytes: u64) -> String {
 
 fn row(usage: &CollectionStorage) -> Vec<String> {
     let name = one_line(&usage.collection) + if usage.dropped { " (dropped)" } else { "" };
+    let extent = if usage.unloaded_partitions > 0 { " (in part)" } else { "" };
     let waits = usage.garbage_waits_for.as_ref().map(|what| format!("waits for {}", one_line(what)));
     vec![
         one_line(&usage.database),
         name,
-        or_dash(usage.load_percent.map(|percent| format!("{percent}%"))),
-        usage.rows.to_string(),
-        usage.segments.to_string(),
+        or_dash(usage.load_percent.map(|percent| format!("{percent}%{extent}"))),
+        usage.kept.map_or(usage.rows.to_string(), |kept| kept.rows.to_string()),
+        usage.kept.map_or(usage.segments.to_string(), |kept| kept.segments.to_string()),
         format_size(usage.data_bytes),
         format_size(usage.index_bytes),
         format_size(usage.snapshot_bytes),

@@ -11,6 +11,7 @@ use super::exit::{CtlError, one_line};
 use super::output::{DoneReport, Report, or_dash, table};
 use super::{Context, option};
 use roost_core::client::data::{CancelTaskRequest, ListedTask, Task};
+use roost_core::state::name::QualifiedName;
 
 const LIST_JSON: &str = "\
 JSON: {\"tasks\": [{\"id\", \"kind\", \"database\": null if dropped, \"collection\": the same, \"collection_id\",
@@ -118,7 +119,7 @@ impl TaskView {
             segments => or_dash(segments.first().copied()),
         };
         let collection = match (&self.database, &self.collection) {
-            (Some(database), Some(name)) => one_line(&format!("{database}.{name}")),
+            (Some(database), Some(name)) => one_line(&QualifiedName::new(database, name).to_string()),
             _ => self.collection_id.to_string(),
         };
         let (age, started) = (or_dash(self.created_ms.map(format_age)), or_dash(self.started_ms.map(format_time)));

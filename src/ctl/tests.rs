@@ -291,7 +291,12 @@ fn destructive_commands_without_a_terminal_need_yes() {
         &parse("--endpoint 127.0.0.1:1 --timeout 50ms cluster status").unwrap().connect,
         &Default::default(),
     );
-    let ctx = Context { dialer, login: Default::default(), output: Printer::capturing().0, yes: false };
+    let ctx = Context {
+        dialer,
+        login: Default::default(),
+        output: Printer::capturing(crate::output::OutputFormat::Json).0,
+        yes: false,
+    };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     for line in [
         "member remove 3",

@@ -8,6 +8,7 @@ use super::data::{call_data, client, format_time, non_empty};
 use super::exit::{CtlError, one_line};
 use super::output::{Report, table};
 use roost_core::client::data::{DroppedCollection, ListDroppedCollectionsRequest, UndropCollectionRequest};
+use roost_core::state::name::QualifiedName;
 
 pub const LIST_JSON: &str = "\
 JSON: {\"collections\": [{\"name\", \"id\", \"state\", \"dropped_ms\", \"kept_until_ms\", \"segments\", \"rows\",
@@ -59,7 +60,7 @@ pub async fn list(ctx: &Context, db_name: String) -> Result<(), CtlError> {
 
 pub async fn undrop(ctx: &Context, args: UndropArgs) -> Result<(), CtlError> {
     let request = UndropCollectionRequest {
-        db_name: args.scope.db,
+        db_name: args.scope.db.clone(),
         name: args.name.unwrap_or_default(),
         id: args.id,
         new_name: args.new_name.unwrap_or_default(),
@@ -68,7 +69,13 @@ pub async fn undrop(ctx: &Context, args: UndropArgs) -> Result<(), CtlError> {
     };
     let session = ctx.dialer.with_leader().await?;
     let resp = session.call(request, async |channel, req| client(channel).undrop_collection(req).await).await?;
-    ctx.output.print(&UndropReport { name: resp.name, id: resp.id, done: resp.done, not_restored: NOT_RESTORED })
+    ctx.output.print(&UndropReport {
+        database: args.scope.db,
+        name: resp.name,
+        id: resp.id,
+        done: resp.done,
+        not_restored: NOT_RESTORED,
+    })
 }
 
 #[derive(Debug, Serialize)]
@@ -126,6 +133,8 @@ impl Report for DroppedList {
 
 #[derive(Debug, Serialize)]
 struct UndropReport {
+    #[serde(skip)]
+    database: String,
     name: String,
     id: i64,
     done: bool,
@@ -135,6 +144,7 @@ struct UndropReport {
 impl Report for UndropReport {
     fn table(&self) -> String {
         let state = if self.done { "is back" } else { "is returning; see `roostctl collection dropped`" };
-        format!("collection {} (id {}) {state}\nnot restored: {}", self.name, self.id, self.not_restored.join(", "))
+        let name = QualifiedName::new(&self.database, &self.name);
+        format!("collection {name} (id {}) {state}\nnot restored: {}", self.id, self.not_restored.join(", "))
     }
 }

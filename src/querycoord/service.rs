@@ -19,7 +19,7 @@ service! {
     show_load_partitions(query::ShowPartitionsRequest) -> query::ShowPartitionsResponse:
         write("ShowLoadPartitions").unaudited() => |this, request| this.show_partitions(request);
     load_partitions(query::LoadPartitionsRequest) -> common::Status:
-        write("LoadPartitions") => |this, request| this.load_partitions_by_id(request);
+        write("LoadPartitions").operator() => |this, request| this.load_partitions_by_id(request);
     release_partitions(query::ReleasePartitionsRequest) -> common::Status:
         write("ReleasePartitions") => |this, request| this.release_partitions_by_id(request);
     load_collection(query::LoadCollectionRequest) -> common::Status:

@@ -1,5 +1,6 @@
 //! The operator API for the catalog (`proto/roost/catalog.proto`): conditional DDL and collection inspection.
 
+use std::io;
 use std::sync::Arc;
 
 use roost_core::cluster::call_error::CallError;
@@ -10,10 +11,12 @@ use roost_core::pb::catalog::{
     AlterCollectionRequest, CreateCollectionRequest, DropCollectionRequest, InspectCollectionRequest,
     InspectCollectionResponse, catalog_server,
 };
-use roost_core::pb::store::CollectionState;
+use roost_core::pb::schema::CollectionSchema;
+use roost_core::pb::store::{self, CollectionState};
 use roost_core::pb::{common, milvus};
 use roost_core::rpc::handler::{CallContext, service};
 use roost_core::schema;
+use roost_core::state::{View, default_load_fields};
 use roost_querycoord::collection_percent;
 
 use super::catalog::Catalog;
@@ -84,20 +87,43 @@ impl CatalogService {
             CollectionState::Created => "CollectionCreated",
             CollectionState::Dropping => "CollectionDropping",
         };
-        let load = view.load(row.id)?;
+        let load = view.load(row.id)?.unwrap_or_default();
         let (revision, load_percent) = (row.revision(), collection_percent(&view, row.id)?);
         let indexes = view.indexes(row.id)?.into_iter().map(|index| index.name).collect();
         Ok(InspectCollectionResponse {
             created_by: row.created_by.clone(),
+            idle: view.serving(row.id)?.is_idle(),
+            loaded_partitions: loaded_partitions(&view, &row, &load)?,
+            loaded_fields: loaded_fields(&row.decoded_schema()?, &load),
             status: Some(common::Status::default()),
             description: Some(describe::collection(&view, row, &database)?),
             revision,
             state: state.to_owned(),
             load_percent,
-            replicas: load.map_or(0, |load| u32::try_from(load.replicas.len()).unwrap_or(u32::MAX)),
+            replicas: u32::try_from(load.replicas.len()).unwrap_or(u32::MAX),
+            resource_groups: load.replicas.into_iter().map(|replica| replica.resource_group).collect(),
             indexes,
         })
     }
+}
+
+/// Returns no names if all partitions are loaded, or none.
+fn loaded_partitions(view: &View<'_>, row: &store::Collection, load: &store::Load) -> io::Result<Vec<String>> {
+    if [0, row.partitions].contains(&load.loaded_count(row.partitions)) {
+        return Ok(Vec::new());
+    }
+    let loaded = view.partitions_of(row)?.into_iter().filter(|partition| load.includes(partition.id));
+    Ok(loaded.map(|partition| partition.name).collect())
+}
+
+/// Returns no names if all fields are loaded, or none.
+fn loaded_fields(schema: &CollectionSchema, load: &store::Load) -> Vec<String> {
+    if default_load_fields(schema).all(|field| load.fields.contains(&field.field_id)) {
+        return Vec::new();
+    }
+    let members = schema.struct_array_fields.iter().flat_map(|parent| &parent.fields);
+    let loaded = schema.fields.iter().chain(members).filter(|field| load.fields.contains(&field.field_id));
+    loaded.map(|field| field.name.clone()).collect()
 }
 
 service! {

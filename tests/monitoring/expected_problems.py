@@ -42,11 +42,12 @@ def expected(cluster: WatchedCluster, trouble: str) -> Expected:
             "Start roostd again on node 2 and node 3",
         ),
         "query_node_dead": Expected(
-            "collection_unserved", "Unhealthy", f"No query node is left, so collection {COLLECTION} cannot be searched",
+            "collection_unserved", "Unhealthy",
+            f"No query node is left, so collection default.{COLLECTION} cannot be searched",
             r"Query node \d+ \(host roost-sim, 127.0.0.1:\d+\)", "Start that query node", COLLECTION,
         ),
         "index_fails": Expected(
-            "index_failing", "Degraded", f"DISKANN index embedding of collection {UNINDEXED}",
+            "index_failing", "Degraded", f"DISKANN index embedding of collection default.{UNINDEXED}",
             r"data node \d+ .*No space left on device", r"on data node \d+.*drop the index", UNINDEXED,
         ),
         "wrong_store_key": Expected(

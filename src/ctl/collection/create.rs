@@ -63,7 +63,8 @@ impl CreateCollectionArgs {
     }
 }
 
-pub async fn create(ctx: &Context, args: &CreateCollectionArgs) -> Result<(), CtlError> {
+/// Returns the name of the database.
+pub async fn create(ctx: &Context, args: &CreateCollectionArgs) -> Result<String, CtlError> {
     if args.condition.if_revision.is_some_and(|revision| revision != 0) {
         return Err(CtlError::Usage("a new collection has no revision yet: --if-revision can only be 0".to_owned()));
     }
@@ -81,7 +82,7 @@ pub async fn create(ctx: &Context, args: &CreateCollectionArgs) -> Result<(), Ct
             },
         )?;
     }
-    Ok(())
+    Ok(db_name)
 }
 
 #[cfg(test)]

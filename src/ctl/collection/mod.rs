@@ -11,18 +11,20 @@ use self::report::CollectionDetails;
 use super::alias::DatabaseArg;
 use super::confirm::confirm;
 use super::exit::CtlError;
-use super::output::{DoneReport, Report, table};
+use super::output::{DoneReport, Report, drop_outcome, table};
 use super::tso::format_ts;
 use super::{Context, property, schema_file, undrop};
 use roost_core::pb::catalog::{AlterCollectionRequest, DropCollectionRequest, InspectCollectionRequest};
 use roost_core::pb::common::KeyValuePair;
-use roost_core::pb::milvus::ShowCollectionsRequest;
+use roost_core::pb::milvus::{HasCollectionRequest, ShowCollectionsRequest};
+use roost_core::state::name::QualifiedName;
 
 const LIST_JSON: &str = "JSON: {\"collections\": [{\"name\", \"id\", \"shards\", \"created_timestamp\"}]}";
 const DESCRIBE_JSON: &str = "\
 JSON: {\"name\", \"id\", \"database\", \"database_id\", \"description\", \"aliases\": [name], \"partitions\": count,
   \"created_by\": or null,
   \"shards\", \"revision\", \"state\", \"load_percent\": or null, \"replicas\", \"indexes\": [name],
+  \"idle\": bool, \"resource_groups\": [name], \"loaded_partitions\" and \"loaded_fields\": [name], empty for all,
   \"consistency\", \"dynamic_field\": bool, \"schema_version\", \"created_timestamp\", \"updated_timestamp\",
   \"properties\": {key: value}, \"virtual_channels\": [name], \"physical_channels\": [name],
   \"fields\": [{\"name\", \"id\", \"type\", \"element_type\": or null, \"attributes\": [text],
@@ -106,33 +108,36 @@ pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
         Command::List { scope } => list(ctx, scope.db).await,
         Command::Describe { name, id, scope } => describe(ctx, scope.db, name, id).await,
         Command::Create(args) => {
-            create::create(ctx, &args).await?;
-            print_done(ctx, &args.name, "created")
+            let database = create::create(ctx, &args).await?;
+            print_done(ctx, &database, &args.name, "created")
         }
         Command::Alter { name, set, unset, scope, condition } => {
             let properties = property::normalize(set);
             let delete_keys = property::keys_to_delete(unset);
-            let (db_name, collection_name, if_revision) = (scope.db, name.clone(), condition.if_revision);
+            let (db_name, collection_name, if_revision) = (scope.db.clone(), name.clone(), condition.if_revision);
             let request = AlterCollectionRequest { db_name, collection_name, if_revision, properties, delete_keys };
             let session = ctx.dialer.with_leader().await?;
             session.call_catalog(request, async |mut client, req| client.alter_collection(req).await).await?;
-            print_done(ctx, &name, "altered")
+            print_done(ctx, &scope.db, &name, "altered")
         }
-        Command::Drop { name, scope, condition } => {
-            confirm(ctx.yes, &format!("Drop collection {}.{name} and everything in it?", scope.db))?;
-            let (db_name, collection_name, if_revision) = (scope.db, name.clone(), condition.if_revision);
-            let request = DropCollectionRequest { db_name, collection_name, if_revision };
-            let session = ctx.dialer.with_leader().await?;
-            session.call_catalog(request, async |mut client, req| client.drop_collection(req).await).await?;
-            print_done(ctx, &name, "dropped")
-        }
+        Command::Drop { name, scope, condition } => drop(ctx, &scope.db, &name, condition.if_revision).await,
         Command::Dropped { scope } => undrop::list(ctx, scope.db).await,
         Command::Undrop(args) => undrop::undrop(ctx, args).await,
     }
 }
 
-fn print_done(ctx: &Context, name: &str, done: &'static str) -> Result<(), CtlError> {
-    ctx.output.print(&DoneReport { kind: "collection", name, done })
+fn print_done(ctx: &Context, database: &str, name: &str, done: &'static str) -> Result<(), CtlError> {
+    ctx.output.print(&DoneReport { kind: "collection", name, done }.in_database(database))
+}
+
+async fn drop(ctx: &Context, database: &str, name: &str, if_revision: Option<u64>) -> Result<(), CtlError> {
+    confirm(ctx.yes, &format!("Drop collection {} and everything in it?", QualifiedName::new(database, name)))?;
+    let session = ctx.dialer.with_leader().await?;
+    let request = HasCollectionRequest { db_name: database.into(), collection_name: name.into(), ..Default::default() };
+    let found = session.call_root(request, async |mut client, req| client.has_collection(req).await).await?;
+    let request = DropCollectionRequest { db_name: database.into(), collection_name: name.into(), if_revision };
+    session.call_catalog(request, async |mut client, req| client.drop_collection(req).await).await?;
+    print_done(ctx, database, name, drop_outcome(found.value))
 }
 
 async fn list(ctx: &Context, db_name: String) -> Result<(), CtlError> {

@@ -24,6 +24,10 @@ pub struct CollectionDetails {
     state: String,
     load_percent: Option<i64>,
     replicas: u32,
+    idle: bool,
+    resource_groups: Vec<String>,
+    loaded_partitions: Vec<String>,
+    loaded_fields: Vec<String>,
     indexes: Vec<String>,
     partitions: i64,
     shards: i32,
@@ -100,6 +104,10 @@ impl From<InspectCollectionResponse> for CollectionDetails {
             state,
             load_percent,
             replicas,
+            idle: response.idle,
+            resource_groups: response.resource_groups,
+            loaded_partitions: response.loaded_partitions,
+            loaded_fields: response.loaded_fields,
             indexes,
             partitions: info.num_partitions,
             shards: info.shards_num,
@@ -120,10 +128,13 @@ impl From<InspectCollectionResponse> for CollectionDetails {
 
 impl CollectionDetails {
     fn format_load_state(&self) -> String {
-        match self.load_percent {
-            None => "no".to_owned(),
-            Some(percent) => format!("{percent} %, {} replicas", self.replicas),
+        let Some(percent) = self.load_percent else { return "no".to_owned() };
+        let mut parts = vec![format!("{percent} %, {} replicas", self.replicas)];
+        for (noun, names) in [("partitions", &self.loaded_partitions), ("fields", &self.loaded_fields)] {
+            parts.extend((!names.is_empty()).then(|| format!("only the {noun} {}", names.join(", "))));
         }
+        parts.extend(self.idle.then(|| "idle until its next search".to_owned()));
+        parts.join("; ")
     }
 }
 

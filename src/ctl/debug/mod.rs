@@ -154,7 +154,8 @@ fn capture_json<'a>(ctx: &'a Context, command: &'a str) -> LocalBoxFuture<'a, Re
     let future = async move {
         let cli =
             Cli::try_parse_from(["roostctl"].into_iter().chain(command.split(' '))).map_err(|err| err.to_string())?;
-        let ((output, captured), dialer) = (Printer::capturing(), ctx.dialer.with_login(&ctx.login));
+        let ((output, captured), dialer) =
+            (Printer::capturing(crate::output::OutputFormat::Json), ctx.dialer.with_login(&ctx.login));
         let result =
             super::dispatch(Context { dialer, login: CtlLogin::default(), output, yes: false }, cli.noun).await;
         match (result, captured.take()) {

@@ -15,6 +15,7 @@ use roost_core::pb::milvus::{
 };
 use roost_core::pb::{common, store};
 use roost_core::rpc::handler::CallContext;
+use roost_core::state::name::QualifiedName;
 use roost_core::state::worker::{Feature, check_available, has_milvus3};
 use roost_core::state::{Command, FileResourceCommand, Reply, View, file_resource};
 use roost_raft::kv::Read;
@@ -130,5 +131,5 @@ fn full_name(read: &dyn Read, collection_id: i64) -> io::Result<String> {
     let view = View::new(read);
     let collection = view.collection_by_id(collection_id)?.unwrap_or_default();
     let database = view.database_by_id(collection.database_id)?.unwrap_or_default();
-    Ok(format!("{}.{}", database.name, collection.name))
+    Ok(QualifiedName::new(&database.name, &collection.name).to_string())
 }

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
 use roost_core::pb::serving::Load;
+use roost_core::state::name::QualifiedName;
 use roost_querycoord::CollectionHealth;
 
 use super::Monitor;
@@ -113,7 +114,7 @@ fn check_collection(load: &Load, health: &CollectionHealth) -> CheckResult {
         true => format!("{answering} of {replicas} replicas answer{reason}"),
         false => format!("it is being loaded, {}%{reason}", load.percent),
     };
-    let name = format!("{}.{}", load.database, load.collection);
+    let name = QualifiedName::new(&load.database, &load.collection).to_string();
     let mut result = CheckOutcome::new(state(health), message, []).into_result("collection", &name, health.duration);
     if health.time_ms != 0 {
         result.check.time_ms = health.time_ms;

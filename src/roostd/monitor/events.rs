@@ -62,7 +62,10 @@ impl Monitor {
 fn read(tables: &dyn Read, request: &ReadEventsRequest) -> Result<ReadEventsResponse, CallError> {
     let head = journal::head(tables)?;
     let limit = if request.limit == 0 { PAGE_SIZE } else { PAGE_SIZE.min(request.limit as usize) };
-    let matches = |event: &Event| request.kinds.is_empty() || request.kinds.contains(&event.kind);
+    let matches = |event: &Event| {
+        (request.kinds.is_empty() || request.kinds.contains(&event.kind))
+            && request.collection_id.is_none_or(|id| id == event.collection_id)
+    };
     let Some(after) = request.after else {
         let (mut events, mut end) = (Vec::new(), head.last);
         while end > head.deleted && events.len() < limit {
@@ -113,6 +116,12 @@ mod tests {
         assert_eq!(query(&world, Some(4), &["collection"], 2), (vec![5], 6, 0, false));
         assert_eq!(query(&world, None, &["collection"], 2), (vec![3, 5], 6, 0, false));
         assert_eq!(query(&world, Some(6), &[], 0), (vec![], 6, 0, false));
+        let events_of = |collection_id, limit| {
+            read(&world.tables, &ReadEventsRequest { collection_id, limit, ..Default::default() }).unwrap().events
+        };
+        let first = events_of(None, 0).remove(0);
+        assert_eq!((first.database.as_str(), first.subject.as_str()), ("default", "a"));
+        assert_eq!(events_of(Some(first.collection_id), 1)[0].id, 2);
         assert!(read(&world.tables, &ReadEventsRequest { after: Some(u64::MAX), ..Default::default() }).is_err());
 
         let mut restore = Txn::new(&world.tables);

@@ -10,7 +10,7 @@ use super::context::CommandContext;
 use super::event::Event;
 use super::limits::test_scaled;
 use super::tables::{JOURNAL, JOURNAL_HEAD};
-use super::{Command, worker};
+use super::{Command, View, worker};
 use crate::pb::{monitor, store};
 
 /// The first apply version that writes events.
@@ -19,6 +19,8 @@ const SINCE: u32 = 9;
 const SETTINGS_SINCE: u32 = 10;
 /// The first apply version that writes no "altered" event when a collection's broadcast is delivered to the WAL.
 const QUIET_DELIVERIES_SINCE: u32 = 12;
+/// The first apply version that names the database in a collection's events.
+const DATABASES_SINCE: u32 = 13;
 pub const MAX_EVENTS: u64 = 65_536;
 
 pub const DATABASE: &str = "database";
@@ -132,11 +134,31 @@ pub(super) fn record_changes(ctx: &mut CommandContext<'_, '_>, command: &Command
                 Some(event(SETTING, if *is_set { "set" } else { "unset" }, name))
             }
             Event::CollectionAltered { .. } if is_delivery => None,
+            change if ctx.apply_version >= DATABASES_SINCE => qualified_event(ctx.txn, change)?,
             change => catalog_event(change),
         };
         builder.map_or(Ok(()), |builder| builder.write(ctx))?;
     }
     Ok(())
+}
+
+/// Adds the database to a collection's event, because nothing else tells it once the collection is gone.
+fn qualified_event(read: &dyn Read, change: &Event) -> io::Result<Option<EventBuilder>> {
+    let Some(EventBuilder(mut event)) = catalog_event(change) else { return Ok(None) };
+    let name_of = |id: &i64| View::new(read).database_by_id(*id).map(|row| row.unwrap_or_default().name);
+    if let Event::CollectionCreated { database_id, .. }
+    | Event::CollectionAltered { database_id, .. }
+    | Event::CollectionTruncated { database_id, .. }
+    | Event::CollectionDropped { database_id, .. }
+    | Event::CollectionUndropped { database_id, .. }
+    | Event::CollectionRenamed { database_id, .. } = change
+    {
+        event.database = name_of(database_id)?;
+    }
+    if let Event::CollectionRenamed { old_database_id, old_name, .. } = change {
+        event.detail = format!("from {}.{old_name}", name_of(old_database_id)?);
+    }
+    Ok(Some(EventBuilder(event)))
 }
 
 fn catalog_event(change: &Event) -> Option<EventBuilder> {

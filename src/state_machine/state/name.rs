@@ -1,12 +1,35 @@
 //! Name validation, with Milvus' error messages. Apply validates again, but services must reject invalid names before
 //! proposing: older releases truncate long names in errors differently, so the nodes' states would diverge.
 
+use std::fmt;
+
 use super::DEFAULT_DATABASE;
 use super::limits::MAX_NAME_BYTES;
 use crate::error::Rejection;
 
 /// Maximum length of a name in an error. It is generous, because clients compare errors with the names they sent.
 const MAX_ERROR_NAME_BYTES: usize = 4096;
+
+/// The name of a collection or an alias for people: `database.name`. Many databases may have the same name.
+#[derive(Clone, Copy, Debug)]
+pub struct QualifiedName<'a> {
+    database: &'a str,
+    name: &'a str,
+}
+
+impl<'a> QualifiedName<'a> {
+    /// `database` is empty if it is no longer known, as for a collection that was dropped long ago.
+    pub fn new(database: &'a str, name: &'a str) -> Self {
+        QualifiedName { database, name }
+    }
+}
+
+impl fmt::Display for QualifiedName<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let database = if self.database.is_empty() { "?" } else { self.database };
+        write!(f, "{database}.{}", self.name)
+    }
+}
 
 /// Names match `^[A-Za-z_][A-Za-z0-9_]*$` and have at most 255 bytes.
 pub fn check_collection(name: &str) -> Result<(), Rejection> {

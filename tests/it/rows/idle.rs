@@ -303,7 +303,7 @@ async fn a_full_node_says_what_is_missing_and_never_gives_up_a_busy_collection()
     env.wait_until_idle(&["unused"]).await;
     soon("the idle collection is a problem", async || {
         let report = env.cluster.ctl(&["-o", "json", "problems"]).await.stdout;
-        ["collection_unserved", "No replica of unused", "more bytes of memory"]
+        ["collection_unserved", "No replica of default.unused", "more bytes of memory"]
             .iter()
             .all(|text| report.contains(text))
             .then_some(())

@@ -6,9 +6,12 @@ use std::io;
 use roost_core::cluster::call_error::CallError;
 use roost_core::config::ObjectStoreConfig;
 use roost_core::error::Rejection;
-use roost_core::pb::inventory::{CollectionStorage, ListStorageRequest, ListStorageResponse, Order, StorageTotal};
+use roost_core::pb::inventory::{
+    CollectionStorage, KeptCollection, ListStorageRequest, ListStorageResponse, Order, StorageTotal,
+};
 use roost_core::state::View;
 use roost_core::state::name::truncate;
+use roost_core::state::undrop::UndropView;
 use roost_datacoord::usage::GcBlockers;
 use roost_querycoord::collection_percent;
 
@@ -101,6 +104,9 @@ fn to_proto(
     item: &Item<'_>,
 ) -> io::Result<CollectionStorage> {
     let (id, entry, garbage) = (item.id, item.entry, item.entry.garbage());
+    let partitions = entry.catalog.map_or(0, |catalog| u32::try_from(catalog.partitions).unwrap_or(u32::MAX));
+    let loaded_partitions = view.load(id)?.map_or(partitions, |load| load.loaded_count(partitions));
+    let dropped = UndropView::new(view.as_ref()).get(id)?.filter(|_| entry.catalog.is_none());
     Ok(CollectionStorage {
         database: entry.database.clone(),
         collection: entry.name.clone(),
@@ -115,5 +121,9 @@ fn to_proto(
         garbage_due_ms: garbage.due_ms(settings),
         garbage_waits_for: blockers.blocker_for(id, &garbage),
         snapshot_bytes: entry.counts.snapshot_bytes,
+        aliases: entry.aliases.clone(),
+        unloaded_partitions: partitions.saturating_sub(loaded_partitions),
+        idle: view.serving(id)?.is_idle(),
+        kept: dropped.map(|row| KeptCollection { dropped_ms: row.dropped_ms, rows: row.rows, segments: row.segments }),
     })
 }

@@ -6,6 +6,7 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use roost_core::pb::store;
+use roost_core::state::name::QualifiedName;
 use roost_core::state::tables::{COLLECTION_SUMMARIES, INDEXES, SEGMENT_TOTALS};
 use roost_core::state::undrop::UndropView;
 use roost_core::state::{View, physical_ms};
@@ -19,7 +20,8 @@ use super::dirty::DirtySet;
 pub(super) struct CollectionStats {
     pub database: String,
     pub name: String,
-    /// `database.name` in lower case, for searches.
+    pub aliases: Vec<String>,
+    /// `database.name` in lower case, and a further line for each alias, for searches.
     pub search_key: String,
     /// `None` if the collection is dropped.
     pub catalog: Option<CatalogStats>,
@@ -52,9 +54,10 @@ impl CollectionStats {
         self.catalog.is_some() || self.has_dropped_segments || !self.garbage().is_empty()
     }
 
-    fn rename(&mut self, database: String, name: String) {
-        self.search_key = format!("{database}.{name}").to_lowercase();
-        (self.database, self.name) = (database, name);
+    fn rename(&mut self, database: String, name: String, aliases: Vec<String>) {
+        let line = |name: &String| QualifiedName::new(&database, name).to_string().to_lowercase();
+        self.search_key = Vec::from_iter([&name].into_iter().chain(&aliases).map(line)).join("\n");
+        (self.database, self.name, self.aliases) = (database, name, aliases);
     }
 }
 
@@ -171,7 +174,8 @@ impl InventoryTracker {
             entry.has_dropped_segments = false;
             let percent = collection_percent(view, id)?;
             entry.catalog = Some(CatalogStats { is_loaded: percent == Some(100), ..catalog_stats(view, &row)? });
-            entry.rename(view.database_by_id(row.database_id)?.unwrap_or_default().name, row.name);
+            let aliases = view.aliases_of(&row)?;
+            entry.rename(view.database_by_id(row.database_id)?.unwrap_or_default().name, row.name, aliases);
             if percent.is_some_and(|percent| percent < 100) {
                 self.loading.insert(id, physical_ms(view.load(id)?.unwrap_or_default().updated_ts));
             }
@@ -179,8 +183,8 @@ impl InventoryTracker {
             entry.catalog = None;
             entry.has_dropped_segments = !view.garbage().is_purged(id, None)?;
             match UndropView::new(view.as_ref()).get(id)? {
-                Some(dropped) => entry.rename(dropped.database, dropped.name),
-                None if entry.name.is_empty() => entry.rename(String::new(), id.to_string()),
+                Some(dropped) => entry.rename(dropped.database, dropped.name, Vec::new()),
+                None if entry.name.is_empty() => entry.rename(String::new(), id.to_string(), Vec::new()),
                 None => {}
             }
         }

@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use roost_core::config::StorageKind;
 use roost_core::objects::sample;
 use roost_core::pb::store::TaskFailure;
+use roost_core::state::name::QualifiedName;
 use roost_core::state::param_key::INDEX_TYPE;
 use roost_core::state::segment::collection_of;
 use roost_datacoord::{DataCoordFinding, RejectedSave, StoreFault, task_name};
 
-use super::draft::{ProblemDraft, degraded, full_name, sentence, with_period};
+use super::draft::{ProblemDraft, degraded, sentence, with_period};
 use super::serving::has_lost_channels;
 use super::{
     CHECKPOINT_LAG, Diagnosis, FILE_RESOURCES, FILES_MISSING, GC_FAILING, GC_HELD, IMPORT_FAILING, INDEX_FAILING,
@@ -172,8 +173,8 @@ impl Diagnosis<'_> {
         let since_ms = failures.iter().map(|failure| failure.at_ms).min();
         let draft = if *index_id == 0 {
             let (database, collection) = self.collection_name(*collection_id)?;
-            let name = full_name(&database, &collection);
-            degraded(TASKS_FAILING, &name)
+            let name = QualifiedName::new(&database, &collection);
+            degraded(TASKS_FAILING, name)
                 .title(format!("Tasks of collection {name} keep failing, so its segments are not sorted or merged"))
                 .remedy(format!(
                     "Remove the cause on data node {node}, whose log says more. Roost tries again by itself."
@@ -192,8 +193,8 @@ impl Diagnosis<'_> {
 
     fn late_tasks(&self, collection_id: i64, effect: &str, cause: &str) -> Option<ProblemDraft> {
         let (database, collection) = self.collection_name(collection_id)?;
-        let name = full_name(&database, &collection);
-        let draft = degraded(TASKS_LATE, &name)
+        let name = QualifiedName::new(&database, &collection);
+        let draft = degraded(TASKS_LATE, name)
             .title(format!("Sorts, indexes or compactions of collection {name} are late, so {effect}"))
             .cause(sentence(cause))
             .remedy(
@@ -215,7 +216,7 @@ impl Diagnosis<'_> {
     fn index_problem(&self, collection_id: i64, index_id: i64, status: &str) -> Option<ProblemDraft> {
         let (database, collection) = self.collection_name(collection_id)?;
         let index = self.view.indexes(collection_id).ok()?.into_iter().find(|index| index.id == index_id)?;
-        let (name, kind) = (full_name(&database, &collection), index.param(INDEX_TYPE).unwrap_or("AUTOINDEX"));
+        let (name, kind) = (QualifiedName::new(&database, &collection), index.param(INDEX_TYPE).unwrap_or("AUTOINDEX"));
         let draft = degraded(INDEX_FAILING, format!("{name}/{}", index.name))
             .title(format!("The {kind} index {} of collection {name} {status}, so rows stay unindexed", index.name))
             .collection(&database, &collection);
@@ -224,8 +225,8 @@ impl Diagnosis<'_> {
 
     fn rejected_save(&self, save: &RejectedSave) -> Option<ProblemDraft> {
         let (database, collection) = self.collection_name(save.collection_id)?;
-        let name = full_name(&database, &collection);
-        let draft = degraded(SAVE_REJECTED, &name)
+        let name = QualifiedName::new(&database, &collection);
+        let draft = degraded(SAVE_REJECTED, name)
             .title(format!("Rows of collection {name} could not be saved, and may be lost"))
             .cause(sentence(&save.to_string()))
             .remedy("Count the collection's rows, and write the missing ones again. This report ends after an hour.")

@@ -101,8 +101,3 @@ pub(super) fn sentence(clause: &str) -> String {
     let mut chars = clause.chars();
     with_period(&chars.next().map(|first| first.to_ascii_uppercase()).into_iter().chain(chars).collect::<String>())
 }
-
-/// Returns `database.collection`, omitting the default database.
-pub(super) fn full_name(database: &str, collection: &str) -> String {
-    if database == DEFAULT_DATABASE { collection.to_owned() } else { format!("{database}.{collection}") }
-}

@@ -3,10 +3,11 @@
 
 use roost_core::pb::serving::Load;
 use roost_core::pb::store::{Worker, WorkerRole};
+use roost_core::state::name::QualifiedName;
 use roost_core::state::worker::role_name;
 use roost_datacoord::RestoreFinding;
 
-use super::draft::{ProblemDraft, degraded, full_name, join_list, sentence, unhealthy, with_period};
+use super::draft::{ProblemDraft, degraded, join_list, sentence, unhealthy, with_period};
 use super::{
     CHANNEL_UNSERVED, COLLECTION_DEGRADED, COLLECTION_LOADING, COLLECTION_STALE, COLLECTION_UNSERVED, Diagnosis,
     NAME_MISMATCH, NO_DATA_NODE, WORKER_CORDONED, WORKER_DOWN, WORKER_MEMORY, WORKER_VERSION,
@@ -58,7 +59,8 @@ pub(super) fn has_lost_channels(all: &[Finding]) -> bool {
 
 /// Returns "collection a", or "7 collections (a, b, c, ...)".
 fn format_collections(count: usize, examples: &[Load]) -> String {
-    let names: Vec<String> = examples.iter().map(|load| full_name(&load.database, &load.collection)).collect();
+    let names: Vec<String> =
+        examples.iter().map(|load| QualifiedName::new(&load.database, &load.collection).to_string()).collect();
     match count {
         1 => format!("collection {}", names.concat()),
         _ if count == names.len() => format!("collections {}", join_list(names)),
@@ -118,7 +120,7 @@ impl Diagnosis<'_> {
         all: &[Finding],
     ) -> Option<ProblemDraft> {
         let (first, names) = (examples.first()?, format_collections(count, examples));
-        let name = full_name(&first.database, &first.collection);
+        let name = QualifiedName::new(&first.database, &first.collection);
         let reason = if first.error.is_empty() { ".".to_owned() } else { format!(": {}", with_period(&first.error)) };
         let draft = match fault {
             CollectionFault::Unserved => self.unserved(&names, &format!("No replica of {name} answers{reason}"), all),
