@@ -85,13 +85,13 @@ def test_events_have_names_and_undrop_is_beside_the_dropped(tab: Page, cluster: 
     shown = [json.loads(line) for line in cluster.try_ctl("event", "list", "--kind", "load").stdout.splitlines()]
     completed = next(one for one in reversed(shown) if one["action"] == "completed")
     assert (completed["subject"], completed["detail"]) == (str(completed["collection_id"]), "1 partitions")
-    assert completed["shown"] == {"subject": f"of {COLLECTION}", "detail": "1 partition"}
+    assert completed["shown"] == {"subject": f"of default.{COLLECTION}", "detail": "1 partition"}
     visit(tab, "events?kind=partition,index")
-    for text in ("Partition old of gone created", f"Index embedding of {COLLECTION} created"):
+    for text in ("Partition old of default.gone created", f"Index embedding of default.{COLLECTION} created"):
         expect(tab.locator("tbody")).to_contain_text(text)
-    visit(tab, "collections?match=gone")
+    visit(tab, "collections?match=default.gone")
     tab.get_by_role("button", name="Undrop").click()
-    expect(tab.locator("dialog h2")).to_have_text("Bring gone back?")
+    expect(tab.locator("dialog h2")).to_have_text("Bring default.gone back?")
     expect(tab.locator("dialog code")).to_contain_text("roostctl collection undrop --db=default --id=")
     tab.keyboard.press("Escape")
 
@@ -192,7 +192,7 @@ def test_the_keyboard_alone_releases_a_collection_after_a_question(browser: Brow
 
     with console(browser, address(cluster)) as page:
         expect(page.locator("h1")).to_have_text("All is well")
-        for link, drawn in [("Collections", "a.name"), (COLLECTION, "table.map")]:
+        for link, drawn in [("Collections", "a.name"), (f"default.{COLLECTION}", "table.map")]:
             tab_to(page, link)
             page.keyboard.press("Enter")
             page.locator(drawn).first.wait_for()

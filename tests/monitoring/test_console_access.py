@@ -65,7 +65,12 @@ def test_a_viewer_logs_in_sees_all_and_loses_the_page_with_the_account(
                 assert not page.locator(".notice").all_inner_texts(), path
             visit(page, f"collections/default/{COLLECTION}")
             expect(page.get_by_role("button", name="Release")).to_be_disabled()
+            cluster.ctl("operator", "role", "vera", "operator")
+            expect(page.locator(".who")).to_have_text("operator · vera")
+            page.get_by_role("button", name="Release").click()
+            expect(page.locator("dialog")).to_be_visible()
         expect(page.get_by_label("Password")).to_be_visible()
+        expect(page.locator("dialog")).to_have_count(0)
     assert any('user="operator:vera"' in line and 'outcome="denied"' in line for line in cluster.log(1).splitlines())
 
 

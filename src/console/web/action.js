@@ -10,8 +10,9 @@ import { commandLine, notice } from "./widgets.js";
  * @typedef {object} Action
  * @property {string} question
  * @property {string} effect What happens, in a sentence.
- * @property {Command | ((text: string) => Command)} command A function gets the text of `field`.
- * @property {{label: string, value: string}} [field]
+ * @property {Command | ((...texts: string[]) => Command)} command A function gets the texts of `fields`.
+ * @property {{label: string, value: string, placeholder?: string}[]} [fields]
+ * @property {() => void} [onDone] Runs after a success.
  * @property {Role} [role] The role that the node requires; default: operator.
  * @property {boolean} [isGrave] The action makes calls fail or deletes data.
  */
@@ -23,6 +24,10 @@ let role = "viewer";
 /** @param {Role} visitors */
 export function setRole(visitors) {
   role = visitors;
+}
+
+export function closeConfirmations() {
+  for (const dialog of document.querySelectorAll("dialog")) dialog.close();
 }
 
 /** @param {string} label @param {Action} action */
@@ -38,14 +43,14 @@ class Confirmation {
   dialog = /** @type {HTMLDialogElement} */ (h("dialog", { "aria-labelledby": "question" }));
   /** @type {"asking" | "running" | "done"} */
   stage = "asking";
-  /** @type {Pick<Outcome, "error" | "notes" | "output">} */
-  outcome = { error: null, notes: [], output: [] };
+  /** @type {Pick<Outcome, "error" | "notes" | "texts">} */
+  outcome = { error: null, notes: [], texts: [] };
 
   /** @param {string} label @param {Action} action */
   constructor(label, action) {
     this.label = label;
     this.action = action;
-    this.text = action.field?.value ?? "";
+    this.texts = (action.fields ?? []).map((field) => field.value);
   }
 
   show() {
@@ -57,7 +62,7 @@ class Confirmation {
 
   command() {
     const { command } = this.action;
-    return typeof command === "function" ? command(this.text) : command;
+    return typeof command === "function" ? command(...this.texts) : command;
   }
 
   /** @param {Event} event */
@@ -66,9 +71,10 @@ class Confirmation {
     if (this.stage !== "asking") return;
     this.stage = "running";
     this.draw();
-    const unknown = (/** @type {Error} */ error) => ({ error: error.message, notes: [], output: [] });
+    const unknown = (/** @type {Error} */ error) => ({ error: error.message, notes: [], texts: [] });
     this.outcome = await execute(this.command()).catch(unknown);
     this.stage = this.outcome.error ? "asking" : "done";
+    if (this.stage === "done") this.action.onDone?.();
     this.draw();
     this.dialog.querySelector(/** @type {"button"} */ (".buttons button"))?.focus();
     refresh();
@@ -81,7 +87,7 @@ class Confirmation {
       { onsubmit: (event) => this.confirm(event) },
       h("h2", { id: "question" }, question),
       h("p.muted", {}, effect),
-      this.field(),
+      h("div.fields", {}, this.fields()),
       commandLine(shellLine(this.command())),
       h("div", { role: "status" }, this.result()),
       this.buttons(),
@@ -89,20 +95,21 @@ class Confirmation {
     update(this.dialog, [form]);
   }
 
-  field() {
-    const { field } = this.action;
-    const oninput = (/** @type {Event} */ event) => {
-      this.text = typed(event);
-      this.draw();
-    };
+  fields() {
     const readonly = this.stage !== "asking";
-    return field && h("label", {}, field.label, h("input", { value: field.value, autofocus: true, readonly, oninput }));
+    return this.action.fields?.map(({ label, value, placeholder }, at) => {
+      const oninput = (/** @type {Event} */ event) => {
+        this.texts[at] = typed(event);
+        this.draw();
+      };
+      return h("label", {}, label, h("input", { value, placeholder, autofocus: at === 0, readonly, oninput }));
+    });
   }
 
   result() {
-    const { error, notes, output } = this.outcome;
+    const { error, notes, texts } = this.outcome;
     if (this.stage === "running") return h("p.muted", {}, "Running…");
-    const printed = output.map((document) => h("pre", {}, JSON.stringify(document, null, 2)));
+    const printed = texts.map((text) => h("pre", {}, text));
     const verdict = this.stage === "done" ? h("p.done", {}, "Done.") : error && notice(sentence(error));
     return [verdict, notes.map((note) => notice(note)), printed];
   }

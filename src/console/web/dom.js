@@ -61,6 +61,8 @@ function updateElement(shown, wanted) {
     // The page's security policy forbids the attribute, but not the property.
     if (name === "style") shown.style.cssText = value;
     else shown.setAttribute(name, value);
+    // Once a field was typed in, the attribute no longer changes its text.
+    if (name === "value" && shown instanceof HTMLInputElement && shown.value !== value) shown.value = value;
   }
   for (const handler of HANDLERS) Object.assign(shown, { [handler]: wanted[handler] });
   update(shown, [...wanted.childNodes]);

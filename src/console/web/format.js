@@ -44,6 +44,11 @@ export function relative(ms) {
   return ms > now() + 1000 ? `in ${duration(ms - now())}` : `${duration(now() - ms)} ago`;
 }
 
+/** Many databases may have a collection of the same name. @param {string} database @param {string} name */
+export function qualified(database, name) {
+  return `${database || "?"}.${name}`;
+}
+
 /** Messages of Roost begin in lower case. @param {string} text */
 export function sentence(text) {
   return text.charAt(0).toUpperCase() + text.slice(1);

@@ -15,7 +15,7 @@ const LINES = new Set(["event list"]);
 const WITHOUT_QUORUM = new Set([...URGENT, "alarm list", "call list", "config show", "event list", "node list"]);
 const NO_QUORUM = "This needs a quorum, and the cluster has none.";
 
-/** @typedef {Reading<unknown> & {command: Command, everyMs: number, dueMs: number, isOpen: boolean}} Query */
+/** @typedef {Reading<unknown> & {command: Command, everyMs: number, dueMs: number, isOpen: boolean, steady: boolean}} Query */
 
 /** @type {Map<string, Query>} */
 let queries = new Map();
@@ -42,10 +42,19 @@ export function start(handlers) {
 export function read(verb, { everyMs = EVERY_MS, steady = false, ...rest } = {}) {
   const command = { verb, ...rest };
   const key = JSON.stringify(command);
-  const data = steady ? [...earlier.values()].find((one) => one.command.verb === verb)?.data : undefined;
-  const query = queries.get(key) ?? earlier.get(key) ?? { command, everyMs, dueMs: 0, isOpen: false, data };
+  const data = steady ? [...earlier.values()].find((one) => one.steady && one.command.verb === verb)?.data : undefined;
+  const query = queries.get(key) ?? earlier.get(key) ?? { command, everyMs, dueMs: 0, isOpen: false, steady, data };
   queries.set(key, query);
   return /** @type {Reading<Reports[Verb]>} */ (query);
+}
+
+/**
+ * Returns a report only while it is up to date. Whatever is drawn outside `when` cannot be marked as outdated.
+ * @template T
+ * @param {Reading<T>} report
+ */
+export function current({ data, error }) {
+  return error ? undefined : data;
 }
 
 /** @param {boolean} has */

@@ -1,6 +1,6 @@
 // Starts the console, and chooses what to render: the login form, or the page in the URL.
 
-import { setRole } from "./action.js";
+import { closeConfirmations, setRole } from "./action.js";
 import * as api from "./api.js";
 import { hasQuorum, verdict } from "./cluster.js";
 import { h, update } from "./dom.js";
@@ -24,10 +24,12 @@ import { empty } from "./widgets.js";
 
 const PAGES = { overview, nodes, collections, tasks, calls, storage, events, access, backups, settings };
 const NAMES = /** @type {(keyof typeof PAGES)[]} */ (Object.keys(PAGES));
-const RETRY_MS = 1000;
+const IDENTIFY_EVERY_MS = 2000;
 
 /** @type {Visitor | "unknown" | "refused"} */
 let visitor = "unknown";
+/** Counts the changes of `visitor`, so that a late answer about an earlier login is ignored. */
+let generation = 0;
 let shownPath = path().join("/");
 
 function draw() {
@@ -52,7 +54,9 @@ function account() {
 }
 
 function refuse() {
+  generation += 1;
   visitor = "refused";
+  closeConfirmations();
   document.title = "Roost";
   redraw();
 }
@@ -60,15 +64,22 @@ function refuse() {
 /** @returns {Promise<void>} */
 async function identify() {
   const wasLoggedIn = api.isLoggedIn();
+  const asked = ++generation;
   try {
-    visitor = await api.visitor();
-    setRole(visitor.role);
+    const found = await api.visitor();
+    if (asked !== generation) return;
+    // A confirmation was asked of the earlier visitor.
+    if (JSON.stringify(found) !== JSON.stringify(visitor)) closeConfirmations();
+    visitor = found;
+    setRole(found.role);
     redraw();
   } catch (error) {
+    if (asked !== generation) return;
     // On loopback, a user whose session has expired may not need to log in.
     if (error instanceof api.Refusal && error.status === 401) return wasLoggedIn ? identify() : refuse();
-    setTimeout(identify, RETRY_MS);
   }
+  // An admin may change the role at any time.
+  setTimeout(() => asked === generation && identify(), IDENTIFY_EVERY_MS);
 }
 
 function navigate() {
@@ -83,6 +94,8 @@ function navigate() {
 
 applyTheme();
 addEventListener("hashchange", navigate);
+// Another tab has logged in or out.
+addEventListener("storage", identify);
 start({ draw, loginEnded: refuse });
 redraw();
 void identify();

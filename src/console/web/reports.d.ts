@@ -22,6 +22,7 @@ interface Outcome {
   error: string | null;
   notes: string[];
   output: unknown[];
+  texts: string[];
 }
 interface Reading<T> {
   data?: T | undefined;
@@ -46,7 +47,7 @@ interface Reports {
   "event list": Change[];
   "file-resource list": { resources: FileResource[] };
   "gc list": { held: string | null; pauses: Pause[]; runs: GarbageRun[] };
-  "grant explain": { allowed: boolean; reason: string };
+  "grant explain": { allowed: boolean; depends_on_address: boolean; reason: string };
   "grant list": { grants: Grant[] };
   "import-job list": Page & { jobs: ImportJob[] };
   "index list": Page & { indexes: Index[] };
@@ -60,7 +61,12 @@ interface Reports {
   "replica list": { replicas: Replica[] };
   "segment explain": { causes: { lacks: string; text: string }[] };
   "segment list": Page & { segments: Segment[] };
-  "storage list": { matched: number; total: Amounts & { collections: number }; collections: Stored[] };
+  "storage list": {
+    counted_ms: number | null;
+    matched: number;
+    total: Amounts & { collections: number };
+    collections: Stored[];
+  };
   "task list": Page & { tasks: Task[] };
   "user list": { users: { name: string; roles: string[]; description: string }[] };
 }
@@ -149,6 +155,10 @@ interface Stored extends Amounts {
   id: Id;
   dropped: boolean;
   load_percent: number | null;
+  unloaded_partitions: number;
+  idle: boolean;
+  aliases: string[];
+  kept: { dropped_ms: number; rows: number; segments: number } | null;
   garbage_due_ms: number | null;
   garbage_waits_for: string | null;
 }
@@ -161,6 +171,10 @@ interface Collection {
   partitions: number;
   created_by: string | null;
   load_percent: number | null;
+  idle: boolean;
+  resource_groups: string[];
+  loaded_partitions: string[];
+  loaded_fields: string[];
   consistency: string;
   properties: Record<string, string>;
   virtual_channels: string[];
@@ -286,6 +300,7 @@ interface Backup {
   time_ms: number;
   bytes: number;
   missing: boolean;
+  fault: string | null;
 }
 
 interface CallCounts {

@@ -11,6 +11,9 @@ import { filter, href, setFilters, withFilters } from "./route.js";
  * @typedef {[title: string, cell: (row: Row) => Child, style?: "number" | "wide" | "widest" | "actions"]} Column
  */
 
+/** A cell with such a word may break it. If all cells did, the short columns would shrink to a few letters. */
+const LONG_WORD = /\S{25}/;
+
 /** @param {Child} title @param {Child} about @param {Children} tools */
 export function heading(title, about, ...tools) {
   const text = h("div", {}, h("h1", { tabindex: -1 }, title), h("p.muted", {}, about));
@@ -68,7 +71,11 @@ export function table(rows, ifNone, columns) {
     h(`th.${style}`, { scope: "col" }, style === "actions" ? h("span.unseen", {}, title) : title),
   );
   const cells = (/** @type {Row} */ row) =>
-    columns.map(([title, cell, style = ""]) => h(`td.${style}`, { "data-label": title }, h("div", {}, cell(row))));
+    columns.map(([title, cell, style = ""]) => {
+      const content = h("div", {}, cell(row));
+      const wrapping = !style && LONG_WORD.test(content.textContent ?? "") ? "long" : "";
+      return h(`td.${style || wrapping}`, { "data-label": title }, content);
+    });
   const body = rows.map((row) => h("tr", {}, cells(row)));
   return h("div.scroll", {}, h("table", {}, h("thead", {}, h("tr", {}, titles)), h("tbody", {}, body)));
 }
@@ -137,8 +144,7 @@ export function failure(text) {
 
 /** @param {string} database @param {string} name */
 export function collectionLink(database, name) {
-  const prefix = database !== "default" && h("span.muted", {}, `${database}.`);
-  return h("a.name", { href: href("collections", database, name) }, prefix, name);
+  return h("a.name", { href: href("collections", database, name) }, h("span.muted", {}, `${database}.`), name);
 }
 
 /** A line to type, with a button that copies it. @param {string} line */
@@ -170,9 +176,10 @@ export function choice(name, label, choices) {
 export function pager(size, total) {
   const offset = Number(filter("offset")) || 0;
   if (total <= size && !offset) return null;
-  const previous = offset > 0 && pageLink("Previous", { offset: Math.max(offset - size, 0) });
+  const previous = offset > 0 && pageLink("Previous", { offset: Math.max(Math.min(offset, total) - size, 0) });
   const next = offset + size < total && pageLink("Next", { offset: offset + size });
-  const place = `${offset + 1} to ${Math.min(offset + size, total)} of ${total.toLocaleString("en")}`;
+  const shown = offset < total ? `${offset + 1} to ${Math.min(offset + size, total)}` : "None";
+  const place = `${shown} of ${total.toLocaleString("en")}`;
   return h("footer", {}, h("span.muted", {}, place), h("div.tools", {}, previous, next));
 }
 

@@ -1,7 +1,7 @@
 // Who may do what, and why a call is denied.
 
 import { h, submitted } from "../dom.js";
-import { count, sentence } from "../format.js";
+import { count, qualified, sentence } from "../format.js";
 import { read } from "../live.js";
 import { filter, setFilters } from "../route.js";
 import { card, empty, heading, mono, pill, search, sideBySide, table, when } from "../widgets.js";
@@ -25,7 +25,7 @@ export function access() {
   ];
 }
 
-const FIELDS = { user: "alice", privilege: "Search", database: "default", collection: "books" };
+const FIELDS = { user: "alice", privilege: "Search", database: "default", collection: "books", address: "10.0.0.7" };
 
 function question() {
   const onsubmit = (/** @type {Event} */ event) => {
@@ -39,11 +39,18 @@ function question() {
 
 function answer() {
   if (!filter("user") || !filter("privilege")) return null;
-  const options = { database: filter("database"), collection: filter("collection") };
+  const options = { database: filter("database"), collection: filter("collection"), address: filter("address") };
   const found = read("grant explain", { options, arguments: [filter("user"), filter("privilege")] });
-  return when(found, ({ allowed, reason }) =>
-    h("p.answer", {}, allowed ? pill("good", "Allowed") : pill("bad", "Denied"), " ", sentence(reason)),
-  );
+  // The form may already have other texts, so the answer repeats its question.
+  const object = qualified(options.database || "default", options.collection || "*");
+  const asked = `${filter("user")}, ${filter("privilege")} on ${object}${options.address && ` from ${options.address}`}`;
+  return when(found, (result) => h("p.answer", {}, decision(result), " ", h("b", {}, asked), ": ", result.reason));
+}
+
+/** @param {Reports["grant explain"]} result */
+function decision({ allowed, depends_on_address }) {
+  if (depends_on_address) return pill("warn", "Depends");
+  return allowed ? pill("good", "Allowed") : pill("bad", "Denied");
 }
 
 /** @template {object} Row @param {Row[]} all @param {string} ifNone @param {import("../widgets.js").Column<Row>[]} columns */

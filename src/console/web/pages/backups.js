@@ -2,12 +2,12 @@
 
 import { button } from "../action.js";
 import { bytes, date, relative } from "../format.js";
-import { read } from "../live.js";
-import { card, heading, moment, mono, pill, table, tiles, when } from "../widgets.js";
+import { current, read } from "../live.js";
+import { card, detail, failure, heading, moment, mono, pill, table, tiles, when } from "../widgets.js";
 
 export function backups() {
   const found = read("backup list");
-  const usable = found.data?.backups.filter((backup) => !backup.missing) ?? [];
+  const usable = current(found)?.backups.filter((backup) => !backup.missing && !backup.fault) ?? [];
   const [newest, oldest] = [usable[0], usable.at(-1)];
   const url = read("config show", { arguments: ["backup.url"], everyMs: 30_000 }).data?.settings[0]?.value;
   const write = button("Back up now", {
@@ -23,13 +23,19 @@ export function backups() {
     tiles([
       ["Newest", newest && relative(newest.time_ms), newest && date(newest.time_ms)],
       ["Reaches back to", oldest && relative(oldest.time_ms), oldest && date(oldest.time_ms)],
-      ["Kept", found.data && usable.length, url],
+      ["Usable", current(found) && usable.length, url],
     ]),
     card(
       "Kept backups",
       when(found, (list) => backupTable(list.backups, ifNone)),
     ),
   ];
+}
+
+/** @param {Backup} backup */
+function state({ missing, fault }) {
+  if (missing) return pill("bad", "Missing");
+  return fault ? [pill("bad", "Verification failed"), detail(failure(fault))] : pill("good", "Kept");
 }
 
 /** @param {Backup[]} all @param {string} ifNone */
@@ -42,7 +48,7 @@ function backupTable(all, ifNone) {
     });
   return table(all, ifNone, [
     ["Backup", (backup) => mono(backup.name), "wide"],
-    ["State", (backup) => (backup.missing ? pill("bad", "Missing") : pill("good", "Kept"))],
+    ["State", state, "wide"],
     ["Written", (backup) => moment(backup.time_ms)],
     ["Size", (backup) => bytes(backup.bytes), "number"],
     ["Actions", verify, "actions"],

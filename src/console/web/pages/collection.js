@@ -2,8 +2,8 @@
 
 import { button } from "../action.js";
 import { h } from "../dom.js";
-import { bytes, count, sentence } from "../format.js";
-import { read } from "../live.js";
+import { bytes, count, qualified, sentence } from "../format.js";
+import { current, read } from "../live.js";
 import { filter, href, withFilters } from "../route.js";
 import {
   card,
@@ -21,6 +21,7 @@ import {
 } from "../widgets.js";
 import { loadState } from "./collections.js";
 import { timeline } from "./events.js";
+import { describeLoad, isPartial, loadButton, releaseButton } from "./load.js";
 import { map, mapLegend } from "./map.js";
 import { snapshots } from "./snapshots.js";
 
@@ -32,13 +33,18 @@ export function collection(db, name) {
   const described = read("collection describe", { options: { db }, arguments: [name] });
   const segments = read("segment list", { options: { db, collection: name, after: filter("after") } });
   const indexes = read("index list", { options: { db, collection: name } });
-  const found = described.data;
-  const title = [h("a.muted", { href: href("collections") }, "Collections"), h("span.muted", {}, " / "), name];
-  const about = found && [loadState(found.load_percent), " ", found.description];
+  // Without a current answer it may have been dropped, so nothing of the last one is shown.
+  const found = current(described);
+  const title = [
+    h("a.muted", { href: href("collections") }, "Collections"),
+    h("span.muted", {}, " / "),
+    qualified(db, name),
+  ];
+  const about = found && [loadState(found, isPartial(found)), " ", found.description];
   return [
     heading(title, about, found && actions(found)),
-    when(described, (one) => [
-      card("Map", map(one, segments.data), mapLegend()),
+    when({ data: found, error: described.error }, (one) => [
+      card("Map", map(one, current(segments)), mapLegend()),
       card(
         "Indexes",
         when(indexes, (page) => indexTable(page.indexes)),
@@ -52,25 +58,13 @@ export function collection(db, name) {
 }
 
 /** @param {Collection} one */
-function actions({ database, name, load_percent }) {
-  const on = (/** @type {string} */ verb) => ({ verb, options: { db: database }, arguments: [name] });
+function actions(one) {
   const compact = button("Compact", {
-    question: `Compact ${name}?`,
+    question: `Compact ${qualified(one.database, one.name)}?`,
     effect: "Data nodes merge its small segments, and remove deleted rows.",
-    command: on("compaction run"),
+    command: { verb: "compaction run", options: { db: one.database }, arguments: [one.name] },
   });
-  const load = button("Load", {
-    question: `Load ${name}?`,
-    effect: "Query nodes take it into their memory, and then it can be searched.",
-    command: on("load start"),
-  });
-  const release = button("Release", {
-    question: `Release ${name}?`,
-    effect: "Its searches fail until it is loaded again.",
-    command: on("load release"),
-    isGrave: true,
-  });
-  return [compact, load_percent === null ? load : release];
+  return [compact, one.load_percent === null ? loadButton(one) : releaseButton(one)];
 }
 
 /** @param {Index[]} indexes @param {import("../widgets.js").Column<Index>[]} first Columns before the usual ones. */
@@ -124,6 +118,7 @@ function details(one) {
     ["Database", one.database],
     ["Aliases", one.aliases.join(", ")],
     ["Partitions", count(one.partitions)],
+    ["Load", one.load_percent !== null && describeLoad(one)],
     ["Consistency", one.consistency],
     ["Created by", one.created_by],
     ["Properties", pairs(one.properties).join(", ")],
@@ -137,7 +132,6 @@ function pairs(values) {
 
 /** @param {Id} id */
 function changes(id) {
-  const options = { last: 300, kind: "collection,partition,index,load,collection-snapshot,restore" };
-  const own = (/** @type {Change[]} */ all) => timeline(all.filter((one) => one.collection_id === id));
-  return when(read("event list", { options, everyMs: 5000 }), own);
+  const kind = "collection,partition,index,load,collection-snapshot,restore";
+  return when(read("event list", { options: { last: 100, kind, "collection-id": id }, everyMs: 5000 }), timeline);
 }

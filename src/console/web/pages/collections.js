@@ -1,10 +1,23 @@
 // The collection list. The server filters, sorts and paginates it, so its size does not matter here.
 
 import { button } from "../action.js";
-import { bytes, count } from "../format.js";
-import { read } from "../live.js";
+import { bytes, count, qualified } from "../format.js";
+import { current, read } from "../live.js";
 import { filter } from "../route.js";
-import { card, choice, collectionLink, heading, mono, pager, pill, search, table, when } from "../widgets.js";
+import {
+  card,
+  choice,
+  collectionLink,
+  detail,
+  heading,
+  moment,
+  mono,
+  pager,
+  pill,
+  search,
+  table,
+  when,
+} from "../widgets.js";
 
 export const PAGE_ROWS = 50;
 
@@ -26,17 +39,35 @@ export function storedPage(sort) {
   return read("storage list", { options, steady: true });
 }
 
+/** Returns the totals of all collections, whatever the page's filters are. */
+export function storedTotals() {
+  return current(read("storage list", { options: { limit: 1 } }));
+}
+
+/** @param {Amounts} amounts */
+export function storedBytes({ data_bytes, index_bytes, garbage_bytes, snapshot_bytes }) {
+  return data_bytes + index_bytes + garbage_bytes + snapshot_bytes;
+}
+
+/** Says why a page has no rows. @param {Reports["storage list"]} page */
+export function whyEmpty({ matched }) {
+  if (matched > 0) return "The list ends before this page.";
+  return filter("match") ? "No name matches." : "There is no collection yet.";
+}
+
 /** @param {Reports["storage list"]} page */
 function list(page) {
-  const rows = table(page.collections, filter("match") ? "No name matches." : "There is no collection yet.", [
-    ["Name", nameOf, "wide"],
-    ["State", (one) => (one.dropped ? pill("plain", "Dropped") : loadState(one.load_percent))],
-    ["Saved rows", (one) => count(one.rows), "number"],
-    ["Segments", (one) => count(one.segments), "number"],
-    ["Size", (one) => bytes(one.data_bytes + one.index_bytes), "number"],
+  const amount = (/** @type {Stored} */ one, /** @type {"rows" | "segments"} */ of) =>
+    one.dropped && !one.kept ? "–" : count((one.kept ?? one)[of]);
+  const aliases = (/** @type {Stored} */ one) => one.aliases.length > 0 && detail(`also ${one.aliases.join(", ")}`);
+  const rows = table(page.collections, whyEmpty(page), [
+    ["Name", (one) => [nameOf(one), aliases(one)], "wide"],
+    ["State", (one) => (one.dropped ? dropState(one) : loadState(one, one.unloaded_partitions > 0))],
+    ["Saved rows", (one) => amount(one, "rows"), "number"],
+    ["Segments", (one) => amount(one, "segments"), "number"],
+    ["Size", (one) => (page.counted_ms === null ? "–" : bytes(storedBytes(one))), "number"],
     ["Id", (one) => mono(one.id), "number"],
-    // If the database name is unknown, only the collection's files are left.
-    ["Actions", (one) => one.dropped && one.database && undrop(one), "actions"],
+    ["Actions", (one) => one.kept && undrop(one), "actions"],
   ]);
   return [rows, pager(PAGE_ROWS, page.matched)];
 }
@@ -44,20 +75,29 @@ function list(page) {
 /** @param {Stored} one */
 function undrop({ id, database, collection }) {
   return button("Undrop", {
-    question: `Bring ${collection} back?`,
+    question: `Bring ${qualified(database, collection)} back?`,
     effect: "Its schema, indexes and rows return. Its load and its grants do not.",
-    command: { verb: "collection undrop", options: { db: database, id } },
+    fields: [{ label: "Name", value: collection }],
+    command: (name) => ({ verb: "collection undrop", options: { db: database, id, as: name !== collection && name } }),
     role: "admin",
   });
 }
 
 /** @param {Stored} one */
 export function nameOf(one) {
-  return one.dropped ? one.collection || `Collection ${one.id}` : collectionLink(one.database, one.collection);
+  if (!one.dropped) return collectionLink(one.database, one.collection);
+  return one.database ? qualified(one.database, one.collection) : `Collection ${one.id}`;
 }
 
-/** @param {number | null} percent */
-export function loadState(percent) {
+/** @param {Stored} one */
+export function dropState({ kept }) {
+  return [pill("plain", "Dropped"), detail(kept ? moment(kept.dropped_ms) : "only files are left")];
+}
+
+/** @param {{load_percent: number | null, idle: boolean}} load @param {boolean} isPartial */
+export function loadState({ load_percent: percent, idle }, isPartial) {
   if (percent === null) return pill("plain", "Not loaded");
-  return percent < 100 ? pill("warn", `Loading, ${percent} %`) : pill("accent", "Loaded");
+  if (idle) return pill("plain", "Idle");
+  if (percent < 100) return pill("warn", `Loading, ${percent} %`);
+  return pill("accent", isPartial ? "Loaded in part" : "Loaded");
 }

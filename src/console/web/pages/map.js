@@ -3,7 +3,7 @@
 
 import { h } from "../dom.js";
 import { count, counted, sentence, short, sum } from "../format.js";
-import { read } from "../live.js";
+import { current, read } from "../live.js";
 import { detail, empty, failure, legend, pill, when } from "../widgets.js";
 
 /** @import {Child} from "../dom.js" */
@@ -18,7 +18,7 @@ export function mapLegend() {
 /** @param {Collection} collection @param {Reports["segment list"] | undefined} stored */
 export function map(collection, stored) {
   const shards = collection.virtual_channels;
-  const channels = read("channel list").data?.channels;
+  const channels = current(read("channel list"))?.channels;
   const log = (/** @type {string} */ _, /** @type {number} */ at) =>
     writer(channels?.find((one) => one.name === collection.physical_channels[at]));
   const titles = shards.map((name, at) => h("th", { scope: "col" }, `Shard ${at}`, detail(name)));

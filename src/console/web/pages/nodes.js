@@ -4,14 +4,14 @@ import { button } from "../action.js";
 import { leader, stateOf, status } from "../cluster.js";
 import { h } from "../dom.js";
 import { count, counted, duration, latency } from "../format.js";
-import { read } from "../live.js";
+import { current, read } from "../live.js";
 import { card, detail, failure, heading, moment, mono, notice, pill, progress, table, when } from "../widgets.js";
 
 const BY_NUMBER = new Intl.Collator("en", { numeric: true });
 
 export function nodes() {
-  const alarms = read("alarm list").data?.alarms ?? [];
-  const recoveries = read("node recoveries").data?.recoveries ?? [];
+  const alarms = current(read("alarm list"))?.alarms ?? [];
+  const recoveries = current(read("node recoveries"))?.recoveries ?? [];
   return [
     heading("Nodes", "The members of Roost, and the processes of Milvus that they coordinate."),
     alarms.length > 0 && card("Alarms", alarmTable(alarms)),
@@ -71,7 +71,7 @@ export function processes(registered) {
 /** @param {Reports["node list"]} list */
 function workers(list) {
   const loads = read("quota describe", { everyMs: 5000 });
-  const memory = new Map(loads.error ? [] : loads.data?.loads.map((one) => [one.id, one.memory_ratio]));
+  const memory = new Map(current(loads)?.loads.map((one) => [one.id, one.memory_ratio]));
   const share = (/** @type {number | null | undefined} */ used) => (typeof used === "number" ? progress(used) : "–");
   const rows = table(processes(list.nodes), "No process of Milvus is registered.", [
     ["Node", (node) => [h("b", {}, `${node.role} ${node.id}`), detail(mono(node.address))]],

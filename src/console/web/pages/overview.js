@@ -5,19 +5,19 @@ import { alarmsOf, hasQuorum, problems, stateOf, status, toneOf, verdict } from 
 import { h } from "../dom.js";
 import { bytes, clock, count, counted, duration, sentence, short, sum } from "../format.js";
 import { icon } from "../icons.js";
-import { read } from "../live.js";
+import { current, read } from "../live.js";
 import { href } from "../route.js";
 import { card, collectionLink, commandLine, empty, pill, sideBySide, tiles, when, withCode } from "../widgets.js";
 import { rateChart, recentCalls } from "./calls.js";
+import { storedBytes, storedTotals } from "./collections.js";
 import { timeline } from "./events.js";
 import { processes } from "./nodes.js";
-import { storedBytes } from "./storage.js";
 
 /** Omits segment events, which are so frequent that they would hide all others. */
 const NOTABLE = "leader,node,channel,database,collection,setting,operator,migration";
 
 export function overview() {
-  const found = problems().data;
+  const found = current(problems());
   const events = read("event list", { options: { last: 50, kind: NOTABLE, stale: true } });
   return [
     banner(),
@@ -91,11 +91,12 @@ function prose(text) {
 }
 
 function figures() {
-  const stored = read("storage list", { options: { limit: 1 }, everyMs: 5000 });
-  const total = stored.error ? undefined : stored.data?.total;
-  const registered = read("node list", { options: { stale: true } }).data?.nodes;
+  const stored = storedTotals();
+  const total = stored?.total;
+  const files = stored?.counted_ms === null ? undefined : total;
+  const registered = current(read("node list", { options: { stale: true } }))?.nodes;
   const workers = registered && processes(registered);
-  const nodes = status().data?.nodes;
+  const nodes = current(status())?.nodes;
   const answering = nodes && `${nodes.filter((node) => node.reachable).length} of ${nodes.length}`;
   const unknown = hasQuorum() ? "" : "unknown without a quorum";
   return tiles([
@@ -109,8 +110,8 @@ function figures() {
     ],
     [
       "Object store",
-      total && bytes(storedBytes(total)),
-      total ? `${bytes(total.garbage_bytes)} to be deleted` : unknown,
+      files && bytes(storedBytes(files)),
+      files ? `${bytes(files.garbage_bytes)} to be deleted` : unknown,
       href("storage"),
     ],
   ]);
@@ -125,7 +126,7 @@ function roles(workers) {
 function members() {
   const member = (/** @type {Member} */ node) => {
     const { id, name, address } = node.member;
-    const running = node.status && `up ${duration(node.status.uptime_ms)}`;
+    const running = !status().error && node.status && `up ${duration(node.status.uptime_ms)}`;
     return h(
       "a.tile.member",
       { href: href("nodes") },

@@ -56,8 +56,11 @@ function withUnit({ key, value }) {
 function own(shown) {
   const wanted = filter("match").toLowerCase();
   const name = (/** @type {Setting} */ one) => shown.names[one.key] ?? one.key;
+  // The cluster's value may equal the default, and still override the files.
+  const isChanged = (/** @type {Setting} */ one) =>
+    one.value !== one.default_value || one.pending !== null || one.origin === "cluster";
   const isShown = (/** @type {Setting} */ one) =>
-    wanted ? name(one).toLowerCase().includes(wanted) : filter("all") || one.value !== one.default_value || one.pending;
+    wanted ? name(one).toLowerCase().includes(wanted) : filter("all") || isChanged(one);
   const pending = (/** @type {Setting} */ one) => one.pending !== null && detail(`after a restart: ${one.pending}`);
   const rows = table(shown.settings.filter(isShown), "There is no such setting.", [
     ["Setting", (one) => [mono(name(one)), detail(meaning(one.key))], "widest"],
@@ -74,7 +77,7 @@ function set({ key, value, default_value }) {
   return button("Change", {
     question: `Change ${key}?`,
     effect: `The value wins over the files of all members. The default is ${default_value || "empty"}.`,
-    field: { label: "Value", value },
+    fields: [{ label: "Value", value }],
     command: (text) => ({ verb: "config set", arguments: [`${key}=${text}`] }),
     role: "admin",
   });

@@ -2,7 +2,7 @@
 
 import { button } from "../action.js";
 import { h } from "../dom.js";
-import { bytes, count, counted, sentence } from "../format.js";
+import { bytes, count, counted, qualified, sentence } from "../format.js";
 import { read } from "../live.js";
 import { filter } from "../route.js";
 import {
@@ -22,9 +22,9 @@ import {
 export function snapshots(db, collection) {
   const page = read("collection-snapshot list", { options: { db, collection, after: filter("snapshots") } });
   const take = button("Take snapshot", {
-    question: `Take a snapshot of ${collection}?`,
-    effect: "It has the rows that are flushed. Their files stay until it is dropped.",
-    field: { label: "Name", value: "snapshot" },
+    question: `Take a snapshot of ${qualified(db, collection)}?`,
+    effect: "It has every write that was acknowledged before. Its files stay until it is dropped.",
+    fields: [{ label: "Name", value: "snapshot" }],
     command: (name) => ({ verb: "collection-snapshot create", options: { db }, arguments: [collection, name] }),
   });
   return card("Snapshots", when(page, snapshotTable), take);
@@ -52,14 +52,14 @@ function state(one) {
 /** @param {CollectionSnapshot} one */
 function actions({ database: db, collection, name }) {
   const restore = button("Restore", {
-    question: `Restore the snapshot ${name}?`,
+    question: `Restore the snapshot ${name} of ${qualified(db, collection)}?`,
     effect: "Data nodes copy its files into a new collection. The page Tasks shows their progress.",
-    field: { label: "New collection", value: `${collection}_restored` },
+    fields: [{ label: "New collection", value: `${collection}_restored` }],
     command: (as) => ({ verb: "collection-snapshot restore", options: { db, as }, arguments: [collection, name] }),
     role: "admin",
   });
   const drop = button("Drop", {
-    question: `Drop the snapshot ${name}?`,
+    question: `Drop the snapshot ${name} of ${qualified(db, collection)}?`,
     effect: "Files that only it has kept are deleted.",
     command: { verb: "collection-snapshot drop", options: { db }, arguments: [collection, name] },
     role: "admin",
@@ -79,7 +79,7 @@ function restoreTable(page) {
   const tones = { completed: "good", undoing: "bad", failed: "bad" };
   const rows = table(page.jobs, "No snapshot is being restored.", [
     ["Snapshot", (job) => h("b", {}, job.snapshot)],
-    ["Into", (job) => (job.state === "failed" ? job.collection : collectionLink(job.database, job.collection))],
+    ["Into", (job) => (job.state === "failed" ? qualified : collectionLink)(job.database, job.collection)],
     ["State", (job) => pill(tones[job.state] ?? "accent", sentence(job.state))],
     ["Segments", (job) => progress(job.segments ? job.copied_segments / job.segments : 1)],
     ["Since", (job) => moment(job.ended_ms ?? job.created_ms)],

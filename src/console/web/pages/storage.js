@@ -4,11 +4,12 @@ import { button } from "../action.js";
 import { now } from "../api.js";
 import { h } from "../dom.js";
 import { bytes, count, counted, relative, sentence } from "../format.js";
-import { read } from "../live.js";
+import { current, read } from "../live.js";
 import {
   bar,
   card,
   detail,
+  empty,
   failure,
   heading,
   legend,
@@ -23,21 +24,20 @@ import {
   when,
   withCode,
 } from "../widgets.js";
-import { nameOf, PAGE_ROWS, storedPage } from "./collections.js";
-
-/** @param {Amounts} amounts */
-export function storedBytes({ data_bytes, index_bytes, garbage_bytes, snapshot_bytes }) {
-  return data_bytes + index_bytes + garbage_bytes + snapshot_bytes;
-}
+import { dropState, nameOf, PAGE_ROWS, storedBytes, storedPage, storedTotals, whyEmpty } from "./collections.js";
 
 export function storage() {
   const page = storedPage("bytes");
-  const total = page.data?.total;
+  const totals = storedTotals();
+  const isCounting = totals?.counted_ms === null;
+  const total = isCounting ? undefined : totals?.total;
   const key = legend(["first", "Rows"], ["second", "Indexes"], ["loading", "Snapshots"], ["stored", "Garbage"]);
   const runs = read("gc list");
-  const resources = read("file-resource list", { everyMs: 5000 }).data?.resources ?? [];
+  const collector = current(runs);
+  const resources = current(read("file-resource list", { everyMs: 5000 }))?.resources ?? [];
   return [
     heading("Storage", "The files of segments and indexes in the object store. Milvus' WAL is not counted."),
+    isCounting && empty("A new leader is still counting indexes and garbage."),
     tiles([
       ["All files", total && bytes(storedBytes(total)), total && counted(total.collections, "collection")],
       ["Rows", total && bytes(total.data_bytes), total && counted(total.segments, "segment")],
@@ -46,7 +46,7 @@ export function storage() {
       ["Garbage", total && bytes(total.garbage_bytes), "dropped or compacted, and kept for now"],
     ]),
     card("By collection", when(page, list), key, search("match", "Find by name")),
-    card("Garbage collection", when(runs, garbage), runs.data && actions(runs.data)),
+    card("Garbage collection", when(runs, garbage), collector && actions(collector)),
     resources.length > 0 && card("File resources", resourceTable(resources)),
   ];
 }
@@ -79,8 +79,8 @@ function list(page) {
       ["loading", one.snapshot_bytes / largest],
       ["stored", one.garbage_bytes / largest],
     );
-  const rows = table(page.collections, "There is no such collection.", [
-    ["Collection", (one) => [nameOf(one), " ", one.dropped && pill("plain", "Dropped")]],
+  const rows = table(page.collections, whyEmpty(page), [
+    ["Collection", (one) => [nameOf(one), " ", one.dropped && dropState(one)]],
     ["Share", shares, "wide"],
     ["Size", (one) => bytes(storedBytes(one)), "number"],
     ["Garbage", (one) => (one.garbage_bytes ? bytes(one.garbage_bytes) : "–"), "number"],
@@ -134,7 +134,7 @@ function actions({ held }) {
     button("Pause", {
       question: "Pause garbage collection?",
       effect: "No file is deleted meanwhile.",
-      field: { label: "Minutes", value: "60" },
+      fields: [{ label: "Minutes", value: "60" }],
       command: (minutes) => ({ verb: "gc pause", options: { minutes } }),
     }),
     button(held ? "Release" : "Run now", {

@@ -42,7 +42,8 @@ export function tasks() {
 
 /** @param {{database?: string, collection: string}} of */
 function collectionOf({ database, collection }) {
-  return database && collection ? collectionLink(database, collection) : collection || "dropped";
+  if (database && collection) return collectionLink(database, collection);
+  return collection ? `${collection} (dropped)` : "dropped";
 }
 
 /** @param {Reports["task list"]} page */
