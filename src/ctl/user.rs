@@ -1,7 +1,7 @@
 //! `roostctl user list|describe|create|password|limit|drop`: manages Milvus users.
 
-use std::fs;
-use std::io::{self, BufRead, IsTerminal};
+use std::io::{self, BufRead, IsTerminal, Read};
+use std::path::Path;
 
 use clap::Subcommand;
 use serde::Serialize;
@@ -10,6 +10,7 @@ use super::Context;
 use super::confirm::confirm;
 use super::exit::CtlError;
 use super::output::{DoneReport, Report, format_entities, format_pairs, note, or_dash, warn};
+use roost_core::config::{Secret, parse_password, read_password};
 use roost_core::pb::access::{CollectionUse, GetCollectionUseRequest, LimitCollectionsRequest};
 use roost_core::pb::internal::CredentialInfo;
 use roost_core::pb::milvus::{DeleteCredentialRequest, SelectUserRequest, UserEntity};
@@ -65,7 +66,7 @@ pub enum Command {
 
 #[derive(Debug, clap::Args)]
 pub struct PasswordArgs {
-    /// Read the password from the first line of this file; `-`: from stdin
+    /// Read the password from this file; `-`: from stdin
     #[arg(long, value_name = "FILE", default_value = "-")]
     password_file: String,
 }
@@ -157,17 +158,11 @@ pub fn warn_about_password(password: &str) {
 /// Reads and hashes the password, which never leaves this process.
 pub fn hash_password(source: &PasswordArgs) -> Result<String, CtlError> {
     let password = match source.password_file.as_str() {
-        "-" => {
-            if io::stdin().is_terminal() {
-                note("Type the new password, which is visible, and press Enter:");
-            }
-            first_line(io::stdin().lock())
-        }
-        path => fs::File::open(path).and_then(|file| first_line(io::BufReader::new(file))),
+        "-" => read_stdin().map_err(|error| CtlError::io("the password on stdin", &error))?,
+        path => read_password(Path::new(path)).map_err(CtlError::Usage)?,
     };
-    let password =
-        password.map_err(|error| CtlError::io(format_args!("the password in {}", source.password_file), &error))?;
-    warn_about_password(&password);
+    let password = password.expose();
+    warn_about_password(password);
     if !PASSWORD_LEN_RANGE.contains(&password.len()) {
         let (min, max) = (PASSWORD_LEN_RANGE.start(), PASSWORD_LEN_RANGE.end());
         return Err(CtlError::Usage(format!("a password must have {min} to {max} bytes")));
@@ -175,12 +170,17 @@ pub fn hash_password(source: &PasswordArgs) -> Result<String, CtlError> {
     bcrypt::hash(password, BCRYPT_COST).map_err(|error| CtlError::Failed(format!("cannot hash the password: {error}")))
 }
 
-pub fn first_line(reader: impl BufRead) -> io::Result<String> {
+/// Reads one line from a terminal. Other input is read like a file.
+fn read_stdin() -> io::Result<Secret> {
+    let mut input = io::stdin().lock().take(INPUT_BYTES_MAX);
     let mut bytes = Vec::new();
-    reader.take(INPUT_BYTES_MAX).read_until(b'\n', &mut bytes)?;
-    let line = String::from_utf8(bytes).map_err(|_| io::Error::other("it is not UTF-8; save it as UTF-8"))?;
-    // Editors on Windows begin a file with a byte order mark.
-    Ok(line.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).to_owned())
+    if io::stdin().is_terminal() {
+        note("Type the new password, which is visible, and press Enter:");
+        input.read_until(b'\n', &mut bytes)?;
+    } else {
+        input.read_to_end(&mut bytes)?;
+    }
+    parse_password(&bytes).map_err(io::Error::other)
 }
 
 #[derive(Debug, Serialize)]
@@ -208,12 +208,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_password_is_the_first_line() {
-        assert_eq!(first_line("p@ss word\r\nmore".as_bytes()).unwrap(), "p@ss word");
-        assert_eq!(first_line("\u{feff}secret\r\n".as_bytes()).unwrap(), "secret");
-        assert!(first_line(&b"\xff\xfes\0e\0"[..]).unwrap_err().to_string().contains("save it as UTF-8"));
-        assert_eq!(first_line("".as_bytes()).unwrap(), "");
-        assert_eq!(first_line("x".repeat(5000).as_bytes()).unwrap().len(), INPUT_BYTES_MAX as usize);
+    fn a_new_password_is_the_one_with_which_its_file_logs_in() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let source = PasswordArgs { password_file: file.path().display().to_string() };
+        std::fs::write(&file, "\u{feff}\r\n#Old-horse-8\r\nCorrect horse-9\r\n").unwrap();
+        assert!(bcrypt::verify("Correct horse-9", &hash_password(&source).unwrap()).unwrap());
+        std::fs::write(&file, "Old-horse-8\nCorrect-horse-9\n").unwrap();
+        assert!(hash_password(&source).unwrap_err().to_string().contains("has 2 lines"));
     }
 
     #[test]

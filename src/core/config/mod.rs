@@ -75,7 +75,7 @@ pub use query::{QueryConfig, SegmentPolicy};
 pub use quota::{BufferProtection, CallRates, DataRates, QuotaConfig, QuotaRate, WriteProtections};
 pub use schema::is_secret;
 pub use scope::{SettingScope, is_within};
-pub use secrets::{read_password, read_secrets};
+pub use secrets::{parse_password, read_password, read_secrets};
 pub use sections::{
     AdvertiseConfig, CacheConfig, ClusterConfig, EtcdConfig, ListenConfig, LogConfig, LogFormat, MemberConfig,
     NodeConfig, NodeStorageConfig, RaftConfig, Secret, SecurityConfig, TsoConfig,

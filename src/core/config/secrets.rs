@@ -19,12 +19,17 @@ pub fn read_secrets(path: &Path) -> Result<Vec<Secret>, String> {
 
 /// Reads a file with one password. Whitespace and quotes are kept as part of the password.
 pub fn read_password(path: &Path) -> Result<Secret, String> {
-    let text = read(path)?;
-    let line = single_line(&text).ok_or_else(|| {
-        let count = non_blank_lines(&text).count();
-        format!("{}: has {count} lines, expected one with the password", path.display())
-    });
-    line.map(Secret::new)
+    password_in(&read(path)?).map_err(|reason| format!("{}: {reason}", path.display()))
+}
+
+/// Like [`read_password`], for the content of such a file.
+pub fn parse_password(bytes: &[u8]) -> Result<Secret, String> {
+    password_in(&super::text::decode(bytes)?)
+}
+
+fn password_in(text: &str) -> Result<Secret, String> {
+    let count = || non_blank_lines(text).count();
+    single_line(text).map(Secret::new).ok_or_else(|| format!("has {} lines, expected one with the password", count()))
 }
 
 /// Returns the only non-blank line, or else the only line that is not a comment.

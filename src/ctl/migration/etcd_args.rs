@@ -1,10 +1,8 @@
 //! The options for connecting to Milvus' etcd: TLS and credentials.
 
-use std::fs::File;
-use std::io::BufReader;
 use std::path::PathBuf;
 
-use roost_core::config::unquote;
+use roost_core::config::{read_password, unquote};
 use roost_core::pb::etcd::api::{RangeRequest, ResponseHeader};
 
 use crate::Context;
@@ -13,7 +11,7 @@ use crate::etcd::client::{EtcdClient, EtcdCredentials};
 use crate::exit::CtlError;
 use crate::output::warn;
 use crate::tls::EtcdTlsArgs;
-use crate::user::{first_line, warn_about_password};
+use crate::user::warn_about_password;
 
 const PASSWORD_VARIABLE: &str = "ROOSTCTL_ETCD_PASSWORD";
 const LOGIN_HINT: &str = "--etcd-user, and --etcd-password-file or ROOSTCTL_ETCD_PASSWORD";
@@ -26,7 +24,7 @@ pub struct EtcdLoginArgs {
     /// User name for the etcd; its password is in ROOSTCTL_ETCD_PASSWORD or --etcd-password-file
     #[arg(long, value_name = "NAME")]
     etcd_user: Option<String>,
-    /// Read the password from the first line of this file
+    /// Read the password from this file
     #[arg(long, value_name = "FILE", requires = "etcd_user")]
     etcd_password_file: Option<PathBuf>,
     #[command(flatten)]
@@ -42,9 +40,7 @@ impl EtcdLoginArgs {
 
     fn credentials(&self) -> Result<Option<EtcdCredentials>, CtlError> {
         let password = match &self.etcd_password_file {
-            Some(path) => File::open(path)
-                .and_then(|file| first_line(BufReader::new(file)))
-                .map_err(|error| CtlError::io(format_args!("the password in {}", path.display()), &error))?,
+            Some(path) => read_password(path).map_err(CtlError::Usage)?.expose().to_owned(),
             None => unquote(&std::env::var(PASSWORD_VARIABLE).unwrap_or_default()).to_owned(),
         };
         warn_about_password(&password);
