@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::access::{PasswordHasher, PolicyCache, RbacManager, StrictMode};
+use crate::access::{PasswordHasher, PolicyCache, PolicyLimit, RbacManager, StrictMode};
 use crate::cluster::call::RequestTracker;
 use crate::cluster::keyring::Keyring;
 use crate::cluster::leader::clock::{GuardedClock, SystemClock};
@@ -74,7 +74,9 @@ impl NodeServices {
         let clock = Arc::new(GuardedClock::new(Arc::new(SystemClock::default()), config.tso.max_clock_ahead_ms));
         let oracle = TsoAllocator::new(raft.clone(), clock.clone(), config.tso.window_ms);
         let proposer = Proposer::new(raft.clone(), clock.clone());
-        let metastore = Metastore::new(raft.clone(), proposer.clone(), oracle.clone(), live.clone());
+        let policy = PolicyCache::new(raft.clone(), config.security.privilege_groups.clone());
+        let metastore = Metastore::new(raft.clone(), proposer.clone(), oracle.clone(), live.clone())
+            .with_limit(PolicyLimit::new(policy.clone()));
         let requests = RequestTracker::new(raft.node_id(), boot);
         let lessor = Lessor::new(raft.clone(), Arc::new(SystemClock::default()));
         let loads = Arc::<WorkerLoads>::default();
@@ -94,8 +96,8 @@ impl NodeServices {
             proxies: Arc::default(),
             strays: Arc::default(),
             strictness: StrictMode::new(raft.clone(), config),
-            accounts: RbacManager::new(metastore.clone(), hasher.clone(), security.clone()),
-            policy: PolicyCache::new(raft.clone(), security.privilege_groups.clone()),
+            accounts: RbacManager::new(metastore.clone(), hasher.clone(), security.clone(), policy.clone()),
+            policy,
             health: NodeHealth::new(raft.clone(), peers.clone(), live.clone(), node_loads.clone(), &security),
             system_info: SystemInfo::new(raft.clone(), peers.clone(), milvus.clone()),
             raft,

@@ -45,6 +45,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use prometheus_client::registry::Registry;
+use roost_core::access::RbacManager;
 use roost_core::client::data::collection_snapshots_server::CollectionSnapshotsServer;
 use roost_core::client::data::data_server::DataServer;
 use roost_core::cluster::leader::LeaderTask;
@@ -80,6 +81,7 @@ pub use storage_version::writes_storage_v3;
 #[derive(Clone)]
 pub struct DataCoord {
     metastore: Metastore,
+    accounts: Arc<RbacManager>,
     wal: WalWriter,
     oracle: Arc<TsoAllocator>,
     proxies: Arc<ProxyRegistry>,
@@ -111,6 +113,7 @@ impl DataCoord {
         });
         DataCoord {
             metastore: services.metastore.clone(),
+            accounts: services.accounts.clone(),
             wal,
             oracle: services.oracle.clone(),
             proxies: services.proxies.clone(),

@@ -19,6 +19,7 @@ use roost_datacoord::DataCoord;
 use roost_querycoord::QueryCoord;
 use tonic::service::Routes;
 
+use crate::listing_layer::PolicyLayer;
 use crate::{
     Catalog, CatalogService, DroppedCollectionGc, ListingLayer, MetadataCache, RootCoordService, cache_series,
 };
@@ -59,8 +60,9 @@ impl Component for RootCoordService {
     }
 
     fn add_routes(&self, routes: Routes) -> Routes {
+        let rootcoord = PolicyLayer(self.accounts.clone()).wrap(limited!(RootCoordServer<_>, self.clone()));
         routes
-            .add_service(ListingLayer(Arc::new(self.clone())).wrap(limited!(RootCoordServer<_>, self.clone())))
+            .add_service(ListingLayer(Arc::new(self.clone())).wrap(rootcoord))
             .add_service(limited!(CatalogServer<_>, CatalogService { catalog: self.catalog.clone() }))
     }
 

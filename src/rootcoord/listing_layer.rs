@@ -1,4 +1,4 @@
-//! A fast path for ShowCollections that bypasses the generated gRPC server. A database's listing is encoded once, and
+//! Fast paths for ShowCollections and ListPolicy that bypass the generated gRPC server. A reply is encoded once, and
 //! the cached bytes are sent to every caller. All other requests pass through unchanged.
 
 use std::sync::Arc;
@@ -7,7 +7,9 @@ use bytes::Bytes;
 use http::Request;
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use prost::Message;
+use roost_core::access::RbacManager;
 use roost_core::limits;
+use roost_core::pb::internal::ListPolicyRequest;
 use roost_core::pb::milvus::ShowCollectionsRequest;
 use roost_core::rpc::body::grpc_reply;
 use roost_core::rpc::handler::CallContext;
@@ -16,8 +18,6 @@ use tonic::body::Body;
 use tonic::metadata::MetadataMap;
 
 use crate::EncodedListing;
-
-const METHOD: &str = "ShowCollections";
 
 #[tonic::async_trait]
 pub trait ListingSource: Send + Sync + 'static {
@@ -31,25 +31,59 @@ pub struct ListingLayer(pub Arc<dyn ListingSource>);
 
 impl Middleware for ListingLayer {
     fn handle(&self, server: &impl HttpService, request: Request<Body>) -> Dispatch {
-        if request.uri().path().rsplit_once('/').is_none_or(|(_, method)| method != METHOD) {
-            return Dispatch::Pass(request);
-        }
-        let (source, server) = (self.0.clone(), server.clone());
-        Dispatch::Respond(Box::pin(async move {
-            let (parts, body) = request.into_parts();
-            let max_bytes = limits::MESSAGE_BYTES_MAX + roost_core::rpc::fields::FRAME_HEADER_LEN;
-            let body = match Limited::new(body, max_bytes).collect().await {
-                Ok(collected) => collected.to_bytes(),
-                Err(error) => return body_error_status(&*error).into_http(),
-            };
-            if let Some(ctx) = decode_request(&parts, &body)
-                && let Some(listing) = source.listing(&ctx).await
-            {
-                return grpc_reply(listing.frame());
-            }
-            call_local(server, Request::from_parts(parts, Body::new(Full::new(body)))).await
-        }))
+        serve_encoded("ShowCollections", server, request, &self.0, |source, ctx| async move {
+            source.listing(&ctx).await.map(|listing| listing.frame())
+        })
     }
+}
+
+/// Middleware that wraps RootCoord's generated server and serves ListPolicy.
+#[derive(Clone)]
+pub(crate) struct PolicyLayer(pub Arc<RbacManager>);
+
+impl Middleware for PolicyLayer {
+    fn handle(&self, server: &impl HttpService, request: Request<Body>) -> Dispatch {
+        serve_encoded(
+            "ListPolicy",
+            server,
+            request,
+            &self.0,
+            |accounts, ctx: CallContext<ListPolicyRequest>| async move { accounts.encoded_policy(&ctx.call).await.ok() },
+        )
+    }
+}
+
+/// Answers a call of `method` with the frame that `reply` gets from `source`. Without one, `server` answers.
+fn serve_encoded<S, T, F>(
+    method: &str,
+    server: &impl HttpService,
+    request: Request<Body>,
+    source: &Arc<S>,
+    reply: impl FnOnce(Arc<S>, CallContext<T>) -> F + Send + 'static,
+) -> Dispatch
+where
+    S: ?Sized + Send + Sync + 'static,
+    T: Message + Default + 'static,
+    F: Future<Output = Option<Bytes>> + Send + 'static,
+{
+    if request.uri().path().rsplit_once('/').is_none_or(|(_, called)| called != method) {
+        return Dispatch::Pass(request);
+    }
+    let (source, server) = (source.clone(), server.clone());
+    Dispatch::Respond(Box::pin(async move {
+        let (parts, body) = request.into_parts();
+        let max_bytes = limits::MESSAGE_BYTES_MAX + roost_core::rpc::fields::FRAME_HEADER_LEN;
+        let body = match Limited::new(body, max_bytes).collect().await {
+            Ok(collected) => collected.to_bytes(),
+            Err(error) => return body_error_status(&*error).into_http(),
+        };
+        if let Some(ctx) = decode_request(&parts, &body)
+            && let Some(frame) = reply(source, ctx).await
+        {
+            return grpc_reply(frame);
+        }
+        call_local(server, Request::from_parts(parts, Body::new(Full::new(body)))).await
+    }))
 }
 
 fn body_error_status(error: &(dyn std::error::Error + 'static)) -> tonic::Status {
@@ -60,8 +94,8 @@ fn body_error_status(error: &(dyn std::error::Error + 'static)) -> tonic::Status
 }
 
 /// Returns `None` unless the body is exactly one valid message, leaving error reporting to the generated server.
-fn decode_request(parts: &http::request::Parts, body: &Bytes) -> Option<CallContext<ShowCollectionsRequest>> {
-    let message = ShowCollectionsRequest::decode(roost_core::rpc::fields::unframe(body)?).ok()?;
+fn decode_request<T: Message + Default>(parts: &http::request::Parts, body: &Bytes) -> Option<CallContext<T>> {
+    let message = T::decode(roost_core::rpc::fields::unframe(body)?).ok()?;
     let metadata = MetadataMap::from_headers(parts.headers.clone());
     CallContext::from_request(tonic::Request::from_parts(metadata, parts.extensions.clone(), message)).ok()
 }

@@ -3,8 +3,9 @@
 from collections.abc import Iterator
 
 import pytest
+import servers
 import table
-from deployment import PROXY_URI, UnderRoost
+from deployment import PROXY_URI, ROOT, UnderRoost
 from life import WAITING
 from local_cluster import NODES
 from processes import eventually
@@ -56,6 +57,28 @@ def test_a_grant_and_its_revocation_hold_at_once_at_every_port(client: MilvusCli
     client.revoke_privilege_v2(ROLE, "Query", NAME, "default", **WAITING)
     assert_grpc_outcome(uris, TOKEN, "permission deny")
     assert [rest(uri, QUERY, ALL_ROWS, TOKEN)[0] for uri in uris] == [403] * len(uris)
+
+
+def test_an_import_reads_no_rows_of_another_collection(client: MilvusClient, uris: list[str]) -> None:
+    table.flush_and_sort(client)
+    client.create_collection("mine", schema=table.schema(), **WAITING)
+    client.grant_privilege_v2(ROLE, "CollectionReadWrite", "mine", "default", **WAITING)
+    prefix = f"files/insert_log/{table.collection_id(client)}/"
+    directory = next(iter(servers.store().list_objects(servers.BUCKET, prefix))).object_name
+
+    def refusal(uri: str, path: str, token: str) -> str:
+        request = {"collectionName": "mine", "partitionName": "_default", "options": {"backup": "true"}}
+        _, answer = rest(uri, "/v2/vectordb/jobs/import/create", request | {"files": [[path]]}, token)
+        return str(answer.get("message", answer))
+
+    for uri in uris:
+        for path in directory, f"backup/{directory}":
+            assert "ImportBinlog" in refusal(uri, path, TOKEN), uri
+    for uri in uris[:-1]:
+        assert "the cluster's own files" in refusal(uri, directory, ROOT), uri
+        # The proxy has passed on the proof of root's privilege.
+        assert "no binlog to import" in refusal(uri, f"backup/{directory}", ROOT), uri
+    client.drop_collection("mine", **WAITING)
 
 
 def test_only_the_current_password_is_accepted(client: MilvusClient, uris: list[str]) -> None:

@@ -14,6 +14,12 @@ from pymilvus.grpc_gen.milvus_pb2_grpc import MilvusServiceStub
 from test_recorded_answers import RECORDED
 
 WITHOUT_A_GRANT_ON_BOOKS = ("nothing", "other_collection", "database", "other_database", "cluster")
+# Milvus demands no privilege for these, and grants that of the next ones to `public` on all collections.
+OPEN_IN_MILVUS = {
+    *("HasCollection", "GetPartitionStatistics", "GetPersistentSegmentInfo", "GetQuerySegmentInfo", "GetReplicas"),
+    *("GetCompactionStateWithPlans", "ListImportTasks", "RunAnalyzer", "GetFlushAllState", "GetMetrics"),
+}
+PUBLIC_IN_MILVUS = {"DescribeIndex", "GetIndexStatistics", "GetIndexState", "GetIndexBuildProgress", "ListAliases"}
 ON_ANOTHER_COLLECTION = ("other_collection", "may_DescribeAlias", "may_DropAlias")
 
 
@@ -30,6 +36,10 @@ class Difference:
         is_denied = "permission deny" in self.roost
         if self.call.endswith("DescribeCollection") and inside in WITHOUT_A_GRANT_ON_BOOKS:
             return "describing" if self.roost.startswith("not allowed to access collection") else None
+        if self.call in OPEN_IN_MILVUS and is_denied and "permission deny" not in self.milvus:
+            return "open in Milvus"
+        if self.call in PUBLIC_IN_MILVUS and is_denied and inside in WITHOUT_A_GRANT_ON_BOOKS:
+            return "public in Milvus"
         if self.call.endswith("Alias") and self.user in ON_ANOTHER_COLLECTION and is_denied:
             return "aliases"
         if self.call == "DropDatabase" and is_denied and "permission deny" in self.milvus:
@@ -57,7 +67,9 @@ def test_each_user_may_make_the_calls_that_milvus_allows(stub):
     ]
     assert [difference for difference in differences if not difference.reason()] == []
     reasons = {difference.reason() for difference in differences}
-    assert reasons == {"describing", "aliases", "the dropped database", "the request's database"}
+    stricter = {"describing", "open in Milvus", "public in Milvus", "aliases"}
+    assert reasons == {*stricter, "the dropped database", "the request's database"}
+    assert all("permission deny" in roost["nothing"][call] for call in OPEN_IN_MILVUS & roost["nothing"].keys())
 
 
 @pytest.mark.parametrize("privilege", ["Search", "DescribeCollection", "IndexDetail"])

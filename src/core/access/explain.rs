@@ -2,7 +2,7 @@
 
 use super::condition::ConditionContext;
 use super::grants::api_name;
-use super::policy::{Permission, compile_grant};
+use super::policy::{Permission, compile_grant, is_public_default};
 use super::policy_cache::AccessPolicy;
 use super::privilege::{Privilege, PrivilegeSet};
 use crate::error::Rejection;
@@ -56,19 +56,20 @@ pub fn explain(
     let roles = std::iter::once(policy.public()).chain(user_policy.roles.iter().map(AsRef::as_ref));
     let mut grants = Vec::new();
     let mut needs_address = false;
-    for (key, condition) in roles.flat_map(|role| role.grants()) {
+    let has_defaults = user_policy.has_public_defaults(policy.public(), required);
+    for (key, condition) in roles.flat_map(|role| role.grants_where(|key| has_defaults || !is_public_default(key))) {
         let matches = |entry: &super::policy::PolicyEntry<'_>| {
             entry.object_type == required.object_type
                 && entry.privileges.contains(required.privilege)
                 && (entry.database == "*" || entry.database == required.database)
                 && (entry.object == "*" || entry.object == required.object)
         };
-        if compile_grant(key, policy.groups()).iter().any(matches) {
+        if compile_grant(&key, policy.groups()).iter().any(matches) {
             let is_open = ctx.address.is_empty() && condition.as_ref().is_some_and(|item| item.reads_address());
             needs_address |= is_open;
             let holds = !is_open && condition.as_ref().is_none_or(|condition| condition.holds(ctx));
             let condition = condition.as_ref().map(|condition| condition.source().to_owned()).unwrap_or_default();
-            grants.push(MatchingGrant { key: key.clone(), condition, holds });
+            grants.push(MatchingGrant { key: GrantKey::clone(&key), condition, holds });
         }
     }
     grants.sort_by_key(|grant| (!grant.holds, !grant.condition.is_empty()));

@@ -1,15 +1,16 @@
 //! The RPCs that grant, revoke and list privileges. A v1 grant specifies an object type and an object; a v2 grant
 //! specifies a database and a collection, and the privilege determines its level.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use super::built_in::{BuiltInGroup, legacy_group};
+use bytes::Bytes;
+use prost::Message;
+
+use super::built_in::BuiltInGroup;
 use super::grant_operation::{GrantOperation, require_role};
-use super::groups::{all_groups, is_defined_in, members_by_group};
+use super::groups::{all_groups, is_defined_in};
 use super::name_validator::NameValidator;
-use super::policy::{GroupMembers, PolicyEntry, compile_grant};
 use super::privilege::Privilege;
-use super::users::all_users;
 use super::{RbacManager, SupportedPrivileges, with_legacy_code};
 use crate::cluster::call::Call;
 use crate::cluster::call_error::CallError;
@@ -22,6 +23,7 @@ use crate::pb::milvus::{
     PrivilegeEntity, RoleEntity, SelectGrantRequest, SelectGrantResponse, UserEntity,
 };
 use crate::pb::{common, store};
+use crate::rpc::fields;
 use crate::rpc::handler::CallContext;
 use crate::state::access::{ANY, AccessView, Grant, GrantKey, ObjectType, PrivilegeLevel};
 use crate::state::{DEFAULT_DATABASE, migration};
@@ -197,26 +199,21 @@ impl RbacManager {
         Ok(SelectGrantResponse { status: Some(common::Status::default()), entities })
     }
 
-    /// Returns all user roles and grants to a proxy, as Casbin policy lines. Proxies do not support conditions, so
-    /// conditional grants are omitted and allow nothing there.
-    pub async fn list_policy(&self, request: &CallContext<ListPolicyRequest>) -> Result<ListPolicyResponse, CallError> {
+    /// Returns all user roles and grants to a proxy, as an encoded [`ListPolicyResponse`] with its gRPC frame.
+    pub async fn encoded_policy(&self, call: &Call) -> Result<Bytes, CallError> {
         let security = self.security.clone();
+        let policy = self.policy.clone();
         let read = move |view: AccessView<'_>| {
-            let status = Some(common::Status::default());
-            let privilege_groups = all_groups(view, &security.privilege_groups)?;
-            let mut reply = ListPolicyResponse { status, privilege_groups, ..ListPolicyResponse::default() };
-            let groups = members_by_group(view, &security.privilege_groups, SupportedPrivileges::read(view)?)?;
-            for (role, _) in super::roles::all_roles(view)? {
-                let mut lines = BTreeSet::new();
-                unconditional_grants(view, &role)?.for_each(|(key, _)| lines.extend(policy_infos(&key, &groups)));
-                reply.policy_infos.extend(lines);
-            }
-            for (user, _) in all_users(view)? {
-                reply.user_roles.extend(view.user_roles(&user)?.into_iter().map(|role| format!("{user}/{role}")));
-            }
-            Ok(reply)
+            let groups = all_groups(view, &security.privilege_groups)?;
+            Ok(policy.for_proxies()?.reply(groups))
         };
-        self.read(&request.call, read).await
+        self.read(call, read).await
+    }
+
+    pub async fn list_policy(&self, request: &CallContext<ListPolicyRequest>) -> Result<ListPolicyResponse, CallError> {
+        let frame = self.encoded_policy(&request.call).await?;
+        let reply = ListPolicyResponse::decode(fields::unframe(&frame).unwrap_or_default());
+        Ok(reply.map_err(|error| Rejection::Internal { detail: format!("the policy does not decode: {error}") })?)
     }
 }
 
@@ -332,22 +329,4 @@ pub(super) fn from_backup(names: NameValidator<'_>, entity: &GrantEntity, is_gro
             privilege: if is_custom { name } else { stored_name(&name) },
         },
     })
-}
-
-/// Converts a grant to Casbin policy lines. Proxies know only v1 groups, and global privileges take no object there.
-fn policy_infos(key: &GrantKey, groups: &GroupMembers) -> Vec<String> {
-    let line = |object_type: ObjectType, object: &str, privilege: &str| {
-        let resource = format!("{}-{}.{object}", object_type.name(), key.database);
-        serde_json::json!({ "PType": "p", "V0": key.role, "V1": resource, "V2": privilege }).to_string()
-    };
-    let is_all = matches!(key.privilege.as_str(), "PrivilegeAll" | "PrivilegeGroupAdmin");
-    if is_all || key.privilege == ANY || legacy_group(&key.privilege).is_some() {
-        let object = if is_all { ANY } else { &key.object };
-        return vec![line(key.object_type, object, &key.privilege)];
-    }
-    let entry_lines = |entry: &PolicyEntry<'_>| {
-        let object = if entry.object_type == ObjectType::Global { ANY } else { &key.object };
-        entry.privileges.iter().map(|member| line(entry.object_type, object, member.stored_name())).collect()
-    };
-    compile_grant(key, groups).iter().flat_map(|entry| -> Vec<String> { entry_lines(entry) }).collect()
 }

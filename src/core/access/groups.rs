@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::built_in::{BUILT_IN_GROUPS, BuiltInGroup};
 use super::policy::GroupMembers;
 use super::privilege::Privilege;
+use super::supported::IMPORT_BINLOG;
 use super::{ErrorContext, RbacManager, SupportedPrivileges, names};
 use crate::cluster::call::Call;
 use crate::cluster::call_error::CallError;
@@ -155,7 +156,8 @@ pub(super) fn members_by_group(
     supported: SupportedPrivileges,
 ) -> std::io::Result<GroupMembers> {
     // Only the configuration may override a built-in group, never a stored custom group.
-    let custom = view.groups()?.into_iter().filter(|(name, _)| !is_defined_in(name, SupportedPrivileges::default()));
+    let is_custom = |name: &str| name == IMPORT_BINLOG || !is_defined_in(name, SupportedPrivileges::default());
+    let custom = view.groups()?.into_iter().filter(|(name, _)| is_custom(name));
     Ok(custom.map(|(name, row)| (name, row.privileges)).chain(overrides(settings, supported)).collect())
 }
 

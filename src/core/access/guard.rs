@@ -12,34 +12,29 @@ use std::time::SystemTime;
 use http::HeaderMap;
 use tonic::Status;
 
-use super::condition::ConditionContext;
+use super::PasswordHasher;
+use super::binlog_import::{self, ImportSource};
+use super::collection_rights::{NamedCollections, QualifiedName};
+use super::condition::{Condition, ConditionContext};
 pub use super::credential::Caller;
 use super::credential::{self, Credential, TokenCache};
 use super::login_queue::LoginQueues;
 use super::policy::{Permission, UserPolicy};
 use super::policy_cache::{AccessPolicy, PolicyCache};
-use super::rules::{AccessRule, ObjectField, PrivilegeRequirement};
-use super::{PasswordHasher, milvus_3};
+pub use super::request::AccessRequest;
+use super::request::{cap_name, object_names, requested_role, target_database};
+use super::rules::{CollectionRequirement, ObjectField, PrivilegeRequirement, Requirement};
 use crate::cluster::call::Call;
 use crate::cluster::call_error::CallError;
 use crate::cluster::raft_node::RaftNode;
 use crate::config::SecurityConfig;
 use crate::error::Rejection;
 use crate::limits;
+use crate::pb::common::KeyValuePair;
 use crate::rpc::fields::{self, MalformedMessage};
-use crate::rpc::handler::connection_database;
 use crate::state::DEFAULT_DATABASE;
 use crate::state::access::{ANY, ObjectType, PUBLIC, ROOT};
-use crate::state::name::database_or_default;
 use crate::state::name::truncate;
-
-/// Protobuf field numbers of `GrantEntity.role` and of `name` in a role or user entity.
-const GRANT_ROLE_FIELD: u32 = 1;
-const NAME_FIELD: u32 = 1;
-/// The field number of `newDBName` in RenameCollectionRequest.
-const NEW_DATABASE_FIELD: u32 = 5;
-/// The field number of `target_db_name` in RestoreSnapshotRequest.
-const TARGET_DATABASE_FIELD: u32 = 6;
 
 pub struct AccessGuard {
     raft: Arc<dyn RaftNode>,
@@ -50,45 +45,34 @@ pub struct AccessGuard {
     security: Arc<SecurityConfig>,
 }
 
-/// The inputs of one privilege check.
-struct PrivilegeRequest<'a> {
+/// A caller with its grants.
+#[derive(Clone, Copy)]
+struct UserRights<'a> {
     caller: &'a Caller,
     call: &'a Call,
+    policy: &'a AccessPolicy,
+    user: &'a UserPolicy,
+}
+
+impl UserRights<'_> {
+    /// Whether the user has the permission. `database` and `collection` are what conditions see.
+    fn allow(&self, required: &Permission<'_>, database: &str, collection: &str) -> bool {
+        self.user.is_permitted(self.policy.public(), required, &mut |condition: &Condition| {
+            let address = &client_ip(&self.call.source);
+            let at = SystemTime::now();
+            condition.holds(&ConditionContext { user: &self.caller.name, database, collection, address, at })
+        })
+    }
+}
+
+/// The inputs of one privilege check.
+struct PrivilegeRequest<'a> {
+    rights: UserRights<'a>,
     access: AccessRequest<'a>,
     requirement: PrivilegeRequirement,
     /// The database in which the privilege is needed.
     database: &'a str,
     objects: Vec<&'a str>,
-}
-
-/// Returns the destination database of a rename or restore, if the privilege can be granted per database.
-fn target_database<'a>(
-    policy: &AccessPolicy,
-    requirement: PrivilegeRequirement,
-    message: &'a [u8],
-) -> Result<Option<&'a str>, MalformedMessage> {
-    Ok(match requirement.privilege.name() {
-        milvus_3::RENAME_COLLECTION if policy.supported.is_milvus_3 => {
-            Some(fields::string(message, NEW_DATABASE_FIELD)?).filter(|name| !name.is_empty())
-        }
-        "RestoreSnapshot" => Some(database_or_default(fields::string(message, TARGET_DATABASE_FIELD)?)),
-        _ => None,
-    })
-}
-
-struct QualifiedName {
-    database: String,
-    collection: String,
-}
-
-/// The parts of a request that the check needs.
-#[derive(Clone, Copy, Debug)]
-pub struct AccessRequest<'a> {
-    pub rule: &'a AccessRule,
-    pub message: &'a [u8],
-    /// The effective database: the request's own field, or else the connection's database.
-    pub database: &'a str,
-    pub connection_database: &'a str,
 }
 
 impl AccessGuard {
@@ -174,23 +158,85 @@ impl AccessGuard {
         if !access.rule.reads_state {
             return Ok(());
         }
+        let Some((policy, user)) = self.restricted_user(caller, call).await? else { return Ok(()) };
+        let rights = UserRights { caller, call, policy: &policy, user: &user };
+        match access.rule.required {
+            Requirement::Public => Ok(()),
+            Requirement::Denied => Err(no_rule()),
+            Requirement::Privilege(requirement) => self.require_privilege(rights, access, requirement),
+            Requirement::Collection(requirement) => self.require_collections(rights, access, requirement),
+        }
+    }
+
+    /// Fails if the import needs ImportBinlog and the caller lacks it. Returns the option that proves this check to the
+    /// coordinator.
+    pub async fn authorize_import(
+        &self,
+        caller: &Caller,
+        call: &Call,
+        source: &ImportSource<'_>,
+    ) -> Result<Option<KeyValuePair>, Status> {
+        if !source.is_binlog() {
+            return Ok(None);
+        }
+        if let Some((policy, user)) = self.restricted_user(caller, call).await? {
+            let rights = UserRights { caller, call, policy: &policy, user: &user };
+            let required = binlog_import::permission();
+            if !rights.allow(&required, ANY, ANY) {
+                return Err(denial(required.privilege.stored_name(), caller, ANY));
+            }
+        }
+        self.raft.view().and_then(|view| source.token(&view)).map_err(unreadable_tables)
+    }
+
+    /// Returns the caller's current rights, or `None` if it may do everything.
+    async fn restricted_user(
+        &self,
+        caller: &Caller,
+        call: &Call,
+    ) -> Result<Option<(Arc<AccessPolicy>, Arc<UserPolicy>)>, Status> {
         self.read_barrier(call).await?;
         let policy = self.policy()?;
         let current = policy.user(&caller.name).filter(|user| user.generation == caller.generation);
-        let Some(user) = current else { return Err(credential::auth_failure()) };
-        let Some(requirement) = access.rule.required else { return Ok(()) };
-        if &*caller.name == ROOT && !self.security.root_should_bind_role {
+        let user = current.ok_or_else(credential::auth_failure)?.clone();
+        Ok((&*caller.name != ROOT || self.security.root_should_bind_role).then_some((policy, user)))
+    }
+
+    fn require_collections(
+        &self,
+        rights: UserRights<'_>,
+        access: AccessRequest<'_>,
+        requirement: CollectionRequirement,
+    ) -> Result<(), Status> {
+        let named = NamedCollections::read(requirement, access).map_err(malformed)?;
+        let view = self.raft.view().map_err(unreadable_tables)?;
+        let has_any_grant =
+            |name: &QualifiedName| rights.user.may_describe(rights.policy.public(), &name.database, &name.collection);
+        let has_permission = |required: &Permission<'_>| rights.allow(required, required.database, required.object);
+        if named.are_allowed(&view, &self.policies, has_any_grant, has_permission).map_err(unreadable_tables)? {
             return Ok(());
         }
+        let needed = match requirement.need.privileges.first().filter(|_| !requirement.need.any_grant) {
+            Some(privilege) => format!("Privilege{privilege}"),
+            None => "a grant on the collection is needed".to_owned(),
+        };
+        Err(denial(&needed, rights.caller, access.database))
+    }
+
+    fn require_privilege(
+        &self,
+        rights: UserRights<'_>,
+        access: AccessRequest<'_>,
+        requirement: PrivilegeRequirement,
+    ) -> Result<(), Status> {
         let by_id = self.resolve_collection_id(access)?;
         let object_db = by_id.as_ref().map_or(access.database, |resolved| &resolved.database);
         let connection_db = access.connection_database;
         let use_connection_db =
             access.rule.use_connection_db && (!access.rule.default_db_only || connection_db == DEFAULT_DATABASE);
         let mut database = if use_connection_db { connection_db } else { object_db };
-        let malformed = |error: MalformedMessage| Status::invalid_argument(error.to_string());
         // The administrator of one database must not put a collection into another.
-        if target_database(&policy, requirement, access.message)
+        if target_database(rights.policy, requirement, access.message)
             .map_err(malformed)?
             .is_some_and(|target| target != object_db)
         {
@@ -206,55 +252,39 @@ impl AccessGuard {
         }
         let request_db = access.database;
         let access = AccessRequest { database: object_db, ..access };
-        let request = PrivilegeRequest { caller, call, access, requirement, database, objects };
+        let request = PrivilegeRequest { rights, access, requirement, database, objects };
         // If the request used a collection id, the error must not reveal that collection's database.
         let reported_db = if by_id.is_some() { request_db } else { database };
-        let allowed = match self.has_privilege(&policy, user, &request) {
-            Ok(false) => requirement.alternative(access.message).map_or(Ok(false), |requirement| {
-                self.has_privilege(&policy, user, &PrivilegeRequest { requirement, ..request })
-            }),
+        let allowed = match self.has_privilege(&request) {
+            Ok(false) => requirement
+                .alternative(access.message)
+                .map_or(Ok(false), |requirement| self.has_privilege(&PrivilegeRequest { requirement, ..request })),
             result => result,
         };
-        match allowed {
-            Ok(true) => Ok(()),
-            Ok(false) => Err(Status::permission_denied(format!(
-                "{}: permission deny to {} in the `{}` database",
-                requirement.privilege.stored_name(),
-                caller.name,
-                // Truncate the name, because the message is sent in a header.
-                truncate(reported_db)
-            ))),
-            Err(error) => Err(malformed(error)),
+        if allowed.map_err(malformed)? {
+            return Ok(());
         }
+        Err(denial(requirement.privilege.stored_name(), rights.caller, reported_db))
     }
 
-    fn has_privilege(
-        &self,
-        policy: &AccessPolicy,
-        user: &UserPolicy,
-        request: &PrivilegeRequest<'_>,
-    ) -> Result<bool, MalformedMessage> {
-        let PrivilegeRequest { caller, call, access, requirement, database, objects } = request;
+    fn has_privilege(&self, request: &PrivilegeRequest<'_>) -> Result<bool, MalformedMessage> {
+        let PrivilegeRequest { rights, access, requirement, database, objects } = request;
         // Users may always view and change their own account, and view the grants of their own roles.
-        if requirement.object_type == ObjectType::User && *objects == [&*caller.name] {
+        if requirement.object_type == ObjectType::User && *objects == [&*rights.caller.name] {
             return Ok(true);
         }
         if let Some(field) = requirement.grant_field {
             let role = requested_role(access.message, field)?;
-            if role == PUBLIC || user.has_role(role) {
+            if role == PUBLIC || rights.user.has_role(role) {
                 return Ok(true);
             }
         }
-        let address = client_ip(&call.source);
         let allows = |object: &str, collection: &str| {
             let (object, collection) = (cap_name(object), cap_name(collection));
             let required =
                 Permission { object_type: requirement.object_type, privilege: requirement.privilege, database, object };
             // Conditions see the database of the request, not the one that the privilege is checked in.
-            let (user_name, at) = (&*caller.name, SystemTime::now());
-            let ctx =
-                ConditionContext { user: user_name, database: access.database, collection, address: &address, at };
-            is_permitted(policy, user, &required, &ctx)
+            rights.allow(&required, access.database, collection)
         };
         let affected = access.rule.collection_fields.iter().map(|number| fields::string(access.message, *number));
         let affected: Vec<&str> = affected.filter(|name| !matches!(name, Ok(""))).collect::<Result<_, _>>()?;
@@ -277,20 +307,10 @@ impl AccessGuard {
         Ok(!objects.is_empty() && objects.iter().chain(aliases).all(is_allowed))
     }
 
-    /// Finds the collection of a request that has an id but no name. Like the handlers, it searches all databases.
+    /// Finds the collection of a request that has an id but no name.
     fn resolve_collection_id(&self, access: AccessRequest<'_>) -> Result<Option<QualifiedName>, Status> {
-        let id = access.collection_id().map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let Some(id) = id else { return Ok(None) };
-        let lookup = || {
-            let view = self.raft.view()?;
-            let Some(row) = view.collection_by_id(id)? else { return Ok(None) };
-            let database = view.database_by_id(row.database_id)?;
-            Ok(database.map(|database| QualifiedName { database: database.name, collection: row.name }))
-        };
-        lookup().map_err(|error: std::io::Error| {
-            tracing::error!(%error, "cannot read the tables");
-            Status::unavailable("cannot read the tables")
-        })
+        let Some(id) = access.collection_id().map_err(malformed)? else { return Ok(None) };
+        self.raft.view().and_then(|view| QualifiedName::by_id(&view, id)).map_err(unreadable_tables)
     }
 
     fn policy(&self) -> Result<Arc<AccessPolicy>, Status> {
@@ -306,48 +326,25 @@ impl AccessGuard {
     }
 }
 
-impl<'a> AccessRequest<'a> {
-    /// Finds the request's database by the same rules as the handlers.
-    pub fn new(rule: &'a AccessRule, message: &'a [u8], headers: &'a HeaderMap) -> Result<Self, MalformedMessage> {
-        let field = rule.database_field.map(|number| fields::string(message, number)).transpose()?.unwrap_or_default();
-        let or = |name: &'a str, other| if name.is_empty() { other } else { name };
-        let connection_database = cap_name(or(connection_database(headers), DEFAULT_DATABASE));
-        Ok(AccessRequest { rule, message, database: cap_name(or(field, connection_database)), connection_database })
-    }
-
-    /// Returns the id of the collection, if the request identifies it by id instead of by name.
-    pub fn collection_id(&self) -> Result<Option<i64>, MalformedMessage> {
-        let object = self.rule.required.map(|requirement| requirement.object);
-        let (Some(ObjectField::Text { number, repeated: false }), Some(id)) = (object, self.rule.collection_id_field)
-        else {
-            return Ok(None);
-        };
-        if !fields::string(self.message, number)?.is_empty() {
-            return Ok(None);
-        }
-        fields::integer(self.message, id).map(Some)
-    }
-
-    /// The name of the request's object, for the audit log.
-    pub fn subject(&self) -> &'a str {
-        self.rule.subject_field.and_then(|number| fields::string(self.message, number).ok()).unwrap_or_default()
-    }
+/// The error for a client's call that has no access rule.
+pub fn no_rule() -> Status {
+    Status::permission_denied("no rule allows this call")
 }
 
-/// Whether the user has the permission through any of its roles or through `public`.
-pub fn is_permitted(
-    policy: &AccessPolicy,
-    user: &UserPolicy,
-    required: &Permission<'_>,
-    ctx: &ConditionContext<'_>,
-) -> bool {
-    let mut holds = |condition: &super::condition::Condition| condition.holds(ctx);
-    policy.public().allows(required, &mut holds) || user.allows(required, policy.groups(), &mut holds)
+fn denial(needed: &str, caller: &Caller, database: &str) -> Status {
+    let user = &caller.name;
+    // Truncate the name, because the message is sent in a header.
+    let database = truncate(database);
+    Status::permission_denied(format!("{needed}: permission deny to {user} in the `{database}` database"))
 }
 
-/// Replaces an overlong name, which would be hashed and copied for each object of a request. No real name is this long.
-fn cap_name(name: &str) -> &str {
-    if name.len() > 4 * limits::MAX_NAME_BYTES { "(a name that is too long)" } else { name }
+fn malformed(error: MalformedMessage) -> Status {
+    Status::invalid_argument(error.to_string())
+}
+
+fn unreadable_tables(error: std::io::Error) -> Status {
+    tracing::error!(%error, "cannot read the tables");
+    Status::unavailable("cannot read the tables")
 }
 
 /// The IP address of `ip:port`. IPv4 addresses that arrive through an IPv6 socket are returned as IPv4.
@@ -356,29 +353,4 @@ fn client_ip(source: &str) -> Cow<'_, str> {
         Ok(address) => address.ip().to_canonical().to_string().into(),
         Err(_) => source.into(),
     }
-}
-
-/// The objects that the request names, or `*` if it names none.
-fn object_names(message: &[u8], field: ObjectField) -> Result<Vec<&str>, MalformedMessage> {
-    fn or_any(name: &str) -> &str {
-        if name.is_empty() { ANY } else { name }
-    }
-    match field {
-        ObjectField::Any => Ok(vec![ANY]),
-        ObjectField::Text { number, repeated: false } => Ok(vec![or_any(fields::string(message, number)?)]),
-        ObjectField::Text { number, repeated: true } => fields::strings(message, number),
-        ObjectField::User(number) => Ok(vec![or_any(fields::nested_string(message, number, NAME_FIELD)?)]),
-    }
-}
-
-/// Returns the role name in a SelectGrant request.
-fn requested_role(message: &[u8], field: u32) -> Result<&str, MalformedMessage> {
-    let mut last = "";
-    for entity in fields::occurrences(message, field)? {
-        let role = fields::nested_string(entity, GRANT_ROLE_FIELD, NAME_FIELD)?;
-        if !role.is_empty() {
-            last = role;
-        }
-    }
-    Ok(last)
 }

@@ -3,10 +3,13 @@
 //! - `privilege`, `built_in`, `milvus_3`, `supported`: the definitions of privileges and built-in groups
 //! - `names`, `name_validator`, `password`: name validation and password hashing
 //! - `users`, `roles`, `grants`, `groups`, `backup`: the RPCs of [`RbacManager`]; `grant_operation`: grant validation
-//! - `rules`, `credential`: the privilege that each RPC requires, and the caller's credential
-//! - `policy`, `condition`: grants, compiled for fast checks
+//! - `rules`, `descriptors`, `unannotated`: what each RPC requires; `credential`: the caller's credential
+//! - `policy`, `permission_table`, `condition`: grants, compiled for fast checks
+//! - `proxy_policy`, `policy_limit`: the grants as proxies get them, and the limit on their size
+//! - `binlog_import`: who may import the files of segments
 //! - `policy_cache`, `aliases`: caches that follow the state machine
-//! - `guard`, `login_queue`, `visibility`: request authorization, queuing of password checks, and list filtering
+//! - `guard`, `request`, `collection_rights`: request authorization
+//! - `login_queue`, `visibility`: queuing of password checks, and list filtering
 //! - `strict_mode`: whether an upgraded cluster still admits callers without the cluster secret
 //! - `explain`, `service`: the admin API for grants
 //! - `operator_guard`: authentication for the admin API
@@ -16,9 +19,12 @@
 
 mod aliases;
 mod backup;
+pub mod binlog_import;
 pub mod built_in;
+mod collection_rights;
 pub mod condition;
 mod credential;
+mod descriptors;
 pub mod explain;
 mod grant_operation;
 mod grants;
@@ -30,9 +36,13 @@ mod name_validator;
 pub mod names;
 mod operator_guard;
 pub mod password;
+mod permission_table;
 pub mod policy;
 pub mod policy_cache;
+mod policy_limit;
 pub mod privilege;
+pub mod proxy_policy;
+mod request;
 mod roles;
 mod root;
 mod rules;
@@ -42,6 +52,7 @@ mod supported;
 mod sweep;
 #[cfg(test)]
 mod tests;
+mod unannotated;
 mod users;
 mod visibility;
 
@@ -62,6 +73,7 @@ pub use guard::{AccessGuard, AccessRequest};
 pub use operator_guard::{AuthenticatedOperator, OperatorGuard};
 pub use password::PasswordHasher;
 pub use policy_cache::PolicyCache;
+pub use policy_limit::PolicyLimit;
 pub use root::{RootUserTask, public_grants};
 pub use rules::{AccessRule, AccessRules, ObjectField};
 pub use service::GrantService;
@@ -83,11 +95,17 @@ pub struct RbacManager {
     metastore: Metastore,
     hasher: PasswordHasher,
     security: Arc<SecurityConfig>,
+    policy: Arc<PolicyCache>,
 }
 
 impl RbacManager {
-    pub fn new(metastore: Metastore, hasher: PasswordHasher, security: Arc<SecurityConfig>) -> Arc<Self> {
-        Arc::new(RbacManager { metastore, hasher, security })
+    pub fn new(
+        metastore: Metastore,
+        hasher: PasswordHasher,
+        security: Arc<SecurityConfig>,
+        policy: Arc<PolicyCache>,
+    ) -> Arc<Self> {
+        Arc::new(RbacManager { metastore, hasher, security, policy })
     }
 
     async fn propose(&self, call: &Call, command: AccessCommand) -> Result<(), CallError> {

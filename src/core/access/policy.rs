@@ -3,15 +3,18 @@
 //! A grant becomes entries (object type, database, object) -> privileges, with groups expanded and implied privileges
 //! added. A check reads at most four entries for each role of its user: the named or any database, with the named or
 //! any object. A user with many roles gets one merged table, which is built when it is first needed.
+//!
+//! A grant is changed in place, so that its cost does not depend on the number of other grants.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Deref;
-use std::sync::{Arc, LazyLock, OnceLock};
+use std::sync::{Arc, LazyLock};
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 
 use super::built_in::{BuiltInGroup, legacy_group};
 use super::condition::Condition;
+use super::permission_table::PermissionTable;
 use super::privilege::{Privilege, PrivilegeSet};
 use super::public_grants;
 use crate::state::access::{ADMIN, ANY, GrantKey, ObjectType, PUBLIC, PrivilegeLevel};
@@ -40,7 +43,7 @@ impl GroupMembers {
         self.members.insert(name, members);
     }
 
-    fn expand(&self, name: &str) -> PrivilegeSet {
+    pub(super) fn expand(&self, name: &str) -> PrivilegeSet {
         *self.expanded.lock().entry(name.to_owned()).or_insert_with(|| expand_group(name, self))
     }
 }
@@ -69,38 +72,21 @@ pub struct Permission<'a> {
     pub object: &'a str,
 }
 
-/// The permissions of a role, or of several roles together.
-#[derive(Debug, Default)]
-pub struct PermissionTable {
-    by_type: [ByDatabase; 3],
-    allow_all: bool,
-}
-
-#[derive(Debug, Default)]
-struct ByDatabase {
-    any: ByObject,
-    by_name: HashMap<Box<str>, ByObject>,
-}
-
-#[derive(Debug, Default)]
-struct ByObject {
-    any: GrantedPrivileges,
-    by_name: HashMap<Box<str>, GrantedPrivileges>,
-}
-
-#[derive(Clone, Debug, Default)]
-struct GrantedPrivileges {
-    unconditional: PrivilegeSet,
-    conditional: Vec<(PrivilegeSet, Arc<Condition>)>,
-}
+/// A grant's condition, if it has one.
+pub type GrantCondition = Option<Arc<Condition>>;
 
 /// A role with its grants compiled.
 #[derive(Debug)]
 pub struct RolePolicy {
     pub name: Box<str>,
-    grants: Vec<(GrantKey, Option<Arc<Condition>>)>,
-    /// The databases that the grants name.
-    databases: BTreeSet<Box<str>>,
+    compiled: RwLock<CompiledGrants>,
+}
+
+#[derive(Debug, Default)]
+struct CompiledGrants {
+    grants: BTreeMap<Arc<GrantKey>, GrantCondition>,
+    /// The number of grants in each database.
+    databases: BTreeMap<String, usize>,
     permissions: PermissionTable,
     /// Only for the role `public`: the permissions granted beyond its default grants.
     non_default: PermissionTable,
@@ -114,47 +100,88 @@ pub struct UserPolicy {
     pub generation: u64,
     /// The roles granted to the user, without `public`.
     pub roles: Vec<Arc<RolePolicy>>,
-    merged: OnceLock<PermissionTable>,
+    is_admin: bool,
+    /// Locked before any role.
+    merged: RwLock<Option<PermissionTable>>,
 }
 
 impl RolePolicy {
-    pub fn compile(name: &str, grants: Vec<(GrantKey, Option<Arc<Condition>>)>, groups: &GroupMembers) -> Self {
-        let mut permissions = PermissionTable { allow_all: name == ADMIN, ..PermissionTable::default() };
-        for (key, condition) in &grants {
-            permissions.add(key, condition.as_ref(), groups);
+    pub fn compile(name: &str, grants: Vec<(GrantKey, GrantCondition)>, groups: &GroupMembers) -> Self {
+        let role = RolePolicy { name: name.into(), compiled: RwLock::default() };
+        for (key, condition) in grants {
+            role.set_grant(&Arc::new(key), Some(&condition), groups);
         }
-        let mut non_default = PermissionTable::default();
-        if name == PUBLIC {
-            let defaults = public_grants();
-            for (key, condition) in grants.iter().filter(|(key, _)| defaults.iter().all(|grant| grant.key != *key)) {
-                non_default.add(key, condition.as_ref(), groups);
-            }
+        role
+    }
+
+    /// Adds or replaces a grant, or removes it if `grant` is `None`. Returns the previous one.
+    pub(super) fn set_grant(
+        &self,
+        key: &Arc<GrantKey>,
+        grant: Option<&GrantCondition>,
+        groups: &GroupMembers,
+    ) -> Option<GrantCondition> {
+        let mut compiled = self.compiled.write();
+        compiled.permissions.set(key, grant, groups);
+        if &*self.name == PUBLIC && !is_public_default(key) {
+            compiled.non_default.set(key, grant, groups);
         }
-        let databases = grants.iter().map(|(key, _)| key.database.as_str().into()).collect();
-        RolePolicy { name: name.into(), grants, databases, permissions, non_default }
+        let previous = match grant {
+            Some(condition) => compiled.grants.insert(key.clone(), condition.clone()),
+            None => compiled.grants.remove(key),
+        };
+        let count = compiled.databases.entry(key.database.clone()).or_default();
+        *count = *count + usize::from(grant.is_some()) - usize::from(previous.is_some());
+        if *count == 0 {
+            compiled.databases.remove(&key.database);
+        }
+        previous
     }
 
-    pub fn has_custom_groups(&self) -> bool {
-        self.grants.iter().any(|(key, _)| key.privilege != ANY && Privilege::from_stored_name(&key.privilege).is_none())
+    /// Returns the grants whose keys match, in key order.
+    pub fn grants_where(&self, matches: impl Fn(&GrantKey) -> bool) -> Vec<(Arc<GrantKey>, GrantCondition)> {
+        let compiled = self.compiled.read();
+        let matching = compiled.grants.iter().filter(|(key, _)| matches(key));
+        matching.map(|(key, condition)| (key.clone(), condition.clone())).collect()
     }
 
-    /// Compiles the same grants with new groups.
-    pub fn recompile(&self, groups: &GroupMembers) -> Self {
-        Self::compile(&self.name, self.grants.clone(), groups)
+    pub fn grants(&self) -> Vec<(Arc<GrantKey>, GrantCondition)> {
+        self.grants_where(|_| true)
     }
 
-    pub fn grants(&self) -> &[(GrantKey, Option<Arc<Condition>>)] {
-        &self.grants
+    /// Returns the grants without a condition that a rename of this collection moves.
+    pub(super) fn unconditional_grants_on(&self, database: &str, collection: &str) -> Vec<GrantKey> {
+        let compiled = self.compiled.read();
+        let of_type = |object_type| {
+            let first = GrantKey {
+                role: self.name.to_string(),
+                object_type,
+                database: database.to_owned(),
+                object: collection.to_owned(),
+                privilege: String::new(),
+            };
+            compiled.grants.range::<GrantKey, _>(first.clone()..).take_while(move |(key, _)| {
+                key.object_type == object_type && key.database == first.database && key.object == first.object
+            })
+        };
+        let grants = [ObjectType::Collection, ObjectType::Global].into_iter().flat_map(of_type);
+        grants.filter(|(_, condition)| condition.is_none()).map(|(key, _)| GrantKey::clone(key)).collect()
+    }
+
+    /// The databases that the grants name.
+    pub(super) fn databases(&self) -> Vec<String> {
+        self.compiled.read().databases.keys().cloned().collect()
     }
 
     pub fn allows(&self, required: &Permission<'_>, holds: &mut dyn FnMut(&Condition) -> bool) -> bool {
-        self.permissions.allows(required, holds)
+        &*self.name == ADMIN || self.compiled.read().permissions.allows(required, holds)
     }
 }
 
 impl UserPolicy {
     pub fn new(password_hash: Arc<str>, generation: u64, roles: Vec<Arc<RolePolicy>>) -> Self {
-        UserPolicy { password_hash, generation, roles, merged: OnceLock::new() }
+        let is_admin = roles.iter().any(|role| &*role.name == ADMIN);
+        UserPolicy { password_hash, generation, roles, is_admin, merged: RwLock::default() }
     }
 
     pub fn has_role(&self, name: &str) -> bool {
@@ -163,112 +190,82 @@ impl UserPolicy {
 
     /// Whether any of the user's roles has any privilege on the collection, even a conditional one. As in Milvus, a
     /// custom group counts regardless of its members.
-    pub fn has_collection_grant(&self, database: &str, collection: &str, groups: &GroupMembers) -> bool {
-        self.any_role(groups, |permissions| permissions.grants_any(*VISIBILITY_PRIVILEGES, database, collection))
+    pub fn has_collection_grant(&self, database: &str, collection: &str) -> bool {
+        self.any_role(|permissions| permissions.grants_any(*VISIBILITY_PRIVILEGES, database, collection))
     }
 
     /// Whether the user has any grant on the collection, or `public` has a non-default grant on it. Clients describe a
     /// collection before they use it, so any grant must also allow describing it.
-    pub fn may_describe(&self, public: &RolePolicy, database: &str, collection: &str, groups: &GroupMembers) -> bool {
+    pub fn may_describe(&self, public: &RolePolicy, database: &str, collection: &str) -> bool {
         // A group without collection-level privileges must not expose collections to every user.
         static COLLECTION_PRIVILEGES: LazyLock<PrivilegeSet> =
             LazyLock::new(|| PrivilegeSet::from_level(PrivilegeLevel::Collection));
-        self.has_collection_grant(database, collection, groups)
-            || public.non_default.grants_any(*COLLECTION_PRIVILEGES, database, collection)
+        self.has_collection_grant(database, collection)
+            || public.compiled.read().non_default.grants_any(*COLLECTION_PRIVILEGES, database, collection)
     }
 
     /// Whether any of the user's roles has a grant in the database.
     pub fn has_database_grant(&self, database: &str) -> bool {
-        self.roles.iter().any(|role| role.databases.contains(ANY) || role.databases.contains(database))
+        self.roles.iter().any(|role| {
+            let databases = &role.compiled.read().databases;
+            databases.contains_key(ANY) || databases.contains_key(database)
+        })
     }
 
     /// Whether any of the user's roles has the permission. `holds` evaluates the condition of a matching grant.
-    pub fn allows(
+    pub fn allows(&self, required: &Permission<'_>, holds: &mut dyn FnMut(&Condition) -> bool) -> bool {
+        self.any_role(|permissions| permissions.allows(required, holds))
+    }
+
+    /// Whether the user has the permission through any of its roles or through `public`.
+    pub fn is_permitted(
         &self,
+        public: &RolePolicy,
         required: &Permission<'_>,
-        groups: &GroupMembers,
         holds: &mut dyn FnMut(&Condition) -> bool,
     ) -> bool {
-        self.any_role(groups, |permissions| permissions.allows(required, holds))
+        let has_defaults = || self.has_public_defaults(public, required);
+        self.allows(required, holds)
+            || public.compiled.read().non_default.allows(required, holds)
+            || (public.allows(required, holds) && has_defaults())
     }
 
-    fn any_role(&self, groups: &GroupMembers, mut predicate: impl FnMut(&PermissionTable) -> bool) -> bool {
-        if self.roles.len() <= ROLE_MERGE_THRESHOLD {
-            return self.roles.iter().any(|role| predicate(&role.permissions));
+    /// Whether the default grants of `public` count. They are on all collections, but must not show the indexes, row
+    /// counts and aliases of those on which the user has no grant.
+    pub(super) fn has_public_defaults(&self, public: &RolePolicy, required: &Permission<'_>) -> bool {
+        let &Permission { privilege, database, object, .. } = required;
+        // Its handler checks each collection, and answers with Milvus' code.
+        privilege.name() == "DescribeCollection"
+            || self.may_describe(public, database, object)
+            || (object == ANY && self.has_database_grant(database))
+    }
+
+    pub(super) fn has_many_roles(&self) -> bool {
+        self.roles.len() > ROLE_MERGE_THRESHOLD
+    }
+
+    /// Repeats [`RolePolicy::set_grant`] in the merged table. Call it afterwards, as the table may be built meanwhile.
+    pub(super) fn set_merged_grant(&self, key: &Arc<GrantKey>, grant: Option<&GrantCondition>, groups: &GroupMembers) {
+        if let Some(merged) = self.merged.write().as_mut().filter(|_| self.has_role(&key.role)) {
+            merged.set(key, grant, groups);
         }
-        let merged = self.merged.get_or_init(|| {
-            let allow_all = self.roles.iter().any(|role| role.permissions.allow_all);
-            let mut merged = PermissionTable { allow_all, ..PermissionTable::default() };
-            for (key, condition) in self.roles.iter().flat_map(|role| role.grants.iter()) {
-                merged.add(key, condition.as_ref(), groups);
-            }
+    }
+
+    fn any_role(&self, mut predicate: impl FnMut(&PermissionTable) -> bool) -> bool {
+        if self.is_admin {
+            return true;
+        }
+        if !self.has_many_roles() {
+            return self.roles.iter().any(|role| predicate(&role.compiled.read().permissions));
+        }
+        if let Some(merged) = &*self.merged.read() {
+            return predicate(merged);
+        }
+        predicate(self.merged.write().get_or_insert_with(|| {
+            let mut merged = PermissionTable::default();
+            self.roles.iter().for_each(|role| merged.extend(&role.compiled.read().permissions));
             merged
-        });
-        predicate(merged)
-    }
-}
-
-impl PermissionTable {
-    fn add(&mut self, key: &GrantKey, condition: Option<&Arc<Condition>>, groups: &GroupMembers) {
-        for entry in compile_grant(key, groups) {
-            let by_object = self.by_type[entry.object_type as usize].entry_mut(entry.database);
-            by_object.entry_mut(entry.object).add(entry.privileges, condition);
-        }
-    }
-
-    fn allows(&self, required: &Permission<'_>, holds: &mut dyn FnMut(&Condition) -> bool) -> bool {
-        let &Permission { object_type, privilege, database, object } = required;
-        self.allow_all || self.lookup(object_type, database, object).any(|granted| granted.allows(privilege, holds))
-    }
-
-    /// Whether any of the privileges is granted on the object, even under a condition. The object is not a user.
-    fn grants_any(&self, privileges: PrivilegeSet, database: &str, object: &str) -> bool {
-        let for_type =
-            |object_type| self.lookup(object_type, database, object).any(|granted| granted.has_any(privileges));
-        self.allow_all || for_type(ObjectType::Collection) || for_type(ObjectType::Global)
-    }
-
-    /// Returns the up to four entries that apply: this database or `*`, combined with this object or `*`.
-    fn lookup(
-        &self,
-        object_type: ObjectType,
-        database: &str,
-        object: &str,
-    ) -> impl Iterator<Item = &GrantedPrivileges> {
-        let by_database = &self.by_type[object_type as usize];
-        let databases = [Some(&by_database.any), by_database.by_name.get(database)].into_iter().flatten();
-        databases.flat_map(move |by_object| [Some(&by_object.any), by_object.by_name.get(object)].into_iter().flatten())
-    }
-}
-
-impl ByDatabase {
-    fn entry_mut(&mut self, database: &str) -> &mut ByObject {
-        if database == ANY { &mut self.any } else { self.by_name.entry(database.into()).or_default() }
-    }
-}
-
-impl ByObject {
-    fn entry_mut(&mut self, object: &str) -> &mut GrantedPrivileges {
-        if object == ANY { &mut self.any } else { self.by_name.entry(object.into()).or_default() }
-    }
-}
-
-impl GrantedPrivileges {
-    fn add(&mut self, privileges: PrivilegeSet, condition: Option<&Arc<Condition>>) {
-        match condition {
-            None => self.unconditional = self.unconditional.union(privileges),
-            Some(condition) => self.conditional.push((privileges, condition.clone())),
-        }
-    }
-
-    fn has_any(&self, privileges: PrivilegeSet) -> bool {
-        let sets = self.conditional.iter().map(|(set, _)| *set).chain([self.unconditional]);
-        sets.into_iter().any(|set| !set.intersection(privileges).is_empty())
-    }
-
-    fn allows(&self, privilege: Privilege, holds: &mut dyn FnMut(&Condition) -> bool) -> bool {
-        self.unconditional.contains(privilege)
-            || self.conditional.iter().any(|(set, condition)| set.contains(privilege) && holds(condition))
+        }))
     }
 }
 
@@ -281,19 +278,33 @@ pub struct PolicyEntry<'a> {
     pub privileges: PrivilegeSet,
 }
 
+pub(super) fn is_public_default(key: &GrantKey) -> bool {
+    public_grants().iter().any(|default| default.key == *key)
+}
+
+/// Whether the grant applies to its whole database, whatever object it names. Milvus checks only the database for these.
+pub(super) fn ignores_object(key: &GrantKey) -> bool {
+    matches!(key.privilege.as_str(), "PrivilegeAll" | "PrivilegeGroupAdmin")
+}
+
+/// The object of a grant's entries.
+pub(super) fn effective_object(key: &GrantKey) -> &str {
+    if ignores_object(key) { ANY } else { &key.object }
+}
+
 /// Compiles a grant: one entry for each object type that it applies to.
 pub fn compile_grant<'a>(key: &'a GrantKey, groups: &GroupMembers) -> Vec<PolicyEntry<'a>> {
-    let GrantKey { object_type, database, object, privilege, .. } = key;
-    let (database, object) = (database.as_str(), object.as_str());
+    let GrantKey { object_type, database, privilege, .. } = key;
+    let object = effective_object(key);
     let for_type = |object_type, object, privileges| PolicyEntry { object_type, database, object, privileges };
     let for_all_types =
         |object: &'a str, privileges| ObjectType::ALL.map(|kind| for_type(kind, object, privileges)).into();
     match privilege.as_str() {
         ANY => vec![for_type(*object_type, object, PrivilegeSet::ALL)],
-        // For these groups Milvus checks only the database.
-        "PrivilegeAll" => for_all_types(ANY, PrivilegeSet::ALL),
-        "PrivilegeGroupAdmin" => for_all_types(ANY, legacy_set(privilege, groups)),
-        "PrivilegeGroupReadOnly" | "PrivilegeGroupReadWrite" => for_all_types(object, legacy_set(privilege, groups)),
+        "PrivilegeAll" => for_all_types(object, PrivilegeSet::ALL),
+        "PrivilegeGroupAdmin" | "PrivilegeGroupReadOnly" | "PrivilegeGroupReadWrite" => {
+            for_all_types(object, legacy_set(privilege, groups))
+        }
         name => match (BuiltInGroup::from_stored_name(name), Privilege::from_stored_name(name)) {
             (Some(group), _) => split_by_type(built_in_set(group, groups), database, object),
             (None, Some(privilege)) => vec![for_type(*object_type, object, privilege.with_implied())],

@@ -9,12 +9,13 @@ use std::io;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use super::aliases::AliasCache;
 use super::condition::Condition;
 use super::groups::members_by_group;
-use super::policy::{GroupMembers, RolePolicy, UserPolicy};
+use super::policy::{GrantCondition, GroupMembers, RolePolicy, UserPolicy};
+use super::proxy_policy::ProxyPolicy;
 use super::supported::SupportedPrivileges;
 use crate::cluster::raft_node::{ChangeFeed, RaftNode, StateChange};
 use crate::config::PrivilegeGroups;
@@ -23,16 +24,32 @@ use crate::process::shutdown::Shutdown;
 use crate::state::Event;
 use crate::state::access::{AccessEvent, AccessView, GrantKey, PUBLIC};
 
-#[derive(Debug)]
+/// The users, roles and groups at one moment. The grants of its roles may be newer.
+#[derive(Clone, Debug)]
 pub struct AccessPolicy {
-    users: HashMap<Box<str>, Arc<UserPolicy>>,
-    roles: HashMap<Box<str>, Arc<RolePolicy>>,
+    users: Arc<HashMap<Box<str>, Arc<UserPolicy>>>,
+    roles: Arc<HashMap<Box<str>, Arc<RolePolicy>>>,
     groups: Arc<GroupMembers>,
     public: Arc<RolePolicy>,
     pub supported: SupportedPrivileges,
 }
 
 impl AccessPolicy {
+    fn empty(groups: GroupMembers, supported: SupportedPrivileges) -> Self {
+        // The role exists in the tables only after the first access command.
+        let public = Arc::new(RolePolicy::compile(PUBLIC, Vec::new(), &groups));
+        let roles = Arc::new(HashMap::from([(PUBLIC.into(), public.clone())]));
+        AccessPolicy { users: Arc::default(), roles, groups: Arc::new(groups), public, supported }
+    }
+
+    pub(super) fn users(&self) -> impl Iterator<Item = (&str, &UserPolicy)> {
+        self.users.iter().map(|(name, user)| (&**name, &**user))
+    }
+
+    pub(super) fn roles(&self) -> impl Iterator<Item = &RolePolicy> {
+        self.roles.values().map(AsRef::as_ref)
+    }
+
     pub fn user(&self, name: &str) -> Option<&Arc<UserPolicy>> {
         self.users.get(name)
     }
@@ -53,6 +70,8 @@ pub struct PolicyCache {
     current: ArcSwap<AccessPolicy>,
     aliases: RwLock<AliasCache>,
     feed: Mutex<Feed>,
+    /// Locked after `feed`.
+    for_proxies: Mutex<ProxyPolicy>,
 }
 
 struct Feed {
@@ -66,6 +85,7 @@ struct Feed {
 struct PendingChanges {
     users: BTreeSet<String>,
     roles: BTreeSet<String>,
+    grants: BTreeSet<Arc<GrantKey>>,
     groups: bool,
     /// A Milvus node registered, changed or left, so the supported privileges may differ.
     workers: bool,
@@ -78,6 +98,7 @@ impl PendingChanges {
         match event {
             Event::Access(AccessEvent::User { name }) => _ = self.users.insert(name.clone()),
             Event::Access(AccessEvent::Role { name }) => _ = self.roles.insert(name.clone()),
+            Event::Access(AccessEvent::Grant(key)) => _ = self.grants.insert(Arc::new(GrantKey::clone(key))),
             Event::Access(AccessEvent::Groups) => self.groups = true,
             Event::Access(AccessEvent::Everything) => self.reload_all = true,
             Event::WorkerChanged { .. } => self.workers = true,
@@ -86,9 +107,9 @@ impl PendingChanges {
         }
     }
 
-    fn is_empty(&self) -> bool {
-        let no_entities = self.users.is_empty() && self.roles.is_empty() && self.aliases.is_empty();
-        no_entities && !self.groups && !self.reload_all
+    /// Whether anything but aliases has changed.
+    fn affects_rights(&self) -> bool {
+        self.groups || self.reload_all || !(self.users.is_empty() && self.roles.is_empty() && self.grants.is_empty())
     }
 }
 
@@ -96,15 +117,15 @@ impl PolicyCache {
     /// Creates an empty cache; the first [`PolicyCache::current`] reads the tables.
     pub fn new(raft: Arc<dyn RaftNode>, settings: PrivilegeGroups) -> Arc<Self> {
         let feed = Mutex::new(Feed { changes: raft.changes(), stale: true });
-        let empty = AccessPolicy {
-            users: HashMap::new(),
-            roles: HashMap::new(),
-            groups: Arc::default(),
-            public: Arc::new(RolePolicy::compile(PUBLIC, Vec::new(), &GroupMembers::new())),
-            supported: SupportedPrivileges::default(),
-        };
-        let current = ArcSwap::from_pointee(empty);
-        Arc::new(PolicyCache { raft, settings, current, aliases: RwLock::default(), feed })
+        let current = ArcSwap::from_pointee(AccessPolicy::empty(GroupMembers::new(), SupportedPrivileges::default()));
+        Arc::new(PolicyCache {
+            raft,
+            settings,
+            current,
+            aliases: RwLock::default(),
+            feed,
+            for_proxies: Mutex::default(),
+        })
     }
 
     /// Returns a policy that reflects every Raft entry applied on this node.
@@ -123,7 +144,7 @@ impl PolicyCache {
                 SupportedPrivileges::read(self.raft.view()?.access())? != self.current.load().supported;
             feed.stale = changes.reload_all;
         }
-        if changes.is_empty() {
+        if !changes.affects_rights() && changes.aliases.is_empty() {
             return Ok(self.current.load_full());
         }
         // Stays set if one of the reads below fails.
@@ -135,14 +156,45 @@ impl PolicyCache {
             let mut aliases = self.aliases.write();
             changes.aliases.iter().try_for_each(|event| aliases.apply(&view, event))?;
         }
-        let policy = match changes.reload_all {
-            true => load_policy(view.access(), &self.settings)?,
-            false => update_policy(view.access(), &self.settings, &self.current.load(), changes)?,
-        };
-        let policy = Arc::new(policy);
-        self.current.store(policy.clone());
+        if changes.affects_rights() {
+            self.current.store(Arc::new(self.update(view.access(), changes)?));
+        }
         feed.stale = false;
-        Ok(policy)
+        Ok(self.current.load_full())
+    }
+
+    /// Returns the policy of Milvus' proxies, as of every Raft entry applied on this node.
+    pub fn for_proxies(&self) -> io::Result<MutexGuard<'_, ProxyPolicy>> {
+        self.current()?;
+        Ok(self.for_proxies.lock())
+    }
+
+    fn update(&self, view: AccessView<'_>, mut changes: PendingChanges) -> io::Result<AccessPolicy> {
+        let mut for_proxies = self.for_proxies.lock();
+        let policy = if changes.reload_all {
+            for_proxies.clear();
+            changes.roles = view.roles(None, usize::MAX)?.into_iter().map(|(name, _)| name).collect();
+            changes.users = view.users(None, usize::MAX)?.into_iter().map(|(name, _)| name).collect();
+            let supported = SupportedPrivileges::read(view)?;
+            AccessPolicy::empty(members_by_group(view, &self.settings, supported)?, supported)
+        } else {
+            for_proxies.next_version();
+            AccessPolicy::clone(&self.current.load())
+        };
+        let many_roles = policy.users.values().filter(|user| user.has_many_roles()).cloned().collect();
+        let mut update = PolicyUpdate { view, policy, for_proxies: &mut for_proxies, many_roles };
+        if changes.groups {
+            update.set_groups(members_by_group(view, &self.settings, update.policy.supported)?);
+        }
+        for name in &changes.roles {
+            update.read_role(name)?;
+            changes.users.extend(view.role_users(name)?);
+        }
+        for key in &changes.grants {
+            update.set_grant(key, view.grant(key)?.and_then(|row| compile_condition(key, &row)));
+        }
+        changes.users.iter().try_for_each(|name| update.read_user(name))?;
+        Ok(update.policy)
     }
 
     /// Returns the collection that `alias` points to, as of the last [`PolicyCache::current`].
@@ -165,89 +217,94 @@ impl PolicyCache {
     }
 }
 
-fn load_policy(view: AccessView<'_>, settings: &PrivilegeGroups) -> io::Result<AccessPolicy> {
-    let supported = SupportedPrivileges::read(view)?;
-    let groups = Arc::new(members_by_group(view, settings, supported)?);
-    let mut roles = HashMap::new();
-    for (name, _) in view.roles(None, usize::MAX)? {
-        roles.insert(name.as_str().into(), load_role(view, &name, &groups)?);
-    }
-    let mut users = HashMap::new();
-    for (name, row) in view.users(None, usize::MAX)? {
-        users.insert(name.as_str().into(), load_user(view, &name, row, &roles)?);
-    }
-    let public = public_role(&roles, &groups);
-    Ok(AccessPolicy { users, roles, groups, public, supported })
+/// Reads changed parts of the policy again, and keeps both of its forms in step.
+struct PolicyUpdate<'a> {
+    view: AccessView<'a>,
+    policy: AccessPolicy,
+    for_proxies: &'a mut ProxyPolicy,
+    /// The users who may have a merged table.
+    many_roles: Vec<Arc<UserPolicy>>,
 }
 
-/// Reads the changed roles and users again. If groups changed, the roles that have custom groups are recompiled from
-/// their cached grants.
-fn update_policy(
-    view: AccessView<'_>,
-    settings: &PrivilegeGroups,
-    old: &AccessPolicy,
-    changes: PendingChanges,
-) -> io::Result<AccessPolicy> {
-    let PendingChanges { users: mut stale_users, roles: stale_roles, groups: groups_changed, .. } = changes;
-    let (mut users, mut roles) = (old.users.clone(), old.roles.clone());
-    let groups =
-        if groups_changed { Arc::new(members_by_group(view, settings, old.supported)?) } else { old.groups.clone() };
-    let recompiled: Vec<RolePolicy> = match groups_changed {
-        true => roles.values().filter(|role| role.has_custom_groups()).map(|role| role.recompile(&groups)).collect(),
-        false => Vec::new(),
-    };
-    for role in recompiled {
-        stale_users.extend(view.role_users(&role.name)?);
-        roles.insert(role.name.clone(), Arc::new(role));
-    }
-    for name in stale_roles {
-        match view.role(&name)? {
-            Some(_) => _ = roles.insert(name.as_str().into(), load_role(view, &name, &groups)?),
-            None => _ = roles.remove(name.as_str()),
+impl PolicyUpdate<'_> {
+    /// Compiles the grants of those groups again whose privileges have changed.
+    fn set_groups(&mut self, groups: GroupMembers) {
+        let old = std::mem::replace(&mut self.policy.groups, Arc::new(groups));
+        let new = self.policy.groups.clone();
+        let changed: BTreeSet<&String> =
+            old.keys().chain(new.keys()).filter(|name| old.expand(name) != new.expand(name)).collect();
+        if changed.is_empty() {
+            return;
         }
-        stale_users.extend(view.role_users(&name)?);
-    }
-    for name in stale_users {
-        match view.user(&name)? {
-            Some(row) => _ = users.insert(name.as_str().into(), load_user(view, &name, row, &roles)?),
-            None => _ = users.remove(name.as_str()),
+        let grants = self.policy.roles().flat_map(|role| role.grants_where(|key| changed.contains(&key.privilege)));
+        for (key, condition) in Vec::from_iter(grants) {
+            self.replace_grant(&key, Some(condition), &old);
         }
     }
-    let public = public_role(&roles, &groups);
-    Ok(AccessPolicy { users, roles, groups, public, supported: old.supported })
+
+    fn read_role(&mut self, name: &str) -> io::Result<()> {
+        let roles = Arc::make_mut(&mut self.policy.roles);
+        let new = || Arc::new(RolePolicy::compile(name, Vec::new(), &self.policy.groups));
+        let mut gone: BTreeSet<_> =
+            roles.entry(name.into()).or_insert_with(new).grants().into_iter().map(|(key, _)| key).collect();
+        for (key, row) in self.view.role_grants(name)? {
+            gone.remove(&key);
+            let grant = compile_condition(&key, &row);
+            self.set_grant(&Arc::new(key), grant);
+        }
+        gone.iter().for_each(|key| self.set_grant(key, None));
+        if name != PUBLIC && self.view.role(name)?.is_none() {
+            Arc::make_mut(&mut self.policy.roles).remove(name);
+        }
+        Ok(())
+    }
+
+    fn set_grant(&mut self, key: &Arc<GrantKey>, grant: Option<GrantCondition>) {
+        self.replace_grant(key, grant, &self.policy.groups.clone());
+    }
+
+    /// `old_groups` are those with which the previous grant of this key was compiled.
+    fn replace_grant(&mut self, key: &Arc<GrantKey>, grant: Option<GrantCondition>, old_groups: &GroupMembers) {
+        let Some(role) = self.policy.roles.get(key.role.as_str()) else { return };
+        let groups = &self.policy.groups;
+        let previous = role.set_grant(key, grant.as_ref(), groups);
+        self.many_roles.iter().for_each(|user| user.set_merged_grant(key, grant.as_ref(), groups));
+        if grant.is_some_and(|condition| condition.is_none()) {
+            self.for_proxies.add_grant(key, groups);
+        }
+        if previous.is_some_and(|condition| condition.is_none()) {
+            self.for_proxies.remove_grant(key, old_groups);
+        }
+    }
+
+    fn read_user(&mut self, name: &str) -> io::Result<()> {
+        let users = Arc::make_mut(&mut self.policy.users);
+        let previous = match self.view.user(name)? {
+            Some(row) => {
+                let names = self.view.user_roles(name)?;
+                let roles =
+                    Vec::from_iter(names.iter().filter_map(|role| self.policy.roles.get(role.as_str()).cloned()));
+                roles.iter().for_each(|role| self.for_proxies.add_user_role(name, &role.name));
+                users.insert(name.into(), Arc::new(UserPolicy::new(row.password_hash.into(), row.generation, roles)))
+            }
+            None => users.remove(name),
+        };
+        let old_roles = previous.iter().flat_map(|user| &user.roles);
+        old_roles.for_each(|role| self.for_proxies.remove_user_role(name, &role.name));
+        Ok(())
+    }
 }
 
-fn public_role(roles: &HashMap<Box<str>, Arc<RolePolicy>>, groups: &GroupMembers) -> Arc<RolePolicy> {
-    // The role exists only after the first access command.
-    roles.get(PUBLIC).cloned().unwrap_or_else(|| Arc::new(RolePolicy::compile(PUBLIC, Vec::new(), groups)))
-}
-
-fn load_role(view: AccessView<'_>, name: &str, groups: &GroupMembers) -> io::Result<Arc<RolePolicy>> {
-    let rows = view.role_grants(name)?;
-    let grants = rows.into_iter().filter_map(|(key, row)| compile_condition(key, &row)).collect();
-    Ok(Arc::new(RolePolicy::compile(name, grants, groups)))
-}
-
-/// A grant with a condition that this version cannot compile allows nothing.
-fn compile_condition(key: GrantKey, row: &store::Grant) -> Option<(GrantKey, Option<Arc<Condition>>)> {
+/// Returns `None` for a grant with a condition that this version cannot compile. It allows nothing.
+fn compile_condition(key: &GrantKey, row: &store::Grant) -> Option<GrantCondition> {
     if row.condition.is_empty() {
-        return Some((key, None));
+        return Some(None);
     }
     match Condition::compile(&row.condition) {
-        Ok(condition) => Some((key, Some(Arc::new(condition)))),
+        Ok(condition) => Some(Some(Arc::new(condition))),
         Err(error) => {
             tracing::error!(grant = %key, %error, "cannot compile a stored condition; the grant allows nothing");
             None
         }
     }
-}
-
-fn load_user(
-    view: AccessView<'_>,
-    name: &str,
-    row: store::User,
-    roles: &HashMap<Box<str>, Arc<RolePolicy>>,
-) -> io::Result<Arc<UserPolicy>> {
-    let user_roles = view.user_roles(name)?.iter().filter_map(|name| roles.get(name.as_str()).cloned()).collect();
-    Ok(Arc::new(UserPolicy::new(row.password_hash.into(), row.generation, user_roles)))
 }

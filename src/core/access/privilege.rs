@@ -24,6 +24,10 @@ impl Privilege {
         u8::try_from(number).ok().filter(|number| u32::from(*number) < u128::BITS).map(Privilege)
     }
 
+    pub(super) const fn of(privilege: ObjectPrivilege) -> Self {
+        Privilege(privilege as u8)
+    }
+
     /// Finds a privilege by its API name.
     pub fn from_name(name: &str) -> Option<Self> {
         Self::from_stored_name(&format!("{PREFIX}{name}"))

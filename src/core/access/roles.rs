@@ -38,7 +38,9 @@ impl RbacManager {
         names::validate_role_description(&description)?;
         reject_built_in(&role_name, "altered")?;
         let command = AccessCommand::AlterRole(AlterRole { name: role_name, description });
-        let add_context = |error: Rejection| error.context("failed to check if alter role");
+        // The wording of old Raft entries is fixed, so Milvus' text is put in here.
+        let reword = |error| if error == role_not_found() { Rejection::invalid("role not exists") } else { error };
+        let add_context = |error: Rejection| reword(error).context("failed to check if alter role");
         self.propose(&request.call, command).await.map_err(|error| error.map(add_context))
     }
 

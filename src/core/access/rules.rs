@@ -1,11 +1,14 @@
 //! Derives the access rule of each RPC from the privilege annotations in the protobuf descriptors: the privilege, the
-//! object type, and the request fields that hold the object and database names.
+//! object type, and the request fields that hold the object and database names. A client's call without
+//! an annotation takes its rule from `unannotated`, and is denied if it has none.
 
 use std::collections::HashMap;
 
 use prost::Message;
 
+use super::descriptors::{FieldDescriptor, FileDescriptor, FileDescriptorSet, MessageDescriptor};
 use super::privilege::Privilege;
+use super::unannotated::{self, CollectionNeed, JobKind, Need};
 use crate::pb;
 use crate::pb::common::PrivilegeExt;
 use crate::pb::milvus::AlterCollectionSchemaRequest;
@@ -32,10 +35,9 @@ const SUBJECT_FIELDS: [&str; 7] =
     ["alias", "collection_name", "username", "role_name", "group_name", "db_name", "oldName"];
 
 /// The access requirements of one method. Request fields are identified by their protobuf numbers.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct AccessRule {
-    /// `None` if every user may call it.
-    pub required: Option<PrivilegeRequirement>,
+    pub required: Requirement,
     pub database_field: Option<u32>,
     /// Whether the privilege is checked in the connection's database instead of the named one.
     pub use_connection_db: bool,
@@ -49,6 +51,26 @@ pub struct AccessRule {
     pub reads_state: bool,
     /// The field that identifies the call's object in the audit log.
     pub subject_field: Option<u32>,
+}
+
+/// What a user needs for a call.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Requirement {
+    /// Nobody may call it.
+    #[default]
+    Denied,
+    /// Every user may call it.
+    Public,
+    Privilege(PrivilegeRequirement),
+    Collection(CollectionRequirement),
+}
+
+/// A right on each collection that a request names: directly, by its id, or by one of its jobs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CollectionRequirement {
+    pub(super) need: CollectionNeed,
+    pub(super) name_field: Option<u32>,
+    pub(super) job_field: Option<(JobKind, u32)>,
 }
 
 /// A privilege, and the field that names its object.
@@ -98,7 +120,7 @@ impl AccessRules {
                 let request = messages.get(&method.input).copied();
                 let mut rule = AccessRule::new(request, &method.name);
                 if internal {
-                    rule.required = None;
+                    rule.required = Requirement::Public;
                 }
                 by_path.insert(format!("/{package}.{}/{}", service.name, method.name), rule);
             }
@@ -120,42 +142,62 @@ impl AccessRule {
     /// `request` is `None` for requests of other packages, which have no annotations.
     fn new(request: Option<&MessageDescriptor>, method: &str) -> AccessRule {
         let reads_state = !STATELESS_METHODS.contains(&method);
-        let Some(request) = request else {
-            let (requirement, database_field, collection_id_field, subject_field) = (None, None, None, None);
-            let (use_connection_db, default_db_only, collection_fields) = (false, false, Vec::new());
-            return AccessRule {
-                required: requirement,
-                database_field,
-                use_connection_db,
-                default_db_only,
-                collection_id_field,
-                collection_fields,
-                reads_state,
-                subject_field,
-            };
-        };
-        let field = |name: &str, kind: i32| {
-            let field = request.fields.iter().find(|field| field.name == name && field.kind == kind)?;
-            u32::try_from(field.number).ok()
-        };
-        let text = |name: &str| field(name, FieldDescriptor::STRING);
-        let annotation = request.options.as_ref().and_then(|options| options.privilege);
-        let requirement =
-            annotation.and_then(|annotation| PrivilegeRequirement::from_annotation(&annotation, request, method));
-        let collection_fields: &[&str] = match requirement {
-            Some(PrivilegeRequirement { object: ObjectField::Any, .. }) => &["collection_name", "oldName", "newName"],
+        let no_fields = MessageDescriptor::default();
+        let request = request.unwrap_or(&no_fields);
+        let text = |name: &str| request.number(name, FieldDescriptor::STRING);
+        let integer = |name: &str| request.number(name, FieldDescriptor::INT64);
+        let required = Requirement::new(request, method).unwrap_or_default();
+        let collection_fields: &[&str] = match required {
+            Requirement::Privilege(PrivilegeRequirement { object: ObjectField::Any, .. }) => {
+                &["collection_name", "oldName", "newName"]
+            }
             _ if method == "AlterAlias" => &["alias"],
             _ => &[],
         };
         AccessRule {
-            required: requirement,
+            required,
             collection_fields: collection_fields.iter().filter_map(|name| text(name)).collect(),
-            database_field: text("db_name"),
+            database_field: text("db_name").or_else(|| text("dbName")),
             use_connection_db: CONNECTION_DB_METHODS.contains(&method),
             default_db_only: method == DROP_DATABASE,
-            collection_id_field: field("collectionID", FieldDescriptor::INT64),
+            collection_id_field: integer("collectionID").or_else(|| integer("collection_id")),
             reads_state,
             subject_field: SUBJECT_FIELDS.iter().find_map(|name| text(name)),
+        }
+    }
+}
+
+impl Requirement {
+    /// Returns `None` if the method has no rule, or one that does not fit its request.
+    fn new(request: &MessageDescriptor, method: &str) -> Option<Requirement> {
+        if let Some(annotation) = request.options.as_ref().and_then(|options| options.privilege) {
+            return PrivilegeRequirement::from_annotation(&annotation, request, method).map(Requirement::Privilege);
+        }
+        let mut names = ["collection_name", "collectionName"].into_iter();
+        let name_field = names.find_map(|name| request.number(name, FieldDescriptor::STRING));
+        Some(match unannotated::need(method)? {
+            Need::Nothing => Requirement::Public,
+            Need::Privilege(name) => {
+                let privilege = Privilege::from_name(name)?;
+                let object =
+                    name_field.map_or(ObjectField::Any, |number| ObjectField::Text { number, repeated: false });
+                let object_type = privilege.object_type();
+                Requirement::Privilege(PrivilegeRequirement { object_type, privilege, object, grant_field: None })
+            }
+            Need::OnCollection(need) => {
+                let job_field = match need.job {
+                    Some((kind, name)) => Some((kind, request.number(name, FieldDescriptor::INT64)?)),
+                    None => None,
+                };
+                Requirement::Collection(CollectionRequirement { need, name_field, job_field })
+            }
+        })
+    }
+
+    pub fn privilege(self) -> Option<PrivilegeRequirement> {
+        match self {
+            Requirement::Privilege(requirement) => Some(requirement),
+            Requirement::Denied | Requirement::Public | Requirement::Collection(_) => None,
         }
     }
 }
@@ -216,75 +258,6 @@ impl ObjectField {
     }
 }
 
-/// The parts of descriptor.proto that are needed here, with Milvus' extension, which prost's own types drop.
-#[derive(Clone, PartialEq, Message)]
-struct FileDescriptorSet {
-    #[prost(message, repeated, tag = "1")]
-    files: Vec<FileDescriptor>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct FileDescriptor {
-    #[prost(string, tag = "2")]
-    package: String,
-    #[prost(message, repeated, tag = "4")]
-    messages: Vec<MessageDescriptor>,
-    #[prost(message, repeated, tag = "6")]
-    services: Vec<ServiceDescriptor>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct MessageDescriptor {
-    #[prost(string, tag = "1")]
-    name: String,
-    #[prost(message, repeated, tag = "2")]
-    fields: Vec<FieldDescriptor>,
-    #[prost(message, optional, tag = "7")]
-    options: Option<MessageOptions>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct FieldDescriptor {
-    #[prost(string, tag = "1")]
-    name: String,
-    #[prost(int32, tag = "3")]
-    number: i32,
-    #[prost(int32, tag = "4")]
-    label: i32,
-    #[prost(int32, tag = "5")]
-    kind: i32,
-    #[prost(string, tag = "6")]
-    type_name: String,
-}
-
-impl FieldDescriptor {
-    const STRING: i32 = prost_types::field_descriptor_proto::Type::String as i32;
-    const INT64: i32 = prost_types::field_descriptor_proto::Type::Int64 as i32;
-    const REPEATED: i32 = prost_types::field_descriptor_proto::Label::Repeated as i32;
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct MessageOptions {
-    #[prost(message, optional, tag = "1001")]
-    privilege: Option<PrivilegeExt>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct ServiceDescriptor {
-    #[prost(string, tag = "1")]
-    name: String,
-    #[prost(message, repeated, tag = "2")]
-    methods: Vec<MethodDescriptor>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct MethodDescriptor {
-    #[prost(string, tag = "1")]
-    name: String,
-    #[prost(string, tag = "2")]
-    input: String,
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -293,7 +266,7 @@ mod tests {
     fn requirements_match_the_annotations() {
         let rules = AccessRules::load().unwrap();
         let rule = |method: &str| rules.get(&format!("/{MILVUS_PACKAGE}.{MILVUS_SERVICE}/{method}")).unwrap();
-        let required = |method: &str| rule(method).required.unwrap();
+        let required = |method: &str| rule(method).required.privilege().unwrap();
         let text = |number| ObjectField::Text { number, repeated: false };
         let create = required("CreateCollection");
         assert_eq!((create.object_type, create.privilege.name()), (ObjectType::Global, "CreateCollection"));
@@ -323,8 +296,8 @@ mod tests {
         );
         assert_eq!(required("SelectUser").object, ObjectField::User(2));
         assert_eq!(required("SelectGrant").grant_field, Some(2));
-        for method in ["Connect", "GetVersion", "CheckHealth", "AllocTimestamp", "HasCollection", "ShowCollections"] {
-            assert_eq!(rule(method).required, None, "{method}");
+        for method in ["Connect", "GetVersion", "CheckHealth", "AllocTimestamp", "ShowCollections"] {
+            assert_eq!(rule(method).required, Requirement::Public, "{method}");
         }
         for method in STATELESS_METHODS {
             assert!(!rule(method).reads_state, "{method}");
@@ -337,17 +310,28 @@ mod tests {
         assert_eq!((internal("AllocID").subject_field, internal("AllocID").database_field), (None, None));
         assert_eq!(
             (internal("CreateCollection").required, internal("CreateCollection").subject_field),
-            (None, Some(3))
+            (Requirement::Public, Some(3))
         );
         assert_eq!(
             (internal("CreateCredential").required, internal("CreateCredential").subject_field),
-            (None, Some(1))
+            (Requirement::Public, Some(1))
         );
         for method in ["CreateCollection", "AlterCollection", "DropCollection"] {
             let rule = rules.get(&format!("/roost.catalog.v1.Catalog/{method}")).unwrap();
-            assert_eq!((rule.required, rule.database_field, rule.subject_field), (None, Some(1), Some(2)), "{method}");
+            assert_eq!(
+                (rule.required, rule.database_field, rule.subject_field),
+                (Requirement::Public, Some(1), Some(2)),
+                "{method}"
+            );
         }
-        assert!(rules.iter().filter(|(_, rule)| rule.required.is_some()).count() > 20);
+    }
+
+    #[test]
+    fn every_method_has_a_rule_and_a_new_one_has_none() {
+        let rules = AccessRules::load().unwrap();
+        let denied = rules.iter().filter(|(_, rule)| rule.required == Requirement::Denied).map(|(path, _)| path);
+        assert_eq!(Vec::from_iter(denied), [""; 0], "annotate its request, or list it in unannotated.rs");
+        assert_eq!(AccessRule::new(None, "NewMethod").required, Requirement::Denied);
     }
 
     #[test]
@@ -359,7 +343,7 @@ mod tests {
         for (request, annotation) in annotated {
             assert!(
                 PrivilegeRequirement::from_annotation(&annotation, request, "").is_some(),
-                "{} would be free for all",
+                "{} would be denied to all",
                 request.name
             );
             count += 1;

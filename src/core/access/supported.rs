@@ -8,7 +8,7 @@ use super::milvus_3;
 use super::privilege::Privilege;
 use crate::state::access::AccessView;
 
-/// A cluster-level privilege that Milvus added in patch releases, so it is tracked separately from the major version.
+/// A cluster-level privilege that Roost demands with every version. Milvus' patch releases added it to ClusterAdmin.
 pub(super) const IMPORT_BINLOG: &str = "ImportBinlog";
 const CLUSTER_ADMIN: &str = "ClusterAdmin";
 
@@ -29,11 +29,7 @@ impl SupportedPrivileges {
     }
 
     pub(super) fn contains(self, privilege: Privilege) -> bool {
-        if privilege.name() == IMPORT_BINLOG {
-            self.has_import_binlog
-        } else {
-            self.is_milvus_3 || !privilege.is_new_in_3()
-        }
+        self.is_milvus_3 || !privilege.is_new_in_3() || privilege.name() == IMPORT_BINLOG
     }
 
     /// Finds a privilege by its API name. An existing custom group takes precedence over a newer privilege of that

@@ -24,7 +24,7 @@ impl Visibility {
     pub fn is_collection_visible(&self, database: &str, collection: &str) -> bool {
         match self {
             Visibility::All => true,
-            Visibility::User(policy, user) => user.has_collection_grant(database, collection, policy.groups()),
+            Visibility::User(_, user) => user.has_collection_grant(database, collection),
         }
     }
 
@@ -67,9 +67,7 @@ impl Visibility {
         let name = &response.collection_name;
         let may_describe = match self {
             Visibility::All => true,
-            Visibility::User(policy, user) => {
-                user.may_describe(policy.public(), &response.db_name, name, policy.groups())
-            }
+            Visibility::User(policy, user) => user.may_describe(policy.public(), &response.db_name, name),
         };
         match may_describe {
             true => Ok(()),

@@ -30,6 +30,16 @@ tokio::task_local! {
     pub static IS_CLIENT: bool;
 }
 
+/// A limit on the state that `apply` cannot check, because it depends on more than the tables.
+#[tonic::async_trait]
+pub trait CommandLimit: Send + Sync {
+    /// Fails if the command would exceed the limit.
+    async fn reserve(&self, store: &Metastore, call: &Call, command: &Command) -> Result<Reservation, CallError>;
+}
+
+/// Keeps the room for a command until it is applied.
+pub type Reservation = Box<dyn Send + Sync>;
+
 /// Proposes commands and reads the replicated state; cheap to clone.
 #[derive(Clone)]
 pub struct Metastore {
@@ -37,6 +47,7 @@ pub struct Metastore {
     proposer: Arc<Proposer>,
     oracle: Arc<TsoAllocator>,
     change_barrier: Arc<OnceLock<Arc<dyn ChangeBarrier>>>,
+    limit: Option<Arc<dyn CommandLimit>>,
     config: LiveConfig,
     long_reads: Arc<Semaphore>,
     client_long_reads: Arc<Semaphore>,
@@ -50,7 +61,21 @@ impl Metastore {
         config: LiveConfig,
     ) -> Self {
         let [long_reads, client_long_reads] = [(); 2].map(|()| Arc::new(Semaphore::new(LONG_READS_MAX)));
-        Metastore { raft, proposer, oracle, change_barrier: Arc::default(), config, long_reads, client_long_reads }
+        Metastore {
+            raft,
+            proposer,
+            oracle,
+            change_barrier: Arc::default(),
+            limit: None,
+            config,
+            long_reads,
+            client_long_reads,
+        }
+    }
+
+    /// Checks every command against this limit.
+    pub fn with_limit(self, limit: Arc<dyn CommandLimit>) -> Self {
+        Metastore { limit: Some(limit), ..self }
     }
 
     /// Returns the current configuration. Read it once per call.
@@ -113,12 +138,17 @@ impl Metastore {
         rejection: Rejection,
         extract: impl FnOnce(Reply) -> Result<T, Reply>,
     ) -> Result<T, CallError> {
-        let stored = self.view(call).await?.stored_reply(call.request)?;
-        let reply = decode_reply(&stored.ok_or(rejection)?)?;
+        let reply = self.stored_reply(call, rejection).await?;
         if let Some(scope) = BarrierScope::from_reply(&reply) {
             self.wait_until_usable(call, &scope).await?;
         }
         extract_reply(reply, extract)
+    }
+
+    /// Returns the reply to an earlier attempt of this call, or else `rejection`.
+    async fn stored_reply(&self, call: &Call, rejection: Rejection) -> Result<Reply, CallError> {
+        let stored = self.view(call).await?.stored_reply(call.request)?;
+        decode_reply(&stored.ok_or(rejection)?)
     }
 
     /// Executes a command, and retries for a while if some members do not support it yet. That is the case shortly
@@ -126,6 +156,14 @@ impl Metastore {
     async fn execute(&self, call: &Call, command: Command) -> Result<Reply, CallError> {
         // The apply version is the cluster-wide feature version. Every member supports the first one.
         const BASE_APPLY_VERSION: u32 = 1;
+        let _reservation = match &self.limit {
+            None => None,
+            Some(limit) => match limit.reserve(self, call, &command).await {
+                // An earlier attempt of this call may have been applied.
+                Err(CallError::Rejected(rejection)) => return self.stored_reply(call, rejection).await,
+                reserved => Some(reserved?),
+            },
+        };
         if command.min_apply_version() == BASE_APPLY_VERSION {
             return self.proposer.propose(call, command).await;
         }

@@ -23,6 +23,7 @@ pub struct ProxySession {
     pub version: String,
     /// The revision at which the proxy registered. It distinguishes successive registrations under the same id.
     pub create_revision: i64,
+    pub lease: i64,
 }
 
 /// The etcd key prefix under which Milvus' processes register their sessions.
@@ -107,7 +108,7 @@ fn parse(row: &KeyValue) -> Option<ProxySession> {
             None
         }
         Ok(SessionValue { server_id: id, address, version, .. }) => {
-            Some(ProxySession { id, address, version, create_revision: row.create_revision })
+            Some(ProxySession { id, address, version, create_revision: row.create_revision, lease: row.lease })
         }
         Err(error) => {
             tracing::warn!(%key, %error, "ignoring an unreadable session");

@@ -16,8 +16,16 @@ use crate::pb::proxy::{
     RefreshPolicyInfoCacheRequest,
 };
 
-/// Milvus' operation type that makes a proxy reload all grants.
-const CACHE_REFRESH: i32 = 7;
+/// Milvus' operations on a proxy's policy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum PolicyOp {
+    AddUserToRole = 1,
+    RemoveUserFromRole = 2,
+    GrantPrivilege = 3,
+    RevokePrivilege = 4,
+    /// Makes the proxy read the whole policy.
+    Refresh = 7,
+}
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ProxyError {
@@ -36,9 +44,17 @@ impl ProxyError {
         matches!(self, ProxyError::Unreachable(_) | ProxyError::ConnectionRefused(_))
     }
 
-    /// A proxy responds with "not ready" while it is starting or stopping.
-    pub(super) fn is_not_serving(&self) -> bool {
-        matches!(self, ProxyError::ConnectionRefused(_) | ProxyError::Rejected { code: code::NOT_READY, .. })
+    /// A proxy responds so, also to clients, while it is starting or stopping.
+    pub(super) fn is_not_ready(&self) -> bool {
+        matches!(self, ProxyError::Rejected { code: code::NOT_READY, .. })
+    }
+
+    pub(super) fn is_refused(&self) -> bool {
+        matches!(self, ProxyError::ConnectionRefused(_))
+    }
+
+    pub(super) fn local(error: impl std::fmt::Display) -> Self {
+        ProxyError::Local(error.to_string())
     }
 }
 
@@ -70,14 +86,15 @@ pub(super) async fn send(mut client: Client, invalidation: &Invalidation, timest
             let request = InvalidateCredCacheRequest { base: base(MsgType::Undefined), username: name.clone() };
             await_status(client.invalidate_credential_cache(request)).await
         }
-        Invalidation::Policy => {
-            let (base, op_key) = (base(MsgType::Undefined), String::new());
-            let request = RefreshPolicyInfoCacheRequest { base, op_type: CACHE_REFRESH, op_key };
-            await_status_within(limits::PROXY_POLICY_TIMEOUT, client.refresh_policy_info_cache(request)).await
-        }
-        // The caller has already expanded this into individual invalidations.
-        Invalidation::Everything => Ok(()),
+        // The caller has already expanded the whole cache into individual invalidations, and updates the policy itself.
+        Invalidation::Everything | Invalidation::Policy => Ok(()),
     }
+}
+
+pub(super) async fn change_policy(mut client: Client, op: PolicyOp, op_key: String) -> Result<(), ProxyError> {
+    let request = RefreshPolicyInfoCacheRequest { base: Some(MsgBase::default()), op_type: op as i32, op_key };
+    // After any operation a proxy compiles its whole policy.
+    await_status_within(limits::PROXY_POLICY_TIMEOUT, client.refresh_policy_info_cache(request)).await
 }
 
 fn is_connection_refused(status: &Status) -> bool {

@@ -1,9 +1,12 @@
 //! Maps catalog and RBAC events to proxy cache invalidations. A proxy caches a collection's metadata and its shard
 //! leaders separately, and invalidating one may leave the other in place.
 
+use std::collections::BTreeSet;
 use std::io;
 
+use super::dropped_names::DroppedNames;
 use super::invalidation::{Invalidation, StaleMeta};
+use crate::cluster::leader::Leader;
 use crate::pb::common::MsgType;
 use crate::state::access::AccessEvent;
 use crate::state::{Event, View};
@@ -11,6 +14,8 @@ use crate::state::{Event, View};
 /// This message type makes a proxy also discard in-flight DescribeCollection responses, and the name's shard leaders.
 /// With `AlterCollection`, a 2.6 proxy would cache such a stale response until the next change.
 const EVICT_IN_FLIGHT: MsgType = MsgType::RenameCollection;
+/// Maximum number of collections in one shard leader invalidation.
+const LEADERS_BATCH_SIZE: usize = 4096;
 
 /// Returns the invalidations for an event. `view` reflects this event and possibly later ones.
 pub fn invalidations_for(view: &View<'_>, event: &Event) -> io::Result<Vec<Invalidation>> {
@@ -80,7 +85,7 @@ pub fn invalidations_for(view: &View<'_>, event: &Event) -> io::Result<Vec<Inval
 fn evict_access(event: &AccessEvent) -> Vec<Invalidation> {
     match event {
         AccessEvent::User { name } => vec![Invalidation::User(name.clone()), Invalidation::Policy],
-        AccessEvent::Role { .. } | AccessEvent::Groups => vec![Invalidation::Policy],
+        AccessEvent::Role { .. } | AccessEvent::Grant(_) | AccessEvent::Groups => vec![Invalidation::Policy],
         AccessEvent::Everything => vec![Invalidation::Everything],
     }
 }
@@ -152,7 +157,7 @@ pub fn affects_limits(event: &Event) -> bool {
 }
 
 /// Invalidates everything that a proxy caches for a database.
-pub fn evict_database(msg_type: MsgType, name: &str) -> Invalidation {
+fn evict_database(msg_type: MsgType, name: &str) -> Invalidation {
     let empty = String::new;
     Invalidation::Meta(StaleMeta {
         msg_type,
@@ -187,4 +192,33 @@ fn evict_partition(
     let Some(database) = view.database_by_id(row.database_id)? else { return Ok(Vec::new()) };
     let (collection, partition) = (row.name, name.to_owned());
     Ok(vec![Invalidation::Meta(StaleMeta { msg_type, database: database.name, collection, collection_id, partition })])
+}
+
+/// Expands `Everything` into invalidations for all existing and recently dropped databases and users.
+pub(super) fn expand(
+    items: BTreeSet<Invalidation>,
+    leader: &Leader,
+    dropped_names: &DroppedNames,
+    is_milvus_3: bool,
+) -> io::Result<Vec<Invalidation>> {
+    if !items.contains(&Invalidation::Everything) {
+        return Ok(items.into_iter().collect());
+    }
+    let view = leader.view()?;
+    let mut databases: BTreeSet<String> = dropped_names.databases().into_iter().collect();
+    let mut users: BTreeSet<String> = dropped_names.users().into_iter().collect();
+    let mut collections = Vec::new();
+    for database in view.databases(None, usize::MAX)? {
+        // On DropDatabase, a 2.6 proxy also evicts the shard leaders of the database's collections. A 3.0 proxy caches
+        // them by id and keeps them, even for a collection whose release it missed.
+        if is_milvus_3 {
+            collections.extend(view.collection_ids(database.id, None, usize::MAX)?);
+        }
+        databases.insert(database.name);
+    }
+    users.extend(view.access().users(None, usize::MAX)?.into_iter().map(|(name, _)| name));
+    let leaders = collections.chunks(LEADERS_BATCH_SIZE).map(<[i64]>::to_vec);
+    let databases = databases.iter().map(|name| evict_database(MsgType::DropDatabase, name));
+    let caches = databases.chain(leaders.map(Invalidation::ShardLeadersBatch));
+    Ok([Invalidation::Policy].into_iter().chain(users.into_iter().map(Invalidation::User)).chain(caches).collect())
 }

@@ -1,10 +1,8 @@
 //! The connection to a proxy, and the task that sends invalidations and rates to it until its session ends.
 
-use std::collections::BTreeSet;
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use parking_lot::Mutex;
@@ -12,28 +10,27 @@ use tokio::sync::{Notify, watch};
 use tonic::Request;
 
 use super::calls::{Client, ProxyError, await_status, send};
-use super::changes::evict_database;
+use super::changes::expand;
 use super::dropped_names::DroppedNames;
-use super::invalidation::{Invalidation, PendingInvalidations};
+use super::invalidation::{Invalidation, PendingInvalidations, Urgency};
 use super::registry::ProxyStatus;
+use super::{eviction, policy};
+use crate::access::PolicyCache;
 use crate::cluster::leader::Leader;
 use crate::cluster::leader::tso::TsoAllocator;
 use crate::limits;
 use crate::nodes::milvus_channel::{MilvusCluster, dial};
 use crate::nodes::proxy::ProxySession;
-use crate::pb::common::MsgType;
 use crate::pb::proxy::proxy_client::ProxyClient;
 use crate::pb::proxy::{Limiter, LimiterNode, SetRatesRequest};
 use crate::process::backoff::Backoff;
 use crate::state::worker::is_milvus3;
 
-/// Maximum number of collections in one shard leader invalidation.
-const LEADERS_BATCH_SIZE: usize = 4096;
-
 /// The resources that all connections use.
 pub struct ProxyContext {
     pub oracle: Arc<TsoAllocator>,
     pub dropped_names: Arc<DroppedNames>,
+    pub policy: Arc<PolicyCache>,
     pub cluster: MilvusCluster,
 }
 
@@ -62,6 +59,13 @@ struct ConnectionState {
     error: Option<String>,
     /// Since when the proxy has had pending invalidations without responding.
     unresponsive_since: Option<Instant>,
+    /// Since when it has had them without confirming all.
+    unconfirmed_since: Option<Instant>,
+    /// The number of the latest invalidation that removes a right, until it is confirmed. No caller gives up on it.
+    removal_seq: Option<u64>,
+    /// The version of the proxy's policy, if it is known.
+    policy_version: Option<u64>,
+    is_evicting: bool,
 }
 
 /// Lets a caller wait for all invalidations that were queued for a proxy before the barrier was created.
@@ -72,15 +76,16 @@ pub struct InvalidationBarrier {
 
 impl InvalidationBarrier {
     /// Waits until the proxy has processed the invalidations, is known not to serve clients, or has been unresponsive
-    /// for a long time. Returns the proxy's id if the deadline expires first.
+    /// for a long time without owing a removal. Returns the proxy's id if the deadline expires first.
     pub async fn wait_and_find_lagging(self, deadline: Instant) -> Option<i64> {
         let mut processed_seq = self.conn.processed_seq.subscribe();
         let mut waived_seq = self.conn.waived_seq.subscribe();
+        let owes_removal = self.conn.owes_removal();
         tokio::select! {
             biased;
             _ = processed_seq.wait_for(|seq| *seq >= self.latest_seq) => None,
             _ = waived_seq.wait_for(|seq| *seq >= self.latest_seq) => None,
-            () = self.wait_unresponsive() => None,
+            () = self.wait_unresponsive(), if !owes_removal => None,
             () = tokio::time::sleep_until(deadline.into()) => Some(self.conn.session.id),
         }
     }
@@ -101,7 +106,8 @@ impl ProxyConnection {
     pub fn new(session: ProxySession) -> Arc<Self> {
         let mut pending = PendingInvalidations::default();
         pending.add(Invalidation::Everything);
-        let state = ConnectionState { unresponsive_since: Some(Instant::now()), ..ConnectionState::default() };
+        let now = Some(Instant::now());
+        let state = ConnectionState { unresponsive_since: now, unconfirmed_since: now, ..ConnectionState::default() };
         let (rates, state) = (Mutex::default(), Mutex::new(state));
         let (latest_seq, processed_seq) = (AtomicU64::new(1), watch::Sender::new(0));
         let conn = ProxyConnection {
@@ -118,12 +124,31 @@ impl ProxyConnection {
         Arc::new(conn)
     }
 
-    pub fn invalidate(&self, items: &[Invalidation]) {
+    pub fn invalidate(&self, items: &[Invalidation], urgency: Urgency) {
         let mut pending = self.pending.lock();
         items.iter().for_each(|item| pending.add(item.clone()));
-        self.latest_seq.fetch_add(1, Ordering::Relaxed);
-        self.state.lock().unresponsive_since.get_or_insert_with(Instant::now);
+        let seq = self.latest_seq.fetch_add(1, Ordering::Relaxed) + 1;
+        let mut state = self.state.lock();
+        state.unresponsive_since.get_or_insert_with(Instant::now);
+        state.unconfirmed_since.get_or_insert_with(Instant::now);
+        if urgency == Urgency::Removal {
+            state.removal_seq = Some(seq);
+        }
         self.wake.notify_one();
+    }
+
+    fn owes_removal(&self) -> bool {
+        self.state.lock().removal_seq.is_some()
+    }
+
+    /// Whether callers must still wait for this proxy although its session has ended.
+    pub fn is_evicting(&self) -> bool {
+        self.state.lock().is_evicting
+    }
+
+    /// Returns for how long the proxy has owed a confirmation.
+    pub fn unconfirmed_for(&self) -> Option<Duration> {
+        self.state.lock().unconfirmed_since.map(|since| since.elapsed())
     }
 
     /// Returns a barrier for all invalidations queued so far.
@@ -165,48 +190,68 @@ impl ProxyConnection {
         }
     }
 
-    /// Sends invalidations and rates until the task is aborted.
+    /// Sends invalidations and rates until the task is aborted or the proxy is evicted.
     pub async fn serve(self: Arc<Self>, leader: Leader, ctx: Arc<ProxyContext>) {
-        let client = match self.client(&ctx.cluster) {
-            Ok(client) => client,
-            Err(error) => {
-                let ProxySession { id, address, .. } = &self.session;
-                tracing::warn!(proxy = id, address, %error, "invalid proxy address");
-                self.state.lock().error = Some(error.to_string());
-                self.close();
-                return;
-            }
-        };
+        let ProxySession { id, address, .. } = &self.session;
+        let client = self.client(&ctx.cluster);
         let mut backoff = Backoff::new(limits::PROXY_BACKOFF_MIN, limits::PROXY_BACKOFF_MAX);
         loop {
             let latest_seq = self.barrier().latest_seq;
-            let outcome = match self.send_invalidations(&client, &leader, &ctx).await {
-                Err(error) if error.is_not_serving() && error.is_unreachable() => Err(error),
-                // A proxy that rejects or delays an invalidation still needs its rates.
-                Err(error) if self.is_alive(&client, &error).await => self.send_rates(&client).await.and(Err(error)),
-                Err(error) => Err(error),
-                Ok(()) => self.send_rates(&client).await,
+            let outcome = match &client {
+                Ok(client) => self.send_pending(client, &leader, &ctx).await,
+                Err(error) => Err(ProxyError::ConnectionRefused(format!("invalid address: {error}"))),
             };
-            let is_down = outcome.as_ref().is_err_and(ProxyError::is_not_serving);
-            if is_down {
-                self.waived_seq.send_replace(latest_seq);
-            }
-            let failure = outcome.err().map(|error| error.to_string());
-            let previous = std::mem::replace(&mut self.state.lock().error, failure.clone());
-            let Some(error) = failure else {
+            let failure = outcome.as_ref().err().map(ToString::to_string);
+            let previous = std::mem::replace(&mut self.state.lock().error, failure);
+            let Err(error) = outcome else {
                 backoff.reset();
                 self.wake.notified().await;
                 continue;
             };
             if previous.is_none() {
-                let ProxySession { id, address, .. } = &self.session;
                 tracing::warn!(proxy = id, address, %error, "cannot update a proxy");
+            }
+            if self.evict_if_due(&leader, &error).await {
+                return self.close();
+            }
+            // A proxy that refuses the coordinator may still serve clients.
+            let is_down = error.is_not_ready() || (error.is_refused() && !self.owes_removal());
+            if is_down {
+                self.waived_seq.send_replace(latest_seq);
             }
             tokio::select! {
                 () = tokio::time::sleep(backoff.next_delay()) => {}
-                () = self.wake.notified(), if is_down => {}
+                () = self.wake.notified(), if is_down || error.is_refused() => {}
             }
         }
+    }
+
+    async fn send_pending(&self, client: &Client, leader: &Leader, ctx: &Arc<ProxyContext>) -> Result<(), ProxyError> {
+        match self.send_invalidations(client, leader, ctx).await {
+            Err(error) if error.is_refused() => Err(error),
+            // A proxy that rejects or delays an invalidation still needs its rates.
+            Err(error) if self.is_alive(client, &error).await => self.send_rates(client).await.and(Err(error)),
+            Err(error) => Err(error),
+            Ok(()) => self.send_rates(client).await,
+        }
+    }
+
+    /// Returns whether the proxy is gone.
+    async fn evict_if_due(&self, leader: &Leader, error: &ProxyError) -> bool {
+        {
+            let mut state = self.state.lock();
+            let age = |since: Option<Instant>| since.map(|since| since.elapsed()).unwrap_or_default();
+            let is_due = eviction::is_due(error, age(state.unconfirmed_since), age(state.unresponsive_since));
+            state.is_evicting = is_due && state.removal_seq.is_some();
+            if !state.is_evicting {
+                return false;
+            }
+        }
+        let ProxySession { id, address, .. } = &self.session;
+        tracing::warn!(proxy = id, address, %error, "ending the session of a proxy that may have outdated rights");
+        let evicted = eviction::evict(leader, &self.session).await;
+        self.state.lock().is_evicting = false;
+        evicted.inspect_err(|error| tracing::warn!(proxy = id, %error, "cannot end a proxy's session")).is_ok()
     }
 
     /// Probes the proxy. A live proxy serves clients from its stale caches, so changes must keep waiting for it.
@@ -227,7 +272,12 @@ impl ProxyConnection {
     }
 
     /// Sends the pending invalidations. Those that fail become pending again.
-    async fn send_invalidations(&self, client: &Client, leader: &Leader, ctx: &ProxyContext) -> Result<(), ProxyError> {
+    async fn send_invalidations(
+        &self,
+        client: &Client,
+        leader: &Leader,
+        ctx: &Arc<ProxyContext>,
+    ) -> Result<(), ProxyError> {
         let (drained, latest_seq) = {
             let mut pending = self.pending.lock();
             (pending.take(), self.latest_seq.load(Ordering::Relaxed))
@@ -242,8 +292,11 @@ impl ProxyConnection {
             items.iter().for_each(|item| pending.add(item.clone()));
             Err(error)
         };
+        if drained.contains(&Invalidation::Everything) {
+            self.state.lock().policy_version = None;
+        }
         let unexpanded: Vec<Invalidation> = drained.iter().cloned().collect();
-        let items = match expand(drained, leader, ctx, is_milvus3(&self.session.version)) {
+        let items = match expand(drained, leader, &ctx.dropped_names, is_milvus3(&self.session.version)) {
             Ok(items) => items,
             Err(error) => return requeue(&unexpanded, ProxyError::Local(format!("cannot read the tables: {error}"))),
         };
@@ -257,7 +310,13 @@ impl ProxyConnection {
         let mut rest = items.as_slice();
         while !rest.is_empty() {
             let (batch, remaining) = rest.split_at(rest.len().min(limits::PROXY_CONCURRENCY));
-            let outcomes = join_all(batch.iter().map(|item| send(client.clone(), item, timestamp))).await;
+            let outcomes = join_all(batch.iter().map(|item| async move {
+                match item {
+                    Invalidation::Policy => self.update_policy(client, leader, ctx).await,
+                    _ => send(client.clone(), item, timestamp).await,
+                }
+            }))
+            .await;
             let mut unreachable = None;
             for (item, outcome) in batch.iter().zip(outcomes) {
                 match outcome {
@@ -279,10 +338,21 @@ impl ProxyConnection {
         result
     }
 
+    async fn update_policy(&self, client: &Client, leader: &Leader, ctx: &Arc<ProxyContext>) -> Result<(), ProxyError> {
+        // After a failure, the proxy's state is unknown.
+        let known = self.state.lock().policy_version.take();
+        let version = policy::update(client, leader, ctx, known).await?;
+        self.state.lock().policy_version = version;
+        Ok(())
+    }
+
     /// Records that the proxy has processed all invalidations up to this number.
     fn record_processed(&self, latest_seq: u64) {
         let pending = self.pending.lock();
-        self.state.lock().unresponsive_since = (pending.len() > 0).then(Instant::now);
+        let mut state = self.state.lock();
+        state.unresponsive_since = (pending.len() > 0).then(Instant::now);
+        state.unconfirmed_since = state.unresponsive_since;
+        state.removal_seq.take_if(|seq| *seq <= latest_seq);
         // `max` preserves the `u64::MAX` that `close` sets.
         self.processed_seq.send_modify(|processed_seq| *processed_seq = latest_seq.max(*processed_seq));
     }
@@ -304,33 +374,4 @@ impl ProxyConnection {
 fn no_limits() -> SetRatesRequest {
     let root = LimiterNode { limiter: Some(Limiter::default()), ..LimiterNode::default() };
     SetRatesRequest { root_limiter: Some(root), ..SetRatesRequest::default() }
-}
-
-/// Expands `Everything` into invalidations for all existing and recently dropped databases and users.
-fn expand(
-    items: BTreeSet<Invalidation>,
-    leader: &Leader,
-    ctx: &ProxyContext,
-    is_milvus_3: bool,
-) -> io::Result<Vec<Invalidation>> {
-    if !items.contains(&Invalidation::Everything) {
-        return Ok(items.into_iter().collect());
-    }
-    let view = leader.view()?;
-    let mut databases: BTreeSet<String> = ctx.dropped_names.databases().into_iter().collect();
-    let mut users: BTreeSet<String> = ctx.dropped_names.users().into_iter().collect();
-    let mut collections = Vec::new();
-    for database in view.databases(None, usize::MAX)? {
-        // On DropDatabase, a 2.6 proxy also evicts the shard leaders of the database's collections. A 3.0 proxy caches
-        // them by id and keeps them, even for a collection whose release it missed.
-        if is_milvus_3 {
-            collections.extend(view.collection_ids(database.id, None, usize::MAX)?);
-        }
-        databases.insert(database.name);
-    }
-    users.extend(view.access().users(None, usize::MAX)?.into_iter().map(|(name, _)| name));
-    let leaders = collections.chunks(LEADERS_BATCH_SIZE).map(<[i64]>::to_vec);
-    let databases = databases.iter().map(|name| evict_database(MsgType::DropDatabase, name));
-    let caches = databases.chain(leaders.map(Invalidation::ShardLeadersBatch));
-    Ok([Invalidation::Policy].into_iter().chain(users.into_iter().map(Invalidation::User)).chain(caches).collect())
 }

@@ -5,9 +5,11 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::sync::Arc;
+use std::time::Instant;
 
 use parking_lot::Mutex;
 
+use super::eviction::{REMOVAL_TIMEOUT, is_removal};
 use crate::cluster::raft_node::{RaftNode, StateChange};
 use crate::limits::LIST_PAGE_SIZE;
 use crate::process::shutdown::Shutdown;
@@ -21,6 +23,7 @@ const DROPPED_NAMES_MAX: usize = 1024;
 pub struct DroppedNames {
     databases: Mutex<NameHistory>,
     users: Mutex<NameHistory>,
+    last_removal: Mutex<Option<Instant>>,
 }
 
 #[derive(Debug, Default)]
@@ -61,6 +64,9 @@ impl DroppedNames {
     }
 
     fn record(&self, raft: &dyn RaftNode, event: &Event) {
+        if is_removal(event) {
+            *self.last_removal.lock() = Some(Instant::now());
+        }
         match event {
             Event::DatabaseCreated { name, .. } => self.databases.lock().add(name),
             Event::DatabaseDropped { name, .. } => self.databases.lock().remove(name),
@@ -68,6 +74,11 @@ impl DroppedNames {
             Event::Access(AccessEvent::User { name }) => self.users.lock().add(name),
             _ => {}
         }
+    }
+
+    /// Whether a right was removed so recently that the previous leader may neither have delivered that nor evicted.
+    pub(super) fn has_recent_removal(&self) -> bool {
+        self.last_removal.lock().is_some_and(|at| at.elapsed() < 2 * REMOVAL_TIMEOUT)
     }
 
     pub fn databases(&self) -> Vec<String> {

@@ -32,6 +32,15 @@ pub enum Invalidation {
     Everything,
 }
 
+/// What happens to a proxy that does not confirm an invalidation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Urgency {
+    /// Callers stop waiting for it.
+    Routine,
+    /// It is evicted.
+    Removal,
+}
+
 /// Invalidations that were not sent yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PendingInvalidations {

@@ -1,7 +1,7 @@
 //! The registry through which other modules list the proxies, invalidate their caches and wait for them.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use parking_lot::Mutex;
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 
 use super::connection::{InvalidationBarrier, ProxyConnection};
-use super::invalidation::{Invalidation, StaleMeta};
+use super::invalidation::{Invalidation, StaleMeta, Urgency};
 use crate::error::Rejection;
 use crate::limits;
 use crate::pb::common::MsgType;
@@ -49,6 +49,13 @@ impl ProxyRegistry {
         self.connections.lock().iter().map(|conn| conn.status()).collect()
     }
 
+    /// Returns the proxies that have owed a confirmation for this long.
+    pub fn unconfirmed(&self, at_least: Duration) -> Vec<ProxyStatus> {
+        let connections = self.connections.lock();
+        let late = connections.iter().filter(|conn| conn.unconfirmed_for().is_some_and(|age| age >= at_least));
+        late.map(|conn| conn.status()).collect()
+    }
+
     /// Queues an invalidation for every proxy without waiting. Has no effect on a follower, or before a new leader has
     /// connected to the proxies; the leader invalidates their whole caches when it connects.
     pub fn invalidate(&self, request: InvalidateCollMetaCacheRequest) -> Result<(), Rejection> {
@@ -60,13 +67,14 @@ impl ProxyRegistry {
         }
         let (database, collection, partition) = (db_name, collection_name, partition_name);
         let item = Invalidation::Meta(StaleMeta { msg_type, database, collection, collection_id, partition });
-        self.connections.lock().iter().for_each(|conn| conn.invalidate(std::slice::from_ref(&item)));
+        self.connections.lock().iter().for_each(|conn| conn.invalidate(std::slice::from_ref(&item), Urgency::Routine));
         Ok(())
     }
 
     /// Makes every proxy call GetShardLeaders before its next search of the collection. Does not wait.
     pub fn invalidate_shard_leaders(&self, collection_id: i64) {
-        self.connections.lock().iter().for_each(|conn| conn.invalidate(&[Invalidation::ShardLeaders(collection_id)]));
+        let items = [Invalidation::ShardLeaders(collection_id)];
+        self.connections.lock().iter().for_each(|conn| conn.invalidate(&items, Urgency::Routine));
     }
 
     /// Waits until each proxy has processed the invalidations of all changes that were applied before this call.

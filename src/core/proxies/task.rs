@@ -10,7 +10,8 @@ use tokio::time::{Interval, MissedTickBehavior, interval};
 
 use super::changes::{affects_limits, invalidations_for, is_irrelevant};
 use super::connection::{ProxyConnection, ProxyContext};
-use super::invalidation::Invalidation;
+use super::eviction::is_removal;
+use super::invalidation::{Invalidation, Urgency};
 use super::registry::ProxyRegistry;
 use crate::access::SupportedPrivileges;
 use crate::cluster::leader::{Leader, LeaderTask};
@@ -86,6 +87,8 @@ impl LeaderTask for ProxyTask {
                     // The caller may have stopped waiting.
                     let _ = reply.send(state.connections.values().map(|(conn, _)| conn.barrier()).collect());
                 }
+                // An evicted proxy's task ends by itself.
+                Some(_) = state.tasks.join_next() => state.sessions_changed = true,
                 _ = ticker.tick(), if has_proxies => state.update_rates().await,
                 _ = config_changes.changed() => {
                     // The settings determine which partitions and properties the cached limits include.
@@ -109,6 +112,8 @@ struct LeaderState<'t> {
     tasks: JoinSet<()>,
     /// Whether the registered sessions may differ from the connections.
     sessions_changed: bool,
+    /// Whether the proxies that the previous leader served are still to be connected.
+    is_new_term: bool,
     /// The cached limits of databases and collections; `None` after a change.
     catalog: Option<Arc<CatalogLimits>>,
     /// The privileges that the cluster supported when last checked.
@@ -119,7 +124,16 @@ impl<'t> LeaderState<'t> {
     fn new(task: &'t ProxyTask, leader: &'t Leader) -> Self {
         let (connections, tasks) = (BTreeMap::new(), JoinSet::new());
         let privileges = supported_privileges(leader);
-        LeaderState { task, leader, connections, tasks, sessions_changed: true, catalog: None, privileges }
+        LeaderState {
+            task,
+            leader,
+            connections,
+            tasks,
+            sessions_changed: true,
+            is_new_term: true,
+            catalog: None,
+            privileges,
+        }
     }
 
     /// Updates the connections to match the registered proxies, if these may have changed.
@@ -132,7 +146,7 @@ impl<'t> LeaderState<'t> {
         let sessions = self.task.session_prefix.sessions(view.as_ref(), &raft.members())?;
         let sessions: BTreeMap<i64, ProxySession> = sessions.into_iter().map(|session| (session.id, session)).collect();
         self.connections.retain(|id, (conn, task)| {
-            let is_current = sessions.get(id) == Some(&conn.session);
+            let is_current = sessions.get(id) == Some(&conn.session) || conn.is_evicting();
             if !is_current {
                 tracing::info!(proxy = id, address = conn.session.address, "proxy session ended");
                 task.abort();
@@ -142,6 +156,9 @@ impl<'t> LeaderState<'t> {
         });
         let new = sessions.into_values().filter(|session| !self.connections.contains_key(&session.id));
         let new: Vec<_> = new.map(ProxyConnection::new).collect();
+        if std::mem::take(&mut self.is_new_term) && self.task.ctx.dropped_names.has_recent_removal() {
+            new.iter().for_each(|conn| conn.invalidate(&[Invalidation::Everything], Urgency::Removal));
+        }
         let mut all: Vec<_> = self.connections.values().map(|(conn, _)| conn).chain(&new).cloned().collect();
         all.sort_by_key(|conn| conn.session.id);
         // Register the new connections before they start their initial full invalidation, so that they miss no
@@ -153,8 +170,6 @@ impl<'t> LeaderState<'t> {
             let task = self.tasks.spawn(conn.clone().serve(self.leader.clone(), self.task.ctx.clone()));
             self.connections.insert(*id, (conn.clone(), task));
         }
-        // Removes aborted tasks.
-        while self.tasks.try_join_next().is_some() {}
         self.sessions_changed = false;
         Ok(())
     }
@@ -178,12 +193,13 @@ impl<'t> LeaderState<'t> {
         if events.iter().any(affects_limits) {
             self.catalog = None;
         }
+        let urgency = if events.iter().any(is_removal) { Urgency::Removal } else { Urgency::Routine };
         match self.collect_invalidations(events) {
             Ok(items) if items.is_empty() => {}
-            Ok(items) => self.invalidate(&items),
+            Ok(items) => self.invalidate(&items, urgency),
             Err(error) => {
                 tracing::error!(%error, "cannot read a change");
-                self.invalidate(&[Invalidation::Everything]);
+                self.invalidate(&[Invalidation::Everything], urgency);
             }
         }
     }
@@ -192,7 +208,7 @@ impl<'t> LeaderState<'t> {
     fn refresh_privileges(&mut self) {
         let current = supported_privileges(self.leader);
         if std::mem::replace(&mut self.privileges, current) != current || current.is_none() {
-            self.invalidate(&[Invalidation::Policy]);
+            self.invalidate(&[Invalidation::Policy], Urgency::Routine);
         }
     }
 
@@ -213,11 +229,11 @@ impl<'t> LeaderState<'t> {
         self.sessions_changed = true;
         self.catalog = None;
         self.refresh_privileges();
-        self.invalidate(&[Invalidation::Everything]);
+        self.invalidate(&[Invalidation::Everything], Urgency::Removal);
     }
 
-    fn invalidate(&self, items: &[Invalidation]) {
-        self.connections.values().for_each(|(conn, _)| conn.invalidate(items));
+    fn invalidate(&self, items: &[Invalidation], urgency: Urgency) {
+        self.connections.values().for_each(|(conn, _)| conn.invalidate(items, urgency));
     }
 
     async fn update_rates(&mut self) {

@@ -75,7 +75,7 @@ impl RateLimiter {
             let kind = spec.rate?;
             let path = table.path(spec);
             let rule = rules.get(&path)?.clone();
-            let collections_field = match (kind, rule.required.map(|requirement| requirement.object)) {
+            let collections_field = match (kind, rule.required.privilege().map(|requirement| requirement.object)) {
                 (RateType::DdlFlush, Some(ObjectField::Text { number, .. })) => Some(number),
                 _ => None,
             };

@@ -19,6 +19,12 @@ pub fn unframe(body: &[u8]) -> Option<&[u8]> {
     (*flag == 0 && usize::try_from(length) == Ok(message.len())).then_some(message)
 }
 
+/// Returns the body of a unary call or reply with this uncompressed message.
+pub fn frame(message: &[u8]) -> bytes::Bytes {
+    let length = u32::try_from(message.len()).unwrap_or(u32::MAX);
+    [&[0][..], &length.to_be_bytes(), message].concat().into()
+}
+
 /// Maximum number of occurrences of a field. Each may take only two bytes on the wire, but 16 bytes in the result.
 const OCCURRENCES_MAX: usize = 1 << 18;
 

@@ -62,6 +62,11 @@ pub(super) fn of_metadata(
     Ok((of_root(config, root, spec)?, files))
 }
 
+/// The directories of the root path that hold the cluster's own files.
+pub(crate) fn root_dirs(storage: &ObjectStoreConfig) -> impl Iterator<Item = String> {
+    SCAN_PREFIXES.iter().chain(&OWNED_DIRS).map(|dir| join_root(storage.root(), dir))
+}
+
 /// Returns pairs of bucket and directory. A local directory has an empty bucket.
 fn owned_dirs(config: &Config) -> Vec<(String, String)> {
     let own = &config.object_storage;
@@ -73,7 +78,7 @@ fn owned_dirs(config: &Config) -> Vec<(String, String)> {
         BackupLocation::Dir(dir) => local(&dir),
         BackupLocation::Bucket(store) => (store.bucket, store.root_path),
     });
-    let dirs = SCAN_PREFIXES.iter().chain(&OWNED_DIRS).map(|dir| (bucket.to_owned(), join_root(own.root(), dir)));
+    let dirs = root_dirs(own).map(|dir| (bucket.to_owned(), dir));
     dirs.chain(backups).chain([local(&config.node.data_dir)]).collect()
 }
 

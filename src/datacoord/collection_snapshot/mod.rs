@@ -19,6 +19,7 @@ mod leader_copy;
 mod location;
 mod request;
 
+pub(crate) use location::root_dirs;
 use std::time::Duration;
 
 use roost_core::cluster::call_error::CallError;

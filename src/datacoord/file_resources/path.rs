@@ -1,12 +1,13 @@
 //! Validates the path of a file resource: an analyzer's dictionary or word list.
 
+use roost_core::access::binlog_import::is_binlog_path;
 use roost_core::config::{ObjectStoreConfig, StorageKind};
 use roost_core::error::Rejection;
 use roost_core::objects::StorageClient;
 use roost_core::objects::files::join_root;
 
 use crate::gc::SCAN_PREFIXES;
-use crate::import::is_allowed_path;
+use crate::import::{is_allowed_path, refuse_own_files};
 
 /// Checks that nodes can find the file at `path`, and that garbage collection will never delete it.
 pub(super) async fn check(storage: &ObjectStoreConfig, path: &str) -> Result<(), Rejection> {
@@ -20,6 +21,7 @@ pub(super) async fn check(storage: &ObjectStoreConfig, path: &str) -> Result<(),
     if let Some(prefix) = gc_prefix(storage.root(), path) {
         return Err(Rejection::invalid(format!("a file resource cannot be in {prefix}, where garbage is collected")));
     }
+    refuse_rows(storage, path)?;
     if !is_allowed_path(storage, path).await {
         let settings = "object_storage.root_path or object_storage.import_folders";
         return Err(Rejection::invalid(format!("with a local store, a file resource must be in {settings}")));
@@ -28,6 +30,14 @@ pub(super) async fn check(storage: &ObjectStoreConfig, path: &str) -> Result<(),
     let unavailable =
         |reason| Rejection::Unavailable { detail: format!("cannot look for the file resource: {reason}") };
     if exists.map_err(unavailable)? { Ok(()) } else { Err(missing()) }
+}
+
+/// An analyzer shows what its files contain, so they must hold no rows.
+fn refuse_rows(storage: &ObjectStoreConfig, path: &str) -> Result<(), Rejection> {
+    if is_binlog_path(path) {
+        return Err(Rejection::NotPermitted { detail: "a file resource cannot be a file of a segment".into() });
+    }
+    refuse_own_files(storage, &[path])
 }
 
 fn gc_prefix(root: &str, path: &str) -> Option<String> {
@@ -46,6 +56,13 @@ mod tests {
         assert_eq!(gc_prefix("", "insert_log/a.txt").as_deref(), Some("insert_log/"));
         for safe in ["files/words/a.txt", "files/insert_log.txt", "insert_log/a.txt", "files2/insert_log/a.txt"] {
             assert_eq!(gc_prefix("files", safe), None, "{safe}");
+        }
+    }
+
+    #[test]
+    fn no_file_with_rows_is_a_resource() {
+        for (path, is_allowed) in [("files/wp/1", false), ("backup/insert_log/1", false), ("files/words.txt", true)] {
+            assert_eq!(refuse_rows(&ObjectStoreConfig::default(), path).is_ok(), is_allowed, "{path}");
         }
     }
 

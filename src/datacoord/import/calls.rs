@@ -27,7 +27,7 @@ impl DataCoord {
         if let Some(job) = self.earlier_import(ctx, key.as_ref()).await? {
             return self.announced_import(&ctx.call, job).await;
         }
-        let request = &ctx.message;
+        let request = &self.admit_import(ctx).await?;
         let schema = request.schema.as_ref().filter(|schema| !schema.fields.is_empty());
         let schema = schema.ok_or_else(|| Rejection::invalid("collection schema has no fields"))?;
         let is_two_phase = options::is_two_phase(&request.options);

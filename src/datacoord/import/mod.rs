@@ -2,7 +2,7 @@
 //! executes them.
 //!
 //! - `calls`: proxy and client RPCs; `options`: request options; `progress`: progress reports;
-//! - `space`: segment size and disk quotas; `retries`: idempotency keys;
+//! - `space`: segment size and disk quotas; `retries`: idempotency keys; `sources`: who may import which files;
 //! - `commit`: two-phase import RPCs; `deletes`: keeps L0 and two-phase imports apart;
 //! - `backup`: lists the segments of a backup; `allowed_dirs`: where a local backup may be located;
 //! - `jobs`: the leader task; `drive`: drives one job; `task`: runs one task of a job on data nodes;
@@ -20,6 +20,7 @@ mod progress;
 mod request;
 mod response;
 mod retries;
+mod sources;
 mod space;
 mod task;
 #[cfg(test)]
@@ -28,3 +29,4 @@ mod tests;
 pub(crate) use allowed_dirs::{ToleratedPath, is_allowed_path};
 pub(super) use jobs::run;
 pub(crate) use progress::failure_reason;
+pub(crate) use sources::refuse_own_files;

@@ -1,5 +1,6 @@
 //! The import options that the coordinator interprets. All but the idempotency key also go to data nodes.
 
+use roost_core::access::binlog_import::{BACKUP, L0_IMPORT};
 use roost_core::error::Rejection;
 use roost_core::pb::common::KeyValuePair;
 use roost_core::rpc::idempotency::IMPORT_OPTION;
@@ -7,10 +8,6 @@ use roost_core::state::name::truncate;
 
 /// The job's timeout, as a Go duration string.
 const TIMEOUT: &str = "timeout";
-/// The files are a backup.
-const BACKUP: &str = "backup";
-/// The files contain deletes of a backup.
-const L0_IMPORT: &str = "l0_import";
 const SKIP_DISK_QUOTA: &str = "skip_disk_quota_check";
 /// With `false`, Milvus 3 hides the rows until a further call commits them.
 const AUTO_COMMIT: &str = "auto_commit";

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use roost_core::access::built_in::BuiltInGroup;
 use roost_core::access::policy::GroupMembers;
 use roost_core::access::privilege::Privilege;
+use roost_core::access::proxy_policy::{POLICY_BYTES_MAX, ProxyPolicy};
 use roost_core::pb::migration::Grant;
 use roost_core::pb::migration::access_record::Kind;
 use roost_core::pb::store::GrantOrigin;
@@ -23,6 +24,22 @@ const LEGACY_ID_LEN: usize = 16;
 
 /// Privileges with their grantors, by grantee id.
 type Privileges = BTreeMap<String, Vec<(String, String)>>;
+
+/// Returns why Milvus' proxies could not read these grants from Roost.
+fn policy_error<'g>(
+    users: &UserRoles,
+    grants: impl Iterator<Item = &'g GrantKey>,
+    groups: &GroupMembers,
+) -> Option<String> {
+    let mut policy = ProxyPolicy::default();
+    grants.for_each(|key| policy.add_grant(key, groups));
+    for (user, roles) in users {
+        roles.iter().for_each(|role| policy.add_user_role(user, role));
+    }
+    let bytes = policy.bytes();
+    (bytes > POLICY_BYTES_MAX)
+        .then(|| format!("revoke grants: proxies would have to read {bytes} bytes of them, at most {POLICY_BYTES_MAX}"))
+}
 
 impl Importer<'_> {
     pub(super) fn import_grants(
@@ -50,6 +67,9 @@ impl Importer<'_> {
         self.remove_implied(&mut grantors);
         if grantors.len() as u64 > MAX_GRANTS {
             self.report.refusals.add(format!("revoke all but {MAX_GRANTS} of the {} grants", grantors.len()));
+        }
+        if let Some(error) = policy_error(users, grantors.keys(), groups) {
+            self.report.refusals.add(error);
         }
         self.report.changed.prepend(stricter::warnings(users, grantors.keys(), groups).into_iter());
         let mut scoped_globals = ScopedGlobalGrants::default();

@@ -33,8 +33,8 @@ pub(super) fn warnings<'g>(
         );
         let keys = || user.roles.iter().chain([&public]).flat_map(|role| role.grants()).map(|(key, _)| key);
         let rules = [
-            (DESCRIBE_RULE, !user.may_describe(&public, ANY, ANY, groups)),
-            (COLLECTION_RULE, keys().any(|key| is_scoped_global(key, groups))),
+            (DESCRIBE_RULE, !user.may_describe(&public, ANY, ANY)),
+            (COLLECTION_RULE, keys().any(|key| is_scoped_global(&key, groups))),
             (DATABASE_RULE, keys().any(|key| key.database != ANY)),
         ];
         for (rule, _) in rules.into_iter().filter(|(_, applies)| *applies) {

@@ -61,7 +61,7 @@ impl Gateway {
         &self,
         request: &CallContext<ImportRequest>,
     ) -> Result<ImportResponse, CallError> {
-        let ImportRequest { db_name, collection_name } = &request.message;
+        let ImportRequest { db_name, collection_name, .. } = &request.message;
         self.datacoord.collection(request, db_name, collection_name).await?;
         no_proxy_error("Import").await
     }

@@ -95,6 +95,12 @@ pub(super) enum Finding {
     Unchecked,
     /// Some callers are admitted without the cluster secret.
     OpenAccess(String),
+    /// A proxy has not confirmed changes of its caches for a while.
+    UnconfirmedProxy(roost_core::proxies::ProxyStatus),
+    /// The grants take more bytes than a proxy can read.
+    PolicyTooLarge {
+        bytes: usize,
+    },
     Backup(BackupProblem),
     NoBackups,
     /// An unidentified Milvus process uses a different root path, channel prefix or WAL kind than Roost.

@@ -79,6 +79,7 @@ impl Monitor {
         main.extend([self.check_access(), self.check_backups()?, self.check_settings().await?].into_iter().flatten());
         main.extend(self.check_names(call).await?);
         main.extend(self.check_metadata());
+        main.extend(self.check_proxies()?);
         Ok(CheckResults { main, nodes, collections, workers })
     }
 
@@ -96,6 +97,22 @@ impl Monitor {
             "access",
             CheckOutcome::new(HealthState::Degraded, problem.clone(), [Finding::OpenAccess(problem)]),
         ))
+    }
+
+    /// Returns a result only if proxies lack changes or grants.
+    fn check_proxies(&self) -> Result<Option<CheckResult>, CallError> {
+        // Longer than a proxy may take to read all grants.
+        let late = self.proxies.unconfirmed(roost_core::limits::PROXY_POLICY_TIMEOUT);
+        let mut issues =
+            Vec::from_iter(late.iter().map(|proxy| format!("proxy {} has not confirmed changes", proxy.id)));
+        let mut findings = Vec::from_iter(late.into_iter().map(Finding::UnconfirmedProxy));
+        let policy = self.policy.for_proxies()?;
+        if !policy.is_readable() {
+            issues.push("proxies get only a part of the grants".to_owned());
+            findings.push(Finding::PolicyTooLarge { bytes: policy.bytes() });
+        }
+        let outcome = CheckOutcome::new(HealthState::Degraded, issues.join("; "), findings);
+        Ok((!issues.is_empty()).then(|| cluster_result("proxies", outcome)))
     }
 
     /// Returns a result only if a Milvus process uses a different root path, channel prefix or WAL kind than Roost.

@@ -33,6 +33,7 @@ use crate::backup::BackupService;
 use futures::future::BoxFuture;
 use prometheus_client::registry::Registry;
 use roost_admin::AdminService;
+use roost_core::access::PolicyCache;
 use roost_core::access::StrictMode;
 use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::to_grpc;
@@ -54,6 +55,7 @@ use roost_core::pb::monitor::{
 use roost_core::process::metrics::Metrics;
 use roost_core::process::series::on_scrape;
 use roost_core::process::shutdown::Shutdown;
+use roost_core::proxies::ProxyRegistry;
 use roost_core::rpc::component::{Component, limited};
 use roost_core::rpc::handler::CallContext;
 use roost_core::services::NodeServices;
@@ -86,6 +88,8 @@ pub struct Monitor {
     backups: BackupService,
     versions: VersionGate,
     milvus: MilvusCluster,
+    proxies: Arc<ProxyRegistry>,
+    policy: Arc<PolicyCache>,
     /// Milvus processes that call this node with the wrong root path or cluster name.
     strays: Arc<StrayCallers>,
     strict_mode: Arc<StrictMode>,
@@ -124,6 +128,8 @@ impl Monitor {
             backups,
             versions: VersionGate::from_config(&config.milvus),
             milvus: services.milvus.clone(),
+            proxies: services.proxies.clone(),
+            policy: services.policy.clone(),
             strays: services.strays.clone(),
             strict_mode: services.strictness.clone(),
             root: config.etcd.root_path.clone(),

@@ -195,7 +195,8 @@ impl MilvusProxies {
         ];
         let dropped_names = etcd.guard.is_some().then(Arc::<DroppedNames>::default);
         if let Some(dropped_names) = dropped_names.clone() {
-            let ctx = proxies::ProxyContext { oracle: services.oracle.clone(), dropped_names, cluster };
+            let policy = services.policy.clone();
+            let ctx = proxies::ProxyContext { oracle: services.oracle.clone(), dropped_names, policy, cluster };
             tasks.push(ProxyTask::new(ctx, root, live.clone(), services.proxies.clone(), node_loads.clone()));
         }
         let sessions = etcd.guard.is_some().then(|| SessionPrefix::new(root));

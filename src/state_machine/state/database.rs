@@ -13,7 +13,7 @@ use super::limits::{DdlLimits, MAX_DATABASE_ALIASES, test_scaled};
 use super::property::{self, Properties};
 use super::reply::Reply;
 use super::tables::{DATABASE_NAMES, DATABASE_USAGE, DATABASES};
-use super::{DEFAULT_DATABASE_ID, id, name, totals};
+use super::{DEFAULT_DATABASE_ID, access, id, name, totals};
 use crate::error::Rejection;
 use crate::pb::store;
 
@@ -32,7 +32,7 @@ pub struct CreateDatabase {
     pub limits: DdlLimits,
 }
 
-/// Drops a database, which must be empty.
+/// Drops a database, which must be empty, and the grants in it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DropDatabase {
     pub name: String,
@@ -77,6 +77,7 @@ impl DropDatabase {
         DATABASES.delete(ctx.txn, &row.id);
         DATABASE_NAMES.delete(ctx.txn, &row.name);
         DATABASE_USAGE.delete(ctx.txn, &row.id);
+        access::delete_database_grants(ctx, &row.name)?;
         ctx.events.push(Event::DatabaseDropped { database_id: row.id, name: row.name });
         Ok(Reply::DatabaseDropped { database_id: row.id })
     }

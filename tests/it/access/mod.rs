@@ -2,6 +2,7 @@
 
 mod audit;
 mod budgets;
+mod every_method;
 mod exemptions;
 #[cfg(target_os = "linux")]
 mod memory;

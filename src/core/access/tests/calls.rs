@@ -485,3 +485,11 @@ async fn a_proxy_names_the_grantor() {
     let refused = rejection(fixture.rbac.operate_privilege_from_proxy(&request(Some("root"), "", "Load")).await);
     assert!(refused.reason().starts_with("not found the privilege name[Load] in object[Global]"));
 }
+
+#[tokio::test]
+async fn altering_a_missing_role_has_milvus_text() {
+    let fixture = fixture(auth_enabled()).await;
+    let request = AlterRoleRequest { role_name: "ghost".into(), ..Default::default() };
+    let reason = rejection(fixture.rbac.alter_role(&context(request)).await).reason();
+    assert!(reason.starts_with("failed to check if alter role: role not exists"), "{reason}");
+}

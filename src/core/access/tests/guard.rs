@@ -19,7 +19,12 @@ fn headers(user: &str, password: &str) -> HeaderMap {
 
 impl Fixture {
     /// Returns the gRPC code and text if the call is denied.
-    async fn authorize(&self, user: &str, method: &str, message: impl Message) -> Result<(), (Code, String)> {
+    pub(super) async fn authorize(
+        &self,
+        user: &str,
+        method: &str,
+        message: impl Message,
+    ) -> Result<(), (Code, String)> {
         self.authorize_in(user, "", method, message).await
     }
 
@@ -42,12 +47,12 @@ impl Fixture {
         self.guard.authorize(&caller, &call, access).await.map_err(to_error)
     }
 
-    async fn run(&self, command: Command) -> StateReply {
+    pub(super) async fn run(&self, command: Command) -> StateReply {
         let done = |reply: StateReply| Ok::<_, StateReply>(reply);
         self.rbac.metastore.propose(&context(()).call, command, done).await.unwrap()
     }
 
-    async fn is_allowed(&self, user: &str, method: &str, message: impl Message) -> bool {
+    pub(super) async fn is_allowed(&self, user: &str, method: &str, message: impl Message) -> bool {
         match self.authorize(user, method, message).await {
             Ok(()) => true,
             Err((Code::PermissionDenied, _)) => false,

@@ -1,9 +1,11 @@
 //! The fixture for the tests of RBAC RPCs and request authorization, on an in-memory Raft node.
 
 mod calls;
+mod collections;
 mod guard;
 mod names;
 mod policy;
+mod proxy_policy;
 mod sweep;
 
 use std::sync::Arc;
@@ -47,10 +49,11 @@ pub async fn fixture_on(raft: Arc<SoloRaftNode>, security: SecurityConfig) -> Fi
     clock.mark_verified(1);
     let oracle = TsoAllocator::new(raft.clone(), clock.clone(), 3000);
     let proposer = Proposer::new(raft.clone(), clock);
-    let metastore = Metastore::new(raft.clone(), proposer.clone(), oracle, Default::default());
-    let (hasher, security) = (PasswordHasher::new(4), Arc::new(security));
-    let rbac = RbacManager::new(metastore, hasher.clone(), security.clone());
     let policy_cache = PolicyCache::new(raft.clone(), security.privilege_groups.clone());
+    let metastore = Metastore::new(raft.clone(), proposer.clone(), oracle, Default::default())
+        .with_limit(PolicyLimit::new(policy_cache.clone()));
+    let (hasher, security) = (PasswordHasher::new(4), Arc::new(security));
+    let rbac = RbacManager::new(metastore, hasher.clone(), security.clone(), policy_cache.clone());
     // A node may start before its cluster has any user.
     policy_cache.current().unwrap();
     let guard = AccessGuard::new(raft.clone(), policy_cache.clone(), hasher.clone(), security.clone());

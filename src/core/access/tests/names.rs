@@ -62,7 +62,7 @@ fn extra_name_characters_are_configurable() {
 }
 
 #[tokio::test]
-async fn import_binlog_comes_with_the_first_node_that_may_demand_it() {
+async fn import_binlog_can_always_be_granted_and_joins_cluster_admin_as_in_milvus() {
     for (older, newer) in [("2.6.22", "2.6.27"), ("3.0.2", "3.0.3")] {
         let fixture = fixture(auth_enabled()).await;
         let register = async |version: &str| {
@@ -87,10 +87,9 @@ async fn import_binlog_comes_with_the_first_node_that_may_demand_it() {
         fixture.create_role("boss", &[]).await;
         fixture.grant("boss", "ClusterAdmin", "*.*").await;
         register(older).await;
-        let early = fixture.operate(OperatePrivilegeType::Grant, "restorer", "ImportBinlog", "*.*").await;
-        assert_eq!((rejection(early).code(), holders().await), (1100, 0));
-        register(newer).await;
         fixture.grant("restorer", "ImportBinlog", "*.*").await;
+        assert_eq!(holders().await, 1);
+        register(newer).await;
         assert_eq!(holders().await, 2);
     }
 }

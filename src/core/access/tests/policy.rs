@@ -51,7 +51,7 @@ fn check(grant: (ObjectType, &str, &str), allowed: &[(ObjectType, &str, &str)], 
             let (database, object) = scope.split_once('.').unwrap();
             let privilege = Privilege::from_name(privilege).unwrap();
             let required = Permission { object_type: *object_type, privilege, database, object };
-            assert_eq!(user.allows(&required, &groups, &mut |_| false), expected, "{grant:?}: {required:?}");
+            assert_eq!(user.allows(&required, &mut |_| false), expected, "{grant:?}: {required:?}");
         }
     }
 }
@@ -184,14 +184,14 @@ fn the_role_admin_may_do_everything() {
     let groups = GroupMembers::new();
     let privilege = Privilege::from_name("DropDatabase").unwrap();
     let required = Permission { object_type: ObjectType::Global, privilege, database: "sales", object: ANY };
-    assert!(user(vec![(ADMIN, Vec::new())], &groups).allows(&required, &groups, &mut |_| false));
+    assert!(user(vec![(ADMIN, Vec::new())], &groups).allows(&required, &mut |_| false));
     let many = |last| {
         let mut roles: Vec<_> = (0..20).map(|_| ("r", Vec::new())).collect();
         roles.push((last, Vec::new()));
         user(roles, &groups)
     };
-    assert!(many(ADMIN).allows(&required, &groups, &mut |_| false));
-    assert!(!many("r").allows(&required, &groups, &mut |_| false));
+    assert!(many(ADMIN).allows(&required, &mut |_| false));
+    assert!(!many("r").allows(&required, &mut |_| false));
 }
 
 #[test]
@@ -206,7 +206,7 @@ fn conditions_are_evaluated_only_if_needed() {
         let required =
             Permission { object_type: ObjectType::Collection, privilege, database: "default", object: "books" };
         let mut evaluations = 0;
-        let allowed = user.allows(&required, &groups, &mut |condition| {
+        let allowed = user.allows(&required, &mut |condition| {
             evaluations += 1;
             let (database, collection, address) = ("default", "books", "::1");
             condition.holds(&ConditionContext { user: name, database, collection, address, at: UNIX_EPOCH })
@@ -322,8 +322,8 @@ proptest! {
         let in_database = roles.iter().flatten().any(|key| key.database == ANY || key.database == database);
         let roles = roles.into_iter().map(|keys| ("r", keys.into_iter().map(|key| (key, None)).collect())).collect();
         let user = user(roles, &groups);
-        prop_assert_eq!(user.allows(&required, &groups, &mut |_| false), expected);
-        prop_assert_eq!(user.has_collection_grant(database, object, &groups), touches);
+        prop_assert_eq!(user.allows(&required, &mut |_| false), expected);
+        prop_assert_eq!(user.has_collection_grant(database, object), touches);
         prop_assert_eq!(user.has_database_grant(database), in_database);
     }
 }

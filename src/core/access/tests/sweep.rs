@@ -94,7 +94,7 @@ fn grants_by_role(policy_cache: &PolicyCache) -> BTreeMap<String, Vec<GrantKey>>
     let policy = policy_cache.current().unwrap();
     let user = policy.user(USER).unwrap().clone();
     let of = |role: &Arc<crate::access::policy::RolePolicy>| {
-        (role.name.to_string(), role.grants().iter().map(|(key, _)| key.clone()).collect())
+        (role.name.to_string(), role.grants().iter().map(|(key, _)| GrantKey::clone(key)).collect())
     };
     user.roles.iter().map(of).collect()
 }
@@ -116,6 +116,8 @@ async fn check_ops(ops: Vec<Op>) {
         }
         let read = PolicyCache::new(fixture.raft.clone(), Default::default());
         assert_eq!(grants_by_role(&fixture.policy_cache), grants_by_role(&read), "{op:?}");
+        let reply = |cache: &PolicyCache| cache.for_proxies().unwrap().reply(Vec::new());
+        assert_eq!(reply(&fixture.policy_cache), reply(&read), "{op:?}");
     }
 }
 

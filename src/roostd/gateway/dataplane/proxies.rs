@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use parking_lot::{Mutex, RwLock};
 use roost_core::cluster::raft_node::RaftNode;
 use roost_core::limits;
-use roost_core::nodes::proxy::SessionPrefix;
+use roost_core::nodes::proxy::{ProxySession, SessionPrefix};
 use roost_core::process::backoff::Backoff;
 use roost_core::process::shutdown::Shutdown;
 use roost_core::state::Event;
@@ -43,9 +43,12 @@ impl Default for ProxyAddresses {
 impl ProxyAddresses {
     /// Returns the client address of the proxy whose internal listener is at `internal`.
     fn client_address(&self, internal: &str) -> Option<String> {
-        let (host, _) = internal.rsplit_once(':')?;
-        Some(format!("{host}:{}", self.port))
+        Some(format!("{}:{}", host(internal)?, self.port))
     }
+}
+
+fn host(address: &str) -> Option<&str> {
+    address.rsplit_once(':').map(|(host, _)| host)
 }
 
 /// A proxy's health and authentication mode, as found by probing.
@@ -66,6 +69,8 @@ pub struct ProxyEndpoint {
     state: Mutex<ProxyState>,
     /// Whether the proxy missed several probes. Waiting for a hung proxy is useless.
     is_hung: watch::Sender<bool>,
+    /// Whether a proxy is registered at this host, once one has been. A listed address may be a load balancer's.
+    is_registered: Mutex<Option<bool>>,
     /// Notified when the proxy should be probed at once.
     probe_now: Arc<Notify>,
 }
@@ -78,6 +83,7 @@ impl ProxyEndpoint {
             in_flight,
             state,
             is_hung: watch::Sender::new(false),
+            is_registered: Mutex::default(),
             probe_now: Arc::default(),
         })
     }
@@ -85,6 +91,12 @@ impl ProxyEndpoint {
     pub async fn wait_until_hung(&self) {
         // The sender lives as long as this call.
         let _ = self.is_hung.subscribe().wait_for(|is_hung| *is_hung).await;
+    }
+
+    fn record_sessions(&self, sessions: &[ProxySession]) {
+        let has_session = sessions.iter().any(|session| host(&session.address) == host(&self.address));
+        let mut is_registered = self.is_registered.lock();
+        *is_registered = (has_session || is_registered.is_some()).then_some(has_session);
     }
 
     fn record_success(&self, state: ProxyState) {
@@ -205,8 +217,11 @@ impl ProxyPool {
 
     fn refresh(&self) -> io::Result<()> {
         let mut addresses = self.addresses.fixed.clone();
-        if let (true, Some(session_prefix)) = (addresses.is_empty(), &self.session_prefix) {
-            let sessions = session_prefix.sessions(self.raft.view()?.as_ref(), &self.raft.members())?;
+        let sessions = match &self.session_prefix {
+            Some(session_prefix) => session_prefix.sessions(self.raft.view()?.as_ref(), &self.raft.members())?,
+            None => Vec::new(),
+        };
+        if addresses.is_empty() {
             addresses.extend(sessions.iter().filter_map(|session| self.addresses.client_address(&session.address)));
         }
         addresses.sort();
@@ -220,6 +235,7 @@ impl ProxyPool {
                 proxies.push(proxy);
             }
         }
+        proxies.iter().for_each(|proxy| proxy.record_sessions(&sessions));
         Ok(())
     }
 
@@ -258,6 +274,10 @@ fn extend_deadline(deadline: &Mutex<Instant>, from_now: Duration) {
 }
 
 fn is_eligible(proxy: &ProxyEndpoint, require_auth: bool) -> bool {
+    // A proxy that has lost its session no longer learns of revocations.
+    if *proxy.is_registered.lock() == Some(false) {
+        return false;
+    }
     match *proxy.state.lock() {
         ProxyState::Unreachable => false,
         ProxyState::NoAuth => !require_auth,

@@ -105,6 +105,12 @@ kinds! {
     /// A Milvus process does not answer, so its work waits.
     /// Restart it or repair the network. When its session ends, other nodes take its work.
     WORKER_DOWN = "worker_down",
+    /// A proxy answers, but has not confirmed changes of its caches, so catalog changes wait.
+    /// Read its log, and restart it. If it misses a change of rights for a minute, Roost ends its session.
+    PROXY_STALE = "proxy_stale",
+    /// The grants are more than a proxy can read, so proxies deny some calls that are allowed.
+    /// Revoke grants, or replace those on many collections by one on `*`.
+    GRANTS_TOO_LARGE = "grants_too_large",
     /// No data node is left, so indexes, compactions and imports wait.
     /// Start a data node. The tasks then continue by themselves.
     NO_DATA_NODE = "no_data_node",

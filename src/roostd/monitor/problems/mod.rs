@@ -9,6 +9,7 @@ mod data;
 mod draft;
 mod kinds;
 mod members;
+mod proxies;
 mod serving;
 #[cfg(test)]
 mod tests;
@@ -108,6 +109,8 @@ impl Diagnosis<'_> {
             Finding::Backup(finding) => Some(cluster::backup(finding)),
             Finding::NameMismatch(mismatch) => Some(serving::name_mismatch(None, std::slice::from_ref(mismatch))),
             Finding::UnknownMetadata(keys) => Some(cluster::unknown_metadata(keys)),
+            Finding::UnconfirmedProxy(proxy) => proxies::unconfirmed(proxy, all),
+            Finding::PolicyTooLarge { bytes } => Some(proxies::policy_too_large(*bytes)),
             Finding::NoBackups => Some(cluster::no_backups()),
             Finding::IgnoredSetting(ignored) => Some(cluster::ignored_setting(ignored)),
         };

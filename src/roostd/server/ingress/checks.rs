@@ -3,10 +3,13 @@
 
 use bytes::Bytes;
 use http::{Request, Response};
+use prost::Message;
+use roost_core::access::binlog_import::ImportSource;
 use roost_core::access::guard::{AccessGuard, Caller};
 use roost_core::access::{AccessRequest, AccessRule};
 use roost_core::cluster::call::Call;
 use roost_core::error::Rejection;
+use roost_core::pb::milvus::ImportRequest;
 use roost_core::quota::{RateLimitedMethod, RateLimiter};
 use roost_core::rpc::{AuthProof, fields, remote_addr};
 use roost_core::trace::{self, CallPhase};
@@ -68,6 +71,25 @@ impl<'a> AuthContext<'a> {
         Ok(AuthContext { checks, caller: Some(caller) })
     }
 
+    /// Checks the files of an Import call that [`Self::authorize`] has allowed. Returns the body for the proxy.
+    pub async fn authorize_import(&self, request: CallRequest<'_>, audit: &AuditLog) -> Result<Bytes, Response<Body>> {
+        let message = fields::unframe(request.body).unwrap_or_default();
+        let (Some(AccessCheck { guard: Some(guard), .. }), Some(caller)) = (self.checks, &self.caller) else {
+            return Ok(fields::frame(message));
+        };
+        let token = async {
+            let import = ImportRequest::decode(message).map_err(|error| Status::invalid_argument(error.to_string()))?;
+            let source =
+                ImportSource { paths: import.files.iter().map(String::as_str).collect(), options: &import.options };
+            guard.authorize_import(caller, request.call, &source).await
+        };
+        let token =
+            token.await.map_err(|status| deny(audit, request, self.access_request(request).as_ref(), status))?;
+        // Appending keeps the fields that Roost does not know.
+        let addition = ImportRequest { options: Vec::from_iter(token), ..ImportRequest::default() };
+        Ok(fields::frame(&[message, &addition.encode_to_vec()].concat()))
+    }
+
     pub fn needs_authorization(&self) -> bool {
         self.caller.is_some()
     }
@@ -82,13 +104,7 @@ impl<'a> AuthContext<'a> {
             return Ok(());
         };
         let _phase = trace::enter(CallPhase::Authorization);
-        let deny = |access: Option<&AccessRequest<'_>>, status: Status| {
-            // Without a quorum the grants cannot be read, which says nothing about the caller.
-            if status.code() != tonic::Code::Unavailable {
-                audit.record_denial(request, access, &status);
-            }
-            status.into_http()
-        };
+        let deny = |access: Option<&AccessRequest<'_>>, status| deny(audit, request, access, status);
         let Some(message) = fields::unframe(request.body) else {
             let reason = "a call has one request; a compressed one needs grpc-encoding";
             return Err(deny(None, Status::unimplemented(reason)));
@@ -99,4 +115,17 @@ impl<'a> AuthContext<'a> {
         };
         guard.authorize(caller, request.call, access).await.map_err(|status| deny(Some(&access), status))
     }
+}
+
+fn deny(
+    audit: &AuditLog,
+    request: CallRequest<'_>,
+    access: Option<&AccessRequest<'_>>,
+    status: Status,
+) -> Response<Body> {
+    // Without a quorum the grants cannot be read, which says nothing about the caller.
+    if status.code() != tonic::Code::Unavailable {
+        audit.record_denial(request, access, &status);
+    }
+    status.into_http()
 }

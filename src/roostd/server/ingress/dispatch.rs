@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Version};
+use roost_core::access::guard::no_rule;
 use roost_core::access::{AccessGuard, AccessRules, AuthenticatedOperator};
 use roost_core::cluster::call::{self, Call, OpenRequest, RequestTracker};
 use roost_core::cluster::peers::Peers;
@@ -72,7 +73,7 @@ pub struct Ingress {
     /// Fires when the node starts to drain its calls.
     pub(super) stop: Shutdown,
     pub(super) clients: ClientListenerDeps,
-    rules: AccessRules,
+    pub(super) rules: AccessRules,
     leader_hint: LeaderHint,
 }
 
@@ -202,7 +203,7 @@ impl Ingress {
     ) -> Result<Response<Body>, tonic::Status> {
         let mut call = self.new_call(&request, method);
         let wait_policy = WaitPolicy::new(call::requested_timeout(request.headers()).map(reply_deadline));
-        let (checks, quota) = (self.checks(side, request.uri().path()), self.quota(side, request.uri().path()));
+        let (checks, quota) = (self.checks(side, request.uri().path())?, self.quota(side, request.uri().path()));
         let checks = AuthContext::new(checks, &mut request, &mut call, &self.user_denials).await?;
         record.inspect(|record| record.set_user(&call.principal));
         // Allocate the request id after authentication: while it is open, later requests' dedup records are kept.
@@ -218,8 +219,8 @@ impl Ingress {
         let request = self.decompress(side, request, method)?;
         let plane = self.clients.data_plane.as_deref().filter(|_| side == ListenerKind::Client && method.proxied);
         let plane = plane.filter(|plane| plane.proxies().is_available(false) || plane.proxies().expects_proxy());
-        // Proxied requests are never decoded here, so they need no decoded-size limit.
-        let request = if plane.is_some() { request } else { self.limit_footprint(request, method) };
+        let is_opaque = plane.is_some() && !proxied::is_decoded(request.uri().path(), &checks);
+        let request = if is_opaque { request } else { self.limit_footprint(request, method) };
         let mut response = match plane {
             Some(plane) => proxied::serve(plane, request, method, &active, &checks, &self.audit).await,
             None if method.client_streaming => {
@@ -263,10 +264,13 @@ impl Ingress {
         }
     }
 
-    /// Returns `None` if the method has no Milvus access rule.
-    fn checks(&self, side: ListenerKind, path: &str) -> Option<AccessCheck<'_>> {
+    /// Returns `None` if the method has no Milvus access rule. If users are checked, no client may call such a method.
+    fn checks(&self, side: ListenerKind, path: &str) -> Result<Option<AccessCheck<'_>>, tonic::Status> {
         let guard = self.clients.guard.as_deref().filter(|_| side == ListenerKind::Client);
-        Some(AccessCheck { guard, rule: self.rules.get(path)? })
+        match self.rules.get(path) {
+            None if guard.is_some() => Err(no_rule()),
+            rule => Ok(rule.map(|rule| AccessCheck { guard, rule })),
+        }
     }
 
     /// Returns the quota that applies to this call. Milvus processes and operators are exempt.

@@ -4,7 +4,6 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use bytes::{BufMut, BytesMut};
 use http::Response;
 use prost::Message;
 use prost_types::{DescriptorProto, FileDescriptorSet, MethodDescriptorProto};
@@ -13,7 +12,7 @@ use roost_core::cluster::method_table::{ApiKind, MethodSpec, MethodTable};
 use roost_core::error::Rejection;
 use roost_core::pb;
 use roost_core::rpc::body::grpc_reply;
-use roost_core::rpc::fields::FRAME_HEADER_LEN;
+use roost_core::rpc::fields;
 use roost_core::state::operator::Role;
 use tonic::body::Body;
 
@@ -225,10 +224,10 @@ impl MethodInfo {
     /// Returns the encoded `common.Status` in the body of a reply.
     #[cfg(test)]
     pub fn status_in<'b>(&self, body: &'b [u8]) -> Option<&'b [u8]> {
-        let reply = roost_core::rpc::fields::unframe(body)?;
+        let reply = fields::unframe(body)?;
         match self.status? {
             StatusLocation::Whole => Some(reply),
-            StatusLocation::Field(number) => roost_core::rpc::fields::field(reply, number),
+            StatusLocation::Field(number) => fields::field(reply, number),
         }
     }
 
@@ -252,11 +251,7 @@ pub(super) fn rejection_reply(location: Option<StatusLocation>, rejection: &Reje
 
 /// Builds a reply of one small message.
 pub(super) fn message_reply(message: &[u8]) -> Response<Body> {
-    let mut frame = BytesMut::with_capacity(message.len() + FRAME_HEADER_LEN);
-    frame.put_u8(0); // not compressed
-    frame.put_u32(u32::try_from(message.len()).unwrap_or(0));
-    frame.put_slice(message);
-    grpc_reply(frame.freeze())
+    grpc_reply(fields::frame(message))
 }
 
 /// Encodes a message with one length-delimited field.
@@ -406,7 +401,7 @@ mod tests {
             let response = methods.get(&format!("/{MILVUS}/{name}")).unwrap().reject(&rejection);
             let collected = response.into_body().collect().await.unwrap();
             assert_eq!(collected.trailers().unwrap().get("grpc-status").unwrap(), "0");
-            collected.to_bytes().slice(FRAME_HEADER_LEN..)
+            collected.to_bytes().slice(fields::FRAME_HEADER_LEN..)
         };
         let bare = pb::common::Status::decode(reply("CreateCollection").await).unwrap();
         assert_eq!(bare.code, 8);

@@ -34,6 +34,7 @@ mod recording;
 mod redirect;
 mod reply_status;
 mod rest;
+mod rest_checks;
 mod roles;
 mod s2;
 #[cfg(test)]

@@ -1,5 +1,5 @@
 //! Calls that only Milvus' proxies serve. The callers are checked here like all others, and the request then goes to a
-//! proxy without being decoded.
+//! proxy.
 
 use http::{Request, Response};
 use roost_core::error::Rejection;
@@ -22,6 +22,7 @@ pub(super) const REQUEST_BYTES_MAX: usize = 256 << 20;
 /// Requests up to this size are buffered, so that they can be retried on another proxy. Searches are far smaller.
 /// Larger requests are streamed.
 pub(super) const REPLAY_BYTES_MAX: usize = 1 << 20;
+const IMPORT_PATH: &str = "/milvus.proto.milvus.MilvusService/Import";
 
 pub(super) async fn serve(
     plane: &DataPlane,
@@ -48,13 +49,19 @@ pub(super) async fn serve(
     if let Err(error) = auth.authorize(request, audit).await {
         return error;
     }
-    let (prefix, idempotent) = (buffered.bytes.clone(), method.idempotent);
+    let mut prefix = buffered.bytes.clone();
+    if is_decoded(parts.uri.path(), auth) {
+        prefix = match auth.authorize_import(request, audit).await {
+            Ok(body) => body,
+            Err(error) => return error,
+        };
+    }
     let forwarded = ForwardedRequest {
         protocol: ProxyProtocol::Grpc,
         parts: &parts,
         prefix,
         tail,
-        idempotent,
+        idempotent: method.idempotent,
         require_auth: false,
     };
     plane.forward(forwarded).await.unwrap_or_else(|rejection| match rejection {
@@ -62,6 +69,11 @@ pub(super) async fn serve(
         Rejection::Unavailable { detail } => tonic::Status::unavailable(detail).into_http(),
         rejection => method.reject(&rejection),
     })
+}
+
+/// Whether the request is decoded on its way: only an import, whose files may need another privilege.
+pub(super) fn is_decoded(path: &str, auth: &AuthContext<'_>) -> bool {
+    auth.needs_authorization() && path == IMPORT_PATH
 }
 
 /// Whether a call that begins with these bytes is too large to be buffered.

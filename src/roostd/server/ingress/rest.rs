@@ -1,9 +1,10 @@
 //! Milvus' REST API, which only proxies serve. Roost verifies the password before it reads the body, and the proxy
-//! checks the privileges.
+//! checks the privileges. `rest_checks` adds the checks that it omits.
 
 use std::time::Instant;
 
 use http::{Method, Request, Response, StatusCode, header};
+use roost_core::access::guard::Caller;
 use roost_core::access::{AccessGuard, Credential};
 use roost_core::cluster::call::Call;
 use roost_core::error::Rejection;
@@ -11,13 +12,14 @@ use roost_core::limits;
 use roost_core::rpc::body::with_guard;
 use roost_core::rpc::remote_addr;
 use roost_core::trace::{self, CallPhase};
-use tonic::Code;
 use tonic::body::Body;
+use tonic::{Code, Status};
 
 use super::audit;
-use super::dispatch::Ingress;
+use super::dispatch::{Ingress, empty_response};
 use super::proxied::{REPLAY_BYTES_MAX, read_with_timeout};
-use crate::budget::body::{BodyError, over_budget, read_prefix};
+use super::rest_checks::{CheckedRoute, RestCheck};
+use crate::budget::body::{BodyError, over_budget, read_body, read_prefix};
 use crate::budget::{CallerGroup, MemoryAccount};
 use crate::gateway::dataplane::{DataPlane, ForwardedRequest, NO_PROXY, ProxyProtocol};
 use crate::monitor::calls::CallRecord;
@@ -32,6 +34,9 @@ const READ_ACTIONS: [&str; 9] =
 pub(super) const UNVERIFIED_MAX: usize = 32;
 /// The code and message that a Milvus proxy returns for a missing or wrong password.
 const NOT_AUTHENTICATED: (i32, &str) = (1800, "user hasn't authenticated");
+/// The codes that a Milvus proxy returns for a body that it cannot read, and for a missing privilege.
+const INCORRECT_FORMAT: i32 = 1801;
+const PERMISSION_DENIED: i32 = 65535;
 
 /// Only the path identifies a REST request, because REST clients also use HTTP/2 over TLS.
 pub(super) fn is_rest_path(path: &str) -> bool {
@@ -56,6 +61,7 @@ pub(super) async fn serve(
     let addr = remote_addr(&request);
     let (source, deadline) = (addr.map(|addr| addr.to_string()), Instant::now() + limits::CALL_TIMEOUT_DEFAULT);
     let mut call = Call { request: None, principal: String::new(), source: source.unwrap_or_default(), deadline };
+    let mut caller = None;
     if let Some(guard) = guard {
         let Some(credential) = Credential::from_rest_headers(request.headers()) else {
             if request.method() == Method::OPTIONS || Credential::is_api_key(request.headers()) {
@@ -66,17 +72,68 @@ pub(super) async fn serve(
         };
         call.principal.clone_from(&credential.user);
         let _phase = trace::enter(CallPhase::Authentication);
-        if let Err(status) = guard.log_in(credential, &call).await {
-            ingress.user_denials.record_status(&call.principal, addr, request.uri().path(), &status);
-            return match status.code() {
-                Code::Unauthenticated => not_authenticated(),
-                _ => reject(&Rejection::Unavailable { detail: status.message().to_owned() }),
-            };
+        match guard.log_in(credential, &call).await {
+            Ok(known) => caller = Some(known),
+            Err(status) => return deny(ingress, &call, request.uri().path(), &status),
         }
     }
     record.inspect(|record| record.set_user(&call.principal));
     MemoryAccount::for_request(request.extensions()).move_to(CallerGroup::Clients);
-    forward(plane, request, guard.is_some(), Some(&call)).await
+    let request = match guard.zip(caller.as_ref()) {
+        Some((guard, caller)) => authorize(ingress, guard, caller, &call, request).await,
+        None => Ok(request),
+    };
+    match request {
+        Ok(request) => forward(plane, request, guard.is_some(), Some(&call)).await,
+        Err(response) => response,
+    }
+}
+
+/// Makes the checks that a proxy omits, and returns the request for the proxy.
+async fn authorize(
+    ingress: &Ingress,
+    guard: &AccessGuard,
+    caller: &Caller,
+    call: &Call,
+    request: Request<Body>,
+) -> Result<Request<Body>, Response<Body>> {
+    // A proxy decodes a path before it looks for the route. No route needs that.
+    if request.uri().path().contains('%') {
+        return Err(empty_response(StatusCode::NOT_FOUND));
+    }
+    let Some(route) = CheckedRoute::of(request.uri().path()).filter(|_| request.method() == Method::POST) else {
+        return Ok(request);
+    };
+    let (mut parts, body) = request.into_parts();
+    let reading = read_body(body, MemoryAccount::for_request(&parts.extensions));
+    let (buffered, _) = read_with_timeout(async { Ok((reading.await?, None)) }).await.map_err(reject_body)?;
+    let _phase = trace::enter(CallPhase::Authorization);
+    // The upload may have taken any time.
+    let call = &Call { deadline: Instant::now() + limits::CALL_TIMEOUT_DEFAULT, ..call.clone() };
+    let check = RestCheck { guard, rules: &ingress.rules, caller, call };
+    let body = check.authorize(route, &mut parts.headers, &buffered.bytes).await;
+    let body = body.map_err(|status| deny(ingress, call, parts.uri.path(), &status))?;
+    Ok(Request::from_parts(parts, Body::new(http_body_util::Full::new(body))))
+}
+
+/// Records a failed check, and answers as a proxy would.
+fn deny(ingress: &Ingress, call: &Call, path: &str, status: &Status) -> Response<Body> {
+    let detail = status.message().to_owned();
+    let response = match status.code() {
+        Code::InvalidArgument => return error_response(StatusCode::OK, INCORRECT_FORMAT, &detail),
+        Code::Unauthenticated => not_authenticated(),
+        Code::PermissionDenied => error_response(StatusCode::FORBIDDEN, PERMISSION_DENIED, &detail),
+        _ => reject(&Rejection::Unavailable { detail }),
+    };
+    ingress.user_denials.record_status(&call.principal, call.source.parse().ok(), path, status);
+    response
+}
+
+fn reject_body(error: BodyError) -> Response<Body> {
+    match error {
+        BodyError::OverBudget => reject(&over_budget()),
+        BodyError::Rejected(status) => reject(&Rejection::Unavailable { detail: status.message().to_owned() }),
+    }
 }
 
 async fn serve_unverified(ingress: &Ingress, plane: &DataPlane, request: Request<Body>) -> Response<Body> {
@@ -105,12 +162,7 @@ async fn forward(plane: &DataPlane, request: Request<Body>, require_auth: bool, 
     let (buffered, tail) =
         match read_with_timeout(read_prefix(|read| read.len() > REPLAY_BYTES_MAX, body, account)).await {
             Ok(read) => read,
-            Err(BodyError::OverBudget) => {
-                return reject(&over_budget());
-            }
-            Err(BodyError::Rejected(status)) => {
-                return reject(&Rejection::Unavailable { detail: status.message().to_owned() });
-            }
+            Err(error) => return reject_body(error),
         };
     let (path, prefix) = (parts.uri.path(), buffered.bytes.clone());
     let audited = call.filter(|_| parts.method == Method::POST && audit::is_rest_audited(path));

@@ -8,8 +8,14 @@ use roost_core::pb::access::{ExplainRequest, Grant, ListGrantsRequest, SetCondit
 use super::*;
 
 async fn cluster_with_auth() -> Vec<TestNode> {
-    let security = SecurityConfig { authorization_enabled: true, bcrypt_cost: 4, ..SecurityConfig::default() };
-    let nodes = cluster_with_security(None, security).await;
+    with_root(cluster_with_security(None, authorization()).await).await
+}
+
+pub(super) fn authorization() -> SecurityConfig {
+    SecurityConfig { authorization_enabled: true, bcrypt_cost: 4, ..SecurityConfig::default() }
+}
+
+pub(super) async fn with_root(nodes: Vec<TestNode>) -> Vec<TestNode> {
     // Wait for the leader to create the root user.
     let deadline = Instant::now() + Duration::from_secs(20);
     while nodes[0].milvus().await.get_version(as_user("root", "Milvus", GetVersionRequest {})).await.is_err() {
@@ -26,7 +32,7 @@ pub(super) fn as_user<T>(user: &str, password: &str, message: T) -> Request<T> {
     request
 }
 
-fn as_root<T>(message: T) -> Request<T> {
+pub(super) fn as_root<T>(message: T) -> Request<T> {
     as_user("root", "Milvus", message)
 }
 
@@ -34,7 +40,7 @@ fn role(name: &str) -> Option<RoleEntity> {
     Some(RoleEntity { name: name.into(), description: String::new() })
 }
 
-async fn create_alice(node: &TestNode) {
+pub(super) async fn create_alice(node: &TestNode) {
     let mut client = node.milvus().await;
     let password = BASE64_STANDARD.encode("password");
     let user = CreateCredentialRequest { username: "alice".into(), password, ..Default::default() };
@@ -45,7 +51,7 @@ async fn create_alice(node: &TestNode) {
     assert_eq!(client.operate_user_role(as_root(bind)).await.unwrap().into_inner().code, 0);
 }
 
-fn grant(operation: OperatePrivilegeType) -> OperatePrivilegeV2Request {
+pub(super) fn grant(operation: OperatePrivilegeType) -> OperatePrivilegeV2Request {
     let privilege = Some(PrivilegeEntity { name: "DatabaseAdmin".into() });
     OperatePrivilegeV2Request {
         role: role("writer"),

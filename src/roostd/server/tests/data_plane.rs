@@ -45,7 +45,7 @@ async fn handle(received: RequestLog, request: HttpRequest) -> ::http::Response<
 }
 
 /// The threads of one proxy. Dropping them breaks its connections too, as if its process were killed.
-struct ProxyRuntime(Option<Runtime>);
+pub(super) struct ProxyRuntime(Option<Runtime>);
 
 impl Drop for ProxyRuntime {
     fn drop(&mut self) {
@@ -76,7 +76,7 @@ fn serve_until(listener: TcpListener, hangs: Arc<AtomicBool>) -> (RequestLog, Pr
     (received, run_proxy(listener, router))
 }
 
-fn run_proxy(listener: TcpListener, router: Router) -> ProxyRuntime {
+pub(super) fn run_proxy(listener: TcpListener, router: Router) -> ProxyRuntime {
     let serving = tonic::transport::Server::builder()
         .accept_http1(true)
         .add_routes(Routes::from(router))
@@ -86,12 +86,12 @@ fn run_proxy(listener: TcpListener, router: Router) -> ProxyRuntime {
     ProxyRuntime(Some(runtime))
 }
 
-async fn cluster_with_proxies(proxies: ProxyAddresses, security: SecurityConfig) -> Vec<TestNode> {
+pub(super) async fn cluster_with_proxies(proxies: ProxyAddresses, security: SecurityConfig) -> Vec<TestNode> {
     let streaming = roost_core::config::StreamingConfig::default();
     start_cluster(Some(EtcdGuard::open()), security, QuotaConfig::default(), streaming, proxies).await
 }
 
-async fn listen() -> (TcpListener, String) {
+pub(super) async fn listen() -> (TcpListener, String) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     (listener, address)
@@ -154,6 +154,23 @@ async fn rows_go_to_the_proxy_that_registered() {
     // Roost serves catalog calls itself.
     nodes[2].milvus().await.describe_collection(describe("rows")).await.unwrap();
     assert!(received.lock().is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_listed_proxy_gets_no_calls_after_its_session() {
+    let (listener, address) = listen().await;
+    let _proxy = serve(listener);
+    let nodes = cluster_with_proxies(ProxyAddresses { fixed: vec![address], port: 1 }, SecurityConfig::default()).await;
+    // A node may learn of both changes at once, so they are repeated.
+    for id in 21..1000 {
+        proxies::register(&nodes[0], id, "127.0.0.1:1").await;
+        insert_until_proxied(&nodes[0]).await;
+        proxies::leave(&nodes[0], id).await;
+        if nodes[0].milvus().await.insert(rows(0)).await.is_err_and(|status| status.code() == Code::Unavailable) {
+            return;
+        }
+    }
+    panic!("the proxy still gets calls");
 }
 
 /// Each insert ends with an empty frame, and the proxy closes a connection after 100 non-final empty frames.

@@ -10,6 +10,7 @@ mod etcd;
 mod etcd_json;
 mod fuzz;
 mod grpc;
+mod import_rights;
 mod index_calls;
 mod listeners;
 mod listings;

@@ -1,11 +1,13 @@
-//! Cascades a collection drop, collection rename or role drop to the affected grants and user bindings. Up to a limit,
-//! the command updates every row itself. Beyond the limit, it writes one marker that works like a range tombstone (a
-//! *shift* for a collection, a *cut* for a role; see shift.rs), and the leader sweeps the covered rows later.
+//! Cascades the drop of a database, collection or role, or a rename, to the affected grants and user bindings. Up to a
+//! limit, the command updates every row itself. Beyond the limit, it writes one marker that works like a range
+//! tombstone (a *shift*, or a *cut* for a role; see shift.rs), and the leader sweeps the covered rows later.
 
 use std::io;
 
+use roost_machine::kv::Read;
+
 use super::command::AccessEvent;
-use super::grant::{self, GrantKey};
+use super::grant::{self, GrantKey, ObjectType};
 use super::shift::{self, GrantStatus, ObjectName, SHIFTS_SINCE, ShiftCache, USERS_CUT_SINCE};
 use super::{AccessView, origin, role};
 use crate::error::Rejection;
@@ -14,11 +16,14 @@ use crate::state::Event;
 use crate::state::context::{ApplyError, CommandContext};
 use crate::state::limits::{BINDING_BATCH, GRANT_BATCH, MAX_GRANT_SHIFTS, MAX_GRANT_SOURCES, test_scaled};
 use crate::state::table::KeyName;
-use crate::state::tables::{GRANTS, OBJECT_GRANTS, ROLE_USERS};
+use crate::state::tables::{GRANTS, OBJECT_GRANTS, ROLE_USERS, ROLES};
 
 /// The first apply version that writes a renamed grant under its new key before deleting the old row. A row stored at
 /// the new key may itself be pending a move to the old key, and would be written there if that key were free.
 const WRITE_BEFORE_DELETE_SINCE: u32 = 9;
+
+/// The first apply version in which a dropped database takes its grants along.
+const DATABASE_GRANTS_SINCE: u32 = 13;
 
 /// Returns the retriable rejection for requests that must wait for the grant sweep to make progress.
 pub(super) fn sweep_pending_error() -> Rejection {
@@ -124,12 +129,55 @@ pub(in crate::state) fn delete_object_grants(
             for (key, row, status) in grants {
                 if !matches!(status, GrantStatus::Moved { .. }) {
                     grant::remove(ctx, &key, &row, &status)?;
-                    role::emit_changed(ctx, &key.role);
+                    grant::emit_changed(ctx, &key);
                 }
             }
         }
     }
     Ok(shift::redirect(ctx, &name, None)?)
+}
+
+/// Deletes every grant in a dropped database, so that none applies to the next database of that name.
+pub(in crate::state) fn delete_database_grants(ctx: &mut CommandContext<'_, '_>, database: &str) -> io::Result<()> {
+    if ctx.apply_version < DATABASE_GRANTS_SINCE {
+        return Ok(());
+    }
+    let limit = max_grants_per_command(ctx);
+    let page = database_grants(ctx.txn, database, None, limit + 1)?;
+    if page.len() > limit {
+        return shift::record(ctx, &ObjectName::whole_database(database), None);
+    }
+    let mut shifts = ShiftCache::read(ctx.txn)?;
+    for (key, row) in page {
+        let status = shifts.status(ctx.txn, &key, &row)?;
+        if !matches!(status, GrantStatus::Moved { .. }) {
+            grant::remove(ctx, &key, &row, &status)?;
+            grant::emit_changed(ctx, &key);
+        }
+    }
+    Ok(())
+}
+
+/// Returns up to `limit` stored grants of existing roles in a database, by role and key, starting after `after`.
+pub(super) fn database_grants(
+    read: &dyn Read,
+    database: &str,
+    after: Option<&GrantKey>,
+    limit: usize,
+) -> io::Result<Vec<(GrantKey, store::Grant)>> {
+    let start = after.map(|key| (&key.role, key.object_type));
+    let mut grants = Vec::new();
+    for (role, _) in ROLES.page(read, &(), None, usize::MAX)? {
+        for object_type in ObjectType::ALL.into_iter().filter(|object_type| Some((&role, *object_type)) >= start) {
+            let prefix = (KeyName::from(role.clone()), object_type, KeyName::from(database.to_owned()));
+            let after = after.filter(|_| start == Some((&role, object_type)));
+            grants.extend(GRANTS.page(read, &prefix, after, limit - grants.len())?);
+            if grants.len() == limit {
+                return Ok(grants);
+            }
+        }
+    }
+    Ok(grants)
 }
 
 /// Moves every grant on a collection to its new name. An existing grant on the new name stays as it is.
@@ -166,7 +214,8 @@ pub(in crate::state) fn rename_object(
                 if !delete_first {
                     grant::remove(ctx, &key, &row, &status)?;
                 }
-                role::emit_changed(ctx, &key.role);
+                grant::emit_changed(ctx, &key);
+                grant::emit_changed(ctx, &key.with_object(&to));
             }
             shift::redirect(ctx, &from, Some(&to))?;
         }

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::grant::{Grant, Revoke, SetCondition};
+use super::grant::{Grant, GrantKey, Revoke, SetCondition};
 use super::group::{AlterPrivilegeGroup, CreatePrivilegeGroup, DropPrivilegeGroup};
 use super::restore::RestoreRbac;
 use super::role::{AlterRole, BindRole, CreateRole, DropRole};
@@ -45,8 +45,10 @@ pub enum AccessCommand {
 pub enum AccessEvent {
     /// The user was created or dropped, or its password, description or roles changed.
     User { name: String },
-    /// The role was created or dropped, or its grants or description changed.
+    /// The role was created, or dropped with its grants, or its description changed.
     Role { name: String },
+    /// The grant was added or removed, or its condition changed.
+    Grant(Box<GrantKey>),
     /// The members of a privilege group changed.
     Groups,
     /// Too much changed to list, so subscribers must reload everything.

@@ -125,6 +125,7 @@ impl Grant {
             return Err(Rejection::invalid(format!("not found the privilege name[{}]", self.key.privilege)).into());
         }
         if put(ctx, self)? {
+            emit_changed(ctx, &self.key);
             outbox::granted(ctx, self)?;
         } else {
             origin::add_direct(ctx, &self.key)?;
@@ -133,7 +134,7 @@ impl Grant {
     }
 }
 
-/// Writes a grant to an existing role. Returns false if the grant exists already.
+/// Writes a grant to an existing role, without an event. Returns false if the grant exists already.
 pub(in crate::state) fn put(ctx: &mut CommandContext<'_, '_>, grant: &Grant) -> Result<bool, ApplyError> {
     let Grant { key, grantor, of_group } = grant;
     let mut shifts = ShiftCache::read(ctx.txn)?;
@@ -149,7 +150,6 @@ pub(in crate::state) fn put(ctx: &mut CommandContext<'_, '_>, grant: &Grant) -> 
     }
     let row = store::Grant { grantor: grantor.clone(), of_group: *of_group, ..store::Grant::default() };
     put_ranked(ctx, &mut shifts, key, row, 0)?;
-    role::emit_changed(ctx, &key.role);
     Ok(true)
 }
 
@@ -241,7 +241,7 @@ fn revoke(ctx: &mut CommandContext<'_, '_>, key: &GrantKey) -> Result<(), ApplyE
     let grants = ShiftCache::read(ctx.txn)?.lookup(ctx.txn, key)?;
     for grant in &grants {
         remove(ctx, &grant.key, &grant.row, &GrantStatus::Current)?;
-        role::emit_changed(ctx, &key.role);
+        emit_changed(ctx, key);
     }
     if let Some(StoredGrant { row, .. }) = grants.into_iter().next() {
         let revoked = Grant { key: key.clone(), grantor: row.grantor, of_group: row.of_group };
@@ -261,7 +261,7 @@ impl SetCondition {
         let StoredGrant { key, mut row, .. } = grants.into_iter().next().ok_or_else(missing)?;
         row.condition = self.condition.clone();
         GRANTS.put(ctx.txn, &key, &row);
-        role::emit_changed(ctx, &self.key.role);
+        emit_changed(ctx, &self.key);
         Ok(Reply::AccessChanged)
     }
 }
@@ -295,6 +295,15 @@ pub(super) fn find_role_with_group(read: &dyn Read, group: &str) -> Result<Optio
         }
     }
     if is_full { Err(sweep_pending_error().into()) } else { Ok(None) }
+}
+
+/// Returns the visible grant with this key.
+pub(super) fn find(read: &dyn Read, key: &GrantKey) -> io::Result<Option<store::Grant>> {
+    Ok(ShiftCache::read(read)?.lookup(read, key)?.into_iter().next().map(|grant| grant.row))
+}
+
+pub(super) fn emit_changed(ctx: &mut CommandContext<'_, '_>, key: &GrantKey) {
+    ctx.events.push(Event::Access(AccessEvent::Grant(Box::new(key.clone()))));
 }
 
 pub(super) fn emit_groups_changed(ctx: &mut CommandContext<'_, '_>) {

@@ -25,7 +25,7 @@ pub use restore::{RestoreRbac, RestoredUser};
 pub use role::{AlterRole, BindRole, CreateRole, DropRole, role_not_found};
 pub use user::{CreateRoot, CreateUser, DropUser, UpdateUser};
 
-pub(super) use cascade::{delete_object_grants, rename_object};
+pub(super) use cascade::{delete_database_grants, delete_object_grants, rename_object};
 
 use self::shift::ShiftCache;
 use super::Event;
@@ -165,6 +165,10 @@ impl<'a> AccessView<'a> {
     /// Returns the grants of a role, in the order of their keys.
     pub fn role_grants(&self, role: &str) -> io::Result<Vec<(GrantKey, store::Grant)>> {
         grant::list_by_role(self.read, role)
+    }
+
+    pub fn grant(&self, key: &GrantKey) -> io::Result<Option<store::Grant>> {
+        grant::find(self.read, key)
     }
 
     /// Whether a grant has this key, or had it before the migration from Milvus.

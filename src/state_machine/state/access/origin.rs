@@ -6,7 +6,7 @@ use std::io;
 use roost_machine::kv::Read;
 
 use super::shift::{GrantStatus, ShiftCache, StoredGrant};
-use super::{ANY, GrantKey, ObjectType, grant, role};
+use super::{ANY, GrantKey, ObjectType, grant};
 use crate::pb::store::GrantOrigin;
 use crate::state::context::CommandContext;
 use crate::state::migration;
@@ -96,7 +96,7 @@ pub(super) fn on_collection_change(
         grant.row.origins.extend(new);
         if grant.row.origins.is_empty() {
             grant::remove(ctx, &grant.key, &grant.row, &GrantStatus::Current)?;
-            role::emit_changed(ctx, &key.role);
+            grant::emit_changed(ctx, &key);
         } else {
             GRANTS.put(ctx.txn, &grant.key, &grant.row);
         }

@@ -94,12 +94,8 @@ pub(super) fn unbind(ctx: &mut CommandContext<'_, '_>, user: &str, role: &str) {
     ROLE_USERS.delete(ctx.txn, &(role.to_owned().into(), user.to_owned()));
 }
 
-/// Emits a role event. Skips consecutive duplicates, because one command may delete thousands of a role's grants.
-pub(super) fn emit_changed(ctx: &mut CommandContext<'_, '_>, name: &str) {
-    let event = Event::Access(AccessEvent::Role { name: name.to_owned() });
-    if ctx.events.last() != Some(&event) {
-        ctx.events.push(event);
-    }
+fn emit_changed(ctx: &mut CommandContext<'_, '_>, name: &str) {
+    ctx.events.push(Event::Access(AccessEvent::Role { name: name.to_owned() }));
 }
 
 /// Quotes like Go. Older apply versions put the result in the state hash, so it must not depend on Unicode tables.

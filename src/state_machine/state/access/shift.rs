@@ -3,7 +3,8 @@
 //! A collection or role may have hundreds of thousands of grants, and a long apply blocks every other command. Beyond a
 //! limit, a drop or rename therefore leaves the grants in place and writes one marker:
 //!
-//! - a *shift* on an object: all earlier grants on the object count as deleted, or as moved to another object;
+//! - a *shift* on an object: all earlier grants on the object count as deleted, or as moved to another object. A
+//!   shift on the object `*` deletes all earlier grants in its database;
 //! - a *cut* on a role: all earlier grants to the role belong to a dropped role of the same name. A cut also covers the
 //!   role's earlier user bindings, if there were many.
 //!
@@ -50,6 +51,10 @@ pub(super) struct ObjectName {
 impl ObjectName {
     pub(super) fn new(database: &str, object: &str) -> Self {
         ObjectName { database: database.to_owned(), object: object.to_owned() }
+    }
+
+    pub(super) fn whole_database(database: &str) -> Self {
+        Self::new(database, ANY)
     }
 
     pub(super) fn from_key(key: &GrantKey) -> Self {
@@ -126,14 +131,15 @@ impl ShiftCache {
         if row.written < self.role_cut(read, &key.role)?.before {
             return Ok(GrantStatus::RoleDropped);
         }
-        if !is_on_collection(key) {
-            return Ok(GrantStatus::Current);
-        }
-        let shift = self.object_shifts(read, ObjectName::from_key(key))?.iter().find(|(seq, _)| row.written < *seq);
-        Ok(match shift {
+        let mut first_shift = |object| -> io::Result<_> {
+            Ok(self.object_shifts(read, object)?.iter().find(|(seq, _)| row.written < *seq).cloned())
+        };
+        let of_object = if is_on_collection(key) { first_shift(ObjectName::from_key(key))? } else { None };
+        let of_database = first_shift(ObjectName::whole_database(&key.database))?;
+        Ok(match of_object.into_iter().chain(of_database).min() {
             None => GrantStatus::Current,
-            Some((seq, Some(to))) => GrantStatus::Moved { to: to.clone(), seq: *seq },
-            Some((seq, None)) => GrantStatus::Deleted { seq: *seq },
+            Some((seq, Some(to))) => GrantStatus::Moved { to, seq },
+            Some((seq, None)) => GrantStatus::Deleted { seq },
         })
     }
 

@@ -1,4 +1,4 @@
-//! Background cleanup after lazy drops and renames, which leave a marker: a *shift* on a collection or a *cut* on a
+//! Background cleanup after lazy drops and renames, which leave a marker: a *shift* on an object or a *cut* on a
 //! role (see shift.rs). A marker covers the rows whose `written` is below its sequence number (a cut's `before`). Each
 //! step deletes or moves one batch of them. The visible grants do not change, so no event is emitted.
 
@@ -6,7 +6,7 @@ use std::io;
 
 use super::grant::{self, GrantKey};
 use super::shift::{GrantStatus, ObjectName, ShiftCache};
-use super::{role, update_totals};
+use super::{ANY, cascade, role, update_totals};
 use crate::pb::store;
 use crate::state::Reply;
 use crate::state::context::{CommandContext, CommandResult};
@@ -92,11 +92,10 @@ fn sweep_object(
     mut shift: store::GrantShift,
 ) -> io::Result<()> {
     let mut shifts = ShiftCache::read(ctx.txn)?;
-    let after = decode_cursor(&shift.after).map(|key| (object.key_prefix(), key));
-    let page = OBJECT_GRANTS.page(ctx.txn, &object.key_prefix(), after.as_ref(), test_scaled(GRANT_BATCH))?;
+    let page = next_keys(ctx, object, decode_cursor(&shift.after))?;
     let mut has_more = page.len() == test_scaled(GRANT_BATCH);
     let (mut last, mut rows_written) = (None, 0);
-    for ((_, key), _) in page {
+    for key in page {
         // `rows_written` also counts displaced rows, so it can exceed the page size.
         if rows_written > test_scaled(GRANT_BATCH) {
             has_more = true;
@@ -130,6 +129,18 @@ fn sweep_object(
             finish_sweep(ctx)
         }
     }
+}
+
+/// Returns the next batch of stored grants that a shift on this object may cover.
+fn next_keys(ctx: &CommandContext<'_, '_>, object: &ObjectName, after: Option<GrantKey>) -> io::Result<Vec<GrantKey>> {
+    let limit = test_scaled(GRANT_BATCH);
+    if object.object == ANY {
+        let page = cascade::database_grants(ctx.txn, &object.database, after.as_ref(), limit)?;
+        return Ok(page.into_iter().map(|(key, _)| key).collect());
+    }
+    let after = after.map(|key| (object.key_prefix(), key));
+    let page = OBJECT_GRANTS.page(ctx.txn, &object.key_prefix(), after.as_ref(), limit)?;
+    Ok(page.into_iter().map(|((_, key), _)| key).collect())
 }
 
 fn finish_sweep(ctx: &mut CommandContext<'_, '_>) -> io::Result<()> {

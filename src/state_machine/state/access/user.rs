@@ -72,6 +72,7 @@ impl CreateRoot {
             insert(ctx, ROOT, &self.password_hash, "")?;
             for grant in &self.grants {
                 grant::restore(ctx, grant)?;
+                grant::emit_changed(ctx, &grant.key);
             }
         }
         Ok(Reply::AccessChanged)

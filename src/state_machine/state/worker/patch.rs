@@ -14,7 +14,7 @@ const NEWEST_TESTED: [[u32; 3]; 2] = [[2, 6, 22], [3, 0, 0]];
 pub enum PatchChange {
     /// Streaming nodes can compute function outputs before they write to the WAL, once this is switched on.
     WriteBeforeMaterialization,
-    /// Proxies require a privilege to import backups and L0 deletes.
+    /// ClusterAdmin has the privilege to import backups and L0 deletes.
     ImportBinlogPrivilege,
     /// Local storage keeps its data directly under its root path, instead of repeating that path.
     SingleLocalRoot,

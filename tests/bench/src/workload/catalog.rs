@@ -172,7 +172,7 @@ fn measure_checks() -> Result<CheckTimes> {
             let privilege = if number.is_multiple_of(2) { search } else { insert };
             let object = objects[number % objects.len()].as_str();
             let access = Permission { object_type: ObjectType::Collection, privilege, database: "default", object };
-            user.allows(black_box(&access), &groups, &mut |_| false)
+            user.allows(black_box(&access), &mut |_| false)
         };
         // The first check also compiles the policy and must not be measured.
         ensure!(check(0) && !check(1), "the policy is not the one that is measured");

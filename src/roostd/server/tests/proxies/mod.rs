@@ -1,5 +1,6 @@
 //! Tests of cache invalidation and rate limits, using fake Milvus proxies that record the calls they receive.
 
+mod eviction;
 mod loads;
 mod upgrade;
 
@@ -114,7 +115,8 @@ impl Proxy for FakeProxy {
         if self.0.has_many_grants.load(Ordering::Relaxed) {
             tokio::time::sleep(roost_core::limits::PROXY_CALL_TIMEOUT + Duration::from_millis(300)).await;
         }
-        self.0.record(&request, format!("policy {}", request.get_ref().op_type)).await
+        let RefreshPolicyInfoCacheRequest { op_type, op_key, .. } = request.get_ref();
+        self.0.record(&request, format!("policy {op_type} {op_key}").trim_end().to_owned()).await
     }
 
     async fn set_rates(&self, request: Request<SetRatesRequest>) -> Result<Response<common::Status>, Status> {
@@ -148,10 +150,14 @@ fn session(role: &str, id: i64, address: &str) -> String {
 
 /// Registers a proxy as Milvus does: by a key with a lease, whose id is the proxy's.
 pub(super) async fn register(node: &TestNode, id: i64, address: &str) {
+    register_with_ttl(node, id, address, 600).await;
+}
+
+async fn register_with_ttl(node: &TestNode, id: i64, address: &str, ttl: i64) {
     // The creation of root invalidates whole caches, which would replace the single invalidations that tests expect.
     let has_root = || node.raft.view().unwrap().access().user(ROOT).unwrap().is_some();
     wait_until("root exists", has_root).await;
-    LeaseClient::new(dial(&node.client).await).lease_grant(LeaseGrantRequest { id, ttl: 600 }).await.unwrap();
+    LeaseClient::new(dial(&node.client).await).lease_grant(LeaseGrantRequest { id, ttl }).await.unwrap();
     put(node, &format!("proxy-{id}"), &session("proxy", id, address), id).await;
 }
 
@@ -161,7 +167,7 @@ async fn put(node: &TestNode, name: &str, value: &str, lease: i64) {
     kv(node).await.put(request).await.unwrap();
 }
 
-async fn leave(node: &TestNode, id: i64) {
+pub(super) async fn leave(node: &TestNode, id: i64) {
     LeaseClient::new(dial(&node.client).await).lease_revoke(LeaseRevokeRequest { id }).await.unwrap();
 }
 
@@ -201,8 +207,6 @@ async fn invalidations_reach_a_proxy_while_others_are_dead_or_not_ready() {
     let (unready, at) = start_proxy().await;
     unready.unready.store(true, Ordering::Relaxed);
     register(&nodes[1], 11, &at).await;
-    register(&nodes[1], 12, "127.0.0.1:1").await;
-    register(&nodes[1], 13, "no address").await;
     let (recorder, address) = start_proxy().await;
     register(&nodes[1], 14, &address).await;
     // A proxy that registers must invalidate everything.
@@ -233,12 +237,15 @@ async fn invalidations_reach_a_proxy_while_others_are_dead_or_not_ready() {
         CreateCredentialRequest { username: "alice".into(), password: "cGFzc3dvcmQ=".into(), ..Default::default() };
     assert_ok(client.create_credential(user)).await;
     recorder.wait_for("user alice").await;
-    recorder.wait_for("policy 7").await;
+    // A change that removes no right does not wait for a dead proxy.
+    register(&nodes[1], 12, "127.0.0.1:1").await;
+    register(&nodes[1], 13, "no address").await;
+    wait_for_proxies(&nodes[0], &[11, 12, 13, 14]).await;
+    assert_ok(client.create_collection(new_collection("e"))).await;
     let shown: Vec<_> = recorder.introductions.lock().clone();
     assert!(shown.iter().all(|(cluster, id)| cluster == "by-dev" && id == "14"), "{shown:?}");
     assert!(!recorder.lines.lock().iter().any(|line| line.starts_with("CreateCollection") || line == "rates"));
     // The other proxies still have pending invalidations, and the reason is shown.
-    wait_for_proxies(&nodes[0], &[11, 12, 13, 14]).await;
     let lines = proxies(&nodes[0]).await;
     assert!(lines[2].error.is_some() && lines[2].stale > 0, "{lines:?}");
     assert_eq!((lines[3].stale, lines[3].error.as_deref(), lines[3].version.as_str()), (0, None, "2.6.18"));

@@ -1,5 +1,6 @@
 //! Tests of users, roles, grants and groups: examples, and comparisons with a model.
 
+mod databases;
 mod examples;
 mod model_test;
 mod shifts;

@@ -1,0 +1,166 @@
+//! Tests that a user who may write only her own collection reads no other's rows by an import, on any way in.
+
+use axum::Router;
+use axum::extract::Request as HttpRequest;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use roost_core::pb::data::data_coord_client::DataCoordClient;
+use roost_core::pb::internal::{ImportFile, ImportRequestInternal};
+use roost_core::rpc::fields;
+use serde_json::{Value, json};
+
+use super::access::{as_root, as_user, authorization, create_alice, grant, with_root};
+use super::data_plane::{ProxyRuntime, cluster_with_proxies, listen, run_proxy};
+use super::*;
+
+const ALICE: &str = "alice:password";
+const ROOT: &str = "root:Milvus";
+const IMPORT: &str = "jobs/import/create";
+const COPY: &str = "backup/b/binlogs/delta_log/1/";
+const NOT_PERMITTED: i32 = 1401;
+
+/// A cluster in which Alice may write `mine`, with a proxy that accepts everything and keeps the last request.
+struct Site {
+    nodes: Vec<TestNode>,
+    last_request: Arc<Mutex<Bytes>>,
+    _proxy: ProxyRuntime,
+}
+
+impl Site {
+    async fn start() -> Site {
+        let last_request = Arc::<Mutex<Bytes>>::default();
+        let seen = last_request.clone();
+        let router = Router::new().fallback(async move |request: HttpRequest| {
+            let is_probe = !request.headers().contains_key("authorization");
+            let body = axum::body::to_bytes(request.into_body(), usize::MAX).await.unwrap();
+            if !is_probe {
+                *seen.lock() = body;
+            }
+            ([("grpc-status", if is_probe { "16" } else { "0" })], fields::frame(&[]))
+        });
+        let (listener, address) = listen().await;
+        let proxy = run_proxy(listener, router);
+        let nodes =
+            with_root(cluster_with_proxies(ProxyAddresses { fixed: vec![address], port: 1 }, authorization()).await)
+                .await;
+        create_alice(&nodes[0]).await;
+        let mut client = nodes[0].milvus().await;
+        for name in ["mine", "salaries"] {
+            assert_eq!(client.create_collection(as_root(new_collection(name))).await.unwrap().into_inner().code, 0);
+        }
+        let grantor =
+            GrantorEntity { user: None, privilege: Some(PrivilegeEntity { name: "CollectionReadWrite".into() }) };
+        let request = OperatePrivilegeV2Request {
+            grantor: Some(grantor),
+            collection_name: "mine".into(),
+            ..grant(OperatePrivilegeType::Grant)
+        };
+        assert_eq!(client.operate_privilege_v2(as_root(request)).await.unwrap().into_inner().code, 0);
+        let site = Site { nodes, last_request, _proxy: proxy };
+        let finding = async {
+            while site.rest(ROOT, "collections/list", "{}").await != 200 {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(30), finding).await.unwrap();
+        site
+    }
+
+    /// Returns the HTTP status.
+    async fn rest(&self, token: &str, route: &str, body: &str) -> u16 {
+        let mut stream = TcpStream::connect(&self.nodes[1].client).await.unwrap();
+        let head = format!("POST /v2/vectordb/{route} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n");
+        let request = format!("{head}Authorization: Bearer {token}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+        stream.write_all(request.as_bytes()).await.unwrap();
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.unwrap();
+        response.split(' ').nth(1).unwrap().parse().unwrap()
+    }
+
+    /// Makes the call with which a proxy starts an import into `mine`, and returns Milvus' code.
+    async fn submit(&self, path: &str, options: Vec<KeyValuePair>) -> i32 {
+        let mine =
+            self.nodes[0].milvus().await.describe_collection(as_root(describe("mine"))).await.unwrap().into_inner();
+        let request = ImportRequestInternal {
+            collection_id: mine.collection_id,
+            collection_name: "mine".into(),
+            schema: mine.schema,
+            files: vec![ImportFile { id: 0, paths: vec![path.into()] }],
+            // An import with the right to its files ends at this option, before anything reads the store.
+            options: [options, vec![flag("unknown")]].concat(),
+            ..Default::default()
+        };
+        let reply = DataCoordClient::new(dial(&self.nodes[2].internal).await).import_v2(request).await.unwrap();
+        let status = reply.into_inner().status.unwrap();
+        if status.reason.contains("the import option unknown is unknown") { 0 } else { status.code }
+    }
+}
+
+fn flag(key: &str) -> KeyValuePair {
+    KeyValuePair { key: key.into(), value: "true".into() }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn binlogs_need_their_privilege_and_the_clusters_own_are_refused_to_all() {
+    let site = Site::start().await;
+    let mut client = site.nodes[1].milvus().await;
+    let cases =
+        [(COPY, "backup"), ("b/", "backup"), ("b/", "l0_import"), ("b/insert_log/1/_data/a.parquet", "end_time")];
+    for (path, option) in cases {
+        let grpc = ImportRequest {
+            collection_name: "mine".into(),
+            files: vec![path.into()],
+            options: vec![flag(option)],
+            ..Default::default()
+        };
+        let rest = json!({ "collectionName": "mine", "FILES": [[path]], "Options": { option: "true" } }).to_string();
+        let denial = client.import(as_user("alice", "password", grpc.clone())).await.unwrap_err();
+        assert_eq!(denial.message(), "PrivilegeImportBinlog: permission deny to alice in the `*` database");
+        assert_eq!(site.rest(ALICE, IMPORT, &rest).await, 403, "{path}");
+        assert_eq!(site.submit(path, vec![flag(option)]).await, NOT_PERMITTED, "straight at a proxy: {path}");
+
+        client.import(as_root(grpc)).await.unwrap();
+        let forwarded = ImportRequest::decode(fields::unframe(&site.last_request.lock()).unwrap()).unwrap();
+        assert_eq!(site.submit(path, forwarded.options).await, 0, "{path}");
+        assert_eq!(site.rest(ROOT, IMPORT, &rest).await, 200);
+        let forwarded: Value = serde_json::from_slice(&site.last_request.lock()).unwrap();
+        let pair =
+            |(key, value): (&String, &Value)| KeyValuePair { key: key.clone(), value: value.as_str().unwrap().into() };
+        assert_eq!(site.submit(path, forwarded["options"].as_object().unwrap().iter().map(pair).collect()).await, 0);
+    }
+    assert_eq!(site.rest(ALICE, IMPORT, r#"{"collectionName": "mine", "files": [["a.json"]]}"#).await, 200);
+    assert_eq!(site.submit("a.json", Vec::new()).await, 0);
+
+    for (path, option) in [("files/insert_log/1/", "backup"), ("files/", "l0_import"), ("files//wp/a.json", "end_time")]
+    {
+        let grpc = ImportRequest {
+            collection_name: "mine".into(),
+            files: vec![path.into()],
+            options: vec![flag(option)],
+            ..Default::default()
+        };
+        client.import(as_root(grpc)).await.unwrap();
+        let forwarded = ImportRequest::decode(fields::unframe(&site.last_request.lock()).unwrap()).unwrap();
+        assert_eq!(site.submit(path, forwarded.options).await, NOT_PERMITTED, "{path}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rest_calls_that_a_proxy_does_not_check_need_a_grant_too() {
+    let site = Site::start().await;
+    for route in
+        ["collections/has", "collections/describe", "indexes/list", "partitions/get_stats", "common/run_analyzer"]
+    {
+        assert_eq!(site.rest(ALICE, route, r#"{"collectionName": "mine"}"#).await, 200, "{route}");
+        for other in [r#"{"COLLECTIONNAME": "salaries"}"#, r#"{"dbName": "hr", "collectionName": "mine"}"#] {
+            assert_eq!(site.rest(ALICE, route, other).await, 403, "{route} {other}");
+        }
+    }
+    assert_eq!(site.rest(ALICE, "segments/describe", r#"{"segmentIDs": [1]}"#).await, 403);
+    assert_eq!(site.rest(ALICE, "common/run%5Fanalyzer", r#"{"collectionName": "salaries"}"#).await, 404);
+    // Go would keep the first of these values.
+    site.rest(ALICE, "common/run_analyzer", r#"{"collectionName": "salaries", "collectionName": null}"#).await;
+    assert_eq!(*site.last_request.lock(), r#"{"collectionName":null}"#);
+    site.rest(ALICE, "common/run_analyzer", r#"{"collectionName": "mine", "collectionname": "salaries"}"#).await;
+    assert_eq!(*site.last_request.lock(), r#"{"collectionName":null}"#, "it was not forwarded");
+}
