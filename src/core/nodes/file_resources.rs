@@ -16,7 +16,7 @@ use crate::pb::data::data_node_client::DataNodeClient;
 use crate::pb::internal::SyncFileResourceRequest;
 use crate::pb::query::query_node_client::QueryNodeClient;
 use crate::pb::store::{Worker, WorkerRole};
-use crate::state::{file_resource, worker};
+use crate::state::{Event, file_resource, worker};
 
 /// Maximum number of nodes that download files concurrently for one call.
 const SYNC_CONCURRENCY: usize = 64;
@@ -66,18 +66,36 @@ pub async fn sync_streaming_nodes(
         (file_resource::list(view.as_ref())?, target_nodes(view.as_ref())?)
     };
     nodes.retain(Worker::can_be_delegator);
-    sync_nodes(cluster, &nodes, &list, deadline).await?;
+    sync_nodes(metastore, cluster, &nodes, &list, deadline).await?;
     Ok(list)
 }
 
-/// Waits until all given nodes have all files. Returns the error of the first node that failed.
+async fn wait_for_session_end(metastore: &Metastore, node: &Worker) {
+    let mut changes = metastore.raft().changes();
+    let has_ended = || {
+        let view = metastore.local_view();
+        view.is_ok_and(|view| view.worker_with_role(node.id, node.role()).is_ok_and(|row| row.is_none()))
+    };
+    while !has_ended() {
+        while !changes.next().await.may_include(|event| matches!(event, Event::WorkerChanged { .. })) {}
+    }
+}
+
+/// Waits until each of these nodes has all files, or has lost its session. Returns the error of the first that failed.
 pub async fn sync_nodes(
+    metastore: &Metastore,
     cluster: &MilvusCluster,
     nodes: &[Worker],
     list: &SyncFileResourceRequest,
     deadline: Instant,
 ) -> Result<(), Rejection> {
-    let calls: Vec<_> = nodes.iter().map(|node| sync_node(cluster, node, list, deadline)).collect();
+    let sync = |node| async move {
+        tokio::select! {
+            result = sync_node(cluster, node, list, deadline) => result,
+            () = wait_for_session_end(metastore, node) => Ok(()),
+        }
+    };
+    let calls: Vec<_> = nodes.iter().map(sync).collect();
     let results: Vec<_> = stream::iter(calls).buffered(SYNC_CONCURRENCY).collect().await;
     let failure = results.into_iter().find_map(Result::err);
     failure

@@ -106,7 +106,7 @@ impl DataCoord {
             let view = self.metastore.local_view()?;
             (file_resource::list(view.as_ref())?, target_nodes(view.as_ref())?)
         };
-        let result = sync_nodes(&self.resources.cluster, &nodes, &list, response_deadline(call)).await;
+        let result = sync_nodes(&self.metastore, &self.resources.cluster, &nodes, &list, response_deadline(call)).await;
         let context = format!("{verb} file resource success but some node sync failed");
         result.map_err(|reason| CallError::Committed(reason.context(context)))
     }

@@ -21,7 +21,7 @@ use roost_core::pb::streaming::{
     CloseProducerRequest, CreateProducerRequest, PChannelInfo, ProduceMessageRequest, ProduceMessageResponseResult,
     ProduceRequest, ProduceResponse, StreamingCode, StreamingError,
 };
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::task::AbortHandle;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::AsciiMetadataValue;
@@ -32,7 +32,7 @@ use std::time::Duration;
 use crate::limits;
 
 /// How long a node may take to open a stream.
-const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait for a response to an append or to any earlier one. This exceeds Milvus' 15 s session TTL, so a hung
 /// node loses its channel before the message is resent, and cannot append a late duplicate.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -108,6 +108,8 @@ pub(super) struct Producer {
     waiters: Arc<Waiters>,
     last_id: Mutex<i64>,
     is_stale: AtomicBool,
+    /// Has no permits, and is closed with the stream.
+    closing: Semaphore,
     recv_task: AbortHandle,
     /// Held so that a dedicated connection is reset when the stream is dropped.
     _connection: NodeChannel,
@@ -128,7 +130,16 @@ impl Producer {
         let waiters = Arc::new(Mutex::new(Some(BTreeMap::new())));
         let recv_task = tokio::spawn(recv_loop(responses, waiters.clone())).abort_handle();
         let is_stale = AtomicBool::new(false);
-        Ok(Producer { owner, requests, waiters, last_id: Mutex::new(0), is_stale, recv_task, _connection: connection })
+        Ok(Producer {
+            owner,
+            requests,
+            waiters,
+            last_id: Mutex::new(0),
+            is_stale,
+            closing: Semaphore::new(0),
+            recv_task,
+            _connection: connection,
+        })
     }
 
     async fn create(
@@ -157,9 +168,14 @@ impl Producer {
     /// Queues a message after all earlier ones, without waiting for the response.
     pub(super) async fn send(&self, message: Message) -> Result<PendingAppend, ProduceError> {
         let closed = || self.owner.stream_error("the stream is closed");
-        let permit = tokio::time::timeout(RESPONSE_TIMEOUT, self.requests.reserve());
-        let permit =
-            permit.await.map_err(|_| self.owner.stream_error("too many appends in flight"))?.map_err(|_| closed())?;
+        // A hung node keeps the queue full, also after it has lost the channel.
+        let permit = tokio::select! {
+            permit = self.requests.reserve() => permit.map_err(|_| closed())?,
+            _ = self.closing.acquire() => return Err(closed()),
+            () = tokio::time::sleep(RESPONSE_TIMEOUT) => {
+                return Err(self.owner.stream_error("too many appends in flight"));
+            }
+        };
         let (sender, response) = oneshot::channel();
         let id = {
             let mut last_id = self.last_id.lock();
@@ -203,6 +219,7 @@ impl Producer {
     /// Closes the stream. All waiting callers get an error.
     pub(super) fn close(&self) {
         *self.waiters.lock() = None;
+        self.closing.close();
         self.recv_task.abort();
     }
 }

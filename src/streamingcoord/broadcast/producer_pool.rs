@@ -70,9 +70,11 @@ impl ProducerPool {
 
     /// Returns the stream to the owner of the vchannel's pchannel.
     pub(super) async fn get(&self, vchannel: &str) -> Result<Arc<Producer>, ProduceError> {
-        let owner = self.owner(to_pchannel(vchannel))?;
-        let slot = self.slots.lock().entry(owner.pchannel.clone()).or_default().clone();
+        let pchannel = self.owner(to_pchannel(vchannel))?.pchannel;
+        let slot = self.slots.lock().entry(pchannel.clone()).or_default().clone();
         let mut slot = slot.lock().await;
+        // The channel may have moved while earlier callers waited for a hung node.
+        let owner = self.owner(&pchannel)?;
         if let Some(producer) = &slot.producer
             && producer.owner == owner
             && !producer.is_closed()
@@ -81,7 +83,12 @@ impl ProducerPool {
         }
         slot.close_if_stale(&owner);
         slot.producer = None;
-        match Producer::open(self.connection(&owner)?, owner.clone()).await {
+        let opened = tokio::select! {
+            opened = Producer::open(self.connection(&owner)?, owner.clone()) => opened,
+            error = self.wait_for_loss(&owner) => Err(error),
+        };
+        // `close_stale` has skipped the locked slot.
+        match opened.and_then(|producer| self.check_owner(&owner).map(|()| producer)) {
             Ok(producer) => {
                 let producer = Arc::new(producer);
                 slot.producer = Some(producer.clone());
@@ -116,14 +123,24 @@ impl ProducerPool {
 
     /// Waits until the vchannel's current owner has lost it. Returns immediately if there is no owner.
     pub(super) async fn wait_for_owner_change(&self, vchannel: &str) -> ProduceError {
-        let owner = match self.owner(to_pchannel(vchannel)) {
-            Ok(owner) => owner,
-            Err(error) => return error,
-        };
-        while self.owner(&owner.pchannel).is_ok_and(|current| current == owner) {
-            tokio::time::sleep(OWNER_POLL_INTERVAL).await;
+        match self.owner(to_pchannel(vchannel)) {
+            Ok(owner) => self.wait_for_loss(&owner).await,
+            Err(error) => error,
         }
-        owner.stream_error("the node has lost the channel")
+    }
+
+    async fn wait_for_loss(&self, owner: &Owner) -> ProduceError {
+        loop {
+            tokio::time::sleep(OWNER_POLL_INTERVAL).await;
+            if let Err(error) = self.check_owner(owner) {
+                return error;
+            }
+        }
+    }
+
+    fn check_owner(&self, owner: &Owner) -> Result<(), ProduceError> {
+        let is_current = self.owner(&owner.pchannel).is_ok_and(|current| current == *owner);
+        if is_current { Ok(()) } else { Err(owner.stream_error("the node has lost the channel")) }
     }
 
     /// Closes the streams of pchannels that have a new owner. A stream stays open while its pchannel is moving: the old
@@ -131,7 +148,7 @@ impl ProducerPool {
     pub(super) fn close_stale(&self) {
         let slots: Vec<_> = self.slots.lock().values().cloned().collect();
         for slot in slots {
-            // A locked slot is already connecting to the current owner.
+            // The caller that has locked a slot checks the owner itself.
             let Ok(mut slot) = slot.try_lock() else { continue };
             let Some(producer) = &slot.producer else { continue };
             if let Ok(owner) = self.owner(&producer.owner.pchannel) {

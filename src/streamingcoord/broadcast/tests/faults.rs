@@ -200,3 +200,21 @@ async fn a_limit_abandons_only_broadcasts_that_have_not_begun() {
     fixture.assign(&fixture.node().await, &[0]).await;
     pending.await.unwrap().unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn broadcasts_stop_waiting_for_a_hung_node_that_has_lost_its_channel() {
+    const COLLECTIONS: usize = 4;
+    let fixture = Fixture::new(config::BroadcastConfig::default()).await;
+    let hung = fixture.node().await;
+    hung.faults.opens_no_streams.store(true, Ordering::Relaxed);
+    fixture.assign(&hung, &[0]).await;
+    let pending =
+        Vec::from_iter((0..COLLECTIONS).map(|name| fixture.spawn_broadcast(message(&[0], &name.to_string()))));
+    let streams = || hung.faults.streams.load(Ordering::Relaxed);
+    wait_until("all wait", || fixture.tasks().len() == COLLECTIONS && streams() == 1).await;
+    fixture.assign(&fixture.node().await, &[0]).await;
+    let all = futures::future::try_join_all(pending);
+    let results = tokio::time::timeout(super::super::producer::OPEN_TIMEOUT / 2, all).await.unwrap().unwrap();
+    assert!(results.iter().all(Result::is_ok), "{results:?}");
+    assert_eq!(streams(), 1);
+}

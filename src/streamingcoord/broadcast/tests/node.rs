@@ -79,6 +79,8 @@ pub struct Faults {
     pub drops_messages: AtomicBool,
     /// The node denies having any channel.
     pub denies_ownership: AtomicBool,
+    /// The node does not answer a request for a stream.
+    pub opens_no_streams: AtomicBool,
     pub streams: AtomicU64,
 }
 
@@ -127,6 +129,9 @@ impl StreamingNodeHandlerService for Handler {
             return Err(streaming_status(StreamingCode::ChannelNotExist, "it is not here"));
         }
         self.faults.streams.fetch_add(1, Ordering::Relaxed);
+        if self.faults.opens_no_streams.load(Ordering::Relaxed) {
+            std::future::pending::<()>().await;
+        }
         let (send, answers) = mpsc::channel(16);
         let (wals, faults, mut request) = (self.wals.clone(), self.faults.clone(), request.into_inner());
         tokio::spawn(async move {
