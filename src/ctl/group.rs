@@ -1,22 +1,18 @@
 //! `roostctl group list|create|alter|transfer|drop`: manages the resource groups of query nodes.
 
-use std::collections::BTreeMap;
-
 use clap::Subcommand;
-use serde::Serialize;
 
 use super::confirm::confirm;
 use super::exit::{CtlError, one_line};
 use super::output::{DoneReport, Report, table};
-use super::query::{DONE_JSON, call_querycoord, join_list};
+use super::query::{DONE_JSON, call_querycoord, call_serving, join_list};
 use super::replica::TransferArgs;
 use super::{Context, option, property};
 use roost_core::pb::common::KeyValuePair;
-use roost_core::pb::milvus::{
-    CreateResourceGroupRequest, DropResourceGroupRequest, ListResourceGroupsRequest, TransferNodeRequest,
-};
+use roost_core::pb::milvus::{CreateResourceGroupRequest, DropResourceGroupRequest, TransferNodeRequest};
 use roost_core::pb::query::{DescribeResourceGroupRequest, ResourceGroupInfo, UpdateResourceGroupsRequest};
 use roost_core::pb::rg::{ResourceGroupConfig, ResourceGroupLimit, ResourceGroupNodeFilter, ResourceGroupTransfer};
+use roost_core::pb::serving::{Group, ListGroupsRequest, ListGroupsResponse};
 use roost_core::state::name::check_resource_group;
 
 const LIST_JSON: &str = "\
@@ -121,53 +117,13 @@ async fn describe(ctx: &Context, resource_group: String) -> Result<ResourceGroup
 }
 
 async fn list(ctx: &Context) -> Result<(), CtlError> {
-    let (request, mut groups) = (ListResourceGroupsRequest::default(), Vec::new());
-    for name in
-        call_querycoord(ctx, request, async |api, req| api.list_resource_groups(req).await).await?.resource_groups
-    {
-        groups.push(Group::from(describe(ctx, name).await?));
-    }
-    ctx.output.print(&Groups { groups })
+    ctx.output.print(&call_serving(ctx, ListGroupsRequest {}, async |api, req| api.list_groups(req).await).await?)
 }
 
-#[derive(Debug, Serialize)]
-struct Groups {
-    groups: Vec<Group>,
-}
-
-#[derive(Debug, Serialize)]
-struct Group {
-    name: String,
-    requests: i32,
-    limits: i32,
-    nodes: Vec<i64>,
-    replicas: i32,
-    transfer_from: Vec<String>,
-    transfer_to: Vec<String>,
-    labels: BTreeMap<String, String>,
-}
-
-impl From<ResourceGroupInfo> for Group {
-    fn from(info: ResourceGroupInfo) -> Self {
-        let config = info.config.unwrap_or_default();
-        let names = |list: Vec<ResourceGroupTransfer>| list.into_iter().map(|item| item.resource_group).collect();
-        Group {
-            name: info.name,
-            requests: config.requests.unwrap_or_default().node_num,
-            limits: config.limits.unwrap_or_default().node_num,
-            nodes: info.nodes.iter().map(|node| node.node_id).collect(),
-            replicas: info.num_loaded_replica.values().sum(),
-            transfer_from: names(config.transfer_from),
-            transfer_to: names(config.transfer_to),
-            labels: property::to_map(config.node_filter.unwrap_or_default().node_labels),
-        }
-    }
-}
-
-impl Report for Groups {
+impl Report for ListGroupsResponse {
     fn table(&self) -> String {
         let row = |rg: &Group| {
-            let numbers = [rg.requests, rg.limits, rg.replicas].map(|number| number.to_string());
+            let numbers = [rg.requests.to_string(), rg.limits.to_string(), rg.replicas.to_string()];
             let lists = [
                 join_list(&rg.nodes),
                 join_list(&rg.transfer_from),

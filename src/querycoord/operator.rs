@@ -1,5 +1,7 @@
 //! The operator API for loaded collections (`proto/roost/serving.proto`), used by `roostctl`.
 
+use std::collections::BTreeMap;
+
 use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::{CallError, to_grpc};
 use roost_core::cluster::method_table::{ApiKind, MethodSpec, MethodTable};
@@ -7,10 +9,12 @@ use roost_core::config::SegmentPolicy;
 use roost_core::error::Rejection;
 use roost_core::pb::serving::serving_server::Serving;
 use roost_core::pb::serving::*;
+use roost_core::pb::store;
 use roost_core::rpc::handler::CallContext;
-use roost_core::state::{ServingCommand, View};
+use roost_core::state::{GroupConfig, ServingCommand, View};
 use tonic::{Request, Response, Status};
 
+use super::serving::live_nodes;
 use super::{QueryCoord, collection_percent};
 
 type RpcResult<T> = Result<Response<T>, Status>;
@@ -22,6 +26,31 @@ fn parse_policy(name: &str) -> Result<Option<SegmentPolicy>, Rejection> {
 
 fn saturating_u32(replicas: usize) -> u32 {
     u32::try_from(replicas).unwrap_or(u32::MAX)
+}
+
+/// Reads each load and each group once.
+fn read_groups(view: &View<'_>) -> Result<ListGroupsResponse, CallError> {
+    let mut replicas = BTreeMap::<String, usize>::new();
+    for replica in view.loads(None, usize::MAX)?.into_iter().flat_map(|load| load.replicas) {
+        *replicas.entry(replica.resource_group).or_default() += 1;
+    }
+    let live = live_nodes(view.workers()?);
+    let mut rows: Vec<_> = view.resource_groups()?.into_values().collect();
+    rows.sort_by_key(|row| row.created);
+    let to_proto = |row: store::ResourceGroup| {
+        let config = GroupConfig::from(&row.config());
+        Group {
+            requests: config.requests,
+            limits: config.limits,
+            nodes: row.nodes.into_iter().filter(|id| live.contains_key(id)).collect(),
+            replicas: saturating_u32(replicas.get(&row.name).copied().unwrap_or(0)),
+            transfer_from: config.transfer_from,
+            transfer_to: config.transfer_to,
+            labels: config.node_labels.into_iter().collect(),
+            name: row.name,
+        }
+    };
+    Ok(ListGroupsResponse { groups: rows.into_iter().map(to_proto).collect() })
 }
 
 impl QueryCoord {
@@ -103,6 +132,7 @@ impl QueryCoord {
             MethodSpec::write("SetBalance").operator(),
             MethodSpec::leader("ListRecoveries").unaudited().viewer(),
             MethodSpec::leader("CheckReplicas").unaudited().viewer(),
+            MethodSpec::local("ListGroups").unaudited().viewer(),
         ],
     };
 }
@@ -123,6 +153,10 @@ impl Serving for QueryCoord {
 
     async fn list_recoveries(&self, _: Request<ListRecoveriesRequest>) -> RpcResult<ListRecoveriesResponse> {
         to_grpc(self.recoveries().await.map(|recoveries| ListRecoveriesResponse { recoveries }))
+    }
+
+    async fn list_groups(&self, request: Request<ListGroupsRequest>) -> RpcResult<ListGroupsResponse> {
+        to_grpc(self.metastore.list(&Call::from_request(&request)?, read_groups).await)
     }
 
     async fn check_replicas(&self, request: Request<CheckReplicasRequest>) -> RpcResult<CheckReplicasResponse> {
