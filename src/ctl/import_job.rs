@@ -15,7 +15,7 @@ use roost_core::client::data::{
 use roost_core::state::name::QualifiedName;
 
 const STATES: &[&str] =
-    &["announced", "scanning", "writing", "building", "uncommitted", "committing", "completed", "failed"];
+    &["announced", "scanning", "writing", "building", "uncommitted", "committing", "loading", "completed", "failed"];
 const LIST_JSON: &str = "\
 JSON: {\"jobs\": [{\"id\", \"database\": or null, \"collection\", \"collection_id\", \"state\", \"reason\": or null,
   \"created_ms\", \"ended_ms\": or null, \"tasks_left\"}], \"next\": value for --after, or null at the end}";

@@ -1,5 +1,6 @@
 //! Waits until searches see the latest segments of a collection: after a truncation, and for a refresh.
 
+use std::io;
 use std::time::Instant;
 
 use roost_core::cluster::call::Call;
@@ -10,12 +11,13 @@ use roost_core::trace::{self, CallPhase};
 
 use super::QueryCoord;
 use super::release::wait_deadline;
+use super::serving::ControlLoop;
 use crate::limits;
 
 impl QueryCoord {
     /// Reads a new target. The refresh progress then reports whether the delegators have switched to it.
     pub(super) async fn refresh(&self, call: &Call, collection: i64) -> Result<(), CallError> {
-        if let Some(version) = self.new_target(call, collection).await? {
+        if let Some(version) = self.new_target(call, move |state| state.read_target(collection)).await? {
             self.serving.cache.start_refresh(collection, version);
         }
         Ok(())
@@ -32,7 +34,8 @@ impl QueryCoord {
 
     async fn switch_delegators(&self, call: &Call, collection: i64) -> Result<(), CallError> {
         let term = self.serving.with_state(|state| state.term()).await?;
-        let Some(version) = self.new_target(call, collection).await? else { return Ok(()) };
+        let version = self.new_target(call, move |state| state.read_truncated_target(collection)).await?;
+        let Some(version) = version else { return Ok(()) };
         if let Some(node) = self.wait_for_delegators(call, collection, version).await? {
             let detail = format!("the rows are deleted, but searches may find them until node {node} has heard of it");
             return Err(CallError::unfinished(detail, node));
@@ -66,13 +69,16 @@ impl QueryCoord {
     }
 
     /// Reads a fresh target and returns its version, or `None` if the collection has no target.
-    async fn new_target(&self, call: &Call, collection: i64) -> Result<Option<i64>, CallError> {
+    async fn new_target(
+        &self,
+        call: &Call,
+        read: impl Fn(&mut ControlLoop<'_>) -> io::Result<Option<i64>> + Copy + Send + 'static,
+    ) -> Result<Option<i64>, CallError> {
         loop {
             self.wait_for_first_round(call).await?;
             // The term may have changed meanwhile.
-            let read =
-                self.serving.with_state(move |state| state.first_round_done.then(|| state.read_target(collection)));
-            if let Some(version) = read.await? {
+            let version = self.serving.with_state(move |state| state.first_round_done.then(|| read(state)));
+            if let Some(version) = version.await? {
                 return Ok(version?);
             }
         }

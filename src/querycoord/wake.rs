@@ -11,9 +11,12 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::lookup::require_collection;
 use roost_core::cluster::raft_node::RaftNodeError;
 use roost_core::error::Rejection;
+use roost_core::pb::milvus::{AlterAliasRequest, RenameCollectionRequest};
 use roost_core::pb::store::Residency;
+use roost_core::rpc::handler::CallContext;
 use roost_core::state::View;
 
 use super::QueryCoord;
@@ -21,6 +24,9 @@ use super::QueryCoord;
 const SLOW_WAKE: Duration = Duration::from_secs(3);
 /// A proxy pauses for up to 10 s before it calls again. Even after "not loaded", it may call for 6 s more.
 const RETRY_WINDOW: Duration = Duration::from_secs(20);
+
+/// How long the move of a name waits for idle collections.
+const MOVE_DELAY_MAX: Duration = Duration::from_secs(30);
 
 /// The name and the aliases of a collection, each with the id of its database.
 type CollectionNames = BTreeSet<(i64, String)>;
@@ -104,6 +110,43 @@ impl QueryCoord {
             return Ok(true);
         }
         self.serving.cache.shortage(collection).map_or(Ok(false), |detail| Err(not_loaded(collection, &detail)))
+    }
+
+    /// Wakes the collection that has the alias, and the one that gets it. Must run on the leader.
+    pub async fn wake_for_alias(&self, request: &CallContext<AlterAliasRequest>) -> Result<(), CallError> {
+        let AlterAliasRequest { db_name, alias, collection_name, .. } = &request.message;
+        self.wake_before_move(&request.call, request.database(db_name), &[alias, collection_name]).await
+    }
+
+    /// Must run on the leader.
+    pub async fn wake_for_rename(&self, request: &CallContext<RenameCollectionRequest>) -> Result<(), CallError> {
+        let RenameCollectionRequest { db_name, old_name, .. } = &request.message;
+        self.wake_before_move(&request.call, request.database(db_name), &[old_name]).await
+    }
+
+    /// Wakes the collections with these names or aliases before a name moves, so that no search waits across the move.
+    /// One that does not answer in time must not prevent the move.
+    async fn wake_before_move(&self, call: &Call, database: &str, names: &[&str]) -> Result<(), CallError> {
+        let mut sleeping = Vec::new();
+        for name in names {
+            let view = self.metastore.local_view()?;
+            let Ok(row) = require_collection(&view, database, name.trim()) else { continue };
+            if view.serving(row.id)?.residency() != Residency::Resident {
+                sleeping.push(row.id);
+            }
+        }
+        if sleeping.is_empty() {
+            return Ok(());
+        }
+        let wake_all = async {
+            for id in &sleeping {
+                self.wake(*id).await?;
+            }
+            let is_over = |id: &i64| self.is_awake(*id, &CollectionNames::new()).unwrap_or(true);
+            Ok(self.serving.cache.wait(call.deadline, || sleeping.iter().all(is_over)).await)
+        };
+        let timeout = (call.deadline.saturating_duration_since(Instant::now()) / 2).min(MOVE_DELAY_MAX);
+        tokio::time::timeout(timeout, wake_all).await.map_or(Ok(()), |result| result.map(drop))
     }
 
     /// Returns how long the collection has been waking.

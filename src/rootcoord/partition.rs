@@ -1,6 +1,7 @@
 //! Partition RPCs, served to both clients and Milvus components. They accept a collection name or an alias.
 
 use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::lookup::require_collection;
@@ -20,6 +21,10 @@ use roost_querycoord::LoadProgress;
 use super::catalog::Catalog;
 use super::visibility::{Reader, hidden_partitions};
 use super::{LookupScope, describe};
+
+/// QueryCoord hides the delegators that cannot follow a release sooner than this.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
+const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Catalog {
     /// Must run on the leader. Returns the partition's id. Creating an existing partition is a success.
@@ -46,6 +51,7 @@ impl Catalog {
         if *partition_name == default && default != DEFAULT_PARTITION {
             return Err(Rejection::invalid("default partition cannot be deleted").into());
         }
+        self.wait_for_release(request).await?;
         let command = DropPartition {
             database: request.database(db_name).to_owned(),
             name: partition_name.clone(),
@@ -53,6 +59,24 @@ impl Catalog {
         };
         let extract = reply!(Reply::PartitionDropped { .. } => ());
         self.metastore.propose(&request.call, Command::DropPartition(command), extract).await
+    }
+
+    /// Gives a release the time to reach the delegators. The drop of a partition that they still search is refused.
+    async fn wait_for_release(&self, request: &CallContext<DropPartitionRequest>) -> Result<(), CallError> {
+        let DropPartitionRequest { db_name, collection_name, partition_name, .. } = &request.message;
+        let is_searched = || -> Result<bool, CallError> {
+            let view = self.metastore.local_view()?;
+            let Ok(row) = require_collection(&view, request.database(db_name), collection_name) else {
+                return Ok(false);
+            };
+            let releases = view.serving(row.id)?.unserved_releases;
+            Ok(view.partition(row.id, partition_name)?.is_some_and(|partition| releases.contains(&partition.id)))
+        };
+        let deadline = request.call.reply_deadline().min(Instant::now() + RELEASE_TIMEOUT);
+        while is_searched()? && Instant::now() + RELEASE_POLL_INTERVAL < deadline {
+            tokio::time::sleep(RELEASE_POLL_INTERVAL).await;
+        }
+        Ok(())
     }
 
     /// The collection must exist.

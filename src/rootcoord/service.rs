@@ -245,7 +245,9 @@ service! {
     truncate_collection(TruncateCollectionRequest) -> TruncateCollectionResponse:
         write("TruncateCollection") => |this, request| this.catalog.truncate_collection(request, &this.querycoord);
     rename_collection(RenameCollectionRequest) -> common::Status:
-        write("RenameCollection") => |this, request| this.catalog.rename_collection(request);
+        write("RenameCollection") => |this, request| {
+            this.querycoord.wake_for_rename(request).and_then(|()| this.catalog.rename_collection(request))
+        };
 
     // Partitions.
     create_partition(CreatePartitionRequest) -> common::Status:
@@ -269,7 +271,9 @@ service! {
     drop_alias(DropAliasRequest) -> common::Status:
         write("DropAlias") => |this, request| this.catalog.drop_alias(request);
     alter_alias(AlterAliasRequest) -> common::Status:
-        write("AlterAlias") => |this, request| this.catalog.alter_alias(request);
+        write("AlterAlias") => |this, request| {
+            this.querycoord.wake_for_alias(request).and_then(|()| this.catalog.alter_alias(request))
+        };
     describe_alias(DescribeAliasRequest) -> DescribeAliasResponse:
         local("DescribeAlias").unaudited().viewer() => |this, request| this.catalog.describe_alias(request);
     list_aliases(ListAliasesRequest) -> ListAliasesResponse:

@@ -4,13 +4,13 @@ use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::metastore::reply;
 use roost_core::error::Rejection;
-use roost_core::pb::store::ImportStage;
-use roost_core::state::{Command, ImportCommand, Reply};
+use roost_core::pb::store::{ImportJob, ImportStage};
+use roost_core::state::{Command, Event, ImportCommand, Reply};
 
 use crate::DataCoord;
 
 impl DataCoord {
-    /// Must run on the leader. Returns once the job is completed, so that later deletes affect its rows.
+    /// Must run on the leader. Returns once the job is completed, so that searches and later deletes find its rows.
     pub(crate) async fn commit_import(&self, call: &Call, job: i64) -> Result<(), CallError> {
         self.propose_import(call, ImportCommand::Commit { job }).await?;
         let detail = format!("import job {job} waits for streaming nodes, and is completed when they have its commit");
@@ -19,8 +19,24 @@ impl DataCoord {
                 let detail = format!("job {job} has failed: {}", row.reason);
                 Err(CallError::Committed(Rejection::ImportInvalid { detail }))
             }
-            _ => Ok(()),
+            Some(row) => self.wait_until_searched(call, &row).await,
+            None => Ok(()),
         }
+    }
+
+    async fn wait_until_searched(&self, call: &Call, job: &ImportJob) -> Result<(), CallError> {
+        let mut changes = self.metastore.raft().changes();
+        let is_relevant = |event: &Event| {
+            matches!(event, Event::ServingChanged { .. } | Event::LoadEnded { .. } | Event::CollectionDropped { .. })
+        };
+        while self.metastore.local_view()?.imports().is_loading(job)? {
+            let changed = async { while !changes.next().await.may_include(is_relevant) {} };
+            if tokio::time::timeout_at(call.reply_deadline().into(), changed).await.is_err() {
+                let detail = format!("import job {} is committed, but query nodes still load its rows", job.id);
+                return Err(CallError::unfinished(detail, job.collection_id));
+            }
+        }
+        Ok(())
     }
 
     /// Aborts a two-phase import at the user's request. Must run on the leader.

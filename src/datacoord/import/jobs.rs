@@ -126,7 +126,11 @@ async fn purge_old_jobs(ctx: &TermContext) -> Result<(), CallError> {
             page.retain(|job| job.created_ms < cutoff_ms);
             let is_old =
                 |job: &ImportJob| job.has_ended() && job.ended_ms < cutoff_ms && !job.is_kept_for_retries(now_ms);
-            page.iter().map(|job| (job.id, is_old(job))).collect::<Vec<_>>()
+            let mut jobs = Vec::with_capacity(page.len());
+            for job in &page {
+                jobs.push((job.id, is_old(job) && !view.imports().is_loading(job)?));
+            }
+            jobs
         };
         let Some((last, _)) = page.last() else { return Ok(()) };
         after = Some(*last);

@@ -32,6 +32,10 @@ pub(super) fn state_and_percent(view: &ImportView<'_>, job: &store::ImportJob) -
         }
         ImportStage::Uncommitted => (ImportJobState::Uncommitted, PERCENT_DONE - 1),
         ImportStage::Committing => (ImportJobState::Committing, PERCENT_DONE - 1),
+        ImportStage::Completed if view.is_loading(job)? => {
+            let state = if job.has_two_phases { ImportJobState::Committing } else { ImportJobState::Importing };
+            (state, PERCENT_DONE - 1)
+        }
         ImportStage::Completed => (ImportJobState::Completed, PERCENT_DONE),
         ImportStage::Failed => (ImportJobState::Failed, 0),
     })

@@ -13,8 +13,8 @@ use roost_raft::kv::Read;
 
 use super::page::{self, Cursor};
 
-const STATES: [&str; 8] =
-    ["announced", "scanning", "writing", "building", "uncommitted", "committing", "completed", "failed"];
+const STATES: [&str; 9] =
+    ["announced", "scanning", "writing", "building", "uncommitted", "committing", "loading", "completed", "failed"];
 
 /// Returns one page of jobs in id order, which is their creation order.
 pub(super) fn list(read: &dyn Read, filter: &Filter) -> Result<ListImportJobsResponse, CallError> {
@@ -29,9 +29,9 @@ pub(super) fn list(read: &dyn Read, filter: &Filter) -> Result<ListImportJobsRes
         let is_selected = |job: &store::ImportJob| {
             collection.is_none_or(|id| id == job.collection_id)
                 && partition.is_none_or(|id| job.partitions.contains(&id))
-                && (filter.state.is_empty() || filter.state == state_name(job))
         };
-        jobs.job(id)?.filter(is_selected).map(|job| to_proto(&view, job)).transpose()
+        let job = jobs.job(id)?.filter(is_selected).map(|job| to_proto(&view, job)).transpose()?;
+        Ok(job.filter(|job| filter.state.is_empty() || filter.state == job.state))
     };
     let page = page::read(filter, keys, load)?;
     Ok(ListImportJobsResponse { next: page.next_token(), jobs: page.rows })
@@ -59,23 +59,24 @@ pub(super) fn describe(job: ImportJob, progress: GetImportProgressResponse) -> D
     }
 }
 
-fn state_name(job: &store::ImportJob) -> &'static str {
-    match job.stage() {
+fn state_name(view: &View<'_>, job: &store::ImportJob) -> io::Result<&'static str> {
+    Ok(match job.stage() {
         ImportStage::Unspecified | ImportStage::Announced => "announced",
         ImportStage::Scanning => "scanning",
         ImportStage::Writing => "writing",
         ImportStage::Building => "building",
         ImportStage::Uncommitted => "uncommitted",
         ImportStage::Committing => "committing",
+        ImportStage::Completed if view.imports().is_loading(job)? => "loading",
         ImportStage::Completed => "completed",
         ImportStage::Failed => "failed",
-    }
+    })
 }
 
 fn to_proto(view: &View<'_>, job: store::ImportJob) -> io::Result<ImportJob> {
     Ok(ImportJob {
         database: page::collection_names(view, job.collection_id)?.0,
-        state: state_name(&job).to_owned(),
+        state: state_name(view, &job)?.to_owned(),
         reason: crate::import::failure_reason(&job),
         id: job.id,
         collection_id: job.collection_id,

@@ -1,10 +1,13 @@
 //! The priority queue of loads for one query node. The most urgent load runs next, but reserved slots keep a collection
 //! with many or hung loads from starving the others.
+//!
+//! A node reserves memory for each running load, even for files that it only maps. So if it refuses one of several
+//! loads, it gets fewer at once. Only the refusal of a load that ran alone shows that the node is full.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeBounds;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::action::{ActionKey, LoadCause};
 
@@ -12,6 +15,8 @@ use super::action::{ActionKey, LoadCause};
 const SLOTS: usize = 32;
 /// Extra slots for collections that have no running load, at most one each.
 const RESERVED_SLOTS: usize = 8;
+/// How long a node gets fewer loads after a refusal.
+const THROTTLE_TTL: Duration = Duration::from_secs(30);
 
 /// A collection id and an action key.
 pub type TrackerKey = (i64, ActionKey);
@@ -47,6 +52,10 @@ pub enum SearchRank {
 pub struct LoadQueue {
     waiting: BTreeMap<QueueTicket, TrackerKey>,
     running: usize,
+    /// The last load that was started, if no other one ran then.
+    solo: Option<TrackerKey>,
+    /// The reduced number of slots, and until when it applies.
+    throttle: Option<(usize, Instant)>,
     collections: BTreeMap<i64, CollectionLoads>,
     /// The first load of each collection that has none running.
     starved: BTreeSet<QueueTicket>,
@@ -85,6 +94,9 @@ impl LoadQueue {
     }
 
     fn first_ready(&self, range: impl RangeBounds<QueueTicket>) -> Option<QueueTicket> {
+        if self.throttle.is_some_and(|(slots, until)| self.running >= slots && Instant::now() < until) {
+            return None;
+        }
         match self.running {
             ..SLOTS => self.waiting.range(range).next().map(|(ticket, _)| *ticket),
             running => self.starved.range(range).next().copied().filter(|_| running < SLOTS + RESERVED_SLOTS),
@@ -95,8 +107,16 @@ impl LoadQueue {
     pub fn start(&mut self, ticket: QueueTicket) -> Option<TrackerKey> {
         let key = self.remove(ticket)?;
         self.update(key.0, |loads| loads.running += 1);
+        self.solo = (self.running == 0).then(|| key.clone());
         self.running += 1;
         Some(key)
+    }
+
+    /// Leaves only the slots of the other running loads, unless the refused one ran alone. Returns whether it did not.
+    pub fn throttle(&mut self, refused: &TrackerKey) -> bool {
+        let slots = self.running.saturating_sub(1).max(1);
+        self.throttle = (self.solo.as_ref() != Some(refused)).then(|| (slots, Instant::now() + THROTTLE_TTL));
+        self.throttle.is_some()
     }
 
     pub fn remove(&mut self, ticket: QueueTicket) -> Option<TrackerKey> {

@@ -56,11 +56,11 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use tonic::async_trait;
 
 use crate::wake::ExpectedRetries;
-use control_loop::{ControlLoop, StateCallback};
+use control_loop::StateCallback;
 
 pub use action::Action;
 pub use cache::ServingCache;
-pub use control_loop::{CollectionHealth, DataTransfer, live_nodes};
+pub use control_loop::{CollectionHealth, ControlLoop, DataTransfer, live_nodes};
 pub use metrics::ServingCounts;
 pub use node::{QueryNodeError, connect};
 pub use request::index_info;

@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 
 use http::uri::PathAndQuery;
 use roost_core::cluster::leader::Leader;
-use roost_core::error::code::INTERNAL;
+use roost_core::error::code::{INTERNAL, OUT_OF_RESOURCES};
 use roost_core::nodes::milvus_channel::{MilvusCluster, NodeChannel, dial, dial_for_term};
 use roost_core::pb::common::{self, MsgBase};
-use roost_core::pb::query::GetDataDistributionRequest;
 use roost_core::pb::query::query_node_client::QueryNodeClient;
+use roost_core::pb::query::{DataScope, GetDataDistributionRequest};
 use roost_core::pb::store::{Worker, WorkerRole};
 use roost_core::quota::load;
 use tokio::sync::Semaphore;
@@ -47,10 +47,17 @@ pub enum QueryNodeError {
     /// No response arrived, so the node may have executed the call.
     #[error("{0}")]
     Unreachable(String),
-    #[error("the node is too busy: it has not taken the target within {0:?}")]
+    #[error("the node is too busy: it has not executed the request within {0:?}")]
     SwitchTimeout(Duration),
     #[error("the node answered {code}: {reason}")]
     Rejected { code: i32, reason: String },
+}
+
+impl QueryNodeError {
+    /// Whether the node lacks memory or disk space.
+    pub fn is_out_of_resources(&self) -> bool {
+        matches!(self, QueryNodeError::Rejected { code, .. } if OUT_OF_RESOURCES.contains(code))
+    }
 }
 
 /// A query node that has a session.
@@ -181,17 +188,19 @@ pub async fn fetch_search_backlog(channel: NodeChannel) -> Option<usize> {
     usize::try_from(lengths.into_iter().flatten().fold(0, u64::saturating_add)).ok()
 }
 
-/// Executes an RPC and waits for it; a load may take minutes. `switch_deadline` applies to target switches (`Sync`).
+/// Executes an RPC and waits for it; a load may take minutes. `switch_deadline` applies to the fenced RPCs.
 pub async fn execute(
     leader: &Leader,
     channel: NodeChannel,
     call: QueryRpc,
     switch_deadline: Duration,
 ) -> Result<(), QueryNodeError> {
+    let removes_route = matches!(&call, QueryRpc::Release(request)
+        if request.need_transfer && request.scope() == DataScope::Historical);
     // Query nodes obey any caller, so confirm leadership first: a paused leader would undo its successor's work.
-    let confirm = || leader.raft().confirm_leader(leader.term());
-    if !matches!(call, QueryRpc::Sync(_)) {
-        confirm().await.map_err(|error| QueryNodeError::Unreachable(error.to_string()))?;
+    if !matches!(call, QueryRpc::Sync(_)) && !removes_route {
+        let confirmed = leader.raft().confirm_leader(leader.term()).await;
+        confirmed.map_err(|error| QueryNodeError::Unreachable(error.to_string()))?;
     }
     let mut client = client(channel.clone());
     let status = match call {
@@ -201,17 +210,11 @@ pub async fn execute(
         QueryRpc::Load(request) => {
             timed(limits::QUERY_LOAD_TIMEOUT, client.load_segments(Request::new(*request))).await?
         }
-        QueryRpc::Sync(request) => {
-            let confirm = async { confirm().await.map_err(|error| Status::aborted(error.to_string())) };
-            let (started, sending) = (Instant::now(), switch::send(channel, *request, switch_deadline, confirm));
-            match timed(switch_deadline + limits::QUERY_RPC_TIMEOUT, sending).await {
-                Err(QueryNodeError::Unreachable(_)) if started.elapsed() >= switch_deadline => {
-                    return Err(QueryNodeError::SwitchTimeout(switch_deadline));
-                }
-                response => response?,
-            }
+        QueryRpc::Sync(request) => fenced(leader, channel, switch::SYNC, *request, switch_deadline).await?,
+        QueryRpc::Release(request) if removes_route => {
+            fenced(leader, channel, switch::RELEASE, request, switch_deadline).await?
         }
-        // Route changes are slow: nodes read deletes and bloom filters, or wait for searches on the old route.
+        // New routes are slow: nodes read deletes and bloom filters.
         QueryRpc::Route(request) => {
             timed(limits::QUERY_LOAD_TIMEOUT, client.sync_distribution(Request::new(*request))).await?
         }
@@ -227,6 +230,25 @@ pub async fn execute(
         }
     };
     check_status(status)
+}
+
+/// Sends a request that the node executes within `deadline` of a confirmation of the term, or never.
+async fn fenced(
+    leader: &Leader,
+    channel: NodeChannel,
+    path: &'static str,
+    request: impl prost::Message + 'static,
+    deadline: Duration,
+) -> Result<common::Status, QueryNodeError> {
+    let confirm =
+        async { leader.raft().confirm_leader(leader.term()).await.map_err(|error| Status::aborted(error.to_string())) };
+    let started = Instant::now();
+    match timed(deadline + limits::QUERY_RPC_TIMEOUT, switch::send(channel, path, request, deadline, confirm)).await {
+        Err(QueryNodeError::Unreachable(_)) if started.elapsed() >= deadline => {
+            Err(QueryNodeError::SwitchTimeout(deadline))
+        }
+        response => response,
+    }
 }
 
 async fn timed<T>(

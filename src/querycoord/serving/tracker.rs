@@ -19,7 +19,7 @@ const REPEAT_DELAY: Duration = Duration::from_secs(1);
 /// Maintenance (index and statistics updates) backs off up to this cap, since nodes may ignore statistics forever.
 const REPEAT_DELAY_MAX: Duration = Duration::from_secs(600);
 /// The number of consecutive failures after which an action is reported to operators.
-const FAILURE_THRESHOLD: u32 = 3;
+pub const FAILURE_THRESHOLD: u32 = 3;
 /// A collection counts as being searched for this long after a call of a proxy.
 const SEARCH_TTL: Duration = Duration::from_secs(15);
 
@@ -279,15 +279,24 @@ impl ActionTracker {
         }
     }
 
+    /// An action may have been cancelled just after its RPC finished.
+    fn is_sent(&self, key: &TrackerKey, action: &Action) -> bool {
+        self.pending.get(key).is_some_and(|entry| entry.action == *action && matches!(entry.stage, Stage::Running(_)))
+    }
+
+    /// Handles a load that a node had no room for. Returns true if it ran beside others, and is to be planned again.
+    pub fn throttle(&mut self, collection: i64, action: &Action) -> bool {
+        let key = (collection, action.key());
+        let node = action.queue().filter(|_| self.is_sent(&key, action));
+        let is_crowded =
+            node.and_then(|(node, _)| self.queues.get_mut(&node)).is_some_and(|queue| queue.throttle(&key));
+        is_crowded.then(|| self.cancel(&key)).is_some()
+    }
+
     /// Records the result of an RPC. A failed action is retried with exponential backoff.
     pub fn record_result(&mut self, collection: i64, action: &Action, outcome: Result<(), String>) {
         let (key, now) = ((collection, action.key()), Instant::now());
-        // The action may have been cancelled just after its RPC finished.
-        if !self
-            .pending
-            .get(&key)
-            .is_some_and(|entry| entry.action == *action && matches!(entry.stage, Stage::Running(_)))
-        {
+        if !self.is_sent(&key, action) {
             return;
         }
         self.cancel(&key);

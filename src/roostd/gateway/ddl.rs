@@ -23,6 +23,7 @@ impl Gateway {
         request: &CallContext<RenameCollectionRequest>,
     ) -> Result<(), CallError> {
         schema::check_collection(&request.message.new_name)?;
+        self.querycoord.wake_for_rename(request).await?;
         self.catalog.rename_collection(request).await
     }
 
@@ -159,6 +160,7 @@ impl Gateway {
         let AlterAliasRequest { db_name, collection_name, alias, .. } = &request.message;
         let collection_name = self.resolve_alias_target(request, db_name, alias, collection_name).await?;
         let message = AlterAliasRequest { collection_name, ..request.message.clone() };
+        self.querycoord.wake_for_alias(request).await?;
         self.catalog.alter_alias(&request.with_message(message)).await
     }
 

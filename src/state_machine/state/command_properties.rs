@@ -287,6 +287,7 @@ fn serving(command: &ServingCommand) -> Properties {
         TransferReplicas(_) => since(11).long_running(),
         SetSlowSwitches { .. } => since(super::SLOW_SWITCHES_SINCE),
         ReleaseIdle { .. } | Wake { .. } => since(super::IDLE_RELEASE_SINCE),
+        ConfirmChanges(_) => since(super::MIN_VERSION_SINCE),
     }
 }
 

@@ -277,9 +277,9 @@ pub use rewind::RewindClock;
 pub use schema::has_text_field;
 pub use segment::{SegmentCommand, SegmentReply, SegmentView};
 pub use serving::{
-    ChangeReplicas, DEFAULT_GROUP, GroupConfig, IDLE_RELEASE_SINCE, IDLE_TIMEOUT_KEYS, PartitionProgress,
-    RecordServing, SLOW_SWITCHES_SINCE, ServedReplica, ServedTarget, ServingCommand, ServingReply, TransferReplicas,
-    UNBOUNDED, group_label, idle_timeout,
+    ChangeReplicas, ConfirmChanges, DEFAULT_GROUP, GroupConfig, IDLE_RELEASE_SINCE, IDLE_TIMEOUT_KEYS,
+    MIN_VERSION_SINCE, PartitionProgress, RecordServing, SLOW_SWITCHES_SINCE, ServedReplica, ServedTarget,
+    ServingCommand, ServingReply, TransferReplicas, UNBOUNDED, group_label, idle_timeout,
 };
 pub use table::Table;
 pub use task::{TaskCommand, TaskReply};

@@ -87,6 +87,7 @@ impl DropPartition {
             let detail = "partition cannot be dropped, partition is loaded, please release it first";
             return Err(Rejection::invalid(detail).into());
         }
+        super::serving::unserved::check_released(ctx, &partition)?;
         row.partitions = row.partitions.checked_sub(1).ok_or_else(|| COLLECTIONS.missing(&row.id))?;
         totals::remove_capacity(ctx.txn, 1, row.shards)?;
         remove(ctx.txn, &partition);

@@ -125,6 +125,7 @@ impl From<Knobs> for sim::Knobs {
             full_disk,
             storage_v3,
             mute,
+            ..sim::Knobs::default()
         }
     }
 }

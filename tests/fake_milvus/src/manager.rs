@@ -34,6 +34,7 @@ impl ManagerService {
 /// Applies the injected faults, then returns the node's pchannels if the request is addressed to it.
 pub async fn admit(node: &Node, metadata: &MetadataMap) -> Result<Arc<ChannelManager>, Status> {
     node.wait_reachable().await;
+    node.wait_callable().await;
     node.inject_delay().await;
     check_target(node, metadata)
 }

@@ -227,6 +227,10 @@ impl Node {
         let _ = self.knobs.subscribe().wait_for(|knobs| !knobs.mute).await;
     }
 
+    pub async fn wait_callable(&self) {
+        let _ = self.knobs.subscribe().wait_for(|knobs| !knobs.unreachable).await;
+    }
+
     pub fn latency(&self) -> Duration {
         Duration::from_millis(self.knobs().slow_ms.into())
     }

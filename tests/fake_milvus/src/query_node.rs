@@ -118,7 +118,11 @@ impl QueryNode for NodeService {
         self.admit(&request).await?;
         let request = request.into_inner();
         self.crash_if_missing("LoadSegments", request.base.is_none() || request.infos.is_empty())?;
-        Ok(Response::new(to_status(self.load(&request))))
+        let downloaded = match self.node.world.node(request.dst_node_id) {
+            Some(worker) => worker.query_state().segments.download(worker).await,
+            None => Ok(()),
+        };
+        Ok(Response::new(to_status(downloaded.and_then(|()| self.load(&request)))))
     }
 
     async fn release_segments(&self, request: Request<query::ReleaseSegmentsRequest>) -> RpcResult<common::Status> {

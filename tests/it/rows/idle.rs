@@ -15,7 +15,7 @@ use crate::support::{eventually, soon};
 /// A query node of 1 MiB holds two such collections.
 const TENANT_ROWS: i64 = 12_000;
 /// It holds one segment of this size.
-const LARGE_ROWS: i64 = 18_000;
+pub(super) const LARGE_ROWS: i64 = 18_000;
 /// A collection can be evicted after a minute without searches. No call shows that.
 const EVICTION_DELAY: Duration = Duration::from_secs(65);
 /// The leader looks for full nodes twice in this time.
@@ -63,13 +63,13 @@ impl TestEnv {
         collection_id
     }
 
-    async fn ctl_for_query_node(&self, command: &str, position: usize) {
+    pub(super) async fn ctl_for_query_node(&self, command: &str, position: usize) {
         let nodes = self.sim.nodes().await.unwrap();
         let node = nodes.iter().filter(|node| node.role == "querynode").nth(position).unwrap();
         self.ctl(&format!("{command} {}", node.server_id)).await;
     }
 
-    async fn with_small_nodes() -> Self {
+    pub(super) async fn with_small_nodes() -> Self {
         let env = TestEnv::start_with_flags(Vec::new(), SESSION_S, None, &["--memory-bytes=1048576".into()]).await;
         env.ctl("config set compaction.automatic=false").await;
         env
@@ -99,7 +99,7 @@ impl TestEnv {
     }
 
     /// A complete load that lacks only new segments has no progress to ask for.
-    async fn wait_for_listed_shortage(&self) {
+    pub(super) async fn wait_for_listed_shortage(&self) {
         soon("new segments do not fit", async || {
             self.ctl("load list").await.to_string().contains("more bytes of memory").then_some(())
         })
@@ -337,5 +337,28 @@ async fn a_wake_that_is_refused_after_the_load_timeout_becomes_idle_again() {
     tokio::time::sleep(Duration::from_secs(3)).await;
     env.ctl_for_query_node("node freeze --undo", 1).await;
     env.wait_until_idle(&["unused"]).await;
+    env.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_collection_of_mapped_files_wakes_although_its_node_refuses_concurrent_loads() {
+    let mut env = TestEnv::with_small_nodes().await;
+    env.ctl_for_query_node("node freeze", 0).await;
+    env.set_role_knobs("querynode", Knobs { mapped_load_bytes: 200_000, ..Knobs::default() }).await;
+    let id = env.add_tenant_in_segments("mapped", 12, 5_000).await;
+    soon("it is loaded", async || {
+        assert!(!env.has_shortage("mapped").await);
+        env.sim.keys(id).await.ok()
+    })
+    .await;
+    env.ctl("collection alter mapped --set collection.idle_release.seconds=1").await;
+    env.wait_until_idle(&["mapped"]).await;
+    assert_eq!(env.sim.keys(id).await.unwrap().len(), 60_000);
+
+    env.ctl("alias create current --collection mapped").await;
+    env.wait_until_idle(&["mapped"]).await;
+    env.ctl("collection alter mapped --set collection.idle_release.seconds=86400").await;
+    env.ctl(&format!("alias alter current --collection {NAME}")).await;
+    assert_eq!(env.idle_collections().await, [""; 0], "it wakes before its alias moves");
     env.finish().await;
 }

@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 
 use roost::pb::common::{CompactionState, KeyValuePair, LoadState};
 use roost::pb::data::SegmentLevel;
-use roost::pb::internal::{ImportFile, ImportRequestInternal};
 use roost::pb::milvus::{
     AlterCollectionRequest, CreatePartitionRequest, DescribeCollectionRequest, FlushAllRequest,
     GetCompactionStateRequest, GetLoadStateRequest, HasPartitionRequest, LoadCollectionRequest,
@@ -85,15 +84,8 @@ async fn a_replica_that_cannot_load_an_import_stops_answering() {
         // Without sealed segments, the delegators stay serviceable.
         let worker = env.pick_node("querynode").await;
         env.set_role_power("querynode", Power::Crashed).await;
-        let import = ImportRequestInternal {
-            collection_id: env.collection_id,
-            partition_i_ds: vec![env.partition_id("_default").await],
-            schema: Some(env.schema.clone()),
-            files: vec![ImportFile { id: 0, paths: vec!["/import/0-99.json".into()] }],
-            ..Default::default()
-        };
-        let show = format!("import-job show {}", call!(env, datacoord.import_v2(import), Ok).job_id);
-        soon("the import completes", async || (env.ctl(&show).await["state"] == "completed").then_some(())).await;
+        let job = env.start_import(0..100).await;
+        env.wait_for_job(&job, "loading").await;
         if changes_leader {
             env.ctl("leader transfer").await;
         }
@@ -103,6 +95,7 @@ async fn a_replica_that_cannot_load_an_import_stops_answering() {
         };
         env.sim.power(worker, Power::Running).await.unwrap();
         soon("only the replica with a query node answers", async || is_served_by(1).await).await;
+        env.wait_for_job(&job, "completed").await;
         env.set_role_power("querynode", Power::Running).await;
         soon("both replicas answer", async || is_served_by(2).await).await;
         env.finish().await;

@@ -6,7 +6,7 @@
 //! - `flush`: flushes sent to Roost's client port; `announced`: when changes become visible to proxies;
 //! - `caches`: proxy cache invalidation; `idle`: collections that are released until their next search;
 //! - `slow_logs`: DDL on WALs that are slow, lose responses or receive a message twice;
-//! - `loaded`: changes that must reach the query nodes of a loaded collection;
+//! - `loaded`: changes that must reach the query nodes of a loaded collection; `outdated`: delegators that lack one;
 //! - `imports`: retried bulk imports; `isolation`: faults must not spread, and stalled work must be reported;
 //! - `reactions`: responses that would make a streaming node hang or exit;
 //! - `garbage`: clusters that share an object store, and backups whose files are gone;
@@ -34,6 +34,7 @@ mod loaded;
 mod manual;
 mod model;
 mod operator;
+mod outdated;
 mod partitions;
 mod problems;
 mod reactions;

@@ -10,6 +10,7 @@ use super::super::action::{Action, MissingPart};
 use super::super::node::{self, QueryNodeError, TrackedNode};
 use super::super::request::{self, LoadPriorities, QueryRpc, RpcBuilder, RpcStamp};
 use super::super::target::QueryTarget;
+use super::super::tracker::FAILURE_THRESHOLD;
 use super::{Completion, ControlLoop};
 use crate::limits;
 
@@ -24,11 +25,15 @@ impl ControlLoop<'_> {
         let mut direct = Vec::new();
         let is_slow = self.state.get(&id).is_some_and(|state| state.faults.has_slow_switches);
         for action in actions {
-            // A new leader holds back target switches. Replan them: the old leader's RPCs may yet remove a route.
-            if let Some(until) = self.switch_fence.blocked_until(id, action, is_slow) {
-                self.queue.schedule(id, until);
+            // A new leader holds back switches and routes. Replan them: the old leader's RPCs may yet remove a route.
+            let node = self.nodes.get_mut(&action.callee());
+            let report_as_of = node.as_ref().and_then(|node| node.report_as_of);
+            if let Some(until) = self.switch_fence.blocked_until(id, action, is_slow, report_as_of) {
+                node.filter(|_| until <= Instant::now()).into_iter().for_each(TrackedNode::refresh_soon);
+                self.queue.schedule(id, until.max(Instant::now() + limits::FAST_POLL_INTERVAL));
                 continue;
             }
+            let action = &self.bypass_busy_delegator(id, action);
             // Throttle these actions: they may leave the reports unchanged, for example while a worker is missing.
             let is_repeatable = matches!(action, Action::Sync { .. } | Action::Unroute { .. });
             if is_repeatable && self.tracker.is_repeated((id, action.key()), version) {
@@ -43,6 +48,20 @@ impl ControlLoop<'_> {
         if !direct.is_empty() {
             self.send(id, direct);
         }
+    }
+
+    /// A delegator forwards a release after its running searches, which may outlast each deadline. If it has no route
+    /// to the copy, the worker gets the release directly.
+    fn bypass_busy_delegator(&self, id: i64, action: &Action) -> Action {
+        let mut action = action.clone();
+        let is_failing =
+            matches!(action, Action::Release { .. }) && self.tracker.failure_count(id, &action) >= FAILURE_THRESHOLD;
+        if is_failing && let Action::Release { segment, channel, holder, delegator } = &mut action {
+            let dist = self.task.cache.dist(id);
+            let is_routed = dist.delegators_of(channel).any(|d| d.shard.routes.get(&*segment) == Some(&*holder));
+            delegator.take_if(|_| !is_routed);
+        }
+        action
     }
 
     /// Submits index and statistics updates, except those that ran recently or whose node is backlogged.
@@ -92,6 +111,13 @@ impl ControlLoop<'_> {
         };
         let priorities = LoadPriorities { forced: self.config.query.forced_priority(), ..task.cache.priorities(id) };
         let builder = RpcBuilder::read(&view, &row, &load, &target, actions, &task.storage_root, priorities)?;
+        for action in actions {
+            if let Action::Sync { channel, .. } | Action::Watch { channel, .. } = action
+                && let Some(state) = self.state.get_mut(&id)
+            {
+                state.sent.insert(channel.clone(), target.clone());
+            }
+        }
         let has_switch = actions.iter().any(|action| matches!(action, Action::Sync { .. }));
         let loading = if has_switch { self.tracker.loading_shards(id) } else { BTreeSet::new() };
         // The previous leader's loads may still be running, so assume that every delegator is loading.
@@ -186,12 +212,18 @@ impl ControlLoop<'_> {
     }
 
     pub(super) fn handle_result(&mut self, collection: i64, order: &Action, outcome: Result<(), QueryNodeError>) {
+        let is_refused = outcome.as_ref().is_err_and(QueryNodeError::is_out_of_resources) && !order.is_maintenance();
+        if is_refused && self.tracker.throttle(collection, order) {
+            tracing::debug!(collection, %order, "query node refused one of several loads; sending fewer at once");
+            self.queue.changed.insert(collection);
+            return;
+        }
         let result = outcome.clone().map_err(|error| error.to_string());
         self.task.cache.set_error(collection, result.clone().err());
         self.tracker.record_result(collection, order, result);
         // A report confirms the change, or shows that a node has died.
         order.nodes().for_each(|node| self.nodes.get_mut(&node).into_iter().for_each(TrackedNode::refresh_soon));
-        let Err(error) = outcome else { return };
+        let Err(error) = outcome else { return self.record_success(collection, order) };
         tracing::warn!(collection, %order, %error, "query node failed an action");
         self.record_failure(collection, order, &error);
         // The segment's files are deleted, or the node may already have a newer schema.

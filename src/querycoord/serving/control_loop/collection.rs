@@ -8,24 +8,17 @@ use std::time::{Duration, Instant};
 use roost_core::config::SegmentPolicy;
 use roost_core::pb::common::SegmentState;
 use roost_core::pb::store;
-use roost_core::state::View;
 
 use super::super::action::{Action, LoadCause};
 use super::super::layout::DataSize;
 use super::super::plan::{LoadPlan, PlanInput, TransferPins, build_plan};
 use super::super::replica_nodes::{ReplicaNodes, assign_nodes};
-use super::super::target::{QueryTarget, TargetChange};
+use super::super::target::QueryTarget;
+use super::changes::Change;
 use super::handoff::HandoffDelay;
 use super::meta::CollectionMeta;
-use super::record::count_unserved;
-use super::stalled::LoadTimer;
 use super::state::CollectionState;
 use super::{CollectionHealth, ControlLoop};
-use crate::limits;
-
-/// The cooldown between target reads is this multiple of the last read's duration, capped at `READ_COOLDOWN_MAX`.
-const READ_COOLDOWN_FACTOR: u32 = 20;
-const READ_COOLDOWN_MAX: Duration = Duration::from_millis(500);
 
 impl ControlLoop<'_> {
     pub(super) fn check_collection(&mut self, id: i64) -> io::Result<()> {
@@ -34,8 +27,9 @@ impl ControlLoop<'_> {
         self.reread_for_missed_drop(id)?;
         let Some((meta, target)) = self.read_inputs(id)? else {
             self.recoveries.observe(id, |_| true, None, task.clock.wall_ms());
-            return Ok(());
+            return self.confirm_without_target(id);
         };
+        let is_interim = self.state.get(&id).is_some_and(|state| state.interim.is_some());
         let is_waking = meta.recorded.residency() == store::Residency::Waking;
         self.tracker.rank(id, if is_waking { Some(started) } else { task.cache.searched_at(id) });
         let (replica_nodes, mut plan) = self.plan(&meta, &target, self.policy, self.balance_blocker.is_none());
@@ -48,6 +42,9 @@ impl ControlLoop<'_> {
         self.forget_too_large(id, &plan);
         self.report_shortage(id, &mut plan);
         let is_recording = self.record(&meta, &target, &replica_nodes, &plan);
+        if !is_recording {
+            self.confirm_changes(&meta, &plan)?;
+        }
         self.record_slow_switches(id, meta.recorded.has_slow_switches)?;
         self.update_totals(id, plan.usage());
         self.publish_workers(id, &replica_nodes, &plan);
@@ -57,24 +54,20 @@ impl ControlLoop<'_> {
             self.balanced_at = Some(started);
             self.update_balance_blocker();
         }
-        self.submit_maintenance(id, target.version, &plan.maintenance);
         task.cache.set_wait_reason(id, self.wait_reason(id, &plan));
+        if is_interim {
+            task.cache.set_settled(id, false);
+            self.pace_interim(id, &target, &plan, is_recording);
+            return Ok(());
+        }
+        self.submit_maintenance(id, target.version, &plan.maintenance);
         if plan.lost_route {
             self.reissue_target(id, &target);
         }
         self.pace_target(id, &target, &plan, is_recording);
         self.release_if_idle(&meta);
-        let failure = plan.stuck.clone().or_else(|| self.tracker.persistent_error(id));
-        let time_ms = task.clock.wall_ms();
-        self.recoveries.observe(id, |node| plan.can_serve_without(node), failure.as_ref(), time_ms);
+        self.update_health(&meta, &plan, started);
         let Some(state) = self.state.get_mut(&id) else { return Ok(()) };
-        let (is_loaded, replicas, serving_replicas) =
-            (meta.recorded.target_version != 0, replica_nodes.len(), plan.serving_replicas);
-        let lag = state.pacer.lag();
-        let duration = started.elapsed();
-        let aborted = &meta.recorded.failure;
-        let failure = failure.or((!aborted.is_empty()).then(|| format!("part of the load was aborted: {aborted}")));
-        state.health = CollectionHealth { is_loaded, replicas, serving_replicas, failure, lag, time_ms, duration };
         state.pins.take_if(|(_, until)| *until < started);
         state.handoff.deadline().into_iter().for_each(|end| self.queue.schedule(id, end));
         let settled = plan.settled && !state.stale && !is_recording && !self.tracker.has_blocking(id, &target);
@@ -86,6 +79,24 @@ impl ControlLoop<'_> {
         }
         let can_serve = replica_nodes.iter().any(ReplicaNodes::can_serve);
         self.abort_if_stalled(id, &meta, &target, &plan, can_serve)
+    }
+
+    fn update_health(&mut self, meta: &CollectionMeta, plan: &LoadPlan, started: Instant) {
+        let id = meta.load.collection_id;
+        let failure = plan.stuck.clone().or_else(|| self.tracker.persistent_error(id));
+        let time_ms = self.task.clock.wall_ms();
+        self.recoveries.observe(id, |node| plan.can_serve_without(node), failure.as_ref(), time_ms);
+        let Some(state) = self.state.get_mut(&id) else { return };
+        let aborted = &meta.recorded.failure;
+        state.health = CollectionHealth {
+            is_loaded: meta.recorded.target_version != 0,
+            replicas: meta.load.replicas.len(),
+            serving_replicas: plan.serving_replicas,
+            failure: failure.or((!aborted.is_empty()).then(|| format!("part of the load was aborted: {aborted}"))),
+            lag: state.pacer.lag(),
+            time_ms,
+            duration: started.elapsed(),
+        };
     }
 
     /// Keeps the current target while its actions make progress, and until it is committed as served. By then the plan
@@ -131,7 +142,7 @@ impl ControlLoop<'_> {
         if has_next {
             self.invalidate_now(id);
         }
-        has_next
+        self.end_interim(id) || has_next
     }
 
     fn invalidate_now(&mut self, id: i64) {
@@ -173,9 +184,19 @@ impl ControlLoop<'_> {
     pub fn read_target(&mut self, id: i64) -> io::Result<Option<i64>> {
         self.state.get_mut(&id).into_iter().for_each(CollectionState::demand_newest_target);
         self.invalidate_target(id);
-        let version = self.read_inputs(id)?.map(|(_, target)| target.version);
+        let has_target = self.read_inputs(id)?.is_some();
+        let Some(state) = self.state.get_mut(&id).filter(|_| has_target) else { return Ok(None) };
+        let Some(version) = state.target.as_ref().map(|target| target.version) else { return Ok(None) };
+        state.awaited_version = version;
+        state.refresh_version = version;
+        Ok(Some(version))
+    }
+
+    /// Like `read_target`. The delegators with older targets still search truncated rows.
+    pub fn read_truncated_target(&mut self, id: i64) -> io::Result<Option<i64>> {
+        let version = self.read_target(id)?;
         if let Some((state, version)) = self.state.get_mut(&id).zip(version) {
-            (state.awaited_version, state.refresh_version) = (version, version);
+            state.changes.renew(Change::Truncation(None), version);
         }
         Ok(version)
     }
@@ -211,9 +232,9 @@ impl ControlLoop<'_> {
 
     /// Returns the planner's inputs, rereading them if stale. Returns `None` if there is nothing to plan.
     fn read_inputs(&mut self, id: i64) -> io::Result<Option<(Arc<CollectionMeta>, Arc<QueryTarget>)>> {
-        if let Some(CollectionState { meta: Some(meta), target: Some(target), stale: false, .. }) = self.state.get(&id)
-        {
-            return Ok(Some((meta.clone(), target.clone())));
+        let fresh = self.state.get(&id).filter(|state| !state.stale);
+        if let Some(inputs) = fresh.and_then(|state| state.meta.clone().zip(state.current_target())) {
+            return Ok(Some(inputs));
         }
         let task = self.task;
         let view = self.leader.view()?;
@@ -244,7 +265,8 @@ impl ControlLoop<'_> {
             task.cache.set_settled(id, true);
             return Ok(None);
         }
-        let target = self.update_target(&view, id, &meta)?;
+        self.update_target(&view, &meta)?;
+        let target = self.state.get(&id).and_then(CollectionState::current_target);
         if target.is_none() {
             self.mark_waiting(id, "no streaming node has reported a WAL position for the collection yet");
             // Without nodes the collection's creation cannot reach the WAL, so retrying is pointless.
@@ -253,81 +275,6 @@ impl ControlLoop<'_> {
             }
         }
         Ok(target.map(|target| (meta, target)))
-    }
-
-    /// Reads the target again if it may have changed. Delegators get a new version only if the change affects searches.
-    fn update_target(
-        &mut self,
-        view: &View<'_>,
-        id: i64,
-        meta: &Arc<CollectionMeta>,
-    ) -> io::Result<Option<Arc<QueryTarget>>> {
-        // Versions are wall-clock times, and the committed ones may be ahead of this node's clock.
-        self.version = self.version.max(meta.load_started()).max(meta.recorded.target_version);
-        let (started, version) = (Instant::now(), self.next_version());
-        let state = self.state.entry(id).or_insert_with(CollectionState::new);
-        state.meta = Some(meta.clone());
-        let old = state.target.clone();
-        if old.is_none() {
-            let published = meta.recorded.replicas.iter().flat_map(|replica| &replica.delegators);
-            state.old_delegators = published.map(|delegator| delegator.node).collect();
-        }
-        // Never reuse a target that lacks a requested partition: the load would be reported as complete.
-        let is_valid = |old: &Arc<QueryTarget>| {
-            state.load == meta.load && count_unserved(old, &meta.recorded.partitions) >= meta.recorded.waiting
-        };
-        if old.as_ref().is_some_and(is_valid) && (!state.stale || state.read_at + state.cooldown > started) {
-            if state.stale {
-                self.queue.schedule(id, state.read_at + state.cooldown);
-            }
-            return Ok(old);
-        }
-        let dist = self.task.cache.dist(id);
-        let Some(mut new) = meta.read_target(view, old.as_deref(), &dist)? else { return Ok(old) };
-        state.stale = false;
-        state.read_at = Instant::now();
-        state.cooldown = (started.elapsed() * READ_COOLDOWN_FACTOR).min(READ_COOLDOWN_MAX);
-        let handoff_delay = Duration::from_millis(self.config.query.handoff_delay_ms);
-        if state.load == meta.load && state.should_keep_target(&new, &dist, handoff_delay) {
-            return Ok(old);
-        }
-        state.handoff = HandoffDelay::Idle;
-        let is_inherited = old.is_none() && meta.recorded.target_version != 0;
-        let changes_partitions =
-            new.partitions != *old.as_ref().map_or(&meta.recorded.partitions, |old| &old.partitions);
-        let unchanged = old.filter(|old| match old.diff(&new) {
-            TargetChange::Nothing => true,
-            TargetChange::Positions => old.created_at.elapsed() < limits::CHECKPOINT_SYNC_INTERVAL,
-            TargetChange::Segments => false,
-        });
-        state.pacer.adopt_newest(unchanged.is_none());
-        (new.version, new.created_at) =
-            unchanged.map_or((version, new.created_at), |old| (old.version, old.created_at));
-        let import_version = std::mem::take(&mut state.import_version).min(new.version);
-        state.awaited_version = state.awaited_version.max(import_version);
-        if changes_partitions {
-            state.awaited_version = new.version;
-        }
-        if state.load != meta.load {
-            state.timer = LoadTimer::start();
-        }
-        state.target = Some(Arc::new(new));
-        state.load = meta.load.clone();
-        // A caller may still wait for a refresh that an earlier leader has begun.
-        if is_inherited {
-            self.task.cache.start_refresh(id, version);
-        }
-        self.task.cache.set_target(id, state.target.clone());
-        Ok(state.target.clone())
-    }
-
-    /// Gives the target a new version, so that all delegators switch to it again.
-    fn reissue_target(&mut self, id: i64, target: &QueryTarget) {
-        let target = Arc::new(QueryTarget { version: self.next_version(), ..target.clone() });
-        let Some(state) = self.state.get_mut(&id) else { return };
-        state.target = Some(target.clone());
-        self.task.cache.set_target(id, Some(target));
-        self.check_later(id);
     }
 
     /// Returns the nodes of each replica, and a plan. Changes nothing.
@@ -345,8 +292,13 @@ impl ControlLoop<'_> {
         let is_strict = settings.strict_group_isolation;
         let replica_nodes = assign_nodes(&meta.load, &meta.recorded, &self.views, &self.node_groups, is_strict);
         let nodes = state.map_or(Cow::Borrowed(&self.views), |state| state.faults.apply_to(&self.views));
+        let min_versions = state.map(|state| state.changes.min_versions(&meta.recorded)).unwrap_or_default();
+        let awaited_version = state.map_or(0, |state| state.awaited_version).max(min_versions.newest());
+        let next_target = state.filter(|state| state.interim.is_some()).and_then(|state| state.target.as_deref());
         let plan = build_plan(&PlanInput {
             target,
+            next_target,
+            min_versions: &min_versions,
             replica_nodes: &replica_nodes,
             nodes: &nodes,
             dist: &self.task.cache.dist(id),
@@ -356,14 +308,15 @@ impl ControlLoop<'_> {
             recorded: &meta.recorded,
             busy: &self.tracker.busy_keys(id),
             failing: &self.tracker.failing_delegators(id),
-            awaited_version: state.map_or(0, |state| state.awaited_version),
-            refresh_version: state.map_or(0, |state| state.refresh_version),
+            awaited_version: awaited_version.min(target.version),
+            refresh_version: state.map_or(0, |state| state.refresh_version).min(target.version),
             is_overdue: state.is_some_and(|state| state.timer.is_overdue),
             pins: pins.unwrap_or(&TransferPins::default()),
             policy,
             settings,
             may_balance: may_balance
                 && pins.is_none()
+                && next_target.is_none()
                 && !self.tracker.has_blocking(id, target)
                 && !self.tracker.is_retrying(id),
         });

@@ -1,13 +1,16 @@
 //! Decides what the loop must read again after each change of the committed state.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use roost_core::cluster::raft_node::StateChange;
 use roost_core::pb::common::LoadPriority;
 use roost_core::state::Event;
 
-use super::ControlLoop;
+use super::{Completion, ControlLoop};
 use crate::limits;
+
+/// Together they outlast the pauses between the attempts of a proxy.
+const EVICTION_PAUSES_MS: [u64; 5] = [100, 400, 1500, 6000, 12_000];
 
 impl ControlLoop<'_> {
     pub(super) fn handle_change(&mut self, change: StateChange) {
@@ -18,6 +21,24 @@ impl ControlLoop<'_> {
                 self.invalidate_all();
             }
         }
+    }
+
+    /// A 2.6 proxy caches delegators under the name that it has resolved, even if that has moved since. So they are
+    /// evicted again after the searches that were under way.
+    fn on_name_lost(&mut self, collection: i64) {
+        // Searches that wait for an idle collection must fail.
+        self.task.cache.notify();
+        if !self.state.contains_key(&collection) {
+            return;
+        }
+        let proxies = self.task.proxies.clone();
+        self.calls.spawn(async move {
+            for pause in EVICTION_PAUSES_MS {
+                tokio::time::sleep(Duration::from_millis(pause)).await;
+                proxies.invalidate_shard_leaders(collection);
+            }
+            Completion::Evicted
+        });
     }
 
     fn handle_events(&mut self, events: &[Event]) {
@@ -62,8 +83,9 @@ impl ControlLoop<'_> {
                 }
                 // The idle timeout may have changed.
                 Event::CollectionAltered { collection_id, .. } => self.invalidate_meta(*collection_id),
-                // Searches that wait for an idle collection must notice that it has lost a name.
-                Event::AliasDropped { .. } | Event::CollectionRenamed { .. } => self.task.cache.notify(),
+                Event::AliasDropped { collection_id, .. } | Event::CollectionRenamed { collection_id, .. } => {
+                    self.on_name_lost(*collection_id)
+                }
                 Event::ImportsChanged { job } => {
                     self.changed_imports.insert(*job);
                 }

@@ -7,7 +7,6 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use litemap::LiteMap;
-use roost_core::error::code::OUT_OF_RESOURCES;
 use roost_core::state::{Command, SLOW_SWITCHES_SINCE, ServingCommand};
 use roost_raft::injected_bug;
 
@@ -21,8 +20,8 @@ use super::ControlLoop;
 const SWITCH_TIMEOUTS_MIN: u32 = 2;
 /// How long the extended switch deadline stays in effect after a node was slow.
 const SLOW_SWITCHES_TTL: Duration = Duration::from_secs(600);
-/// The time that a node gets to release evicted collections before a load is tried again.
-const EVICTION_PAUSE: Duration = Duration::from_secs(1);
+/// The time that a node gets to release evicted collections, or to collect garbage, before a load is tried again.
+const SHORT_PAUSE: Duration = Duration::from_secs(1);
 /// An action that has been pending this long is reported to operators.
 const SLOW_ACTION_THRESHOLD: Duration = Duration::from_secs(10);
 
@@ -30,6 +29,8 @@ const SLOW_ACTION_THRESHOLD: Duration = Duration::from_secs(10);
 pub(super) struct Faults {
     /// Nodes that ran out of memory or disk, and the time until which they get no more data of this collection.
     exhausted: BTreeMap<i64, Instant>,
+    /// How many loads each node has refused, although they ran alone, since it last accepted one.
+    refusals: BTreeMap<i64, u32>,
     /// When other collections were last evicted from each node to make room for this one.
     pub evicted_at: BTreeMap<i64, Instant>,
     /// The workers of each replica that, at its last refusal, would not have fitted even after all possible evictions.
@@ -45,6 +46,16 @@ impl Faults {
         self.exhausted.get(&node).is_some_and(|until| *until > Instant::now())
     }
 
+    /// Whether a pause has not helped the node either. A single refusal may have a passing cause.
+    pub fn keeps_refusing(&self, node: i64) -> bool {
+        self.refusals.get(&node).is_some_and(|count| *count > 1)
+    }
+
+    pub fn forget_refusals(&mut self) {
+        self.exhausted.clear();
+        self.refusals.clear();
+    }
+
     /// Returns the node views with this collection's exhausted nodes marked as avoided.
     pub fn apply_to<'v>(&self, views: &'v LiteMap<i64, QueryNodeView>) -> Cow<'v, LiteMap<i64, QueryNodeView>> {
         let mut views = Cow::Borrowed(views);
@@ -58,13 +69,21 @@ impl Faults {
 }
 
 impl ControlLoop<'_> {
+    pub(super) fn record_success(&mut self, id: i64, action: &Action) {
+        if let Action::Load { worker: node, .. } | Action::Watch { node, .. } = action
+            && let Some(state) = self.state.get_mut(&id)
+        {
+            state.faults.refusals.remove(node);
+        }
+    }
+
     pub(super) fn record_failure(&mut self, id: i64, action: &Action, error: &QueryNodeError) {
         // Ignore maintenance failures: an index that does not fit must not block smaller segments.
         let Some(state) = self.state.get_mut(&id).filter(|_| !action.is_maintenance()) else { return };
         let (faults, now) = (&mut state.faults, Instant::now());
         state.timer.has_failed = true;
         match error {
-            QueryNodeError::Rejected { code, .. } if OUT_OF_RESOURCES.contains(code) => {
+            _ if error.is_out_of_resources() => {
                 let node = action.worker().unwrap_or(action.callee());
                 if !faults.is_exhausted(node) {
                     if !matches!(action, Action::Load { cause: LoadCause::Balance, .. }) {
@@ -84,8 +103,16 @@ impl ControlLoop<'_> {
     fn mark_exhausted(&mut self, id: i64, node: i64) {
         let is_evicting = self.awaits_eviction(id, node);
         let Some(faults) = self.state.get_mut(&id).map(|state| &mut state.faults) else { return };
-        let pause =
-            if is_evicting { EVICTION_PAUSE } else { Duration::from_millis(self.config.query.exhausted_pause_ms) };
+        let refusals = faults.refusals.entry(node).or_default();
+        *refusals = refusals.saturating_add(1);
+        let long_pause = Duration::from_millis(self.config.query.exhausted_pause_ms);
+        let pause = if is_evicting {
+            SHORT_PAUSE
+        } else if faults.keeps_refusing(node) {
+            long_pause
+        } else {
+            SHORT_PAUSE.min(long_pause)
+        };
         let now = Instant::now();
         faults.exhausted.retain(|_, until| *until > now);
         faults.exhausted.insert(node, now + pause);

@@ -28,9 +28,9 @@ impl ControlLoop<'_> {
     /// Records that targets older than `version` lack the job's rows, if it has completed in a loaded partition.
     fn await_import(&mut self, job: &ImportJob, version: i64) -> io::Result<()> {
         let Some(load) = self.leader.view()?.load(job.collection_id)? else { return Ok(()) };
-        if job.stage() == ImportStage::Completed && job.partitions.iter().any(|id| load.includes(*id)) {
+        if job.stage() == ImportStage::Completed && load.includes_any(&job.partitions) {
             let state = self.state.entry(job.collection_id).or_insert_with(CollectionState::new);
-            state.import_version = state.import_version.max(version);
+            state.imports.insert(job.id, version);
             self.invalidate_target(job.collection_id);
         }
         Ok(())

@@ -226,10 +226,12 @@ impl ControlLoop<'_> {
         self.task.cache.set_shortage(id, reason);
     }
 
-    /// Sizes are estimates, and nodes may map files instead. So they count only after every worker has refused data.
+    /// Sizes are estimates, and nodes may map files instead. So they count only if every worker keeps refusing data.
     fn shortage(&self, id: i64, layout: &ReplicaLayout) -> Option<String> {
         let workers = || layout.workers.iter().filter(|worker| self.offers_memory(worker.id));
-        if !workers().all(|worker| worker.view.exhausted && !self.awaits_eviction(id, worker.id)) {
+        let faults = &self.state.get(&id)?.faults;
+        let is_full = |node: i64| faults.keeps_refusing(node) && !self.awaits_eviction(id, node);
+        if !workers().all(|worker| worker.view.exhausted && is_full(worker.id)) {
             return None;
         }
         let missing =

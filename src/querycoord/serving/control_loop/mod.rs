@@ -2,7 +2,8 @@
 //! checks changed collections, and sends actions.
 //!
 //! - `queue`: what to check next; `collection`: one check; `meta`: its committed input; `actions`: its output;
-//! - `pacer` and `handoff`: when a newer target is adopted; `record`: what a check commits;
+//! - `adopt`, `pacer`, `handoff`: when a newer target is adopted; `interim`: what precedes it;
+//! - `record`: what a check commits; `changes`: what delegators with older targets lack;
 //! - `nodes`: sessions and reports; `operator`: operator queries and transfers; `state`: kept between checks;
 //! - `stalled`: loads that make no progress; `restarts`: delegators whose worker seems to have lost a segment;
 //! - `faults`: node faults inferred from failed actions, and why a collection is waiting;
@@ -10,12 +11,15 @@
 //! - `idle`: collections that nobody searches; `memory`: query nodes that are full.
 
 mod actions;
+mod adopt;
+mod changes;
 mod collection;
 mod events;
 mod faults;
 mod handoff;
 mod idle;
 mod imports;
+mod interim;
 mod memory;
 mod meta;
 mod nodes;
@@ -112,6 +116,8 @@ pub struct ControlLoop<'t> {
     tracker: ActionTracker,
     /// Collections with a Raft proposal in flight. Id 0 stands for a proposal about resource groups.
     proposing: BTreeSet<i64>,
+    /// Collections whose served changes are being confirmed.
+    confirming: BTreeSet<i64>,
     recoveries: RecoveryTracker,
     /// Queued loads are held back until this time at most, while a node recovery is still being planned.
     planning_deadline: Instant,
@@ -132,6 +138,8 @@ enum Completion {
     SearchQueue { node: i64, count: Option<usize> },
     Action { collection: i64, action: Action, outcome: Result<(), QueryNodeError> },
     Proposed { collection: i64 },
+    Confirmed { collection: i64 },
+    Evicted,
 }
 
 pub(super) async fn run(task: &ServingTask, leader: &Leader) {
@@ -212,6 +220,7 @@ impl<'t> ControlLoop<'t> {
             first_round_done: false,
             tracker: ActionTracker::default(),
             proposing: BTreeSet::new(),
+            confirming: BTreeSet::new(),
             recoveries: RecoveryTracker::default(),
             planning_deadline: now,
             calls: JoinSet::new(),
@@ -348,6 +357,11 @@ impl<'t> ControlLoop<'t> {
             Completion::Proposed { collection } => {
                 self.proposing.remove(&collection);
                 self.sessions_changed |= collection == Event::CLUSTER_WIDE;
+                self.invalidate_meta(collection);
+            }
+            Completion::Evicted => {}
+            Completion::Confirmed { collection } => {
+                self.confirming.remove(&collection);
                 self.invalidate_meta(collection);
             }
         }

@@ -44,10 +44,12 @@ impl ControlLoop<'_> {
             .collect();
         let replicas_changed = served.iter().map(store::ServingReplica::from).collect::<Vec<_>>() != recorded.replicas;
         let partitions = update.as_ref().map_or(&recorded.partitions, |update| &update.partitions);
-        let pending = count_requested(recorded, target, partitions);
+        // An interim target lacks the requested partitions that have segments.
+        let is_interim = self.state.get(&id).is_some_and(|state| state.interim.is_some());
+        let pending = if is_interim { recorded.waiting } else { count_requested(recorded, target, partitions) };
         let waiting = PartitionProgress { partitions: pending, percent: plan.percent };
-        let has_progress =
-            waiting.partitions != recorded.waiting || (pending > 0 && waiting.percent > recorded.percent);
+        let has_progress = waiting.partitions != recorded.waiting
+            || (pending > 0 && waiting.percent > recorded.percent && !is_interim);
         if !(update.is_some() || replicas_changed || has_progress) {
             return self.complete_replicas(meta, plan);
         }

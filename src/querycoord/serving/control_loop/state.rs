@@ -1,5 +1,6 @@
 //! What the leader keeps in memory about a loaded collection between two checks.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -10,9 +11,11 @@ use super::super::node_data::{Distribution, IdList};
 use super::super::plan::TransferPins;
 use super::super::target::QueryTarget;
 use super::CollectionHealth;
+use super::changes::UnservedChanges;
 use super::faults::Faults;
 use super::handoff::{HandoffDelay, is_handoff};
 use super::idle::IdleTimer;
+use super::interim::SentTargets;
 use super::meta::CollectionMeta;
 use super::pacer::TargetPacer;
 use super::restarts::PendingRestarts;
@@ -22,6 +25,10 @@ pub(super) struct CollectionState {
     /// Cached metadata; `None` once invalidated.
     pub meta: Option<Arc<CollectionMeta>>,
     pub target: Option<Arc<QueryTarget>>,
+    /// The target that delegators get before `target`.
+    pub interim: Option<Arc<QueryTarget>>,
+    pub sent: SentTargets,
+    pub changes: UnservedChanges,
     pub stale: bool,
     pub pacer: TargetPacer,
     pub handoff: HandoffDelay,
@@ -35,10 +42,9 @@ pub(super) struct CollectionState {
     /// When this leader began to load the collection after it was idle.
     pub woken_at: Option<Instant>,
     pub faults: Faults,
-    /// Older targets lack imported rows. The next adopted target has them, and moves this into `awaited_version`.
-    pub import_version: i64,
-    /// The version of the last target that callers wait for, because it changed the partitions, followed an import or
-    /// was read on request.
+    /// Completed import jobs that the next adopted target has. So does any target from the given version on.
+    pub imports: BTreeMap<i64, i64>,
+    /// The version of the last target that callers wait for, because it changed the partitions or was read on request.
     pub awaited_version: i64,
     /// The version of the last target that was read for a refresh or a truncation.
     pub refresh_version: i64,
@@ -58,6 +64,9 @@ impl CollectionState {
         CollectionState {
             meta,
             target,
+            interim: None,
+            sent: SentTargets::new(),
+            changes: UnservedChanges::default(),
             stale: true,
             pacer: TargetPacer::default(),
             handoff: HandoffDelay::Idle,
@@ -68,7 +77,7 @@ impl CollectionState {
             idle_timer: IdleTimer::Active(now),
             woken_at: None,
             faults: Faults::default(),
-            import_version: 0,
+            imports: BTreeMap::new(),
             awaited_version: 0,
             refresh_version: 0,
             usage,
@@ -77,6 +86,11 @@ impl CollectionState {
             old_delegators: IdList::new(),
             restarts: PendingRestarts::new(),
         }
+    }
+
+    /// Returns the target that the nodes work towards.
+    pub fn current_target(&self) -> Option<Arc<QueryTarget>> {
+        self.interim.clone().or_else(|| self.target.clone())
     }
 
     pub fn invalidate(&mut self) {

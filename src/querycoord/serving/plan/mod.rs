@@ -6,11 +6,12 @@
 //!
 //! - `channels`: delegators; `segments`: loads, routes and moves; `release`: data that is no longer needed;
 //! - `maintenance`: indexes and statistics of loaded data; `leftovers`: data of a previous load;
-//! - `unhealthy`: replicas that cannot reach the target.
+//! - `unhealthy`: replicas that cannot reach the target; `outdated`: delegators that proxies must not use.
 
 mod channels;
 mod leftovers;
 mod maintenance;
+mod outdated;
 mod release;
 mod segments;
 mod unhealthy;
@@ -29,6 +30,7 @@ use super::node_data::{DelegatorDist, Distribution};
 use super::replica_nodes::ReplicaNodes;
 use super::target::QueryTarget;
 use leftovers::Leftovers;
+pub use outdated::MinVersions;
 
 /// A live query node as the planner sees it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -72,6 +74,9 @@ pub struct TransferPins {
 
 pub struct PlanInput<'s> {
     pub target: &'s QueryTarget,
+    /// The target that follows, if `target` is an interim one. Its segments stay loaded.
+    pub next_target: Option<&'s QueryTarget>,
+    pub min_versions: &'s MinVersions,
     pub replica_nodes: &'s [ReplicaNodes],
     pub nodes: &'s LiteMap<i64, QueryNodeView>,
     pub dist: &'s Distribution,
@@ -139,6 +144,8 @@ pub struct LoadPlan {
     pub stuck: Option<String>,
     /// For each replica, its delegators as (vchannel, node, serviceable).
     pub delegators: Vec<Vec<(String, i64, bool)>>,
+    /// The oldest target version among `delegators`.
+    pub oldest_published: Option<i64>,
     /// For each replica, the assignment of segments to workers.
     pub layouts: Vec<ReplicaLayout>,
     /// The progress of partitions that were not searchable before, in percent and in finished steps.
@@ -291,6 +298,11 @@ impl Planner<'_> {
         pin.is_none_or(|pinned| pinned.contains(&node) || !pinned.iter().any(is_eligible))
     }
 
+    fn count_serving_replicas(&self) -> usize {
+        let count = |pos: usize| self.serving.range((pos, i64::MIN)..=(pos, i64::MAX)).count();
+        (0..self.input.target.channels.len()).map(count).min().unwrap_or(0)
+    }
+
     fn compute_progress(&mut self) {
         let PlanInput { replica_nodes, target, recorded, .. } = self.input;
         let count_leaders = |name: &String| {
@@ -301,8 +313,7 @@ impl Planner<'_> {
             target.channels.keys().all(|name| self.leaders.contains_key(&(nodes.replica, name.as_str())))
         };
         let all_ready = replica_nodes.iter().all(|nodes| serves_all(nodes) || self.is_unhealthy(nodes));
-        let serving = |pos: usize| self.serving.range((pos, i64::MIN)..=(pos, i64::MAX)).count();
-        let serving = (0..target.channels.len()).map(serving).min().unwrap_or(0);
+        let serving = self.count_serving_replicas();
         let replicated = !recorded.awaited_replicas.is_empty() && self.is_replicated();
         let plan = &mut self.plan;
         plan.replicated = replicated;

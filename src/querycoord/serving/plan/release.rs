@@ -99,11 +99,15 @@ impl Planner<'_> {
             return None;
         }
         if !channel.sealed.contains_key(segment) {
-            // A replica that will not serve soon must not block a release.
+            if input.next_target.is_some_and(|next| next.has_segment(*segment)) {
+                return None;
+            }
+            // A replica that will not serve soon must not block a release. It may need the memory.
+            let all_reported = || input.nodes.values().all(|view| !view.unreported);
             let is_idle = |nodes: &ReplicaNodes| {
                 self.is_unhealthy(nodes)
                     && !nodes.streamers.iter().any(|node| self.node(*node).unreported)
-                    && self.is_served_without(nodes.replica, name)
+                    && (self.is_served_without(nodes.replica, name) || all_reported())
             };
             if matches!(synced, Some(None)) && users().next().is_none() && nodes.is_some_and(is_idle) {
                 return Some(None);

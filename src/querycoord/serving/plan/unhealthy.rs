@@ -67,29 +67,21 @@ impl Planner<'_> {
     }
 
     /// Stops stuck delegators on an old target, which silently miss new partitions and imports, and return released
-    /// partitions. Nothing else protects a proxy with stale shard leaders. The replacement serves once it has the
-    /// target.
+    /// partitions. The replacement serves once it has the target.
     pub(super) fn stop_lagging(&mut self) {
         for (ReplicaShard { nodes, name, pos, .. }, delegator, has_routes) in std::mem::take(&mut self.lagging) {
             let cannot_catch_up = !has_routes && (self.is_blocked(nodes) || self.is_recovering(nodes, pos));
             let is_stuck = cannot_catch_up || self.input.failing.contains(&delegator.node);
-            if is_stuck && self.is_awaited(name, delegator) && self.is_served_without(nodes.replica, name) {
+            let is_replaced =
+                is_stuck && self.is_awaited(name, delegator) && self.is_served_without(nodes.replica, name);
+            // No proxy gets this one, and its old segments may take the memory that the new ones need.
+            let version = delegator.shard.target;
+            let is_hidden = is_switched_version(version) && version < self.input.min_versions.required;
+            if is_replaced || (is_hidden && !has_routes && self.is_blocked(nodes)) {
                 let stop = Action::Unwatch { channel: name.to_owned(), node: delegator.node };
                 self.plan.actions.retain(|action| action.key() != stop.key());
                 self.emit(stop);
             }
-        }
-    }
-
-    /// Hides from proxies the delegators whose target is older than `version`, which added partitions. An unresponsive
-    /// or unserviceable delegator may not be stopped in time, and could come back with the old partitions.
-    pub(super) fn unpublish_outdated(&mut self, version: i64) {
-        let dist = self.input.dist;
-        let is_outdated = |name: &str, node: i64| {
-            dist.delegators_of(name).any(|d: &DelegatorDist| d.node == node && d.shard.target < version)
-        };
-        for published in &mut self.plan.delegators {
-            published.retain(|(name, node, _)| !is_outdated(name, *node));
         }
     }
 }

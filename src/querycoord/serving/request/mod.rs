@@ -32,8 +32,9 @@ pub use segments::{LoadPriorities, index_info};
 pub enum QueryRpc {
     Watch(Box<WatchDmChannelsRequest>),
     Unwatch(UnsubDmChannelRequest),
+    /// Switches the target, or removes a route.
     Sync(Box<SyncDistributionRequest>),
-    /// Sets or removes a route, or loads statistics of partitions.
+    /// Sets a route, or loads statistics of partitions.
     Route(Box<SyncDistributionRequest>),
     Load(Box<LoadSegmentsRequest>),
     Release(ReleaseSegmentsRequest),
@@ -155,10 +156,10 @@ impl<'t> RpcBuilder<'t> {
             }
             Action::DefineIndex { node, .. } => Some(self.define_indexes(*node, uses_reopen(view, *node)?, stamp)),
             // ReleaseSegments would also call the worker, and crashes the delegator if the worker has left. This RPC
-            // removes the route whichever worker it names, so if it is delayed it acts like a late release.
+            // removes the route whichever worker it names.
             Action::Unroute { segment, channel, delegator } => {
                 let remove = SyncAction { r#type: SyncType::Remove.into(), segment_id: *segment, ..Default::default() };
-                Some(QueryRpc::Route(Box::new(SyncDistributionRequest {
+                Some(QueryRpc::Sync(Box::new(SyncDistributionRequest {
                     base: base(MsgType::SyncDistribution, *delegator, stamp),
                     collection_id: self.collection_id,
                     channel: channel.clone(),

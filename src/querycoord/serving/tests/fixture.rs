@@ -135,7 +135,11 @@ impl Fixture {
     }
 
     pub async fn run(&self, command: Command) -> Reply {
-        self.proposer.propose_internal(self.term, command).await.unwrap()
+        self.try_run(command).await.unwrap()
+    }
+
+    pub async fn try_run(&self, command: Command) -> Result<Reply, String> {
+        self.proposer.propose_internal(self.term, command).await.map_err(|error| error.to_string())
     }
 
     pub fn view<T>(&self, read: impl FnOnce(&View<'_>) -> T) -> T {

@@ -86,6 +86,52 @@ async fn a_delegator_is_restarted_only_if_its_worker_confirms_the_loss() {
 fn a_new_leader_waits_for_the_long_deadline_only_where_switches_are_slow() {
     let elected = Instant::now() - SWITCH_DEADLINE;
     let switch = Action::Sync { channel: "v".into(), node: 1, replica: 0 };
-    let held = [false, true].map(|are_slow| SwitchFence::new(elected).blocked_until(7, &switch, are_slow));
-    assert_eq!(held, [None, Some(elected + SLOW_SWITCH_DEADLINE)]);
+    let held = |are_slow| SwitchFence::new(elected).blocked_until(7, &switch, are_slow, Some(Instant::now()));
+    assert_eq!([false, true].map(held), [None, Some(elected + SLOW_SWITCH_DEADLINE)]);
+}
+
+#[test]
+fn a_new_leader_relies_on_no_route_that_a_late_release_may_remove() {
+    let elected = Instant::now() - SLOW_SWITCH_DEADLINE;
+    let mut fence = SwitchFence::new(elected);
+    let mut is_held = |action: Action| fence.blocked_until(7, &action, false, Some(elected)).is_some();
+    let route = |delegator| Action::Route { segment: 5, channel: "v".into(), worker: 2, delegator, replica: 0 };
+    assert!(is_held(route(1)), "the report is from before the deadline");
+    assert!(!is_held(Action::Unwatch { channel: "v".into(), node: 1 }));
+    for node in [1, 4] {
+        assert!(!is_held(Action::Watch { channel: "v".into(), node, replica: 0 }));
+    }
+    assert!(is_held(route(1)), "the release would reach the successor on the same node");
+    assert!(!is_held(route(4)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_is_deposed_while_it_opens_a_release_removes_no_route() {
+    let fixture = Fixture::loaded_with(1001).await;
+    let copies = || fixture.nodes.data_count(2) + fixture.nodes.data_count(3);
+    let held_switch = fixture.nodes.syncs.lock().await;
+    fixture.take_calls();
+    fixture.drop_silently(1001);
+    fixture.flush(1002, 5);
+    until("the switch has arrived", || fixture.nodes.calls.lock().iter().any(|call| call == "1 sync")).await;
+    let held = fixture.nodes.states.lock().await;
+    let asked = *fixture.nodes.states_asked.lock();
+    drop(held_switch);
+    until("a release is open", || *fixture.nodes.states_asked.lock() > asked).await;
+    *fixture.raft.deposed.lock() = Some(0);
+    drop(held);
+    until("a refusal", || *fixture.raft.deposed.lock() >= Some(2)).await;
+    assert_eq!(copies(), 2);
+    *fixture.raft.deposed.lock() = None;
+    until("it is released", || copies() == 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_that_its_delegator_fails_to_release_is_released_directly() {
+    let fixture = Fixture::loaded_with(1001).await;
+    *fixture.nodes.forwards_no_releases.lock() = true;
+    fixture.drop_silently(1001);
+    fixture.flush(1002, 5);
+    let copies = || fixture.nodes.data_count(2) + fixture.nodes.data_count(3);
+    until("it is released", || fixture.search() == Some(5) && copies() == 1).await;
 }

@@ -1,6 +1,7 @@
 //! Tests against simulated query nodes as strict as Milvus' own. Under any fault, a search finds each row exactly once.
 
 mod calls;
+mod changes;
 mod faults;
 mod fixture;
 mod handoff;

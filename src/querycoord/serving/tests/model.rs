@@ -245,6 +245,8 @@ impl World {
         let owners = self.wals.keys().map(|name| (name.clone(), name.parse::<i64>().unwrap() + 1)).collect();
         let input = PlanInput {
             target: &target,
+            next_target: None,
+            min_versions: &Default::default(),
             replica_nodes: &replica_nodes,
             nodes: &nodes,
             dist: &dist,

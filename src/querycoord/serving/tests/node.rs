@@ -34,6 +34,8 @@ pub struct MockNodes {
     pub states_asked: Mutex<usize>,
     /// The delay added to both GetComponentStates and the switch.
     pub latency: Mutex<std::time::Duration>,
+    /// Delegators remove the route, and then fail as if their searches had outlasted the deadline.
+    pub forwards_no_releases: Mutex<bool>,
     pub unwatches: tokio::sync::Mutex<()>,
     pub load_requests: Mutex<Vec<LoadSegmentsRequest>>,
     /// Nodes that respond to neither report polls nor analyzer requests.
@@ -363,6 +365,12 @@ impl QueryNode for Node {
 
     async fn release_segments(&self, request: Request<ReleaseSegmentsRequest>) -> RpcResult<common::Status> {
         self.check(&request, format!("{} release on {}", self.id, request.get_ref().node_id))?;
+        let ReleaseSegmentsRequest { need_transfer, scope, .. } = *request.get_ref();
+        let removes_route = need_transfer && scope == i32::from(query::DataScope::Historical);
+        if removes_route && !request.metadata().contains_key("grpc-timeout") {
+            return Err(Status::invalid_argument("a release without a deadline can come late"));
+        }
+        let fails = need_transfer && *self.nodes.forwards_no_releases.lock();
         let request = request.into_inner();
         assert!(request.base.is_some(), "the node dies");
         self.nodes.change(self.id, |dist| {
@@ -373,10 +381,10 @@ impl QueryNode for Node {
                 {
                     shard.remove_route(*id);
                 }
-                dist.get_mut(&request.node_id).and_then(|holder| holder.sealed.remove(id));
+                dist.get_mut(&request.node_id).filter(|_| !fails).and_then(|holder| holder.sealed.remove(id));
             }
         });
-        Ok(Response::new(common::Status::default()))
+        Ok(Response::new(if fails { error_status(10001, "deadline exceeded") } else { common::Status::default() }))
     }
 
     async fn sync_distribution(&self, request: Request<SyncDistributionRequest>) -> RpcResult<common::Status> {

@@ -108,3 +108,20 @@ fn unsearched_collections_wait_until_the_searched_ones_answer() {
     tracker.set_unserved(8, false);
     assert_eq!(started(&mut tracker), [7]);
 }
+
+#[test]
+fn a_node_that_refuses_one_of_several_loads_gets_fewer_at_once() {
+    let mut tracker = ActionTracker::default();
+    let load = |segment| load(segment, LoadCause::Initial);
+    let start = |tracker: &mut ActionTracker| std::iter::from_fn(|| tracker.pop_ready()).count();
+    (0..40).for_each(|segment| _ = tracker.add(7, &load(segment)));
+    assert_eq!(start(&mut tracker), 32);
+    assert!((2..32).all(|segment| tracker.throttle(7, &load(segment))));
+    assert_eq!(start(&mut tracker), 0);
+    tracker.record_result(7, &load(0), Ok(()));
+    assert_eq!(start(&mut tracker), 1);
+    assert!([1, 32].into_iter().all(|segment| tracker.throttle(7, &load(segment))));
+    assert!(!tracker.has_failed(7));
+    assert_eq!(start(&mut tracker), 1);
+    assert!(!tracker.throttle(7, &load(33)), "it ran alone");
+}

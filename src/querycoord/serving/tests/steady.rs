@@ -40,7 +40,7 @@ impl Fixture {
     }
 
     /// Returns a loaded collection with 10 rows in the default partition, and 5 in `part`.
-    async fn with_partition() -> Self {
+    pub async fn with_partition() -> Self {
         let fixture = Fixture::new().await;
         fixture.wait_for_placement().await;
         fixture.run(create_partition(NAME, "part")).await;
@@ -51,7 +51,7 @@ impl Fixture {
         fixture
     }
 
-    fn release_request(&self) -> ReleasePartitionsRequest {
+    pub fn release_request(&self) -> ReleasePartitionsRequest {
         let partition_i_ds = vec![self.partition("part")];
         ReleasePartitionsRequest { collection_id: self.collection.id, partition_i_ds, ..Default::default() }
     }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use roost_core::cluster::call_error::CallError;
+use roost_core::pb::milvus::AlterAliasRequest;
 use roost_core::pb::query::GetShardLeadersRequest;
 use roost_core::state::testing::{alter, alter_alias, create_alias, create_collection, rename_collection};
 use roost_core::state::*;
@@ -115,4 +116,18 @@ async fn a_wake_behind_a_stuck_release_counts_as_unserved() {
     drop(held);
     fixture.get_leaders(PATIENT).await.unwrap();
     assert!(eventually(async || unserved().await == Some(0)).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_idle_collection_wakes_before_its_alias_moves_but_cannot_prevent_that() {
+    let fixture = Fixture::idle().await;
+    let mut request =
+        context(AlterAliasRequest { alias: "latest".into(), collection_name: "maps".into(), ..Default::default() });
+    request.call = call(IMPATIENT);
+    fixture.querycoord.wake_for_alias(&request).await.unwrap();
+    until("the load runs", || fixture.was_requested(SEGMENT)).await;
+    request.call = call(PATIENT);
+    fixture.nodes.slow.lock().clear();
+    fixture.querycoord.wake_for_alias(&request).await.unwrap();
+    assert_eq!(fixture.search(), Some(10));
 }

@@ -15,6 +15,7 @@ use crate::pb::store::{self, CollectionState, ImportStage};
 use crate::state::broadcast::BroadcastView;
 use crate::state::context::{ApplyError, CommandContext};
 use crate::state::event::Event;
+use crate::state::serving::unserved;
 use crate::state::tables::{COLLECTIONS, PARTITIONS, SEGMENTS, TRUNCATIONS};
 use crate::state::{collection_snapshot, segment};
 
@@ -100,6 +101,7 @@ pub(super) fn set_completed(ctx: &mut CommandContext<'_, '_>, mut job: store::Im
     job.tasks_left = 0;
     IMPORT_JOBS.put(ctx.txn, &job.id, &job);
     OPEN_IMPORTS.delete(ctx.txn, &job.id);
+    unserved::on_import(ctx, &job)?;
     ctx.events.push(Event::ImportsChanged { job: job.id });
     Ok(())
 }

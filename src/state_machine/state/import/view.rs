@@ -22,6 +22,12 @@ impl<'a> ImportView<'a> {
         ImportView { read }
     }
 
+    /// Whether searches may still miss the rows of a completed job. Clients see it as running until then.
+    pub fn is_loading(&self, job: &store::ImportJob) -> io::Result<bool> {
+        let serving = crate::state::tables::SERVINGS.get_or_default(self.read, &job.collection_id)?;
+        Ok(serving.unserved_imports.contains(&job.id))
+    }
+
     pub fn job(&self, id: i64) -> io::Result<Option<store::ImportJob>> {
         IMPORT_JOBS.get(self.read, &id)
     }

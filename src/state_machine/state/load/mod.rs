@@ -202,6 +202,8 @@ impl ReleasePartitions {
         };
         let changed = partitions != row.partitions;
         if changed {
+            let loaded = released.into_iter().filter(|id| row.includes(*id));
+            serving::unserved::on_release(ctx, collection.id, loaded.collect())?;
             row.partitions = partitions;
             row.updated_ts = row.updated_ts.max(self.ts);
             save_or_release(ctx, &row, collection.partitions)?;
@@ -368,6 +370,10 @@ impl store::Load {
             LoadType::Collection => !listed,
             _ => listed,
         }
+    }
+
+    pub fn includes_any(&self, partition_ids: &[i64]) -> bool {
+        partition_ids.iter().any(|id| self.includes(*id))
     }
 
     /// Returns how many of the collection's `total` partitions are loaded.

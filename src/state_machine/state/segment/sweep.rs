@@ -173,8 +173,10 @@ pub(super) fn sweep_channel(ctx: &mut CommandContext<'_, '_>, vchannel: &String)
         }
     }
     TRUNCATIONS.delete(ctx.txn, vchannel);
+    let collection_id = collection_of(vchannel).unwrap_or_default();
+    crate::state::serving::unserved::on_truncation(ctx, collection_id)?;
     // Compactions of the vchannel were held back until now.
-    rows::emit_once(ctx, Event::SegmentsChanged { collection_id: collection_of(vchannel).unwrap_or_default() });
+    rows::emit_once(ctx, Event::SegmentsChanged { collection_id });
     Ok(SegmentReply::Done)
 }
 

@@ -30,6 +30,7 @@ pub(super) fn release(
     if changed {
         row.set_residency(Residency::Idle);
         row.replicas.iter_mut().for_each(|replica| replica.delegators.clear());
+        row.clear_unserved();
         SERVINGS.put(ctx.txn, &collection_id, &row);
         ctx.events.push(Event::ServingChanged { collection_id });
     }

@@ -2,12 +2,14 @@
 //! proxies need immediately: the current target, the delegator of each vchannel, and the load progress.
 //!
 //! - `group`: the configured resource groups; `placement`: the assignment of query nodes to groups;
-//! - `transfer`: replica transfers between groups; `idle`: collections that are released until their next search.
+//! - `transfer`: replica transfers between groups; `idle`: collections that are released until their next search;
+//! - `unserved`: changes that delegators may still lack.
 
 mod group;
 mod idle;
 mod placement;
 mod transfer;
+pub(super) mod unserved;
 
 use std::fmt;
 use std::io;
@@ -29,6 +31,7 @@ pub use group::{
 pub use idle::{IDLE_RELEASE_SINCE, IDLE_TIMEOUT_KEYS, idle_timeout};
 pub use placement::{GroupMap, group_label, place_nodes};
 pub use transfer::TransferReplicas;
+pub use unserved::{ConfirmChanges, MIN_VERSION_SINCE};
 
 /// The first apply version that records which collections use the extended deadline for delegator switches.
 pub const SLOW_SWITCHES_SINCE: u32 = 12;
@@ -92,6 +95,7 @@ pub enum ServingCommand {
         collection_id: i64,
         ts: u64,
     },
+    ConfirmChanges(ConfirmChanges),
 }
 
 /// Variants are stored by index: only append them, never reorder, change or remove them.
@@ -160,6 +164,7 @@ impl ServingCommand {
             ServingCommand::SetSlowSwitches { .. } => "set_slow_switches",
             ServingCommand::ReleaseIdle { .. } => "release_idle",
             ServingCommand::Wake { .. } => "wake_collection",
+            ServingCommand::ConfirmChanges(_) => "confirm_served_changes",
         }
     }
 
@@ -186,6 +191,7 @@ impl ServingCommand {
             }
             ServingCommand::ReleaseIdle { collection_id, load_ts } => idle::release(ctx, *collection_id, *load_ts),
             ServingCommand::Wake { collection_id, ts } => idle::wake(ctx, *collection_id, *ts),
+            ServingCommand::ConfirmChanges(command) => command.apply(ctx),
         }
         .map(Reply::Serving)
     }
@@ -375,6 +381,9 @@ impl fmt::Display for ServingCommand {
             }
             ServingCommand::ReleaseIdle { collection_id, .. } => write!(f, "release idle collection={collection_id}"),
             ServingCommand::Wake { collection_id, .. } => write!(f, "wake collection={collection_id}"),
+            ServingCommand::ConfirmChanges(ConfirmChanges { collection_id, min_version, .. }) => {
+                write!(f, "confirm served changes collection={collection_id} min_version={min_version}")
+            }
         }
     }
 }

@@ -292,6 +292,17 @@ fn commands_keep_their_bytes() {
         ("slow switches", ServingCommand::SetSlowSwitches { collection_id: 300, are_slow: true }),
         ("release idle", ServingCommand::ReleaseIdle { collection_id: 300, load_ts: 1 }),
         ("wake", ServingCommand::Wake { collection_id: 300, ts: 1 }),
+        (
+            "confirm changes",
+            ServingCommand::ConfirmChanges(ConfirmChanges {
+                collection_id: 300,
+                load_ts: 1,
+                min_version: 2,
+                imports: vec![3],
+                releases: vec![4],
+                truncation: Some(5),
+            }),
+        ),
     ];
     let entries: Vec<_> = commands
         .into_iter()
@@ -323,4 +334,5 @@ const GOLDEN: &[(&str, &str)] = &[
     ("slow switches", "01fd9883df51930100000004726f6f740f3132372e302e302e313a3430303030160cfb580201"),
     ("release idle", "01fd9883df51930100000004726f6f740f3132372e302e302e313a3430303030160dfb580201"),
     ("wake", "01fd9883df51930100000004726f6f740f3132372e302e302e313a3430303030160efb580201"),
+    ("confirm changes", "01fd9883df51930100000004726f6f740f3132372e302e302e313a3430303030160ffb58020104010601080105"),
 ];

@@ -192,18 +192,22 @@ impl World<'_> {
     }
 
     pub async fn await_import(&mut self, SubmittedImport { job_id, keys }: SubmittedImport) -> Result<()> {
-        // The segments are loaded after the job completes, so the rows may appear a little later.
+        // Before apply version 13 the segments are loaded after the job completes, and by each replica on its own.
+        let may_lag = self.has_older_version();
         insist(Promise::Rows, async || {
-            let found = self.sim.keys(self.collection.collection_id).await.map_err(|status| status.to_string())?;
-            if keys.iter().all(|key| found.binary_search(key).is_ok()) {
+            let job = self.site.try_command(&format!("import-job show {job_id}")).await.map_err(|err| err.text)?;
+            if job["state"] != "completed" {
+                return Err(format!("this import has not completed: {job}"));
+            }
+            if !may_lag {
                 return Ok(());
             }
-            let output = self.site.try_command(&format!("import-job show {job_id}")).await;
-            Err(format!("the rows of this import are not found: {}", output.map_err(|err| err.text)?))
+            let found = self.sim.keys(self.collection.collection_id).await.map_err(|status| status.to_string())?;
+            let has_all = keys.iter().all(|key| found.binary_search(key).is_ok());
+            if has_all { Ok(()) } else { Err(format!("the rows of this import are not found: {job}")) }
         })
         .await?;
-        // Each replica switches on its own, so a troubled one may still lack the rows.
-        if self.has_troubled_workers {
+        if may_lag && self.has_troubled_workers {
             self.refresh_load().await?;
         }
         self.backup.iter_mut().for_each(|backup| backup.later_imports.extend(&keys));

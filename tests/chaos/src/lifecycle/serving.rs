@@ -22,6 +22,10 @@ use crate::workload::rows::COLLECTION;
 
 /// Variants from this one on choose the rare form of a step.
 const RARE_VARIANTS: usize = 80;
+/// Variants from this one on isolate a node in one direction only.
+const UNREACHABLE_VARIANTS: usize = 48;
+/// A simulated query node has room for two such loads at once.
+const MAPPED_LOAD_BYTES: u64 = 3 << 30;
 /// A collection is evicted at the earliest this long after its last search.
 const EVICTION_DELAY: Duration = Duration::from_secs(60);
 const OVERLOAD_DELAY_MS: u32 = 2_500;
@@ -70,6 +74,7 @@ impl World<'_> {
             0 => self.sim.power(number, Power::Crashed).await?,
             1 => self.sim.power(number, Power::Paused).await?,
             2 => self.sim.power(number, Power::Stopped).await?,
+            3 if variant >= UNREACHABLE_VARIANTS => return self.import_while_unreachable(number).await,
             3 => self.sim.set_knobs(number, Knobs { isolated: true, ..Knobs::default() }).await?,
             4 => self.overload(&[number]).await?,
             _ => self.overload(&[STREAMING_NODES, QUERY_NODES].concat()).await?,
@@ -77,6 +82,16 @@ impl World<'_> {
         self.check_rows().await?;
         // Imported rows appear only if every coordinator still makes progress.
         self.import("import").await
+    }
+
+    /// The node keeps its session and its old target, and still serves proxies.
+    async fn import_while_unreachable(&mut self, number: u32) -> Result<()> {
+        if self.has_older_version() {
+            return Ok(());
+        }
+        self.sim.set_knobs(number, Knobs { unreachable: true, ..Knobs::default() }).await?;
+        self.import("import").await?;
+        Ok(self.sim.set_knobs(number, Knobs::default()).await?)
     }
 
     async fn restart_serving_nodes(&self) -> Result<()> {
@@ -111,6 +126,7 @@ impl World<'_> {
             return Ok(());
         }
         self.import("import").await?;
+        self.rotate_partitions_while_full().await?;
         self.site.command(&format!("load release {COLLECTION}")).await?;
         self.backup = None;
         self.report_memory(100).await?;
@@ -128,6 +144,21 @@ impl World<'_> {
         }
         self.report_memory(0).await?;
         self.check_rows().await
+    }
+
+    /// Changes of partitions must not wait for a flushed segment that does not fit.
+    async fn rotate_partitions_while_full(&mut self) -> Result<()> {
+        if self.has_older_version() {
+            return Ok(());
+        }
+        self.set_idle_timeout(0).await?;
+        self.add_partition().await?;
+        self.refresh_load().await?;
+        self.report_memory(100).await?;
+        self.flush().await?;
+        sleep(FAILOVER_LIMIT).await;
+        self.add_partition().await?;
+        self.drop_oldest_partition().await
     }
 
     async fn report_memory(&self, memory_percent: u32) -> Result<()> {
@@ -211,6 +242,11 @@ impl World<'_> {
         }
         let state = self.load_state().await?;
         Promise::Commands.require(state == LoadState::Loaded, || format!("an idle collection is {state:?}"))?;
+        if !self.has_troubled_workers && !self.env.has_real_nodes {
+            self.sim
+                .set_knobs(QUERY_NODES[0], Knobs { mapped_load_bytes: MAPPED_LOAD_BYTES, ..Knobs::default() })
+                .await?;
+        }
         match variant % 6 {
             0 => self.delete_rows().await?,
             1 => self.truncate().await?,

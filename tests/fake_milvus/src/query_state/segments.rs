@@ -1,6 +1,8 @@
 //! Sealed segments in a query node's memory, read from the object store.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 
@@ -16,26 +18,42 @@ use roost_core::pb::schema::CollectionSchema;
 
 /// Milvus: queryCoord.overloadedMemoryThresholdPercentage.
 const USABLE_MEMORY_PERCENT: u64 = 90;
+/// How long the load of a mapped segment holds its reservation.
+const MAPPED_LOAD_DURATION: Duration = Duration::from_millis(100);
 
 /// The sealed segments that one node has loaded.
 #[derive(Default)]
 pub struct SealedSegments {
     by_id: Mutex<BTreeMap<i64, LoadedSegment>>,
+    /// Each running load of a mapped segment holds a clone.
+    running_loads: Arc<()>,
 }
 
 struct LoadedSegment {
     info: SegmentLoadInfo,
     version: i64,
+    memory_bytes: u64,
     rows: RowSet,
     indexes: SegmentIndexes,
     lob_names: Vec<String>,
 }
 
 impl SealedSegments {
+    /// Reserves memory for the duration of a load, as Milvus does even for mapped files. Other loads take no time.
+    pub async fn download(&self, node: &Node) -> Result<(), MilvusError> {
+        let bytes = node.knobs().mapped_load_bytes;
+        if bytes > 0 {
+            let _reservation = self.running_loads.clone();
+            let running = Arc::strong_count(&self.running_loads) as u64 - 1;
+            check_memory(node, self.memory_bytes() + running * bytes)?;
+            tokio::time::sleep(MAPPED_LOAD_DURATION).await;
+        }
+        Ok(())
+    }
+
     /// Loads a segment, or adds indexes or statistics to a loaded one. A partial load of a missing segment is ignored.
     pub fn load(&self, node: &Node, request: &LoadSegmentsRequest, info: &SegmentLoadInfo) -> Result<(), MilvusError> {
         let (store, is_v3) = (&node.world.store, node.is_v3());
-        let is_full = node.metrics().memory_percent >= 100;
         if is_v3 && request.load_scope() == LoadScope::Index {
             return Err(MilvusError(code::INTERNAL, "load scope 2 is no longer supported".to_owned()));
         }
@@ -65,11 +83,9 @@ impl SealedSegments {
         if request.load_scope() != LoadScope::Full {
             return Ok(());
         }
-        let used: u64 = by_id.values().map(|loaded| memory_bytes(&loaded.info)).sum();
-        if is_full || used + memory_bytes(info) > node.memory_bytes() / 100 * USABLE_MEMORY_PERCENT {
-            let reason = "segment request resource failed[resourceType=Memory]";
-            return Err(MilvusError(code::SEGMENT_REQUEST_RESOURCE_FAILED, reason.to_owned()));
-        }
+        let used: u64 = by_id.values().map(|loaded| loaded.memory_bytes).sum();
+        let memory_bytes = if node.knobs().mapped_load_bytes > 0 { 0 } else { memory_bytes(info) };
+        check_memory(node, used + memory_bytes)?;
         if !is_v3 && (!info.manifest_path.is_empty() || !info.child_manifest_paths.is_empty()) {
             return Err(MilvusError(code::SEGCORE, "Milvus 2.6 has no Storage V3".to_owned()));
         }
@@ -83,7 +99,8 @@ impl SealedSegments {
         let indexes = SegmentIndexes::new(store, schema, info)?;
         let mut rows = RowSet::new(with_commit_ts(rows, info.commit_timestamp));
         rows.delete(&read_deletes(store, &info.manifest_path, &info.deltalogs, &info.child_manifest_paths)?);
-        let loaded = LoadedSegment { info: info.clone(), version: request.version, rows, indexes, lob_names };
+        let loaded =
+            LoadedSegment { info: info.clone(), version: request.version, memory_bytes, rows, indexes, lob_names };
         by_id.insert(info.segment_id, loaded);
         Ok(())
     }
@@ -125,7 +142,7 @@ impl SealedSegments {
     }
 
     pub fn memory_bytes(&self) -> u64 {
-        self.by_id.lock().values().map(|loaded| memory_bytes(&loaded.info)).sum()
+        self.by_id.lock().values().map(|loaded| loaded.memory_bytes).sum()
     }
 
     pub fn clear(&self) {
@@ -176,6 +193,14 @@ impl RowSet {
     pub fn iter(&self) -> impl Iterator<Item = Row> {
         self.0.values().flatten().copied()
     }
+}
+
+fn check_memory(node: &Node, needed: u64) -> Result<(), MilvusError> {
+    if node.metrics().memory_percent >= 100 || needed > node.memory_bytes() / 100 * USABLE_MEMORY_PERCENT {
+        let reason = "segment request resource failed[resourceType=Memory]";
+        return Err(MilvusError(code::SEGMENT_REQUEST_RESOURCE_FAILED, reason.to_owned()));
+    }
+    Ok(())
 }
 
 fn memory_bytes(info: &SegmentLoadInfo) -> u64 {

@@ -113,7 +113,7 @@ pub fn parts(picker: &mut Picker<'_>) -> Option<Command> {
 pub fn loads(picker: &mut Picker<'_>) -> Option<Command> {
     let (collection_id, ts) = (picker.collection()?.id, picker.ts);
     let (partitions, replicas) = (vec![picker.partition_of(collection_id)?], vec![picker.name(&GROUPS)]);
-    Some(match picker.below(15) {
+    Some(match picker.below(16) {
         0 | 1 => Command::Load(LoadCommand::Collection(LoadCollection { replicas, ts, ..load_command(collection_id) })),
         2 => {
             let load = LoadPartitions { collection_id, partitions, replicas, fields: vec![100, 101], ts };
@@ -147,6 +147,16 @@ pub fn loads(picker: &mut Picker<'_>) -> Option<Command> {
             Command::Serving(ServingCommand::ReleaseIdle { collection_id, load_ts: load.updated_ts })
         }
         12 => Command::Serving(ServingCommand::Wake { collection_id, ts }),
+        15 => {
+            let (collection_id, load) = picker.row(&LOADS)?;
+            Command::Serving(ServingCommand::ConfirmChanges(ConfirmChanges {
+                collection_id,
+                load_ts: load.updated_ts,
+                min_version: ts.cast_signed(),
+                releases: partitions,
+                ..Default::default()
+            }))
+        }
         _ => {
             let (collection_id, load) = picker.row(&LOADS)?;
             let target = Some(ServedTarget { version: ts.cast_signed(), channels: Vec::new(), partitions });

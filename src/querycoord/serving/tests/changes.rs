@@ -1,0 +1,78 @@
+//! Tests of changes that the WAL does not carry, while newer segments cannot be loaded.
+
+use std::time::Duration;
+
+use roost_core::pb::common::SegmentLevel;
+use roost_core::pb::milvus::LoadPartitionsRequest;
+use roost_core::state::testing::{create_partition, drop_partition};
+use roost_core::state::*;
+
+use super::calls::{call, context};
+use super::fixture::{Fixture, until};
+
+const NAME: &str = "books";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn partitions_come_and_go_without_losing_the_progress_of_a_longer_load() {
+    let fixture = Fixture::with_partition().await;
+    let collection_id = fixture.collection.id;
+    fixture.nodes.slow.lock().insert(1003);
+    fixture.flush(1003, 100);
+    fixture.flush(1004, 1000);
+    let cache = &fixture.querycoord.serving.cache;
+    fixture.querycoord.refresh(&call(Duration::from_secs(20)), collection_id).await.unwrap();
+    until("one segment is loaded", || cache.dist(collection_id).copies_of(1004).count() == 1).await;
+
+    fixture.querycoord.release_partitions_by_id(&context(fixture.release_request())).await.unwrap();
+    assert_eq!(fixture.search(), Some(10));
+    fixture.run(create_partition(NAME, "new")).await;
+    let new = fixture.partition("new");
+    fixture.querycoord.wait_for_partition(&call(Duration::from_secs(20)), collection_id, new).await.unwrap();
+    let partitions = vec![fixture.partition(DEFAULT_PARTITION), new];
+    assert_eq!(fixture.nodes.search(1, &fixture.vchannel()), Some((10, partitions)));
+    assert!(!cache.is_refreshed(collection_id));
+
+    fixture.nodes.slow.lock().clear();
+    until("all rows", || fixture.search() == Some(1110) && cache.is_refreshed(collection_id)).await;
+    assert_eq!(fixture.nodes.load_requests.lock().iter().filter(|load| load.infos[0].segment_id == 1004).count(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_release_overtakes_the_load_of_another_partition_and_does_not_complete_it() {
+    let fixture = Fixture::with_partition().await;
+    fixture.raft.raise_apply_version(MIN_VERSION_SINCE);
+    fixture.run(create_partition(NAME, "large")).await;
+    let mut release = fixture.release_request();
+    release.partition_i_ds = vec![fixture.partition("large")];
+    fixture.querycoord.release_partitions_by_id(&context(release)).await.unwrap();
+    fixture.nodes.slow.lock().insert(1003);
+    fixture.flush_into("large", SegmentLevel::L1, 1003, 100);
+    let partition_names = vec!["large".to_owned()];
+    let load = LoadPartitionsRequest { collection_name: NAME.into(), partition_names, ..Default::default() };
+    fixture.querycoord.load_partitions(&context(load)).await.unwrap();
+    until("its load runs", || fixture.was_requested(1003)).await;
+
+    fixture.querycoord.release_partitions_by_id(&context(fixture.release_request())).await.unwrap();
+    assert_eq!(fixture.search(), Some(10));
+    assert!(!fixture.is_loaded());
+    fixture.nodes.slow.lock().clear();
+    until("loaded", || fixture.is_loaded()).await;
+    assert_eq!(fixture.search(), Some(110));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_partition_is_dropped_only_when_no_published_delegator_searches_it() {
+    let fixture = Fixture::with_partition().await;
+    fixture.raft.raise_apply_version(MIN_VERSION_SINCE);
+    let held = fixture.nodes.syncs.lock().await;
+    let collection_id = fixture.collection.id;
+    let release = ReleasePartitions { collection_id, partitions: vec![fixture.partition("part")], ts: u64::MAX };
+    fixture.run(Command::Load(LoadCommand::ReleasePartitions(release))).await;
+    let refusal = format!("{:?}", fixture.try_run(drop_partition(NAME, "part")).await);
+    assert!(refusal.contains("is still searched"), "{refusal}");
+    drop(held);
+    until("it is confirmed", || fixture.view(|view| view.serving(collection_id).unwrap().unserved_releases.is_empty()))
+        .await;
+    assert_eq!(fixture.search(), Some(10));
+    assert!(matches!(fixture.run(drop_partition(NAME, "part")).await, Reply::PartitionDropped { .. }));
+}
