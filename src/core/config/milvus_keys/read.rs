@@ -6,6 +6,7 @@ use std::path::Path;
 
 use super::built_in::{self, BUILT_IN};
 use super::files::{self, ConfigFile, ConfigFiles};
+use super::report::SECURITY_SECTION;
 use super::{BY_NAME, KNOWHERE_PREFIX, KeyEffect, KeySpec, find, group_prefix, normalize};
 use crate::config::{ConfigError, ConfigProblem};
 
@@ -109,7 +110,10 @@ impl MilvusConfig {
         variables.sort_by_key(|(variable, _)| variable.starts_with(ENV_PREFIX));
         for (variable, value) in variables {
             let name = key_name(variable);
-            let is_known = BY_NAME.contains_key(&normalize(name)) || self.entries.contains_key(&normalize(name));
+            let normalized = normalize(name);
+            let is_known = BY_NAME.contains_key(&normalized)
+                || self.entries.contains_key(&normalized)
+                || normalized.starts_with(&normalize(SECURITY_SECTION));
             // Most variables are not meant for Milvus.
             if !(is_known || variable.starts_with(ENV_PREFIX) || name.starts_with(KNOWHERE_PREFIX)) {
                 continue;

@@ -5,9 +5,12 @@ use super::read::Entry;
 use super::translate::{CLUSTER_SOURCE, canonical_name, key_problem, member_name, quote_value};
 use super::{Format, KeyEffect, KeySpec, MilvusConfig, all, find, group_prefix, normalize};
 use crate::config::ConfigProblem;
+use crate::config::hints::printable_name;
 
 /// Maximum edit distance for a "did you mean" hint.
 const TYPOS_MAX: usize = 2;
+/// A key of this section that Roost does not follow may leave open what the operator has closed.
+pub(super) const SECURITY_SECTION: &str = "common.security";
 
 /// A Milvus key whose value differs from the shipped milvus.yaml.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,8 +38,9 @@ impl MilvusConfig {
         let describe = |entry: &Entry| {
             let source = entry.source.clone();
             let Some(key) = find(&entry.name) else {
-                let outcome = KeyOutcome::NoEffect(describe_unknown(entry)?);
-                return Some(ChangedKey { name: entry.name.clone(), value: None, source, outcome });
+                let reason = describe_unknown(entry)?;
+                let outcome = if concerns_security(entry) { KeyOutcome::Refused } else { KeyOutcome::NoEffect(reason) };
+                return Some(ChangedKey { name: printable_name(&entry.name).to_owned(), value: None, source, outcome });
             };
             let outcome = is_changed(key, entry).then(|| self.outcome(key, entry))?;
             Some(ChangedKey { name: canonical_name(key, entry), value: Some(quote_value(entry)), source, outcome })
@@ -50,10 +54,19 @@ impl MilvusConfig {
             Some(key @ KeySpec { effect: KeyEffect::Unused(reason), .. }) if is_changed(key, entry) => {
                 Some(key_problem(key, entry, &format!("no effect on Roost: {reason}")))
             }
-            Some(_) => None,
-            None => unknown_key(entry),
+            None if !concerns_security(entry) => unknown_key(entry),
+            _ => None,
         };
         self.entries.values().filter_map(warn).collect()
+    }
+
+    /// Returns an error for each unknown key that may be meant to protect the cluster.
+    pub(super) fn unknown_security_keys(&self) -> impl Iterator<Item = ConfigProblem> {
+        let entries = self.entries.values().filter(|entry| concerns_security(entry) && find(&entry.name).is_none());
+        entries.filter_map(unknown_key).map(|ConfigProblem { key, reason }| ConfigProblem {
+            key,
+            reason: format!("refused, because it may be meant to protect the cluster; {reason}"),
+        })
     }
 
     /// Returns a warning, if any, about a value that an operator is about to write under the `config/` prefix.
@@ -132,18 +145,30 @@ fn lint_reason(key: &KeySpec, entry: &Entry) -> Option<&'static str> {
 
 fn unknown_key(entry: &Entry) -> Option<ConfigProblem> {
     Some(ConfigProblem {
-        key: entry.name.clone(),
+        key: printable_name(&entry.name).to_owned(),
         reason: format!("from {}: {}", entry.source, describe_unknown(entry)?),
     })
 }
 
+/// Whether the key is below [`SECURITY_SECTION`], or stands in the place of that section.
+fn concerns_security(entry: &Entry) -> bool {
+    normalize(&entry.name).starts_with(&normalize(SECURITY_SECTION))
+        || entry.name == "common" && entry.value.starts_with("security")
+}
+
 /// Describes a key that is not in the table. Skips empty values: those are sections whose keys are commented out.
 fn describe_unknown(entry: &Entry) -> Option<String> {
+    // After a bad colon, YAML reads a line as the text of its section. In `{...}` it reads one key without a value.
+    let has_colon = |text: &str| text.contains([':', '：']);
+    let is_section = || all().any(|key| key.name.strip_prefix(&entry.name).is_some_and(|rest| rest.starts_with('.')));
+    if has_colon(&entry.name) || has_colon(&entry.value) && is_section() {
+        return Some("Milvus ignores a key here; a plain colon and a plain space must follow its name".to_owned());
+    }
     if entry.value.is_empty() {
         return None;
     }
     let hint = closest_key(&entry.name).map(|name| format!("; did you mean {name}?"));
-    Some(format!("Milvus has no such key{}", hint.unwrap_or_default()))
+    Some(format!("the key is unknown to Roost{}", hint.unwrap_or_default()))
 }
 
 /// Returns a key with a similar name, or else the only key with the same last component (wrong indentation).

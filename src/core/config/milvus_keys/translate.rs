@@ -37,6 +37,7 @@ impl MilvusConfig {
         }
         let mut translated = self.translate(&MilvusConfig::default(), None);
         translated.errors.extend(self.errors.iter().cloned());
+        translated.errors.extend(self.unknown_security_keys());
         translated.warnings.extend(self.warnings.iter().cloned());
         translated.warnings.extend(self.lint());
         translated.warnings.extend(self.no_effect_warnings());
