@@ -61,8 +61,6 @@ pub enum DataCoordFinding {
         job: i64,
         reason: String,
     },
-    /// Imports may list any directory on the leader's host.
-    UnrestrictedImportDirs(String),
     /// `reason` is the error of one of the failing nodes.
     ResourceSyncFailing {
         nodes: usize,
@@ -113,7 +111,6 @@ impl fmt::Display for DataCoordFinding {
                 write!(f, "collection {collection}: index {index} has failed for segment {reason}")
             }
             Self::ImportFailing { job, reason } => write!(f, "import job {job}: {reason}"),
-            Self::UnrestrictedImportDirs(message) => f.write_str(message),
             Self::ResourceSyncFailing { nodes, reason } => write!(f, "nodes lack file resources ({nodes}): {reason}"),
         }
     }

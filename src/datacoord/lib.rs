@@ -95,7 +95,6 @@ pub struct DataCoord {
     quarantine: Arc<QuarantineTask>,
     resources: Arc<file_resources::ResourceSync>,
     /// The last import path that was accepted although it is outside the allowed directories.
-    tolerated_path: Arc<import::ToleratedPath>,
     loops: Arc<LeaderLoops>,
     rejected_saves: segments::RejectedSaves,
     index_requests: RequestCounts,
@@ -124,7 +123,6 @@ impl DataCoord {
             quarantine: QuarantineTask::new(storage.clone()),
             resources: file_resources::ResourceSync::new(services.milvus.clone()),
             storage,
-            tolerated_path: Arc::default(),
             rejected_saves: Default::default(),
             index_requests,
             task_ages: Arc::default(),

@@ -3,7 +3,6 @@
 
 use std::path::{Component, Path, PathBuf};
 
-use parking_lot::Mutex;
 use roost_core::config::{ObjectStoreConfig, StorageKind};
 use roost_core::error::Rejection;
 use roost_core::process::file_pool::{FILE_TIMEOUT, STORE_FILES};
@@ -11,37 +10,22 @@ use roost_core::state::name::truncate;
 
 const SETTING: &str = "object_storage.import_folders";
 
-/// The last path outside the allowed directories that this node has accepted, for `roostctl health`.
-#[derive(Default)]
-pub(crate) struct ToleratedPath(Mutex<Option<String>>);
-
-impl ToleratedPath {
-    pub(crate) fn problem(&self) -> Option<String> {
-        let path = self.0.lock().clone()?;
-        Some(format!("a backup was imported from {path}; set {SETTING}, or imports can list any folder of the leader"))
-    }
-}
-
 /// Checks the paths of one request.
-pub(super) struct AllowedDirs<'t> {
+pub(super) struct AllowedDirs {
     /// Canonical paths. `None` for an object store, whose keys cannot escape the bucket.
     allowed: Option<Vec<PathBuf>>,
-    /// Set if other directories only cause a warning.
-    tolerated: Option<&'t ToleratedPath>,
 }
 
-impl<'t> AllowedDirs<'t> {
-    /// A legacy cluster (created by Roost 0.2 or older) accepts any directory until the allowed ones are configured.
-    pub(super) async fn new(storage: &ObjectStoreConfig, is_legacy: bool, tolerated: &'t ToleratedPath) -> Self {
+impl AllowedDirs {
+    pub(super) async fn new(storage: &ObjectStoreConfig) -> Self {
         if storage.kind != StorageKind::Local {
-            return AllowedDirs { allowed: None, tolerated: None };
+            return AllowedDirs { allowed: None };
         }
         let mut allowed = Vec::new();
         for dir in storage.import_folders.iter().chain([&PathBuf::from(&storage.root_path)]) {
             allowed.extend(canonicalize(dir.clone()).await.ok());
         }
-        let warn_only = is_legacy && storage.import_folders.is_empty();
-        AllowedDirs { allowed: Some(allowed), tolerated: warn_only.then_some(tolerated) }
+        AllowedDirs { allowed: Some(allowed) }
     }
 
     /// Rejects a path outside the allowed directories, without revealing whether it exists.
@@ -51,20 +35,14 @@ impl<'t> AllowedDirs<'t> {
             return Ok(());
         }
         let path = truncate(path).escape_debug().to_string();
-        let Some(tolerated) = self.tolerated else {
-            let detail = format!("the backup in {path} is outside object_storage.root_path and {SETTING}");
-            return Err(Rejection::ImportInvalid { detail });
-        };
-        if tolerated.0.lock().replace(path.clone()).is_none() {
-            tracing::warn!(path, "imports of backups can list any folder of this machine; set {SETTING}");
-        }
-        Ok(())
+        let detail = format!("the backup in {path} is outside object_storage.root_path and {SETTING}");
+        Err(Rejection::ImportInvalid { detail })
     }
 }
 
-/// Whether clients may use this path. Legacy clusters get no exemption here.
+/// Whether clients may use this path.
 pub(crate) async fn is_allowed_path(storage: &ObjectStoreConfig, path: &str) -> bool {
-    AllowedDirs::new(storage, false, &ToleratedPath::default()).await.check(path).await.is_ok()
+    AllowedDirs::new(storage).await.check(path).await.is_ok()
 }
 
 async fn canonicalize(path: PathBuf) -> std::io::Result<PathBuf> {

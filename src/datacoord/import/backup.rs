@@ -13,7 +13,7 @@ use super::allowed_dirs::AllowedDirs;
 /// holds an insert log prefix and, optionally, a delta log prefix to search.
 pub(super) async fn list_segments(
     storage: &ObjectStoreConfig,
-    allowed: &AllowedDirs<'_>,
+    allowed: &AllowedDirs,
     files: &[Vec<String>],
 ) -> Result<Vec<Vec<String>>, Rejection> {
     let store = StorageClient::connect_without_root(storage).await.map_err(list_error)?;
@@ -35,7 +35,7 @@ pub(super) async fn list_segments(
     Ok(segments)
 }
 
-async fn list(store: &StorageClient, allowed: &AllowedDirs<'_>, prefix: &str) -> Result<Vec<String>, Rejection> {
+async fn list(store: &StorageClient, allowed: &AllowedDirs, prefix: &str) -> Result<Vec<String>, Rejection> {
     if prefix.is_empty() {
         return Ok(Vec::new());
     }
@@ -75,7 +75,6 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::import::ToleratedPath;
     use crate::import::tests::storage;
 
     fn local_storage(root: &Path) -> ObjectStoreConfig {
@@ -84,7 +83,7 @@ mod tests {
 
     /// Lists a backup for a new cluster.
     async fn segments(storage: &ObjectStoreConfig, files: &[Vec<String>]) -> Result<Vec<Vec<String>>, Rejection> {
-        super::list_segments(storage, &AllowedDirs::new(storage, false, &ToleratedPath::default()).await, files).await
+        super::list_segments(storage, &AllowedDirs::new(storage).await, files).await
     }
 
     /// Creates a store directory, a sibling directory whose name has the same prefix, and symlinks between them.
@@ -122,22 +121,6 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_upgraded_cluster_warns_until_its_operator_names_folders() {
-        let (home, tolerated) = (store_with_sibling(), ToleratedPath::default());
-        let list = async |storage: &ObjectStoreConfig, name: &str| {
-            let files = [vec![format!("{}/{name}", home.path().display())]];
-            super::list_segments(storage, &AllowedDirs::new(storage, true, &tolerated).await, &files).await
-        };
-        let storage = local_storage(&home.path().join("store"));
-        list(&storage, "store/rows/").await.unwrap();
-        assert_eq!(tolerated.problem(), None);
-        list(&storage, "store2/").await.unwrap();
-        assert!(tolerated.problem().unwrap().contains("set object_storage.import_folders"));
-        let storage = ObjectStoreConfig { import_folders: vec![home.path().join("store")], ..storage };
-        assert!(list(&storage, "store2/").await.is_err());
-    }
-
-    #[tokio::test]
     async fn each_segment_is_imported_with_its_own_deletes() {
         let home = tempfile::tempdir().unwrap();
         let at = |name: &str| format!("{}/{name}", home.path().display());
@@ -159,8 +142,7 @@ mod tests {
         with_every_store(async |bucket| {
             bucket.add((0..10).map(|log_id| format!("rows/{}/100/{log_id}", 1 + log_id / 5)));
             bucket.add(["deletes/2/9"]);
-            let tolerated = Default::default();
-            let allowed = AllowedDirs::new(&bucket.settings, false, &tolerated).await;
+            let allowed = AllowedDirs::new(&bucket.settings).await;
             let found = super::list_segments(
                 &bucket.settings,
                 &allowed,

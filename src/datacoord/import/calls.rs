@@ -39,8 +39,7 @@ impl DataCoord {
         self.metastore.list(&ctx.call, move |view| deletes::check(view, collection_id, &import_options)).await?;
         let mut files: Vec<Vec<String>> = request.files.iter().map(|file| file.paths.clone()).collect();
         if options::is_backup(&request.options) {
-            let is_legacy = self.metastore.local_view()?.has_old_defaults()?;
-            let allowed = AllowedDirs::new(&self.storage, is_legacy, &self.tolerated_path).await;
+            let allowed = AllowedDirs::new(&self.storage).await;
             files = backup::list_segments(&self.storage, &allowed, &files).await?;
         }
         let submit = SubmitImport {

@@ -26,7 +26,7 @@ mod task;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use allowed_dirs::{ToleratedPath, is_allowed_path};
+pub(crate) use allowed_dirs::is_allowed_path;
 pub(super) use jobs::run;
 pub(crate) use progress::failure_reason;
 pub(crate) use sources::refuse_own_files;

@@ -45,7 +45,6 @@ impl DataCoord {
             .concat())
         });
         let mut problems = handle.await.map_err(io::Error::other)??;
-        problems.extend(self.tolerated_path.problem().map(DataCoordFinding::UnrestrictedImportDirs));
         problems.extend(self.resources.problem());
         Ok(problems)
     }

@@ -14,7 +14,7 @@ use super::draft::{ProblemDraft, degraded, sentence, with_period};
 use super::serving::has_lost_channels;
 use super::{
     CHECKPOINT_LAG, Diagnosis, FILE_RESOURCES, FILES_MISSING, GC_FAILING, GC_HELD, IMPORT_FAILING, INDEX_FAILING,
-    OBJECT_STORE, OPEN_ACCESS, SAVE_REJECTED, STORAGE_FORMAT, TASKS_FAILING, TASKS_LATE,
+    OBJECT_STORE, SAVE_REJECTED, STORAGE_FORMAT, TASKS_FAILING, TASKS_LATE,
 };
 use crate::monitor::finding::Finding;
 
@@ -71,7 +71,6 @@ impl Diagnosis<'_> {
             DataCoordFinding::SaveRejected(save) => self.rejected_save(save),
             DataCoordFinding::DamagedManifest { segment, reason } => Some(damaged_manifest(*segment, reason)),
             DataCoordFinding::ImportFailing { job, reason } => Some(failing_import(*job, reason)),
-            DataCoordFinding::UnrestrictedImportDirs(reason) => Some(open_import_dirs(reason)),
             DataCoordFinding::ResourceSyncFailing { nodes, reason } => Some(missing_resources(*nodes, reason)),
         };
         Vec::from_iter(draft)
@@ -305,12 +304,4 @@ fn missing_resources(nodes: usize, reason: &str) -> ProblemDraft {
         .cause(sentence(reason))
         .remedy("Put a missing file back into the object store, or remove its resource. Roost tries again by itself.")
         .command("file-resource list")
-}
-
-fn open_import_dirs(reason: &str) -> ProblemDraft {
-    degraded(OPEN_ACCESS, "import folders")
-        .title("Imports can list any folder of the leader")
-        .cause(sentence(reason))
-        .remedy(format!("Name the allowed folders in object_storage.import_folders. Then {RESTART_HINT}."))
-        .command("config show object_storage.import_folders")
 }
