@@ -21,6 +21,10 @@ x-roost: &roost
     ROOST_MILVUS_PASSWORD: ${MILVUS_PASSWORD:?set it in .env}
     ROOST_SECURITY_AUTHORIZATION_ENABLED: "true"
     ROOST_SECURITY_DEFAULT_ROOT_PASSWORD: ${ROOT_PASSWORD:?set it in .env}
+    # The nodes use TLS between them, with keys from their secret. docs/security.md turns it on for the others.
+    ROOST_TLS_CLIENT_MODE: "off"
+    ROOST_TLS_INTERNAL_MODE: "off"
+    ROOST_TLS_HTTP_MODE: "off"
     ROOST_BACKUP_URL: store
     ROOST_BACKUP_SCHEDULE: 6h
     ROOST_OBJECT_STORAGE_ADDRESS: minio:9000
@@ -58,7 +62,7 @@ services:
   proxy: { <<: *milvus, command: milvus run proxy }
 
   minio:
-    image: quay.io/minio/minio:RELEASE.2024-12-18T13-15-44Z
+    image: milvusdb/minio:RELEASE.2024-12-18T13-15-44Z
     restart: unless-stopped
     command: server /data
     volumes: ["minio:/data"]

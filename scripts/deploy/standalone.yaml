@@ -34,6 +34,7 @@ x-milvus: &milvus
     ETCD_AUTH_ENABLED: "true"
     ETCD_AUTH_USERNAME: root
     ETCD_AUTH_PASSWORD: ${MILVUS_PASSWORD}
+    COMMON_SECURITY_AUTHORIZATIONENABLED: ${AUTHORIZATION:-true}
     # Allows a WAL on the local disk, which is safe with one streaming node.
     WOODPECKER_STORAGE_FORCELOCALSTORAGE: "true"
     # The query node serves channels and sealed segments.
@@ -64,6 +65,13 @@ services:
       ROOST_CLUSTER_TRUSTED_NETWORKS: 10.0.0.0/8,172.16.0.0/12,192.168.0.0/16
       ROOST_MILVUS_PASSWORD: ${MILVUS_PASSWORD:?set it in .env}
       ROOST_MILVUS_CONFIG_DIR: /milvus/configs
+      ROOST_SECURITY_AUTHORIZATION_ENABLED: ${AUTHORIZATION:-true}
+      # It replaces the password that Milvus publishes for root. One that you have chosen stays.
+      ROOST_SECURITY_DEFAULT_ROOT_PASSWORD: ${ROOT_PASSWORD:?set it in .env}
+      # Milvus' processes may connect in cleartext, or with TLS if their settings have a certificate.
+      ROOST_TLS_CLIENT_MODE: allow
+      ROOST_TLS_INTERNAL_MODE: allow
+      ROOST_TLS_HTTP_MODE: "off"
       ROOST_BACKUP_URL: store
       ROOST_BACKUP_SCHEDULE: 6h
 

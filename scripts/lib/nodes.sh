@@ -87,9 +87,12 @@ nodes_in_state() {
     return 0
 }
 
-# Prints the shared secret, which is created on first use.
-nodes_secret() {
-    local file=$ROOST_HOME/secret
+nodes_secret() { nodes_random_file secret; }
+nodes_milvus_password() { nodes_random_file milvus-password; }
+
+# nodes_random_file NAME: prints a secret of the cluster, which is created on first use.
+nodes_random_file() {
+    local file=$ROOST_HOME/$1
     if [[ ! -f $file ]]; then
         (umask 077 && od -An -N32 -v -tx1 /dev/urandom | tr -d ' \n' >"$file")
     fi
@@ -122,7 +125,7 @@ node_configure() {
                     "$host:$(node_port "$member" internal)"
             done
             echo 'etcd: { enabled: true }'
-            echo "milvus: { proxy_client_port: $(proxy_port) }"
+            echo "milvus: { proxy_client_port: $(proxy_port), password: \"$(nodes_milvus_password)\" }"
             echo "object_storage: { kind: local, root_path: \"$(nodes_storage)\" }"
             echo 'backup: { url: store, schedule: 6h }'
             echo 'log: { level: info, format: text }'

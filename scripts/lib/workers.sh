@@ -87,7 +87,7 @@ worker_start() {
     (
         cd "$home" || exit
         # Not passed as an argument, which ps would show. Without users, Roost needs no password and Milvus continues.
-        ETCD_AUTH_PASSWORD=$(nodes_secret)
+        ETCD_AUTH_PASSWORD=$(nodes_milvus_password)
         export ETCD_AUTH_PASSWORD ETCD_AUTH_ENABLED=true ETCD_AUTH_USERNAME=root
         exec env "${WORKER_LOG[@]}" MILVUSCONF="$WORKER_CONFIGS" LD_LIBRARY_PATH="$WORKER_LIBRARIES" \
             ETCD_USE_EMBED=false ETCD_ENDPOINTS="$endpoints" ETCD_ROOTPATH=by-dev GRPC_CLIENT_KEEPALIVETIMEOUT=2000 \

@@ -100,8 +100,10 @@ pub async fn move_member(
         return Ok(unchanged_response(status));
     }
     let Address { peer, internal, .. } = &address;
-    let listeners =
-        [("peer", peer, MemberAddress::Peer(peer)), ("internal", internal, MemberAddress::Internal(internal))];
+    let mut listeners = vec![("peer", peer, MemberAddress::Peer(peer))];
+    if !client.avoids_internal_listeners() {
+        listeners.push(("internal", internal, MemberAddress::Internal(internal)));
+    }
     for (name, addr, listener) in listeners {
         let reason = match client.status(listener).await {
             Ok(remote) if remote.node_id == id && remote.cluster_id == status.cluster_id => continue,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::access::{PasswordHasher, PolicyCache, PolicyLimit, RbacManager, StrictMode};
+use crate::access::{PasswordHasher, PolicyCache, PolicyLimit, RbacManager};
 use crate::cluster::call::RequestTracker;
 use crate::cluster::keyring::Keyring;
 use crate::cluster::leader::clock::{GuardedClock, SystemClock};
@@ -47,7 +47,6 @@ pub struct NodeServices {
     /// Milvus processes that call with the wrong cluster name or root path.
     pub strays: Arc<StrayCallers>,
     pub security: Arc<SecurityConfig>,
-    pub strictness: Arc<StrictMode>,
     pub hasher: PasswordHasher,
     pub accounts: Arc<RbacManager>,
     pub policy: Arc<PolicyCache>,
@@ -68,8 +67,7 @@ impl NodeServices {
         let live = LiveConfig::new(config.clone());
         let metrics = Arc::new(Metrics::new());
         metrics.register(|registry| tls.register(registry));
-        let peers = Peers::with_shared_secret(keyring.cluster.clone());
-        let peers = Arc::new(peers.with_tls(tls.peer.connector.clone(), tls.internal.connector.clone()));
+        let peers = Arc::new(connect_peers(&raft, &keyring, &tls));
         let milvus = MilvusCluster { name: config.names().cluster, tls: tls.milvus.clone() };
         let clock = Arc::new(GuardedClock::new(Arc::new(SystemClock::default()), config.tso.max_clock_ahead_ms));
         let oracle = TsoAllocator::new(raft.clone(), clock.clone(), config.tso.window_ms);
@@ -95,10 +93,9 @@ impl NodeServices {
             ),
             proxies: Arc::default(),
             strays: Arc::default(),
-            strictness: StrictMode::new(raft.clone(), config),
             accounts: RbacManager::new(metastore.clone(), hasher.clone(), security.clone(), policy.clone()),
             policy,
-            health: NodeHealth::new(raft.clone(), peers.clone(), live.clone(), node_loads.clone(), &security),
+            health: NodeHealth::new(raft.clone(), peers.clone(), live.clone(), node_loads.clone()),
             system_info: SystemInfo::new(raft.clone(), peers.clone(), milvus.clone()),
             raft,
             config: live,
@@ -119,4 +116,12 @@ impl NodeServices {
             metrics,
         }
     }
+}
+
+fn connect_peers(raft: &Arc<dyn RaftNode>, keyring: &Keyring, tls: &TlsLinks) -> Peers {
+    let peers = Peers::with_shared_secret(keyring.cluster.clone());
+    let peers = peers.with_tls(tls.peer.connector.clone(), tls.internal.connector.clone());
+    // Each call carries the proof of the secret, which an eavesdropper could reuse.
+    let has_safer_link = tls.internal.connector.is_plain() && !tls.peer.connector.is_plain();
+    if has_safer_link { peers.over_peer_link(raft.clone()) } else { peers }
 }

@@ -5,8 +5,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use http::HeaderMap;
-use roost_core::access::StrictMode;
+use http::{HeaderMap, HeaderValue};
 use roost_core::cluster::keyring::Keyring;
 use roost_core::config::{Config, Secret};
 use roost_core::rpc::AuthProof;
@@ -25,25 +24,13 @@ const TOKEN_KEYS: [&str; 2] = ["token", "authorization"];
 pub struct EtcdGuard {
     /// If `None`, every caller is accepted.
     keyring: Option<Arc<Keyring>>,
-    /// Set on loopback, where an upgraded cluster accepts callers without a token until `security.strict` is set.
-    strict_mode: Option<Arc<StrictMode>>,
     protected_keys: Option<SettingKeys>,
-}
-
-/// Why a caller is accepted.
-#[derive(Clone, Copy)]
-pub enum EtcdAdmission<'a> {
-    Token(AuthProof),
-    /// The API has no secret.
-    Open,
-    /// The caller has no valid token and is accepted only because strict mode is off.
-    Tolerated(&'a StrictMode),
 }
 
 impl EtcdGuard {
     /// Creates a guard that accepts every caller, for a loopback listener.
     pub fn open() -> Self {
-        EtcdGuard { keyring: None, strict_mode: None, protected_keys: None }
+        EtcdGuard { keyring: None, protected_keys: None }
     }
 
     pub fn new(keyring: Arc<Keyring>) -> Self {
@@ -57,56 +44,50 @@ impl EtcdGuard {
         EtcdGuard::new(Keyring::from_config(&config))
     }
 
-    /// Requires the token only if the cluster is strict.
-    pub fn on_loopback(self, strict_mode: Arc<StrictMode>) -> Self {
-        EtcdGuard { strict_mode: Some(strict_mode), ..self }
-    }
-
     /// Prevents callers that use `milvus.password` from changing the settings under this root path.
     pub fn protect_settings(self, root: &str) -> Self {
         EtcdGuard { protected_keys: Some(SettingKeys::new(root)), ..self }
     }
 
-    fn lenient_mode(&self) -> Option<&StrictMode> {
-        self.strict_mode.as_deref().filter(|strict_mode| !strict_mode.is_strict())
-    }
-
     pub fn is_open(&self) -> bool {
-        self.keyring.is_none() || self.lenient_mode().is_some()
+        self.keyring.is_none()
     }
 
     /// Returns the token if the password is right.
     pub fn authenticate(&self, password: &str) -> Result<String, EtcdError> {
+        // On this error, etcd clients continue without a token.
         let keyring = self.keyring.as_deref().ok_or(AUTH_NOT_ENABLED)?;
         // Tokens are compared instead of passwords, because they have equal length whatever was sent.
         let token = keyring.etcd_root.derive_token(password);
-        match verify_token(keyring, token.as_bytes()).is_some() {
-            true => Ok(token),
-            // On this error, etcd clients continue without a token.
-            false if self.is_open() => Err(AUTH_NOT_ENABLED),
-            false => Err(AUTH_FAILED),
-        }
+        verify_token(keyring, token.as_bytes()).and(Some(token)).ok_or(AUTH_FAILED)
     }
 
     pub fn check(&self, metadata: &MetadataMap) -> Result<(), EtcdError> {
         self.admit(metadata.as_ref()).map(drop)
     }
 
-    pub fn admit(&self, headers: &HeaderMap) -> Result<EtcdAdmission<'_>, EtcdError> {
-        let Some(keyring) = &self.keyring else { return Ok(EtcdAdmission::Open) };
-        let header = TOKEN_KEYS.iter().find_map(|key| headers.get(*key));
-        let error = match header.map(|token| verify_token(keyring, token.as_bytes())) {
-            Some(Some(proof)) => return Ok(EtcdAdmission::Token(proof)),
-            Some(None) => INVALID_AUTH_TOKEN,
-            None => USER_EMPTY,
-        };
-        self.lenient_mode().map(EtcdAdmission::Tolerated).ok_or(error)
+    /// Returns which password the caller has shown. An open API needs none.
+    pub fn admit(&self, headers: &HeaderMap) -> Result<AuthProof, EtcdError> {
+        let Some(keyring) = &self.keyring else { return Ok(AuthProof::None) };
+        verify_token(keyring, token(headers).ok_or(USER_EMPTY)?.as_bytes()).ok_or(INVALID_AUTH_TOKEN)
     }
+
+    /// Waits until the password with which a call was admitted is removed. Returns `None` if the API is open.
+    pub fn until_revoked(&self, headers: &HeaderMap) -> Option<impl Future<Output = ()> + Send + use<>> {
+        let keyring = self.keyring.clone()?;
+        let token = token(headers)?.as_bytes().to_vec();
+        let proof = verify_token(&keyring, &token);
+        Some(keyring.clone().until(move || proof.is_none() || verify_token(&keyring, &token) != proof))
+    }
+}
+
+pub fn token(headers: &HeaderMap) -> Option<&HeaderValue> {
+    TOKEN_KEYS.iter().find_map(|key| headers.get(*key))
 }
 
 impl Interceptor for EtcdGuard {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        if let EtcdAdmission::Token(AuthProof::Milvus) = self.admit(request.metadata().as_ref())?
+        if self.admit(request.metadata().as_ref())? == AuthProof::Milvus
             && let Some(protected_keys) = &self.protected_keys
         {
             request.extensions_mut().insert(protected_keys.clone());

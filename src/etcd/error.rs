@@ -85,6 +85,11 @@ pub const SECRET_REQUIRED: EtcdError = define(
     Code::PermissionDenied,
     "etcdserver: permission denied: this call needs cluster.secret, not milvus.password",
 );
+/// Health checks, such as that of Milvus' operator, take exactly this text as a sign of life.
+pub const PERMISSION_DENIED: EtcdError = define(Code::PermissionDenied, "etcdserver: permission denied");
+/// Ends a stream. Its client reconnects, and then learns that its token is invalid.
+pub const PASSWORD_REMOVED: EtcdError =
+    define(Code::Unavailable, "etcdserver: the password of this stream was removed");
 pub const INVALID_AUTH_TOKEN: EtcdError = define(Code::Unauthenticated, "etcdserver: invalid auth token");
 
 pub fn keyspace_status(error: KeyspaceError) -> Status {

@@ -1,6 +1,8 @@
-"""Checks that apply to every installation: three voters, and a login for Milvus."""
+"""Checks that apply to every installation: three voters, TLS between them, and a login for Milvus."""
 
 import json
+from contextlib import closing
+from http.client import HTTPConnection
 
 import pytest
 from containers import Container
@@ -18,7 +20,16 @@ def wait_for_three_voters(node: Container) -> None:
 
 
 def check_login_of_milvus(node: Container, password: str) -> None:
-    put = ["etcdctl", f"--endpoints={node.address}:19530", "put", "key", "value"]
-    assert run(*put, f"--user=root:{password}") == "OK"
+    """The tests' own address is in no trusted network, so the password must open nothing but the health check."""
+    etcdctl = ["etcdctl", f"--endpoints={node.address}:19530"]
+    run(*etcdctl, "member", "list", f"--user=root:{password}")
+    with pytest.raises(Failed, match="permission denied"):
+        run(*etcdctl, "put", "key", "value", f"--user=root:{password}")
     with pytest.raises(Failed, match="authentication failed"):
-        run(*put, "--user=root:wrong")
+        run(*etcdctl, "member", "list", "--user=root:wrong")
+
+
+def check_tls_between_nodes(node: Container) -> None:
+    with closing(HTTPConnection(node.address, 23125, timeout=30)) as connection:
+        connection.request("GET", "/")
+        assert b"requires TLS" in connection.getresponse().read()

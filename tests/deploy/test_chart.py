@@ -39,13 +39,29 @@ def test_a_bad_value_is_named(chart: Path, value: str) -> None:
         render(chart, f"--set={value}")
 
 
-def test_clients_need_passwords_unless_the_settings_of_milvus_decide(chart: Path) -> None:
+def test_clients_need_passwords_unless_a_value_says_otherwise(chart: Path) -> None:
     def settings(*options: str) -> Json:
         return dict(yaml.safe_load(render(chart, *options)["ConfigMap/roost"]["data"]["roost.yaml"]))
 
     assert settings()["security"]["authorization_enabled"]
     assert not settings("--set=config.security.authorization_enabled=false")["security"]["authorization_enabled"]
-    assert "authorization_enabled" not in settings("--set=milvus.configMap=mine")["security"]
+    assert settings("--set=milvus.configMap=mine")["security"]["authorization_enabled"]
+
+
+@pytest.mark.parametrize(
+    ("value", "modes"),
+    [
+        ("replicas=3", {"CLIENT": "off", "INTERNAL": "off", "HTTP": "off"}),
+        ("milvus.configMap=mine", {"CLIENT": "allow", "INTERNAL": "allow", "HTTP": "off"}),
+        ("config.tls.client.verify_clients=true,config.tls.http.mode=require", {"INTERNAL": "off"}),
+        ("tls.existingSecret=mine", {}),
+        ("image.tag=0.5.0", {}),
+    ],
+)
+def test_cleartext_is_named_only_where_no_value_gives_a_mode(chart: Path, value: str, modes: dict[str, str]) -> None:
+    [container] = render(chart, f"--set={value}")["StatefulSet/roost"]["spec"]["template"]["spec"]["containers"]
+    named = {one["name"].split("_")[2]: one["value"] for one in container["env"] if one["name"].startswith("ROOST_TLS")}
+    assert named == modes
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,7 @@ import json
 from pathlib import Path
 
 import pytest
-from cluster import check_login_of_milvus, wait_for_three_voters
+from cluster import check_login_of_milvus, check_tls_between_nodes, wait_for_three_voters
 from containers import Network, bind, image_spec, tmpfs
 from programs import DEPLOY, SERVERS, Failed, Json, from_manual, run, wait_until
 
@@ -42,6 +42,7 @@ def test_services_form_a_cluster_at_which_milvus_can_log_in(bundle: Path, networ
     wait_until("all health checks pass", lambda: [node.run(*check) for node in nodes])
     wait_for_three_voters(nodes[0])
     check_login_of_milvus(nodes[0], milvus["ETCD_AUTH_PASSWORD"])
+    check_tls_between_nodes(nodes[0])
     assert nodes[0].shell("grep Uid /proc/1/status").split()[1:] == ["65532"] * 4
     with pytest.raises(Failed, match="Read-only file system"):
         nodes[0].run("mkdir", "/new")

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 import pytest
-from cluster import check_login_of_milvus, wait_for_three_voters
+from cluster import check_login_of_milvus, check_tls_between_nodes, wait_for_three_voters
 from containers import Container, Network
 from machines import boot
 from programs import Failed, from_manual, wait_until
@@ -54,6 +54,7 @@ def test_three_machines_form_a_cluster(network: Network, deb: Path) -> None:
     for machine in machines:
         machine.shell(from_manual("systemctl restart roost", "maintenance.md"))
     check_login_of_milvus(others[0], first.shell("cat /etc/roost/milvus-password"))
+    check_tls_between_nodes(others[0])
 
 
 def test_the_service_is_confined(single: Container) -> None:

@@ -10,6 +10,7 @@ import pytest
 import troubles
 import yaml
 from containers import SUBNET
+from kube.volumes import secret
 from operated_milvus import NAME, PATIENCE, VOLUMES, MilvusPrograms, operated_milvus, wait_until_healthy
 from programs import CHECKOUT, DEPLOY, Failed, from_manual, run, wait_until
 from pymilvus import MilvusClient
@@ -30,6 +31,10 @@ def follow(step: str) -> bool:
 
 def connect(release: Release, service: str, scheme: str = "http", **options: str) -> MilvusClient:
     return MilvusClient(f"{scheme}://{release.machine.services.forward(service, 19530)}", **options)
+
+
+def root() -> str:
+    return f"root:{secret('roost')['root-password']}"
 
 
 @pytest.fixture
@@ -59,7 +64,7 @@ def move(release: Release, rows: Rows) -> None:
     wait_until("the sessions have expired", lambda: follow(importing))
     follow(start)
     wait_until_healthy(release.machine, pods=4)
-    rows.client = connect(release, "roost-client")
+    rows.client = connect(release, "roost-client", token=root())
     rows.check()
     assert problems(release) == {"gc_held"}
     release.shell("roost-0", from_manual("roostctl gc run --dry-run", "troubleshooting.md"))
@@ -89,7 +94,8 @@ def turn_on_tls(release: Release, rows: Rows) -> None:
     for step in (prefer, steps("Move to Roost")[2], start):
         follow(step)
     wait_until_healthy(release.machine, pods=4)
-    rows.client = connect(release, "roost-client", "https", server_pem_path="tls/ca.crt", server_name="roost-client")
+    verification = {"server_pem_path": "tls/ca.crt", "server_name": "roost-client"}
+    rows.client = connect(release, "roost-client", "https", token=root(), **verification)
     rows.check()
     with rows.changing("TLS becomes required"):
         follow(require)

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 import troubles
-from cluster import check_login_of_milvus, wait_for_three_voters
+from cluster import check_login_of_milvus, check_tls_between_nodes, wait_for_three_voters
 from kube.volumes import secret
 from programs import DEPLOY, Failed, from_manual, run, wait_until
 from release import NAMES, Release, shared_folder
@@ -32,6 +32,7 @@ def test_a_pod_is_not_ready_before_its_peers_find_it_and_stays_alive_without_the
     release.install()
     old = release.machine.pod("roost-1")
     check_login_of_milvus(old.container, secret("roost")["milvus-password"])
+    check_tls_between_nodes(old.container)
     release.machine.services.fixed_names["roost-1.roost"] = old.container.address
     release.evict("roost-1")
     release.wait_for_successor("roost-1", old.uid)

@@ -23,7 +23,7 @@ defaultBackups: true
 
 milvus:
   # The ConfigMap of Milvus' chart or operator, in this namespace. Roost takes its names, object store and limits from
-  # there, and whether clients need a password. Without it they do, unless config.security.authorization_enabled is false.
+  # there. Clients need a password whatever it says, unless config.security.authorization_enabled is false.
   configMap: ""
 
 # A Secret with the keys secret, milvus-password and root-password. Without it the chart generates one, and keeps it.
@@ -35,9 +35,10 @@ objectStorage:
   existingSecret: ""
 
 tls:
-  # A Secret with tls.crt, tls.key and ca.crt, as cert-manager writes it. It turns TLS on.
+  # A Secret with tls.crt, tls.key and ca.crt, as cert-manager writes it. It turns TLS on for all connections.
+  # Without it, only those between the nodes have TLS, with keys from their secret.
   existingSecret: ""
-  # A running cluster goes through allow, prefer and require, with one upgrade for each.
+  # A running cluster goes through prefer and require, with one upgrade for each, and with config.tls.peer.from_secret.
   mode: require
 
 # The pods keep their volumes and run no node, so that roostctl can restore them.
@@ -76,7 +77,7 @@ networkPolicy:
   milvus:
     - podSelector:
         matchLabels: { app.kubernetes.io/name: milvus }
-  # Port 9091, with metrics and Milvus' management routes. Add the pods of milvus-backup.
+  # Port 9091, with metrics and Milvus' management routes. Add milvus-backup here and to cluster.gc_pause_networks.
   monitoring:
     - namespaceSelector:
         matchLabels: { kubernetes.io/metadata.name: monitoring }

@@ -3,7 +3,7 @@
 cluster:
   # The names or addresses of all nodes, such as [roost-1, roost-2, roost-3]. For a single node, list only this machine.
   join: []
-  # The addresses of Milvus' processes, such as [10.0.1.0/24]. They can act as root.
+  # The addresses of Milvus' processes, such as [10.0.1.0/24]. Their password works only from there.
   trusted_networks: []
   secret_file: /etc/roost/secret
 
@@ -16,6 +16,12 @@ listen:
 security:
   authorization_enabled: true
   default_root_password_file: /etc/roost/root-password
+
+# The nodes use TLS between them, with keys from their secret. security.md turns it on for clients and Milvus.
+tls:
+  client: { mode: off }
+  internal: { mode: off }
+  http: { mode: off }
 
 etcd:
   enabled: true

@@ -23,6 +23,7 @@ use super::policy::{Permission, UserPolicy};
 use super::policy_cache::{AccessPolicy, PolicyCache};
 pub use super::request::AccessRequest;
 use super::request::{cap_name, object_names, requested_role, target_database};
+use super::root;
 use super::rules::{CollectionRequirement, ObjectField, PrivilegeRequirement, Requirement};
 use crate::cluster::call::Call;
 use crate::cluster::call_error::CallError;
@@ -99,6 +100,9 @@ impl AccessGuard {
 
     /// Like [`AccessGuard::authenticate`], for a credential that is already parsed.
     pub async fn log_in(&self, credential: Credential, call: &Call) -> Result<Caller, Status> {
+        if self.security.refuses_published_password && root::has_published_password(&credential) {
+            return Err(Status::unauthenticated(root::PUBLISHED_PASSWORD_REFUSED));
+        }
         let result = tokio::time::timeout_at(call.deadline.into(), self.verify(credential, call));
         result.await.map_err(|_| Status::deadline_exceeded("timed out while checking the password"))?
     }

@@ -10,7 +10,6 @@
 //! - `policy_cache`, `aliases`: caches that follow the state machine
 //! - `guard`, `request`, `collection_rights`: request authorization
 //! - `login_queue`, `visibility`: queuing of password checks, and list filtering
-//! - `strict_mode`: whether an upgraded cluster still admits callers without the cluster secret
 //! - `explain`, `service`: the admin API for grants
 //! - `operator_guard`: authentication for the admin API
 //! - `root`, `sweep`: leader tasks that create the user `root` and clean up grants after large drops
@@ -47,7 +46,6 @@ mod roles;
 mod root;
 mod rules;
 mod service;
-mod strict_mode;
 mod supported;
 mod sweep;
 #[cfg(test)]
@@ -77,7 +75,6 @@ pub use policy_limit::PolicyLimit;
 pub use root::{RootUserTask, public_grants};
 pub use rules::{AccessRule, AccessRules, ObjectField};
 pub use service::GrantService;
-pub use strict_mode::StrictMode;
 pub use supported::SupportedPrivileges;
 pub use sweep::GrantSweeper;
 pub use users::validate_bcrypt_hash;

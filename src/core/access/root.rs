@@ -1,19 +1,25 @@
-//! The leader task that creates the user `root` once per cluster.
+//! The leader task that creates the user `root` once per cluster, and replaces a password of it that everybody knows.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::OnceCell;
 
-use super::PasswordHasher;
+use super::{Credential, PasswordHasher};
 use crate::cluster::call_error::CallError;
 use crate::cluster::leader::{Leader, LeaderTask};
-use crate::config::SecurityConfig;
+use crate::config::{PUBLISHED_ROOT_PASSWORD, SecurityConfig};
 use crate::state::Command;
-use crate::state::access::{ANY, AccessCommand, CreateRoot, Grant, GrantKey, ObjectType, PUBLIC, ROOT};
+use crate::state::access::{ANY, AccessCommand, CreateRoot, Grant, GrantKey, ObjectType, PUBLIC, ROOT, UpdateUser};
 
 /// During a rolling upgrade of Roost, the proposal fails until the last member is upgraded.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// An import or a restore can bring the published password at any time.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Why the published password is refused.
+pub(super) const PUBLISHED_PASSWORD_REFUSED: &str = "the password that Milvus publishes for root works only on \
+    loopback; use security.default_root_password, or set another with `roostctl user password root`";
 
 pub struct RootUserTask {
     hasher: PasswordHasher,
@@ -31,13 +37,53 @@ impl RootUserTask {
         if leader.view()?.access().user(ROOT)?.is_some() {
             return Ok(());
         }
-        let password = || self.security.default_root_password.expose().as_bytes().to_vec();
-        let password_hash = self.password_hash.get_or_try_init(|| self.hasher.hash(password())).await?.clone();
+        let password_hash = self.first_password_hash().await?;
         let grants = if self.security.public_privileges_enabled { public_grants() } else { Vec::new() };
         let command = Command::Access(AccessCommand::CreateRoot(CreateRoot { password_hash, grants }));
         leader.propose(command).await?;
         Ok(())
     }
+
+    /// Beyond loopback, a root without a configured password gets one that nobody knows.
+    async fn first_password_hash(&self) -> Result<String, CallError> {
+        let mut password = self.security.default_root_password.expose().to_owned();
+        if self.security.refuses_published_password && password == PUBLISHED_ROOT_PASSWORD {
+            password = format!("{:032x}", rand::random::<u128>());
+        }
+        Ok(self.password_hash.get_or_try_init(|| self.hasher.hash(password.into_bytes())).await?.clone())
+    }
+
+    /// Proxies verify passwords by the stored hash, so refusing the published one at Roost's port is not enough.
+    /// `checked` is the hash that the last call has found harmless.
+    pub(super) async fn replace_published(
+        &self,
+        leader: &Leader,
+        checked: &mut Option<String>,
+    ) -> Result<(), CallError> {
+        let root = leader.view()?.access().user(ROOT)?;
+        let Some(root) = root.filter(|root| Some(&root.password_hash) != checked.as_ref()) else { return Ok(()) };
+        if !is_published(&self.hasher, &root.password_hash).await? {
+            *checked = Some(root.password_hash);
+            return Ok(());
+        }
+        let update = UpdateUser {
+            name: ROOT.to_owned(),
+            password_hash: Some(self.first_password_hash().await?),
+            description: None,
+            verified_generation: Some(root.generation),
+        };
+        leader.propose(Command::Access(AccessCommand::UpdateUser(update))).await?;
+        tracing::warn!("the password of root was replaced: {PUBLISHED_PASSWORD_REFUSED}");
+        Ok(())
+    }
+}
+
+pub(super) fn has_published_password(credential: &Credential) -> bool {
+    credential.user == ROOT && credential.password == PUBLISHED_ROOT_PASSWORD.as_bytes()
+}
+
+pub(super) async fn is_published(hasher: &PasswordHasher, password_hash: &str) -> Result<bool, CallError> {
+    hasher.verify(PUBLISHED_ROOT_PASSWORD.into(), Some(password_hash.into())).await
 }
 
 #[tonic::async_trait]
@@ -51,8 +97,17 @@ impl LeaderTask for RootUserTask {
             tracing::debug!(term = leader.term(), %error, "cannot create the user root yet; retrying");
             tokio::time::sleep(RETRY_DELAY).await;
         }
-        // Returning would restart the task.
-        std::future::pending().await
+        if !self.security.refuses_published_password {
+            // Returning would restart the task.
+            return std::future::pending().await;
+        }
+        let mut checked = None;
+        loop {
+            if let Err(error) = self.replace_published(leader, &mut checked).await {
+                tracing::debug!(term = leader.term(), %error, "cannot check the password of root; retrying");
+            }
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
     }
 }
 

@@ -1,6 +1,6 @@
 //! The RPCs that manage users and their passwords.
 
-use super::{ErrorContext, RbacManager, names, password, with_legacy_code};
+use super::{ErrorContext, RbacManager, names, password, root, with_legacy_code};
 use crate::cluster::call_error::CallError;
 use crate::error::Rejection;
 use crate::limits::{self, BCRYPT_COST_RANGE};
@@ -107,6 +107,11 @@ impl RbacManager {
         let name = name.trim();
         if name.is_empty() {
             return Err(update_error(Rejection::invalid("username is empty").into()));
+        }
+        if let Some(hash) = password_hash.as_ref().filter(|_| name == ROOT && self.security.refuses_published_password)
+            && root::is_published(&self.hasher, hash).await?
+        {
+            return Err(update_error(Rejection::invalid(root::PUBLISHED_PASSWORD_REFUSED).into()));
         }
         let command = UpdateUser { name: name.to_owned(), password_hash, description, verified_generation: generation };
         self.propose(&request.call, AccessCommand::UpdateUser(command)).await.map_err(update_error)

@@ -5,12 +5,16 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use roost_raft::network::SharedSecret;
+use tokio::sync::watch;
 
 use crate::config::{self, Config, Debouncer, SECRET_POLL_INTERVAL, read_secrets};
 
-/// Key derivation context of both etcd passwords, so a token stays valid if a former secret becomes Milvus' password.
+/// Key derivation context of both etcd passwords.
 const ETCD_CONTEXT: &str = "roost 2026 etcd token v1";
 const FINGERPRINT_CONTEXT: &str = "roost 2026 secret fingerprint v1";
+const COORDINATOR_ID_CONTEXT: &str = "roost 2026 server id of the coordinator v1";
+/// Tools read the id from JSON as a float, which is exact up to 53 bits.
+const COORDINATOR_ID_BITS: u32 = 53;
 
 type ReadResult = Result<Vec<config::Secret>, String>;
 
@@ -22,6 +26,13 @@ pub struct Keyring {
     /// The password that Milvus uses for the etcd API.
     pub etcd_milvus: SharedSecret,
     sources: Mutex<[SecretSource; 2]>,
+    in_force: watch::Sender<SecretsInForce>,
+}
+
+#[derive(Clone, Default, PartialEq)]
+pub struct SecretsInForce {
+    pub cluster: Vec<config::Secret>,
+    pub milvus: Vec<config::Secret>,
 }
 
 /// One secret setting, and the in-memory secrets that it updates.
@@ -31,6 +42,7 @@ struct SecretSource {
     targets: Vec<SharedSecret>,
     file: Option<PathBuf>,
     debouncer: Debouncer<ReadResult>,
+    installed: Vec<config::Secret>,
     /// The last result that was installed, or logged as an error.
     last_result: Option<ReadResult>,
 }
@@ -49,16 +61,50 @@ impl Keyring {
             },
             SecretSource { key: "milvus.password", targets: vec![etcd_milvus.clone()], ..SecretSource::default() },
         ]);
-        let keyring = Keyring { cluster, etcd_root, etcd_milvus, sources };
+        let keyring = Keyring { cluster, etcd_root, etcd_milvus, sources, in_force: watch::Sender::default() };
         keyring.configure(config);
         Arc::new(keyring)
     }
 
     /// Applies the secrets or secret files in `config`. Blocks on file I/O.
     pub fn configure(&self, config: &Config) {
-        let [cluster, milvus] = &mut *self.sources.lock();
+        let mut sources = self.sources.lock();
+        let [cluster, milvus] = &mut *sources;
         cluster.configure(config.cluster.secret.clone(), config.cluster.secret_file.clone());
         milvus.configure(config.milvus.password.clone(), config.milvus.password_file.clone());
+        self.announce(&sources);
+    }
+
+    fn announce(&self, [cluster, milvus]: &[SecretSource; 2]) {
+        let new = SecretsInForce { cluster: cluster.installed.clone(), milvus: milvus.installed.clone() };
+        self.in_force.send_if_modified(|old| std::mem::replace(old, new.clone()) != new);
+    }
+
+    /// Returns the secrets, and reports each change after it has taken effect.
+    pub fn in_force(&self) -> watch::Receiver<SecretsInForce> {
+        self.in_force.subscribe()
+    }
+
+    /// Waits until `is_revoked`, which is asked at once and after each change of the secrets.
+    pub fn until<F: Fn() -> bool + Send>(&self, is_revoked: F) -> impl Future<Output = ()> + Send + use<F> {
+        let mut changes = self.in_force();
+        async move {
+            while !is_revoked() {
+                if changes.changed().await.is_err() {
+                    std::future::pending::<()>().await;
+                }
+            }
+        }
+    }
+
+    /// Returns a server id for the coordinator that cannot be guessed, and that changes with Milvus' passwords.
+    /// Milvus' processes read it from the etcd API and send it with their calls, so it serves as their password.
+    pub fn coordinator_id(&self) -> Option<i64> {
+        let in_force = self.in_force.borrow();
+        let passwords: Vec<&str> = in_force.milvus.iter().map(config::Secret::expose).collect();
+        let digest = blake3::derive_key(COORDINATOR_ID_CONTEXT, passwords.join("\n").as_bytes());
+        let bits = u64::from_be_bytes(*digest.first_chunk()?) >> (u64::BITS - COORDINATOR_ID_BITS);
+        (!passwords.is_empty()).then_some(bits.cast_signed())
     }
 
     /// Polls the secret files for changes. Never returns.
@@ -80,7 +126,9 @@ impl Keyring {
     }
 
     fn poll(&self) {
-        self.sources.lock().iter_mut().for_each(SecretSource::poll);
+        let mut sources = self.sources.lock();
+        sources.iter_mut().for_each(SecretSource::poll);
+        self.announce(&sources);
     }
 }
 
@@ -112,7 +160,8 @@ impl SecretSource {
         self.last_result = Some(result);
     }
 
-    fn install(&self, secrets: &[config::Secret]) {
+    fn install(&mut self, secrets: &[config::Secret]) {
+        self.installed = secrets.to_vec();
         let texts: Vec<&str> = secrets.iter().map(config::Secret::expose).collect();
         self.targets.iter().for_each(|target| target.replace(&texts));
         let fingerprints: Vec<String> = texts.into_iter().map(fingerprint).collect();

@@ -1,10 +1,11 @@
 //! Connections to other Roost nodes. Each call carries a token that proves knowledge of the cluster's secret.
 
-use std::time::Duration;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use http::HeaderValue;
+use http::{HeaderMap, HeaderValue};
 use roost_raft::host::root_cause;
 use roost_raft::network::SharedSecret;
 use tonic::metadata::AsciiMetadataValue;
@@ -13,7 +14,9 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
+use super::call::Call;
 use super::channel_pool::ChannelPool;
+use super::raft_node::RaftNode;
 use crate::tls::Connector;
 
 /// Metadata key for the proof of the cluster's secret.
@@ -46,6 +49,8 @@ pub struct Peers {
     operator: Option<(&'static str, AsciiMetadataValue)>,
     peer_pool: ChannelPool,
     internal_pool: ChannelPool,
+    /// Set if only the peer link has TLS. Calls for a member's internal listener then go to its peer listener.
+    members: Option<Arc<dyn RaftNode>>,
 }
 
 impl Peers {
@@ -55,6 +60,7 @@ impl Peers {
             operator: None,
             peer_pool: ChannelPool::default(),
             internal_pool: ChannelPool::default(),
+            members: None,
         }
     }
 
@@ -79,6 +85,33 @@ impl Peers {
         Peers { peer_pool: ChannelPool::new(peer), internal_pool: ChannelPool::new(internal), ..self }
     }
 
+    /// Sends all calls between the members of `raft` to their peer listeners, which serve the internal services too.
+    pub fn over_peer_link(self, raft: Arc<dyn RaftNode>) -> Self {
+        Peers { members: Some(raft), ..self }
+    }
+
+    pub fn uses_only_peer_link(&self) -> bool {
+        self.members.is_some()
+    }
+
+    /// Returns the peer address that takes the calls for `member`, if that is an internal listener and must be avoided.
+    pub fn detour(&self, member: MemberAddress<'_>) -> Option<String> {
+        let MemberAddress::Internal(address) = member else { return None };
+        let members = self.members.as_ref()?.members();
+        members.into_iter().find(|member| member.internal == address).map(|member| member.peer)
+    }
+
+    /// Returns what the ingress of an internal listener would add to a call. A peer listener has no ingress.
+    fn stamp(&self, timeout: Duration) -> Option<HeaderMap> {
+        let raft = self.members.as_ref()?;
+        let mut headers = HeaderMap::new();
+        let source = format!("node {}", raft.node_id());
+        Call { request: None, principal: String::new(), source, deadline: Instant::now() + timeout }
+            .write_headers(&mut headers);
+        headers.insert(CLUSTER_KEY, HeaderValue::from_bytes(raft.cluster_id().as_bytes()).ok()?);
+        Some(headers)
+    }
+
     /// Returns the channel to the peer listener at `address` (`host:port`).
     pub fn channel(&self, address: &str) -> Result<Channel, tonic::transport::Error> {
         self.peer_pool.get(address)
@@ -96,10 +129,11 @@ impl Peers {
 
     /// Wraps `channel` for a generated client and adds the proof of the secret to every call.
     pub fn authenticated(&self, channel: Channel) -> InterceptedService<Channel, AuthInterceptor> {
-        InterceptedService::new(
-            channel,
-            AuthInterceptor { secret: self.secret.clone(), operator: self.operator.clone() },
-        )
+        InterceptedService::new(channel, self.interceptor(None))
+    }
+
+    fn interceptor(&self, stamp: Option<HeaderMap>) -> AuthInterceptor {
+        AuthInterceptor { secret: self.secret.clone(), operator: self.operator.clone(), stamp }
     }
 
     /// Makes one call to a member, and returns the response or an error message.
@@ -109,11 +143,13 @@ impl Peers {
         timeout: Duration,
         call: impl FnOnce(InterceptedService<Channel, AuthInterceptor>) -> F,
     ) -> Result<T, String> {
-        let channel = match member {
+        let detour = self.detour(member);
+        let channel = match detour.as_deref().map_or(member, MemberAddress::Peer) {
             MemberAddress::Peer(address) => self.channel(address),
             MemberAddress::Internal(address) => self.internal_channel(address),
         };
-        let channel = self.authenticated(channel.map_err(|error| format!("bad address: {error}"))?);
+        let interceptor = self.interceptor(detour.and_then(|_| self.stamp(timeout)));
+        let channel = InterceptedService::new(channel.map_err(|error| format!("bad address: {error}"))?, interceptor);
         match tokio::time::timeout(timeout, call(channel)).await {
             Ok(Ok(response)) => Ok(response.into_inner()),
             Ok(Err(status)) if status.code() == Code::Unimplemented => {
@@ -130,12 +166,16 @@ impl Peers {
 pub struct AuthInterceptor {
     secret: Option<SharedSecret>,
     operator: Option<(&'static str, AsciiMetadataValue)>,
+    stamp: Option<HeaderMap>,
 }
 
 impl Interceptor for AuthInterceptor {
     fn call(&mut self, mut request: tonic::Request<()>) -> Result<tonic::Request<()>, Status> {
         if let Some(proof) = self.secret.as_ref().and_then(|secret| secret.token().try_into().ok()) {
             request.metadata_mut().insert(SECRET_KEY, proof);
+        }
+        if let Some(stamp) = &self.stamp {
+            request.metadata_mut().as_mut().extend(stamp.clone());
         }
         if let Some((key, operator)) = &self.operator {
             request.metadata_mut().insert(*key, operator.clone());

@@ -1,6 +1,6 @@
 //! Warns about suspicious values: unexpanded variables, template placeholders, stray quotes or whitespace. Roost uses
-//! values literally and running clusters may rely on that, so these are not errors. Warnings never quote the value,
-//! which may be a secret.
+//! values literally, so these are errors only in the secrets that admit callers. Warnings never quote the value, which
+//! may be a secret.
 
 use super::reader::KeyKind;
 use super::tree::Yaml;
@@ -35,7 +35,7 @@ pub fn lint_secret(text: &str) -> Option<&'static str> {
 }
 
 /// With `whole_only`, a `$` without braces is reported only if the whole value is one upper-case variable.
-fn lint_unexpanded(text: &str, whole_only: bool) -> Option<&'static str> {
+pub(super) fn lint_unexpanded(text: &str, whole_only: bool) -> Option<&'static str> {
     let text = unquote(text.trim());
     let is_name = |name: &str| {
         name.starts_with(|first: char| first.is_ascii_alphabetic())

@@ -11,6 +11,7 @@ mod cloud;
 mod compaction;
 mod debounce;
 mod error;
+mod exposure;
 mod fingerprints;
 mod hints;
 mod index;
@@ -61,6 +62,7 @@ pub use cloud::CloudProvider;
 pub use compaction::CompactionConfig;
 pub use debounce::{Debouncer, SECRET_POLL_INTERVAL};
 pub use error::{ConfigError, ConfigProblem};
+pub use exposure::MissingSetting;
 pub use index::{BuildParams, DiskAnnConfig, IndexConfig, ScalarIndexTypes};
 pub use join::LocateError;
 pub use lint::lint_secret;
@@ -75,7 +77,7 @@ pub use query::{QueryConfig, SegmentPolicy};
 pub use quota::{BufferProtection, CallRates, DataRates, QuotaConfig, QuotaRate, WriteProtections};
 pub use schema::is_secret;
 pub use scope::{SettingScope, is_within};
-pub use secrets::{parse_password, read_password, read_secrets};
+pub use secrets::{PUBLISHED_ROOT_PASSWORD, parse_password, read_password, read_secrets};
 pub use sections::{
     AdvertiseConfig, CacheConfig, ClusterConfig, EtcdConfig, ListenConfig, LogConfig, LogFormat, MemberConfig,
     NodeConfig, NodeStorageConfig, RaftConfig, Secret, SecurityConfig, TsoConfig,
@@ -86,7 +88,7 @@ pub use store_location::StoreLocation;
 pub use streaming::StreamingConfig;
 pub use tasks::{StorageFormat, TasksConfig};
 pub use text::{read_text, unquote};
-pub use tls::{LinkKind, LinkSettings, MILVUS_SERVER_NAME, PemFile, TlsConfig, TlsMode};
+pub use tls::{LinkKind, LinkSettings, MILVUS_SERVER_NAME, NODE_SERVER_NAME, PemFile, TlsConfig, TlsMode};
 pub use trace::{TraceConfig, TraceProtocol};
 
 use crate::limits::Limits;

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use super::lint::lint_unexpanded;
 use super::validate::ErrorList;
 use super::{Config, ConfigProblem, Secret, read_text, unquote};
 
@@ -11,6 +12,10 @@ const SECRET_BYTES_MIN: usize = 16;
 const SECRET_BYTES_MAX: usize = 1024;
 /// Rotation needs two secrets. Many more lines suggest that the wrong file was configured.
 const SECRETS_MAX: usize = 8;
+/// The secret that examples of Roost have shown.
+const PUBLISHED_SECRET: &str = "choose-your-own-secret";
+/// Milvus' default for the password of root.
+pub const PUBLISHED_ROOT_PASSWORD: &str = "Milvus";
 
 /// Reads a file with one secret per line, and returns at least one. Errors never quote the content.
 pub fn read_secrets(path: &Path) -> Result<Vec<Secret>, String> {
@@ -61,7 +66,7 @@ fn parse(text: &str) -> Result<Vec<Secret>, String> {
             return Err(format!("line {number} begins a key or a certificate, expected one secret a line"));
         }
         let secret = Secret::new(unquote(line));
-        check_length(&secret).map_err(|reason| format!("line {number} {reason}"))?;
+        check_secret(&secret).map_err(|reason| format!("line {number} {reason}"))?;
         secrets.push(secret);
     }
     match secrets.len() {
@@ -71,19 +76,31 @@ fn parse(text: &str) -> Result<Vec<Secret>, String> {
     }
 }
 
-fn check_length(secret: &Secret) -> Result<(), String> {
+fn check_secret(secret: &Secret) -> Result<(), String> {
+    check_expanded(secret)?;
+    if secret.expose() == PUBLISHED_SECRET {
+        return Err("is that of an example, which everybody knows; generate one with `openssl rand -hex 32`".to_owned());
+    }
     match secret.expose().len() {
         SECRET_BYTES_MIN..=SECRET_BYTES_MAX => Ok(()),
         length => Err(format!("has {length} bytes, expected {SECRET_BYTES_MIN} to {SECRET_BYTES_MAX}")),
     }
 }
 
+/// Whoever has seen the template knows a variable or a placeholder that was left in it.
+fn check_expanded(secret: &Secret) -> Result<(), String> {
+    lint_unexpanded(secret.expose(), true).map_or(Ok(()), |reason| Err(reason.to_owned()))
+}
+
 impl Config {
     pub(super) fn check_secrets(&self, errors: &mut ErrorList) {
         for (key, secret) in [("cluster.secret", &self.cluster.secret), ("milvus.password", &self.milvus.password)] {
-            if let Some(Err(reason)) = secret.as_ref().map(check_length) {
+            if let Some(Err(reason)) = secret.as_ref().map(check_secret) {
                 errors.check(false, key, || reason);
             }
+        }
+        if let Err(reason) = check_expanded(&self.security.default_root_password) {
+            errors.check(false, "security.default_root_password", || reason);
         }
         // An unreadable or empty secret file has already been reported.
         if self.cluster.secret.is_some() || self.cluster.secret_file.is_some() {
@@ -103,15 +120,24 @@ impl Config {
     /// Loads each secret whose `*_file` setting is set. If a file holds several secrets, the first is used.
     pub(super) fn read_secret_files(&mut self) -> Vec<ConfigProblem> {
         let mut problems = self.object_storage.read_key_files();
-        for (key, file, value) in [
+        let sources = [
             ("cluster.secret_file", &self.cluster.secret_file, &mut self.cluster.secret),
             ("milvus.password_file", &self.milvus.password_file, &mut self.milvus.password),
-        ] {
-            match file.as_deref().map(read_secrets) {
-                Some(Ok(secrets)) => *value = secrets.into_iter().next(),
-                Some(Err(reason)) => problems.push(ConfigProblem { key: key.to_owned(), reason }),
-                None => {}
+        ];
+        let [cluster, milvus] = sources.map(|(key, file, value)| match file.as_deref().map(read_secrets) {
+            Some(Ok(secrets)) => {
+                *value = secrets.first().cloned();
+                secrets
             }
+            Some(Err(reason)) => {
+                problems.push(ConfigProblem { key: key.to_owned(), reason });
+                Vec::new()
+            }
+            None => Vec::from_iter(value.clone()),
+        });
+        if milvus.iter().any(|password| cluster.contains(password)) {
+            let reason = "must differ from cluster.secret, because Milvus logs its etcd.auth.password".to_owned();
+            problems.push(ConfigProblem { key: "milvus.password".to_owned(), reason });
         }
         match self.security.default_root_password_file.as_deref().map(read_password) {
             Some(Ok(password)) => self.security.default_root_password = password,

@@ -39,8 +39,10 @@ pub struct ClusterConfig {
     /// A file with one secret per line; overrides `secret`. The first secret is sent, and all are accepted.
     pub secret_file: Option<PathBuf>,
     /// Networks from which Milvus processes, which cannot send the secret, may call the coordinator services once they
-    /// have authenticated to the etcd API from the same IP. Roost's own services always require the secret.
+    /// have sent `milvus.password` to the etcd API from the same IP. Roost's own services always require the secret.
     pub trusted_networks: Vec<IpNetwork>,
+    /// Networks from which tools such as milvus-backup may pause and resume garbage collection without a credential.
+    pub gc_pause_networks: Vec<IpNetwork>,
     /// The voters of a new cluster. A node with an empty disk that is not listed waits until it is added.
     pub initial_members: Vec<MemberConfig>,
     /// The peer addresses that a node with an empty disk contacts to join or bootstrap its cluster.
@@ -56,6 +58,7 @@ impl Default for ClusterConfig {
             secret: None,
             secret_file: None,
             trusted_networks: Vec::new(),
+            gc_pause_networks: Vec::new(),
             initial_members: Vec::new(),
             join: Vec::new(),
             replace_after_ms: 60_000,
@@ -273,9 +276,13 @@ pub struct SecurityConfig {
     pub public_privileges_enabled: bool,
     /// The base-2 logarithm of bcrypt's rounds for new passwords.
     pub bcrypt_cost: u32,
-    /// Requires the cluster secret even from loopback and trusted networks. Defaults to true, except in a cluster
-    /// upgraded from a release that did not require it.
-    pub strict: Option<bool>,
+    /// Whether a Milvus process must call its coordinator from the address from which it logs in at the etcd API.
+    pub strict: bool,
+    /// Every caller of `/management` needs a credential, and the password of root is one.
+    pub admin_auth_enabled: bool,
+    /// Whether other machines can reach a listener that asks for the password of root.
+    #[serde(skip)]
+    pub refuses_published_password: bool,
     /// Overrides the members of the built-in privilege groups.
     pub privilege_groups: super::PrivilegeGroups,
 }
@@ -284,13 +291,15 @@ impl Default for SecurityConfig {
     fn default() -> Self {
         Self {
             authorization_enabled: false,
-            default_root_password: Secret::new("Milvus"),
+            default_root_password: Secret::new(super::PUBLISHED_ROOT_PASSWORD),
             default_root_password_file: None,
             super_users: Vec::new(),
             root_should_bind_role: false,
             public_privileges_enabled: true,
             bcrypt_cost: 10,
-            strict: None,
+            strict: true,
+            admin_auth_enabled: false,
+            refuses_published_password: false,
             privilege_groups: super::PrivilegeGroups::default(),
         }
     }

@@ -11,8 +11,8 @@ use super::schema::SECRETS;
 use super::tree::Yaml;
 use super::variables::ENV_PREFIX;
 use super::{
-    ClusterNames, Config, ConfigError, ConfigProblem, HostPort, ListenConfig, RawSetting, RoostdArgs, Secret,
-    ValueOrigin, is_secret, log_level,
+    ClusterNames, Config, ConfigError, ConfigProblem, HostPort, ListenConfig, MissingSetting, RawSetting, RoostdArgs,
+    Secret, ValueOrigin, is_secret, log_level,
 };
 
 /// A lower `gc_missing_tolerance_ms` gets a warning: GC could delete files that a node has not reported yet, and the
@@ -33,7 +33,7 @@ const LOCATION_KEYS: [&str; 7] = [
 pub struct ConfigSources {
     base: Config,
     /// Problems in a configuration passed to `from_config`. They are the caller's choice and are not reported.
-    tolerated: Vec<ConfigProblem>,
+    tolerated: Option<Vec<ConfigProblem>>,
     milvus: MilvusConfig,
     /// The settings imported from Milvus' configuration, if one was read.
     imported: Option<Layers>,
@@ -84,14 +84,7 @@ impl ConfigSources {
             milvus = MilvusConfig::read(path, environment)?;
             imported = Some(Layers::from_milvus(milvus.settings()));
         }
-        Ok(ConfigSources {
-            base,
-            tolerated: Vec::new(),
-            milvus,
-            imported,
-            local,
-            dev: args.dev.then(DevDefaults::random),
-        })
+        Ok(ConfigSources { base, tolerated: None, milvus, imported, local, dev: args.dev.then(DevDefaults::random) })
     }
 
     /// Reads all files, and the environment of this process.
@@ -117,7 +110,7 @@ impl ConfigSources {
         normalized.normalize();
         ConfigSources {
             base: config,
-            tolerated: normalized.validate(),
+            tolerated: Some(normalized.validate()),
             milvus: MilvusConfig::default(),
             imported: None,
             local: Layers::default(),
@@ -138,21 +131,15 @@ impl ConfigSources {
     /// Merges and validates all layers. Does no I/O, so the same overrides always give the same result.
     pub fn resolve(&self, overrides: &ConfigOverrides) -> Result<ResolvedConfig, ConfigError> {
         let mut layers = self.layers(overrides);
-        let mut config = layers.apply(&self.base)?;
-        config.apply_join_listeners(&layers);
-        let ttl = layers.entries.get("compaction.default_ttl_ms").filter(|_| config.compaction.default_ttl_ms > 0);
-        config.compaction.ttl_from_milvus_2_6 =
-            ttl.is_some_and(|entry| matches!(entry.location.origin, ValueOrigin::Milvus { .. }));
-        if let Some(dev) = &self.dev {
-            dev.apply(&mut config);
-        } else if self.imported.is_some() {
-            apply_milvus_defaults(&mut config, &layers);
-        }
+        let mut config = self.merge(&layers)?;
         let mut warnings = config.normalize();
         warnings.extend(self.lint(&config));
         warnings.extend(layers.lint().chain(lint_cluster_name(&config)));
         let mut problems = config.validate();
-        problems.retain(|problem| !self.tolerated.contains(problem));
+        match &self.tolerated {
+            Some(tolerated) => problems.retain(|problem| !tolerated.contains(problem)),
+            None => problems.extend(config.check_exposure(&self.local)),
+        }
         problems.extend(check_scheme(&config, &layers));
         problems.extend(self.check_mtls_bypass());
         layers.report(problems, warnings);
@@ -162,6 +149,31 @@ impl ConfigSources {
         let conflicts = self.conflicts(&config, &layers)?;
         let origins = self.origins(&config, &layers);
         Ok(ResolvedConfig { config, origins, warnings: [layers.warnings, conflicts].concat() })
+    }
+
+    /// Applies the layers, and the defaults that depend on other settings.
+    fn merge(&self, layers: &Layers) -> Result<Config, ConfigError> {
+        let mut config = layers.apply(&self.base)?;
+        config.apply_join_listeners(layers);
+        let ttl = layers.entries.get("compaction.default_ttl_ms").filter(|_| config.compaction.default_ttl_ms > 0);
+        config.compaction.ttl_from_milvus_2_6 =
+            ttl.is_some_and(|entry| matches!(entry.location.origin, ValueOrigin::Milvus { .. }));
+        if let Some(dev) = &self.dev {
+            dev.apply(&mut config);
+        } else if self.imported.is_some() {
+            apply_milvus_defaults(&mut config, layers);
+        }
+        if self.imported.is_some() {
+            config.tls.allow_only_with_certificate();
+        }
+        config.close_by_default();
+        Ok(config)
+    }
+
+    /// Returns the settings that the node needs to listen beyond loopback, and that no source has.
+    pub fn missing_settings(&self) -> Vec<MissingSetting> {
+        let merged = self.merge(&self.layers(&ConfigOverrides::default()));
+        merged.map(|config| config.missing_settings(&self.local)).unwrap_or_default()
     }
 
     /// Returns where the node's own file, variables or flags set a key, even if the configuration is invalid.

@@ -1,6 +1,7 @@
 //! Tests of layering, defaults and each validation error. The environment is passed in, so the real one is untouched.
 
 mod damaged;
+mod exposure;
 mod forms;
 mod messages;
 mod sources;
@@ -145,7 +146,9 @@ fn dev_is_one_complete_node_on_loopback() {
 fn dev_obeys_flags_and_advertises_loopback_for_a_wildcard() {
     let args =
         RoostdArgs::try_parse_from(["roostd", "--dev", "--listen-client", "0.0.0.0:5", "--listen-peer", "0.0.0.0:6"]);
-    let config = Config::resolve(&args.unwrap(), &environment(&[("ROOST_LISTEN_HTTP", "127.0.0.1:8")])).unwrap();
+    let open = [("ROOST_SECURITY_AUTHORIZATION_ENABLED", "false"), ("ROOST_TLS_MODE", "off")];
+    let variables = environment(&[("ROOST_LISTEN_HTTP", "127.0.0.1:8"), open[0], open[1]]);
+    let config = Config::resolve(&args.unwrap(), &variables).unwrap();
     assert_eq!((config.listen.client.port(), config.listen.http.port()), (5, 8));
     assert_eq!(config.cluster.initial_members[0].client.as_str(), "127.0.0.1:5");
     assert_eq!(config.cluster.initial_members[0].peer.as_str(), "127.0.0.1:6");

@@ -24,8 +24,8 @@ pub enum TlsMode {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TlsConfig {
-    /// Defaults to `require` for a listener that is configured to verify clients, `allow` for a client or internal
-    /// listener that has a certificate, and `off` otherwise.
+    /// Defaults to `require` for a listener that is configured to verify clients. Otherwise a listener needs a mode
+    /// beyond loopback. On loopback it is `allow` for a client or internal listener with a certificate, or else `off`.
     pub mode: Option<TlsMode>,
     /// The node's certificate, followed by the intermediate certificates.
     pub certificate: Option<PathBuf>,
@@ -59,9 +59,9 @@ pub struct TlsSection {
     pub server_name: Option<String>,
 }
 
-/// Declares a section with the mode, the files, and only these further keys of [`TlsSection`].
+/// Declares a section with the mode, the files, these further keys of [`TlsSection`], and any keys of its own.
 macro_rules! section {
-    ($name:ident { $($key:ident: $type:ty),* }) => {
+    ($name:ident { $($key:ident: $type:ty),* } $(and $own:ident: $own_type:ty)?) => {
         #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
         #[serde(default, deny_unknown_fields)]
         pub struct $name {
@@ -69,12 +69,13 @@ macro_rules! section {
             pub certificate: Option<PathBuf>,
             pub key: Option<PathBuf>,
             pub authority: Option<PathBuf>,
-            $(pub $key: $type),*
+            $(pub $key: $type,)*
+            $(pub $own: $own_type,)?
         }
 
         impl $name {
             fn to_section(&self) -> TlsSection {
-                let $name { mode, certificate, key, authority, $($key),* } = self.clone();
+                let $name { mode, certificate, key, authority, $($key,)* $($own: _)? } = self.clone();
                 TlsSection { mode, certificate, key, authority, $($key),*, ..TlsSection::default() }
             }
         }
@@ -82,7 +83,7 @@ macro_rules! section {
 }
 
 section!(ListenerTls { verify_clients: bool, allowed_names: Vec<String> });
-section!(PeerTls { allowed_names: Vec<String>, server_name: Option<String> });
+section!(PeerTls { allowed_names: Vec<String>, server_name: Option<String> } and from_secret: Option<bool>);
 section!(CallTls { server_name: Option<String> });
 
 /// A kind of connection. Each kind has its own subsection in [`TlsConfig`].
@@ -131,6 +132,8 @@ pub struct PemFile {
 pub struct LinkSettings {
     pub kind: LinkKind,
     pub mode: TlsMode,
+    /// Whether the certificate is derived from the cluster secret. The link then has no files.
+    pub from_secret: bool,
     /// The certificate and its key.
     pub identity: Option<[PemFile; 2]>,
     pub ca: Option<PemFile>,
@@ -152,8 +155,25 @@ impl LinkSettings {
 /// Milvus' default `internaltls.sni`. Milvus processes register by IP address, which their certificates rarely contain.
 pub const MILVUS_SERVER_NAME: &str = "localhost";
 
+/// The name in the certificates of nodes, and of nobody else.
+pub const NODE_SERVER_NAME: &str = "roost-node";
+
 impl TlsConfig {
     pub fn link_settings(&self, kind: LinkKind) -> LinkSettings {
+        if kind == LinkKind::Peer
+            && let Some(mode) = self.mode_with_secret()
+        {
+            return LinkSettings {
+                kind,
+                mode,
+                from_secret: true,
+                identity: None,
+                ca: None,
+                verify_clients: true,
+                allowed_names: Vec::new(),
+                server_name: Some(NODE_SERVER_NAME.to_owned()),
+            };
+        }
         let section = self.section(kind);
         let file = |name: &str, specific: &Option<PathBuf>, shared: &Option<PathBuf>| match specific {
             Some(path) => Some(PemFile { path: path.clone(), setting: format!("tls.{}.{name}", kind.name()) }),
@@ -172,11 +192,42 @@ impl TlsConfig {
         LinkSettings {
             kind,
             mode: section.mode.or(self.mode).unwrap_or(default_mode),
+            from_secret: false,
             identity,
             ca: file("authority", &section.authority, &self.authority),
             verify_clients: verifies || kind == LinkKind::Peer,
             allowed_names: section.allowed_names,
             server_name: section.server_name.or(default_name),
+        }
+    }
+
+    /// Returns the mode of the peer link if its certificate is derived from the cluster secret.
+    fn mode_with_secret(&self) -> Option<TlsMode> {
+        let has_certificate = self.peer.certificate.is_some() || self.certificate.is_some();
+        match self.peer.from_secret {
+            Some(true) => Some(self.peer.mode.unwrap_or(TlsMode::Require)),
+            None if !has_certificate => self.peer.mode.or(self.mode),
+            _ => None,
+        }
+    }
+
+    /// Whether the peer link requires TLS only by default. It must then tolerate members that cannot derive it.
+    pub fn is_peer_mode_automatic(&self) -> bool {
+        self.peer.from_secret == Some(true) && self.peer.mode.is_none()
+    }
+
+    /// Whether the settings say which mode a link has.
+    pub(super) fn has_mode(&self, kind: LinkKind) -> bool {
+        self.mode.or(self.section(kind).mode).is_some() || self.link_settings(kind).mode == TlsMode::Require
+    }
+
+    /// With Milvus' configuration, `allow` offers Milvus' certificate, which exists only if Milvus uses TLS.
+    pub(super) fn allow_only_with_certificate(&mut self) {
+        let TlsConfig { client, internal, certificate: shared, .. } = self;
+        for (mode, own) in [(&mut client.mode, &client.certificate), (&mut internal.mode, &internal.certificate)] {
+            if *mode == Some(TlsMode::Allow) && own.is_none() && shared.is_none() {
+                *mode = Some(TlsMode::Off);
+            }
         }
     }
 
@@ -200,8 +251,9 @@ impl TlsConfig {
     }
 
     fn check_required(&self, file: &str, is_missing: impl Fn(&LinkSettings) -> bool, errors: &mut ErrorList) {
-        let missing = LinkKind::ALL.into_iter().filter(|kind| is_missing(&self.link_settings(*kind)));
-        let names: Vec<&str> = missing.map(LinkKind::name).collect();
+        let links = LinkKind::ALL.into_iter().map(|kind| self.link_settings(kind));
+        let missing = links.filter(|link| !link.from_secret && is_missing(link));
+        let names: Vec<&str> = missing.map(|link| link.kind.name()).collect();
         errors.check(names.is_empty(), format!("tls.{file}"), || {
             format!("must be set for TLS of {}; `roostctl cert create` makes the files", names.join(", "))
         });

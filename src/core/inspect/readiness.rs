@@ -11,7 +11,7 @@ use tonic::Request;
 
 use crate::cluster::peers::{MemberAddress, Peers};
 use crate::cluster::raft_node::RaftNode;
-use crate::config::{LiveConfig, SecurityConfig};
+use crate::config::LiveConfig;
 use crate::pb::common::{self, StateCode};
 use crate::pb::milvus::{CheckHealthRequest, CheckHealthResponse, ComponentInfo, ComponentStates};
 use crate::pb::rootcoord::root_coord_client::RootCoordClient;
@@ -48,7 +48,7 @@ pub struct NodeHealth {
     first_probe_pending: AtomicBool,
     /// The result of [`NodeHealth::is_detached`] at the last probe.
     detached: watch::Sender<bool>,
-    /// Set while authorization is enabled and the user `root` has not yet appeared in this node's tables.
+    /// Set until the user `root` has appeared in this node's tables.
     lacks_root: AtomicBool,
 }
 
@@ -58,13 +58,7 @@ fn publish(flag: &watch::Sender<bool>, value: bool) {
 }
 
 impl NodeHealth {
-    pub fn new(
-        raft: Arc<dyn RaftNode>,
-        peers: Arc<Peers>,
-        config: LiveConfig,
-        loads: Arc<NodeLoads>,
-        security: &SecurityConfig,
-    ) -> Arc<Self> {
+    pub fn new(raft: Arc<dyn RaftNode>, peers: Arc<Peers>, config: LiveConfig, loads: Arc<NodeLoads>) -> Arc<Self> {
         Arc::new(NodeHealth {
             raft,
             peers,
@@ -77,7 +71,7 @@ impl NodeHealth {
             leaderless: watch::Sender::new(false),
             first_probe_pending: AtomicBool::new(false),
             detached: watch::Sender::new(false),
-            lacks_root: AtomicBool::new(security.authorization_enabled),
+            lacks_root: AtomicBool::new(true),
         })
     }
 
@@ -86,7 +80,7 @@ impl NodeHealth {
         self.first_probe_pending.store(true, Ordering::Release);
     }
 
-    /// Returns whether authorization is enabled but `root` does not exist yet. The leader of a new cluster creates it.
+    /// Returns whether `root`, whom logins and grants need, does not exist yet. The leader of a new cluster creates it.
     fn lacks_root(&self) -> bool {
         if !self.lacks_root.load(Ordering::Relaxed) {
             return false;
@@ -186,7 +180,7 @@ impl NodeHealth {
         } else if self.first_probe_pending.load(Ordering::Acquire) {
             reasons.push("no leader has confirmed a read since the start".to_owned());
         } else if self.lacks_root() && self.migration_progress().is_none() {
-            reasons.push("the user root is being created, so no client can log in yet".to_owned());
+            reasons.push("the user root is being created, so logins and grants would fail".to_owned());
         }
         reasons
     }

@@ -10,6 +10,7 @@ use prost::Message;
 
 use crate::MILVUS_VERSION;
 use crate::cluster::call_error::CallError;
+use crate::cluster::keyring::Keyring;
 use crate::cluster::leader::Leader;
 use crate::cluster::lessor::Lessor;
 use crate::cluster::raft_node::ClusterMember;
@@ -77,12 +78,23 @@ pub(super) struct Publisher {
     foreign_prefix: Option<String>,
     /// Published instead of this node's hostname, because Milvus' 200 ms connect timeout includes the DNS lookup.
     ip: Option<IpAddr>,
+    /// Set if Milvus' processes prove themselves with the coordinator's server id.
+    keyring: Option<Arc<Keyring>>,
 }
 
 impl Publisher {
     pub fn new(lessor: Arc<Lessor>, root: &str, mode: PublishMode, ip: Option<IpAddr>) -> Self {
         let foreign_prefix = (mode == PublishMode::UnlessTaken).then(|| format!("{root}/{FOREIGN_CATALOG_PREFIX}"));
-        Publisher { lessor, prefix: session_prefix(root), foreign_prefix, ip }
+        Publisher { lessor, prefix: session_prefix(root), foreign_prefix, ip, keyring: None }
+    }
+
+    /// Publishes [`Keyring::coordinator_id`] in place of the next server id.
+    pub fn with_secret_id(self, keyring: Option<Arc<Keyring>>) -> Self {
+        Publisher { keyring, ..self }
+    }
+
+    fn secret_id(&self) -> Option<i64> {
+        self.keyring.as_ref()?.coordinator_id()
     }
 
     /// Fails if another Milvus stores its catalog under the root.
@@ -151,10 +163,13 @@ impl Publisher {
             return Ok(false);
         }
         let address = self.local_address(leader)?;
+        let secret_id = self.secret_id();
+        let is_current =
+            |session: SessionValue| session.address == address && secret_id.is_none_or(|id| id == session.server_id);
         let view = leader.view()?;
         for role in COORDINATORS {
             let row = keyspace::get(view.as_ref(), &self.key(role))?;
-            if row.is_none_or(|row| row.lease != lease || parse_session(&row).address != address) {
+            if row.is_none_or(|row| row.lease != lease || !is_current(parse_session(&row))) {
                 return Ok(false);
             }
         }
@@ -203,7 +218,7 @@ impl Publisher {
         let grant = KeyspaceCommand::GrantLease { id: lease, ttl_s: PUBLISHED_TTL_S };
         self.propose(leader, grant).await?;
         let mut success = Vec::new();
-        let server_id = existing_id.unwrap_or(next);
+        let server_id = self.secret_id().or(existing_id).unwrap_or(next);
         if existing_id.is_none() {
             let value = next.saturating_add(1).to_string().into_bytes();
             success.push(put(PutRequest { key: counter, value, ..PutRequest::default() }));

@@ -1,13 +1,15 @@
 //! Rejects calls that are addressed to another coordinator. Milvus' processes send the cluster name and the
 //! coordinator's server id with each call. A mismatch means a stale address or a wrong configuration. The caller
-//! receives the error that Milvus would return, and then rediscovers the coordinator. Calls without these headers are
-//! served.
+//! receives the error that Milvus would return, and then rediscovers the coordinator. A caller that has
+//! only a trusted address must send the id, which other programs at that address do not know. Milvus' streaming client
+//! sends none, so its services cannot ask for it.
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::{Duration, Instant};
 
 use http::{HeaderMap, Request};
+use parking_lot::Mutex;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
@@ -15,7 +17,7 @@ use super::StrayCallers;
 use super::streaming_error::streaming_status;
 use crate::cluster::raft_node::RaftNode;
 use crate::pb::streaming::StreamingCode;
-use crate::rpc::{Dispatch, HttpService, Middleware};
+use crate::rpc::{AuthProof, Dispatch, HttpService, Middleware};
 use crate::state::keyspace;
 use crate::state::worker::{SessionValue, session_prefix};
 
@@ -23,6 +25,8 @@ const CLUSTER_HEADER: &str = "cluster";
 const SERVER_ID_HEADER: &str = "serverid";
 /// Path prefix of the streaming services, which use their own error format.
 const STREAMING_PREFIX: &str = "/milvus.proto.streaming.";
+/// How long a replaced id may still be accepted.
+const ID_CACHE_TTL: Duration = Duration::from_secs(1);
 
 /// The layer of the internal listener that checks which coordinator a call is meant for.
 #[derive(Clone)]
@@ -35,22 +39,30 @@ struct Identity {
     raft: Arc<dyn RaftNode>,
     /// The key under which the coordinator's server id is published.
     key: Vec<u8>,
-    /// The id last read from the key, or 0 if there was none.
-    id: AtomicI64,
+    /// The id last found under the key, and when.
+    id: Mutex<Option<(i64, Instant)>>,
     strays: Arc<StrayCallers>,
+}
+
+/// What a call's server id is checked for. Only with `IfSent` may an error reveal the right one.
+#[derive(Clone, Copy, PartialEq)]
+enum IdCheck {
+    Skip,
+    IfSent,
+    Require,
 }
 
 impl TargetCheckLayer {
     /// `cluster` is the name that Milvus' processes use for the cluster, and `root` is Milvus' etcd.rootPath.
     pub fn new(raft: Arc<dyn RaftNode>, cluster: String, root: &str, strays: Arc<StrayCallers>) -> Self {
         let key = format!("{}mixcoord", session_prefix(root)).into_bytes();
-        TargetCheckLayer { identity: Arc::new(Identity { cluster, raft, key, id: AtomicI64::new(0), strays }) }
+        TargetCheckLayer { identity: Arc::new(Identity { cluster, raft, key, id: Mutex::default(), strays }) }
     }
 }
 
 impl Identity {
     /// Returns an error message if the call is addressed to another coordinator.
-    fn find_mismatch(&self, headers: &HeaderMap) -> Option<String> {
+    fn find_mismatch(&self, headers: &HeaderMap, check: IdCheck) -> Option<String> {
         let header = |key: &str| headers.get(key).and_then(|value| value.to_str().ok()).filter(|text| !text.is_empty());
         if let Some(cluster) = header(CLUSTER_HEADER).filter(|cluster| *cluster != self.cluster) {
             self.strays.clusters.record(cluster);
@@ -58,14 +70,26 @@ impl Identity {
             let advice = "Roost's milvus.cluster_name must be the same as msgChannel.chanNamePrefix.cluster";
             return Some(format!("{advice}: cross cluster routing[expectCluster={cluster}][actualCluster={actual}]"));
         }
-        let expected: i64 = header(SERVER_ID_HEADER)?.parse().ok()?;
-        if expected == self.id.load(Ordering::Relaxed) {
-            return None;
+        let sent: Option<i64> = header(SERVER_ID_HEADER).and_then(|id| id.parse().ok());
+        if check == IdCheck::Require {
+            // Milvus recognises the error by its text, and then reads the id again.
+            let is_right = sent.is_some_and(|sent| self.current_id(sent) == Some(sent));
+            return (!is_right).then(|| "node not match[the call lacks the coordinator's server id]".to_owned());
         }
-        // The cached id may be stale, so reread it. Read errors can be ignored here, because they stop the node.
-        let actual = self.published_id().ok()??;
-        self.id.store(actual, Ordering::Relaxed);
+        let expected = sent.filter(|_| check == IdCheck::IfSent)?;
+        let actual = self.current_id(expected)?;
         (expected != actual).then(|| format!("node not match[expectedNodeID={expected}][actualNodeID={actual}]"))
+    }
+
+    /// Reads the key only if the cached id is old, or is not the `expected` one.
+    fn current_id(&self, expected: i64) -> Option<i64> {
+        if self.id.lock().is_some_and(|(id, read_at)| id == expected && read_at.elapsed() < ID_CACHE_TTL) {
+            return Some(expected);
+        }
+        // Read errors can be ignored here, because they stop the node.
+        let id = self.published_id().ok()??;
+        *self.id.lock() = Some((id, Instant::now()));
+        Some(id)
     }
 
     fn published_id(&self) -> io::Result<Option<i64>> {
@@ -77,16 +101,23 @@ impl Identity {
 
 impl Middleware for TargetCheckLayer {
     fn handle(&self, _inner: &impl HttpService, request: Request<Body>) -> Dispatch {
-        let Some(reason) = self.identity.find_mismatch(request.headers()) else {
+        let is_streaming = request.uri().path().starts_with(STREAMING_PREFIX);
+        let check = match request.extensions().get() {
+            Some(AuthProof::Address) if is_streaming => IdCheck::Skip,
+            Some(AuthProof::Address) => IdCheck::Require,
+            _ => IdCheck::IfSent,
+        };
+        let Some(reason) = self.identity.find_mismatch(request.headers(), check) else {
             // Only Milvus' processes name the cluster.
             if request.headers().contains_key(CLUSTER_HEADER) {
                 self.identity.strays.metadata.record(request.headers());
             }
             return Dispatch::Pass(request);
         };
-        let status = match request.uri().path().starts_with(STREAMING_PREFIX) {
-            true => streaming_status(StreamingCode::IgnoredOperation, reason),
-            false => Status::new(Code::Unknown, reason),
+        let status = if is_streaming {
+            streaming_status(StreamingCode::IgnoredOperation, reason)
+        } else {
+            Status::new(Code::Unknown, reason)
         };
         Dispatch::Respond(Box::pin(std::future::ready(status.into_http())))
     }
@@ -114,7 +145,7 @@ mod tests {
         let layer = TargetCheckLayer::new(raft, "by-dev".to_owned(), "by-dev", Arc::default());
         let mismatch = |pairs: &[(&'static str, &str)]| {
             let headers = pairs.iter().map(|(key, value)| (http::HeaderName::from_static(key), value.parse().unwrap()));
-            layer.identity.find_mismatch(&headers.collect())
+            layer.identity.find_mismatch(&headers.collect(), IdCheck::IfSent)
         };
         assert_eq!(mismatch(&[]), None);
         assert_eq!(mismatch(&[("cluster", "by-dev"), ("serverid", "7")]), None, "no id is published");

@@ -14,6 +14,7 @@ use super::proxy::SessionPrefix;
 use super::publish::{PublishMode, Publisher};
 use super::{VersionGate, untested_version, wal_kind};
 use crate::cluster::call_error::CallError;
+use crate::cluster::keyring::Keyring;
 use crate::cluster::leader::{Leader, LeaderTask};
 use crate::cluster::lessor::Lessor;
 use crate::cluster::loads::WorkerLoads;
@@ -44,10 +45,14 @@ impl SessionTask {
         ip: Option<IpAddr>,
         versions: VersionGate,
         config: LiveConfig,
+        keyring: Arc<Keyring>,
     ) -> Arc<Self> {
+        let keyring = config.get().internal_needs_secret().then_some(keyring);
         let publisher = match mode {
             PublishMode::Never => None,
-            PublishMode::UnlessTaken | PublishMode::Always => Some(Publisher::new(lessor, root, mode, ip)),
+            PublishMode::UnlessTaken | PublishMode::Always => {
+                Some(Publisher::new(lessor, root, mode, ip).with_secret_id(keyring))
+            }
         };
         Arc::new(SessionTask { loads, root: root.to_owned(), versions, config, publisher })
     }

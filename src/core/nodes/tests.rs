@@ -61,6 +61,7 @@ async fn fixture_on(raft: Arc<SoloRaftNode>, publish: PublishMode, settings: Mil
         None,
         versions,
         crate::config::LiveConfig::new(Default::default()),
+        crate::cluster::keyring::Keyring::from_config(&Default::default()),
     );
     clock.mark_verified(1);
     raft.lead(1);

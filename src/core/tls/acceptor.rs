@@ -3,6 +3,7 @@
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use prometheus_client::metrics::gauge::Gauge;
@@ -31,7 +32,7 @@ const FAILURE_LOG_PERIOD: Duration = Duration::from_secs(60);
 /// Accepts the TLS and, if allowed, plaintext connections of one listener.
 pub struct MaybeTlsAcceptor {
     kind: LinkKind,
-    is_required: bool,
+    is_required: AtomicBool,
     identity: Arc<Identity>,
     /// `None` if clients need no certificate.
     client_cas: Option<Arc<CaBundle>>,
@@ -62,13 +63,17 @@ impl MaybeTlsAcceptor {
         let ca_bundle = ca_bundle.ok_or(TlsError::Unset("tls.authority"));
         Ok(Some(Arc::new(MaybeTlsAcceptor {
             kind: settings.kind,
-            is_required: settings.mode == TlsMode::Require,
+            is_required: AtomicBool::new(settings.mode == TlsMode::Require),
             identity: identity.ok_or(TlsError::Unset("tls.certificate"))?,
             client_cas: settings.verify_clients.then_some(ca_bundle).transpose()?,
             allowed_names: settings.allowed_names.iter().map(|name| server_name(name)).collect::<Result<_, _>>()?,
             log_throttle: LogThrottle::new(FAILURE_LOG_PERIOD, 1, LOGGED_FAILURES_MAX),
             plain_connections: plain.get_or_create_owned(&[("listener", settings.kind.name())]),
         })))
+    }
+
+    pub(super) fn set_required(&self, is_required: bool) {
+        self.is_required.store(is_required, Ordering::Relaxed);
     }
 
     /// Performs the handshake if the client starts one, and logs a rejection. The caller must apply a timeout.
@@ -99,7 +104,7 @@ impl MaybeTlsAcceptor {
         if first == [TLS_HANDSHAKE_BYTE] {
             return self.handshake(socket).await;
         }
-        if !self.is_required {
+        if !self.is_required.load(Ordering::Relaxed) {
             return Ok(MaybeTlsStream::Plain(socket));
         }
         // Unread bytes would turn the close into a TCP reset, which may overtake the response.

@@ -45,7 +45,11 @@ impl CaBundle {
         parse: fn(&[Pem; 1]) -> Result<TrustStore, TlsError>,
     ) -> Result<Arc<Self>, TlsError> {
         let setting = file.setting.clone();
-        Ok(Arc::new(CaBundle { setting, source: TrustSource::File(Reloadable::load("CA", [file], parse)?) }))
+        Ok(Self::from_store(&setting, Reloadable::load("CA", [file], parse)?))
+    }
+
+    pub(super) fn from_store(setting: &str, store: Arc<Reloadable<TrustStore, 1>>) -> Arc<Self> {
+        Arc::new(CaBundle { setting: setting.to_owned(), source: TrustSource::File(store) })
     }
 
     pub(super) fn current(&self) -> Arc<TrustStore> {

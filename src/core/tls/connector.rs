@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use http::Uri;
@@ -36,7 +37,8 @@ pub struct Connector(Option<TlsClient>);
 
 #[derive(Clone)]
 struct TlsClient {
-    is_required: bool,
+    /// Shared by all clones.
+    is_required: Arc<AtomicBool>,
     ca_bundle: Arc<CaBundle>,
     /// The client certificate, for servers that request one.
     identity: Option<Arc<Identity>>,
@@ -50,7 +52,7 @@ impl Connector {
     /// Requires TLS. `identity` is the caller's certificate and its key.
     pub fn new(ca_file: PemFile, identity: Option<[PemFile; 2]>, name: Option<&str>) -> Result<Self, TlsError> {
         Ok(Connector(Some(TlsClient {
-            is_required: true,
+            is_required: Arc::new(true.into()),
             ca_bundle: CaBundle::from_file(ca_file)?,
             identity: identity.map(identity::load).transpose()?,
             server_name: name.map(server_name).transpose()?,
@@ -62,7 +64,7 @@ impl Connector {
     /// Requires TLS, and presents no client certificate.
     pub fn trusting(ca_bundle: Arc<CaBundle>) -> Self {
         Connector(Some(TlsClient {
-            is_required: true,
+            is_required: Arc::new(true.into()),
             ca_bundle,
             identity: None,
             server_name: None,
@@ -80,13 +82,17 @@ impl Connector {
             return Ok(Connector(None));
         }
         Ok(Connector(Some(TlsClient {
-            is_required: settings.mode == TlsMode::Require,
+            is_required: Arc::new(AtomicBool::new(settings.mode == TlsMode::Require)),
             ca_bundle: ca_bundle.ok_or(TlsError::Unset("tls.authority"))?,
             identity,
             server_name: settings.server_name.as_deref().map(server_name).transpose()?,
             protocol: HTTP2,
             is_for_raft: false,
         })))
+    }
+
+    pub(super) fn set_required(&self, is_required: bool) {
+        self.0.iter().for_each(|client| client.is_required.store(is_required, Ordering::Relaxed));
     }
 
     pub fn is_plain(&self) -> bool {
@@ -112,8 +118,9 @@ impl Connector {
         let connecting = async {
             let socket = open(address.to_owned()).await?;
             let Some(client) = &self.0 else { return Ok(MaybeTlsStream::Plain(socket)) };
+            let is_required = client.is_required.load(Ordering::Relaxed);
             let mut result = client.handshake(address, socket).await;
-            if !client.is_required && result.as_ref().is_err_and(is_disconnect) {
+            if !is_required && result.as_ref().is_err_and(is_disconnect) {
                 // Retry before falling back: a TLS server also disconnects while it starts or stops, and a plaintext
                 // connection could then last for weeks.
                 result = client.handshake(address, open(address.to_owned()).await?).await;
@@ -121,7 +128,7 @@ impl Connector {
             match result {
                 Ok(stream) => Ok(stream),
                 Err(error) if !is_plaintext_server(&error) => Err(handshake_error(&client.explain(&error))),
-                Err(_) if client.is_required => Err(handshake_error("the server does not answer with TLS")),
+                Err(_) if is_required => Err(handshake_error("the server does not answer with TLS")),
                 Err(_) => open(address.to_owned()).await.map(MaybeTlsStream::Plain),
             }
         };

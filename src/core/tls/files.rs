@@ -26,40 +26,56 @@ pub enum TlsError {
     Unset(&'static str),
     #[error("`{0}` is neither a host name nor an IP address")]
     Name(String),
+    #[error("cannot derive a certificate from cluster.secret: {0}")]
+    Derivation(String),
 }
 
 type Parse<T, const N: usize> = fn(&[Pem; N]) -> Result<T, TlsError>;
 
 /// The last valid value parsed from some files. Changes are detected by content, because a copy may preserve the mtime.
 pub(super) struct Reloadable<T, const N: usize> {
+    /// `None` for a value that does not come from files.
+    source: Option<Source<T, N>>,
+    value: ArcSwap<T>,
+}
+
+struct Source<T, const N: usize> {
     label: &'static str,
     parse: Parse<T, N>,
     last_read: Mutex<[Pem; N]>,
-    value: ArcSwap<T>,
 }
 
 impl<T, const N: usize> Reloadable<T, N> {
     pub(super) fn load(label: &'static str, files: [PemFile; N], parse: Parse<T, N>) -> Result<Arc<Self>, TlsError> {
         let contents = files.each_ref().map(Pem::read);
         let value = ArcSwap::from_pointee(parse(&contents)?);
-        Ok(Arc::new(Reloadable { label, parse, last_read: Mutex::new(contents), value }))
+        Ok(Arc::new(Reloadable { source: Some(Source { label, parse, last_read: Mutex::new(contents) }), value }))
+    }
+
+    pub(super) fn in_memory(value: T) -> Arc<Self> {
+        Arc::new(Reloadable { source: None, value: ArcSwap::from_pointee(value) })
     }
 
     pub(super) fn current(&self) -> Arc<T> {
         self.value.load_full()
     }
 
+    pub(super) fn replace(&self, value: T) {
+        self.value.store(Arc::new(value));
+    }
+
     /// Reads the files again. Blocks.
     pub(super) fn refresh(&self) {
-        let mut last_read = self.last_read.lock();
+        let Some(Source { label, parse, last_read }) = &self.source else { return };
+        let mut last_read = last_read.lock();
         let contents = last_read.each_ref().map(|pem| Pem::read(&pem.file));
         if contents != *last_read {
-            match (self.parse)(&contents) {
+            match parse(&contents) {
                 Ok(parsed) => {
-                    self.value.store(Arc::new(parsed));
-                    tracing::info!(file = %contents[0].file.path.display(), "{} reloaded", self.label);
+                    self.replace(parsed);
+                    tracing::info!(file = %contents[0].file.path.display(), "{label} reloaded");
                 }
-                Err(error) => tracing::warn!(%error, "cannot load the new {}; keeping the old one", self.label),
+                Err(error) => tracing::warn!(%error, "cannot load the new {label}; keeping the old one"),
             }
             *last_read = contents;
         }

@@ -10,6 +10,7 @@ mod chain;
 mod connector;
 mod diagnostics;
 mod files;
+mod from_secret;
 mod identity;
 mod stream;
 #[cfg(any(test, feature = "testing"))]
@@ -35,9 +36,10 @@ pub use connector::{ConnectService, Connector, open_socket};
 pub use files::TlsError;
 pub use stream::MaybeTlsStream;
 
-use crate::config::{LinkKind, LinkSettings, PemFile, TlsConfig};
+use crate::config::{LinkKind, LinkSettings, PemFile, Secret, TlsConfig};
 use crate::process::series::{Series, on_scrape};
 use certificate::Certificate;
+use from_secret::SecretCertificates;
 use identity::Identity;
 
 /// ALPN protocol ids.
@@ -58,6 +60,14 @@ pub struct TlsLink {
     pub connector: Connector,
 }
 
+impl TlsLink {
+    /// Switches between the modes `require` and `prefer`, for new connections.
+    pub fn set_required(&self, is_required: bool) {
+        self.acceptor.iter().for_each(|acceptor| acceptor.set_required(is_required));
+        self.connector.set_required(is_required);
+    }
+}
+
 /// The TLS configuration of all of a node's connections. The default is plaintext.
 #[derive(Clone, Default)]
 pub struct TlsLinks {
@@ -74,9 +84,14 @@ pub struct TlsLinks {
 impl TlsLinks {
     /// Loads the files that the configured TLS modes need.
     pub fn load(settings: &TlsConfig) -> Result<Self, TlsError> {
+        Self::load_with_secrets(settings, &[])
+    }
+
+    /// Like [`TlsLinks::load`], for a node whose peer link may take its certificate from the cluster's `secrets`.
+    pub fn load_with_secrets(settings: &TlsConfig, secrets: &[Secret]) -> Result<Self, TlsError> {
         let mut files = LoadedFiles::default();
         let plain_connections = ListenerGauges::default();
-        let mut link = |kind| files.link(&settings.link_settings(kind), &plain_connections);
+        let mut link = |kind| files.link(&settings.link_settings(kind), secrets, &plain_connections);
         Ok(TlsLinks {
             client: link(LinkKind::Client)?,
             internal: link(LinkKind::Internal)?,
@@ -87,6 +102,11 @@ impl TlsLinks {
             files,
             plain_connections,
         })
+    }
+
+    /// Derives the certificates of the peer link again, if they come from the cluster's secrets. Blocks.
+    pub fn update_secrets(&self, secrets: &[Secret]) -> Result<(), TlsError> {
+        self.files.from_secret.as_ref().map_or(Ok(()), |certificates| certificates.replace(secrets))
     }
 
     pub fn register(&self, registry: &mut Registry) {
@@ -135,6 +155,7 @@ impl TlsLinks {
 struct LoadedFiles {
     identities: BTreeMap<[PemFile; 2], Arc<Identity>>,
     ca_bundles: BTreeMap<PemFile, Arc<CaBundle>>,
+    from_secret: Option<SecretCertificates>,
 }
 
 impl LoadedFiles {
@@ -154,12 +175,22 @@ impl LoadedFiles {
         chains.chain(bundles).filter_map(|(file, expiry)| Some((file.setting.as_str(), expiry? as f64))).collect()
     }
 
-    fn link(&mut self, settings: &LinkSettings, plain: &ListenerGauges) -> Result<TlsLink, TlsError> {
+    fn link(
+        &mut self,
+        settings: &LinkSettings,
+        secrets: &[Secret],
+        plain: &ListenerGauges,
+    ) -> Result<TlsLink, TlsError> {
         if !settings.accepts_tls() && !settings.dials_with_tls() {
             return Ok(TlsLink::default());
         }
-        let identity = get_or_load(&mut self.identities, &settings.identity, identity::load)?;
-        let ca_bundle = get_or_load(&mut self.ca_bundles, &settings.ca, CaBundle::from_file)?;
+        let mut identity = get_or_load(&mut self.identities, &settings.identity, identity::load)?;
+        let mut ca_bundle = get_or_load(&mut self.ca_bundles, &settings.ca, CaBundle::from_file)?;
+        if settings.from_secret {
+            let certificates = self.from_secret.insert(SecretCertificates::new(secrets)?);
+            identity = Some(certificates.identity.clone());
+            ca_bundle = Some(certificates.ca_bundle());
+        }
         Ok(TlsLink {
             acceptor: MaybeTlsAcceptor::from_settings(settings, identity.clone(), ca_bundle.clone(), plain)?,
             connector: Connector::from_settings(settings, identity, ca_bundle)?,

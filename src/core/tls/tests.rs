@@ -250,6 +250,22 @@ fn load_settings(variables: &[(&str, &str)], milvus_yaml: &str) -> Result<TlsCon
     config.map(|config| config.tls).map_err(|error| error.to_string())
 }
 
+#[tokio::test]
+async fn certificates_from_the_secret_admit_only_those_who_share_one() {
+    let mut settings = TlsConfig::default();
+    settings.peer.from_secret = Some(true);
+    let [old, new] = ["the old secret", "the new secret"].map(Secret::new);
+    let node = |secret: &Secret| TlsLinks::load_with_secrets(&settings, std::slice::from_ref(secret)).unwrap();
+    let caller = node(&new);
+    let server = node(&old);
+    assert_ne!(call(&caller.peer.connector, &server.peer).await, "tls");
+    assert_ne!(call(&Connector::default(), &server.peer).await, "plain");
+    caller.update_secrets(&[new.clone(), old.clone()]).unwrap();
+    assert_ne!(call(&caller.peer.connector, &server.peer).await, "tls", "the server verifies its caller too");
+    server.update_secrets(&[old, new]).unwrap();
+    assert_eq!(call(&caller.peer.connector, &server.peer).await, "tls");
+}
+
 #[test]
 fn sections_inherit_from_the_top_and_then_from_milvus() {
     let modes = |tls: &TlsConfig| LinkKind::ALL.map(|kind| tls.link_settings(kind).mode);

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 use clap::Subcommand;
-use roost_core::config::MILVUS_SERVER_NAME;
+use roost_core::config::{MILVUS_SERVER_NAME, NODE_SERVER_NAME};
 use serde::Serialize;
 
 use crate::Context;
@@ -16,8 +16,6 @@ use crate::exit::CtlError;
 use crate::output::{self, Report};
 use ca::CertAuthority;
 
-/// Only node certificates carry this name, so that `tls.peer.allowed_names` can select them.
-const NODE_NAME: &str = "roost-node";
 /// Every server certificate has these names, to match Milvus' default settings and roostctl's default endpoint.
 const DEFAULT_SERVER_NAMES: [&str; 2] = [MILVUS_SERVER_NAME, "127.0.0.1"];
 const MILVUS: &str = "milvus";
@@ -86,7 +84,7 @@ struct CertSpec {
 
 impl CreateArgs {
     fn specs(&self) -> Vec<CertSpec> {
-        let node = |names: &HostNames| self.spec("node", [&names.0[..], &[NODE_NAME.to_owned()]].concat(), true);
+        let node = |names: &HostNames| self.spec("node", [&names.0[..], &[NODE_SERVER_NAME.to_owned()]].concat(), true);
         let mut specs: Vec<CertSpec> = self.nodes.iter().map(node).collect();
         let extra_names = self.milvus.iter().flat_map(|names| names.0.clone());
         let milvus = self.spec(MILVUS, std::iter::once(MILVUS.to_owned()).chain(extra_names).collect(), true);

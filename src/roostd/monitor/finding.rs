@@ -93,8 +93,12 @@ pub(super) enum Finding {
     },
     /// A new leader has not checked all collections yet.
     Unchecked,
-    /// Some callers are admitted without the cluster secret.
-    OpenAccess(String),
+    /// Roost checks users, but the proxies at these addresses do not.
+    OpenProxies {
+        addresses: String,
+    },
+    /// A proxy checks users, but Roost does not, and so refuses all clients.
+    OpenBesideClosedProxy,
     /// A proxy has not confirmed changes of its caches for a while.
     UnconfirmedProxy(roost_core::proxies::ProxyStatus),
     /// The grants take more bytes than a proxy can read.

@@ -90,13 +90,18 @@ impl Monitor {
         })
     }
 
-    /// Returns a result only if callers are admitted without the cluster secret.
+    /// Returns a result only if Roost and Milvus' proxies disagree on whether clients need passwords.
     fn check_access(&self) -> Option<CheckResult> {
-        let problem = self.strict_mode.health_problem()?;
-        Some(cluster_result(
-            "access",
-            CheckOutcome::new(HealthState::Degraded, problem.clone(), [Finding::OpenAccess(problem)]),
-        ))
+        let demand = self.proxy_pool.demand();
+        let outcome = if self.metastore.config().security.authorization_enabled {
+            let addresses = Some(demand.open_proxies().join(", ")).filter(|addresses| !addresses.is_empty())?;
+            let message = format!("Roost checks users, but these proxies do not: {addresses}");
+            CheckOutcome::new(HealthState::Degraded, message, [Finding::OpenProxies { addresses }])
+        } else {
+            let message = demand.is_demanded().then_some("Milvus' proxies check users, but Roost does not")?;
+            CheckOutcome::new(HealthState::Unhealthy, message.to_owned(), [Finding::OpenBesideClosedProxy])
+        };
+        Some(cluster_result("access", outcome))
     }
 
     /// Returns a result only if proxies lack changes or grants.

@@ -34,7 +34,6 @@ use futures::future::BoxFuture;
 use prometheus_client::registry::Registry;
 use roost_admin::AdminService;
 use roost_core::access::PolicyCache;
-use roost_core::access::StrictMode;
 use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::to_grpc;
 use roost_core::cluster::metastore::Metastore;
@@ -66,6 +65,7 @@ use tokio::sync::Semaphore;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 
+use crate::gateway::dataplane::ProxyPool;
 use crate::monitor::metrics::sampler::StatsSampler;
 use crate::settings::SettingsUpdater;
 
@@ -92,7 +92,7 @@ pub struct Monitor {
     policy: Arc<PolicyCache>,
     /// Milvus processes that call this node with the wrong root path or cluster name.
     strays: Arc<StrayCallers>,
-    strict_mode: Arc<StrictMode>,
+    proxy_pool: Arc<ProxyPool>,
     /// Milvus' etcd.rootPath.
     root: String,
     /// Queries the status of the Raft members.
@@ -112,6 +112,7 @@ impl Monitor {
         admin: AdminService,
         settings: Arc<SettingsUpdater>,
         sampler: Arc<StatsSampler>,
+        proxy_pool: Arc<ProxyPool>,
     ) -> Self {
         let config = services.config.get();
         Monitor {
@@ -131,7 +132,7 @@ impl Monitor {
             proxies: services.proxies.clone(),
             policy: services.policy.clone(),
             strays: services.strays.clone(),
-            strict_mode: services.strictness.clone(),
+            proxy_pool,
             root: config.etcd.root_path.clone(),
             admin,
             settings,

@@ -137,6 +137,7 @@ impl WorkerSessions {
             ip,
             versions,
             services.config.clone(),
+            services.keyring.clone(),
         );
         let service = SessionService::new(
             services.metastore.clone(),

@@ -25,14 +25,22 @@ listen:
   internal: 0.0.0.0:22125         # Milvus' processes and roostctl
   peer: 0.0.0.0:23125             # the other nodes
 cluster:
-  secret: choose-your-own-secret  # or ROOST_CLUSTER_SECRET; Milvus' etcd.auth.password, for the user root
-  trusted_networks: [10.0.0.0/8]  # the addresses of Milvus' processes, which can act as root
+  secret_file: /etc/roost/secret  # write each of the three files with `openssl rand -hex 24`
+  trusted_networks: [10.0.1.0/24] # the addresses of Milvus' processes
   join: [roost-1, roost-2, roost-3]
 milvus:
+  password_file: /etc/roost/milvus-password # Milvus' etcd.auth.password, for the user root
   config_dir: /etc/milvus/configs # the files of Milvus' nodes; all other settings come from there
+security:
+  authorization_enabled: true
+  default_root_password_file: /etc/roost/root-password
+tls:                              # the nodes use TLS between them, with keys from the secret
+  client: { mode: allow }         # accepts cleartext, and offers Milvus' certificate if there is one
+  internal: { mode: allow }
 "#;
 
 const NO_NODE_NOTICE: &str = "No node is configured, so its id, folder and addresses are those of --dev.";
+const LINES_TO_ADD: &str = "Lines to add, if this node is to stay open; true and require would close it";
 const HEADINGS: [&str; 5] =
     ["Taken by Roost", "Overridden by Roost's own settings", "For Milvus' nodes only", "Without effect", "Refused"];
 
@@ -95,10 +103,12 @@ fn build_report(
 fn check(base: &BaseConfig) -> Report {
     let milvus = base.sources.milvus();
     let (mut warnings, error) = match base.resolve(&ConfigOverrides::default()) {
-        Ok(resolved) => match TlsLinks::load(&resolved.config.tls) {
-            Ok(links) => (Vec::from_iter(resolved.warnings.into_iter().chain(peer_tls_warning(&links))), None),
-            Err(error) => (resolved.warnings, Some(tls_config_error(error))),
-        },
+        Ok(resolved) => {
+            match TlsLinks::load_with_secrets(&resolved.config.tls, resolved.config.cluster.secret.as_slice()) {
+                Ok(links) => (Vec::from_iter(resolved.warnings.into_iter().chain(peer_tls_warning(&links))), None),
+                Err(error) => (resolved.warnings, Some(tls_config_error(error))),
+            }
+        }
         Err(error) => (milvus.settings().warnings, Some(error)),
     };
     let mut groups: [Vec<String>; HEADINGS.len()] = Default::default();
@@ -110,6 +120,11 @@ fn check(base: &BaseConfig) -> Report {
     let ineffective = milvus.no_effect_warnings();
     warnings.retain(|warning| !ineffective.contains(warning));
     text += &section("Warnings", &warnings.iter().map(ConfigProblem::to_string).collect::<Vec<_>>());
+    // Not indented, so that they can be appended to the file as they are.
+    let missing: String = base.sources.missing_settings().iter().map(|setting| format!("{setting}\n")).collect();
+    if !missing.is_empty() {
+        text += &format!("# {LINES_TO_ADD}:\n{missing}");
+    }
     if error.is_none() {
         text += "The configuration is valid.\n";
     }
@@ -205,11 +220,40 @@ mod tests {
         build_report(command, &args, &BTreeMap::new(), &Extensions::default())
     }
 
+    /// Returns the example, after writing its secrets into `dir`.
+    fn example(dir: &Path) -> String {
+        for name in ["secret", "milvus-password", "root-password"] {
+            fs::write(dir.join(name), format!("a long enough {name}")).unwrap();
+        }
+        EXAMPLE.replace("/etc/roost", dir.to_str().unwrap())
+    }
+
+    #[test]
+    fn the_check_prints_the_lines_that_make_an_open_node_valid() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("roost.yaml");
+        let check = |settings: &str| {
+            fs::write(&file, settings).unwrap();
+            command(
+                dir.path(),
+                "common.security.authorizationEnabled: false",
+                &["check", "--config", file.to_str().unwrap()],
+            )
+        };
+        let settings = "cluster: { join: [a, b, c], secret: 0123456789abcdef }\ntls: { http: { mode: off } }\n";
+        let Report { text, error } = check(settings);
+        assert!(error.unwrap().to_string().contains("security.authorization_enabled: must be set"));
+        let (_, lines) = text.split_once(&format!("{LINES_TO_ADD}:\n")).unwrap();
+        let keys: Vec<&str> = lines.lines().filter_map(|line| line.split("  #").next()).collect();
+        assert_eq!(keys, ["security.authorization_enabled: false", "tls.client.mode: off", "tls.internal.mode: off"]);
+        assert!(check(&format!("{settings}{lines}")).error.is_none());
+    }
+
     #[test]
     fn the_check_sorts_changed_keys_by_their_effect() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("roost.yaml");
-        fs::write(&file, format!("{EXAMPLE}object_storage: {{ region: west }}\n")).unwrap();
+        fs::write(&file, example(dir.path()) + "object_storage: { region: west }\n").unwrap();
         let user = "minio: { bucketName: b, region: east, useSSL: false, secretAccessKey: hidden, bucketNam: c }\n\
                     pulsar: { tenant: t }\n";
         let Report { text, error } = command(dir.path(), user, &["check", "--config", file.to_str().unwrap()]);
@@ -229,7 +273,7 @@ mod tests {
         let file = dir.path().join("roost.yaml");
         // An empty string selects Roost's default.
         for (lines, fails) in [("{ region: west, regoin: 1 }", true), ("{ region: '' }", false)] {
-            fs::write(&file, format!("{EXAMPLE}object_storage: {lines}\n")).unwrap();
+            fs::write(&file, format!("{}object_storage: {lines}\n", example(dir.path()))).unwrap();
             let args = ["check", "--config", file.to_str().unwrap()];
             let Report { text, error } = command(dir.path(), "minio: { region: east }", &args);
             assert_eq!(error.is_some(), fails, "{error:?}");

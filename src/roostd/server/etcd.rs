@@ -88,18 +88,9 @@ pub(super) struct EtcdComponent {
 }
 
 impl EtcdComponent {
-    pub(super) fn new(
-        services: &NodeServices,
-        config: &Config,
-        settings: EtcdSettings,
-        host: Arc<dyn OperatedNode>,
-    ) -> Self {
-        let mut guard = settings.guard;
-        if config.listen.client.ip().is_loopback() {
-            guard = guard.map(|guard| guard.on_loopback(services.strictness.clone()));
-        }
+    pub(super) fn new(services: &NodeServices, settings: EtcdSettings, host: Arc<dyn OperatedNode>) -> Self {
         EtcdComponent {
-            api: guard.map(|guard| EtcdServices::new(services, guard, host)),
+            api: settings.guard.map(|guard| EtcdServices::new(services, guard, host)),
             lessor: services.lessor.clone(),
             history: HistoryCompactor::new(settings.auto_compaction_revisions),
         }

@@ -11,7 +11,6 @@ use roost_core::cluster::data_dir;
 use roost_core::cluster::keyring::Keyring;
 use roost_core::config::Config;
 use roost_core::process::{shutdown, supervisor};
-use roost_core::tls::TlsLinks;
 use roost_raft::join::has_live_quorum;
 use roost_raft::storage::damage;
 
@@ -39,13 +38,15 @@ async fn await_majority(config: &Config, damage: &dyn Display) -> bool {
     if !config.uses_join() || peers.len() < 2 {
         return false;
     }
-    let (Ok(tls), Ok((_trigger, shutdown))) = (TlsLinks::load(&config.tls), shutdown::on_signals()) else {
+    let keyring = Keyring::from_config(config);
+    let (Ok(tls), Ok((_trigger, shutdown))) = (super::peer_link::load_tls(config, &keyring), shutdown::on_signals())
+    else {
         return false;
     };
     tracing::warn!(%damage, "this node's disk is damaged; it replaces itself if the other nodes have a majority");
     // Report readiness now, so that systemd does not wait for the other nodes.
     supervisor::notify("READY=1");
-    let secret = Keyring::from_config(config).cluster.clone();
+    let secret = keyring.cluster.clone();
     let poll = async {
         loop {
             // After one election timeout, the leader no longer counts this node towards its quorum.

@@ -10,7 +10,7 @@
 //! |          |                         |                            | Migration                                |
 //! | peer     | the other nodes         | secret                     | Raft, and all of the above, forwarded    |
 //! | http     | monitoring              | none                       | metrics and probes                       |
-//! | http     | Milvus' tools           | trusted network, or secret | the routes below `/management`           |
+//! | http     | Milvus' tools           | secret, or an operator     | the routes below `/management`           |
 //! | http     | operators' browsers     | secret, or an operator     | the console at `/webui`                  |
 //!
 //! The client and internal listeners also serve gRPC health and reflection. The secret is required on non-loopback
@@ -30,6 +30,7 @@ mod management;
 mod migration;
 mod node;
 mod operator_service;
+mod peer_link;
 mod process;
 mod services;
 mod startup;
@@ -54,7 +55,7 @@ use tokio::runtime::Handle;
 use tokio::task::{JoinHandle, JoinSet};
 use tonic::service::Routes;
 
-use ingress::{IngressLayer, JsonGateway, JsonLayer, ListenerKind, PeerGateLayer, PeerTimingLayer};
+use ingress::{IngressLayer, JsonGateway, JsonLayer, ListenerKind, PeerGateLayer, PeerTimingLayer, RevocationLayer};
 use listener::{ListenerPort, PeerLayer, TrafficCounters};
 
 pub use etcd::EtcdSettings;
@@ -172,16 +173,17 @@ pub async fn run(
     let internal = ingress(ListenerKind::Internal).wrap(services::internal(&node, health).prepare());
     let in_process = InternalService::new(internal.clone());
     let operator_routes = management::router(&node, in_process.clone()).merge(console::router(&node, in_process));
-    let internal = node.internal_secret.clone().wrap(node.target_check.clone().wrap(internal));
+    let revocation = RevocationLayer(node.ingress.clone());
+    let internal = node.internal_secret.clone().wrap(node.target_check.clone().wrap(revocation.clone().wrap(internal)));
     let internal = node.operators.clone().wrap(internal);
     let internal = tokio::spawn(listeners.internal.serve(internal, stopped(&call_shutdown)));
 
     let peer = PeerGateLayer(node.ingress.clone()).wrap(services::peer(&node, raft_services.routes).prepare());
-    let peer = PeerTimingLayer(node.ingress.clone()).wrap(peer);
+    let peer = PeerTimingLayer(node.ingress.clone()).wrap(revocation.wrap(peer));
     let peer = ForwardedCallLayer::new(raft.clone(), Handle::current()).wrap(peer);
     let peer = node.peer_secret.clone().wrap(PeerLayer.wrap(peer));
-    let peer =
-        tokio::spawn(listeners.peer.for_raft(raft_runtime, raft_services.appends).serve(peer, stopped(&peer_shutdown)));
+    let appends = peer_link::end_with_secret(raft_services.appends, node.services.keyring.clone());
+    let peer = tokio::spawn(listeners.peer.for_raft(raft_runtime, appends).serve(peer, stopped(&peer_shutdown)));
 
     let router = http::router(node.services.health.clone(), node.services.metrics.clone()).merge(operator_routes);
     let http = tokio::spawn(listeners.http.serve(Routes::from(router).prepare(), stopped(&peer_shutdown)));

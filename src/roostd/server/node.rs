@@ -67,12 +67,12 @@ impl ServerNode {
         let settings = SettingsUpdater::new(&services, base.clone());
         let NodeServices { raft, peers, metrics, .. } = &services;
         let (stop_calls, call_shutdown) = shutdown::channel();
-        let (mut components, gateway) =
-            build_coordinators(&services, config, host.clone(), &base.extensions, &settings)?;
-        let logins = LoginTracker::new(raft.clone(), peers.clone(), config.cluster.trusted_networks.clone());
         let proxies = Arc::new(MilvusProxies::new(&services, config, &etcd));
+        let (mut components, gateway) =
+            build_coordinators(&services, config, host.clone(), &base.extensions, &settings, &proxies)?;
+        let logins = LoginTracker::new(raft.clone(), peers.clone(), services.keyring.clone(), config);
         let workers = WorkerSessions::new(&services, config, etcd.publish, call_shutdown.clone());
-        let etcd = Arc::new(EtcdComponent::new(&services, config, etcd, host));
+        let etcd = Arc::new(EtcdComponent::new(&services, etcd, host));
         let timestamps = Arc::new(TsoComponent::new(&services));
         let others: [Arc<dyn Component>; 6] = [
             timestamps.clone(),
@@ -89,7 +89,7 @@ impl ServerNode {
             components.iter().for_each(|component| component.register_metrics(registry));
         });
         let clients = ClientListenerDeps {
-            guard: build_access_guard(&services),
+            guard: services.security.authorization_enabled.then(|| build_access_guard(&services)),
             limiter: Some(gateway.limiter.clone()),
             data_plane: Some(proxies.data_plane.clone()),
             health: Some(services.health.clone()),
@@ -101,7 +101,7 @@ impl ServerNode {
         components.push(Arc::new(CallService::new(&services, ingress.recorder.clone())));
         let secret = Some(services.keyring.cluster.clone());
         let internal_secret = secret.clone().filter(|_| config.internal_needs_secret());
-        let exemptions = InternalExemptions::new(config.listen.internal, logins, services.strictness.clone(), metrics);
+        let exemptions = InternalExemptions::new(logins, config.security.strict, metrics);
         Ok(ServerNode {
             operators: OperatorLayer::new(raft.clone(), metrics),
             internal_secret: ClusterSecretLayer::with_shared_secret(internal_secret).with_exemptions(exemptions),
@@ -147,6 +147,7 @@ fn build_coordinators(
     host: Arc<dyn AdminNode>,
     extensions: &Extensions,
     settings: &Arc<SettingsUpdater>,
+    proxies: &MilvusProxies,
 ) -> Result<(Vec<Arc<dyn Component>>, Gateway), MethodTableError> {
     let streamingcoord = StreamingCoord::new(services, config, extensions);
     let datacoord = DataCoord::new(services, config, streamingcoord.writer());
@@ -156,7 +157,9 @@ fn build_coordinators(
     backups.set_node(host.clone());
     let admin = AdminService::new(host, services.peers.clone());
     let stats = StatsSampler::new(services, datacoord.clone(), querycoord.clone());
-    let monitor = Monitor::new(services, &rootcoord, backups.clone(), admin.clone(), settings.clone(), stats.clone());
+    let pool = proxies.data_plane.proxies().clone();
+    let monitor =
+        Monitor::new(services, &rootcoord, backups.clone(), admin.clone(), settings.clone(), stats.clone(), pool);
     let gateway = Gateway::new(&rootcoord, streamingcoord.replication(), build_rate_limiter(services)?);
     let inventory = InventoryService::new(services.metastore.clone());
     let exporter = MetricsExporter::new(services, inventory.clone(), stats);
@@ -188,13 +191,9 @@ fn build_rate_limiter(services: &NodeServices) -> Result<Arc<RateLimiter>, prost
     Ok(Arc::new(RateLimiter::new(raft.clone(), clock, config.clone(), &Gateway::METHODS, metrics)?))
 }
 
-/// Returns `None` if authorization is disabled.
-fn build_access_guard(services: &NodeServices) -> Option<Arc<AccessGuard>> {
+pub(super) fn build_access_guard(services: &NodeServices) -> Arc<AccessGuard> {
     let NodeServices { raft, policy, security, .. } = services;
-    if !security.authorization_enabled {
-        return None;
-    }
     // Use a separate hasher, so that failed logins cannot fill the queue that hashes new passwords.
     let hasher = PasswordHasher::new(security.bcrypt_cost);
-    Some(AccessGuard::new(raft.clone(), policy.clone(), hasher, security.clone()))
+    AccessGuard::new(raft.clone(), policy.clone(), hasher, security.clone())
 }

@@ -20,7 +20,7 @@ use roost_core::pb::admin;
 use roost_core::process::{boot_id, manuals, shutdown, sockets, supervisor, telemetry};
 use roost_core::services::NodeServices;
 use roost_core::state::{Roost, invariant};
-use roost_core::tls::{TlsError, TlsLinks};
+use roost_core::tls::TlsError;
 use roost_raft::Host;
 use roost_raft::error::HostStartError;
 use roost_raft::host::{BatchLimits, DiskFault, HostConfig};
@@ -35,7 +35,7 @@ use tokio::task::JoinSet;
 use super::ingress::MethodTableError;
 use super::startup::{Startup, raft_services};
 use super::watchdog::{RAFT_THREADS, SERVER_THREADS, Watchdog};
-use super::{EtcdSettings, Extensions, Listeners, ServerNode, config_command, healing};
+use super::{EtcdSettings, Extensions, Listeners, ServerNode, config_command, healing, peer_link};
 use crate::budget::MemoryBudget;
 use crate::settings::{BaseConfig, SettingsUpdater, check_wal_kind, format_error, startup_config};
 
@@ -213,13 +213,14 @@ fn fail(error: &dyn std::fmt::Display, code: u8) -> ExitCode {
 /// `config` is the node's local configuration, without the replicated cluster settings.
 async fn serve(config: &Config, base: &BaseConfig, reloader: ConfigReloader) -> Result<(), ProcessError> {
     let (_trigger, shutdown) = shutdown::on_signals().map_err(ProcessError::Signals)?;
-    let tls = TlsLinks::load(&config.tls)?;
+    let keyring = Keyring::from_config(config);
+    let tls = peer_link::load_tls(config, &keyring)?;
     tokio::spawn(tls.clone().watch());
+    tokio::spawn(peer_link::follow_secrets(tls.clone(), &keyring));
     let budget = MemoryBudget::from_config(config);
     let listeners = Listeners::bind(&config.listen, &budget).await?.with_tls(&tls);
     let (_dir_lock, boot) = claim_data_dir(config).map_err(ProcessError::Boot)?;
     telemetry::outlast_stderr(&config.node.data_dir).map_err(ProcessError::Boot)?;
-    let keyring = Keyring::from_config(config);
     tokio::spawn(keyring.clone().watch_files());
     let mut startup = Startup::begin(config, listeners, shutdown.clone());
     let advertised = startup.resolve_addresses(config).await?;
@@ -229,6 +230,9 @@ async fn serve(config: &Config, base: &BaseConfig, reloader: ConfigReloader) -> 
         .start_host(config, &advertised, host_config(config, &keyring), tls.peer.connector.raft_dialer())
         .await?;
     let raft = Arc::new(HostRaftNode::new(host.clone()));
+    if config.tls.is_peer_mode_automatic() {
+        background.spawn(peer_link::relax_during_upgrade(tls.peer.clone(), raft.clone()));
+    }
     start_watchdog(&host, raft.clone(), &config.listen).map_err(ProcessError::Watchdog)?;
     let config = &startup_config(base, config, raft.as_ref());
     check_wal_kind(raft.as_ref(), config)?;

@@ -1,11 +1,17 @@
-//! Tests that loopback and trusted networks still need the secret, except in an upgraded cluster not yet made strict.
+//! Tests what a trusted address and Milvus' password are worth, and for how long.
 
-use roost::pb::etcd::api::AuthenticateRequest;
+use futures::StreamExt;
 use roost::pb::etcd::api::auth_client::AuthClient;
+use roost::pb::etcd::api::kv_client::KvClient;
+use roost::pb::etcd::api::watch_client::WatchClient;
+use roost::pb::etcd::api::watch_request::RequestUnion;
+use roost::pb::etcd::api::{AuthenticateRequest, PutRequest, RangeRequest, WatchCreateRequest, WatchRequest};
 use roost::pb::rootcoord::GetCredentialRequest;
 use roost::pb::rootcoord::root_coord_client::RootCoordClient;
-use tonic::Code;
+use roost::pb::streaming::streaming_coord_broadcast_service_client::StreamingCoordBroadcastServiceClient;
+use roost::pb::streaming::{BroadcastAckRequest, BroadcastRequest};
 use tonic::transport::{Channel, Endpoint};
+use tonic::{Code, Status};
 
 use super::*;
 
@@ -18,7 +24,13 @@ const RANGE: &str = r#"{"key":"YQ=="}"#;
 fn trusted_network() -> Settings {
     let mut settings = auth_settings();
     settings.push(("ROOST_CLUSTER_TRUSTED_NETWORKS", "[127.0.1.0/24]".into()));
+    settings.push(("ROOST_MILVUS_PASSWORD", MILVUS_PASSWORD.into()));
+    settings.push(("ROOST_ETCD_PUBLISH_COORDINATORS", "true".into()));
     settings
+}
+
+fn trusted_loopback() -> Settings {
+    [trusted_network(), vec![("ROOST_CLUSTER_TRUSTED_NETWORKS", "[127.0.0.1]".into())]].concat()
 }
 
 fn channel_from(caller: &str, address: &str) -> Channel {
@@ -26,116 +38,144 @@ fn channel_from(caller: &str, address: &str) -> Channel {
     endpoint.local_address(Some(caller.parse().unwrap())).connect_lazy()
 }
 
-async fn log_in_from(caller: &str, address: &str, password: &str) -> bool {
-    let login = AuthenticateRequest { name: "root".into(), password: password.into() };
-    AuthClient::new(channel_from(caller, address)).authenticate(login).await.is_ok()
+/// A process that is logged in at the etcd API of one node.
+struct Process {
+    channel: Channel,
+    token: String,
 }
 
-/// Whether a caller without the secret gets the hash of root's password.
-async fn can_read_hash(caller: &str, address: &str) -> bool {
-    let request = GetCredentialRequest { username: "root".into(), ..Default::default() };
-    match RootCoordClient::new(channel_from(caller, address)).get_credential(request).await {
-        Ok(response) => response.into_inner().password.starts_with("$2"),
-        Err(status) if status.code() == Code::Unauthenticated => false,
-        Err(status) => panic!("{status}"),
+impl Process {
+    async fn log_in(caller: &str, address: &str, password: &str) -> Process {
+        let channel = channel_from(caller, address);
+        let login = AuthenticateRequest { name: "root".into(), password: password.into() };
+        let token = AuthClient::new(channel.clone()).authenticate(login).await.unwrap().into_inner().token;
+        Process { channel, token }
+    }
+
+    fn request<T>(&self, message: T) -> tonic::Request<T> {
+        let mut request = tonic::Request::new(message);
+        request.metadata_mut().insert("token", self.token.parse().unwrap());
+        request
+    }
+
+    async fn read_coordinator_id(&self) -> Result<Option<i64>, Status> {
+        let range = RangeRequest { key: "by-dev/meta/session/mixcoord".into(), ..Default::default() };
+        let found = KvClient::new(self.channel.clone()).range(self.request(range)).await?.into_inner().kvs;
+        Ok(found.first().and_then(|key| serde_json::from_slice::<Value>(&key.value).unwrap()["ServerID"].as_i64()))
+    }
+
+    async fn coordinator_id(&self) -> i64 {
+        soon("the coordinator is published", async || self.read_coordinator_id().await.unwrap()).await
     }
 }
 
-async fn access_warning(cluster: &Cluster) -> Option<String> {
-    let health: Value = serde_json::from_str(&ctl(cluster, &["-o", "json", "health"]).await.stdout).unwrap();
-    let check = health["checks"].as_array().unwrap().iter().find(|check| check["name"] == "access")?;
-    assert_eq!(check["state"], "Degraded");
-    Some(check["message"].to_string())
+/// Asks for the hash of root's password without the secret, as Milvus' proxies do.
+async fn read_hash(caller: &str, address: &str, id: Option<i64>) -> Result<(), Status> {
+    let mut request = tonic::Request::new(GetCredentialRequest { username: "root".into(), ..Default::default() });
+    if let Some(id) = id {
+        request.metadata_mut().insert("serverid", id.into());
+    }
+    let response = RootCoordClient::new(channel_from(caller, address)).get_credential(request).await?;
+    assert!(response.into_inner().password.starts_with("$2"));
+    Ok(())
 }
 
-async fn wait_for_apply_version(cluster: &Cluster, is_wanted: impl Fn(u64) -> bool) {
-    soon("the apply version is raised", async || {
-        let status = ctl(cluster, &["-o", "json", "cluster", "status"]).await.stdout;
-        let version = serde_json::from_str::<Value>(&status).ok()?["nodes"][0]["status"]["apply_version"].as_u64()?;
-        is_wanted(version).then_some(())
-    })
-    .await;
-}
-
-async fn assert_strict(cluster: &Cluster) {
-    let at = cluster.addrs(1);
-    assert!(cluster.ctl(&["member", "list"]).await.stderr.contains("secret"));
-    assert_eq!(post(&at.client, "/v3/kv/range", "", RANGE).await.0, 400);
-    assert_eq!(post(&at.client, "/v3/maintenance/snapshot", "", "{}").await.0, 400);
-    assert!(!can_read_hash(NEIGHBOUR, &at.internal).await && !can_read_hash(OUTSIDER, &at.internal).await);
-    assert_eq!(access_warning(cluster).await, None);
-}
-
-async fn assert_lenient(cluster: &Cluster) {
-    let at = cluster.addrs(1);
-    cluster.ctl(&["member", "list"]).await.ok();
-    assert_eq!(post(&at.client, "/v3/kv/range", "", RANGE).await.0, 200);
-    assert!(can_read_hash(NEIGHBOUR, &at.internal).await);
-    assert!(access_warning(cluster).await.unwrap().contains("security.strict"));
-    cluster.wait_for_problem("open_access").await;
+async fn is_unauthenticated(caller: &str, address: &str, id: i64) -> bool {
+    read_hash(caller, address, Some(id)).await.is_err_and(|status| status.code() == Code::Unauthenticated)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_cluster_trusts_only_addresses_that_have_logged_in_at_some_node() {
+async fn a_caller_needs_a_trusted_address_a_login_at_some_node_and_the_id_of_the_coordinator() {
     let cluster = start(3, trusted_network()).await;
-    assert_strict(&cluster).await;
-    assert!(!can_read_hash(MILVUS, &cluster.addrs(2).internal).await);
-    for (caller, password) in [(MILVUS, SECRET), (OUTSIDER, SECRET), (NEIGHBOUR, "a guess")] {
-        assert_eq!(log_in_from(caller, &cluster.addrs(1).client, password).await, password == SECRET);
+    let at = cluster.addrs(1);
+    let id = Process::log_in(NEIGHBOUR, &at.client, SECRET).await.coordinator_id().await;
+    assert!(id > 1 << 32, "{id} can be guessed");
+    assert!(is_unauthenticated(MILVUS, &cluster.addrs(2).internal, id).await);
+    assert_eq!(Process::log_in(MILVUS, &at.client, MILVUS_PASSWORD).await.coordinator_id().await, id);
+    for address in cluster.ids().into_iter().map(|node| cluster.addrs(node).internal) {
+        soon("the node knows the login", async || read_hash(MILVUS, &address, Some(id)).await.ok()).await;
+        // Milvus would log the secret, so a login with it makes no address trusted.
+        assert!(is_unauthenticated(NEIGHBOUR, &address, id).await && is_unauthenticated(OUTSIDER, &address, id).await);
+        for guess in [None, Some(1)] {
+            let error = read_hash(MILVUS, &address, guess).await.unwrap_err();
+            assert!(error.message().starts_with("node not match") && !error.message().contains(&id.to_string()));
+        }
     }
-    for id in cluster.ids() {
-        let address = cluster.addrs(id).internal;
-        soon("the node knows the login", async || can_read_hash(MILVUS, &address).await.then_some(())).await;
-        assert!(!can_read_hash(NEIGHBOUR, &address).await && !can_read_hash(OUTSIDER, &address).await, "node {id}");
-    }
-    let mut admin = roost::pb::admin::admin_client::AdminClient::new(channel_from(MILVUS, &cluster.addrs(1).internal));
+    let mut streaming = StreamingCoordBroadcastServiceClient::new(channel_from(MILVUS, &at.internal));
+    assert_eq!(streaming.broadcast(BroadcastRequest::default()).await.unwrap_err().code(), Code::Unauthenticated);
+    assert_ne!(streaming.ack(BroadcastAckRequest::default()).await.unwrap_err().code(), Code::Unauthenticated);
+    let mut admin = roost::pb::admin::admin_client::AdminClient::new(channel_from(MILVUS, &at.internal));
     let error = admin.member_list(roost::pb::admin::MemberListRequest::default()).await.unwrap_err();
     assert!(error.code() == Code::Unauthenticated && error.message().contains(MILVUS), "{error}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_upgraded_cluster_and_its_restored_backup_warn_until_the_operator_switches() {
-    const OLD: (&str, &str) = ("ROOST_RAFT_APPLY_VERSION_MAX", "9");
-    let mut cluster = start(1, [trusted_network(), vec![(OLD.0, OLD.1.into())]].concat()).await;
-    wait_for_apply_version(&cluster, |version| version == 9).await;
-    cluster.node(1).settings = trusted_network();
-    cluster.restart(1);
-    wait_ready(&cluster).await;
-    wait_for_apply_version(&cluster, |version| version > 9).await;
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_of_an_old_release_is_as_closed_as_a_new_one_until_a_setting_opens_it() {
+    let mut cluster = start(1, [trusted_network(), vec![("ROOST_RAFT_APPLY_VERSION_MAX", "9".into())]].concat()).await;
     let at = cluster.addrs(1);
-    assert!(log_in_from(MILVUS, &at.client, SECRET).await && can_read_hash(MILVUS, &at.internal).await);
-    assert_lenient(&cluster).await;
-    assert!(can_read_hash(NEIGHBOUR, &at.internal).await);
-    let warnings = |caller: &str| {
-        let (log, caller) = (cluster.log_of(1), format!("caller={caller} "));
-        log.lines().filter(|line| line.contains("security.strict") && line.contains(&caller)).count()
-    };
-    soon("the log names the caller", async || (warnings(NEIGHBOUR) > 0).then_some(())).await;
-    assert_eq!((warnings(NEIGHBOUR), warnings(MILVUS)), (1, 0));
-
-    let (file, data) = (cluster.home().join("backup"), cluster.node(1).data_dir());
-    ctl(&cluster, &["snapshot", "save", file.to_str().unwrap()]).await.ok();
-    cluster.node(1).kill();
-    std::fs::remove_dir_all(&data).unwrap();
-    let member = format!("id=1,peer={},client={},internal={}", at.peer, at.client, at.internal);
-    let flags = ["--data-dir", data.to_str().unwrap(), "--node-id", "1", "--member", &member];
-    ctl(&cluster, &[&["snapshot", "restore", file.to_str().unwrap()][..], &flags].concat()).await.ok();
-    cluster.node(1).start();
-    wait_ready(&cluster).await;
-    assert_lenient(&cluster).await;
-
-    cluster.node(1).settings.push(("ROOST_SECURITY_STRICT", "true".into()));
+    let id = Process::log_in(OUTSIDER, &at.client, SECRET).await.coordinator_id().await;
+    assert!(cluster.ctl(&["member", "list"]).await.stderr.contains("secret"));
+    assert_eq!(post(&at.client, "/v3/kv/range", "", RANGE).await.0, 400);
+    assert!(is_unauthenticated(NEIGHBOUR, &at.internal, id).await);
+    cluster.node(1).settings.push(("ROOST_SECURITY_STRICT", "false".into()));
     cluster.restart(1);
     wait_ready(&cluster).await;
-    assert_strict(&cluster).await;
+    read_hash(NEIGHBOUR, &at.internal, Some(id)).await.unwrap();
+    assert!(
+        read_hash(NEIGHBOUR, &at.internal, None).await.is_err() && is_unauthenticated(OUTSIDER, &at.internal, id).await
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_password_of_milvus_registers_and_reads_nothing_from_an_untrusted_address() {
+    let cluster = start(1, trusted_network()).await;
+    let address = cluster.addrs(1).client;
+    let outsider = Process::log_in(OUTSIDER, &address, MILVUS_PASSWORD).await;
+    let session = PutRequest { key: "by-dev/meta/session/proxy-9".into(), ..Default::default() };
+    let refused = KvClient::new(outsider.channel.clone()).put(outsider.request(session)).await.unwrap_err();
+    assert_eq!(refused.code(), Code::PermissionDenied);
+    // The health check of Milvus' operator passes with this text and a list of alarms.
+    assert_eq!(outsider.read_coordinator_id().await.unwrap_err().message(), "etcdserver: permission denied");
+    assert_eq!(post(&address, "/v3/maintenance/alarm", &outsider.token, "{}").await.0, 200);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn streams_and_trust_end_with_their_password() {
+    const NEXT: &str = "the next password of Milvus";
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, MILVUS_PASSWORD).unwrap();
+    let password_file = ("ROOST_MILVUS_PASSWORD_FILE", file.path().display().to_string());
+    let cluster = start(2, [trusted_network(), vec![password_file]].concat()).await;
+    let process = Process::log_in(MILVUS, &cluster.addrs(1).client, MILVUS_PASSWORD).await;
+    let old_id = process.coordinator_id().await;
+    let create = RequestUnion::CreateRequest(WatchCreateRequest { key: "a".into(), ..Default::default() });
+    let requests =
+        futures::stream::iter([WatchRequest { request_union: Some(create) }]).chain(futures::stream::pending());
+    let mut watch =
+        WatchClient::new(process.channel.clone()).watch(process.request(requests)).await.unwrap().into_inner();
+    assert!(watch.message().await.unwrap().unwrap().created);
+    let other_node = cluster.addrs(2).internal;
+    soon("the other node knows the login", async || read_hash(MILVUS, &other_node, Some(old_id)).await.ok()).await;
+
+    std::fs::write(&file, NEXT).unwrap();
+    let ended = tokio::time::timeout(etcd::CALL_TIMEOUT, watch.message()).await.unwrap().unwrap_err();
+    assert!(ended.message().contains("password of this stream was removed"), "{ended}");
+    soon("the other node has the new password", async || log_in(&cluster.addrs(2).client, NEXT).await).await;
+    for address in [&cluster.addrs(1).internal, &other_node] {
+        assert!(is_unauthenticated(MILVUS, address, old_id).await, "{address}");
+    }
+    // Whoever shares the address with a process that has the new password cannot use what the old one has revealed.
+    let process = Process::log_in(MILVUS, &cluster.addrs(1).client, NEXT).await;
+    let new_id = soon("the id changes", async || Some(process.coordinator_id().await).filter(|id| *id != old_id)).await;
+    soon("the new id works", async || read_hash(MILVUS, &other_node, Some(new_id)).await.ok()).await;
+    assert!(read_hash(MILVUS, &other_node, Some(old_id)).await.is_err());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_password_of_milvus_opens_only_what_milvus_needs() {
-    const PASSWORD: &str = "the password of Milvus alone";
-    let cluster = start(1, [trusted_network(), vec![("ROOST_MILVUS_PASSWORD", PASSWORD.into())]].concat()).await;
+    let cluster = start(1, trusted_loopback()).await;
     let at = cluster.addrs(1);
-    let token = log_in(&at.client, PASSWORD).await.unwrap();
+    let token = log_in(&at.client, MILVUS_PASSWORD).await.unwrap();
     for (path, body, expected) in [
         ("kv/put", RANGE, 200),
         ("kv/range", RANGE, 200),
@@ -152,22 +192,21 @@ async fn the_password_of_milvus_opens_only_what_milvus_needs() {
         let (status, response) = post(&at.client, &format!("/v3/{path}"), &token, body).await;
         assert_eq!(status, expected, "{path}: {response}");
     }
-    assert!(log_in_from(MILVUS, &at.client, PASSWORD).await && can_read_hash(MILVUS, &at.internal).await);
     for address in [&at.internal, &at.peer] {
-        let channel = roost::cluster::peers::Peers::new(Some(PASSWORD)).authenticated(channel_from(MILVUS, address));
+        let channel =
+            roost::cluster::peers::Peers::new(Some(MILVUS_PASSWORD)).authenticated(channel_from(MILVUS, address));
         let mut admin = roost::pb::admin::admin_client::AdminClient::new(channel);
         let error = admin.member_list(roost::pb::admin::MemberListRequest::default()).await.unwrap_err();
         assert_eq!(error.code(), Code::Unauthenticated, "{address}");
     }
-    assert_eq!(post(&at.http, "/management/config/alter", &format!("Bearer {PASSWORD}"), "{}").await.0, 401);
+    assert_eq!(post(&at.http, "/management/config/alter", &format!("Bearer {MILVUS_PASSWORD}"), "{}").await.0, 401);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_password_of_milvus_changes_no_setting_through_its_key() {
-    const PASSWORD: &str = "the password of Milvus alone";
-    let cluster = start(1, [auth_settings(), vec![("ROOST_MILVUS_PASSWORD", PASSWORD.into())]].concat()).await;
+    let cluster = start(1, trusted_loopback()).await;
     let address = cluster.addrs(1).client;
-    let token = log_in(&address, PASSWORD).await.unwrap();
+    let token = log_in(&address, MILVUS_PASSWORD).await.unwrap();
     let key = |key: &str| BASE64_STANDARD.encode(key);
     let range = |from: &str, to: &str| json!({ "key": key(from), "range_end": key(to) });
     let setting = json!({ "key": key("by-dev/config/loglevel"), "value": key("info") });
@@ -196,14 +235,17 @@ async fn the_password_of_milvus_changes_no_setting_through_its_key() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_address_is_not_enough_to_change_settings() {
-    let mut settings = auth_settings();
-    settings.push(("ROOST_CLUSTER_TRUSTED_NETWORKS", "[127.0.0.1]".into()));
-    let cluster = start(1, settings).await;
+async fn a_trusted_address_opens_no_management_route_and_a_listed_one_only_the_pause() {
+    let mut cluster = start(1, trusted_loopback()).await;
     let http = cluster.addrs(1).http;
+    let pause = "/management/datacoord/garbage_collection/pause?pause_seconds=60";
+    assert_eq!(post(&http, pause, "", "").await.0, 401);
+    cluster.node(1).settings.push(("ROOST_CLUSTER_GC_PAUSE_NETWORKS", "127.0.0.1".into()));
+    cluster.restart(1);
+    wait_ready(&cluster).await;
+    assert_eq!(post(&http, pause, "", "").await.0, 200);
     let change = r#"{"key":"common.entityExpiration","value":"1"}"#;
-    let (status, response) = post(&http, "/management/config/alter", "", change).await;
-    assert!(status == 401 && response.contains("a change of settings requires"), "{status} {response}");
+    assert_eq!(post(&http, "/management/config/alter", "", change).await.0, 401);
     let secret = format!("Bearer {SECRET}");
     let is_accepted = async || post(&http, "/management/config/alter", &secret, change).await.0 == 200;
     soon("the secret is enough", async || is_accepted().await.then_some(())).await;

@@ -2,6 +2,7 @@
 
 mod audit;
 mod budgets;
+mod closed;
 mod every_method;
 mod exemptions;
 #[cfg(target_os = "linux")]
@@ -27,12 +28,28 @@ use crate::support::config::{SECRET, Settings};
 use crate::support::{Cluster, CmdOutput, etcd, soon};
 
 const ROOT: &str = "Bearer root:Milvus";
+const MILVUS_PASSWORD: &str = "the password of Milvus alone";
 
 fn auth_settings() -> Settings {
     let mut settings = etcd::enabled();
     settings.push(("ROOST_SECURITY_AUTHORIZATION_ENABLED", "true".into()));
     settings.push(("ROOST_SECURITY_BCRYPT_COST", "4".into()));
     settings
+}
+
+/// Makes the nodes listen on all interfaces, as they do in production. Callers still reach them on loopback.
+fn expose(cluster: &mut Cluster) {
+    for id in cluster.ids() {
+        let at = cluster.addrs(id);
+        let listeners = [
+            ("ROOST_LISTEN_CLIENT", at.client),
+            ("ROOST_LISTEN_INTERNAL", at.internal),
+            ("ROOST_LISTEN_PEER", at.peer),
+        ];
+        let settings = &mut cluster.node(id).settings;
+        settings.extend(listeners.map(|(name, address)| (name, address.replace("127.0.0.1", "0.0.0.0"))));
+        settings.extend(["ROOST_TLS_CLIENT_MODE", "ROOST_TLS_INTERNAL_MODE"].map(|name| (name, "off".to_owned())));
+    }
 }
 
 async fn start(size: u64, settings: Settings) -> Cluster {
@@ -54,18 +71,24 @@ async fn start_with_proxy(size: u64) -> Cluster {
     start_with_proxy_and(size, Settings::new()).await
 }
 
-async fn start_with_proxy_and(size: u64, mut settings: Settings) -> Cluster {
+/// Starts a proxy that accepts any password, and returns the setting that lists it.
+async fn start_proxy(checks_users: bool) -> (&'static str, String) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    settings.extend(auth_settings());
-    settings.push(("ROOST_MILVUS_PROXY_ADDRESSES", format!("[\"{}\"]", listener.local_addr().unwrap())));
-    let proxy = tower::service_fn(|request: http::Request<Body>| async move {
-        let status = if request.headers().contains_key("authorization") { "0" } else { "16" };
+    let setting = ("ROOST_MILVUS_PROXY_ADDRESSES", format!("[\"{}\"]", listener.local_addr().unwrap()));
+    let proxy = tower::service_fn(move |request: http::Request<Body>| async move {
+        let status = if !checks_users || request.headers().contains_key("authorization") { "0" } else { "16" };
         let reply = if request.uri().path().starts_with("/milvus") { &[0; 5][..] } else { br#"{"code":0}"# };
         let _ = request.into_body().collect().await;
         let response = http::Response::builder().header("grpc-status", status);
         Ok::<_, Infallible>(response.body(Body::new(Full::new(Bytes::from_static(reply)))).unwrap())
     });
     tokio::spawn(Server::builder().accept_http1(true).serve_with_incoming(proxy, TcpIncoming::from(listener)));
+    setting
+}
+
+async fn start_with_proxy_and(size: u64, mut settings: Settings) -> Cluster {
+    settings.extend(auth_settings());
+    settings.push(start_proxy(true).await);
     let cluster = start(size, settings).await;
     let address = cluster.addrs(1).client;
     let finds_proxy = async || post(&address, "/v2/vectordb/entities/search", ROOT, "{}").await.0 == 200;
@@ -78,8 +101,12 @@ async fn ctl(cluster: &Cluster, args: &[&str]) -> CmdOutput {
 }
 
 fn as_root<T>(message: T) -> tonic::Request<T> {
+    with_token("root:Milvus", message)
+}
+
+fn with_token<T>(token: &str, message: T) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
-    request.metadata_mut().insert("authorization", BASE64_STANDARD.encode("root:Milvus").parse().unwrap());
+    request.metadata_mut().insert("authorization", BASE64_STANDARD.encode(token).parse().unwrap());
     request
 }
 

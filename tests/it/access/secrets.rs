@@ -4,13 +4,15 @@ use std::fs;
 use std::path::Path;
 
 use roost::cluster::keyring::fingerprint;
+use roost::cluster::peers::Peers;
 use roost::pb::milvus::ListDatabasesRequest;
+use roost::pb::session::WatchRequest;
+use roost::pb::session::session_client::SessionClient;
 
 use super::*;
-use crate::support::client::{check_status, new_collection};
+use crate::support::client::{channel, check_status, new_collection};
 
 const NEW_SECRET: &str = "the next secret of the tests";
-const PASSWORD: &str = "the password of Milvus alone";
 const KEY: &str = r#"{"key":"YQ=="}"#;
 
 /// Updates the secret file by swapping a symlink, as Kubernetes does.
@@ -48,8 +50,13 @@ async fn call_all(cluster: &Cluster, token: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rotation_in_three_steps_fails_no_call() {
-    let mut cluster = start(3, [auth_settings(), vec![("ROOST_MILVUS_PASSWORD", PASSWORD.into())]].concat()).await;
-    let token = log_in(&cluster.addrs(1).client, PASSWORD).await.unwrap();
+    let own = vec![
+        ("ROOST_MILVUS_PASSWORD", MILVUS_PASSWORD.into()),
+        ("ROOST_CLUSTER_TRUSTED_NETWORKS", "127.0.0.1".into()),
+        ("ROOST_TLS_PEER_FROM_SECRET", "true".into()),
+    ];
+    let mut cluster = start(3, [auth_settings(), own].concat()).await;
+    let token = log_in(&cluster.addrs(1).client, MILVUS_PASSWORD).await.unwrap();
     let old_token = log_in(&cluster.addrs(1).client, SECRET).await.unwrap();
     for (step, secrets) in [&[SECRET, NEW_SECRET][..], &[NEW_SECRET, SECRET], &[NEW_SECRET]].into_iter().enumerate() {
         for id in cluster.ids() {
@@ -68,7 +75,7 @@ async fn a_rotation_in_three_steps_fails_no_call() {
     }
     for id in cluster.ids() {
         let log = cluster.log_of(id);
-        for text in ["missing or wrong", "need a restart", SECRET, NEW_SECRET, PASSWORD] {
+        for text in ["missing or wrong", "need a restart", SECRET, NEW_SECRET, MILVUS_PASSWORD] {
             assert!(!log.contains(text), "node {id} has logged: {text}");
         }
     }
@@ -85,21 +92,31 @@ async fn a_rotation_in_three_steps_fails_no_call() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stream_ends_with_the_secret_that_opened_it() {
+    let mut cluster = start(1, auth_settings()).await;
+    let channel = Peers::new(Some(SECRET)).authenticated(channel(&cluster.addrs(1).internal));
+    let mut workers = SessionClient::new(channel).watch(WatchRequest::default()).await.unwrap().into_inner();
+    workers.message().await.unwrap();
+    reconfigure(&mut cluster, 1, &format!("secret: {NEW_SECRET:?}"));
+    let ended = tokio::time::timeout(etcd::CALL_TIMEOUT, workers.message()).await.unwrap().unwrap_err();
+    assert!(ended.message().contains("has been removed"), "{ended}");
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn passwords_come_from_files_and_outlast_a_bad_one() {
     let dir = tempfile::tempdir().unwrap();
     let [milvus, root] = ["secret", "root"].map(|name| dir.path().join(name).display().to_string());
-    mount(dir.path(), &[PASSWORD]);
+    mount(dir.path(), &[MILVUS_PASSWORD]);
     fs::write(&root, "\u{feff}from a file\r\n").unwrap();
     let files = vec![("ROOST_MILVUS_PASSWORD_FILE", milvus), ("ROOST_SECURITY_DEFAULT_ROOT_PASSWORD_FILE", root)];
     let mut cluster = start(1, [auth_settings(), files].concat()).await;
-    let mut request = tonic::Request::new(ListDatabasesRequest::default());
-    request.metadata_mut().insert("authorization", BASE64_STANDARD.encode("root:from a file").parse().unwrap());
+    let request = with_token("root:from a file", ListDatabasesRequest::default());
     cluster.client(1).milvus.list_databases(request).await.unwrap();
 
     mount(dir.path(), &[]);
     soon("the node names the fault", async || cluster.log_of(1).contains("has no secret").then_some(())).await;
-    assert!(log_in(&cluster.addrs(1).client, PASSWORD).await.is_some());
+    assert!(log_in(&cluster.addrs(1).client, MILVUS_PASSWORD).await.is_some());
     mount(dir.path(), &["another password of Milvus"]);
     soon("the file is read", async || log_in(&cluster.addrs(1).client, "another password of Milvus").await).await;
     assert_eq!(cluster.log_of(1).matches("has no secret").count(), 1);

@@ -12,9 +12,7 @@ milvus:
   config_dir: /etc/roost-milvus
   {{- end }}
 security:
-  {{- if not (include "roost.milvusConfigMap" .) }}
   authorization_enabled: true
-  {{- end }}
   default_root_password_file: /etc/roost-secrets/root-password
 {{- if .Values.objectStorage.existingSecret }}
 object_storage:
@@ -40,6 +38,27 @@ tls:
 {{- $config := include "roost.config" (first .) | fromYaml -}}
 {{- $mode := dig "tls" (last .) "mode" (dig "tls" "mode" "off" $config) $config -}}
 {{- eq (toString $mode) "require" | ternary "https" "http" -}}
+{{- end }}
+
+{{/*
+Names cleartext for each listener that no value gives a mode. The peer listener has TLS with keys from the secret.
+With Milvus' settings, `allow` offers their certificate if they have one. Older releases refuse that, and need no mode.
+*/}}
+{{- define "roost.cleartext" -}}
+{{- $tls := (include "roost.config" . | fromYaml).tls | default dict }}
+{{- if not (or (hasKey $tls "mode") (regexMatch `^v?0\.[1-5]\.` (toString .Values.image.tag))) }}
+{{- $variables := list }}
+{{- range .Values.extraEnv }}{{ $variables = append $variables .name }}{{ end }}
+{{- range $listener := list "client" "internal" "http" }}
+{{- $own := get $tls $listener | default dict }}
+{{- $name := printf "ROOST_TLS_%s_MODE" (upper $listener) }}
+{{- $isSet := or (hasKey $own "mode") $own.verify_clients $own.allowed_names (has $name $variables) }}
+{{- $mayOffer := and (ne $listener "http") (or (include "roost.milvusConfigMap" $) $own.certificate $tls.certificate) }}
+{{- if not (or $isSet (has "ROOST_TLS_MODE" $variables)) }}
+- { name: {{ $name }}, value: {{ if $mayOffer }}allow{{ else }}"off"{{ end }} }
+{{- end }}
+{{- end }}
+{{- end }}
 {{- end }}
 
 {{/* Environment variables, because older pods read the new ConfigMap if they restart during an upgrade. */}}

@@ -111,6 +111,7 @@ spec:
             - { name: ROOSTCTL_ENDPOINTS, value: "https://$(ROOST_ADVERTISE_HOST):22125" }
             - { name: ROOSTCTL_CACERT, value: /etc/roost-tls/ca.crt }
             {{- end }}
+            {{- include "roost.cleartext" . | trim | nindent 12 }}
             {{- include "roost.defaultBackups" . | trim | nindent 12 }}
             {{- with .Values.extraEnv }}{{ toYaml . | nindent 12 }}{{ end }}
           ports:

@@ -1,4 +1,4 @@
-# A patch for your Milvus resource: Roost is its etcd.
+# A patch for your Milvus resource: Roost is its etcd, and clients need passwords.
 spec:
   components:
     # Otherwise the operator restarts no pod for changed settings.
@@ -16,4 +16,5 @@ spec:
     etcd:
       # The operator logs in to check etcd, and takes the password only from here.
       auth: { enabled: true, userName: root, password: "MILVUS_PASSWORD" }
+    common: { security: { authorizationEnabled: true } }
     grpc: { client: { keepAliveTimeout: 2000 } }

@@ -69,6 +69,7 @@ pub(super) const KEYS: &[KeySpec] = &[
     KeySpec::unused("proxy.maxRoleDescriptionLength", "1024", FIXED_DESCRIPTION),
     // Users, roles and grants
     KeySpec::as_is("common.security.authorizationEnabled", "false", "security.authorization_enabled"),
+    KeySpec::as_is("common.security.adminAuthEnabled", "false", "security.admin_auth_enabled"),
     KeySpec::as_is("common.security.superUsers", "", "security.super_users"),
     KeySpec::as_is("common.security.defaultRootPassword", "Milvus", "security.default_root_password"),
     KeySpec::as_is("common.security.rootShouldBindRole", "false", "security.root_should_bind_role"),

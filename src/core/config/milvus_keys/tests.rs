@@ -156,13 +156,35 @@ fn what_milvus_would_misread_is_reported() {
         ("minio.secretAccessKey: 0123", ["minio.secretAccessKey", "(secret)", "in quotes"]),
         ("minio: {region: a}\nminio: {useSSL: true}", ["minio", "user.yaml", "twice"]),
         ("pulsar.maxMessageSize: 5MB", ["pulsar.maxMessageSize", "user.yaml", "as 0"]),
-        ("minio.region: a\nbucketName: b", ["bucketName", "no such key", "minio.bucketName?"]),
+        ("minio.region: a\nbucketName: b", ["bucketName", "unknown to Roost", "minio.bucketName?"]),
         ("minio.region: a\n---\nminio.region: b", ["user.yaml", "---", "one document"]),
     ] {
         let translated = read_user_yaml(text, &[]).settings();
         assert!(translated.errors.is_empty(), "{text}");
         assert_one(&translated.warnings, &parts);
     }
+}
+
+#[test]
+fn a_security_key_is_followed_or_refused() {
+    let followed = read_user_yaml("common.security.adminAuthEnabled: true", &[]).settings();
+    assert_eq!(setting(&followed, "security.admin_auth_enabled").unwrap(), "true");
+    let errors =
+        |text: &str, variables| read_user_yaml(&format!("minio.region: a\n{text}"), variables).settings().errors;
+    assert_one(&errors("common.security.newGuard: true", &[]), &["newGuard", "refused", "unknown to Roost"]);
+    assert_one(&errors("", &[("COMMON_SECURITY_NEWGUARD", "true")]), &["NEWGUARD", "refused"]);
+    for text in [
+        "common:\n  security:\n    authorizationEnabled:true",
+        "common:\n  security:\n    authorizationEnabled:\u{a0}true",
+        "common:\n  security:\n    authorizationEnabled：true",
+        "common: { security: { defaultRootPassword:hidden } }",
+    ] {
+        let errors = errors(text, &[]);
+        assert_one(&errors, &["common.security", "user.yaml", "a plain colon and a plain space"]);
+        assert!(!format!("{errors:?}").contains("hidden"));
+    }
+    let other = read_user_yaml("minio.region: a\nmq:\n  type:kafka", &[]).settings();
+    assert_one(&other.warnings, &["mq", "a plain colon"]);
 }
 
 #[test]

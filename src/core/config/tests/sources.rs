@@ -98,7 +98,8 @@ fn min_password_length_does_not_apply_to_the_default_root_password() {
 fn with_milvus_a_node_listens_at_its_entry_in_the_list() {
     let resolve = |host: &str, variables: &[(&str, &str)]| {
         let file = format!(
-            "node: {{ id: 2, data_dir: /data }}\ncluster:\n  secret: 0123456789abcdef\n  initial_members:\n  \
+            "security.authorization_enabled: false\ntls.mode: off\n\
+             node: {{ id: 2, data_dir: /data }}\ncluster:\n  secret: 0123456789abcdef\n  initial_members:\n  \
              - {{ id: 1, peer: 'a:11', client: 'a:12', internal: 'a:13' }}\n  \
              - {{ id: 2, peer: '{host}:1', client: '{host}:2', internal: '{host}:3' }}\n"
         );

@@ -14,6 +14,7 @@ use roost_core::state::Event;
 use roost_core::tls::Connector;
 use tokio::sync::{Notify, watch};
 
+use super::demand::{Answer, PasswordDemand};
 use super::relay::{CONNECT_TIMEOUT, Client, grpc_client, probe};
 use std::time::{Duration, Instant};
 
@@ -140,6 +141,7 @@ pub struct ProxyPool {
     client: Client,
     /// See [`ProxyPool::expects_proxy`].
     expected_until: Arc<Mutex<Instant>>,
+    demand: Arc<PasswordDemand>,
 }
 
 impl ProxyPool {
@@ -158,7 +160,12 @@ impl ProxyPool {
             cursor,
             client,
             expected_until: Arc::new(Mutex::new(Instant::now())),
+            demand: Arc::default(),
         })
+    }
+
+    pub fn demand(&self) -> &PasswordDemand {
+        &self.demand
     }
 
     /// Whether any proxy is reachable. With `require_auth`, only proxies that authenticate callers count.
@@ -226,6 +233,7 @@ impl ProxyPool {
         }
         addresses.sort();
         addresses.dedup();
+        self.demand.list(&addresses);
         let mut proxies = self.proxies.write();
         proxies.retain(|proxy| addresses.contains(&proxy.address));
         for address in addresses {
@@ -243,6 +251,7 @@ impl ProxyPool {
     fn spawn_prober(&self, proxy: &Arc<ProxyEndpoint>) {
         let (client, probe_now, weak_proxy) = (self.client.clone(), proxy.probe_now.clone(), Arc::downgrade(proxy));
         let expected_until = self.expected_until.clone();
+        let demand = self.demand.clone();
         extend_deadline(&expected_until, CONNECT_TIMEOUT);
         tokio::spawn(async move {
             let mut backoff = Backoff::new(limits::PROXY_BACKOFF_MIN, limits::PROXY_BACKOFF_MAX);
@@ -251,11 +260,14 @@ impl ProxyPool {
                 match probe(&client, &proxy.address).await {
                     Ok(state) => {
                         extend_deadline(&expected_until, RESTART_GRACE_PERIOD);
+                        let answer = if state == ProxyState::NoAuth { Answer::Open } else { Answer::ChecksUsers };
+                        demand.record(&proxy.address, answer);
                         proxy.record_success(state);
                         backoff.reset();
                         failures = 0;
                     }
                     Err(reason) => {
+                        demand.record(&proxy.address, Answer::Missing);
                         failures += 1;
                         proxy.record_failure(failures, &reason);
                     }

@@ -2,12 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use http::{Method, StatusCode};
+use http::Method;
 use roost_core::config::milvus_keys::normalize;
 use roost_core::pb::settings::{
     Change, ChangeSettingsRequest, ChangeSettingsResponse, GetMilvusValuesRequest, GetMilvusValuesResponse, MilvusValue,
 };
-use roost_core::rpc::AuthProof;
 use serde_json::{Value, json};
 
 use super::request::JsonFields;
@@ -19,11 +18,6 @@ const GET_VALUES: &str = "/roost.settings.v1.Settings/GetMilvusValues";
 /// Takes a list `configs` of keys with values, or a single key. A key without a value is removed.
 pub(super) async fn alter(ctx: &RouteContext<'_>) -> RouteResult {
     ctx.require_method(&Method::POST)?;
-    // A trusted address is not enough, because settings can disable authorization and expire user data.
-    if ctx.caller.proof == AuthProof::Address {
-        let reason = "a change of settings requires the cluster's secret (Authorization: Bearer) or an admin";
-        return Err(RouteError::new(StatusCode::UNAUTHORIZED, reason));
-    }
     let request = ChangeSettingsRequest { changes: parse_changes(&ctx.json()?)?, milvus_names: true };
     let reply: ChangeSettingsResponse = ctx.caller.call("alter configurations", CHANGE_SETTINGS, &request).await?;
     let mut body = super::ok_body();

@@ -162,14 +162,20 @@ pub(super) fn replication() -> ProblemDraft {
         .remedy("Do not rely on the other cluster. Call UpdateReplicateConfiguration with an empty topology.")
 }
 
-pub(super) fn open_access(reason: &str) -> ProblemDraft {
-    degraded(OPEN_ACCESS, "cluster secret")
-        .title("Some callers get in without the cluster's secret")
-        .cause(sentence(reason))
-        .remedy(
-            "Give the secret to the callers that the logs name. Then set security.strict on each node, and restart it.",
-        )
-        .command("config show security.strict")
+pub(super) fn open_proxies(addresses: &str) -> ProblemDraft {
+    degraded(OPEN_ACCESS, "proxies")
+        .title("Clients that connect directly to a proxy need no password")
+        .cause(format!("Roost checks users, but these proxies do not: {addresses}."))
+        .remedy("Set common.security.authorizationEnabled to true for Milvus' proxies, and restart them.")
+        .command("node list --role proxy")
+}
+
+pub(super) fn open_beside_closed_proxy() -> ProblemDraft {
+    unhealthy(OPEN_ACCESS, "client port")
+        .title("Roost serves no clients, because they would get around the passwords of Milvus' proxies")
+        .cause("A proxy checks users, but security.authorization_enabled is false.")
+        .remedy("Set it to true on each Roost node, and restart them one at a time.")
+        .command("config show security.authorization_enabled")
 }
 
 pub(super) fn backup(finding: &BackupProblem) -> ProblemDraft {

@@ -177,8 +177,8 @@ kinds! {
     /// A node's TLS certificate expires within 14 days.
     /// Put a new certificate and its key into the same files. The node reads them without a restart.
     CERT_EXPIRING = "certificate_ends",
-    /// Some callers get in without the cluster's secret, or imports can list any folder of the leader.
-    /// Give those callers the secret and set `security.strict`, or set `object_storage.import_folders`.
+    /// Only Roost checks users, so a proxy is open. Or only a proxy does, and Roost then serves no clients.
+    /// Set both `security.authorization_enabled` and Milvus' common.security.authorizationEnabled to true.
     OPEN_ACCESS = "open_access",
     /// Replication between clusters is configured, but Roost replicates no data.
     /// Do not rely on the other cluster. Call UpdateReplicateConfiguration with an empty topology.

@@ -1,5 +1,5 @@
-//! Access control for the `/management` routes, which admit whoever may call the coordinators. Tools such as
-//! milvus-backup neither send the secret nor log in to the etcd API, so a trusted-network address is enough here.
+//! Access control for the `/management` routes. Tools such as milvus-backup send no credential, so their addresses can
+//! be listed for the pause of garbage collection alone.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -12,28 +12,32 @@ use roost_core::config::{Config, IpNetwork};
 use roost_core::process::metrics::Metrics;
 use roost_core::rpc::AuthProof;
 use roost_raft::network::SharedSecret;
+use tonic::Status;
 
 use crate::server::ingress::DenialLog;
 
-const UNKNOWN_CALLER: &str = "the routes below /management require an address in cluster.trusted_networks, \
-     an operator (Authorization: Basic), or the cluster's secret (Authorization: Bearer); it is missing or wrong";
+const PAUSE_ROUTES: [&str; 2] =
+    ["/management/datacoord/garbage_collection/pause", "/management/datacoord/garbage_collection/resume"];
+const UNKNOWN_CALLER: &str = "the routes below /management require an operator (Authorization: Basic) or the cluster's \
+     secret (Authorization: Bearer); it is missing or wrong. The pause is also open to cluster.gc_pause_networks";
 const BROWSER_DENIED: &str = "the routes below /management refuse browsers, because any web page could use them; \
      use curl, or send the cluster's secret (Authorization: Bearer)";
 
 pub struct ManagementGuard {
     /// The cluster's secret, if there is one.
     secret: Option<SharedSecret>,
-    networks: Vec<IpNetwork>,
+    pause_networks: Vec<IpNetwork>,
     is_open_on_loopback: bool,
     denials: DenialLog,
 }
 
 impl ManagementGuard {
     pub fn new(config: &Config, keyring: &Keyring, metrics: &Metrics) -> Self {
+        let trusts_addresses = !config.security.admin_auth_enabled;
         ManagementGuard {
             secret: config.cluster.secret.is_some().then(|| keyring.cluster.clone()),
-            networks: config.cluster.trusted_networks.clone(),
-            is_open_on_loopback: !config.internal_needs_secret(),
+            pause_networks: if trusts_addresses { config.cluster.gc_pause_networks.clone() } else { Vec::new() },
+            is_open_on_loopback: trusts_addresses && !config.internal_needs_secret(),
             denials: DenialLog::new(metrics, "http"),
         }
     }
@@ -43,7 +47,7 @@ impl ManagementGuard {
         if self.has_secret(&request.headers) {
             return Ok(AuthProof::Secret);
         }
-        let error = match source.and_then(|source| self.address_proof(source.ip().to_canonical())) {
+        let error = match source.and_then(|source| self.address_proof(source.ip().to_canonical(), request.uri.path())) {
             None => (StatusCode::UNAUTHORIZED, UNKNOWN_CALLER),
             Some(_) if is_from_browser(&request.headers) => (StatusCode::FORBIDDEN, BROWSER_DENIED),
             Some(proof) => return Ok(proof),
@@ -52,17 +56,22 @@ impl ManagementGuard {
         Err(error)
     }
 
+    pub fn record_failed_login(&self, user: &str, source: Option<SocketAddr>, path: &str, error: &Status) {
+        self.denials.record_status(user, source, path, error);
+    }
+
     /// Returns an operator's credential. Browsers are ignored, because they resend credentials for any web page (CSRF).
     pub fn operator_login(headers: &HeaderMap) -> Option<Credential> {
         Credential::from_basic_auth(headers.get(header::AUTHORIZATION)?.as_bytes())
             .filter(|_| !is_from_browser(headers))
     }
 
-    fn address_proof(&self, caller: IpAddr) -> Option<AuthProof> {
+    fn address_proof(&self, caller: IpAddr, path: &str) -> Option<AuthProof> {
         if self.is_open_on_loopback && caller.is_loopback() {
             return Some(AuthProof::None);
         }
-        self.networks.iter().any(|network| network.contains(caller)).then_some(AuthProof::Address)
+        let is_listed = self.pause_networks.iter().any(|network| network.contains(caller));
+        (is_listed && PAUSE_ROUTES.contains(&path)).then_some(AuthProof::Address)
     }
 
     /// Accepts the digest of the secret that Roost's programs send, and the plain secret, which scripts send.
@@ -93,7 +102,12 @@ mod tests {
     use super::*;
 
     fn admit(config: &Config, caller: &str, headers: &[(&str, &str)]) -> Result<AuthProof, u16> {
-        let request = headers.iter().fold(http::Request::builder(), |all, (name, value)| all.header(*name, *value));
+        admit_to(PAUSE_ROUTES[0], config, caller, headers)
+    }
+
+    fn admit_to(path: &str, config: &Config, caller: &str, headers: &[(&str, &str)]) -> Result<AuthProof, u16> {
+        let request =
+            headers.iter().fold(http::Request::builder().uri(path), |all, (name, value)| all.header(*name, *value));
         let (parts, ()) = request.body(()).unwrap().into_parts();
         let source = SocketAddr::new(caller.parse().unwrap(), 40_000);
         ManagementGuard::new(config, &Keyring::from_config(config), &Metrics::new())
@@ -116,10 +130,12 @@ mod tests {
     }
 
     #[test]
-    fn other_callers_need_a_trusted_network_or_the_secret() {
+    fn a_listed_address_may_only_pause_and_other_callers_need_the_secret() {
         let mut config = Config::default();
         config.cluster.secret = Some(Secret::new("swordfish"));
-        config.cluster.trusted_networks = vec!["10.0.0.0/24".parse().unwrap()];
+        config.cluster.trusted_networks = vec!["10.0.1.0/24".parse().unwrap()];
+        config.cluster.gc_pause_networks = vec!["10.0.0.0/24".parse().unwrap()];
+        assert_eq!(admit_to("/management/querycoord/node/suspend", &config, "10.0.0.7", &[]), Err(401));
         assert_eq!(admit(&config, "10.0.0.7", &[]), Ok(AuthProof::Address));
         assert_eq!(admit(&config, "::ffff:10.0.0.7", &[]), Ok(AuthProof::Address));
         assert_eq!(admit(&config, "10.0.0.7", &[("user-agent", "Mozilla/5.0")]), Err(403));
@@ -127,5 +143,7 @@ mod tests {
         assert_eq!(admit(&config, "10.0.1.7", &[("authorization", "Bearer Swordfish")]), Err(401));
         assert_eq!(admit(&config, "10.0.1.7", &[("authorization", "bearer swordfish")]), Ok(AuthProof::Secret));
         assert_eq!(admit(&config, "10.0.1.7", &[(SECRET_KEY, &secret_proof("swordfish"))]), Ok(AuthProof::Secret));
+        config.security.admin_auth_enabled = true;
+        assert_eq!(["10.0.0.7", "127.0.0.1"].map(|caller| admit(&config, caller, &[])), [Err(401); 2]);
     }
 }

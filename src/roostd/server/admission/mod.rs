@@ -13,7 +13,6 @@ mod operators;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use roost_core::access::StrictMode;
 use roost_core::process::metrics::Metrics;
 use roost_core::rpc::{AuthProof, SecretExemptions};
 use tonic::Status;
@@ -25,63 +24,43 @@ pub use logins::{LoginGuard, LoginTracker};
 pub use management::ManagementGuard;
 pub use operators::{OperatorLayer, deduct_elapsed};
 
-/// Path prefixes of the calls that Milvus' processes make to their coordinators. All other calls on the internal
-/// listener are Roost's own.
-const COORDINATOR_PREFIXES: [&str; 4] =
-    ["/milvus.proto.rootcoord.", "/milvus.proto.data.", "/milvus.proto.query.", "/milvus.proto.streaming."];
+/// Path prefixes of the calls that Milvus' processes make to their coordinators, with its server id.
+const COORDINATOR_PREFIXES: [&str; 3] = ["/milvus.proto.rootcoord.", "/milvus.proto.data.", "/milvus.proto.query."];
+/// The streaming calls that they make. These carry no server id, so an address opens no other, such as Broadcast.
+const STREAMING_CALLS: [&str; 3] = [
+    "/milvus.proto.streaming.StreamingCoordBroadcastService/Ack",
+    "/milvus.proto.streaming.StreamingCoordAssignmentService/AssignmentDiscover",
+    "/milvus.proto.streaming.StreamingCoordAssignmentService/UpdateReplicateConfiguration",
+];
 /// Health probes need no login, because they come from machines that run no logged-in process.
 const HEALTH_PREFIX: &str = "/grpc.health.v1.";
-const LISTENER_KEY: &str = "listen.internal";
 const WRONG_SECRET: &str =
     "this listener requires the cluster's shared secret (metadata roost-secret); it is missing or wrong";
 
 /// The callers of the internal listener that need no secret.
 pub struct InternalExemptions {
     logins: LoginTracker,
-    /// Unless strict, admits loopback and trusted-network callers with a warning, as older versions need.
-    strictness: Arc<StrictMode>,
-    is_on_loopback: bool,
+    /// `security.strict`.
+    needs_login: bool,
     denials: DenialLog,
 }
 
 impl InternalExemptions {
-    pub fn new(
-        listener: SocketAddr,
-        logins: LoginTracker,
-        strictness: Arc<StrictMode>,
-        metrics: &Metrics,
-    ) -> Arc<Self> {
-        let (is_on_loopback, denials) = (listener.ip().is_loopback(), DenialLog::new(metrics, "internal"));
-        Arc::new(InternalExemptions { logins, strictness, is_on_loopback, denials })
+    pub fn new(logins: LoginTracker, needs_login: bool, metrics: &Metrics) -> Arc<Self> {
+        Arc::new(InternalExemptions { logins, needs_login, denials: DenialLog::new(metrics, "internal") })
     }
 
+    /// A call that is admitted by its address must still carry the coordinator's id, which `TargetCheckLayer` checks.
     async fn authenticate(&self, path: &str, caller: IpAddr) -> Option<AuthProof> {
-        let is_trusted = self.logins.is_in_trusted_network(caller);
-        let may_be_milvus = is_trusted && COORDINATOR_PREFIXES.iter().any(|service| path.starts_with(service));
-        if is_trusted && path.starts_with(HEALTH_PREFIX) {
+        if !self.logins.is_in_trusted_network(caller) {
+            return None;
+        }
+        if path.starts_with(HEALTH_PREFIX) {
             return Some(AuthProof::None);
         }
-        if may_be_milvus && self.logins.contains(caller) {
-            return Some(AuthProof::Address);
-        }
-        if (may_be_milvus || self.is_on_loopback) && !self.strictness.is_strict() {
-            self.warn(caller, may_be_milvus);
-            return Some(AuthProof::None);
-        }
-        (may_be_milvus && self.logins.confirm(caller).await).then_some(AuthProof::Address)
-    }
-
-    /// Warns about an unauthenticated caller, after checking in the background that no peer knows its login.
-    fn warn(&self, caller: IpAddr, may_be_milvus: bool) {
-        if !self.strictness.is_warning_due(caller, LISTENER_KEY) {
-            return;
-        }
-        let (logins, strictness) = (self.logins.clone(), self.strictness.clone());
-        tokio::spawn(async move {
-            if !may_be_milvus || !logins.confirm(caller).await {
-                strictness.warn(caller, LISTENER_KEY);
-            }
-        });
+        let is_for_coordinator =
+            COORDINATOR_PREFIXES.iter().any(|service| path.starts_with(service)) || STREAMING_CALLS.contains(&path);
+        (is_for_coordinator && (!self.needs_login || self.logins.confirm(caller).await)).then_some(AuthProof::Address)
     }
 }
 
@@ -98,7 +77,7 @@ impl SecretExemptions for InternalExemptions {
         self.denials.record("", source, path, WRONG_SECRET);
         Err(Status::unauthenticated(format!(
             "{WRONG_SECRET}. Milvus' own processes need none if cluster.trusted_networks names their address{from}, \
-             and if they log in at the etcd API from it"
+             and if they log in at the etcd API from it, with milvus.password"
         )))
     }
 }

@@ -41,10 +41,7 @@ pub(super) async fn login(ingress: &Ingress, inner: impl HttpService, request: R
         Err(status) => return status.into_http(),
     };
     match Status::from_header_map(response.headers()).filter(|status| status.code() != Code::Ok) {
-        None if is_authenticate => {
-            account.move_to(CallerGroup::Milvus);
-            drop(etcd::record_login(ingress, source));
-        }
+        None if is_authenticate => account.move_to(CallerGroup::Milvus),
         Some(error) if error.code() == Code::InvalidArgument => {
             ingress.etcd_denials.record("", source, AUTHENTICATE, error.message());
         }

@@ -8,6 +8,7 @@ use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Version};
 use roost_core::access::guard::no_rule;
 use roost_core::access::{AccessGuard, AccessRules, AuthenticatedOperator};
 use roost_core::cluster::call::{self, Call, OpenRequest, RequestTracker};
+use roost_core::cluster::keyring::Keyring;
 use roost_core::cluster::peers::Peers;
 use roost_core::cluster::raft_node::RaftNode;
 use roost_core::cluster::retry;
@@ -50,6 +51,7 @@ const REPLY_MARGIN_MAX: Duration = Duration::from_millis(100);
 pub struct Ingress {
     pub(super) raft: Arc<dyn RaftNode>,
     pub(super) peers: Arc<Peers>,
+    pub(super) keyring: Arc<Keyring>,
     pub(super) methods: MethodRegistry,
     pub import_gate: Arc<ImportGate>,
     requests: Arc<RequestTracker>,
@@ -113,6 +115,7 @@ impl Ingress {
             import_gate: ImportGate::new(raft.clone()),
             raft: raft.clone(),
             peers: peers.clone(),
+            keyring: services.keyring.clone(),
             methods,
             requests: requests.clone(),
             client_permits: ListenerPermits::new(),
@@ -201,6 +204,9 @@ impl Ingress {
         method: MethodInfo,
         record: Option<&CallRecord>,
     ) -> Result<Response<Body>, tonic::Status> {
+        if side == ListenerKind::Client && self.is_bypass().await {
+            return Err(self.refuse_bypass(&request));
+        }
         let mut call = self.new_call(&request, method);
         let wait_policy = WaitPolicy::new(call::requested_timeout(request.headers()).map(reply_deadline));
         let (checks, quota) = (self.checks(side, request.uri().path())?, self.quota(side, request.uri().path()));

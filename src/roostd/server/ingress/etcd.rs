@@ -2,7 +2,6 @@
 //! themselves, with request ids and retries. The ingress therefore never retries. It only checks the token, attaches
 //! the call metadata, and limits concurrency, size and duration.
 
-use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -25,8 +24,11 @@ use super::redirect::{QUORUM_TIMEOUT, can_etcd_call_fail_over};
 use super::until_shutdown::UntilShutdown;
 use crate::budget::body::{BodyError, read_body_up_to};
 use crate::budget::{CallerGroup, MemoryAccount, MemoryCharge};
-use crate::etcd::access::{EtcdAdmission, EtcdGuard};
-use crate::etcd::error::{EtcdError, NO_CONNECTION, NO_LEADER, SECRET_REQUIRED, STOPPED, TIMEOUT, TOO_MANY_REQUESTS};
+use crate::etcd::access::{self, EtcdGuard};
+use crate::etcd::error::{
+    EtcdError, NO_CONNECTION, NO_LEADER, PASSWORD_REMOVED, PERMISSION_DENIED, SECRET_REQUIRED, STOPPED, TIMEOUT,
+    TOO_MANY_REQUESTS,
+};
 use crate::limits;
 use crate::server::admission::LoginGuard;
 
@@ -41,7 +43,10 @@ const REQUIRE_LEADER: &str = "hasleader";
 /// Extra time in which a service can report that its deadline has passed.
 const REPLY_GRACE: Duration = Duration::from_millis(20);
 
-const API: &str = "the etcd API";
+/// All that Milvus' password opens outside the trusted networks: what Milvus' operator calls to check an etcd.
+const HEALTH_CHECKS: [&str; 3] =
+    ["/etcdserverpb.Maintenance/Alarm", "/etcdserverpb.Maintenance/Status", "/etcdserverpb.Cluster/MemberList"];
+const UNTRUSTED_ADDRESS: &str = "milvus.password works only from an address in cluster.trusted_networks";
 const RANGE: &str = "/etcdserverpb.KV/Range";
 
 /// Serves a call on the client listener. The token is checked before the body is read or charged.
@@ -56,13 +61,30 @@ pub(super) async fn serve_guarded(
         return Ok(anonymous::login(ingress, inner, request).await);
     }
     let login = admit(ingress, guard, &mut request, method)?;
+    let is_long = matches!(kind, EtcdCallKind::Stream | EtcdCallKind::Transfer | EtcdCallKind::Blocking);
+    let revoked = is_long.then(|| guard.until_revoked(request.headers())).flatten();
     let request = ingress.limit_footprint(ingress.decompress(ListenerKind::Client, request, method)?, method);
+    let reply = pin!(serve_admitted(ingress, inner, request, method, kind));
+    let Some(mut revoked) = revoked.map(Box::pin) else { return reply.await };
+    let response = tokio::select! {
+        response = reply => response?,
+        () = &mut revoked => return Err(PASSWORD_REMOVED.status()),
+    };
+    if kind == EtcdCallKind::Blocking {
+        return Ok(response);
+    }
+    Ok(response.map(|body| UntilShutdown::reply_until(revoked, with_guard(body, login), || PASSWORD_REMOVED.status())))
+}
+
+async fn serve_admitted(
+    ingress: &Ingress,
+    inner: impl HttpService,
+    request: Request<Body>,
+    method: MethodInfo,
+    kind: EtcdCallKind,
+) -> Result<Response<Body>, Status> {
     if !method.audited {
-        let response = serve(ingress, inner, request, method, kind).await;
-        return Ok(match login.filter(|_| kind == EtcdCallKind::Stream) {
-            Some(login) => response.map(|body| with_guard(body, login)),
-            None => response,
-        });
+        return Ok(serve(ingress, inner, request, method, kind).await);
     }
     let call = ingress.new_call(&request, method);
     let (parts, body) = request.into_parts();
@@ -89,25 +111,28 @@ fn admit(
         ingress.etcd_denials.record_status("", source, request.uri().path(), &status);
         status
     };
-    let admission = guard.admit(request.headers()).map_err(deny)?;
-    MemoryAccount::for_request(request.extensions()).move_to(CallerGroup::Milvus);
-    match admission {
-        EtcdAdmission::Token(AuthProof::Milvus) if !method.allow_milvus => return Err(deny(SECRET_REQUIRED)),
-        EtcdAdmission::Token(proof) => _ = request.extensions_mut().insert(proof),
-        EtcdAdmission::Open => {}
-        EtcdAdmission::Tolerated(strictness) => {
-            let caller = source.map(|source| source.ip().to_canonical());
-            if let Some(caller) = caller.filter(|caller| strictness.is_warning_due(*caller, API)) {
-                strictness.warn(caller, API);
-            }
-            return Ok(None);
+    let proof = guard.admit(request.headers()).map_err(deny)?;
+    let mut login = None;
+    if proof == AuthProof::Milvus {
+        if !method.allow_milvus {
+            return Err(deny(SECRET_REQUIRED));
+        }
+        login = record_login(ingress, request);
+        // Every Milvus process logs this password, so it must be worth little to whoever reads those logs.
+        if login.is_none() && !HEALTH_CHECKS.contains(&request.uri().path()) {
+            ingress.etcd_denials.record("", source, request.uri().path(), UNTRUSTED_ADDRESS);
+            return Err(PERMISSION_DENIED.status());
         }
     }
-    Ok(record_login(ingress, source))
+    MemoryAccount::for_request(request.extensions()).move_to(CallerGroup::Milvus);
+    request.extensions_mut().insert(proof);
+    Ok(login)
 }
 
-pub(super) fn record_login(ingress: &Ingress, source: Option<SocketAddr>) -> Option<LoginGuard> {
-    ingress.clients.logins.as_ref()?.record(source?.ip().to_canonical())
+/// Returns `None` if the caller's address is not trusted.
+fn record_login(ingress: &Ingress, request: &Request<Body>) -> Option<LoginGuard> {
+    let token = access::token(request.headers())?.to_str().ok()?;
+    ingress.clients.logins.as_ref()?.record(remote_addr(request)?.ip().to_canonical(), token)
 }
 
 /// Returns the node's health if the caller wants to fail on quorum loss.

@@ -14,6 +14,7 @@
 
 mod anonymous;
 mod audit;
+mod bypass;
 mod checks;
 mod decompress;
 mod detached;
@@ -35,6 +36,7 @@ mod redirect;
 mod reply_status;
 mod rest;
 mod rest_checks;
+mod revocation;
 mod roles;
 mod s2;
 #[cfg(test)]
@@ -53,3 +55,4 @@ pub use json::{JsonGateway, JsonLayer};
 pub use layer::IngressLayer;
 pub use methods::{EtcdCallKind, MethodInfo, MethodRegistry, MethodRoute, MethodTableError};
 pub use peer_timing::PeerTimingLayer;
+pub use revocation::RevocationLayer;

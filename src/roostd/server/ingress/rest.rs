@@ -58,6 +58,10 @@ pub(super) async fn serve(
         };
         return reject(&Rejection::Unavailable { detail });
     }
+    if ingress.is_bypass().await {
+        let refusal = ingress.refuse_bypass(&request);
+        return error_response(StatusCode::UNAUTHORIZED, NOT_AUTHENTICATED.0, refusal.message());
+    }
     let addr = remote_addr(&request);
     let (source, deadline) = (addr.map(|addr| addr.to_string()), Instant::now() + limits::CALL_TIMEOUT_DEFAULT);
     let mut call = Call { request: None, principal: String::new(), source: source.unwrap_or_default(), deadline };

@@ -25,15 +25,8 @@ pub const FAILOVER_LIMIT: Duration = Duration::from_secs(10);
 /// Longer, because Milvus nodes must first notice that their connection is dead.
 const MILVUS_FAILOVER_LIMIT: Duration = Duration::from_secs(25);
 /// Problems that outlast their cause by design, or that result from the test configuration.
-const TOLERATED_PROBLEMS: [&str; 7] = [
-    "no_backups",
-    "open_access",
-    "clock_ahead",
-    "frequent_elections",
-    "restore_unfinished",
-    "slow_disk",
-    "starved_cpu",
-];
+const TOLERATED_PROBLEMS: [&str; 6] =
+    ["no_backups", "clock_ahead", "frequent_elections", "restore_unfinished", "slow_disk", "starved_cpu"];
 pub const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The exit code of a node that cannot use its disk.
 pub const EXIT_DISK: i32 = 3;
