@@ -5,7 +5,7 @@ on:
   schedule:
     - cron: '17 5 * * 1'
   pull_request:
-    paths: ['**/Cargo.toml', Cargo.lock, deny.toml]
+    paths: ['**/Cargo.toml', Cargo.lock, deny.toml, scripts/deploy/store-image]
   workflow_dispatch:
 
 permissions:
@@ -16,7 +16,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [advisories, outside]
+        part: [advisories, outside, images]
     runs-on: ubuntu-24.04
     container: rust:1.95-bookworm
     timeout-minutes: 60

@@ -1,13 +1,14 @@
 """Tests the files that scripts/package produces."""
 
 import json
+import os
 import re
 import ssl
 from pathlib import Path
 
 import pytest
 import yaml
-from programs import CHECKOUT, DEPLOY, VERSION, Failed, Json, run
+from programs import CHECKOUT, DEPLOY, VERSION, Failed, run
 
 
 def test_all_files_have_checksums(dist: Path) -> None:
@@ -22,15 +23,16 @@ def test_sources_and_manual_name_this_version() -> None:
         assert set(re.findall(r"roost[-_:](\d+\.\d+\.\d+)", file.read_text())) == {VERSION}
 
 
-def test_every_installation_takes_minio_from_a_registry_that_has_it() -> None:
-    def read(name: str) -> Json:
-        return dict(yaml.safe_load((DEPLOY / name).read_text()))
-
-    operator = read("milvus/operator/milvus.yaml")["spec"]["dependencies"]["storage"]["inCluster"]["values"]
-    charts = [read("milvus/helm/values.yaml")["minio"], operator]
-    images = {"{repository}:{tag}".format(**values["image"]) for values in charts}
-    [image] = images | {read("compose.yaml")["services"]["minio"]["image"]}
-    assert image.startswith("quay.io/minio/minio:")
+@pytest.mark.parametrize("name", ["compose.yaml", "milvus/helm/values.yaml", "milvus/operator/milvus.yaml"])
+def test_every_installation_has_the_image_of_the_store(name: str) -> None:
+    """Each file must work alone, so each has a copy of store-image. With UPDATE_MANUAL, this test writes the copies."""
+    repository, tag = (DEPLOY / "store-image").read_text().strip().split(":")
+    file = DEPLOY / name
+    pattern = r"(&store \{ repository: |^  minio:\n    image: )[\w./-]+(, tag: |:)[\w.-]+"
+    expected, copies = re.subn(pattern, rf"\g<1>{repository}\g<2>{tag}", file.read_text(), flags=re.MULTILINE)
+    if "UPDATE_MANUAL" in os.environ:
+        file.write_text(expected)
+    assert (file.read_text(), copies) == (expected, 1)
 
 
 def test_bad_arguments_are_named(tmp_path: Path) -> None:

@@ -3,10 +3,10 @@ image: { all: { tag: v2.6.20 } }
 mixCoordinator: { enabled: false }
 etcd: { enabled: false }
 pulsarv3: { enabled: false }
-# The chart names images that Docker Hub no longer has.
+# MinIO has withdrawn the images that the chart names. Milvus' copy has the client mc too.
 minio:
-  image: { repository: quay.io/minio/minio, tag: RELEASE.2024-12-18T13-15-44Z }
-  mcImage: { repository: quay.io/minio/mc }
+  image: &store { repository: milvusdb/minio, tag: RELEASE.2024-12-18T13-15-44Z }
+  mcImage: *store
 externalEtcd:
   enabled: true
   endpoints: ["roost-0.roost:19530", "roost-1.roost:19530", "roost-2.roost:19530"]

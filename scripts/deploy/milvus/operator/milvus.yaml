@@ -18,10 +18,10 @@ spec:
         - roost-2.roost.default.svc.cluster.local:19530
     storage:
       inCluster:
-        # The operator names images that Docker Hub no longer has.
+        # MinIO has withdrawn the images that the operator names. Milvus' copy has the client mc too.
         values:
-          image: { repository: quay.io/minio/minio, tag: RELEASE.2024-12-18T13-15-44Z }
-          mcImage: { repository: quay.io/minio/mc }
+          image: &store { repository: milvusdb/minio, tag: RELEASE.2024-12-18T13-15-44Z }
+          mcImage: *store
   config:
     # The operator would name channels, keys and bucket after this resource. They must be those of Roost.
     msgChannel: { chanNamePrefix: { cluster: by-dev } }
