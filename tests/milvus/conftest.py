@@ -64,8 +64,11 @@ def cluster(milvus: Milvus, tmp_path_factory: pytest.TempPathFactory) -> Iterato
     home = tmp_path_factory.mktemp(milvus.log)
     # Under its own coordinators too, Milvus 2.6.20 panics at a batch of inserts with and without an added field.
     milvus = replace(milvus, settings={"QUERYNODE_DATASYNC_DMLMICROBATCH_MAXMSGNUM": "1"})
-    locations = {"ROOST_OBJECT_STORAGE_SNAPSHOT_LOCATIONS": f'["s3://{servers.BACKUP_BUCKET}"]'}
-    with under_roost(milvus, home, roles, ROOST_QUOTA_FLUSH="{enabled: false}", **locations) as running:
+    for_backups = {
+        "ROOST_OBJECT_STORAGE_SNAPSHOT_LOCATIONS": f'["s3://{servers.BACKUP_BUCKET}"]',
+        "ROOST_CLUSTER_GC_PAUSE_NETWORKS": "127.0.0.1",
+    }
+    with under_roost(milvus, home, roles, ROOST_QUOTA_FLUSH="{enabled: false}", **for_backups) as running:
         yield running
 
 

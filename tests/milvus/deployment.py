@@ -209,12 +209,12 @@ class Deployment:
 
 class UnderRoost(Deployment):
     def start_roost(self, settings: dict[str, str]) -> None:
-        self.roost = FailoverCluster(self.home / "roost", **self.milvus.variables(), **settings)
-        secret = configure(self.roost, self.milvus.configs)
+        self.roost = FailoverCluster(self.home / "roost", **(self.milvus.variables() | settings))
+        password = configure(self.roost, self.milvus.configs)
         self._stack.callback(self.roost.command, "down")
         self.roost.command("up")
         self.roost.wait_for_apply_version()
-        login = {"ETCD_AUTH_ENABLED": "true", "ETCD_AUTH_USERNAME": "root", "ETCD_AUTH_PASSWORD": secret}
+        login = {"ETCD_AUTH_ENABLED": "true", "ETCD_AUTH_USERNAME": "root", "ETCD_AUTH_PASSWORD": password}
         self.milvus = replace(self.milvus, settings=self.milvus.settings | login)
         self.uri = self.roost.uri(NODES[0])
 
@@ -228,8 +228,9 @@ class UnderRoost(Deployment):
 
 
 def configure(roost: LocalCluster, configs: Path) -> str:
-    """Writes Raft-only config files; those of scripts/cluster would override Milvus' settings. Returns the secret."""
+    """Writes Raft-only configs; those of scripts/cluster would override Milvus' settings. Returns its password."""
     secret = secrets.token_hex(32)
+    password = secrets.token_hex(32)
     listeners = ("client", "internal", "peer", "http")
     listen = {
         node: {name: f"127.0.0.1:{port}" for name, port in zip(listeners, roost.ports(node), strict=True)}
@@ -242,29 +243,29 @@ def configure(roost: LocalCluster, configs: Path) -> str:
             "node": {"id": node, "data_dir": str(file.parent / "data")},
             "listen": listen[node],
             "cluster": {"secret": secret, "trusted_networks": ["127.0.0.1"], "initial_members": members},
-            "milvus": {"config_dir": str(configs)},
+            "milvus": {"config_dir": str(configs), "password": password},
         }
         file.parent.mkdir(parents=True)
         file.touch(0o600)
         file.write_text(json.dumps(settings, indent=2))
     (roost.home / "secret").write_text(secret)
-    return secret
+    return password
 
 
-def forwards(uri: str) -> bool:
+def forwards(uri: str, token: str = ROOT) -> bool:
     """Whether calls reach a proxy and a query node. Milvus' /healthz already succeeds before any role has started."""
     try:
-        client = MilvusClient(uri, token=ROOT, timeout=PATIENCE_SECONDS)
+        client = MilvusClient(uri, token=token, timeout=PATIENCE_SECONDS)
         client.run_analyzer("a word", {"tokenizer": "standard"}, timeout=PATIENCE_SECONDS)
-        return reaches_proxy(uri)
+        return reaches_proxy(uri, token)
     except (MilvusException, grpc.RpcError):
         return False
 
 
-def reaches_proxy(uri: str) -> bool:
+def reaches_proxy(uri: str, token: str) -> bool:
     """Roost can run an analyzer without a proxy, but only a proxy looks for the collection of a query."""
     request = QueryRequest(collection_name="no_such_collection")
-    login = [("authorization", base64.b64encode(ROOT.encode()))]
+    login = [("authorization", base64.b64encode(token.encode()))]
     with grpc.insecure_channel(uri.removeprefix("http://")) as channel:
         answer = MilvusServiceStub(channel).Query(request, metadata=login, timeout=PATIENCE_SECONDS)
     return request.collection_name in answer.status.reason

@@ -103,6 +103,10 @@ class Moving(UnderRoost):
             node.kill()
         self.nodes.clear()
 
+    @property
+    def root(self) -> str:
+        return ROOT
+
     def client(self, token: str = ROOT, database: str = "default") -> MilvusClient:
         """Shares no connection with earlier clients, whose proxy may have been another process."""
         return MilvusClient(self.uri, token=token, db_name=database, dedicated=True, timeout=PATIENCE_SECONDS)

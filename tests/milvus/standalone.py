@@ -106,7 +106,7 @@ class Standalone:
         self.sandboxes.processes[name].stop_within(GRACE_SECONDS)
 
     def wait_for_proxy(self) -> None:
-        eventually("the proxy serves", lambda: forwards(self.uri))
+        eventually("the proxy serves", lambda: forwards(self.uri, self.root))
 
     def compose_up(self, *chosen: str) -> list[str]:
         """Starts the services that Compose would start. Returns their names."""
@@ -124,7 +124,16 @@ class Standalone:
         newest = next(name for name in ("milvus", "standalone", "embedded") if name in addresses)
         return f"http://{addresses[newest]}:{PROXY_PORT}"
 
-    def client(self, token: str = ROOT, database: str = "default") -> MilvusClient:
+    @property
+    def root(self) -> str:
+        """Roost replaces the published password of root."""
+        if "milvus" not in self.sandboxes.addresses:
+            return ROOT
+        [password] = re.findall("^ROOT_PASSWORD=(.*)", (self.folder / "roost/.env").read_text(), re.MULTILINE)
+        return f"root:{password}"
+
+    def client(self, token: str | None = None, database: str = "default") -> MilvusClient:
+        token = self.root if token is None else token
         return MilvusClient(self.uri, token=token, db_name=database, dedicated=True, timeout=PATIENCE_SECONDS)
 
     def try_ctl(self, *arguments: str) -> subprocess.CompletedProcess[str]:

@@ -114,8 +114,8 @@ def rest(uri: str, path: str, body: Row, token: str = ROOT, idempotency_key: str
         return response.status, json.load(response)
 
 
-def rest_data(uri: str, call: str, **body: object) -> Any:
+def rest_data(uri: str, call: str, token: str = ROOT, /, **body: object) -> Any:
     """Makes a REST v2 call on the collection, which must succeed."""
-    status, answer = rest(uri, f"/v2/vectordb/{call}", {"collectionName": NAME, **body})
+    status, answer = rest(uri, f"/v2/vectordb/{call}", {"collectionName": NAME, **body}, token)
     assert (status, answer["code"]) == (200, 0), answer
     return answer["data"]

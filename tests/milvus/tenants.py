@@ -29,6 +29,9 @@ class Cluster(Protocol):
     @property
     def uri(self) -> str: ...
 
+    @property
+    def root(self) -> str: ...
+
     def client(self, token: str = ..., database: str = ...) -> MilvusClient: ...
 
 
@@ -147,12 +150,13 @@ class Tenants:
         file = f"imports/{keys.start}.json"
         servers.store().put_object(servers.BUCKET, file, io.BytesIO(content), len(content))
         self._imported = keys
-        job = rest_data(self.cluster.uri, "jobs/import/create", collectionName=books.NAME, files=[[file]])
+        cluster = self.cluster
+        job = rest_data(cluster.uri, "jobs/import/create", cluster.root, collectionName=books.NAME, files=[[file]])
         return str(job["jobId"])
 
     def finish_import(self, job: str) -> None:
         def is_completed() -> bool:
-            described = rest_data(self.cluster.uri, "jobs/import/describe", jobId=job)
+            described = rest_data(self.cluster.uri, "jobs/import/describe", self.cluster.root, jobId=job)
             assert described["state"] != "Failed", described
             return bool(described["state"] == "Completed")
 
