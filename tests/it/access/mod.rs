@@ -9,6 +9,7 @@ mod exemptions;
 mod memory;
 mod operators;
 mod secrets;
+mod stale_proxy;
 
 use std::convert::Infallible;
 

@@ -11,6 +11,9 @@ use super::world::World;
 /// NAME stands for a new name, FILE for a file with a password, and WORKER for the id of a query node.
 pub type RoutineAction = [&'static str; 3];
 
+/// The drop of the database deletes this grant, unless the cluster has an older apply version.
+const GRANT_IN_DATABASE: RoutineAction = ["grant add public Search --database NAME", "grant list", "NAME"];
+
 /// Each routine cleans up after itself.
 pub const ROUTINES: &[&[RoutineAction]] = &[
     &[
@@ -19,6 +22,9 @@ pub const ROUTINES: &[&[RoutineAction]] = &[
         ["collection create NAME --db NAME --schema SCHEMA", "collection list --db NAME", "NAME"],
         ["collection alter NAME --db NAME --set colour=blue", "collection describe NAME --db NAME", "blue"],
         ["collection drop NAME --db NAME", "collection list --db NAME", "!\"name\":\"NAME\""],
+        GRANT_IN_DATABASE,
+        ["db drop NAME", "db list", "!NAME"],
+        ["db create NAME", "grant list", "!NAME"],
         ["db drop NAME", "db list", "!NAME"],
     ],
     &[
@@ -86,6 +92,9 @@ impl World<'_> {
         let placeholders = self.placeholders().await?;
         let expand = |text: &str| placeholders.iter().fold(text.to_owned(), |text, (from, to)| text.replace(from, to));
         for action in ROUTINES[variant % ROUTINES.len()] {
+            if *action == GRANT_IN_DATABASE && self.has_older_version() {
+                continue;
+            }
             let [command, query, expected] = action.map(expand);
             self.site.command(&command).await?;
             self.check_effect(&command, &query, &expected).await?;
