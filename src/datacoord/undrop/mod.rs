@@ -57,14 +57,9 @@ pub(crate) fn list(
 fn to_proto(
     read: &dyn Read,
     settings: &ObjectStoreConfig,
-    mut row: store::DroppedCollection,
+    row: store::DroppedCollection,
 ) -> io::Result<DroppedCollection> {
     let flushing = closing::is_closing(read, row.id)?;
-    if flushing {
-        let totals = View::new(read).tasks().flushed_totals(row.id)?;
-        row.segments = totals.segments;
-        row.rows = totals.rows;
-    }
     Ok(DroppedCollection {
         flushing,
         incomplete: !flushing && is_incomplete(read, &row)?,

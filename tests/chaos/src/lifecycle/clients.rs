@@ -22,7 +22,7 @@ use super::site::Site;
 use super::world::{STREAMING_NODES, TrackedBackup, World};
 use crate::support::client::{Client, channel, check_status, with_timeout};
 use crate::support::ports::Addresses;
-use crate::workload::rows::{self, COLLECTION};
+use crate::workload::rows::COLLECTION;
 
 const KEY_BATCH: i64 = 100;
 const ROW_BATCH: i64 = 200;
@@ -329,30 +329,6 @@ impl World<'_> {
             self.backup = Some(TrackedBackup { dropped_rows: Some(self.model.rows.clone()), ..self.back_up().await? });
         }
         self.undrop().await
-    }
-
-    pub async fn undrop(&mut self) -> Result<()> {
-        insist(Promise::Progress, async || self.try_undrop().await).await?;
-        self.site.command("gc resume").await?;
-        self.site.command(&format!("load start {}", rows::COLLECTION)).await?;
-        self.check_rows().await
-    }
-
-    /// An undrop that has timed out may have succeeded, so only the list of collections tells the result.
-    async fn try_undrop(&self) -> Result<(), String> {
-        // The rows must be complete even then: these steps flush where the drop cannot.
-        let consent = if self.has_older_version() || self.was_restored { " --allow-incomplete" } else { "" };
-        let undrop = format!("collection undrop --id {}{consent}", self.collection.collection_id);
-        let refusal = self.site.try_command(&undrop).await.err().map(|error| error.text);
-        if refusal.as_ref().is_some_and(|text| text.contains("pause and then release garbage collection")) {
-            self.end_store_errors().map_err(|error| error.to_string())?;
-            for remedy in ["gc pause --minutes 10", "gc run --dry-run --wait", "gc release"] {
-                self.site.try_command(remedy).await.map_err(|error| error.text)?;
-            }
-        }
-        let listed = self.site.try_command("collection list").await.map_err(|error| error.text)?;
-        let is_listed = listed.to_string().contains(&format!(r#""name":"{COLLECTION}""#));
-        if is_listed { Ok(()) } else { Err(format!("the collection has not returned: {refusal:?}")) }
     }
 
     /// The command may fail, because it is rejected while GC is on hold.

@@ -26,6 +26,7 @@ mod site;
 mod snapshots;
 mod step;
 mod storage_v3;
+mod undrop;
 mod world;
 
 use std::cell::Cell;

@@ -23,11 +23,17 @@ impl<'a> UndropView<'a> {
     }
 
     pub fn get(&self, collection_id: i64) -> io::Result<Option<store::DroppedCollection>> {
-        DROPPED.get(self.read, &collection_id)?.map(|row| self.with_error(row)).transpose()
+        DROPPED.get(self.read, &collection_id)?.map(|row| self.with_details(row)).transpose()
     }
 
-    /// Replaces the error code in `failure` with the message, which is stored separately.
-    fn with_error(&self, mut row: store::DroppedCollection) -> io::Result<store::DroppedCollection> {
+    /// Replaces the error code in `failure` with the message, which is stored separately. Also counts the segments of a
+    /// closing collection, which are not dropped yet.
+    fn with_details(&self, mut row: store::DroppedCollection) -> io::Result<store::DroppedCollection> {
+        if closing::is_closing(self.read, row.id)? {
+            let totals = TaskView::new(self.read).flushed_totals(row.id)?;
+            row.segments = totals.segments;
+            row.rows = totals.rows;
+        }
         if !row.failure.is_empty() {
             wording::fill_in(self.read, &DROPPED.key(&row.id), &mut row.failure)?;
         }
@@ -40,7 +46,11 @@ impl<'a> UndropView<'a> {
 
     /// Returns up to `limit` collections in any state, after the id `after`.
     pub fn page(&self, after: Option<i64>, limit: usize) -> io::Result<Vec<store::DroppedCollection>> {
-        DROPPED.page(self.read, &(), after.as_ref(), limit)?.into_iter().map(|(_, row)| self.with_error(row)).collect()
+        DROPPED
+            .page(self.read, &(), after.as_ref(), limit)?
+            .into_iter()
+            .map(|(_, row)| self.with_details(row))
+            .collect()
     }
 
     /// Returns the collections that can be undropped.
@@ -67,7 +77,7 @@ impl<'a> UndropView<'a> {
                 rows.push(row);
             }
         })?;
-        rows.into_iter().map(|row| self.with_error(row)).collect()
+        rows.into_iter().map(|row| self.with_details(row)).collect()
     }
 
     /// Returns up to `limit` collections that need the leader's next step.

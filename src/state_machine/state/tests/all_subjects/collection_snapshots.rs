@@ -19,7 +19,7 @@ pub fn any(picker: &mut Picker<'_>) -> Option<Command> {
     if picker.world.apply_version >= BUNDLES_SINCE && picker.one_in(4) {
         return bundle_command(picker).map(Command::CollectionSnapshot);
     }
-    if let Some(((collection_id, id), _)) = picker.row(&FLUSHING).filter(|_| picker.one_in(2)) {
+    if let Some(((collection_id, id), _)) = picker.row(&FLUSHING).filter(|_| picker.one_in(4)) {
         let tables = &picker.world.tables;
         let checkpoint = |vchannel: String| {
             let ts = CHECKPOINTS.get(tables, &vchannel).unwrap()?.position?.timestamp;
@@ -28,6 +28,10 @@ pub fn any(picker: &mut Picker<'_>) -> Option<Command> {
         let cut =
             COLLECTIONS.get(tables, &collection_id).unwrap()?.vchannels.into_iter().filter_map(checkpoint).collect();
         return Some(Command::CollectionSnapshot(SnapshotCommand::Cut { id, cut }));
+    }
+    // A restore has many steps, and its collection is soon dropped.
+    if picker.world.apply_version >= CUT_SINCE && picker.row(&TASKS).is_some() && picker.one_in(2) {
+        return task_command(picker).map(Command::CollectionSnapshot);
     }
     Some(Command::CollectionSnapshot(match picker.below(32) {
         0..=6 => return create_snapshot(picker),
@@ -52,7 +56,7 @@ fn create_snapshot(picker: &mut Picker<'_>) -> Option<Command> {
         }
     }
     let has_cuts = picker.world.apply_version >= CUT_SINCE;
-    let command = if has_cuts && picker.one_in(2) { SnapshotCommand::Begin } else { SnapshotCommand::Create };
+    let command = if has_cuts && picker.one_in(3) { SnapshotCommand::Begin } else { SnapshotCommand::Create };
     Some(Command::CollectionSnapshot(command(CreateSnapshot {
         collection_id: collection.id,
         name: picker.name(&["s", "t", "u", "v"]),

@@ -102,7 +102,7 @@ const REQUIRED_COMMANDS: &str = "\
 #[test]
 fn no_sequence_of_commands_breaks_an_invariant() {
     let mut missed: BTreeSet<&str> = REQUIRED_COMMANDS.split(' ').collect();
-    for seed in 0..10 {
+    for seed in 0..20 {
         missed = &missed - &run(seed, 1500, Roost::APPLY_VERSION);
         if missed.is_empty() {
             return;

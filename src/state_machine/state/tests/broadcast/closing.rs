@@ -134,7 +134,7 @@ fn a_drop_keeps_the_writes_before_and_after_its_flush() {
     fixture.save(1004, SegmentLevel::L0, true);
     let vchannel = fixture.row.vchannels[0].clone();
     fixture.world.run(Command::Segment(SegmentCommand::DropChannel { vchannel }));
-    assert!(!fixture.has_ended());
+    assert_eq!((fixture.has_ended(), fixture.dropped().rows), (false, ROWS), "the flushed rows are shown meanwhile");
     fixture.deliver(MessageType::DropCollection);
 
     let dropped = fixture.dropped();

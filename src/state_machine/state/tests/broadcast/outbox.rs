@@ -154,7 +154,7 @@ fn a_drop_cancels_messages_that_have_not_begun() {
     world.run(drop_collection("", "c"));
     assert_eq!(world.kinds(), [MessageType::CreateCollection, MessageType::DropCollection]);
     let drop = world.pending()[1].clone();
-    assert_eq!(world.view().broadcasts().blocked_by(&drop).unwrap(), Some(id), "after its creation");
+    assert!(drop.awaits_flush && drop.id > id, "after its creation");
     let (header, _): (DropCollectionMessageHeader, store::Present) = world.decode_message(drop.id);
     assert_eq!(header.collection_id, world.pending()[0].subject_id);
 }
