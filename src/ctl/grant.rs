@@ -246,8 +246,8 @@ impl Report for Grants {
 
 impl Report for Explanation {
     fn table(&self) -> String {
-        let refusal = if self.depends_on_address { "depends" } else { "denied" };
-        let decision = format!("{}: {}", if self.allowed { "allowed" } else { refusal }, self.reason);
+        let otherwise = if self.depends_on_address { "depends" } else { "denied" };
+        let decision = format!("{}: {}", if self.allowed { "allowed" } else { otherwise }, self.reason);
         if self.grants.is_empty() {
             return decision;
         }

@@ -47,7 +47,7 @@ const PROPERTIES: [KeyAliases; 8] = [
 const QUICK_SETUP_KEYS: [KeyAliases; 6] =
     ["dimension", "idType", "metricType", "primaryFieldName", "vectorFieldName", "max_length"];
 /// Keys in describe output that report on the existing collection and cannot be set on a new one.
-const READ_ONLY_KEYS: [KeyAliases; 14] = [
+const READ_ONLY_KEYS: [KeyAliases; 18] = [
     "database_id",
     "created_by",
     "revision",
@@ -55,6 +55,10 @@ const READ_ONLY_KEYS: [KeyAliases; 14] = [
     "load",
     "load_percent",
     "replicas",
+    "idle",
+    "resource_groups",
+    "loaded_partitions",
+    "loaded_fields",
     "schema_version",
     "created_timestamp",
     "updated_timestamp|update_timestamp",
