@@ -4,7 +4,7 @@ use clap::Subcommand;
 
 use super::confirm::confirm;
 use super::exit::{CtlError, one_line};
-use super::output::{DoneReport, Report, table};
+use super::output::{DoneReport, Report, drop_outcome, table};
 use super::query::{DONE_JSON, call_querycoord, call_serving, join_list};
 use super::replica::TransferArgs;
 use super::{Context, option, property};
@@ -102,9 +102,11 @@ pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
         }
         Command::Drop { name } => {
             confirm(ctx.yes, &format!("Drop resource group {name}?"))?;
+            let known = call_serving(ctx, ListGroupsRequest {}, async |api, req| api.list_groups(req).await).await?;
+            let existed = known.groups.iter().any(|group| group.name == name);
             let request = DropResourceGroupRequest { base: None, resource_group: name.clone() };
             call_querycoord(ctx, request, async |api, req| api.drop_resource_group(req).await).await?;
-            (name, "dropped")
+            (name, drop_outcome(existed))
         }
     };
     ctx.output.print(&DoneReport { kind: "group", name: &name, done })

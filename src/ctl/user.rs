@@ -9,7 +9,7 @@ use serde::Serialize;
 use super::Context;
 use super::confirm::confirm;
 use super::exit::CtlError;
-use super::output::{DoneReport, Report, format_entities, format_pairs, note, or_dash, warn};
+use super::output::{DoneReport, Report, drop_outcome, format_entities, format_pairs, note, or_dash, warn};
 use roost_core::config::{Secret, parse_password, read_password};
 use roost_core::pb::access::{CollectionUse, GetCollectionUseRequest, LimitCollectionsRequest};
 use roost_core::pb::internal::CredentialInfo;
@@ -142,10 +142,11 @@ impl Report for CollectionUse {
 
 async fn drop(ctx: &Context, name: String) -> Result<(), CtlError> {
     confirm(ctx.yes, &format!("Drop user {name}?"))?;
+    let existed = !fetch_users(ctx, Some(name.clone())).await?.is_empty();
     let request = DeleteCredentialRequest { username: name.clone(), ..DeleteCredentialRequest::default() };
     let session = ctx.dialer.with_leader().await?;
     session.call_root(request, async |mut client, req| client.delete_credential(req).await).await?;
-    ctx.output.print(&DoneReport { kind: "user", name: &name, done: "dropped" })
+    ctx.output.print(&DoneReport { kind: "user", name: &name, done: drop_outcome(existed) })
 }
 
 /// Warns if the password seems to include quotes, a comment or a variable name by mistake.

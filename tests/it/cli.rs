@@ -160,6 +160,9 @@ async fn names_are_managed_by_their_nouns() {
     cluster.ctl(&["db", "create", "shelf"]).await.fails_with(1, "database already exist: shelf");
     cluster.ctl(&["db", "drop", "shelf"]).await.fails_with(5, "--yes");
     assert_eq!(json(&cluster, &["db", "drop", "shelf", "-y"]).await, done("database", "shelf", "dropped"));
+    for noun in ["db", "collection", "alias", "user", "group"] {
+        assert_eq!(json(&cluster, &[noun, "drop", "shelf", "-y"]).await["done"], "did not exist", "{noun}");
+    }
     cluster.ctl(&["db", "describe", "shelf"]).await.fails_with(1, "database not found[database=shelf]");
 
     cluster.client(2).create("books").await.unwrap();
