@@ -45,7 +45,7 @@ pub(crate) async fn is_allowed_path(storage: &ObjectStoreConfig, path: &str) -> 
     AllowedDirs::new(storage).await.check(path).await.is_ok()
 }
 
-async fn canonicalize(path: PathBuf) -> std::io::Result<PathBuf> {
+pub(super) async fn canonicalize(path: PathBuf) -> std::io::Result<PathBuf> {
     STORE_FILES.run(FILE_TIMEOUT, move || path.canonicalize()).await?
 }
 

@@ -1,6 +1,7 @@
 //! Decides which files an import may read. Data nodes read any path with the cluster's keys, so the cluster's own
 //! directories are refused to everybody, and copies of them need a privilege.
 
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use roost_core::access::binlog_import::{ImportSource, TOKEN};
@@ -11,6 +12,7 @@ use roost_core::pb::internal::ImportRequestInternal;
 use roost_core::rpc::handler::CallContext;
 use roost_core::state::name::truncate;
 
+use super::allowed_dirs::canonicalize;
 use super::options;
 use crate::DataCoord;
 use crate::collection_snapshot::root_dirs;
@@ -46,10 +48,10 @@ pub(crate) fn refuse_own_files(storage: &ObjectStoreConfig, paths: &[&str]) -> R
 async fn refuse_linked_files(storage: &ObjectStoreConfig, paths: &[&str]) -> Result<(), Rejection> {
     let mut dirs = Vec::new();
     for dir in own_dirs(storage) {
-        dirs.push(resolve_links(&dir).await);
+        dirs.push(resolve_links(&dir).await?);
     }
     for path in paths {
-        refuse_overlap(&resolve_links(path).await, &dirs)?;
+        refuse_overlap(&resolve_links(path).await?, &dirs)?;
     }
     Ok(())
 }
@@ -82,18 +84,26 @@ fn normalize(path: &str) -> String {
     dirs.chain([if name == "." { "" } else { name }]).collect::<Vec<_>>().join("/")
 }
 
+/// The errors which say that no file has a name.
+const ABSENT: [ErrorKind; 4] =
+    [ErrorKind::NotFound, ErrorKind::NotADirectory, ErrorKind::InvalidFilename, ErrorKind::InvalidInput];
+
 /// Resolves the links in the part of a local path that exists.
-async fn resolve_links(path: &str) -> String {
+async fn resolve_links(path: &str) -> Result<String, Rejection> {
     let mut real = PathBuf::from("/");
     let mut names = Path::new(path).components();
     while let Some(name) = names.next() {
         real.push(name);
-        match tokio::fs::canonicalize(&real).await {
+        match canonicalize(real.clone()).await {
             Ok(canonical) => real = canonical,
+            // Where the rest leads is unknown, because a data node may be able to follow it.
+            Err(error) if !ABSENT.contains(&error.kind()) => {
+                return Err(Rejection::Unavailable { detail: format!("cannot resolve {:?}: {error}", truncate(path)) });
+            }
             Err(_) => real.extend(names.by_ref()),
         }
     }
-    format!("{}{}", real.display(), if path.ends_with('/') { "/" } else { "" })
+    Ok(format!("{}{}", real.display(), if path.ends_with('/') { "/" } else { "" }))
 }
 
 #[cfg(test)]
