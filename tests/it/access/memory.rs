@@ -176,6 +176,8 @@ async fn a_client_of_the_etcd_api_that_reads_no_reply_loses_only_its_own_connect
     node.assert_healthy("unread ranges", 160).await;
     node.assert_evicted(&["milvus"]).await;
     assert!(node.cluster.log_of(1).contains("callers hold too much memory"));
-    let problems = node.cluster.ctl(&["problems"]).await;
-    assert!(problems.stdout.contains("[callers_evicted]"), "{}{}", problems.stdout, problems.stderr);
+    let report = node.cluster.ctl(&["--secret", SECRET, "-o", "json", "problems"]).await.stdout;
+    let report: serde_json::Value = serde_json::from_str(&report).unwrap();
+    let problems = report["problems"].as_array().unwrap();
+    assert!(problems.iter().any(|problem| problem["kind"] == "callers_evicted"), "{report}");
 }

@@ -40,7 +40,7 @@ async fn read_count(host: &TestHost) -> u64 {
 #[tokio::test(flavor = "multi_thread")]
 async fn each_node_shows_everything_that_another_has_shown() {
     const READS: usize = 2_000;
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::start_tuned(3, |config| config.trust_clock = true).await;
     let (leader, follower) = (cluster.leader().await, cluster.host(cluster.follower().await));
     cluster.propose(&Op::put("count", "0")).await;
     let counting = {

@@ -31,7 +31,7 @@ async fn fill(leader: &SimulatedHost, mib: usize) {
 fn a_leader_relies_on_three_quarters_of_its_lease() {
     let served = run(
         three_disks(),
-        |_| {},
+        |config| config.trust_clock = true,
         async |cluster| {
             let leader = cluster.leader().await;
             let term = leader.leadership().borrow().term;

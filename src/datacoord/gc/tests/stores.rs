@@ -88,7 +88,8 @@ async fn files_of_another_cluster_are_deleted_only_after_an_operator_has_adopted
 
 #[tokio::test]
 async fn a_scan_removes_the_old_empty_directories_of_a_local_store() {
-    let env = Fixture::new().await;
+    let mut env = Fixture::new().await;
+    env.settings.gc_missing_tolerance_ms = 3_600_000;
     let folder = tempfile::tempdir().unwrap();
     let [old, new, other] = ["insert_log/1/2/3/0", "insert_log/5/2", "mine/1"].map(|name| folder.path().join(name));
     for dir in [&old, &new, &other] {
