@@ -37,6 +37,8 @@ pub struct ImportRequirements {
     pub files: FileSample,
     /// Whether this Milvus version prepends the root path twice when it writes data to local storage.
     pub doubles_local_root: bool,
+    /// Whether Roost must keep its own password of root, because Milvus has the published one.
+    pub keeps_root_password: bool,
 }
 
 impl MigrationReport {

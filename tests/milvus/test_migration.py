@@ -179,7 +179,7 @@ def test_a_cluster_moves_in_and_out(cluster: Moving, tenants: Tenants) -> None:
     assert_all_is_there(tenants)
     assert tenants.catalogue() == catalogue
     assert cluster.ctl(*IMPORT)["outcome"] == "done_before"
-    assert moving.revision() == revision, "the old etcd is only read"
+    assert moving.revision() == revision + 1, "only the fence is written"
 
     live_under_roost(cluster, tenants)
     garbage = drop_a_collection_with_files(tenants)

@@ -52,6 +52,15 @@ pub fn decode_password(text: &str) -> Result<Vec<u8>, String> {
     })
 }
 
+/// Whether this is a hash of the password that Milvus gives root by default. Blocks for the time of one check.
+pub fn is_default_root_hash(hash: &str) -> bool {
+    const PASSWORD: &str = "Milvus";
+    // Milvus uses less, and the time doubles with each step.
+    const COST_MAX: u32 = 14;
+    hash.parse().is_ok_and(|parts: bcrypt::HashParts| parts.get_cost() <= COST_MAX)
+        && bcrypt::verify(PASSWORD, hash).unwrap_or(false)
+}
+
 /// Hashes passwords and compares them. Cheap to clone.
 #[derive(Clone)]
 pub struct PasswordHasher {

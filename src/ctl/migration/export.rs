@@ -99,7 +99,10 @@ async fn close_cluster(api: &MigrationApi<'_>) -> Result<u64, CtlError> {
 pub async fn undo(ctx: &Context) -> Result<(), CtlError> {
     confirm(ctx.yes, "Have all processes of Milvus that used the exported metadata stopped, with nothing written?")?;
     MigrationApi::new(&ctx.dialer).call(MigrationRpc::Reopen).await?;
-    warn("delete the exported keys: a Milvus that starts on them would delete this cluster's newer files");
+    warn(
+        "a Milvus that starts on the exported keys would delete this cluster's newer files: delete them, or run \
+         `roostctl import milvus --fence --etcd HOST:PORT`",
+    );
     let message = "the cluster serves again; its garbage collection waits for `roostctl gc release`".to_owned();
     ctx.output.print(&DoneReport { kind: "export", name: "milvus", done: "undone" }.with_text(message))
 }

@@ -15,12 +15,12 @@ use super::etcd_args::EtcdLoginArgs;
 use super::meter::ProgressMeter;
 use super::preflight::Preflight;
 use super::source::ImportSource;
-use super::status;
 use super::summary::{MigrationResult, MigrationSummary};
+use super::{fence, status};
 use crate::confirm::confirm;
 use crate::connect::Endpoint;
 use crate::exit::{CtlError, one_line};
-use crate::output::{note, warn};
+use crate::output::{DoneReport, note, warn};
 use crate::view::hex;
 use crate::{Context, config};
 
@@ -29,13 +29,18 @@ const BATCHES_IN_FLIGHT: usize = 4;
 /// Roost stores at most this many characters of the source's description.
 const DESCRIPTION_CHARS_MAX: usize = 200;
 const LISTED_SESSIONS_MAX: usize = 20;
+const FENCED: &str = "an earlier import has fenced this metadata, which is outdated if Milvus' processes have run on \
+                      Roost since. Otherwise lift the fence with --abandon";
 
 pub const ABOUT: &str = "\
 Move the metadata of a Milvus 2.6 or 3.0 into a running, empty Roost cluster.
 
-Reads Milvus' keys from its etcd, which is never written, or from a snapshot of it. All processes of Milvus must have
-stopped: sessions in an etcd refuse the import, and sessions in a snapshot need confirmation. A dry run works beside the
-running Milvus. It needs no Roost, but asks one that answers whether it would take the import.
+Reads Milvus' keys from its etcd, or from a snapshot of it. All processes of Milvus must have stopped: sessions in an
+etcd refuse the import, and sessions in a snapshot need confirmation. A dry run works beside the running Milvus. It
+needs no Roost, but asks one that answers whether it would take the import.
+
+The import writes one key of the etcd, a fence that keeps Milvus from starting there. After an import from a snapshot,
+set the fence with --fence. To return to that etcd before Milvus' processes have run on Roost, use --abandon.
 
 Roost looks for a sample of the recorded files with its own settings. A dry run fails if it finds none, if the channels
 or the kind of WAL differ from its settings, or if the WAL is RocksMQ. The import then warns and needs confirmation.
@@ -68,6 +73,12 @@ pub struct ImportMilvusArgs {
     /// Abort the open import, so that the cluster is empty again
     #[arg(long, conflicts_with_all = ["dry_run", "root_path", "EtcdLoginArgs"])]
     abort: bool,
+    /// Only keep Milvus from starting on the etcd
+    #[arg(long, requires = "etcd", conflicts_with_all = ["dry_run", "abandon", "snapshot", "status", "abort"])]
+    fence: bool,
+    /// Close the imported cluster, and let Milvus start on the etcd again
+    #[arg(long, requires = "etcd", conflicts_with_all = ["dry_run", "snapshot", "status", "abort"])]
+    abandon: bool,
     #[command(flatten)]
     login: EtcdLoginArgs,
 }
@@ -87,6 +98,12 @@ pub async fn run(ctx: &Context, args: ImportMilvusArgs) -> Result<(), CtlError> 
     let root_path = &args.root_path;
     let client = args.login.client(ctx, args.etcd)?;
     let api = MigrationApi::new(&ctx.dialer);
+    if args.abandon {
+        return fence::abandon(ctx, client, root_path).await;
+    }
+    if args.fence {
+        return fence_only(ctx, ImportSource::from_etcd(client, root_path).await?, root_path).await;
+    }
     if !args.dry_run {
         precheck(ctx, &api, root_path).await?;
     }
@@ -99,6 +116,7 @@ pub async fn run(ctx: &Context, args: ImportMilvusArgs) -> Result<(), CtlError> 
     summary.digest = Some(hex(&batches.digest.to_vec()));
     summary.sessions = roost_migration::sessions(&MetaKv::new(&source.keys, root_path))?;
     if args.dry_run {
+        summary.preflight.warnings.extend(source.is_fenced.then(|| FENCED.to_owned()));
         check_with_roost(ctx, root_path, batches.digest, &mut summary).await;
         summary.obstacles_to_errors();
     }
@@ -107,6 +125,27 @@ pub async fn run(ctx: &Context, args: ImportMilvusArgs) -> Result<(), CtlError> 
         None if args.dry_run => summary.print(ctx, MigrationResult::Checked),
         None => Importer { api, source, batches, root_path }.run(ctx, summary).await,
     }
+}
+
+async fn fence_only(ctx: &Context, mut source: ImportSource, root_path: &str) -> Result<(), CtlError> {
+    check_stopped(&source, &roost_migration::sessions(&MetaKv::new(&source.keys, root_path))?)?;
+    let (batches, _) = ImportBatches::build(&source.keys, root_path)?;
+    source.fence(root_path, &batches.digest.to_vec()).await?;
+    let done = DoneReport { kind: "import", name: "milvus", done: "fenced" };
+    ctx.output.print(&done.with_text(format!("Milvus cannot start on {} any more", source.description)))
+}
+
+/// Fails if a live etcd has sessions. Sessions in a snapshot may be stale, so they only yield a warning.
+fn check_stopped(source: &ImportSource, sessions: &[String]) -> Result<Option<String>, CtlError> {
+    if sessions.is_empty() {
+        return Ok(None);
+    }
+    let names: Vec<_> = sessions.iter().take(LISTED_SESSIONS_MAX).map(|name| one_line(name)).collect();
+    let text = format!("{} has {} sessions ({})", source.description, sessions.len(), names.join(", "));
+    if source.is_snapshot() {
+        return Ok(Some(format!("{text}. What these processes wrote afterwards would be lost")));
+    }
+    Err(CtlError::Failed(format!("{text}: stop all processes of Milvus, and wait until their sessions have ended")))
 }
 
 /// Returns a BeginImport call that runs the server's checks without changing anything.
@@ -167,6 +206,10 @@ impl Importer<'_> {
             summary.kept_settings = existing.kept_settings;
             return summary.print(ctx, MigrationResult::DoneBefore);
         }
+        if self.source.is_fenced && !is_rerun {
+            summary.report.refusals.add(FENCED.to_owned());
+            return summary.print_and_fail(ctx, CtlError::Failed(format!("refused: {FENCED}")));
+        }
         // Check first, so that the operator is not prompted for an import that Roost would reject anyway.
         self.api.call(check_only_rpc(self.root_path)).await?;
         compare_settings(&self.api, &mut summary).await?;
@@ -180,6 +223,11 @@ impl Importer<'_> {
         }
         self.send_from(import.applied).await?;
         self.source.check_unchanged(self.root_path).await?;
+        let digest = self.batches.digest.to_vec();
+        self.source.fence(self.root_path, &digest).await.inspect_err(|_| print_resume_hint())?;
+        if self.source.is_snapshot() {
+            warn("Milvus can still start on its old etcd: run `roostctl import milvus --fence --etcd HOST:PORT`");
+        }
         summary.kept_settings = self.finish().await?.kept_settings;
         summary.resumed = is_rerun;
         summary.print(ctx, MigrationResult::Done)
@@ -187,24 +235,11 @@ impl Importer<'_> {
 
     /// Prints a warning for each risk, even with `--yes`, and then prompts once.
     fn confirm_risks(&self, ctx: &Context, summary: &MigrationSummary) -> Result<(), CtlError> {
-        let session_warning = self.check_stopped(&summary.sessions)?;
+        let session_warning = check_stopped(&self.source, &summary.sessions)?;
         let Preflight { obstacles, warnings, .. } = &summary.preflight;
         let risks: Vec<&String> = obstacles.iter().chain(warnings).chain(&session_warning).collect();
         risks.iter().for_each(|risk| warn(&one_line(risk)));
         if risks.is_empty() { Ok(()) } else { confirm(ctx.yes, "Import it despite these warnings?") }
-    }
-
-    /// Fails if a live etcd has sessions. Sessions in a snapshot may be stale, so they only yield a warning.
-    fn check_stopped(&self, sessions: &[String]) -> Result<Option<String>, CtlError> {
-        if sessions.is_empty() {
-            return Ok(None);
-        }
-        let names: Vec<_> = sessions.iter().take(LISTED_SESSIONS_MAX).map(|name| one_line(name)).collect();
-        let text = format!("{} has {} sessions ({})", self.source.description, sessions.len(), names.join(", "));
-        if self.source.is_snapshot() {
-            return Ok(Some(format!("{text}. What these processes wrote afterwards would be lost")));
-        }
-        Err(CtlError::Failed(format!("{text}: stop all processes of Milvus, and wait until their sessions have ended")))
     }
 
     async fn begin(&self) -> Result<Import, CtlError> {
@@ -243,7 +278,7 @@ impl Importer<'_> {
                 Phase::Verifying => note("the leader verifies the import"),
                 Phase::Failed => {
                     import.problems.iter().for_each(|problem| note(&one_line(problem)));
-                    let advice = "empty the cluster with `roostctl import milvus --abort`";
+                    let advice = "empty the cluster with `roostctl import milvus --abort`, then use --abandon";
                     return Err(CtlError::Failed(format!("the verification has found these problems: {advice}")));
                 }
                 Phase::None | Phase::Receiving | Phase::Aborting => {

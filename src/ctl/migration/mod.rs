@@ -1,11 +1,14 @@
 //! `roostctl import milvus` and `roostctl export milvus`. The `roost-migration` crate converts the metadata, and this
 //! module transfers it: `source` and `batches` prepare an import into Roost, and `target` writes an export to etcd.
+//! `fence` keeps Milvus from starting on the etcd that an import has left behind.
 
 mod api;
 mod batches;
+mod counter;
 mod diff;
 mod etcd_args;
 pub mod export;
+mod fence;
 pub mod import;
 mod meter;
 mod preflight;

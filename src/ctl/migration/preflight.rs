@@ -3,6 +3,7 @@
 
 use roost_core::objects::sample::LOCAL_LOCATION_PREFIX;
 use roost_core::pb::migration::CheckSettingsResponse;
+use roost_core::state::migration::KEPT_PASSWORD_SINCE;
 use roost_migration::ImportRequirements;
 use serde::Serialize;
 
@@ -56,6 +57,10 @@ impl Preflight {
         self.obstacles.extend(channel_mismatch(needs, &response));
         self.obstacles.extend(wal_mismatch(needs, &response.wal));
         self.obstacles.extend(doubled_root_error(needs, &response));
+        if needs.keeps_root_password && response.apply_version < KEPT_PASSWORD_SINCE {
+            let advice = "finish the upgrade of Roost, or change that password in Milvus";
+            self.obstacles.push(format!("this version of Roost would give root Milvus' published password: {advice}"));
+        }
         self.record_file_check(response, files.len(), is_running);
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Reads the old cluster's keys at one revision, from its etcd or from an etcd snapshot file. Never writes to etcd.
+//! Reads the old cluster's keys at one revision, from its etcd or from an etcd snapshot file, and fences that etcd.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -8,6 +8,8 @@ use roost_core::pb::etcd::kv::KeyValue;
 use roost_migration::KvSource;
 use roost_migration::source::{EtcdSnapshot, SortedKeys, SortedWriter};
 
+use super::counter::ServerIdCounter;
+use super::fence::Fence;
 use super::meter::ProgressMeter;
 use super::{etcd_args, file_error, prefixes};
 use crate::etcd::client::{EtcdCallError, EtcdClient};
@@ -27,6 +29,8 @@ const META: &str = "/meta/";
 pub struct ImportSource {
     pub keys: SortedKeys,
     pub description: String,
+    /// Whether an import has fenced it. `keys` then has the counter that the fence has replaced.
+    pub is_fenced: bool,
     /// `None` for a snapshot.
     etcd: Option<(EtcdClient, Baseline)>,
 }
@@ -54,7 +58,7 @@ impl ImportSource {
             if !has_cluster(&keys, root_path) {
                 return Err(no_cluster_error(&description, root_path, &search_roots(&mut client).await));
             }
-            return Ok(ImportSource { keys, description, etcd: Some((client, base)) });
+            return ImportSource::new(keys, description, Some((client, base)), root_path);
         }
         Err(CtlError::Failed(format!("{description} compacts its history faster than it can be read: use --snapshot")))
     }
@@ -80,7 +84,39 @@ impl ImportSource {
                  was up to date and has stopped cleanly"
             ));
         }
-        Ok(ImportSource { keys, description, etcd: None })
+        ImportSource::new(keys, description, None, root_path)
+    }
+
+    fn new(
+        keys: SortedKeys,
+        description: String,
+        etcd: Option<(EtcdClient, Baseline)>,
+        root_path: &str,
+    ) -> Result<Self, CtlError> {
+        let counter_key = ServerIdCounter::new(root_path).key;
+        let Some(fence) = keys.get(&counter_key).map_err(file_error)?.as_deref().and_then(Fence::decode) else {
+            return Ok(ImportSource { keys, description, is_fenced: false, etcd });
+        };
+        // A repeated import must build the same batches.
+        let mut unfenced = SortedWriter::new().map_err(file_error)?;
+        for pair in keys.scan(b"") {
+            let (key, value) = pair.map_err(file_error)?;
+            let value = if key == counter_key { fence.counter().map(str::as_bytes) } else { Some(value.as_slice()) };
+            value.map_or(Ok(()), |value| unfenced.put(&key, value)).map_err(file_error)?;
+        }
+        Ok(ImportSource { keys: unfenced.finish().map_err(file_error)?, description, is_fenced: true, etcd })
+    }
+
+    /// Keeps Milvus from starting on the etcd. Fails if one of its processes has started since the keys were read.
+    pub async fn fence(&mut self, root_path: &str, digest: &[u8]) -> Result<(), CtlError> {
+        let Some((client, _)) = self.etcd.as_mut().filter(|_| !self.is_fenced) else { return Ok(()) };
+        let counter = ServerIdCounter::new(root_path);
+        let value = self.keys.get(&counter.key).map_err(file_error)?;
+        if counter.swap(client, value.as_deref(), &Fence::new(digest, value.as_deref()).encode()).await? {
+            return Ok(());
+        }
+        let advice = "stop all processes of Milvus and repeat the command";
+        Err(CtlError::Failed(format!("a process of Milvus has started on {}: {advice}", self.description)))
     }
 
     pub fn is_snapshot(&self) -> bool {

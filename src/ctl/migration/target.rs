@@ -1,20 +1,18 @@
 //! Writes an export to etcd in a way that prevents Milvus from starting on a partial export.
 //!
-//! Every Milvus process first allocates a server id from a counter key, and waits while its value is not a number. So
-//! the counter holds a guard string until all other keys are verified. The guard identifies the attempt, and every
-//! transaction compares it, which fences off late writes from earlier attempts. An attempt writes only the keys that
-//! differ, so it can resume any earlier attempt.
+//! The counter of server ids (`counter`) holds a guard string until all other keys are verified. The guard identifies
+//! the attempt, and every transaction compares it, which fences off late writes from earlier attempts. An attempt
+//! writes only the keys that differ, so it can resume any earlier attempt.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use futures::future::try_join_all;
-use roost_core::pb::etcd::api::compare::{CompareResult, CompareTarget, TargetUnion};
 use roost_core::pb::etcd::api::request_op::Request as Op;
-use roost_core::pb::etcd::api::{Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
-use roost_core::state::worker;
+use roost_core::pb::etcd::api::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
 use roost_migration::KvSource;
 use roost_migration::source::SortedKeys;
 
+use super::counter::ServerIdCounter;
 use super::diff::{DiffScanner, KeyDiff};
 use super::meter::ProgressMeter;
 use super::{file_error, prefixes};
@@ -50,13 +48,12 @@ pub enum EtcdContent {
 pub struct ExportTarget<'a> {
     client: EtcdClient,
     pub root_path: &'a str,
-    /// The key of Milvus' server id counter.
-    counter_key: Vec<u8>,
+    counter: ServerIdCounter,
 }
 
 impl<'a> ExportTarget<'a> {
     pub fn new(client: EtcdClient, root_path: &'a str) -> Self {
-        ExportTarget { client, root_path, counter_key: worker::counter_key(&worker::session_prefix(root_path)) }
+        ExportTarget { client, root_path, counter: ServerIdCounter::new(root_path) }
     }
 
     pub fn describe(&self) -> String {
@@ -64,7 +61,8 @@ impl<'a> ExportTarget<'a> {
     }
 
     pub async fn content(&mut self) -> Result<EtcdContent, CtlError> {
-        if let Some(guard) = self.counter_value().await?.filter(|value| value.starts_with(GUARD_PREFIX.as_bytes())) {
+        let counter = self.counter.get(&mut self.client).await?;
+        if let Some(guard) = counter.filter(|value| value.starts_with(GUARD_PREFIX.as_bytes())) {
             return Ok(EtcdContent::Unfinished(guard));
         }
         for prefix in prefixes(self.root_path) {
@@ -74,11 +72,6 @@ impl<'a> ExportTarget<'a> {
             }
         }
         Ok(EtcdContent::Empty)
-    }
-
-    async fn counter_value(&mut self) -> Result<Option<Vec<u8>>, CtlError> {
-        let request = RangeRequest { key: self.counter_key.clone(), ..RangeRequest::default() };
-        Ok(self.client.range(request).await?.kvs.pop().map(|row| row.value))
     }
 
     /// Returns the reason, if any, why etcd's existing content forbids an export from this Roost cluster.
@@ -140,7 +133,7 @@ impl<'a> ExportTarget<'a> {
         let mut txns = TxnBatcher::default();
         let mut meter = ProgressMeter::new("keys written");
         while let Some(diff) = diffs.next().await? {
-            if diff.key() != self.counter_key {
+            if diff.key() != self.counter.key {
                 txns.add(self.to_operation(diff)?);
             }
             if txns.full.len() >= TXNS_IN_FLIGHT {
@@ -176,7 +169,7 @@ impl<'a> ExportTarget<'a> {
     async fn commit(&mut self, guard: &[u8], txns: Vec<Vec<RequestOp>>) -> Result<usize, CtlError> {
         let count = txns.iter().map(Vec::len).sum();
         let commits = txns.into_iter().map(|success| {
-            let txn = TxnRequest { compare: vec![self.compare_counter(Some(guard))], success, failure: Vec::new() };
+            let txn = TxnRequest { compare: vec![self.counter.compare(Some(guard))], success, failure: Vec::new() };
             let mut client = self.client.clone();
             async move { client.txn(txn).await.map(|succeeded| succeeded.then_some(client)) }
         });
@@ -196,7 +189,7 @@ impl<'a> ExportTarget<'a> {
     async fn verify(&self, keys: &SortedKeys) -> Result<(), CtlError> {
         let mut diffs = DiffScanner::new(self.client.clone(), self.root_path, keys);
         while let Some(diff) = diffs.next().await? {
-            if diff.key() != self.counter_key {
+            if diff.key() != self.counter.key {
                 let key = diff.key().escape_ascii();
                 return Err(CtlError::Failed(format!("another program has changed {key} in {}", self.describe())));
             }
@@ -206,34 +199,13 @@ impl<'a> ExportTarget<'a> {
 
     /// Replaces the guard with the counter, after which Milvus can start.
     pub async fn release(&mut self, keys: &SortedKeys, guard: &[u8]) -> Result<(), CtlError> {
-        let next_id = keys.get(&self.counter_key).map_err(file_error)?;
+        let next_id = keys.get(&self.counter.key).map_err(file_error)?;
         let next_id = next_id.ok_or_else(|| CtlError::Failed("the export has no counter of server ids".to_owned()))?;
         self.swap_counter(Some(guard), &next_id).await
     }
 
     async fn swap_counter(&mut self, old: Option<&[u8]>, new: &[u8]) -> Result<(), CtlError> {
-        let put = PutRequest { key: self.counter_key.clone(), value: new.to_vec(), ..PutRequest::default() };
-        let success = vec![RequestOp { request: Some(Op::RequestPut(put)) }];
-        let txn = TxnRequest { compare: vec![self.compare_counter(old)], success, failure: Vec::new() };
-        // The comparison also fails on a retry whose first attempt succeeded, but lost its response.
-        if self.client.txn(txn).await? || self.counter_value().await?.as_deref() == Some(new) {
-            return Ok(());
-        }
-        Err(self.takeover_error())
-    }
-
-    fn compare_counter(&self, value: Option<&[u8]>) -> Compare {
-        let (target, expected) = match value {
-            Some(value) => (CompareTarget::Value, TargetUnion::Value(value.to_vec())),
-            None => (CompareTarget::Version, TargetUnion::Version(0)),
-        };
-        Compare {
-            result: CompareResult::Equal.into(),
-            target: target.into(),
-            key: self.counter_key.clone(),
-            target_union: Some(expected),
-            range_end: Vec::new(),
-        }
+        if self.counter.swap(&mut self.client, old, new).await? { Ok(()) } else { Err(self.takeover_error()) }
     }
 
     fn takeover_error(&self) -> CtlError {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use roost_core::access::password::is_default_root_hash;
 use roost_core::access::policy::GroupMembers;
 use roost_core::access::privilege::Privilege;
 use roost_core::pb::migration::access_record::Kind;
@@ -9,7 +10,7 @@ use roost_core::pb::migration::record::Subject;
 use roost_core::pb::migration::{AccessRecord, Membership, PrivilegeGroup, Role, User};
 use roost_core::pb::milvus::PrivilegeGroupInfo;
 use roost_core::pb::store;
-use roost_core::state::access::{ADMIN, PUBLIC, is_built_in};
+use roost_core::state::access::{ADMIN, PUBLIC, ROOT, is_built_in};
 use roost_core::state::limits::MAX_PRIVILEGE_GROUPS;
 use serde::Deserialize;
 use serde_json::{Map, Value};
@@ -56,7 +57,15 @@ impl Importer<'_> {
             let Some([name]) = self.split_key(&entry) else { continue };
             let fields = self.parse_json(&entry, &USER_FIELDS)?;
             let stored = StoredUser::deserialize(fields).map_err(|_| entry.damaged("its value is not a user"))?;
+            let keeps_password = name == ROOT && is_default_root_hash(&stored.encrypted_password);
+            if keeps_password {
+                self.report.needs.keeps_root_password = true;
+                self.report
+                    .changed
+                    .add("root has Milvus' published password, so it keeps the one it has in Roost".into());
+            }
             let user = User {
+                keeps_password,
                 name: name.to_owned(),
                 password_hash: stored.encrypted_password,
                 description: stored.description,

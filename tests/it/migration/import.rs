@@ -93,6 +93,32 @@ async fn an_etcd_that_is_in_use_is_not_imported() {
     assert_eq!(run(&cluster, &import).await.json()["resumed"], false);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_import_fences_the_old_etcd_until_it_is_abandoned() {
+    let (etcd, (_store, cluster)) = tokio::join!(RealEtcd::start(), start_with_files(1, Vec::new()));
+    fill(&etcd).await;
+    let original = all_keys(&etcd.client()).await;
+    let can_milvus_start = async || {
+        let counter = etcd.client().get(SESSION_ID_KEY).await.unwrap().unwrap().value;
+        String::from_utf8(counter).unwrap().parse::<i64>().is_ok()
+    };
+    let import = format!("import milvus --etcd {}", etcd.endpoint());
+    run(&cluster, &format!("{import} --abandon --yes")).await.fails_with(1, "is not fenced");
+    let report = run(&cluster, &import).await.json();
+    assert!(report["changed"].to_string().contains("root has Milvus' published password"), "{report}");
+    assert!(!can_milvus_start().await);
+    assert_eq!(run(&cluster, &import).await.json()["outcome"], "done_before");
+    let (_other_store, other) = start_on_store(1, Vec::new()).await;
+    failure_report(run(&other, &format!("{import} --yes")).await, 1, "has fenced");
+
+    run(&cluster, &format!("{import} --abandon")).await.fails_with(5, "--yes");
+    run(&cluster, &format!("{import} --abandon --yes")).await.ok();
+    assert!(all_keys(&etcd.client()).await == original);
+    run(&cluster, "db create late").await.assert_code(1);
+    run_offline(&format!("{import} --fence")).await.ok();
+    assert!(!can_milvus_start().await);
+}
+
 /// Writes a CA certificate, and a server and a client certificate signed by that CA.
 fn write_certificates(dir: &Path) {
     let mut params = CertificateParams::default();

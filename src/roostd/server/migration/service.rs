@@ -118,6 +118,7 @@ impl MigrationService {
             channel_prefix: config.names().channel_prefix,
             topics: config.streaming.topics.clone(),
             wal: config.streaming.wal.to_lowercase(),
+            apply_version: self.metastore.local_view()?.apply_version()?,
         })
     }
 

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use super::{KEPT_PASSWORD_SINCE, stash};
 use crate::error::Rejection;
 use crate::pb::migration::access_record::Kind;
 use crate::pb::migration::{self, AccessRecord, Membership};
@@ -30,7 +31,13 @@ fn put_user(ctx: &mut CommandContext<'_, '_>, record: &migration::User) -> Resul
     if AccessView::new(ctx.txn).user(&record.name)?.is_some() {
         return Err(duplicate(&format!("user {}", record.name)));
     }
-    user::insert(ctx, &record.name, &record.password_hash, &record.description)
+    if !record.keeps_password || ctx.apply_version < KEPT_PASSWORD_SINCE {
+        return user::insert(ctx, &record.name, &record.password_hash, &record.description);
+    }
+    let missing =
+        || Rejection::invalid(format!("Roost had no user {} yet: abort the import, and repeat it", record.name));
+    let former = stash::user(ctx.txn, &record.name)?.ok_or_else(missing)?;
+    user::insert(ctx, &record.name, &former.password_hash, &record.description)
 }
 
 fn put_role(ctx: &mut CommandContext<'_, '_>, record: &migration::Role) -> Result<(), ApplyError> {

@@ -38,6 +38,9 @@ pub use command::MigrationCommand;
 pub use digest::MigrationDigest;
 pub use records::{AddBatch, MAX_BATCH_BYTES};
 
+/// The first apply version in which an imported user can keep the password that it had in Roost.
+pub const KEPT_PASSWORD_SINCE: u32 = 13;
+
 const EXPORTED_MESSAGE: &str = "the cluster serves nothing, because its metadata was exported to Milvus";
 
 /// Returns the cluster's migration state. Its phase is `None` if there is no migration.

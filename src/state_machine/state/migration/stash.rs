@@ -4,10 +4,11 @@
 use std::io;
 use std::ops::ControlFlow;
 
+use prost::Message;
 use roost_machine::kv::{Read, Space, Txn};
 
 use crate::pb::migration::FormerRow;
-use crate::pb::store::AccessTotals;
+use crate::pb::store::{AccessTotals, User};
 use crate::state::tables::{ACCESS_TOTALS, DATABASES, REPLACED_ROWS, RESOURCE_GROUPS, ROLE_CUTS, USERS};
 
 /// Copies the access control tables (`USERS` to `ROLE_CUTS`), the default database and the default resource group.
@@ -21,6 +22,11 @@ pub(super) fn save(txn: &mut Txn<'_>) -> io::Result<()> {
     }
     rows.iter().for_each(|(key, row)| REPLACED_ROWS.put(txn, key, row));
     Ok(())
+}
+
+pub(super) fn user(read: &dyn Read, name: &String) -> io::Result<Option<User>> {
+    let former = REPLACED_ROWS.get(read, &USERS.key(name))?;
+    Ok(former.map(|former| User::decode(former.row.as_slice())).transpose()?)
 }
 
 /// Moves the stashed rows back into the cleared tables.

@@ -251,3 +251,15 @@ fn stored_bytes() {
     let pinned: Vec<_> = found.iter().zip(&pinned).map(|((name, _), bytes)| (*name, bytes.as_str())).collect();
     golden::check(&found, &pinned);
 }
+
+#[test]
+fn root_can_keep_the_password_that_it_had_in_roost() {
+    for (apply_version, expected) in [(12, "imported"), (13, "own")] {
+        let mut world = World { apply_version, ..empty() };
+        let root =
+            User { name: "root".into(), password_hash: "imported".into(), keeps_password: true, ..User::default() };
+        let root = Subject::Access(AccessRecord { kind: Some(access_record::Kind::User(root)) });
+        import(&mut world, ROOT, vec![counters(), root]).unwrap();
+        assert_eq!(world.view().access().user("root").unwrap().unwrap().password_hash, expected);
+    }
+}
