@@ -46,7 +46,19 @@ pub fn restore(
     members: &BTreeMap<NodeId, Member>,
     rewrite: impl Fn(&mut Txn<'_>) -> io::Result<()>,
 ) -> io::Result<RestoredCluster> {
-    create_data_dir(file, data_dir, (node_id, members), rewrite, |old| reuses_most_addresses(old, members))
+    restore_amended(file, data_dir, (node_id, members), &[], rewrite)
+}
+
+/// Like [`restore`], for a `rewrite` that depends on `amendment`. Nodes with different amendments get different states,
+/// so they get different cluster ids too.
+pub fn restore_amended(
+    file: &Path,
+    data_dir: &Path,
+    (node_id, members): (NodeId, &BTreeMap<NodeId, Member>),
+    amendment: &[u8],
+    rewrite: impl Fn(&mut Txn<'_>) -> io::Result<()>,
+) -> io::Result<RestoredCluster> {
+    create_data_dir(file, data_dir, (node_id, members), amendment, rewrite, |old| reuses_most_addresses(old, members))
 }
 
 /// Like [`restore`], but for state recovered from a surviving node. The new cluster always supersedes the old one.
@@ -57,7 +69,7 @@ pub fn restore_survivor(
     members: &BTreeMap<NodeId, Member>,
     rewrite: impl Fn(&mut Txn<'_>) -> io::Result<()>,
 ) -> io::Result<RestoredCluster> {
-    create_data_dir(file, data_dir, (node_id, members), rewrite, |_| true)
+    create_data_dir(file, data_dir, (node_id, members), &[], rewrite, |_| true)
 }
 
 /// Whether `members` reuse a majority of the old voters' addresses. If not, the restore may be a trial on a spare
@@ -71,6 +83,7 @@ fn create_data_dir(
     file: &Path,
     data_dir: &Path,
     (node_id, members): (NodeId, &BTreeMap<NodeId, Member>),
+    amendment: &[u8],
     rewrite: impl Fn(&mut Txn<'_>) -> io::Result<()>,
     supersedes: impl Fn(&SnapshotHeader) -> bool,
 ) -> io::Result<RestoredCluster> {
@@ -89,7 +102,7 @@ fn create_data_dir(
     io::copy(&mut snapshot::open_content(file)?, &mut File::create_new(&copy)?)?;
     let staged = snapshot::stage(SnapshotData::File(SnapshotFile { path: copy, ..verified }), &snapshots)?;
     snapshot::install(&engine, &staged)?;
-    let cluster_id = new_cluster_id(&staged, members);
+    let cluster_id = new_cluster_id(&staged, members, amendment);
     let parent = staged.header.cluster_id.filter(|_| supersedes(&staged.header));
     let index = init_cluster(&engine, parent, members, rewrite)?;
     let mut marker = DiskMarker::open(&engine, node_id).map_err(io::Error::other)?;
@@ -101,7 +114,7 @@ fn create_data_dir(
 }
 
 /// Returns an id that is equal on every node that restores the same backup with the same members.
-fn new_cluster_id(file: &SnapshotFile, members: &BTreeMap<NodeId, Member>) -> ClusterId {
+fn new_cluster_id(file: &SnapshotFile, members: &BTreeMap<NodeId, Member>, amendment: &[u8]) -> ClusterId {
     let mut hasher = blake3::Hasher::new_derive_key("roost 2026 restored cluster id v1");
     hasher.update(file.header.hash.to_string().as_bytes());
     hasher.update(format!("{:?} {:?}", file.header.cluster_id, file.header.last_log_id).as_bytes());
@@ -109,6 +122,7 @@ fn new_cluster_id(file: &SnapshotFile, members: &BTreeMap<NodeId, Member>) -> Cl
         hasher.update(&id.to_be_bytes());
         hasher.update(member.peer.as_bytes());
     }
+    hasher.update(amendment);
     let mut id = [0; 16];
     hasher.finalize_xof().fill(&mut id);
     ClusterId(u128::from_be_bytes(id))

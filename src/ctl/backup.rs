@@ -1,5 +1,5 @@
-//! `roostctl backup now|list|verify|restore|skip-wal|remove`. Given a node's configuration, `list`, `verify` and
-//! `restore` read `backup.url` directly and need no running cluster.
+//! `roostctl backup now|list|verify|restore|skip-wal|take-over|remove`. Given a node's configuration, `list`, `verify`
+//! and `restore` read `backup.url` directly and need no running cluster.
 
 use std::hash::{BuildHasher, RandomState};
 use std::path::Path;
@@ -18,7 +18,7 @@ use super::node_config::ConfigFiles;
 use super::output::{DoneReport, Report, format_pairs, table, warn};
 use super::session::AuthChannel;
 use super::snapshot::restore::{NodeArgs, RestoredNode};
-use roost_core::client::data::SkipWalRequest;
+use roost_core::client::data::{SkipWalRequest, TakeOverWalRequest};
 use roost_core::config::Config;
 use roost_core::pb::backup::backups_client::BackupsClient;
 use roost_core::pb::backup::*;
@@ -27,12 +27,13 @@ use roost_core::state::backup::parse_name;
 use roost_core::vault::{self, BackupStore, SCRATCH_DIR, ScratchDir};
 
 const NOW_JSON: &str = "\
-Waits until the backup is verified. --timeout limits each wait for the leader, not the whole backup.
+Flushes all collections, and waits until the backup is verified.
+--timeout limits each wait for the leader, not the whole backup.
 JSON: one of the backups of `backup list`";
 const LIST_JSON: &str = "\
 With a node's configuration, it lists all backups at its backup.url instead (offline).
 JSON: {\"backups\": [{\"name\", \"time_ms\", \"bytes\", \"index\", \"cluster_id\", \"node_id\", \"missing\": bool,
-      \"fault\": why its last verification failed, or null}]}, the newest first";
+      \"fault\": why its last verification failed, \"unflushed\": why it is incomplete; each or null}]}, newest first";
 const VERIFY_JSON: &str = "\
 With a node's configuration, it runs locally, in TMPDIR (offline).
 The exit code is 1 if the backup cannot be restored, or if a file is missing.
@@ -40,12 +41,17 @@ JSON: {\"name\", \"collections\", \"segments\", \"files\", \"missing_files\", \"
 const RESTORE_JSON: &str = "\
 Stop the old cluster. Run the same command on every node, and then start them all. Nodes that restored different backups
 print different cluster ids and refuse each other. Old data is kept in DIR/replaced-<time>.
-If the object store lacks files of the newest backup, that one is restored only if you name it.
+If the newest backup is incomplete, or the object store lacks files of it, it is restored only if you name it.
+Users, roles, grants, passwords and operators that were removed after the backup stay removed.
 Collections and partitions that were created or undropped after the backup are lost, with their rows.
-JSON: {\"name\", \"data_dir\", \"node_id\", \"cluster_id\", \"index\", \"replaced\": folder with the old data or null}";
+JSON: {\"name\", \"removals\", \"data_dir\", \"node_id\", \"cluster_id\", \"index\", \"replaced\": the old data or null}";
 const SKIP_JSON: &str = "\
 A restored cluster that cannot replay the WAL assigns no channel, and `roostctl problems` says why. After this command,
-inserts that were not flushed before the backup are lost, and rows that were deleted since then return.
+the inserts and deletes after the backup are lost, and those that an incomplete backup has not flushed.
+JSON: {\"kind\": \"wal\", \"name\", \"done\"}";
+const TAKE_OVER_JSON: &str = "\
+A restored cluster that finds no marker of the old one in the object store assigns no channel. Rows are lost if another
+cluster still uses the same WAL, or if the clocks are behind the old cluster's timestamps.
 JSON: {\"kind\": \"wal\", \"name\", \"done\"}";
 const REMOVE_JSON: &str = "JSON: {\"kind\": \"backup\", \"name\", \"done\"}";
 
@@ -79,6 +85,9 @@ pub enum Command {
     /// Let a restored cluster go on without the part of Milvus' WAL that it cannot replay
     #[command(after_help = SKIP_JSON)]
     SkipWal,
+    /// Let a restored cluster use Milvus' WAL although it cannot tell that the old cluster is gone
+    #[command(after_help = TAKE_OVER_JSON)]
+    TakeOver,
     /// Remove a backup before it expires, so that its files can be garbage-collected
     #[command(after_help = REMOVE_JSON)]
     Remove { name: String },
@@ -107,6 +116,7 @@ pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
         }
         Command::Restore { name, node } => restore(ctx, name, &node).await,
         Command::SkipWal => skip_wal(ctx).await,
+        Command::TakeOver => take_over(ctx).await,
         Command::Remove { name } => {
             confirm(ctx.yes, &format!("Remove backup {}?", one_line(&name)))?;
             let (session, request) = (ctx.dialer.with_leader().await?, RemoveBackupRequest { name: name.clone() });
@@ -230,12 +240,27 @@ async fn restore(ctx: &Context, name: Option<String>, node: &NodeArgs) -> Result
     let store = open_store(&config).await?;
     let is_explicit = name.is_some();
     let backup = find_backup(&store, name).await?;
+    check_complete(&backup, is_explicit)?;
+    let removals = store.removals_after(&backup).await.map_err(to_error)?;
     target.confirm(ctx)?;
     check_files(&config, &store, &backup, &target.data_dir, is_explicit).await?;
     let scratch = create_scratch_dir(&target.data_dir)?;
     store.download(&backup, &scratch.file()).await.map_err(to_error)?;
-    let node = target.restore(&scratch.file())?;
-    ctx.output.print(&RestoreReport { name: backup.name, node })
+    let node = target.restore(&scratch.file(), &removals)?;
+    ctx.output.print(&RestoreReport { name: backup.name, removals: removals.len(), node })
+}
+
+/// Rejects an incomplete backup unless the operator named it.
+fn check_complete(Backup { name, unflushed, .. }: &Backup, is_explicit: bool) -> Result<(), CtlError> {
+    if unflushed.is_empty() {
+        return Ok(());
+    }
+    let risk = format!("backup {name} is incomplete, so some writes before it are only in the WAL: {unflushed}");
+    if !is_explicit {
+        return Err(to_error(format!("{risk}. Name it to restore it anyway, or see `roostctl backup list`")));
+    }
+    warn(&one_line(&risk));
+    Ok(())
 }
 
 /// Rejects a backup with missing files unless the operator named it. An automatic fallback could differ between nodes.
@@ -276,13 +301,22 @@ async fn skip_wal(ctx: &Context) -> Result<(), CtlError> {
     if loss.is_empty() {
         return Err(to_error("no part of the WAL needs to be skipped".to_owned()));
     }
-    let question = "Go on without the inserts and deletes that were not flushed before the backup?";
+    let question = "Go on without the inserts and deletes that the backup has not flushed?";
     confirm(ctx.yes, &format!("{}. {question}", one_line(&loss)))?;
     let current_loss = send_skip_wal(ctx, loss.clone()).await?;
     if !current_loss.is_empty() && current_loss != loss {
         return Err(to_error(format!("nothing was skipped, because the reason has changed: {current_loss}")));
     }
     let done = DoneReport { kind: "wal", name: "milvus", done: "skipped" };
+    ctx.output.print(&done.with_text("streaming nodes may take channels now".to_owned()))
+}
+
+async fn take_over(ctx: &Context) -> Result<(), CtlError> {
+    confirm(ctx.yes, "Is it certain that no other cluster uses this WAL, and that the clocks are right?")?;
+    let session = ctx.dialer.with_leader().await?;
+    let call = async |channel, req| super::data::client(channel).take_over_wal(req).await;
+    session.call(TakeOverWalRequest {}, call).await?;
+    let done = DoneReport { kind: "wal", name: "milvus", done: "taken over" };
     ctx.output.print(&done.with_text("streaming nodes may take channels now".to_owned()))
 }
 
@@ -302,10 +336,11 @@ struct BackupView {
     node_id: u64,
     missing: bool,
     fault: Option<String>,
+    unflushed: Option<String>,
 }
 
 impl From<Backup> for BackupView {
-    fn from(Backup { name, begun_ms, bytes, index, cluster_id, node_id, fault, .. }: Backup) -> Self {
+    fn from(Backup { name, begun_ms, bytes, index, cluster_id, node_id, fault, unflushed, .. }: Backup) -> Self {
         BackupView {
             name,
             time_ms: begun_ms,
@@ -315,13 +350,17 @@ impl From<Backup> for BackupView {
             node_id,
             missing: false,
             fault: super::data::non_empty(fault),
+            unflushed: super::data::non_empty(unflushed),
         }
     }
 }
 
 impl Report for BackupView {
     fn table(&self) -> String {
-        format!("backup {} is written and verified: {} bytes, up to entry {}", self.name, self.bytes, self.index)
+        let BackupView { name, bytes, index, unflushed, .. } = self;
+        let flaw =
+            unflushed.as_ref().map(|reason| format!("\nit is incomplete: {}", one_line(reason))).unwrap_or_default();
+        format!("backup {name} is written and verified: {bytes} bytes, up to entry {index}{flaw}")
     }
 }
 
@@ -336,6 +375,7 @@ impl Report for BackupList {
             let state = match &view.fault {
                 _ if view.missing => "missing".to_owned(),
                 Some(fault) => format!("failed its verification: {}", one_line(fault)),
+                None if view.unflushed.is_some() => "incomplete".to_owned(),
                 None => "kept".to_owned(),
             };
             vec![view.name.clone(), format_time(view.time_ms), view.bytes.to_string(), view.node_id.to_string(), state]
@@ -360,12 +400,15 @@ impl Report for Verification {
 #[derive(Debug, Serialize)]
 struct RestoreReport {
     name: String,
+    /// The number of later removals of access that were applied.
+    removals: usize,
     #[serde(flatten)]
     node: RestoredNode,
 }
 
 impl Report for RestoreReport {
     fn table(&self) -> String {
-        format!("backup {} is restored\n{}", self.name, self.node.table())
+        let RestoreReport { name, removals, node } = self;
+        format!("backup {name} is restored, with {removals} later removals of access\n{}", node.table())
     }
 }

@@ -73,7 +73,7 @@ use loops::LeaderLoops;
 pub use operator::task_name;
 use operator::{OperatorService, SnapshotService};
 use restore::QuarantineTask;
-pub use restore::RestoreFinding;
+pub use restore::{ClosedCollection, RestoreFinding};
 pub use segments::RejectedSave;
 pub use storage_version::writes_storage_v3;
 
@@ -120,7 +120,7 @@ impl DataCoord {
             config: services.config.clone(),
             probe: StoreProbe::new(services.config.clone()),
             migrated_files: gc::MigratedFilesCheck::new(services.config.clone()),
-            quarantine: QuarantineTask::new(storage.clone()),
+            quarantine: QuarantineTask::new(storage.clone(), services.oracle.clone()),
             resources: file_resources::ResourceSync::new(services.milvus.clone()),
             storage,
             rejected_saves: Default::default(),
@@ -150,6 +150,7 @@ impl Component for DataCoord {
         tasks.push(self.probe.clone());
         tasks.push(self.migrated_files.clone());
         tasks.push(self.quarantine.clone());
+        tasks.push(Arc::new(restore::ReopenTask(self.clone())));
         tasks.push(self.resources.clone());
         tasks.push(Arc::new(segments::SegmentSweeper));
         tasks.push(Arc::new(dropped));

@@ -12,7 +12,12 @@ use crate::support::config::Settings;
 use crate::support::{Cluster, CmdOutput, ctl, soon};
 
 pub fn settings(dir: &Path, keep: u32) -> Settings {
-    vec![("ROOST_BACKUP_URL", format!("file://{}", dir.display())), ("ROOST_BACKUP_KEEP", keep.to_string())]
+    vec![
+        ("ROOST_BACKUP_URL", format!("file://{}", dir.display())),
+        ("ROOST_BACKUP_KEEP", keep.to_string()),
+        // A restored cluster waits until the marker of the old one is stale.
+        ("ROOST_OBJECT_STORAGE_GC_HEARTBEAT_MS", "250".to_owned()),
+    ]
 }
 
 /// Runs an offline roostctl command with a node's configuration file and environment.
@@ -225,6 +230,34 @@ async fn a_snapshot_is_restored_into_an_empty_and_a_used_mount_point() {
         new.kill_all();
     }
     assert!(volume.join("lost+found").exists());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_revives_no_removed_access() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start_with(1, settings(dir.path(), 2)).await;
+    let password = cluster.home().join("password");
+    fs::write(&password, "a password for tests").unwrap();
+    let with_password = format!("--password-file={}", password.display());
+    for user in ["eve", "kept"] {
+        cluster.ctl(&["user", "create", user, &with_password]).await.ok();
+    }
+    cluster.ctl(&["operator", "add", "ann", "--role=admin", &with_password]).await.ok();
+    let name = back_up(&cluster).await;
+    // The second restore also needs what the first restored cluster has removed.
+    for (removal, count) in [(["operator", "remove", "ann"], 1), (["user", "drop", "eve"], 2)] {
+        cluster.ctl(&[&["--yes"], &removal[..]].concat()).await.ok();
+        let is_removals = |entry: &fs::DirEntry| entry.path().extension().is_some_and(|end| end == "removals");
+        let files = || fs::read_dir(dir.path()).unwrap().map(Result::unwrap).filter(is_removals).count();
+        soon("the removal is recorded", async || (files() == count).then_some(())).await;
+        cluster.kill_all();
+        assert_eq!(run_offline(&mut cluster, 1, &["backup", "restore", &name]).await.json()["removals"], count);
+        cluster.start_all();
+        cluster.ready().await;
+    }
+    let users = cluster.ctl(&["user", "list"]).await.ok().stdout;
+    assert!(users.contains("kept") && !users.contains("eve"), "{users}");
+    assert!(!cluster.ctl(&["operator", "list"]).await.ok().stdout.contains("ann"));
 }
 
 #[tokio::test]

@@ -7,8 +7,11 @@ use std::time::{Instant, UNIX_EPOCH};
 
 use roost::pb::etcd::api::request_op::Request;
 use roost::pb::etcd::api::{PutRequest, RequestOp, TxnRequest};
+use roost::state::physical_ms;
+use serde_json::Value;
 use tonic::Code;
 
+use crate::support::config::Settings;
 use crate::support::etcd::{EtcdClient, RealEtcd, enabled};
 use crate::support::sim::Sim;
 use crate::support::{Cluster, ctl, soon};
@@ -36,13 +39,17 @@ async fn start_streaming_nodes(cluster: &Cluster, ttl_s: u64) -> Sim {
     sim
 }
 
-/// Starts a node with a local store, in which Woodpecker has written the first segment of one WAL.
-async fn start_with_local_wal(store: &Path) -> (Cluster, EtcdClient) {
+fn on_store(store: &Path) -> Settings {
     let mut settings = enabled();
     settings.push(("ROOST_OBJECT_STORAGE_KIND", "local".to_owned()));
     settings.push(("ROOST_OBJECT_STORAGE_ROOT_PATH", store.display().to_string()));
     settings.push(("ROOST_OBJECT_STORAGE_GC_HEARTBEAT_MS", "100".to_owned()));
-    let cluster = Cluster::start_with(1, settings).await;
+    settings
+}
+
+/// Starts a node with a local store, in which Woodpecker has written the first segment of one WAL.
+async fn start_with_local_wal(store: &Path) -> (Cluster, EtcdClient) {
+    let cluster = Cluster::start_with(1, on_store(store)).await;
     let etcd = EtcdClient::new(&cluster.addrs(1).client);
     etcd.wait_ready().await;
     // The WAL has id 1, and its segment 0 is active.
@@ -122,6 +129,60 @@ async fn old_streaming_nodes_have_ended_before_their_keys_change_or_a_channel_is
     assert_ne!(etcd.get_prefix(LOG_IDS).await.unwrap()[0].value, b"16", "the ids of later logs are skipped");
 }
 
+/// Returns a cluster whose WAL is not Woodpecker, its streaming nodes, and a snapshot of it.
+async fn start_with_snapshot(store: &Path) -> (Cluster, Sim, String) {
+    let cluster = Cluster::start_with(1, on_store(store)).await;
+    let sim = start_streaming_nodes(&cluster, TTL_S).await;
+    let file = cluster.home().join("backup.roost").display().to_string();
+    cluster.ctl(&["snapshot", "save", &file]).await.ok();
+    (cluster, sim, file)
+}
+
+async fn wait_for_report(cluster: &Cluster, text: &str) {
+    soon(text, async || cluster.ctl(&["problems"]).await.stdout.contains(text).then_some(())).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copy_takes_no_wal_while_the_original_runs_and_continues_its_timestamps() {
+    let store = tempfile::tempdir().unwrap();
+    let (mut original, _sim, file) = start_with_snapshot(store.path()).await;
+    let issued_ms = physical_ms(original.client(1).timestamp().await.unwrap());
+    let path = fs::read_dir(store.path().join("roost_clusters")).unwrap().map(|entry| entry.unwrap().path());
+    let path = path.min().unwrap();
+    let mut copy = Cluster::prepare(1, on_store(store.path()));
+    restore_in_place(&mut copy, &file).await;
+    copy.start_all();
+    wait_for_report(&copy, "still uses the same root path").await;
+
+    // The original's clock has leapt before its end, so the marker would also be fresh for hours.
+    original.kill_all();
+    let mut marker: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
+    assert!(marker["tso_bound_ms"].as_u64() > Some(issued_ms), "{marker}");
+    for field in ["tso_bound_ms", "written_ms", "fresh_until_ms"] {
+        marker[field] = (marker[field].as_u64().unwrap() + 8 * 3_600_000).into();
+    }
+    // The copy must not read a half-written marker.
+    fs::write(store.path().join("marker"), marker.to_string()).unwrap();
+    fs::rename(store.path().join("marker"), &path).unwrap();
+    let _nodes = start_streaming_nodes(&copy, TTL_S).await;
+    let next_ms = physical_ms(copy.client(1).timestamp().await.unwrap());
+    assert!(Some(next_ms) >= marker["tso_bound_ms"].as_u64(), "{next_ms} is below {marker}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn without_a_marker_only_an_operator_takes_the_wal_over() {
+    let store = tempfile::tempdir().unwrap();
+    let (mut cluster, sim, file) = start_with_snapshot(store.path()).await;
+    cluster.ctl(&["--yes", "backup", "take-over"]).await.fails_with(1, "does not wait");
+    restore_in_place(&mut cluster, &file).await;
+    fs::remove_dir_all(store.path().join("roost_clusters")).unwrap();
+    cluster.start_all();
+    wait_for_report(&cluster, "backup take-over").await;
+    assert!(!is_assigned_after_restore(&sim).await);
+    cluster.ctl(&["--yes", "backup", "take-over"]).await.ok();
+    soon("channels are assigned", async || is_assigned_after_restore(&sim).await.then_some(())).await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_local_wal_is_replayed_and_only_an_operator_skips_one() {
     tokio::join!(restore_with_local_wal(true), restore_with_local_wal(false));
@@ -140,8 +201,7 @@ async fn restore_with_local_wal(has_files: bool) {
     restore_in_place(&mut cluster, &file).await;
     cluster.start_all();
     if !has_files {
-        let is_told = async || cluster.ctl(&["problems"]).await.stdout.contains("backup skip-wal").then_some(());
-        soon("the loss is named", is_told).await;
+        wait_for_report(&cluster, "backup skip-wal").await;
         cluster.ctl(&["backup", "skip-wal"]).await.fails_with(5, "no file of Woodpecker");
         assert!(!is_assigned_after_restore(&sim).await);
         assert_eq!(segments(&etcd).await, Some(vec![0]));

@@ -13,13 +13,12 @@ import clock
 import pytest
 import servers
 import table
-from books import STRONG
 from busy_backup import BusyBackup
 from deployment import ROLES, Milvus, UnderRoost, link_doubled_root, under_roost
 from life import WAITING, compact
 from local_cluster import NODES
 from processes import eventually
-from pymilvus import MilvusClient, MilvusException
+from pymilvus import DataType, MilvusClient
 from table import NAME
 from traffic import Traffic, keys_once_served
 
@@ -191,23 +190,27 @@ def test_a_collection_that_was_dropped_after_the_backup(cluster: UnderRoost) -> 
 
     restore(cluster, "backup", "restore")
     client = restart_milvus(cluster)
-    eventually("health names it", lambda: "collection undrop" in cluster.roost.command("ctl", "health", check=False))
+    eventually("it has new channels", lambda: "undropped" in cluster.roost.command("ctl", "event", "list", check=False))
     assert client.list_collections(**WAITING) == [NAME]
-    # The remedy relies on this: a client can read the writes that are only in the WAL.
-    latest = set(range(30, 100)) | set(range(1000, 1010))
-    assert keys_once_served(client) == latest
-    pages = client.query_iterator(NAME, batch_size=32, output_fields=["*"], **STRONG)
-    assert {row["id"] for page in iter(pages.next, []) for row in page} == latest
-    with pytest.raises(MilvusException):
-        client.flush(NAME, timeout=10)
-
-    # An undrop keeps only what was flushed before the backup.
-    ctl(cluster, "collection", "drop", NAME)
-    ctl(cluster, "collection", "undrop", NAME, "--allow-incomplete")
-    assert "collection undrop" not in cluster.roost.command("ctl", "health", check=False)
-    client.load_collection(NAME, **WAITING)
     table.insert(client, range(100, 200))
-    assert_rows(client, set(range(200)))
+    assert_rows(client, set(range(30, 200)))
+
+
+def test_a_partition_and_a_field_from_after_the_backup(cluster: UnderRoost) -> None:
+    client = cluster.client()
+    table.create(client, shards=SHARDS)
+    client.create_partition(NAME, "old", **WAITING)
+    ctl(cluster, "backup", "now")
+    client.insert(NAME, [table.row(0)], partition_name="old", **WAITING)
+    client.drop_partition(NAME, "old", **WAITING)
+    client.add_collection_field(NAME, "undone", DataType.INT64, nullable=True, **WAITING)
+
+    restore(cluster, "backup", "restore")
+    client = restart_milvus(cluster)
+    eventually("it is reopened", lambda: "altered" in cluster.roost.command("ctl", "event", "list", check=False))
+    table.load(client)
+    client.insert(NAME, [table.row(1)], partition_name="old", **WAITING)
+    assert_rows(client, {0, 1})
 
 
 def test_a_backup_amid_changes_and_undrops(cluster: UnderRoost) -> None:
@@ -283,19 +286,20 @@ def test_a_backup_with_a_change_that_is_not_sent_yet(cluster: UnderRoost) -> Non
     def one_waits() -> bool:
         return any(task["waits_for"] for task in ctl(cluster, "broadcast", "list")["broadcasts"])
 
+    ctl(cluster, "config", "set", "backup.flush_timeout_ms=100")
     [node] = cluster.having("streamingnode")
     with ThreadPoolExecutor() as pool:
         # The pause must be shorter than the node's session TTL.
         with node.paused():
             creations = [pool.submit(client.create_partition, NAME, name, **WAITING) for name in partitions]
             eventually("one creation waits for the other", one_waits)
-            ctl(cluster, "backup", "now")
+            backup = ctl(cluster, "backup", "now")["name"]
         for creation in creations:
             creation.result()
     for key, name in enumerate(partitions, 100):
         client.insert(NAME, [table.row(key)], partition_name=name, **WAITING)
 
-    restore(cluster, "backup", "restore")
+    restore(cluster, "backup", "restore", backup)
     client = restart_milvus(cluster)
     # Proxies see a partition only when its creation is acknowledged.
     eventually("the creations are acknowledged", lambda: ctl(cluster, "broadcast", "list")["pending"] == 0)

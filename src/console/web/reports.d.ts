@@ -301,6 +301,7 @@ interface Backup {
   bytes: number;
   missing: boolean;
   fault: string | null;
+  unflushed: string | null;
 }
 
 interface CallCounts {

@@ -1,7 +1,7 @@
 //! Creates a new cluster from a backup. This module changes the state machine's rows; `roost_raft::restore` does the
 //! rest.
 //!
-//! - Timestamps need no change: the TSO starts at the clock or at the stored bound, whichever is later.
+//! - Timestamps skip ahead during the quarantine, to the bound in the old cluster's marker.
 //! - Ids skip ahead, so that none is reused. They resume from a time-based value, in case the backup is restored again.
 //! - Request sessions are deleted. A restored node derives its boot number from its clock. If that clock is behind the
 //!   old node's, an old session would reject all its requests as stale. No delayed retry of an old request can arrive,
@@ -25,7 +25,7 @@ use roost_raft::kv::Txn;
 pub use roost_raft::restore::{RestoredCluster, is_in_use};
 use roost_raft::types::{Member, NodeId};
 
-use crate::pb::store::{Clock, IdCounter};
+use crate::pb::store::{AccessRemoval, Clock, IdCounter};
 use crate::state::id::{BACKUP_TIME_SINCE, RESTORE_MARGIN};
 use crate::state::tables::{CLOCK, ID_COUNTER, RETIRED_REPLIES, SESSIONS};
 use crate::state::{View, backup, clear_replies, garbage, journal, keyspace, pchannel, quarantine, worker};
@@ -50,8 +50,17 @@ pub struct RestoreOptions {
 
 /// Writes the data directory of one node of the new cluster.
 pub fn restore(options: &RestoreOptions) -> io::Result<RestoredCluster> {
+    restore_without(options, &[])
+}
+
+/// Like [`restore`], but also applies removals of access that are newer than the file.
+pub fn restore_without(options: &RestoreOptions, removals: &[AccessRemoval]) -> io::Result<RestoredCluster> {
     let RestoreOptions { file, data_dir, node_id, members } = options;
-    roost_raft::restore::restore(file, data_dir, *node_id, members, rewrite_state)
+    let amendment: Vec<u8> = removals.iter().flat_map(prost::Message::encode_length_delimited_to_vec).collect();
+    roost_raft::restore::restore_amended(file, data_dir, (*node_id, members), &amendment, |txn| {
+        backup::removals::replay(txn, removals)?;
+        rewrite_state(txn)
+    })
 }
 
 pub(super) fn rewrite_state(txn: &mut Txn<'_>) -> io::Result<()> {

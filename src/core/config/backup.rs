@@ -33,11 +33,13 @@ pub struct BackupConfig {
     pub keep: u32,
     /// Whether the operator backs up the state by other means, so missing backups are not reported as a problem.
     pub external: bool,
+    /// How long a backup waits for flushes of which none ends, before it is made without them.
+    pub flush_timeout_ms: u64,
 }
 
 impl Default for BackupConfig {
     fn default() -> Self {
-        BackupConfig { url: None, schedule: None, keep: 7, external: false }
+        BackupConfig { url: None, schedule: None, keep: 7, external: false, flush_timeout_ms: 45_000 }
     }
 }
 
@@ -193,7 +195,7 @@ mod tests {
     use super::*;
 
     fn settings(url: &str, schedule: &str, keep: u32) -> BackupConfig {
-        BackupConfig { url: Some(url.into()), schedule: Some(schedule.into()), keep, external: false }
+        BackupConfig { url: Some(url.into()), schedule: Some(schedule.into()), keep, ..BackupConfig::default() }
     }
 
     #[test]

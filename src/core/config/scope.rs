@@ -65,6 +65,7 @@ const RULES: &[ScopeRule] = &[
     rule!(Restart, backup),
     rule!(Node, backup.url),
     rule!(Live, backup.external),
+    rule!(Live, backup.flush_timeout_ms),
     rule!(Node, object_storage),
     rule!(Restart, object_storage.request_timeout_ms),
     rule!(Live, object_storage.gc_enabled),

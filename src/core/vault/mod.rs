@@ -5,6 +5,7 @@
 //! DataCoord writes backups. `roostctl` also reads and verifies them, without a cluster.
 
 mod referenced_files;
+mod removals;
 mod verify;
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
@@ -21,6 +22,7 @@ use crate::pb::store::Backup;
 use crate::process::file_pool::BACKUP_FILES;
 use crate::state::backup::{parse_name, sort_newest_first, without_open_ids};
 
+pub use removals::removals_file;
 pub use verify::{SCRATCH_DIR, ScratchDir, verify, with_restored};
 
 /// The time in which a directory must write and sync one part.
@@ -96,12 +98,17 @@ impl BackupStore {
         let since_ms = same_series.iter().map(|item| item.begun_ms).min().unwrap_or(0);
         others.dedup_by(|item, other| series(item) == series(other));
         for other in others {
-            let content = self.read(&format!("{}{OWNER_EXTENSION}", series(other))).await?.unwrap_or_default();
-            if serde_json::from_slice(&content).is_ok_and(|last: OwnerHeartbeat| last.written_ms > since_ms) {
+            if self.last_running_ms(other).await? > Some(since_ms) {
                 return Err(ambiguity_error(newest, other));
             }
         }
         Ok(newest)
+    }
+
+    /// Returns when the cluster that wrote the backup last renewed its owner file.
+    async fn last_running_ms(&self, backup: &Backup) -> Result<Option<u64>, String> {
+        let content = self.read(&format!("{}{OWNER_EXTENSION}", series(backup))).await?.unwrap_or_default();
+        Ok(serde_json::from_slice(&content).ok().map(|last: OwnerHeartbeat| last.written_ms))
     }
 
     /// Returns the manifest of a backup.

@@ -89,8 +89,9 @@ pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
 
 fn restore(ctx: &Context, args: &RestoreArgs) -> Result<(), CtlError> {
     let target = args.node.target()?;
+    crate::output::warn("users, grants, passwords and operators that were removed after the snapshot come back");
     target.confirm(ctx)?;
-    let restored = target.restore(&args.file)?;
+    let restored = target.restore(&args.file, &[])?;
     expiry::warn_if_expired(&args.file);
     ctx.output.print(&restored)
 }

@@ -16,6 +16,7 @@ use crate::output::{Report, format_pairs, warn};
 use roost_core::cluster::data_dir;
 use roost_core::cluster::restore::{self, RestoreOptions};
 use roost_core::config::{self, Config, HostPort};
+use roost_core::pb::store::AccessRemoval;
 
 /// The node to restore. Options override its configuration.
 #[derive(clap::Args, Debug)]
@@ -108,7 +109,7 @@ fn to_entry(member: &config::MemberConfig) -> (u64, Member) {
 }
 
 const DATA_LOSS_WARNING: &str = "collections and partitions that are newer than the restored state lose their rows, \
-                             and collections that were dropped since then may lose their unflushed writes. Unflushed \
+                             and collections that were dropped since then lose the writes since then. Unflushed \
                              writes that the retention of Kafka or Pulsar has deleted are lost without an error";
 
 impl RestoreTarget {
@@ -123,12 +124,13 @@ impl RestoreTarget {
         confirm(ctx.yes, &format!("{} contains data. Replace it with the restored node?", dir.display()))
     }
 
-    /// Replaces the node's data with the state in a snapshot file.
-    pub fn restore(&self, file: &Path) -> Result<RestoredNode, CtlError> {
+    /// Replaces the node's data with the state in a snapshot file, less the access that was removed since.
+    pub fn restore(&self, file: &Path, removals: &[AccessRemoval]) -> Result<RestoredNode, CtlError> {
         self.replace(|dir| {
             let (node_id, members) = (self.node_id, self.members.clone());
             let request = RestoreOptions { file: file.to_owned(), data_dir: dir.to_owned(), node_id, members };
-            restore::restore(&request).map_err(|error| io::Error::other(format!("{}: {error}", file.display())))
+            restore::restore_without(&request, removals)
+                .map_err(|error| io::Error::other(format!("{}: {error}", file.display())))
         })
     }
 

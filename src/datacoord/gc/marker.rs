@@ -2,9 +2,12 @@
 //!
 //! Another cluster's marker, however old, puts GC on hold, because that cluster may merely be paused. When an operator
 //! releases the hold, stale markers are deleted. A cluster that comes back writes a new marker.
+//!
+//! A marker also tells a restored cluster how far the timestamps in the WALs may go.
 
+use std::collections::BTreeMap;
 use std::io;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures::TryStreamExt;
 use object_store::ObjectMeta;
@@ -29,20 +32,23 @@ pub struct MarkerHeartbeat {
     fresh_until_ms: u64,
     #[serde(default)]
     pub writer: MarkerWriter,
+    /// The writer's upper bound on its timestamps. Older versions do not record it.
+    #[serde(default)]
+    pub(crate) tso_bound_ms: u64,
 }
 
 impl MarkerHeartbeat {
     pub fn now(cluster_id: String, settings: &ObjectStoreConfig) -> Self {
-        MarkerHeartbeat::with_ttl(cluster_id, marker_ttl_ms(settings))
+        MarkerHeartbeat::new(cluster_id, now_ms(), marker_ttl_ms(settings))
     }
 
-    fn with_ttl(cluster_id: String, ttl_ms: u64) -> Self {
-        let written_ms = now_ms();
+    fn new(cluster_id: String, written_ms: u64, ttl_ms: u64) -> Self {
         MarkerHeartbeat {
             cluster_id,
             written_ms,
             fresh_until_ms: written_ms.saturating_add(ttl_ms),
             writer: MarkerWriter::default(),
+            tso_bound_ms: 0,
         }
     }
 
@@ -55,7 +61,35 @@ impl MarkerHeartbeat {
     }
 
     pub fn is_fresh(&self) -> bool {
-        self.fresh_until_ms > now_ms()
+        !self.remaining().is_zero()
+    }
+
+    /// Returns how long the marker stays fresh by this node's clock.
+    pub(crate) fn remaining(&self) -> Duration {
+        Duration::from_millis(self.fresh_until_ms.saturating_sub(now_ms()))
+    }
+
+    pub(crate) fn ttl_ms(&self) -> u64 {
+        self.fresh_until_ms.saturating_sub(self.written_ms)
+    }
+
+    /// Returns a bound on all timestamps of a writer that has stopped. They followed its clock until the marker went
+    /// stale. If they were ahead of it, they crept on by much less than that time.
+    pub(crate) fn final_bound_ms(&self) -> u64 {
+        if self.tso_bound_ms > self.fresh_until_ms {
+            self.tso_bound_ms.saturating_add(self.ttl_ms())
+        } else {
+            self.fresh_until_ms
+        }
+    }
+
+    pub(crate) fn check_stale(name: &str, remaining: Duration) -> Result<(), String> {
+        if remaining.is_zero() {
+            return Ok(());
+        }
+        let remaining_s = remaining.as_millis().div_ceil(1000);
+        let advice = format!("stop it or give it another root path. Its marker is fresh for {remaining_s} s more");
+        Err(format!("another cluster still uses the same root path (see {name}): {advice}"))
     }
 }
 
@@ -80,6 +114,7 @@ pub(crate) struct Markers<'s> {
     /// The name of this cluster's marker.
     marker: String,
     ttl_ms: u64,
+    tso_bound_ms: u64,
 }
 
 impl<'s> Markers<'s> {
@@ -90,11 +125,13 @@ impl<'s> Markers<'s> {
         let mut marker = format!("{MARKER_PREFIX}/{cluster_id}-{created_ms}");
         // Clusters restored from the same backup also share the creation time, but each restore has its own epoch.
         marker.extend(raft.restore_epoch().map(|epoch| format!("-{epoch:016x}")));
-        Ok(Markers { store, cluster_id, marker, ttl_ms: marker_ttl_ms(settings) })
+        let tso_bound_ms = raft.view()?.tso_bound_ms()?;
+        Ok(Markers { store, cluster_id, marker, ttl_ms: marker_ttl_ms(settings), tso_bound_ms })
     }
 
     pub(super) async fn renew(&self, writer: MarkerWriter) -> Result<(), String> {
-        let heartbeat = MarkerHeartbeat { writer, ..MarkerHeartbeat::with_ttl(self.cluster_id.clone(), self.ttl_ms) };
+        let heartbeat = MarkerHeartbeat::new(self.cluster_id.clone(), now_ms(), self.ttl_ms);
+        let heartbeat = MarkerHeartbeat { writer, tso_bound_ms: self.tso_bound_ms, ..heartbeat };
         self.store.write(&self.marker, heartbeat.encode()?).await
     }
 
@@ -121,27 +158,22 @@ impl<'s> Markers<'s> {
         Ok(self.list_foreign().await?.first().map(reason))
     }
 
-    /// Fails if another cluster has a fresh marker.
-    pub(crate) async fn check_exclusive(&self) -> Result<(), String> {
-        self.check_all_stale(&self.list_foreign().await?).await
-    }
-
-    async fn check_all_stale(&self, markers: &[(String, ObjectMeta)]) -> Result<(), String> {
-        for (name, file) in markers {
-            let remaining_s = self.fresh_until_ms(name, file).await?.saturating_sub(now_ms()).div_ceil(1000);
-            if remaining_s > 0 {
-                let advice =
-                    format!("stop it or give it another root path. Its marker is fresh for {remaining_s} s more");
-                return Err(format!("another cluster still uses the same root path (see {name}): {advice}"));
-            }
+    /// Returns the markers of other clusters by name.
+    pub(crate) async fn read_foreign(&self) -> Result<BTreeMap<String, MarkerHeartbeat>, String> {
+        let mut markers = BTreeMap::new();
+        for (name, file) in self.list_foreign().await? {
+            let heartbeat = self.read(&name, &file).await?;
+            markers.insert(name, heartbeat);
         }
-        Ok(())
+        Ok(markers)
     }
 
     /// Deletes the markers of other clusters. Fails, and deletes none, if one of them is fresh.
     pub(super) async fn delete_foreign(&self) -> Result<(), String> {
         let foreign = self.list_foreign().await?;
-        self.check_all_stale(&foreign).await?;
+        for (name, file) in &foreign {
+            MarkerHeartbeat::check_stale(name, self.read(name, file).await?.remaining())?;
+        }
         let paths: Vec<_> = foreign.into_iter().map(|(_, file)| file.location).collect();
         match self.store.delete(&paths).await.pop() {
             Some((path, reason)) => Err(format!("cannot delete {path}: {reason}")),
@@ -162,9 +194,9 @@ impl<'s> Markers<'s> {
     }
 
     /// Falls back to the file's modification time if the marker cannot be parsed.
-    async fn fresh_until_ms(&self, name: &str, file: &ObjectMeta) -> Result<u64, String> {
+    async fn read(&self, name: &str, file: &ObjectMeta) -> Result<MarkerHeartbeat, String> {
         let content = self.store.read(name).await?.unwrap_or_default();
-        let declared = MarkerHeartbeat::decode(&content).map(|heartbeat| heartbeat.fresh_until_ms);
-        Ok(declared.unwrap_or_else(|| modified_ms(file).saturating_add(self.ttl_ms)))
+        let unparsed = || MarkerHeartbeat::new(String::new(), modified_ms(file), self.ttl_ms);
+        Ok(MarkerHeartbeat::decode(&content).unwrap_or_else(unparsed))
     }
 }

@@ -57,7 +57,7 @@ pub(crate) use matcher::SCAN_PREFIXES;
 pub use matcher::is_orphan;
 pub(crate) use migrated::MigratedFilesCheck;
 pub use probe::StoreFault;
-pub(super) use probe::StoreProbe;
+pub(super) use probe::{StoreProbe, has_store};
 pub(crate) use records::LOAD_GRACE_MS;
 
 /// Interval between checks whether a run is due. Operators wait this long for a requested run.

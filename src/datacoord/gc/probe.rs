@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use roost_core::cluster::leader::{Leader, LeaderTask};
-use roost_core::config::LiveConfig;
+use roost_core::config::{LiveConfig, ObjectStoreConfig};
 use roost_core::objects::StorageClient;
 use roost_core::pb::store::{GarbageRun, GarbageRunState};
 use roost_core::state::{DEFAULT_DATABASE_ID, GarbageCommand};
@@ -26,6 +26,7 @@ const RETRY_MAX: Duration = Duration::from_secs(8);
 /// Short, because a store that denies access responds immediately.
 const ACCESS_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 const BOOTSTRAP_POLL_INTERVAL: Duration = Duration::from_millis(50);
+const LEAP_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long to wait for the restore epoch: a number assigned to a cluster after it is restored from a backup, so that
 /// its marker's name differs from the original's. A member that runs an old version may block the assignment.
 const EPOCH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -117,6 +118,7 @@ impl StoreProbe {
         }
         loop {
             let interval = Duration::from_millis(self.config.get().object_storage.gc_heartbeat_ms);
+            let bound_ms = read_bound_ms(leader);
             let result = self.probe(leader, &mut detector, &mut store).await;
             if let (Err(fault), RETRY_MIN) = (&result, backoff) {
                 tracing::warn!("{fault}");
@@ -126,21 +128,17 @@ impl StoreProbe {
             self.metrics
                 .set_unreachable(matches!(result, Err(StoreFault::Unreachable(_) | StoreFault::AccessDenied(_))));
             self.last_result.send_replace(Some(result));
-            // A change of the settings may have shortened the interval.
-            _ = tokio::time::timeout(delay, changes.changed()).await;
+            tokio::select! {
+                // A change of the settings may have shortened the interval.
+                _ = tokio::time::timeout(delay, changes.changed()) => {}
+                () = wait_for_leap(leader, bound_ms, marker_ttl_ms(&self.config.get().object_storage)) => {}
+            }
         }
     }
 
     /// Whether the cluster's creation time, which is part of the marker's name, has been committed.
     fn is_bootstrapped(&self, leader: &Leader) -> io::Result<bool> {
         Ok(leader.view()?.database_by_id(DEFAULT_DATABASE_ID)?.is_some())
-    }
-
-    /// The default address may belong to an unrelated service, so it is trusted only once a GC run has confirmed it.
-    fn has_store(&self, leader: &Leader) -> io::Result<bool> {
-        let confirms_store =
-            |run: &GarbageRun| run.files > 0 || (run.scan && run.state() == GarbageRunState::Completed);
-        Ok(self.is_configured() || leader.view()?.garbage().runs()?.iter().any(confirms_store))
     }
 
     /// `cached` holds the client of the previous probe, if that probe succeeded.
@@ -150,7 +148,7 @@ impl StoreProbe {
         detector: &mut CloneDetector,
         cached: &mut Option<StorageClient>,
     ) -> Result<(), StoreFault> {
-        if cached.is_none() && !self.has_store(leader)? {
+        if cached.is_none() && !has_store(&self.config.get().object_storage, leader)? {
             return Ok(());
         }
         let store = match cached.take() {
@@ -193,6 +191,24 @@ impl StoreProbe {
         }
         renewed
     }
+}
+
+/// The default address may belong to an unrelated service, so it is trusted only once a GC run has confirmed it.
+pub(crate) fn has_store(settings: &ObjectStoreConfig, leader: &Leader) -> io::Result<bool> {
+    let confirms_store = |run: &GarbageRun| run.files > 0 || (run.scan && run.state() == GarbageRunState::Completed);
+    Ok(settings.is_configured() || leader.view()?.garbage().runs()?.iter().any(confirms_store))
+}
+
+/// Returns once the timestamps have leapt, so that the last marker, written at `bound_ms`, does not cover them.
+async fn wait_for_leap(leader: &Leader, bound_ms: u64, ttl_ms: u64) {
+    while read_bound_ms(leader) <= bound_ms.saturating_add(ttl_ms) {
+        tokio::time::sleep(LEAP_POLL_INTERVAL).await;
+    }
+}
+
+/// A storage error stops the node anyway.
+fn read_bound_ms(leader: &Leader) -> u64 {
+    leader.view().and_then(|view| view.tso_bound_ms()).unwrap_or_default()
 }
 
 async fn classify_list_error(markers: &Markers<'_>, error: String) -> StoreFault {

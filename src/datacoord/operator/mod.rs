@@ -144,6 +144,7 @@ impl OperatorService {
             MethodSpec::local("ListDroppedCollections").unaudited().viewer(),
             MethodSpec::write("UndropCollection"),
             MethodSpec::leader("SkipWal").idempotent(),
+            MethodSpec::leader("TakeOverWal").idempotent(),
         ],
     };
 }
@@ -308,6 +309,10 @@ impl Data for OperatorService {
         request: Request<UndropCollectionRequest>,
     ) -> RpcResult<UndropCollectionResponse> {
         to_grpc(self.0.undrop(&CallContext::from_request(request)?).await)
+    }
+
+    async fn take_over_wal(&self, request: Request<TakeOverWalRequest>) -> RpcResult<TakeOverWalResponse> {
+        to_grpc(self.0.take_over_wal(&Call::from_request(&request)?).await)
     }
 
     async fn skip_wal(&self, request: Request<SkipWalRequest>) -> RpcResult<SkipWalResponse> {

@@ -1,10 +1,13 @@
 //! Reconciles the metadata with Milvus' WALs, which may be ahead of it after a restore, a recovery or a migration (an
 //! import or an undone export). Until then the cluster is in quarantine: it assigns no pchannel to streaming nodes.
 //!
-//! - `woodpecker`: reconciles Woodpecker's metadata with its files; `replayed_drops`: drops made after the backup;
+//! - `woodpecker`: reconciles Woodpecker's metadata with its files; `old_cluster`: its markers and timestamps;
+//! - `replayed_drops`: drops made after the backup; `reopen`: undoes them in the WALs;
 //! - this file: the leader task that ends the quarantine (`roost_core::state::quarantine`). It never skips part of a
 //!   WAL unless an operator accepts the loss.
 
+mod old_cluster;
+mod reopen;
 mod replayed_drops;
 mod woodpecker;
 
@@ -14,10 +17,12 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use prost::Message;
-use roost_core::client::data::{SkipWalRequest, SkipWalResponse};
+use roost_core::client::data::{SkipWalRequest, SkipWalResponse, TakeOverWalResponse};
+use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::leader::Leader;
 use roost_core::cluster::leader::cleanup::CleanupTask;
+use roost_core::cluster::leader::tso::TsoAllocator;
 use roost_core::config::{ObjectStoreConfig, StorageKind};
 use roost_core::error::Rejection;
 use roost_core::objects::StorageClient;
@@ -27,11 +32,14 @@ use roost_core::rpc::handler::CallContext;
 use roost_core::state::keyspace::{KeyspaceCommand, KeyspaceReply};
 use roost_core::state::limits::MAX_PCHANNEL_BATCH;
 use roost_core::state::undrop::UndropView;
-use roost_core::state::{Command, LOGICAL_BITS, PChannelCommand, Reply, quarantine, replayed_drop};
+use roost_core::state::{Command, LOGICAL_BITS, PChannelCommand, Reply, quarantine};
 
+use self::old_cluster::{ForeignMarkers, MarkerWatch, skip_timestamps};
+pub use self::reopen::ClosedCollection;
+pub(crate) use self::reopen::ReopenTask;
 use self::woodpecker::{StoredSegments, Wal, WalLoss};
 use crate::DataCoord;
-use crate::gc::Markers;
+use crate::gc::{MarkerHeartbeat, Markers, has_store};
 
 /// etcd's limit on the operations of a transaction is 128.
 const PUTS_PER_TXN: usize = 100;
@@ -41,6 +49,10 @@ const LOSS_RETRY_DELAY: Duration = Duration::from_secs(2);
 /// Waits until the old cluster's streaming nodes have exited, then prepares Milvus' WALs for the new nodes.
 pub(crate) struct QuarantineTask {
     storage: Arc<ObjectStoreConfig>,
+    oracle: Arc<TsoAllocator>,
+    watch: Mutex<MarkerWatch>,
+    /// The Raft term in which an operator has stated that no other cluster uses the WALs.
+    taken_over_term: Mutex<Option<u64>>,
     /// The Raft term in which the wait completed. A new leader cannot know how long its predecessor waited.
     waited_term: Mutex<Option<u64>>,
     /// Why the last attempt has not ended the quarantine.
@@ -50,9 +62,9 @@ pub(crate) struct QuarantineTask {
 }
 
 impl QuarantineTask {
-    pub(crate) fn new(storage: Arc<ObjectStoreConfig>) -> Arc<Self> {
-        let (waited_term, blocker, attempt_lock) = Default::default();
-        Arc::new(QuarantineTask { storage, waited_term, blocker, attempt_lock })
+    pub(crate) fn new(storage: Arc<ObjectStoreConfig>, oracle: Arc<TsoAllocator>) -> Arc<Self> {
+        let (watch, taken_over_term, waited_term, blocker, attempt_lock) = Default::default();
+        Arc::new(QuarantineTask { storage, oracle, watch, taken_over_term, waited_term, blocker, attempt_lock })
     }
 
     /// Ends the quarantine unless that loses writes. Returns a description of the loss (empty if none), which an
@@ -67,10 +79,11 @@ impl QuarantineTask {
         }
         let plan = self.plan(leader).await;
         *self.blocker.lock() = match &plan {
-            Ok((_, loss)) => (!loss.is_empty()).then(|| RestoreFinding::WalLoss(loss.clone())),
+            Ok(Some((_, loss))) => (!loss.is_empty()).then(|| RestoreFinding::WalLoss(loss.clone())),
+            Ok(None) => Some(RestoreFinding::NoMarker),
             Err(error) => Some(RestoreFinding::Quarantine(error.to_string())),
         };
-        let (puts, loss) = plan?;
+        let (puts, loss) = plan?.ok_or_else(|| unavailable(RestoreFinding::NoMarker.to_string()))?;
         if !loss.is_empty() {
             if loss != accepted_loss {
                 return Ok(loss);
@@ -88,36 +101,30 @@ impl QuarantineTask {
     }
 
     /// Returns the puts that reconcile Woodpecker's metadata with its files, and a description of any data loss.
-    async fn plan(&self, leader: &Leader) -> Result<(Vec<PutRequest>, String), CallError> {
+    /// Returns `None` if only an operator can tell whether the old cluster is gone.
+    async fn plan(&self, leader: &Leader) -> Result<Option<(Vec<PutRequest>, String)>, CallError> {
         // A collection is absent until its undrop ends, so a node that replayed its vchannels now would discard them.
         if UndropView::new(leader.view()?.as_ref()).has_running_undrop()? {
             return Err(unavailable("an undrop is still running".to_owned()));
         }
         let wals = woodpecker::read_wals(leader.view()?.as_ref())?;
-        let (store, stored) = match self.stored_segments(&wals).await {
-            Ok(listing) => listing.unzip(),
+        let stored = match self.stored_segments(&wals).await {
+            Ok(stored) => stored,
             Err(reason) if self.storage.is_configured() => {
                 return Err(unavailable(format!("Woodpecker's files cannot be listed: {reason}")));
             }
             // Milvus' nodes may use an object store that is not configured in Roost.
-            Err(_) => (None, None),
+            Err(_) => StoredSegments::default(),
         };
-        let stored = stored.unwrap_or_default();
         let mut puts = Vec::new();
         if !quarantine::is_restoring(leader.view()?.as_ref())? {
             // Metadata migrated from Milvus is up to date, unless the files show otherwise.
             if !wals.iter().any(|wal| wal.has_newer_segments(&stored)) {
-                return Ok((puts, String::new()));
+                return Ok(Some((puts, String::new())));
             }
             puts.push(quarantine::restore_marker());
         }
-        // Check the bucket's ownership markers: if the original cluster still runs, it appends to the same WALs.
-        if let Some(store) = store.filter(|_| stored.values().any(|segments| !segments.is_empty())) {
-            Markers::new(&store, leader.raft().as_ref(), &self.storage)?
-                .check_exclusive()
-                .await
-                .map_err(unavailable)?;
-        }
+        let Some(ended_ms) = self.outlast_old_cluster(leader).await? else { return Ok(None) };
         let now_ms = leader.view()?.clock_ms()?;
         // A restore puts garbage collection on hold, dated at the time of the backup.
         let backup_ms = leader.view()?.garbage().status()?.held_at_ms;
@@ -131,24 +138,55 @@ impl QuarantineTask {
             }
         }
         puts.extend(woodpecker::skip_log_ids(leader.view()?.as_ref(), now_ms)?);
-        puts.push(quarantine::end_marker(leader.now_ms() << LOGICAL_BITS));
+        puts.push(quarantine::end_marker(ended_ms << LOGICAL_BITS));
         let describe = |(loss, names): (&WalLoss, &Vec<&str>)| {
             format!("{loss} ({} of {} WALs, such as {})", names.len(), wals.len(), names.first().unwrap_or(&""))
         };
-        Ok((puts, losses.iter().map(describe).collect::<Vec<_>>().join("; ")))
+        Ok(Some((puts, losses.iter().map(describe).collect::<Vec<_>>().join("; "))))
     }
 
-    /// Returns the object store and the WAL segments in it, or `None` if there is no Woodpecker WAL.
-    async fn stored_segments(&self, wals: &[Wal]) -> Result<Option<(StorageClient, StoredSegments)>, String> {
-        if wals.is_empty() {
+    /// Fails while another cluster may append to the same WALs. Returns a time after all its timestamps and before all
+    /// new ones, or `None` if its marker is missing.
+    async fn outlast_old_cluster(&self, leader: &Leader) -> Result<Option<u64>, CallError> {
+        let Some(markers) = self.read_markers(leader).await? else { return Ok(Some(leader.now_ms())) };
+        // Milvus' coordinator writes no marker, and only a handover from it has no waiting time.
+        let follows_milvus = quarantine::duration(leader.view()?.as_ref())? == Some(Duration::ZERO);
+        if markers.is_empty() && !follows_milvus && *self.taken_over_term.lock() != Some(leader.term()) {
             return Ok(None);
         }
+        self.watch.lock().check_all_stale(&markers).map_err(unavailable)?;
+        let floor_ms = markers.values().map(MarkerHeartbeat::final_bound_ms).max().unwrap_or_default();
+        skip_timestamps(leader, &self.oracle, floor_ms).await?;
+        Ok(Some(floor_ms.max(leader.now_ms())))
+    }
+
+    /// Catalog changes get timestamps during the quarantine too.
+    async fn skip_timestamps_early(&self, leader: &Leader) -> Result<(), CallError> {
+        let markers = self.read_markers(leader).await?.unwrap_or_default();
+        let floor_ms = markers.values().map(|marker| marker.tso_bound_ms).max().unwrap_or_default();
+        skip_timestamps(leader, &self.oracle, floor_ms).await
+    }
+
+    /// Returns `None` if Roost knows no object store, so that the old cluster has written no marker either.
+    async fn read_markers(&self, leader: &Leader) -> Result<Option<ForeignMarkers>, CallError> {
+        if !has_store(&self.storage, leader)? {
+            return Ok(None);
+        }
+        let unreadable = |reason| unavailable(format!("the markers of other clusters cannot be read: {reason}"));
+        let store = StorageClient::connect(&self.storage).await.map_err(unreadable)?;
+        let markers = Markers::new(&store, leader.raft().as_ref(), &self.storage)?;
+        Ok(Some(markers.read_foreign().await.map_err(unreadable)?))
+    }
+
+    async fn stored_segments(&self, wals: &[Wal]) -> Result<StoredSegments, String> {
+        if wals.is_empty() {
+            return Ok(StoredSegments::default());
+        }
         let store = StorageClient::connect(&self.storage).await?;
-        let stored = match self.storage.kind == StorageKind::Local {
-            true => woodpecker::segments_on_disk(&store).await?,
-            false => woodpecker::segments_in_bucket(&store, wals).await?,
-        };
-        Ok(Some((store, stored)))
+        match self.storage.kind {
+            StorageKind::Local => woodpecker::segments_on_disk(&store).await,
+            _ => woodpecker::segments_in_bucket(&store, wals).await,
+        }
     }
 
     async fn put_all(&self, leader: &Leader, puts: Vec<PutRequest>) -> Result<(), CallError> {
@@ -195,7 +233,10 @@ impl CleanupTask for QuarantineTask {
         if *self.waited_term.lock() != Some(leader.term()) {
             let seconds = duration.as_secs();
             tracing::info!(seconds, "waiting until the old streaming nodes have ended");
-            tokio::time::sleep(duration).await;
+            let (skipped, ()) = tokio::join!(self.skip_timestamps_early(leader), tokio::time::sleep(duration));
+            if let Err(error) = skipped {
+                tracing::debug!(%error, "the old cluster's timestamps are not skipped yet");
+            }
             *self.waited_term.lock() = Some(leader.term());
         }
         if !self.try_end(leader, "").await?.is_empty() {
@@ -216,14 +257,17 @@ pub enum RestoreFinding {
          `roostctl backup skip-wal` accepts that"
     )]
     WalLoss(String),
-    /// The names of the collections.
     #[error(
-        "collections that were dropped after the backup, or partitions of them, take no writes: {0}; \
-         flush each, then run `roostctl collection drop NAME` and `roostctl collection undrop NAME`; \
-         if the flush fails, copy its rows into a new collection at once instead: an undrop keeps only flushed writes, \
-         and queries lose the others at its next load"
+        "the restored cluster assigns no channel, because the object store has no marker of the old cluster; \
+         `roostctl backup take-over` states that it is gone"
     )]
-    ClosedChannels(String),
+    NoMarker,
+    #[error("collections take no writes, because their WALs have changes from after the backup: {}", list(.0))]
+    ClosedChannels(Vec<ClosedCollection>),
+}
+
+fn list(collections: &[ClosedCollection]) -> String {
+    collections.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
 impl DataCoord {
@@ -231,12 +275,24 @@ impl DataCoord {
     pub fn restore_problem(&self) -> Result<Option<RestoreFinding>, CallError> {
         let view = self.metastore.local_view()?;
         let Some(duration) = quarantine::duration(view.as_ref())? else {
-            let names = Vec::from_iter(replayed_drop::closed_collections(view.as_ref())?);
-            return Ok((!names.is_empty()).then(|| RestoreFinding::ClosedChannels(names.join(", "))));
+            let closed = reopen::closed_collections(&view)?;
+            return Ok((!closed.is_empty()).then_some(RestoreFinding::ClosedChannels(closed)));
         };
         let reason =
             format!("it waits {} s, until the streaming nodes of the old cluster have ended", duration.as_secs());
         Ok(self.quarantine.blocker.lock().clone().or(Some(RestoreFinding::Quarantine(reason))))
+    }
+
+    /// Lets the quarantine end without a marker of the old cluster. Must run on the leader.
+    pub(crate) async fn take_over_wal(&self, call: &Call) -> Result<TakeOverWalResponse, CallError> {
+        self.metastore.read_barrier(call).await?;
+        let leader = Leader::current(self.metastore.proposer())?;
+        if !matches!(self.restore_problem()?, Some(RestoreFinding::NoMarker)) {
+            return Err(Rejection::invalid("the cluster does not wait for that: see `roostctl problems`").into());
+        }
+        tracing::warn!("an operator has stated that no other cluster uses the WALs");
+        *self.quarantine.taken_over_term.lock() = Some(leader.term());
+        Ok(TakeOverWalResponse {})
     }
 
     /// Ends the quarantine if the operator accepts the reported loss of WAL entries. Must run on the leader.

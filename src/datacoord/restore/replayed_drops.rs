@@ -1,7 +1,7 @@
 //! Collections and partitions that the old cluster dropped after the backup.
 //!
-//! Streaming nodes replay such a drop from the WAL, close the vchannels and report the drop. The restored collection
-//! keeps its segments, but needs new vchannels to be writable: an operator must drop it and then recover ("undrop") it.
+//! Streaming nodes replay such a drop from the WAL and report it. The restored collection keeps its segments, and
+//! `reopen` makes it writable again.
 
 use std::io;
 
@@ -11,19 +11,19 @@ use roost_core::cluster::leader::Leader;
 use roost_core::pb::common::SegmentState;
 use roost_core::pb::data::{SaveBinlogPathsRequest, SegmentLevel};
 use roost_core::state::View;
-use roost_core::state::replayed_drop::{self, DropScope};
+use roost_core::state::replayed_drop::{self, WalChange};
 
 use crate::DataCoord;
 
-/// False for a dropped segment, and for an unknown segment that is not L0.
-fn is_undone(view: &View<'_>, vchannel: &str, save: Option<&SaveBinlogPathsRequest>) -> io::Result<bool> {
-    let Some(save) = save else { return replayed_drop::is_undone(view.as_ref(), vchannel, None) };
+/// Returns the drop that a report stems from: none for a dropped segment, or for an unknown one that is not L0.
+fn reported_drop(view: &View<'_>, save: Option<&SaveBinlogPathsRequest>) -> io::Result<Option<WalChange>> {
+    let Some(save) = save else { return Ok(Some(WalChange::DropCollection)) };
     let partition_id = match view.segments().get(save.segment_id)? {
         Some(row) if row.state() != SegmentState::Dropped => row.partition_id,
         None if save.seg_level() == SegmentLevel::L0 => save.partition_id,
-        _ => return Ok(false),
+        _ => return Ok(None),
     };
-    replayed_drop::is_undone(view.as_ref(), vchannel, (partition_id >= 0).then_some(partition_id))
+    Ok(Some(if partition_id < 0 { WalChange::DropCollection } else { WalChange::DropPartition(partition_id) }))
 }
 
 impl DataCoord {
@@ -37,11 +37,12 @@ impl DataCoord {
     ) -> Result<bool, CallError> {
         let command = {
             let view = self.metastore.view(call).await?;
-            if !is_undone(&view, vchannel, save)? {
-                return Ok(false);
+            match reported_drop(&view, save)? {
+                Some(drop) if replayed_drop::is_undone(view.as_ref(), vchannel, drop)? => {
+                    replayed_drop::record_command(view.as_ref(), vchannel, drop)?
+                }
+                _ => return Ok(false),
             }
-            let scope = if save.is_some() { DropScope::Partition } else { DropScope::Collection };
-            replayed_drop::record_command(view.as_ref(), vchannel, scope)?
         };
         tracing::warn!(vchannel, "the WAL has a drop from after the backup; the collection keeps its rows");
         if let Some(command) = command {

@@ -103,8 +103,10 @@ fn refuse_unfinished_restore(view: &View<'_>, report: &mut MigrationReport) -> R
             "a restore has left {vchannel} in its WAL: start the streaming nodes, and release garbage collection"
         ));
     }
-    for name in replayed_drop::closed_collections(view.as_ref())? {
-        let finding = format!("collection {name} or a partition of it takes no writes since the restore");
+    for row in replayed_drop::closed_collections(view.as_ref())? {
+        let database = view.database_by_id(row.database_id)?.unwrap_or_default().name;
+        let finding =
+            format!("collection {database}.{} or a partition of it takes no writes since the restore", row.name);
         report.refusals.add(format!("{finding}: see `roostctl problems`"));
     }
     Ok(())

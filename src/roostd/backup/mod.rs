@@ -1,11 +1,14 @@
 //! Metadata backups, which the leader writes to `backup.url`. The state machine records each backup (`state/backup`),
 //! so that garbage collection keeps the data files that the backup references.
 //!
-//! - `task` decides when a backup is due, and `write` creates it.
+//! - `task` decides when a backup is due, `flush` saves the buffered writes for it, and `write` creates it.
+//! - `removals` records the rights that end after a backup.
 //! - `retention` deletes old backups; `owner` detects other clusters that still use them.
 //! - `service` is the operator API; `verdict` records its verifications; `status` reports health and metrics.
 
+mod flush;
 mod owner;
+mod removals;
 mod retention;
 mod service;
 mod status;
@@ -34,6 +37,7 @@ use roost_core::process::shutdown::Shutdown;
 use roost_core::rpc::component::{Component, limited};
 use roost_core::services::NodeServices;
 use roost_core::vault::{BackupStore, SCRATCH_DIR, ScratchDir};
+use roost_datacoord::DataCoord;
 use tonic::service::Routes;
 
 pub use status::BackupProblem;
@@ -53,6 +57,7 @@ struct BackupContext {
     schedule: Option<BackupSchedule>,
     /// The node whose snapshots become the backups.
     node: OnceLock<Arc<dyn AdminNode>>,
+    datacoord: OnceLock<DataCoord>,
     scratch_lock: Arc<tokio::sync::Mutex<()>>,
     /// Detects a running copy of this cluster; reset in each term. The lock also serializes owner marker writes, which
     /// share one temporary file on a local disk.
@@ -68,6 +73,8 @@ struct LeaderStatus {
     missing: BTreeSet<String>,
     /// Why the files at the URL could not be listed or deleted.
     cleanup_error: Option<String>,
+    /// Why the latest removals of access are not at the URL.
+    removals_error: Option<String>,
     waits_for_upgrade: bool,
 }
 
@@ -80,6 +87,7 @@ impl BackupService {
             // The configuration was checked when it was loaded.
             schedule: config.backup.parsed_schedule().unwrap_or_default(),
             node: OnceLock::new(),
+            datacoord: OnceLock::new(),
             scratch_lock: Arc::default(),
             clone_detector: tokio::sync::Mutex::default(),
             status: Mutex::default(),
@@ -88,8 +96,9 @@ impl BackupService {
         BackupService { metastore: services.metastore.clone(), ctx: Arc::new(ctx) }
     }
 
-    pub fn set_node(&self, node: Arc<dyn AdminNode>) {
+    pub fn set_node(&self, node: Arc<dyn AdminNode>, datacoord: DataCoord) {
         self.ctx.node.get_or_init(|| node);
+        self.ctx.datacoord.get_or_init(|| datacoord);
     }
 }
 

@@ -58,11 +58,17 @@ impl BackupCatalog {
     }
 
     /// Returns the backups to remove, oldest first. Inherited backups count as the oldest, regardless of timestamps.
+    /// Incomplete and damaged backups never displace the newest sound one.
     pub(super) fn excess(&self, keep: usize) -> Vec<&str> {
         let names = || self.retained.iter().map(|backup| backup.name.as_str()).filter(|_| !self.has_clone);
         let inherited =
             names().filter(|name| !self.is_own(name) && self.has_taken_over() && self.state.success_ms != 0);
         let mut excess: Vec<&str> = names().filter(|name| self.is_own(name)).chain(inherited).skip(keep).collect();
+        let is_sound = |backup: &&Backup| backup.unflushed.is_empty() && backup.fault.is_empty();
+        let (own, inherited): (Vec<_>, Vec<_>) =
+            self.retained.iter().filter(is_sound).partition(|backup| self.is_own(&backup.name));
+        let newest_sound = own.first().or(inherited.first()).map(|backup| backup.name.as_str());
+        excess.retain(|name| Some(*name) != newest_sound);
         excess.reverse();
         excess
     }
@@ -134,7 +140,13 @@ impl BackupContext {
     pub(super) async fn remove_excess(&self, leader: &Leader, store: &BackupStore) -> Result<(), BackupError> {
         let has_predecessor = has_live_predecessor(store, &self.read(backup::registry)?, &self.epoch_name()).await?;
         let catalog = BackupCatalog { has_predecessor, ..self.read(BackupCatalog::read)? };
-        for name in catalog.excess(self.config.backup.keep as usize) {
+        let excess = catalog.excess(self.config.backup.keep as usize);
+        if !excess.is_empty() {
+            let kept = catalog.retained.iter().filter(|backup| !excess.contains(&backup.name.as_str()));
+            let oldest_ms = kept.map(|backup| backup.begun_ms).min().unwrap_or_default();
+            store.delete_old_removals(&catalog.state.family, oldest_ms).await?;
+        }
+        for name in excess {
             // Delete the manifest first, so that nobody restores a backup whose data files GC may delete.
             store.delete(&manifest_file(name)).await?;
             self.propose(leader, BackupCommand::Remove { name: name.to_owned() }).await?;

@@ -44,6 +44,10 @@ pub enum BackupProblem {
     Missing { name: String, node: u64, url: String },
     #[error("backup {name} has failed its verification: {fault}")]
     Faulty { name: String, fault: String },
+    #[error("the last backup is incomplete: {0}")]
+    Incomplete(String),
+    #[error("the latest removals of access are not recorded beside the backups: {0}")]
+    RemovalsNotRecorded(String),
 }
 
 impl BackupService {
@@ -86,6 +90,10 @@ impl BackupService {
         if let Some(backup) = retained.iter().find(|row| !row.fault.is_empty() && !status.missing.contains(&row.name)) {
             problems.push(BackupProblem::Faulty { name: backup.name.clone(), fault: backup.fault.clone() });
         }
+        let incomplete =
+            retained.iter().find(|backup| catalog.is_own(&backup.name)).filter(|backup| !backup.unflushed.is_empty());
+        problems.extend(incomplete.map(|backup| BackupProblem::Incomplete(backup.unflushed.clone())));
+        problems.extend(status.removals_error.clone().map(BackupProblem::RemovalsNotRecorded));
         let newest = retained.first().map_or("none", |backup| backup.name.as_str());
         Ok(Some((problems, format!("{} are kept, the newest is {newest}", retained.len()))))
     }

@@ -9,7 +9,7 @@ use roost_core::cluster::leader::{Leader, LeaderTask};
 use roost_core::config::{BackupLocation, BackupSchedule, ObjectStoreConfig};
 use roost_core::error::Rejection;
 use roost_core::pb::migration::{Import, Phase};
-use roost_core::pb::store::BackupBook;
+use roost_core::pb::store::{BackupBook, PChannel, PChannelState};
 use roost_core::state::backup::{self, BackupCommand, BackupReply};
 use roost_core::state::{Command, Reply, View, migration};
 use roost_core::vault::{BackupStore, SCRATCH_DIR};
@@ -65,6 +65,12 @@ fn has_new_import(state: &BackupBook, import: &Import, now_ms: u64) -> bool {
         && import.ended_ms <= now_ms
 }
 
+/// Whether the channels are open again after a backup that began at `begun_ms`, and could not flush.
+pub(super) fn have_channels_returned(channels: &[PChannel], begun_ms: u64) -> bool {
+    channels.iter().all(|row| row.state() == PChannelState::Assigned)
+        && channels.iter().any(|row| row.last_assigned_ms > begun_ms)
+}
+
 /// The time of the last sweep, with the backup revision and whether GC was on hold at that time.
 #[derive(Default)]
 struct LastSweep {
@@ -98,7 +104,7 @@ impl LeaderTask for BackupContext {
     async fn run(&self, leader: &Leader) {
         *self.status.lock() = LeaderStatus::default();
         *self.clone_detector.lock().await = None;
-        tokio::join!(self.run_marker_loop(leader), self.run_leader_loop(leader));
+        tokio::join!(self.run_marker_loop(leader), self.run_removals_loop(), self.run_leader_loop(leader));
     }
 }
 
@@ -134,16 +140,25 @@ impl BackupContext {
         // The replicated clock advances only when an entry is applied.
         let now_ms = now_ms.max(leader.now_ms());
         let follows_import = self.schedule.is_some() && has_new_import(&state, &import, now_ms);
+        let can_complete = self.schedule.is_some() && self.can_complete(&state)?;
         if state.attempts >= ATTEMPTS_MAX {
             self.record_failure(leader, format!("it was interrupted {ATTEMPTS_MAX} times, as by changes of leader"))
                 .await?;
-        } else if follows_import || is_due(&state, self.schedule.as_ref(), now_ms) {
+        } else if follows_import || can_complete || is_due(&state, self.schedule.as_ref(), now_ms) {
             self.back_up(leader).await?;
         }
         if self.config.backup.url().is_some() && last_sweep.start_if_due(self)? {
             self.clean_up(leader).await.inspect_err(|_| *last_sweep = LastSweep::default())?;
         }
         Ok(())
+    }
+
+    /// Whether the last backup is incomplete, and a new one would not be.
+    fn can_complete(&self, state: &BackupBook) -> Result<bool, CallError> {
+        if !state.is_incomplete || !state.failure.is_empty() {
+            return Ok(false);
+        }
+        Ok(have_channels_returned(&self.read(|read| View::new(read).pchannels())?, state.success_ms))
     }
 
     /// Reconciles the stored files with the retained backups, and records any problems for `health`.
@@ -162,7 +177,9 @@ impl BackupContext {
             }
             Err(error) => return Err(error),
         };
-        *self.status.lock() = LeaderStatus { missing, cleanup_error, waits_for_upgrade: false };
+        let mut status = self.status.lock();
+        status.missing = missing;
+        status.cleanup_error = cleanup_error;
         Ok(())
     }
 

@@ -3,8 +3,9 @@
 use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
+use prost::Message;
 use roost_admin::SnapshotSource;
-use roost_core::pb::store::{Backup, BackupBook};
+use roost_core::pb::store::{AccessRemoval, AccessRemovalPage, Backup, BackupBook, PChannel, PChannelState};
 use roost_core::testing::SoloRaftNode;
 use roost_core::vault::{self, BackupStore, newest, verify};
 
@@ -36,6 +37,49 @@ fn oldest_backups_are_removed_unless_the_original_cluster_owns_them() {
     assert!(catalog.excess(4).is_empty());
     catalog.is_gc_held = true;
     assert_eq!(catalog.excess(1), names(&[backup(OWN, 5)]));
+}
+
+#[test]
+fn incomplete_and_damaged_backups_do_not_displace_the_last_sound_one() {
+    let mut catalog = catalog();
+    catalog.retained[0].unflushed = "late".into();
+    catalog.retained[1].fault = "torn".into();
+    assert_eq!(catalog.excess(1), [backup(ANCESTOR, 2).name, backup(OWN, 5).name]);
+}
+
+#[test]
+fn an_incomplete_backup_is_repeated_when_all_channels_have_returned() {
+    let channel = |state: PChannelState, last_assigned_ms| PChannel {
+        state: state.into(),
+        last_assigned_ms,
+        ..PChannel::default()
+    };
+    let returned = channel(PChannelState::Assigned, 20);
+    assert!(task::have_channels_returned(std::slice::from_ref(&returned), 10));
+    assert!(!task::have_channels_returned(std::slice::from_ref(&returned), 30));
+    assert!(!task::have_channels_returned(&[returned, channel(PChannelState::Assigning, 5)], 10));
+}
+
+#[tokio::test]
+async fn a_restore_takes_the_removals_of_successors_but_not_of_rehearsals() {
+    let home = tempfile::tempdir().unwrap();
+    let mut config = Config::default();
+    config.backup.url = Some(home.path().display().to_string());
+    let store = BackupStore::open(&config).await.unwrap();
+    let removal = |index, at_ms| AccessRemoval { index, at_ms, ..AccessRemoval::default() };
+    for (family, series, removals) in [
+        ("f", OWN, vec![removal(10, 1), removal(11, 2)]),
+        ("f", OTHER, vec![removal(90, 50), removal(91, 150)]),
+        ("g", ANCESTOR, vec![removal(92, 200)]),
+    ] {
+        let page = AccessRemovalPage { family: family.into(), series: series.into(), removals };
+        store.write(&vault::removals_file(series, 0), page.encode_to_vec()).await.unwrap();
+    }
+    store.write(&format!("{OWN}.owner"), br#"{"written_ms": 100}"#.to_vec()).await.unwrap();
+    let restored = Backup { index: 10, ..backup(OWN, 1) };
+    assert_eq!(store.removals_after(&restored).await.unwrap(), [removal(11, 2), removal(91, 150)]);
+    store.delete_old_removals("f", 60).await.unwrap();
+    assert_eq!(store.removals_after(&restored).await.unwrap(), [removal(91, 150)]);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Creates one backup: records it, uploads a snapshot in parts, verifies the upload and publishes the manifest.
+//! Creates one backup: records it, flushes, uploads a snapshot in parts, verifies it and publishes the manifest.
 
 use std::io::{self, Write};
 
@@ -42,6 +42,10 @@ impl BackupContext {
         self.adopt_backups(leader, &store).await?;
         let row = self.begin(leader).await?;
         self.write_markers(leader).await?;
+        let unflushed = self.flush_all(leader).await?;
+        if !unflushed.is_empty() {
+            tracing::warn!(name = row.name, reason = unflushed, "a backup is incomplete");
+        }
         let node = self.node.get().ok_or_else(|| "this node cannot take snapshots".to_owned())?;
         let source = node.pin_snapshot().await.map_err(|error| error.to_string())?;
         if source.begin.may_be_stale {
@@ -52,7 +56,7 @@ impl BackupContext {
         let (ended_ms, next_id) = self.read(|read| Ok((View::new(read).clock_ms()?, View::new(read).next_id()?)))?;
         let node_id = self.raft.node_id();
         let url = self.config.backup.full_url(&self.config.object_storage).unwrap_or_default();
-        let row = Backup { cluster_id, node_id, url, ended_ms, index, next_id, ..row };
+        let row = Backup { cluster_id, node_id, url, ended_ms, index, next_id, unflushed, ..row };
         let row = upload(&store, row, source).await?;
         // A trial restore verifies the upload. `open_ids` are the segments and stats whose files may still be replaced.
         let open_ids =

@@ -154,7 +154,7 @@ fn build_coordinators(
     let querycoord = QueryCoord::new(services, config);
     let rootcoord = RootCoordService::new(services, config, datacoord.clone(), querycoord.clone());
     let backups = BackupService::new(services, config);
-    backups.set_node(host.clone());
+    backups.set_node(host.clone(), datacoord.clone());
     let admin = AdminService::new(host, services.peers.clone());
     let stats = StatsSampler::new(services, datacoord.clone(), querycoord.clone());
     let pool = proxies.data_plane.proxies().clone();

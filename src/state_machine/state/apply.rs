@@ -12,7 +12,7 @@ use super::entry::Entry;
 use super::event::Event;
 use super::invariant::{self, ApplyGuard};
 use super::reply::Reply;
-use super::{broadcast, clock, journal, migration, reply_gc, tables};
+use super::{backup, broadcast, clock, journal, migration, reply_gc, tables};
 use crate::pb::store;
 
 /// Step names, used in the alarm that a failed step raises.
@@ -132,7 +132,10 @@ fn execute(Entry { command, .. }: &Entry, ctx: &mut CommandContext<'_, '_>) -> i
     let reply = ctx.finish(savepoint, outcome)?;
     match reply {
         Reply::Rejected(_) => ctx.events.truncate(first_event),
-        _ => journal::record_changes(ctx, command, first_event)?,
+        _ => {
+            journal::record_changes(ctx, command, first_event)?;
+            backup::removals::record(ctx, command)?;
+        }
     }
     Ok(reply)
 }

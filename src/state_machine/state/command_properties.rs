@@ -337,8 +337,11 @@ fn backup(command: &BackupCommand) -> Properties {
     use BackupCommand::*;
     match command {
         // A backup to external storage matters most when the local disks are full or failing.
-        Request | Begin { .. } | Keep(_) | Fail { .. } | Remove { .. } | Configure { .. } => since(10).frees_space(),
+        Request | Begin { .. } | Keep(_) | Fail { .. } | Configure { .. } => since(10).frees_space(),
+        Remove { .. } => since(10).frees_space().long_running(),
+        RecordCuts(_) => since(super::backup::CUTS_SINCE).frees_space().long_running(),
         Verified { .. } => since(13).idempotent().frees_space(),
+        Reopen(_) => since(super::backup::CUTS_SINCE).long_running(),
     }
 }
 

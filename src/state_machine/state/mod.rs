@@ -36,6 +36,8 @@
 //! | 0x11 | reply                 | node, boot, sequence u64    | `StoredReply`    |
 //! | 0x12 | retired               | node, boot u64              | `RetiredReplies` |
 //! | 0x13 | reply page            | node, boot, page u64        | `ReplyPage`      |
+//! | 0x18 | backup's cut          | vchannel                    | `BackupCut`      |
+//! | 0x19 | access removal        | number u64                  | `AccessRemoval`  |
 //! | 0x20 | database              | id i64                      | `Database`       |
 //! | 0x21 | database name         | name                        | `Reference`      |
 //! | 0x22 | database use          | database i64                | `DatabaseUse`    |
@@ -251,7 +253,7 @@ pub use collection::{
     RenameCollection, SchemaPart, TruncateCollection, backfilled_fields, can_backfill, check_added_field, check_ttl,
     check_unique_name, function_inputs, user_field_count,
 };
-pub use collection::{closing, undrop};
+pub use collection::{closing, reopen, undrop};
 pub use command::{
     AccessCommand, AllocId, AlterCollectionProperties, AlterDatabase, CollectionChange, Command, CreateCollection,
     CreateDatabase, CreatePartition, DropCollection, DropDatabase, DropPartition, ExtendTso,

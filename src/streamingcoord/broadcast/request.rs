@@ -6,11 +6,14 @@ use prost::Message as _;
 use roost_core::error::Rejection;
 use roost_core::pb::common::{ImmutableMessage, MessageId, WalName};
 use roost_core::pb::messages::{
-    AlterReplicateConfigMessageHeader, BroadcastHeader, DropPartitionMessageHeader, Message, MessageType,
-    ResourceKey as WireKey,
+    AlterCollectionMessageBody, AlterReplicateConfigMessageHeader, BroadcastHeader, DropPartitionMessageHeader,
+    Message, MessageType, ResourceKey as WireKey,
 };
 use roost_core::pb::streaming::{AckedCheckpoint, BroadcastAckRequest};
-use roost_core::state::broadcast::{AckBroadcast, ReplicatedUpdate, ResourceKey, SubmitBroadcast, message};
+use roost_core::state::broadcast::{
+    AckBroadcast, ReplicatedUpdate, ResourceKey, SubmitBroadcast, changes_schema, message,
+};
+use roost_core::state::replayed_drop::WalChange;
 
 /// The radix that Milvus uses for numbers in message properties.
 const RADIX: u32 = 36;
@@ -114,17 +117,21 @@ fn parse_replicated(
 #[derive(Clone, Copy)]
 pub(super) enum VChannelChange {
     CreateCollection,
-    DropCollection,
-    DropPartition(i64),
+    Existing(WalChange),
 }
 
 pub(super) fn vchannel_change(message: &ImmutableMessage) -> Option<VChannelChange> {
     match message_type(message)? {
         MessageType::CreateCollection => Some(VChannelChange::CreateCollection),
-        MessageType::DropCollection => Some(VChannelChange::DropCollection),
+        MessageType::DropCollection => Some(VChannelChange::Existing(WalChange::DropCollection)),
         MessageType::DropPartition => {
             let header: DropPartitionMessageHeader = message::decode_header(message.properties.get(message::HEADER)?)?;
-            Some(VChannelChange::DropPartition(header.partition_id))
+            Some(VChannelChange::Existing(WalChange::DropPartition(header.partition_id)))
+        }
+        MessageType::AlterCollection => {
+            message::decode_header(message.properties.get(message::HEADER)?).filter(changes_schema)?;
+            let schema = AlterCollectionMessageBody::decode(message.payload.as_slice()).ok()?.updates?.schema?;
+            Some(VChannelChange::Existing(WalChange::Schema { version: schema.version }))
         }
         _ => None,
     }

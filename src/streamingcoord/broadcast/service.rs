@@ -22,7 +22,7 @@ use roost_core::pb::streaming::{
 };
 use roost_core::state::broadcast::{ACK_BEGINS_SINCE, AckBroadcast, is_newer_duplicate};
 use roost_core::state::keyspace::KeyspaceReply;
-use roost_core::state::replayed_drop::{self, DropScope};
+use roost_core::state::replayed_drop::{self, WalChange};
 use roost_core::state::{BroadcastCommand, BroadcastReply, Command, Reply, View, orphan};
 use roost_core::trace::{self, CallPhase};
 use tonic::{Request, Response, Status};
@@ -199,19 +199,16 @@ fn ack_command(view: &View<'_>, change: Option<VChannelChange>, acked: AckBroadc
 }
 
 /// An unknown broadcast finished long ago, or is newer than the restored backup. In the latter case it may have created
-/// an orphan, which exists only in the WAL, or closed a vchannel that the restored state still has.
+/// an orphan, which exists only in the WAL, or changed a vchannel that the restored state still has.
 fn replay_command(view: &View<'_>, change: VChannelChange, vchannel: &str) -> io::Result<Option<Command>> {
     let read = view.as_ref();
     match change {
         VChannelChange::CreateCollection => orphan::record_command(read, vchannel),
-        VChannelChange::DropCollection if replayed_drop::is_undone(read, vchannel, None)? => {
-            replayed_drop::record_command(read, vchannel, DropScope::Collection)
+        VChannelChange::Existing(change) if replayed_drop::is_undone(read, vchannel, change)? => {
+            replayed_drop::record_command(read, vchannel, change)
         }
-        VChannelChange::DropCollection => orphan::remove_command(read, vchannel),
-        VChannelChange::DropPartition(id) if replayed_drop::is_undone(read, vchannel, Some(id))? => {
-            replayed_drop::record_command(read, vchannel, DropScope::Partition)
-        }
-        VChannelChange::DropPartition(_) => Ok(None),
+        VChannelChange::Existing(WalChange::DropCollection) => orphan::remove_command(read, vchannel),
+        VChannelChange::Existing(_) => Ok(None),
     }
 }
 

@@ -16,9 +16,33 @@ use crate::backup::{run_offline, settings};
 use crate::support::{Cluster, etcd, eventually};
 
 impl TestEnv {
-    async fn wait_for_replayed_drop(&self) {
-        let is_reported = async || self.cluster.ctl(&["problems"]).await.stdout.contains("take no writes");
-        eventually("the drop is replayed", TIMEOUT, async || is_reported().await.then_some(())).await;
+    /// Returns the report of `problems`.
+    async fn wait_for_replayed_drop(&self) -> String {
+        let report =
+            async || Some(self.cluster.ctl(&["problems"]).await.stdout).filter(|text| text.contains("cannot reopen"));
+        eventually("the drop is replayed", TIMEOUT, report).await
+    }
+
+    /// Waits until the WALs are replayed, and no collection differs from them.
+    async fn wait_until_reopened(&self) {
+        eventually("the restore is finished", TIMEOUT, async || {
+            let channels = self.ctl("channel list").await;
+            let are_assigned = channels["channels"].as_array()?.iter().all(|channel| channel["state"] == "assigned");
+            let report = self.cluster.ctl(&["-o", "json", "problems"]).await.stdout;
+            (are_assigned && report.contains("gc_held") && !report.contains("restore_unfinished")).then_some(())
+        })
+        .await;
+        self.cluster.wait_for_broadcasts().await;
+    }
+
+    /// Makes a backup for which no streaming node flushes, and returns its name.
+    async fn back_up_incompletely(&self) -> String {
+        self.ctl("config set backup.flush_timeout_ms=100").await;
+        self.set_role_power("streamingnode", Power::Crashed).await;
+        let backup = self.ctl("backup now").await;
+        self.set_role_power("streamingnode", Power::Running).await;
+        assert!(backup["unflushed"].is_string(), "{backup}");
+        backup["name"].as_str().unwrap().to_owned()
     }
 
     /// Compacts until no metadata references any of these files, and returns the files of the resulting segments.
@@ -53,14 +77,6 @@ impl TestEnv {
         self.cluster.ready().await;
     }
 
-    /// Gives the collection new channels, as the manual advises after a restore.
-    async fn renew_channels(&mut self) {
-        for verb in ["drop", "undrop --allow-incomplete"] {
-            self.ctl(&format!("--timeout 60 collection {verb} {NAME}")).await;
-            self.cluster.wait_for_broadcasts().await;
-        }
-    }
-
     pub(super) async fn power_all(&mut self, power: Power) {
         for node in self.sim.nodes().await.unwrap() {
             self.sim.power(node.number, power).await.unwrap();
@@ -74,9 +90,6 @@ async fn a_backup_keeps_its_files_until_it_is_removed() {
     let mut settings = settings(dir.path(), 2);
     settings.push(("ROOST_OBJECT_STORAGE_GC_DROP_TOLERANCE_MS", "0".to_owned()));
     settings.push(("ROOST_OBJECT_STORAGE_GC_MISSING_TOLERANCE_MS", "0".to_owned()));
-    // The original cluster's marker must be stale before the restored cluster may delete files.
-    settings.push(("ROOST_OBJECT_STORAGE_GC_HEARTBEAT_MS", "100".to_owned()));
-    settings.push(("ROOST_OBJECT_STORAGE_GC_HEARTBEAT_MS", "250".to_owned()));
     let mut env = TestEnv::start_with(settings, 2).await;
     env.create_index().await;
     env.insert(0..3000, 0).await;
@@ -159,13 +172,17 @@ async fn a_new_field_does_not_get_the_column_of_one_that_a_restore_has_undone() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_undrop_after_a_restore_takes_channels_that_the_logs_do_not_have() {
+async fn a_collection_that_was_dropped_later_returns_writable_with_the_writes_before_the_backup() {
     let dir = tempfile::tempdir().unwrap();
     let mut env = TestEnv::start_with(settings(dir.path(), 2), 2).await;
     env.create_index().await;
-    env.insert(0..10, 0).await;
+    env.insert(0..100, 0).await;
     env.flush().await;
-    env.ctl("backup now").await;
+    env.load().await;
+    env.delete(0..30).await;
+    env.insert(100..110, 0).await;
+    assert!(env.ctl("backup now").await["unflushed"].is_null());
+    // The new channels must avoid those of this undrop.
     for verb in ["drop", "undrop", "drop"] {
         env.ctl(&format!("collection {verb} {NAME}")).await;
         env.cluster.wait_for_broadcasts().await;
@@ -173,11 +190,14 @@ async fn an_undrop_after_a_restore_takes_channels_that_the_logs_do_not_have() {
 
     env.restore_backup(&[]).await;
     env.power_all(Power::Running).await;
-    env.renew_channels().await;
-    env.load().await;
-    env.insert(10..20, 0).await;
+    env.wait_until_reopened().await;
+    env.insert(110..120, 0).await;
+    assert_eq!(env.check_rows("restored").await.len(), 90);
     env.flush().await;
-    assert_eq!(env.check_rows("undropped").await.len(), 20);
+    env.release().await;
+    env.load().await;
+    assert_eq!(env.check_rows("loaded from the files").await.len(), 90);
+    env.ctl("doctor").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -190,37 +210,41 @@ async fn a_restore_undoes_the_drop_of_a_partition_and_a_new_field() {
     env.insert(100..110, 0).await;
     env.flush().await;
     env.ctl("backup now").await;
+    env.insert(200..210, partition).await;
     env.drop_partition("old").await;
     let undone = new_field("undone");
     call!(env, milvus.add_collection_field(undone));
 
     env.restore_backup(&[]).await;
     env.power_all(Power::Running).await;
+    env.wait_until_reopened().await;
+    let schema = env.client().describe(NAME).await.unwrap().schema.unwrap();
+    assert!(schema.version == 2 && schema.fields.iter().all(|field| field.name != "undone"), "{schema:?}");
     env.load().await;
-    env.wait_for_replayed_drop().await;
-    assert_eq!(env.check_rows("restored").await.len(), 110);
-    env.cluster.ctl(&["collection", "alter", NAME, "--set", "a=b"]).await.fails_with(1, "drop and undrop it");
-
-    env.renew_channels().await;
-    env.load().await;
+    assert_eq!(env.check_rows("restored").await.len(), 120);
+    env.ctl(&format!("collection alter {NAME} --set a=b")).await;
     env.insert(110..120, partition).await;
-    assert_eq!(env.check_rows("mended").await.len(), 120);
+    assert_eq!(env.check_rows("mended").await.len(), 130);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replayed_drop_is_no_checkpoint_lag_and_hides_none() {
+async fn an_incomplete_backup_needs_consent_and_leaves_a_dropped_collection_to_the_operator() {
     let dir = tempfile::tempdir().unwrap();
     let mut env = TestEnv::start_with(settings(dir.path(), 2), 2).await;
     env.client().create("dropped").await.unwrap();
     env.insert(0..10, 0).await;
     env.flush().await;
-    env.ctl("backup now").await;
+    let name = env.back_up_incompletely().await;
+    env.cluster.wait_for_problem("backup_failing").await;
     env.client().remove("dropped").await.unwrap();
     env.cluster.wait_for_broadcasts().await;
 
-    env.restore_backup(&[]).await;
+    run_offline(&mut env.cluster, 1, &["backup", "restore"]).await.fails_with(1, "is incomplete");
+    env.restore_backup(&[&name]).await;
     env.power_all(Power::Running).await;
-    env.wait_for_replayed_drop().await;
+    let report = env.wait_for_replayed_drop().await;
+    assert!(report.contains("default.dropped") && report.contains("describe dropped --db default"), "{report}");
+    // Its checkpoint never advances, which is no lag and hides none.
     // Unflushed rows hold back the other collection's checkpoint, which is newer.
     env.ctl("config set compaction.checkpoint_lag_max_ms=1000").await;
     env.insert(10..20, 0).await;
@@ -240,19 +264,19 @@ async fn an_export_waits_until_an_undone_drop_is_replayed_and_repaired() {
     let target =
         Cluster::start_with(1, [etcd::enabled(), vec![("ROOST_ETCD_ROOT_PATH", "unused".into())]].concat()).await;
     let export = ["export", "milvus", "--dry-run", "--etcd", &target.addrs(1).client];
-    env.ensure_partition("empty").await;
-    env.ctl("backup now").await;
-    env.drop_partition("empty").await;
+    let name = env.back_up_incompletely().await;
+    env.ctl(&format!("collection drop {NAME}")).await;
     env.cluster.wait_for_broadcasts().await;
 
-    env.restore_backup(&[]).await;
+    env.restore_backup(&[&name]).await;
     let is_refused = async || env.cluster.ctl(&export).await.stderr.contains("not replayed").then_some(());
     eventually("the refusal outlasts the quarantine", TIMEOUT, is_refused).await;
     env.power_all(Power::Running).await;
     env.wait_for_replayed_drop().await;
     let refused = env.cluster.ctl(&export).await.assert_code(1);
-    assert!(refused.stdout.contains("takes no writes"), "{refused:?}");
-    env.renew_channels().await;
+    assert!(refused.stdout.contains(&format!("default.{NAME}")), "{refused:?}");
+    env.ctl(&format!("collection drop {NAME}")).await;
+    env.cluster.wait_for_broadcasts().await;
     env.cluster.ctl(&export).await.ok();
 }
 

@@ -15,9 +15,7 @@ impl TestEnv {
     /// Starts with ten flushed rows. Also returns the backup directory.
     async fn with_backups() -> (Self, TempDir) {
         let dir = tempfile::tempdir().unwrap();
-        let mut settings = settings(dir.path(), 2);
-        settings.push(("ROOST_OBJECT_STORAGE_GC_HEARTBEAT_MS", "250".to_owned()));
-        let mut env = TestEnv::start_with(settings, 2).await;
+        let mut env = TestEnv::start_with(settings(dir.path(), 2), 2).await;
         env.create_index().await;
         env.insert(0..10, 0).await;
         env.flush().await;
@@ -90,7 +88,8 @@ async fn wals_open_and_are_saved_with_changes_that_the_backup_has_not_sent_or_do
         listed["broadcasts"].as_array()?.iter().any(|task| task["waits_for"].is_i64()).then_some(())
     })
     .await;
-    env.ctl("backup now").await;
+    env.ctl("config set backup.flush_timeout_ms=100").await;
+    let backup = env.ctl("backup now").await;
     env.set_role_knobs("streamingnode", Knobs::default()).await;
     futures::future::join_all(creations).await;
     env.cluster.wait_for_broadcasts().await;
@@ -101,7 +100,7 @@ async fn wals_open_and_are_saved_with_changes_that_the_backup_has_not_sent_or_do
     env.collection_ctl("drop", "wide").await;
     env.collection_ctl("undrop", "wide").await;
 
-    env.restore_backup(&[]).await;
+    env.restore_backup(&[backup["name"].as_str().unwrap()]).await;
     env.power_all(Power::Running).await;
     eventually("the replayed rows are flushed", TIMEOUT, async || env.sim.flush(env.collection_id).await.ok()).await;
     env.load().await;

@@ -12,7 +12,7 @@ export function backups() {
   const url = read("config show", { arguments: ["backup.url"], everyMs: 30_000 }).data?.settings[0]?.value;
   const write = button("Back up now", {
     question: "Write a backup?",
-    effect: "The leader writes and verifies it, while all calls go on.",
+    effect: "The leader flushes all collections, and writes and verifies it, while all calls go on.",
     command: { verb: "backup now" },
     role: "admin",
   });
@@ -33,9 +33,10 @@ export function backups() {
 }
 
 /** @param {Backup} backup */
-function state({ missing, fault }) {
+function state({ missing, fault, unflushed }) {
   if (missing) return pill("bad", "Missing");
-  return fault ? [pill("bad", "Verification failed"), detail(failure(fault))] : pill("good", "Kept");
+  if (fault) return [pill("bad", "Verification failed"), detail(failure(fault))];
+  return unflushed ? [pill("warn", "Incomplete"), detail(unflushed)] : pill("good", "Kept");
 }
 
 /** @param {Backup[]} all @param {string} ifNone */

@@ -5,7 +5,8 @@ use roost_core::pb::common::ErrorCode;
 use roost_core::pb::settings::Ignored;
 use roost_core::pb::store::BroadcastTask;
 use roost_core::quota::{DISK_QUOTA_DENIAL, Denial, DeniedOps};
-use roost_datacoord::RestoreFinding;
+use roost_core::state::reopen::Repair;
+use roost_datacoord::{ClosedCollection, RestoreFinding};
 
 use super::draft::{ProblemDraft, degraded, sentence, unhealthy, with_period};
 use super::{
@@ -142,17 +143,34 @@ pub(super) fn restore(finding: &RestoreFinding) -> ProblemDraft {
                  deleted since then return.",
             )
             .command("backup skip-wal --help"),
-        RestoreFinding::ClosedChannels(names) => degraded(RESTORE_UNFINISHED, "collections")
-            .title("Some restored collections take no writes")
-            .cause(format!("They or their partitions were dropped after the backup, which closed their WALs: {names}."))
+        RestoreFinding::NoMarker => unhealthy(RESTORE_UNFINISHED, "channels")
+            .title("The restored cluster cannot tell whether the old one is gone, so it assigns no channel")
+            .cause("The directory roost_clusters of the object store has no marker of the old cluster.")
             .remedy(
-                "Flush each with a client, and if that succeeds, run `roostctl collection drop NAME` and `roostctl \
-                 collection undrop NAME`. If it fails, all of the collection was dropped, and its latest inserts and \
-                 deletes are only in the WAL. An undrop would lose them: read its rows with a client now, and insert \
-                 them into a new collection.",
+                "Make sure that no other cluster uses this WAL, and that the clocks are not behind the old cluster's \
+                 timestamps. Otherwise acknowledged rows are lost. Then run `roostctl backup take-over`.",
             )
-            .command("collection list"),
+            .command("backup take-over --help"),
+        RestoreFinding::ClosedChannels(collections) => closed_collections(finding, collections),
     }
+}
+
+fn closed_collections(finding: &RestoreFinding, collections: &[ClosedCollection]) -> ProblemDraft {
+    let draft = degraded(RESTORE_UNFINISHED, "collections")
+        .title("Some restored collections take no writes")
+        .cause(sentence(&finding.to_string()));
+    let Some(first) = collections.iter().find(|collection| matches!(collection.repair, Repair::Manual(_))) else {
+        return draft
+            .remedy("Roost reopens them by itself, once what they wait for has ended.")
+            .command("channel list");
+    };
+    let ClosedCollection { database, name, .. } = first;
+    draft
+        .remedy(format!(
+            "Roost cannot reopen {database}.{name}, whose latest inserts and deletes may be only in the WAL. Read its \
+             rows with a client now, and insert them into a new collection. Then drop the old one."
+        ))
+        .command_with("collection describe", &[name, "--db", database])
 }
 
 pub(super) fn replication() -> ProblemDraft {
@@ -208,9 +226,19 @@ pub(super) fn backup(finding: &BackupProblem) -> ProblemDraft {
             "A backup is missing, and cannot be restored",
             "Give all nodes the same folder or bucket at backup.url. If the backup was deleted, remove its record.",
         ),
+        BackupProblem::Incomplete(_) => (
+            "incomplete backup",
+            "The last backup lacks writes that are only in the WAL",
+            "Make sure that the streaming nodes serve all channels. Then write one with `roostctl backup now`.",
+        ),
+        BackupProblem::RemovalsNotRecorded(_) => (
+            "removals of access",
+            "A restore would bring back users, grants or passwords that were removed",
+            "Make sure that each node can write to backup.url. Roost tries again by itself.",
+        ),
     };
     let draft = degraded(BACKUP_FAILING, subject).title(title).cause(sentence(&finding.to_string())).remedy(remedy);
-    draft.command("config show backup")
+    draft.command(if matches!(finding, BackupProblem::Incomplete(_)) { "backup now" } else { "config show backup" })
 }
 
 pub(super) fn no_backups() -> ProblemDraft {

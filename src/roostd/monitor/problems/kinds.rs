@@ -144,7 +144,7 @@ kinds! {
     /// New rows are not saved to the object store in time, so the WAL grows.
     /// Read the log of the channel's streaming node. Usually it cannot write to the object store.
     CHECKPOINT_LAG = "checkpoint_lag",
-    /// Backups are not written, are missing, fail their verification, or cannot be removed.
+    /// Backups are not written, are incomplete or missing, fail their verification, or cannot be removed.
     /// Make sure that every node can write and delete at `backup.url`. Then run `roostctl backup now`.
     BACKUP_FAILING = "backup_failing",
     /// Garbage collection is held back, because a deletion could destroy rows.

@@ -180,10 +180,9 @@ impl Diagnosis<'_> {
         lost: usize,
         all: &[Finding],
     ) -> Option<ProblemDraft> {
-        if all
-            .iter()
-            .any(|item| matches!(item, Finding::Restore(RestoreFinding::Quarantine(_) | RestoreFinding::WalLoss(_))))
-        {
+        if all.iter().any(
+            |item| matches!(item, Finding::Restore(finding) if !matches!(finding, RestoreFinding::ClosedChannels(_))),
+        ) {
             return None;
         }
         if lost == 0 {

@@ -3,8 +3,12 @@
 //!
 //! A cluster numbers its backups within a *series*. A restored cluster starts a new series, and the earlier series
 //! become its *ancestors*. All series that descend from one cluster form a *family*.
+//!
+//! `cuts` records how far a backup has flushed each vchannel, and `removals` the rights that ended after a backup.
 
+pub mod cuts;
 mod pins;
+pub mod removals;
 #[cfg(test)]
 mod tests;
 
@@ -18,6 +22,7 @@ use prost::Message;
 use roost_machine::kv::{Read, Txn};
 use serde::{Deserialize, Serialize};
 
+use super::collection::reopen::ReopenCollection;
 use super::collection_snapshot::SnapshotView;
 use super::context::{ApplyError, CommandContext, CommandResult};
 use super::limits::test_scaled;
@@ -43,6 +48,8 @@ const MAX_ROW_BYTES: usize = 256 << 10;
 const MAX_FAILURE_CHARS: usize = 500;
 /// The first apply version that retains backups from any series of the family, and allows a clock rewind.
 const FAMILY_BACKUPS_SINCE: u32 = 11;
+/// The first apply version that records a backup's flush, and the removals of access after it.
+pub const CUTS_SINCE: u32 = 13;
 
 /// The Raft log stores variants by index: only append variants, never reorder, change or remove them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,6 +79,9 @@ pub enum BackupCommand {
         name: String,
         fault: String,
     },
+    /// Records the time ticks at which the backup in progress has flushed these vchannels.
+    RecordCuts(Vec<(String, u64)>),
+    Reopen(ReopenCollection),
 }
 
 /// Variants are stored by index: only append them, never reorder, change or remove them.
@@ -97,6 +107,8 @@ impl BackupCommand {
             BackupCommand::Remove { .. } => "remove_backup",
             BackupCommand::Configure { .. } => "configure_backups",
             BackupCommand::Verified { .. } => "record_backup_verification",
+            BackupCommand::RecordCuts(_) => "record_backup_cuts",
+            BackupCommand::Reopen(_) => "reopen_collection",
         }
     }
 
@@ -119,6 +131,8 @@ impl BackupCommand {
                     BACKUPS.put(ctx.txn, name, &store::Backup { fault, ..row });
                 }
             }
+            BackupCommand::RecordCuts(time_ticks) => cuts::record(ctx.txn, &registry, time_ticks)?,
+            BackupCommand::Reopen(command) => command.apply(ctx)?,
         }
         registry.revision = registry.revision.wrapping_add(1);
         BACKUP_REGISTRY.put(ctx.txn, &(), &registry);
@@ -143,6 +157,8 @@ impl fmt::Display for BackupCommand {
             BackupCommand::Configure { drop_tolerance_ms } => {
                 write!(f, "configure backups drop_tolerance_ms={drop_tolerance_ms}")
             }
+            BackupCommand::RecordCuts(time_ticks) => write!(f, "record cuts of {} vchannels", time_ticks.len()),
+            BackupCommand::Reopen(command) => write!(f, "reopen collection id={}", command.collection_id),
         }
     }
 }
@@ -212,11 +228,13 @@ pub fn inherit(txn: &mut Txn<'_>) -> io::Result<()> {
         let (ended_ms, next_id) = (clock::now_ms(txn)?.max(1), id::next(txn)?);
         BACKUPS.put(txn, &old.writing, &store::Backup { ended_ms, next_id, ..row });
     }
+    cuts::inherit(txn, &old)?;
     if !old.series.is_empty() {
         old.ancestors.insert(old.series, 0);
     }
-    let store::BackupBook { family, ancestors, number, count, drop_tolerance_ms, .. } = old;
-    let registry = store::BackupBook { family, ancestors, number, count, drop_tolerance_ms, ..Default::default() };
+    let store::BackupBook { family, ancestors, number, count, drop_tolerance_ms, removals, .. } = old;
+    let registry =
+        store::BackupBook { family, ancestors, number, count, drop_tolerance_ms, removals, ..Default::default() };
     BACKUP_REGISTRY.put(txn, &(), &registry);
     Ok(())
 }
@@ -278,7 +296,11 @@ fn retain(
     encoded: &[u8],
 ) -> Result<(), ApplyError> {
     let decoded = Some(encoded).filter(|row| row.len() <= MAX_ROW_BYTES).map(store::Backup::decode);
-    let row = decoded.and_then(Result::ok).filter(|row| row.ended_ms != 0).unwrap_or_default();
+    let mut row = decoded.and_then(Result::ok).filter(|row| row.ended_ms != 0).unwrap_or_default();
+    if ctx.apply_version < CUTS_SINCE {
+        // Older members drop the fields that they do not know, and all must store the same row.
+        row.unflushed.clear();
+    }
     let (series, number) = parse_name(&row.name).ok_or_else(|| Rejection::invalid("not the record of a backup"))?;
     let mut begun_ms = row.begun_ms;
     if ctx.apply_version >= FAMILY_BACKUPS_SINCE {
@@ -290,6 +312,7 @@ fn retain(
     }
     if row.name == registry.writing {
         registry.success_ms = begun_ms;
+        registry.is_incomplete = !row.unflushed.is_empty();
         (registry.writing, registry.failure, registry.attempts) = (String::new(), String::new(), 0);
         registry.wanted = if registry.wanted > number { registry.wanted } else { 0 };
     } else if !registry.ancestors.contains_key(series) {
@@ -340,5 +363,5 @@ fn remove(ctx: &mut CommandContext<'_, '_>, registry: &mut store::BackupBook, na
     {
         *max_removed = number.max(*max_removed);
     }
-    Ok(())
+    Ok(removals::expire(ctx.txn)?)
 }

@@ -173,6 +173,8 @@ fn stored_bytes_are_pinned() {
         (BackupCommand::Remove { name: "n".into() }, "011a04016e"),
         (BackupCommand::Configure { drop_tolerance_ms: 5 }, "011a0505"),
         (BackupCommand::Verified { name: "n".into(), fault: "f".into() }, "011a06016e0166"),
+        (BackupCommand::RecordCuts(vec![("v".into(), 3)]), "011a0701017603"),
+        (BackupCommand::Reopen(ReopenCollection { collection_id: 1, ts: 3 }), "011a080203"),
     ] {
         assert_eq!(hex(codec::encode(&Command::Backup(command)).unwrap()), golden);
     }
@@ -184,4 +186,16 @@ fn stored_bytes_are_pinned() {
         assert_eq!(hex(Reply::Backup(reply).encode().unwrap()), golden);
     }
     assert_eq!([hex(BACKUP_REGISTRY.key(&())), hex(BACKUPS.key(&"n".to_owned()))], ["0c", "0d6e"]);
+    assert_eq!([hex(cuts::CUTS.key(&"v".to_owned())), hex(removals::REMOVALS.key(&1))], ["1876", "190000000000000001"]);
+}
+
+#[test]
+fn a_row_has_no_field_that_an_older_member_would_drop() {
+    for (apply_version, expected) in [(12, ""), (13, "late")] {
+        let mut fixture = Fixture::default();
+        let row = store::Backup { ended_ms: 1001, unflushed: "late".into(), ..fixture.begin(1000) };
+        fixture.apply(1001, apply_version, Command::Backup(BackupCommand::Keep(row.encode_to_vec())));
+        assert_eq!(list_retained(&fixture.tables).unwrap()[0].unflushed, expected);
+        assert_eq!(fixture.registry().is_incomplete, !expected.is_empty());
+    }
 }

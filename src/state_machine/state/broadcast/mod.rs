@@ -28,6 +28,7 @@ use roost_machine::kv::Read;
 pub use command::{AckBroadcast, BroadcastCommand, BroadcastReply, SubmitBroadcast};
 pub use lock::{LockName, ResourceKey};
 pub use on_ack::{PARTITION_ANNOUNCED_SINCE, is_newer_duplicate};
+pub use outbox::changes_schema;
 pub(super) use replicate::check_ddl_allowed;
 pub use replicate::{ReplicatedUpdate, UpdateReplication};
 pub use task::ACK_BEGINS_SINCE;

@@ -6,7 +6,7 @@ use roost_machine::kv::Space;
 
 use super::checker::{Checker, enum_key};
 use crate::pb::store::{self, WorkerName};
-use crate::state::backup::{BACKUP_REGISTRY, BACKUPS};
+use crate::state::backup::{BACKUP_REGISTRY, BACKUPS, cuts, removals};
 use crate::state::keyspace;
 use crate::state::operator;
 use crate::state::tables::*;
@@ -126,6 +126,8 @@ fn check_workers(checker: &mut Checker<'_>) {
 
 fn check_backups(checker: &mut Checker<'_>) {
     let backups = checker.count(&BACKUPS);
+    checker.for_each(&cuts::CUTS, |row, vchannel, _| row.require_key(&CHECKPOINTS, vchannel));
+    checker.count(&removals::REMOVALS);
     checker.singleton(&BACKUP_REGISTRY, |row, registry| {
         row.require_count("backups", registry.count, backups);
         if registry.writing.is_empty() { Ok(()) } else { row.require_key(&BACKUPS, &registry.writing) }

@@ -19,6 +19,7 @@ mod expiry;
 pub(super) mod field_ids;
 mod functions;
 mod rename;
+pub mod reopen;
 pub(super) mod revision;
 mod settings;
 pub mod undrop;

@@ -12,6 +12,7 @@ use crate::error::Rejection;
 use crate::pb::common::SegmentState;
 use crate::pb::msg::MsgPosition;
 use crate::pb::store;
+use crate::state::backup::cuts::CUTS;
 use crate::state::broadcast::message::to_pchannel;
 use crate::state::collection::{closing, undrop};
 use crate::state::context::{ApplyError, CommandContext};
@@ -202,5 +203,6 @@ pub(in crate::state) fn delete_channel(txn: &mut Txn<'_>, vchannel: &str) -> io:
     let vchannel = vchannel.to_owned();
     CHECKPOINTS.delete(txn, &vchannel);
     TRUNCATIONS.delete(txn, &vchannel);
+    CUTS.delete_if_exists(txn, &vchannel)?;
     task::on_channel_deleted(txn, &vchannel)
 }

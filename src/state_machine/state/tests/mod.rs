@@ -26,6 +26,7 @@ mod operator;
 mod partition;
 mod pchannel;
 mod released_logs;
+mod reopen;
 mod row_layout;
 mod segment;
 mod serving;

@@ -62,6 +62,7 @@ const USED_BY_STEPS: &[&str] = &[
 const EXEMPT: &[(&str, &str)] = &[
     ("backup remove", "the rotation of backups proposes the same command"),
     ("backup skip-wal", "it gives up rows on purpose, after which the model would be wrong"),
+    ("backup take-over", "the store of a run always has the old cluster's marker"),
     ("broadcast cancel", "it gives up a message on purpose, after which the model would be wrong"),
     ("channel move", "crashes and drains of workers move channels, and the older chaos checks their owners"),
     ("cluster init", "only for fixed ids"),

@@ -32,6 +32,8 @@ const YEAR_MS: i64 = 365 * 86_400_000;
 const OLDER_VERSION: &str = "12";
 /// The leader checks the members' apply versions every second.
 const VERSION_BUMP_DELAY: Duration = Duration::from_secs(3);
+/// The leader must have recorded a removal beside the backups after this time.
+const REMOVAL_RECORD_DELAY: Duration = Duration::from_secs(1);
 
 const ADMIN: &str = "eve";
 const PASSWORD: &str = "a password for tests";
@@ -139,6 +141,10 @@ impl World<'_> {
     pub async fn remove_admin(&mut self) -> Result<()> {
         self.add_admin().await?;
         self.site.command(&format!("operator remove {ADMIN}")).await?;
+        if !self.has_older_version() {
+            sleep(REMOVAL_RECORD_DELAY).await;
+            self.backup.iter_mut().for_each(|backup| backup.is_admin_removed_since = true);
+        }
         let is_checked =
             |node: &usize| self.site.impairments[*node] != Some(Impairment::ForeignDisk) && !self.older.contains(node);
         for node in self.site.indexes().filter(is_checked) {
@@ -152,6 +158,11 @@ impl World<'_> {
             }
         }
         Ok(())
+    }
+
+    pub async fn check_admin_is_removed(&self) -> Result<()> {
+        let operators = self.site.command("operator list").await?.to_string();
+        Promise::Privileges.require(!operators.contains(&format!("{ADMIN:?}")), || format!("{ADMIN} is back"))
     }
 
     pub async fn slow_disk(&mut self, node: usize) -> Result<()> {
@@ -212,7 +223,10 @@ impl World<'_> {
         .await?;
         self.have_clocks_jumped = true;
         // This gives one backup a name with a future timestamp.
+        let earlier = self.backup.take();
         self.back_up().await?;
+        // The restore of an earlier one must not turn the timestamps back.
+        self.backup = earlier.or(self.backup.take());
         self.site.nodes.iter().try_for_each(|node| node.step_clock(0))?;
         // By default GC runs only once an hour.
         if !uses_default_timeouts() {

@@ -31,8 +31,14 @@ impl World<'_> {
         let output = self.site.command("backup now").await?;
         let name = output["name"].as_str().with_context(|| format!("no name in {output}"))?.to_owned();
         let (keys, has_older_version) = (self.model.keys.clone(), self.has_older_version());
-        let backup =
-            TrackedBackup { name, keys, later_imports: BTreeSet::new(), dropped_rows: None, has_older_version };
+        let backup = TrackedBackup {
+            name,
+            keys,
+            later_imports: BTreeSet::new(),
+            dropped_rows: None,
+            has_older_version,
+            is_admin_removed_since: false,
+        };
         Ok(self.backup.insert(backup).clone())
     }
 
@@ -60,6 +66,7 @@ impl World<'_> {
         let skipped = skipped.filter(|_| !(backup.has_older_version && self.was_restored));
         (self.is_version_stuck, self.was_restored) = (backup.has_older_version && skipped.is_some(), true);
         self.set_worker_power(Power::Crashed).await?;
+        let last_timestamp = self.timestamp().await?;
         self.site.kill_all()?;
         for node in self.site.indexes().filter(|node| Some(*node) != skipped) {
             self.site.offline_command(node, &format!("backup restore {}", backup.name)).await?;
@@ -70,7 +77,16 @@ impl World<'_> {
         self.backup.take_if(|_| self.have_clocks_jumped);
         self.model.keys = backup.keys.clone();
         self.model.rows = backup.dropped_rows.clone().unwrap_or_else(|| &self.model.rows - &backup.later_imports);
-        self.resume_as_new_cluster(backup.dropped_rows.is_some()).await
+        self.resume_as_new_cluster(backup.dropped_rows.is_some()).await?;
+        let timestamp = self.timestamp().await?;
+        Promise::MonotonicReads
+            .require(timestamp > last_timestamp, || format!("{timestamp} follows {last_timestamp}"))?;
+        if backup.is_admin_removed_since { self.check_admin_is_removed().await } else { Ok(()) }
+    }
+
+    async fn timestamp(&self) -> Result<u64> {
+        let allocate = async || self.site.client().timestamp().await.map_err(|error| format!("{error:?}"));
+        insist(Promise::Progress, allocate).await
     }
 
     async fn resume_as_new_cluster(&mut self, is_dropped: bool) -> Result<()> {
@@ -85,21 +101,30 @@ impl World<'_> {
         self.check_rows().await
     }
 
-    /// The drop is still in the WALs after the restore, so the manual says to drop and undrop the collection.
+    /// The drop is still in the WALs after the restore. The collection must return with its buffered writes, and take
+    /// new ones.
     pub async fn restore_dropped(&mut self, only_partition: bool) -> Result<()> {
         if !self.may_hand_over() || self.has_troubled_workers {
             return Ok(());
         }
         self.check_snapshot().await?;
-        self.flush().await?;
+        self.insert().await?;
+        self.delete_rows().await?;
         if only_partition {
             self.restore_dropped_partition().await?;
         } else {
             self.back_up().await?;
             self.site.command(&format!("collection drop {COLLECTION}")).await?;
+            self.wait_for_broadcasts().await?;
             self.restore(None).await?;
+            // It lacks the collection's new channels.
+            self.backup = None;
         }
-        self.renew_channels(false).await
+        self.wait_for_replay().await?;
+        // This is refused until the collection is reopened.
+        self.site.command(&format!("collection alter {COLLECTION} --set reopened=true")).await?;
+        self.insert().await?;
+        self.check_rows().await
     }
 
     /// The partition is empty, so no report about a segment reveals its drop.
@@ -111,11 +136,7 @@ impl World<'_> {
         self.site.command(&format!("load release {COLLECTION}")).await?;
         self.site.command(&format!("partition drop {COLLECTION} {name}")).await?;
         self.wait_for_broadcasts().await?;
-        self.restore(None).await?;
-        self.wait_for_replay().await?;
-        let is_reported = self.is_restore_unfinished().await?;
-        Promise::Problems.require(is_reported, || format!("the undone drop of {name} is not reported"))?;
-        self.flush().await
+        self.restore(None).await
     }
 
     /// Restores a backup on one node only. The other nodes must keep serving.
@@ -306,7 +327,9 @@ impl World<'_> {
             Err(err) if !err.text.contains("since the restore") => Err(err.text),
             outcome => Ok(outcome.is_err()),
         });
-        Promise::Commands.require(is_refused.await?, || "an unfinished restore can be exported".to_owned())
+        // Roost may have reopened the collections meanwhile.
+        let is_right = is_refused.await? || !self.is_restore_unfinished().await?;
+        Promise::Commands.require(is_right, || "an unfinished restore can be exported".to_owned())
     }
 
     async fn wait_for_replay(&self) -> Result<()> {

@@ -60,6 +60,7 @@ pub struct TrackedBackup {
     /// The collection's rows, if the backup was taken while the collection was dropped.
     pub dropped_rows: Option<BTreeSet<i64>>,
     pub has_older_version: bool,
+    pub is_admin_removed_since: bool,
 }
 
 pub struct World<'t> {

@@ -116,6 +116,15 @@ impl TsoAllocator {
         self.raft.confirm_leader(term).await.map_err(|_| TsoError::NotLeader)
     }
 
+    /// Serves no more timestamps before this millisecond. The replicated bound must have reached it.
+    pub async fn skip_to(&self, physical_ms: u64, deadline: Instant) -> Result<(), TsoError> {
+        // A window that is being opened may start at an earlier bound, so wait for it.
+        self.reserve(1, deadline).await?;
+        self.window().ok_or(TsoError::NotLeader)?.skip_to(physical_ms);
+        self.window_low.notify_one();
+        Ok(())
+    }
+
     /// Waits until all new timestamps are above `timestamp`.
     pub async fn wait_past(&self, timestamp: u64, deadline: Instant) -> Result<(), TsoError> {
         let _phase = trace::enter(CallPhase::Timestamp);

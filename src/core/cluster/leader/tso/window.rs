@@ -55,6 +55,11 @@ impl TsoWindow {
         }
     }
 
+    /// Gives up the timestamps before this millisecond.
+    pub fn skip_to(&self, physical_ms: u64) {
+        self.next.fetch_max(compose(physical_ms), Ordering::AcqRel);
+    }
+
     /// Raises the bound. Exactly this bound must have been committed in this window's term.
     pub fn raise_bound(&self, committed_ms: u64) {
         self.bound.fetch_max(compose(committed_ms), Ordering::AcqRel);

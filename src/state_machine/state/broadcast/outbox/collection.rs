@@ -136,7 +136,7 @@ fn build_create(read: &dyn Read, apply_version: u32, row: &store::Collection, da
     Ok(Outgoing::new(MessageType::CreateCollection, &header, &body))
 }
 
-pub(in crate::state::broadcast) fn changes_schema(header: &AlterCollectionMessageHeader) -> bool {
+pub fn changes_schema(header: &AlterCollectionMessageHeader) -> bool {
     header.update_mask.as_ref().is_some_and(|mask| mask.paths.iter().any(|path| path == MASK_SCHEMA))
 }
 
@@ -209,7 +209,7 @@ fn cache_expirations(row: &store::Collection, database: &str) -> CacheExpiration
 /// wait for alter and truncate messages, so the collection's searches would block.
 fn ensure_vchannels_open(ctx: &CommandContext<'_, '_>, row: &store::Collection) -> Result<(), ApplyError> {
     if replayed_drop::has_closed_vchannel(ctx.txn, row)? {
-        let reason = "its log has a drop from after the restored backup; drop and undrop it with roostctl";
+        let reason = "its WAL has a drop from after the restored backup; see `roostctl problems`";
         return Err(Rejection::invalid(format!("collection {} cannot be changed: {reason}", row.name)).into());
     }
     Ok(())

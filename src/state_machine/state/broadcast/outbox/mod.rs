@@ -32,7 +32,8 @@ pub(in crate::state) use access::{
     role_unbound, user_dropped, user_set,
 };
 pub(in crate::state) use collection::altered as collection_altered;
-pub(super) use collection::{changes_schema, create_collection_message};
+pub use collection::changes_schema;
+pub(super) use collection::create_collection_message;
 pub(in crate::state) use drop::{DropMessage, cancel_for_drop, collection_dropped};
 pub(in crate::state) use import::{import_committed, import_submitted};
 
@@ -91,6 +92,23 @@ pub(in crate::state) fn enqueue_events(ctx: &mut CommandContext<'_, '_>, first_e
             }
             _ => {}
         }
+    }
+    Ok(())
+}
+
+/// Announces a partition again, which the WALs have dropped after the restored backup.
+pub(in crate::state) fn partition_reopened(
+    ctx: &mut CommandContext<'_, '_>,
+    partition: &store::Partition,
+) -> Result<(), ApplyError> {
+    let Some(control) = control_channel(ctx.txn)? else { return Ok(()) };
+    collection::partition_created(ctx, &control, partition.collection_id, partition.id, &partition.name)
+}
+
+/// Cancels the messages for a collection's closed vchannels, which nodes may refuse for ever.
+pub(in crate::state) fn cancel_shard_messages(ctx: &mut CommandContext<'_, '_>, id: i64) -> Result<(), ApplyError> {
+    for row in pending_tasks(ctx, id, true)?.rows.iter().filter(|row| row.targets_shards()) {
+        task::remove(ctx, row)?;
     }
     Ok(())
 }

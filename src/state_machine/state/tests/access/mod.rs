@@ -3,6 +3,7 @@
 mod databases;
 mod examples;
 mod model_test;
+mod removals;
 mod shifts;
 
 use crate::state::access::*;

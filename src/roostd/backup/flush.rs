@@ -1,0 +1,116 @@
+//! Flushes all collections, so that the files of a backup have every write that was acknowledged before it.
+
+use std::io;
+use std::time::{Duration, Instant};
+
+use futures::{StreamExt, stream};
+use parking_lot::Mutex;
+use roost_core::cluster::delivery::has_streaming_node;
+use roost_core::cluster::leader::Leader;
+use roost_core::pb::store;
+use roost_core::state::backup::{BackupCommand, CUTS_SINCE, cuts};
+use roost_core::state::replayed_drop::{self, DropScope};
+use roost_core::state::{View, quarantine};
+use roost_datacoord::{Cut, FlushError, Flusher};
+
+use super::BackupContext;
+use super::task::BackupError;
+
+/// Most flushes only wait for the next sync of their WAL and for a checkpoint, which they share.
+const CONCURRENT_FLUSHES: usize = 256;
+const DROP_POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+impl BackupContext {
+    /// Returns why the backup in progress is incomplete, or an empty text.
+    pub(super) async fn flush_all(&self, leader: &Leader) -> Result<String, BackupError> {
+        let Some(datacoord) = self.datacoord.get() else { return Ok(String::new()) };
+        let collections = leader.read(read_collections).await.map_err(|error| error.to_string())?;
+        let total = collections.len();
+        if total == 0 {
+            return Ok(String::new());
+        }
+        if let Some(reason) = self.read(|read| why_nothing_flushes(&View::new(read)))? {
+            return Ok(format!("no collection was flushed, because {reason}"));
+        }
+        let flusher = datacoord.flusher(leader);
+        let timeout = Duration::from_millis(self.live_config.get().backup.flush_timeout_ms);
+        let last_success = Mutex::new(Instant::now());
+        let flush = |(name, row): (String, store::Collection)| {
+            let deadline = *last_success.lock() + timeout;
+            let cut = flush_unless_dropped(leader, &flusher, row, deadline);
+            async move { cut.await.map_err(|error| format!("{name}: {error}")) }
+        };
+        let mut flushes = stream::iter(collections).map(flush).buffer_unordered(CONCURRENT_FLUSHES);
+        let mut time_ticks: Vec<(String, u64)> = Vec::new();
+        let mut failures = Vec::new();
+        while let Some(result) = flushes.next().await {
+            match result {
+                Ok(cut) => {
+                    time_ticks.extend(cut);
+                    *last_success.lock() = Instant::now();
+                }
+                Err(failure) => failures.push(failure),
+            }
+        }
+        if self.read(|read| View::new(read).apply_version())? >= CUTS_SINCE {
+            for batch in time_ticks.chunks(cuts::BATCH_SIZE) {
+                self.propose(leader, BackupCommand::RecordCuts(batch.to_vec())).await?;
+            }
+        }
+        let describe =
+            |first: &String| format!("{} of {total} collections were not flushed, such as {first}", failures.len());
+        Ok(failures.first().map(describe).unwrap_or_default())
+    }
+}
+
+/// Returns the collections that may have buffered writes, with their qualified names. Schemas are large, and left out.
+fn read_collections(view: &View<'_>) -> io::Result<Vec<(String, store::Collection)>> {
+    let mut collections = Vec::new();
+    if !view.streaming()?.ever_enabled {
+        return Ok(collections);
+    }
+    // No node reads these again. `restore_unfinished` reports their collections.
+    let closed = replayed_drop::closed_vchannels(view.as_ref())?;
+    let is_dropped = |vchannel: &String| closed.get(vchannel) == Some(&DropScope::Collection);
+    for database in view.databases(None, usize::MAX)? {
+        for id in view.collection_ids(database.id, None, usize::MAX)? {
+            let Some(store::Collection { name, vchannels, .. }) = view.collection_by_id(id)? else { continue };
+            if vchannels.iter().any(is_dropped) {
+                continue;
+            }
+            let row = store::Collection { id, vchannels, ..Default::default() };
+            collections.push((format!("{}.{name}", database.name), row));
+        }
+    }
+    Ok(collections)
+}
+
+fn why_nothing_flushes(view: &View<'_>) -> io::Result<Option<&'static str>> {
+    if quarantine::duration(view.as_ref())?.is_some() {
+        return Ok(Some("no channel was assigned yet"));
+    }
+    Ok((!has_streaming_node(view)?).then_some("no streaming node was running"))
+}
+
+async fn flush_unless_dropped(
+    leader: &Leader,
+    flusher: &Flusher,
+    row: store::Collection,
+    deadline: Instant,
+) -> Result<Cut, FlushError> {
+    let exists = || leader.view()?.collection_by_id(row.id).map(|row| row.is_some());
+    let dropped = async {
+        while exists()? {
+            tokio::time::sleep(DROP_POLL_INTERVAL).await;
+        }
+        Ok::<_, FlushError>(Cut::new())
+    };
+    tokio::select! {
+        biased;
+        result = dropped => result,
+        result = flusher.flush(&row, deadline) => match result {
+            Err(_) if !exists()? => Ok(Cut::new()),
+            result => result,
+        },
+    }
+}

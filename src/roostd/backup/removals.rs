@@ -1,0 +1,52 @@
+//! Copies the removals of access (`state/backup/removals.rs`) to `backup.url`, where a restore finds them.
+
+use std::time::Duration;
+
+use prost::Message;
+use roost_core::pb::store::{AccessRemovalPage, BackupBook};
+use roost_core::state::backup::{self, removals::REMOVALS};
+use roost_core::vault::removals_file;
+
+use super::BackupContext;
+use super::task::BackupError;
+
+/// Only a removal in this time before the loss of all disks is missing.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// A new removal rewrites only the last file.
+const PAGE_SIZE: u64 = 256;
+
+impl BackupContext {
+    /// A new leader writes all files, because its predecessor may have missed some, or have had its own directory.
+    pub(super) async fn run_removals_loop(&self) {
+        if self.config.backup.url().is_none() {
+            return;
+        }
+        let mut written = 0;
+        loop {
+            let error = self.write_removals(&mut written).await.err().map(|error| error.to_string());
+            let delay = if error.is_some() { RETRY_DELAY } else { POLL_INTERVAL };
+            self.status.lock().removals_error = error;
+            tokio::time::sleep(delay).await;
+        }
+    }
+
+    /// `written` is the number of the first removal that is in no file yet.
+    async fn write_removals(&self, written: &mut u64) -> Result<(), BackupError> {
+        let BackupBook { family, series, removals, .. } = self.read(backup::registry)?;
+        let writer = if series.is_empty() { self.epoch_name() } else { series.clone() };
+        while *written < removals && !writer.is_empty() {
+            let next = self.read(|read| REMOVALS.keys(read, written, &removals, 1))?;
+            let Some(page) = next.first().map(|number| number / PAGE_SIZE) else { break };
+            let before = (page * PAGE_SIZE).checked_sub(1);
+            let mut rows = self.read(|read| REMOVALS.page(read, &(), before.as_ref(), PAGE_SIZE as usize))?;
+            rows.retain(|(number, _)| number / PAGE_SIZE == page);
+            let end = rows.last().map_or(removals, |(number, _)| number + 1);
+            let removals = rows.into_iter().map(|(_, removal)| removal).collect();
+            let content = AccessRemovalPage { family: family.clone(), series: series.clone(), removals };
+            self.writable_store().await?.write(&removals_file(&writer, page), content.encode_to_vec()).await?;
+            *written = end;
+        }
+        Ok(())
+    }
+}
