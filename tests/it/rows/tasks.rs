@@ -5,7 +5,10 @@ use std::fs;
 use prost::Message;
 use roost::pb::common::{CompactionState, KeyValuePair, Status};
 use roost::pb::data::{GetRecoveryInfoRequestV2, SegmentInfo};
-use roost::pb::milvus::{AddCollectionFieldRequest, CreateIndexRequest, DescribeIndexRequest, ManualCompactionRequest};
+use roost::pb::milvus::{
+    AddCollectionFieldRequest, AlterCollectionRequest, CreateIndexRequest, DescribeIndexRequest,
+    ManualCompactionRequest,
+};
 use roost::pb::schema::{DataType, FieldSchema};
 use roost::pb::sim::{Knobs, Power};
 
@@ -171,7 +174,11 @@ async fn existing_segments_follow_added_fields() {
     env.wait_for_output(&format!("index show {NAME} added"), &["finished"]).await;
 
     env.add_field(FieldSchema { is_clustering_key: true, ..field("key", DataType::Int64) }, &[]).await;
+    env.set_role_knobs("datanode", Knobs { full_disk: true, ..Knobs::default() }).await;
+    env.ctl("config set compaction.task_wait_max_ms=1000").await;
     env.ctl(&format!("compaction run {NAME} --cluster")).await;
+    env.wait_for_output("health", &["the clustering of partition"]).await;
+    env.set_role_knobs("datanode", Knobs::default()).await;
     let request = GetRecoveryInfoRequestV2 { collection_id: env.collection_id, ..Default::default() };
     let channels = eventually("the statistics of the partition are named", TIMEOUT, async || {
         let channels =
@@ -188,6 +195,12 @@ async fn existing_segments_follow_added_fields() {
             stats["segmentStats"].as_object().unwrap().keys().map(|id| id.parse().unwrap()).collect();
         assert_eq!(segment_ids, channel.flushed_segment_ids, "the file names the segments that are searched");
     }
+
+    let properties = vec![KeyValuePair { key: "collection.ttl.seconds".into(), value: "1".into() }];
+    let request = AlterCollectionRequest { collection_name: NAME.into(), properties, ..Default::default() };
+    call!(env, milvus.alter_collection(request));
+    eventually("the clustered rows are gone", TIMEOUT, async || env.records().await.segments.is_empty().then_some(()))
+        .await;
     env.finish().await;
 }
 

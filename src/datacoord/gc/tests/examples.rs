@@ -41,15 +41,18 @@ async fn inputs_stay_until_the_result_has_its_indexes() {
     let env = Fixture::new().await;
     env.add(OLD, &[]).await;
     let inputs = env.names(OLD);
-    env.add_with_rows(NEW, &[OLD], 5000).await;
+    // A result waits only for the indexes that are older than itself.
+    let result = env.view(|view| view.next_id().unwrap());
+    env.run(roost_core::state::testing::alloc(1)).await;
+    env.add_with_rows(result, &[OLD], 5000).await;
     env.drop_segment(OLD);
     assert_eq!(env.collect().await.unwrap().state(), GarbageRunState::Completed);
     assert!(env.has(OLD, &inputs).await, "queries still use them");
 
-    assert_eq!(env.finish_indexes(NEW).len(), 1);
+    assert_eq!(env.finish_indexes(result).len(), 1);
     assert_eq!(env.collect().await.unwrap().segments, 1);
     assert!(!env.has(OLD, &inputs).await);
-    assert!(env.has(NEW, &env.names(NEW)).await);
+    assert!(env.has(result, &env.names(result)).await);
 }
 
 #[tokio::test]

@@ -134,10 +134,6 @@ fn the_plan_of_a_clustering() {
 
 impl Fixture {
     async fn compact(&self, kind: TaskKind, partition_id: i64, inputs: Vec<i64>) -> i64 {
-        self.compact_for(0, kind, partition_id, inputs).await
-    }
-
-    async fn compact_for(&self, request: i64, kind: TaskKind, partition_id: i64, inputs: Vec<i64>) -> i64 {
         let order = CompactionSpec {
             kind: kind.into(),
             collection_id: self.collection.id,
@@ -145,7 +141,7 @@ impl Fixture {
             vchannel: self.collection.vchannels[0].clone(),
             inputs,
             max_bytes: 1 << 30,
-            request,
+            request: 0,
         };
         match self.run(Command::Task(TaskCommand::Compact(vec![order]))).await {
             Reply::Task(TaskReply::Planned { tasks }) => tasks[0],
@@ -233,13 +229,12 @@ async fn a_compaction_that_nodes_refuse_is_given_up() {
 }
 
 #[tokio::test]
-async fn a_users_merge_waits_for_the_deletes_of_its_partition() {
+async fn a_merge_waits_for_the_deletes_of_its_partition() {
     let fixture = setup().await;
     fixture.add_sorted(&fixture.collection, 5000..5002);
     fixture.delete(6000);
     assert!(fixture.compact(TaskKind::L0Compaction, -1, vec![6000]).await > 0);
-    assert_eq!(fixture.compact(TaskKind::Merge, 7, vec![5000, 5001]).await, 0, "the leader plans its own again");
-    let merge = fixture.compact_for(9, TaskKind::Merge, 7, vec![5000, 5001]).await;
+    let merge = fixture.compact(TaskKind::Merge, 7, vec![5000, 5001]).await;
     assert!(fixture.view(|view| view.tasks().is_blocked(&view.tasks().task(merge)?.unwrap())));
     let handle = fixture.spawn_leader();
     let node = fixture.add_node().await;
