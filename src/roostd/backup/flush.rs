@@ -10,7 +10,7 @@ use roost_core::cluster::leader::Leader;
 use roost_core::pb::store;
 use roost_core::state::backup::{BackupCommand, CUTS_SINCE, cuts};
 use roost_core::state::replayed_drop::{self, DropScope};
-use roost_core::state::{View, quarantine};
+use roost_core::state::{View, closing, quarantine};
 use roost_datacoord::{Cut, FlushError, Flusher};
 
 use super::BackupContext;
@@ -21,6 +21,22 @@ const CONCURRENT_FLUSHES: usize = 256;
 const DROP_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 impl BackupContext {
+    /// Waits for the flushes of earlier drops. One that is unfinished in the backup is incomplete after a restore.
+    pub(super) async fn wait_for_drops(&self, leader: &Leader) -> Result<(), BackupError> {
+        let deadline = Instant::now() + Duration::from_millis(self.live_config.get().backup.flush_timeout_ms);
+        let wait = async {
+            let ids = closing::collection_ids(leader.view()?.as_ref())?;
+            for id in ids {
+                while is_being_flushed(leader, id)? && Instant::now() < deadline {
+                    tokio::time::sleep(DROP_POLL_INTERVAL).await;
+                }
+            }
+            io::Result::Ok(())
+        };
+        wait.await.map_err(|error| error.to_string())?;
+        Ok(())
+    }
+
     /// Returns why the backup in progress is incomplete, or an empty text.
     pub(super) async fn flush_all(&self, leader: &Leader) -> Result<String, BackupError> {
         let Some(datacoord) = self.datacoord.get() else { return Ok(String::new()) };
@@ -83,6 +99,11 @@ fn read_collections(view: &View<'_>) -> io::Result<Vec<(String, store::Collectio
         }
     }
     Ok(collections)
+}
+
+fn is_being_flushed(leader: &Leader, dropped_id: i64) -> io::Result<bool> {
+    let view = leader.view()?;
+    Ok(closing::is_closing(view.as_ref(), dropped_id)? && why_nothing_flushes(&view)?.is_none())
 }
 
 fn why_nothing_flushes(view: &View<'_>) -> io::Result<Option<&'static str>> {

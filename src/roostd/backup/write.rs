@@ -43,6 +43,7 @@ impl BackupContext {
         let row = self.begin(leader).await?;
         self.write_markers(leader).await?;
         let unflushed = self.flush_all(leader).await?;
+        self.wait_for_drops(leader).await?;
         if !unflushed.is_empty() {
             tracing::warn!(name = row.name, reason = unflushed, "a backup is incomplete");
         }

@@ -325,7 +325,6 @@ impl World<'_> {
         self.site.command(&format!("collection drop {COLLECTION}")).await?;
         self.backup = None;
         if with_backup {
-            self.wait_for_broadcasts().await?;
             self.backup = Some(TrackedBackup { dropped_rows: Some(self.model.rows.clone()), ..self.back_up().await? });
         }
         self.undrop().await
