@@ -29,7 +29,7 @@ pub const TOKEN: &str = "import_binlog_token";
 /// The directories with rows, also in backups and exported snapshots. Storage V3 has plain Parquet files there.
 const BINLOG_DIRS: [&str; 2] = ["insert_log", "delta_log"];
 /// The first apply version at which all nodes add tokens and accept them.
-const TOKENS_SINCE: u32 = 13;
+pub const TOKENS_SINCE: u32 = 13;
 /// Proxies log the options. This is enough for an import that waits in a proxy's queue.
 const TOKEN_LIFETIME_MS: u64 = 600_000;
 const KDF_CONTEXT: &str = "roost 2027 token of a binlog import v1";

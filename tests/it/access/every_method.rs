@@ -16,7 +16,7 @@ const MILVUS: &str = "/milvus.proto.milvus.MilvusService/";
 const ANONYMOUS: [&str; 2] = ["/etcdserverpb.Auth/Authenticate", "/etcdserverpb.Auth/AuthStatus"];
 /// What it answers to a user without grants, if the request names nothing. None shows anything of a collection.
 const FOR_EVERY_USER: &str = "AllocTimestamp CheckHealth Connect GetComponentStates GetVersion \
-    ListDatabases ShowCollections DescribeCollection BatchDescribeCollection \
+    ListDatabases ShowCollections DescribeCollection \
     CalcDistance DescribeSegmentIndexData Dummy ListIndexedSegment RegisterLink ReplicateMessage \
     GetCompactionState GetCompactionStateWithPlans GetImportState GetRestoreSnapshotState \
     GetPersistentSegmentInfo GetQuerySegmentInfo GetReplicas HasCollection RunAnalyzer";

@@ -1,7 +1,7 @@
 //! Tests of the calls for which Milvus demands no privilege, and of the rights that imports need.
 
 use super::*;
-use crate::access::binlog_import::{ImportSource, TOKEN};
+use crate::access::binlog_import::{ImportSource, TOKEN, TOKENS_SINCE};
 use crate::pb::common::KeyValuePair;
 use crate::pb::internal::{ImportFile, ImportRequestInternal};
 use crate::state::testing::create_collection;
@@ -76,6 +76,7 @@ fn import(collection: &str, path: &str, option: &str) -> ImportRequestInternal {
 #[tokio::test]
 async fn a_proxys_binlog_import_needs_a_token_unless_every_importer_has_the_privilege() {
     let (fixture, _) = with_tenants().await;
+    fixture.raft.raise_apply_version(TOKENS_SINCE);
     let passes = async |request: &ImportRequestInternal| fixture.rbac.check_import(&call(""), request).await.is_ok();
     assert!(passes(&import("mine", "staging/insert_logs.json", "other")).await);
     let binlogs = [

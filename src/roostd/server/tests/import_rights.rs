@@ -4,6 +4,7 @@ use axum::Router;
 use axum::extract::Request as HttpRequest;
 use bytes::Bytes;
 use parking_lot::Mutex;
+use roost_core::access::binlog_import::TOKENS_SINCE;
 use roost_core::pb::data::data_coord_client::DataCoordClient;
 use roost_core::pb::internal::{ImportFile, ImportRequestInternal};
 use roost_core::rpc::fields;
@@ -43,6 +44,7 @@ impl Site {
         let nodes =
             with_root(cluster_with_proxies(ProxyAddresses { fixed: vec![address], port: 1 }, authorization()).await)
                 .await;
+        nodes[0].raft.raise_apply_version(TOKENS_SINCE);
         create_alice(&nodes[0]).await;
         let mut client = nodes[0].milvus().await;
         for name in ["mine", "salaries"] {
