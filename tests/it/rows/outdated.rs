@@ -106,7 +106,10 @@ async fn an_import_that_does_not_fit_completes_only_when_searches_find_it() {
     tokio::time::sleep(GRACE_PERIOD).await;
     let request = GetImportProgressRequest { job_id: job.clone(), ..Default::default() };
     assert_eq!(call!(env, datacoord.get_import_progress(request), Ok).state(), ImportJobState::Importing);
+    // The shard whose segment fits shows its part already.
+    env.unknown.extend(LARGE_ROWS..2 * LARGE_ROWS);
     env.check_rows("the import is still running").await;
+    env.unknown.clear();
 
     env.ctl_for_query_node("node freeze --undo", 0).await;
     env.wait_for_job(&job, "completed").await;
