@@ -51,11 +51,6 @@ impl Faults {
         self.refusals.get(&node).is_some_and(|count| *count > 1)
     }
 
-    pub fn forget_refusals(&mut self) {
-        self.exhausted.clear();
-        self.refusals.clear();
-    }
-
     /// Returns the node views with this collection's exhausted nodes marked as avoided.
     pub fn apply_to<'v>(&self, views: &'v LiteMap<i64, QueryNodeView>) -> Cow<'v, LiteMap<i64, QueryNodeView>> {
         let mut views = Cow::Borrowed(views);
@@ -70,10 +65,12 @@ impl Faults {
 
 impl ControlLoop<'_> {
     pub(super) fn record_success(&mut self, id: i64, action: &Action) {
-        if let Action::Load { worker: node, .. } | Action::Watch { node, .. } = action
-            && let Some(state) = self.state.get_mut(&id)
-        {
-            state.faults.refusals.remove(node);
+        let Some(faults) = self.state.get_mut(&id).map(|state| &mut state.faults) else { return };
+        match action {
+            Action::Load { worker: node, .. } | Action::Watch { node, .. } => _ = faults.refusals.remove(node),
+            // The release may have made room.
+            Action::Release { holder, .. } => _ = faults.exhausted.remove(holder),
+            _ => {}
         }
     }
 

@@ -71,8 +71,6 @@ impl ControlLoop<'_> {
     pub(super) fn end_interim(&mut self, id: i64) -> bool {
         let Some(state) = self.state.get_mut(&id).filter(|state| state.interim.is_some()) else { return false };
         state.interim = None;
-        // The release may have made room.
-        state.faults.forget_refusals();
         self.task.cache.set_target(id, state.target.clone());
         self.queue.changed.insert(id);
         true
