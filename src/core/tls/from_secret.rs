@@ -72,6 +72,7 @@ mod tests {
     #[test]
     fn a_secret_gives_the_same_certificate_in_every_release() {
         let derived = derive(&Secret::new("0123456789abcdef")).unwrap();
-        assert_eq!(blake3::hash(&derived.cert[0]).to_hex().as_str(), "GOLDEN");
+        let expected = "94042c9d51ec98723a4882f7d193571535ffdb6a3a339b4384be72c7a867381b";
+        assert_eq!(blake3::hash(&derived.cert[0]).to_hex().as_str(), expected);
     }
 }

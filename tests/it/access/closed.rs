@@ -106,7 +106,6 @@ async fn nodes_use_tls_between_them_and_require_it_once_no_older_member_is_left(
     // The calls for the other nodes' internal listeners take the peer link, and must be served there.
     let status = ctl(&cluster, &["-o", "json", "cluster", "status"]).await.json();
     assert!(status["nodes"].as_array().unwrap().iter().all(|node| node["status"].is_object()), "{status}");
-    let changed = ctl(&cluster, &["config", "set", "limits.max_partitions=7"]).await;
-    assert!(!changed.stdout.contains("confirm") && !changed.stderr.contains("confirm"), "{}", changed.stderr);
-    changed.ok();
+    let changed = ctl(&cluster, &["-o", "json", "config", "set", "limits.max_partitions=7"]).await.json();
+    assert_eq!(changed["unconfirmed"], json!([]), "{changed}");
 }

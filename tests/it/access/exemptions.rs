@@ -103,7 +103,7 @@ async fn a_caller_needs_a_trusted_address_a_login_at_some_node_and_the_id_of_the
     }
     let mut streaming = StreamingCoordBroadcastServiceClient::new(channel_from(MILVUS, &at.internal));
     assert_eq!(streaming.broadcast(BroadcastRequest::default()).await.unwrap_err().code(), Code::Unauthenticated);
-    assert_ne!(streaming.ack(BroadcastAckRequest::default()).await.unwrap_err().code(), Code::Unauthenticated);
+    streaming.ack(BroadcastAckRequest::default()).await.unwrap();
     let mut admin = roost::pb::admin::admin_client::AdminClient::new(channel_from(MILVUS, &at.internal));
     let error = admin.member_list(roost::pb::admin::MemberListRequest::default()).await.unwrap_err();
     assert!(error.code() == Code::Unauthenticated && error.message().contains(MILVUS), "{error}");
