@@ -92,7 +92,7 @@ impl Monitor {
 
     /// Returns a result only if Roost and Milvus' proxies disagree on whether clients need passwords.
     fn check_access(&self) -> Option<CheckResult> {
-        let demand = self.proxy_pool.demand();
+        let demand = &self.demand;
         let outcome = if self.metastore.config().security.authorization_enabled {
             let addresses = Some(demand.open_proxies().join(", ")).filter(|addresses| !addresses.is_empty())?;
             let message = format!("Roost checks users, but these proxies do not: {addresses}");

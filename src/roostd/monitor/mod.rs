@@ -6,8 +6,10 @@
 //! - `events` reads the event journal; `tables` checks the state machine's consistency.
 //! - `metrics` and `health_gauges` serve Prometheus; `diagnostics` returns a member's metrics and log lines.
 //! - `calls` records RPC counts and latencies; `inventory` tracks collection sizes.
+//! - `demand` remembers which proxies check users.
 
 pub mod calls;
+pub mod demand;
 pub mod inventory;
 pub mod metrics;
 
@@ -65,7 +67,7 @@ use tokio::sync::Semaphore;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 
-use crate::gateway::dataplane::ProxyPool;
+use crate::monitor::demand::PasswordDemand;
 use crate::monitor::metrics::sampler::StatsSampler;
 use crate::settings::SettingsUpdater;
 
@@ -92,7 +94,7 @@ pub struct Monitor {
     policy: Arc<PolicyCache>,
     /// Milvus processes that call this node with the wrong root path or cluster name.
     strays: Arc<StrayCallers>,
-    proxy_pool: Arc<ProxyPool>,
+    demand: Arc<PasswordDemand>,
     /// Milvus' etcd.rootPath.
     root: String,
     /// Queries the status of the Raft members.
@@ -112,7 +114,7 @@ impl Monitor {
         admin: AdminService,
         settings: Arc<SettingsUpdater>,
         sampler: Arc<StatsSampler>,
-        proxy_pool: Arc<ProxyPool>,
+        demand: Arc<PasswordDemand>,
     ) -> Self {
         let config = services.config.get();
         Monitor {
@@ -132,7 +134,7 @@ impl Monitor {
             proxies: services.proxies.clone(),
             policy: services.policy.clone(),
             strays: services.strays.clone(),
-            proxy_pool,
+            demand,
             root: config.etcd.root_path.clone(),
             admin,
             settings,

@@ -157,9 +157,9 @@ fn build_coordinators(
     backups.set_node(host.clone(), datacoord.clone());
     let admin = AdminService::new(host, services.peers.clone());
     let stats = StatsSampler::new(services, datacoord.clone(), querycoord.clone());
-    let pool = proxies.data_plane.proxies().clone();
+    let demand = proxies.data_plane.proxies().demand().clone();
     let monitor =
-        Monitor::new(services, &rootcoord, backups.clone(), admin.clone(), settings.clone(), stats.clone(), pool);
+        Monitor::new(services, &rootcoord, backups.clone(), admin.clone(), settings.clone(), stats.clone(), demand);
     let gateway = Gateway::new(&rootcoord, streamingcoord.replication(), build_rate_limiter(services)?);
     let inventory = InventoryService::new(services.metastore.clone());
     let exporter = MetricsExporter::new(services, inventory.clone(), stats);

@@ -4,7 +4,6 @@
 //! A proxy registers only the address of its internal listener. Its client address is configured, or assumed to be the
 //! same host at the usual port. Either is tested before use, because a Roost node may listen there.
 
-mod demand;
 mod import_key;
 mod proxies;
 mod relay;

@@ -14,8 +14,8 @@ use roost_core::state::Event;
 use roost_core::tls::Connector;
 use tokio::sync::{Notify, watch};
 
-use super::demand::{Answer, PasswordDemand};
 use super::relay::{CONNECT_TIMEOUT, Client, grpc_client, probe};
+use crate::monitor::demand::{Answer, PasswordDemand};
 use std::time::{Duration, Instant};
 
 /// Probe interval for a healthy proxy.
@@ -164,7 +164,7 @@ impl ProxyPool {
         })
     }
 
-    pub fn demand(&self) -> &PasswordDemand {
+    pub fn demand(&self) -> &Arc<PasswordDemand> {
         &self.demand
     }
 

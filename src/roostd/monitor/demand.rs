@@ -16,7 +16,7 @@ struct Answers {
 }
 
 #[derive(Clone, Copy, PartialEq)]
-pub(super) enum Answer {
+pub enum Answer {
     Awaited,
     Missing,
     Open,
@@ -35,7 +35,7 @@ impl Answers {
 }
 
 impl PasswordDemand {
-    pub(super) fn list(&self, addresses: &[String]) {
+    pub fn list(&self, addresses: &[String]) {
         self.0.send_modify(|answers| {
             let known = answers.proxies.take().unwrap_or_default();
             let answer = |address: &String| (address.clone(), known.get(address).copied().unwrap_or(Answer::Awaited));
@@ -44,7 +44,7 @@ impl PasswordDemand {
     }
 
     /// A missing answer does not replace an earlier one.
-    pub(super) fn record(&self, address: &str, new: Answer) {
+    pub fn record(&self, address: &str, new: Answer) {
         self.0.send_modify(|answers| {
             let Some(answer) = answers.proxies.as_mut().and_then(|proxies| proxies.get_mut(address)) else { return };
             if new != Answer::Missing || *answer == Answer::Awaited {
