@@ -150,7 +150,8 @@ mod tests {
     use super::*;
 
     fn load(variables: &str) -> Result<Config, String> {
-        let pairs = variables.split(' ').chain(["CLUSTER_SECRET=0123456789abcdef"]).filter_map(|it| it.split_once('='));
+        let required = ["CLUSTER_SECRET=0123456789abcdef", "SECURITY_AUTHORIZATION_ENABLED=true", "TLS_MODE=off"];
+        let pairs = variables.split(' ').chain(required).filter_map(|it| it.split_once('='));
         let environment = pairs.map(|(key, value)| (format!("ROOST_{key}"), value.to_owned())).collect();
         Config::resolve(&RoostdArgs::default(), &environment).map_err(|error| error.to_string())
     }

@@ -58,18 +58,19 @@ fn unexpanded_values_are_kept_with_a_warning() {
         folder.path().join(name).display().to_string()
     };
     let (password, key) = (file("root", &format!("\"{SECRET}\"\n")), file("key", "# of June\r\nthe-key\r\n"));
-    let yaml = "node: { id: 2, data_dir: ~/roost }\ncluster:\n  secret: ${CLUSTER_SECRET}\netcd: { root_path: eu }\n";
+    let yaml =
+        "node: { id: 2, data_dir: ~/roost }\nobject_storage:\n  access_key_id: ${KEY_ID}\netcd: { root_path: eu }\n";
     let variables = [
         ("ROOST_LISTEN_CLIENT", "127.0.0.1:19540"),
         ("ROOST_SECURITY_DEFAULT_ROOT_PASSWORD_FILE", password.as_str()),
         ("ROOST_OBJECT_STORAGE_SECRET_ACCESS_KEY_FILE", key.as_str()),
     ];
     let resolved = resolve(yaml, &variables, &[]).unwrap();
-    assert_eq!(resolved.config.cluster_secret(), "${CLUSTER_SECRET}");
+    assert_eq!(resolved.config.object_storage.access_key_id.expose(), "${KEY_ID}");
     assert_eq!(resolved.config.object_storage.secret_access_key.expose(), "the-key");
     let said = warnings(&resolved);
     let expected = [
-        "cluster.secret: looks like a variable",
+        "object_storage.access_key_id: looks like a variable",
         "node.data_dir: begins with ~",
         "security.default_root_password: has quotes",
         "milvus.cluster_name: is not set, so it is `eu`",
