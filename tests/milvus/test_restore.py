@@ -186,6 +186,7 @@ def test_a_collection_that_was_dropped_after_the_backup(cluster: UnderRoost) -> 
     ctl(cluster, "backup", "now")
     table.insert(client, range(1000, 1010))
     client.drop_collection(NAME, **WAITING)
+    eventually("the drop is delivered", lambda: ctl(cluster, "broadcast", "list")["pending"] == 0)
     client.create_collection("later", schema=table.schema(), **WAITING)
 
     restore(cluster, "backup", "restore")
