@@ -14,7 +14,7 @@ pub fn removals_file(writer: &str, page: u64) -> String {
 
 impl BackupStore {
     /// Returns the removals that came after the backup, oldest first: those of its own cluster, and those of the
-    /// clusters that were restored to succeed it. A copy that ran beside its cluster is a rehearsal, and does not count.
+    /// clusters that were restored to succeed it. A copy that ran beside its cluster is a rehearsal, and is ignored.
     pub async fn removals_after(&self, backup: &Backup) -> Result<Vec<AccessRemoval>, String> {
         let stopped_ms = self.last_running_ms(backup).await?.unwrap_or(backup.ended_ms);
         let mut own: Vec<AccessRemoval> = Vec::new();

@@ -29,14 +29,12 @@ const ETCD_PORT_SLOT: u64 = 8;
 impl World<'_> {
     pub async fn back_up(&mut self) -> Result<TrackedBackup> {
         let output = self.site.command("backup now").await?;
-        let name = output["name"].as_str().with_context(|| format!("no name in {output}"))?.to_owned();
-        let (keys, has_older_version) = (self.model.keys.clone(), self.has_older_version());
         let backup = TrackedBackup {
-            name,
-            keys,
+            name: output["name"].as_str().with_context(|| format!("no name in {output}"))?.to_owned(),
+            keys: self.model.keys.clone(),
             later_imports: BTreeSet::new(),
             dropped_rows: None,
-            has_older_version,
+            has_older_version: self.has_older_version(),
             is_admin_removed_since: false,
         };
         Ok(self.backup.insert(backup).clone())

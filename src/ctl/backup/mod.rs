@@ -1,23 +1,24 @@
 //! `roostctl backup now|list|verify|restore|skip-wal|take-over|remove`. Given a node's configuration, `list`, `verify`
 //! and `restore` read `backup.url` directly and need no running cluster.
 
+mod report;
+
 use std::hash::{BuildHasher, RandomState};
 use std::path::Path;
 
 use clap::Subcommand;
-use serde::Serialize;
 use tokio::time::{Instant, sleep};
 use tonic::{Request, Response, Status};
 
+use self::report::{BackupList, BackupView, RestoreReport};
 use super::Context;
 use super::confirm::confirm;
-use super::data::format_time;
 use super::exit::{CtlError, one_line};
 use super::limits;
 use super::node_config::ConfigFiles;
-use super::output::{DoneReport, Report, format_pairs, table, warn};
+use super::output::{DoneReport, warn};
 use super::session::AuthChannel;
-use super::snapshot::restore::{NodeArgs, RestoredNode};
+use super::snapshot::restore::NodeArgs;
 use roost_core::client::data::{SkipWalRequest, TakeOverWalRequest};
 use roost_core::config::Config;
 use roost_core::pb::backup::backups_client::BackupsClient;
@@ -44,7 +45,8 @@ print different cluster ids and refuse each other. Old data is kept in DIR/repla
 If the newest backup is incomplete, or the object store lacks files of it, it is restored only if you name it.
 Users, roles, grants, passwords and operators that were removed after the backup stay removed.
 Collections and partitions that were created or undropped after the backup are lost, with their rows.
-JSON: {\"name\", \"removals\", \"data_dir\", \"node_id\", \"cluster_id\", \"index\", \"replaced\": the old data or null}";
+JSON: {\"name\", \"removals\", \"data_dir\", \"node_id\", \"cluster_id\", \"index\",
+      \"replaced\": the old data or null}";
 const SKIP_JSON: &str = "\
 A restored cluster that cannot replay the WAL assigns no channel, and `roostctl problems` says why. After this command,
 the inserts and deletes after the backup are lost, and those that an incomplete backup has not flushed.
@@ -324,91 +326,4 @@ async fn take_over(ctx: &Context) -> Result<(), CtlError> {
 fn create_scratch_dir(data_dir: &Path) -> Result<ScratchDir, CtlError> {
     std::fs::create_dir_all(data_dir).map_err(|error| CtlError::io(data_dir.display(), &error))?;
     ScratchDir::new(data_dir.join(SCRATCH_DIR), None).map_err(to_error)
-}
-
-#[derive(Debug, Serialize)]
-struct BackupView {
-    name: String,
-    time_ms: u64,
-    bytes: u64,
-    index: u64,
-    cluster_id: String,
-    node_id: u64,
-    missing: bool,
-    fault: Option<String>,
-    unflushed: Option<String>,
-}
-
-impl From<Backup> for BackupView {
-    fn from(Backup { name, begun_ms, bytes, index, cluster_id, node_id, fault, unflushed, .. }: Backup) -> Self {
-        BackupView {
-            name,
-            time_ms: begun_ms,
-            bytes,
-            index,
-            cluster_id,
-            node_id,
-            missing: false,
-            fault: super::data::non_empty(fault),
-            unflushed: super::data::non_empty(unflushed),
-        }
-    }
-}
-
-impl Report for BackupView {
-    fn table(&self) -> String {
-        let BackupView { name, bytes, index, unflushed, .. } = self;
-        let flaw =
-            unflushed.as_ref().map(|reason| format!("\nit is incomplete: {}", one_line(reason))).unwrap_or_default();
-        format!("backup {name} is written and verified: {bytes} bytes, up to entry {index}{flaw}")
-    }
-}
-
-#[derive(Debug, Serialize)]
-struct BackupList {
-    backups: Vec<BackupView>,
-}
-
-impl Report for BackupList {
-    fn table(&self) -> String {
-        let row = |view: &BackupView| {
-            let state = match &view.fault {
-                _ if view.missing => "missing".to_owned(),
-                Some(fault) => format!("failed its verification: {}", one_line(fault)),
-                None if view.unflushed.is_some() => "incomplete".to_owned(),
-                None => "kept".to_owned(),
-            };
-            vec![view.name.clone(), format_time(view.time_ms), view.bytes.to_string(), view.node_id.to_string(), state]
-        };
-        table(&["NAME", "TIME", "BYTES", "NODE", "STATE"], self.backups.iter().map(row))
-    }
-}
-
-impl Report for Verification {
-    fn table(&self) -> String {
-        let mut pairs = vec![
-            ("backup", format!("{} restores", self.name)),
-            ("collections", self.collections.to_string()),
-            ("segments", self.segments.to_string()),
-            ("files", format!("{}, of which {} are missing", self.files, self.missing_files)),
-        ];
-        pairs.extend(self.examples.iter().map(|file| ("missing", one_line(file))));
-        format_pairs(&pairs)
-    }
-}
-
-#[derive(Debug, Serialize)]
-struct RestoreReport {
-    name: String,
-    /// The number of later removals of access that were applied.
-    removals: usize,
-    #[serde(flatten)]
-    node: RestoredNode,
-}
-
-impl Report for RestoreReport {
-    fn table(&self) -> String {
-        let RestoreReport { name, removals, node } = self;
-        format!("backup {name} is restored, with {removals} later removals of access\n{}", node.table())
-    }
 }
