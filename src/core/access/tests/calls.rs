@@ -347,7 +347,9 @@ async fn groups_are_expanded_for_proxies() {
         let of_role = policy.iter().map(read).filter(|line| line["V0"] == "r");
         let line =
             |line: serde_json::Value| format!("{} {}", line["V1"].as_str().unwrap(), line["V2"].as_str().unwrap());
-        of_role.map(line).collect::<Vec<_>>()
+        let mut lines = Vec::from_iter(of_role.map(line));
+        lines.sort();
+        lines
     };
     fixture.grant("r", "g", "default.books").await;
     let members = [

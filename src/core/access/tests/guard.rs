@@ -354,7 +354,7 @@ async fn conditions_are_evaluated() {
 }
 
 #[tokio::test]
-async fn a_changed_group_recompiles_only_its_users() {
+async fn a_changed_group_applies_without_reading_users_again() {
     let fixture = fixture(auth_enabled()).await;
     for (user, role) in [("alice", "writer"), ("bob", "reader")] {
         fixture.create_user(user).await;
@@ -380,7 +380,7 @@ async fn a_changed_group_recompiles_only_its_users() {
     assert!(!fixture.is_allowed("alice", "Insert", insert("books")).await);
     let after = fixture.policy_cache.current().unwrap();
     let same = |user: &str| Arc::ptr_eq(before.user(user).unwrap(), after.user(user).unwrap());
-    assert!(!same("alice") && same("bob"), "unaffected users are not read again");
+    assert!(same("alice") && same("bob"));
 }
 
 /// If the role has more users than one Raft entry may update, the events do not list them individually.
