@@ -10,9 +10,9 @@ use roost_core::objects::StorageClient;
 use roost_core::pb::common;
 use roost_core::pb::data::{GcCommand, GcConfirmRequest, GcConfirmResponse, GcControlRequest};
 use roost_core::rpc::handler::CallContext;
-use roost_core::state::{Command, GarbageCommand, GarbageReply, Reply};
+use roost_core::state::{Command, GarbageCommand, GarbageReply, Reply, quarantine};
 
-use super::marker::Markers;
+use super::marker::{MarkerHeartbeat, Markers};
 use crate::DataCoord;
 
 const STEP_POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -66,14 +66,16 @@ impl DataCoord {
     /// garbage.
     pub(crate) async fn gc_release(&self, call: &Call, adopt: bool) -> Result<(), CallError> {
         let done = reply!(Reply::Garbage(GarbageReply::Done) => ());
+        let is_quarantined;
         let may_succeed = {
             let view = self.metastore.view(call).await?;
+            is_quarantined = quarantine::duration(view.as_ref())?.is_some() && quarantine::is_restoring(view.as_ref())?;
             let garbage = view.garbage();
             let status = garbage.status()?;
             (status.reviewed || (adopt && status.held.is_empty())) && garbage.release_blocker()?.is_none()
         };
         // Keep other clusters' marker files if the release is going to be rejected.
-        if may_succeed && let Err(reason) = self.delete_stale_markers().await {
+        if may_succeed && let Err(reason) = self.delete_stale_markers(is_quarantined).await {
             return self.metastore.reject(call, Rejection::invalid(reason), done).await;
         }
         let command = if adopt { GarbageCommand::Adopt } else { GarbageCommand::Release };
@@ -81,11 +83,21 @@ impl DataCoord {
     }
 
     /// Deletes the marker (heartbeat) files that other clusters left in the object store. Fails if any is still fresh.
-    async fn delete_stale_markers(&self) -> Result<(), String> {
+    /// A quarantine ends by what they say, so it keeps them too.
+    async fn delete_stale_markers(&self, is_quarantined: bool) -> Result<(), String> {
         self.probe.check_no_clone()?;
         let store = StorageClient::connect(&self.storage).await?;
         let markers = Markers::new(&store, self.metastore.raft().as_ref(), &self.config.get().object_storage);
-        markers.map_err(|error| error.to_string())?.delete_foreign().await
+        let markers = markers.map_err(|error| error.to_string())?;
+        if !is_quarantined {
+            return markers.delete_foreign().await;
+        }
+        let foreign = markers.read_foreign().await?;
+        foreign.iter().try_for_each(|(name, marker)| MarkerHeartbeat::check_stale(name, marker.remaining()))?;
+        if foreign.is_empty() {
+            return Ok(());
+        }
+        Err("the restored cluster assigns no channel yet: wait for that, or see `roostctl problems`".to_owned())
     }
 
     /// Waits for the running GC step, which may have started before a pause or hold, to finish deleting its files.

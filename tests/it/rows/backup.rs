@@ -219,7 +219,8 @@ async fn a_restore_undoes_the_drop_of_a_partition_and_a_new_field() {
     env.power_all(Power::Running).await;
     env.wait_until_reopened().await;
     let schema = env.client().describe(NAME).await.unwrap().schema.unwrap();
-    assert!(schema.version == 2 && schema.fields.iter().all(|field| field.name != "undone"), "{schema:?}");
+    assert!(schema.fields.iter().all(|field| field.name != "undone"), "{schema:?}");
+    assert_eq!(env.ctl(&format!("collection describe {NAME}")).await["schema_version"], 2);
     env.load().await;
     assert_eq!(env.check_rows("restored").await.len(), 120);
     env.ctl(&format!("collection alter {NAME} --set a=b")).await;
