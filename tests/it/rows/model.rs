@@ -301,14 +301,12 @@ impl Model {
             call!(self.env, operator.abort_import_job(AbortImportJobRequest { id }));
         }
         let (state, ended) = self.wait_for_import(id, &["scanning", "writing", "building"]).await;
-        if state != "completed" {
+        if state == "failed" {
             self.env.unknown.clear();
             return false;
         }
-        eventually("the imported rows are found", TIMEOUT, async || {
-            self.env.check_rows("after an import").await.is_superset(&self.env.unknown).then_some(())
-        })
-        .await;
+        assert_eq!(self.wait_for_import(id, &["loading"]).await.0, "completed");
+        assert!(self.env.check_rows("after an import").await.is_superset(&self.env.unknown));
         if step == Step::CalmImport {
             self.delays.push(ended.elapsed());
         }
@@ -347,14 +345,15 @@ impl Model {
     }
 
     /// Waits until an import is in none of these states. Returns its state, and the last time at which it was known to
-    /// be in one of them. No search may find a row of an import that has not completed.
+    /// be in one of them. No search may find a row of an import that may still fail.
     async fn wait_for_import(&mut self, id: i64, states: &[&str]) -> (String, Instant) {
         let mut last_seen = Instant::now();
         eventually("the import advances", TIMEOUT, async || {
             let found = self.env.check_rows("during an import").await;
             let sent_at = Instant::now();
             let job = call!(self.env, operator.describe_import_job(DescribeImportJobRequest { id })).job.unwrap();
-            assert!(job.state == "completed" || found.is_disjoint(&self.env.unknown), "rows are found of {job:?}");
+            let is_visible = matches!(job.state.as_str(), "loading" | "completed");
+            assert!(is_visible || found.is_disjoint(&self.env.unknown), "rows are found of {job:?}");
             if states.contains(&job.state.as_str()) {
                 last_seen = sent_at;
                 return None;
