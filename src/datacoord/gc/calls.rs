@@ -12,7 +12,7 @@ use roost_core::pb::data::{GcCommand, GcConfirmRequest, GcConfirmResponse, GcCon
 use roost_core::rpc::handler::CallContext;
 use roost_core::state::{Command, GarbageCommand, GarbageReply, Reply, quarantine};
 
-use super::marker::{MarkerHeartbeat, Markers};
+use super::marker::{ForeignMarkers, Markers};
 use crate::DataCoord;
 
 const STEP_POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -88,16 +88,14 @@ impl DataCoord {
         self.probe.check_no_clone()?;
         let store = StorageClient::connect(&self.storage).await?;
         let markers = Markers::new(&store, self.metastore.raft().as_ref(), &self.config.get().object_storage);
-        let markers = markers.map_err(|error| error.to_string())?;
-        if !is_quarantined {
-            return markers.delete_foreign().await;
-        }
-        let foreign = markers.read_foreign().await?;
-        foreign.iter().try_for_each(|(name, marker)| MarkerHeartbeat::check_stale(name, marker.remaining()))?;
-        if foreign.is_empty() {
-            return Ok(());
-        }
-        Err("the restored cluster assigns no channel yet: wait for that, or see `roostctl problems`".to_owned())
+        let check = |foreign: &ForeignMarkers| -> Result<(), String> {
+            self.quarantine.watch.lock().check_all_stale(foreign)?;
+            if is_quarantined && !foreign.is_empty() {
+                return Err("the restored cluster assigns no channel yet: see `roostctl problems`".to_owned());
+            }
+            Ok(())
+        };
+        markers.map_err(|error| error.to_string())?.delete_foreign(check).await
     }
 
     /// Waits for the running GC step, which may have started before a pause or hold, to finish deleting its files.

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use futures::TryStreamExt;
 use object_store::ObjectMeta;
@@ -65,11 +65,11 @@ impl MarkerHeartbeat {
     }
 
     /// Returns how long the marker stays fresh by this node's clock.
-    pub(crate) fn remaining(&self) -> Duration {
+    fn remaining(&self) -> Duration {
         Duration::from_millis(self.fresh_until_ms.saturating_sub(now_ms()))
     }
 
-    pub(crate) fn ttl_ms(&self) -> u64 {
+    fn ttl_ms(&self) -> u64 {
         self.fresh_until_ms.saturating_sub(self.written_ms)
     }
 
@@ -82,15 +82,40 @@ impl MarkerHeartbeat {
             self.fresh_until_ms
         }
     }
+}
 
-    pub(crate) fn check_stale(name: &str, remaining: Duration) -> Result<(), String> {
-        if remaining.is_zero() {
-            return Ok(());
+/// The markers of other clusters, by name.
+pub(crate) type ForeignMarkers = BTreeMap<String, MarkerHeartbeat>;
+
+/// Tells whether markers are still renewed, also if their clock is ahead of this node's.
+#[derive(Default)]
+pub(crate) struct MarkerWatch {
+    /// The time in each marker, and when this node first read it.
+    seen: BTreeMap<String, (u64, Instant)>,
+}
+
+impl MarkerWatch {
+    /// Fails while the writer of a marker may still run.
+    pub(crate) fn check_all_stale(&mut self, markers: &ForeignMarkers) -> Result<(), String> {
+        let mut remaining = Vec::new();
+        for (name, marker) in markers {
+            let known = self.seen.get(name).filter(|(written_ms, _)| *written_ms == marker.written_ms);
+            let since = known.map_or_else(Instant::now, |(_, since)| *since);
+            self.seen.insert(name.clone(), (marker.written_ms, since));
+            let unrenewed = Duration::from_millis(marker.ttl_ms()).saturating_sub(since.elapsed());
+            remaining.push((name, marker.remaining().min(unrenewed)));
         }
-        let remaining_s = remaining.as_millis().div_ceil(1000);
-        let advice = format!("stop it or give it another root path. Its marker is fresh for {remaining_s} s more");
-        Err(format!("another cluster still uses the same root path (see {name}): {advice}"))
+        remaining.into_iter().try_for_each(|(name, remaining)| check_stale(name, remaining))
     }
+}
+
+fn check_stale(name: &str, remaining: Duration) -> Result<(), String> {
+    if remaining.is_zero() {
+        return Ok(());
+    }
+    let remaining_s = remaining.as_millis().div_ceil(1000);
+    let advice = format!("stop it or give it another root path. Its marker is fresh for {remaining_s} s more");
+    Err(format!("another cluster still uses the same root path (see {name}): {advice}"))
 }
 
 /// Returns how long a marker stays fresh after it is written.
@@ -159,21 +184,25 @@ impl<'s> Markers<'s> {
     }
 
     /// Returns the markers of other clusters by name.
-    pub(crate) async fn read_foreign(&self) -> Result<BTreeMap<String, MarkerHeartbeat>, String> {
+    pub(crate) async fn read_foreign(&self) -> Result<ForeignMarkers, String> {
+        self.read_all(&self.list_foreign().await?).await
+    }
+
+    async fn read_all(&self, files: &[(String, ObjectMeta)]) -> Result<ForeignMarkers, String> {
         let mut markers = BTreeMap::new();
-        for (name, file) in self.list_foreign().await? {
-            let heartbeat = self.read(&name, &file).await?;
-            markers.insert(name, heartbeat);
+        for (name, file) in files {
+            markers.insert(name.clone(), self.read(name, file).await?);
         }
         Ok(markers)
     }
 
-    /// Deletes the markers of other clusters. Fails, and deletes none, if one of them is fresh.
-    pub(super) async fn delete_foreign(&self) -> Result<(), String> {
+    /// Deletes the markers of other clusters, unless `check` refuses them.
+    pub(super) async fn delete_foreign(
+        &self,
+        check: impl FnOnce(&ForeignMarkers) -> Result<(), String>,
+    ) -> Result<(), String> {
         let foreign = self.list_foreign().await?;
-        for (name, file) in &foreign {
-            MarkerHeartbeat::check_stale(name, self.read(name, file).await?.remaining())?;
-        }
+        check(&self.read_all(&foreign).await?)?;
         let paths: Vec<_> = foreign.into_iter().map(|(_, file)| file.location).collect();
         match self.store.delete(&paths).await.pop() {
             Some((path, reason)) => Err(format!("cannot delete {path}: {reason}")),

@@ -52,7 +52,7 @@ use crate::context::TermContext;
 
 pub use clone_detector::CloneDetector;
 pub use marker::MarkerHeartbeat;
-pub(crate) use marker::Markers;
+pub(crate) use marker::{ForeignMarkers, MarkerWatch, Markers};
 pub(crate) use matcher::SCAN_PREFIXES;
 pub use matcher::is_orphan;
 pub(crate) use migrated::MigratedFilesCheck;

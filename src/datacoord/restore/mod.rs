@@ -1,7 +1,7 @@
 //! Reconciles the metadata with Milvus' WALs, which may be ahead of it after a restore, a recovery or a migration (an
 //! import or an undone export). Until then the cluster is in quarantine: it assigns no pchannel to streaming nodes.
 //!
-//! - `woodpecker`: reconciles Woodpecker's metadata with its files; `old_cluster`: its markers and timestamps;
+//! - `woodpecker`: reconciles Woodpecker's metadata with its files; `old_cluster`: continues its timestamps;
 //! - `replayed_drops`: drops made after the backup; `reopen`: undoes them in the WALs;
 //! - this file: the leader task that ends the quarantine (`roost_core::state::quarantine`). It never skips part of a
 //!   WAL unless an operator accepts the loss.
@@ -34,12 +34,12 @@ use roost_core::state::limits::MAX_PCHANNEL_BATCH;
 use roost_core::state::undrop::UndropView;
 use roost_core::state::{Command, LOGICAL_BITS, PChannelCommand, Reply, quarantine};
 
-use self::old_cluster::{ForeignMarkers, MarkerWatch, skip_timestamps};
+use self::old_cluster::skip_timestamps;
 pub use self::reopen::ClosedCollection;
 pub(crate) use self::reopen::ReopenTask;
 use self::woodpecker::{StoredSegments, Wal, WalLoss};
 use crate::DataCoord;
-use crate::gc::{MarkerHeartbeat, Markers, has_store};
+use crate::gc::{ForeignMarkers, MarkerHeartbeat, MarkerWatch, Markers, has_store};
 
 /// etcd's limit on the operations of a transaction is 128.
 const PUTS_PER_TXN: usize = 100;
@@ -50,7 +50,8 @@ const LOSS_RETRY_DELAY: Duration = Duration::from_secs(2);
 pub(crate) struct QuarantineTask {
     storage: Arc<ObjectStoreConfig>,
     oracle: Arc<TsoAllocator>,
-    watch: Mutex<MarkerWatch>,
+    /// Shared with the release of garbage collection, which need not wait a second time.
+    pub(crate) watch: Mutex<MarkerWatch>,
     /// The Raft term in which an operator has stated that no other cluster uses the WALs.
     taken_over_term: Mutex<Option<u64>>,
     /// The Raft term in which the wait completed. A new leader cannot know how long its predecessor waited.

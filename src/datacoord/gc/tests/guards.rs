@@ -8,7 +8,7 @@ use roost_core::state::garbage::{HOLD_RESTORED, ScanFindings, hold_after_restore
 use roost_core::state::tables::ID_COUNTER;
 
 use super::*;
-use crate::gc::marker::{Markers, now_ms};
+use crate::gc::marker::{MarkerWatch, Markers, now_ms};
 use crate::gc::missing::ExpectedFiles;
 
 impl Fixture {
@@ -43,7 +43,9 @@ impl Fixture {
     }
 
     async fn delete_stale_markers(&self) -> Result<(), String> {
-        Markers::new(&self.store(), self.raft.as_ref(), &self.settings).unwrap().delete_foreign().await
+        let store = self.store();
+        let markers = Markers::new(&store, self.raft.as_ref(), &self.settings).unwrap();
+        markers.delete_foreign(|foreign| MarkerWatch::default().check_all_stale(foreign)).await
     }
 
     pub(super) async fn remove(&self, name: &str) {

@@ -49,7 +49,7 @@ async fn markers_are_renewed_found_and_dismissed_in_every_store() {
         assert_eq!(markers.renew(Default::default()).await, Ok(()), "{habit:?}");
         bucket.add(["roost_clusters/other"]);
         assert!(markers.hold_reason().await.unwrap().unwrap().contains("roost_clusters/other"), "{habit:?}");
-        assert_eq!(markers.delete_foreign().await, Ok(()), "{habit:?}");
+        assert_eq!(markers.delete_foreign(|_| Ok(())).await, Ok(()), "{habit:?}");
         assert_eq!(markers.hold_reason().await, Ok(None), "{habit:?}");
         assert!(MarkerHeartbeat::decode(&markers.read_own().await.unwrap()).is_some(), "{habit:?}");
     })
