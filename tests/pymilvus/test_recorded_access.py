@@ -17,7 +17,7 @@ WITHOUT_A_GRANT_ON_BOOKS = ("nothing", "other_collection", "database", "other_da
 # Milvus demands no privilege for these, and grants that of the next ones to `public` on all collections.
 OPEN_IN_MILVUS = {
     *("HasCollection", "GetPartitionStatistics", "GetPersistentSegmentInfo", "GetQuerySegmentInfo", "GetReplicas"),
-    *("GetCompactionStateWithPlans", "ListImportTasks", "RunAnalyzer", "GetFlushAllState", "GetMetrics"),
+    *("ListImportTasks", "RunAnalyzer", "GetFlushAllState", "GetMetrics"),
 }
 PUBLIC_IN_MILVUS = {"DescribeIndex", "GetIndexStatistics", "GetIndexState", "GetIndexBuildProgress", "ListAliases"}
 ON_ANOTHER_COLLECTION = ("other_collection", "may_DescribeAlias", "may_DropAlias")
