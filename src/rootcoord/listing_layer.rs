@@ -43,13 +43,10 @@ pub(crate) struct PolicyLayer(pub Arc<RbacManager>);
 
 impl Middleware for PolicyLayer {
     fn handle(&self, server: &impl HttpService, request: Request<Body>) -> Dispatch {
-        serve_encoded(
-            "ListPolicy",
-            server,
-            request,
-            &self.0,
-            |accounts, ctx: CallContext<ListPolicyRequest>| async move { accounts.encoded_policy(&ctx.call).await.ok() },
-        )
+        let reply = |accounts: Arc<RbacManager>, ctx: CallContext<ListPolicyRequest>| async move {
+            accounts.encoded_policy(&ctx.call).await.ok()
+        };
+        serve_encoded("ListPolicy", server, request, &self.0, reply)
     }
 }
 

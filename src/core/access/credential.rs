@@ -49,9 +49,11 @@ impl Credential {
         Credential::from_token(decode_basic_auth(value)?).ok()
     }
 
-    /// Whether the REST header holds an API key, which only a proxy plug-in can verify.
+    /// Whether the REST header holds an API key, which only a proxy plug-in can verify. `Basic` never does: a proxy
+    /// decodes spellings of a password that Roost does not.
     pub fn is_api_key(headers: &HeaderMap) -> bool {
-        headers.get(AUTHORIZATION).is_some_and(|value| !value.is_empty() && !value.as_bytes().contains(&b':'))
+        let value = headers.get(AUTHORIZATION).map(|value| value.as_bytes()).unwrap_or_default();
+        !value.is_empty() && !value.contains(&b':') && strip_basic_prefix(value).is_none()
     }
 
     fn from_token(token: Vec<u8>) -> Result<Self, Status> {
@@ -66,10 +68,13 @@ impl Credential {
     }
 }
 
+fn strip_basic_prefix(value: &[u8]) -> Option<&[u8]> {
+    let (scheme, encoded) = value.split_at_checked(BASIC_PREFIX.len())?;
+    scheme.eq_ignore_ascii_case(BASIC_PREFIX).then_some(encoded)
+}
+
 fn decode_basic_auth(value: &[u8]) -> Option<Vec<u8>> {
-    let (_, encoded) =
-        value.split_at_checked(BASIC_PREFIX.len()).filter(|(scheme, _)| scheme.eq_ignore_ascii_case(BASIC_PREFIX))?;
-    decode_base64(std::str::from_utf8(encoded).ok()?)
+    decode_base64(std::str::from_utf8(strip_basic_prefix(value)?).ok()?)
 }
 
 fn malformed_token() -> Status {
@@ -182,6 +187,8 @@ mod tests {
         let key = headers("Bearer some-key");
         assert!(Credential::from_rest_headers(&key).is_none() && Credential::is_api_key(&key));
         assert!(!Credential::is_api_key(&HeaderMap::new()));
+        // Go ignores the trailing bits, and reads `alice:pw`.
+        assert!(!Credential::is_api_key(&headers("bASIC YWxpY2U6cHd=")));
     }
 
     #[test]

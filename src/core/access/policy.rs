@@ -282,7 +282,7 @@ pub(super) fn is_public_default(key: &GrantKey) -> bool {
     public_grants().iter().any(|default| default.key == *key)
 }
 
-/// Whether the grant applies to its whole database, whatever object it names. Milvus checks only the database for these.
+/// Whether the grant applies to its whole database, whatever object it names, as it does in Milvus.
 pub(super) fn ignores_object(key: &GrantKey) -> bool {
     matches!(key.privilege.as_str(), "PrivilegeAll" | "PrivilegeGroupAdmin")
 }

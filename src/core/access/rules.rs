@@ -165,6 +165,15 @@ impl AccessRule {
             subject_field: SUBJECT_FIELDS.iter().find_map(|name| text(name)),
         }
     }
+
+    /// Returns this rule for a change: where any grant on a collection was enough, one of these privileges is needed.
+    pub fn demanding(&self, privileges: &'static [&'static str]) -> AccessRule {
+        let mut rule = self.clone();
+        if let Requirement::Collection(requirement) = &mut rule.required {
+            requirement.need = CollectionNeed { any_grant: false, privileges, ..requirement.need };
+        }
+        rule
+    }
 }
 
 impl Requirement {

@@ -310,13 +310,7 @@ impl ProxyConnection {
         let mut rest = items.as_slice();
         while !rest.is_empty() {
             let (batch, remaining) = rest.split_at(rest.len().min(limits::PROXY_CONCURRENCY));
-            let outcomes = join_all(batch.iter().map(|item| async move {
-                match item {
-                    Invalidation::Policy => self.update_policy(client, leader, ctx).await,
-                    _ => send(client.clone(), item, timestamp).await,
-                }
-            }))
-            .await;
+            let outcomes = join_all(batch.iter().map(|item| self.send_one(client, leader, ctx, item, timestamp))).await;
             let mut unreachable = None;
             for (item, outcome) in batch.iter().zip(outcomes) {
                 match outcome {
@@ -338,7 +332,17 @@ impl ProxyConnection {
         result
     }
 
-    async fn update_policy(&self, client: &Client, leader: &Leader, ctx: &Arc<ProxyContext>) -> Result<(), ProxyError> {
+    async fn send_one(
+        &self,
+        client: &Client,
+        leader: &Leader,
+        ctx: &Arc<ProxyContext>,
+        item: &Invalidation,
+        timestamp: u64,
+    ) -> Result<(), ProxyError> {
+        if *item != Invalidation::Policy {
+            return send(client.clone(), item, timestamp).await;
+        }
         // After a failure, the proxy's state is unknown.
         let known = self.state.lock().policy_version.take();
         let version = policy::update(client, leader, ctx, known).await?;

@@ -21,9 +21,10 @@ async fn with_tenants() -> (Fixture, i64) {
 #[tokio::test]
 async fn a_call_that_names_a_collection_needs_a_grant_on_it() {
     let (fixture, salaries) = with_tenants().await;
+    let cases = [("", "mine", true), ("sales", "salaries", false), ("sales", "mine", false)];
     macro_rules! check {
         ($($method:literal $request:ty;)*) => { $(
-            for (database, name, expected) in [("", "mine", true), ("sales", "salaries", false), ("sales", "mine", false)] {
+            for (database, name, expected) in cases {
                 let mut request = <$request>::default();
                 request.db_name = database.into();
                 request.collection_name = name.into();

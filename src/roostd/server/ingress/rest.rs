@@ -18,7 +18,7 @@ use tonic::{Code, Status};
 use super::audit;
 use super::dispatch::{Ingress, empty_response};
 use super::proxied::{REPLAY_BYTES_MAX, read_with_timeout};
-use super::rest_checks::{CheckedRoute, RestCheck};
+use super::rest_checks::{CheckedRoute, RestCheck, V1_DESCRIBE};
 use crate::budget::body::{BodyError, over_budget, read_body, read_prefix};
 use crate::budget::{CallerGroup, MemoryAccount};
 use crate::gateway::dataplane::{DataPlane, ForwardedRequest, NO_PROXY, ProxyProtocol};
@@ -104,6 +104,11 @@ async fn authorize(
     // A proxy decodes a path before it looks for the route. No route needs that.
     if request.uri().path().contains('%') {
         return Err(empty_response(StatusCode::NOT_FOUND));
+    }
+    if request.uri().path() == V1_DESCRIBE {
+        let uri = request.uri().clone();
+        let check = RestCheck { guard, rules: &ingress.rules, caller, call };
+        check.authorize_v1_describe(&uri).await.map_err(|status| deny(ingress, call, uri.path(), &status))?;
     }
     let Some(route) = CheckedRoute::of(request.uri().path()).filter(|_| request.method() == Method::POST) else {
         return Ok(request);

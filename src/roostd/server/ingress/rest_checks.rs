@@ -4,8 +4,9 @@
 
 use std::collections::BTreeSet;
 
+use axum::extract::Query;
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, header};
+use http::{HeaderMap, HeaderValue, Uri, header};
 use prost::Message;
 use roost_core::access::binlog_import::ImportSource;
 use roost_core::access::guard::{Caller, no_rule};
@@ -19,6 +20,8 @@ use serde_json::{Map, Value};
 use tonic::Status;
 
 const PATH_PREFIX: &str = "/v2/vectordb/";
+/// The only route of REST v1 that shows a collection without a privilege. Its parameters are in the URL.
+pub(super) const V1_DESCRIBE: &str = "/v1/vector/collections/describe";
 const SERVICE: &str = "/milvus.proto.milvus.MilvusService";
 /// Names the database if the body does not.
 const DATABASE_HEADER: &str = "db-name";
@@ -32,7 +35,10 @@ pub(super) enum CheckedRoute {
     Statistics,
     Analyzer,
     NewImport,
+    Imports,
     ImportJob,
+    /// The proxy checks the job's collection in whichever database the caller names.
+    ImportJobChange,
     CompactionJob,
     RestoreJob,
     /// The proxy answers for any segment or collection.
@@ -58,7 +64,8 @@ impl CheckedRoute {
             "common/run_analyzer" => Self::Analyzer,
             "jobs/import/create" => Self::NewImport,
             "jobs/import/describe" | "jobs/import/get_progress" => Self::ImportJob,
-            "jobs/import/commit" | "jobs/import/abort" => Self::ImportJob,
+            "jobs/import/commit" | "jobs/import/abort" => Self::ImportJobChange,
+            "jobs/import/list" => Self::Imports,
             "collections/get_compaction_state" => Self::CompactionJob,
             "jobs/snapshot/describe" => Self::RestoreJob,
             "segments/describe" | "quotacenter/describe" => Self::Cluster,
@@ -84,7 +91,10 @@ impl CheckedRoute {
             Self::Statistics => ("GetPartitionStatistics", naming!(milvus::GetPartitionStatisticsRequest)),
             Self::Analyzer => ("RunAnalyzer", naming!(milvus::RunAnalyzerRequest)),
             Self::NewImport => ("Import", naming!(milvus::ImportRequest)),
-            Self::ImportJob => ("GetImportState", milvus::GetImportStateRequest { task: body.job()? }.encode_to_vec()),
+            Self::Imports => ("ListImportTasks", naming!(milvus::ListImportTasksRequest)),
+            Self::ImportJob | Self::ImportJobChange => {
+                ("GetImportState", milvus::GetImportStateRequest { task: body.job()? }.encode_to_vec())
+            }
             Self::CompactionJob => {
                 ("GetCompactionState", milvus::GetCompactionStateRequest { compaction_id: body.job()? }.encode_to_vec())
             }
@@ -112,18 +122,33 @@ impl RestCheck<'_> {
             headers.insert(DATABASE_HEADER, in_body.parse().map_err(invalid)?);
         }
         let database = headers.get(DATABASE_HEADER).map_or(Ok(""), HeaderValue::to_str).map_err(invalid)?.to_owned();
-        let (method, message) = route.as_grpc(&body, database)?;
-        let rule = self.rules.get(&format!("{SERVICE}/{method}")).ok_or_else(no_rule)?;
-        // A proxy ignores gRPC's header for the database here.
-        let no_headers = HeaderMap::new();
-        let access = AccessRequest::new(rule, &message, &no_headers).map_err(invalid)?;
-        self.guard.authorize(self.caller, self.call, access).await?;
+        self.authorize_as_grpc(route, &body, database).await?;
         if route == CheckedRoute::NewImport {
             self.authorize_import(&mut body).await?;
         }
         let body = Value::Object(body.0).to_string();
         headers.insert(header::CONTENT_LENGTH, body.len().into());
         Ok(body.into())
+    }
+
+    /// Authorizes a request for [`V1_DESCRIBE`].
+    pub(super) async fn authorize_v1_describe(&self, uri: &Uri) -> Result<(), Status> {
+        let Query(pairs) = Query::<Vec<(String, String)>>::try_from_uri(uri).map_err(invalid)?;
+        // As in a proxy, the first of repeated parameters counts.
+        let first = |name: &str| pairs.iter().find(|(key, _)| key == name).map(|(_, value)| value.clone());
+        let name = Value::from(first("collectionName").unwrap_or_default());
+        let body = RestBody(Map::from_iter([("collectionName".to_owned(), name)]));
+        self.authorize_as_grpc(CheckedRoute::Description, &body, first("dbName").unwrap_or_default()).await
+    }
+
+    async fn authorize_as_grpc(&self, route: CheckedRoute, body: &RestBody, database: String) -> Result<(), Status> {
+        let (method, message) = route.as_grpc(body, database)?;
+        let rule = self.rules.get(&format!("{SERVICE}/{method}")).ok_or_else(no_rule)?;
+        let stricter = (route == CheckedRoute::ImportJobChange).then(|| rule.demanding(&["Import"]));
+        // A proxy ignores gRPC's header for the database here.
+        let no_headers = HeaderMap::new();
+        let access = AccessRequest::new(stricter.as_ref().unwrap_or(rule), &message, &no_headers).map_err(invalid)?;
+        self.guard.authorize(self.caller, self.call, access).await
     }
 
     async fn authorize_import(&self, body: &mut RestBody) -> Result<(), Status> {

@@ -5,9 +5,12 @@ use axum::extract::Request as HttpRequest;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use roost_core::access::binlog_import::TOKENS_SINCE;
+use roost_core::cluster::raft_node::RaftNode;
 use roost_core::pb::data::data_coord_client::DataCoordClient;
 use roost_core::pb::internal::{ImportFile, ImportRequestInternal};
 use roost_core::rpc::fields;
+use roost_core::state::testing::imports;
+use roost_core::state::{Command, ImportCommand, ImportReply, Reply};
 use serde_json::{Value, json};
 
 use super::access::{as_root, as_user, authorization, create_alice, grant, with_root};
@@ -70,9 +73,13 @@ impl Site {
 
     /// Returns the HTTP status.
     async fn rest(&self, token: &str, route: &str, body: &str) -> u16 {
+        self.http(&format!("POST /v2/vectordb/{route}"), &format!("Bearer {token}"), body).await
+    }
+
+    async fn http(&self, target: &str, authorization: &str, body: &str) -> u16 {
         let mut stream = TcpStream::connect(&self.nodes[1].client).await.unwrap();
-        let head = format!("POST /v2/vectordb/{route} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n");
-        let request = format!("{head}Authorization: Bearer {token}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+        let head = format!("{target} HTTP/1.1\r\nHost: x\r\nConnection: close\r\nAuthorization: {authorization}\r\n");
+        let request = format!("{head}Content-Length: {}\r\n\r\n{body}", body.len());
         stream.write_all(request.as_bytes()).await.unwrap();
         let mut response = String::new();
         stream.read_to_string(&mut response).await.unwrap();
@@ -158,6 +165,14 @@ async fn rest_calls_that_a_proxy_does_not_check_need_a_grant_too() {
             assert_eq!(site.rest(ALICE, route, other).await, 403, "{route} {other}");
         }
     }
+    for (query, expected) in [("collectionName=mine", 200), ("dbName=hr&collectionName=mine", 403)] {
+        assert_eq!(site.http(&format!("GET /v1/vector/collections/describe?{query}"), ALICE, "").await, expected);
+    }
+    for (body, expected) in [(r#"{"collectionName": "mine"}"#, 200), ("{}", 403)] {
+        assert_eq!(site.rest(ALICE, "jobs/import/list", body).await, expected);
+    }
+    // Go ignores the trailing bits of this base64.
+    assert_eq!(site.http("POST /v2/vectordb/segments/describe", "Basic YWxpY2U6cGFzc3dvcmR=", "{}").await, 401);
     assert_eq!(site.rest(ALICE, "segments/describe", r#"{"segmentIDs": [1]}"#).await, 403);
     assert_eq!(site.rest(ALICE, "common/run%5Fanalyzer", r#"{"collectionName": "salaries"}"#).await, 404);
     // Go would keep the first of these values.
@@ -165,4 +180,43 @@ async fn rest_calls_that_a_proxy_does_not_check_need_a_grant_too() {
     assert_eq!(*site.last_request.lock(), r#"{"collectionName":null}"#);
     site.rest(ALICE, "common/run_analyzer", r#"{"collectionName": "mine", "collectionname": "salaries"}"#).await;
     assert_eq!(*site.last_request.lock(), r#"{"collectionName":null}"#, "it was not forwarded");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_an_importer_of_its_collection_commits_or_aborts_an_import() {
+    let site = Site::start().await;
+    let mut client = site.nodes[0].milvus().await;
+    let collection_id =
+        client.describe_collection(as_root(describe("salaries"))).await.unwrap().into_inner().collection_id;
+    let raft = &site.nodes[0].raft;
+    raft.write(|txn| {
+        imports::enable_streaming(txn);
+        Vec::new()
+    });
+    let submit = {
+        let view = raft.view().unwrap();
+        let partition = view.partitions(collection_id).unwrap()[0].id;
+        imports::submit(&view.collection_by_id(collection_id).unwrap().unwrap(), &[partition])
+    };
+    let submitted = raft.leader(1).propose(Command::Import(ImportCommand::Submit(Box::new(submit)))).await.unwrap();
+    let Reply::Import(ImportReply::Submitted { job }) = submitted else { panic!("{submitted:?}") };
+    let body = json!({ "jobId": job.to_string() }).to_string();
+    let statuses = async || {
+        let mut statuses = Vec::new();
+        for action in ["describe", "commit", "abort"] {
+            statuses.push(site.rest(ALICE, &format!("jobs/import/{action}"), &body).await);
+        }
+        statuses
+    };
+    assert_eq!(statuses().await, [403; 3]);
+    for (privilege, expected) in [("Search", [200, 403, 403]), ("Import", [200; 3])] {
+        let grantor = GrantorEntity { user: None, privilege: Some(PrivilegeEntity { name: privilege.into() }) };
+        let request = OperatePrivilegeV2Request {
+            grantor: Some(grantor),
+            collection_name: "salaries".into(),
+            ..grant(OperatePrivilegeType::Grant)
+        };
+        assert_eq!(client.operate_privilege_v2(as_root(request)).await.unwrap().into_inner().code, 0);
+        assert_eq!(statuses().await, expected, "{privilege}");
+    }
 }

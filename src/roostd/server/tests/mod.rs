@@ -68,6 +68,7 @@ struct TestNode {
     raft: Arc<SoloRaftNode>,
     config: LiveConfig,
     health: Arc<roost_core::inspect::readiness::NodeHealth>,
+    policy: Arc<roost_core::access::PolicyCache>,
     client: String,
     internal: String,
     peer: String,
@@ -154,13 +155,26 @@ async fn start_cluster(
         };
         let services = NodeServices::new(raft.clone(), &config, id);
         let (live, health) = (services.config.clone(), services.health.clone());
+        let policy = services.policy.clone();
         let node = ServerNode::new(services, &config, etcd, admin.clone(), &base(&config)).unwrap();
         let (trigger, shutdown) = shutdown::channel();
         let raft_services = RaftServices { routes: Routes::default(), appends: Arc::new(|_| Box::pin(async {})) };
         let serving =
             tokio::spawn(async move { run(node, listeners, raft_services, &Handle::current(), &shutdown).await });
         let admin = admin.clone();
-        nodes.push(TestNode { raft, config: live, health, client, internal, peer, http, admin, trigger, serving });
+        nodes.push(TestNode {
+            raft,
+            config: live,
+            health,
+            policy,
+            client,
+            internal,
+            peer,
+            http,
+            admin,
+            trigger,
+            serving,
+        });
     }
     let members: Vec<ClusterMember> = nodes
         .iter()

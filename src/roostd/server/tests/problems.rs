@@ -86,3 +86,24 @@ async fn a_problem_keeps_its_time_if_a_new_leader_misses_it_at_first() {
     deny(&nodes);
     assert_eq!(denied_since(&nodes[1], 2, true).await, before);
 }
+
+/// Only settings, an upgrade of Milvus or older data can lead there, so the test adds the lines itself.
+#[tokio::test(flavor = "multi_thread")]
+async fn grants_that_a_proxy_cannot_read_are_a_problem() {
+    use roost_core::access::policy::GroupMembers;
+    use roost_core::state::access::{GrantKey, ObjectType};
+    let nodes = cluster().await;
+    roost_core::testing::wait_until("root exists", || nodes[0].policy.current().unwrap().user("root").is_some()).await;
+    let object = "x".repeat(roost_core::limits::REPLY_BYTES_MAX / 64);
+    for number in 0..64 {
+        let key = GrantKey {
+            role: format!("r{number}"),
+            object_type: ObjectType::Collection,
+            database: "default".into(),
+            object: object.clone(),
+            privilege: "*".into(),
+        };
+        nodes[0].policy.for_proxies().unwrap().add_grant(&key, &GroupMembers::new());
+    }
+    wait_for_problem(&nodes[0], "grants_too_large").await;
+}
