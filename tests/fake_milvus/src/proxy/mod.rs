@@ -62,6 +62,11 @@ impl Proxy {
 
     /// Returns the vchannels of the collection's latest CreateCollection message in the WALs.
     fn channels(&self, collection_id: i64) -> Result<Vec<String>, Status> {
+        self.open_channels(collection_id).map(|(channels, _)| channels)
+    }
+
+    /// Also returns the collection's number of shards.
+    fn open_channels(&self, collection_id: i64) -> Result<(Vec<String>, usize), Status> {
         let mut candidates = Vec::new();
         for wal in self.world.wals.names().iter().filter_map(|name| self.world.wals.get(name).ok()) {
             let shards = wal.shards();
@@ -75,7 +80,7 @@ impl Proxy {
         if channels.is_empty() {
             return Err(Status::not_found(format!("no log knows collection {collection_id}")));
         }
-        Ok(channels)
+        Ok((channels, latest.len()))
     }
 
     /// Waits until a node serves the vchannel's pchannel, and returns the one opened with the highest term.
@@ -123,7 +128,11 @@ impl Proxy {
     pub async fn write(&self, request: &WriteRequest) -> Result<(), Status> {
         let WriteRequest { collection_id, partition_id, inserts, deletes } = request;
         let rows = Rows { keys: inserts.clone(), row_ids: vec![0; inserts.len()] };
-        let channels = self.channels(*collection_id)?;
+        let (channels, shards) = self.open_channels(*collection_id)?;
+        // Hashed over fewer shards, a delete would be acknowledged by one that lacks its row.
+        if channels.len() < shards && !deletes.is_empty() {
+            return Err(Status::failed_precondition(format!("a shard of collection {collection_id} is closed")));
+        }
         self.insert(&channels, &NewRows { partition_id: *partition_id, rows, is_upsert: false }).await?;
         self.delete(&channels, deletes).await.map(drop)
     }
