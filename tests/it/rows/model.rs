@@ -26,7 +26,7 @@ use roost::client::data::{
 use roost::pb::common::{KeyValuePair, SegmentState};
 use roost::pb::data::{GcConfirmRequest, GetRecoveryInfoRequestV2};
 use roost::pb::internal::{ImportFile, ImportRequestInternal};
-use roost::pb::milvus::{DropCollectionRequest, DropIndexRequest};
+use roost::pb::milvus::{DescribeIndexRequest, DropCollectionRequest, DropIndexRequest};
 use roost::pb::sim::{Knobs, Power};
 
 use super::files::files_in;
@@ -388,17 +388,28 @@ impl Model {
     async fn fall_back(&mut self) -> Option<()> {
         let pause = PauseGarbageCollectionRequest { seconds: 3600, ..Default::default() };
         call!(self.env, operator.pause_garbage_collection(pause));
+        // Only indexed segments are merged, and no other merge may take them first.
+        self.env.ctl("config set compaction.automatic=false").await;
+        eventually("all segments are indexed", TIMEOUT, async || {
+            let request = DescribeIndexRequest { collection_name: NAME.into(), ..Default::default() };
+            let indexes = call!(self.env, milvus.describe_index(request)).index_descriptions;
+            indexes.iter().all(|index| index.pending_index_rows == 0).then_some(())
+        })
+        .await;
+        let knobs = Knobs { slow_ms: SLOW_MS, ..Knobs::default() };
+        self.env.set_role_knobs("datanode", Knobs { full_disk: true, ..knobs }).await;
         self.compact(Step::Merge, &[]).await;
         self.delete(self.env.keys.iter().copied().take(2).collect()).await;
         self.compact(Step::ApplyDeletes, &[]).await;
-        self.env.set_role_power("datanode", Power::Stopped).await;
-        self.drop_index().await;
+        self.env.release().await;
+        self.env.load().await;
         self.env.check_rows("without indexes").await;
         let request = GetRecoveryInfoRequestV2 { collection_id: self.env.collection_id, ..Default::default() };
         let loaded = call!(self.env, datacoord.get_recovery_info_v2(request)).segments;
         let records = self.env.records().await;
         call!(self.env, operator.resume_garbage_collection(ResumeGarbageCollectionRequest::default()));
-        self.env.set_role_power("datanode", Power::Running).await;
+        self.env.set_role_knobs("datanode", knobs).await;
+        self.env.ctl("config unset compaction.automatic").await;
         loaded.iter().any(|segment| records.state(segment.id).is_none()).then_some(())
     }
 
