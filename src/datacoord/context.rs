@@ -18,6 +18,8 @@ pub(crate) struct TermContext {
     pub(crate) cluster: MilvusCluster,
     pub(crate) config: LiveConfig,
     pub(crate) manifests: ManifestWriter,
+    /// No compaction starts while a backup holds this lock.
+    pub(crate) compaction_gate: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl TermContext {

@@ -130,6 +130,12 @@ impl DataCoord {
             loops,
         }
     }
+
+    /// No compaction starts on this node until the result is dropped. One could mix writes from both sides of a
+    /// backup's cut, whereas those that have started read only older segments.
+    pub async fn hold_compactions(&self) -> tokio::sync::OwnedMutexGuard<()> {
+        self.loops.compaction_gate.clone().lock_owned().await
+    }
 }
 
 impl Component for DataCoord {

@@ -18,6 +18,7 @@ pub(crate) struct LeaderLoops {
     config: LiveConfig,
     pub(crate) round_metrics: compaction::RoundMetrics,
     pub(crate) backlog: Arc<compaction::Backlog>,
+    pub(crate) compaction_gate: Arc<tokio::sync::Mutex<()>>,
     /// Weak, so that the data node connections close when the term's last loop exits.
     context: Mutex<Weak<TermContext>>,
 }
@@ -25,7 +26,14 @@ pub(crate) struct LeaderLoops {
 impl LeaderLoops {
     pub(crate) fn new(cluster: MilvusCluster, config: LiveConfig) -> Arc<Self> {
         let round_metrics = compaction::RoundMetrics::default();
-        Arc::new(LeaderLoops { cluster, config, round_metrics, backlog: Arc::default(), context: Mutex::default() })
+        Arc::new(LeaderLoops {
+            cluster,
+            config,
+            round_metrics,
+            backlog: Arc::default(),
+            compaction_gate: Arc::default(),
+            context: Mutex::default(),
+        })
     }
 
     pub(crate) fn leader_tasks(self: &Arc<Self>) -> Vec<Arc<dyn LeaderTask>> {
@@ -48,6 +56,7 @@ impl LeaderLoops {
         }
         let context = Arc::new(TermContext {
             manifests: Default::default(),
+            compaction_gate: self.compaction_gate.clone(),
             leader: leader.clone(),
             nodes: DataNodes::new(leader.raft().clone(), self.cluster.clone()),
             cluster: self.cluster.clone(),

@@ -108,6 +108,7 @@ impl Fixture {
 
     fn spawn_planner_with(&self, config: LiveConfig) -> tokio::task::JoinHandle<()> {
         let ctx = Arc::new(TermContext {
+            compaction_gate: Arc::default(),
             manifests: Default::default(),
             leader: Leader::new(self.proposer.clone(), 1),
             nodes: DataNodes::new(self.raft.clone(), "by-dev".into()),

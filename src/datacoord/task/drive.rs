@@ -51,6 +51,9 @@ impl TermContext {
             // The previous leader may have died before sending the task. Nodes report unknown compactions as failed.
             return self.poll_task(&task, &node, is_compaction(task.kind())).await;
         }
+        if is_compaction(task.kind()) {
+            drop(self.compaction_gate.lock().await);
+        }
         let Some(input) = self.read_input(&task)? else {
             self.fail(&task, NOT_NEEDED).await?;
             self.drop_attempt(&task);

@@ -12,7 +12,8 @@ use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::leader::Leader;
 use roost_core::error::Rejection;
 use roost_core::pb::store::{Backup, BackupBook};
-use roost_core::state::backup::{self, BackupCommand, parse_name};
+use roost_core::state::View;
+use roost_core::state::backup::{self, BackupCommand, CUTS_SINCE, parse_name};
 use roost_core::state::garbage::GarbageView;
 use roost_core::vault::{BackupStore, backup_name, manifest_file};
 use roost_raft::kv::Read;
@@ -139,8 +140,17 @@ impl BackupContext {
     /// Removes the backups beyond `backup.keep`.
     pub(super) async fn remove_excess(&self, leader: &Leader, store: &BackupStore) -> Result<(), BackupError> {
         let has_predecessor = has_live_predecessor(store, &self.read(backup::registry)?, &self.epoch_name()).await?;
-        let catalog = BackupCatalog { has_predecessor, ..self.read(BackupCatalog::read)? };
-        let excess = catalog.excess(self.config.backup.keep as usize);
+        let mut catalog = BackupCatalog { has_predecessor, ..self.read(BackupCatalog::read)? };
+        let keep = self.config.backup.keep as usize;
+        // Below this version only the manifest says that a backup is incomplete.
+        if self.read(|read| View::new(read).apply_version())? < CUTS_SINCE && !catalog.excess(keep).is_empty() {
+            for row in &mut catalog.retained {
+                if let Ok(manifest) = store.backup(&row.name).await {
+                    row.unflushed = manifest.unflushed;
+                }
+            }
+        }
+        let excess = catalog.excess(keep);
         if !excess.is_empty() {
             let kept = catalog.retained.iter().filter(|backup| !excess.contains(&backup.name.as_str()));
             let oldest_ms = kept.map(|backup| backup.begun_ms).min().unwrap_or_default();

@@ -42,6 +42,10 @@ impl BackupContext {
         self.adopt_backups(leader, &store).await?;
         let row = self.begin(leader).await?;
         self.write_markers(leader).await?;
+        let hold = match self.datacoord.get() {
+            Some(datacoord) => Some(datacoord.hold_compactions().await),
+            None => None,
+        };
         let unflushed = self.flush_all(leader).await?;
         self.wait_for_drops(leader).await?;
         if !unflushed.is_empty() {
@@ -49,6 +53,7 @@ impl BackupContext {
         }
         let node = self.node.get().ok_or_else(|| "this node cannot take snapshots".to_owned())?;
         let source = node.pin_snapshot().await.map_err(|error| error.to_string())?;
+        drop(hold);
         if source.begin.may_be_stale {
             return Err(BackupError::Failed("no quorum confirmed that the snapshot has all writes".to_owned()));
         }

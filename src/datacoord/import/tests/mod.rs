@@ -95,6 +95,7 @@ impl Fixture {
         self.clock.mark_verified(term);
         self.raft.lead(term);
         let ctx = Arc::new(TermContext {
+            compaction_gate: Arc::default(),
             manifests: Default::default(),
             leader: Leader::new(self.proposer.clone(), term),
             nodes: DataNodes::new(self.raft.clone(), "by-dev".into()),

@@ -229,6 +229,26 @@ async fn a_compaction_that_nodes_refuse_is_given_up() {
 }
 
 #[tokio::test]
+async fn a_backup_holds_compactions_back_but_no_sort() {
+    let fixture = setup().await;
+    let loops = LeaderLoops::new("by-dev".into(), LiveConfig::new(config()));
+    let hold = loops.compaction_gate.lock().await;
+    let handle = tokio::spawn(leader::run(fixture.proposer.clone(), loops.leader_tasks()));
+    let _node = fixture.add_node().await;
+    fixture.flush(5000, 2000);
+    fixture.wait_indexed(1).await;
+    let segment = fixture.segments()[0].0.id;
+    assert!(fixture.compact(TaskKind::Merge, 7, vec![segment]).await > 0);
+    fixture.flush(5001, 2000);
+    fixture.wait_indexed(2).await;
+    let is_free = |fixture: &Fixture| !fixture.view(|view| view.tasks().is_compacting(segment));
+    assert!(!is_free(&fixture));
+    drop(hold);
+    fixture.wait_until("the merge has ended", is_free).await;
+    handle.abort();
+}
+
+#[tokio::test]
 async fn a_merge_waits_for_the_deletes_of_its_partition() {
     let fixture = setup().await;
     fixture.add_sorted(&fixture.collection, 5000..5002);
