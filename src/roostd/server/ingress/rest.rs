@@ -59,8 +59,8 @@ pub(super) async fn serve(
         return reject(&Rejection::Unavailable { detail });
     }
     if ingress.is_bypass().await {
-        let refusal = ingress.refuse_bypass(&request);
-        return error_response(StatusCode::UNAUTHORIZED, NOT_AUTHENTICATED.0, refusal.message());
+        let error = ingress.refuse_bypass(&request);
+        return error_response(StatusCode::UNAUTHORIZED, NOT_AUTHENTICATED.0, error.message());
     }
     let addr = remote_addr(&request);
     let (source, deadline) = (addr.map(|addr| addr.to_string()), Instant::now() + limits::CALL_TIMEOUT_DEFAULT);

@@ -190,6 +190,12 @@ async fn start_cluster(
         *node.raft.members.lock() = members.clone();
     }
     elect(&nodes, 1, 1);
+    // No node is ready before the leader has created the user root.
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while let Some(reason) = nodes.iter().find_map(|node| node.health.not_ready_reasons().pop()) {
+        assert!(Instant::now() < deadline, "{reason}");
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
     nodes
 }
 
