@@ -1,5 +1,6 @@
 """Roost's requests to simulated nodes, compared with the recorded ones of Milvus' coordinators. Needs no Milvus."""
 
+import base64
 import socket
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
@@ -8,6 +9,7 @@ from pathlib import Path
 import books
 import calls
 import differences
+import grpc
 import pytest
 from books import NAME
 from calls import Call, Connection
@@ -18,9 +20,10 @@ from object_stores import place
 from processes import Process, listens
 from protocol import ask
 from pymilvus import MilvusClient
+from pymilvus.grpc_gen.milvus_pb2 import ShowPartitionsRequest
+from pymilvus.grpc_gen.milvus_pb2_grpc import MilvusServiceStub
 
 SIM = "roost.sim.v1.Sim"
-SHOW_PARTITIONS = "milvus.proto.rootcoord.RootCoord/ShowPartitions"
 RELEASES = {"2.6": "2.6.20", "3.0": "3.0.0"}
 ROOST_SETTINGS = {
     "ROOST_SECURITY_AUTHORIZATION_ENABLED": "true",
@@ -39,7 +42,7 @@ class SimulatedLife(Life):
     def __init__(self, roost: LocalCluster, control: int, received: Path, version: str) -> None:
         super().__init__(MilvusClient(roost.uri(1), token=ROOT, **WAITING))
         self.version = version
-        self._coordinator = int(roost.internal(1).rpartition(":")[2])
+        self._address = roost.uri(1).removeprefix("http://")
         self._control = control
         self._received = received
         self._roles = {node.address.rpartition(":")[2]: node.role for node in ask(control, f"{SIM}/Nodes").nodes}
@@ -54,7 +57,7 @@ class SimulatedLife(Life):
         return [call for call in self._calls if "MilvusService/" not in call.method]
 
     def insert(self, name: str, keys: range, row: Callable[[int], books.Row]) -> None:
-        partitions = ask(self._coordinator, SHOW_PARTITIONS, collectionID=self._id()).partitionIDs
+        partitions = self._partition_ids()
         half = len(keys) // 2
         for partition, part in zip(partitions, (keys[:half], keys[half:]), strict=True):
             self._write(partition_id=partition, inserts=part)
@@ -67,6 +70,12 @@ class SimulatedLife(Life):
 
     def _write(self, **rows: object) -> None:
         ask(self._control, f"{SIM}/Write", collection_id=self._id(), **rows)
+
+    def _partition_ids(self) -> list[int]:
+        request = ShowPartitionsRequest(collection_name=NAME)
+        login = [("authorization", base64.b64encode(ROOT.encode()))]
+        with grpc.insecure_channel(self._address, [("grpc.enable_http_proxy", 0)]) as channel:
+            return list(MilvusServiceStub(channel).ShowPartitions(request, metadata=login, **WAITING).partitionIDs)
 
     def _id(self) -> int:
         return int(self.client.describe_collection(NAME, **WAITING)["collection_id"])
