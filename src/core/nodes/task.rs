@@ -40,21 +40,21 @@ impl SessionTask {
     pub fn new(
         lessor: Arc<Lessor>,
         loads: Arc<WorkerLoads>,
-        root: &str,
         mode: PublishMode,
         ip: Option<IpAddr>,
         versions: VersionGate,
         config: LiveConfig,
         keyring: Arc<Keyring>,
     ) -> Arc<Self> {
+        let root = config.get().etcd.root_path.clone();
         let keyring = config.get().internal_needs_secret().then_some(keyring);
         let publisher = match mode {
             PublishMode::Never => None,
             PublishMode::UnlessTaken | PublishMode::Always => {
-                Some(Publisher::new(lessor, root, mode, ip).with_secret_id(keyring))
+                Some(Publisher::new(lessor, &root, mode, ip).with_secret_id(keyring))
             }
         };
-        Arc::new(SessionTask { loads, root: root.to_owned(), versions, config, publisher })
+        Arc::new(SessionTask { loads, root, versions, config, publisher })
     }
 
     /// Commits the session prefix and the allowed Milvus versions, unless the tables already hold them.

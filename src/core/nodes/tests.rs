@@ -56,7 +56,6 @@ async fn fixture_on(raft: Arc<SoloRaftNode>, publish: PublishMode, settings: Mil
     let task = SessionTask::new(
         lessor.clone(),
         loads.clone(),
-        "by-dev",
         publish,
         None,
         versions,

@@ -128,13 +128,11 @@ impl WorkerSessions {
         let NodeServices { raft, loads, .. } = services;
         let hub = WorkerWatchHub::new(raft.clone());
         let versions = VersionGate::from_config(&config.milvus);
-        let (root, ip) = (&config.etcd.root_path, config.advertise.coordinator_ip);
         let task = SessionTask::new(
             services.lessor.clone(),
             loads.clone(),
-            root,
             publish,
-            ip,
+            config.advertise.coordinator_ip,
             versions,
             services.config.clone(),
             services.keyring.clone(),

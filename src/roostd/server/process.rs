@@ -247,19 +247,7 @@ async fn serve(config: &Config, base: &BaseConfig, reloader: ConfigReloader) -> 
     let host_node = Arc::new(host_node);
     let node = ServerNode::new(services, config, EtcdSettings::from_config(config, &keyring), host_node.clone(), base)?;
     let listeners = startup.finish(&host, &config.listen, &tls).await?;
-    tracing::info!(
-        node = host.node_id(),
-        name = config.node_name(),
-        version = VERSION,
-        build = crate::BUILD,
-        boot,
-        client = %config.listen.client,
-        internal = %config.listen.internal,
-        peer = %config.listen.peer,
-        http = %config.listen.http,
-        data = %config.node.data_dir.display(),
-        "roostd serves"
-    );
+    log_serving(config, host.node_id(), boot);
     background.spawn(reloader.run(node.settings.clone()));
     background.spawn(log_when_removed(host.clone()));
     let reachability = background.spawn_on(host.log_reachability(), host.runtime());
@@ -277,6 +265,22 @@ async fn serve(config: &Config, base: &BaseConfig, reloader: ConfigReloader) -> 
         host.stop_raft().await;
     }
     Err(ProcessError::from_server(&host, error))
+}
+
+fn log_serving(config: &Config, node: u64, boot: u64) {
+    tracing::info!(
+        node,
+        name = config.node_name(),
+        version = VERSION,
+        build = crate::BUILD,
+        boot,
+        client = %config.listen.client,
+        internal = %config.listen.internal,
+        peer = %config.listen.peer,
+        http = %config.listen.http,
+        data = %config.node.data_dir.display(),
+        "roostd serves"
+    );
 }
 
 /// Returns the directory lock and the boot id, which grows with every start and is part of each request id.
