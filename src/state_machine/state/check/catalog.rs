@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::checker::{Checker, count_rows, index_entry};
 use crate::pb::store::{self, Collection, CollectionState, Reference};
 use crate::state::tables::*;
-use crate::state::{ChannelNames, DEFAULT_DATABASE_ID};
+use crate::state::{ChannelNames, DEFAULT_DATABASE_ID, closing};
 
 pub(super) fn check(checker: &mut Checker<'_>) {
     check_names(checker);
@@ -94,7 +94,10 @@ fn check_totals(checker: &mut Checker<'_>) {
 
 fn check_channel_usage(checker: &mut Checker<'_>) {
     let mut usage = BTreeMap::<u16, store::ChannelUse>::new();
-    checker.for_each(&COLLECTIONS, |row, _, collection| {
+    checker.for_each(&COLLECTIONS, |row, id, collection| {
+        if closing::is_closing(row.read, *id)? {
+            return Ok(());
+        }
         let names = ChannelNames::read(row.read)?;
         for pchannel in &collection.pchannels {
             match names.number(pchannel) {

@@ -18,10 +18,10 @@ use crate::state::broadcast::message::to_pchannel;
 use crate::state::broadcast::{BroadcastView, outbox};
 use crate::state::context::{ApplyError, CommandContext, CommandResult};
 use crate::state::event::Event;
-use crate::state::pchannel;
 use crate::state::reply::Reply;
 use crate::state::table::Table;
 use crate::state::tables::{BROADCASTS, COLLECTIONS};
+use crate::state::{channel, pchannel};
 
 /// The first apply version in which a drop flushes its collection.
 pub const SINCE: u32 = 13;
@@ -93,6 +93,8 @@ pub(in crate::state) fn on_acked<'v>(
 fn end(ctx: &mut CommandContext<'_, '_>, collection: store::Collection, is_complete: bool) -> io::Result<()> {
     CLOSING.delete(ctx.txn, &collection.id);
     undrop::record_last_writes(ctx.txn, &collection, is_complete)?;
+    // The drop has released them, and the last batch releases them again.
+    channel::acquire(ctx.txn, &collection.pchannels)?;
     drop::erase_next(ctx, collection).map(|_| ())
 }
 

@@ -63,6 +63,8 @@ impl DropCollection {
         let limit = if ctx.apply_version < BATCHED_DROP_SINCE { usize::MAX } else { test_scaled(ERASE_BATCH) };
         if is_closing {
             load::remove(ctx.txn, id)?;
+            // As in Milvus, the next collection may take its pchannels.
+            channel::release(ctx.txn, &row.pchannels)?;
             COLLECTIONS.put(ctx.txn, &id, &row);
         }
         if is_closing || erase(ctx, &mut row, limit)? {

@@ -73,7 +73,8 @@ impl Fixture {
     /// Saves a new segment, as a node does at a full buffer, or with `dropped` when it reads the drop.
     fn save(&mut self, segment_id: i64, level: SegmentLevel, dropped: bool) {
         let store::Collection { id: collection_id, .. } = self.row;
-        let (partition_id, vchannel) = (self.partition_id, self.row.vchannels[0].clone());
+        let partition_id = self.partition_id;
+        let vchannel = self.row.vchannels[0].clone();
         let alloc = AllocSegment {
             segment_id,
             collection_id,
@@ -149,6 +150,7 @@ fn a_new_collection_of_the_name_does_not_wait_for_the_flush() {
     fixture.drop_collection();
     assert_eq!(fixture.world.view().broadcasts().undelivered(fixture.row.id).unwrap(), []);
     fixture.world.run(Command::CreateCollection(create_collection("", "c")));
+    assert_eq!(fixture.world.row("c").pchannels, fixture.row.pchannels);
     let create = fixture.world.begin_pending(MessageType::CreateCollection);
     assert_eq!(fixture.world.begin_tasks(&[create.id]), [create.id]);
 }

@@ -24,7 +24,8 @@ impl Fixture {
 
     fn queue_merge(&mut self, input: i64) -> store::Task {
         let store::Segment { collection_id, partition_id, vchannel, .. } = self.sorted(input);
-        let (kind, inputs) = (store::TaskKind::Merge.into(), vec![input]);
+        let kind = store::TaskKind::Merge.into();
+        let inputs = vec![input];
         let spec = CompactionSpec { kind, collection_id, partition_id, vchannel, inputs, max_bytes: 1, request: 0 };
         let reply = self.world.run(Command::Task(TaskCommand::Compact(vec![spec])));
         let Reply::Task(TaskReply::Planned { tasks }) = reply else { panic!("{reply:?}") };
