@@ -1,16 +1,22 @@
 //! Checks Roost's settings against the old cluster's requirements before an import. A mismatch would not fail the
 //! import itself. It would surface only after the nodes have started, when the old etcd must no longer be used.
 
+use std::time::Duration;
+
 use roost_core::objects::sample::LOCAL_LOCATION_PREFIX;
 use roost_core::pb::migration::CheckSettingsResponse;
 use roost_core::state::migration::KEPT_PASSWORD_SINCE;
 use roost_migration::ImportRequirements;
 use serde::Serialize;
+use tokio::time::{Instant, sleep};
 
 use super::api::MigrationApi;
 use crate::exit::{CtlError, one_line};
+use crate::limits::CTL_RETRY_DELAY;
 use crate::output::warn;
 
+/// A new cluster raises its apply version a moment after its first election.
+const VERSION_WAIT: Duration = Duration::from_secs(5);
 /// Small enough for a remote object store to respond within `--timeout`.
 const FILES_PER_CALL: usize = 128;
 const ROCKSMQ_ERROR: &str = "the WAL is RocksMQ, which only a standalone Milvus can open, and Roost cannot change it: \
@@ -57,7 +63,7 @@ impl Preflight {
         self.obstacles.extend(channel_mismatch(needs, &response));
         self.obstacles.extend(wal_mismatch(needs, &response.wal));
         self.obstacles.extend(doubled_root_error(needs, &response));
-        if needs.keeps_root_password && response.apply_version < KEPT_PASSWORD_SINCE {
+        if needs.keeps_root_password && !can_keep_password(api, response.apply_version).await? {
             let advice = "finish the upgrade of Roost, or change that password in Milvus";
             self.obstacles.push(format!("this version of Roost would give root Milvus' published password: {advice}"));
         }
@@ -91,6 +97,15 @@ impl Preflight {
         }
         self.files = Some(FileCheck { store, checked, missing });
     }
+}
+
+async fn can_keep_password(api: &MigrationApi<'_>, mut apply_version: u32) -> Result<bool, CtlError> {
+    let deadline = Instant::now() + VERSION_WAIT;
+    while apply_version < KEPT_PASSWORD_SINCE && Instant::now() < deadline {
+        sleep(CTL_RETRY_DELAY).await;
+        apply_version = api.check_settings(&[]).await?.map_or(apply_version, |response| response.apply_version);
+    }
+    Ok(apply_version >= KEPT_PASSWORD_SINCE)
 }
 
 /// Checks the files in several calls and merges the responses. Stops at the first object store error.
