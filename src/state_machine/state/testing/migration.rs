@@ -5,7 +5,8 @@ use prost::Message;
 use super::World;
 use crate::error::Rejection;
 use crate::pb::migration::record::Subject;
-use crate::pb::migration::{Batch, Counters, Record};
+use crate::pb::migration::{AccessRecord, Batch, Counters, Record, access_record};
+use crate::state::access::{AccessCommand, CreateRoot};
 use crate::state::migration::{AddBatch, BeginMigration, MigrationDigest};
 use crate::state::{Command, MigrationCommand, check};
 
@@ -52,6 +53,10 @@ pub fn import(world: &mut World, root: &str, mut records: Vec<Subject>) -> Resul
     if !records.iter().any(|record| matches!(record, Subject::Counters(_))) {
         records.insert(0, Subject::Counters(Counters::default()));
     }
+    if let Some(password_hash) = records.iter().find_map(kept_password_hash) {
+        // Every running cluster has root. One that exists keeps its password.
+        world.run(Command::Access(AccessCommand::CreateRoot(CreateRoot { password_hash, grants: Vec::new() })));
+    }
     let prepared = PreparedImport::new(root, records);
     prepared.commands().into_iter().try_for_each(|command| run(world, command))?;
     let findings = check::run(&world.tables, &|| false).unwrap().findings;
@@ -59,4 +64,9 @@ pub fn import(world: &mut World, root: &str, mut records: Vec<Subject>) -> Resul
         return Err(Rejection::invalid(format!("the verification has findings: {findings:?}")));
     }
     run(world, MigrationCommand::Finish { digest: prepared.begin.digest })
+}
+
+fn kept_password_hash(record: &Subject) -> Option<String> {
+    let Subject::Access(AccessRecord { kind: Some(access_record::Kind::User(user)) }) = record else { return None };
+    user.keeps_password.then(|| user.password_hash.clone())
 }
