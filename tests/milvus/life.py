@@ -115,7 +115,7 @@ class Life(Steps):
         self.settle({"MixCompaction": SEGMENTS, "Index cover": 2 * SEGMENTS, "ReleaseSegments": 3 * SEGMENTS})
         self.read(" after the compaction")
         self.step("drop", self.drop)
-        self.settle({"UnsubDmChannel": 2 * SHARDS})
+        self.settle({"UnsubDmChannel": 2 * SHARDS, "Produce DropCollection": SHARDS})
 
     def fill(self) -> None:
         self.insert("insert", range(self.rows), books.book)

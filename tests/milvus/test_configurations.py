@@ -53,7 +53,7 @@ class ShortLife(Steps):
         self.search()
         assert count(self.client) == sum(row(number)["year"] >= 1905 for number in range(2 * ROWS))
         self.step("drop", lambda: self.client.drop_collection(NAME, **WAITING))
-        self.settle({"UnsubDmChannel": 1})
+        self.settle({"UnsubDmChannel": 1, "Produce DropCollection": 1})
 
     def create(self) -> None:
         schema = MilvusClient.create_schema(auto_id=True)
