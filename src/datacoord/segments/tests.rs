@@ -18,8 +18,12 @@ use roost_core::pb::data::data_coord_server::DataCoord as DataCoordServer;
 use roost_core::pb::data::{self, Binlog, CheckPoint, FieldBinlog, SaveBinlogPathsRequest, SegmentStartPosition};
 use roost_core::pb::msg::MsgPosition;
 use roost_core::pb::store::{self, WorkerRole};
+use roost_core::pb::streaming::AckedCheckpoint;
 use roost_core::services::NodeServices;
-use roost_core::state::testing::{create_collection, drop_collection};
+use roost_core::state::CollectionChange;
+use roost_core::state::broadcast::{AckBroadcast, BroadcastCommand};
+use roost_core::state::closing::CloseCollection;
+use roost_core::state::testing::{change, create_collection, drop_collection};
 use roost_core::state::worker::RegisterWorker;
 use roost_core::state::{
     AssignPChannel, Command, CreateCollection, PChannelCommand, Reply, WorkerCommand, WorkerReply, pchannel_name,
@@ -180,6 +184,17 @@ impl Cluster {
         }
     }
 
+    /// Lets every WAL acknowledge the collection's creation.
+    async fn deliver_creation(&self) {
+        let task = self.raft.view().unwrap().broadcasts().undelivered(self.collection.id).unwrap().remove(0);
+        let checkpoint = prost::Message::encode_to_vec(&AckedCheckpoint { time_tick: 1, ..Default::default() });
+        let checkpoints = task.channels.into_iter().map(|channel| (channel.vchannel, checkpoint.clone())).collect();
+        let ack = AckBroadcast { id: task.id, checkpoints, finish: true };
+        for command in [BroadcastCommand::Begin { ids: vec![task.id] }, BroadcastCommand::Acked(ack)] {
+            self.proposer.propose_internal(1, Command::Broadcast(command)).await.unwrap();
+        }
+    }
+
     async fn checkpoint(&self, offset: u8, ts: u64) -> i32 {
         let request = data::UpdateChannelCheckpointRequest {
             base: self.base(),
@@ -318,7 +333,12 @@ async fn a_previous_owner_cannot_save_and_a_drop_may_be_repeated() {
     assert_eq!(datacoord.save_binlog_paths(grpc_request(unknown)).await.unwrap().into_inner().code, 600);
     assert_eq!(cluster.alloc().await.state(), SegmentState::Growing);
 
+    cluster.deliver_creation().await;
+    assert_eq!(cluster.checkpoint(6, 471_220_452_538_187_794).await, 0);
     cluster.proposer.propose_internal(1, drop_collection("", "c")).await.unwrap();
+    assert_eq!(cluster.alloc().await.state(), SegmentState::Growing, "the drop waits for its flush");
+    let close = CloseCollection { collection_id: cluster.collection.id, is_flushed: false };
+    cluster.proposer.propose_internal(1, change(CollectionChange::Close(close))).await.unwrap();
     for _ in 0..2 {
         let drop = data::DropVirtualChannelRequest { channel_name: cluster.vchannel(), ..Default::default() };
         let dropped = datacoord.drop_virtual_channel(grpc_request(drop)).await.unwrap().into_inner();
