@@ -84,8 +84,9 @@ async fn write_file(cluster: &Cluster, store: &Path) -> PathBuf {
     dir.join("1")
 }
 
+/// A restored cluster refuses until its quarantine has ended, which takes 31 s.
 async fn release_gc(cluster: &Cluster) {
-    soon("deletions are released", async || {
+    eventually("deletions are released", TIMEOUT, async || {
         run(cluster, DRY_RUN).await.ok();
         (run(cluster, "gc release").await.code == 0).then_some(())
     })
