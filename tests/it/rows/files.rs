@@ -49,9 +49,13 @@ fn segment_dir(segment: &SegmentInfo) -> String {
     format!("{}/{}/{}", segment.collection_id, segment.partition_id, segment.id)
 }
 
-/// Returns all files under a directory, except cluster markers.
+/// Returns all files under a directory, except cluster markers. A scan removes a directory that has none.
 pub fn files_in(dir: &Path) -> Vec<PathBuf> {
-    let paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    let entries = match fs::read_dir(dir) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Vec::new(),
+        entries => entries.unwrap(),
+    };
+    let paths = entries.map(|entry| entry.unwrap().path());
     let paths = paths.filter(|path| !path.ends_with("roost_clusters"));
     paths.flat_map(|path| if path.is_dir() { files_in(&path) } else { vec![path] }).collect()
 }
