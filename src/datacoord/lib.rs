@@ -94,7 +94,6 @@ pub struct DataCoord {
     /// After a restore, delays channel assignment until the old cluster's streaming nodes have exited.
     quarantine: Arc<QuarantineTask>,
     resources: Arc<file_resources::ResourceSync>,
-    /// The last import path that was accepted although it is outside the allowed directories.
     loops: Arc<LeaderLoops>,
     rejected_saves: segments::RejectedSaves,
     index_requests: RequestCounts,
