@@ -64,7 +64,7 @@ def test_stopped_services_are_restored_one_by_one(bundle: Path, network: Network
         spec["process"]["args"] = ["sleep", "600"]
         spec["mounts"].append(bind(tmp_path / "roost-1/saved", "/tmp/saved"))
         one_off = network.start(name, spec)
-        one_off.shell("roostctl snapshot restore /tmp/saved --yes --config /etc/roost/roost.yaml")
+        one_off.shell("roostctl snapshot restore /tmp/saved --yes --force --config /etc/roost/roost.yaml")
         one_off.stop("KILL")
     nodes = [network.start(name, spec_of(service, bundle, tmp_path)) for name, service in services.items()]
     wait_for_three_voters(nodes[2])

@@ -219,7 +219,6 @@ async fn a_snapshot_is_restored_into_an_empty_and_a_used_mount_point() {
     fs::create_dir(volume.join("lost+found")).unwrap();
     for is_used in [false, true] {
         let restored = run_offline(&mut new, 1, &["snapshot", "restore", &file]).await;
-        assert!(restored.stderr.contains("was complete until"), "{restored:?}");
         assert!(restored.stderr.contains("lose their rows"), "also an empty disk gets the warning: {restored:?}");
         let replaced = restored.json()["replaced"].as_str().map(|dir| Path::new(dir).to_owned());
         assert_eq!(replaced.is_some_and(|dir| dir.starts_with(&volume) && dir.join("db").exists()), is_used);
@@ -258,6 +257,28 @@ async fn a_restore_revives_no_removed_access() {
     let users = cluster.ctl(&["user", "list"]).await.ok().stdout;
     assert!(users.contains("kept") && !users.contains("eve"), "{users}");
     assert!(!cluster.ctl(&["operator", "list"]).await.ok().stdout.contains("ann"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_snapshot_takes_the_removals_beside_an_older_backup_or_needs_consent() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start_with(1, settings(dir.path(), 2)).await;
+    let [password, early, late] =
+        ["password", "early", "late"].map(|name| cluster.home().join(name).display().to_string());
+    fs::write(&password, "a password for tests").unwrap();
+    cluster.ctl(&["user", "create", "eve", "--password-file", &password]).await.ok();
+    cluster.ctl(&["snapshot", "save", &early]).await.ok();
+    back_up(&cluster).await;
+    cluster.ctl(&["snapshot", "save", &late]).await.ok();
+    cluster.ctl(&["--yes", "user", "drop", "eve"]).await.ok();
+    cluster.kill_all();
+
+    run_offline(&mut cluster, 1, &["snapshot", "restore", &early]).await.fails_with(1, "would come back");
+    run_offline(&mut cluster, 1, &["snapshot", "restore", "--force", &early]).await.ok();
+    run_offline(&mut cluster, 1, &["snapshot", "restore", &late]).await.ok();
+    cluster.start_all();
+    cluster.ready().await;
+    assert!(!cluster.ctl(&["user", "list"]).await.ok().stdout.contains("eve"));
 }
 
 #[tokio::test]

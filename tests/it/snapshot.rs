@@ -30,6 +30,10 @@ async fn is_up_to_date(cluster: &Cluster) -> Option<()> {
 
 /// Restores the data directory of node `id` of `cluster`, whose voters are nodes 1 to 3.
 async fn restore(cluster: &mut Cluster, id: u64, file: &Path) -> CmdOutput {
+    restore_with(cluster, id, file, &[]).await
+}
+
+async fn restore_with(cluster: &mut Cluster, id: u64, file: &Path, options: &[&str]) -> CmdOutput {
     let members: Vec<String> = (1..=3)
         .map(|id| {
             let at = cluster.addrs(id);
@@ -39,6 +43,7 @@ async fn restore(cluster: &mut Cluster, id: u64, file: &Path) -> CmdOutput {
     let (dir, id) = (cluster.node(id).data_dir(), id.to_string());
     let mut words = vec!["-o", "json", "--yes", "snapshot", "restore", file.to_str().unwrap()];
     words.extend(["--data-dir", dir.to_str().unwrap(), "--node-id", &id]);
+    words.extend(options);
     for member in &members {
         words.extend(["--member", member]);
     }
@@ -142,7 +147,7 @@ async fn a_backup_of_a_released_build_becomes_a_new_cluster() {
             serde_json::from_str(&fs::read_to_string(released.join("expected.json")).unwrap()).unwrap();
         let mut cluster = Cluster::prepare(3, Settings::new());
         for id in 1..=3 {
-            restore(&mut cluster, id, &released.join("backup.roost")).await.json();
+            restore_with(&mut cluster, id, &released.join("backup.roost"), &["--force"]).await.json();
         }
         cluster.start_all();
         cluster.ready().await;

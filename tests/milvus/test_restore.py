@@ -167,7 +167,7 @@ def test_a_snapshot_under_traffic(cluster: UnderRoost, tmp_path: Path) -> None:
         wait_for_new_log_segments(cluster)
         release_closed_log_segments()
         before.wait_for_progress()
-        restore(cluster, "snapshot", "restore", file)
+        restore(cluster, "snapshot", "restore", "--force", file)
         client = restart_milvus(cluster)
     after = Traffic(client, first_key=10**6)
     with after.running():

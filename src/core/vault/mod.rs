@@ -23,7 +23,7 @@ use crate::process::file_pool::BACKUP_FILES;
 use crate::state::backup::{parse_name, sort_newest_first, without_open_ids};
 
 pub use removals::removals_file;
-pub use verify::{SCRATCH_DIR, ScratchDir, verify, with_restored};
+pub use verify::{SCRATCH_DIR, ScratchDir, StateFiles, read_restored, verify, with_restored};
 
 /// The time in which a directory must write and sync one part.
 const DIR_TIMEOUT: Duration = Duration::from_secs(60);

@@ -53,6 +53,11 @@ impl ScratchDir {
     pub fn file(&self) -> PathBuf {
         self.dir.join("backup.roost")
     }
+
+    /// Returns the place for temporary files that outlive this directory.
+    pub fn spill_dir(&self) -> PathBuf {
+        self.dir.parent().unwrap_or(&self.dir).to_owned()
+    }
 }
 
 impl Drop for ScratchDir {
@@ -72,15 +77,25 @@ pub async fn with_restored<T: Send + 'static>(
 ) -> Result<T, String> {
     check_space(&scratch.dir, backup, config.storage.min_free_bytes)?;
     store.download(backup, &scratch.file()).await?;
+    let result = read_restored(scratch.file(), scratch, read).await;
+    result.map_err(|reason| format!("backup {} cannot be restored: {reason}", backup.name))
+}
+
+/// Restores a snapshot file into the scratch directory, and runs `read` on the restored state.
+pub async fn read_restored<T: Send + 'static>(
+    file: PathBuf,
+    scratch: ScratchDir,
+    read: impl FnOnce(&dyn Read) -> io::Result<T> + Send + 'static,
+) -> Result<T, String> {
     // The blocking thread owns the directory, because it keeps running if this task is cancelled.
     let task = run_blocking(move || {
         let (data_dir, members) = (scratch.dir.join("node"), BTreeMap::from([(1, Member::default())]));
-        restore(&RestoreOptions { file: scratch.file(), data_dir: data_dir.clone(), node_id: 1, members })?;
+        restore(&RestoreOptions { file, data_dir: data_dir.clone(), node_id: 1, members })?;
         let state = RocksEngine::open(&data_dir.join("db"), BUDGET)?;
         Roost.on_restore(&state)?;
         read(&state)
     });
-    task.await.map_err(|reason| format!("backup {} cannot be restored: {reason}", backup.name))
+    task.await
 }
 
 /// A verification must not bring the node's disk below its reserve.
@@ -98,18 +113,39 @@ pub async fn verify(
     backup: &Backup,
     scratch: ScratchDir,
 ) -> Result<Verification, String> {
-    // Spill to the parent directory, because the scratch directory is removed after the restore.
-    let dir = scratch.dir.parent().unwrap_or(&scratch.dir).to_owned();
-    let read = move |read: &dyn Read| Ok((collect_files(read, dir)?, collect_manifests(read)?));
-    let ((report, mut files), manifests) = with_restored(config, store, backup, scratch, read).await?;
-    let mut report = Verification { name: backup.name.clone(), ..report };
-    if report.files == 0 {
-        return Ok(report);
+    let dir = scratch.spill_dir();
+    let files = with_restored(config, store, backup, scratch, move |read| StateFiles::collect(read, dir)).await?;
+    Ok(Verification { name: backup.name.clone(), ..files.verify(config).await? })
+}
+
+/// The files that the live segments of a state reference.
+pub struct StateFiles {
+    report: Verification,
+    files: ReferencedFiles,
+    manifests: Vec<ManifestFile>,
+}
+
+impl StateFiles {
+    pub fn collect(read: &dyn Read, spill_dir: PathBuf) -> io::Result<Self> {
+        let (report, files) = collect_files(read, spill_dir)?;
+        Ok(StateFiles { report, files, manifests: collect_manifests(read)? })
     }
-    let objects = StorageClient::connect(&config.object_storage).await?;
-    report.files += add_listed_files(&objects, manifests, &mut files).await?;
-    let (missing_files, examples) = files.find_missing(&objects).await?;
-    Ok(Verification { missing_files, examples, ..report })
+
+    pub fn is_empty(&self) -> bool {
+        self.report.files == 0
+    }
+
+    /// Looks for them in the object store.
+    pub async fn verify(self, config: &Config) -> Result<Verification, String> {
+        if self.is_empty() {
+            return Ok(self.report);
+        }
+        let StateFiles { mut report, mut files, manifests } = self;
+        let objects = StorageClient::connect(&config.object_storage).await?;
+        report.files += add_listed_files(&objects, manifests, &mut files).await?;
+        let (missing_files, examples) = files.find_missing(&objects).await?;
+        Ok(Verification { missing_files, examples, ..report })
+    }
 }
 
 /// Returns the manifests of the live Storage V3 segments.

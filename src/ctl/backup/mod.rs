@@ -18,14 +18,14 @@ use super::limits;
 use super::node_config::ConfigFiles;
 use super::output::{DoneReport, warn};
 use super::session::AuthChannel;
-use super::snapshot::restore::NodeArgs;
+use super::snapshot::restore::{NodeArgs, create_scratch_dir};
 use roost_core::client::data::{SkipWalRequest, TakeOverWalRequest};
 use roost_core::config::Config;
 use roost_core::pb::backup::backups_client::BackupsClient;
 use roost_core::pb::backup::*;
 use roost_core::pb::store::Backup;
 use roost_core::state::backup::parse_name;
-use roost_core::vault::{self, BackupStore, SCRATCH_DIR, ScratchDir};
+use roost_core::vault::{self, BackupStore, ScratchDir};
 
 const NOW_JSON: &str = "\
 Flushes all collections, and waits until the backup is verified.
@@ -320,10 +320,4 @@ async fn take_over(ctx: &Context) -> Result<(), CtlError> {
     session.call(TakeOverWalRequest {}, call).await?;
     let done = DoneReport { kind: "wal", name: "milvus", done: "taken over" };
     ctx.output.print(&done.with_text("streaming nodes may take channels now".to_owned()))
-}
-
-/// Uses the data directory, because a container may have no writable space outside its volume.
-fn create_scratch_dir(data_dir: &Path) -> Result<ScratchDir, CtlError> {
-    std::fs::create_dir_all(data_dir).map_err(|error| CtlError::io(data_dir.display(), &error))?;
-    ScratchDir::new(data_dir.join(SCRATCH_DIR), None).map_err(to_error)
 }

@@ -10,7 +10,6 @@ use roost_raft::kv::{Batch, MemTables, Space};
 use roost_raft::snapshot::SnapshotReader;
 
 use crate::data::format_time;
-use crate::output::note;
 use roost_core::config::ObjectStoreConfig;
 use roost_core::state::View;
 use roost_core::state::backup::{self, BACKUP_REGISTRY};
@@ -25,7 +24,7 @@ pub fn complete_until_ms(file: &Path) -> Option<u64> {
 }
 
 /// Reads the state machine's keys up to the backup registry. They include the replicated clock, which sorts earlier.
-fn read_leading_rows(file: &Path) -> io::Result<MemTables> {
+pub(super) fn read_leading_rows(file: &Path) -> io::Result<MemTables> {
     let mut reader = SnapshotReader::open(BufReader::new(File::open(file)?))?;
     let (last_key, mut batch, mut tables) = (BACKUP_REGISTRY.key(&()), Batch::default(), MemTables::default());
     'file: while let Some(rows) = reader.next_chunk()? {
@@ -52,13 +51,8 @@ pub fn describe(until_ms: Option<u64>) -> (&'static str, String) {
     ("restorable", text)
 }
 
-pub fn warn_if_expired(file: &Path) {
-    if let Some(until) = complete_until_ms(file).filter(|until_ms| has_passed(*until_ms)).map(format_ms) {
-        note(&format!(
-            "roostctl: warning: this snapshot was complete until {until}. If its cluster collected garbage after that, \
-             collections that changed since the snapshot may not load. `roostctl backup` keeps such files"
-        ));
-    }
+pub fn is_expired(file: &Path) -> bool {
+    complete_until_ms(file).is_none_or(has_passed)
 }
 
 fn has_passed(time_ms: u64) -> bool {

@@ -3,6 +3,7 @@
 mod expiry;
 pub(crate) mod file;
 pub(crate) mod restore;
+mod risks;
 
 use std::path::{Path, PathBuf};
 
@@ -12,10 +13,10 @@ use serde::Serialize;
 
 use self::expiry::complete_until_ms;
 use self::file::PartialFile;
-use self::restore::NodeArgs;
+use self::restore::{NodeArgs, create_scratch_dir};
 use super::Context;
-use super::exit::CtlError;
-use super::output::{Report, format_pairs, note, or_dash};
+use super::exit::{CtlError, one_line};
+use super::output::{Report, format_pairs, note, or_dash, warn};
 use super::session::{CtlSession, ResponseStream};
 use super::view::hex;
 use roost_core::pb::admin::snapshot_save_chunk::Part;
@@ -34,6 +35,7 @@ const RESTORE_JSON: &str = "\
 Run this command once for each member of the new cluster, with the same FILE and the same members. Then start the nodes.
 The restored cluster gets a new cluster id. Its ids and revisions skip ahead, so that they never equal those of the old
 cluster. A directory in use is refused. Old data is kept in DIR/replaced-<time>.
+With a node's configuration, it applies the later removals of access from backup.url, and looks for the files.
 JSON: {\"data_dir\", \"node_id\", \"cluster_id\", \"index\", \"replaced\": folder with the old data or null}";
 const STATUS_JSON: &str = "\
 JSON: {\"node_id\", \"index\", \"term\", \"first_log_index\", \"last_log_index\", \"applied_index\"}
@@ -75,25 +77,42 @@ pub struct RestoreArgs {
     pub file: PathBuf,
     #[command(flatten)]
     pub node: NodeArgs,
+    /// Restore it although removed access may come back, or rows or files may be missing
+    #[arg(long)]
+    pub force: bool,
 }
 
 pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
     match command {
         Command::Save { file, force } => save(ctx, &file, force).await,
-        Command::Restore(args) => restore(ctx, &args),
+        Command::Restore(args) => restore(ctx, &args).await,
         Command::Status { file: None } => status(ctx).await,
         Command::Status { file: Some(file) } => verify_file(ctx, &file),
         Command::Trigger => trigger(ctx).await,
     }
 }
 
-fn restore(ctx: &Context, args: &RestoreArgs) -> Result<(), CtlError> {
-    let target = args.node.target()?;
-    crate::output::warn("users, grants, passwords and operators that were removed after the snapshot come back");
+async fn restore(ctx: &Context, args: &RestoreArgs) -> Result<(), CtlError> {
+    let file = &args.file;
+    let (target, config) = args.node.target()?;
+    let header = SnapshotFile::verify(file).map_err(|error| CtlError::io(file.display(), &error))?.header;
+    let index = header.last_log_id.map_or(0, |id| id.index());
     target.confirm(ctx)?;
-    let restored = target.restore(&args.file, &[])?;
-    expiry::warn_if_expired(&args.file);
-    ctx.output.print(&restored)
+    let removals = match &config {
+        Some(config) => risks::later_removals(config, file, index).await,
+        None => Ok(None),
+    };
+    let removals = removals.inspect_err(|reason| warn(&one_line(reason))).unwrap_or_default();
+    let risks = risks::find(config.as_ref(), file, create_scratch_dir(&target.data_dir)?, removals.is_some()).await;
+    if !risks.is_empty() && !args.force {
+        let risks = one_line(&risks.join("; "));
+        return Err(CtlError::Failed(format!("{}: {risks}. Use --force to restore it anyway", file.display())));
+    }
+    risks.iter().for_each(|risk| warn(&one_line(risk)));
+    if removals.is_none() {
+        note("root gets the password that it had in the snapshot");
+    }
+    ctx.output.print(&target.restore(file, &removals.unwrap_or_default())?)
 }
 
 async fn save(ctx: &Context, target: &Path, force: bool) -> Result<(), CtlError> {

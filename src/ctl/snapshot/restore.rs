@@ -17,6 +17,7 @@ use roost_core::cluster::data_dir;
 use roost_core::cluster::restore::{self, RestoreOptions};
 use roost_core::config::{self, Config, HostPort};
 use roost_core::pb::store::AccessRemoval;
+use roost_core::vault::{SCRATCH_DIR, ScratchDir};
 
 /// The node to restore. Options override its configuration.
 #[derive(clap::Args, Debug)]
@@ -51,13 +52,16 @@ impl NodeArgs {
         self.files.load(self.node_id, self.data_dir.clone())
     }
 
-    /// Returns the target node from the options alone if they suffice, and otherwise from the configuration.
-    pub fn target(&self) -> Result<RestoreTarget, CtlError> {
+    /// Returns the target node from the options alone if they suffice, and otherwise with its configuration.
+    pub fn target(&self) -> Result<(RestoreTarget, Option<Config>), CtlError> {
         match (&self.data_dir, self.node_id) {
             (Some(data_dir), Some(node_id)) if !self.files.is_set() => {
-                self.build_target(&[], data_dir.clone(), node_id)
+                Ok((self.build_target(&[], data_dir.clone(), node_id)?, None))
             }
-            _ => self.target_from_config(&self.load_config()?),
+            _ => {
+                let config = self.load_config()?;
+                Ok((self.target_from_config(&config)?, Some(config)))
+            }
         }
     }
 
@@ -106,6 +110,12 @@ impl NodeArgs {
 fn to_entry(member: &config::MemberConfig) -> (u64, Member) {
     let [peer, client, internal] = [&member.peer, &member.client, &member.internal].map(|a| a.as_str().to_owned());
     (member.id, Member { peer, client, internal })
+}
+
+/// Uses the data directory, because a container may have no writable space outside its volume.
+pub fn create_scratch_dir(data_dir: &Path) -> Result<ScratchDir, CtlError> {
+    std::fs::create_dir_all(data_dir).map_err(|error| CtlError::io(data_dir.display(), &error))?;
+    ScratchDir::new(data_dir.join(SCRATCH_DIR), None).map_err(CtlError::Failed)
 }
 
 const DATA_LOSS_WARNING: &str = "collections and partitions that are newer than the restored state lose their rows, \

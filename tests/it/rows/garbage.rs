@@ -47,10 +47,9 @@ async fn backup(cluster: &Cluster) -> PathBuf {
 }
 
 async fn restore(mut cluster: Cluster, file: &Path) -> Cluster {
-    let (at, dir) = (cluster.addrs(1), cluster.node(1).data_dir());
+    let (at, dir) = (cluster.addrs(1), cluster.node(1).data_dir().display().to_string());
     let member = format!("id=1,peer={},client={},internal={}", at.peer, at.client, at.internal);
-    let line =
-        format!("-y snapshot restore {} --data-dir {} --node-id 1 --member {member}", file.display(), dir.display());
+    let line = format!("-y snapshot restore --force {} --data-dir {dir} --node-id 1 --member {member}", file.display());
     ctl::run(&[], &line.split(' ').collect::<Vec<_>>()).await.ok();
     start(cluster).await
 }
