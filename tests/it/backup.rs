@@ -246,9 +246,6 @@ async fn a_restore_revives_no_removed_access() {
     // The second restore also needs what the first restored cluster has removed.
     for (removal, count) in [(["operator", "remove", "ann"], 1), (["user", "drop", "eve"], 2)] {
         cluster.ctl(&[&["--yes"], &removal[..]].concat()).await.ok();
-        let is_removals = |entry: &fs::DirEntry| entry.path().extension().is_some_and(|end| end == "removals");
-        let files = || fs::read_dir(dir.path()).unwrap().map(Result::unwrap).filter(is_removals).count();
-        soon("the removal is recorded", async || (files() == count).then_some(())).await;
         cluster.kill_all();
         assert_eq!(run_offline(&mut cluster, 1, &["backup", "restore", &name]).await.json()["removals"], count);
         cluster.start_all();
@@ -279,6 +276,20 @@ async fn a_snapshot_takes_the_removals_beside_an_older_backup_or_needs_consent()
     cluster.start_all();
     cluster.ready().await;
     assert!(!cluster.ctl(&["user", "list"]).await.ok().stdout.contains("eve"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_removal_is_unfinished_until_it_is_recorded_beside_the_backups() {
+    let home = tempfile::tempdir().unwrap();
+    let dir = home.path().join("backups");
+    let cluster = Cluster::start_with(1, settings(&dir, 2)).await;
+    cluster.ctl(&["role", "create", "readers"]).await.ok();
+    let name = back_up(&cluster).await;
+    // A directory cannot be replaced by a file.
+    let series = name.split('-').nth(1).unwrap();
+    fs::create_dir(dir.join(format!("{series}.000000.removals"))).unwrap();
+    cluster.ctl(&["--yes", "--timeout=1s", "role", "drop", "readers"]).await.fails_with(1, "is not recorded");
+    assert!(!cluster.ctl(&["role", "list"]).await.ok().stdout.contains("readers"));
 }
 
 #[tokio::test]

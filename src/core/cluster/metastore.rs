@@ -12,10 +12,12 @@ use crate::cluster::change_barrier::{BarrierScope, ChangeBarrier};
 use crate::cluster::leader::tso::{self, TsoAllocator};
 use crate::cluster::proposer::{Proposer, decode_reply};
 use crate::cluster::raft_node::RaftNode;
+use crate::cluster::removal_record::RemovalRecord;
 use crate::config::{Config, LiveConfig};
 use crate::error::Rejection;
 use crate::limits;
 use crate::process::backoff::Backoff;
+use crate::state::backup::removals;
 use crate::state::{Command, Reply, View};
 use std::time::Duration;
 
@@ -47,6 +49,7 @@ pub struct Metastore {
     proposer: Arc<Proposer>,
     oracle: Arc<TsoAllocator>,
     change_barrier: Arc<OnceLock<Arc<dyn ChangeBarrier>>>,
+    removal_record: Arc<RemovalRecord>,
     limit: Option<Arc<dyn CommandLimit>>,
     config: LiveConfig,
     long_reads: Arc<Semaphore>,
@@ -66,6 +69,7 @@ impl Metastore {
             proposer,
             oracle,
             change_barrier: Arc::default(),
+            removal_record: Arc::default(),
             limit: None,
             config,
             long_reads,
@@ -88,6 +92,10 @@ impl Metastore {
         self.change_barrier.get_or_init(|| change_barrier);
     }
 
+    pub fn removal_record(&self) -> &Arc<RemovalRecord> {
+        &self.removal_record
+    }
+
     pub fn raft(&self) -> &Arc<dyn RaftNode> {
         &self.raft
     }
@@ -105,9 +113,13 @@ impl Metastore {
         extract: impl FnOnce(Reply) -> Result<T, Reply>,
     ) -> Result<T, CallError> {
         let scope = BarrierScope::from_command(&command);
+        let is_removal = removals::is_removal(&command);
         let reply = self.execute(call, command).await?;
         if let Some(scope) = scope {
             self.wait_until_usable(call, &scope.with_reply(&reply)).await?;
+        }
+        if is_removal {
+            self.removal_record.wait(self.raft.as_ref(), call).await?;
         }
         extract_reply(reply, extract)
     }
@@ -141,6 +153,9 @@ impl Metastore {
         let reply = self.stored_reply(call, rejection).await?;
         if let Some(scope) = BarrierScope::from_reply(&reply) {
             self.wait_until_usable(call, &scope).await?;
+        }
+        if matches!(reply, Reply::AccessChanged) {
+            self.removal_record.wait(self.raft.as_ref(), call).await?;
         }
         extract_reply(reply, extract)
     }

@@ -18,6 +18,7 @@ pub mod proposer;
 pub mod raft_node;
 pub mod recover;
 pub mod relay;
+pub mod removal_record;
 pub mod restore;
 pub mod retry;
 pub mod status;

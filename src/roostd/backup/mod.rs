@@ -29,6 +29,7 @@ use roost_core::cluster::leader::LeaderTask;
 use roost_core::cluster::metastore::Metastore;
 use roost_core::cluster::method_table::MethodTable;
 use roost_core::cluster::raft_node::RaftNode;
+use roost_core::cluster::removal_record::RemovalRecord;
 use roost_core::config::{BackupLocation, BackupSchedule, Config, LiveConfig, StorageKind};
 use roost_core::objects::StorageClient;
 use roost_core::pb::backup::backups_server::BackupsServer;
@@ -58,6 +59,7 @@ struct BackupContext {
     /// The node whose snapshots become the backups.
     node: OnceLock<Arc<dyn AdminNode>>,
     datacoord: OnceLock<DataCoord>,
+    removal_record: Arc<RemovalRecord>,
     scratch_lock: Arc<tokio::sync::Mutex<()>>,
     /// Detects a running copy of this cluster; reset in each term. The lock also serializes owner marker writes, which
     /// share one temporary file on a local disk.
@@ -80,6 +82,10 @@ struct LeaderStatus {
 
 impl BackupService {
     pub fn new(services: &NodeServices, config: &Config) -> Self {
+        let removal_record = services.metastore.removal_record().clone();
+        if config.backup.url().is_some() {
+            removal_record.set_count(0);
+        }
         let ctx = BackupContext {
             raft: services.raft.clone(),
             config: config.clone(),
@@ -88,6 +94,7 @@ impl BackupService {
             schedule: config.backup.parsed_schedule().unwrap_or_default(),
             node: OnceLock::new(),
             datacoord: OnceLock::new(),
+            removal_record,
             scratch_lock: Arc::default(),
             clone_detector: tokio::sync::Mutex::default(),
             status: Mutex::default(),

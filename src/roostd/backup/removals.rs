@@ -10,7 +10,7 @@ use roost_core::vault::removals_file;
 use super::BackupContext;
 use super::task::BackupError;
 
-/// Only a removal in this time before the loss of all disks is missing.
+/// For removals that no call waits for.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// A new removal rewrites only the last file.
@@ -25,9 +25,13 @@ impl BackupContext {
         let mut written = 0;
         loop {
             let error = self.write_removals(&mut written).await.err().map(|error| error.to_string());
-            let delay = if error.is_some() { RETRY_DELAY } else { POLL_INTERVAL };
+            let has_failed = error.is_some();
             self.status.lock().removals_error = error;
-            tokio::time::sleep(delay).await;
+            if has_failed {
+                tokio::time::sleep(RETRY_DELAY).await;
+            } else {
+                let _ = tokio::time::timeout(POLL_INTERVAL, self.removal_record.awaited()).await;
+            }
         }
     }
 
@@ -47,6 +51,7 @@ impl BackupContext {
             self.writable_store().await?.write(&removals_file(&writer, page), content.encode_to_vec()).await?;
             *written = end;
         }
+        self.removal_record.set_count(removals);
         Ok(())
     }
 }

@@ -40,7 +40,7 @@ pub(in crate::state) fn record(ctx: &mut CommandContext<'_, '_>, command: &Comma
     Ok(())
 }
 
-fn is_removal(command: &Command) -> bool {
+pub fn is_removal(command: &Command) -> bool {
     use AccessCommand::*;
     match command {
         Command::Operator(operator) => !matches!(operator.change, AccountChange::Add { .. }),

@@ -32,8 +32,6 @@ const YEAR_MS: i64 = 365 * 86_400_000;
 const OLDER_VERSION: &str = "12";
 /// The leader checks the members' apply versions every second.
 const VERSION_BUMP_DELAY: Duration = Duration::from_secs(3);
-/// The leader must have recorded a removal beside the backups after this time.
-const REMOVAL_RECORD_DELAY: Duration = Duration::from_secs(1);
 
 const ADMIN: &str = "eve";
 const PASSWORD: &str = "a password for tests";
@@ -142,7 +140,6 @@ impl World<'_> {
         self.add_admin().await?;
         self.site.command(&format!("operator remove {ADMIN}")).await?;
         if !self.has_older_version() {
-            sleep(REMOVAL_RECORD_DELAY).await;
             self.backup.iter_mut().for_each(|backup| backup.is_admin_removed_since = true);
         }
         let is_checked =
