@@ -19,7 +19,7 @@ use tonic::{Request, Response, Status};
 
 use super::admin_client::{AdminStub, LeaderAdmin, to_etcd};
 use super::error::SECRET_REQUIRED;
-use super::error::{BAD_TRANSFEREE, NOT_LEADER, TOO_MANY_REQUESTS};
+use super::error::{BAD_TRANSFEREE, NO_LEADER, NOT_LEADER, TOO_MANY_REQUESTS};
 use super::keyspace::{EtcdKeyspace, ReadCost};
 
 /// The etcd version that Roost emulates. Clients use it to decide which calls they may make.
@@ -174,6 +174,9 @@ impl Maintenance for MaintenanceService {
     async fn snapshot(&self, _: Request<SnapshotRequest>) -> RpcResult<Self::SnapshotStream> {
         let permit = self.snapshot_permits.clone().try_acquire_owned().map_err(|_| TOO_MANY_REQUESTS.status())?;
         let source = self.node.pin_snapshot().await.map_err(|error| to_etcd(error.into()))?;
+        if source.begin.may_be_stale {
+            return Err(NO_LEADER.status());
+        }
         let header = self.header();
         let message =
             move |blob| SnapshotResponse { header, blob, version: VERSION.to_owned(), ..SnapshotResponse::default() };

@@ -133,7 +133,13 @@ async fn a_follower_catches_up_before_a_backup_unless_it_is_alone() {
     for id in (1..=3).filter(|id| *id != follower) {
         cluster.node(id).kill();
     }
-    let (_, saved) = save(&cluster).await;
+    let [refused, stale] = ["refused", "stale"].map(|name| cluster.home().join(name).display().to_string());
+    let plain = ["snapshot", "save", &refused];
+    let with_consent = ["-o", "json", "snapshot", "save", "--stale", &stale];
+    let (refusal, saved) = tokio::join!(cluster.ctl(&plain), cluster.ctl(&with_consent));
+    refusal.fails_with(4, "--stale");
+    assert!(!Path::new(&refused).exists());
+    let saved = saved.json();
     assert!(saved["node_id"] == follower && saved["index"].as_u64() >= Some(applied), "{saved}");
     assert_eq!(saved["may_be_stale"], true);
     assert!(warnings(&mut cluster) > late, "a backup without a quorum is logged");

@@ -54,6 +54,9 @@ pub enum Command {
         /// Replace FILE if it exists
         #[arg(long)]
         force: bool,
+        /// Save what the node has if it reaches no quorum, although that may lack the latest writes
+        #[arg(long)]
+        stale: bool,
     },
     /// Create the data directory of one member of a new cluster from a snapshot file (offline)
     #[command(after_help = RESTORE_JSON)]
@@ -84,7 +87,7 @@ pub struct RestoreArgs {
 
 pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
     match command {
-        Command::Save { file, force } => save(ctx, &file, force).await,
+        Command::Save { file, force, stale } => save(ctx, &file, force, stale).await,
         Command::Restore(args) => restore(ctx, &args).await,
         Command::Status { file: None } => status(ctx).await,
         Command::Status { file: Some(file) } => verify_file(ctx, &file),
@@ -115,14 +118,17 @@ async fn restore(ctx: &Context, args: &RestoreArgs) -> Result<(), CtlError> {
     ctx.output.print(&target.restore(file, &removals.unwrap_or_default())?)
 }
 
-async fn save(ctx: &Context, target: &Path, force: bool) -> Result<(), CtlError> {
+async fn save(ctx: &Context, target: &Path, force: bool, allows_stale: bool) -> Result<(), CtlError> {
     let mut file = PartialFile::create(target, force)?;
     let (begin, end) = download(ctx, &ctx.dialer.any_node().await?, &mut |data| file.write(data)).await?;
-    let checksum = file.finish(end.bytes, &end.blake3, |partial| SnapshotFile::verify(partial).map(drop))?;
     if begin.may_be_stale {
-        let node = begin.node_id;
-        note(&format!("roostctl: warning: node {node} reached no quorum, so the snapshot may lack the latest writes"));
+        let risk = format!("node {} reached no quorum, so the snapshot may lack the latest writes", begin.node_id);
+        if !allows_stale {
+            return Err(CtlError::NoLeader(format!("{risk}. Use --stale to save it anyway")));
+        }
+        warn(&risk);
     }
+    let checksum = file.finish(end.bytes, &end.blake3, |partial| SnapshotFile::verify(partial).map(drop))?;
     ctx.output.print(&SavedSnapshot::new(target, end.bytes, &checksum, begin))
 }
 
