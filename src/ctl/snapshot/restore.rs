@@ -119,8 +119,7 @@ pub fn create_scratch_dir(data_dir: &Path) -> Result<ScratchDir, CtlError> {
 }
 
 const DATA_LOSS_WARNING: &str = "collections and partitions that are newer than the restored state lose their rows, \
-                             and collections that were dropped since then lose the writes since then. Unflushed \
-                             writes that the retention of Kafka or Pulsar has deleted are lost without an error";
+                             and collections that were dropped since then lose the writes since then";
 
 impl RestoreTarget {
     /// Fails if the node is running, warns about the data loss, and prompts before existing data is replaced.

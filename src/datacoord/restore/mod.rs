@@ -2,10 +2,11 @@
 //! import or an undone export). Until then the cluster is in quarantine: it assigns no pchannel to streaming nodes.
 //!
 //! - `woodpecker`: reconciles Woodpecker's metadata with its files; `old_cluster`: continues its timestamps;
-//! - `replayed_drops`: drops made after the backup; `reopen`: undoes them in the WALs;
+//! - `broker`: Kafka's and Pulsar's retention; `replayed_drops`: drops made after the backup; `reopen`: undoes them in the WALs;
 //! - this file: the leader task that ends the quarantine (`roost_core::state::quarantine`). It never skips part of a
 //!   WAL unless an operator accepts the loss.
 
+mod broker;
 mod old_cluster;
 mod reopen;
 mod replayed_drops;
@@ -143,7 +144,9 @@ impl QuarantineTask {
         let describe = |(loss, names): (&WalLoss, &Vec<&str>)| {
             format!("{loss} ({} of {} WALs, such as {})", names.len(), wals.len(), names.first().unwrap_or(&""))
         };
-        Ok(Some((puts, losses.iter().map(describe).collect::<Vec<_>>().join("; "))))
+        let mut reasons: Vec<String> = losses.iter().map(describe).collect();
+        reasons.extend(broker::possible_loss(leader.view()?.as_ref(), age_ms)?);
+        Ok(Some((puts, reasons.join("; "))))
     }
 
     /// Fails while another cluster may append to the same WALs. Returns a time after all its timestamps and before all
@@ -254,7 +257,7 @@ pub enum RestoreFinding {
     Quarantine(String),
     /// Why a part of the WAL cannot be replayed.
     #[error(
-        "the restored cluster assigns no channel, because it would lose writes that the backup lacks: {0}; \
+        "the restored cluster assigns no channel, because it may lose writes that the backup lacks: {0}; \
          `roostctl backup skip-wal` accepts that"
     )]
     WalLoss(String),

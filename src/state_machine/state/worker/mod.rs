@@ -73,7 +73,7 @@ pub fn meta(read: &dyn Read) -> io::Result<store::WorkerBook> {
 }
 
 /// Returns Milvus' root path, once a leader has set it.
-pub(super) fn root(read: &dyn Read) -> io::Result<Option<String>> {
+pub fn root(read: &dyn Read) -> io::Result<Option<String>> {
     Ok(session::root_path(&meta(read)?.session_prefix).map(str::to_owned))
 }
 
