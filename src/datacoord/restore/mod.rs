@@ -46,6 +46,8 @@ use crate::gc::{ForeignMarkers, MarkerHeartbeat, MarkerWatch, Markers, has_store
 const PUTS_PER_TXN: usize = 100;
 /// Delay between two file listings while the operator restores the missing files or decides to accept the loss.
 const LOSS_RETRY_DELAY: Duration = Duration::from_secs(2);
+/// Below this apply version, several pending changes of one collection can keep a replayed WAL from opening.
+const SAFE_REPLAY_SINCE: u32 = 12;
 
 /// Waits until the old cluster's streaming nodes have exited, then prepares Milvus' WALs for the new nodes.
 pub(crate) struct QuarantineTask {
@@ -125,6 +127,12 @@ impl QuarantineTask {
                 return Ok(Some((puts, String::new())));
             }
             puts.push(quarantine::restore_marker());
+        }
+        if leader.view()?.apply_version()? < SAFE_REPLAY_SINCE {
+            return Err(unavailable(format!(
+                "its apply version is below {SAFE_REPLAY_SINCE}: start or replace all nodes, and let \
+                 raft.apply_version_max allow that version"
+            )));
         }
         let Some(ended_ms) = self.outlast_old_cluster(leader).await? else { return Ok(None) };
         let now_ms = leader.view()?.clock_ms()?;
