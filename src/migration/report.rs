@@ -24,6 +24,9 @@ pub struct MigrationReport {
     pub unknown: ReportLines,
     /// Problems that block the migration, and how to fix them.
     pub refusals: ReportLines,
+    /// The lines of `changed` about rows that an export gives up. They need the operator's consent.
+    #[serde(skip)]
+    pub discarded: ReportLines,
     #[serde(skip)]
     pub needs: ImportRequirements,
 }
@@ -44,6 +47,11 @@ pub struct ImportRequirements {
 impl MigrationReport {
     pub fn count(&mut self, kind: &'static str) {
         *self.moved.entry(kind).or_default() += 1;
+    }
+
+    pub fn discard(&mut self, line: String) {
+        self.changed.add(line.clone());
+        self.discarded.add(line);
     }
 
     pub fn skip(&mut self, kind_and_reason: &'static str) {

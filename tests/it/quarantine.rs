@@ -232,7 +232,10 @@ async fn restore_with_local_wal(has_files: bool) {
 async fn an_undone_export_finds_the_segments_that_milvus_has_written() {
     let store = tempfile::tempdir().unwrap();
     let (target, (cluster, etcd)) = tokio::join!(RealEtcd::start(), start_with_local_wal(store.path()));
-    cluster.ctl(&["export", "milvus", "--etcd", &target.endpoint()]).await.ok();
+    cluster.client(1).create("gone").await.unwrap();
+    cluster.ctl(&["--yes", "collection", "drop", "gone"]).await.ok();
+    cluster.ctl(&["export", "milvus", "--etcd", &target.endpoint()]).await.fails_with(5, "can no longer be undropped");
+    cluster.ctl(&["--yes", "export", "milvus", "--etcd", &target.endpoint()]).await.ok();
     write_segment(store.path(), 1);
     cluster.ctl(&["--yes", "export", "undo"]).await.ok();
     soon("the segment has a key", async || segments(&etcd).await.filter(|found| *found == [0, 1])).await;

@@ -24,7 +24,7 @@ from tenants import SHOP, Tenants, insert_logs, segments
 from traffic import CALL_SECONDS, FAILURES, once_served
 
 IMPORT = ("import", "milvus", "--etcd", servers.ETCD)
-EXPORT = ("export", "milvus", "--etcd", servers.ETCD)
+EXPORT = ("export", "milvus", "--yes", "--etcd", servers.ETCD)
 SETTINGS = {
     "QUOTAANDLIMITS_FLUSHRATE_ENABLED": "false",
     # Ensures that the segments with deletes are still there when the cluster moves.

@@ -15,7 +15,7 @@ use super::summary::{MigrationResult, MigrationSummary};
 use super::target::{EtcdContent, ExportTarget};
 use crate::confirm::confirm;
 use crate::connect::Endpoint;
-use crate::exit::CtlError;
+use crate::exit::{CtlError, one_line};
 use crate::output::{DoneReport, note, warn};
 use crate::{Context, config, snapshot};
 
@@ -73,10 +73,19 @@ pub async fn run(ctx: &Context, args: ExportMilvusArgs) -> Result<(), CtlError> 
         return summary.print(ctx, MigrationResult::Checked);
     }
     drop(keys);
+    confirm_discarded(ctx, &summary.report)?;
     let api = MigrationApi::new(&ctx.dialer);
     let closed_index = close_cluster(&api).await?;
     let result = write(ctx, &api, &mut etcd, &content, closed_index).await;
     result.inspect_err(|_| note(UNFINISHED_HINT))?.print(ctx, MigrationResult::Done)
+}
+
+fn confirm_discarded(ctx: &Context, report: &MigrationReport) -> Result<(), CtlError> {
+    if report.discarded.is_empty() {
+        return Ok(());
+    }
+    report.discarded.lines.iter().for_each(|line| warn(&one_line(line)));
+    confirm(ctx.yes, "Give up these snapshots and dropped collections?")
 }
 
 async fn check_unchanged(ctx: &Context, etcd: &ExportTarget<'_>) -> Result<(), CtlError> {

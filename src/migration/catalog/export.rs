@@ -29,7 +29,7 @@ pub(crate) fn export(view: &View<'_>, sink: &mut KvSink<'_>, report: &mut Migrat
         if row.is_undropping() {
             report.refusals.add(format!("{label} is being undropped: wait until that has finished"));
         } else if row.state() == DroppedState::Kept {
-            report.changed.add(format!("{label} can no longer be undropped"));
+            report.discard(format!("{label} can no longer be undropped"));
         }
     }
     Ok(())

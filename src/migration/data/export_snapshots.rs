@@ -11,7 +11,7 @@ pub(super) fn report_snapshots(view: &View<'_>, report: &mut MigrationReport) ->
     for id in snapshots.ids(None)? {
         let Some(row) = snapshots.get(id)? else { continue };
         let collection = view.collection_by_id(row.collection_id)?.map_or(row.collection, |current| current.name);
-        report.changed.add(format!(
+        report.discard(format!(
             "The snapshot {} of collection {collection} is lost, and Milvus deletes its files: restore it first.",
             row.name.escape_debug()
         ));

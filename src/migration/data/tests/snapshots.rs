@@ -31,6 +31,7 @@ fn an_export_names_each_snapshot_and_waits_for_restores() {
     }
     let (_, report) = run_export(&world);
     assert_mentions(&report.changed, "The snapshot monday of collection");
+    assert_mentions(&report.discarded, "The snapshot monday of collection");
     assert!(!report.refusals.lines.iter().any(|line| line.contains("snapshot")), "{:#?}", report.refusals);
 
     let (database, new_name, limits) = (String::new(), "again".to_owned(), DdlLimits::default());
