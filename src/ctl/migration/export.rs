@@ -106,12 +106,12 @@ async fn close_cluster(api: &MigrationApi<'_>) -> Result<u64, CtlError> {
 }
 
 pub async fn undo(ctx: &Context) -> Result<(), CtlError> {
-    confirm(ctx.yes, "Have all processes of Milvus that used the exported metadata stopped, with nothing written?")?;
-    MigrationApi::new(&ctx.dialer).call(MigrationRpc::Reopen).await?;
     warn(
-        "a Milvus that starts on the exported keys would delete this cluster's newer files: delete them, or run \
-         `roostctl import milvus --fence --etcd HOST:PORT`",
+        "a Milvus that starts on the exported keys would delete this cluster's newer files: delete those keys, or \
+         run `roostctl import milvus --fence --etcd HOST:PORT`",
     );
+    confirm(ctx.yes, "Has Milvus written nothing since the export, and can it no longer start on those keys?")?;
+    MigrationApi::new(&ctx.dialer).call(MigrationRpc::Reopen).await?;
     let message = "the cluster serves again; its garbage collection waits for `roostctl gc release`".to_owned();
     ctx.output.print(&DoneReport { kind: "export", name: "milvus", done: "undone" }.with_text(message))
 }

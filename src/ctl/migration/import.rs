@@ -31,12 +31,14 @@ const DESCRIPTION_CHARS_MAX: usize = 200;
 const LISTED_SESSIONS_MAX: usize = 20;
 const FENCED: &str = "an earlier import has fenced this metadata, which is outdated if Milvus' processes have run on \
                       Roost since. Otherwise lift the fence with --abandon";
+const UNFENCED: &str = "a file cannot be fenced, and a Milvus that starts on its old etcd would delete newer files: \
+                        afterwards run `roostctl import milvus --fence --etcd HOST:PORT`";
 
 pub const ABOUT: &str = "\
 Move the metadata of a Milvus 2.6 or 3.0 into a running, empty Roost cluster.
 
 Reads Milvus' keys from its etcd, or from a snapshot of it. All processes of Milvus must have stopped: sessions in an
-etcd refuse the import, and sessions in a snapshot need confirmation. A dry run works beside the running Milvus. It
+etcd refuse the import, and a snapshot needs confirmation. A dry run works beside the running Milvus. It
 needs no Roost, but asks one that answers whether it would take the import.
 
 The import writes one key of the etcd, a fence that keeps Milvus from starting there. After an import from a snapshot,
@@ -225,9 +227,6 @@ impl Importer<'_> {
         self.source.check_unchanged(self.root_path).await?;
         let digest = self.batches.digest.to_vec();
         self.source.fence(self.root_path, &digest).await.inspect_err(|_| print_resume_hint())?;
-        if self.source.is_snapshot() {
-            warn("Milvus can still start on its old etcd: run `roostctl import milvus --fence --etcd HOST:PORT`");
-        }
         summary.kept_settings = self.finish().await?.kept_settings;
         summary.resumed = is_rerun;
         summary.print(ctx, MigrationResult::Done)
@@ -237,7 +236,8 @@ impl Importer<'_> {
     fn confirm_risks(&self, ctx: &Context, summary: &MigrationSummary) -> Result<(), CtlError> {
         let session_warning = check_stopped(&self.source, &summary.sessions)?;
         let Preflight { obstacles, warnings, .. } = &summary.preflight;
-        let risks: Vec<&String> = obstacles.iter().chain(warnings).chain(&session_warning).collect();
+        let unfenced = self.source.is_snapshot().then(|| UNFENCED.to_owned());
+        let risks: Vec<&String> = obstacles.iter().chain(warnings).chain(&session_warning).chain(&unfenced).collect();
         risks.iter().for_each(|risk| warn(&one_line(risk)));
         if risks.is_empty() { Ok(()) } else { confirm(ctx.yes, "Import it despite these warnings?") }
     }

@@ -21,7 +21,9 @@ async fn a_snapshot_is_imported_once_it_is_confirmed() {
     assert_eq!(checked["moved"]["collections"], 4, "{checked}");
     run(&cluster, &format!("{import} --root-path other")).await.fails_with(1, r#"found: "by-dev""#);
     run_offline(&format!("{import} --timeout 100ms")).await.fails_with(3, "no node could be reached");
-    failure_report(run(&cluster, &import).await, 5, "querynode-2");
+    let unconfirmed = run(&cluster, &import).await;
+    assert!(unconfirmed.stderr.contains("cannot be fenced"), "{unconfirmed:?}");
+    failure_report(unconfirmed, 5, "querynode-2");
     assert_eq!(run(&cluster, "import milvus --status").await.json()["phase"], "none");
 
     run(&cluster, "db create mine").await.ok();
