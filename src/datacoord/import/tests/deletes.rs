@@ -1,6 +1,7 @@
 //! L0 imports and two-phase imports are mutually exclusive.
 
 use roost_core::pb::common::KeyValuePair;
+use roost_core::state::tables::COLLECTIONS;
 
 use super::super::deletes::check;
 use super::*;
@@ -47,4 +48,18 @@ async fn two_phase_backup_is_rejected_after_l0_import() {
     solo.submit_with(SubmitImport { is_l0: true, ..submit(&solo.collection, &[solo.partition]) }).await;
     assert!(!solo.accepts(&[BACKUP, TWO_PHASE]));
     assert!(solo.accepts(&[BACKUP]) && solo.accepts(&[TWO_PHASE]));
+}
+
+#[tokio::test]
+async fn a_collection_remembers_its_imports_without_their_jobs() {
+    let solo = fixture().await;
+    for has_l0_import in [false, true] {
+        let row = store::Collection { has_l0_import, has_two_phase_import: !has_l0_import, ..solo.collection.clone() };
+        solo.raft.write(|txn| {
+            COLLECTIONS.put(txn, &row.id, &row);
+            Vec::new()
+        });
+        assert_eq!(solo.accepts(&[L0_IMPORT]), has_l0_import);
+        assert_eq!(solo.accepts(&[BACKUP, TWO_PHASE]), !has_l0_import);
+    }
 }

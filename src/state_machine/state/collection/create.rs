@@ -105,6 +105,8 @@ impl CreateCollection {
             revision: 0,
             start_positions: Vec::new(),
             created_by: creator::charge_caller(ctx, &database.name)?,
+            has_l0_import: false,
+            has_two_phase_import: false,
         };
         revision::save(ctx, &mut row);
         COLLECTION_NAMES.put(ctx.txn, &(database.id, row.name.clone()), &store::Reference { id });

@@ -120,7 +120,13 @@ impl RestoreSnapshot {
             CreatePartition { database: database.clone(), collection: new_name.clone(), name, ts, limits: *limits }
                 .apply(ctx)?;
         }
-        collection::find(ctx, database, new_name)
+        let mut new = collection::find(ctx, database, new_name)?;
+        if old.has_l0_import || old.has_two_phase_import {
+            new.has_l0_import = old.has_l0_import;
+            new.has_two_phase_import = old.has_two_phase_import;
+            COLLECTIONS.put(ctx.txn, &new.id, &new);
+        }
+        Ok(new)
     }
 
     /// Maps old index ids to new ones. File paths contain no index id, so each collection can have its own ids.

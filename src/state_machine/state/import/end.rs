@@ -24,6 +24,8 @@ type ImportResult = Result<ImportReply, ApplyError>;
 const MAX_REASON_CHARS: usize = 4096;
 /// The first apply version that fails a job instead of completing it during an unfinished truncation.
 const TRUNCATION_CHECK_SINCE: u32 = 11;
+/// The first apply version that records in a collection which kinds of import it has had.
+const IMPORT_KINDS_SINCE: u32 = 13;
 pub(super) const SEGMENTS_LOST: &str = "segments of the import were dropped";
 
 /// Returns a failure reason if the job's collection or partition was dropped or truncated after the job started. A
@@ -96,6 +98,7 @@ pub(super) fn complete(ctx: &mut CommandContext<'_, '_>, id: i64) -> ImportResul
 
 pub(super) fn set_completed(ctx: &mut CommandContext<'_, '_>, mut job: store::ImportJob) -> Result<(), ApplyError> {
     collection_snapshot::on_rows_changed(ctx.txn, job.collection_id, Some(job.data_ts))?;
+    record_kind(ctx, &job)?;
     job.set_stage(ImportStage::Completed);
     job.ended_ms = ctx.now_ms;
     job.tasks_left = 0;
@@ -103,6 +106,20 @@ pub(super) fn set_completed(ctx: &mut CommandContext<'_, '_>, mut job: store::Im
     OPEN_IMPORTS.delete(ctx.txn, &job.id);
     unserved::on_import(ctx, &job)?;
     ctx.events.push(Event::ImportsChanged { job: job.id });
+    Ok(())
+}
+
+/// L0 imports and two-phase imports exclude each other for longer than their jobs are kept. No client sees the record,
+/// so the collection keeps its revision.
+fn record_kind(ctx: &mut CommandContext<'_, '_>, job: &store::ImportJob) -> io::Result<()> {
+    if ctx.apply_version < IMPORT_KINDS_SINCE || !(job.is_l0 || job.has_two_phases) {
+        return Ok(());
+    }
+    if let Some(mut row) = COLLECTIONS.get(ctx.txn, &job.collection_id)? {
+        row.has_l0_import |= job.is_l0;
+        row.has_two_phase_import |= job.has_two_phases;
+        COLLECTIONS.put(ctx.txn, &row.id, &row);
+    }
     Ok(())
 }
 

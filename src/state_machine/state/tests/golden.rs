@@ -260,6 +260,8 @@ fn rows() {
     let database = store::Database { id: 1, name: "a".into(), properties: properties.clone(), created_ts: TS };
     let collection = store::Collection {
         created_by: String::new(),
+        has_l0_import: false,
+        has_two_phase_import: false,
         id: 100,
         database_id: 1,
         name: "c".into(),

@@ -52,6 +52,7 @@ fn rows_get_the_commit_timestamp_of_their_vchannel() {
     let found: BTreeMap<_, _> = fixture.live().iter().map(times).collect();
     let expected: BTreeMap<_, _> = vchannels.into_iter().zip((COMMIT_TS..).map(|ts| (ts, Some(ts)))).collect();
     assert_eq!(found, expected);
+    assert!(fixture.world.view().collection_by_id(fixture.collection.id).unwrap().unwrap().has_two_phase_import);
     assert_eq!(check::run(&fixture.world.tables, &|| false).unwrap().findings, []);
 }
 

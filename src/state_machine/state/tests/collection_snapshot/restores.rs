@@ -85,6 +85,15 @@ fn nothing_shows_before_all_is_copied_and_then_deletes_come_first() {
 }
 
 #[test]
+fn a_restored_collection_knows_the_imports_of_its_source() {
+    let mut fixture = Fixture::new();
+    let books = store::Collection { has_l0_import: true, ..fixture.books.clone() };
+    fixture.edit(|txn| tables::COLLECTIONS.put(txn, &books.id, &books));
+    let job = fixture.begin_restore();
+    assert!(fixture.world.view().collection_by_id(job).unwrap().unwrap().has_l0_import);
+}
+
+#[test]
 fn a_new_attempt_has_its_own_files_and_the_old_one_no_longer_counts() {
     let mut fixture = Fixture::new();
     fixture.put_sorted(1..2);
