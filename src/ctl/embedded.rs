@@ -37,7 +37,7 @@ const ALLOWED_COMMANDS: &[(&str, &[&str], Duration)] = &[
     ("channel list", &[], READ_TIMEOUT),
     ("cluster status", &[], READ_TIMEOUT),
     ("collection describe", &["db"], READ_TIMEOUT),
-    ("collection undrop", &["as", "db", "id"], ACTION_TIMEOUT),
+    ("collection undrop", &["allow-incomplete", "as", "db", "id"], ACTION_TIMEOUT),
     ("collection-snapshot create", &["db"], ACTION_TIMEOUT),
     ("collection-snapshot drop", &["db"], ACTION_TIMEOUT),
     ("collection-snapshot jobs", &["after"], READ_TIMEOUT),

@@ -21,10 +21,10 @@ def tab(browser: Browser, cluster: WatchedCluster) -> Iterator[Page]:
 
 
 @contextmanager
-def answering(page: Page, verb: str, report: Any) -> Iterator[None]:
+def answering(page: Page, verb: str, report: Any, error: str | None = None) -> Iterator[None]:
     def answer(route: Route) -> None:
         if json.loads(route.request.post_data or "{}").get("verb") == verb:
-            route.fulfill(json={"output": [report]})
+            route.fulfill(json={"output": [report], "error": error, "notes": [], "texts": []})
         else:
             route.fallback()
 
@@ -60,6 +60,11 @@ def test_a_dropped_collection_shows_its_rows_and_may_get_another_name(tab: Page,
     tab.locator("dialog").get_by_label("Name").fill("twin_again")
     # The undrop itself would fail, because these simulated nodes write no files.
     expect(tab.locator("dialog code")).to_contain_text("--as=twin_again")
+    expect(tab.locator("dialog code")).not_to_contain_text("--allow-incomplete")
+    with answering(tab, "collection undrop", None, error="repeat the undrop with --allow-incomplete"):
+        tab.locator("dialog").get_by_role("button", name="Undrop").click()
+        expect(tab.get_by_role("button", name="Undrop without those writes")).to_be_visible()
+    expect(tab.locator("dialog code")).to_contain_text("--allow-incomplete")
     tab.keyboard.press("Escape")
     cluster.ctl("alias", "drop", "twin")
 

@@ -12,6 +12,7 @@ import { commandLine, notice } from "./widgets.js";
  * @property {string} effect What happens, in a sentence.
  * @property {Command | ((...texts: string[]) => Command)} command A function gets the texts of `fields`.
  * @property {{label: string, value: string, placeholder?: string}[]} [fields]
+ * @property {{option: string, label: string}} [consent] Replaces the button once a refusal has asked for this switch.
  * @property {() => void} [onDone] Runs after a success.
  * @property {Role} [role] The role that the node requires; default: operator.
  * @property {boolean} [isGrave] The action makes calls fail or deletes data.
@@ -45,6 +46,8 @@ class Confirmation {
   stage = "asking";
   /** @type {Pick<Outcome, "error" | "notes" | "texts">} */
   outcome = { error: null, notes: [], texts: [] };
+  /** @type {Record<string, boolean>} */
+  consents = {};
 
   /** @param {string} label @param {Action} action */
   constructor(label, action) {
@@ -62,7 +65,15 @@ class Confirmation {
 
   command() {
     const { command } = this.action;
-    return typeof command === "function" ? command(...this.texts) : command;
+    const line = typeof command === "function" ? command(...this.texts) : command;
+    return { ...line, options: { ...line.options, ...this.consents } };
+  }
+
+  offerConsent() {
+    const { consent } = this.action;
+    if (!consent || !this.outcome.error?.includes(`--${consent.option}`)) return;
+    this.consents[consent.option] = true;
+    this.label = consent.label;
   }
 
   /** @param {Event} event */
@@ -75,6 +86,7 @@ class Confirmation {
     this.outcome = await execute(this.command()).catch(unknown);
     this.stage = this.outcome.error ? "asking" : "done";
     if (this.stage === "done") this.action.onDone?.();
+    this.offerConsent();
     this.draw();
     this.dialog.querySelector(/** @type {"button"} */ (".buttons button"))?.focus();
     refresh();

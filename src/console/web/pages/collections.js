@@ -79,6 +79,7 @@ function undrop({ id, database, collection }) {
     effect: "Its schema, indexes and rows return. Its load and its grants do not.",
     fields: [{ label: "Name", value: collection }],
     command: (name) => ({ verb: "collection undrop", options: { db: database, id, as: name !== collection && name } }),
+    consent: { option: "allow-incomplete", label: "Undrop without those writes" },
     role: "admin",
   });
 }
