@@ -41,7 +41,7 @@ mod undrop;
 pub mod usage;
 mod web_ui;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use futures::future::BoxFuture;
 use prometheus_client::registry::Registry;
@@ -64,6 +64,7 @@ use roost_core::services::NodeServices;
 use roost_streamingcoord::broadcast::WalWriter;
 use tonic::service::Routes;
 
+pub use collection_snapshot::AnalyzerCheck;
 pub use finding::DataCoordFinding;
 pub use flush::{Cut, FlushError, Flusher};
 use gc::StoreProbe;
@@ -82,6 +83,7 @@ pub use storage_version::writes_storage_v3;
 pub struct DataCoord {
     metastore: Metastore,
     accounts: Arc<RbacManager>,
+    analyzers: Arc<OnceLock<Arc<dyn AnalyzerCheck>>>,
     wal: WalWriter,
     oracle: Arc<TsoAllocator>,
     proxies: Arc<ProxyRegistry>,
@@ -112,6 +114,7 @@ impl DataCoord {
         DataCoord {
             metastore: services.metastore.clone(),
             accounts: services.accounts.clone(),
+            analyzers: Arc::default(),
             wal,
             oracle: services.oracle.clone(),
             proxies: services.proxies.clone(),

@@ -15,9 +15,12 @@ use roost_core::pb::milvus::{self, RunAnalyzerResponse};
 use roost_core::pb::query::{
     AnalyzerInfo, GetShardLeadersRequest, RunAnalyzerRequest, ValidateAnalyzerRequest, ValidateAnalyzerResponse,
 };
+use roost_core::pb::schema::FieldSchema;
 use roost_core::pb::store::Worker;
 use roost_core::rpc::handler::CallContext;
+use roost_core::schema::collect_analyzers;
 use roost_core::state::file_resource;
+use roost_datacoord::AnalyzerCheck;
 use tokio::task::JoinSet;
 use tonic::Request;
 
@@ -92,6 +95,13 @@ pub async fn validate_analyzers(
         }
         Err(CallError::Rejected(Rejection::Unavailable { .. })) if are_built_in(&request) => Ok(()),
         Err(error) => Err(error),
+    }
+}
+
+#[tonic::async_trait]
+impl AnalyzerCheck for QueryCoord {
+    async fn check(&self, call: &Call, fields: &[FieldSchema]) -> Result<(), CallError> {
+        validate_analyzers(&self.metastore, &self.serving.cluster, call, collect_analyzers(fields)).await
     }
 }
 

@@ -1,5 +1,7 @@
 //! The RPCs that export a snapshot into a bundle and restore a bundle, for clients, proxies and operators.
 
+use std::sync::Arc;
+
 use prost::Message;
 use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
@@ -11,6 +13,7 @@ use roost_core::objects::StorageClient;
 use roost_core::objects::bundle::{SnapshotFiles, SnapshotReader};
 use roost_core::objects::copier::CopyError;
 use roost_core::pb::milvus::{ExportSnapshotInfo, ExportSnapshotState};
+use roost_core::pb::schema::FieldSchema;
 use roost_core::pb::store::ExportStage;
 use roost_core::pb::{data, milvus};
 use roost_core::rpc::handler::CallContext;
@@ -27,6 +30,12 @@ use super::{current_names, definition, location, metadata_uri};
 use crate::DataCoord;
 
 const NO_SUCH_LOCATION: &str = "this cluster has no snapshot at that location; another cluster must export it first";
+
+/// Lets a node of Milvus try the analyzers of these fields, because an invalid one stops a streaming node.
+#[tonic::async_trait]
+pub trait AnalyzerCheck: Send + Sync {
+    async fn check(&self, call: &Call, fields: &[FieldSchema]) -> Result<(), CallError>;
+}
 
 fn require(value: &str, field: &str, method: &str) -> Result<(), Rejection> {
     if value.is_empty() { Err(Rejection::invalid(format!("{field} is required for {method}"))) } else { Ok(()) }
@@ -197,7 +206,12 @@ impl DataCoord {
         };
         let reader = reader.map_err(|reason| reason.context("failed to read external snapshot data"))?;
         self.check_bundle(&reader, new_name)?;
-        self.sync_file_resources_for(call, &reader.definition.collection.clone().unwrap_or_default()).await?;
+        let collection = reader.definition.collection.clone().unwrap_or_default();
+        if let Some(analyzers) = self.analyzers.get() {
+            let fields = collection.decoded_schema()?.fields;
+            analyzers.check(call, &fields).await?;
+        }
+        self.sync_file_resources_for(call, &collection).await?;
         Ok(SnapshotCommand::RestoreBundle(Box::new(RestoreBundle {
             address: BundleAddress { uri: uri.to_owned(), spec: spec.to_owned() },
             files_dir: reader.files_dir.to_owned(),
@@ -211,6 +225,11 @@ impl DataCoord {
                 limits: DdlLimits::from(&config.limits),
             },
         })))
+    }
+
+    /// QueryCoord has the check, and depends on this crate.
+    pub fn set_analyzer_check(&self, check: Arc<dyn AnalyzerCheck>) {
+        self.analyzers.get_or_init(|| check);
     }
 
     fn check_bundle(&self, reader: &SnapshotReader, new_name: &str) -> Result<(), CallError> {

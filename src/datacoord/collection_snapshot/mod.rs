@@ -28,6 +28,7 @@ use roost_core::error::Rejection;
 use roost_core::state::collection_snapshot::{SnapshotCommand, SnapshotReply, SnapshotView};
 use roost_core::state::{Command, Event, Reply};
 
+pub use bundle_calls::AnalyzerCheck;
 pub(crate) use by_name::current_names;
 pub(crate) use export::metadata_uri;
 

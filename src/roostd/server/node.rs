@@ -152,6 +152,7 @@ fn build_coordinators(
     let streamingcoord = StreamingCoord::new(services, config, extensions);
     let datacoord = DataCoord::new(services, config, streamingcoord.writer());
     let querycoord = QueryCoord::new(services, config);
+    datacoord.set_analyzer_check(Arc::new(querycoord.clone()));
     let rootcoord = RootCoordService::new(services, config, datacoord.clone(), querycoord.clone());
     let backups = BackupService::new(services, config);
     backups.set_node(host.clone(), datacoord.clone());

@@ -353,6 +353,15 @@ def test_a_moved_bundle_returns_the_rows_of_a_dropped_collection(eager, tmp_path
     client.delete("far", ids=list(range(100)))
     assert keys_of(client, "far") == list(range(100, ROWS))
 
+    sound = metadata.read_text()
+    content = json.loads(sound)
+    title = next(field for field in content["collection"]["schema"]["fields"] if field["name"] == "title")
+    title["type_params"].append({"key": "analyzer_params", "value": json.dumps({"tokenizer": "unknown"})})
+    metadata.write_text(json.dumps(content))
+    refused = eager.run("ctl", "collection-snapshot", "restore-bundle", str(metadata), "--as", "unreadable")
+    assert "validate analyzer failed" in refused.stderr and not client.has_collection("unreadable"), refused
+    metadata.write_text(sound)
+
     next(file for file in (bundle / "files/insert_log").rglob("*") if file.is_file()).unlink()
     assert restore("damaged").state == "RestoreSnapshotFailed" and not client.has_collection("damaged")
     assert ctl("doctor")["findings"] == []
