@@ -2,7 +2,8 @@
 //! import or an undone export). Until then the cluster is in quarantine: it assigns no pchannel to streaming nodes.
 //!
 //! - `woodpecker`: reconciles Woodpecker's metadata with its files; `old_cluster`: continues its timestamps;
-//! - `broker`: Kafka's and Pulsar's retention; `replayed_drops`: drops made after the backup; `reopen`: undoes them in the WALs;
+//! - `broker`: the retention of Kafka and Pulsar;
+//! - `replayed_drops`: drops made after the backup; `reopen`: undoes them in the WALs;
 //! - this file: the leader task that ends the quarantine (`roost_core::state::quarantine`). It never skips part of a
 //!   WAL unless an operator accepts the loss.
 
