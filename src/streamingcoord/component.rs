@@ -81,6 +81,7 @@ fn build_balancer(
         relay: services.relay.clone(),
         clock: Arc::new(SystemClock::default()),
         nodes,
+        proxies: services.proxies.clone(),
         loads: services.loads.clone(),
         assignments,
         config: services.config.clone(),

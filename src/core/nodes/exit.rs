@@ -34,6 +34,12 @@ pub async fn wait_for_exit(address: &str) {
     }
 }
 
+/// Whether the machine at `address` answers that nothing listens there.
+pub async fn refuses_connections(address: &str) -> bool {
+    let connected = timeout(RECONNECT_INTERVAL, TcpStream::connect(address)).await;
+    matches!(connected, Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused)
+}
+
 #[cfg(test)]
 mod tests {
     use tokio::net::TcpListener;

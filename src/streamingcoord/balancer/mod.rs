@@ -8,11 +8,13 @@
 //! - `health`, `exits`, `failures`: node health checks, exit detection and backoff;
 //! - `arrivals`: rules for nodes that start together;
 //! - `operation`: executes one assignment; `file_resources`: syncs analyzer files to the new owner first;
+//! - `departures`: waits for previous owners that have lost their sessions;
 //! - `interceptor`: hooks before and after an assignment; `metrics`.
 
 mod arrivals;
 mod channel_collections;
 mod control_loop;
+mod departures;
 mod exits;
 mod failures;
 mod file_resources;
@@ -54,6 +56,7 @@ use roost_core::nodes::wal_kind;
 use roost_core::pb::roost_streaming::PlanResponse;
 use roost_core::pb::store::PChannelState;
 use roost_core::pb::streaming::PChannelInfo;
+use roost_core::proxies::ProxyRegistry;
 use roost_core::state::{Command, PChannelCommand};
 
 use super::discovery::{AssignmentPublisher, PublishedAssignments};
@@ -68,6 +71,7 @@ pub struct BalancerDeps {
     pub relay: Arc<Relay>,
     pub clock: Arc<dyn Clock>,
     pub nodes: Arc<StreamingNodeClients>,
+    pub proxies: Arc<ProxyRegistry>,
     /// The load that nodes reported to this leader.
     pub loads: Arc<WorkerLoads>,
     pub assignments: Arc<AssignmentPublisher>,
@@ -85,6 +89,7 @@ pub struct Balancer {
     relay: Arc<Relay>,
     clock: Arc<dyn Clock>,
     nodes: Arc<StreamingNodeClients>,
+    proxies: Arc<ProxyRegistry>,
     loads: Arc<WorkerLoads>,
     assignments: Arc<AssignmentPublisher>,
     config: LiveConfig,
@@ -101,8 +106,19 @@ pub struct Balancer {
 
 impl Balancer {
     pub fn new(deps: BalancerDeps) -> Arc<Self> {
-        let BalancerDeps { raft, relay, clock, nodes, loads, assignments, config, channel_prefix, root, policies } =
-            deps;
+        let BalancerDeps {
+            raft,
+            relay,
+            clock,
+            nodes,
+            proxies,
+            loads,
+            assignments,
+            config,
+            channel_prefix,
+            root,
+            policies,
+        } = deps;
         let rate_limit = RateLimitInterceptor::new(config.clone(), clock.clone());
         let interceptors = InterceptorChain::new(vec![Arc::new(rate_limit), Arc::new(AuditInterceptor)]);
         Arc::new(Balancer {
@@ -110,6 +126,7 @@ impl Balancer {
             relay,
             clock,
             nodes,
+            proxies,
             loads,
             assignments,
             config,

@@ -2,13 +2,15 @@
 //!
 //! The operation waits until each previous owner (`row.histories`) has released the channel or lost its session. If the
 //! WAL can fence off an old owner's appends, it also proceeds when that node exits or times out, and revokes an
-//! unresponsive node's session. Opening a WAL may take many minutes; the balancer aborts if the new owner dies.
+//! unresponsive node's session. A node that has lost its session may still run, which `departures` waits for. Opening a
+//! WAL may take many minutes; the balancer aborts if the new owner dies.
 
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::try_join_all;
+use parking_lot::Mutex;
 use roost_core::cluster::leader::Leader;
 use roost_core::cluster::raft_node::RaftNode;
 use roost_core::limits;
@@ -17,23 +19,30 @@ use roost_core::nodes::wal_kind;
 use roost_core::pb::store;
 use roost_core::pb::streaming::PChannelInfo;
 use roost_core::process::backoff::Backoff;
+use roost_core::proxies::ProxyRegistry;
 use roost_core::state::{AssignPChannel, Command, WorkerCommand, worker};
+
+use super::departures::ExitDeadlines;
 
 /// How long an unreachable previous owner may delay the assignment of a WAL with fencing: two session TTLs.
 const UNRESPONSIVE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often the operation checks whether a node that it waits for is still alive.
 const LIVENESS_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Exponential backoff between requests to release a channel.
-const NODE_RETRY_MIN: Duration = Duration::from_millis(10);
-const NODE_RETRY_MAX: Duration = Duration::from_secs(1);
+pub(super) const NODE_RETRY_MIN: Duration = Duration::from_millis(10);
+pub(super) const NODE_RETRY_MAX: Duration = Duration::from_secs(1);
 
 pub struct AssignOperation {
     pub nodes: Arc<StreamingNodeClients>,
     pub leader: Leader,
+    pub proxies: Arc<ProxyRegistry>,
+    pub exit_deadlines: Arc<Mutex<ExitDeadlines>>,
     /// Milvus' etcd.rootPath, below which streaming nodes keep their recovery state.
     pub root: Arc<str>,
     /// The channel's committed row, in state ASSIGNING.
     pub row: store::PChannel,
+    /// The collections that have a shard on the channel.
+    pub collections: Vec<i64>,
     /// Applies once to releasing the channel and again to opening it.
     pub timeout: Duration,
 }
@@ -62,7 +71,8 @@ impl AssignOperation {
         let node = self.row.node.clone().unwrap_or_default();
         let channel = self.info(self.row.term);
         let assign = async {
-            try_join_all(self.row.histories.iter().map(|past| self.wait_for_release(past, started))).await?;
+            let holders = self.possible_holders().map_err(unreadable)?;
+            try_join_all(holders.iter().map(|past| self.wait_for_release(past, started))).await?;
             self.sync_file_resources(node.server_id).await?;
             self.nodes.assign(&node, channel, self.timeout).await
         };
@@ -83,6 +93,10 @@ impl AssignOperation {
         PChannelInfo { name: self.row.name.clone(), term, access_mode: self.row.access_mode }
     }
 
+    pub(super) fn past_info(&self, past: &store::PChannelTerm) -> PChannelInfo {
+        PChannelInfo { access_mode: past.access_mode, ..self.info(past.term) }
+    }
+
     /// Waits until the previous owner has released the channel or died. With fencing, a timeout also ends the wait.
     async fn wait_for_release(&self, past: &store::PChannelTerm, started: Instant) -> Result<(), NodeError> {
         let node = past.node.clone().unwrap_or_default();
@@ -93,7 +107,7 @@ impl AssignOperation {
             let remaining = self.timeout.saturating_sub(started.elapsed());
             if remaining.is_zero() || last_reply.elapsed() > UNRESPONSIVE_TIMEOUT {
                 if self.supports_fencing() && self.try_bypass(&node).await? {
-                    return Ok(());
+                    break;
                 }
                 if !std::mem::replace(&mut warned, true) {
                     tracing::warn!(
@@ -104,13 +118,12 @@ impl AssignOperation {
                 }
             }
             let remaining = if remaining.is_zero() { self.timeout } else { remaining };
-            let info = PChannelInfo { access_mode: past.access_mode, ..self.info(past.term) };
             let result = tokio::select! {
-                result = self.nodes.remove(&node, info, remaining) => result,
+                result = self.nodes.remove(&node, self.past_info(past), remaining) => result,
                 () = self.wait_until_dead(node.server_id) => break,
             };
             match result {
-                Ok(()) => break,
+                Ok(()) => return Ok(()),
                 Err(error) => {
                     tracing::debug!(node = node.server_id, term = past.term, %error, "channel not released yet");
                     if matches!(error, NodeError::Refused { .. }) {
@@ -120,7 +133,7 @@ impl AssignOperation {
             }
             tokio::time::sleep(backoff.next_delay()).await;
         }
-        Ok(())
+        self.wait_for_departure(past).await.map_err(unreadable)
     }
 
     /// Returns whether the assignment may proceed without the previous owner. A node unaware of the new owner considers
@@ -153,10 +166,14 @@ impl AssignOperation {
     }
 
     /// Whether the channel's WAL supports fencing. False if the tables cannot be read.
-    fn supports_fencing(&self) -> bool {
+    pub(super) fn supports_fencing(&self) -> bool {
         let fences = self.leader.view().and_then(|view| wal_kind::can_fence(view.as_ref(), &self.root, &self.row.name));
         fences.unwrap_or(false)
     }
+}
+
+fn unreadable(error: io::Error) -> NodeError {
+    NodeError::Unreachable(format!("cannot read the channel's previous owners: {error}"))
 }
 
 /// A deliberate bug for mutation tests: nodes open channels under terms that may never be committed.

@@ -13,6 +13,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use roost_core::cluster::call_error::CallError;
 use roost_core::cluster::leader::Leader;
 use roost_core::cluster::raft_node::{ChangeFeed, StateChange};
@@ -30,6 +31,7 @@ use tokio::time::sleep_until;
 use tracing::Instrument;
 
 use super::channel_collections::ChannelCollections;
+use super::departures::ExitDeadlines;
 use super::exits::ExitMonitor;
 use super::failures::FailureTracker;
 use super::health::HealthChecker;
@@ -65,6 +67,7 @@ pub(super) struct ControlLoop<'b> {
     previous_owners: PreviousOwners,
     health: HealthChecker,
     exits: ExitMonitor,
+    exit_deadlines: Arc<Mutex<ExitDeadlines>>,
     operations: JoinSet<AssignResult>,
     /// In-flight requests for node load.
     load_probes: JoinSet<()>,
@@ -110,6 +113,7 @@ impl<'b> ControlLoop<'b> {
             previous_owners: PreviousOwners::default(),
             health: HealthChecker::default(),
             exits: ExitMonitor::default(),
+            exit_deadlines: Arc::new(Mutex::new(ExitDeadlines::new(Instant::now()))),
             operations: JoinSet::new(),
             load_probes: JoinSet::new(),
             running: BTreeMap::new(),
@@ -257,6 +261,7 @@ impl<'b> ControlLoop<'b> {
 
     /// Starts an operation for each committed, unfinished assignment to a live node, and aborts all other operations.
     fn start_operations(&mut self) -> io::Result<()> {
+        self.exit_deadlines.lock().update(&self.leader.view()?)?;
         let (rows, workers) = {
             let view = self.leader.view()?;
             let watched = if self.config.streaming.fail_over_on_exit { view.workers()? } else { Vec::new() };
@@ -290,7 +295,10 @@ impl<'b> ControlLoop<'b> {
         let operation = AssignOperation {
             nodes: self.balancer.nodes.clone(),
             leader: self.leader.clone(),
+            proxies: self.balancer.proxies.clone(),
+            exit_deadlines: self.exit_deadlines.clone(),
             root: self.balancer.root.clone(),
+            collections: self.collections.get(&name),
             timeout: Duration::from_millis(self.config.streaming.balancer_operation_timeout_ms),
             row,
         };

@@ -50,6 +50,7 @@ impl Fixture {
             relay,
             clock: Arc::new(SystemClock::default()),
             nodes: Arc::new(StreamingNodeClients::new("by-dev".into())),
+            proxies: Arc::default(),
             loads,
             assignments: assignments.clone(),
             config: config::LiveConfig::default(),

@@ -53,6 +53,8 @@ struct FakeNode {
     broken: AtomicBool,
     /// The node is still closing its WALs, and ignores repeated removals.
     is_closing: AtomicBool,
+    /// The task that accepts connections.
+    listener: Mutex<Option<tokio::task::AbortHandle>>,
 }
 
 impl FakeNode {
@@ -161,7 +163,8 @@ impl TestCluster {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let (address, id) = (listener.local_addr().unwrap(), fake.id);
         let service = StreamingNodeManagerServiceServer::new(Manager(fake.clone()));
-        tokio::spawn(Server::builder().add_service(service).serve_with_incoming(TcpListenerStream::new(listener)));
+        let serving = Server::builder().add_service(service).serve_with_incoming(TcpListenerStream::new(listener));
+        *fake.listener.lock() = Some(tokio::spawn(serving).abort_handle());
         let client = dial(&self.nodes[1].client).await;
         LeaseClient::new(client).lease_grant(LeaseGrantRequest { id, ttl: 600 }).await.unwrap();
         let value = format!(

@@ -74,7 +74,7 @@ async fn every_leader_waits_until_the_owner_of_a_kafka_wal_has_closed_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_unknown_wal_moves_when_the_session_of_its_owner_ends() {
+async fn an_unknown_wal_waits_for_an_owner_that_outlives_its_session() {
     let cluster = TestCluster::start_without_wals(eager_config()).await;
     let (old, new) = (cluster.join(1111).await, cluster.join(1112).await);
     let held = channel_owned_by(cluster.wait_balanced([1111, 1112]).await, 1111);
@@ -83,7 +83,24 @@ async fn an_unknown_wal_moves_when_the_session_of_its_owner_ends() {
     cluster.wait_for_removal_retries(&held).await;
     assert!(!new.channels.lock().contains_key(&held.name));
     cluster.expire_session(1111).await;
+    cluster.wait_for_removal_retries(&held).await;
+    assert!(!new.channels.lock().contains_key(&held.name));
+    old.rejects.store(false, Ordering::Relaxed);
     cluster.wait_assigned(&[1112]).await;
+    assert!(old.channels.lock().is_empty(), "also the channels that lost their owner with its session");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_kafka_wal_moves_with_the_session_of_an_owner_whose_port_is_closed() {
+    let cluster = TestCluster::start_without_wals(eager_config()).await;
+    cluster.record_wals(WalName::Kafka).await;
+    let old = cluster.join(1131).await;
+    cluster.wait_assigned(&[1131]).await;
+    old.rejects.store(true, Ordering::Relaxed);
+    old.listener.lock().take().unwrap().abort();
+    cluster.expire_session(1131).await;
+    cluster.join(1132).await;
+    cluster.wait_assigned(&[1132]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
