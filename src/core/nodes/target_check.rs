@@ -1,6 +1,6 @@
 //! Rejects calls that are addressed to another coordinator. Milvus' processes send the cluster name and the
 //! coordinator's server id with each call. A mismatch means a stale address or a wrong configuration. The caller
-//! receives the error that Milvus would return, and then rediscovers the coordinator. A caller that has
+//! receives an error that it knows from Milvus, and then rediscovers the coordinator. A caller that has
 //! only a trusted address must send the id, which other programs at that address do not know. Milvus' streaming client
 //! sends none, so its services cannot ask for it.
 
@@ -25,6 +25,9 @@ const CLUSTER_HEADER: &str = "cluster";
 const SERVER_ID_HEADER: &str = "serverid";
 /// Path prefix of the streaming services, which use their own error format.
 const STREAMING_PREFIX: &str = "/milvus.proto.streaming.";
+/// Milvus recognises the error by its first words, and then reads the id again. The text names no id: health probes
+/// need no credential, and a proxy passes errors on to its users.
+const WRONG_ID: &str = "node not match[the call lacks the coordinator's server id]";
 /// How long a replaced id may still be accepted.
 const ID_CACHE_TTL: Duration = Duration::from_secs(1);
 
@@ -44,8 +47,8 @@ struct Identity {
     strays: Arc<StrayCallers>,
 }
 
-/// What a call's server id is checked for. Only with `IfSent` may an error reveal the right one.
-#[derive(Clone, Copy, PartialEq)]
+/// What a call's server id is checked for.
+#[derive(Clone, Copy)]
 enum IdCheck {
     Skip,
     IfSent,
@@ -71,14 +74,12 @@ impl Identity {
             return Some(format!("{advice}: cross cluster routing[expectCluster={cluster}][actualCluster={actual}]"));
         }
         let sent: Option<i64> = header(SERVER_ID_HEADER).and_then(|id| id.parse().ok());
-        if check == IdCheck::Require {
-            // Milvus recognises the error by its text, and then reads the id again.
-            let is_right = sent.is_some_and(|sent| self.current_id(sent) == Some(sent));
-            return (!is_right).then(|| "node not match[the call lacks the coordinator's server id]".to_owned());
-        }
-        let expected = sent.filter(|_| check == IdCheck::IfSent)?;
-        let actual = self.current_id(expected)?;
-        (expected != actual).then(|| format!("node not match[expectedNodeID={expected}][actualNodeID={actual}]"))
+        let is_accepted = match check {
+            IdCheck::Skip => true,
+            IdCheck::IfSent => sent.is_none_or(|sent| self.current_id(sent).is_none_or(|id| id == sent)),
+            IdCheck::Require => sent.is_some_and(|sent| self.current_id(sent) == Some(sent)),
+        };
+        (!is_accepted).then(|| WRONG_ID.to_owned())
     }
 
     /// Reads the key only if the cached id is old, or is not the `expected` one.
@@ -157,6 +158,7 @@ mod tests {
         let command = Command::Keyspace(KeyspaceCommand::Put(put.encode_to_vec()));
         proposer.propose_internal(1, command).await.unwrap();
         assert_eq!(mismatch(&[("cluster", "by-dev"), ("serverid", "7")]), None);
-        assert_eq!(mismatch(&[("serverid", "10")]).unwrap(), "node not match[expectedNodeID=10][actualNodeID=7]");
+        let stale = mismatch(&[("serverid", "10")]).unwrap();
+        assert!(stale.starts_with("node not match") && !stale.chars().any(char::is_numeric), "{stale}");
     }
 }
