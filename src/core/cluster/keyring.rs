@@ -97,14 +97,15 @@ impl Keyring {
         }
     }
 
-    /// Returns a server id for the coordinator that cannot be guessed, and that changes with Milvus' passwords.
-    /// Milvus' processes read it from the etcd API and send it with their calls, so it serves as their password.
+    /// Returns a server id for the coordinator that cannot be guessed, and that changes with the secrets that read it.
+    /// Milvus' processes read it from the etcd API and send it with their calls, so it serves as their password. The
+    /// cluster secret also keeps whoever learns the id from testing guesses of Milvus' password against it.
     pub fn coordinator_id(&self) -> Option<i64> {
         let in_force = self.in_force.borrow();
-        let passwords: Vec<&str> = in_force.milvus.iter().map(config::Secret::expose).collect();
-        let digest = blake3::derive_key(COORDINATOR_ID_CONTEXT, passwords.join("\n").as_bytes());
+        let secrets: Vec<&str> = in_force.cluster.iter().chain(&in_force.milvus).map(config::Secret::expose).collect();
+        let digest = blake3::derive_key(COORDINATOR_ID_CONTEXT, secrets.join("\n").as_bytes());
         let bits = u64::from_be_bytes(*digest.first_chunk()?) >> (u64::BITS - COORDINATOR_ID_BITS);
-        (!passwords.is_empty()).then_some(bits.cast_signed())
+        (!in_force.milvus.is_empty()).then_some(bits.cast_signed())
     }
 
     /// Polls the secret files for changes. Never returns.
@@ -197,6 +198,18 @@ mod tests {
             keyring.poll();
             assert_eq!(keyring.cluster.token(), secret_proof(sent), "{content}");
         }
+    }
+
+    #[test]
+    fn the_id_of_the_coordinator_depends_on_both_secrets() {
+        let id = |secret: &str, password: &str| {
+            let mut config = Config::default();
+            config.cluster.secret = Some(config::Secret::new(secret));
+            config.milvus.password = Some(config::Secret::new(password));
+            Keyring::from_config(&config).coordinator_id().unwrap()
+        };
+        assert_ne!(id(OLD, "password"), id(NEW, "password"));
+        assert_ne!(id(OLD, "password"), id(OLD, "another"));
     }
 
     #[test]
