@@ -54,6 +54,8 @@ services:
     security_opt: ["no-new-privileges:true"]
     stop_grace_period: 30s
     volumes: ["../volumes/roost:/var/lib/roost", *data, *settings]
+    # Clients come here, because a proxy lacks some of Roost's checks. Until the import, the standalone has the port.
+    ports: ["${COMPOSE_PROFILES:+19530:}19530"]
     healthcheck:
       test: [CMD, wget, -q, -Y, "off", -O, /dev/null, "http://127.0.0.1:9091/readyz"]
       interval: 5s
@@ -61,8 +63,8 @@ services:
     environment:
       ROOST_CLUSTER_JOIN: roost
       ROOST_CLUSTER_SECRET: ${CLUSTER_SECRET:?set it in .env}
-      # Docker's networks are in these ranges. Narrow them before you publish a port of this service.
-      ROOST_CLUSTER_TRUSTED_NETWORKS: 10.0.0.0/8,172.16.0.0/12,192.168.0.0/16
+      # The subnet of the network `milvus`. Docker takes its first ones from this range.
+      ROOST_CLUSTER_TRUSTED_NETWORKS: ${MILVUS_NETWORK:-172.16.0.0/12}
       ROOST_MILVUS_PASSWORD: ${MILVUS_PASSWORD:?set it in .env}
       ROOST_MILVUS_CONFIG_DIR: /milvus/configs
       ROOST_SECURITY_AUTHORIZATION_ENABLED: ${AUTHORIZATION:-true}
@@ -78,7 +80,8 @@ services:
   milvus:
     <<: *milvus
     command: milvus run mixture -proxy -querynode -streamingnode
-    ports: &ports ["19530:19530", "9091:9091"]
+    # Milvus' management routes need no password.
+    ports: ["127.0.0.1:9091:9091"]
 
   # A `mixture` process that includes the data node would not start a WAL client.
   datanode: { <<: *milvus, command: milvus run datanode }
@@ -100,7 +103,7 @@ services:
     profiles: [embedded]
     container_name: milvus-standalone
     command: milvus run standalone
-    ports: *ports
+    ports: ["19530:19530", "127.0.0.1:9091:9091"]
     depends_on: [etcd]
     environment: { MILVUSCONF: /milvus/configs, ETCD_USE_EMBED: "false", ETCD_ENDPOINTS: "etcd:2379" }
 

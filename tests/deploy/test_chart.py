@@ -22,7 +22,7 @@ def render(chart: Path, *options: str) -> dict[str, Json]:
     return {f"{found['kind']}/{found['metadata']['name']}": found for found in yaml.safe_load_all(text)}
 
 
-@pytest.mark.parametrize(("values", "count"), [([], 12), (OTHER_VALUES, 8), (["--set=rollout.enabled=false"], 8)])
+@pytest.mark.parametrize(("values", "count"), [([], 12), (OTHER_VALUES, 9), (["--set=rollout.enabled=false"], 8)])
 def test_objects_fit_the_schemas_of_kubernetes(chart: Path, values: list[str], count: int) -> None:
     run(HELM, "lint", "--strict", chart, IMAGE, *values)
     objects = render(chart, *values)
@@ -100,6 +100,19 @@ def test_an_existing_secret_is_mounted_and_none_is_made(chart: Path) -> None:
 def test_only_the_port_of_clients_is_open_to_all(chart: Path, values: list[str]) -> None:
     rules = render(chart, *values)["NetworkPolicy/roost"]["spec"]["ingress"]
     assert [rule["ports"] for rule in rules if not rule.get("from")] == [[{"port": 19530}]]
+
+
+def test_only_roost_and_monitoring_reach_the_pods_of_a_new_milvus(chart: Path) -> None:
+    objects = render(chart, f"--values={DEPLOY}/milvus/roost/values.yaml")
+    policy = objects["NetworkPolicy/roost-milvus"]["spec"]
+    milvus = {"matchLabels": {"app.kubernetes.io/name": "milvus", "app.kubernetes.io/instance": "milvus"}}
+    roost = objects["StatefulSet/roost"]["spec"]["selector"]
+    monitoring = {"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "monitoring"}}}
+    assert policy["podSelector"] == milvus
+    assert policy["ingress"] == [
+        {"from": [{"podSelector": milvus}, {"podSelector": roost}]},
+        {"from": [monitoring], "ports": [{"port": 9091}]},
+    ]
 
 
 @pytest.mark.parametrize("value", ["tls.mode=allow", "config.tls.http.mode=off"])

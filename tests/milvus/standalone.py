@@ -49,6 +49,8 @@ class Standalone:
         self.folder = home / "installation"
         self.roost_settings = ROOST_COLLECTS
         self._milvus = milvus
+        # The service that has the host's port for clients.
+        self._published = "embedded" if kind == "script" else "standalone"
         for folder in ("roost", "volumes/milvus/data", "volumes/minio", "volumes/roost"):
             (self.folder / folder).mkdir(parents=True)
         link_doubled_root(self.folder / "volumes/milvus/data", Path("/var/lib/milvus/data"))
@@ -113,6 +115,9 @@ class Standalone:
         compose = next((place("ROOST_SERVERS") / "compose").rglob("docker-compose"))
         rendered = subprocess.check_output([compose, "config", "--format=json", *chosen], cwd=self.folder / "roost")
         services = json.loads(rendered)["services"]
+        for name, service in services.items():
+            if any(port.get("published") == str(PROXY_PORT) for port in service.get("ports", [])):
+                self._published = name
         names = sorted(services.keys() - self.sandboxes.processes.keys())
         for name in names:
             self._start_service(name, services[name]).wait_until_ready()
@@ -120,9 +125,7 @@ class Standalone:
 
     @property
     def uri(self) -> str:
-        addresses = self.sandboxes.addresses
-        newest = next(name for name in ("milvus", "standalone", "embedded") if name in addresses)
-        return f"http://{addresses[newest]}:{PROXY_PORT}"
+        return f"http://{self.sandboxes.addresses[self._published]}:{PROXY_PORT}"
 
     @property
     def root(self) -> str:

@@ -81,6 +81,9 @@ networkPolicy:
   monitoring:
     - namespaceSelector:
         matchLabels: { kubernetes.io/metadata.name: monitoring }
+  # The name of Milvus' release or resource. Its pods then admit only each other, Roost, and `monitoring` at port 9091.
+  # Set it as soon as the clients use Roost: a proxy lacks some of Roost's checks, and Milvus' other ports have none.
+  milvusRelease: ""
 
 # For the Prometheus operator and Grafana, as in kube-prometheus-stack. networkPolicy.monitoring must admit Prometheus.
 monitoring:

@@ -31,4 +31,28 @@ spec:
     - ports: [{ port: 9091 }]
       from: {{ toJson . }}
     {{- end }}
+{{- with .Values.networkPolicy.milvusRelease }}
+{{- $milvus := dict "app.kubernetes.io/name" "milvus" "app.kubernetes.io/instance" . }}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: {{ include "roost.name" $ }}-milvus
+  {{- include "roost.metadata" $ | nindent 2 }}
+spec:
+  podSelector:
+    matchLabels: {{ toJson $milvus }}
+  policyTypes: [Ingress]
+  ingress:
+    - from:
+        - podSelector:
+            matchLabels: {{ toJson $milvus }}
+        - podSelector:
+            matchLabels:
+              {{- include "roost.selector" $ | nindent 14 }}
+    {{- with $.Values.networkPolicy.monitoring }}
+    - ports: [{ port: 9091 }]
+      from: {{ toJson . }}
+    {{- end }}
+{{- end }}
 {{- end }}
