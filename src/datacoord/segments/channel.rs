@@ -1,15 +1,33 @@
 //! The RPCs that update vchannel checkpoints and drop vchannels. Nodes truncate the WAL up to a checkpoint.
 
+use std::io;
+use std::time::{Duration, Instant};
+
 use roost_core::cluster::call_error::CallError;
 use roost_core::error::Rejection;
 use roost_core::pb::common;
 use roost_core::pb::data::{DropVirtualChannelRequest, DropVirtualChannelResponse, UpdateChannelCheckpointRequest};
 use roost_core::rpc::handler::CallContext;
+use roost_core::state::broadcast::message::to_pchannel;
 use roost_core::state::segment::{SaveCheckpoints, WalPosition, is_seekable};
-use roost_core::state::{SegmentCommand, SegmentReply};
+use roost_core::state::{SegmentCommand, SegmentReply, View};
 
 use super::ensure_done;
 use crate::DataCoord;
+
+/// How long a node retries one report of checkpoints (Milvus: dataNode.channel.updateChannelCheckpointRPCTimeout).
+const REPORT_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Whether the vchannel's WAL has left the node, and returned to it after this time.
+fn has_returned_since(view: &View<'_>, vchannel: &str, node: i64, since_ms: u64) -> io::Result<bool> {
+    let pchannel = to_pchannel(vchannel);
+    if view.pchannel(pchannel)?.is_none_or(|row| row.changed_ms <= since_ms) {
+        return Ok(false);
+    }
+    let terms = view.pchannel_terms(pchannel)?;
+    let own = terms.iter().filter(|term| term.node.as_ref().is_some_and(|owner| owner.server_id == node));
+    Ok(own.skip(1).any(|term| term.ordered_ms > since_ms))
+}
 
 impl DataCoord {
     pub(crate) async fn update_channel_checkpoint(
@@ -31,7 +49,23 @@ impl DataCoord {
             positions.push((request.v_channel.clone(), WalPosition::from_proto(position)));
         }
         let node = request.base.as_ref().map_or(0, |base| base.source_id);
-        ensure_done(&self.submit(ctx, SegmentCommand::Checkpoints(SaveCheckpoints { node, positions })).await?)
+        let report = SaveCheckpoints { node, positions };
+        self.check_wal_instance(&report, ctx.call.deadline)?;
+        ensure_done(&self.submit(ctx, SegmentCommand::Checkpoints(report)).await?)
+    }
+
+    /// Rejects the report of a closed WAL instance, which may pass the rows of its rejected saves. A node retries it
+    /// even after the WAL has returned. It has no term, but its deadline tells when it was first sent.
+    fn check_wal_instance(&self, report: &SaveCheckpoints, deadline: Instant) -> Result<(), CallError> {
+        let age = REPORT_TIMEOUT.saturating_sub(deadline.saturating_duration_since(Instant::now()));
+        let view = self.metastore.local_view()?;
+        let sent_ms = view.clock_ms()?.saturating_sub(age.as_millis() as u64);
+        for (vchannel, _) in &report.positions {
+            if has_returned_since(&view, vchannel, report.node, sent_ms)? {
+                return Err(Rejection::ChannelNotFound { channel: vchannel.clone() }.into());
+            }
+        }
+        Ok(())
     }
 
     /// Drops a vchannel. Idempotent, and succeeds for an unknown vchannel.

@@ -357,6 +357,31 @@ async fn a_previous_owner_cannot_save_and_a_drop_may_be_repeated() {
 }
 
 #[tokio::test]
+async fn a_checkpoint_that_was_first_sent_before_its_wal_returned_is_rejected() {
+    let cluster = Cluster::new().await;
+    let report = async |remaining_s: u64| {
+        let channel_checkpoints = vec![cluster.position(6, FLUSH_TS)];
+        let message =
+            data::UpdateChannelCheckpointRequest { base: cluster.base(), channel_checkpoints, ..Default::default() };
+        let deadline = std::time::Instant::now() + std::time::Duration::from_secs(remaining_s);
+        let mut request = Request::new(message);
+        request.extensions_mut().insert(roost_core::cluster::call::Call { deadline, ..call() });
+        cluster.service().update_channel_checkpoint(request).await.unwrap().into_inner().code
+    };
+    assert_eq!(report(10).await, 0, "the node had no earlier instance");
+    let order = AssignPChannel { name: pchannel_name(0), term: 2, node: cluster.node };
+    for command in [
+        PChannelCommand::MarkUnavailable { lost: vec![(pchannel_name(0), 2)] },
+        PChannelCommand::Assign { assignments: vec![order] },
+        PChannelCommand::AssignDone { accepted: vec![(pchannel_name(0), 3)] },
+    ] {
+        cluster.proposer.propose_internal(1, Command::PChannel(command)).await.unwrap();
+    }
+    assert_eq!(report(10).await, 500);
+    assert_eq!(report(30).await, 0);
+}
+
+#[tokio::test]
 async fn permanently_rejected_saves_are_counted() {
     let cluster = Cluster::new().await;
     let mut registry = prometheus_client::registry::Registry::default();

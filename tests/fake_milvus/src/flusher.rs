@@ -8,7 +8,6 @@ use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 
 use super::channels::OpenChannel;
-use super::coordinator::call;
 use super::flusher_calls::call_datacoord;
 use super::message;
 use super::node::Node;
@@ -31,6 +30,8 @@ use std::time::Duration;
 
 /// How soon a node reports a changed channel checkpoint.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_millis(500);
+/// The deadline that Milvus sends with a report of checkpoints.
+const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(20);
 /// A WAL with more vchannels than this reports at Milvus' slower interval, or the reports would dominate the load.
 const FAST_REPORT_VCHANNELS_MAX: usize = 100;
 const MILVUS_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(60);
@@ -380,6 +381,11 @@ impl Flusher {
             ..UpdateChannelCheckpointRequest::default()
         };
         // An error status is ignored, because the next report carries the checkpoints again.
-        call!(self.node.world.coordinator, DataCoordClient, update_channel_checkpoint, request).await.map(drop)
+        let report = self.node.world.coordinator.call(move |link| {
+            let mut request = tonic::Request::new(request.clone());
+            request.set_timeout(CHECKPOINT_TIMEOUT);
+            async move { DataCoordClient::new(link).update_channel_checkpoint(request).await }
+        });
+        report.await.map(drop)
     }
 }
