@@ -113,9 +113,9 @@ pub(super) fn late_broadcast(oldest: &BroadcastTask, pending: u64) -> ProblemDra
 
 pub(super) fn wal_kind_mismatch(mismatch: &str) -> ProblemDraft {
     degraded(WAL_MISMATCH, "channels")
-        .title("Streaming nodes use different kinds of WAL, so a channel that moves loses its messages")
+        .title("Channels are in different kinds of WAL, so every streaming node needs access to all of them")
         .cause(sentence(mismatch))
-        .remedy("Give all nodes of Milvus the mq.type with which the cluster began, and restart those that differ.")
+        .remedy("Keep these WALs running. Give all Milvus nodes the same mq.type, which decides for new channels.")
         .command("channel list")
 }
 

@@ -81,8 +81,8 @@ kinds! {
     /// A Milvus process has a different etcd root path, channel prefix, store, bucket or WAL type than Roost.
     /// Correct the side that is wrong, and restart it. With `milvus.config_dir`, Roost reads Milvus' own files.
     NAME_MISMATCH = "name_mismatch",
-    /// Streaming nodes use different kinds of WAL, so a channel that moves loses its messages.
-    /// Give all Milvus nodes the `mq.type` with which the cluster began, and restart those that differ.
+    /// Channels are in different kinds of WAL, so every streaming node needs access to all of them.
+    /// Keep these WALs running. Give all Milvus nodes the same `mq.type`, which decides for new channels.
     WAL_MISMATCH = "log_mismatch",
     /// Some channels are not open on a streaming node, so writes to them wait or fail.
     /// Start a streaming node. If there is one, read its log, and look for frozen nodes and pinned channels.
