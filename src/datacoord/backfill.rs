@@ -5,8 +5,9 @@ use std::io;
 
 use roost_core::pb::common::{SegmentLevel, SegmentState};
 use roost_core::pb::store;
-use roost_core::state::View;
+use roost_core::state::collection_snapshot::SnapshotView;
 use roost_core::state::task::FunctionOutput;
+use roost_core::state::{View, physical_ms};
 
 use crate::recovery::searched_ids;
 
@@ -16,6 +17,46 @@ pub(crate) struct Backfill {
     pub pending: Vec<(store::Segment, Vec<FunctionOutput>)>,
     /// The number of live segments with rows. `None` if the collection has no such function.
     pub segments: Option<usize>,
+    /// The ids of the outputs that proxies do not see yet.
+    pub hidden: Vec<i64>,
+}
+
+/// How far the backfill of a collection's hidden outputs is.
+#[derive(Debug)]
+pub enum BackfillStage {
+    /// Segments lack an output, or such segments may yet appear.
+    Running,
+    /// Every target that is read from now on has the outputs of this row for all rows.
+    Unserved(Box<store::Collection>),
+    /// Nothing is hidden, or the collection is gone.
+    Done,
+}
+
+impl BackfillStage {
+    pub fn read(view: &View<'_>, collection_id: i64) -> io::Result<Self> {
+        let row = view.collection_by_id(collection_id)?.filter(|row| row.backfilling_names().is_some());
+        let Some(row) = row else { return Ok(BackfillStage::Done) };
+        let is_running = may_get_older_rows(view, &row)? || !Backfill::read(view, &row)?.pending.is_empty();
+        Ok(if is_running { BackfillStage::Running } else { BackfillStage::Unserved(Box::new(row)) })
+    }
+}
+
+/// Whether a streaming node, a restore or an import may yet add a segment without an output.
+fn may_get_older_rows(view: &View<'_>, collection: &store::Collection) -> io::Result<bool> {
+    for task in view.broadcasts().undelivered(collection.id)? {
+        if view.broadcasts().changes_schema(&task)? {
+            return Ok(true);
+        }
+    }
+    // The segments of later jobs get the outputs when they are sorted.
+    let altered_ms = physical_ms(collection.updated_ts);
+    for id in view.imports().open_job_ids()? {
+        if view.imports().job(id)?.is_some_and(|job| job.collection_id == collection.id && job.created_ms <= altered_ms)
+        {
+            return Ok(true);
+        }
+    }
+    SnapshotView::new(view.as_ref()).is_restoring(collection.id)
 }
 
 impl Backfill {
@@ -38,14 +79,15 @@ impl Backfill {
                 }
             }
         }
-        Ok(Backfill { pending, segments: Some(live) })
+        Ok(Backfill { pending, segments: Some(live), hidden: collection.hidden_outputs()? })
     }
 
-    /// Returns how many rows searches of the field miss. A segment that has reported no rows yet counts as one.
+    /// Returns how many rows lack the field, and at least one while it is hidden or a segment has no rows on record.
     pub(crate) fn rows_without(&self, field_id: i64) -> i64 {
         let lacking =
             self.pending.iter().filter(|(_, missing)| missing.iter().any(|output| output.field_id == field_id));
-        lacking.map(|(row, _)| row.rows.max(1)).fold(0, i64::saturating_add)
+        let rows = lacking.map(|(row, _)| row.rows.max(1)).fold(0, i64::saturating_add);
+        rows.max(i64::from(self.hidden.contains(&field_id)))
     }
 
     /// Returns the segment that has waited longest, and since which hybrid timestamp.

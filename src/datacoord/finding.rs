@@ -46,7 +46,7 @@ pub enum DataCoordFinding {
         description: String,
         age_ms: u64,
         cause: String,
-        /// The work is a backfill, until whose end searches of a function's output miss rows.
+        /// The work is a backfill, until whose end a function's output cannot be searched.
         misses_rows: bool,
     },
     /// An index build that has failed permanently.

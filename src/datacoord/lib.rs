@@ -64,6 +64,7 @@ use roost_core::services::NodeServices;
 use roost_streamingcoord::broadcast::WalWriter;
 use tonic::service::Routes;
 
+pub use backfill::BackfillStage;
 pub use collection_snapshot::AnalyzerCheck;
 pub use finding::DataCoordFinding;
 pub use flush::{Cut, FlushError, Flusher};

@@ -36,7 +36,7 @@ pub fn row_count(rows: i64) -> Vec<KeyValuePair> {
 pub fn collection_stats(view: &View<'_>, collection_id: i64) -> io::Result<Vec<KeyValuePair>> {
     let mut stats = row_count(view.segments().row_count(collection_id, &[])?);
     let Some(collection) = view.collection_by_id(collection_id)? else { return Ok(stats) };
-    let Backfill { pending, segments } = Backfill::read(view, &collection)?;
+    let Backfill { pending, segments, .. } = Backfill::read(view, &collection)?;
     let may_be_added = collection.schema_version > 0 && is_rollback_blocked(view.as_ref())?;
     let Some(total) = segments.filter(|_| may_be_added || !pending.is_empty()) else { return Ok(stats) };
     let done = total.saturating_sub(pending.len());

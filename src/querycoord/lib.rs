@@ -7,13 +7,14 @@
 //! - `groups`: resource groups; `nodes`: operator RPCs about query nodes;
 //! - `analyzer`: RPCs forwarded to a query node; `balance`: requests to move segments and vchannels;
 //! - `operator`: the API for `roostctl`; `web_ui`: data for the Milvus web UI;
-//! - `serving`: the leader task that controls the query nodes;
+//! - `serving`: the leader task that controls the query nodes; `backfill`: shows added functions to proxies;
 //! - `service`: internal RPCs, which use ids. Client RPCs resolve names and then call the same functions.
 //!
 //! A cluster that has never had a streaming node has no data plane, so its loads complete immediately.
 #![cfg_attr(not(test), warn(clippy::too_many_lines))]
 
 mod analyzer;
+mod backfill;
 mod balance;
 mod built_in;
 mod capacity;
@@ -164,6 +165,7 @@ impl Component for QueryCoord {
     fn leader_tasks(&self) -> Vec<Arc<dyn LeaderTask>> {
         vec![
             self.serving.clone(),
+            Arc::new(backfill::BackfillTask { serving: self.serving.clone() }),
             Arc::new(cluster_replicas::ReplicaSettingsTask { config: self.serving.config.clone() }),
         ]
     }

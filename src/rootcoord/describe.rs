@@ -6,7 +6,7 @@ use roost_core::pb::common::{KeyDataPair, Status};
 use roost_core::pb::milvus::{DescribeCollectionResponse, ShowCollectionsResponse, ShowPartitionsResponse};
 use roost_core::pb::schema::CollectionSchema;
 use roost_core::pb::store;
-use roost_core::state::{View, physical_ms, to_pairs};
+use roost_core::state::{View, hidden_outputs, physical_ms, to_pairs};
 
 /// Builds the full description of a collection. Milvus components expect the collection's properties and database name
 /// inside the schema, so both are added to the stored schema.
@@ -44,6 +44,15 @@ pub fn collection(
         update_timestamp_str: row.updated_ts.to_string(),
         ..DescribeCollectionResponse::default()
     })
+}
+
+/// Removes the functions that await their backfill, with their outputs, so that a proxy refuses to search them. Writes
+/// are not affected, because streaming nodes compute these outputs.
+pub fn hide_backfills(reply: &mut DescribeCollectionResponse) {
+    let Some(schema) = &mut reply.schema else { return };
+    let hidden = hidden_outputs(schema, &reply.properties);
+    schema.fields.retain(|field| !hidden.contains(&field.field_id));
+    schema.functions.retain(|function| !function.output_field_ids.iter().any(|id| hidden.contains(id)));
 }
 
 /// Adds a collection to a listing, which consists of parallel lists.

@@ -52,6 +52,7 @@ use roost_datacoord::DataCoord;
 use roost_querycoord::QueryCoord;
 
 use super::{Catalog, DroppedCollectionGc, EncodedListing, ListingSource, LookupScope, MetadataCache, allocate_after};
+use crate::describe::hide_backfills;
 use crate::visibility::Reader;
 
 #[derive(Clone)]
@@ -99,7 +100,8 @@ impl RootCoordService {
             let reply = self.catalog.describe_collection(request, LookupScope::Existing).await?;
             Ok((reply.collection_id, reply))
         };
-        let reply = self.catalog.read_after_wal(&request.call, Reader::Proxy, read).await?;
+        let mut reply = self.catalog.read_after_wal(&request.call, Reader::Proxy, read).await?;
+        hide_backfills(&mut reply);
         if !request.message.collection_name.is_empty() {
             self.accounts.internal_visibility(&self.policy, &request.call)?.check_collection(&reply)?;
         }

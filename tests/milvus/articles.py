@@ -6,7 +6,7 @@ import table
 from books import STRONG, Row, create_index
 from life import WAITING, compact
 from processes import eventually
-from pymilvus import DataType, FieldSchema, Function, FunctionType, MilvusClient
+from pymilvus import DataType, FieldSchema, Function, FunctionType, MilvusClient, MilvusException
 from table import INDEXED_ROWS, NAME
 
 ROWS = 4 * INDEXED_ROWS
@@ -32,6 +32,15 @@ def add_bm25(client: MilvusClient) -> None:
 
 def search_rare(client: MilvusClient) -> set[int]:
     return {hit["id"] for hit in client.search(NAME, ["rare"], anns_field="words", limit=ROWS, **STRONG)[0]}
+
+
+def search_rare_if_shown(client: MilvusClient) -> set[int] | None:
+    """Returns None while the proxy does not know the output, or a query node its index."""
+    try:
+        return search_rare(client)
+    except MilvusException as error:
+        assert "fieldName(words) not found" in str(error) or "words is not loaded" in str(error), error
+        return None
 
 
 def data_segments(client: MilvusClient) -> list[Any]:
@@ -91,10 +100,11 @@ class Articles:
     def add_function(self) -> None:
         add_bm25(self.client)
         self.has_function = True
+        eventually("the proxy shows the index", lambda: "words" in self.client.list_indexes(NAME))
         eventually("the index is built", lambda: not self.client.describe_index(NAME, "words")["pending_index_rows"])
         counts = self.client.get_collection_stats(NAME, **WAITING)
         assert counts["schema_version_consistent_segments"] == counts["schema_version_total_segments"]
-        eventually("the older rows are found", lambda: search_rare(self.client) == self.keys & set(RARE))
+        eventually("the older rows are found", lambda: search_rare_if_shown(self.client) == self.keys & set(RARE))
 
     def assert_rows(self) -> None:
         found = self.client.query(NAME, "id >= 0", ["body"], **STRONG)

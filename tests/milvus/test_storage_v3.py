@@ -13,14 +13,14 @@ import moving
 import pytest
 import servers
 import table
-from articles import ROWS, Articles, add_bm25, body, compact_deletes, data_segments, search_rare
+from articles import ROWS, Articles, add_bm25, body, compact_deletes, data_segments, search_rare, search_rare_if_shown
 from backup_tool import BackupTool
 from books import STRONG
-from deployment import PROXY_URI, ROLES, V3_SETTINGS, Deployment, Milvus, UnderRoost, under_mixcoord, under_roost
+from deployment import PROXY_URI, ROLES, ROOT, V3_SETTINGS, Deployment, Milvus, UnderRoost, under_mixcoord, under_roost
 from life import WAITING
 from moving import Moving
 from processes import eventually
-from pymilvus import DataType
+from pymilvus import DataType, MilvusClient
 from table import INDEXED_ROWS, NAME
 from test_migration import EXPORT, IMPORT, assert_moved
 from test_migration import SETTINGS as MOVING_SETTINGS
@@ -165,6 +165,31 @@ def test_each_step_outlives_its_leader(milvus: Milvus, backup_tool: BackupTool, 
         Life(second, backup_tool, partial(without_leader, second)).restore(backup)
 
 
+def add_function_behind_its_backfill(cluster: UnderRoost, keys: set[int]) -> None:
+    """Searches of the output fail or find all rows, while other calls go on. Adds the keys that it inserts."""
+    clients = [cluster.client(), MilvusClient(PROXY_URI, token=ROOT)]
+    cluster.roost.command("ctl", "config", "set", "compaction.enabled=false")
+    add_bm25(clients[0])
+    for client in clients:
+        # Without any output, a delegator would return an empty result.
+        assert search_rare_if_shown(client) is None
+        new = max(keys) + 1
+        table.insert(client, [new], title="a rare bird")
+        keys.add(new)
+        assert search_rare_if_shown(client) is None
+        assert client.search(NAME, [[float(new), 0.0]], anns_field="vector", limit=1, **STRONG)[0][0]["id"] == new
+        assert "vector" in client.list_indexes(NAME)
+        client.load_collection(NAME, **WAITING)
+    cluster.roost.command("ctl", "config", "unset", "compaction.enabled")
+
+    def all_find_all() -> bool:
+        found = [search_rare_if_shown(client) for client in clients]
+        assert all(each in (None, keys) for each in found)
+        return None not in found
+
+    eventually("V2 segments get the output too", all_find_all)
+
+
 def test_a_serving_cluster_turns_v3_on_and_off(milvus: Milvus, tmp_path: Path) -> None:
     upgrades = {"ROOST_COMPACTION_STORAGE_UPGRADE_INTERVAL_MS": "2000"}
     with under_roost(milvus, tmp_path, ROLES, False, **SETTINGS, **upgrades) as cluster:
@@ -177,8 +202,7 @@ def test_a_serving_cluster_turns_v3_on_and_off(milvus: Milvus, tmp_path: Path) -
         keys = set(range(INDEXED_ROWS))
         table.insert(client, keys, title="a rare bird")
         table.flush_and_sort(client)
-        add_bm25(client)
-        eventually("V2 segments get the output too", lambda: search_rare(client) == keys)
+        add_function_behind_its_backfill(cluster, keys)
 
         def serves_only(version: int) -> bool:
             oldest, new = min(keys), max(keys) + 1

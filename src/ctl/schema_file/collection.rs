@@ -11,7 +11,9 @@ use crate::property;
 use roost_core::client::data::CreateFieldIndexRequest;
 use roost_core::pb::common::ConsistencyLevel;
 use roost_core::pb::schema::{FunctionSchema, FunctionType};
-use roost_core::state::param_key::{INDEX_TYPE, ISOLATION, MAX_FIELD_ID, METRIC_TYPE, MMAP, REPLICATE_ID, TTL_FIELD};
+use roost_core::state::param_key::{
+    BACKFILLING_FIELDS, INDEX_TYPE, ISOLATION, MAX_FIELD_ID, METRIC_TYPE, MMAP, REPLICATE_ID, TTL_FIELD,
+};
 
 const KEYS: [KeyAliases; 14] = [
     "fields",
@@ -68,7 +70,8 @@ const READ_ONLY_KEYS: [KeyAliases; 18] = [
     "message",
 ];
 /// Properties that hold internal state of the existing collection, and so are not copied.
-const STATE_PROPERTIES: [&str; 4] = ["collection.on.truncating", MAX_FIELD_ID, REPLICATE_ID, "replicate.endTS"];
+const STATE_PROPERTIES: [&str; 5] =
+    ["collection.on.truncating", BACKFILLING_FIELDS, MAX_FIELD_ID, REPLICATE_ID, "replicate.endTS"];
 const FUNCTION_KEYS: [KeyAliases; 6] =
     ["name", "type|function_type", "inputs|input_field_names", "outputs|output_field_names", "params", "description"];
 /// These keys are ignored, because the server assigns the ids.

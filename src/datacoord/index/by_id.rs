@@ -150,7 +150,7 @@ impl DataCoord {
     ) -> Result<DescribeIndexResponse, CallError> {
         let DescribeIndexRequest { collection_id, index_name, timestamp } = &request.message;
         let index_infos =
-            self.describe_indexes(request, *collection_id, index_name, CountMode::Until(*timestamp)).await?;
+            self.describe_for_proxy(request, *collection_id, index_name, CountMode::Until(*timestamp)).await?;
         Ok(DescribeIndexResponse { status: Some(common::Status::default()), index_infos })
     }
 
@@ -160,7 +160,7 @@ impl DataCoord {
         request: &CallContext<GetIndexStatisticsRequest>,
     ) -> Result<GetIndexStatisticsResponse, CallError> {
         let GetIndexStatisticsRequest { collection_id, index_name } = &request.message;
-        let index_infos = self.describe_indexes(request, *collection_id, index_name, CountMode::Now).await?;
+        let index_infos = self.describe_for_proxy(request, *collection_id, index_name, CountMode::Now).await?;
         Ok(GetIndexStatisticsResponse { status: Some(common::Status::default()), index_infos })
     }
 
@@ -255,6 +255,24 @@ impl DataCoord {
         let view = self.metastore.view(&request.call).await?;
         let row = view.collection_by_id(id)?;
         Ok(row.ok_or(Rejection::CollectionIdNotFound { id })?)
+    }
+
+    /// Leaves out the indexes of hidden outputs, because a proxy fails the whole call if it does not know a field.
+    async fn describe_for_proxy<T>(
+        &self,
+        request: &CallContext<T>,
+        collection_id: i64,
+        name: &str,
+        mode: CountMode,
+    ) -> Result<Vec<IndexInfo>, CallError> {
+        let mut infos = self.describe_indexes(request, collection_id, name, mode).await?;
+        let row = self.metastore.local_view()?.collection_by_id(collection_id)?;
+        let hidden = row.unwrap_or_default().hidden_outputs()?;
+        infos.retain(|info| !hidden.contains(&info.field_id));
+        if infos.is_empty() {
+            return Err(Rejection::IndexNotFound { index: name.to_owned() }.into());
+        }
+        Ok(infos)
     }
 
     /// Returns at least one index with its progress, or an error.

@@ -76,7 +76,7 @@ impl DataCoord {
                 overdue.entry(clustering.collection_id).or_insert((what, age_ms, CLUSTERING_CAUSE.to_owned()));
             }
         }
-        // Searches miss rows during a backfill, so it goes before all other work.
+        // An added function cannot be searched during its backfill, so it goes before all other work.
         let backfills = self.overdue_backfills(view, now_ms)?;
         overdue.retain(|id, _| !backfills.contains_key(id));
         let all = backfills.into_iter().map(|work| (work, true)).chain(overdue.into_iter().map(|work| (work, false)));

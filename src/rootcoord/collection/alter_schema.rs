@@ -1,8 +1,11 @@
 //! The schema RPCs added in Milvus 3.0, and the choice of which Milvus version's rules validate a schema.
 
+use std::time::{Duration, Instant};
+
 use prost::Message;
 use roost_core::cluster::call::Call;
 use roost_core::cluster::call_error::CallError;
+use roost_core::cluster::change_barrier::BarrierScope;
 use roost_core::limits::{Limits, MilvusDialect};
 use roost_core::pb::common::Status;
 use roost_core::pb::milvus::alter_collection_schema_request::FieldInfo;
@@ -17,9 +20,13 @@ use roost_core::state::worker::{self, Feature};
 use roost_core::state::{
     self, AddFunctionField, AddStructField, CollectionChange, CreateIndex, DropField, FieldLimits,
 };
-use roost_datacoord::{function_index, writes_storage_v3};
+use roost_datacoord::{BackfillStage, function_index, writes_storage_v3};
 
 use crate::catalog::Catalog;
+
+/// How long adding a function waits for query nodes, if there is nothing to backfill.
+const REVEAL_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Catalog {
     /// Must run on the leader. Adds or drops a field or a function. Only adding a field works with 2.6 nodes.
@@ -33,7 +40,7 @@ impl Catalog {
             Ok(SchemaAction::Add(field)) => self.add_field(call, database, collection, field).await?,
             Ok(SchemaAction::AddFunction(function, output)) => {
                 match self.prepare_function(call, database, collection, function, output).await {
-                    Ok(command) => self.change_collection(call, CollectionChange::AddFunctionField(command)).await?,
+                    Ok(command) => self.add_function_field(call, command).await?,
                     Err(error) => self.unless_committed(call, Err(error)).await?,
                 }
             }
@@ -49,6 +56,24 @@ impl Catalog {
             }
         }
         Ok(AlterCollectionSchemaResponse { status: Some(Status::default()) })
+    }
+
+    /// If no segment needs a backfill, also waits until proxies see the field.
+    async fn add_function_field(&self, call: &Call, command: Box<AddFunctionField>) -> Result<(), CallError> {
+        let id = command.index.collection_id;
+        self.change_collection(call, CollectionChange::AddFunctionField(command)).await?;
+        let deadline = call.reply_deadline().min(Instant::now() + REVEAL_TIMEOUT);
+        while Instant::now() < deadline {
+            match self.metastore.list(call, move |view| Ok(BackfillStage::read(view, id)?)).await {
+                Ok(BackfillStage::Unserved(_)) => tokio::time::sleep(POLL_INTERVAL).await,
+                Ok(BackfillStage::Done) => {
+                    return self.metastore.wait_until_usable(call, &BarrierScope::Collection(id)).await;
+                }
+                // The function is added either way.
+                Ok(BackfillStage::Running) | Err(_) => break,
+            }
+        }
+        Ok(())
     }
 
     async fn prepare_function(

@@ -251,7 +251,7 @@ pub use collection::{
     AddField, AddFunctionField, AddStructField, AlterField, AlterSettings, ChangeFunction, ConditionalChange,
     ConditionalCommand, DropField, EnableDynamicField, EraseCollection, FieldLimits, FunctionChange, ParamLimits,
     RenameCollection, SchemaPart, TruncateCollection, backfilled_fields, can_backfill, check_added_field, check_ttl,
-    check_unique_name, function_inputs, user_field_count,
+    check_unique_name, function_inputs, hidden_outputs, user_field_count,
 };
 pub use collection::{closing, reopen, undrop};
 pub use command::{

@@ -21,6 +21,8 @@ pub const TTL_SECONDS: &str = "collection.ttl.seconds";
 pub const TTL_FIELD: &str = "ttl_field";
 /// The highest field id ever assigned. Only the server sets it.
 pub const MAX_FIELD_ID: &str = "max_field_id";
+/// The names of the added functions' outputs that proxies do not see yet, separated by commas. The server sets it.
+pub const BACKFILLING_FIELDS: &str = "backfilling_fields";
 /// Milvus 3.0 sets this on every new collection. Roost allows only `false`.
 pub const NAMESPACE_SHARDING: &str = "namespace.sharding.enabled";
 /// The warmup policy for each kind of data.

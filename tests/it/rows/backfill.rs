@@ -5,9 +5,12 @@ use std::collections::BTreeSet;
 use prost::Message;
 use roost::pb::common::{IndexState, KeyValuePair};
 use roost::pb::data::GetRecoveryInfoRequestV2;
+use roost::pb::index;
 use roost::pb::milvus::alter_collection_schema_request::action::Op;
 use roost::pb::milvus::alter_collection_schema_request::{Action, AddRequest, FieldInfo};
-use roost::pb::milvus::{AlterCollectionSchemaRequest, DescribeIndexRequest};
+use roost::pb::milvus::{
+    AlterCollectionSchemaRequest, DescribeCollectionRequest, DescribeIndexRequest, GetQuerySegmentInfoRequest,
+};
 use roost::pb::schema::{DataType, FieldSchema, FunctionSchema, FunctionType};
 use roost::pb::sim::Knobs;
 
@@ -56,6 +59,18 @@ async fn progress(env: &mut TestEnv) -> (IndexState, i64) {
     (index.state(), index.pending_index_rows)
 }
 
+/// Whether a proxy lets clients search the output. It also needs the field of each function and index that it gets.
+async fn proxies_see_output(env: &mut TestEnv) -> bool {
+    let request = index::DescribeIndexRequest { collection_id: env.collection_id, ..Default::default() };
+    let indexes = with_timeout(env.leader.datacoord.clone().describe_index(request)).await.unwrap().index_infos;
+    let request = DescribeCollectionRequest { collection_name: NAME.into(), ..Default::default() };
+    let schema = call!(env, rootcoord.describe_collection(request)).schema.unwrap();
+    let has_output = schema.fields.iter().any(|field| field.name == OUTPUT);
+    assert_eq!(schema.functions.len(), usize::from(has_output));
+    assert_eq!(indexes.len(), 1 + usize::from(has_output));
+    has_output
+}
+
 async fn searched_segments(env: &TestEnv) -> BTreeSet<i64> {
     let request = GetRecoveryInfoRequestV2 { collection_id: env.collection_id, ..Default::default() };
     let info = with_timeout(env.leader.datacoord.clone().get_recovery_info_v2(request)).await.unwrap();
@@ -77,7 +92,8 @@ async fn a_function_of_an_added_field_is_backfilled_for_good() {
     env.add_field(field("title", DataType::VarChar), &[("max_length", "64"), ("enable_analyzer", "true")]).await;
     add_bm25(&mut env, "title").await;
     assert_eq!(progress(&mut env).await, (IndexState::InProgress, ROWS));
-    env.wait_for_output("problems", &["miss rows", "compaction.enabled"]).await;
+    env.wait_for_output("problems", &["cannot be searched", "compaction.enabled"]).await;
+    assert!(!proxies_see_output(&mut env).await);
 
     // The old segments lack the input too. Searches read them until the new ones are indexed.
     env.set_role_knobs("datanode", Knobs { full_disk: true, ..Knobs::default() }).await;
@@ -87,15 +103,38 @@ async fn a_function_of_an_added_field_is_backfilled_for_good() {
         env.wait_for_segments("backfilled", |row| row.binlogs.iter().any(|group| group.field_id == output_id)).await;
     let new: BTreeSet<i64> = new.iter().map(|segment| segment.id).collect();
     assert_eq!(progress(&mut env).await, (IndexState::InProgress, ROWS));
+    env.set_role_knobs("querynode", Knobs { slow_ms: 500, ..Knobs::default() }).await;
     env.set_role_knobs("datanode", Knobs::default()).await;
     eventually("searches read the new segments", TIMEOUT, async || {
         (searched_segments(&env).await == new).then_some(())
     })
     .await;
-    assert_eq!(progress(&mut env).await, (IndexState::Finished, 0));
+
+    // Proxies see the output only once the slow query nodes have the new segments.
+    eventually("the index is finished", TIMEOUT, async || {
+        (progress(&mut env).await == (IndexState::Finished, 0)).then_some(())
+    })
+    .await;
+    assert!(proxies_see_output(&mut env).await);
+    let request = GetQuerySegmentInfoRequest { collection_name: NAME.into(), ..Default::default() };
+    let loaded = with_timeout(env.client().milvus.get_query_segment_info(request)).await.unwrap().infos;
+    assert!(new.is_subset(&loaded.iter().map(|segment| segment.segment_id).collect()), "{loaded:?}");
+    env.set_role_knobs("querynode", Knobs::default()).await;
 
     env.add_field(field("added", DataType::FloatVector), &[("dim", "8")]).await;
     assert_eq!(searched_segments(&env).await, new);
     env.check_rows("backfilled").await;
+    env.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_function_of_an_empty_collection_can_be_searched_at_once() {
+    let mut env = TestEnv::start_with_flags(Settings::new(), 10, None, &[format!("--milvus-version={NEW}")]).await;
+    env.wait_all_registered().await;
+    env.create_index().await;
+    env.load().await;
+    env.add_field(field("title", DataType::VarChar), &[("max_length", "64"), ("enable_analyzer", "true")]).await;
+    add_bm25(&mut env, "title").await;
+    assert!(proxies_see_output(&mut env).await);
     env.finish().await;
 }

@@ -65,7 +65,7 @@ fn plan_channel(
         if without_merges.iter().any(|partition| group.overlaps(*partition)) {
             continue;
         }
-        // Searches miss rows until the backfill is done, so it does not depend on automatic compaction.
+        // Searches of the output wait for the backfill, so it does not depend on automatic compaction.
         if group.segments.iter().any(|segment| segment.needs_backfill) {
             specs.extend(merge::plan_backfills(collection, channel, group, settings));
             continue;

@@ -29,6 +29,8 @@ pub(super) enum Change {
     Release(i64),
     /// With its Raft log index, unless it is only known from its caller.
     Truncation(Option<u64>),
+    /// All segments have the outputs of added functions. Like an import, it can wait without limit.
+    Backfill,
 }
 
 struct Progress {
@@ -110,7 +112,7 @@ impl UnservedChanges {
             let is_included = match change {
                 Change::Creation(id) => interim.has_partition(*id),
                 Change::Release(_) => true,
-                Change::Import(_) | Change::Truncation(_) => false,
+                Change::Import(_) | Change::Truncation(_) | Change::Backfill => false,
             };
             progress.version = if is_included { interim.version } else { next_version };
         }
@@ -118,7 +120,7 @@ impl UnservedChanges {
 
     pub fn min_versions(&self, recorded: &store::Serving) -> MinVersions {
         let is_overdue = |(change, progress): &(&Change, &Progress)| {
-            !matches!(change, Change::Import(_)) && progress.since.elapsed() >= GRACE_PERIOD
+            !matches!(change, Change::Import(_) | Change::Backfill) && progress.since.elapsed() >= GRACE_PERIOD
         };
         let overdue = self.pending.iter().filter(is_overdue).map(|(_, progress)| progress.version);
         MinVersions {
@@ -140,6 +142,24 @@ impl UnservedChanges {
 }
 
 impl ControlLoop<'_> {
+    /// Reads the newest target, which has the backfilled segments.
+    pub fn await_backfill(&mut self, id: i64) -> io::Result<()> {
+        let version = self.read_target(id)?;
+        if let Some((state, version)) = self.state.get_mut(&id).zip(version) {
+            state.changes.renew(Change::Backfill, version);
+            self.check_later(id);
+        }
+        Ok(())
+    }
+
+    /// Whether it is committed that proxies get no delegator with a target from before `await_backfill`.
+    pub fn serves_backfill(&self, id: i64) -> io::Result<bool> {
+        let Some(state) = self.state.get(&id) else { return Ok(true) };
+        let recorded = self.leader.view()?.serving(id)?;
+        Ok(!state.changes.pending.contains_key(&Change::Backfill)
+            && state.changes.required <= recorded.min_version.max(recorded.target_version))
+    }
+
     /// Confirms the changes that all published delegators have. The plan's delegators must be the committed ones.
     pub(super) fn confirm_changes(&mut self, meta: &CollectionMeta, plan: &LoadPlan) -> io::Result<()> {
         let id = meta.load.collection_id;

@@ -49,8 +49,7 @@ impl Diagnosis<'_> {
                 None
             }
             DataCoordFinding::WorkOverdue { collection_id, description: task, age_ms, cause, misses_rows, .. } => {
-                let effect =
-                    if *misses_rows { "searches of an added function miss rows" } else { "searches get slower" };
+                let effect = if *misses_rows { "an added function cannot be searched" } else { "searches get slower" };
                 self.late_tasks(
                     *collection_id,
                     effect,

@@ -2,8 +2,12 @@
 //!
 //! Data nodes compute missing outputs whenever they rewrite a segment. So the leader backfills by compacting each
 //! segment whose files lack an output.
+//!
+//! Query nodes skip such a segment without an error. Withholding the index from them would not help, because a
+//! delegator without BM25 statistics returns an empty result before it looks for the index. So proxies do not see the
+//! field until the leader deletes the property `backfilling_fields`. Snapshots and undrops keep that property.
 
-use std::fmt;
+use std::{fmt, io};
 
 use prost::Message;
 use serde::{Deserialize, Serialize};
@@ -12,16 +16,21 @@ use super::add_field::{FieldLimits, check_added_field, check_unique_name};
 use super::edit::{self, EditTarget};
 use super::{drop_field, functions};
 use crate::error::Rejection;
+use crate::pb::common::KeyValuePair;
 use crate::pb::data::FieldBinlog;
 use crate::pb::schema::{CollectionSchema, FieldSchema, FunctionSchema, FunctionType};
 use crate::pb::store;
 use crate::state::context::{CommandContext, CommandResult};
 use crate::state::index::{CreateIndex, IndexCommand};
-use crate::state::name;
+use crate::state::param_key::BACKFILLING_FIELDS;
+use crate::state::tables::COLLECTIONS;
 use crate::state::worker::{self, Feature};
+use crate::state::{name, property};
 
 /// The first apply version in which a segment may lack the output of a function.
 pub(in crate::state) const ADD_FUNCTION_SINCE: u32 = 12;
+/// The first apply version in which proxies do not see an added output during its backfill.
+const HIDDEN_OUTPUT_SINCE: u32 = 13;
 
 /// Not idempotent, as in Milvus: an existing name is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,8 +56,16 @@ impl AddFunctionField {
             .map_err(|error| Rejection::invalid(format!("failed to unmarshal field schema: {error}")))?;
         let function = functions::decode_function(&self.function)?;
         worker::use_feature(ctx, Feature::AddFunction)?;
-        if edit::find_target(ctx, &target)?.schema_version != self.schema_version {
+        let mut row = edit::find_target(ctx, &target)?;
+        if row.schema_version != self.schema_version {
             return Err(Rejection::Unavailable { detail: "the schema has changed during the call".to_owned() }.into());
+        }
+        // Also without segments, because streaming nodes may start one until they have the new schema.
+        if ctx.apply_version >= HIDDEN_OUTPUT_SINCE {
+            let names: Vec<&str> = row.backfilling_names().into_iter().chain([field.name.as_str()]).collect();
+            let set = vec![(BACKFILLING_FIELDS.to_owned(), names.join(","))];
+            row.properties = property::apply_changes(&row.properties, &set, &[], ctx.apply_version)?;
+            COLLECTIONS.put(ctx.txn, &row.id, &row);
         }
         let mut index = self.index.clone();
         let reply = edit::update_with_ids(ctx, &target, |schema, ids| {
@@ -73,6 +90,28 @@ pub fn can_backfill(function: &FunctionSchema) -> bool {
 pub fn backfilled_fields(schema: &CollectionSchema) -> Vec<i64> {
     let functions = schema.functions.iter().filter(|function| can_backfill(function));
     functions.flat_map(|function| &function.output_field_ids).copied().collect()
+}
+
+/// Returns the ids of the outputs that proxies must not see yet.
+pub fn hidden_outputs(schema: &CollectionSchema, properties: &[KeyValuePair]) -> Vec<i64> {
+    let Some(names) = properties.iter().find(|property| property.key == BACKFILLING_FIELDS) else { return Vec::new() };
+    let outputs = backfilled_fields(schema);
+    let named = schema.fields.iter().filter(|field| names.value.split(',').any(|name| name == field.name));
+    named.map(|field| field.field_id).filter(|id| outputs.contains(id)).collect()
+}
+
+impl store::Collection {
+    /// Returns the value of the property `backfilling_fields`.
+    pub fn backfilling_names(&self) -> Option<&str> {
+        self.properties.iter().find(|property| property.key == BACKFILLING_FIELDS).map(|found| found.value.as_str())
+    }
+
+    pub fn hidden_outputs(&self) -> io::Result<Vec<i64>> {
+        if self.backfilling_names().is_none() {
+            return Ok(Vec::new());
+        }
+        Ok(hidden_outputs(&self.decoded_schema()?, &property::to_pairs(&self.properties)))
+    }
 }
 
 /// Returns the ids of the fields that a node reads to compute the function, including those that choose an analyzer.

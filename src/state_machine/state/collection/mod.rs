@@ -38,7 +38,7 @@ pub use add_field::{
     AddField, EnableDynamicField, FieldLimits, check_added_field, check_unique_name, user_field_count,
 };
 pub(super) use add_function::ADD_FUNCTION_SINCE;
-pub use add_function::{AddFunctionField, backfilled_fields, can_backfill, function_inputs};
+pub use add_function::{AddFunctionField, backfilled_fields, can_backfill, function_inputs, hidden_outputs};
 pub use add_struct::AddStructField;
 pub use alter_field::{AlterField, ParamLimits};
 pub use change::CollectionChange;

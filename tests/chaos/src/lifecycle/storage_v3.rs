@@ -8,7 +8,7 @@ use roost_core::pb::data::data_coord_client::DataCoordClient;
 use roost_core::pb::data::{GetRecoveryInfoRequestV2, SegmentInfo, SegmentLevel, VchannelInfo};
 use roost_core::pb::milvus::alter_collection_schema_request::action::Op;
 use roost_core::pb::milvus::alter_collection_schema_request::{Action, AddRequest, FieldInfo};
-use roost_core::pb::milvus::{AlterCollectionSchemaRequest, GetCollectionStatisticsRequest};
+use roost_core::pb::milvus::{AlterCollectionSchemaRequest, DescribeCollectionRequest, GetCollectionStatisticsRequest};
 use roost_core::pb::schema::{DataType, FieldSchema, FunctionSchema, FunctionType};
 use roost_core::pb::sim::{Knobs, Power};
 
@@ -158,6 +158,10 @@ impl World<'_> {
         let output = FieldSchema { nullable: false, ..new_field(name, DataType::SparseFloatVector) };
         let before = insist(Promise::Progress, async || self.target_channels().await).await?;
         self.ensure_field(output, Some(function)).await?;
+        if insist(Promise::Progress, async || self.proxies_see(name).await).await? {
+            let early = |reason| Promise::Rows.violation(format!("{name} can be searched too early: {reason}"));
+            self.check_backfill(name).await.map_err(early)?;
+        }
         let after = insist(Promise::Progress, async || self.target_channels().await).await?;
         let mut replaced = before.iter().flat_map(|channel| &channel.dropped_segment_ids);
         let returned = replaced.find(|id| after.iter().any(|channel| channel.flushed_segment_ids.contains(id)));
@@ -168,7 +172,17 @@ impl World<'_> {
         self.delete_rows().await?;
         self.flush().await?;
         insist(Promise::Work, async || self.check_backfill(name).await).await?;
+        let hidden = || format!("proxies do not see {name} after its backfill");
+        insist(Promise::Work, async || self.proxies_see(name).await?.then_some(()).ok_or_else(hidden)).await?;
         self.check_rows().await
+    }
+
+    async fn proxies_see(&self, field: &str) -> Result<bool, String> {
+        let request = DescribeCollectionRequest { collection_name: COLLECTION.into(), ..Default::default() };
+        let response = with_timeout(self.site.client().rootcoord.describe_collection(request)).await;
+        let response = response.map_err(|error| format!("{error:?}"))?;
+        check_status(response.status).map_err(|error| format!("{error:?}"))?;
+        Ok(response.schema.unwrap_or_default().fields.iter().any(|known| known.name == field))
     }
 
     /// Returns the segments that query nodes are to search, and those that they are not.

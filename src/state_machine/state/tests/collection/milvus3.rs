@@ -128,11 +128,12 @@ fn a_function_arrives_with_its_field_and_index_or_not_at_all() {
     let before = books(&world);
     world.run(Command::Index(IndexCommand::Create(index_command(before.id, 101, "taken"))));
     assert_eq!(world.run_rejected(command(add_function_field(&before, "taken"))).code(), 1100);
-    assert_eq!(books(&world).schema, before.schema);
+    assert_eq!(books(&world), before);
 
     world.run(command(add_function_field(&before, "words")));
     assert_eq!(backfilled_fields(&books(&world).decoded_schema().unwrap()), [104]);
     assert_eq!(world.view().indexes(before.id).unwrap().last().unwrap().field_id, 104);
+    assert_eq!(books(&world).hidden_outputs().unwrap(), [104]);
     let outdated = world.run_rejected(command(add_function_field(&before, "more")));
     assert!(outdated.reason().contains("the schema has changed"));
 }
