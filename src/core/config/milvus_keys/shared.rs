@@ -45,11 +45,7 @@ pub(super) const KEYS: &[KeySpec] = &[
     KeySpec::mapped("etcd.rootPath", "by-dev", "etcd.root_path", Format::Custom(etcd_root)),
     KeySpec::refused("etcd.metaSubPath", "meta", "Roost looks for the sessions of Milvus' nodes below meta"),
     KeySpec::unused("etcd.kvSubPath", "kv", OWN_METASTORE),
-    KeySpec::unused(
-        "metastore.type",
-        "etcd",
-        "Roost keeps the metadata itself, but with tikv the streaming nodes keep their checkpoints outside its backups",
-    ),
+    KeySpec::refused("metastore.type", "etcd", "streaming nodes would keep their checkpoints outside Roost's backups"),
     KeySpec::unused("metastore.paginationSize", "100000", OWN_METASTORE),
     KeySpec::unused("metastore.readConcurrency", "32", OWN_METASTORE),
     KeySpec::unused("tikv.endpoints", "127.0.0.1:2389", OWN_METASTORE),

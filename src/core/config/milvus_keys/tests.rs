@@ -285,6 +285,11 @@ fn an_empty_address_of_the_store_is_a_warning() {
 }
 
 #[test]
+fn a_metastore_other_than_etcd_is_refused() {
+    assert_one(&read_user_yaml("metastore.type: tikv", &[]).settings().errors, &["metastore.type", "refused"]);
+}
+
+#[test]
 fn the_placeholder_of_the_certificate_is_for_nodes_with_tls() {
     let certificate = |text: &str| setting(&read_user_yaml(text, &[]).settings(), "object_storage.ssl_ca_cert");
     assert_eq!(certificate("minio: {useSSL: false}"), None);
