@@ -35,6 +35,14 @@ def test_every_installation_has_the_image_of_the_store(name: str) -> None:
     assert (file.read_text(), copies) == (expected, 1)
 
 
+def test_milvus_verifies_the_certificate_of_your_own_store() -> None:
+    values = yaml.safe_load((DEPLOY / "milvus/helm/s3.yaml").read_text())
+    for role in ("proxy", "streamingNode", "queryNode", "dataNode"):
+        assert {"name": "MINIO_SSL_TLSCACERT", "value": ""} in values[role]["extraEnv"]
+    resource = yaml.safe_load((DEPLOY / "milvus/operator/milvus-tls-s3.yaml").read_text())
+    assert resource["spec"]["config"]["minio"]["ssl"] == {"tlsCACert": ""}
+
+
 def test_bad_arguments_are_named(tmp_path: Path) -> None:
     with pytest.raises(Failed, match="unknown part: rpm"):
         run(CHECKOUT / "scripts/package", "rpm")

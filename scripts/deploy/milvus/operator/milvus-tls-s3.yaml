@@ -25,7 +25,8 @@ spec:
   config:
     # The operator would name channels, keys and bucket after this resource. They must be those of Roost.
     msgChannel: { chanNamePrefix: { cluster: by-dev } }
-    minio: { bucketName: my-bucket, rootPath: file, useSSL: true, region: us-east-1 }
+    # With any other tlsCACert, Milvus' engine does not verify the store's certificate.
+    minio: { bucketName: my-bucket, rootPath: file, useSSL: true, region: us-east-1, ssl: { tlsCACert: "" } }
     etcd:
       rootPath: by-dev
       auth: { enabled: true, userName: root }
