@@ -4,6 +4,7 @@
 //! - `names`, `name_validator`, `password`: name validation and password hashing
 //! - `users`, `roles`, `grants`, `groups`, `backup`: the RPCs of [`RbacManager`]; `grant_operation`: grant validation
 //! - `rules`, `descriptors`, `unannotated`: what each RPC requires; `credential`: the caller's credential
+//! - `rest_routes`: the RPC whose rule each route of the REST API has
 //! - `policy`, `permission_table`, `condition`: grants, compiled for fast checks
 //! - `proxy_policy`, `policy_limit`: the grants as proxies get them, and the limit on their size
 //! - `binlog_import`: who may import the files of segments
@@ -42,6 +43,7 @@ mod policy_limit;
 pub mod privilege;
 pub mod proxy_policy;
 mod request;
+pub mod rest_routes;
 mod roles;
 mod root;
 mod rules;

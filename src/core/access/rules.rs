@@ -166,6 +166,24 @@ impl AccessRule {
         }
     }
 
+    /// Encodes a request that has only the name of its object, or that of its collection.
+    pub fn request_on(&self, name: &str) -> Vec<u8> {
+        let field = match self.required {
+            Requirement::Collection(requirement) => requirement.name_field,
+            Requirement::Privilege(PrivilegeRequirement { object: ObjectField::Text { number, .. }, .. }) => {
+                Some(number)
+            }
+            Requirement::Privilege(_) | Requirement::Public | Requirement::Denied => {
+                self.collection_fields.first().copied()
+            }
+        };
+        let mut message = Vec::new();
+        if let Some(number) = field {
+            prost::encoding::string::encode(number, &name.to_owned(), &mut message);
+        }
+        message
+    }
+
     /// Returns this rule for a change: where any grant on a collection was enough, one of these privileges is needed.
     pub fn demanding(&self, privileges: &'static [&'static str]) -> AccessRule {
         let mut rule = self.clone();

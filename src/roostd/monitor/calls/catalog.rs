@@ -2,6 +2,8 @@
 
 use std::collections::HashMap;
 
+use roost_core::access::rest_routes::REST_ROUTES;
+
 /// Probe and keep-alive methods of any service.
 const PERIODIC: [&str; 8] = [
     "CheckHealth",
@@ -16,30 +18,6 @@ const PERIODIC: [&str; 8] = [
 /// Unaudited Roost methods that do real work and so do not count as housekeeping.
 const WORKLOAD_METHODS: [&str; 2] = ["/roost.tso.v1.Timestamp/Allocate", "/roost.migration.v1.Migration/AddBatch"];
 const LONG_POLLS: [&str; 1] = ["/roost.monitor.v1.Monitor/ReadEvents"];
-
-/// The routes of Milvus' REST API: a version, a kind of object, and its actions.
-const REST_ROUTES: [(&str, &str, &str); 17] = [
-    ("v1", "vector", "collections collections/create collections/describe collections/drop"),
-    ("v1", "vector", "insert upsert search get query delete"),
-    (V2, "entities", "query get delete insert upsert search advanced_search hybrid_search"),
-    (V2, "collections", "list has describe get_stats get_load_state create drop truncate rename load refresh_load"),
-    (V2, "collections", "release alter_properties drop_properties add_function alter_function drop_function"),
-    (V2, "collections", "compact get_compaction_state flush fields/alter_properties fields/add"),
-    (V2, "databases", "create drop drop_properties list describe alter alter_properties"),
-    (V2, "partitions", "list has get_stats create drop load release"),
-    (V2, "users", "list describe create update_password drop grant_role revoke_role"),
-    (V2, "roles", "list describe create alter drop"),
-    (V2, "roles", "grant_privilege revoke_privilege grant_privilege_v2 revoke_privilege_v2"),
-    (V2, "privilege_groups", "create drop list add_privileges_to_group remove_privileges_from_group"),
-    (V2, "indexes", "list describe create drop alter_properties drop_properties"),
-    (V2, "aliases", "list describe create drop alter"),
-    (V2, "jobs/import", "list create get_progress describe"),
-    (V2, "resource_groups", "create drop alter describe list transfer_replica"),
-    (V2, "common", "run_analyzer"),
-];
-const V2: &str = "v2/vectordb";
-/// Routes of object kinds that have only one action.
-const REST_SINGLE: [&str; 2] = ["segments/describe", "quotacenter/describe"];
 
 /// A gRPC method or REST route.
 #[derive(Clone, Debug)]
@@ -95,10 +73,7 @@ impl MethodCatalog {
     pub fn new(mut methods: Vec<CallMethod>) -> Self {
         let other_rest = methods.len();
         methods.push(CallMethod::rest("rest", "other".to_owned()));
-        for (service, object, actions) in REST_ROUTES {
-            methods.extend(actions.split(' ').map(|action| CallMethod::rest(service, format!("{object}/{action}"))));
-        }
-        methods.extend(REST_SINGLE.map(|route| CallMethod::rest(V2, route.to_owned())));
+        methods.extend(REST_ROUTES.iter().map(|route| CallMethod::rest(route.version, route.name.to_owned())));
         let routes = methods.iter().enumerate().skip(other_rest);
         let rest = routes.map(|(index, method)| (format!("/{}", method.full_name()), index)).collect();
         MethodCatalog { methods, rest, other_rest }

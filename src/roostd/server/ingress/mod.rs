@@ -36,6 +36,7 @@ mod redirect;
 mod reply_status;
 mod rest;
 mod rest_checks;
+mod rest_names;
 mod revocation;
 mod roles;
 mod s2;

@@ -1,10 +1,11 @@
-//! Milvus' REST API, which only proxies serve. Roost verifies the password before it reads the body, and the proxy
-//! checks the privileges. `rest_checks` adds the checks that it omits.
+//! Milvus' REST API, which only proxies serve. Roost verifies the password before it reads the body, and
+//! `rest_checks` the privileges. The proxy then checks both again.
 
 use std::time::Instant;
 
 use http::{Method, Request, Response, StatusCode, header};
 use roost_core::access::guard::Caller;
+use roost_core::access::rest_routes::RestRoute;
 use roost_core::access::{AccessGuard, Credential};
 use roost_core::cluster::call::Call;
 use roost_core::error::Rejection;
@@ -17,9 +18,9 @@ use tonic::{Code, Status};
 
 use super::audit;
 use super::dispatch::{Ingress, empty_response};
-use super::proxied::{REPLAY_BYTES_MAX, read_with_timeout};
-use super::rest_checks::{CheckedRoute, RestCheck, V1_DESCRIBE};
-use crate::budget::body::{BodyError, over_budget, read_body, read_prefix};
+use super::proxied::{REPLAY_BYTES_MAX, REQUEST_BYTES_MAX, read_with_timeout};
+use super::rest_checks::RestCheck;
+use crate::budget::body::{BodyError, over_budget, read_body_up_to, read_prefix};
 use crate::budget::{CallerGroup, MemoryAccount};
 use crate::gateway::dataplane::{DataPlane, ForwardedRequest, NO_PROXY, ProxyProtocol};
 use crate::monitor::calls::CallRecord;
@@ -34,6 +35,8 @@ const READ_ACTIONS: [&str; 9] =
 pub(super) const UNVERIFIED_MAX: usize = 32;
 /// The code and message that a Milvus proxy returns for a missing or wrong password.
 const NOT_AUTHENTICATED: (i32, &str) = (1800, "user hasn't authenticated");
+const API_KEY_REFUSED: &str = "only a proxy knows the user of an API key, so at Roost's port it works only for rows; \
+    use a password for other calls";
 /// The codes that a Milvus proxy returns for a body that it cannot read, and for a missing privilege.
 const INCORRECT_FORMAT: i32 = 1801;
 const PERMISSION_DENIED: i32 = 65535;
@@ -93,7 +96,7 @@ pub(super) async fn serve(
     }
 }
 
-/// Makes the checks that a proxy omits, and returns the request for the proxy.
+/// Returns the request for the proxy, if its route has a rule and that allows it.
 async fn authorize(
     ingress: &Ingress,
     guard: &AccessGuard,
@@ -101,26 +104,16 @@ async fn authorize(
     call: &Call,
     request: Request<Body>,
 ) -> Result<Request<Body>, Response<Body>> {
-    // A proxy decodes a path before it looks for the route. No route needs that.
-    if request.uri().path().contains('%') {
-        return Err(empty_response(StatusCode::NOT_FOUND));
-    }
-    if request.uri().path() == V1_DESCRIBE {
-        let uri = request.uri().clone();
-        let check = RestCheck { guard, rules: &ingress.rules, caller, call };
-        check.authorize_v1_describe(&uri).await.map_err(|status| deny(ingress, call, uri.path(), &status))?;
-    }
-    let Some(route) = CheckedRoute::of(request.uri().path()).filter(|_| request.method() == Method::POST) else {
-        return Ok(request);
-    };
+    let route = RestRoute::find(request.uri().path()).ok_or_else(|| empty_response(StatusCode::NOT_FOUND))?;
     let (mut parts, body) = request.into_parts();
-    let reading = read_body(body, MemoryAccount::for_request(&parts.extensions));
+    let limit = if route.is_for_rows() { REQUEST_BYTES_MAX } else { limits::MESSAGE_BYTES_MAX };
+    let reading = read_body_up_to(limit, body, MemoryAccount::for_request(&parts.extensions));
     let (buffered, _) = read_with_timeout(async { Ok((reading.await?, None)) }).await.map_err(reject_body)?;
     let _phase = trace::enter(CallPhase::Authorization);
     // The upload may have taken any time.
     let call = &Call { deadline: Instant::now() + limits::CALL_TIMEOUT_DEFAULT, ..call.clone() };
     let check = RestCheck { guard, rules: &ingress.rules, caller, call };
-    let body = check.authorize(route, &mut parts.headers, &buffered.bytes).await;
+    let body = check.authorize(route, &mut parts, buffered.bytes.clone()).await;
     let body = body.map_err(|status| deny(ingress, call, parts.uri.path(), &status))?;
     Ok(Request::from_parts(parts, Body::new(http_body_util::Full::new(body))))
 }
@@ -146,10 +139,14 @@ fn reject_body(error: BodyError) -> Response<Body> {
 }
 
 async fn serve_unverified(ingress: &Ingress, plane: &DataPlane, request: Request<Body>) -> Response<Body> {
+    let (addr, uri) = (remote_addr(&request), request.uri().clone());
+    if request.method() != Method::OPTIONS && !RestRoute::find(uri.path()).is_some_and(RestRoute::is_for_rows) {
+        ingress.user_denials.record("", addr, uri.path(), API_KEY_REFUSED);
+        return error_response(StatusCode::UNAUTHORIZED, NOT_AUTHENTICATED.0, API_KEY_REFUSED);
+    }
     let Ok(permit) = ingress.unverified_rest.clone().try_acquire_owned() else {
         return reject(&Rejection::RateLimited { detail: "too many requests without a password".into() });
     };
-    let (addr, uri) = (remote_addr(&request), request.uri().clone());
     // Skip auditing, or anybody could flood the audit log. A write is audited when the proxy calls the coordinator.
     let response = forward(plane, request, true, None).await;
     if response.status() == StatusCode::UNAUTHORIZED {

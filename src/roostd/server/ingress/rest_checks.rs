@@ -1,49 +1,38 @@
-//! Authorizes the REST requests for which a proxy checks no privilege, or too little. Each is checked like the gRPC
-//! call that needs the same rights. The proxy gets the body as it was understood here, because Go's JSON decoder reads
-//! repeated keys, and keys in another case, differently.
+//! Authorizes each REST request like the gRPC call that needs the same rights. A proxy's own checks are not enough: it
+//! omits some, takes a global privilege on one collection for one on all, and quotes a schema before it checks.
 
 use std::collections::BTreeSet;
 
-use axum::extract::Query;
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Uri, header};
+use http::request::Parts;
+use http::{HeaderMap, HeaderValue, header};
 use prost::Message;
 use roost_core::access::binlog_import::ImportSource;
 use roost_core::access::guard::{Caller, no_rule};
-use roost_core::access::{AccessGuard, AccessRequest, AccessRules};
+use roost_core::access::rest_routes::RestRoute;
+use roost_core::access::{AccessGuard, AccessRequest, AccessRule, AccessRules};
 use roost_core::cluster::call::Call;
 use roost_core::pb::common::KeyValuePair;
 use roost_core::pb::milvus;
+use roost_core::pb::milvus::alter_collection_schema_request::action::Op;
+use roost_core::pb::milvus::alter_collection_schema_request::{Action, AddRequest};
 use roost_core::schema::embedded_json;
+use roost_core::state::name::database_or_default;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use tonic::Status;
 
-const PATH_PREFIX: &str = "/v2/vectordb/";
-/// The only route of REST v1 that shows a collection without a privilege. Its parameters are in the URL.
-pub(super) const V1_DESCRIBE: &str = "/v1/vector/collections/describe";
-const SERVICE: &str = "/milvus.proto.milvus.MilvusService";
-/// Names the database if the body does not.
-const DATABASE_HEADER: &str = "db-name";
+use super::rest_names::RestNames;
 
-/// What a route's request concerns.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum CheckedRoute {
-    Existence,
-    Description,
-    Aliases,
-    Statistics,
-    Analyzer,
-    NewImport,
-    Imports,
-    ImportJob,
-    /// The proxy checks the job's collection in whichever database the caller names.
-    ImportJobChange,
-    CompactionJob,
-    RestoreJob,
-    /// The proxy answers for any segment or collection.
-    Cluster,
-}
+const SERVICE: &str = "/milvus.proto.milvus.MilvusService";
+/// Names the database in REST v2 if the body does not.
+const DATABASE_HEADER: &str = "db-name";
+/// The routes whose parameters are in the URL.
+const QUERY_ROUTES: [&str; 2] = ["vector/collections", "vector/collections/describe"];
+/// These have no gRPC method. They need more than the right to see their job.
+const IMPORT_CHANGES: [&str; 2] = ["jobs/import/commit", "jobs/import/abort"];
+/// Reading a larger body would delay the other calls of its thread.
+const INLINE_BYTES_MAX: usize = 256 << 10;
 
 /// One request with its authenticated caller.
 pub(super) struct RestCheck<'a> {
@@ -53,105 +42,35 @@ pub(super) struct RestCheck<'a> {
     pub call: &'a Call,
 }
 
-impl CheckedRoute {
-    /// Returns `None` for a route that the proxy checks well enough.
-    pub(super) fn of(path: &str) -> Option<Self> {
-        Some(match path.strip_prefix(PATH_PREFIX)? {
-            "collections/has" => Self::Existence,
-            "collections/describe" | "indexes/list" | "indexes/describe" => Self::Description,
-            "aliases/list" => Self::Aliases,
-            "partitions/get_stats" => Self::Statistics,
-            "common/run_analyzer" => Self::Analyzer,
-            "jobs/import/create" => Self::NewImport,
-            "jobs/import/describe" | "jobs/import/get_progress" => Self::ImportJob,
-            "jobs/import/commit" | "jobs/import/abort" => Self::ImportJobChange,
-            "jobs/import/list" => Self::Imports,
-            "collections/get_compaction_state" => Self::CompactionJob,
-            "jobs/snapshot/describe" => Self::RestoreJob,
-            "segments/describe" | "quotacenter/describe" => Self::Cluster,
-            _ => return None,
-        })
-    }
-
-    /// Returns the gRPC method with the same rule, and its request.
-    fn as_grpc(self, body: &RestBody, db_name: String) -> Result<(&'static str, Vec<u8>), Status> {
-        let collection_name = body.get("collectionName")?;
-        macro_rules! naming {
-            ($request:ty) => {{
-                let mut request = <$request>::default();
-                request.db_name = db_name;
-                request.collection_name = collection_name;
-                request.encode_to_vec()
-            }};
-        }
-        Ok(match self {
-            Self::Existence => ("HasCollection", naming!(milvus::HasCollectionRequest)),
-            Self::Description => ("GetReplicas", naming!(milvus::GetReplicasRequest)),
-            Self::Aliases => ("ListAliases", naming!(milvus::ListAliasesRequest)),
-            Self::Statistics => ("GetPartitionStatistics", naming!(milvus::GetPartitionStatisticsRequest)),
-            Self::Analyzer => ("RunAnalyzer", naming!(milvus::RunAnalyzerRequest)),
-            Self::NewImport => ("Import", naming!(milvus::ImportRequest)),
-            Self::Imports => ("ListImportTasks", naming!(milvus::ListImportTasksRequest)),
-            Self::ImportJob | Self::ImportJobChange => {
-                ("GetImportState", milvus::GetImportStateRequest { task: body.job()? }.encode_to_vec())
-            }
-            Self::CompactionJob => {
-                ("GetCompactionState", milvus::GetCompactionStateRequest { compaction_id: body.job()? }.encode_to_vec())
-            }
-            Self::RestoreJob => {
-                let request = milvus::GetRestoreSnapshotStateRequest { job_id: body.job()?, ..Default::default() };
-                ("GetRestoreSnapshotState", request.encode_to_vec())
-            }
-            Self::Cluster => ("GetMetrics", Vec::new()),
-        })
-    }
-}
-
 impl RestCheck<'_> {
-    /// Returns the body for the proxy, if the caller may make the request. Adapts `headers` to it.
-    pub(super) async fn authorize(
-        &self,
-        route: CheckedRoute,
-        headers: &mut HeaderMap,
-        body: &[u8],
-    ) -> Result<Bytes, Status> {
-        let mut body = RestBody::parse(body)?;
-        // For some routes a proxy reads only the header, so both must agree.
-        let in_body: String = body.get("dbName")?;
-        if !in_body.is_empty() {
-            headers.insert(DATABASE_HEADER, in_body.parse().map_err(invalid)?);
+    /// Returns the body for the proxy, if the caller may make the request. Adapts the headers to it.
+    pub(super) async fn authorize(&self, route: RestRoute, parts: &mut Parts, body: Bytes) -> Result<Bytes, Status> {
+        let names = if QUERY_ROUTES.contains(&route.name) {
+            RestNames::from_query(&parts.uri).map_err(invalid)?
+        } else {
+            read_names(body.clone()).await?
+        };
+        let connection = connection_database(route, &names, &mut parts.headers)?;
+        let source = names.get("sourceDbName");
+        let database = if route.method == "RestoreSnapshot" && !source.is_empty() { &source } else { &connection };
+        // Milvus 3.0 adds a field by this method, whose rule accepts the privileges of both.
+        let method = if route.method == "AddCollectionField" { "AlterCollectionSchema" } else { route.method };
+        let rule = self.rules.get(&format!("{SERVICE}/{method}")).ok_or_else(no_rule)?;
+        let stricter = IMPORT_CHANGES.contains(&route.name).then(|| rule.demanding(&["Import"]));
+        let message = grpc_request(route, rule, &names, &connection)?;
+        let rule = stricter.as_ref().unwrap_or(rule);
+        let access = AccessRequest { rule, message: &message, database, connection_database: &connection };
+        self.guard.authorize(self.caller, self.call, access).await?;
+        if route.method != "Import" {
+            return Ok(body);
         }
-        let database = headers.get(DATABASE_HEADER).map_or(Ok(""), HeaderValue::to_str).map_err(invalid)?.to_owned();
-        self.authorize_as_grpc(route, &body, database).await?;
-        if route == CheckedRoute::NewImport {
-            self.authorize_import(&mut body).await?;
-        }
-        let body = Value::Object(body.0).to_string();
-        headers.insert(header::CONTENT_LENGTH, body.len().into());
+        let body = self.authorize_import(ImportBody::parse(&body)?).await?;
+        parts.headers.insert(header::CONTENT_LENGTH, body.len().into());
         Ok(body.into())
     }
 
-    /// Authorizes a request for [`V1_DESCRIBE`].
-    pub(super) async fn authorize_v1_describe(&self, uri: &Uri) -> Result<(), Status> {
-        let Query(pairs) = Query::<Vec<(String, String)>>::try_from_uri(uri).map_err(invalid)?;
-        // As in a proxy, the first of repeated parameters counts.
-        let first = |name: &str| pairs.iter().find(|(key, _)| key == name).map(|(_, value)| value.clone());
-        let name = Value::from(first("collectionName").unwrap_or_default());
-        let body = RestBody(Map::from_iter([("collectionName".to_owned(), name)]));
-        self.authorize_as_grpc(CheckedRoute::Description, &body, first("dbName").unwrap_or_default()).await
-    }
-
-    async fn authorize_as_grpc(&self, route: CheckedRoute, body: &RestBody, database: String) -> Result<(), Status> {
-        let (method, message) = route.as_grpc(body, database)?;
-        let rule = self.rules.get(&format!("{SERVICE}/{method}")).ok_or_else(no_rule)?;
-        let stricter = (route == CheckedRoute::ImportJobChange).then(|| rule.demanding(&["Import"]));
-        // A proxy ignores gRPC's header for the database here.
-        let no_headers = HeaderMap::new();
-        let access = AccessRequest::new(stricter.as_ref().unwrap_or(rule), &message, &no_headers).map_err(invalid)?;
-        self.guard.authorize(self.caller, self.call, access).await
-    }
-
-    async fn authorize_import(&self, body: &mut RestBody) -> Result<(), Status> {
+    /// Returns the body as it was understood here, with the proof of this check.
+    async fn authorize_import(&self, mut body: ImportBody) -> Result<String, Status> {
         let files: Vec<Vec<String>> = body.get("files")?;
         let mut options: Map<String, Value> = body.get("options")?;
         let pair = |(key, value): (&String, &Value)| KeyValuePair {
@@ -165,22 +84,88 @@ impl RestCheck<'_> {
             body.0.retain(|key, _| !key.eq_ignore_ascii_case("options"));
             body.0.insert("options".to_owned(), options.into());
         }
-        Ok(())
+        Ok(Value::Object(body.0).to_string())
     }
 }
 
-/// A JSON object in which no two keys are the same to Go.
-struct RestBody(Map<String, Value>);
+async fn read_names(body: Bytes) -> Result<RestNames, Status> {
+    let is_small = body.len() <= INLINE_BYTES_MAX;
+    let read = move || serde_json::from_slice::<RestNames>(&body).map_err(invalid);
+    if is_small { read() } else { tokio::task::spawn_blocking(read).await.map_err(invalid)? }
+}
 
-impl RestBody {
+/// Returns the database that the proxy will use where the request names no other.
+fn connection_database(route: RestRoute, names: &RestNames, headers: &mut HeaderMap) -> Result<String, Status> {
+    let named = names.get("dbName");
+    if route.is_v1() {
+        return Ok(database_or_default(&named).to_owned());
+    }
+    // For some routes a proxy reads only the header, so both must agree.
+    if !named.is_empty() {
+        headers.insert(DATABASE_HEADER, named.parse().map_err(invalid)?);
+    }
+    let name = headers.get(DATABASE_HEADER).map_or(Ok(""), HeaderValue::to_str).map_err(invalid)?;
+    Ok(database_or_default(name).to_owned())
+}
+
+/// Returns the fields of the route's gRPC request that its rule reads, except for the database.
+fn grpc_request(route: RestRoute, rule: &AccessRule, names: &RestNames, connection: &str) -> Result<Vec<u8>, Status> {
+    let object = |key: &str| rule.request_on(&names.get(key));
+    let job = || names.get("jobId").parse::<i64>().map_err(|_| invalid("jobId is missing, or is no number"));
+    let collection_name = names.get("collectionName");
+    Ok(match route.method {
+        "DescribeAlias" | "DropAlias" => object("aliasName"),
+        "AlterAlias" => {
+            let alias = names.get("aliasName");
+            milvus::AlterAliasRequest { collection_name, alias, ..Default::default() }.encode_to_vec()
+        }
+        "AddCollectionField" => {
+            let action = Some(Action { op: Some(Op::AddRequest(AddRequest::default())) });
+            milvus::AlterCollectionSchemaRequest { collection_name, action, ..Default::default() }.encode_to_vec()
+        }
+        "RenameCollection" => milvus::RenameCollectionRequest {
+            old_name: collection_name,
+            new_name: names.get("newCollectionName"),
+            new_db_name: names.get("newDbName"),
+            ..Default::default()
+        }
+        .encode_to_vec(),
+        "RestoreSnapshot" => {
+            let collection_name = names.get("sourceCollectionName");
+            let target = names.get("targetDbName");
+            let target_db_name = if target.is_empty() { connection.to_owned() } else { target };
+            milvus::RestoreSnapshotRequest { collection_name, target_db_name, ..Default::default() }.encode_to_vec()
+        }
+        "UpdateCredential" => object("userName"),
+        "SelectUser" => {
+            let user = Some(milvus::UserEntity { name: names.get("userName") });
+            milvus::SelectUserRequest { user, ..Default::default() }.encode_to_vec()
+        }
+        "SelectGrant" => {
+            let role = Some(milvus::RoleEntity { name: names.get("roleName"), ..Default::default() });
+            let entity = Some(milvus::GrantEntity { role, ..Default::default() });
+            milvus::SelectGrantRequest { entity, ..Default::default() }.encode_to_vec()
+        }
+        "GetImportState" => milvus::GetImportStateRequest { task: job()? }.encode_to_vec(),
+        "GetCompactionState" => milvus::GetCompactionStateRequest { compaction_id: job()? }.encode_to_vec(),
+        "GetRestoreSnapshotState" => {
+            milvus::GetRestoreSnapshotStateRequest { job_id: job()?, ..Default::default() }.encode_to_vec()
+        }
+        _ => object("collectionName"),
+    })
+}
+
+/// The body of a new import, in which no two keys are the same to Go.
+struct ImportBody(Map<String, Value>);
+
+impl ImportBody {
     fn parse(bytes: &[u8]) -> Result<Self, Status> {
         let fields: Map<String, Value> = embedded_json::parse(bytes).map_err(invalid)?;
-        // Go takes some other letters for ASCII ones.
-        let names = BTreeSet::from_iter(fields.keys().filter(|key| key.is_ascii()).map(|key| key.to_ascii_lowercase()));
+        let names = BTreeSet::from_iter(fields.keys().map(|key| key.to_ascii_lowercase()));
         if names.len() < fields.len() {
-            return Err(invalid("its keys must be ASCII, and differ in more than their case"));
+            return Err(invalid("its keys must differ in more than their case"));
         }
-        Ok(RestBody(fields))
+        Ok(ImportBody(fields))
     }
 
     /// A missing field and `null` give the default.
@@ -189,13 +174,6 @@ impl RestBody {
         field.map_or(Ok(T::default()), |(key, value)| {
             T::deserialize(value).map_err(|error| invalid(format!("{key}: {error}")))
         })
-    }
-
-    /// Some routes take a job's id as a number, and some as a string.
-    fn job(&self) -> Result<i64, Status> {
-        let id: Value = self.get("jobId")?;
-        let id = id.as_i64().or_else(|| id.as_str()?.parse().ok());
-        id.ok_or_else(|| invalid("jobId is missing, or is no number"))
     }
 }
 

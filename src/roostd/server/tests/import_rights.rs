@@ -1,10 +1,11 @@
-//! Tests that a user who may write only her own collection reads no other's rows by an import, on any way in.
+//! Tests that a user who may write only her own collection reaches no other, by an import or by the REST API.
 
 use axum::Router;
 use axum::extract::Request as HttpRequest;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use roost_core::access::binlog_import::TOKENS_SINCE;
+use roost_core::access::rest_routes::REST_ROUTES;
 use roost_core::cluster::raft_node::RaftNode;
 use roost_core::pb::data::data_coord_client::DataCoordClient;
 use roost_core::pb::internal::{ImportFile, ImportRequestInternal};
@@ -53,15 +54,8 @@ impl Site {
         for name in ["mine", "salaries"] {
             assert_eq!(client.create_collection(as_root(new_collection(name))).await.unwrap().into_inner().code, 0);
         }
-        let grantor =
-            GrantorEntity { user: None, privilege: Some(PrivilegeEntity { name: "CollectionReadWrite".into() }) };
-        let request = OperatePrivilegeV2Request {
-            grantor: Some(grantor),
-            collection_name: "mine".into(),
-            ..grant(OperatePrivilegeType::Grant)
-        };
-        assert_eq!(client.operate_privilege_v2(as_root(request)).await.unwrap().into_inner().code, 0);
         let site = Site { nodes, last_request, _proxy: proxy };
+        site.grant("CollectionReadWrite", "mine").await;
         let finding = async {
             while site.rest(ROOT, "collections/list", "{}").await != 200 {
                 tokio::time::sleep(Duration::from_millis(5)).await;
@@ -69,6 +63,17 @@ impl Site {
         };
         tokio::time::timeout(Duration::from_secs(30), finding).await.unwrap();
         site
+    }
+
+    async fn grant(&self, privilege: &str, collection: &str) {
+        let grantor = GrantorEntity { user: None, privilege: Some(PrivilegeEntity { name: privilege.into() }) };
+        let request = OperatePrivilegeV2Request {
+            grantor: Some(grantor),
+            collection_name: collection.into(),
+            ..grant(OperatePrivilegeType::Grant)
+        };
+        let mut client = self.nodes[0].milvus().await;
+        assert_eq!(client.operate_privilege_v2(as_root(request)).await.unwrap().into_inner().code, 0);
     }
 
     /// Returns the HTTP status.
@@ -176,10 +181,55 @@ async fn rest_calls_that_a_proxy_does_not_check_need_a_grant_too() {
     assert_eq!(site.rest(ALICE, "segments/describe", r#"{"segmentIDs": [1]}"#).await, 403);
     assert_eq!(site.rest(ALICE, "common/run%5Fanalyzer", r#"{"collectionName": "salaries"}"#).await, 404);
     // Go would keep the first of these values.
+    site.rest(ALICE, "common/run_analyzer", "{ }").await;
     site.rest(ALICE, "common/run_analyzer", r#"{"collectionName": "salaries", "collectionName": null}"#).await;
-    assert_eq!(*site.last_request.lock(), r#"{"collectionName":null}"#);
-    site.rest(ALICE, "common/run_analyzer", r#"{"collectionName": "mine", "collectionname": "salaries"}"#).await;
-    assert_eq!(*site.last_request.lock(), r#"{"collectionName":null}"#, "it was not forwarded");
+    assert_eq!(*site.last_request.lock(), "{ }", "it was not forwarded");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_rest_route_is_open_to_the_admin_of_another_collection_or_to_an_api_key() {
+    // Handlers filter these lists, and an unknown job has nothing to hide.
+    const OPEN: [&str; 5] =
+        ["ShowCollections", "ListDatabases", "GetImportState", "GetCompactionState", "GetRestoreSnapshotState"];
+    let site = Site::start().await;
+    site.grant("CollectionAdmin", "mine").await;
+    let body = r#"{"collectionName": "salaries", "sourceCollectionName": "salaries", "aliasName": "pay",
+        "userName": "root", "roleName": "admin", "jobId": "1"}"#;
+    for route in REST_ROUTES {
+        let target = format!("POST /{}/{}?collectionName=salaries", route.version, route.name);
+        let expected = if OPEN.contains(&route.method) { 200 } else { 403 };
+        assert_eq!(site.http(&target, ALICE, body).await, expected, "{target}");
+        assert_eq!(site.http(&target, ROOT, body).await, 200, "{target}");
+        let expected = if route.is_for_rows() { 200 } else { 401 };
+        assert_eq!(site.http(&target, "Bearer key", body).await, expected, "{target}");
+    }
+    assert_eq!(site.rest(ROOT, "collections/unheard_of", "{}").await, 404);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn by_rest_a_user_reaches_her_own_aliases_rows_and_account() {
+    let site = Site::start().await;
+    site.grant("CollectionAdmin", "mine").await;
+    let mut client = site.nodes[0].milvus().await;
+    for (alias, collection) in [("own", "mine"), ("pay", "salaries")] {
+        let request =
+            CreateAliasRequest { alias: alias.into(), collection_name: collection.into(), ..Default::default() };
+        assert_eq!(client.create_alias(as_root(request)).await.unwrap().into_inner().code, 0);
+    }
+    for route in ["aliases/alter", "aliases/describe", "aliases/drop"] {
+        for (alias, expected) in [("own", 200), ("pay", 403)] {
+            let body = json!({ "aliasName": alias, "collectionName": "mine" }).to_string();
+            assert_eq!(site.rest(ALICE, route, &body).await, expected, "{route} {alias}");
+        }
+    }
+    let body = r#"{"collectionName": "mine", "userName": "alice", "roleName": "writer"}"#;
+    let of_collection = ["aliases/create", "collections/fields/add", "collections/flush", "entities/insert"];
+    for route in of_collection.into_iter().chain(["users/describe", "users/update_password", "roles/describe"]) {
+        assert_eq!(site.rest(ALICE, route, body).await, 200, "{route}");
+    }
+    let rows = json!({ "collectionName": "mine", "data": "x".repeat(2 << 20) }).to_string();
+    assert_eq!(site.rest(ALICE, "entities/insert", &rows).await, 200);
+    assert_eq!(site.last_request.lock().len(), rows.len());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -210,13 +260,7 @@ async fn only_an_importer_of_its_collection_commits_or_aborts_an_import() {
     };
     assert_eq!(statuses().await, [403; 3]);
     for (privilege, expected) in [("Search", [200, 403, 403]), ("Import", [200; 3])] {
-        let grantor = GrantorEntity { user: None, privilege: Some(PrivilegeEntity { name: privilege.into() }) };
-        let request = OperatePrivilegeV2Request {
-            grantor: Some(grantor),
-            collection_name: "salaries".into(),
-            ..grant(OperatePrivilegeType::Grant)
-        };
-        assert_eq!(client.operate_privilege_v2(as_root(request)).await.unwrap().into_inner().code, 0);
+        site.grant(privilege, "salaries").await;
         assert_eq!(statuses().await, expected, "{privilege}");
     }
 }
