@@ -127,7 +127,10 @@ async fn all_nodes_know_an_operator_at_once_and_without_a_quorum() {
     soon("the lease ends", async || (get(&cluster.addrs(2).http, "/readyz").await.0 == 503).then_some(())).await;
     run_as(&cluster, 2, "vera", "cluster status").await.ok();
     run_as(&cluster, 2, "vera", "health --timeout 2s").await.fails_with(4, "no leader");
-    assert!(run_as(&cluster, 2, "ada", "snapshot save --stale state").await.ok().stderr.contains("reached no quorum"));
+    run_as(&cluster, 2, "ada", "snapshot save --stale state").await.fails_with(1, "use the cluster secret");
+    let mut save = command(&[cluster.addrs(2).internal], &["--secret", SECRET, "snapshot", "save", "--stale", "state"]);
+    let saved = CmdOutput::new(save.current_dir(cluster.home()).output().await.unwrap());
+    assert!(saved.ok().stderr.contains("reached no quorum"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

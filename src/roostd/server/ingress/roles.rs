@@ -18,6 +18,13 @@ use crate::server::admission::deduct_elapsed;
 
 /// The path prefix of health and reflection, which have no method specs.
 const GRPC_PREFIX: &str = "/grpc.";
+const UNCONFIRMED: &str = "this node has no quorum, so it cannot tell whether the account still exists, and gives it only \
+    the rights of a viewer; use the cluster secret";
+
+/// Whether the account must be revalidated with a quorum. A node's status must be readable without one.
+fn must_confirm(method: MethodInfo) -> bool {
+    method.route != MethodRoute::Local || method.role != Role::Viewer
+}
 
 impl Ingress {
     /// Returns the request if the operator may make it.
@@ -34,12 +41,12 @@ impl Ingress {
         let call = self.new_call(&request, method);
         let (mut parts, body) = request.into_parts();
         let name = parts.uri.path().rsplit('/').next().unwrap_or_default();
-        if let Err(error) = operator.require_role(method.role, name) {
+        if let Err(error) = operator.require_role(method.role, name).and_then(|()| self.check_confirmable(method)) {
             self.audit.record_denial(CallRequest { method, call: &call, parts: &parts, body: &[] }, None, &error);
             return Err(error);
         }
         // For unary calls, `confirm_operator` revalidates the account once the request has arrived.
-        if (method.client_streaming || method.etcd.is_some()) && self.must_confirm(method) {
+        if (method.client_streaming || method.etcd.is_some()) && must_confirm(method) {
             let _phase = trace::enter(CallPhase::Authentication);
             let started = Instant::now();
             operator.ensure_current(call.deadline).await?;
@@ -48,10 +55,13 @@ impl Ingress {
         Ok(Request::from_parts(parts, body))
     }
 
-    /// Whether the account must be revalidated with a quorum. Node-local calls must keep working without one.
-    fn must_confirm(&self, method: MethodInfo) -> bool {
-        let has_quorum = self.health().is_some_and(|health| !health.is_quorum_lost());
-        method.route != MethodRoute::Local || (method.role != Role::Viewer && has_quorum)
+    /// Fails at once where a node-local call would wait in vain for the confirmation of its account.
+    fn check_confirmable(&self, method: MethodInfo) -> Result<(), Status> {
+        let is_cut_off = || self.health().is_some_and(|health| health.is_quorum_lost());
+        if method.route == MethodRoute::Local && must_confirm(method) && is_cut_off() {
+            return Err(Status::permission_denied(UNCONFIRMED));
+        }
+        Ok(())
     }
 
     /// Revalidates the operator's account after the request body has arrived, which a caller can delay indefinitely.
@@ -62,7 +72,7 @@ impl Ingress {
         deadline: Instant,
     ) -> Result<(), Status> {
         let Some(operator) = parts.extensions.get::<AuthenticatedOperator>() else { return Ok(()) };
-        if !self.must_confirm(method) {
+        if !must_confirm(method) {
             return if operator.has_changed() { Err(AuthenticatedOperator::changed_error()) } else { Ok(()) };
         }
         let _phase = trace::enter(CallPhase::Authentication);
