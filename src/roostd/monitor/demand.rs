@@ -1,11 +1,19 @@
 //! Remembers which proxies demand passwords, as their probes have found.
 
 use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
 
 use tokio::sync::watch;
 
+/// Exists in the data directory while the verdict is that proxies check users.
+const DEMAND_FILE: &str = "proxies-check-users";
+
 #[derive(Default)]
-pub struct PasswordDemand(watch::Sender<Answers>);
+pub struct PasswordDemand {
+    answers: watch::Sender<Answers>,
+    file: Option<PathBuf>,
+}
 
 #[derive(Default)]
 struct Answers {
@@ -35,8 +43,24 @@ impl Answers {
 }
 
 impl PasswordDemand {
+    /// Keeps the demand across restarts. Otherwise a stranger could make itself an admin before the proxies are back.
+    pub fn stored_in(data_dir: &Path) -> Self {
+        let file = data_dir.join(DEMAND_FILE);
+        let answers = Answers { proxies: None, verdict: file.exists().then_some(true) };
+        PasswordDemand { answers: watch::Sender::new(answers), file: Some(file) }
+    }
+
+    fn store(&self, is_demanded: bool) {
+        let Some(file) = self.file.as_ref().filter(|file| file.exists() != is_demanded) else { return };
+        let stored =
+            if is_demanded { File::create(file).and_then(|created| created.sync_all()) } else { fs::remove_file(file) };
+        if let Err(error) = stored {
+            tracing::warn!(file = %file.display(), %error, "cannot record whether proxies check users");
+        }
+    }
+
     pub fn list(&self, addresses: &[String]) {
-        self.0.send_modify(|answers| {
+        self.answers.send_modify(|answers| {
             let known = answers.proxies.take().unwrap_or_default();
             let answer = |address: &String| (address.clone(), known.get(address).copied().unwrap_or(Answer::Awaited));
             answers.proxies = Some(addresses.iter().map(answer).collect());
@@ -45,7 +69,7 @@ impl PasswordDemand {
 
     /// A missing answer does not replace an earlier one.
     pub fn record(&self, address: &str, new: Answer) {
-        self.0.send_modify(|answers| {
+        self.answers.send_modify(|answers| {
             let Some(answer) = answers.proxies.as_mut().and_then(|proxies| proxies.get_mut(address)) else { return };
             if new != Answer::Missing || *answer == Answer::Awaited {
                 *answer = new;
@@ -53,26 +77,27 @@ impl PasswordDemand {
             let is_demanded = answers.having(Answer::ChecksUsers).next().is_some();
             if is_demanded || new == Answer::Open && answers.having(Answer::Awaited).next().is_none() {
                 answers.verdict = Some(is_demanded);
+                self.store(is_demanded);
             }
         });
     }
 
     pub fn is_demanded(&self) -> bool {
-        self.0.borrow().verdict == Some(true)
+        self.answers.borrow().verdict == Some(true)
     }
 
     /// Like [`PasswordDemand::is_demanded`], but a node that has just started first waits for its probes.
     pub async fn await_verdict(&self) -> bool {
-        if !self.0.borrow().is_settled() {
+        if !self.answers.borrow().is_settled() {
             // The sender lives as long as this call.
-            let _ = self.0.subscribe().wait_for(Answers::is_settled).await;
+            let _ = self.answers.subscribe().wait_for(Answers::is_settled).await;
         }
         self.is_demanded()
     }
 
     /// Returns the addresses of the proxies that admit clients without a password.
     pub fn open_proxies(&self) -> Vec<String> {
-        self.0.borrow().having(Answer::Open).cloned().collect()
+        self.answers.borrow().having(Answer::Open).cloned().collect()
     }
 }
 
@@ -100,5 +125,18 @@ mod tests {
         assert_eq!(verdict(), Some(true));
         demand.record("c", Answer::Open);
         assert_eq!(verdict(), Some(false));
+    }
+
+    #[test]
+    fn a_demand_outlasts_a_restart_until_the_proxies_are_open() {
+        let dir = tempfile::tempdir().unwrap();
+        let restart = |answer| {
+            let demand = PasswordDemand::stored_in(dir.path());
+            demand.list(&["a".into()]);
+            demand.record("a", answer);
+            demand.await_verdict().now_or_never().unwrap()
+        };
+        let answers = [Answer::Missing, Answer::ChecksUsers, Answer::Missing, Answer::Open, Answer::Missing];
+        assert_eq!(answers.map(restart), [false, true, true, false, false]);
     }
 }

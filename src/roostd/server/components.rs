@@ -30,6 +30,7 @@ use tonic::service::Routes;
 use super::etcd::EtcdSettings;
 use super::operator_service::OperatorService;
 use crate::gateway::dataplane::{DataPlane, ProxyPool};
+use crate::monitor::demand::PasswordDemand;
 
 pub(super) struct TsoComponent {
     oracle: Arc<TsoAllocator>,
@@ -200,7 +201,12 @@ impl MilvusProxies {
         }
         let sessions = etcd.guard.is_some().then(|| SessionPrefix::new(root));
         let tls = &services.tls.proxy;
-        let proxies = ProxyPool::new(raft.clone(), sessions, etcd.proxies.clone(), tls);
+        let demand = if services.security.authorization_enabled {
+            PasswordDemand::default()
+        } else {
+            PasswordDemand::stored_in(&config.node.data_dir)
+        };
+        let proxies = ProxyPool::new(raft.clone(), sessions, etcd.proxies.clone(), tls, demand);
         let data_plane = DataPlane::new(proxies, tls, config.milvus.proxy_http_port);
         MilvusProxies { raft: raft.clone(), data_plane, dropped_names, tasks }
     }

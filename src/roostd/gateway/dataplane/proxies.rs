@@ -150,6 +150,7 @@ impl ProxyPool {
         session_prefix: Option<SessionPrefix>,
         addresses: ProxyAddresses,
         tls: &Connector,
+        demand: PasswordDemand,
     ) -> Arc<Self> {
         let (proxies, cursor, client) = (RwLock::default(), AtomicUsize::new(0), grpc_client(tls));
         Arc::new(ProxyPool {
@@ -160,7 +161,7 @@ impl ProxyPool {
             cursor,
             client,
             expected_until: Arc::new(Mutex::new(Instant::now())),
-            demand: Arc::default(),
+            demand: Arc::new(demand),
         })
     }
 
