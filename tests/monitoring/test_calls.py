@@ -196,6 +196,12 @@ def test_the_list_sums_up_all_nodes_and_filters(site: Site) -> None:
     assert re.search(r"MilvusService/DropDatabase +1 +0 +1 ", site.command("ctl", "call", "list"))
 
 
+def test_a_kept_error_of_a_query_has_only_its_code(site: Site) -> None:
+    assert site.query(1, "broken").status.reason == "segcore error"
+    [line] = site.ctl("call", "list", "--method", "Query")["methods"]
+    assert line["last_error"].startswith("code 2000 (hidden")
+
+
 def test_a_kept_error_repeats_no_secret_of_its_request(site: Site) -> None:
     secret = "kept-out-of-lists"
     properties = [common_pb2.KeyValuePair(key=key, value=secret) for key in ("timezone", "api_key")]

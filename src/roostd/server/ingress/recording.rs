@@ -1,5 +1,6 @@
 //! Feeds the call recorder: starts a record for each call and sets its outcome from the reply, which is not modified.
 
+use std::ops::Range;
 use std::time::Instant;
 
 use http::{Request, Response};
@@ -18,6 +19,8 @@ use crate::monitor::calls::{CallOutcome, CallRecord, IncomingCall, RecordedResul
 
 const REASON_BYTES_MAX: usize = 256;
 const HIDDEN: &str = "(hidden, because it may repeat a secret of the request)";
+/// Milvus' errors about collections, partitions, channels, segments, indexes, databases and nodes quote only names.
+const NAMING_CODES: Range<i64> = 100..1000;
 
 pub(super) struct CallTracker {
     pub record: CallRecord,
@@ -89,16 +92,30 @@ impl CallTracker {
     }
 
     fn record_status(&mut self, status: ReplyStatus) {
+        let may_have_rows = !self.is_audited && self.method.is_none_or(|method| method.proxied);
+        let quoting_code = if may_have_rows { quoting_code(&status) } else { None };
         let mut result = classify_status(status, self.method.is_some_and(|method| method.proxied));
         if result.outcome != CallOutcome::Ok {
-            let may_leak = self.is_audited && matches!(result.outcome, CallOutcome::Refused | CallOutcome::Error);
-            result.reason = match self.secrets.clone() {
-                None if may_leak => HIDDEN.to_owned(),
-                secrets => secrets.unwrap_or_default().scrub(&result.reason, REASON_BYTES_MAX),
+            let may_quote = matches!(result.outcome, CallOutcome::Refused | CallOutcome::Error);
+            result.reason = match (self.secrets.clone(), quoting_code) {
+                (_, Some(code)) if may_quote => format!("code {code} (hidden, because it may quote a filter or rows)"),
+                (None, _) if may_quote && self.is_audited => HIDDEN.to_owned(),
+                (secrets, _) => secrets.unwrap_or_default().scrub(&result.reason, REASON_BYTES_MAX),
             };
         }
         self.record.set_result(result);
     }
+}
+
+/// Returns the code of a proxy's error whose text may quote the request. gRPC's codes are negative, as in the audit log.
+fn quoting_code(status: &ReplyStatus) -> Option<i64> {
+    let code = match status {
+        ReplyStatus::Success | ReplyStatus::Aborted(_) => return None,
+        ReplyStatus::Milvus(status) => i64::from(status.code),
+        ReplyStatus::Grpc(status) => -(status.code() as i64),
+        ReplyStatus::Rest(_, body) => serde_json::from_slice::<serde_json::Value>(body).ok()?["code"].as_i64()?,
+    };
+    (!NAMING_CODES.contains(&code)).then_some(code)
 }
 
 pub(super) fn classify_status(status: ReplyStatus, is_proxied: bool) -> RecordedResult {
