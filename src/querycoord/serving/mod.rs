@@ -65,7 +65,7 @@ pub use metrics::ServingCounts;
 pub use node::{QueryNodeError, connect};
 pub use request::index_info;
 
-/// For this long after an election, a load sent by the previous leader may still reach a delegator.
+/// For this long after its call has ended without an answer, or its leader's term, a load may still reach a delegator.
 const LATE_LOAD_WINDOW: Duration = Duration::from_secs(300);
 /// A quarter of the streams of one connection, so that a proxy's other calls always get through.
 const HELD_SEARCHES_MAX: usize = 256;

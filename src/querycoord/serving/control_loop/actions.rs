@@ -6,6 +6,7 @@ use std::time::Instant;
 use roost_core::cluster::call_error::CallError;
 use roost_core::error::code::{INTERNAL, SEGMENT_NOT_FOUND};
 
+use super::super::LATE_LOAD_WINDOW;
 use super::super::action::{Action, MissingPart};
 use super::super::node::{self, QueryNodeError, TrackedNode};
 use super::super::request::{self, LoadPriorities, QueryRpc, RpcBuilder, RpcStamp};
@@ -120,10 +121,12 @@ impl ControlLoop<'_> {
         }
         let has_switch = actions.iter().any(|action| matches!(action, Action::Sync { .. }));
         let loading = if has_switch { self.tracker.loading_shards(id) } else { BTreeSet::new() };
-        // The previous leader's loads may still be running, so assume that every delegator is loading.
-        let is_new_leader = self.started.elapsed() < task.late_load_window;
+        // Abandoned loads, and those of the previous leader, may yet arrive at any delegator.
+        let abandoned_at = self.state.get(&id).and_then(|state| state.abandoned_at);
+        let may_load = self.started.elapsed() < task.late_load_window
+            || abandoned_at.is_some_and(|at| at.elapsed() < LATE_LOAD_WINDOW);
         let call = |action: &Action| match self.is_still_valid(id, &target, action) {
-            true => builder.build(&view, action, is_new_leader || loading.contains(&action.key()), self.next_stamp()),
+            true => builder.build(&view, action, may_load || loading.contains(&action.key()), self.next_stamp()),
             false => Ok(None),
         };
         actions.iter().map(call).collect()
@@ -211,7 +214,22 @@ impl ControlLoop<'_> {
         self.tracker.mark_sent(&key, task);
     }
 
+    /// Cancels the actions of a dead or unresponsive node.
+    pub(super) fn abandon_actions(&mut self, node: i64) {
+        for collection in self.tracker.remove_node(node) {
+            self.mark_abandoned(collection);
+            self.queue.changed.insert(collection);
+        }
+    }
+
+    fn mark_abandoned(&mut self, collection: i64) {
+        self.state.get_mut(&collection).into_iter().for_each(|state| state.abandoned_at = Some(Instant::now()));
+    }
+
     pub(super) fn handle_result(&mut self, collection: i64, order: &Action, outcome: Result<(), QueryNodeError>) {
+        if order.segment_to_load().is_some() && matches!(outcome, Err(QueryNodeError::Unreachable(_))) {
+            self.mark_abandoned(collection);
+        }
         let is_refused = outcome.as_ref().is_err_and(QueryNodeError::is_out_of_resources) && !order.is_maintenance();
         if is_refused && self.tracker.throttle(collection, order) {
             tracing::debug!(collection, %order, "query node refused one of several loads; sending fewer at once");

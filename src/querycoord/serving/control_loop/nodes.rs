@@ -136,7 +136,7 @@ impl ControlLoop<'_> {
 
     /// Evacuates a dead node and removes its data from the distribution.
     fn replace_node(&mut self, id: i64, cause: &str) {
-        self.queue.changed.extend(self.tracker.remove_node(id));
+        self.abandon_actions(id);
         self.evacuate(id, cause);
         let summary = self.nodes.get_mut(&id).map(|node| std::mem::take(&mut node.summary)).unwrap_or_default();
         summary.collections.keys().for_each(|collection| self.task.cache.update(*collection, id, NodeDist::default()));
@@ -252,7 +252,7 @@ impl ControlLoop<'_> {
         } else if !node.is_unresponsive && node.last_seen.elapsed() >= REPORT_TIMEOUT {
             tracing::warn!(node = id, "query node does not answer; serving its data elsewhere");
             node.is_unresponsive = true;
-            self.queue.changed.extend(self.tracker.remove_node(id));
+            self.abandon_actions(id);
             self.evacuate(id, "it does not answer");
         }
     }

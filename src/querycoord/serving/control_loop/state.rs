@@ -42,6 +42,8 @@ pub(super) struct CollectionState {
     /// When this leader began to load the collection after it was idle.
     pub woken_at: Option<Instant>,
     pub faults: Faults,
+    /// When a call that may be a load last ended without an answer.
+    pub abandoned_at: Option<Instant>,
     /// Completed import jobs that the next adopted target has. So does any target from the given version on.
     pub imports: BTreeMap<i64, i64>,
     /// The version of the last target that callers wait for, because it changed the partitions or was read on request.
@@ -77,6 +79,7 @@ impl CollectionState {
             idle_timer: IdleTimer::Active(now),
             woken_at: None,
             faults: Faults::default(),
+            abandoned_at: None,
             imports: BTreeMap::new(),
             awaited_version: 0,
             refresh_version: 0,

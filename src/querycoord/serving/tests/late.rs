@@ -63,6 +63,28 @@ async fn a_new_leader_lets_no_delegator_forget_deletes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_delegator_forgets_no_deletes_after_a_load_without_an_answer() {
+    let mut fixture = Fixture::loaded_with(1001).await;
+    let nodes = fixture.nodes.clone();
+    let worker = || {
+        let requests = nodes.load_requests.lock();
+        requests.iter().find(|request| request.infos[0].segment_id == 1002).map(|request| request.dst_node_id)
+    };
+    nodes.stalled.lock().extend([2, 3]);
+    fixture.flush(1002, 5);
+    until("a load runs", || worker().is_some()).await;
+    nodes.stalled.lock().retain(|node| Some(*node) == worker());
+    fixture.kill(worker().unwrap());
+    let is_settled = || fixture.querycoord.serving.cache.is_settled(fixture.collection.id);
+    until("all rows", || fixture.search() == Some(15) && is_settled()).await;
+
+    nodes.delete_checkpoints.lock().clear();
+    fixture.flush_at(SegmentLevel::L0, 2001, 0);
+    until("a switch", || !nodes.delete_checkpoints.lock().is_empty()).await;
+    assert_eq!(nodes.delete_checkpoints.lock()[0], 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_delegator_is_restarted_only_if_its_worker_confirms_the_loss() {
     let mut fixture = Fixture::new().await;
     fixture.kill(3);
