@@ -120,7 +120,7 @@ kinds! {
     /// A quota or an operator's setting denies reads, writes or catalog changes.
     /// `roostctl quota describe` names the quota. Free what it limits, raise it, or turn the denial off.
     REQUESTS_DENIED = "requests_denied",
-    /// Searches use old segments, so they may miss imported rows.
+    /// Searches use old segments, so imports and backfills cannot complete.
     /// Wait while large segments load. Otherwise reduce the load on the reported node, or add the missing node.
     COLLECTION_STALE = "collection_stale",
     /// Searches work, but a replica is missing or a load fails.

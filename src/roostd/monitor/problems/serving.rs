@@ -125,7 +125,7 @@ impl Diagnosis<'_> {
         let draft = match fault {
             CollectionFault::Unserved => self.unserved(&names, &format!("No replica of {name} answers{reason}"), all),
             CollectionFault::Stale => degraded(COLLECTION_STALE, COLLECTIONS)
-                .title(format!("Searches of {names} use old segments, so they may miss imported rows"))
+                .title(format!("Searches of {names} use old segments, so imports and backfills cannot complete"))
                 .cause(format!("A delegator of {name} has not switched to the new ones{reason}"))
                 .remedy(
                     "Wait while large segments load. If the cause names a node, read its log, and give it the CPU \
