@@ -131,10 +131,15 @@ impl World<'_> {
 
     pub async fn delete_rows(&mut self) -> Result<()> {
         let deletes: Vec<i64> = self.model.rows.iter().step_by(3).copied().collect();
+        self.delete(deletes).await?;
+        self.check_rows().await
+    }
+
+    /// `deletes` must be ascending.
+    pub async fn delete(&mut self, deletes: Vec<i64>) -> Result<()> {
         self.model.rows.retain(|key| deletes.binary_search(key).is_err());
         let write = WriteRequest { collection_id: self.collection.collection_id, deletes, ..Default::default() };
-        insist(Promise::Progress, async || self.sim.write(write.clone()).await.map_err(|err| err.to_string())).await?;
-        self.check_rows().await
+        insist(Promise::Progress, async || self.sim.write(write.clone()).await.map_err(|err| err.to_string())).await
     }
 
     pub async fn flush(&mut self) -> Result<()> {

@@ -7,7 +7,7 @@
 //! - [`runner`]: executes the steps in real or simulated time; [`coverage`]: counts what the runs have hit;
 //! - [`site`]: the nodes of one Roost cluster; [`world`]: the cluster, the Milvus nodes and the model;
 //! - the steps: [`clients`], [`routines`], [`snapshots`], [`serving`], [`machines`], [`disks`], [`faults`],
-//!   [`storage_v3`], [`problems`] and [`handovers`];
+//!   [`sorts`], [`storage_v3`], [`problems`] and [`handovers`];
 //! - [`checks`]: the guarantees; [`commands`]: checks that every `roostctl` command is covered.
 
 mod checks;
@@ -24,6 +24,7 @@ mod runner;
 mod serving;
 mod site;
 mod snapshots;
+mod sorts;
 mod step;
 mod storage_v3;
 mod undrop;

@@ -37,6 +37,7 @@ pub enum Verb {
     Truncate,
     AddField,
     Compact,
+    /// With a variant from 80 on, new rows must be sorted while such compactions never cease.
     CompactDeletes,
     AddPartition,
     DropPartition,

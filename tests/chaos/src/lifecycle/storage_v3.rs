@@ -88,7 +88,7 @@ impl World<'_> {
     }
 
     /// Checks the collection's flushed segments with rows.
-    async fn check_segments(&self, what: &str, holds: impl Fn(&SegmentInfo) -> bool) -> Result<(), String> {
+    pub async fn check_segments(&self, what: &str, holds: impl Fn(&SegmentInfo) -> bool) -> Result<(), String> {
         let mut segments =
             live_segments_at(&self.site.any_healthy().internal).await.map_err(|err| format!("{err:?}"))?;
         segments.retain(|segment| segment.collection_id == self.collection.collection_id);

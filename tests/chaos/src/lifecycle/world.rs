@@ -197,6 +197,7 @@ impl<'t> World<'t> {
             Verb::Truncate => self.truncate().await,
             Verb::AddField => self.add_field().await,
             Verb::Compact => self.compact().await,
+            Verb::CompactDeletes if variant >= 80 => self.sort_beside_deletes().await,
             Verb::CompactDeletes => self.compact_deletes().await,
             Verb::AddPartition => self.add_partition().await,
             Verb::DropPartition => self.drop_oldest_partition().await,
