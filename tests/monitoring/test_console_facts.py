@@ -69,6 +69,7 @@ def test_a_dropped_collection_shows_its_rows_and_may_get_another_name(tab: Page,
     cluster.ctl("alias", "drop", "twin")
 
 
+@pytest.mark.long
 def test_a_load_after_a_release_brings_back_the_same_load(tab: Page, cluster: WatchedCluster) -> None:
     def load() -> list[Any]:
         described = cluster.ctl("collection", "describe", "parted")
@@ -92,6 +93,7 @@ def test_a_load_after_a_release_brings_back_the_same_load(tab: Page, cluster: Wa
     cluster.client().drop_collection("parted")
 
 
+@pytest.mark.long
 def test_a_collection_keeps_its_changes_among_those_of_others(tab: Page, cluster: WatchedCluster) -> None:
     client = cluster.client()
     client.create_collection("busy", dimension=2, auto_id=True)
@@ -159,6 +161,7 @@ def test_filters_change_neither_totals_nor_facts(tab: Page, cluster: WatchedClus
     cluster.ctl("config", "unset", "compaction.small_ratio")
 
 
+@pytest.mark.long
 def test_long_names_push_no_column_out_of_view(tab: Page, cluster: WatchedCluster) -> None:
     client = cluster.client()
     client.create_collection(LONG, dimension=2, vector_field_name=LONG)
