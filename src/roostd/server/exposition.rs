@@ -1,10 +1,35 @@
-//! Content negotiation for `/metrics`. The metrics library writes only OpenMetrics; the older Prometheus text format
-//! differs from it in the metadata lines.
+//! Adapts the text of `/metrics` to its caller. The metrics library writes only OpenMetrics; the older Prometheus text
+//! format differs from it in the metadata lines.
 
 use std::collections::HashMap;
+use std::hash::{BuildHasher, RandomState};
+use std::sync::LazyLock;
 
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
+/// The labels of Milvus' metrics that hold the name of a database or collection.
+const NAME_LABELS: [&str; 3] = ["db_name", "collection_name", "name"];
+/// The values of these labels that every cluster has, in their quotes.
+const COMMON_NAMES: [&str; 3] = ["\"default\"", "\"cluster\"", "\"(other)\""];
+
+/// Replaces the names of databases and collections by pseudonyms, so that all series stay and can be summed.
+pub(super) fn hide_names(text: String) -> String {
+    // The random key keeps a caller from confirming a guess.
+    static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+    let hide_label = |label: &str| match label.split_once('=') {
+        Some((key, name)) if NAME_LABELS.contains(&key) && !COMMON_NAMES.contains(&name) => {
+            format!("{key}=\"{:016x}\"", HASHER.hash_one(name))
+        }
+        _ => label.to_owned(),
+    };
+    let hide_line = |line: &str| {
+        let (metric, rest) = line.split_once('{').filter(|(metric, _)| metric.starts_with("milvus_"))?;
+        let (labels, value) = rest.split_once('}')?;
+        let labels: Vec<String> = labels.split(',').map(hide_label).collect();
+        Some(format!("{metric}{{{}}}{value}\n", labels.join(",")))
+    };
+    text.lines().map(|line| hide_line(line).unwrap_or_else(|| format!("{line}\n"))).collect()
+}
 
 /// Returns the content type and the text for a request with this `Accept` header.
 pub(super) fn negotiate(accept: &str, open_metrics: String) -> (&'static str, String) {
@@ -53,5 +78,17 @@ mod tests {
         {
             assert_eq!(negotiate(accept, text.into()), (PROMETHEUS, older.into()), "{accept}");
         }
+    }
+
+    #[test]
+    fn hidden_names_leave_their_series_distinct() {
+        let kept = "# TYPE a gauge\nroost_health{name=\"raft\"} 0\nmilvus_a{db_name=\"default\",node_id=\"1\"} 2\n";
+        assert_eq!(hide_names(kept.into()), kept);
+        let named = "milvus_a{db_name=\"hr\",collection_name=\"pay\"} 3\n\
+                     milvus_a{db_name=\"hr\",collection_name=\"staff\"} 3\n";
+        let hidden = hide_names(named.into());
+        assert!(["hr", "pay", "staff"].iter().all(|name| !hidden.contains(name)), "{hidden}");
+        let lines = Vec::from_iter(hidden.lines());
+        assert!(lines[0] != lines[1] && lines[0].ends_with("\"} 3"), "{hidden}");
     }
 }

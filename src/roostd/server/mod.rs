@@ -185,7 +185,7 @@ pub async fn run(
     let appends = peer_link::end_with_secret(raft_services.appends, node.services.keyring.clone());
     let peer = tokio::spawn(listeners.peer.for_raft(raft_runtime, appends).serve(peer, stopped(&peer_shutdown)));
 
-    let router = http::router(node.services.health.clone(), node.services.metrics.clone()).merge(operator_routes);
+    let router = http::router(&node).merge(operator_routes);
     let http = tokio::spawn(listeners.http.serve(Routes::from(router).prepare(), stopped(&peer_shutdown)));
     let tasks = tokio::spawn(migration::run_tasks(&node));
 
