@@ -65,7 +65,8 @@ impl VersionGate {
             return None;
         }
         let effect = match (worker.role(), worker.refused) {
-            (WorkerRole::Proxy, _) => "some calls through it may fail or be lost",
+            (WorkerRole::Proxy, true) => "Roost forwards no calls to it, and those of its own clients may be lost",
+            (WorkerRole::Proxy, false) => "some calls through it may fail or be lost",
             (_, true) => "it gets no work",
             (_, false) => "it gets work until milvus.refuse_unsupported_versions is true",
         };

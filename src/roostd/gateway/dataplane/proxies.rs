@@ -11,6 +11,7 @@ use roost_core::nodes::proxy::{ProxySession, SessionPrefix};
 use roost_core::process::backoff::Backoff;
 use roost_core::process::shutdown::Shutdown;
 use roost_core::state::Event;
+use roost_core::state::worker::VersionRange;
 use roost_core::tls::Connector;
 use tokio::sync::{Notify, watch};
 
@@ -70,7 +71,8 @@ pub struct ProxyEndpoint {
     state: Mutex<ProxyState>,
     /// Whether the proxy missed several probes. Waiting for a hung proxy is useless.
     is_hung: watch::Sender<bool>,
-    /// Whether a proxy is registered at this host, once one has been. A listed address may be a load balancer's.
+    /// Whether a supported proxy is registered at this host, once any has been. A listed address may be a load
+    /// balancer's.
     is_registered: Mutex<Option<bool>>,
     /// Notified when the proxy should be probed at once.
     probe_now: Arc<Notify>,
@@ -94,10 +96,13 @@ impl ProxyEndpoint {
         let _ = self.is_hung.subscribe().wait_for(|is_hung| *is_hung).await;
     }
 
-    fn record_sessions(&self, sessions: &[ProxySession]) {
-        let has_session = sessions.iter().any(|session| host(&session.address) == host(&self.address));
+    /// `supported` is `None` if other versions only cause a warning.
+    fn record_sessions(&self, sessions: &[ProxySession], supported: Option<VersionRange>) {
+        let mut own = sessions.iter().filter(|session| host(&session.address) == host(&self.address)).peekable();
+        let has_session = own.peek().is_some();
+        let is_supported = own.any(|session| supported.is_none_or(|range| !range.excludes(&session.version)));
         let mut is_registered = self.is_registered.lock();
-        *is_registered = (has_session || is_registered.is_some()).then_some(has_session);
+        *is_registered = (has_session || is_registered.is_some()).then_some(is_supported);
     }
 
     fn record_success(&self, state: ProxyState) {
@@ -220,7 +225,9 @@ impl ProxyPool {
     }
 
     fn affects_sessions(&self, event: &Event) -> bool {
-        self.session_prefix.as_ref().is_some_and(|session_prefix| session_prefix.is_affected_by(event))
+        // A worker changes when its version becomes unsupported.
+        matches!(event, Event::WorkerChanged { .. })
+            || self.session_prefix.as_ref().is_some_and(|session_prefix| session_prefix.is_affected_by(event))
     }
 
     fn refresh(&self) -> io::Result<()> {
@@ -229,6 +236,7 @@ impl ProxyPool {
             Some(session_prefix) => session_prefix.sessions(self.raft.view()?.as_ref(), &self.raft.members())?,
             None => Vec::new(),
         };
+        let supported = self.raft.view()?.worker_meta()?.supported();
         if addresses.is_empty() {
             addresses.extend(sessions.iter().filter_map(|session| self.addresses.client_address(&session.address)));
         }
@@ -244,7 +252,7 @@ impl ProxyPool {
                 proxies.push(proxy);
             }
         }
-        proxies.iter().for_each(|proxy| proxy.record_sessions(&sessions));
+        proxies.iter().for_each(|proxy| proxy.record_sessions(&sessions, supported));
         Ok(())
     }
 
@@ -287,7 +295,7 @@ fn extend_deadline(deadline: &Mutex<Instant>, from_now: Duration) {
 }
 
 fn is_eligible(proxy: &ProxyEndpoint, require_auth: bool) -> bool {
-    // A proxy that has lost its session no longer learns of revocations.
+    // A proxy that has lost its session no longer learns of revocations. An unsupported one may lose writes.
     if *proxy.is_registered.lock() == Some(false) {
         return false;
     }
@@ -295,5 +303,24 @@ fn is_eligible(proxy: &ProxyEndpoint, require_auth: bool) -> bool {
         ProxyState::Unreachable => false,
         ProxyState::NoAuth => !require_auth,
         ProxyState::AuthRequired => true,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_proxy_of_an_unsupported_version_gets_no_calls() {
+        let range = Some(VersionRange { oldest: [2, 6, 14], newest_minor: [3, 0] });
+        for (version, supported, expected) in [("2.5.9", range, false), ("2.6.20", range, true), ("2.5.9", None, true)]
+        {
+            let proxy = ProxyEndpoint::new("10.0.0.7:19530".into());
+            proxy.record_success(ProxyState::NoAuth);
+            let address = "10.0.0.7:19529".into();
+            let session = ProxySession { id: 1, address, version: version.into(), create_revision: 1, lease: 1 };
+            proxy.record_sessions(&[session], supported);
+            assert_eq!(is_eligible(&proxy, false), expected, "{version}");
+        }
     }
 }
