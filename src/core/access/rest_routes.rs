@@ -41,8 +41,8 @@ const fn v2(name: &'static str, method: &'static str) -> RestRoute {
     RestRoute { version: V2, name, method }
 }
 
-/// Descriptions have the rule of GetReplicas, any grant on the collection, which DescribeCollection's handler applies by
-/// itself. Routes that answer for any segment or collection have that of GetMetrics.
+/// Descriptions have the rule of GetReplicas, any grant on the collection, which DescribeCollection's handler applies
+/// by itself. Routes that answer for any segment or collection have that of GetMetrics.
 pub const REST_ROUTES: &[RestRoute] = &[
     v1("vector/collections", "ShowCollections"),
     v1("vector/collections/create", "CreateCollection"),

@@ -107,7 +107,7 @@ impl CallTracker {
     }
 }
 
-/// Returns the code of a proxy's error whose text may quote the request. gRPC's codes are negative, as in the audit log.
+/// Returns the code of a proxy's error whose text may quote the request. gRPC's codes are negative.
 fn quoting_code(status: &ReplyStatus) -> Option<i64> {
     let code = match status {
         ReplyStatus::Success | ReplyStatus::Aborted(_) => return None,

@@ -1,5 +1,5 @@
-//! Reads from a REST request the names that its authorization needs, and skips all else, such as rows. Go's JSON decoder
-//! ignores the case of keys and merges repeated ones, so a request that it could understand differently is refused.
+//! Reads from a REST request the names that its authorization needs, and skips all else, such as rows. Go's JSON
+//! decoder ignores the case of keys and merges repeated ones, so a request that it could read differently is refused.
 
 use std::collections::BTreeMap;
 use std::fmt;

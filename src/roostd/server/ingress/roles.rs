@@ -18,8 +18,8 @@ use crate::server::admission::deduct_elapsed;
 
 /// The path prefix of health and reflection, which have no method specs.
 const GRPC_PREFIX: &str = "/grpc.";
-const UNCONFIRMED: &str = "this node has no quorum, so it cannot tell whether the account still exists, and gives it only \
-    the rights of a viewer; use the cluster secret";
+const UNCONFIRMED: &str = "this node has no quorum, so it cannot tell whether the account still exists, and gives it \
+    only the rights of a viewer; use the cluster secret";
 
 /// Whether the account must be revalidated with a quorum. A node's status must be readable without one.
 fn must_confirm(method: MethodInfo) -> bool {
