@@ -38,8 +38,13 @@ impl BackupContext {
     /// `written` is the number of the first removal that is in no file yet.
     async fn write_removals(&self, written: &mut u64) -> Result<(), BackupError> {
         let BackupBook { family, series, removals, .. } = self.read(backup::registry)?;
-        let writer = if series.is_empty() { self.epoch_name() } else { series.clone() };
-        while *written < removals && !writer.is_empty() {
+        if series.is_empty() && self.raft.is_epoch_pending() {
+            return Ok(());
+        }
+        // A cluster that has met its clone has neither a series nor an epoch until its next backup.
+        let writer = [series.clone(), self.epoch_name()].into_iter().find(|name| !name.is_empty());
+        let writer = writer.unwrap_or_else(|| format!("{family}-cloned"));
+        while *written < removals {
             let next = self.read(|read| REMOVALS.keys(read, written, &removals, 1))?;
             let Some(page) = next.first().map(|number| number / PAGE_SIZE) else { break };
             let before = (page * PAGE_SIZE).checked_sub(1);
