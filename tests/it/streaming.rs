@@ -248,7 +248,7 @@ async fn an_operator_moves_a_channel_and_its_history_records_the_move() {
 /// session, another node gets the channel, and the WAL rejects appends by the old owner.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_owner_that_does_not_release_its_channel_is_fenced() {
-    let (mut cluster, sim) = start_with_sessions(2, "session", 30).await;
+    let (mut cluster, sim) = start_with_sessions(2, "session", 5).await;
     let before = wait_settled(&mut cluster, &sim).await;
     let isolated = sim.nodes().await.unwrap()[0].clone();
     let name = &isolated.channels[0].name;
