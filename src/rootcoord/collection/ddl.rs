@@ -15,6 +15,7 @@ use roost_core::pb::schema::{CollectionSchema, FieldSchema};
 use roost_core::pb::store;
 use roost_core::rpc::handler::CallContext;
 use roost_core::schema::{self, AlterTarget, Alteration, RequestOrigin};
+use roost_core::state::param_key::BACKFILLING_FIELDS;
 use roost_core::state::vector::is_vector;
 use roost_core::state::{
     self, AlterCollectionProperties, AlterSettings, CollectionChange, Command, ConditionalChange, ConditionalCommand,
@@ -133,6 +134,12 @@ impl Catalog {
         let message = &request.message;
         if message.collection_name.is_empty() {
             return Err(Rejection::invalid("alter collection failed, collection name does not exists").into());
+        }
+        // Not checked in apply, because the leader deletes it with the same command.
+        let is_set = message.properties.iter().any(|pair| pair.key == BACKFILLING_FIELDS);
+        if is_set || message.delete_keys.iter().any(|key| key == BACKFILLING_FIELDS) {
+            let detail = format!("cannot alter reserved collection property {BACKFILLING_FIELDS}");
+            return Err(Rejection::invalid(detail).into());
         }
         let dialect = self.dialect()?;
         self.check_features(&state::property_features(&message.properties))?;

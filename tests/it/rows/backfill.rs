@@ -9,7 +9,8 @@ use roost::pb::index;
 use roost::pb::milvus::alter_collection_schema_request::action::Op;
 use roost::pb::milvus::alter_collection_schema_request::{Action, AddRequest, FieldInfo};
 use roost::pb::milvus::{
-    AlterCollectionSchemaRequest, DescribeCollectionRequest, DescribeIndexRequest, GetQuerySegmentInfoRequest,
+    AlterCollectionRequest, AlterCollectionSchemaRequest, DescribeCollectionRequest, DescribeIndexRequest,
+    GetQuerySegmentInfoRequest,
 };
 use roost::pb::schema::{DataType, FieldSchema, FunctionSchema, FunctionType};
 use roost::pb::sim::Knobs;
@@ -93,6 +94,10 @@ async fn a_function_of_an_added_field_is_backfilled_for_good() {
     add_bm25(&mut env, "title").await;
     assert_eq!(progress(&mut env).await, (IndexState::InProgress, ROWS));
     env.wait_for_output("problems", &["cannot be searched", "compaction.enabled"]).await;
+    let delete_keys = vec!["backfilling_fields".to_owned()];
+    let request = AlterCollectionRequest { collection_name: NAME.into(), delete_keys, ..Default::default() };
+    let status = with_timeout(env.client().milvus.alter_collection(request)).await.unwrap();
+    assert!(status.reason.contains("reserved"), "{status:?}");
     assert!(!proxies_see_output(&mut env).await);
 
     // The old segments lack the input too. Searches read them until the new ones are indexed.
