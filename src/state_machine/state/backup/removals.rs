@@ -7,7 +7,7 @@ use roost_machine::kv::{Read, Txn};
 
 use super::{BACKUP_REGISTRY, BACKUPS, CUTS_SINCE, registry};
 use crate::pb::store::{self, AccessRemoval};
-use crate::state::access::{AlterPrivilegeGroup, GrantKey, GroupMember, ObjectType, Revoke, SetCondition};
+use crate::state::access::{AlterPrivilegeGroup, GrantKey, GroupMember, ObjectType, Revoke};
 use crate::state::context::CommandContext;
 use crate::state::operator::AccountChange;
 use crate::state::table::Table;
@@ -102,6 +102,7 @@ pub fn replay(txn: &mut Txn<'_>, removals: &[AccessRemoval]) -> io::Result<()> {
 /// Returns the commands that have the removal's effect in the restored state, where its preconditions may not hold.
 fn commands(read: &dyn Read, removal: &AccessRemoval) -> io::Result<Vec<Command>> {
     let mut command: Command = codec::decode(&removal.command).map_err(io::Error::other)?;
+    let is_name_in_use = collection_id(read, &command)?.is_some();
     let Command::Access(access) = &mut command else { return Ok(vec![command]) };
     let renamed = |key: &GrantKey| with_restored_name(read, key, removal.collection_id);
     let first = match access {
@@ -114,8 +115,14 @@ fn commands(read: &dyn Read, removal: &AccessRemoval) -> io::Result<Vec<Command>
             None
         }
         AccessCommand::Revoke(revoke) => renamed(&revoke.key)?.map(|key| AccessCommand::Revoke(Revoke { key })),
+        // A condition may also widen a grant, so it must not reach another collection that has the name.
         AccessCommand::SetCondition(set) => {
-            renamed(&set.key)?.map(|key| AccessCommand::SetCondition(SetCondition { key, ..set.clone() }))
+            match renamed(&set.key)? {
+                Some(key) => set.key = key,
+                None if removal.collection_id != 0 && is_name_in_use => return Ok(Vec::new()),
+                None => {}
+            }
+            None
         }
         // A grant that ended with its collection may keep the group from being dropped.
         AccessCommand::DropGroup(drop) => View::new(read).access().group(&drop.name)?.map(|group| {

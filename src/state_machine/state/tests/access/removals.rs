@@ -71,6 +71,27 @@ fn removals_outlast_a_restore_whatever_has_happened_to_their_objects() {
 }
 
 #[test]
+fn a_condition_is_replayed_only_on_its_own_collection() {
+    let query = |collection: &str| key("reader", collection, "PrivilegeQuery");
+    let set = |collection: &str, condition: &str| {
+        AccessCommand::SetCondition(SetCondition { key: query(collection), condition: condition.into() })
+    };
+    let mut world = backed_up();
+    world.run(Command::CreateCollection(create_collection("", "maps")));
+    world.access(AccessCommand::Grant(grant(query("maps"), false)));
+    world.access(set("books", "false"));
+    world.access(set("maps", "false"));
+    let mut restored = world.tables.clone();
+    world.run(change(CollectionChange::Rename(rename_collection("books", "novels"))));
+    world.run(change(CollectionChange::Rename(rename_collection("maps", "books"))));
+    world.access(set("books", ""));
+
+    restore(&mut restored, &world);
+    let condition = |collection: &str| AccessView::new(&restored).grant(&query(collection)).unwrap().unwrap().condition;
+    assert_eq!([condition("books"), condition("maps")], ["false", ""]);
+}
+
+#[test]
 fn removals_are_kept_only_as_long_as_an_older_backup() {
     let mut world = backed_up();
     let (name, row) = BACKUPS.page(&world.tables, &(), None, 1).unwrap().remove(0);
