@@ -55,7 +55,7 @@ services:
     stop_grace_period: 30s
     volumes: ["../volumes/roost:/var/lib/roost", *data, *settings]
     # Clients come here, because a proxy lacks some of Roost's checks. Until the import, the standalone has the port.
-    ports: ["${COMPOSE_PROFILES:+19530:}19530"]
+    ports: ["${CLIENT_PORT:-127.0.0.1:}:19530"]
     healthcheck:
       test: [CMD, wget, -q, -Y, "off", -O, /dev/null, "http://127.0.0.1:9091/readyz"]
       interval: 5s

@@ -33,22 +33,22 @@ def test_there_are_no_default_secrets(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("file", "profile", "expected"),
+    ("file", "later", "expected"),
     [
         ("compose.yaml", "", {"19530": "roost-1", "19540": "roost-2", "19550": "roost-3"}),
         ("standalone.yaml", "", {}),
-        ("standalone.yaml", "imported", {"19530": "roost"}),
+        ("standalone.yaml", "COMPOSE_PROFILES=imported\nCLIENT_PORT=19530\n", {"19530": "roost"}),
     ],
 )
-def test_other_machines_reach_only_roost(tmp_path: Path, file: str, profile: str, expected: dict[str, str]) -> None:
+def test_other_machines_reach_only_roost(tmp_path: Path, file: str, later: str, expected: dict[str, str]) -> None:
     names = ("CLUSTER_SECRET", "MILVUS_PASSWORD", "ROOT_PASSWORD", "MINIO_PASSWORD", "MILVUS_VERSION")
-    (tmp_path / ".env").write_text("".join(f"{name}=a\n" for name in names) + f"COMPOSE_PROFILES={profile}\n")
+    (tmp_path / ".env").write_text("".join(f"{name}=a\n" for name in names) + later)
     (tmp_path / "milvus.env").touch()
     services = read_services(tmp_path, file)
     ports = [(name, port) for name, service in services.items() for port in service.get("ports", [])]
     public = [(name, port) for name, port in ports if port.get("host_ip") != "127.0.0.1"]
     assert all(name.startswith("roost") and port["target"] == 19530 for name, port in public)
-    assert {port["published"]: name for name, port in public if "published" in port} == expected
+    assert {port.get("published"): name for name, port in public} == expected
 
 
 def test_services_form_a_cluster_at_which_milvus_can_log_in(bundle: Path, network: Network, tmp_path: Path) -> None:
