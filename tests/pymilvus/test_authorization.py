@@ -248,6 +248,8 @@ def test_admins_groups_and_the_older_form(root, everywhere, user, name):
 def test_conditions_and_explanations_by_roostctl(secured, root, everywhere, user, name):
     root.create_collection(name, schema=book_schema(), timeout=CALL_SECONDS)
     root.grant_privilege_v2(user, "Insert", name, "default", timeout=CALL_SECONDS)
+    # pymilvus describes the collection before it inserts.
+    root.grant_privilege_v2(user, "Query", name, "default", timeout=CALL_SECONDS)
 
     def insert(client):
         return client.insert(name, [{"id": 1, "title": "one", "embedding": [0.0] * 8}], timeout=CALL_SECONDS)

@@ -56,7 +56,8 @@ pub fn explain(
     let roles = std::iter::once(policy.public()).chain(user_policy.roles.iter().map(AsRef::as_ref));
     let mut grants = Vec::new();
     let mut needs_address = false;
-    let has_defaults = user_policy.has_public_defaults(policy.public(), required);
+    let has_defaults =
+        user_policy.has_public_defaults(policy.public(), required, &mut |condition| condition.holds(ctx));
     for (key, condition) in roles.flat_map(|role| role.grants_where(|key| has_defaults || !is_public_default(key))) {
         let matches = |entry: &super::policy::PolicyEntry<'_>| {
             entry.object_type == required.object_type

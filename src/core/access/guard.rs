@@ -59,11 +59,21 @@ impl UserRights<'_> {
     /// Whether the user has the permission. `database` and `collection` are what conditions see.
     fn allow(&self, required: &Permission<'_>, database: &str, collection: &str) -> bool {
         self.user.is_permitted(self.policy.public(), required, &mut |condition: &Condition| {
-            let address = &client_ip(&self.call.source);
-            let at = SystemTime::now();
-            condition.holds(&ConditionContext { user: &self.caller.name, database, collection, address, at })
+            holds_now(condition, &self.caller.name, self.call, database, collection)
         })
     }
+
+    fn may_describe(&self, QualifiedName { database, collection }: &QualifiedName) -> bool {
+        self.user.may_describe(self.policy.public(), database, collection, &mut |condition: &Condition| {
+            holds_now(condition, &self.caller.name, self.call, database, collection)
+        })
+    }
+}
+
+/// Evaluates a condition for a call that has come straight from its client.
+pub(super) fn holds_now(condition: &Condition, user: &str, call: &Call, database: &str, collection: &str) -> bool {
+    let address = &client_ip(&call.source);
+    condition.holds(&ConditionContext { user, database, collection, address, at: SystemTime::now() })
 }
 
 /// The inputs of one privilege check.
@@ -214,8 +224,7 @@ impl AccessGuard {
     ) -> Result<(), Status> {
         let named = NamedCollections::read(requirement, access).map_err(malformed)?;
         let view = self.raft.view().map_err(unreadable_tables)?;
-        let has_any_grant =
-            |name: &QualifiedName| rights.user.may_describe(rights.policy.public(), &name.database, &name.collection);
+        let has_any_grant = |name: &QualifiedName| rights.may_describe(name);
         let has_permission = |required: &Permission<'_>| rights.allow(required, required.database, required.object);
         if named.are_allowed(&view, &self.policies, has_any_grant, has_permission).map_err(unreadable_tables)? {
             return Ok(());

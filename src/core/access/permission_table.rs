@@ -73,11 +73,17 @@ impl PermissionTable {
             || matching.any(|grant| grant.condition.as_deref().is_some_and(&mut *holds))
     }
 
-    /// Whether any of the privileges is granted on the object, even under a condition. The object is not a user.
-    pub(super) fn grants_any(&self, privileges: PrivilegeSet, database: &str, object: &str) -> bool {
+    /// Whether any of the privileges is granted on the object, which is not a user.
+    pub(super) fn grants_any(
+        &self,
+        privileges: PrivilegeSet,
+        database: &str,
+        object: &str,
+        holds: &mut dyn FnMut(&Condition) -> bool,
+    ) -> bool {
         self.lookup(database, object).any(|grant| {
             let granted = grant.privileges(ObjectType::Collection).union(grant.privileges(ObjectType::Global));
-            !granted.intersection(privileges).is_empty()
+            !granted.intersection(privileges).is_empty() && grant.condition.as_deref().is_none_or(&mut *holds)
         })
     }
 

@@ -188,20 +188,31 @@ impl UserPolicy {
         self.roles.iter().any(|role| *role.name == *name)
     }
 
-    /// Whether any of the user's roles has any privilege on the collection, even a conditional one. As in Milvus, a
-    /// custom group counts regardless of its members.
-    pub fn has_collection_grant(&self, database: &str, collection: &str) -> bool {
-        self.any_role(|permissions| permissions.grants_any(*VISIBILITY_PRIVILEGES, database, collection))
+    /// Whether any of the user's roles has any privilege on the collection. As in Milvus, a custom group counts
+    /// regardless of its members.
+    pub fn has_collection_grant(
+        &self,
+        database: &str,
+        collection: &str,
+        holds: &mut dyn FnMut(&Condition) -> bool,
+    ) -> bool {
+        self.any_role(|permissions| permissions.grants_any(*VISIBILITY_PRIVILEGES, database, collection, holds))
     }
 
     /// Whether the user has any grant on the collection, or `public` has a non-default grant on it. Clients describe a
     /// collection before they use it, so any grant must also allow describing it.
-    pub fn may_describe(&self, public: &RolePolicy, database: &str, collection: &str) -> bool {
+    pub fn may_describe(
+        &self,
+        public: &RolePolicy,
+        database: &str,
+        collection: &str,
+        holds: &mut dyn FnMut(&Condition) -> bool,
+    ) -> bool {
         // A group without collection-level privileges must not expose collections to every user.
         static COLLECTION_PRIVILEGES: LazyLock<PrivilegeSet> =
             LazyLock::new(|| PrivilegeSet::from_level(PrivilegeLevel::Collection));
-        self.has_collection_grant(database, collection)
-            || public.compiled.read().non_default.grants_any(*COLLECTION_PRIVILEGES, database, collection)
+        self.has_collection_grant(database, collection, holds)
+            || public.compiled.read().non_default.grants_any(*COLLECTION_PRIVILEGES, database, collection, holds)
     }
 
     /// Whether any of the user's roles has a grant in the database.
@@ -224,19 +235,23 @@ impl UserPolicy {
         required: &Permission<'_>,
         holds: &mut dyn FnMut(&Condition) -> bool,
     ) -> bool {
-        let has_defaults = || self.has_public_defaults(public, required);
         self.allows(required, holds)
             || public.compiled.read().non_default.allows(required, holds)
-            || (public.allows(required, holds) && has_defaults())
+            || (public.allows(required, holds) && self.has_public_defaults(public, required, holds))
     }
 
     /// Whether the default grants of `public` count. They are on all collections, but must not show the indexes, row
     /// counts and aliases of those on which the user has no grant.
-    pub(super) fn has_public_defaults(&self, public: &RolePolicy, required: &Permission<'_>) -> bool {
+    pub(super) fn has_public_defaults(
+        &self,
+        public: &RolePolicy,
+        required: &Permission<'_>,
+        holds: &mut dyn FnMut(&Condition) -> bool,
+    ) -> bool {
         let &Permission { privilege, database, object, .. } = required;
         // Its handler checks each collection, and answers with Milvus' code.
         privilege.name() == "DescribeCollection"
-            || self.may_describe(public, database, object)
+            || self.may_describe(public, database, object, holds)
             || (object == ANY && self.has_database_grant(database))
     }
 

@@ -3,6 +3,8 @@
 
 use std::sync::Arc;
 
+use super::condition::Condition;
+use super::guard::holds_now;
 use super::policy::UserPolicy;
 use super::policy_cache::AccessPolicy;
 use super::{PolicyCache, RbacManager};
@@ -15,7 +17,12 @@ use crate::state::access::{ADMIN, ROOT};
 /// The part of the catalog that a user may see.
 pub enum Visibility {
     All,
-    User(Arc<AccessPolicy>, Arc<UserPolicy>),
+    /// The call is `None` if a proxy makes it. As in the proxy, grants with a condition then count for nothing.
+    User(Arc<AccessPolicy>, Arc<UserPolicy>, Option<Call>),
+}
+
+fn holds_for(call: Option<&Call>, condition: &Condition, database: &str, collection: &str) -> bool {
+    call.is_some_and(|call| holds_now(condition, &call.principal, call, database, collection))
 }
 
 impl Visibility {
@@ -24,7 +31,9 @@ impl Visibility {
     pub fn is_collection_visible(&self, database: &str, collection: &str) -> bool {
         match self {
             Visibility::All => true,
-            Visibility::User(_, user) => user.has_collection_grant(database, collection),
+            Visibility::User(_, user, call) => user.has_collection_grant(database, collection, &mut |condition| {
+                holds_for(call.as_ref(), condition, database, collection)
+            }),
         }
     }
 
@@ -32,7 +41,7 @@ impl Visibility {
     pub fn is_database_visible(&self, database: &str) -> bool {
         match self {
             Visibility::All => true,
-            Visibility::User(_, user) => user.has_database_grant(database),
+            Visibility::User(_, user, _) => user.has_database_grant(database),
         }
     }
 
@@ -67,7 +76,11 @@ impl Visibility {
         let name = &response.collection_name;
         let may_describe = match self {
             Visibility::All => true,
-            Visibility::User(policy, user) => user.may_describe(policy.public(), &response.db_name, name),
+            Visibility::User(policy, user, call) => {
+                user.may_describe(policy.public(), &response.db_name, name, &mut |condition| {
+                    holds_for(call.as_ref(), condition, &response.db_name, name)
+                })
+            }
         };
         match may_describe {
             true => Ok(()),
@@ -102,7 +115,10 @@ impl RbacManager {
     pub fn internal_visibility(&self, policy: &PolicyCache, call: &Call) -> Result<Visibility, CallError> {
         match call.user().is_none() {
             true => Ok(Visibility::All),
-            false => self.visibility(policy, call),
+            false => Ok(match self.visibility(policy, call)? {
+                Visibility::All => Visibility::All,
+                Visibility::User(policy, user, _) => Visibility::User(policy, user, None),
+            }),
         }
     }
 
@@ -115,7 +131,7 @@ impl RbacManager {
         let policy = policy.current()?;
         match policy.user(&call.principal).cloned() {
             Some(user) if user.has_role(ADMIN) => Ok(Visibility::All),
-            Some(user) => Ok(Visibility::User(policy, user)),
+            Some(user) => Ok(Visibility::User(policy, user, Some(call.clone()))),
             None => {
                 let detail = format!("there is no user {} any more", call.principal);
                 Err(Rejection::NotAuthenticated { detail }.into())
@@ -142,7 +158,7 @@ mod tests {
             RolePolicy::compile("r", grants.iter().map(|grant| (key(grant), None)).collect(), &GroupMembers::new());
         let raft = crate::testing::SoloRaftNode::new();
         let policy = PolicyCache::new(raft, Default::default()).current().unwrap();
-        Visibility::User(policy, Arc::new(UserPolicy::new("".into(), 1, vec![Arc::new(role)])))
+        Visibility::User(policy, Arc::new(UserPolicy::new("".into(), 1, vec![Arc::new(role)])), None)
     }
 
     #[test]

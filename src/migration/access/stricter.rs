@@ -33,7 +33,7 @@ pub(super) fn warnings<'g>(
         );
         let keys = || user.roles.iter().chain([&public]).flat_map(|role| role.grants()).map(|(key, _)| key);
         let rules = [
-            (DESCRIBE_RULE, !user.may_describe(&public, ANY, ANY)),
+            (DESCRIBE_RULE, !user.may_describe(&public, ANY, ANY, &mut |_| true)),
             (COLLECTION_RULE, keys().any(|key| is_scoped_global(&key, groups))),
             (DATABASE_RULE, keys().any(|key| key.database != ANY)),
         ];

@@ -323,7 +323,7 @@ proptest! {
         let roles = roles.into_iter().map(|keys| ("r", keys.into_iter().map(|key| (key, None)).collect())).collect();
         let user = user(roles, &groups);
         prop_assert_eq!(user.allows(&required, &mut |_| false), expected);
-        prop_assert_eq!(user.has_collection_grant(database, object), touches);
+        prop_assert_eq!(user.has_collection_grant(database, object, &mut |_| true), touches);
         prop_assert_eq!(user.has_database_grant(database), in_database);
     }
 }

@@ -106,10 +106,10 @@ async fn a_grant_changes_the_compiled_policy_in_place() {
     }
     let alice = fixture.policy_cache.current().unwrap().user("alice").unwrap().clone();
     for (operation, expected) in [(OperatePrivilegeType::Grant, true), (REVOKE, false)] {
-        assert_ne!(alice.has_collection_grant("default", "a"), expected);
+        assert_ne!(alice.has_collection_grant("default", "a", &mut |_| true), expected);
         fixture.operate(operation, "r4", "Search", "default.a").await.unwrap();
         assert!(Arc::ptr_eq(fixture.policy_cache.current().unwrap().user("alice").unwrap(), &alice));
-        assert_eq!(alice.has_collection_grant("default", "a"), expected);
+        assert_eq!(alice.has_collection_grant("default", "a", &mut |_| true), expected);
     }
 }
 

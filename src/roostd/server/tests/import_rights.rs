@@ -10,6 +10,7 @@ use roost_core::cluster::raft_node::RaftNode;
 use roost_core::pb::data::data_coord_client::DataCoordClient;
 use roost_core::pb::internal::{ImportFile, ImportRequestInternal};
 use roost_core::rpc::fields;
+use roost_core::state::access::{AccessCommand, GrantKey, ObjectType, SetCondition};
 use roost_core::state::testing::imports;
 use roost_core::state::{Command, ImportCommand, ImportReply, Reply};
 use serde_json::{Value, json};
@@ -74,6 +75,10 @@ impl Site {
         };
         let mut client = self.nodes[0].milvus().await;
         assert_eq!(client.operate_privilege_v2(as_root(request)).await.unwrap().into_inner().code, 0);
+    }
+
+    async fn change_access(&self, command: AccessCommand) {
+        self.nodes[0].raft.leader(1).propose(Command::Access(command)).await.unwrap();
     }
 
     /// Returns the HTTP status.
@@ -262,5 +267,27 @@ async fn only_an_importer_of_its_collection_commits_or_aborts_an_import() {
     for (privilege, expected) in [("Search", [200, 403, 403]), ("Import", [200; 3])] {
         site.grant(privilege, "salaries").await;
         assert_eq!(statuses().await, expected, "{privilege}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_grant_whose_condition_is_false_shows_nothing_of_its_collection() {
+    let site = Site::start().await;
+    let mut client = site.nodes[0].milvus().await;
+    let key = GrantKey {
+        role: "writer".into(),
+        object_type: ObjectType::Global,
+        database: "default".into(),
+        object: "mine".into(),
+        privilege: "PrivilegeGroupCollectionReadWrite".into(),
+    };
+    for (address, http_status, code) in [("10.0.0.7", 403, NOT_PERMITTED), ("127.0.0.1", 200, 0)] {
+        let condition = format!("address == '{address}'");
+        site.change_access(AccessCommand::SetCondition(SetCondition { key: key.clone(), condition })).await;
+        for route in ["collections/describe", "indexes/list"] {
+            assert_eq!(site.rest(ALICE, route, r#"{"collectionName": "mine"}"#).await, http_status, "{route}");
+        }
+        let described = client.describe_collection(as_user("alice", "password", describe("mine"))).await.unwrap();
+        assert_eq!(described.into_inner().status.unwrap().code, code, "{address}");
     }
 }
