@@ -203,6 +203,16 @@ impl AccessGuard {
         self.raft.view().and_then(|view| source.token(&view)).map_err(unreadable_tables)
     }
 
+    /// Fails if the caller has a limit of collections, which one that a proxy creates would evade.
+    pub fn require_no_collection_limit(&self, caller: &Caller) -> Result<(), Status> {
+        let view = self.raft.view().map_err(unreadable_tables)?;
+        let user = view.access().user(&caller.name).map_err(unreadable_tables)?;
+        if user.is_some_and(|user| user.max_collections.is_some()) {
+            return Err(Status::permission_denied("a user with a limit of collections must create them by gRPC"));
+        }
+        Ok(())
+    }
+
     /// Returns the caller's current rights, or `None` if it may do everything.
     async fn restricted_user(
         &self,

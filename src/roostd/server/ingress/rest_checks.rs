@@ -17,6 +17,7 @@ use roost_core::pb::milvus;
 use roost_core::pb::milvus::alter_collection_schema_request::action::Op;
 use roost_core::pb::milvus::alter_collection_schema_request::{Action, AddRequest};
 use roost_core::schema::embedded_json;
+use roost_core::state::access::ANY;
 use roost_core::state::name::database_or_default;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
@@ -52,7 +53,12 @@ impl RestCheck<'_> {
         };
         let connection = connection_database(route, &names, &mut parts.headers)?;
         let source = names.get("sourceDbName");
-        let database = if route.method == "RestoreSnapshot" && !source.is_empty() { &source } else { &connection };
+        let database = match route.method {
+            "RestoreSnapshot" if !source.is_empty() => source.as_str(),
+            // These routes answer for all databases.
+            "GetMetrics" => ANY,
+            _ => connection.as_str(),
+        };
         // Milvus 3.0 adds a field by this method, whose rule accepts the privileges of both.
         let method = if route.method == "AddCollectionField" { "AlterCollectionSchema" } else { route.method };
         let rule = self.rules.get(&format!("{SERVICE}/{method}")).ok_or_else(no_rule)?;
@@ -61,6 +67,9 @@ impl RestCheck<'_> {
         let rule = stricter.as_ref().unwrap_or(rule);
         let access = AccessRequest { rule, message: &message, database, connection_database: &connection };
         self.guard.authorize(self.caller, self.call, access).await?;
+        if route.method == "CreateCollection" {
+            self.guard.require_no_collection_limit(self.caller)?;
+        }
         if route.method != "Import" {
             return Ok(body);
         }

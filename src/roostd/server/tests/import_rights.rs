@@ -291,3 +291,29 @@ async fn a_grant_whose_condition_is_false_shows_nothing_of_its_collection() {
         assert_eq!(described.into_inner().status.unwrap().code, code, "{address}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rest_evades_no_limit_of_collections_and_no_bound_of_a_database() {
+    let site = Site::start().await;
+    site.grant("DatabaseAdmin", "*").await;
+    for (limit, expected) in [(Some(1), 403), (None, 200)] {
+        site.change_access(AccessCommand::LimitCollections { user: "alice".into(), limit }).await;
+        for target in ["POST /v1/vector/collections/create", "POST /v2/vectordb/collections/create"] {
+            assert_eq!(site.http(target, ALICE, r#"{"collectionName": "new"}"#).await, expected, "{target}");
+        }
+    }
+    let mut client = site.nodes[0].milvus().await;
+    for (database, expected) in [("default", 403), ("*", 200)] {
+        let privilege = Some(PrivilegeEntity { name: "DescribeResourceGroup".into() });
+        let entity = Some(GrantEntity {
+            role: Some(RoleEntity { name: "writer".into(), ..Default::default() }),
+            object: Some(ObjectEntity { name: "Global".into() }),
+            object_name: "*".into(),
+            grantor: Some(GrantorEntity { user: None, privilege }),
+            db_name: database.into(),
+        });
+        let request = OperatePrivilegeRequest { entity, ..Default::default() };
+        assert_eq!(client.operate_privilege(as_root(request)).await.unwrap().into_inner().code, 0);
+        assert_eq!(site.rest(ALICE, "segments/describe", "{}").await, expected, "{database}");
+    }
+}
