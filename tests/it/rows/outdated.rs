@@ -18,6 +18,8 @@ use crate::support::soon;
 
 /// Longer than a delegator may lack a change that shows in the catalog.
 const GRACE_PERIOD: Duration = Duration::from_secs(25);
+/// A small node holds these, but not half of them beside `LARGE_ROWS`.
+const NEWER_ROWS: i64 = 26_000;
 
 impl TestEnv {
     /// Returns the id of the job.
@@ -57,8 +59,9 @@ impl TestEnv {
         env
     }
 
+    /// Neither shard's segment fits, or that shard would switch and make room for the other.
     async fn flush_what_does_not_fit(&mut self) {
-        self.insert(LARGE_ROWS..2 * LARGE_ROWS, 0).await;
+        self.insert(LARGE_ROWS..LARGE_ROWS + NEWER_ROWS, 0).await;
         self.flush().await;
         self.wait_for_listed_shortage().await;
     }
