@@ -6,8 +6,8 @@ use std::process::Command;
 use crate::manual::page::root;
 
 const FIRST_TIER: &str = "build_tests clients lint released_clusters rust setup_parts simulation";
-const SECOND_TIER: &str =
-    "build_tests chaos documentation lifecycle monitoring packages setup_system system_clients system_rust";
+const SECOND_TIER: &str = "build_tests chaos documentation lifecycle monitoring packages recorded_answers setup_system \
+                           system_clients system_rust";
 /// The line of the script at which all functions are defined.
 const AFTER_FUNCTIONS: &str = "\ncd \"$CHECKOUT\"\n";
 
@@ -69,7 +69,8 @@ fn named_parts_run_after_a_failure_too() {
     let run = ScriptRun::start("lint() { die no; }", &["lint", "clients"]);
     assert_eq!(run.code, Some(1), "{}", run.printed);
     assert_eq!(run.parts("FAILED"), ["lint"]);
-    assert_eq!(run.parts("passed"), ["clients", "documentation", "released_clusters", "system_clients"]);
+    let passed = ["clients", "documentation", "recorded_answers", "released_clusters", "system_clients"];
+    assert_eq!(run.parts("passed"), passed);
 }
 
 #[test]
