@@ -103,6 +103,7 @@ async fn check_wals(
         }
         sleep(POLL_INTERVAL).await;
     }
+    state.slowest_recovery = state.slowest_recovery.max(started.elapsed());
     // All broadcasts are finished, so each part is in its WAL.
     let wals = sim.wals_after(after).await.map_err(format_error)?;
     let appends = std::mem::take(&mut *lock(&epoch.appends));
