@@ -150,7 +150,8 @@ fn copy_disk(from: &Path, to: &Path) -> io::Result<()> {
 fn copy_files(from: &Path, to: &Path) -> io::Result<()> {
     for entry in fs::read_dir(from)? {
         let entry = entry?;
-        let (source, target) = (entry.path(), to.join(entry.file_name()));
+        let source = entry.path();
+        let target = to.join(entry.file_name());
         let is_immutable = source.extension().is_some_and(|extension| extension == "sst" || extension == "snapshot");
         // Some file systems do not support hard links.
         let is_linked = is_immutable && fs::hard_link(&source, &target).is_ok();

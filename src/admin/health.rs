@@ -129,7 +129,8 @@ impl fmt::Display for MemberFinding {
 }
 
 pub fn evaluate(cluster: &ClusterStatusResponse) -> HealthResponse {
-    let (findings, voters) = (member_findings(cluster), voters(cluster));
+    let findings = member_findings(cluster);
+    let voters = voters(cluster);
     let reachable = voters.iter().filter_map(|report| member_status(report)).count();
     let verdict = match findings.first() {
         Some(worst) if worst.is_fatal() => Verdict::Unhealthy,
@@ -150,7 +151,9 @@ pub fn evaluate(cluster: &ClusterStatusResponse) -> HealthResponse {
 
 /// Returns the problems of the members, fatal ones first.
 pub fn member_findings(cluster: &ClusterStatusResponse) -> Vec<MemberFinding> {
-    let (leader, voters, alarms) = (find_leader(&cluster.reports), voters(cluster), active_alarms(cluster));
+    let leader = find_leader(&cluster.reports);
+    let voters = voters(cluster);
+    let alarms = active_alarms(cluster);
     let reachable = voters.iter().filter_map(|report| member_status(report)).count();
     let mut findings = Vec::new();
     if voters.is_empty() {
@@ -194,7 +197,8 @@ fn voters(cluster: &ClusterStatusResponse) -> Vec<&MemberReport> {
 }
 
 fn active_alarms(cluster: &ClusterStatusResponse) -> Vec<Alarm> {
-    let (leader, mut alarms) = (find_leader(&cluster.reports), merge_alarms(statuses(cluster)));
+    let leader = find_leader(&cluster.reports);
+    let mut alarms = merge_alarms(statuses(cluster));
     // A member that is low on disk space stops following the Raft log, so it may report alarms that were cleared.
     alarms.retain(|alarm| !is_space_alarm(alarm) || leader.is_none_or(|leader| has_alarm(leader, alarm)));
     alarms
@@ -238,7 +242,8 @@ fn check_member(report: &MemberReport, leader: Option<&NodeStatus>) -> Vec<Membe
         findings.push(MemberFinding::Stopping { node });
     }
     if let Some(leader) = leader.filter(|leader| leader.cluster_id != status.cluster_id) {
-        let (actual, expected) = (status.cluster_id.clone(), leader.cluster_id.clone());
+        let actual = status.cluster_id.clone();
+        let expected = leader.cluster_id.clone();
         findings.push(MemberFinding::OtherCluster { node, actual, expected });
     } else if member_status(report).is_none() {
         return vec![MemberFinding::OtherDisk { node }];

@@ -92,7 +92,8 @@ pub async fn move_member(
     client: &dyn MemberClient,
     request: MemberMoveRequest,
 ) -> Result<MemberChangeResponse, AdminError> {
-    let (status, id) = (node.status()?, request.id);
+    let status = node.status()?;
+    let id = request.id;
     ensure_leader(&status)?;
     let address = validate_address(id, request.address)?;
     let target = find_member(&status, id).ok_or_else(|| member_not_found(id))?;

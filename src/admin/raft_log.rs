@@ -89,7 +89,8 @@ pub async fn state_hash(
             return Ok(StateHashResponse { node_id: status.node_id, now: Some(now), recent: node.recent_hashes() });
         }
         if Instant::now() >= deadline {
-            let (applied, target) = (status.state_hash_index, request.min_index);
+            let applied = status.state_hash_index;
+            let target = request.min_index;
             return Err(AdminError::Lagging(format!(
                 "node {} has applied {applied}, not yet {target}",
                 status.node_id

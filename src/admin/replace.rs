@@ -33,7 +33,9 @@ pub async fn run(
     request: MemberReplaceRequest,
     tx: &ProgressSender,
 ) -> Result<(), AdminError> {
-    let (old, new, force) = (request.old_id, request.new_id, request.force);
+    let old = request.old_id;
+    let new = request.new_id;
+    let force = request.force;
     let address = validate_address(new, request.new_address)?;
     if old == new {
         return Err(AdminError::Invalid("the new member needs an id of its own".to_owned()));
@@ -94,9 +96,10 @@ fn next_step(status: &NodeStatus, old: u64, new: u64, address: &Address) -> Resu
 }
 
 fn ensure_voter(old_member: &Member) -> Result<(), AdminError> {
-    match is_voter(old_member) {
-        true => Ok(()),
-        false => Err(AdminError::Invalid(format!("node {} is a learner; remove it and add another", old_member.id))),
+    if is_voter(old_member) {
+        Ok(())
+    } else {
+        Err(AdminError::Invalid(format!("node {} is a learner; remove it and add another", old_member.id)))
     }
 }
 

@@ -172,7 +172,8 @@ impl Admin for AdminService {
         leader::ensure_leader(&self.node.status()?)?;
         let permit = try_acquire(&self.replace_permit, "replacements")?;
         let (tx, rx) = mpsc::channel(limits::ADMIN_STREAM_BUFFER);
-        let (node, client) = (self.node.clone(), self.client.clone());
+        let node = self.node.clone();
+        let client = self.client.clone();
         tokio::spawn(async move {
             let _permit = permit;
             if let Err(error) = replace::run(node.as_ref(), client.as_ref(), request, &tx).await {

@@ -15,15 +15,17 @@ pub async fn cluster_status(
 ) -> Result<ClusterStatusResponse, AdminError> {
     let local = node.status()?;
     let local_id = local.node_id;
-    let members = match local.members.is_empty() {
-        false => local.members.clone(),
+    let members = if local.members.is_empty() {
         // Without a membership, only this node can be shown.
-        true => vec![Member { id: local.node_id, address: local.address.clone(), ..Default::default() }],
+        vec![Member { id: local.node_id, address: local.address.clone(), ..Default::default() }]
+    } else {
+        local.members.clone()
     };
     let reports = members.into_iter().map(|member| async {
-        match member.id == local_id {
-            true => MemberReport { member: Some(member), status: Some(local.clone()), ..Default::default() },
-            false => fetch_report(member, client).await,
+        if member.id == local_id {
+            MemberReport { member: Some(member), status: Some(local.clone()), ..Default::default() }
+        } else {
+            fetch_report(member, client).await
         }
     });
     let mut reports = futures::future::join_all(reports).await;

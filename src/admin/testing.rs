@@ -69,7 +69,8 @@ fn snapshot_bytes() -> Vec<u8> {
     let mut txn = Txn::new(&tables);
     let mut hash = StateHash::default();
     for row in 0..2500u32 {
-        let (key, value) = (row.to_be_bytes(), [row as u8; 1000]);
+        let key = row.to_be_bytes();
+        let value = [row as u8; 1000];
         txn.put(Space::STATE, key, value);
         hash.add(Space::STATE, &key, &value);
     }

@@ -117,7 +117,9 @@ async fn a_snapshot_arrives_whole_in_bounded_chunks() {
     let expected = node.snapshot.clone();
     let mut client = client(node).await;
     let mut stream = client.snapshot_save(SnapshotSaveRequest {}).await.unwrap().into_inner();
-    let (mut data, mut end, mut begins) = (Vec::new(), None, 0);
+    let mut data = Vec::new();
+    let mut end = None;
+    let mut begins = 0;
     while let Some(chunk) = stream.next().await {
         match chunk.unwrap().part.unwrap() {
             Part::Begin(begin) => begins += begin.index,

@@ -68,9 +68,10 @@ pub fn serve(path: &str, headers: &HeaderMap) -> Result<Response<Body>, HttpErro
     let file = FILES.iter().find(|(file_name, _)| *file_name == name);
     let (_, content) = file.ok_or_else(|| HttpError::new(StatusCode::NOT_FOUND, "the console has no such file"))?;
     let file_headers = [(header::CONTENT_TYPE, media_type(name)), (header::CACHE_CONTROL, "no-cache")];
-    let mut response = match headers.get(header::IF_NONE_MATCH).is_some_and(|tag| tag == ETAG.as_str()) {
-        true => reply::build(StatusCode::NOT_MODIFIED, &file_headers, Body::empty()),
-        false => reply::build(StatusCode::OK, &file_headers, Body::new((*content).to_owned())),
+    let mut response = if headers.get(header::IF_NONE_MATCH).is_some_and(|tag| tag == ETAG.as_str()) {
+        reply::build(StatusCode::NOT_MODIFIED, &file_headers, Body::empty())
+    } else {
+        reply::build(StatusCode::OK, &file_headers, Body::new((*content).to_owned()))
     };
     response.headers_mut().extend(HeaderValue::from_str(&ETAG).map(|tag| (header::ETAG, tag)));
     Ok(response)

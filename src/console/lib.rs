@@ -113,14 +113,16 @@ impl Console {
     }
 
     fn user_json(&self, user: &ConsoleUser) -> String {
-        let (name, role) = (user.name(), user.role().name());
+        let name = user.name();
+        let role = user.role().name();
         json!({ "name": name, "role": role, "node": self.deps.id, "version": env!("CARGO_PKG_VERSION") }).to_string()
     }
 
     async fn run(&self, line: CommandLine, user: ConsoleUser) -> Result<CommandOutput, HttpError> {
         let busy = |_| HttpError::new(StatusCode::TOO_MANY_REQUESTS, "too many commands are running on this node");
         let permit = self.permits.clone().try_acquire_owned().map_err(busy)?;
-        let (node, services) = (format!("node {}", self.deps.id), user.services(self.deps.internal.clone()));
+        let node = format!("node {}", self.deps.id);
+        let services = user.services(self.deps.internal.clone());
         let task = tokio::task::spawn_blocking(move || {
             let _permit = permit;
             embedded::run(&line, &node, services, &Handle::current())

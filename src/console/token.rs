@@ -62,7 +62,8 @@ mod tests {
 
     #[test]
     fn expiry_or_a_new_password_or_secret_invalidates_a_token() {
-        let (key, now) = (SigningKey::derive("secret", "hash"), SystemTime::now());
+        let key = SigningKey::derive("secret", "hash");
+        let now = SystemTime::now();
         let token = LoginToken::parse(&LoginToken::issue("ol.ga", &key, now)).unwrap();
         assert_eq!(token.operator, "ol.ga");
         assert!(token.is_valid(&key, now + LIFETIME - Duration::from_secs(1)));
@@ -73,7 +74,8 @@ mod tests {
 
     #[test]
     fn no_changed_character_gives_another_valid_token() {
-        let (key, now) = (SigningKey::derive("secret", "hash"), SystemTime::now());
+        let key = SigningKey::derive("secret", "hash");
+        let now = SystemTime::now();
         let text = LoginToken::issue("vera", &key, now);
         for (pos, _) in text.char_indices() {
             for other in ["", "9", "Z", ".", "é"].into_iter().filter(|other| *other != &text[pos..=pos]) {

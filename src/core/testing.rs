@@ -60,7 +60,8 @@ pub struct SharedTables {
 
 impl Default for SharedTables {
     fn default() -> Self {
-        let (events, all_events) = (broadcast::Sender::new(EVENTS_MAX), broadcast::Sender::new(EVENTS_MAX));
+        let events = broadcast::Sender::new(EVENTS_MAX);
+        let all_events = broadcast::Sender::new(EVENTS_MAX);
         SharedTables { rows: Arc::default(), index: 0, term: 0, events, all_events }
     }
 }
@@ -194,7 +195,8 @@ impl RaftNode for SoloRaftNode {
 
     async fn wait_compacted(&self, _index: u64) {
         let apply_version = self.apply_version_max.load(Ordering::Relaxed);
-        let (mut tables, mut sweeper) = (self.tables.lock(), HistorySweeper::default());
+        let mut tables = self.tables.lock();
+        let mut sweeper = HistorySweeper::default();
         while let Some(batch) = sweeper.step(tables.rows.as_ref(), apply_version).unwrap() {
             Arc::make_mut(&mut tables.rows).write(&batch);
         }

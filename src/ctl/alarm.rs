@@ -65,10 +65,7 @@ struct Alarms {
 
 impl Report for Alarms {
     fn table(&self) -> String {
-        match self.alarms.is_empty() {
-            true => "no alarms".to_owned(),
-            false => alarm_table(&self.alarms),
-        }
+        if self.alarms.is_empty() { "no alarms".to_owned() } else { alarm_table(&self.alarms) }
     }
 }
 

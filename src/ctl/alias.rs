@@ -141,10 +141,7 @@ struct Aliases {
 
 impl Report for Aliases {
     fn table(&self) -> String {
-        match self.aliases.is_empty() {
-            true => "no aliases".to_owned(),
-            false => self.aliases.join("\n"),
-        }
+        if self.aliases.is_empty() { "no aliases".to_owned() } else { self.aliases.join("\n") }
     }
 }
 

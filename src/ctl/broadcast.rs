@@ -135,15 +135,17 @@ impl Report for BroadcastList {
     fn table(&self) -> String {
         let row = |view: &BroadcastView| {
             let acked = format!("{}/{}", view.acked, view.channels);
-            let (id, bytes) = (view.id.to_string(), view.bytes.to_string());
+            let id = view.id.to_string();
+            let bytes = view.bytes.to_string();
             let stage = view.stage().to_owned();
             vec![id, view.r#type.clone(), stage, acked, or_dash(view.waits_for), view.origin().to_owned(), bytes]
         };
         let header = ["ID", "TYPE", "STAGE", "ACKED", "WAITS FOR", "BY", "BYTES"];
         let counts = format!("{} pending, {} finished", self.pending, self.tombstones);
-        match self.broadcasts.is_empty() {
-            true => counts,
-            false => format!("{}\n{counts}", table(&header, self.broadcasts.iter().map(row))),
+        if self.broadcasts.is_empty() {
+            counts
+        } else {
+            format!("{}\n{counts}", table(&header, self.broadcasts.iter().map(row)))
         }
     }
 }

@@ -154,7 +154,8 @@ fn user_cell(name: &str) -> String {
 
 fn slow_row(call: &SlowCall) -> Vec<String> {
     let phases = call.phases.iter().take(SLOW_PHASES_MAX).map(|phase| format!("{} {:.0}", phase.name, phase.ms));
-    let (node, took) = (call.node.to_string(), format!("{:.0}", call.took_ms));
+    let node = call.node.to_string();
+    let took = format!("{:.0}", call.took_ms);
     let phases = phases.collect::<Vec<_>>().join(", ");
     vec![
         call.method.clone(),

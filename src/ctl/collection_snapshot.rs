@@ -170,7 +170,8 @@ pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
             ctx.output.print(&SnapshotDetails { snapshot, partitions: response.partitions, indexes: response.indexes })
         }
         Command::Create { snapshot, description, protect } => {
-            let (name, description) = (snapshot.name.clone(), description.unwrap_or_default());
+            let name = snapshot.name.clone();
+            let description = description.unwrap_or_default();
             let snapshot = Some(snapshot.into());
             let request = CreateCollectionSnapshotRequest { snapshot, description, protection_seconds: protect };
             let rpc = |mut client: Client, request| async move { client.create_collection_snapshot(request).await };
@@ -181,7 +182,8 @@ pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
         Command::Unpin { id } => unpin(ctx, id).await,
         Command::Restore { snapshot, new_name, to_db } => {
             let database = to_db.unwrap_or_else(|| snapshot.scope.db.clone());
-            let (new_db_name, new_collection) = (database.clone(), new_name.clone());
+            let new_db_name = database.clone();
+            let new_collection = new_name.clone();
             let request =
                 RestoreCollectionSnapshotRequest { snapshot: Some(snapshot.into()), new_db_name, new_collection };
             let rpc = |mut client: Client, request| async move { client.restore_collection_snapshot(request).await };

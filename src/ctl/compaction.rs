@@ -154,10 +154,7 @@ impl Report for CompactionDetails {
             ("replaces", ids(&compaction.sources)),
             ("new segments", ids(&compaction.targets)),
         ]);
-        match self.parts.is_empty() {
-            true => text,
-            false => format!("{text}\n\n{}", table(&HEADER, self.parts.iter().map(row))),
-        }
+        if self.parts.is_empty() { text } else { format!("{text}\n\n{}", table(&HEADER, self.parts.iter().map(row))) }
     }
 }
 
@@ -167,7 +164,8 @@ mod tests {
 
     #[test]
     fn a_request_is_shown_with_its_parts() {
-        let (kind, state) = ("request".to_owned(), "running".to_owned());
+        let kind = "request".to_owned();
+        let state = "running".to_owned();
         let request = Compaction { id: 7, kind, state, sources: vec![1, 2], ..Compaction::default() };
         let part = Compaction { id: 8, kind: "merge".into(), partition_id: 5, node: 3, ..request.clone() };
         let response =

@@ -248,9 +248,8 @@ impl SettingDiff {
         // Credentials are compared by fingerprint. Older Roost versions send an empty one.
         let fingerprints: BTreeSet<&str> = by_node.iter().map(|(_, setting)| setting.fingerprint.as_str()).collect();
         let secrets_differ = fingerprints.iter().filter(|hash| !hash.is_empty()).count() > 1;
-        let display = |setting: &Setting| match secrets_differ {
-            true => format!("(secret {})", setting.fingerprint),
-            false => setting.value.clone(),
+        let display = |setting: &Setting| {
+            if secrets_differ { format!("(secret {})", setting.fingerprint) } else { setting.value.clone() }
         };
         let differs =
             by_node.len() < node_count || by_node.iter().any(|(_, setting)| display(setting) != display(first));

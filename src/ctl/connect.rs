@@ -134,7 +134,9 @@ impl CtlDialer {
 
     /// Returns a separate dialer for the same nodes, for a command that runs concurrently with this one.
     pub fn with_login(&self, login: &CtlLogin) -> Self {
-        let (endpoints, local, tls) = (self.endpoints.clone(), self.local.clone(), self.tls.clone());
+        let endpoints = self.endpoints.clone();
+        let local = self.local.clone();
+        let tls = self.tls.clone();
         CtlDialer { endpoints, peers: login.peers(), local, tls, timeout: self.timeout }
     }
 
@@ -246,20 +248,23 @@ impl CtlDialer {
     ) -> Result<(CtlSession, LeaderShowResponse), CtlError> {
         let unreachable = |reason: String| CtlError::Unreachable(format!("{endpoint}: {reason}"));
         let connector = self.tls.connector(&self.endpoints)?;
-        let hint = match connector.is_plain() {
-            true => "a node that requires TLS needs --cacert",
-            false => "a node that verifies its callers needs --cert and --key",
+        let hint = if connector.is_plain() {
+            "a node that requires TLS needs --cacert"
+        } else {
+            "a node that verifies its callers needs --cert and --key"
         };
         let handshake = async {
             let channel = self.open(&connector, endpoint).await.map_err(unreachable)?;
             let response =
                 session::admin_client(channel.clone()).leader_show(LeaderShowRequest {}).await.map_err(|status| {
-                    match exit::is_transport(&status) {
-                        true => unreachable(format!("{} ({hint})", exit::root_cause(&status))),
-                        false => CtlError::from_status(&endpoint.address, &status),
+                    if exit::is_transport(&status) {
+                        unreachable(format!("{} ({hint})", exit::root_cause(&status)))
+                    } else {
+                        CtlError::from_status(&endpoint.address, &status)
                     }
                 })?;
-            let (node, started) = (endpoint.address.clone(), Instant::now());
+            let node = endpoint.address.clone();
+            let started = Instant::now();
             let session = CtlSession { channel, node, deadline, started };
             Ok((session, response.into_inner()))
         };

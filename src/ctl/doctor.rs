@@ -43,9 +43,10 @@ fn ensure_consistent(response: &CheckTablesResponse) -> Result<(), CtlError> {
     if !response.open_import.is_empty() {
         return Err(CtlError::Unhealthy(format!("not ready: {}", one_line(&response.open_import))));
     }
-    match response.complete {
-        true => Ok(()),
-        false => Err(CtlError::Failed("the time ended before the checks did; raise --timeout".to_owned())),
+    if response.complete {
+        Ok(())
+    } else {
+        Err(CtlError::Failed("the time ended before the checks did; raise --timeout".to_owned()))
     }
 }
 

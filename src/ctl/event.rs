@@ -96,9 +96,10 @@ async fn read_with_names(
     request: &ReadEventsRequest,
     deadline: Instant,
 ) -> Result<(ReadEventsResponse, NameResolver), CtlError> {
-    let session = match request.allow_stale {
-        true => ctx.dialer.any_node().await?,
-        false => ctx.dialer.with_leader_until(deadline.into()).await?,
+    let session = if request.allow_stale {
+        ctx.dialer.any_node().await?
+    } else {
+        ctx.dialer.with_leader_until(deadline.into()).await?
     };
     let response = read_events(&session, request.clone()).await?;
     let mut names = NameResolver::default();
@@ -222,8 +223,8 @@ struct EventView<'e> {
 
 impl Report for EventView<'_> {
     fn table(&self) -> String {
-        let (Event { id, time_ms, kind, action, source, user, .. }, DisplayText { subject, detail }) =
-            (self.event, &self.shown);
+        let Event { id, time_ms, kind, action, source, user, .. } = self.event;
+        let DisplayText { subject, detail } = &self.shown;
         let detail = if detail.is_empty() { String::new() } else { format!(": {detail}") };
         let actor = if user.is_empty() { source.clone() } else { format!("{user} at {source}") };
         format!(

@@ -122,10 +122,12 @@ pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
             ctx.output.print(&run)
         }
         Command::Pause { scope, length } => {
-            let (name, seconds) = (scope.name(), length.as_secs());
+            let name = scope.name();
+            let seconds = length.as_secs();
             let PauseScope { collection, scope, ticket } = scope;
             scope.warn_if_unused(collection.as_deref());
-            let (db_name, collection) = (scope.db, collection.unwrap_or_default());
+            let db_name = scope.db;
+            let collection = collection.unwrap_or_default();
             let request = PauseGarbageCollectionRequest { db_name, collection, ticket, seconds };
             let session = ctx.dialer.with_leader().await?;
             session.call(request, async |channel, req| client(channel).pause_garbage_collection(req).await).await?;
@@ -135,7 +137,8 @@ pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
             let name = scope.name();
             let PauseScope { collection, scope, ticket } = scope;
             scope.warn_if_unused(collection.as_deref());
-            let (db_name, collection) = (scope.db, collection.unwrap_or_default());
+            let db_name = scope.db;
+            let collection = collection.unwrap_or_default();
             let request = ResumeGarbageCollectionRequest { db_name, collection, ticket };
             let session = ctx.dialer.with_leader().await?;
             session.call(request, async |channel, req| client(channel).resume_garbage_collection(req).await).await?;
@@ -150,9 +153,10 @@ async fn release(ctx: &Context, adopt: bool) -> Result<(), CtlError> {
     confirm(ctx.yes, &format!("Delete {files} that the last dry run has shown?"))?;
     let session = ctx.dialer.with_leader().await?;
     let rpc = session.call(ReleaseGarbageCollectionRequest {}, |channel, request| async move {
-        match adopt {
-            true => client(channel).adopt_foreign_files(request).await,
-            false => client(channel).release_garbage_collection(request).await,
+        if adopt {
+            client(channel).adopt_foreign_files(request).await
+        } else {
+            client(channel).release_garbage_collection(request).await
         }
     });
     rpc.await?;
@@ -172,7 +176,9 @@ async fn describe(session: &CtlSession, id: i64) -> Result<GarbageRun, CtlError>
 impl Report for ListGarbageRunsResponse {
     fn table(&self) -> String {
         let row = |run: &GarbageRun| {
-            let (files, bytes, failed) = (run.files.to_string(), run.bytes.to_string(), run.failed_files.to_string());
+            let files = run.files.to_string();
+            let bytes = run.bytes.to_string();
+            let failed = run.failed_files.to_string();
             let dry = if run.dry { "yes" } else { "no" }.to_owned();
             vec![run.id.to_string(), run.state.clone(), dry, format_time(run.created_ms), files, bytes, failed]
         };
@@ -267,7 +273,8 @@ mod tests {
 
     #[test]
     fn a_dry_run_names_what_is_missing_and_foreign() {
-        let (incomplete_collections, foreign_examples) = (vec!["default.books".into()], vec!["insert_log/4".into()]);
+        let incomplete_collections = vec!["default.books".into()];
+        let foreign_examples = vec!["insert_log/4".into()];
         let run = GarbageRun {
             missing_files: 2,
             incomplete_collections,

@@ -17,13 +17,15 @@ pub const GROUPS: [(&str, &[&str]); 9] = [
 
 /// Returns the program with its commands grouped in the help. Manual pages and completions do not use the template.
 pub fn group_commands(program: Command) -> Command {
-    let (header, literal) = (program.get_styles().get_header(), program.get_styles().get_literal());
+    let header = program.get_styles().get_header();
+    let literal = program.get_styles().get_literal();
     let width = program.get_subcommands().map(|noun| noun.get_name().len()).max().unwrap_or(0);
     let mut template = "{about-with-newline}\n{usage-heading} {usage}\n".to_owned();
     for (task, names) in GROUPS {
         template += &format!("\n{header}Commands to {task}:{header:#}\n");
         for noun in names.iter().filter_map(|name| program.find_subcommand(name)) {
-            let (name, about) = (noun.get_name(), noun.get_about().unwrap_or_default());
+            let name = noun.get_name();
+            let about = noun.get_about().unwrap_or_default();
             template += &format!("  {literal}{name:width$}{literal:#}  {about}\n");
         }
     }

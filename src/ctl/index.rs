@@ -83,8 +83,8 @@ impl Report for ListIndexesResponse {
         let row = |index: &Index| {
             let segments = format!("{}/{}", index.indexed_segments, index.segments);
             let rows = format!("{}/{}", index.indexed_rows, index.rows);
-            let (name, collection) =
-                (index.name.clone(), QualifiedName::new(&index.database, &index.collection).to_string());
+            let name = index.name.clone();
+            let collection = QualifiedName::new(&index.database, &index.collection).to_string();
             vec![index.id.to_string(), name, collection, index.r#type.clone(), index.state.clone(), segments, rows]
         };
         let header = ["ID", "NAME", "COLLECTION", "TYPE", "STATE", "SEGMENTS", "ROWS"];

@@ -213,7 +213,8 @@ async fn explain(ctx: &Context, target: CollectionArg) -> Result<(), CtlError> {
 impl Report for ListLoadsResponse {
     fn table(&self) -> String {
         let row = |load: &Load| {
-            let (id, percent) = (load.collection_id.to_string(), format!("{}%", load.percent));
+            let id = load.collection_id.to_string();
+            let percent = format!("{}%", load.percent);
             vec![
                 id,
                 load.database.clone(),

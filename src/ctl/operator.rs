@@ -77,9 +77,10 @@ pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
         }
         Command::Password { name, password } => {
             let change = OperatorChange { password_hash: hash_password(&password)?, ..change_for(&name) };
-            match ctx.login.operator.as_ref().is_some_and(|(login_name, _)| *login_name == name) {
-                true => call(ctx, change, async |api, req| api.set_own_password(req).await).await?,
-                false => call(ctx, change, async |api, req| api.set_operator_password(req).await).await?,
+            if ctx.login.operator.as_ref().is_some_and(|(login_name, _)| *login_name == name) {
+                call(ctx, change, async |api, req| api.set_own_password(req).await).await?
+            } else {
+                call(ctx, change, async |api, req| api.set_operator_password(req).await).await?
             };
             (name, "changed")
         }

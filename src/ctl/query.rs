@@ -29,7 +29,8 @@ impl CollectionArg {
     }
 
     pub async fn inspect(&self, ctx: &Context) -> Result<InspectCollectionResponse, CtlError> {
-        let (db_name, collection_name) = (self.scope.db.clone(), self.collection.clone());
+        let db_name = self.scope.db.clone();
+        let collection_name = self.collection.clone();
         let request = InspectCollectionRequest { db_name, collection_name, collection_id: 0 };
         let session = ctx.dialer.any_node().await?;
         session.call_catalog(request, async |mut client, req| client.inspect_collection(req).await).await

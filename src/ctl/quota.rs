@@ -94,7 +94,8 @@ impl Report for QuotaReport {
             let memory = line.memory_ratio.map(|ratio| format!("{:.0} %", ratio * 100.0));
             let lag = line.time_tick_delay_ms.map(|delay| format!("{delay} ms"));
             let error = or_dash(line.error.as_deref().map(one_line));
-            let (id, collections) = (line.id.to_string(), line.collections.to_string());
+            let id = line.id.to_string();
+            let collections = line.collections.to_string();
             vec![id, line.role.clone(), line.address.clone(), or_dash(memory), or_dash(lag), collections, error]
         };
         if !self.loads.is_empty() {

@@ -51,9 +51,10 @@ pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
         Command::List => ctx.output.print(&Roles { roles: fetch_roles(ctx, None).await? }),
         Command::Describe { name } => {
             let roles = fetch_roles(ctx, Some(name.clone())).await?;
-            match roles.is_empty() {
-                true => Err(CtlError::Failed(format!("there is no role {name}"))),
-                false => ctx.output.print(&Roles { roles }),
+            if roles.is_empty() {
+                Err(CtlError::Failed(format!("there is no role {name}")))
+            } else {
+                ctx.output.print(&Roles { roles })
             }
         }
         Command::Create { name, description } => create(ctx, name, description).await,

@@ -138,7 +138,8 @@ mod tests {
     use super::*;
 
     fn segment() -> Segment {
-        let (state, level) = ("flushed".to_owned(), "L1".to_owned());
+        let state = "flushed".to_owned();
+        let level = "L1".to_owned();
         Segment { id: 7, collection_id: 5, partition_id: 6, state, level, rows: 3, visible: true, ..Segment::default() }
     }
 

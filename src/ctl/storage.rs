@@ -51,7 +51,8 @@ pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
         "rows" => Order::Rows,
         _ => Order::Bytes,
     };
-    let (db_name, text) = (db.unwrap_or_default(), text.unwrap_or_default());
+    let db_name = db.unwrap_or_default();
+    let text = text.unwrap_or_default();
     let request = ListStorageRequest { db_name, text, order: order.into(), offset, limit };
     let session = ctx.dialer.with_leader().await?;
     let rpc = session.call(request, async |channel, req| InventoryClient::new(channel).list_storage(req).await);
@@ -87,7 +88,9 @@ impl Report for ListStorageResponse {
     fn table(&self) -> String {
         let total = self.total.unwrap_or_default();
         let [data, indexes, garbage] = [total.data_bytes, total.index_bytes, total.garbage_bytes].map(format_size);
-        let (count, matched, rows) = (self.collections.len(), self.matched, total.rows);
+        let count = self.collections.len();
+        let matched = self.matched;
+        let rows = total.rows;
         let mut lines = vec![
             table(&HEADER, self.collections.iter().map(row)),
             format!(

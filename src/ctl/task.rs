@@ -122,7 +122,8 @@ impl TaskView {
             (Some(database), Some(name)) => one_line(&QualifiedName::new(database, name).to_string()),
             _ => self.collection_id.to_string(),
         };
-        let (age, started) = (or_dash(self.created_ms.map(format_age)), or_dash(self.started_ms.map(format_time)));
+        let age = or_dash(self.created_ms.map(format_age));
+        let started = or_dash(self.started_ms.map(format_time));
         // There is no error column, because `waits_for` already ends with the last error.
         vec![self.id.to_string(), self.kind.clone(), collection, segments, age, started, one_line(&self.waits_for)]
     }

@@ -401,7 +401,8 @@ fn completion_covers_every_noun() {
 fn command_lines_of_the_manual_parse() {
     let programs =
         BTreeMap::from([("roostctl", Cli::command()), ("roostd", roost_core::config::RoostdArgs::command())]);
-    let (mut wrong, mut seen) = (Vec::new(), 0);
+    let mut wrong = Vec::new();
+    let mut seen = 0;
     for page in pages() {
         for (complete, line) in page.commands() {
             let words = words(&line.replace("scripts/cluster ctl ", "roostctl "));
@@ -454,7 +455,8 @@ fn markdown(text: impl ToString) -> String {
 fn format_arg(arg: &Arg) -> String {
     let value = arg.get_value_names().filter(|_| arg.get_action().takes_values()).map(|names| names.join(" "));
     let more = if arg.is_positional() && matches!(arg.get_action(), ArgAction::Append) { "..." } else { "" };
-    let (short, long) = (arg.get_short().map(|v| format!("-{v},")), arg.get_long().map(|v| format!("--{v}")));
+    let short = arg.get_short().map(|v| format!("-{v},"));
+    let long = arg.get_long().map(|v| format!("--{v}"));
     [short, long, value].into_iter().flatten().collect::<Vec<_>>().join(" ") + more
 }
 
@@ -486,9 +488,12 @@ fn format_commands(prefix: &str, command: &Command) -> String {
             .map(|sub| format_commands(&words, sub))
             .collect();
     }
-    let shown = |arg: &Arg| match arg.is_required_set() {
-        true => Some(format_arg(arg)),
-        false => arg.is_positional().then(|| format!("[{}]", format_arg(arg))),
+    let shown = |arg: &Arg| {
+        if arg.is_required_set() {
+            Some(format_arg(arg))
+        } else {
+            arg.is_positional().then(|| format!("[{}]", format_arg(arg)))
+        }
     };
     let usage = words + &command.get_arguments().filter_map(shown).collect::<Vec<_>>().join(" ");
     let about = markdown(command.get_about().unwrap());
@@ -497,7 +502,8 @@ fn format_commands(prefix: &str, command: &Command) -> String {
 
 #[test]
 fn the_manual_has_every_command() {
-    let (program, server) = (Cli::command(), roost_core::config::RoostdArgs::command());
+    let program = Cli::command();
+    let server = roost_core::config::RoostdArgs::command();
     let mut text = format!("\n## Options of all commands\n\n{}", format_arguments(&program, ""));
     text += &format!("\n## Exit codes\n\n```text\n{}\n```\n", exit::EXIT_CODES);
     for (task, names) in help::GROUPS {

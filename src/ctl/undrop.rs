@@ -45,7 +45,8 @@ pub struct UndropArgs {
 }
 
 pub async fn list(ctx: &Context, db_name: String) -> Result<(), CtlError> {
-    let (mut collections, mut after) = (Vec::new(), None);
+    let mut collections = Vec::new();
+    let mut after = None;
     loop {
         let request = ListDroppedCollectionsRequest { db_name: db_name.clone(), after };
         let page = call_data(ctx, request, async |mut client, req| client.list_dropped_collections(req).await).await?;

@@ -76,9 +76,10 @@ pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
         Command::List => ctx.output.print(&Users { users: fetch_users(ctx, None).await? }),
         Command::Describe { name } => {
             let users = fetch_users(ctx, Some(name.clone())).await?;
-            match users.is_empty() {
-                true => Err(CtlError::Failed(format!("there is no user {name}"))),
-                false => ctx.output.print(&Users { users }),
+            if users.is_empty() {
+                Err(CtlError::Failed(format!("there is no user {name}")))
+            } else {
+                ctx.output.print(&Users { users })
             }
         }
         Command::Create { name, password, description } => create(ctx, name, &password, description).await,
@@ -165,7 +166,8 @@ pub fn hash_password(source: &PasswordArgs) -> Result<String, CtlError> {
     let password = password.expose();
     warn_about_password(password);
     if !PASSWORD_LEN_RANGE.contains(&password.len()) {
-        let (min, max) = (PASSWORD_LEN_RANGE.start(), PASSWORD_LEN_RANGE.end());
+        let min = PASSWORD_LEN_RANGE.start();
+        let max = PASSWORD_LEN_RANGE.end();
         return Err(CtlError::Usage(format!("a password must have {min} to {max} bytes")));
     }
     bcrypt::hash(password, BCRYPT_COST).map_err(|error| CtlError::Failed(format!("cannot hash the password: {error}")))

@@ -73,8 +73,10 @@ impl DataCoord {
         request: &CallContext<GetMetricsRequest>,
     ) -> Result<GetMetricsResponse, CallError> {
         let totals = self.metastore.list(&request.call, |view| Ok(view.segments().all_totals()?)).await?;
-        let (mut total_bytes, mut deleted) = (0_i64, BTreeMap::<i64, i64>::new());
-        let (mut collections, mut partitions) = (BTreeMap::<i64, i64>::new(), BTreeMap::<i64, BTreeMap<_, _>>::new());
+        let mut total_bytes = 0_i64;
+        let mut deleted = BTreeMap::<i64, i64>::new();
+        let mut collections = BTreeMap::<i64, i64>::new();
+        let mut partitions = BTreeMap::<i64, BTreeMap<_, _>>::new();
         for ((collection, partition), totals) in totals {
             total_bytes = total_bytes.saturating_add(totals.disk_bytes);
             let sum = |sums: &mut BTreeMap<i64, i64>, amount: i64| {

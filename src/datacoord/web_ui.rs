@@ -59,7 +59,8 @@ fn each_collection(view: &View<'_>, request: &MetricsQuery, read: fn(&View<'_>, 
 }
 
 fn segments(view: &View<'_>, collection: i64) -> RowsResult {
-    let (rows, indexes) = (view.segments().by_collection(collection, None)?, view.indexes(collection)?);
+    let rows = view.segments().by_collection(collection, None)?;
+    let indexes = view.indexes(collection)?;
     check_row_limit(rows.len())?;
     let field = |builds: store::SegmentIndex| {
         let index =
@@ -72,7 +73,8 @@ fn segments(view: &View<'_>, collection: i64) -> RowsResult {
         }))
     };
     let entry = |row: &store::Segment| {
-        let (mut entry, builds) = (segment_json(row), view.tasks().indexes(row.id)?);
+        let mut entry = segment_json(row);
+        let builds = view.tasks().indexes(row.id)?;
         let fields: Vec<Value> = builds.into_iter().filter_map(field).collect();
         entry["is_indexed"] = (!fields.is_empty()).into();
         entry["index_fields"] = fields.into();

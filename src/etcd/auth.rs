@@ -85,9 +85,10 @@ impl Auth for AuthService {
 
     async fn user_get(&self, request: Request<AuthUserGetRequest>) -> RpcResult<AuthUserGetResponse> {
         self.guard.check(request.metadata())?;
-        match request.get_ref().name == ROOT {
-            true => Ok(Response::new(AuthUserGetResponse { header: self.header()?, roles: vec![ROOT.to_owned()] })),
-            false => Err(USER_NOT_FOUND.into()),
+        if request.get_ref().name == ROOT {
+            Ok(Response::new(AuthUserGetResponse { header: self.header()?, roles: vec![ROOT.to_owned()] }))
+        } else {
+            Err(USER_NOT_FOUND.into())
         }
     }
 
@@ -99,9 +100,10 @@ impl Auth for AuthService {
     /// Returns root's role. As in etcd, it lists no permissions, because it has all of them.
     async fn role_get(&self, request: Request<AuthRoleGetRequest>) -> RpcResult<AuthRoleGetResponse> {
         self.guard.check(request.metadata())?;
-        match request.get_ref().role == ROOT {
-            true => Ok(Response::new(AuthRoleGetResponse { header: self.header()?, perm: Vec::new() })),
-            false => Err(ROLE_NOT_FOUND.into()),
+        if request.get_ref().role == ROOT {
+            Ok(Response::new(AuthRoleGetResponse { header: self.header()?, perm: Vec::new() }))
+        } else {
+            Err(ROLE_NOT_FOUND.into())
         }
     }
 

@@ -60,7 +60,8 @@ impl ClusterService {
         let status = self.member_client.status(MemberAddress::Peer(address)).await.map_err(unreachable)?;
         let cluster = self.raft.cluster_id();
         if !status.cluster_id.is_empty() && status.cluster_id != cluster {
-            let (node, other) = (status.node_id, &status.cluster_id);
+            let node = status.node_id;
+            let other = &status.cluster_id;
             return Err(Status::failed_precondition(format!(
                 "etcdserver: node {node} at http://{address} belongs to another cluster ({other}); wipe its data first"
             )));
@@ -142,7 +143,8 @@ impl Cluster for ClusterService {
     }
 
     async fn member_remove(&self, request: Request<MemberRemoveRequest>) -> RpcResult<MemberRemoveResponse> {
-        let (deadline, id) = (Call::from_request(&request)?.deadline, request.get_ref().id);
+        let deadline = Call::from_request(&request)?.deadline;
+        let id = request.get_ref().id;
         let request = admin::MemberRemoveRequest { id, force: false };
         let rpc = |mut client: AdminStub| async move { client.member_remove(request).await };
         let response = self.admin.call(deadline, rpc).await.map_err(to_etcd)?;
@@ -153,7 +155,8 @@ impl Cluster for ClusterService {
     }
 
     async fn member_promote(&self, request: Request<MemberPromoteRequest>) -> RpcResult<MemberPromoteResponse> {
-        let (deadline, id) = (Call::from_request(&request)?.deadline, request.get_ref().id);
+        let deadline = Call::from_request(&request)?.deadline;
+        let id = request.get_ref().id;
         if self.find_member(id)?.voter {
             return Err(MEMBER_NOT_LEARNER.into());
         }

@@ -74,7 +74,8 @@ impl EtcdKeyspace {
     /// `budget_bytes` is the node's [memory budget](roost_core::budget). One reply may use a third of it.
     pub fn new(raft: Arc<dyn RaftNode>, relay: Arc<Relay>, headers: HeaderBuilder, budget_bytes: usize) -> Self {
         let semaphore = |limit| Arc::new(Semaphore::new(limit));
-        let (scans, hashes) = (semaphore(ETCD_SCANS_MAX), semaphore(ETCD_HASHES_MAX));
+        let scans = semaphore(ETCD_SCANS_MAX);
+        let hashes = semaphore(ETCD_HASHES_MAX);
         EtcdKeyspace {
             raft,
             relay,
@@ -96,7 +97,8 @@ impl EtcdKeyspace {
 
     pub async fn range(&self, call: &Call, request: api::RangeRequest) -> Result<api::RangeResponse, Status> {
         validate::range(&request)?;
-        let (barrier, cost) = (!request.serializable, ReadCost::scan_if(!request.range_end.is_empty()));
+        let barrier = !request.serializable;
+        let cost = ReadCost::scan_if(!request.range_end.is_empty());
         let mut response = self.read_rows(call, barrier, cost, request, keyspace::range_bounded).await?;
         self.fill_header(&mut response.header);
         Ok(response)
@@ -127,12 +129,12 @@ impl EtcdKeyspace {
         validate::txn(&request)?;
         self.check_txn_quarantine(&request)?;
         seed_wal_id_from_clock(&mut request);
-        let mut response: api::TxnResponse = match keyspace::is_read_only(&request) {
-            true => {
-                let (barrier, cost) = (!all_serializable(&request), ReadCost::scan_if(has_scan(&request)));
-                self.read_rows(call, barrier, cost, request, keyspace::read_txn_bounded).await?
-            }
-            false => self.write(call, KeyspaceCommand::Txn, &request).await?,
+        let mut response: api::TxnResponse = if keyspace::is_read_only(&request) {
+            let barrier = !all_serializable(&request);
+            let cost = ReadCost::scan_if(has_scan(&request));
+            self.read_rows(call, barrier, cost, request, keyspace::read_txn_bounded).await?
+        } else {
+            self.write(call, KeyspaceCommand::Txn, &request).await?
         };
         self.fill_header(&mut response.header);
         Ok(response)
@@ -326,7 +328,9 @@ mod tests {
             let (started, mut started_rx) = tokio::sync::mpsc::unbounded_channel();
             let busy: Vec<_> = (0..ETCD_SCANS_MAX + 1)
                 .map(|_| {
-                    let (keyspace, stop_rx, started) = (keyspace.clone(), stop_rx.clone(), started.clone());
+                    let keyspace = keyspace.clone();
+                    let stop_rx = stop_rx.clone();
+                    let started = started.clone();
                     let wait = move |_: &dyn Read| {
                         let _ = started.send(());
                         let _ = stop_rx.lock().recv();

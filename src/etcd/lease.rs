@@ -122,7 +122,8 @@ impl LeaseApi for LeaseService {
         let call = Call::from_request(&request)?;
         let service = self.clone();
         let renewals = request.into_inner().map(move |message| {
-            let (service, call) = (service.clone(), call.clone());
+            let service = service.clone();
+            let call = call.clone();
             async move { service.keep_alive(call, message?.id).await }
         });
         Ok(Response::new(renewals.buffer_unordered(LEASE_RENEWALS_PER_STREAM).boxed()))
@@ -135,13 +136,12 @@ impl LeaseApi for LeaseService {
             let header = Some(self.keyspace.header()?);
             return Ok(Response::new(LeaseTimeToLiveResponse { header, id, ttl: NO_TTL, ..Default::default() }));
         };
-        let (header, keys) = match with_keys {
-            false => (self.keyspace.header()?, Vec::new()),
-            true => {
-                let query = move |read: &dyn Read| Ok((keyspace::revisions(read)?.current, all_keys(read, id)?));
-                let (revision, keys) = self.keyspace.read(&call, true, ReadCost::Scan, query).await?;
-                (self.keyspace.headers().build(revision), keys)
-            }
+        let (header, keys) = if with_keys {
+            let query = move |read: &dyn Read| Ok((keyspace::revisions(read)?.current, all_keys(read, id)?));
+            let (revision, keys) = self.keyspace.read(&call, true, ReadCost::Scan, query).await?;
+            (self.keyspace.headers().build(revision), keys)
+        } else {
+            (self.keyspace.header()?, Vec::new())
         };
         Ok(Response::new(LeaseTimeToLiveResponse {
             header: Some(header),

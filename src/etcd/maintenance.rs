@@ -190,7 +190,8 @@ impl Maintenance for MaintenanceService {
 
     /// Transfers leadership. As in etcd, only the leader accepts this call.
     async fn move_leader(&self, request: Request<MoveLeaderRequest>) -> RpcResult<MoveLeaderResponse> {
-        let (deadline, target) = (Call::from_request(&request)?.deadline, request.get_ref().target_id);
+        let deadline = Call::from_request(&request)?.deadline;
+        let target = request.get_ref().target_id;
         let status = self.node_status()?;
         if status.state() != NodeState::Leader {
             return Err(NOT_LEADER.into());

@@ -19,8 +19,10 @@ pub fn keyspace() -> (EtcdKeyspace, Arc<Relay>) {
     let clock = Arc::new(GuardedClock::new(Arc::new(SystemClock::default()), 60_000));
     let proposer = Proposer::new(raft.clone(), clock.clone());
     let lessor = Lessor::new(raft.clone(), Arc::new(SystemClock::default()));
-    let (peers, requests) = (Arc::new(Peers::new(None)), RequestTracker::new(1, 1));
-    let (loads, metrics) = (Arc::default(), Arc::new(Metrics::new()));
+    let peers = Arc::new(Peers::new(None));
+    let requests = RequestTracker::new(1, 1);
+    let loads = Arc::default();
+    let metrics = Arc::new(Metrics::new());
     let relay = Relay::new(raft.clone(), proposer.clone(), lessor.clone(), loads, peers, requests, metrics);
     clock.mark_verified(1);
     raft.lead(1);

@@ -79,7 +79,8 @@ fn check_duplicates(ops: &[RequestOp]) -> Result<WriteSet<'_>, EtcdError> {
     }
     for op in ops {
         if let Some(Op::RequestTxn(request)) = &op.request {
-            let (success, failure) = (check_duplicates(&request.success)?, check_duplicates(&request.failure)?);
+            let success = check_duplicates(&request.success)?;
+            let failure = check_duplicates(&request.failure)?;
             for key in success.puts.iter().chain(&failure.puts) {
                 check(!writes.puts.contains(key) && !writes.deleted.contains(key), DUPLICATE_KEY)?;
             }
@@ -236,7 +237,8 @@ mod tests {
         assert_eq!(validate(vec![delete("c", "a"), put_op("b")]), Ok(()));
         assert_eq!(validate(vec![delete("a", "b"), put_op("b")]), Ok(()));
 
-        let (a, del) = (|| put_op("a"), || delete("a", ""));
+        let a = || put_op("a");
+        let del = || delete("a", "");
         assert_eq!(validate(vec![txn_op(vec![a()], vec![a()])]), Ok(()));
         assert_eq!(validate(vec![a(), nested(vec![a()])]), refused);
         assert_eq!(validate(vec![a(), txn_op(vec![], vec![a()])]), refused);

@@ -255,7 +255,8 @@ impl QueryCoord {
 }
 
 fn check_field_request(request: &milvus::RunAnalyzerRequest) -> Result<(), Rejection> {
-    let (names, texts) = (request.analyzer_names.len(), request.placeholder.len());
+    let names = request.analyzer_names.len();
+    let texts = request.placeholder.len();
     let detail = if !request.analyzer_params.is_empty() {
         "run analyzer can't use analyzer params and (collection,field) in same time".to_owned()
     } else if request.field_name.is_empty() {

@@ -33,7 +33,8 @@ impl QueryCoord {
             &request.message;
         let collection = *collection_id;
         let &[source] = source_node_i_ds.as_slice() else {
-            let (expected, count) = ("only 1 source node".to_owned(), source_node_i_ds.len());
+            let expected = "only 1 source node".to_owned();
+            let count = source_node_i_ds.len();
             let actual = format!("{count} source nodes");
             return Err(Rejection::ParameterUnexpected { expected, actual, detail: String::new() }.into());
         };
@@ -58,7 +59,8 @@ impl QueryCoord {
             return Err(not_on_source(*missing));
         }
         let mut segments = if sealed_segment_i_ds.is_empty() { on_source } else { sealed_segment_i_ds.clone() };
-        let (targets, channels) = (dst_node_i_ds.clone(), Vec::new());
+        let targets = dst_node_i_ds.clone();
+        let channels = Vec::new();
         self.start_transfers(vec![DataTransfer { collection, source, targets, segments: segments.clone(), channels }])
             .await?;
         let all_moved = || {
@@ -86,9 +88,10 @@ impl QueryCoord {
             transfer.channels.clear();
             transfer.segments.retain(|id| message.transfer_all || *id == message.segment_id);
         }
-        match self.start_transfers(transfers).await? || message.transfer_all {
-            true => Ok(()),
-            false => Err(not_on_source(message.segment_id)),
+        if self.start_transfers(transfers).await? || message.transfer_all {
+            Ok(())
+        } else {
+            Err(not_on_source(message.segment_id))
         }
     }
 
@@ -131,8 +134,10 @@ impl QueryCoord {
         self.ensure_ready().await?;
         let cache = &self.serving.cache;
         let transfer = |collection| {
-            let (dist, targets) = (cache.dist(collection), target.into_iter().collect());
-            let (segments, channels) = (dist.segments_on(source).collect(), dist.channels_on(source).collect());
+            let dist = cache.dist(collection);
+            let targets = target.into_iter().collect();
+            let segments = dist.segments_on(source).collect();
+            let channels = dist.channels_on(source).collect();
             DataTransfer { collection, source, targets, segments, channels }
         };
         Ok(cache.collections().into_iter().filter(|id| cache.target(*id).is_some()).map(transfer).collect())
@@ -147,9 +152,10 @@ impl QueryCoord {
 
     /// Fails with the retryable `NotLeader` unless this node is the leader and has checked every collection once.
     async fn ensure_ready(&self) -> Result<(), CallError> {
-        match self.serving.with_state(|state| state.first_round_done).await? {
-            true => Ok(()),
-            false => Err(RaftNodeError::NotLeader.into()),
+        if self.serving.with_state(|state| state.first_round_done).await? {
+            Ok(())
+        } else {
+            Err(RaftNodeError::NotLeader.into())
         }
     }
 }

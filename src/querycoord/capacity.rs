@@ -14,7 +14,8 @@ pub(super) fn check(view: &View<'_>, groups: &[String], is_new: bool) -> Result<
     if enforce_node_counts {
         let streamers = view.workers()?;
         let streamers = streamers.iter().filter(|node| node.role() == WorkerRole::StreamingNode && !node.draining);
-        let (replicas, nodes) = (to_u64(groups.len()), to_u64(streamers.count()));
+        let replicas = to_u64(groups.len());
+        let nodes = to_u64(streamers.count());
         if replicas > nodes {
             return Err(Rejection::TooFewStreamingNodes { replicas, nodes }.into());
         }

@@ -116,7 +116,8 @@ impl QueryCoord {
     ) -> Result<(), CallError> {
         let milvus::TransferNodeRequest { source_resource_group, target_resource_group, num_node, .. } =
             &request.message;
-        let (source, target) = (source_resource_group.clone(), target_resource_group.clone());
+        let source = source_resource_group.clone();
+        let target = target_resource_group.clone();
         self.propose_serving(request, ServingCommand::TransferNodes { source, target, count: *num_node }).await
     }
 
@@ -138,7 +139,8 @@ impl QueryCoord {
         name: &str,
     ) -> Result<(query::ResourceGroupInfo, BTreeMap<i64, String>), CallError> {
         self.wait_for_first_round(call).await?;
-        let (this, name) = (self.clone(), name.to_owned());
+        let this = self.clone();
+        let name = name.to_owned();
         let read = move |view: &View<'_>| {
             let mut info = describe(view, &name)?;
             this.count_transit(view, &mut info)?;
@@ -305,7 +307,8 @@ fn parse_config(name: &str, config: &ResourceGroupConfig) -> Result<GroupConfig,
     }
     if config.requests.is_none() || config.limits.is_none() {
         let config = parsed.to_proto_text(config.requests.is_some(), config.limits.is_some());
-        let (group, detail) = (name.to_owned(), "requests or limits is required".to_owned());
+        let group = name.to_owned();
+        let detail = "requests or limits is required".to_owned();
         return Err(Rejection::ResourceGroupConfig { group, config, detail });
     }
     Ok(parsed)

@@ -20,7 +20,8 @@ impl QueryCoord {
         self.wait_until_resident(&request.call, collection).await?;
         let view = self.metastore.local_view()?;
         let Some(progress) = LoadProgress::read(&view, collection)? else {
-            let (collection, detail) = (collection.to_string(), String::new());
+            let collection = collection.to_string();
+            let detail = String::new();
             return Err(Rejection::CollectionNotLoaded { collection, detail }.into());
         };
         // `target_version` is 0 until the first load completes. `waiting` counts the partitions still loading.

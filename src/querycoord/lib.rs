@@ -98,7 +98,8 @@ impl QueryCoord {
         services.metrics.register_unprefixed(|registry| {
             load_requests.register(registry, "milvus_querycoord_load_req_count", "Requests to load");
         });
-        let (metastore, system_info) = (services.metastore.clone(), services.system_info.clone());
+        let metastore = services.metastore.clone();
+        let system_info = services.system_info.clone();
         QueryCoord { metastore, serving, system_info, proxies: services.proxies.clone(), load_requests }
     }
 

@@ -64,7 +64,8 @@ impl QueryCoord {
             }
             tokio::time::sleep(limits::FAST_POLL_INTERVAL).await;
         }
-        let (mut channels, mut segments) = (BTreeSet::new(), BTreeSet::new());
+        let mut channels = BTreeSet::new();
+        let mut segments = BTreeSet::new();
         let cache = &self.serving.cache;
         for dist in cache.collections().into_iter().map(|id| cache.dist(id)) {
             channels.extend(dist.channels_on(node));
@@ -92,7 +93,8 @@ impl QueryCoord {
         &self,
         request: &CallContext<CheckQueryNodeDistributionRequest>,
     ) -> Result<(), CallError> {
-        let (source, target) = (request.message.source_node_id, request.message.target_node_id);
+        let source = request.message.source_node_id;
+        let target = request.message.target_node_id;
         self.live_node(request, source).await?;
         self.live_node(request, target).await?;
         let (channels, segments) = self.distribution_of(&request.call, source).await?;
@@ -148,7 +150,8 @@ impl QueryCoord {
         request: &CallContext<CheckHealthRequest>,
     ) -> Result<CheckHealthResponse, CallError> {
         let reasons = self.metastore.list(&request.call, |view| {
-            let (mut after, mut reasons) = (None, Vec::new());
+            let mut after = None;
+            let mut reasons = Vec::new();
             while reasons.len() < REASONS_MAX {
                 let page = view.loads(after, limits::LIST_PAGE_SIZE)?;
                 let Some(last) = page.last() else { break };

@@ -48,7 +48,8 @@ impl LoadProgress {
             Some(serving) if serving.waiting == 0 && !serving.failure.is_empty() => COMPLETE - 1,
             Some(serving) if serving.waiting == 0 => COMPLETE,
             Some(serving) => {
-                let (waiting, percent) = (i64::from(serving.waiting), i64::from(serving.percent));
+                let waiting = i64::from(serving.waiting);
+                let percent = i64::from(serving.percent);
                 let served = i64::try_from(serving.partitions.len()).unwrap_or(i64::MAX / COMPLETE);
                 ((served * COMPLETE + waiting * percent) / (served + waiting)).min(99)
             }

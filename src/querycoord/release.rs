@@ -73,7 +73,8 @@ impl QueryCoord {
     ) -> Result<(), CallError> {
         let query::ReleasePartitionsRequest { collection_id, partition_i_ds: ids, .. } = &request.message;
         if ids.is_empty() {
-            let (expected, actual) = ("any partition".to_owned(), "empty partition list".to_owned());
+            let expected = "any partition".to_owned();
+            let actual = "empty partition list".to_owned();
             return Err(Rejection::ParameterUnexpected { expected, actual, detail: String::new() }.into());
         }
         let existing = self.read_collection_by_id(request, *collection_id, |view, row| {

@@ -40,8 +40,9 @@ impl QueryCoord {
         let view = self.metastore.view(&request.call).await?;
         let mut response = GetReplicasResponse { status: Some(common::Status::default()), replicas: Vec::new() };
         let Some(load) = view.load(collection_id)? else { return Ok(response) };
-        let (serving, nodes, groups) =
-            (view.serving(collection_id)?, live_nodes(view.workers()?), view.resource_groups()?);
+        let serving = view.serving(collection_id)?;
+        let nodes = live_nodes(view.workers()?);
+        let groups = view.resource_groups()?;
         for replica in &load.replicas {
             let (workers, streamers) = replica_members(&load, replica, &serving, &groups, &nodes);
             let delegators = serving.replicas.iter().filter(|r| r.id == replica.id).flat_map(|r| &r.delegators);

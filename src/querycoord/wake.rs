@@ -93,9 +93,10 @@ impl QueryCoord {
             // Retries occupy the proxy's workers, which all collections share.
             return Err(not_loaded(collection, "too many searches wait for idle collections"));
         }
-        match self.is_awake(collection, names)? {
-            true => Ok(()),
-            false => Err(Rejection::CollectionRecovering { collection }.into()),
+        if self.is_awake(collection, names)? {
+            Ok(())
+        } else {
+            Err(Rejection::CollectionRecovering { collection }.into())
         }
     }
 

@@ -18,7 +18,8 @@ use super::serving::{Action, ServingCache, live_nodes};
 impl QueryCoord {
     /// Handles GetMetrics. Every metric except `system_info` needs the leader, which is the node that proxies call.
     pub async fn metrics(&self, request: &CallContext<GetMetricsRequest>) -> Result<GetMetricsResponse, CallError> {
-        let (query, cache) = (MetricsQuery::parse(&request.message.request)?, self.serving.cache.clone());
+        let query = MetricsQuery::parse(&request.message.request)?;
+        let cache = self.serving.cache.clone();
         // Fail on a follower, which would wrongly report that nothing is loaded.
         if query.metric != SYSTEM_INFO {
             self.serving.with_state(|_| ()).await?;
@@ -58,14 +59,19 @@ fn loaded_segment_json(view: &View<'_>, id: i64, node: i64) -> io::Result<Value>
 
 fn distribution_json(view: &View<'_>, cache: &ServingCache, loads: &[store::Load]) -> Result<Value, CallError> {
     check_row_limit(loads.iter().map(|load| cache.dist(load.collection_id).copies.len()).sum())?;
-    let (mut segments, mut channels, mut views) = (Vec::new(), Vec::new(), Vec::new());
+    let mut segments = Vec::new();
+    let mut channels = Vec::new();
+    let mut views = Vec::new();
     for load in loads {
-        let (dist, id) = (cache.dist(load.collection_id), load.collection_id.to_string());
+        let dist = cache.dist(load.collection_id);
+        let id = load.collection_id.to_string();
         for copy in &dist.copies {
             segments.push(loaded_segment_json(view, copy.segment, copy.node)?);
         }
         for d in &dist.delegators {
-            let (node, name, version) = (d.node, &*d.channel, d.shard.version.to_string());
+            let node = d.node;
+            let name = &*d.channel;
+            let version = d.shard.version.to_string();
             let route = |(segment, node): (&i64, &i64)| json!({ "segment_id": segment.to_string(), "node_id": node });
             channels.push(json!({ "node_id": node, "version": version, "collection_id": id, "channel_name": name }));
             views.push(json!({
@@ -111,9 +117,12 @@ fn targets_json(view: &View<'_>, cache: &ServingCache, loads: &[store::Load]) ->
 }
 
 fn replicas_json(view: &View<'_>, loads: &[store::Load]) -> io::Result<Value> {
-    let (nodes, groups, mut items) = (live_nodes(view.workers()?), view.resource_groups()?, Vec::new());
+    let nodes = live_nodes(view.workers()?);
+    let groups = view.resource_groups()?;
+    let mut items = Vec::new();
     for load in loads {
-        let (serving, row) = (view.serving(load.collection_id)?, view.collection_by_id(load.collection_id)?);
+        let serving = view.serving(load.collection_id)?;
+        let row = view.collection_by_id(load.collection_id)?;
         for replica in &load.replicas {
             let (workers, _) = replica_members(load, replica, &serving, &groups, &nodes);
             let is_leaving = |id: &i64| nodes.get(id).is_some_and(|node| node.draining);

@@ -19,7 +19,8 @@ impl Catalog {
     /// Must run on the leader. Creating an alias that the collection already has is a success.
     pub async fn create_alias(&self, request: &CallContext<CreateAliasRequest>) -> Result<(), CallError> {
         let CreateAliasRequest { db_name, collection_name, alias, .. } = &request.message;
-        let (alias, collection) = (alias.trim().to_owned(), collection_name.trim().to_owned());
+        let alias = alias.trim().to_owned();
+        let collection = collection_name.trim().to_owned();
         schema::check_alias(&alias)?;
         self.check_new_name("alias", &alias)?;
         let command = AliasCommand::Create { database: request.database(db_name).to_owned(), alias, collection };
@@ -30,7 +31,8 @@ impl Catalog {
     /// Must run on the leader. The alias must exist.
     pub async fn alter_alias(&self, request: &CallContext<AlterAliasRequest>) -> Result<(), CallError> {
         let AlterAliasRequest { db_name, collection_name, alias, .. } = &request.message;
-        let (alias, collection) = (alias.trim().to_owned(), collection_name.trim().to_owned());
+        let alias = alias.trim().to_owned();
+        let collection = collection_name.trim().to_owned();
         schema::check_alias(&alias)?;
         let command = AliasCommand::Alter { database: request.database(db_name).to_owned(), alias, collection };
         let extract = reply!(Reply::AliasSet { .. } => ());
@@ -41,7 +43,8 @@ impl Catalog {
     /// Must run on the leader. Dropping a missing alias is a success, but the database must exist.
     pub async fn drop_alias(&self, request: &CallContext<DropAliasRequest>) -> Result<(), CallError> {
         let DropAliasRequest { db_name, alias, .. } = &request.message;
-        let (database, alias) = (request.database(db_name), alias.trim());
+        let database = request.database(db_name);
+        let alias = alias.trim();
         if schema::check_alias(alias).is_err() {
             return self.require_database(&request.call, database).await;
         }
@@ -61,7 +64,8 @@ impl Catalog {
             Some(id) => view.collection_by_id(id)?,
             None => None,
         };
-        let (db_name, alias) = (database.name, alias.clone());
+        let db_name = database.name;
+        let alias = alias.clone();
         match target {
             Some(row) => {
                 let status = Some(common::Status::default());
@@ -77,11 +81,13 @@ impl Catalog {
         request: &CallContext<ListAliasesRequest>,
     ) -> Result<ListAliasesResponse, CallError> {
         let ListAliasesRequest { db_name, collection_name, .. } = &request.message;
-        let (database, collection_name) = (request.database(db_name).to_owned(), collection_name.clone());
+        let database = request.database(db_name).to_owned();
+        let collection_name = collection_name.clone();
         let read = move |view: &View<'_>| {
-            let aliases = match collection_name.is_empty() {
-                true => all_aliases(view, &database)?,
-                false => collection_aliases(view, &database, &collection_name)?,
+            let aliases = if collection_name.is_empty() {
+                all_aliases(view, &database)?
+            } else {
+                collection_aliases(view, &database, &collection_name)?
             };
             let status = Some(common::Status::default());
             Ok(ListAliasesResponse { status, db_name: database, collection_name, aliases })

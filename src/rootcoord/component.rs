@@ -34,7 +34,8 @@ impl RootCoordService {
             services.node_loads.clone(),
         );
         let catalog = Catalog::new(services.metastore.clone(), cache.clone(), &services.milvus);
-        let (ids, help) = (catalog.allocated_ids.clone(), "Ids that this node has given to Milvus' processes");
+        let ids = catalog.allocated_ids.clone();
+        let help = "Ids that this node has given to Milvus' processes";
         let count = move || vec![Series::gauge("milvus_rootcoord_id_alloc_count", help, ids.get() as f64).untyped()];
         services.metrics.register_unprefixed(|registry| on_scrape(registry, count));
         RootCoordService {

@@ -15,7 +15,8 @@ pub fn collection(
     row: store::Collection,
     database: &store::Database,
 ) -> io::Result<DescribeCollectionResponse> {
-    let (schema, aliases) = (row.decoded_schema()?, view.aliases_of(&row)?);
+    let schema = row.decoded_schema()?;
+    let aliases = view.aliases_of(&row)?;
     let start_positions = row.pchannels.iter().zip(&row.vchannels).filter_map(|(pchannel, vchannel)| {
         let start = row.start_positions.iter().find(|position| position.channel_name == *vchannel)?;
         Some(KeyDataPair { key: pchannel.clone(), data: start.msg_id.clone() })

@@ -66,7 +66,8 @@ where
     if request.uri().path().rsplit_once('/').is_none_or(|(_, called)| called != method) {
         return Dispatch::Pass(request);
     }
-    let (source, server) = (source.clone(), server.clone());
+    let source = source.clone();
+    let server = server.clone();
     Dispatch::Respond(Box::pin(async move {
         let (parts, body) = request.into_parts();
         let max_bytes = limits::MESSAGE_BYTES_MAX + roost_core::rpc::fields::FRAME_HEADER_LEN;
@@ -84,9 +85,10 @@ where
 }
 
 fn body_error_status(error: &(dyn std::error::Error + 'static)) -> tonic::Status {
-    match error.is::<LengthLimitError>() {
-        true => tonic::Status::out_of_range("the request is too large"),
-        false => tonic::Status::cancelled("the request was cut off"),
+    if error.is::<LengthLimitError>() {
+        tonic::Status::out_of_range("the request is too large")
+    } else {
+        tonic::Status::cancelled("the request was cut off")
     }
 }
 

@@ -77,9 +77,10 @@ impl CatalogService {
             schema::check_collection(collection_name)?;
         }
         let view = self.catalog.metastore.view(&request.call).await?;
-        let row = match by_id {
-            true => LookupScope::AnyState.by_id(&view, *id)?.ok_or(Rejection::CollectionIdNotFound { id: *id })?,
-            false => require_collection(&view, request.database(db_name), collection_name)?,
+        let row = if by_id {
+            LookupScope::AnyState.by_id(&view, *id)?.ok_or(Rejection::CollectionIdNotFound { id: *id })?
+        } else {
+            require_collection(&view, request.database(db_name), collection_name)?
         };
         // The database may already be dropped while its last collections still await garbage collection.
         let database = view.database_by_id(row.database_id)?.unwrap_or_default();
@@ -88,7 +89,8 @@ impl CatalogService {
             CollectionState::Dropping => "CollectionDropping",
         };
         let load = view.load(row.id)?.unwrap_or_default();
-        let (revision, load_percent) = (row.revision(), collection_percent(&view, row.id)?);
+        let revision = row.revision();
+        let load_percent = collection_percent(&view, row.id)?;
         let indexes = view.indexes(row.id)?.into_iter().map(|index| index.name).collect();
         Ok(InspectCollectionResponse {
             created_by: row.created_by.clone(),

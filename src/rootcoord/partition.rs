@@ -115,7 +115,8 @@ impl Catalog {
     ) -> Result<(i64, ShowPartitionsResponse), CallError> {
         let ShowPartitionsRequest { collection_name, collection_id, r#type, partition_names, .. } = &request.message;
         schema::check_name_count(partition_names)?;
-        let (name, id) = (collection_name.clone(), *collection_id);
+        let name = collection_name.clone();
+        let id = *collection_id;
         let in_memory = *r#type == i32::from(ShowType::InMemory);
         let names = partition_names.clone();
         let database = request.database(&request.message.db_name).to_owned();
@@ -193,7 +194,8 @@ fn list_loaded(
             }
             None if names.is_empty() => {}
             None => {
-                let (partition, detail) = (partition.id.to_string(), String::new());
+                let partition = partition.id.to_string();
+                let detail = String::new();
                 return Err(Rejection::PartitionNotLoaded { partition, detail }.into());
             }
         }

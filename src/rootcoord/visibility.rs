@@ -152,7 +152,8 @@ fn without_stuck(view: &View<'_>, mut tasks: Vec<BroadcastTask>) -> io::Result<V
 }
 
 fn blocking_broadcasts(view: &View<'_>, collection_id: i64) -> io::Result<Vec<BroadcastTask>> {
-    let (tasks, mut blocking) = (view.broadcasts().undelivered(collection_id)?, Vec::new());
+    let tasks = view.broadcasts().undelivered(collection_id)?;
+    let mut blocking = Vec::new();
     // A proxy describes a collection for most DDL, which must work without streaming nodes.
     let awaits_creations = !tasks.is_empty() && has_streaming_node(view)?;
     let awaits_partitions = awaits_creations && view.apply_version()? < PARTITION_ANNOUNCED_SINCE;

@@ -138,7 +138,8 @@ impl Component for StreamingCoord {
     fn register_metrics(&self, registry: &mut Registry) {
         let DiscoveryService { raft, assignments, balancer, .. } = &self.discovery;
         balancer.metrics().register(registry);
-        let (raft, assignments) = (raft.clone(), assignments.clone());
+        let raft = raft.clone();
+        let assignments = assignments.clone();
         on_scrape(registry, move || channel_series(raft.as_ref()));
         on_scrape(registry, move || listener_series(&assignments));
     }

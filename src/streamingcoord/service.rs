@@ -56,7 +56,8 @@ impl BalancePolicyApi {
         let nodes = request.nodes.unwrap_or_default();
         let change =
             BalancePolicyChange { allow_rebalance, freeze: nodes.freeze_node_ids, defreeze: nodes.defreeze_node_ids };
-        let (max, count) = (MAX_WORKERS, change.freeze.len().max(change.defreeze.len()));
+        let max = MAX_WORKERS;
+        let count = change.freeze.len().max(change.defreeze.len());
         if count > max {
             return Err(Rejection::invalid(format!("{count} nodes are named, at most {max} may be")).into());
         }
@@ -90,7 +91,8 @@ pub struct StreamingService {
 impl StreamingService {
     async fn list(&self, call: &Call) -> Result<ListChannelsResponse, CallError> {
         let read = |view: &View<'_>| {
-            let (rows, streaming) = (view.pchannels()?, view.streaming()?);
+            let rows = view.pchannels()?;
+            let streaming = view.streaming()?;
             Ok(ListChannelsResponse {
                 channels: rows.into_iter().map(|row| channel_to_proto(view, row)).collect::<Result<_, _>>()?,
                 version: view.assignment_version()?,

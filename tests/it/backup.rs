@@ -119,7 +119,8 @@ async fn one_command_line_restores_every_node_and_other_backups_stay_out() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failed_backup_is_shown_and_costs_no_good_one() {
     let home = tempfile::tempdir().unwrap();
-    let (dir, aside) = (home.path().join("backups"), home.path().join("aside"));
+    let dir = home.path().join("backups");
+    let aside = home.path().join("aside");
     let mut cluster = Cluster::start_with(1, settings(&dir, 1)).await;
     assert_eq!(metric(&cluster, "roost_backup_last_success_timestamp_seconds").await, 0);
     let good = back_up(&cluster).await;

@@ -179,7 +179,8 @@ async fn ddl_does_not_wait_for_streaming_nodes_and_is_broadcast_when_they_return
     let over = cluster.ctl(&["-o", "json", "broadcast", "list", "--finished"]).await.json();
     let rows = over["broadcasts"].as_array().unwrap();
     let count = |kind: &str| rows.iter().filter(|row| row["type"] == kind).count();
-    let (created, dropped) = (count("CreateCollection"), count("DropCollection"));
+    let created = count("CreateCollection");
+    let dropped = count("DropCollection");
     assert_eq!(created, dropped + 1, "creation and drop of b are both broadcast, or neither is: {over}");
     assert!(rows.iter().all(|row| row["acked"] == row["channels"]), "{over}");
     assert_eq!(violations(&sim).await, [""; 0]);

@@ -231,7 +231,8 @@ async fn two_operators_who_read_the_same_revision_cannot_both_change_it() {
     let revision = seen["revision"].to_string();
 
     let alter = |value: &'static str| ["collection", "alter", "books", "--set", value, "--if-revision", &revision];
-    let (one, other) = (alter("by=one"), alter("by=two"));
+    let one = alter("by=one");
+    let other = alter("by=two");
     let (one, other) = tokio::join!(cluster.ctl(&one), cluster.ctl(&other));
     let mut codes = [one.code, other.code];
     codes.sort_unstable();

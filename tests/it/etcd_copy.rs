@@ -35,7 +35,8 @@ struct Fixture {
 impl Fixture {
     async fn start() -> (Self, EtcdClient, EtcdClient) {
         let (etcd, cluster) = tokio::join!(RealEtcd::start(), Cluster::start_with(1, enabled()));
-        let (real, roost) = (etcd.client(), EtcdClient::new(&cluster.addrs(1).client));
+        let real = etcd.client();
+        let roost = EtcdClient::new(&cluster.addrs(1).client);
         roost.wait_ready().await;
         let state = cluster.home().join("copy.state");
         (Fixture { etcd, cluster, state }, real, roost)
@@ -44,7 +45,8 @@ impl Fixture {
     /// Runs `roostctl import|export etcd` for the prefix by-dev/.
     async fn copy(&self, verb: &str, extra_args: &[&str]) -> CmdOutput {
         let roost = if verb == "import" { "--to" } else { "--from" };
-        let (endpoint, client) = (format!("127.0.0.1:1,{}", self.etcd.endpoint()), self.cluster.addrs(1).client);
+        let endpoint = format!("127.0.0.1:1,{}", self.etcd.endpoint());
+        let client = self.cluster.addrs(1).client;
         let state = self.state.to_str().unwrap();
         let words = ["-o", "json", verb, "etcd", "--endpoints", &endpoint, roost, &client, "--state", state];
         ctl::run(&[], &[&words[..], &["--prefix", "by-dev/"], extra_args].concat()).await
@@ -101,9 +103,11 @@ async fn an_interrupted_copy_resumes_at_its_revision() {
         let request = roost::pb::etcd::api::RangeRequest { key: "a".into(), ..Default::default() };
         timed(client.kv.clone().range(request)).await.unwrap().header.unwrap()
     };
-    let (source, target) = (cluster_of(&real).await, cluster_of(&roost).await);
+    let source = cluster_of(&real).await;
+    let target = cluster_of(&roost).await;
     let rows = real.get_prefix("by-dev").await.unwrap();
-    let (done, last) = (&rows[..100], String::from_utf8(rows[99].key.clone()).unwrap());
+    let done = &rows[..100];
+    let last = String::from_utf8(rows[99].key.clone()).unwrap();
     for row in done {
         roost.put(&String::from_utf8(row.key.clone()).unwrap(), row.value.clone(), 0).await.unwrap();
     }

@@ -160,7 +160,8 @@ async fn a_killed_leader_loses_or_repeats_no_write_and_no_event() {
         assert!(doubled.is_empty(), "put once but applied more often: {doubled:?}");
         let counter = client.get("counter").await.unwrap().unwrap();
         let count: u64 = String::from_utf8(counter.value).unwrap().parse().unwrap();
-        let (confirmed, unknown) = (stats.increments.load(Ordering::Relaxed), stats.unknown.load(Ordering::Relaxed));
+        let confirmed = stats.increments.load(Ordering::Relaxed);
+        let unknown = stats.unknown.load(Ordering::Relaxed);
         assert!(
             (confirmed..=confirmed + unknown).contains(&count),
             "{count} is not {confirmed} and up to {unknown} more"

@@ -64,7 +64,8 @@ async fn etcdctl_adds_a_learner_promotes_it_makes_it_leader_and_removes_it() {
     let before = rows(&etcdctl_for(&cluster, 1)).await;
     assert_eq!(before.as_array().unwrap().len(), KEYS + 1);
     let followers = cluster.followers().await;
-    let (etcdctl, other) = (etcdctl_for(&cluster, followers[0]), etcdctl_for(&cluster, followers[1]));
+    let etcdctl = etcdctl_for(&cluster, followers[0]);
+    let other = etcdctl_for(&cluster, followers[1]);
     let to = url(&cluster, 4);
     let early = etcdctl.run(&["member", "add", "four", "--learner", &to]).await;
     assert!(early.code != 0 && early.stderr.contains("start the new node first"), "{early:?}");

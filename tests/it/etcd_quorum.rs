@@ -41,7 +41,8 @@ async fn clients_that_require_a_leader_are_told_that_there_is_none() {
     let mut cluster = Cluster::start_with(3, enabled()).await;
     let followers = cluster.followers().await;
     let leader = cluster.leader().await;
-    let (alone, at) = (EtcdClient::new(&cluster.addrs(followers[0]).client), cluster.addrs(followers[0]).client);
+    let alone = EtcdClient::new(&cluster.addrs(followers[0]).client);
+    let at = cluster.addrs(followers[0]).client;
     alone.wait_ready().await;
     let requiring = expect_created(timed(alone.watch.clone().watch(require_leader(watch()))).await.unwrap()).await;
     let plain_watch = expect_created(timed(alone.watch.clone().watch(watch())).await.unwrap()).await;
@@ -52,7 +53,8 @@ async fn clients_that_require_a_leader_are_told_that_there_is_none() {
 
     cluster.node(followers[1]).kill();
     cluster.node(leader).kill();
-    let (mut requiring, mut plain_watch) = (requiring, plain_watch);
+    let mut requiring = requiring;
+    let mut plain_watch = plain_watch;
     let ended = tokio::time::timeout(Duration::from_secs(30), requiring.message()).await.expect("the watch ends");
     assert_eq!(code_and_message(&ended.unwrap_err()), NO_LEADER);
     assert_eq!(code_and_message(&renewals.message().await.unwrap_err()), NO_LEADER);

@@ -39,9 +39,11 @@ impl Fixture {
         let small = |key| (key, LOG_BYTES.to_string());
         let settings = [enabled(), vec![small("ROOST_RAFT_SNAPSHOT_LOG_BYTES"), small("ROOST_RAFT_KEEP_LOG_BYTES")]];
         let mut cluster = Cluster::start_with(3, settings.concat()).await;
-        let (leader, follower) = (cluster.leader().await, cluster.followers().await[0]);
+        let leader = cluster.leader().await;
+        let follower = cluster.followers().await[0];
         let client = |id| EtcdClient::new(&cluster.addrs(id).client);
-        let (follower_client, leader_client) = (client(follower), client(leader));
+        let follower_client = client(follower);
+        let leader_client = client(leader);
         follower_client.wait_ready().await;
         let mut fixture = Fixture {
             follower,
@@ -100,7 +102,8 @@ impl Fixture {
         self.cluster.ready().await;
         let endpoint = [self.cluster.addrs(self.follower).internal];
         let status = ctl::run(&endpoint, &["-o", "json", "snapshot", "status"]).await.json();
-        let (first, snapshot) = (status["first_log_index"].as_u64(), status["index"].as_u64());
+        let first = status["first_log_index"].as_u64();
+        let snapshot = status["index"].as_u64();
         assert!(first > Some(30), "the follower caught up by its log: {status}");
         println!("first log index {first:?}, snapshot {snapshot:?}, {} writes", self.written.len());
     }
@@ -143,7 +146,8 @@ async fn next(stream: &mut Streaming<WatchResponse>) -> WatchResponse {
 fn to_changes(message: WatchResponse) -> Vec<Change> {
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
     let to_change = |event: roost::pb::etcd::kv::Event| {
-        let (put, row) = (event.r#type() == EventType::Put, event.kv.unwrap());
+        let put = event.r#type() == EventType::Put;
+        let row = event.kv.unwrap();
         let value = put.then(|| text(row.value));
         (row.mod_revision, text(row.key), value, event.prev_kv.map(|prev| text(prev.value)))
     };

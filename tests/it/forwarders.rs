@@ -73,7 +73,9 @@ fn doubly_open_channels(nodes: &[Node]) -> Vec<String> {
 async fn a_log_that_does_not_fence_never_has_two_writers() {
     let mut fixture = Fixture::start(&["--unfenced"]).await;
     let nodes = fixture.sim.nodes().await.unwrap();
-    let (old, new, name) = (nodes[0].server_id, nodes[1].server_id.to_string(), &nodes[0].channels[0].name);
+    let old = nodes[0].server_id;
+    let new = nodes[1].server_id.to_string();
+    let name = &nodes[0].channels[0].name;
     fixture.forwarder.kill().await;
     fixture.wait_for_log_line("it keeps its channels for its session").await;
     let health = fixture.cluster.ctl(&["health"]).await.stdout;

@@ -156,7 +156,8 @@ async fn a_cluster_that_a_release_stopped_starts_again_and_so_does_its_backup() 
     cluster.kill_all();
 
     let mut restored = prepare(1, None);
-    let (at, dir) = (restored.addrs(1), restored.node(1).data_dir().display().to_string());
+    let at = restored.addrs(1);
+    let dir = restored.node(1).data_dir().display().to_string();
     let member = format!("id=1,peer={},client={},internal={}", at.peer, at.client, at.internal);
     let restore = ["--yes", "snapshot", "restore", &backup, "--data-dir", &dir, "--node-id", "1", "--member", &member];
     ctl::run(&[], &restore).await.ok();

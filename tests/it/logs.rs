@@ -32,7 +32,8 @@ async fn a_start_and_a_stop_are_quiet_and_an_outage_costs_a_line() {
     cluster.stop(first).await;
     assert_eq!(warnings_and_errors(&cluster.log_of(first)), [""; 0]);
 
-    let (leader, follower) = (cluster.leader().await, cluster.followers().await[0]);
+    let leader = cluster.leader().await;
+    let follower = cluster.followers().await[0];
     for id in [leader, follower] {
         cluster.wait_for_log_line(id, "peer unreachable").await;
         let log = cluster.log_of(id);

@@ -102,7 +102,8 @@ async fn a_leader_can_be_removed_and_unknown_members_cannot() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_command_removes_the_majority_that_is_left() {
     let mut cluster = Cluster::start_with(3, enabled()).await;
-    let (leader, followers) = (cluster.leader().await, cluster.followers().await);
+    let leader = cluster.leader().await;
+    let followers = cluster.followers().await;
     cluster.node(followers[0]).kill();
     let healthy = followers[1];
     cluster.ctl(&["--yes", "member", "remove", &healthy.to_string()]).await.fails_with(1, "without a majority");
@@ -122,7 +123,8 @@ async fn a_lost_member_is_replaced_while_clients_write() {
     cluster.node(lost).kill();
 
     // The new node is not running yet, so the command waits, and is then interrupted.
-    let (old, to) = (lost.to_string(), address(&cluster, 4));
+    let old = lost.to_string();
+    let to = address(&cluster, 4);
     let words = with_address(&["--yes", "-o", "json", "member", "replace", &old, "4"], &to);
     let mut first =
         ctl::command(&cluster.endpoints(), &words).stderr(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();

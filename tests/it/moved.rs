@@ -111,7 +111,8 @@ async fn members_may_take_each_others_addresses() {
 async fn an_address_at_which_another_node_answers_is_not_taken() {
     let mut cluster = Cluster::start(3).await;
     let followers = cluster.followers().await;
-    let (moving, other) = (followers[0], followers[1]);
+    let moving = followers[0];
+    let other = followers[1];
     cluster.stop(moving).await;
     // Simulate a typo that makes the node advertise another member's address.
     let variable = ("ROOST_ADVERTISE_INTERNAL", cluster.addrs(other).internal);

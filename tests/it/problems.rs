@@ -158,7 +158,8 @@ async fn an_election_that_has_not_begun_is_a_problem() {
         ("ROOST_RAFT_QUORUM_LOSS_PROBE_MS", "20000"),
     ];
     let mut cluster = Cluster::start_with(3, slow.map(|(name, value)| (name, value.to_owned())).into()).await;
-    let (leader, follower) = (cluster.leader().await, cluster.followers().await[0]);
+    let leader = cluster.leader().await;
+    let follower = cluster.followers().await[0];
     cluster.node(leader).pause();
     shows_problem_at(&cluster, follower, "no_leader").await;
 }
@@ -176,8 +177,9 @@ async fn a_cluster_without_backups_is_told_until_its_operator_declines() {
 async fn corrupt_row(cluster: &mut Cluster, id: u64) {
     cluster.stop(id).await;
     let engine = RocksEngine::open(&cluster.node(id).data_dir().join("db"), RocksBudget::default()).unwrap();
-    let (key, mut position, mut batch) =
-        (REPLICATION.key(&()), AppliedPosition::read(&engine).unwrap(), Batch::default());
+    let key = REPLICATION.key(&());
+    let mut position = AppliedPosition::read(&engine).unwrap();
+    let mut batch = Batch::default();
     position.hash.add(Space::STATE, &key, b"\xff");
     batch.put(Space::STATE, key, *b"\xff");
     position.put(&mut batch).unwrap();
@@ -207,7 +209,8 @@ async fn slowly_a_node_with_another_state_is_a_problem() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_gets_no_entries_is_a_problem() {
     let mut cluster = Cluster::start(3).await;
-    let (leader, deaf) = (cluster.leader().await, cluster.followers().await[0]);
+    let leader = cluster.leader().await;
+    let deaf = cluster.followers().await[0];
     let elsewhere = cluster.addrs(9).peer;
     cluster.node(deaf).settings.push(("ROOST_LISTEN_PEER", elsewhere));
     cluster.restart(deaf);

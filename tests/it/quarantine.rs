@@ -221,9 +221,10 @@ async fn restore_with_local_wal(has_files: bool) {
     }
     soon("channels are assigned", async || is_assigned_after_restore(&sim).await.then_some(())).await;
     let found = soon("the keys are read", async || segments(&etcd).await).await;
-    match has_files {
-        true => assert_eq!(found, [0, 1, 2]),
-        false => assert!(matches!(found[..], [0, skipped] if skipped >= 4096), "{found:?}"),
+    if has_files {
+        assert_eq!(found, [0, 1, 2])
+    } else {
+        assert!(matches!(found[..], [0, skipped] if skipped >= 4096), "{found:?}")
     }
     cluster.ctl(&["--yes", "backup", "skip-wal"]).await.fails_with(1, "no part of the WAL");
 }

@@ -14,7 +14,9 @@ async fn recover(arguments: &[&str]) -> CmdOutput {
 
 async fn add_voter(cluster: &mut Cluster, id: u64, through: u64) {
     cluster.start_unlisted(id);
-    let (at, id, endpoints) = (cluster.addrs(id), id.to_string(), [cluster.addrs(through).internal]);
+    let at = cluster.addrs(id);
+    let id = id.to_string();
+    let endpoints = [cluster.addrs(through).internal];
     let addresses = ["--peer", &at.peer, "--client", &at.client, "--internal", &at.internal];
     ctl::run(&endpoints, &[&["--yes", "member", "add", &id], &addresses[..]].concat()).await.ok();
     let promote = ["--yes", "member", "promote", &id];
@@ -27,8 +29,10 @@ async fn a_survivor_keeps_its_whole_log_and_grows_to_three_again() {
     let _mounted = SmallDisk::mount(&cluster.node(1).data_dir());
     cluster.start_all();
     cluster.ready().await;
-    let (dir, config) = (cluster.node(1).data_dir(), cluster.node(1).home.join("roost.yaml"));
-    let (dir, config) = (dir.to_str().unwrap(), config.to_str().unwrap());
+    let dir = cluster.node(1).data_dir();
+    let config = cluster.node(1).home.join("roost.yaml");
+    let dir = dir.to_str().unwrap();
+    let config = config.to_str().unwrap();
     recover(&["--yes", "--data-dir", dir]).await.fails_with(1, "in use by a running node");
 
     // With node 3 gone, every acknowledged write is in the Raft log of node 1.
@@ -36,7 +40,8 @@ async fn a_survivor_keeps_its_whole_log_and_grows_to_three_again() {
     cluster.ready().await;
     let writers = Writers::start(&cluster, &[1, 2], 2);
     soon("writers make progress", async || (writers.count() > 30).then_some(())).await;
-    let (last_id, last_timestamp) = (cluster.client(1).ids(1).await.unwrap(), cluster.client(1).timestamp().await);
+    let last_id = cluster.client(1).ids(1).await.unwrap();
+    let last_timestamp = cluster.client(1).timestamp().await;
     cluster.kill_all();
     let acknowledged = writers.finish().await;
     for lost in [2, 3] {

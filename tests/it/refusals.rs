@@ -43,7 +43,8 @@ async fn assert_healthy(cluster: &mut Cluster) {
 async fn another_nodes_disk_is_refused() {
     let mut cluster = Cluster::start(3).await;
     let followers = cluster.followers().await;
-    let (thief, owner) = (followers[0], followers[1]);
+    let thief = followers[0];
+    let owner = followers[1];
     cluster.node(thief).kill();
     // The disk is still in use by its owner, which gives a different error.
     let disk = cluster.node(owner).data_dir();

@@ -187,7 +187,8 @@ async fn a_watch_resumes_after_the_leader_was_killed_and_misses_no_change() {
     let revision = soon("the etcd API accepts writes", async || etcd.put("x", "y", 0).await.ok()).await;
     timed(etcd.kv.clone().compact(CompactionRequest { revision, physical: true })).await.unwrap();
     let mut stream = watch(&cluster, survivors[1], message.revision).await.unwrap();
-    let (mut gone, mut changed) = (Vec::new(), Vec::new());
+    let mut gone = Vec::new();
+    let mut changed = Vec::new();
     while changed.is_empty() {
         let message = next_message(&mut stream).await.unwrap();
         assert!(!message.reset);

@@ -46,7 +46,8 @@ async fn list_nodes(cluster: &Cluster) -> Option<Value> {
 /// Waits until the cluster lists all nodes with their roles. Returns their server ids by number.
 async fn wait_registered(cluster: &Cluster, sim: &Sim) -> Vec<i64> {
     soon("all nodes are registered", async || {
-        let (listing, nodes) = (list_nodes(cluster).await?, sim.nodes().await.ok()?);
+        let listing = list_nodes(cluster).await?;
+        let nodes = sim.nodes().await.ok()?;
         let same = |node: &Node| {
             row(&listing, node.server_id)
                 .is_some_and(|row| row["role"] == node.role.as_str() && row["address"] == node.address.as_str())

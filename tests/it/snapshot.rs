@@ -40,7 +40,8 @@ async fn restore_with(cluster: &mut Cluster, id: u64, file: &Path, options: &[&s
             format!("id={id},peer={},client={},internal={}", at.peer, at.client, at.internal)
         })
         .collect();
-    let (dir, id) = (cluster.node(id).data_dir(), id.to_string());
+    let dir = cluster.node(id).data_dir();
+    let id = id.to_string();
     let mut words = vec!["-o", "json", "--yes", "snapshot", "restore", file.to_str().unwrap()];
     words.extend(["--data-dir", dir.to_str().unwrap(), "--node-id", &id]);
     words.extend(options);

@@ -66,7 +66,8 @@ async fn wait_settled_where(cluster: &mut Cluster, sim: &Sim, predicate: impl Fn
         let nodes = sim.nodes().await.ok()?;
         let running: Vec<&Node> = nodes.iter().filter(|node| node.power() == Power::Running).collect();
         let counts: Vec<usize> = running.iter().map(|node| node.channels.len()).collect();
-        let (min, max) = (counts.iter().min()?, counts.iter().max()?);
+        let min = counts.iter().min()?;
+        let max = counts.iter().max()?;
         let first = seen.first()?.clone();
         let agree = seen.iter().all(|other| *other == first);
         let all = first.owners.len() == usize::from(PCHANNELS);
@@ -195,7 +196,8 @@ async fn failures_of_a_leader_and_several_nodes_leave_no_channel_unserved() {
 async fn a_discovery_stream_survives_the_death_of_nodes_and_leaders() {
     let (mut cluster, sim) = start(3, "session").await;
     let first = wait_settled(&mut cluster, &sim).await;
-    let (leader, follower) = (cluster.leader().await, cluster.followers().await[0]);
+    let leader = cluster.leader().await;
+    let follower = cluster.followers().await[0];
     let mut discovery = Discovery::open(&cluster.addrs(follower).internal).await.unwrap();
     let mut last = (0, 0);
     let mut receives = async |wanted: &Assignment| {

@@ -71,7 +71,8 @@ async fn restart_under_load(cluster: &mut Cluster, id: u64, settings: Settings) 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_running_cluster_moves_to_tls_and_to_another_authority() {
-    let (old, new) = (Certificates::create().await, Certificates::create().await);
+    let old = Certificates::create().await;
+    let new = Certificates::create().await;
     let mut cluster = Cluster::start(3).await;
     // The clients of this test have no TLS.
     let required = [old.settings("prefer"), vec![("ROOST_TLS_PEER_MODE", "require".to_owned())]].concat();
@@ -138,7 +139,8 @@ async fn every_listener_can_require_tls() {
 async fn rest_reaches_a_proxy_with_tls_by_both_versions_of_http() {
     let certificates = Certificates::create().await;
     let mut cluster = Cluster::prepare(1, [certificates.settings("prefer"), etcd::enabled()].concat());
-    let (at, sim_addrs) = (cluster.addrs(1), cluster.addrs(9));
+    let at = cluster.addrs(1);
+    let sim_addrs = cluster.addrs(9);
     cluster.node(1).settings.push(("ROOST_MILVUS_PROXY_ADDRESSES", sim_addrs.internal.clone()));
     cluster.start_all();
     let flags = [
@@ -150,7 +152,8 @@ async fn rest_reaches_a_proxy_with_tls_by_both_versions_of_http() {
         format!("--tls={}", certificates.path("milvus")),
     ];
     let _sim = Sim::start(&program("roost-sim"), cluster.home(), &sim_addrs.client, &flags).unwrap();
-    let (ca, url) = (certificates.path("ca.crt"), format!("https://{}/v2/vectordb/entities/get", at.client));
+    let ca = certificates.path("ca.crt");
+    let url = format!("https://{}/v2/vectordb/entities/get", at.client);
     for version in ["--http1.1", "--http2"] {
         let fetch = async || curl(&["--cacert", &ca, version, "--data", "{}", &url]).await.stdout;
         soon("the proxy answers", async || fetch().await.contains("simulated proxy").then_some(())).await;
@@ -159,7 +162,8 @@ async fn rest_reaches_a_proxy_with_tls_by_both_versions_of_http() {
 
 #[tokio::test]
 async fn certificates_are_renewed_by_their_own_authority_only() {
-    let (ours, other) = (Certificates::create().await, Certificates::create().await);
+    let ours = Certificates::create().await;
+    let other = Certificates::create().await;
     for key in ["ca.key", "node/node.key", "milvus/milvus.key"] {
         assert_eq!(fs::metadata(ours.path(key)).unwrap().permissions().mode() & 0o777, 0o600, "{key}");
     }

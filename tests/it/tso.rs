@@ -81,10 +81,12 @@ impl Clients {
     ) where
         F: Future<Output = Option<u64>> + Send,
     {
-        let (history, stop) = (history.clone(), self.stop.clone());
+        let history = history.clone();
+        let stop = self.stop.clone();
         self.tasks.spawn(async move {
             while !stop.load(Ordering::Relaxed) {
-                let (sent_at, count) = (Instant::now(), rand::random_range(1..=max_count));
+                let sent_at = Instant::now();
+                let count = rand::random_range(1..=max_count);
                 match call(count).await {
                     Some(first) => history.add(Allocation {
                         sent_at,
@@ -137,7 +139,8 @@ async fn stream(internal: String, label: String, history: AllocationHistory, sto
         if let Ok(Ok(opened)) = opening.await {
             let mut responses = opened.into_inner();
             for id in 1.. {
-                let (sent_at, count) = (Instant::now(), rand::random_range(1..=100));
+                let sent_at = Instant::now();
+                let count = rand::random_range(1..=100);
                 if stop.load(Ordering::Relaxed) || requests.send(AllocateRequest { id, count }).await.is_err() {
                     break;
                 }

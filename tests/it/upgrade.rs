@@ -24,13 +24,15 @@ async fn versions(cluster: &Cluster) -> Option<(u64, Vec<u64>)> {
     let status = json(cluster, &["cluster", "status"]).await?;
     let nodes: Vec<&Value> = status["nodes"].as_array()?.iter().map(|node| &node["status"]).collect();
     let field = |name: &str| nodes.iter().map(|node| node[name].as_u64()).collect::<Option<Vec<u64>>>();
-    let (in_force, supported) = (field("apply_version")?, field("apply_version_supported")?);
+    let in_force = field("apply_version")?;
+    let supported = field("apply_version_supported")?;
     in_force.iter().all(|version| *version == in_force[0]).then(|| (in_force[0], supported))
 }
 
 /// Returns the numbers of workers, pchannels and broadcasts in the tables. Finished broadcasts count too.
 async fn rows(cluster: &Cluster) -> Option<[u64; 3]> {
-    let (nodes, channels) = (json(cluster, &["node", "list"]).await?, json(cluster, &["channel", "list"]).await?);
+    let nodes = json(cluster, &["node", "list"]).await?;
+    let channels = json(cluster, &["channel", "list"]).await?;
     let broadcasts = json(cluster, &["broadcast", "list"]).await?;
     let broadcasts = broadcasts["pending"].as_u64()? + broadcasts["tombstones"].as_u64()?;
     Some([nodes["nodes"].as_array()?.len() as u64, channels["channels"].as_array()?.len() as u64, broadcasts])
@@ -149,7 +151,8 @@ const RELEASED_DIR_VAR: &str = "ROOST_RELEASED_PROGRAMS";
 async fn released_nodes_are_upgraded_and_downgraded_under_load() {
     let released = PathBuf::from(std::env::var_os(RELEASED_DIR_VAR).expect("a directory with a released roostd"));
     let mut cluster = Cluster::prepare(3, enabled());
-    let (ids, old) = (cluster.ids(), released.join("roostd"));
+    let ids = cluster.ids();
+    let old = released.join("roostd");
     let current = cluster.node(1).program.clone();
     for id in &ids {
         cluster.node(*id).program = old.clone();

@@ -54,7 +54,8 @@ impl Cluster {
     }
 
     fn create_node(&mut self, id: u64, members: &[(u64, Addresses)]) {
-        let (home, addrs) = (self.home.path().join(format!("node{id}")), self.ports.addrs(id));
+        let home = self.home.path().join(format!("node{id}"));
+        let addrs = self.ports.addrs(id);
         let yaml = config::yaml(id, &home.join("data"), &addrs, members);
         let mut node = Node::new(id, home, &yaml);
         node.settings = self.settings.clone();

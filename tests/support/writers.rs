@@ -31,7 +31,8 @@ impl Writers {
         let mut writers = Writers { history: Arc::default(), stop: Arc::default(), tasks: JoinSet::new() };
         for node in nodes {
             for writer in 0..per_node {
-                let (client, name) = (cluster.client(*node), format!("w{node}_{writer}"));
+                let client = cluster.client(*node);
+                let name = format!("w{node}_{writer}");
                 writers.tasks.spawn(write(client, *node, name, writers.history.clone(), writers.stop.clone()));
             }
         }
@@ -73,7 +74,8 @@ async fn write(client: Client, node: u64, prefix: String, history: Arc<Mutex<Wri
         if stop.load(Ordering::Relaxed) {
             return;
         }
-        let (name, sent_at) = (format!("{prefix}_{number}"), Instant::now());
+        let name = format!("{prefix}_{number}");
+        let sent_at = Instant::now();
         match client.create(&name).await {
             Ok(()) => history.lock().unwrap().acknowledged.push((name, node, sent_at, Instant::now())),
             Err(error) => {

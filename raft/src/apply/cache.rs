@@ -125,7 +125,8 @@ mod tests {
 
     #[test]
     fn a_row_that_is_in_use_outlives_many_others() {
-        let (cache, empty) = (RowCache::default(), MemTables::default());
+        let cache = RowCache::default();
+        let empty = MemTables::default();
         cache.replace(&empty, Space::STATE, b"clock", Some(b"7")).unwrap();
         cache.replace(&empty, Space::STATE, b"unused", Some(b"8")).unwrap();
         // The engine is empty, so only the cache can return a row.
@@ -151,9 +152,11 @@ mod tests {
         fn the_cache_agrees_with_the_engine_and_keeps_its_size(
             steps in proptest::collection::vec((0..3_usize, 0..40_u8, proptest::option::of(length())), 600),
         ) {
-            let (cache, mut engine) = (RowCache::default(), MemTables::default());
+            let cache = RowCache::default();
+            let mut engine = MemTables::default();
             for (number, (space, key, write)) in steps.into_iter().enumerate() {
-                let (space, key) = ([Space::SYSTEM, Space::STATE, Space::KEYS][space], vec![key]);
+                let space = [Space::SYSTEM, Space::STATE, Space::KEYS][space];
+                let key = vec![key];
                 let stored = engine.get(space, &key).unwrap();
                 let Some(length) = write else {
                     prop_assert!(cache.reader(&engine).get(space, &key).unwrap() == stored);

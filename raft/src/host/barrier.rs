@@ -107,7 +107,8 @@ impl LeaderChecks {
     /// Starts the confirming task on the current runtime.
     pub fn start<M: Machine>(raft: Raft<M>, lease: Duration, detector: SuspendDetector) -> Self {
         let waiters = Arc::new(Waiters { queue: Mutex::new(Some(Vec::new())), notify: Notify::new() });
-        let (metrics, detector) = (raft.metrics(), Arc::new(detector));
+        let metrics = raft.metrics();
+        let detector = Arc::new(detector);
         tokio::spawn(run(raft, lease, waiters.clone(), detector.clone()));
         LeaderChecks { waiters, metrics, lease, detector, transfers: Arc::default() }
     }

@@ -76,7 +76,8 @@ impl Drop for EntryPermit {
 impl ProposalBatcher {
     pub(super) fn new(limits: BatchLimits) -> Self {
         let (queue, receiver) = mpsc::unbounded_channel();
-        let (slots, estimator) = (Arc::new(Semaphore::new(IN_FLIGHT_MAX)), Arc::default());
+        let slots = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
+        let estimator = Arc::default();
         ProposalBatcher { limits, slots, estimator, queue, receiver: Mutex::new(Some(receiver)) }
     }
 
@@ -127,7 +128,9 @@ impl ProposalBatcher {
         let (expected, max_wait) = self.estimator.next_target();
         let deadline = Instant::now() + max_wait.min(wait_max);
         let mut bytes = first.command.len();
-        let (mut batch, mut wait, mut overflow) = (vec![first], WaitOutcome::Skipped, None);
+        let mut batch = vec![first];
+        let mut wait = WaitOutcome::Skipped;
+        let mut overflow = None;
         while batch.len() < commands_max {
             let next = match receiver.try_recv() {
                 Ok(next) => next,
@@ -328,14 +331,16 @@ mod tests {
     /// many entries waited, and their average wait.
     async fn run_open_loop(entries: usize, per_round_trip: u32) -> (usize, Duration) {
         let (batcher, mut queue) = new_batcher(BatchLimits::default());
-        let (pace, producer) = (LATENCY / per_round_trip, batcher.clone());
+        let pace = LATENCY / per_round_trip;
+        let producer = batcher.clone();
         let producer = tokio::spawn(async move {
             loop {
                 enqueue(&producer, 1);
                 tokio::time::sleep(pace).await;
             }
         });
-        let (mut waits, mut waited) = (0, Duration::ZERO);
+        let mut waits = 0;
+        let mut waited = Duration::ZERO;
         for _ in 0..entries {
             let first = queue.recv().await.unwrap();
             let permit = batcher.slots.clone().acquire_owned().await.unwrap();

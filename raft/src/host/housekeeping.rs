@@ -26,7 +26,8 @@ const SUBMIT_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) async fn run<M: Machine>(core: Arc<HostCore<M>>) {
     let mut failure = core.failure();
     let mut comparison = HashComparison::new();
-    let (mut members, mut warnings) = (BTreeSet::new(), WarningLimiter::default());
+    let mut members = BTreeSet::new();
+    let mut warnings = WarningLimiter::default();
     let mut alarm_raised_at = None;
     let mut founder_wait_start = None;
     while failure.borrow().is_none() {
@@ -94,7 +95,8 @@ impl<M: Machine> HostCore<M> {
         let bytes = self.log.bytes_after(purged).saturating_sub(self.log.bytes_after(upto));
         if upto >= purged + PURGE_STEP || (upto > purged && bytes >= PURGE_STEP_BYTES) {
             self.raft.trigger().purge_log(upto).await.map_err(std::io::Error::other)?;
-            let (log, busy) = (self.log.clone(), self.reclaiming.clone());
+            let log = self.log.clone();
+            let busy = self.reclaiming.clone();
             if !busy.swap(true, Ordering::AcqRel) {
                 tokio::spawn(blocking(move || {
                     // A failure does not matter: purged entries are never read.

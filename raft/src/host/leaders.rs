@@ -43,7 +43,8 @@ pub(super) fn publish_leadership<M: Machine>(
     let mut metrics = raft.metrics();
     let (sender, receiver) = watch::channel(Leadership::default());
     let changes = LeaderChanges::default();
-    let (counter, mut leader_term) = (changes.clone(), None);
+    let counter = changes.clone();
+    let mut leader_term = None;
     tokio::spawn(async move {
         loop {
             let current = {

@@ -179,7 +179,8 @@ impl<M: Machine> HostCore<M> {
         };
         let lagging = |_| MembershipError::Lagging("no other voter answers and has caught up".into());
         let (target, permit) = tokio::time::timeout(RESPONSE_TIMEOUT, search).await.map_err(lagging)?;
-        let (raft, transfer) = (self.raft.clone(), self.leader_checks.prepare_transfer());
+        let raft = self.raft.clone();
+        let transfer = self.leader_checks.prepare_transfer();
         let begin = async move {
             let _permit = permit;
             raft.trigger().transfer_leader(target).await?;

@@ -158,8 +158,9 @@ impl<M: Machine> HostCore<M> {
         let may_record = self.leadership.borrow().is_self && self.shared.system().apply_version >= LINEAGE_SINCE;
         if may_record && self.lineage()?.is_none() {
             let inherited = lineage::pending_ancestors(self.shared.engine.as_ref())?;
-            let (epoch, is_restored, ancestors) =
-                (random::next_u64(), inherited.is_some(), inherited.unwrap_or_default());
+            let epoch = random::next_u64();
+            let is_restored = inherited.is_some();
+            let ancestors = inherited.unwrap_or_default();
             self.try_submit(&SystemCommand::RecordLineage(Lineage { epoch, is_restored, ancestors })).await;
         }
         Ok(())
@@ -226,7 +227,8 @@ impl<M: Machine> HostCore<M> {
         // Read the term after the log, because a vote is stored before its leader truncates the log.
         let term = self.log.term();
         let entries = last.map_or(0, |last| last.index() + 1);
-        let (cluster, awaits_lineage) = (Ancestor { cluster, epoch }, self.awaits_lineage()?);
+        let cluster = Ancestor { cluster, epoch };
+        let awaits_lineage = self.awaits_lineage()?;
         Ok(Some(LocalInfo { cluster, awaits_lineage, incarnation: self.identity.incarnation, term, log_len: entries }))
     }
 }

@@ -80,7 +80,8 @@ impl<M: Machine> HostCore<M> {
             return Err(ProposeError::TooLarge { bytes, limit: PROPOSAL_BYTES_MAX });
         }
         let system = self.shared.system();
-        let (needed, current) = (proposal.min_apply_version, system.apply_version);
+        let needed = proposal.min_apply_version;
+        let current = system.apply_version;
         if needed > current {
             return Err(ProposeError::Unsupported { needed, current });
         }

@@ -69,7 +69,8 @@ impl PeerHealth {
             Some(reason) => self.on_failure(reason, Instant::now()),
             None => self.on_success(),
         };
-        let (address, reason) = (member.peer.as_str(), failure.as_deref());
+        let address = member.peer.as_str();
+        let reason = failure.as_deref();
         match transition {
             Some(Transition::Waiting) => tracing::info!(peer, address, reason, "waiting for a peer"),
             Some(Transition::Reached) => tracing::info!(peer, address, "peer reached"),
@@ -114,7 +115,8 @@ impl<M: Machine> HostCore<M> {
 
     /// Returns the members that have never responded to this node, or not for several seconds.
     pub fn unreachable_peers(&self) -> Vec<NodeId> {
-        let (members, reached) = (self.members(), self.reachable.lock());
+        let members = self.members();
+        let reached = self.reachable.lock();
         members.iter().map(|(id, _)| *id).filter(|id| *id != self.node_id() && !reached.contains(id)).collect()
     }
 
@@ -122,7 +124,8 @@ impl<M: Machine> HostCore<M> {
     fn log_quorum(&self, health: &BTreeMap<NodeId, PeerHealth>, had_quorum: bool) -> bool {
         let ids = self.voters();
         let is_reached = |id: &&NodeId| health.get(id).is_none_or(|state| state.last_warning.is_none());
-        let (reached, voters) = (ids.iter().filter(is_reached).count(), ids.len());
+        let reached = ids.iter().filter(is_reached).count();
+        let voters = ids.len();
         let has_quorum = voters == 0 || reached > voters / 2;
         match (had_quorum, has_quorum) {
             (true, false) => tracing::error!(reached, voters, "quorum lost: this node reaches no majority"),
@@ -150,7 +153,8 @@ mod tests {
 
     #[test]
     fn an_outage_is_one_warning_and_a_restart_is_none() {
-        let (mut state, refused) = (PeerHealth::default(), |_| "refused".to_owned());
+        let mut state = PeerHealth::default();
+        let refused = |_| "refused".to_owned();
         assert_eq!(outage(&mut state, 50, refused), [(0, Transition::Waiting)]);
         assert_eq!(state.on_success(), Some(Transition::Reached));
         assert_eq!(outage(&mut state, 4, refused), []);

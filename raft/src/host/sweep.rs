@@ -55,7 +55,8 @@ pub(super) async fn run<M: Machine>(core: Arc<HostCore<M>>) {
 async fn sweep<M: Machine>(core: &HostCore<M>, sweeper: Box<dyn RowSweeper>) -> io::Result<()> {
     let mut sweep = Sweep { sweeper, generation: core.shared.generation(), unflushed: Vec::new() };
     loop {
-        let (shared, started) = (core.shared.clone(), Instant::now());
+        let shared = core.shared.clone();
+        let started = Instant::now();
         let applied = shared.applied.borrow().map_or(0, |id| id.index());
         let work = move || sweep.run_round(&shared).map(|outcome| (sweep, outcome));
         let (returned, outcome) = blocking(work).await?;

@@ -53,7 +53,9 @@ pub struct PeerTransport {
 
 impl PeerTransport {
     pub fn new(identity: Arc<NodeIdentity>, dial: Dialer, stall_timeout: Duration, call_timeout: Duration) -> Self {
-        let (channels, commits, addresses) = (Arc::new(ChannelPool::new(dial)), Arc::default(), Arc::default());
+        let channels = Arc::new(ChannelPool::new(dial));
+        let commits = Arc::default();
+        let addresses = Arc::default();
         PeerTransport {
             identity,
             channels,
@@ -89,7 +91,8 @@ impl PeerTransport {
 
     fn build_client(&self, target: NodeId, member: &Member, kind: ChannelKind) -> PeerClient {
         self.addresses.record(target, &member.peer);
-        let (transport, initial_address) = (self.clone(), member.peer.clone());
+        let transport = self.clone();
+        let initial_address = member.peer.clone();
         PeerClient { transport, target, initial_address, kind, conn: Mutex::default(), connect_failures: 0 }
     }
 }
@@ -195,7 +198,8 @@ impl PeerClient {
 
 /// Opens a connection for appends to `target` at `address`.
 fn connect(transport: &PeerTransport, target: NodeId, address: &str) -> ConnectFuture {
-    let (dialing, identity) = (transport.channels.dial(address.to_owned()), transport.identity.clone());
+    let dialing = transport.channels.dial(address.to_owned());
+    let identity = transport.identity.clone();
     let attempt = tokio::time::timeout(transport.stall_timeout, async move {
         let socket = dialing.await.map_err(|error| Status::unavailable(error.to_string()))?;
         let mut frames = FramedIo::new(socket, BytesMut::new(), HANDSHAKE_BYTES_MAX);
@@ -246,8 +250,10 @@ impl NetStreamAppend<TypeConfig> for PeerClient {
     {
         Box::pin(async move {
             let address = self.address();
-            let (transport, conn) = (&self.transport, self.conn.get_mut());
-            let (disk, stall_timeout) = (transport.identity.recorded_disk(self.target), transport.stall_timeout);
+            let transport = &self.transport;
+            let conn = self.conn.get_mut();
+            let disk = transport.identity.recorded_disk(self.target);
+            let stall_timeout = transport.stall_timeout;
             match conn.open(disk, stall_timeout, || connect(transport, self.target, &address)).await {
                 Ok(()) => {
                     self.connect_failures = 0;

@@ -289,8 +289,10 @@ mod tests {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
             runtime.unwrap().block_on(async {
                 let mut peer = Fixture::new();
-                let (mut last, mut commit) = (0, 0);
-                let (mut received, mut announced) = (0, 0);
+                let mut last = 0;
+                let mut commit = 0;
+                let mut received = 0;
+                let mut announced = 0;
                 let mut held_since = None;
                 for step in steps {
                     match step {

@@ -109,10 +109,7 @@ impl FramedIo {
             }
             let read = pin!(self.socket.read_buf(&mut self.input));
             if ready!(read.poll(context))? == 0 {
-                let result = match self.input.is_empty() {
-                    true => Ok(None),
-                    false => Err(io::ErrorKind::UnexpectedEof.into()),
-                };
+                let result = if self.input.is_empty() { Ok(None) } else { Err(io::ErrorKind::UnexpectedEof.into()) };
                 return Poll::Ready(result);
             }
         }
@@ -205,7 +202,8 @@ mod tests {
     #[tokio::test]
     async fn a_large_buffer_is_not_kept() {
         let (sender, peer) = duplex(64 << 20);
-        let (mut sender, mut peer) = (frames(sender, 4 << 20), frames(peer, 4 << 20));
+        let mut sender = frames(sender, 4 << 20);
+        let mut peer = frames(peer, 4 << 20);
         put(&mut sender, &vec![7; 3 << 20]).unwrap();
         put(&mut sender, b"more").unwrap();
         sender.send().await.unwrap();
@@ -222,7 +220,8 @@ mod tests {
             pipe in 1..5000_usize,
         ) {
             let (sender, peer) = duplex(pipe);
-            let (mut sender, mut peer) = (frames(sender, 3000), frames(peer, 3000));
+            let mut sender = frames(sender, 3000);
+            let mut peer = frames(peer, 3000);
             let mut received = Vec::new();
             let mut waiting = sent.iter();
             while received.len() < sent.len() {

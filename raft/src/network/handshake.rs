@@ -79,7 +79,9 @@ mod tests {
     }
 
     fn claims() -> PeerClaims {
-        let (from, to, disk) = (Some(1), Some(2), Some(u64::MAX));
+        let from = Some(1);
+        let to = Some(2);
+        let disk = Some(u64::MAX);
         let secret = "s".repeat(64);
         PeerClaims {
             secret,
@@ -96,7 +98,8 @@ mod tests {
     #[tokio::test]
     async fn an_accepted_caller_may_send_larger_frames() {
         let (client, server) = duplex(1 << 20);
-        let (mut client, mut server) = (frames(client), frames(server));
+        let mut client = frames(client);
+        let mut server = frames(server);
         let expected = claims();
         let accept = accept_handshake(&mut server, |sent| {
             assert!(*sent == expected);
@@ -118,7 +121,8 @@ mod tests {
     #[tokio::test]
     async fn a_refusal_comes_with_its_code_and_text() {
         let (client, server) = duplex(1 << 16);
-        let (mut client, mut server) = (frames(client), frames(server));
+        let mut client = frames(client);
+        let mut server = frames(server);
         let claims = claims();
         let accept = accept_handshake(&mut server, |_| Err(Status::permission_denied("not you")));
         let (error, is_accepted) = tokio::join!(send_handshake(&mut client, &claims), accept);

@@ -121,7 +121,8 @@ impl From<io::Error> for IdentityError {
 
 impl NodeIdentity {
     pub fn new(marker: DiskMarker, secret: SharedSecret, lease: Duration, engine: Arc<dyn Engine>) -> Self {
-        let (node_id, incarnation) = (marker.node_id, marker.incarnation);
+        let node_id = marker.node_id;
+        let incarnation = marker.incarnation;
         let lease_ms = u64::try_from(lease.as_millis()).unwrap_or(u64::MAX);
         NodeIdentity { node_id, incarnation, lease_ms, secret, engine, marker: RwLock::new(marker) }
     }
@@ -342,7 +343,8 @@ mod tests {
 
     #[test]
     fn a_restore_without_a_lineage_tells_no_later_one_of_a_removal() {
-        let ((earlier, engine), (later, _)) = (identity(1, Some(7), "secret"), identity(2, Some(7), "secret"));
+        let (earlier, engine) = identity(1, Some(7), "secret");
+        let (later, _) = identity(2, Some(7), "secret");
         let mut local = Batch::default();
         lineage::inherit(&mut crate::kv::Txn::new(engine.pin().as_ref()), None, &mut local).unwrap();
         engine.write(local).unwrap();

@@ -84,10 +84,13 @@ impl Resolver {
     fn refresh(&self, name: &str) -> io::Result<watch::Receiver<DnsEntry>> {
         let entry = self.cache.lock().entry(name.to_owned()).or_default().clone();
         if entry.send_if_modified(|entry| !std::mem::replace(&mut entry.is_resolving, true)) {
-            let (lookup, name, sender) = (self.lookup.clone(), name.to_owned(), entry.clone());
+            let lookup = self.lookup.clone();
+            let name = name.to_owned();
+            let sender = entry.clone();
             let thread = std::thread::Builder::new().name("resolver".to_owned()).spawn(move || {
                 loop {
-                    let (result, mut retry) = (lookup(&name), false);
+                    let result = lookup(&name);
+                    let mut retry = false;
                     sender.send_modify(|entry| retry = entry.update(result));
                     if !retry {
                         break;

@@ -111,7 +111,9 @@ fn assert_serde_golden<T: Serialize + DeserializeOwned + PartialEq + Debug>(valu
 
 #[test]
 fn golden_bytes_of_our_own_types() {
-    let (node, incarnation, apply_version) = (2, 300, 8);
+    let node = 2;
+    let incarnation = 300;
+    let apply_version = 8;
     let no_space = Alarm { kind: AlarmKind::NoSpace, node };
     let marker = DiskMarker { format: 1, node_id: node, incarnation, cluster_id: Some(ClusterId(7)) };
     let header = SnapshotHeader {

@@ -79,7 +79,8 @@ mod tests {
         let mut txn = Txn::new(&tables);
         let mut hash = StateHash::default();
         for row in 0..rows {
-            let (key, value) = (row.to_be_bytes(), [row as u8; 100]);
+            let key = row.to_be_bytes();
+            let value = [row as u8; 100];
             txn.put(Space::STATE, key, value);
             hash.add(Space::STATE, &key, &value);
         }

@@ -55,7 +55,8 @@ fn files(dir: &Path, extension: &str) -> Vec<PathBuf> {
 
 /// Flips a bit at `steps` positions of each matching file, one at a time. Returns the flip count and all errors.
 fn flip_everywhere(disk: &Path, extension: &str, steps: u64) -> (u64, Vec<String>) {
-    let (mut places, mut refusals) = (0, Vec::new());
+    let mut places = 0;
+    let mut refusals = Vec::new();
     for original in files(disk, extension) {
         let size = fs::metadata(&original).unwrap().len();
         for step in 0..steps.min(size) {
@@ -92,7 +93,8 @@ fn a_flipped_bit_in_a_table_file_is_an_error_or_harmless() {
 #[test]
 fn a_read_of_damaged_rows_is_recorded() {
     let disk = populated_disk(true);
-    let (mut failed, mut remembered) = (0, 0);
+    let mut failed = 0;
+    let mut remembered = 0;
     for table in files(disk.path(), "sst") {
         let sound = fs::read(&table).unwrap();
         for at in (0..sound.len()).step_by(sound.len().div_ceil(8)) {

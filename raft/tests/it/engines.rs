@@ -174,7 +174,8 @@ fn a_rarely_written_space_does_not_keep_the_write_ahead_log() {
 fn a_bulk_load_does_not_delay_the_log() {
     let dir = tempfile::tempdir().unwrap();
     let engine = rocks_with_budget(dir.path(), RocksBudget { write_buffer_bytes: 2 << 20, ..small_budget() }).unwrap();
-    let (mut delayed, mut longest) = (0, Duration::ZERO);
+    let mut delayed = 0;
+    let mut longest = Duration::ZERO;
     for round in 0..1500u64 {
         let mut batch = Batch::default();
         for row in 0..100u64 {

@@ -163,7 +163,9 @@ fn cel_context<'a>(ctx: &ConditionContext<'_>) -> Context<'a, 'a> {
 /// Estimates the nesting of an expression from its brackets and prefix operators. The check precedes parsing, because
 /// the parser recurses to the same depth.
 fn nesting_depth(source: &str) -> usize {
-    let (mut outer, mut depth, mut deepest) = (Vec::new(), 0_usize, 0);
+    let mut outer = Vec::new();
+    let mut depth = 0_usize;
+    let mut deepest = 0;
     for c in source.chars() {
         match c {
             '(' | '[' | '{' => {

@@ -112,7 +112,8 @@ fn decide(user: &str, required: &Permission<'_>, first: Option<&MatchingGrant>) 
         Some(_) => (false, "there are matching grants, but none of their conditions holds".to_owned()),
         None => {
             let Permission { privilege, database, object, object_type } = required;
-            let (name, kind) = (privilege.name(), object_type.name());
+            let name = privilege.name();
+            let kind = object_type.name();
             (false, format!("no role of {user} has {name} on {kind} {database}.{object}, nor a group with it"))
         }
     }

@@ -34,14 +34,17 @@ impl GrantOperation<'_> {
         let (is_grant, object_type) = check_common(view, entity, operation, &grantor)
             .map_err(|error| error.map(|error| error.context(COMMON_CHECK)))?;
         let name = privilege_name(entity);
-        let (database, object) = (entity.db_name.clone(), entity.object_name.clone());
+        let database = entity.db_name.clone();
+        let object = entity.object_name.clone();
         let role = role_name(entity.role.as_ref());
         let supported = if is_grant { SupportedPrivileges::read(view)? } else { SupportedPrivileges::ALL };
         let privilege = supported.find(view, &name)?;
         if is_imported && !is_grant {
             let object_type =
                 if is_v2 { privilege.map_or(ObjectType::Global, Privilege::object_type) } else { object_type };
-            let (role, database, object) = (role.clone(), database.clone(), object.clone());
+            let role = role.clone();
+            let database = database.clone();
+            let object = object.clone();
             let exact_key = GrantKey { role, object_type, database, object, privilege: stored_name(&name) };
             if let Some(key) = find_imported_grant(view, exact_key, requested_object, is_v2)? {
                 return Ok(AccessCommand::Revoke(Revoke { key }));
@@ -61,9 +64,10 @@ impl GrantOperation<'_> {
             let object = if is_global { ANY.to_owned() } else { object };
             (GrantKey { role, object_type, database, object, privilege }, false)
         };
-        Ok(match is_grant {
-            true => AccessCommand::Grant(Grant { key, grantor, of_group: is_custom }),
-            false => AccessCommand::Revoke(Revoke { key }),
+        Ok(if is_grant {
+            AccessCommand::Grant(Grant { key, grantor, of_group: is_custom })
+        } else {
+            AccessCommand::Revoke(Revoke { key })
         })
     }
 }

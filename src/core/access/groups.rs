@@ -119,9 +119,10 @@ impl RbacManager {
         let level = |name: &String| Privilege::from_name(name).and_then(Privilege::level);
         let mut levels = members.iter().map(|member| &member.name).chain(&existing).map(level);
         let first = levels.next();
-        match is_add && levels.any(|level| Some(level) != first) {
-            true => Err(Rejection::invalid("privileges are not the same privilege level").into()),
-            false => Ok(()),
+        if is_add && levels.any(|level| Some(level) != first) {
+            Err(Rejection::invalid("privileges are not the same privilege level").into())
+        } else {
+            Ok(())
         }
     }
 

@@ -270,7 +270,8 @@ impl AccessGuard {
             None => object_names(access.message, requirement.object).map_err(malformed)?,
         };
         if objects.len() > limits::NAMES_PER_REQUEST_MAX {
-            let (count, max) = (objects.len(), limits::NAMES_PER_REQUEST_MAX);
+            let count = objects.len();
+            let max = limits::NAMES_PER_REQUEST_MAX;
             return Err(Status::invalid_argument(format!("{count} names in one request, at most {max} are looked up")));
         }
         let request_db = access.database;
@@ -303,7 +304,8 @@ impl AccessGuard {
             }
         }
         let allows = |object: &str, collection: &str| {
-            let (object, collection) = (cap_name(object), cap_name(collection));
+            let object = cap_name(object);
+            let collection = cap_name(collection);
             let required =
                 Permission { object_type: requirement.object_type, privilege: requirement.privilege, database, object };
             // Conditions see the database of the request, not the one that the privilege is checked in.

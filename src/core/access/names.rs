@@ -49,7 +49,8 @@ pub fn validate_user(name: &str, limits: &Limits) -> Result<(), Rejection> {
 }
 
 pub fn validate_password(password: &[u8], limits: &Limits) -> Result<(), Rejection> {
-    let (min, max) = (limits.min_password_bytes, limits.max_password_bytes);
+    let min = limits.min_password_bytes;
+    let max = limits.max_password_bytes;
     match password.len() {
         length if (min..=max).contains(&length) => Ok(()),
         length => Err(Rejection::ParameterOutOfRange {

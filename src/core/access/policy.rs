@@ -358,7 +358,9 @@ fn split_by_type<'a>(set: PrivilegeSet, database: &'a str, object: &'a str) -> V
 
 /// The privileges of a custom group, with nested groups expanded. Groups may contain each other.
 fn expand_group(group: &str, groups: &GroupMembers) -> PrivilegeSet {
-    let (mut seen, mut pending, mut all) = (BTreeSet::new(), vec![group], PrivilegeSet::NONE);
+    let mut seen = BTreeSet::new();
+    let mut pending = vec![group];
+    let mut all = PrivilegeSet::NONE;
     while let Some(name) = pending.pop() {
         if !seen.insert(name) {
             continue;

@@ -76,7 +76,8 @@ impl RbacManager {
         if let Some(RoleEntity { name, .. }) = role {
             self.name_validator().check_role(name)?;
         }
-        let (name, with_users) = (role.as_ref().map(|role| role.name.clone()), *include_user_info);
+        let name = role.as_ref().map(|role| role.name.clone());
+        let with_users = *include_user_info;
         let read = move |view: AccessView<'_>| {
             let rows = match name {
                 Some(name) => view.role(&name)?.into_iter().map(|row| (name.clone(), row)).collect(),
@@ -107,10 +108,9 @@ pub(super) fn all_roles(view: AccessView<'_>) -> Result<Vec<(String, store::Role
 }
 
 fn reject_built_in(role: &str, action: &str) -> Result<(), Rejection> {
-    match is_built_in(role) {
-        false => Ok(()),
-        true => Err(Rejection::NotPermitted {
-            detail: format!("the role[{role}] is a default role, which can't be {action}"),
-        }),
+    if is_built_in(role) {
+        Err(Rejection::NotPermitted { detail: format!("the role[{role}] is a default role, which can't be {action}") })
+    } else {
+        Ok(())
     }
 }

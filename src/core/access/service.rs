@@ -55,10 +55,8 @@ impl GrantService {
 
     async fn list(&self, call: &Call, role: String) -> Result<ListGrantsResponse, CallError> {
         let read = move |view: AccessView<'_>| {
-            let roles = match role.is_empty() {
-                true => all_roles(view)?.into_iter().map(|(name, _)| name).collect(),
-                false => vec![role],
-            };
+            let roles =
+                if role.is_empty() { all_roles(view)?.into_iter().map(|(name, _)| name).collect() } else { vec![role] };
             let mut grants = Vec::new();
             for role in roles {
                 let rows = view.role_grants(&role)?.into_iter();

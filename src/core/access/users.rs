@@ -68,15 +68,16 @@ impl RbacManager {
         let old = decode_password(old_password, "decode old password failed")?;
         let new = decode_password(new_password, "decode password failed")?;
         names::validate_password(&new, &self.metastore.config().limits)?;
-        let generation = match self.is_super_user(&request.call.principal) {
-            true => None,
-            false => match self.verify_old_password(request, username, old).await? {
+        let generation = if self.is_super_user(&request.call.principal) {
+            None
+        } else {
+            match self.verify_old_password(request, username, old).await? {
                 None => {
                     let detail = format!("old password not correct for {username}");
                     return self.reject(&request.call, Rejection::NotAuthenticated { detail }).await;
                 }
                 generation => generation,
-            },
+            }
         };
         let password_hash = self.hasher.hash(new).await?;
         self.update_user(request, username, Some(password_hash), description.clone(), generation).await
@@ -89,9 +90,10 @@ impl RbacManager {
             let error = Rejection::invalid("credential update must change password or description");
             return Err(update_error(error.into()));
         }
-        let hash = match encrypted_password.is_empty() {
-            true => None,
-            false => Some(validate_bcrypt_hash(encrypted_password)?.to_owned()),
+        let hash = if encrypted_password.is_empty() {
+            None
+        } else {
+            Some(validate_bcrypt_hash(encrypted_password)?.to_owned())
         };
         self.update_user(request, username, hash, description.clone(), None).await
     }
@@ -181,7 +183,8 @@ impl RbacManager {
         if let Some(UserEntity { name }) = user {
             self.name_validator().check_user(name)?;
         }
-        let (name, with_roles) = (user.as_ref().map(|user| user.name.clone()), *include_role_info);
+        let name = user.as_ref().map(|user| user.name.clone());
+        let with_roles = *include_role_info;
         let read = move |view: AccessView<'_>| {
             let rows = match name {
                 Some(name) => view.user(&name)?.into_iter().map(|row| (name.clone(), row)).collect(),

@@ -53,12 +53,11 @@ impl Visibility {
     }
 
     pub fn check_database(&self, name: &str) -> Result<(), Rejection> {
-        match self.is_database_visible(name) {
-            true => Ok(()),
-            false => {
-                let detail = format!("not allowed to access database, db name: {name}");
-                Err(Rejection::NotPermitted { detail })
-            }
+        if self.is_database_visible(name) {
+            Ok(())
+        } else {
+            let detail = format!("not allowed to access database, db name: {name}");
+            Err(Rejection::NotPermitted { detail })
         }
     }
 
@@ -82,12 +81,11 @@ impl Visibility {
                 })
             }
         };
-        match may_describe {
-            true => Ok(()),
-            false => {
-                let detail = format!("not allowed to access collection, collection name: {name}");
-                Err(Rejection::NotPermitted { detail })
-            }
+        if may_describe {
+            Ok(())
+        } else {
+            let detail = format!("not allowed to access collection, collection name: {name}");
+            Err(Rejection::NotPermitted { detail })
         }
     }
 }
@@ -113,12 +111,13 @@ impl RbacManager {
     /// Returns the visibility for a call from a Milvus process. The process has verified the name of the user that it
     /// acts for; without a name it acts for itself and sees everything.
     pub fn internal_visibility(&self, policy: &PolicyCache, call: &Call) -> Result<Visibility, CallError> {
-        match call.user().is_none() {
-            true => Ok(Visibility::All),
-            false => Ok(match self.visibility(policy, call)? {
+        if call.user().is_none() {
+            Ok(Visibility::All)
+        } else {
+            Ok(match self.visibility(policy, call)? {
                 Visibility::All => Visibility::All,
                 Visibility::User(policy, user, _) => Visibility::User(policy, user, None),
-            }),
+            })
         }
     }
 
@@ -220,7 +219,8 @@ mod tests {
         ] {
             let visibility = visibility(&[grant]);
             assert_eq!(visibility.is_collection_visible("default", "books"), expected, "{grant:?}");
-            let (collection_name, db_name) = ("books".to_owned(), "default".to_owned());
+            let collection_name = "books".to_owned();
+            let db_name = "default".to_owned();
             let response = DescribeCollectionResponse { collection_name, db_name, ..Default::default() };
             assert_eq!(
                 visibility.check_collection(&response).map_err(|error| error.code()),

@@ -117,7 +117,8 @@ impl MemoryAccount {
     /// at most two thirds of the group's capacity, and some is always left for the next caller.
     fn can_grow(&self, bytes: usize) -> bool {
         let (group, used) = self.state();
-        let (budget, bytes) = (&self.budget, bytes.cast_signed());
+        let budget = &self.budget;
+        let bytes = bytes.cast_signed();
         let shortfall = |free: isize| (used + bytes) / 2 - (free - bytes);
         match group {
             CallerGroup::Evicted => false,

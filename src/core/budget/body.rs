@@ -59,7 +59,8 @@ pub async fn read_prefix(
     mut body: Body,
     account: &Arc<MemoryAccount>,
 ) -> Result<(BufferedBody, Option<Body>), BodyError> {
-    let (mut bytes, charge) = (BytesMut::new(), MemoryCharge::new(account, 0));
+    let mut bytes = BytesMut::new();
+    let charge = MemoryCharge::new(account, 0);
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(to_body_error)?;
         // gRPC does not use trailers in requests.
@@ -67,10 +68,11 @@ pub async fn read_prefix(
         if !charge.try_set(bytes.len() + data.len()) {
             return Err(BodyError::OverBudget);
         }
-        match bytes.is_empty() && data.len() >= ZERO_COPY_BYTES_MIN {
-            true => bytes = data.into(),
+        if bytes.is_empty() && data.len() >= ZERO_COPY_BYTES_MIN {
+            bytes = data.into();
+        } else {
             // Copy, because a small chunk may pin the connection's whole read buffer.
-            false => bytes.extend_from_slice(&data),
+            bytes.extend_from_slice(&data)
         }
         if is_enough(&bytes) {
             return Ok((BufferedBody { bytes: bytes.freeze(), _charge: charge }, Some(body)));

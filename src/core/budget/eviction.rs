@@ -53,7 +53,8 @@ impl MemoryBudget {
             self.evict_while(group, preferred, needs_headroom);
             self.evict_while(group, &[ANY], is_over);
         }
-        let (connections, limit) = (&self.pool(group).connections, self.pool(group).connections_max);
+        let connections = &self.pool(group).connections;
+        let limit = self.pool(group).connections_max;
         if connections.load(Relaxed) > limit {
             let filters: &[EvictionFilter] =
                 if group.is_anonymous() { &[ANY] } else { &[UNUSED, IDLE, NOT_WRITING, ANY] };

@@ -123,7 +123,8 @@ impl MemoryBudget {
 
     /// Anonymous callers and clients get at most three quarters of `open_files`, so the database can open its files.
     pub fn new(bytes: usize, open_files: u64) -> Arc<Self> {
-        let (share, anon_max) = (bytes.cast_signed() / SHARES, ANON_CONNECTIONS_MAX.min(open_files / 16));
+        let share = bytes.cast_signed() / SHARES;
+        let anon_max = ANON_CONNECTIONS_MAX.min(open_files / 16);
         let pools = CallerGroup::ALL.map(|group| {
             let (reserved, connections_max) = match group {
                 CallerGroup::AnonClient | CallerGroup::AnonHttp => (3 * share, anon_max),

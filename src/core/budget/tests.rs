@@ -150,7 +150,8 @@ fn milvus_reclaims_shared_memory_but_not_the_client_reserve() {
 #[test]
 fn the_oldest_anonymous_connections_are_evicted_per_listener() {
     let budget = MemoryBudget::new(32 * MIB, 64);
-    let (known, peer) = (caller(&budget, CallerGroup::AnonClient, 1, 9), caller(&budget, CallerGroup::AnonPeer, 1, 9));
+    let known = caller(&budget, CallerGroup::AnonClient, 1, 9);
+    let peer = caller(&budget, CallerGroup::AnonPeer, 1, 9);
     known.0.move_to(CallerGroup::Clients);
     let anons: Vec<_> = (0..10).map(|_| caller(&budget, CallerGroup::AnonClient, 1, 9)).collect();
     assert_eq!((count_evicted(&anons[..6]), count_evicted(&anons[6..]), count_evicted(&[known, peer])), (6, 0, 0));

@@ -98,7 +98,8 @@ impl Timestamps {
 
 /// Serves the queue until its last handle is dropped.
 async fn run(mut dialer: Dialer, mut rx: mpsc::Receiver<Waiter>) {
-    let (mut waiters, mut backoff) = (Vec::new(), Backoff::new(BACKOFF_MIN, BACKOFF_MAX));
+    let mut waiters = Vec::new();
+    let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
     loop {
         waiters.retain(|waiter: &Waiter| !waiter.reply.is_closed());
         if waiters.is_empty() && rx.recv_many(&mut waiters, QUEUE_CAPACITY).await == 0 {
@@ -196,7 +197,8 @@ impl TsoStream {
 
     /// Batches as many waiters as fit into one request, and sends it. Returns false if the stream is closed.
     async fn send(&mut self, waiters: &mut Vec<Waiter>) -> bool {
-        let (mut total, mut batch_len) = (0u32, 0);
+        let mut total = 0u32;
+        let mut batch_len = 0;
         for waiter in waiters.iter() {
             let sum = total.saturating_add(waiter.count);
             if sum > limits::TIMESTAMPS_PER_REQUEST_MAX {

@@ -204,7 +204,8 @@ impl Timestamp for UnresponsiveTso {
     type AllocateStream = BoxStream<'static, Result<AllocateResponse, Status>>;
 
     async fn allocate(&self, request: Request<tonic::Streaming<AllocateRequest>>) -> RpcResult<Self::AllocateStream> {
-        let (mut requests, over) = (request.into_inner(), self.0.clone());
+        let mut requests = request.into_inner();
+        let over = self.0.clone();
         tokio::spawn(async move {
             while let Ok(Some(_)) = requests.message().await {}
             over.notify_one();

@@ -98,7 +98,8 @@ impl WorkerSession {
         let (load, load_rx) = watch::channel(None);
         let (paused, paused_rx) = watch::channel(false);
         let death = Arc::new(Mutex::new(None));
-        let (picker, state_tx) = (coordinators.picker(), state.clone());
+        let picker = coordinators.picker();
+        let state_tx = state.clone();
         let task = KeepAliveTask { picker, registration, state: state_tx, load_rx, paused_rx, death: death.clone() };
         let task = tokio::spawn(task.run());
         WorkerSession { coordinators: coordinators.clone(), state, load, paused, death, task }
@@ -261,7 +262,8 @@ impl KeepAliveTask {
     /// Renews the session until the node is declared dead. Returns the send time of the last acknowledged renewal.
     async fn keep_alive(&mut self, membership: Membership, mut renewed_at: Instant) -> Instant {
         let interval = membership.ttl / KEEP_ALIVES_PER_TTL;
-        let (mut stream, mut backoff) = (None, Backoff::new(BACKOFF_MIN, BACKOFF_MAX));
+        let mut stream = None;
+        let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
         loop {
             self.wait_until_resumed().await;
             let sent_at = Instant::now();
@@ -319,7 +321,8 @@ impl KeepAliveTask {
         membership: Membership,
         lost_at: Instant,
     ) -> Result<bool, Status> {
-        let (now, timeout) = (Instant::now(), membership.ttl / ATTEMPTS_PER_TTL);
+        let now = Instant::now();
+        let timeout = membership.ttl / ATTEMPTS_PER_TTL;
         let deadline = now + timeout.clamp(CALL_TIMEOUT_MIN, CALL_TIMEOUT);
         let deadline = if now < lost_at { deadline.min(lost_at) } else { deadline };
         let timed_out = |_| Status::deadline_exceeded("no answer in time");

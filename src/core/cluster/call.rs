@@ -252,7 +252,8 @@ mod tests {
     #[test]
     fn acked_never_passes_an_open_request() {
         let requests = RequestTracker::new(1, 9);
-        let (a, b) = (requests.begin(), requests.begin());
+        let a = requests.begin();
+        let b = requests.begin();
         assert_eq!((a.id.sequence, b.id.sequence, b.id.acked_below), (1, 2, 1));
         drop(b);
         assert_eq!(requests.begin().id.acked_below, 1);

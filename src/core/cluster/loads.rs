@@ -81,7 +81,8 @@ fn load_fraction(load: &LoadReport, capacity: Option<&store::WorkerCapacity>) ->
     if load.load.is_some() {
         return load.load;
     }
-    let (used, total) = (load.used.as_ref()?, capacity?);
+    let used = load.used.as_ref()?;
+    let total = capacity?;
     let Resources { cpu_millis, memory_bytes, disk_bytes, network_bytes_per_s } = *used;
     let shares = [
         (cpu_millis, total.cpu_millis),

@@ -36,7 +36,8 @@ pub fn recover(dir: &Path, node_id: Option<NodeId>) -> io::Result<ReplaceOutcome
 }
 
 fn bootstrap_cluster(survivor: ReplayedState, staging: &Path) -> io::Result<RecoveredCluster> {
-    let (file, node_id) = (survivor.file.clone(), survivor.node_id);
+    let file = survivor.file.clone();
+    let node_id = survivor.node_id;
     let members = BTreeMap::from([(node_id, survivor.member.clone())]);
     let restored = roost_raft::restore::restore_survivor(&file, staging, node_id, &members, rewrite_state)?;
     Ok(RecoveredCluster { survivor, restored })

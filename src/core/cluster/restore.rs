@@ -289,7 +289,8 @@ mod tests {
     #[tokio::test]
     async fn a_restored_node_leads_and_gives_out_new_ids() {
         let home = tempfile::tempdir().unwrap();
-        let (file, data_dir) = (home.path().join("backup"), home.path().join("node"));
+        let file = home.path().join("backup");
+        let data_dir = home.path().join("node");
         backup(&file);
         let members = BTreeMap::from([(1, Member { peer: "127.0.0.1:1".into(), ..Member::default() })]);
         let options = RestoreOptions { file, data_dir: data_dir.clone(), node_id: 1, members: members.clone() };

@@ -186,7 +186,8 @@ fn parse_bucket(scheme: &str, rest: &str, storage: &ObjectStoreConfig) -> Result
     if !prefix.is_empty() && prefix.split('/').any(is_invalid) || prefix.contains(char::is_control) {
         return Err("its prefix must be a plain path, without ?, #, .. or //".to_owned());
     }
-    let (bucket, root_path) = (bucket.to_owned(), prefix.to_owned());
+    let bucket = bucket.to_owned();
+    let root_path = prefix.to_owned();
     Ok(ObjectStoreConfig { kind: StorageKind::Remote, bucket, root_path, ..storage.clone() })
 }
 

@@ -22,7 +22,8 @@ pub struct Settings {
 impl Default for Settings {
     /// Milvus 2.6's defaults (streaming.walBalancer.balancePolicy).
     fn default() -> Self {
-        let (preferred_labels, weights) = (BTreeMap::new(), Weights::default());
+        let preferred_labels = BTreeMap::new();
+        let weights = Weights::default();
         Settings { tolerance: 0.01, max_step: 3, allow_rebalance: true, preferred_labels, weights }
     }
 }

@@ -75,7 +75,8 @@ impl Config {
         let is_local = |addr: SocketAddr| {
             addr.ip() == listen.ip() || (listen.ip().is_unspecified() && UdpSocket::bind((addr.ip(), 0)).is_ok())
         };
-        let (mut local, mut unresolved) = (Vec::new(), None);
+        let mut local = Vec::new();
+        let mut unresolved = None;
         for entry in self.cluster.join.iter().filter(|entry| entry.port() == listen.port()) {
             match entry.as_str().to_socket_addrs() {
                 Ok(mut addresses) => local.extend(addresses.any(is_local).then_some(entry)),
@@ -137,7 +138,8 @@ impl Config {
             errors.check(entry.is_dialable(), "cluster.join", || format!("{entry} cannot be connected to"));
             errors.check(!is_repeated, "cluster.join", || format!("{entry} is listed twice"));
         }
-        let (delay, lease) = (self.cluster.replace_after_ms, self.raft.election_max_ms);
+        let delay = self.cluster.replace_after_ms;
+        let lease = self.raft.election_max_ms;
         errors.check(delay >= lease.saturating_mul(2), "cluster.replace_after_ms", || {
             format!("{delay} must be at least twice raft.election_max_ms ({lease})")
         });

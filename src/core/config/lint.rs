@@ -42,9 +42,10 @@ pub(super) fn lint_unexpanded(text: &str, whole_only: bool) -> Option<&'static s
             && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-. ".contains(&byte))
     };
     let has_pair = |open: &str, close: char| text.split_once(open).is_some_and(|(_, rest)| rest.contains(close));
-    let has_bare_variable = match whole_only {
-        true => text.strip_prefix('$').is_some_and(|name| is_name(name) && name == name.to_uppercase()),
-        false => text.split('$').skip(1).any(|rest| rest.starts_with(|first: char| first.is_ascii_alphabetic())),
+    let has_bare_variable = if whole_only {
+        text.strip_prefix('$').is_some_and(|name| is_name(name) && name == name.to_uppercase())
+    } else {
+        text.split('$').skip(1).any(|rest| rest.starts_with(|first: char| first.is_ascii_alphabetic()))
     };
     if has_pair("${", '}') || has_pair("$(", ')') || has_bare_variable {
         return Some("looks like a variable, but Roost expands none and takes that text itself");

@@ -67,7 +67,8 @@ mod tests {
 
     #[test]
     fn the_hash_follows_the_configuration() {
-        let (live, mut config) = (LiveConfig::default(), Config::default());
+        let live = LiveConfig::default();
+        let mut config = Config::default();
         assert_eq!(live.shared_hash(), config.shared_hash());
         config.limits.max_partitions = 7;
         live.replace(config);

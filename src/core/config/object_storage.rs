@@ -269,7 +269,8 @@ impl ObjectStoreConfig {
 
     /// Builds the storage configuration for data node tasks. The result contains secrets and must not be logged.
     pub fn to_proto(&self) -> StorageConfig {
-        let (root_path, storage_type) = (self.root_path.clone(), self.kind.name().to_owned());
+        let root_path = self.root_path.clone();
+        let storage_type = self.kind.name().to_owned();
         if self.kind == StorageKind::Local {
             return StorageConfig { root_path, storage_type, ..StorageConfig::default() };
         }

@@ -226,7 +226,8 @@ pub struct DmlRates {
 
 impl Default for DmlRates {
     fn default() -> Self {
-        let (zero, no_limit) = (QuotaRate(0.0), DataRates::default());
+        let zero = QuotaRate(0.0);
+        let no_limit = DataRates::default();
         Self {
             enabled: false,
             insert_min: zero,

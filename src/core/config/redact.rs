@@ -40,10 +40,7 @@ pub fn redact_urls(text: &str) -> String {
             None => format!("{scheme}://{rest}{query}"),
         }
     };
-    match text.contains("://") {
-        true => text.split(' ').map(redact_url).collect::<Vec<_>>().join(" "),
-        false => text.to_owned(),
-    }
+    if text.contains("://") { text.split(' ').map(redact_url).collect::<Vec<_>>().join(" ") } else { text.to_owned() }
 }
 
 #[cfg(test)]

@@ -305,7 +305,8 @@ fn apply_milvus_defaults(config: &mut Config, layers: &Layers) {
 
 /// Warns if the cluster name is derived from a custom root path. Milvus does not do that, so users do not expect it.
 fn lint_cluster_name(config: &Config) -> Option<ConfigProblem> {
-    let (name, default) = (config.names().cluster, ClusterNames::default().cluster);
+    let name = config.names().cluster;
+    let default = ClusterNames::default().cluster;
     let reason = format!(
         "is not set, so it is `{name}`, like etcd.root_path. Milvus' processes are refused unless it is their \
          msgChannel.chanNamePrefix.cluster, by default `{default}`; set it to that name"

@@ -56,7 +56,8 @@ impl ObjectStoreConfig {
 
     /// Adopts the rotation state of `running`, and publishes this configuration's credentials to all its clones.
     pub(super) fn rotate_from(&mut self, running: &ObjectStoreConfig) {
-        let (before, after) = (running.keys(), self.configured_keys());
+        let before = running.keys();
+        let after = self.configured_keys();
         self.rotation = running.rotation.clone();
         if before != after {
             self.rotation.0.store(Some(Arc::new([before, after])));
@@ -108,7 +109,8 @@ mod tests {
         let at_start = Config::default();
         let live = LiveConfig::new(at_start.clone());
         for (bucket, key, sent) in [("a-bucket", "one", "one"), ("a-bucket", "two", "two"), ("other", "three", "two")] {
-            let (mut next, mut new) = (Config::clone(&live.get()), Config::default());
+            let mut next = Config::clone(&live.get());
+            let mut new = Config::default();
             (new.object_storage.bucket, new.object_storage.secret_access_key) = (bucket.into(), Secret::new(key));
             next.update_secrets(&new);
             live.replace(next);

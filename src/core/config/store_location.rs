@@ -53,7 +53,8 @@ impl StoreLocation {
             let key = Path::parse(text).map_err(bad_path)?;
             return Ok(StoreLocation { scheme: String::new(), endpoint: None, bucket: String::new(), key });
         };
-        let (scheme, (host, path)) = (scheme.to_lowercase(), split_first(rest));
+        let scheme = scheme.to_lowercase();
+        let (host, path) = split_first(rest);
         let provider = own.provider().filter(|_| own.kind != StorageKind::Local);
         let (endpoint, (bucket, key)) = match (scheme.as_str(), provider) {
             ("minio" | "http" | "https" | "az" | "azure", _) => (Some(host), split_first(path)),
@@ -80,7 +81,8 @@ impl StoreLocation {
     /// Returns the URI of a key in the cluster's own bucket, or of a relative path in a local store. Any other text
     /// stays as it is.
     pub fn complete_uri(text: &str, own: &ObjectStoreConfig) -> String {
-        let (bucket, key) = (&own.bucket, text.trim_start_matches('/'));
+        let bucket = &own.bucket;
+        let key = text.trim_start_matches('/');
         match own.provider() {
             _ if text.contains("://") => text.to_owned(),
             _ if own.kind == StorageKind::Local => std::path::Path::new(own.root()).join(text).display().to_string(),
@@ -215,9 +217,10 @@ fn normalize_host(host: &str) -> String {
 
 fn own_host(own: &ObjectStoreConfig) -> String {
     let host = normalize_host(own.address.as_str());
-    match own.provider() == Some(CloudProvider::Azure) && host.starts_with("core.") {
-        true => format!("{}.blob.{host}", own.access_key_id.expose()),
-        false => host,
+    if own.provider() == Some(CloudProvider::Azure) && host.starts_with("core.") {
+        format!("{}.blob.{host}", own.access_key_id.expose())
+    } else {
+        host
     }
 }
 

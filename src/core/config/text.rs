@@ -68,7 +68,8 @@ fn decode_utf8(bytes: &[u8]) -> Result<String, String> {
 
 /// Returns the position of the character after `text`.
 fn end_position(text: &str) -> String {
-    let (lines, last) = (text.matches('\n').count(), text.rsplit('\n').next().unwrap_or_default());
+    let lines = text.matches('\n').count();
+    let last = text.rsplit('\n').next().unwrap_or_default();
     format!("line {}, column {}", lines + 1, last.chars().count() + 1)
 }
 

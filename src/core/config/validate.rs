@@ -76,7 +76,8 @@ impl Config {
 
     fn check_cluster(&self, errors: &mut ErrorList) {
         self.check_secrets(errors);
-        let (mut ids, mut addresses) = (BTreeSet::new(), BTreeSet::new());
+        let mut ids = BTreeSet::new();
+        let mut addresses = BTreeSet::new();
         for (position, member) in self.cluster.initial_members.iter().enumerate() {
             let key = |name: &str| format!("cluster.initial_members[{position}].{name}");
             errors.check(member.id != 0, key("id"), || "must be 1 or more".to_owned());
@@ -114,7 +115,9 @@ impl Config {
 
     fn check_raft(&self, errors: &mut ErrorList) {
         let raft = &self.raft;
-        let (heartbeat, min, max) = (raft.heartbeat_ms, raft.election_min_ms, raft.election_max_ms);
+        let heartbeat = raft.heartbeat_ms;
+        let min = raft.election_min_ms;
+        let max = raft.election_max_ms;
         errors.check(heartbeat >= HEARTBEAT_MS_MIN, "raft.heartbeat_ms", || {
             format!("{heartbeat} must be at least {HEARTBEAT_MS_MIN}")
         });
@@ -134,21 +137,25 @@ impl Config {
             format!("{probe} must be at least twice raft.election_max_ms ({max})")
         });
         errors.check(raft.keep_log_bytes >= raft.snapshot_log_bytes, "raft.keep_log_bytes", || {
-            let (keep, snapshot) = (raft.keep_log_bytes, raft.snapshot_log_bytes);
+            let keep = raft.keep_log_bytes;
+            let snapshot = raft.snapshot_log_bytes;
             format!("{keep} must be at least raft.snapshot_log_bytes ({snapshot})")
         });
-        let (commands, (low, high)) = (raft.batch_commands_max, BATCH_COMMANDS);
+        let commands = raft.batch_commands_max;
+        let (low, high) = BATCH_COMMANDS;
         errors.check((low..=high).contains(&commands), "raft.batch_commands_max", || {
             format!("{commands} must be from {low} to {high}")
         });
-        let (wait, min) = (raft.batch_wait_max_ms, raft.election_min_ms);
+        let wait = raft.batch_wait_max_ms;
+        let min = raft.election_min_ms;
         errors.check(wait < min, "raft.batch_wait_max_ms", || {
             format!("{wait} must be less than raft.election_min_ms ({min})")
         });
     }
 
     fn check_sizes(&self, errors: &mut ErrorList) {
-        let (raft, storage) = (&self.raft, &self.storage);
+        let raft = &self.raft;
+        let storage = &self.storage;
         let sizes = [
             ("node.memory_bytes", self.node.memory_bytes, 0),
             ("raft.snapshot_log_bytes", raft.snapshot_log_bytes, SNAPSHOT_LOG_BYTES_MIN),
@@ -215,7 +222,8 @@ impl Config {
                 });
             }
         }
-        let (vectors, fields) = (self.limits.max_vector_fields, self.limits.max_fields);
+        let vectors = self.limits.max_vector_fields;
+        let fields = self.limits.max_fields;
         errors.check(vectors <= fields, "limits.max_vector_fields", || {
             format!("{vectors} must be at most limits.max_fields ({fields})")
         });
@@ -235,7 +243,8 @@ impl Config {
 
     fn check_protections(&self, errors: &mut ErrorList) {
         let protections = &self.quota.protections;
-        let (memory, growing) = (protections.memory, protections.growing_segments);
+        let memory = protections.memory;
+        let growing = protections.growing_segments;
         for (key, low, high) in [
             ("quota.protections.memory.data_node", memory.data_node_low, memory.data_node_high),
             ("quota.protections.memory.query_node", memory.query_node_low, memory.query_node_high),
@@ -268,7 +277,8 @@ impl Config {
         errors.check((min..=max).contains(&cost), "security.bcrypt_cost", || {
             format!("{cost} must be from {min} to {max}")
         });
-        let (min, max) = (self.limits.min_password_bytes, self.limits.max_password_bytes);
+        let min = self.limits.min_password_bytes;
+        let max = self.limits.max_password_bytes;
         errors.check(min <= max && max <= BCRYPT_BYTES_MAX, "limits.max_password_bytes", || {
             format!("{max} must be from limits.min_password_bytes ({min}) to {BCRYPT_BYTES_MAX}")
         });

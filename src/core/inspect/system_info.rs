@@ -173,7 +173,8 @@ impl SystemInfo {
         let role = worker.role();
         let parsed = self.fetch_metrics(worker, &json!({ "metric_type": SYSTEM_INFO }).to_string()).await;
         parsed.unwrap_or_else(|reason| {
-            let (name, hardware) = (format!("{}{}", role_name(role), worker.id), json!({ "ip": worker.address }));
+            let name = format!("{}{}", role_name(role), worker.id);
+            let hardware = json!({ "ip": worker.address });
             json!({
                 "has_error": true,
                 "error_reason": reason,
@@ -192,7 +193,8 @@ impl SystemInfo {
         quota: &Value,
     ) -> Result<GetMetricsResponse, CallError> {
         check_metric(&request.message.request)?;
-        let (name, mut infos) = (self.name("datacoord"), self.infos("datacoord"));
+        let name = self.name("datacoord");
+        let mut infos = self.infos("datacoord");
         if let Some(infos) = infos.as_object_mut() {
             infos.insert("quota_metrics".to_owned(), quota.clone());
         }
@@ -217,7 +219,8 @@ impl SystemInfo {
 
     /// Wraps `content` in a response that names this node in the given role.
     pub fn reply(&self, role: &str, content: &Value) -> GetMetricsResponse {
-        let (response, component_name) = (content.to_string(), self.name(role));
+        let response = content.to_string();
+        let component_name = self.name(role);
         GetMetricsResponse { status: Some(common::Status::default()), response, component_name }
     }
 
@@ -255,9 +258,10 @@ impl SystemInfo {
             }
             .into());
         }
-        let detail = match channel_names.len() == timestamps.len() {
-            true => format!("skip ChannelTimeTickMsg from un-recognized session {}", base.source_id),
-            false => "invalid TimeTickMsg, timestamp and channelname size mismatch".to_owned(),
+        let detail = if channel_names.len() == timestamps.len() {
+            format!("skip ChannelTimeTickMsg from un-recognized session {}", base.source_id)
+        } else {
+            "invalid TimeTickMsg, timestamp and channelname size mismatch".to_owned()
         };
         Err(Rejection::Internal { detail }.into())
     }

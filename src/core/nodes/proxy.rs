@@ -73,7 +73,8 @@ impl SessionPrefix {
         if self.has_another_coordinator(read, members)? {
             return Ok(Vec::new());
         }
-        let (key, mut range_end) = (self.proxy_prefix(), self.proxy_prefix());
+        let key = self.proxy_prefix();
+        let mut range_end = self.proxy_prefix();
         // The last byte is `-`, so incrementing it cannot overflow.
         if let Some(last) = range_end.last_mut() {
             *last += 1;

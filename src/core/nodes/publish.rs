@@ -100,9 +100,10 @@ impl Publisher {
     /// Fails if another Milvus stores its catalog under the root.
     fn check_no_foreign_catalog(&self, leader: &Leader) -> Result<(), PublishError> {
         let Some(prefix) = &self.foreign_prefix else { return Ok(()) };
-        match keyspace::has_prefix(leader.view()?.as_ref(), prefix.as_bytes())? {
-            true => Err(PublishError::ForeignCatalog(prefix.clone())),
-            false => Ok(()),
+        if keyspace::has_prefix(leader.view()?.as_ref(), prefix.as_bytes())? {
+            Err(PublishError::ForeignCatalog(prefix.clone()))
+        } else {
+            Ok(())
         }
     }
 
@@ -192,7 +193,8 @@ impl Publisher {
     async fn publish(&self, leader: &Leader) -> Result<i64, PublishError> {
         let members = leader.raft().members();
         let address = self.local_address(leader)?;
-        let (mut compare, mut existing_id) = (Vec::new(), None);
+        let mut compare = Vec::new();
+        let mut existing_id = None;
         let counter = counter_key(&self.prefix);
         let next = {
             let view = leader.view()?;

@@ -182,7 +182,8 @@ impl Session for SessionService {
         let permit = self.streams.clone().try_acquire_owned().map_err(exhausted)?;
         let service = self.clone();
         let renewals = request.into_inner().map(move |request| {
-            let (service, call) = (service.clone(), call.clone());
+            let service = service.clone();
+            let call = call.clone();
             async move { service.renew(call, request?).await }
         });
         // The permit is held as long as the stream exists.

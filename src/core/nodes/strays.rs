@@ -45,7 +45,8 @@ pub struct RepeatedNames(Mutex<BTreeMap<String, Range<Instant>>>);
 
 impl RepeatedNames {
     pub(super) fn record(&self, name: &str) {
-        let (mut names, now) = (self.0.lock(), Instant::now());
+        let mut names = self.0.lock();
+        let now = Instant::now();
         names.retain(|_, seen| seen.end.elapsed() < EXPIRE_AFTER);
         if let Some(seen) = names.get_mut(name) {
             seen.end = now;

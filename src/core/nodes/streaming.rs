@@ -115,10 +115,7 @@ impl StreamingNodeClients {
             Err(ignored @ NodeError::Refused { code: StreamingCode::IgnoredOperation, .. }) => {
                 let status = self.status(node).await.unwrap_or_default();
                 let is_open = |info: &PChannelInfo| info.name == channel.name && info.term == channel.term;
-                match status.wals.iter().filter_map(|wal| wal.info.as_ref()).any(is_open) {
-                    true => Ok(()),
-                    false => Err(ignored),
-                }
+                if status.wals.iter().filter_map(|wal| wal.info.as_ref()).any(is_open) { Ok(()) } else { Err(ignored) }
             }
             result => result.map(|_| ()),
         }
@@ -143,10 +140,7 @@ impl StreamingNodeClients {
             Err(ignored @ NodeError::Refused { code: IgnoredOperation | UnmatchedChannelTerm, .. }) => {
                 let status = self.status(node).await?;
                 let is_open = |info: &PChannelInfo| info.name == channel.name && info.term <= channel.term;
-                match status.wals.iter().filter_map(|wal| wal.info.as_ref()).any(is_open) {
-                    true => Err(ignored),
-                    false => Ok(()),
-                }
+                if status.wals.iter().filter_map(|wal| wal.info.as_ref()).any(is_open) { Err(ignored) } else { Ok(()) }
             }
             result => result.map(|_| ()),
         }

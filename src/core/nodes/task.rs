@@ -172,7 +172,8 @@ impl LeaderTask for SessionTask {
             tokio::time::sleep(SESSION_RETRY_DELAY).await;
         }
         let mut lease = None;
-        let (mut logged, mut gate) = (BTreeSet::new(), MaterializationGate::default());
+        let mut logged = BTreeSet::new();
+        let mut gate = MaterializationGate::default();
         let mut ticker = interval(SESSIONS_INTERVAL);
         ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {

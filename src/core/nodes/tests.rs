@@ -49,7 +49,8 @@ async fn fixture_on(raft: Arc<SoloRaftNode>, publish: PublishMode, settings: Mil
     let proposer = Proposer::new(raft.clone(), clock.clone());
     let lessor = Lessor::new(raft.clone(), Arc::new(SystemClock::default()));
     let loads = Arc::<WorkerLoads>::default();
-    let (peers, requests) = (Arc::new(Peers::new(None)), RequestTracker::new(1, 1));
+    let peers = Arc::new(Peers::new(None));
+    let requests = RequestTracker::new(1, 1);
     let metrics = Arc::new(Metrics::new());
     let relay = Relay::new(raft.clone(), proposer.clone(), lessor.clone(), loads.clone(), peers, requests, metrics);
     let versions = VersionGate::from_config(&settings);
@@ -227,7 +228,8 @@ async fn nothing_is_published_before_a_node_needs_it_or_where_another_milvus_kee
         let lessor = Lessor::new(fixture.raft.clone(), Arc::new(SystemClock::default()));
         super::publish::Publisher::new(lessor, "by-dev", publish, None)
     };
-    let (wary, bold) = (publisher(PublishMode::UnlessTaken), publisher(PublishMode::Always));
+    let wary = publisher(PublishMode::UnlessTaken);
+    let bold = publisher(PublishMode::Always);
     let leader = Leader::new(Proposer::new(fixture.raft.clone(), fixture.clock.clone()), 1);
     let mut lease = None;
     wary.publish_or_renew(&leader, &mut lease).await;
@@ -247,7 +249,8 @@ async fn nothing_is_published_before_a_node_needs_it_or_where_another_milvus_kee
 async fn the_auto_setting_is_switched_a_minute_after_the_last_older_node() {
     const KEY: &str = "by-dev/config/functionenablewritebeforematerialization";
     let fixture = fixture(PublishMode::Never).await;
-    let (mut wait, began) = (super::auto_setting::MaterializationGate::default(), tokio::time::Instant::now());
+    let mut wait = super::auto_setting::MaterializationGate::default();
+    let began = tokio::time::Instant::now();
     let mut due = |s| {
         let now = began + std::time::Duration::from_secs(s);
         wait.poll(fixture.raft.view().unwrap().as_ref(), "by-dev", now).unwrap()
@@ -418,7 +421,8 @@ async fn the_served_versions_apply_to_nodes_that_are_already_there() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_wal_kind_of_the_first_streaming_nodes_is_pinned() {
     let fixture = fixture(PublishMode::Always).await;
-    let (first, second) = ("by-dev-rootcoord-dml_0", "by-dev-rootcoord-dml_1");
+    let first = "by-dev-rootcoord-dml_0";
+    let second = "by-dev-rootcoord-dml_1";
     fixture.submit(Command::PChannel(PChannelCommand::Add { names: vec![first.into(), second.into()] })).await;
     let open = async |pchannel: &str, kind: WalName| {
         let mut value = Vec::new();

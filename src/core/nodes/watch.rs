@@ -73,7 +73,8 @@ impl WorkerWatchHub {
     ) -> Result<impl Stream<Item = Result<WatchResponse, Status>> + Send + use<>, Status> {
         let exhausted = |_| Status::resource_exhausted("too many watches of workers on this node");
         let permit = self.permits.clone().try_acquire_owned().map_err(exhausted)?;
-        let (raft, changed) = (self.raft.clone(), self.changed.subscribe());
+        let raft = self.raft.clone();
+        let changed = self.changed.subscribe();
         let watcher = Watcher { raft, changed, after, started: false, stop, _permit: permit };
         Ok(try_unfold(watcher, |mut watcher| async move {
             let response = watcher.next().await?;
@@ -92,7 +93,8 @@ impl Watcher {
         loop {
             // Clear the notification before reading the tables, so that no change is missed.
             self.changed.mark_unchanged();
-            let (raft, after) = (self.raft.clone(), self.after);
+            let raft = self.raft.clone();
+            let after = self.after;
             // Read on a blocking thread, because the result may contain thousands of workers.
             let task = tokio::task::spawn_blocking(move || {
                 let view = raft.view()?;

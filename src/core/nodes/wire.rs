@@ -32,7 +32,8 @@ pub(super) fn to_proto(row: store::Worker) -> session::Worker {
 
 /// Converts a worker for a listing, adding its last load report and any warning about its version.
 pub(super) fn to_list_entry(row: store::Worker, loads: &WorkerLoads, versions: VersionGate) -> session::Worker {
-    let (report, load) = (loads.last_report(row.id), loads.load(&row));
+    let report = loads.last_report(row.id);
+    let load = loads.load(&row);
     session::Worker {
         load: report.map(|report| LoadReport { load, ..report.load }),
         load_age_ms: report.map_or(0, |report| u64::try_from(report.age.as_millis()).unwrap_or(u64::MAX)),

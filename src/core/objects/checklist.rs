@@ -55,7 +55,8 @@ impl FileChecklist {
 
     /// Returns the number of missing files, and calls `visit` with the tag of each queried one, in arbitrary order.
     pub fn missing(&self, mut visit: impl FnMut(i64)) -> io::Result<u64> {
-        let (mut count, mut block) = (0, vec![0; BLOCK_BYTES]);
+        let mut count = 0;
+        let mut block = vec![0; BLOCK_BYTES];
         for partition in &self.partitions {
             let mut unlisted = HashSet::new();
             if let Some(file) = &self.file {

@@ -202,7 +202,8 @@ impl FileCopier {
 
     async fn upload(&self, from: &str, upload: &mut dyn MultipartUpload, size: u64) -> Result<(), CopyError> {
         let write_error = |error| self.target.copy_error(&error);
-        let (mut start, part_bytes) = (0, PART_BYTES.max(size.div_ceil(PARTS_MAX)));
+        let mut start = 0;
+        let part_bytes = PART_BYTES.max(size.div_ceil(PARTS_MAX));
         while start < size {
             let end = size.min(start.saturating_add(part_bytes));
             upload.put_part(self.source.read_range(from, start..end).await?.into()).await.map_err(write_error)?;
@@ -214,7 +215,8 @@ impl FileCopier {
 
 /// A local store has none.
 async fn server_client(source: &StorageClient, target: &StorageClient) -> Option<Arc<dyn ObjectStore>> {
-    let (from, to) = (source.settings.as_deref()?, target.settings.as_deref()?);
+    let from = source.settings.as_deref()?;
+    let to = target.settings.as_deref()?;
     if from.address != to.address || from.provider() != to.provider() {
         return None;
     }

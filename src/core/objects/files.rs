@@ -162,7 +162,8 @@ pub fn without_paths(groups: &[FieldBinlog]) -> Result<Vec<FieldBinlog>, Rejecti
                 }
             }
             None => {
-                let (child_fields, format) = (group.child_fields.clone(), group.format.clone());
+                let child_fields = group.child_fields.clone();
+                let format = group.format.clone();
                 merged.push(FieldBinlog { field_id: group.field_id, binlogs, child_fields, format });
             }
         }

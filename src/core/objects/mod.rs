@@ -301,7 +301,8 @@ impl StorageClient {
     async fn delete_in_bulk(&self, files: &[Path]) -> Vec<(Path, String)> {
         let all: Vec<_> = files.iter().cloned().map(Ok).collect();
         let results: Vec<_> = self.inner.delete_stream(stream::iter(all).boxed()).collect().await;
-        let (mut deleted, mut reason) = (BTreeSet::new(), None);
+        let mut deleted = BTreeSet::new();
+        let mut reason = None;
         for result in results {
             match result {
                 Ok(path) => _ = deleted.insert(path),

@@ -101,7 +101,8 @@ pub(super) struct Request {
 
 impl Request {
     pub async fn read(stream: impl AsyncRead + Unpin) -> io::Result<Self> {
-        let (mut stream, mut head) = (BufReader::new(stream), String::new());
+        let mut stream = BufReader::new(stream);
+        let mut head = String::new();
         while stream.read_line(&mut head).await? > "\r\n".len() {}
         let length = head.lines().find_map(|line| line.strip_prefix("content-length: "));
         let mut body = vec![0; length.map_or(0, |length| length.parse().unwrap())];
@@ -171,7 +172,8 @@ impl MockBucket {
 
     async fn accept(self: Arc<Self>, listener: TcpListener, tls: TlsAcceptor) {
         while let Ok((socket, _)) = listener.accept().await {
-            let (bucket, tls) = (self.clone(), tls.clone());
+            let bucket = self.clone();
+            let tls = tls.clone();
             tokio::spawn(async move {
                 if bucket.settings.ssl {
                     bucket.serve(tls.accept(socket).await?).await
@@ -252,7 +254,8 @@ impl MockBucket {
         };
         let has_folders = request.query("delimiter").is_some();
         let facts = format!("<Size>1</Size><LastModified>{}</LastModified>", self.created);
-        let (mut files, mut folders) = (Vec::new(), Vec::new());
+        let mut files = Vec::new();
+        let mut folders = Vec::new();
         for key in &keys {
             match key.strip_prefix(&prefix)?.split_once('/').filter(|_| has_folders) {
                 Some((name, _)) => {

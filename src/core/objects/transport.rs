@@ -105,7 +105,8 @@ struct StoreHttpClient {
 impl StoreHttpClient {
     /// Retries a throttled request for a third of the request timeout, because `object_store` makes three attempts.
     async fn send(&self, request: HttpRequest, timeout: Duration) -> Result<(Parts, Bytes), HttpError> {
-        let (start, mut backoff) = (tokio::time::Instant::now(), INITIAL_BACKOFF);
+        let start = tokio::time::Instant::now();
+        let mut backoff = INITIAL_BACKOFF;
         loop {
             let (head, body) = self.send_once(request.clone(), timeout).await?;
             let is_throttled = [StatusCode::SERVICE_UNAVAILABLE, StatusCode::TOO_MANY_REQUESTS].contains(&head.status);

@@ -28,7 +28,8 @@ fn take_entries(page: &mut Bytes, tags: [(&str, &str, &str); 2], is_invalid_key:
     let Some((begin, end, name)) = tags.into_iter().find(|(begin, ..)| text.contains(begin)) else {
         return Vec::new();
     };
-    let (mut filtered, mut invalid) = (String::new(), Vec::new());
+    let mut filtered = String::new();
+    let mut invalid = Vec::new();
     for piece in text.split_inclusive(end) {
         let (before, entry) = piece.split_once(begin).unwrap_or((piece, ""));
         match element(entry, name).filter(|key| is_invalid_key(key)) {

@@ -77,7 +77,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_change_ends_the_pause_and_a_closed_channel_does_not() {
         let (sender, mut changes) = watch::channel(());
-        let (began, delay) = (tokio::time::Instant::now(), Duration::from_secs(1));
+        let began = tokio::time::Instant::now();
+        let delay = Duration::from_secs(1);
         sender.send(()).unwrap();
         sleep_until_change(delay, &mut changes).await;
         assert!(began.elapsed() < delay);

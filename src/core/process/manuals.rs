@@ -8,7 +8,8 @@ use clap_complete::Shell;
 
 /// Writes the subdirectories `man` and `completions` into `dir`.
 pub fn write(mut command: clap::Command, dir: &Path) -> io::Result<()> {
-    let (pages, completions) = (dir.join("man"), dir.join("completions"));
+    let pages = dir.join("man");
+    let completions = dir.join("completions");
     fs::create_dir_all(&pages)?;
     fs::create_dir_all(&completions)?;
     clap_mangen::generate_to(command.clone(), pages)?;

@@ -47,7 +47,8 @@ impl Metrics {
         let mut registry = Registry::with_prefix("roost");
         let calls = Family::<CallLabels, Counter>::default();
         let seconds = Family::<MethodLabel, Histogram>::new_with_constructor(latency_histogram);
-        let (forwarded, retried) = (Counter::default(), Counter::default());
+        let forwarded = Counter::default();
+        let retried = Counter::default();
         registry.register("calls", "Completed calls by method and gRPC code", calls.clone());
         registry.register("call_seconds", "Time from the first byte of a call to its reply", seconds.clone());
         registry.register("forwarded", "Attempts that were forwarded to the leader", forwarded.clone());
@@ -63,7 +64,8 @@ impl Metrics {
         });
         let mut process = Registry::default();
         on_scrape(&mut process, resident_memory);
-        let (registry, unprefixed) = (Mutex::new(registry), Mutex::new(process));
+        let registry = Mutex::new(registry);
+        let unprefixed = Mutex::new(process);
         Metrics { registry, unprefixed, calls, seconds, forwarded, retried, auth_failures, received, sent }
     }
 

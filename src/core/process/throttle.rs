@@ -50,7 +50,8 @@ mod tests {
 
     #[test]
     fn lines_are_limited_for_each_key_and_in_all() {
-        let (throttle, now) = (LogThrottle::new(Duration::from_secs(3600), 2, 4), Instant::now());
+        let throttle = LogThrottle::new(Duration::from_secs(3600), 2, 4);
+        let now = Instant::now();
         let allowed = ["a", "a", "a", "a", "b", "c", "d"].map(|key| throttle.allow(key, now));
         assert_eq!(allowed, [Some(0), Some(0), None, None, Some(2), Some(0), None]);
         assert_eq!(throttle.allow("a", now + Duration::from_secs(3600)), Some(1));

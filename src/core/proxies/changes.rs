@@ -190,7 +190,8 @@ fn evict_partition(
 ) -> io::Result<Vec<Invalidation>> {
     let Some(row) = view.collection_by_id(collection_id)? else { return Ok(Vec::new()) };
     let Some(database) = view.database_by_id(row.database_id)? else { return Ok(Vec::new()) };
-    let (collection, partition) = (row.name, name.to_owned());
+    let collection = row.name;
+    let partition = name.to_owned();
     Ok(vec![Invalidation::Meta(StaleMeta { msg_type, database: database.name, collection, collection_id, partition })])
 }
 

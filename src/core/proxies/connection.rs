@@ -108,8 +108,10 @@ impl ProxyConnection {
         pending.add(Invalidation::Everything);
         let now = Some(Instant::now());
         let state = ConnectionState { unresponsive_since: now, unconfirmed_since: now, ..ConnectionState::default() };
-        let (rates, state) = (Mutex::default(), Mutex::new(state));
-        let (latest_seq, processed_seq) = (AtomicU64::new(1), watch::Sender::new(0));
+        let rates = Mutex::default();
+        let state = Mutex::new(state);
+        let latest_seq = AtomicU64::new(1);
+        let processed_seq = watch::Sender::new(0);
         let conn = ProxyConnection {
             session,
             pending: Mutex::new(pending),

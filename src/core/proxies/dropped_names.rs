@@ -114,7 +114,8 @@ impl NameHistory {
 /// Returns the names of all databases and of all users.
 fn read_names(raft: &dyn RaftNode) -> io::Result<(BTreeSet<String>, BTreeSet<String>)> {
     let view = raft.view()?;
-    let (mut databases, mut users) = (BTreeSet::new(), BTreeSet::new());
+    let mut databases = BTreeSet::new();
+    let mut users = BTreeSet::new();
     loop {
         let page = view.databases(databases.last().map(String::as_str), LIST_PAGE_SIZE)?;
         let is_last = page.len() < LIST_PAGE_SIZE;
@@ -148,7 +149,8 @@ mod tests {
     /// Adds or removes one database and one user of this name.
     fn set(raft: &SoloRaftNode, name: &str, exists: bool) {
         raft.write(|txn| {
-            let (name, database_id) = (name.to_owned(), 7);
+            let name = name.to_owned();
+            let database_id = 7;
             let user = Event::Access(AccessEvent::User { name: name.clone() });
             if exists {
                 let row = store::Database { id: database_id, name: name.clone(), ..store::Database::default() };
@@ -186,7 +188,8 @@ mod tests {
             });
         };
         for drop_unseen in [lagged as fn(&SoloRaftNode), replaced] {
-            let (raft, names) = (SoloRaftNode::new(), Arc::<DroppedNames>::default());
+            let raft = SoloRaftNode::new();
+            let names = Arc::<DroppedNames>::default();
             set(&raft, "old", true);
             let (_trigger, shutdown) = crate::process::shutdown::channel();
             let task = tokio::spawn(names.clone().run(raft.clone(), shutdown));

@@ -65,7 +65,9 @@ impl ProxyRegistry {
             let detail = format!("a name of more than {} bytes", limits::MAX_NAME_BYTES);
             return Err(Rejection::ParameterTooLarge { detail });
         }
-        let (database, collection, partition) = (db_name, collection_name, partition_name);
+        let database = db_name;
+        let collection = collection_name;
+        let partition = partition_name;
         let item = Invalidation::Meta(StaleMeta { msg_type, database, collection, collection_id, partition });
         self.connections.lock().iter().for_each(|conn| conn.invalidate(std::slice::from_ref(&item), Urgency::Routine));
         Ok(())

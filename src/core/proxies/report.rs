@@ -214,7 +214,8 @@ fn cluster_counts(
     max_users: u64,
     max_roles: u64,
 ) -> Result<Vec<ObjectCount>, CallError> {
-    let (totals, access) = (view.totals()?, view.access().totals()?);
+    let totals = view.totals()?;
+    let access = view.access().totals()?;
     let rows = [
         ("databases", totals.databases, limits.max_databases),
         ("collections", totals.collections, limits.max_collections),

@@ -122,7 +122,8 @@ struct LeaderState<'t> {
 
 impl<'t> LeaderState<'t> {
     fn new(task: &'t ProxyTask, leader: &'t Leader) -> Self {
-        let (connections, tasks) = (BTreeMap::new(), JoinSet::new());
+        let connections = BTreeMap::new();
+        let tasks = JoinSet::new();
         let privileges = supported_privileges(leader);
         LeaderState {
             task,
@@ -264,7 +265,8 @@ impl<'t> LeaderState<'t> {
     async fn build_rates(&mut self, config: Arc<Config>) -> io::Result<Arc<SetRatesRequest>> {
         let raft = self.leader.raft().clone();
         let cached = self.catalog.clone();
-        let (proxies, loads) = (self.connections.len(), self.task.loads.latest());
+        let proxies = self.connections.len();
+        let loads = self.task.loads.latest();
         let task = tokio::task::spawn_blocking(move || {
             let view = raft.view()?;
             let quota = config.quota.effective(&view)?;
@@ -273,7 +275,8 @@ impl<'t> LeaderState<'t> {
                 None => Arc::new(tree::read(&view, &quota)?),
             };
             let snapshot = loads.unwrap_or_default();
-            let (disk_full, factors) = (raft.is_disk_full(), &snapshot.factors);
+            let disk_full = raft.is_disk_full();
+            let factors = &snapshot.factors;
             let input = LimiterTreeInput { quota: &quota, disk_full, proxies, factors };
             let root_limiter = Some(tree::build(input, &catalog));
             Ok::<_, io::Error>((catalog, SetRatesRequest { root_limiter, ..SetRatesRequest::default() }))

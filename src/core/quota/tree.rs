@@ -78,7 +78,8 @@ pub fn read(view: &View<'_>, quota: &QuotaConfig) -> io::Result<CatalogLimits> {
 /// Reads all databases, and collections and partitions until their total number reaches `most`.
 pub(super) fn read_up_to(most: usize, view: &View<'_>, quota: &QuotaConfig) -> io::Result<CatalogLimits> {
     let has_partition_rates = RATE_TYPES.iter().any(|kind| rate_limit(quota, *kind, RateScope::Partition).is_some());
-    let (mut catalog, mut nodes) = (CatalogLimits::new(), 0_usize);
+    let mut catalog = CatalogLimits::new();
+    let mut nodes = 0_usize;
     let mut after: Option<String> = None;
     loop {
         let page = view.databases(after.as_deref(), LIST_PAGE_SIZE)?;

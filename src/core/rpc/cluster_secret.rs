@@ -78,8 +78,10 @@ impl Middleware for ClusterSecretLayer {
             request.extensions_mut().insert(proof);
             return Dispatch::Pass(request);
         }
-        let (exemptions, inner) = (self.exemptions.clone(), inner.clone());
-        let (uri, source) = (request.uri().clone(), remote_addr(&request));
+        let exemptions = self.exemptions.clone();
+        let inner = inner.clone();
+        let uri = request.uri().clone();
+        let source = remote_addr(&request);
         Dispatch::Respond(Box::pin(async move {
             let admitted = match exemptions {
                 Some(exemptions) => exemptions.admit(uri.path(), source).await,

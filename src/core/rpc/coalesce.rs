@@ -141,7 +141,8 @@ mod tests {
     async fn writes_for(calls: usize, bytes: usize) -> usize {
         let (client_io, io) = tokio::io::duplex(1 << 20);
         let (reader, stream) = tokio::io::split(io);
-        let (writes, all_arrived) = (Arc::new(AtomicUsize::new(0)), Arc::new(Barrier::new(calls)));
+        let writes = Arc::new(AtomicUsize::new(0));
+        let all_arrived = Arc::new(Barrier::new(calls));
         let io = tokio::io::join(
             reader,
             CountingWriter { stream, coalescer: WriteCoalescer::default(), writes: writes.clone() },

@@ -90,7 +90,8 @@ pub(super) fn format_time(field: &mut FieldSchema, zone: Tz) {
 }
 
 fn unsupported_type(field: &FieldSchema) -> Rejection {
-    let (kind, name) = (types::type_name(field.data_type), &field.name);
+    let kind = types::type_name(field.data_type);
+    let name = &field.name;
     Rejection::invalid(format!("type not support default_value, type:{kind}, name:{name}"))
 }
 

@@ -32,9 +32,10 @@ pub(super) fn check_counts(schema: &CollectionSchema, limits: &Limits) -> Result
 
 /// Clients request the dynamic field with `enable_dynamic_field` and must not declare it.
 pub(super) fn check_no_dynamic(schema: &CollectionSchema) -> Result<(), Rejection> {
-    match schema.fields.iter().any(|field| field.is_dynamic) {
-        true => Err(Rejection::invalid("cannot explicitly set a field as a dynamic field")),
-        false => Ok(()),
+    if schema.fields.iter().any(|field| field.is_dynamic) {
+        Err(Rejection::invalid("cannot explicitly set a field as a dynamic field"))
+    } else {
+        Ok(())
     }
 }
 

@@ -103,7 +103,8 @@ fn check_inputs(function: &FunctionSchema, fields: &[FieldSchema]) -> Result<(),
                 Err(Rejection::invalid("BM25 function input field must set enable_analyzer to true"))
             }
             () if is_embedding && input.nullable => {
-                let (function, field) = (&function.name, &input.name);
+                let function = &function.name;
+                let field = &input.name;
                 let detail = format!("function input field cannot be nullable: function {function}, field {field}");
                 Err(Rejection::invalid(detail))
             }
@@ -174,7 +175,8 @@ fn check_output_types(kind: FunctionType, data_types: &[i32]) -> Result<(), Reje
     Err(Rejection::invalid(match data_types {
         _ if is_only(expected) => return Ok(()),
         [other] => {
-            let (expected, other) = (expected.as_str_name(), types::type_name(*other));
+            let expected = expected.as_str_name();
+            let other = types::type_name(*other);
             format!("{kind} function output field must be a {expected} field, but got {other}")
         }
         all => format!("{kind} function only need 1 output field, but got {}", all.len()),

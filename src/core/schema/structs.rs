@@ -91,7 +91,8 @@ pub(super) fn check_stored(parent: &StructArrayFieldSchema, limits: &Limits) -> 
 
 /// All members of a struct field must have the same capacity, because their arrays have the same length.
 fn check_same_capacity(parent: &StructArrayFieldSchema, limits: &Limits) -> Result<(), Rejection> {
-    let (key, parent_name) = (MAX_CAPACITY, &parent.name);
+    let key = MAX_CAPACITY;
+    let parent_name = &parent.name;
     let mut expected: Option<i64> = None;
     for member in &parent.fields {
         let name = &member.name;

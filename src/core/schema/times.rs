@@ -39,7 +39,9 @@ pub(super) fn parse(text: &str, zone: Tz) -> Result<i64, Rejection> {
     let (local, micros, offset) = parse_parts(text).ok_or_else(invalid)?;
     let offset = match offset {
         Some(offset) if !(OFFSET_HOURS.start() * 3600..=OFFSET_HOURS.end() * 3600).contains(&offset) => {
-            let (hours, min, max) = (offset / 3600, OFFSET_HOURS.start(), OFFSET_HOURS.end());
+            let hours = offset / 3600;
+            let min = OFFSET_HOURS.start();
+            let max = OFFSET_HOURS.end();
             return Err(Rejection::invalid(format!(
                 "UTC offset hour {hours} is out of the valid range [{min}, {max}]"
             )));
@@ -66,7 +68,8 @@ fn parse_parts(text: &str) -> Option<(NaiveDateTime, i64, Option<i64>)> {
     let mut clock = clock.split(':');
     let hour = clock.next()?;
     let hour = parse_digits(hour, 1).or_else(|| parse_digits(hour, 2))?;
-    let (minute, second) = (parse_digits(clock.next()?, 2)?, parse_digits(clock.next()?, 2)?);
+    let minute = parse_digits(clock.next()?, 2)?;
+    let second = parse_digits(clock.next()?, 2)?;
     if clock.next().is_some() {
         return None;
     }

@@ -67,7 +67,8 @@ pub(super) fn check_element(element: i32) -> Result<(), Rejection> {
 
 /// Checks a vector's `dim`. `vector` is the field's type, or the element type of an array of vectors.
 pub(super) fn check_dimension(field: &FieldSchema, vector: DataType, limits: &Limits) -> Result<(), Rejection> {
-    let (name, max) = (&field.name, limits.max_dimension);
+    let name = &field.name;
+    let max = limits.max_dimension;
     let value = params::get(&field.type_params, DIM).map(parse_int).transpose()?;
     if vector == DataType::SparseFloatVector {
         return match value {
@@ -110,7 +111,8 @@ pub(super) fn check_dimension(field: &FieldSchema, vector: DataType, limits: &Li
 
 /// Checks `max_length`, which VarChar fields require.
 pub(super) fn check_length(field: &FieldSchema, collection: &str, limits: &Limits) -> Result<(), Rejection> {
-    let (name, max) = (&field.name, limits.max_varchar_length);
+    let name = &field.name;
+    let max = limits.max_varchar_length;
     let Some(value) = params::get(&field.type_params, MAX_LENGTH) else {
         let context = format!("for the field({name}) of collection {collection}");
         return Err(Rejection::missing(format!("type param(max_length) should be specified {context}")));

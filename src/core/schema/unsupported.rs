@@ -179,9 +179,10 @@ fn is_set(field: &UnknownField) -> bool {
 }
 
 fn field_error(feature: &str, field: &str, message: &str, dialect: MilvusDialect) -> Rejection {
-    match dialect.is_v3() {
-        true => not_supported(&format!("{feature} ({field} of {message})"), dialect),
-        false => not_supported(&format!("{field} of {message}"), dialect),
+    if dialect.is_v3() {
+        not_supported(&format!("{feature} ({field} of {message})"), dialect)
+    } else {
+        not_supported(&format!("{field} of {message}"), dialect)
     }
 }
 

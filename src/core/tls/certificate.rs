@@ -87,7 +87,8 @@ impl Certificate {
         if fields.extensions.is_some() && fields.version != Some(Version::V3) {
             return None;
         }
-        let (tbs_der, public_key) = (envelope.fields.to_der().ok()?, fields.key.to_der().ok()?);
+        let tbs_der = envelope.fields.to_der().ok()?;
+        let public_key = fields.key.to_der().ok()?;
         Some(Certificate { tbs_der, envelope, fields, public_key })
     }
 
@@ -98,7 +99,8 @@ impl Certificate {
         };
         let all = self.fields.extensions.iter().flatten();
         let retained = all.filter(|extension| !extension.decode_as::<Extension>().is_ok_and(is_ignored));
-        let (version, extensions) = (Some(Version::V3), Some(retained.cloned().collect()));
+        let version = Some(Version::V3);
+        let extensions = Some(retained.cloned().collect());
         let fields = TbsCertificate { version, issuer_id: None, subject_id: None, extensions, ..self.fields.clone() };
         let envelope = SignedCertificate { fields: Any::encode_from(&fields).ok()?, ..self.envelope.clone() };
         Some(NormalizedCert { der: envelope.to_der().ok()?.into(), tbs_der: envelope.fields.to_der().ok()? })

@@ -170,7 +170,9 @@ impl Connector {
     /// Verifies this side's own certificate, both as a client certificate and as a server certificate for `address`.
     pub fn check_own(&self, address: &str) -> Result<(), tower::BoxError> {
         let Some(client @ TlsClient { identity: Some(identity), .. }) = &self.0 else { return Ok(()) };
-        let (identity_key, name, now) = (identity.current(), client.server_name_for(address)?, UnixTime::now());
+        let identity_key = identity.current();
+        let name = client.server_name_for(address)?;
+        let now = UnixTime::now();
         let (leaf, intermediates) = identity_key.cert.split_first().ok_or("there is no certificate")?;
         let explain = |error: rustls::Error| client.explain(&error);
         client.ca_bundle.verify_server_cert(leaf, intermediates, &name, &[], now).map_err(explain)?;

@@ -29,7 +29,8 @@ pub(super) fn chain_of(identity: &Identity) -> Option<CertChain> {
 }
 
 fn parse_identity([certificate_file, key_file]: &[Pem; 2]) -> Result<CertifiedKey, TlsError> {
-    let (mut chain, key) = (certificate_file.certificates()?, key_file.private_key()?);
+    let mut chain = certificate_file.certificates()?;
+    let key = key_file.private_key()?;
     let first = chain.first().and_then(|first| Certificate::parse(first));
     let first = first.ok_or_else(|| certificate_file.error(diagnostics::DAMAGED_CERT))?;
     let Some(key) = signing_key(&key).or_else(|| signing_key(&with_public_key(&key, &first)?)) else {

@@ -126,7 +126,8 @@ async fn each_pair_of_modes_connects_as_the_manual_says() {
 
 #[tokio::test]
 async fn a_wrong_certificate_is_no_reason_to_call_without_tls() {
-    let (ours, theirs) = (new_ca("a"), new_ca("b"));
+    let ours = new_ca("a");
+    let theirs = new_ca("b");
     let own = CertDir::new(&ours, HOST);
     for (server, cause) in [(CertDir::new(&theirs, HOST), "not signed by"), (CertDir::new(&ours, "x"), "not valid for")]
     {
@@ -137,8 +138,10 @@ async fn a_wrong_certificate_is_no_reason_to_call_without_tls() {
 #[tokio::test]
 async fn a_peer_needs_a_certificate_of_the_authority_with_an_allowed_name() {
     let ours = new_ca("a");
-    let (own, other) = (CertDir::new(&ours, HOST), CertDir::new(&ours, "milvus"));
-    let (server, caller) = (own.links(Require), other.links(Require).peer);
+    let own = CertDir::new(&ours, HOST);
+    let other = CertDir::new(&ours, "milvus");
+    let server = own.links(Require);
+    let caller = other.links(Require).peer;
     let connector = Connector::new(PemFile { path: own.path("ca"), setting: String::new() }, None, None).unwrap();
     let anonymous = TlsLink { acceptor: None, connector };
     assert_call(&anonymous, &server.internal, "tls").await;
@@ -158,7 +161,8 @@ async fn a_peer_needs_a_certificate_of_the_authority_with_an_allowed_name() {
 
 #[tokio::test]
 async fn a_ca_is_rotated_in_three_steps_and_then_distrusted() {
-    let (old, new) = (new_ca("old"), new_ca("new"));
+    let old = new_ca("old");
+    let new = new_ca("new");
     let folders = [(); 3].map(|()| CertDir::new(&old, HOST));
     let [one, two, left] = folders.each_ref().map(|dir| dir.links(Require).peer);
     let trust_both = |dir: &CertDir| dir.write("ca", old.pem() + &new.pem());
@@ -206,7 +210,9 @@ fn the_issuing_cas_expiry_is_reported_even_if_another_expires_later() {
 #[test]
 fn files_are_read_as_people_save_them() {
     let issuer = new_ca("a");
-    let (dir, pem, other) = (CertDir::new(&issuer, HOST), issuer.pem(), new_ca("b").pem());
+    let dir = CertDir::new(&issuer, HOST);
+    let pem = issuer.pem();
+    let other = new_ca("b").pem();
     for bytes in [
         format!("\u{feff}{other}\u{feff}{}", pem.replace('\n', "\r\n")).into_bytes(),
         format!("\u{feff}{pem}").encode_utf16().flat_map(u16::to_le_bytes).collect(),

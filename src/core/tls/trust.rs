@@ -31,7 +31,8 @@ impl TrustedCert {
 
     /// Returns why this certificate cannot act as a CA. webpki checks only the name and key of a trust anchor.
     fn issuer_error(&self, now: UnixTime) -> Option<String> {
-        let ([start, expiry], now) = (self.validity, now.as_secs().cast_signed());
+        let [start, expiry] = self.validity;
+        let now = now.as_secs().cast_signed();
         if !self.certificate.can_be_ca() {
             return Some(format!("the certificate's issuer lacks basicConstraints=CA:TRUE; {PIN_HINT}"));
         }

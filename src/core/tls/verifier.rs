@@ -44,7 +44,8 @@ impl ServerCertVerifier for CaBundle {
         let chain = CertChain::parse(leaf, intermediates)?;
         self.current().verify(&chain, KeyUsage::server_auth(), now)?;
         if !chain.has_name(name) {
-            let (expected, presented) = (name.to_owned(), chain.leaf().hosts());
+            let expected = name.to_owned();
+            let presented = chain.leaf().hosts();
             return Err(CertificateError::NotValidForNameContext { expected, presented }.into());
         }
         Ok(ServerCertVerified::assertion())

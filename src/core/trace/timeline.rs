@@ -111,7 +111,8 @@ impl Timeline {
     /// Attributes the time up to `now` to the current phase, and returns the call's total time.
     pub fn advance(&mut self, now: Instant) -> u32 {
         let since_start = now.saturating_duration_since(self.started).as_micros();
-        let (from_us, to_us) = (self.counted_us, u32::try_from(since_start).unwrap_or(u32::MAX).max(self.counted_us));
+        let from_us = self.counted_us;
+        let to_us = u32::try_from(since_start).unwrap_or(u32::MAX).max(self.counted_us);
         self.spent_us[self.current as usize] += to_us - from_us;
         self.counted_us = to_us;
         if let Some(intervals) =
@@ -206,7 +207,8 @@ mod tests {
     fn the_phases_of_the_leader_are_taken_out_of_the_forwarding() {
         let start = Instant::now();
         let at = |us| start + Duration::from_micros(us);
-        let (mut leader, mut follower) = (Timeline::new(start, None, false), Timeline::new(start, None, false));
+        let mut leader = Timeline::new(start, None, false);
+        let mut follower = Timeline::new(start, None, false);
         leader.enter(CallPhase::Commit, at(30));
         leader.advance(at(730));
         follower.enter(CallPhase::Forwarding, at(0));

@@ -75,7 +75,8 @@ impl BackupStore {
 
     /// Returns the complete backups, newest first, and an error message for each unreadable manifest.
     pub async fn backups(&self) -> Result<(Vec<Backup>, Vec<String>), String> {
-        let (mut backups, mut unreadable) = (Vec::new(), Vec::new());
+        let mut backups = Vec::new();
+        let mut unreadable = Vec::new();
         for file in self.files().await? {
             let Some(name) = backup_name(&file).filter(|name| file == manifest_file(name)) else { continue };
             match self.read(&file).await?.map(|manifest| self.decode(name, &manifest)) {
@@ -128,7 +129,8 @@ impl BackupStore {
     pub async fn download(&self, backup: &Backup, file: &Path) -> Result<(), String> {
         let io_error = |error: io::Error| format!("{}: {error}", file.display());
         let mut out = tokio::fs::File::create_new(file).await.map_err(io_error)?;
-        let (mut hasher, mut bytes) = (blake3::Hasher::new(), 0);
+        let mut hasher = blake3::Hasher::new();
+        let mut bytes = 0;
         for name in (0..backup.pieces).map(|number| part_file(&backup.name, number)) {
             let part = self.read(&name).await?.ok_or_else(|| self.format_error("read", &name, &"it is missing"))?;
             hasher.update(&part);
@@ -136,11 +138,10 @@ impl BackupStore {
             out.write_all(&part).await.map_err(io_error)?;
         }
         out.flush().await.map_err(io_error)?;
-        match bytes == backup.bytes && hasher.finalize().to_hex().as_str() == backup.blake3 {
-            true => Ok(()),
-            false => {
-                Err(format!("backup {} at {} is damaged: its pieces have another checksum", backup.name, self.url))
-            }
+        if bytes == backup.bytes && hasher.finalize().to_hex().as_str() == backup.blake3 {
+            Ok(())
+        } else {
+            Err(format!("backup {} at {} is damaged: its pieces have another checksum", backup.name, self.url))
         }
     }
 
@@ -276,7 +277,8 @@ mod tests {
             let mut config = Config { object_storage: bucket.settings.clone(), ..Config::default() };
             config.backup.url = Some("store".into());
             let store = BackupStore::open(&config).await.unwrap();
-            let (name, blake3) = ("20260101T000000Z-0000000a-000001", blake3::hash(&[0xff; 5]).to_hex().to_string());
+            let name = "20260101T000000Z-0000000a-000001";
+            let blake3 = blake3::hash(&[0xff; 5]).to_hex().to_string();
             let backup = Backup { name: name.into(), bytes: 5, pieces: 5, blake3, ..Backup::default() };
             for part in 0..backup.pieces {
                 assert_eq!(store.write(&part_file(name, part), vec![0xff]).await, Ok(()), "{quirk:?}");

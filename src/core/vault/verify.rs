@@ -89,7 +89,8 @@ pub async fn read_restored<T: Send + 'static>(
 ) -> Result<T, String> {
     // The blocking thread owns the directory, because it keeps running if this task is cancelled.
     let task = run_blocking(move || {
-        let (data_dir, members) = (scratch.dir.join("node"), BTreeMap::from([(1, Member::default())]));
+        let data_dir = scratch.dir.join("node");
+        let members = BTreeMap::from([(1, Member::default())]);
         restore(&RestoreOptions { file, data_dir: data_dir.clone(), node_id: 1, members })?;
         let state = RocksEngine::open(&data_dir.join("db"), BUDGET)?;
         Roost.on_restore(&state)?;
@@ -178,7 +179,9 @@ async fn add_listed_files(
 
 /// Counts the collections, the live segments and their files, and returns these files.
 fn collect_files(read: &dyn Read, dir: PathBuf) -> io::Result<(Verification, ReferencedFiles)> {
-    let (mut report, mut files, mut after) = (Verification::default(), ReferencedFiles::new(dir)?, None);
+    let mut report = Verification::default();
+    let mut files = ReferencedFiles::new(dir)?;
+    let mut after = None;
     COLLECTION_NAMES.for_each(read, &(), |_, _| report.collections += 1)?;
     loop {
         let page = SEGMENTS.page(read, &(), after.as_ref(), PAGE_SIZE)?;
@@ -195,7 +198,8 @@ fn collect_files(read: &dyn Read, dir: PathBuf) -> io::Result<(Verification, Ref
 }
 
 fn segment_files(view: &View<'_>, segment: &store::Segment) -> io::Result<BTreeSet<String>> {
-    let (files, indexes) = (view.segments().files(segment.id)?, view.tasks().indexes(segment.id)?);
+    let files = view.segments().files(segment.id)?;
+    let indexes = view.tasks().indexes(segment.id)?;
     Ok(segment_file_paths(segment, &files, &indexes).into_iter().collect())
 }
 

@@ -121,7 +121,8 @@ pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
         Command::TakeOver => take_over(ctx).await,
         Command::Remove { name } => {
             confirm(ctx.yes, &format!("Remove backup {}?", one_line(&name)))?;
-            let (session, request) = (ctx.dialer.with_leader().await?, RemoveBackupRequest { name: name.clone() });
+            let session = ctx.dialer.with_leader().await?;
+            let request = RemoveBackupRequest { name: name.clone() };
             session.call(request, async |channel, req| client(channel).remove_backup(req).await).await?;
             ctx.output.print(&DoneReport { kind: "backup", name: &name, done: "removed" })
         }
@@ -294,7 +295,8 @@ async fn check_files(
 
 /// Returns the data loss that skipping the WAL causes. The WAL is skipped only if that equals `accepted_loss`.
 async fn send_skip_wal(ctx: &Context, accepted_loss: String) -> Result<String, CtlError> {
-    let (session, request) = (ctx.dialer.with_leader().await?, SkipWalRequest { accepted_loss });
+    let session = ctx.dialer.with_leader().await?;
+    let request = SkipWalRequest { accepted_loss };
     Ok(session.call(request, async |channel, req| super::data::client(channel).skip_wal(req).await).await?.loss)
 }
 

@@ -36,7 +36,8 @@ impl CertAuthority {
 
     /// Loads the CA from `dir`, or creates it if it does not exist.
     pub fn open(dir: &Path) -> Result<Self, CtlError> {
-        let (file, key_file) = (dir.join(CA_CERT_FILE), dir.join(CA_KEY_FILE));
+        let file = dir.join(CA_CERT_FILE);
+        let key_file = dir.join(CA_KEY_FILE);
         let is_new = !Self::exists_in(dir);
         if is_new {
             let key = KeyPair::generate()?;

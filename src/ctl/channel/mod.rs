@@ -275,7 +275,8 @@ impl Report for TermHistory {
     fn table(&self) -> String {
         let rows = self.terms.iter().map(|entry| {
             let took = entry.assigned_ms.map(|at| format!("{} ms", at.saturating_sub(entry.ordered_ms)));
-            let (term, node) = (entry.term.to_string(), or_dash(entry.node));
+            let term = entry.term.to_string();
+            let node = or_dash(entry.node);
             vec![term, node, entry.address.clone(), entry.ordered_ms.to_string(), or_dash(took)]
         });
         table(&["TERM", "NODE", "ADDRESS", "ORDERED MS", "TAKEN WITHIN"], rows)

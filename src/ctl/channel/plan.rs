@@ -97,9 +97,10 @@ impl PlanView {
             }
             row
         });
-        match self.explain {
-            true => table(&["CHANNEL", "FROM", "TO", "WHY"], rows),
-            false => table(&["CHANNEL", "FROM", "TO"], rows),
+        if self.explain {
+            table(&["CHANNEL", "FROM", "TO", "WHY"], rows)
+        } else {
+            table(&["CHANNEL", "FROM", "TO"], rows)
         }
     }
 

@@ -114,7 +114,9 @@ pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
         Command::Alter { name, set, unset, scope, condition } => {
             let properties = property::normalize(set);
             let delete_keys = property::keys_to_delete(unset);
-            let (db_name, collection_name, if_revision) = (scope.db.clone(), name.clone(), condition.if_revision);
+            let db_name = scope.db.clone();
+            let collection_name = name.clone();
+            let if_revision = condition.if_revision;
             let request = AlterCollectionRequest { db_name, collection_name, if_revision, properties, delete_keys };
             let session = ctx.dialer.with_leader().await?;
             session.call_catalog(request, async |mut client, req| client.alter_collection(req).await).await?;
@@ -152,7 +154,8 @@ async fn list(ctx: &Context, db_name: String) -> Result<(), CtlError> {
 
 async fn describe(ctx: &Context, db_name: String, name: Option<String>, id: Option<i64>) -> Result<(), CtlError> {
     let session = ctx.dialer.any_node().await?;
-    let (collection_name, collection_id) = (name.unwrap_or_default(), id.unwrap_or_default());
+    let collection_name = name.unwrap_or_default();
+    let collection_id = id.unwrap_or_default();
     let request = InspectCollectionRequest { db_name, collection_name, collection_id };
     let response = session.call_catalog(request, async |mut client, req| client.inspect_collection(req).await).await?;
     ctx.output.print(&CollectionDetails::from(response))
@@ -174,7 +177,8 @@ struct CollectionSummary {
 impl Report for Collections {
     fn table(&self) -> String {
         let row = |entry: &CollectionSummary| {
-            let (id, shards) = (entry.id.to_string(), entry.shards.to_string());
+            let id = entry.id.to_string();
+            let shards = entry.shards.to_string();
             vec![entry.name.clone(), id, shards, format_ts(entry.created_timestamp)]
         };
         table(&["NAME", "ID", "SHARDS", "CREATED"], self.collections.iter().map(row))

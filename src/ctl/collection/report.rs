@@ -170,7 +170,9 @@ impl From<FunctionSchema> for Function {
     fn from(function: FunctionSchema) -> Self {
         let kind = function.r#type().as_str_name();
         let FunctionSchema { name, id, input_field_names, output_field_names, params, description, .. } = function;
-        let (inputs, outputs, params) = (input_field_names, output_field_names, property::to_map(params));
+        let inputs = input_field_names;
+        let outputs = output_field_names;
+        let params = property::to_map(params);
         Function { name, id, kind, inputs, outputs, params, description }
     }
 }
@@ -215,7 +217,8 @@ impl Report for CollectionDetails {
             return format!("{summary}\n\n{fields}");
         }
         let row = |func: &Function| {
-            let (kind, params) = (func.kind.to_owned(), property::to_line(&func.params));
+            let kind = func.kind.to_owned();
+            let params = property::to_line(&func.params);
             vec![func.id.to_string(), func.name.clone(), kind, list(&func.inputs), list(&func.outputs), params]
         };
         let functions =

@@ -26,7 +26,11 @@ fn header(name: &str, size: usize, modified_s: u64) -> io::Result<Vec<u8>> {
         return Err(io::Error::other(format!("the name {name} is too long")));
     }
     // Numbers are octal. The checksum is computed with its own field set to spaces.
-    let (mode, owner, checksum, regular_file, link) = ("0000600\0", "0000000\0", "        ", '0', "");
+    let mode = "0000600\0";
+    let owner = "0000000\0";
+    let checksum = "        ";
+    let regular_file = '0';
+    let link = "";
     let numbers = format!("{mode}{owner}{owner}{size:011o}\0{modified_s:011o}\0{checksum}");
     let mut block = format!("{name:\0<100}{numbers}{regular_file}{link:\0<100}ustar\x0000").into_bytes();
     block.resize(BLOCK_BYTES, 0);

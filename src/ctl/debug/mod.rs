@@ -89,7 +89,8 @@ pub async fn run(ctx: &Context, Command::Bundle { file, complete }: Command) -> 
     if file.exists() {
         return Err(CtlError::Failed(format!("{} exists already", file.display())));
     }
-    let (mut files, mut missing) = (Vec::new(), Vec::new());
+    let mut files = Vec::new();
+    let mut missing = Vec::new();
     for (part, content) in collect(ctx).await? {
         match content {
             Ok(text) => files.push((part, text)),
@@ -154,8 +155,8 @@ fn capture_json<'a>(ctx: &'a Context, command: &'a str) -> LocalBoxFuture<'a, Re
     let future = async move {
         let cli =
             Cli::try_parse_from(["roostctl"].into_iter().chain(command.split(' '))).map_err(|err| err.to_string())?;
-        let ((output, captured), dialer) =
-            (Printer::capturing(crate::output::OutputFormat::Json), ctx.dialer.with_login(&ctx.login));
+        let (output, captured) = Printer::capturing(crate::output::OutputFormat::Json);
+        let dialer = ctx.dialer.with_login(&ctx.login);
         let result =
             super::dispatch(Context { dialer, login: CtlLogin::default(), output, yes: false }, cli.noun).await;
         match (result, captured.take()) {

@@ -196,7 +196,8 @@ impl EtcdClient {
     }
 
     fn to_error(&self, status: &Status) -> EtcdCallError {
-        let (text, node) = (exit::one_line(status.message()), self.endpoint());
+        let text = exit::one_line(status.message());
+        let node = self.endpoint();
         if text.contains("required revision has been compacted") {
             return EtcdCallError::Compacted;
         }

@@ -37,7 +37,8 @@ pub(super) async fn ensure_no_metadata_omitted(
 
 /// Returns the root paths of the clusters whose streaming nodes have keys with this prefix.
 async fn find_root_paths(client: &mut EtcdClient, prefix: &str) -> Result<BTreeSet<String>, CtlError> {
-    let (mut roots, mut pages) = (BTreeSet::new(), PageReader::new(prefix.as_bytes(), None, 0).without_values());
+    let mut roots = BTreeSet::new();
+    let mut pages = PageReader::new(prefix.as_bytes(), None, 0).without_values();
     loop {
         let rows = pages.next(client).await?;
         if rows.is_empty() {

@@ -78,7 +78,9 @@ impl EtcdCopier {
     }
 
     fn begin(&self, initial: CopyProgress) -> Result<CopyProgress, CtlError> {
-        let (target, prefix, keys) = (self.to.describe(), &self.options.prefix, initial.target_keys_before);
+        let target = self.to.describe();
+        let prefix = &self.options.prefix;
+        let keys = initial.target_keys_before;
         if keys > 0 && !self.options.overwrite {
             return Err(CtlError::Failed(format!(
                 "{target} has {keys} keys under '{prefix}'; with --overwrite they are deleted first"
@@ -257,7 +259,8 @@ fn count_kvs(progress: &mut CopyProgress, kvs: &[KeyValue]) {
 /// Splits the unleased keys into transactions that stay within etcd's default limits.
 fn batches(kvs: Vec<KeyValue>) -> Vec<Vec<PutRequest>> {
     let mut batches = Vec::new();
-    let (mut batch, mut bytes) = (Vec::new(), 0);
+    let mut batch = Vec::new();
+    let mut bytes = 0;
     for kv in kvs.into_iter().filter(|kv| kv.lease == 0) {
         let cost = pages::kv_size(&kv);
         let full = batch.len() >= TXN_OPS_MAX || bytes + cost > TXN_BYTES_MAX;

@@ -156,7 +156,8 @@ pub async fn import(ctx: &Context, command: ImportSubcommand) -> Result<(), CtlE
         ImportSubcommand::Etcd(args) => args,
         ImportSubcommand::Milvus(args) => return migration::import::run(ctx, args).await,
     };
-    let (from, to) = (args.etcd.into_client(ctx)?, roost_client(ctx, args.to)?);
+    let from = args.etcd.into_client(ctx)?;
+    let to = roost_client(ctx, args.to)?;
     run(ctx, from, to, args.options, "roostctl-import-etcd.state").await
 }
 
@@ -166,7 +167,8 @@ pub async fn export(ctx: &Context, command: ExportSubcommand) -> Result<(), CtlE
         ExportSubcommand::Milvus(args) => return migration::export::run(ctx, args).await,
         ExportSubcommand::Undo => return migration::export::undo(ctx).await,
     };
-    let (from, to) = (roost_client(ctx, args.from)?, args.etcd.into_client(ctx)?);
+    let from = roost_client(ctx, args.from)?;
+    let to = args.etcd.into_client(ctx)?;
     run(ctx, from, to, args.options, "roostctl-export-etcd.state").await
 }
 

@@ -141,7 +141,8 @@ impl RangeDigest {
 
     /// Returns the digest of all keys with the prefix at `revision`.
     pub async fn compute(client: &mut EtcdClient, prefix: &[u8], revision: i64) -> Result<Self, EtcdCallError> {
-        let (mut digest, mut pages) = (RangeDigest::default(), PageReader::new(prefix, None, revision));
+        let mut digest = RangeDigest::default();
+        let mut pages = PageReader::new(prefix, None, revision);
         loop {
             let rows = pages.next(client).await?;
             if rows.is_empty() {
@@ -176,7 +177,9 @@ mod tests {
     /// Reads sorted keys as etcd does. Returns them, the number of requests, and how many keys etcd has counted.
     fn read(keys: &[Vec<u8>], prefix: &[u8]) -> (Vec<Vec<u8>>, usize, usize) {
         let mut pages = PageReader::new(prefix, None, 1);
-        let (mut fetched, mut requests, mut counted) = (Vec::new(), 0, 0);
+        let mut fetched = Vec::new();
+        let mut requests = 0;
+        let mut counted = 0;
         while !pages.done {
             let RangeRequest { key, range_end, limit, .. } = pages.request();
             let rest = &keys[keys.partition_point(|other| *other < key)..];

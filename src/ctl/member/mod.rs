@@ -160,7 +160,10 @@ impl FromStr for MemberArg {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (mut id, mut peer, mut client, mut internal) = (None, None, None, None);
+        let mut id = None;
+        let mut peer = None;
+        let mut client = None;
+        let mut internal = None;
         for part in text.trim().trim_end_matches(',').split(',') {
             let (key, value) = part.split_once('=').ok_or_else(|| format!("'{part}' is not key=value"))?;
             let address = || value.parse::<Endpoint>();

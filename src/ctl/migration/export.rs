@@ -90,9 +90,10 @@ fn confirm_discarded(ctx: &Context, report: &MigrationReport) -> Result<(), CtlE
 
 async fn check_unchanged(ctx: &Context, etcd: &ExportTarget<'_>) -> Result<(), CtlError> {
     let Export { keys, .. } = Export::from_cluster(ctx, etcd).await?;
-    match etcd.has_export(&keys).await? {
-        true => Ok(()),
-        false => Err(CtlError::Failed("the cluster has just changed: export it to an empty etcd".to_owned())),
+    if etcd.has_export(&keys).await? {
+        Ok(())
+    } else {
+        Err(CtlError::Failed("the cluster has just changed: export it to an empty etcd".to_owned()))
     }
 }
 

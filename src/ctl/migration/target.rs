@@ -219,7 +219,8 @@ fn quota_warning(keys: u64, bytes: u64, used: u64, reported_quota: u64) -> Optio
     let needed = (bytes + keys * KEY_OVERHEAD_BYTES) / 2 * 3 + used;
     let quota = if reported_quota == 0 { QUOTA_BYTES } else { reported_quota };
     (needed > quota).then(|| {
-        let (needed, quota) = (needed >> 20, quota >> 20);
+        let needed = needed >> 20;
+        let quota = quota >> 20;
         format!("the etcd needs about {needed} MiB: raise its --quota-backend-bytes if that is still {quota} MiB")
     })
 }

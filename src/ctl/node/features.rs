@@ -17,9 +17,10 @@ impl Report for ListFeaturesResponse {
             let blocks_rollback = if feature.ends_way_back { "yes" } else { "no" };
             vec![one_line(&feature.name), blocks_rollback.to_owned(), or_dash(first_used), open]
         };
-        let summary = match self.way_back {
-            true => "Nodes can still go back to Milvus 2.6.",
-            false => "Nodes cannot go back to Milvus 2.6: a feature that prevents the rollback was used.",
+        let summary = if self.way_back {
+            "Nodes can still go back to Milvus 2.6."
+        } else {
+            "Nodes cannot go back to Milvus 2.6: a feature that prevents the rollback was used."
         };
         let header = ["FEATURE", "BLOCKS_ROLLBACK", "FIRST_USED", "OPEN"];
         format!("{}\n{summary}", table(&header, self.features.iter().map(row)))

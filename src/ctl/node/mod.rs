@@ -250,15 +250,17 @@ impl Node {
 impl Report for Nodes {
     fn table(&self) -> String {
         let row = |node: &Node| {
-            let (id, role, state) = (node.id.to_string(), node.role.to_owned(), node.state().to_owned());
-            let (address, version) = (one_line(&node.address), one_line(&node.version));
+            let id = node.id.to_string();
+            let role = node.role.to_owned();
+            let state = node.state().to_owned();
+            let address = one_line(&node.address);
+            let version = one_line(&node.version);
             vec![id, role, state, address, version, node.format_load(), node.format_labels()]
         };
-        match self.nodes.is_empty() {
-            true => "no worker nodes".to_owned(),
-            false => {
-                table(&["ID", "ROLE", "STATE", "ADDRESS", "VERSION", "LOAD", "LABELS"], self.nodes.iter().map(row))
-            }
+        if self.nodes.is_empty() {
+            "no worker nodes".to_owned()
+        } else {
+            table(&["ID", "ROLE", "STATE", "ADDRESS", "VERSION", "LOAD", "LABELS"], self.nodes.iter().map(row))
         }
     }
 }

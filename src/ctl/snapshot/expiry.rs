@@ -26,7 +26,9 @@ pub fn complete_until_ms(file: &Path) -> Option<u64> {
 /// Reads the state machine's keys up to the backup registry. They include the replicated clock, which sorts earlier.
 pub(super) fn read_leading_rows(file: &Path) -> io::Result<MemTables> {
     let mut reader = SnapshotReader::open(BufReader::new(File::open(file)?))?;
-    let (last_key, mut batch, mut tables) = (BACKUP_REGISTRY.key(&()), Batch::default(), MemTables::default());
+    let last_key = BACKUP_REGISTRY.key(&());
+    let mut batch = Batch::default();
+    let mut tables = MemTables::default();
     'file: while let Some(rows) = reader.next_chunk()? {
         for (space, key, value) in rows.into_iter().filter(|(space, ..)| *space == Space::STATE) {
             if key > last_key {

@@ -51,7 +51,8 @@ impl PartialFile {
     ) -> Result<blake3::Hash, CtlError> {
         let hash = self.hasher.finalize();
         if self.bytes != bytes || hash.as_bytes().as_slice() != blake3 {
-            let (received, name) = (self.bytes, self.target.display());
+            let received = self.bytes;
+            let name = self.target.display();
             return Err(CtlError::Failed(format!(
                 "{name}: damaged in transfer ({received} of {bytes} bytes, or a wrong checksum); nothing was saved"
             )));
@@ -64,15 +65,16 @@ impl PartialFile {
 
     fn publish(&self) -> io::Result<()> {
         self.file.sync_all()?;
-        match self.force {
-            true => fs::rename(&self.partial, &self.target)?,
+        if self.force {
+            fs::rename(&self.partial, &self.target)?
+        } else {
             // A link fails if the name was taken in the meantime, but a rename would replace that file.
-            false => match fs::hard_link(&self.partial, &self.target) {
+            match fs::hard_link(&self.partial, &self.target) {
                 Ok(()) => fs::remove_file(&self.partial)?,
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Err(error),
                 // Not every file system has hard links.
                 Err(_) => fs::rename(&self.partial, &self.target)?,
-            },
+            }
         }
         sync_parent(&self.target)
     }

@@ -82,9 +82,10 @@ impl NodeArgs {
     }
 
     fn voters(&self, configured: &[config::MemberConfig]) -> BTreeMap<u64, Member> {
-        match self.members.is_empty() {
-            true => configured.iter().map(to_entry).collect(),
-            false => self.members.iter().map(MemberArg::to_entry).collect(),
+        if self.members.is_empty() {
+            configured.iter().map(to_entry).collect()
+        } else {
+            self.members.iter().map(MemberArg::to_entry).collect()
         }
     }
 
@@ -136,7 +137,8 @@ impl RestoreTarget {
     /// Replaces the node's data with the state in a snapshot file, less the access that was removed since.
     pub fn restore(&self, file: &Path, removals: &[AccessRemoval]) -> Result<RestoredNode, CtlError> {
         self.replace(|dir| {
-            let (node_id, members) = (self.node_id, self.members.clone());
+            let node_id = self.node_id;
+            let members = self.members.clone();
             let request = RestoreOptions { file: file.to_owned(), data_dir: dir.to_owned(), node_id, members };
             restore::restore_without(&request, removals)
                 .map_err(|error| io::Error::other(format!("{}: {error}", file.display())))

@@ -233,7 +233,8 @@ impl DataCoord {
     }
 
     fn check_bundle(&self, reader: &SnapshotReader, new_name: &str) -> Result<(), CallError> {
-        let (view, config) = (self.metastore.local_view()?, self.config.get());
+        let view = self.metastore.local_view()?;
+        let config = self.config.get();
         let has_storage_v3 = is_v3_available(view.as_ref())?;
         let limits = Limits { has_storage_v3, ..config.limits.with_dialect(dialect(view.as_ref())?) };
         definition::check(&reader.definition, new_name, &limits, &config.milvus.default_partition_name)?;

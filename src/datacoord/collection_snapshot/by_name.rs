@@ -55,8 +55,8 @@ impl DataCoord {
         &self,
         request: &CallContext<ListSnapshotsRequest>,
     ) -> Result<ListSnapshotsResponse, CallError> {
-        let (database, name) =
-            (request.database(&request.message.db_name).to_owned(), request.message.collection_name.clone());
+        let database = request.database(&request.message.db_name).to_owned();
+        let name = request.message.collection_name.clone();
         let read = move |view: &View<'_>| {
             require_database(view, &database)?;
             require_non_empty(&name, "collection_name", "ListSnapshots")?;
@@ -121,8 +121,8 @@ impl DataCoord {
         &self,
         request: &CallContext<ListRestoreSnapshotJobsRequest>,
     ) -> Result<ListRestoreSnapshotJobsResponse, CallError> {
-        let (database, name) =
-            (request.database(&request.message.db_name).to_owned(), request.message.collection_name.clone());
+        let database = request.database(&request.message.db_name).to_owned();
+        let name = request.message.collection_name.clone();
         let read = move |view: &View<'_>| {
             let database_id = require_database(view, &database)?.id;
             let collection_id = if name.is_empty() { 0 } else { require_collection(view, &database, &name)?.id };

@@ -68,7 +68,8 @@ pub(super) fn list_ready(
     view: &View<'_>,
     collection_id: Option<i64>,
 ) -> Result<Vec<store::CollectionSnapshot>, CallError> {
-    let (snapshots, mut rows) = (SnapshotView::new(view.as_ref()), Vec::new());
+    let snapshots = SnapshotView::new(view.as_ref());
+    let mut rows = Vec::new();
     for id in snapshots.ids(collection_id)? {
         rows.extend(snapshots.get(id)?.filter(|row| row.is_ready()));
     }

@@ -59,7 +59,8 @@ impl Drop for AttemptGuard<'_> {
 impl CopyTask<'_> {
     /// Returns when the task is finished, or its job has stopped copying.
     async fn execute(self) {
-        let (mut backoff, mut faults) = (Backoff::new(BACKOFF_MIN, BACKOFF_MAX), 0);
+        let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
+        let mut faults = 0;
         // A previous leader may already have assigned the task.
         let mut outcome = self.resume().await;
         while let Err(reason) = outcome {
@@ -121,7 +122,8 @@ impl CopyTask<'_> {
 
     /// Polls a node until it has finished the attempt.
     async fn wait_for_copy(&self, spec: &CopySpec, guard: &AttemptGuard<'_>) -> Result<(), AttemptError> {
-        let (mut poller, started) = (TaskPoller::new(guard.nodes, guard.node, guard.key), Instant::now());
+        let mut poller = TaskPoller::new(guard.nodes, guard.node, guard.key);
+        let started = Instant::now();
         while !spec.is_copied(poller.next().await?)? {
             let limit = TimeLimit::new(&self.ctx.config.get().compaction, spec.task.attempt, started.elapsed());
             if limit.is_exceeded() {

@@ -66,7 +66,8 @@ pub(super) async fn run(ctx: &TermContext, job: i64, _slot: JobSlot<'_>) -> Resu
     let mut plan = CopyPlan::new(&copier.source, export.members.iter().zip(&export.members).collect()).await?;
     let mut progress = ExportProgress { job, files: plan.file_count(), ..ExportProgress::default() };
     let mut files = CopiedFiles { by_segment: std::mem::take(&mut plan.by_segment), sizes: BTreeMap::new() };
-    let (mut copies, mut reported) = (plan.copy(&copier, FILES_DIR), Instant::now());
+    let mut copies = plan.copy(&copier, FILES_DIR);
+    let mut reported = Instant::now();
     while let Some((name, bytes)) = copies.try_next().await? {
         files.sizes.insert(name, bytes);
         progress.copied_files += 1;
@@ -112,8 +113,10 @@ impl Export {
             let content = content.map_err(CopyError::Permanent)?;
             retry_file(|| store.write_whole(&name, &content)).await
         };
-        let (files, data_root) = (files_of(&self.job), join_root(root, FILES_DIR));
-        let (mut metadata, mut bytes) = (self.metadata()?, 0);
+        let files = files_of(&self.job);
+        let data_root = join_root(root, FILES_DIR);
+        let mut metadata = self.metadata()?;
+        let mut bytes = 0;
         for chunk in self.members.chunks(CONCURRENT_FILES) {
             let mut writes = Vec::new();
             for member in chunk {

@@ -40,12 +40,15 @@ pub(super) async fn run(ctx: &TermContext, id: i64, slot: JobSlot<'_>) -> Result
         commit(ctx, SnapshotCommand::Ingest(IngestBatch { id, batch: batch.encode_to_vec(), is_last }))
     };
     let mut batch = SnapshotBatch { definition: Some(reader.definition.clone()), segments: Vec::new() };
-    let (mut ids, mut newest_ts, mut batch_bytes) = (BTreeSet::new(), 0, 0);
+    let mut ids = BTreeSet::new();
+    let mut newest_ts = 0;
+    let mut batch_bytes = 0;
     let root = config.object_storage.root();
     for names in reader.segments.chunks(CONCURRENT_FILES) {
         let reads: Vec<_> = names.iter().map(|name| retry_file(|| reader.segment(name, root))).collect();
         for mut member in try_join_all(reads).await? {
-            let (segment_id, bytes) = (member.segment.as_ref().map_or(0, |segment| segment.id), member.encoded_len());
+            let segment_id = member.segment.as_ref().map_or(0, |segment| segment.id);
+            let bytes = member.encoded_len();
             if !ids.insert(segment_id) || bytes > RECORD_BYTES_MAX {
                 return Err(CopyError::Permanent(format!(
                     "segment {segment_id} is listed twice or has too many files"

@@ -51,7 +51,8 @@ enum Work {
 pub(super) async fn run(ctx: &TermContext) {
     let slots = [Semaphore::new(SLOTS), Semaphore::new(SLOTS)];
     let mut changes = ctx.leader.changes();
-    let (mut running, mut handles) = (FuturesUnordered::new(), BTreeMap::<Work, AbortHandle>::new());
+    let mut running = FuturesUnordered::new();
+    let mut handles = BTreeMap::<Work, AbortHandle>::new();
     let mut needs_reload = true;
     loop {
         if needs_reload {
@@ -139,7 +140,8 @@ async fn retry_in_slot<'s, T, F>(
 where
     F: Future<Output = Result<T, CopyError>>,
 {
-    let (mut backoff, mut faults) = (Backoff::new(BACKOFF_MIN, BACKOFF_MAX), 0);
+    let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
+    let mut faults = 0;
     loop {
         let slot = slots.acquire().await.ok();
         // The time in the queue is no progress.
@@ -163,7 +165,8 @@ pub(super) async fn retry_file<T, F>(attempt: impl Fn() -> F) -> Result<T, CopyE
 where
     F: Future<Output = Result<T, CopyError>>,
 {
-    let (mut backoff, started) = (Backoff::new(FILE_BACKOFF_MIN, BACKOFF_MAX), Instant::now());
+    let mut backoff = Backoff::new(FILE_BACKOFF_MIN, BACKOFF_MAX);
+    let started = Instant::now();
     for _ in 1..FILE_ATTEMPTS {
         match attempt().await {
             Err(CopyError::Transient(error)) if started.elapsed() < FILE_RETRY_TIME => {
@@ -210,7 +213,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_file_is_retried_a_few_times_unless_its_error_is_permanent_or_slow() {
-        let (busy, missing) = (CopyError::Transient("busy".into()), CopyError::Permanent("missing".into()));
+        let busy = CopyError::Transient("busy".into());
+        let missing = CopyError::Permanent("missing".into());
         assert_eq!(retry_after(3, 1, &busy).await, (Ok(()), 4));
         assert_eq!(retry_after(4, 1, &busy).await, (Err(busy.clone()), 4));
         assert_eq!(retry_after(1, 120, &busy).await, (Err(busy), 1));

@@ -70,7 +70,8 @@ impl CopyPlan {
         }
         let names = ManifestFile::of(old)?.listed_files(store).await?;
         plan.manifests.extend(plan.files.remove_entry(&ManifestFile::of(new)?.name()));
-        let (from, to) = (SegmentPath::of(old).insert_dir(), SegmentPath::of(new).insert_dir());
+        let from = SegmentPath::of(old).insert_dir();
+        let to = SegmentPath::of(new).insert_dir();
         for name in names {
             // LOB files lie in the partition's directory.
             let (from, to) = if name.starts_with(&from) { (&*from, &*to) } else { (parent(&from), parent(&to)) };
@@ -183,7 +184,8 @@ fn read_task(view: &View<'_>, job: i64, number: u64, kind: StorageKind) -> io::R
     let bundle = snapshots.get(job.snapshot_id)?.and_then(|snapshot| snapshot.bundle);
     // A data node drops the leading slash of a target, writes below its working directory, and reports success.
     let is_local = kind == StorageKind::Local && view.apply_version()? >= BUNDLES_SINCE;
-    let (mut is_for_leader, mut pairs) = (bundle.is_some() || is_local, Vec::new());
+    let mut is_for_leader = bundle.is_some() || is_local;
+    let mut pairs = Vec::new();
     for id in &task.sources {
         let source = snapshots.source(&job, &task, *id)?;
         is_for_leader |= source.segment.as_ref().is_some_and(store::Segment::is_v3);

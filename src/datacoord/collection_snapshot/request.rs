@@ -58,7 +58,8 @@ impl CopySpec {
             return Err(AttemptError::Retry(format!("the node answered {}: {}", status.code, status.reason)));
         }
         let property = |name: &str| response.properties.get(name).cloned().unwrap_or_default();
-        let (state, reason) = (property("task_state"), property("task_reason"));
+        let state = property("task_state");
+        let reason = property("task_reason");
         match JobState::from_str_name(&state) {
             Some(JobState::Init | JobState::InProgress) => Ok(false),
             Some(JobState::Finished) => {
@@ -84,7 +85,8 @@ impl CopySpec {
 }
 
 fn to_copy_source(root: &str, entry: store::SnapshotSegment) -> CopySegmentSource {
-    let (segment, mut files) = (entry.segment.unwrap_or_default(), entry.files.unwrap_or_default());
+    let segment = entry.segment.unwrap_or_default();
+    let mut files = entry.files.unwrap_or_default();
     let location = SegmentPath {
         collection_id: segment.collection_id,
         partition_id: segment.partition_id,

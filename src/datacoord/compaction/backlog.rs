@@ -72,9 +72,10 @@ impl Backlog {
     /// Returns an entry for each collection that has waited longer than `limit`.
     pub(crate) fn overdue(&self, limit: Duration) -> Vec<OverdueDeletes> {
         let overdue = |(id, (oldest, since)): (&i64, &(OldestL0, Instant))| {
-            let (limit, cause) = match oldest.is_blocked {
-                true => (limit.max(GROWING_AGE_MAX), "older rows are still growing or being imported, so flush them"),
-                false => (limit, "merges of its partition still run, or its own compactions end without a result"),
+            let (limit, cause) = if oldest.is_blocked {
+                (limit.max(GROWING_AGE_MAX), "older rows are still growing or being imported, so flush them")
+            } else {
+                (limit, "merges of its partition still run, or its own compactions end without a result")
             };
             let waited = since.elapsed();
             (waited > limit).then_some(OverdueDeletes { collection_id: *id, segment_id: oldest.segment, waited, cause })
@@ -112,7 +113,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn deletes_are_late_if_the_oldest_outlasts_its_compactions() {
         const HOUR: Duration = Duration::from_secs(3600);
-        let (backlog, settings) = (Backlog::default(), CompactionConfig::default());
+        let backlog = Backlog::default();
+        let settings = CompactionConfig::default();
         let record = |id, collection: Collection| backlog.record(id, Some(&collection), &settings);
         let overdue = || backlog.overdue(HOUR).into_iter().map(|deletes| deletes.collection_id).collect::<Vec<_>>();
         record(1, collection(1..26, |_| {}));

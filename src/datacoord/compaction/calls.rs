@@ -126,7 +126,8 @@ impl DataCoord {
 
     /// Reads the collection and plans the compactions for a new request.
     async fn next_step(&self, call: &Call, collection_id: i64, manual: &ManualRequest) -> Result<NextStep, CallError> {
-        let (request_id, manual) = (call.request, manual.clone());
+        let request_id = call.request;
+        let manual = manual.clone();
         let config = self.config.get();
         let read = move |view: &View<'_>| {
             if let Some(reply) = view.stored_reply(request_id)? {

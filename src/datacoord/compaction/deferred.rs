@@ -91,7 +91,8 @@ fn has_pending_segments(
     deferred_id: Option<i64>,
 ) -> io::Result<bool> {
     let tasks = view.tasks();
-    let (coverage, needs_indexes) = (tasks.coverage(collection_id)?, manual.kind == ManualKind::Rewrite);
+    let coverage = tasks.coverage(collection_id)?;
+    let needs_indexes = manual.kind == ManualKind::Rewrite;
     let vchannels = view.collection_by_id(collection_id)?.unwrap_or_default().vchannels;
     for vchannel in vchannels.iter().filter(|name| manual.vchannel.is_empty() || manual.vchannel == **name) {
         for row in view.segments().by_channel_state(vchannel, SegmentState::Flushed)? {
@@ -165,7 +166,8 @@ impl DeferredQueue {
         let new_rows = ctx.leader.view()?.tasks().compactions_after(self.last_seen_id)?;
         self.last_seen_id = new_rows.last().map_or(self.last_seen_id, |row| row.id);
         self.ids.extend(new_rows.iter().filter(|row| row.deferred.is_some()).map(|row| row.id));
-        let (settings, mut read_time) = (ctx.config.get().compaction, Duration::ZERO);
+        let settings = ctx.config.get().compaction;
+        let mut read_time = Duration::ZERO;
         for id in self.ids.clone() {
             let read = move |view: &View<'_>| {
                 let started = Instant::now();

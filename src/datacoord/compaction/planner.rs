@@ -194,7 +194,8 @@ impl Planner {
         };
         collection.retain(|segment| !self.cooldowns.contains_key(&segment));
         let now = Instant::now();
-        let (reload_after, plan_at) = (now + elapsed.saturating_mul(COOLDOWN_FACTOR), Some(now + DEBOUNCE_DELAY));
+        let reload_after = now + elapsed.saturating_mul(COOLDOWN_FACTOR);
+        let plan_at = Some(now + DEBOUNCE_DELAY);
         self.cache.insert(id, CachedCollection { collection, reload_after, plan_at, is_stale: false });
     }
 
@@ -203,7 +204,8 @@ impl Planner {
         let now_ms = self.ctx.leader.view()?.clock_ms()?;
         let selected = self.cache.iter().filter(|(_, cached)| !cached.is_stale && filter(cached));
         let ids: Vec<i64> = selected.map(|(id, _)| *id).collect();
-        let (mut specs, mut slice_start) = (Vec::new(), time::Instant::now());
+        let mut specs = Vec::new();
+        let mut slice_start = time::Instant::now();
         let mut segments = 0;
         for id in ids {
             if let Some(cached) = self.cache.get_mut(&id) {
@@ -276,7 +278,8 @@ fn read_batch(
     settings: &CompactionConfig,
     goal: RewriteGoal,
 ) -> io::Result<Vec<CollectionRead>> {
-    let (started, mut results) = (time::Instant::now(), Vec::new());
+    let started = time::Instant::now();
+    let mut results = Vec::new();
     while started.elapsed() < TIME_SLICE
         && let Some(id) = ids.pop()
     {

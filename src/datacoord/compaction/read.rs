@@ -51,7 +51,8 @@ pub(super) fn collection(
     goal: RewriteGoal,
 ) -> io::Result<Option<Collection>> {
     let Some(row) = view.collection_by_id(id)? else { return Ok(None) };
-    let (schema, indexes) = (row.decoded_schema()?, view.indexes(id)?);
+    let schema = row.decoded_schema()?;
+    let indexes = view.indexes(id)?;
     let property = |key: &str| row.properties.iter().find(|pair| pair.key == key).map(|pair| pair.value.as_str());
     let is_on = |key: &str| property(key).and_then(parse_bool);
     let is_vector_index = |index: &store::Index| vector_fields(&schema).any(|field| field.field_id == index.field_id);
@@ -130,7 +131,8 @@ struct SummaryReader<'v> {
 
 impl SummaryReader<'_> {
     fn channel(&self, vchannel: &str) -> io::Result<Channel> {
-        let (segments, tasks) = (self.view.segments(), self.view.tasks().channel_compactions(vchannel)?);
+        let segments = self.view.segments();
+        let tasks = self.view.tasks().channel_compactions(vchannel)?;
         let mut groups: BTreeMap<i64, Group> = BTreeMap::new();
         for task in &tasks {
             let group = group_entry(&mut groups, task.partition_id);
@@ -186,9 +188,10 @@ impl SummaryReader<'_> {
     fn segment(&self, row: &store::Segment) -> io::Result<Segment> {
         // The file list is only needed for deletes and TTLs, so most segments skip this read.
         let expires = self.ttl_ms.is_some() || self.has_ttl_field;
-        let files = match row.deleted_rows > 0 || expires {
-            true => self.view.segments().files(row.id)?,
-            false => store::SegmentFiles::default(),
+        let files = if row.deleted_rows > 0 || expires {
+            self.view.segments().files(row.id)?
+        } else {
+            store::SegmentFiles::default()
         };
         let deltalogs: usize = files.deltalogs.iter().map(|group| group.binlogs.len()).sum();
         let rows = to_u64(row.rows);

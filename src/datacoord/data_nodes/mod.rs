@@ -85,7 +85,8 @@ impl DataNodes {
 
     /// Waits for a node with free slots.
     pub(crate) async fn acquire(&self, ticket: QueueTicket, slots: i64) -> DataNode {
-        let (collection_id, is_retry) = (ticket.collection_id, ticket.failed_on != 0);
+        let collection_id = ticket.collection_id;
+        let is_retry = ticket.failed_on != 0;
         self.failed_at.lock().extend(is_retry.then(|| (ticket.failed_on, Instant::now())));
         loop {
             let (tx, rx) = oneshot::channel();
@@ -159,7 +160,8 @@ impl DataNodes {
     /// Assigns waiting tasks. A task that needs more slots than any node has goes to the node with the most, as in
     /// Milvus.
     fn assign_tasks(&self, mut free_slots: Vec<(i64, DataNode)>) {
-        let (mut queue, failed_at) = (self.queue.lock(), self.failed_at.lock());
+        let mut queue = self.queue.lock();
+        let failed_at = self.failed_at.lock();
         let now = Instant::now();
         while let Some(first) = next_waiter(&mut queue, self.assigned.load(Ordering::Relaxed), now) {
             let last_failure = |node: &DataNode| failed_at.get(&node.id).filter(|_| first.get().is_retry).copied();
@@ -192,7 +194,9 @@ impl DataNodes {
             return Some(node.clone());
         }
         let channel = dial_for_term(&self.cluster, worker.id, &worker.address, limits::DATA_NODE_TIMEOUT).ok()?;
-        let (id, revision, cluster) = (worker.id, worker.created_revision, self.cluster.name.clone());
+        let id = worker.id;
+        let revision = worker.created_revision;
+        let cluster = self.cluster.name.clone();
         let node = DataNode { id, revision, cluster, channel };
         clients.insert(id, node.clone());
         Some(node)

@@ -100,7 +100,8 @@ mod tests {
 
     #[test]
     fn the_end_of_a_task_is_noticed_soon() {
-        let (mut backoff, mut run_time) = (POLL_BACKOFF, Duration::ZERO);
+        let mut backoff = POLL_BACKOFF;
+        let mut run_time = Duration::ZERO;
         while run_time < Duration::from_secs(60) {
             let delay = backoff.next_delay();
             assert!(delay <= run_time / 10 + Duration::from_millis(60), "{delay:?} after {run_time:?}");

@@ -35,7 +35,8 @@ impl DataCoord {
             let detail = format!("{} collections, at most {COLLECTIONS_PER_FLUSH} can be flushed at once", names.len());
             return Err(Rejection::ParameterTooLarge { detail }.into());
         }
-        let (database, requested) = (request.database(db_name).to_owned(), names.iter().map(|name| (*name).clone()));
+        let database = request.database(db_name).to_owned();
+        let requested = names.iter().map(|name| (*name).clone());
         let requested: Vec<String> = requested.collect();
         let read = move |view: &View<'_>| {
             // Keep only the id and vchannels: schemas are large, and many names may be aliases of one collection.
@@ -81,12 +82,11 @@ impl DataCoord {
         request: &CallContext<GetFlushStateRequest>,
     ) -> Result<GetFlushStateResponse, CallError> {
         let GetFlushStateRequest { db_name, collection_name, segment_i_ds, flush_ts } = &request.message;
-        let row = match collection_name.is_empty() {
-            true => None,
-            false => {
-                schema::check_collection(collection_name)?;
-                Some(self.collection(request, db_name, collection_name).await?)
-            }
+        let row = if collection_name.is_empty() {
+            None
+        } else {
+            schema::check_collection(collection_name)?;
+            Some(self.collection(request, db_name, collection_name).await?)
         };
         let view = self.metastore.view(&request.call).await?;
         let flushed = !view.streaming()?.ever_enabled || is_flushed(&view, row.as_ref(), segment_i_ds, *flush_ts)?;
@@ -98,7 +98,8 @@ impl DataCoord {
         let status = Some(common::Status::default());
         if self.has_wal(request).await? {
             let result = self.broadcast_flush_all(request).await?;
-            let (flush_all_ts, cluster_info) = (result.max_ts, Some(result.cluster_info()));
+            let flush_all_ts = result.max_ts;
+            let cluster_info = Some(result.cluster_info());
             let entries = result.messages.into_iter().map(|(key, message)| MessageEntry { key, value: Some(message) });
             return Ok(FlushAllResponse { status, flush_all_ts, flush_all_msgs: entries.collect(), cluster_info });
         }
@@ -129,9 +130,10 @@ impl DataCoord {
     ) -> Result<GetPersistentSegmentInfoResponse, CallError> {
         let GetPersistentSegmentInfoRequest { db_name, collection_name, states, .. } = &request.message;
         let row = self.collection(request, db_name, collection_name).await?;
-        let states: BTreeSet<i32> = match states.is_empty() {
-            true => [SegmentState::Flushing, SegmentState::Flushed, SegmentState::Sealed].map(i32::from).into(),
-            false => states.iter().copied().collect(),
+        let states: BTreeSet<i32> = if states.is_empty() {
+            [SegmentState::Flushing, SegmentState::Flushed, SegmentState::Sealed].map(i32::from).into()
+        } else {
+            states.iter().copied().collect()
         };
         let read = move |view: &View<'_>| {
             let mut segments = recovery::visible_segments(view, row.id, None)?;

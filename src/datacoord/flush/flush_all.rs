@@ -98,7 +98,8 @@ impl DataCoord {
         request: &CallContext<GetFlushAllStateRequest>,
     ) -> Result<GetFlushAllStateResponse, CallError> {
         let params = &request.message;
-        let (all_ts, by_pchannel) = (params.flush_all_ts, params.flush_all_tss.clone());
+        let all_ts = params.flush_all_ts;
+        let by_pchannel = params.flush_all_tss.clone();
         let read = move |view: &View<'_>| {
             let recorded = if by_pchannel.is_empty() { find_flush_timestamps(view, all_ts)? } else { BTreeMap::new() };
             for (vchannel, checkpoint_ts) in checkpoint_timestamps(view)? {

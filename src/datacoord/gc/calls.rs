@@ -114,7 +114,8 @@ impl DataCoord {
 
     fn running_step(&self) -> Result<Option<u64>, CallError> {
         let view = self.metastore.local_view()?;
-        let (status, now_ms) = (view.garbage().status()?, view.clock_ms()?);
+        let status = view.garbage().status()?;
+        let now_ms = view.clock_ms()?;
         Ok((status.step_until_ms > now_ms).then_some(status.step))
     }
 }

@@ -85,7 +85,8 @@ impl Collector {
             Err(GcError::Raft(error)) => return Err(error),
             Err(GcError::Failed(reason)) => self.progress.add_error(reason),
         }
-        let (run, progress) = (self.run.id, std::mem::take(&mut self.progress));
+        let run = self.run.id;
+        let progress = std::mem::take(&mut self.progress);
         tracing::info!(run, dry = self.run.dry, %progress, errors = ?progress.errors, "garbage collection has run");
         self.propose(GarbageCommand::End { run, progress }).await?;
         Ok(())
@@ -143,7 +144,8 @@ impl Collector {
             GarbageReply::Paused => return Ok(all_paths().collect()),
             _ => return Err(GcError::Failed("the run was stopped".to_owned())),
         }
-        let (started, paths) = (Instant::now(), all_paths().collect::<Vec<_>>());
+        let started = Instant::now();
+        let paths = all_paths().collect::<Vec<_>>();
         let undeleted = match tokio::time::timeout(STEP_TIMEOUT, self.store.delete(&paths)).await {
             Ok(undeleted) => undeleted,
             Err(_) => paths.into_iter().map(|path| (path, "the object store is too slow".to_owned())).collect(),
@@ -164,7 +166,8 @@ impl Collector {
 
     /// Commits the progress and requests permission to delete files of `collections`.
     async fn report(&mut self, collections: Vec<i64>) -> Result<GarbageReply, CallError> {
-        let (run, progress) = (self.run.id, std::mem::take(&mut self.progress));
+        let run = self.run.id;
+        let progress = std::mem::take(&mut self.progress);
         self.propose(GarbageCommand::Step(GcStep { run, progress, collections })).await
     }
 

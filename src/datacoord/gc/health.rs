@@ -27,7 +27,8 @@ impl DataCoord {
             problems.extend(damaged.map(|(segment, reason)| DataCoordFinding::DamagedManifest { segment, reason }));
             // A hold suspends all but dry runs until an operator releases it, so omit failed runs that cannot be
             // retried.
-            let (hold, mut runs) = (hold_finding(garbage)?, garbage.runs()?);
+            let hold = hold_finding(garbage)?;
+            let mut runs = garbage.runs()?;
             runs.retain(|run| run.dry || hold.is_none());
             problems.extend(hold.into_iter().chain(failed_run_finding(&runs)));
         }

@@ -36,7 +36,8 @@ impl Collector {
             (owner, segment_id, async { file?.missing_files(&self.store).await }.await)
         };
         let mut results = stream::iter(self.read(needed_manifests).await?).map(check).buffered(CONCURRENT_MANIFESTS);
-        let (mut missing, mut damaged) = (BTreeMap::<i64, u64>::new(), BTreeMap::new());
+        let mut missing = BTreeMap::<i64, u64>::new();
+        let mut damaged = BTreeMap::new();
         while let Some((owner, segment_id, result)) = results.next().await {
             match result {
                 Ok(names) => *missing.entry(owner).or_default() += names.len() as u64,

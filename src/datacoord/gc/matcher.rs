@@ -47,8 +47,10 @@ struct ReservedIds {
 
 impl ReservedIds {
     fn read(read: &dyn Read) -> io::Result<Self> {
-        let (view, imports) = (View::new(read), ImportView::new(read));
-        let (mut reserved, mut after) = (Self { next_id: view.next_id()?, ..Self::default() }, None);
+        let view = View::new(read);
+        let imports = ImportView::new(read);
+        let mut reserved = Self { next_id: view.next_id()?, ..Self::default() };
+        let mut after = None;
         for job in imports.open_job_ids()? {
             // A write task reserves `ids` row and log ids, and one segment id per entry of `places`.
             for task in imports.tasks(job)?.into_iter().filter(|task| task.writes) {
@@ -159,7 +161,9 @@ impl From<store::SegmentFiles> for FileIds {
 
 impl<'v> FileMatcher<'v> {
     pub(super) fn new(read: &'v dyn Read) -> io::Result<Self> {
-        let (view, garbage, reserved) = (View::new(read), GarbageView::new(read), ReservedIds::read(read)?);
+        let view = View::new(read);
+        let garbage = GarbageView::new(read);
+        let reserved = ReservedIds::read(read)?;
         Ok(FileMatcher { view, garbage, reserved, cached: None })
     }
 

@@ -76,7 +76,9 @@ impl GcMetrics {
 
     fn update(&self, read: &dyn Read, is_applicable: bool) -> io::Result<()> {
         let garbage = GarbageView::new(read);
-        let (status, findings, runs) = (garbage.status()?, garbage.findings()?, garbage.runs()?);
+        let status = garbage.status()?;
+        let findings = garbage.findings()?;
+        let runs = garbage.runs()?;
         let real_runs = runs.iter().filter(|run| !run.dry && run.ended_ms > 0);
         let is_complete = |run: &&GarbageRun| run.state() == GarbageRunState::Completed;
         let failed = real_runs.clone().take_while(|run| !is_complete(run)).count();

@@ -82,7 +82,8 @@ impl MigratedFilesCheck {
     }
 
     async fn check_files(&self, files: Vec<String>) -> Result<(), DataCoordFinding> {
-        let (config, sample_size) = (self.config.get(), files.len());
+        let config = self.config.get();
+        let sample_size = files.len();
         let missing = sample::find_missing(&config.object_storage, files, SAMPLE_TIMEOUT).await;
         let missing = missing.map_err(|error| DataCoordFinding::Store(StoreFault::Unreachable(error)))?;
         let Some(first) = missing.first() else { return Ok(()) };
@@ -99,7 +100,8 @@ impl LeaderTask for MigratedFilesCheck {
     /// Leader tasks restart once a migration has imported Milvus' metadata, which triggers this check.
     async fn run(&self, leader: &Leader) {
         self.last_result.send_replace(None);
-        let (mut segments, mut delay) = (Vec::new(), BACKOFF_MIN);
+        let mut segments = Vec::new();
+        let mut delay = BACKOFF_MIN;
         loop {
             match self.check(leader, &mut segments).await {
                 Ok(true) => return std::future::pending().await,

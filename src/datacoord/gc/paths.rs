@@ -51,7 +51,8 @@ pub(super) fn segment_files(row: &store::DiscardedSegment) -> RecordFiles {
         files.text_stats.values().map(|text| format!("{TEXT_LOG}/{}/{}/{location}", text.build_id, text.version));
     result.prefixes.extend(texts);
     for json in files.json_stats.values() {
-        let (build, version) = (json.build_id, json.version);
+        let build = json.build_id;
+        let version = json.version;
         result.prefixes.push(match json.json_key_stats_data_format {
             0 => format!("{LEGACY_JSON}/{build}/{version}/{location}"),
             format => format!("{JSON_STATS}/{format}/{build}/{version}/{location}"),

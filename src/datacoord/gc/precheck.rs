@@ -44,7 +44,8 @@ impl Collector {
         let temp_dir = self.temp_dir.clone();
         let mut expected = self.with_checklist(move |read| ExpectedFiles::read(read, temp_dir)).await?;
         let mut findings = ScanFindings { run: self.run.id, ..ScanFindings::default() };
-        let (started_ms, mut newest_ms) = (marker::now_ms(), 0);
+        let started_ms = marker::now_ms();
+        let mut newest_ms = 0;
         for prefix in SCAN_PREFIXES {
             let mut listing = self.store.scan(prefix).try_chunks(FILES_PER_STEP);
             while let Some(files) = listing.next().await {

@@ -99,7 +99,8 @@ impl StoreProbe {
 
     async fn probe_loop(&self, leader: &Leader) {
         let mut changes = self.config.subscribe();
-        let (mut store, mut backoff) = (None, RETRY_MIN);
+        let mut store = None;
+        let mut backoff = RETRY_MIN;
         let started = Instant::now();
         while !self.is_bootstrapped(leader).unwrap_or(false)
             || (leader.raft().is_epoch_pending() && started.elapsed() < EPOCH_TIMEOUT)

@@ -60,11 +60,13 @@ impl Collector {
                 return Ok(());
             }
         };
-        let (loaded_segments, dry) = (loaded.segments.clone(), self.run.dry);
+        let loaded_segments = loaded.segments.clone();
+        let dry = self.run.dry;
         let unused = self.read(move |read| unused.without_needed(read, &loaded_segments, dry)).await?;
-        match self.run.dry {
-            true => self.report_dry_run(unused, &loaded.builds).await?,
-            false => self.discard(&unused).await?,
+        if self.run.dry {
+            self.report_dry_run(unused, &loaded.builds).await?
+        } else {
+            self.discard(&unused).await?
         }
         self.delete_segments(&loaded.segments, queried_ms).await?;
         self.delete_indexes(&loaded.builds, queried_ms).await
@@ -98,10 +100,12 @@ impl Collector {
         self.progress.segments = self.progress.segments.saturating_add(unused.segments.len() as u64);
         self.progress.indexes = self.progress.indexes.saturating_add(unused.indexes.len() as u64);
         for segment in unused.segments {
-            let (id, collection_id) = (segment.id, segment.collection_id);
+            let id = segment.id;
+            let collection_id = segment.collection_id;
             let discarded = {
                 let view = self.leader.view()?;
-                let (files, indexes) = (Some(view.segments().files(id)?), view.tasks().indexes(id)?);
+                let files = Some(view.segments().files(id)?);
+                let indexes = view.tasks().indexes(id)?;
                 store::DiscardedSegment { segment: Some(segment), files, indexes, at_ms: 0 }
             };
             let files = self.resolve_files(paths::segment_files(&discarded), collection_id).await?;
@@ -139,7 +143,8 @@ impl Collector {
                     held_by_snapshots(&view, page.iter().flat_map(|row| &row.segment).map(|segment| segment.id))?;
                 (page, held)
             };
-            let (pins, mut records) = (self.pins()?, Vec::new());
+            let pins = self.pins()?;
+            let mut records = Vec::new();
             for row in &page {
                 let Some(segment) = &row.segment else { continue };
                 after = Some(segment.id);
@@ -172,7 +177,8 @@ impl Collector {
                     held_by_snapshots(&view, page.iter().flat_map(|row| &row.index).map(|index| index.build_id))?;
                 (page, held)
             };
-            let (pins, mut records) = (self.pins()?, Vec::new());
+            let pins = self.pins()?;
+            let mut records = Vec::new();
             for row in &page {
                 let Some(index) = &row.index else { continue };
                 let key = (index.segment_id, index.index_id);

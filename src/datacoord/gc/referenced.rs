@@ -26,7 +26,8 @@ pub(super) fn for_each_file(read: &dyn Read, mut visit: impl FnMut(i64, &str) ->
             _ => Ok(()),
         })?;
     }
-    let (view, dropped) = (View::new(read), UndropView::new(read));
+    let view = View::new(read);
+    let dropped = UndropView::new(read);
     for collection in dropped.restorable()? {
         for id in dropped.segments(collection.id, None, usize::MAX)? {
             let Some(segment) = view.segments().get(id)? else { continue };
@@ -58,7 +59,8 @@ pub(super) fn live_files(read: &dyn Read, segment: &store::Segment) -> io::Resul
     if matches!(segment.state(), SegmentState::Dropped | SegmentState::Importing) {
         return Ok(Vec::new());
     }
-    let (view, mut indexes) = (View::new(read), Vec::new());
+    let view = View::new(read);
+    let mut indexes = Vec::new();
     for index in view.tasks().indexes(segment.id)? {
         if INDEXES.get(read, &(index.collection_id, index.index_id))?.is_some() {
             indexes.push(index);

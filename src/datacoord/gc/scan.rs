@@ -81,19 +81,23 @@ impl Collector {
         self.read_barrier().await?;
         let with_name = |file: ObjectMeta| Some((self.store.relative_path(&file.location)?.to_owned(), file));
         let files: Vec<_> = files.into_iter().filter_map(with_name).collect();
-        let (tolerance_ms, dry) = (self.settings.gc_missing_tolerance_ms, self.run.dry);
+        let tolerance_ms = self.settings.gc_missing_tolerance_ms;
+        let dry = self.run.dry;
         let wall_ms = self.scan_time_ms();
         self.read(move |read| {
             let pins = BackupPins::read(read)?;
-            let (garbage, now_ms, mut matcher) =
-                (GarbageView::new(read), View::new(read).clock_ms()?.min(wall_ms), FileMatcher::new(read)?);
-            let (ownership, mut orphans) = (garbage.ownership()?, Orphans::default());
+            let garbage = GarbageView::new(read);
+            let now_ms = View::new(read).clock_ms()?.min(wall_ms);
+            let mut matcher = FileMatcher::new(read)?;
+            let ownership = garbage.ownership()?;
+            let mut orphans = Orphans::default();
             for (name, file) in files {
                 if injected_bug::is_active("collect-live-files") {
                     orphans.deletable.push(GarbageFile { path: file.location, bytes: file.size, collection_id: 0 });
                     continue;
                 }
-                let (highest_id, written_ms) = (paths::highest_id(&name), marker::modified_ms(&file));
+                let highest_id = paths::highest_id(&name);
+                let written_ms = marker::modified_ms(&file);
                 let origin = ownership.origin(highest_id, written_ms);
                 let is_recent = now_ms.saturating_sub(written_ms) < tolerance_ms;
                 if is_recent && origin != FileOrigin::Foreign {

@@ -25,7 +25,8 @@ impl UnusedRecords {
     pub(super) fn find(read: &dyn Read, drop_tolerance_ms: u64) -> io::Result<Self> {
         let garbage = GarbageView::new(read);
         let mut unused = UnusedRecords { vchannels: garbage.unused_channels()?, ..UnusedRecords::default() };
-        let (mut unused_ids, mut after) = (BTreeSet::new(), None);
+        let mut unused_ids = BTreeSet::new();
+        let mut after = None;
         loop {
             let (rows, last) = garbage.unused_segments(after, PAGE_SIZE, drop_tolerance_ms, &mut unused_ids)?;
             unused.segments.extend(rows);
@@ -51,7 +52,8 @@ impl UnusedRecords {
         let garbage = GarbageView::new(read);
         let collections = self.segments.iter().map(|row| row.collection_id);
         let collections: BTreeSet<i64> = collections.chain(self.indexes.iter().map(|row| row.collection_id)).collect();
-        let (mut needed, mut paused) = (BTreeMap::new(), BTreeSet::new());
+        let mut needed = BTreeMap::new();
+        let mut paused = BTreeSet::new();
         for id in collections {
             needed.insert(id, needed_by_queries(read, id)?);
             if !dry && garbage.is_paused(id)? {

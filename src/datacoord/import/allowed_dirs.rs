@@ -57,7 +57,8 @@ async fn resolve(path: &str) -> Option<PathBuf> {
         return None;
     }
     // Walk down from the root, so that a long nonexistent path costs nothing extra.
-    let (mut prefix, mut real) = (PathBuf::new(), None);
+    let mut prefix = PathBuf::new();
+    let mut real = None;
     for part in path.components() {
         prefix.push(part);
         match canonicalize(prefix.clone()).await {

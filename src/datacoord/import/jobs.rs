@@ -31,7 +31,8 @@ struct RunningJobs {
 /// Executes imports while this node leads.
 pub(crate) async fn run(ctx: &Arc<TermContext>) {
     let mut changes = ctx.leader.changes();
-    let (mut running, mut needs_reload) = (RunningJobs::default(), true);
+    let mut running = RunningJobs::default();
+    let mut needs_reload = true;
     let mut purge_timer = tokio::time::interval(PURGE_INTERVAL);
     loop {
         if needs_reload {

@@ -94,7 +94,8 @@ fn parse_duration_ms(text: &str) -> Result<f64, String> {
     if unsigned == "0" {
         return Ok(0.0);
     }
-    let (mut rest, mut total) = (unsigned, 0.0);
+    let mut rest = unsigned;
+    let mut total = 0.0;
     loop {
         let number_len = rest.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(rest.len());
         let (value, after) = rest.split_at(number_len);

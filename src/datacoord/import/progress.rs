@@ -25,9 +25,10 @@ pub(super) fn state_and_percent(view: &ImportView<'_>, job: &store::ImportJob) -
         ImportStage::Building => {
             let status = view.segments(job)?;
             let total = status.live.len();
-            importing(match status.sorted < total {
-                true => 70 + prorate(10, to_i64(status.sorted), to_i64(total)),
-                false => 80 + prorate(10, to_i64(status.indexed), to_i64(total)),
+            importing(if status.sorted < total {
+                70 + prorate(10, to_i64(status.sorted), to_i64(total))
+            } else {
+                80 + prorate(10, to_i64(status.indexed), to_i64(total))
             })
         }
         ImportStage::Uncommitted => (ImportJobState::Uncommitted, PERCENT_DONE - 1),
@@ -53,7 +54,8 @@ pub(crate) fn failure_reason(job: &store::ImportJob) -> String {
 
 pub(super) fn build_response(view: &ImportView<'_>, job: &store::ImportJob) -> io::Result<GetImportProgressResponse> {
     let (state, progress) = state_and_percent(view, job)?;
-    let (input, mut tasks) = (view.input(job.id)?, view.tasks(job.id)?);
+    let input = view.input(job.id)?;
+    let mut tasks = view.tasks(job.id)?;
     tasks.retain(|task| task.writes);
     let (imported_rows, total_rows) = if state == ImportJobState::Failed { (0, 0) } else { row_counts(&tasks) };
     Ok(GetImportProgressResponse {

@@ -27,10 +27,7 @@ pub(super) fn drop_key(task: &store::ImportTask) -> TaskKey {
 
 /// Returns the slots that the task needs, by memory or file count. A write task has a buffer per shard and partition.
 pub(super) fn slots(spec: &ImportSpec, settings: &TasksConfig) -> i64 {
-    let buffers = match spec.task.writes {
-        true => spec.job.vchannels.len().saturating_mul(spec.job.partitions.len()),
-        false => 1,
-    };
+    let buffers = if spec.task.writes { spec.job.vchannels.len().saturating_mul(spec.job.partitions.len()) } else { 1 };
     let bytes = if spec.job.is_l0 {
         settings.import_delete_buffer_bytes
     } else {
@@ -43,9 +40,10 @@ pub(super) fn slots(spec: &ImportSpec, settings: &TasksConfig) -> i64 {
 
 pub(super) fn build(spec: &ImportSpec, slots: i64, cluster: &str, config: &Config, writes_v3: bool) -> TaskRequest {
     let storage = &config.object_storage;
-    let payload = match spec.task.writes {
-        true => build_import(spec, slots, cluster, storage, config.milvus.auto_id_prefix(), writes_v3).encode_to_vec(),
-        false => build_pre_import(spec, slots, storage).encode_to_vec(),
+    let payload = if spec.task.writes {
+        build_import(spec, slots, cluster, storage, config.milvus.auto_id_prefix(), writes_v3).encode_to_vec()
+    } else {
+        build_pre_import(spec, slots, storage).encode_to_vec()
     };
     TaskRequest { payload, properties: vec![("task_slot", slots.to_string())] }
 }

@@ -38,7 +38,8 @@ pub(super) fn parse_status(spec: &ImportSpec, response: QueryTaskResponse) -> Ta
         return TaskStatus::Retry(format!("the node answered {}: {}", status.code, status.reason));
     }
     let property = |name: &str| response.properties.get(name).cloned().unwrap_or_default();
-    let (state, reason) = (property("task_state"), property("task_reason"));
+    let state = property("task_state");
+    let reason = property("task_reason");
     match JobState::from_str_name(&state) {
         Some(JobState::Init | JobState::InProgress) => {
             TaskStatus::Running { rows: imported_rows(spec, &response.payload) }
@@ -103,9 +104,10 @@ fn parse_placements(spec: &ImportSpec, stats: &ImportFileStats) -> Result<Vec<st
             placements.push(store::ImportPlace { vchannel, partition: partition_pos, bytes });
         }
     }
-    match placements.is_empty() && stats.total_rows > 0 {
-        true => Err(format!("a data node reported {} rows without a shard or partition", stats.total_rows)),
-        false => Ok(placements),
+    if placements.is_empty() && stats.total_rows > 0 {
+        Err(format!("a data node reported {} rows without a shard or partition", stats.total_rows))
+    } else {
+        Ok(placements)
     }
 }
 
@@ -169,7 +171,8 @@ fn to_written_segment(id: i64, info: &ImportSegmentInfo) -> Result<WrittenSegmen
         bm25_logs: files::without_paths(&info.bm25logs)?,
         ..store::SegmentFiles::default()
     };
-    let (rows, manifest_path) = (info.imported_rows.max(0), info.manifest_path.clone());
+    let rows = info.imported_rows.max(0);
+    let manifest_path = info.manifest_path.clone();
     Ok(WrittenSegment { id, rows, manifest_path, files: files.encode_to_vec() })
 }
 

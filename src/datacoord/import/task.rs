@@ -83,7 +83,8 @@ impl TaskRunner<'_> {
             return self.release_segments(&spec.task).await;
         }
         if is_assigned && spec.task.node != 0 {
-            let (id, revision) = (spec.task.node, spec.task.node_revision);
+            let id = spec.task.node;
+            let revision = spec.task.node_revision;
             let node = self.ctx.nodes.find(id, revision)?.ok_or(AttemptError::NodeGone)?;
             return self.wait_for_result(&spec, &node).await;
         }
@@ -115,9 +116,11 @@ impl TaskRunner<'_> {
 
     /// Polls a node until it has finished the task.
     async fn wait_for_result(&self, spec: &ImportSpec, node: &DataNode) -> Result<(), AttemptError> {
-        let (key, drop_key) = (request::task_key(&spec.task), request::drop_key(&spec.task));
+        let key = request::task_key(&spec.task);
+        let drop_key = request::drop_key(&spec.task);
         let mut poller = TaskPoller::new(&self.ctx.nodes, node, key);
-        let (mut reported, mut reported_at) = (spec.task.rows, Instant::now());
+        let mut reported = spec.task.rows;
+        let mut reported_at = Instant::now();
         let started = Instant::now();
         loop {
             let response = poller.next().await?;
@@ -129,13 +132,17 @@ impl TaskRunner<'_> {
                 }
                 TaskStatus::Running { rows } => {
                     if rows > reported && reported_at.elapsed() >= PROGRESS_INTERVAL {
-                        let (job, task, attempt) = (self.job, self.id, spec.task.attempt);
+                        let job = self.job;
+                        let task = self.id;
+                        let attempt = spec.task.attempt;
                         self.propose(ImportCommand::Advance { job, task, attempt, rows }).await?;
                         (reported, reported_at) = (rows, Instant::now());
                     }
                 }
                 TaskStatus::Scanned(files) => {
-                    let (job, task, attempt) = (self.job, self.id, spec.task.attempt);
+                    let job = self.job;
+                    let task = self.id;
+                    let attempt = spec.task.attempt;
                     self.propose(ImportCommand::Scan { job, task, attempt, files }).await?;
                     node.drop_task(&drop_key).await;
                     return Ok(());
@@ -167,7 +174,9 @@ impl TaskRunner<'_> {
     ) -> Result<(), AttemptError> {
         let mut batches = into_batches(segments).into_iter().peekable();
         while let Some(segments) = batches.next() {
-            let (job, attempt, is_last) = (self.job, task.attempt, batches.peek().is_none());
+            let job = self.job;
+            let attempt = task.attempt;
+            let is_last = batches.peek().is_none();
             let batch = WriteImport { job, task: self.id, attempt, segments, is_last };
             match self.propose(ImportCommand::Write(batch)).await? {
                 ImportReply::More => return self.release_segments(task).await,
@@ -192,7 +201,8 @@ impl TaskRunner<'_> {
 
 /// Splits segments into batches of one Raft log entry each. Always returns at least one batch.
 fn into_batches(segments: Vec<WrittenSegment>) -> Vec<Vec<WrittenSegment>> {
-    let (mut batches, mut bytes) = (vec![Vec::new()], 0);
+    let mut batches = vec![Vec::new()];
+    let mut bytes = 0;
     for segment in segments {
         bytes += segment.files.len();
         match batches.last_mut() {

@@ -86,7 +86,9 @@ fn check_vectors(settings: &IndexConfig, vector: DataType, metric: Option<&str>)
     let params = vector_params(settings, vector, metric);
     let value = |key: &str| params.get(key).map(String::as_str).unwrap_or_default();
     // The field and the nodes' Milvus version are not known yet, so assume the following.
-    let (is_v3, is_bm25, is_emb_list) = (true, true, false);
+    let is_v3 = true;
+    let is_bm25 = true;
+    let is_emb_list = false;
     let Some(kind) = vector_types::find_available(value(INDEX_TYPE), settings, is_v3)
         .filter(|kind| kind.supports(vector, is_emb_list))
     else {

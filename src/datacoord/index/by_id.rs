@@ -173,7 +173,8 @@ impl DataCoord {
             self.describe_indexes(request, *collection_id, index_name, CountMode::Until(0)).await?,
             index_name,
         )?;
-        let (status, state) = (Some(common::Status::default()), info.state);
+        let status = Some(common::Status::default());
+        let state = info.state;
         Ok(GetIndexStateResponse { status, state, fail_reason: info.index_state_fail_reason })
     }
 

@@ -82,7 +82,8 @@ impl DataCoord {
     pub async fn drop_index(&self, request: &CallContext<DropIndexRequest>) -> Result<(), CallError> {
         let DropIndexRequest { db_name, collection_name, index_name, .. } = &request.message;
         let row = self.collection(request, db_name, collection_name).await?;
-        let (collection_id, index_name) = (row.id, index_name.clone());
+        let collection_id = row.id;
+        let index_name = index_name.clone();
         let by_id = index::DropIndexRequest { collection_id, index_name, ..index::DropIndexRequest::default() };
         self.drop_index_by_id(&request.with_message(by_id)).await
     }

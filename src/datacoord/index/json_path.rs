@@ -73,7 +73,8 @@ fn parse(text: &str) -> Result<JsonPath<'_>, Option<String>> {
         return Err(Some(format!("line 1:{column} mismatched input '{token}' expecting {{{START_TOKENS}}}")));
     }
     let root = parse_identifier(start).ok_or(None)?;
-    let (mut subscripts, mut rest) = (Vec::new(), start.get(root.len()..).unwrap_or_default());
+    let mut subscripts = Vec::new();
+    let mut rest = start.get(root.len()..).unwrap_or_default();
     while let Some((subscript, tail)) = parse_subscript(rest) {
         subscripts.push(subscript);
         rest = tail;
@@ -146,7 +147,8 @@ mod tests {
     #[test]
     fn paths_have_a_normal_form() {
         let schema = schema();
-        let (doc, dynamic) = (&schema.fields[1], &schema.fields[2]);
+        let doc = &schema.fields[1];
+        let dynamic = &schema.fields[2];
         for (text, field, expected) in [
             ("doc", doc, ""),
             (r#"doc["a/b"]"#, doc, "/a~1b"),

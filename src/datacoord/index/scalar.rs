@@ -191,7 +191,8 @@ fn check_ngram(data_type: DataType, params: &ParamMap) -> Result<(), Rejection> 
         let detail = format!("{key} for Ngram index must be an integer, got: {value}");
         value.parse::<i64>().map_err(|_| Rejection::invalid(detail))
     };
-    let (min, max) = (parse("min_gram", min)?, parse("max_gram", max)?);
+    let min = parse("min_gram", min)?;
+    let max = parse("max_gram", max)?;
     if min <= 0 || max <= 0 || min > max {
         return Err(Rejection::invalid(format!(
             "invalid min_gram or max_gram value for Ngram index, min_gram: {min}, max_gram: {max}"

@@ -44,7 +44,8 @@ impl SnapshotService {
         request: Request<Q>,
         read: fn(&View<'_>, &Q) -> Result<A, CallError>,
     ) -> RpcResult<A> {
-        let (call, message) = (Call::from_request(&request)?, request.into_inner());
+        let call = Call::from_request(&request)?;
+        let message = request.into_inner();
         to_grpc(self.0.metastore.list(&call, move |view| read(view, &message)).await)
     }
 
@@ -58,7 +59,8 @@ impl SnapshotService {
         call: &Call,
         request: CreateCollectionSnapshotRequest,
     ) -> Result<SnapshotChanged, CallError> {
-        let (snapshot, description) = (request.snapshot.unwrap_or_default(), request.description);
+        let snapshot = request.snapshot.unwrap_or_default();
+        let description = request.description;
         let protection_ms = calls::protection_ms(request.protection_seconds)?;
         let collection_id = self.collection_id(call, &snapshot).await?;
         let command = CreateSnapshot { collection_id, name: snapshot.name, description, protection_ms };
@@ -211,7 +213,8 @@ fn to_proto(view: &View<'_>, row: store::CollectionSnapshot) -> io::Result<Colle
 }
 
 fn list_jobs(view: &View<'_>, filter: &Filter) -> Result<ListRestoreJobsResponse, CallError> {
-    let (snapshots, (collection_id, _)) = (SnapshotView::new(view.as_ref()), page::scope(view, filter)?);
+    let snapshots = SnapshotView::new(view.as_ref());
+    let (collection_id, _) = page::scope(view, filter)?;
     let keys = |after: Option<Cursor>, limit: usize| {
         Ok(snapshots.jobs(after.map(|(_, id)| id), limit)?.iter().map(|job| (0, job.id)).collect())
     };

@@ -28,7 +28,8 @@ const REQUEST_STATES: [&str; 3] = [RUNNING, COMPLETED, FAILED];
 
 /// Returns one page of queued compactions, or of manual compaction requests if `requested` is set.
 pub(super) fn list(read: &dyn Read, request: &ListCompactionsRequest) -> Result<ListCompactionsResponse, CallError> {
-    let (view, filter) = (View::new(read), request.filter.clone().unwrap_or_default());
+    let view = View::new(read);
+    let filter = request.filter.clone().unwrap_or_default();
     let states: &[&str] = if request.requested { &REQUEST_STATES } else { &TASK_STATES };
     page::check_state(&filter.state, states, "a listed compaction")?;
     let (collection, partition) = page::scope(&view, &filter)?;

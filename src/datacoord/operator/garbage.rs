@@ -96,8 +96,10 @@ pub(super) fn why_retained(
     settings: &ObjectStoreConfig,
     row: &store::Segment,
 ) -> io::Result<Vec<String>> {
-    let (view, garbage) = (View::new(read), GarbageView::new(read));
-    let (now_ms, status) = (view.clock_ms()?, garbage.status()?);
+    let view = View::new(read);
+    let garbage = GarbageView::new(read);
+    let now_ms = view.clock_ms()?;
+    let status = garbage.status()?;
     let mut reasons = Vec::new();
     if !settings.gc_enabled {
         reasons.push("regular garbage collection is disabled; `roostctl gc run` starts a run".to_owned());
@@ -139,8 +141,9 @@ fn retention_reason(
     let cursor = Some(row.id.saturating_sub(1));
     let (unused, _) =
         GarbageView::new(read).unused_segments(cursor, 1, settings.gc_drop_tolerance_ms, &mut BTreeSet::new())?;
-    Ok(match unused.iter().any(|unused| unused.id == row.id) {
-        true => "nothing needs it, so the next run deletes it unless query nodes still use it".to_owned(),
-        false => format!("streaming nodes may still read its rows from the WAL of {}", row.vchannel),
+    Ok(if unused.iter().any(|unused| unused.id == row.id) {
+        "nothing needs it, so the next run deletes it unless query nodes still use it".to_owned()
+    } else {
+        format!("streaming nodes may still read its rows from the WAL of {}", row.vchannel)
     })
 }

@@ -51,8 +51,10 @@ impl DataCoord {
 
     /// Returns the oldest overdue work of each collection. A task that keeps failing is reported separately.
     fn overdue_work(&self, view: &View<'_>) -> io::Result<Vec<DataCoordFinding>> {
-        let (limit_ms, now_ms) = (self.config.get().compaction.task_wait_max_ms, self.clock.now_ms());
-        let (nodes, mut overdue) = (DataNodeList::read(view)?, BTreeMap::new());
+        let limit_ms = self.config.get().compaction.task_wait_max_ms;
+        let now_ms = self.clock.now_ms();
+        let nodes = DataNodeList::read(view)?;
+        let mut overdue = BTreeMap::new();
         for task in view.tasks().tasks(0, TASK_SCAN_LIMIT)? {
             let age_ms = now_ms.saturating_sub(self.task_ages.created_ms(&task, now_ms));
             if age_ms <= limit_ms || overdue.contains_key(&task.collection_id) {
@@ -146,7 +148,8 @@ fn index_failures(view: &View<'_>) -> io::Result<Vec<DataCoordFinding>> {
         let Some(collection) = view.collection_by_id(collection_id)? else { continue };
         let Some(index) = view.indexes(collection_id)?.into_iter().find(|index| index.id == index_id) else { continue };
         let reason = view.tasks().index_totals(collection_id, index_id)?.fail_reason;
-        let (collection, index) = (collection.name, index.name);
+        let collection = collection.name;
+        let index = index.name;
         problems.push(DataCoordFinding::IndexFailed { collection_id, collection, index_id, index, reason });
     }
     problems.truncate(PROBLEMS_MAX);

@@ -18,7 +18,8 @@ const STATES: [&str; 9] =
 
 /// Returns one page of jobs in id order, which is their creation order.
 pub(super) fn list(read: &dyn Read, filter: &Filter) -> Result<ListImportJobsResponse, CallError> {
-    let (view, jobs) = (View::new(read), ImportView::new(read));
+    let view = View::new(read);
+    let jobs = ImportView::new(read);
     page::check_state(&filter.state, &STATES, "an import")?;
     let (collection, partition) = page::scope(&view, filter)?;
     let keys = |after: Option<Cursor>, limit| {

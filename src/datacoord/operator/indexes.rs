@@ -66,8 +66,8 @@ pub(super) fn describe(read: &dyn Read, request: &DescribeIndexRequest) -> Resul
 fn to_proto(read: &dyn Read, row: store::Index) -> io::Result<Index> {
     let view = View::new(read);
     let progress = IndexProgress::read(&view, &row)?;
-    let (flushed, totals) =
-        (view.tasks().flushed_totals(row.collection_id)?, view.tasks().index_totals(row.collection_id, row.id)?);
+    let flushed = view.tasks().flushed_totals(row.collection_id)?;
+    let totals = view.tasks().index_totals(row.collection_id, row.id)?;
     let state = match progress.state {
         IndexState::Finished => "finished",
         IndexState::Failed => "failed",
@@ -99,7 +99,8 @@ fn why_missing(read: &dyn Read, index: &store::Index) -> Result<(Vec<IndexCause>
     let Some(collection) = view.collection_by_id(index.collection_id)? else { return Ok((Vec::new(), false)) };
     let cursors =
         segments::state_cursors(read, &collection.vchannels, SegmentState::Flushed, None, SEGMENT_SCAN_LIMIT)?;
-    let (explainer, mut partial) = (Explainer::new(read)?, cursors.len() == SEGMENT_SCAN_LIMIT);
+    let explainer = Explainer::new(read)?;
+    let mut partial = cursors.len() == SEGMENT_SCAN_LIMIT;
     let mut by_reason = BTreeMap::<String, IndexCause>::new();
     for (_, id) in cursors {
         let segment = SEGMENTS.get(read, &id)?.ok_or_else(|| SEGMENTS.missing(&id))?;

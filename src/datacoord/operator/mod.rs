@@ -60,7 +60,8 @@ impl OperatorService {
         if let Err(error) = self.0.metastore.read_barrier(&call).await {
             return to_grpc(Err(error));
         }
-        let (metastore, message) = (self.0.metastore.clone(), request.into_inner());
+        let metastore = self.0.metastore.clone();
+        let message = request.into_inner();
         let handle = tokio::task::spawn_blocking(move || read(metastore.local_view()?.as_ref(), &message));
         to_grpc(handle.await.unwrap_or_else(|error| {
             Err(Rejection::Internal { detail: format!("the read task failed: {error}") }.into())
@@ -195,7 +196,8 @@ impl Data for OperatorService {
     }
 
     async fn list_tasks(&self, request: Request<Filter>) -> RpcResult<ListTasksResponse> {
-        let (ages, now_ms) = (self.0.task_ages.clone(), self.0.clock.now_ms());
+        let ages = self.0.task_ages.clone();
+        let now_ms = self.0.clock.now_ms();
         self.read(request, move |read, filter| queue::list(read, filter, |task| ages.created_ms(task, now_ms))).await
     }
 
@@ -221,7 +223,8 @@ impl Data for OperatorService {
     }
 
     async fn commit_import_job(&self, request: Request<CommitImportJobRequest>) -> RpcResult<CommitImportJobResponse> {
-        let (call, id) = (Call::from_request(&request)?, request.get_ref().id);
+        let call = Call::from_request(&request)?;
+        let id = request.get_ref().id;
         let commit = async {
             self.0.require_import(&call, id).await?;
             self.0.commit_import(&call, id).await

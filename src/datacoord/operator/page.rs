@@ -46,7 +46,9 @@ pub(super) fn read<T>(
     mut load: impl FnMut(Cursor) -> io::Result<Option<T>>,
 ) -> Result<Page<T>, CallError> {
     let limit = if filter.limit == 0 { DEFAULT_PAGE_SIZE } else { filter.limit.min(MAX_PAGE_SIZE) } as usize;
-    let (mut last, mut rows, mut budget) = (parse_cursor(&filter.after)?, Vec::new(), SCAN_LIMIT);
+    let mut last = parse_cursor(&filter.after)?;
+    let mut rows = Vec::new();
+    let mut budget = SCAN_LIMIT;
     while budget > 0 {
         let batch_size = budget.min(KEY_BATCH_SIZE);
         let batch = keys(last, batch_size)?;

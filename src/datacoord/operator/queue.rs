@@ -57,7 +57,8 @@ pub(super) fn list(
 pub(crate) fn cancel_command(view: &View<'_>, id: i64) -> Result<Command, CallError> {
     let not_found = || Rejection::invalid(format!("task {id} does not exist or has ended"));
     let task = view.tasks().task(id)?.ok_or_else(not_found)?;
-    let (attempt, is_final) = (task.attempt, is_compaction(task.kind()));
+    let attempt = task.attempt;
+    let is_final = is_compaction(task.kind());
     Ok(Command::Task(TaskCommand::FailAttempt(FailAttempt { id, attempt, reason: CANCELLED.to_owned(), is_final })))
 }
 

@@ -61,7 +61,8 @@ fn respond(page: Result<page::Page<Segment>, CallError>) -> Result<ListSegmentsR
 pub(super) fn describe(read: &dyn Read, config: &Config, id: i64) -> Result<DescribeSegmentResponse, CallError> {
     let view = View::new(read);
     let Some(row) = view.segments().get(id)? else { return describe_discarded(read, id) };
-    let (files, indexes) = (view.segments().files(id)?, view.indexes(row.collection_id)?);
+    let files = view.segments().files(id)?;
+    let indexes = view.indexes(row.collection_id)?;
     let count_binlogs = |groups: &[FieldBinlog]| {
         u32::try_from(groups.iter().map(|group| group.binlogs.len()).sum::<usize>()).unwrap_or(u32::MAX)
     };
@@ -97,9 +98,10 @@ pub(super) fn describe(read: &dyn Read, config: &Config, id: i64) -> Result<Desc
 fn describe_discarded(read: &dyn Read, id: i64) -> Result<DescribeSegmentResponse, CallError> {
     let record = GarbageView::new(read).discarded_segment(id)?;
     let record = record.ok_or(Rejection::SegmentNotFound { segment: id })?;
-    let text = match BackupPins::read(read)?.pins_record(id, record.at_ms) {
-        true => "a retained backup references its files (see `roostctl backup list`)".to_owned(),
-        false => "its files are being deleted (see `roostctl gc list` for errors)".to_owned(),
+    let text = if BackupPins::read(read)?.pins_record(id, record.at_ms) {
+        "a retained backup references its files (see `roostctl backup list`)".to_owned()
+    } else {
+        "its files are being deleted (see `roostctl gc list` for errors)".to_owned()
     };
     Ok(DescribeSegmentResponse {
         segment: record.segment.map(to_proto),
@@ -144,7 +146,8 @@ fn collection_cursors(
 ) -> io::Result<Vec<Cursor>> {
     let first = (partition.unwrap_or(i64::MIN), i64::MIN);
     let (group, id) = after.map_or(first, |(group, id)| (group, id.saturating_add(1)));
-    let (from, to) = ((collection_id, group, id), (collection_id, partition.unwrap_or(i64::MAX), i64::MAX));
+    let from = (collection_id, group, id);
+    let to = (collection_id, partition.unwrap_or(i64::MAX), i64::MAX);
     let keys = COLLECTION_SEGMENTS.keys(read, &from, &to, limit)?;
     Ok(keys.into_iter().map(|(_, partition, id)| (partition, id)).collect())
 }

@@ -98,7 +98,8 @@ impl Fixture {
 
     /// Returns the ids of all segments that a filter selects, read in pages of this size.
     fn list_ids(&self, filter: &Filter, limit: u32) -> Vec<i64> {
-        let (mut filter, mut ids) = (Filter { limit, ..filter.clone() }, Vec::new());
+        let mut filter = Filter { limit, ..filter.clone() };
+        let mut ids = Vec::new();
         loop {
             let page = segments::list(&self.world.tables, &filter).unwrap();
             assert!(page.segments.len() <= limit as usize);
@@ -224,7 +225,9 @@ fn a_call_reads_a_limited_number_of_rows() {
         let from = after.map_or(0, |(_, id)| id + 1);
         Ok((from..SEGMENT_COUNT).take(limit).map(|id| (0, id)).collect())
     };
-    let (mut filter, mut calls, mut found) = (Filter::default(), 0, Vec::new());
+    let mut filter = Filter::default();
+    let mut calls = 0;
+    let mut found = Vec::new();
     loop {
         let mut read = 0;
         let show = |(_, id)| {
@@ -328,7 +331,8 @@ fn a_dry_run_and_a_pause_are_listed() {
     let mut site = Fixture::new();
     let reply = site.world.run(Command::Garbage(GarbageCommand::Request { dry: true }));
     let Reply::Garbage(GarbageReply::Requested { run }) = reply else { panic!("{reply:?}") };
-    let (collection_id, ticket) = (site.collection.id, "backup".to_owned());
+    let collection_id = site.collection.id;
+    let ticket = "backup".to_owned();
     let pause = GarbageCommand::Pause { collection_id, ticket: ticket.clone(), for_ms: 90_000 };
     site.world.run(Command::Garbage(pause));
     let found = garbage::list(&site.world.tables).unwrap();

@@ -46,7 +46,8 @@ impl DataCoord {
         &self,
         request: &CallContext<GetRecoveryInfoRequestV2>,
     ) -> Result<GetRecoveryInfoResponseV2, CallError> {
-        let (collection_id, partitions) = (request.message.collection_id, request.message.partition_i_ds.clone());
+        let collection_id = request.message.collection_id;
+        let partitions = request.message.partition_i_ds.clone();
         let read = move |view: &View<'_>| {
             let RecoveryInfo { channels, segments, .. } = recovery_info(view, collection_id, &partitions)?;
             Ok(GetRecoveryInfoResponseV2 { status: Some(common::Status::default()), channels, segments })

@@ -20,7 +20,9 @@ pub struct SuccessorDeletes {
 impl SuccessorDeletes {
     pub fn read(view: &View<'_>, segment_id: i64, root: &str) -> io::Result<Self> {
         let segments = view.segments();
-        let (mut stack, mut seen, mut deletes) = (vec![segment_id], BTreeSet::new(), Self::default());
+        let mut stack = vec![segment_id];
+        let mut seen = BTreeSet::new();
+        let mut deletes = Self::default();
         while let Some(id) = stack.pop() {
             let Some(row) = segments.get(id)?.filter(|_| seen.insert(id)) else { continue };
             stack.extend(&row.compacted_to);

@@ -107,7 +107,8 @@ fn channel_recovery(
 ) -> io::Result<Option<data::GetChannelRecoveryInfoResponse>> {
     let segments = view.segments().summaries(vchannel)?;
     let Some(seek) = seek_position(view, vchannel)? else { return Ok(None) };
-    let (now_ms, seek_ts) = (view.clock_ms()?, seek.timestamp);
+    let now_ms = view.clock_ms()?;
+    let seek_ts = seek.timestamp;
     let mut info = data::VchannelInfo {
         collection_id: collection.id,
         channel_name: vchannel.to_owned(),

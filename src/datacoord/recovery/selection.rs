@@ -48,8 +48,8 @@ impl<'s> SegmentLists<'s> {
         }
         if lists.flushed.iter().any(|row| has_inputs(&all, row)) {
             let by_id = |rows: &[&'s store::Segment]| rows.iter().map(|row| (row.id, *row)).collect();
-            let (mut flushed, mut dropped): (SegmentMap<'s>, SegmentMap<'s>) =
-                (by_id(&lists.flushed), by_id(&lists.dropped));
+            let mut flushed: SegmentMap<'s> = by_id(&lists.flushed);
+            let mut dropped: SegmentMap<'s> = by_id(&lists.dropped);
             restore_inputs(&all, &mut flushed, &mut dropped, is_handed_off)?;
             lists.flushed = flushed.into_values().collect();
             lists.dropped = dropped.into_values().collect();

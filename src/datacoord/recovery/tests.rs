@@ -189,7 +189,8 @@ impl Cluster {
     fn insert(&mut self, partition: usize, mut keys: Vec<i64>) {
         keys.sort_unstable();
         keys.dedup();
-        let (ts, partition_id) = (self.ts, self.partitions[partition]);
+        let ts = self.ts;
+        let partition_id = self.partitions[partition];
         self.delete(keys.clone());
         let open = self.growing.iter().find(|(_, (own, _))| *own == partition_id).map(|(id, _)| *id);
         let id = open.unwrap_or_else(|| self.next_id());
@@ -197,7 +198,8 @@ impl Cluster {
         rows.extend(keys.iter().map(|key| (*key, ts)));
         let rows = rows.clone();
         self.live_rows.extend(keys.into_iter().map(|key| (key, (ts, partition_id))));
-        let (state, level) = (SegmentState::Growing.into(), SegmentLevel::L1.into());
+        let state = SegmentState::Growing.into();
+        let level = SegmentLevel::L1.into();
         let segment = store::Segment { id, partition_id, state, level, ..store::Segment::default() };
         self.save(segment, &rows, &store::SegmentFiles::default());
     }
@@ -228,9 +230,11 @@ impl Cluster {
             }
         }
         for (partition_id, rows) in deletes {
-            let (id, log_id) = (self.next_id(), self.next_id());
+            let id = self.next_id();
+            let log_id = self.next_id();
             let deltalogs = vec![self.write_binlog(log_id, rows.clone())];
-            let (state, level) = (SegmentState::Flushed.into(), SegmentLevel::L0.into());
+            let state = SegmentState::Flushed.into();
+            let level = SegmentLevel::L0.into();
             let segment = store::Segment { id, partition_id, state, level, ..store::Segment::default() };
             self.save(segment, &rows, &store::SegmentFiles { deltalogs, ..store::SegmentFiles::default() });
         }
@@ -299,7 +303,9 @@ impl Cluster {
                 let tasks = self.tasks();
                 if !tasks.is_empty() {
                     let task = self.world.view().tasks().task(*which.get(&tasks)).unwrap().unwrap();
-                    let (id, attempt, reason) = (task.id, task.attempt, "no such file".to_owned());
+                    let id = task.id;
+                    let attempt = task.attempt;
+                    let reason = "no such file".to_owned();
                     self.run_task(TaskCommand::Fail { id, attempt, reason });
                 }
             }

@@ -151,7 +151,8 @@ pub(super) async fn segments_in_bucket(store: &StorageClient, wals: &[Wal]) -> R
 /// Matches files by suffix, as only nodes know the middle of the path. Directories are ignored: they outlive segments.
 pub(super) async fn segments_on_disk(store: &StorageClient) -> Result<StoredSegments, String> {
     let files: Vec<_> = store.list(WAL_DIR).try_collect().await.map_err(|error| store.format_error(&error))?;
-    let (mut stored, mut dirs) = (StoredSegments::new(), BTreeSet::new());
+    let mut stored = StoredSegments::new();
+    let mut dirs = BTreeSet::new();
     for (dir, wal, segment) in files.iter().filter_map(|file| parse_segment_path(file.location.as_ref())) {
         dirs.insert(dir);
         stored.entry(wal).or_default().insert(segment);
@@ -196,7 +197,8 @@ impl Wal {
     /// Returns the puts that make the next segment number an unused one and keep readers from waiting for deleted
     /// files, along with any resulting data loss. The puts may be interrupted at any point and recomputed.
     pub(super) fn reconcile(&self, stored: &StoredSegments, backup_age_ms: u64) -> (Vec<PutRequest>, Option<WalLoss>) {
-        let (last_known, empty) = (self.last_segment(), BTreeSet::new());
+        let last_known = self.last_segment();
+        let empty = BTreeSet::new();
         let stored = stored.get(&self.id).unwrap_or(&empty);
         let skip = |loss| {
             let margin = SEGMENT_MARGIN + (backup_age_ms / MS_PER_SEGMENT).min(AGE_MARGIN_MAX).cast_signed();

@@ -29,7 +29,8 @@ impl DataCoord {
         &self,
         request: &CallContext<GetSegmentInfoRequest>,
     ) -> Result<GetSegmentInfoResponse, CallError> {
-        let (ids, with_dropped) = (request.message.segment_i_ds.clone(), request.message.include_un_healthy);
+        let ids = request.message.segment_i_ds.clone();
+        let with_dropped = request.message.include_un_healthy;
         let caller = request.message.base.as_ref().map_or(0, |base| base.source_id);
         let root = self.storage.root().to_owned();
         let read = move |view: &View<'_>| {

@@ -72,9 +72,10 @@ impl DataCoord {
                 let segments = view.segments();
                 let base = segments.get(request.segment_id)?.map_or(0, |row| row.files_revision);
                 let old = segments.files(request.segment_id)?;
-                match request.with_full_binlogs {
-                    true => FilesChange::between(base, &old, &reported),
-                    false => FilesChange::between(base, &old, &merge_files(&old, &reported)?),
+                if request.with_full_binlogs {
+                    FilesChange::between(base, &old, &reported)
+                } else {
+                    FilesChange::between(base, &old, &merge_files(&old, &reported)?)
                 }
             };
             let save = save_command(request, change);

@@ -60,7 +60,8 @@ impl Cluster {
         let keeper = WindowExtender::new(services.oracle.clone(), clocks);
         tokio::spawn(roost_core::cluster::leader::run(proposer.clone(), vec![Arc::new(keeper)]));
         let metastore = services.metastore.clone();
-        let (board, cluster) = (Arc::<BroadcastProgress>::default(), "by-dev".to_owned());
+        let board = Arc::<BroadcastProgress>::default();
+        let cluster = "by-dev".to_owned();
         let service = BroadcastService { metastore, raft: raft.clone(), progress: board, cluster };
         let nodes = Arc::new(StreamingNodeClients::new("by-dev".into()));
         let logs = WalWriter { service, nodes };

@@ -26,7 +26,8 @@ pub(super) fn request(
     cluster: &str,
     storage: &ObjectStoreConfig,
 ) -> CreateJobRequest {
-    let (segment, versions) = (&input.segment, input.versions);
+    let segment = &input.segment;
+    let versions = input.versions;
     let index = input.index.clone().unwrap_or_default();
     let field = input.field().cloned().unwrap_or_default();
     let dim = field.type_params.iter().find(|param| param.key == DIM).and_then(|param| param.value.parse().ok());

@@ -168,7 +168,8 @@ impl TermContext {
     /// Commits a failure, so that operators see it and the task blocks no other task during its backoff.
     async fn record_failure(&self, ticket: Ticket, cause: &AttemptError) -> Result<(), CallError> {
         let Some(task) = self.task(ticket.id)? else { return Ok(()) };
-        let (id, attempt) = (task.id, task.attempt);
+        let id = task.id;
+        let attempt = task.attempt;
         let reason = cause.to_string();
         let is_final = matches!(cause, AttemptError::Failed(_));
         let command = FailAttempt { id, attempt, reason: reason.clone(), is_final };
@@ -193,7 +194,9 @@ impl TermContext {
     }
 
     async fn fail(&self, task: &store::Task, reason: &str) -> Result<(), AttemptError> {
-        let (id, attempt, reason) = (task.id, task.attempt, reason.to_owned());
+        let id = task.id;
+        let attempt = task.attempt;
+        let reason = reason.to_owned();
         self.propose(TaskCommand::Fail { id, attempt, reason }).await?;
         Ok(())
     }

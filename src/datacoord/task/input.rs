@@ -167,7 +167,8 @@ impl TaskInput {
             }
             TaskKind::L0Compaction => L0_LOG_IDS,
             TaskKind::Text | TaskKind::Json => {
-                let (fields, functions) = (self.schema.fields.len() as u64, self.schema.functions.len() as u64);
+                let fields = self.schema.fields.len() as u64;
+                let functions = self.schema.functions.len() as u64;
                 fields * ids_per_log + functions + 1
             }
             TaskKind::Index | TaskKind::Unspecified => 0,
@@ -182,7 +183,8 @@ impl TaskInput {
         cluster: &str,
         storage: &ObjectStoreConfig,
     ) -> TaskRequest {
-        let (rows, attempt) = (self.segment.rows.to_string(), task.attempt.to_string());
+        let rows = self.segment.rows.to_string();
+        let attempt = task.attempt.to_string();
         let mut properties = vec![("task_slot", slots.to_string())];
         if self.node_is_v3 {
             properties.push(("collection_id", task.collection_id.to_string()));

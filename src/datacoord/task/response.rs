@@ -33,7 +33,8 @@ pub(super) fn parse_response(task: &store::Task, response: QueryTaskResponse) ->
         return TaskStatus::Retry(format!("the node answered {}: {}", status.code, status.reason));
     }
     let property = |name: &str| response.properties.get(name).cloned().unwrap_or_default();
-    let (state, reason) = (property("task_state"), property("task_reason"));
+    let state = property("task_state");
+    let reason = property("task_reason");
     match JobState::from_str_name(&state) {
         Some(JobState::Init | JobState::InProgress) => TaskStatus::Running,
         Some(JobState::Finished) => parse_result(task, &response.payload)
@@ -94,7 +95,8 @@ fn compaction_output(task: &store::Task, result: &CompactionPlanResult) -> Resul
         (TaskKind::Cluster, []) => Err("has no segments".to_owned()),
         (_, segments) => {
             let convert = |segment: &CompactionSegment| {
-                let (id, is_sorted) = (segment.segment_id, segment.is_sorted);
+                let id = segment.segment_id;
+                let is_sorted = segment.is_sorted;
                 Ok(CompactedSegment { id, is_sorted, content: segment_content(segment)? })
             };
             Ok(TaskOutput::Compacted(segments.iter().map(convert).collect::<Result<_, String>>()?))
@@ -165,7 +167,8 @@ fn index_status(result: IndexTaskInfo) -> TaskStatus {
 fn stats_status(result: StatsResult) -> TaskStatus {
     match result.state() {
         JobState::Finished => {
-            let (text_stats, json_stats) = (result.text_stats_logs, result.json_key_stats_logs);
+            let text_stats = result.text_stats_logs;
+            let json_stats = result.json_key_stats_logs;
             let files = store::SegmentFiles { text_stats, json_stats, ..store::SegmentFiles::default() };
             let written = NodeManifest { base: result.base_manifest, new: result.manifest };
             TaskStatus::Finished(TaskOutput::Statistics(files.encode_to_vec()), written)

@@ -86,7 +86,8 @@ struct VersionSelector {
 
 impl IndexVersions {
     pub(crate) fn read(view: &View<'_>, settings: &IndexConfig) -> io::Result<Self> {
-        let (desired, ceiling) = (Self::from_sessions(&sessions(view)?, settings), Ceiling::read(view)?);
+        let desired = Self::from_sessions(&sessions(view)?, settings);
+        let ceiling = Ceiling::read(view)?;
         Ok(IndexVersions {
             vector: desired.vector.min(ceiling.vector),
             scalar: desired.scalar.min(ceiling.scalar),
@@ -108,7 +109,8 @@ impl RebuildPolicy {
         if !(settings.auto_upgrade || settings.rebuild_vectors || settings.rebuild_scalars) {
             return Ok(Self::default());
         }
-        let (desired, ceiling) = (Self::from_sessions(&sessions(view)?, settings), Ceiling::read(view)?);
+        let desired = Self::from_sessions(&sessions(view)?, settings);
+        let ceiling = Ceiling::read(view)?;
         Ok(RebuildPolicy { vector: desired.vector.cap(ceiling.vector), scalar: desired.scalar.cap(ceiling.scalar) })
     }
 

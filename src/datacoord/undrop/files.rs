@@ -31,7 +31,8 @@ enum ExpectedFiles {
 
 impl DataCoord {
     pub(super) async fn check_files(&self, collection_id: i64) -> Result<(), CallError> {
-        let (mut after, mut cached) = (None, None);
+        let mut after = None;
+        let mut cached = None;
         loop {
             let (expected, last) = self.read_blocking(move |read| next_page(read, collection_id, after)).await?;
             if last.is_none() {
@@ -86,7 +87,8 @@ fn next_page(read: &dyn Read, id: i64, after: Option<i64>) -> Result<(Vec<Expect
     let view = View::new(read);
     let segments = view.segments();
     let dropped = UndropView::new(read);
-    let (ids, mut expected) = (dropped.segments(id, after, PAGE_SIZE)?, Vec::new());
+    let ids = dropped.segments(id, after, PAGE_SIZE)?;
+    let mut expected = Vec::new();
     for id in &ids {
         // A missing segment has been garbage collected, so the undrop command will be rejected anyway.
         let Some(segment) = segments.get(*id)? else { continue };

@@ -105,17 +105,20 @@ fn is_listed(row: &store::DroppedCollection) -> bool {
 
 /// Finds the dropped collection by id, or by name if the name is unambiguous.
 fn find(read: &dyn Read, request: &UndropCollectionRequest) -> Result<store::DroppedCollection, CallError> {
-    let (dropped, view) = (UndropView::new(read), View::new(read));
+    let dropped = UndropView::new(read);
+    let view = View::new(read);
     if let Some(id) = request.id {
         let live = view.collection_by_id(id)?;
         let row = dropped.get(id)?.filter(|row| row.state() != DroppedState::Returned);
         return Ok(row.ok_or_else(|| not_retained(Rejection::CollectionIdNotFound { id }, live))?);
     }
-    let (database, name) = (database_or_default(&request.db_name), &request.name);
+    let database = database_or_default(&request.db_name);
+    let name = &request.name;
     let mut matches = dropped.find_by_name(database, name)?;
     matches.retain(is_listed);
     if matches.len() > 1 {
-        let (count, name) = (matches.len(), name.escape_debug());
+        let count = matches.len();
+        let name = name.escape_debug();
         let detail = format!("{count} collections were dropped under the name {name}; choose one by its id");
         return Err(Rejection::invalid(detail).into());
     }

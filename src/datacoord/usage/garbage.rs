@@ -61,7 +61,8 @@ impl GarbageUsage {
 
 /// Returns the indexes whose files are being deleted, by collection.
 pub fn discarded_indexes(view: &View<'_>) -> io::Result<BTreeMap<i64, GarbageUsage>> {
-    let (mut usage, mut after) = (BTreeMap::<i64, GarbageUsage>::new(), None);
+    let mut usage = BTreeMap::<i64, GarbageUsage>::new();
+    let mut after = None;
     loop {
         let page = view.garbage().discarded_indexes(after, LIST_PAGE_SIZE)?;
         for row in &page {

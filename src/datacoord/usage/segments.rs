@@ -134,7 +134,8 @@ impl SegmentCounter {
         holders: Snapshots<'_>,
         ids: impl Iterator<Item = i64>,
     ) -> io::Result<()> {
-        let (collection, counts) = (self.collection_id, &mut self.counts);
+        let collection = self.collection_id;
+        let counts = &mut self.counts;
         let in_use = INDEXES.keys(view.as_ref(), &(collection, i64::MIN), &(collection, i64::MAX), usize::MAX)?;
         for id in ids {
             let Some(row) = view.segments().get(id)? else { continue };

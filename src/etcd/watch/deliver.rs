@@ -148,8 +148,11 @@ fn encode_bodies(
     filter: EventFilter,
     current: Option<i64>,
 ) -> (Vec<(bool, Bytes)>, u64) {
-    let (mut out, mut count) = (Vec::new(), 0);
-    let (mut parts, mut bytes, mut revision) = (Vec::new(), 0, 0);
+    let mut out = Vec::new();
+    let mut count = 0;
+    let mut parts = Vec::new();
+    let mut bytes = 0;
+    let mut revision = 0;
     for item in items {
         if bytes >= WATCH_RESPONSE_BYTES {
             flush(headers, &mut parts, revision, filter.fragment, &mut out);

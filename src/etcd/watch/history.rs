@@ -58,13 +58,15 @@ fn read_blocking(raft: &dyn RaftNode, range: &HistoryRange) -> Result<HistoryChu
     if *from < oldest {
         return Err(HistoryError::Compacted(oldest));
     }
-    let (from, current) = ((*from).max(1), revisions.current);
+    let from = (*from).max(1);
+    let current = revisions.current;
     let mut changes = Vec::new();
     if from > current {
         return Ok(HistoryChunk { changes, next: from, current });
     }
     let mut collect = |revision, events| changes.push(Arc::new(KeysChanged { revision, events: Some(events) }));
-    let (key, end) = (selector.key(), selector.range_end());
+    let key = selector.key();
+    let end = selector.range_end();
     match keyspace::changes(view.as_ref(), key, end, from, *with_prev, *max_bytes, &mut collect) {
         Ok(next) => Ok(HistoryChunk { changes, next, current }),
         Err(MvccError::Rejected(KeyspaceError::Compacted)) => Err(HistoryError::Compacted(oldest)),

@@ -214,7 +214,8 @@ impl WatchHub {
     /// Queues changes for the streams that watch their keys, and returns the number of changes. Live changes, unlike
     /// those read from history, carry previous values and advance the position.
     fn dispatch(&self, changes: impl Iterator<Item = Arc<KeysChanged>>, is_live: bool) -> i64 {
-        let (mut count, mut to_wake) = (0, Vec::new());
+        let mut count = 0;
+        let mut to_wake = Vec::new();
         {
             let index = self.index.lock();
             for change in changes {

@@ -49,7 +49,8 @@ impl<T> IntervalTree<T> {
     /// Adds a range, which must not exist yet.
     pub fn insert(&mut self, start: Bytes, end: RangeEnd, value: T) {
         let (below, above) = split(self.root.take(), (&start, &end));
-        let (max_end, priority) = (end.clone(), rand::random());
+        let max_end = end.clone();
+        let priority = rand::random();
         let node = Box::new(Node { start, end, max_end, priority, value, left: None, right: None });
         self.root = merge(merge(below, Some(node)), above);
     }
@@ -153,7 +154,8 @@ mod tests {
     proptest! {
         #[test]
         fn agrees_with_a_scan(steps in prop::collection::vec((any::<bool>(), 0u8..40, 1u8..42), 1..200)) {
-            let (mut ranges, mut model) = (IntervalTree::default(), BTreeMap::new());
+            let mut ranges = IntervalTree::default();
+            let mut model = BTreeMap::new();
             for (number, (add, start, length)) in steps.into_iter().enumerate() {
                 let end = if length > 40 { RangeEnd::Unbounded } else { RangeEnd::At(vec![start + length].into()) };
                 let start = Bytes::from(vec![start]);

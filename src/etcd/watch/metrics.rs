@@ -39,7 +39,8 @@ impl StreamMetrics {
     /// Sets the stream's watcher count, and the number of its watched ranges that are catching up from history.
     pub fn set(&mut self, watchers: usize, unsynced: usize) {
         let to_i64 = |count| i64::try_from(count).unwrap_or(i64::MAX);
-        let (watchers, unsynced) = (to_i64(watchers), to_i64(unsynced));
+        let watchers = to_i64(watchers);
+        let unsynced = to_i64(unsynced);
         if (watchers, unsynced) != (self.watchers, self.unsynced) {
             self.metrics.watchers.inc_by(watchers - self.watchers);
             self.metrics.unsynced.inc_by(unsynced - self.unsynced);

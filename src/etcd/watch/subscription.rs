@@ -70,7 +70,8 @@ impl KeySubscription {
     }
 
     fn buffer(&mut self, item: &WatchItem) {
-        let (revision, events) = (item.change.revision(), item.change.events());
+        let revision = item.change.revision();
+        let events = item.change.events();
         if revision < self.next_rev || self.unsynced {
             return;
         }

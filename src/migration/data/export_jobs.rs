@@ -30,7 +30,8 @@ pub(super) fn export(view: &View<'_>, sink: &mut KvSink<'_>, report: &mut Migrat
         after = Some(last.id);
         for mut job in page {
             if job.stage() == ImportStage::Committing {
-                let (id, name) = (job.id, &job.collection_name);
+                let id = job.id;
+                let name = &job.collection_name;
                 let advice = "start the streaming nodes under Roost until it is completed";
                 report.refusals.add(format!("The bulk import {id} into {name} is being committed: {advice}."));
             } else if !job.has_ended() {

@@ -77,7 +77,8 @@ fn apply_commit_rules(job: &mut store::ImportJob, old: &ImportJob, report: &mut 
         job.data_ts = 0;
     }
     if old.state() == ImportJobState::Committing {
-        let (id, name) = (job.id, &job.collection_name);
+        let id = job.id;
+        let name = &job.collection_name;
         report.refusals.add(format!("The bulk import {id} into {name} is being committed: let Milvus finish it."));
     }
 }

@@ -55,7 +55,8 @@ fn widen_positions(row: &mut store::Segment, files: &store::SegmentFiles) -> boo
     let times = spans.flatten();
     let valid = times.clone().filter(is_valid_ts);
     let time_of = |position: &Option<MsgPosition>| position.as_ref().map(|pos| pos.timestamp).filter(is_valid_ts);
-    let (start, end) = (time_of(&row.start_position), time_of(&row.dml_position));
+    let start = time_of(&row.start_position);
+    let end = time_of(&row.dml_position);
     // All deletes apply to a segment without a start position. Keep it unset if some binlogs have no timestamps.
     let keep_unset = start.is_none() && !is_l0 && !times.clone().all(|time| is_valid_ts(&time));
     let min_ts = if keep_unset { None } else { valid.clone().chain(start).min() };

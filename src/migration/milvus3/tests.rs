@@ -183,7 +183,8 @@ fn a_snapshot_stops_deletions_in_its_collection_until_the_leader_has_read_it() {
     assert!(world.view().garbage().is_paused(COLLECTION).unwrap());
 
     let segment = world.view().segments().by_collection(COLLECTION, None).unwrap().remove(0);
-    let (id, collection) = (segment.id, world.view().collection_by_id(COLLECTION).unwrap());
+    let id = segment.id;
+    let collection = world.view().collection_by_id(COLLECTION).unwrap();
     let partitions = world.view().partitions(COLLECTION).unwrap();
     let batch = store::SnapshotBatch {
         definition: Some(store::SnapshotDefinition { collection, partitions, indexes: Vec::new() }),

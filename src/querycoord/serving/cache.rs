@@ -114,9 +114,10 @@ impl ServingCache {
     }
 
     pub fn set_settled(&self, collection: i64, settled: bool) {
-        let changed = match settled {
-            true => self.inner.lock().unsettled.remove(&collection),
-            false => self.inner.lock().unsettled.insert(collection),
+        let changed = if settled {
+            self.inner.lock().unsettled.remove(&collection)
+        } else {
+            self.inner.lock().unsettled.insert(collection)
         };
         if changed {
             self.notify();

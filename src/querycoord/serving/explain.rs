@@ -20,7 +20,8 @@ pub fn explain(
     owners: &BTreeMap<String, i64>,
     plan: &LoadPlan,
 ) -> PlanLoadResponse {
-    let (names, mut response) = (target.channels.keys().collect::<Vec<_>>(), PlanLoadResponse::default());
+    let names = target.channels.keys().collect::<Vec<_>>();
+    let mut response = PlanLoadResponse::default();
     for ((nodes, layout), delegators) in replica_nodes.iter().zip(&plan.layouts).zip(&plan.delegators) {
         let replica = nodes.replica;
         for &name in &names {
@@ -39,7 +40,8 @@ pub fn explain(
                 Some(owner) => format!("{role}; node {owner} owns the WAL"),
                 None => role.to_owned(),
             };
-            let (channel, state) = (name.clone(), state.to_owned());
+            let channel = name.clone();
+            let state = state.to_owned();
             response.channels.push(Placement { replica, channel, node, reason, state, ..Placement::default() });
         }
         response.segments.extend(layout.assignments.iter().map(|p| Placement {

@@ -38,7 +38,8 @@ mod tests {
 
     #[test]
     fn a_collection_that_never_recovers_delays_others_for_ten_seconds_a_minute() {
-        let (mut head_start, start) = (RecoveryHeadStart::default(), Instant::now());
+        let mut head_start = RecoveryHeadStart::default();
+        let start = Instant::now();
         head_start.set_awaited(7, true);
         assert!(!head_start.is_active(start));
         let active = (0..120).filter(|second| {

@@ -176,7 +176,8 @@ impl ReplicaLayout {
     /// Divides the workers evenly among the vchannels under the `ChannelLevelScore` policy. Each worker goes to the
     /// vchannel for which it holds the most rows, so the division is stateless and moves little data.
     pub fn divide_workers(&mut self) {
-        let (channels, active) = (self.channels, self.workers.iter().filter(|w| !w.view.leaving).count());
+        let channels = self.channels;
+        let active = self.workers.iter().filter(|w| !w.view.leaving).count();
         let needed = self.nodes_per_channel.saturating_mul(channels);
         if self.policy != SegmentPolicy::ChannelLevelScore || channels < 2 || active < needed {
             return;
@@ -190,9 +191,12 @@ impl ReplicaLayout {
         let mut claims: Vec<usize> = (0..rows.len()).collect();
         claims.retain(|pos| rows[*pos] > 0);
         claims.sort_by_key(|pos| Reverse(rows[*pos]));
-        let (quota, mut extra, mut sizes) = (active / channels, active % channels, vec![0; channels]);
+        let quota = active / channels;
+        let mut extra = active % channels;
+        let mut sizes = vec![0; channels];
         for pos in claims {
-            let (worker, size) = (&mut self.workers[pos / channels], &mut sizes[pos % channels]);
+            let worker = &mut self.workers[pos / channels];
+            let size = &mut sizes[pos % channels];
             if worker.channel.is_none() && !worker.view.leaving && (*size < quota || (*size == quota && extra > 0)) {
                 extra -= usize::from(*size == quota);
                 (worker.channel, *size) = (Some(pos % channels), *size + 1);
@@ -228,10 +232,13 @@ impl ReplicaLayout {
         let scores: Vec<f64> = self.workers.iter().map(|worker| self.score(worker)).collect();
         let lowest: Vec<Option<usize>> =
             (0..self.channels).map(|channel| self.lowest_scoring(channel, |_| true, |pos| scores[pos])).collect();
-        let (mut best, mut best_net) = (None, 0.0);
+        let mut best = None;
+        let mut best_net = 0.0;
         for (pos, assignment) in self.assignments.iter().enumerate().filter(|(_, a)| a.reason == AssignReason::Loaded) {
             let (Some(from), Some(to)) = (assignment.worker, lowest[assignment.channel]) else { continue };
-            let (source, target, gap) = (&self.workers[from], &self.workers[to], scores[from] - scores[to]);
+            let source = &self.workers[from];
+            let target = &self.workers[to];
+            let gap = scores[from] - scores[to];
             if !source.view.accepts_data() || target.has_other_channel(assignment.channel) {
                 continue;
             }
@@ -243,7 +250,8 @@ impl ReplicaLayout {
             }
             let weight = |worker| self.weigh(worker, assignment.size(), DataSize::default());
             let combined = weight(source) + weight(target);
-            let (gain, cost) = (gap - (gap - combined).abs(), combined / 4.0);
+            let gain = gap - (gap - combined).abs();
+            let cost = combined / 4.0;
             if gain - cost > best_net {
                 (best, best_net) = (Some((pos, to, AssignReason::Balanced { gain, cost })), gain - cost);
             }

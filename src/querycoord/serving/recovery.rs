@@ -57,7 +57,8 @@ impl Task {
 
     fn to_proto(&self, now_ms: u64) -> Recovery {
         let failures = self.failures.iter().take(FAILURES_MAX).map(|(id, reason)| format!("collection {id}: {reason}"));
-        let (state, collections_left) = (format!("{:?}", self.state()), self.remaining.len() as u64);
+        let state = format!("{:?}", self.state());
+        let collections_left = self.remaining.len() as u64;
         let time_left_ms = self.time_left_ms(now_ms);
         Recovery { state, collections_left, time_left_ms, failures: failures.collect(), ..self.info.clone() }
     }
@@ -113,9 +114,10 @@ impl RecoveryTracker {
                 task.info.planned_ms = now_ms;
             }
             task.failures.remove(&id);
-            match can_serve_without(*node) {
-                true => task.mark_recovered(id, now_ms),
-                false => task.failures.extend(failure.map(|reason| (id, reason.clone()))),
+            if can_serve_without(*node) {
+                task.mark_recovered(id, now_ms)
+            } else {
+                task.failures.extend(failure.map(|reason| (id, reason.clone())))
             }
             finished.extend(task.remaining.is_empty().then_some(*node));
         }

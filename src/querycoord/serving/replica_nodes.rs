@@ -37,7 +37,8 @@ pub fn assign_nodes(
         ids.extend(nodes.iter().filter(|(_, view)| kind(view)).map(|(id, _)| *id));
         ids
     };
-    let (workers, streamers) = (select(|view| view.is_worker), select(|view| view.is_streamer));
+    let workers = select(|view| view.is_worker);
+    let streamers = select(|view| view.is_streamer);
     let group = |pos: usize| load.replicas.get(pos).map(|replica| replica.resource_group.as_str());
     // A leaving node is in no group, and serves until it is gone.
     let is_leaving = |id: i64| nodes.get(&id).is_some_and(|view| view.leaving);

@@ -154,7 +154,8 @@ pub fn decode(bytes: &[u8], since: i64, previous: &ReportSummary) -> Result<Opti
             hash((&view.channel, version_of(view), view.target, view.status, lists));
     }
     summary.collections = hashes.into_iter().map(|(id, hash)| (id, hash.0)).collect();
-    let (mut old_hash, mut new_hash) = (seeker(&previous.collections), seeker(&summary.collections));
+    let mut old_hash = seeker(&previous.collections);
+    let mut new_hash = seeker(&summary.collections);
     let modified = summary.collections.iter().filter(move |(id, hash)| old_hash(id) != Some(*hash));
     let released = previous.collections.iter().filter(move |(id, _)| new_hash(id).is_none());
     let mut changes: BTreeMap<i64, NodeDist> =

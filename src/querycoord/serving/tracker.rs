@@ -295,7 +295,8 @@ impl ActionTracker {
 
     /// Records the result of an RPC. A failed action is retried with exponential backoff.
     pub fn record_result(&mut self, collection: i64, action: &Action, outcome: Result<(), String>) {
-        let (key, now) = ((collection, action.key()), Instant::now());
+        let key = (collection, action.key());
+        let now = Instant::now();
         if !self.is_sent(&key, action) {
             return;
         }
@@ -303,7 +304,8 @@ impl ActionTracker {
         let initial = (Backoff::new(limits::SERVING_RETRY_MIN, limits::SERVING_RETRY_MAX), 0);
         let (mut backoff, count) = self.failed.remove(&key).map_or(initial, |last| (last.backoff, last.count));
         if let Err(error) = outcome {
-            let (retry_at, error) = (now + backoff.next_delay(), format!("{action}: {error}"));
+            let retry_at = now + backoff.next_delay();
+            let error = format!("{action}: {error}");
             let is_maintenance = action.is_maintenance();
             let delegator = match action {
                 Action::Load { cause: LoadCause::Drain | LoadCause::Balance, .. } => None,

@@ -44,8 +44,9 @@ pub(super) fn is_gc_held(read: &dyn Read) -> io::Result<bool> {
 
 impl BackupCatalog {
     pub(super) fn read(read: &dyn Read) -> io::Result<Self> {
-        let (state, retained, has_clone) =
-            (backup::registry(read)?, backup::list_retained(read)?, GarbageView::new(read).has_clone()?);
+        let state = backup::registry(read)?;
+        let retained = backup::list_retained(read)?;
+        let has_clone = GarbageView::new(read).has_clone()?;
         Ok(BackupCatalog { state, retained, is_gc_held: is_gc_held(read)?, has_predecessor: false, has_clone })
     }
 

@@ -95,7 +95,8 @@ impl backups_server::Backups for BackupService {
     }
 
     async fn remove_backup(&self, request: Request<RemoveBackupRequest>) -> RpcResult<RemoveBackupResponse> {
-        let (call, name) = (Call::from_request(&request)?, request.into_inner().name);
+        let call = Call::from_request(&request)?;
+        let name = request.into_inner().name;
         let done = |reply| match reply {
             Reply::Backup(BackupReply::Done) => Ok(RemoveBackupResponse {}),
             other => Err(other),

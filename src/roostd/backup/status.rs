@@ -71,7 +71,8 @@ impl BackupService {
             let problem = BackupProblem::NoUrl { kept: retained.len() };
             return Ok((!retained.is_empty()).then(|| (vec![problem], String::new())));
         };
-        let (mut problems, status) = (Vec::new(), ctx.status.lock());
+        let mut problems = Vec::new();
+        let status = ctx.status.lock();
         if !state.failure.is_empty() {
             problems.push(BackupProblem::Failed(state.failure.clone()));
         }

@@ -17,7 +17,8 @@ const ANCESTOR: &str = "0000000b";
 const OTHER: &str = "0000000c";
 
 fn backup(series: &str, number: u64) -> Backup {
-    let (name, family) = (format!("20260101T0000{number:02}Z-{series}-{number:06}"), "f".to_owned());
+    let name = format!("20260101T0000{number:02}Z-{series}-{number:06}");
+    let family = "f".to_owned();
     Backup { name, family, begun_ms: number, ended_ms: number, pieces: 1, ..Backup::default() }
 }
 
@@ -150,7 +151,8 @@ fn a_backup_is_due_by_schedule_or_request_and_later_overdue() {
 #[tokio::test]
 async fn pieces_are_joined_and_checked() {
     let home = tempfile::tempdir().unwrap();
-    let (folder, mut config) = (home.path().join("new/backups"), Config::default());
+    let folder = home.path().join("new/backups");
+    let mut config = Config::default();
     config.backup.url = Some(folder.display().to_string());
     let store = BackupStore::open(&config).await.unwrap();
     assert_eq!(store.backups().await.unwrap(), (vec![], vec![]));

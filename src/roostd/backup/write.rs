@@ -57,7 +57,8 @@ impl BackupContext {
         if source.begin.may_be_stale {
             return Err(BackupError::Failed("no quorum confirmed that the snapshot has all writes".to_owned()));
         }
-        let (cluster_id, index) = (source.begin.cluster_id.clone(), source.begin.index);
+        let cluster_id = source.begin.cluster_id.clone();
+        let index = source.begin.index;
         // The clock and the ID counter are read after the snapshot, so they are upper bounds on its contents.
         let (ended_ms, next_id) = self.read(|read| Ok((View::new(read).clock_ms()?, View::new(read).next_id()?)))?;
         let node_id = self.raft.node_id();

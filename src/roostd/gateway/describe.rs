@@ -28,12 +28,13 @@ impl Gateway {
     ) -> Result<DescribeCollectionResponse, CallError> {
         let DescribeCollectionRequest { db_name, collection_name, collection_id, .. } = &request.message;
         let database = request.database(db_name);
-        let reply = match collection_name.is_empty() && *collection_id > 0 {
-            false => self.describe_by_name(&request.call, database, collection_name).await?,
-            true => match self.catalog.collection_name(&request.call, *collection_id).await {
+        let reply = if collection_name.is_empty() && *collection_id > 0 {
+            match self.catalog.collection_name(&request.call, *collection_id).await {
                 Ok(name) => self.describe_by_name(&request.call, database, &name).await?,
                 Err(error) => error_response(error, database, "", self.is_milvus_3()?)?,
-            },
+            }
+        } else {
+            self.describe_by_name(&request.call, database, collection_name).await?
         };
         Ok(DescribeCollectionResponse { collection_name: collection_name.clone(), ..reply })
     }
@@ -48,12 +49,14 @@ impl Gateway {
             return Err(Rejection::missing("collection names cannot be empty").into());
         }
         if names.len() > limits::LIST_PAGE_SIZE {
-            let (count, limit) = (names.len(), limits::LIST_PAGE_SIZE);
+            let count = names.len();
+            let limit = limits::LIST_PAGE_SIZE;
             let detail = format!("{count} collections cannot be described at once, at most {limit}");
             return Err(Rejection::ParameterTooLarge { detail }.into());
         }
         let database = request.database(&request.message.db_name);
-        let (mut responses, mut bytes) = (Vec::new(), 0);
+        let mut responses = Vec::new();
+        let mut bytes = 0;
         for names in names.chunks(DESCRIBE_CONCURRENCY) {
             // Concurrent reads share one Raft read barrier.
             let batch =
@@ -98,7 +101,8 @@ impl Gateway {
             Ok(description) => description,
             Err(error) => error_response(error, database, name, is_v3)?,
         };
-        let (collection_name, db_name) = (name.to_owned(), database.to_owned());
+        let collection_name = name.to_owned();
+        let db_name = database.to_owned();
         Ok(DescribeCollectionResponse { collection_name, db_name, ..reply })
     }
 }

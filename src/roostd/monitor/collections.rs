@@ -85,7 +85,8 @@ fn group_by_fault(statuses: &HealthByCollection) -> BTreeMap<CollectionFault, Ve
 
 fn findings(statuses: &HealthByCollection, loads: &BTreeMap<i64, Load>) -> Vec<Finding> {
     let example = |id: &i64| {
-        let (load, health) = (loads.get(id)?.clone(), statuses.get(id)?);
+        let load = loads.get(id)?.clone();
+        let health = statuses.get(id)?;
         let error = health.failure.clone().unwrap_or_else(|| load.error.clone());
         let error = with_lag(health, error);
         Some(Load { answering: u32::try_from(health.serving_replicas).ok(), error, ..load })
@@ -110,9 +111,10 @@ fn check_collection(load: &Load, health: &CollectionHealth) -> CheckResult {
     let CollectionHealth { replicas, serving_replicas: answering, failure, .. } = health;
     let reason = with_lag(health, failure.clone().unwrap_or_default());
     let reason = if reason.is_empty() { reason } else { format!("; {reason}") };
-    let message = match health.is_loaded {
-        true => format!("{answering} of {replicas} replicas answer{reason}"),
-        false => format!("it is being loaded, {}%{reason}", load.percent),
+    let message = if health.is_loaded {
+        format!("{answering} of {replicas} replicas answer{reason}")
+    } else {
+        format!("it is being loaded, {}%{reason}", load.percent)
     };
     let name = QualifiedName::new(&load.database, &load.collection).to_string();
     let mut result = CheckOutcome::new(state(health), message, []).into_result("collection", &name, health.duration);

@@ -35,7 +35,8 @@ impl Monitor {
         let stale = !self.catch_up(&ctx.call, request.allow_stale).await?;
         loop {
             let mut changes = self.raft.changes();
-            let (raft, query) = (self.raft.clone(), request.clone());
+            let raft = self.raft.clone();
+            let query = request.clone();
             let task = tokio::task::spawn_blocking(move || read(raft.view()?.as_ref(), &query));
             let page = task.await.map_err(|error| Rejection::Internal { detail: error.to_string() })??;
             let has_updates = !page.events.is_empty() || page.missed > 0 || page.more;
@@ -67,7 +68,8 @@ fn read(tables: &dyn Read, request: &ReadEventsRequest) -> Result<ReadEventsResp
             && request.collection_id.is_none_or(|id| id == event.collection_id)
     };
     let Some(after) = request.after else {
-        let (mut events, mut end) = (Vec::new(), head.last);
+        let mut events = Vec::new();
+        let mut end = head.last;
         while end > head.deleted && events.len() < limit {
             let start = end.saturating_sub(PAGE_SIZE as u64).max(head.deleted);
             events.extend(journal::page(tables, start, (end - start) as usize)?.into_iter().rev().filter(matches));
@@ -79,7 +81,8 @@ fn read(tables: &dyn Read, request: &ReadEventsRequest) -> Result<ReadEventsResp
     if after > head.last {
         return Err(Rejection::invalid(format!("revision {after} is after the last event, {}", head.last)).into());
     }
-    let (mut events, mut revision) = (Vec::new(), after.max(head.deleted));
+    let mut events = Vec::new();
+    let mut revision = after.max(head.deleted);
     for event in journal::page(tables, revision, PAGE_SIZE)? {
         if events.len() == limit {
             break;
@@ -87,7 +90,8 @@ fn read(tables: &dyn Read, request: &ReadEventsRequest) -> Result<ReadEventsResp
         revision = event.id;
         events.extend(Some(event).filter(matches));
     }
-    let (missed, more) = (head.deleted.saturating_sub(after), revision < head.last);
+    let missed = head.deleted.saturating_sub(after);
+    let more = revision < head.last;
     Ok(ReadEventsResponse { events, revision, missed, more, stale: false })
 }
 

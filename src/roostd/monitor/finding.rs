@@ -157,7 +157,9 @@ impl CheckOutcome {
 
     pub fn into_result(self, scope: &str, name: &str, elapsed: Duration) -> CheckResult {
         let CheckOutcome { state, message, findings } = self;
-        let (scope, name, duration_us) = (scope.to_owned(), name.to_owned(), elapsed.as_micros() as u64);
+        let scope = scope.to_owned();
+        let name = name.to_owned();
+        let duration_us = elapsed.as_micros() as u64;
         let check = Check { scope, name, state: state.name().to_owned(), message, time_ms: now_ms(), duration_us };
         CheckResult { state, check, findings }
     }
@@ -192,7 +194,8 @@ pub(super) fn summarize(
     states: impl ExactSizeIterator<Item = HealthState> + Clone,
     noun: &str,
 ) -> (HealthState, String) {
-    let (total, worst) = (states.len(), states.clone().max().unwrap_or(HealthState::Healthy));
+    let total = states.len();
+    let worst = states.clone().max().unwrap_or(HealthState::Healthy);
     let healthy = states.filter(|state| *state == HealthState::Healthy).count();
     (worst, format!("{healthy} of {total} {noun} are healthy"))
 }

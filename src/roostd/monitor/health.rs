@@ -151,7 +151,8 @@ impl Monitor {
     /// Returns a result only if the cluster uses backups.
     fn check_backups(&self) -> Result<Option<CheckResult>, CallError> {
         let Some((problems, ok_message)) = self.backups.health()? else { return Ok(None) };
-        let (issues, findings) = (to_strings(&problems), problems.into_iter().map(Finding::Backup).collect());
+        let issues = to_strings(&problems);
+        let findings = problems.into_iter().map(Finding::Backup).collect();
         Ok(Some(cluster_result(
             "backups",
             CheckOutcome::from_issues(&issues, HealthState::Degraded, &ok_message, findings),

@@ -106,7 +106,8 @@ impl Monitor {
 
 /// Returns the mismatches that are visible in keys that Milvus processes have written.
 pub(super) fn recorded_mismatches(read: &dyn Read, config: &Config) -> io::Result<Vec<NameMismatch>> {
-    let (root, mut mismatches) = (&config.etcd.root_path, Vec::new());
+    let root = &config.etcd.root_path;
+    let mut mismatches = Vec::new();
     let leased = LEASE_KEYS.page(read, &(), None, LEASED_KEYS_MAX)?;
     let prefixes: BTreeSet<String> = leased.iter().filter_map(|((_, key), _)| worker_session_prefix(key)).collect();
     for theirs in prefixes.into_iter().filter(|theirs| *theirs != session_prefix(root)) {

@@ -183,9 +183,11 @@ impl Monitor {
 
     /// Refreshes this node's health snapshot from the members' statuses until cancelled.
     pub(super) async fn poll_members(&self) {
-        let (mut last_seen_ms, mut start_times) = (BTreeMap::new(), StartTimes::default());
+        let mut last_seen_ms = BTreeMap::new();
+        let mut start_times = StartTimes::default();
         loop {
-            let (started, leader) = (tokio::time::Instant::now(), self.raft.leadership().borrow().leader);
+            let started = tokio::time::Instant::now();
+            let leader = self.raft.leadership().borrow().leader;
             let (cluster, ()) =
                 tokio::join!(self.admin.collect_status(), self.fetch_reports(Vec::from_iter(leader), REPORT_TIMEOUT));
             // A storage read error stops the node anyway, so it needs no handling here.
@@ -232,7 +234,8 @@ impl Monitor {
         let mut checks =
             vec![members_outcome(cluster, &findings).into_result("cluster", "members", Duration::ZERO).check];
         let report = self.cache.recent_report().filter(|_| !is_leaderless);
-        let (is_complete, checked_ms) = (report.is_some(), report.as_ref().map_or_else(now_ms, |r| r.checked_ms));
+        let is_complete = report.is_some();
+        let checked_ms = report.as_ref().map_or_else(now_ms, |r| r.checked_ms);
         if let Some(report) = report {
             problems.retain(|local| {
                 !report.problems.iter().any(|item| item.kind == local.kind && item.subject == local.subject)
@@ -276,7 +279,8 @@ impl Monitor {
     async fn poll_term(&self, term: u64) {
         // Another member may already show a problem that this node has not fetched.
         self.fetch_reports(self.raft.members().iter().map(|member| member.id).collect(), HANDOVER_TIMEOUT).await;
-        let (started, mut failing_since) = (Instant::now(), None);
+        let started = Instant::now();
+        let mut failing_since = None;
         while self.term_as_leader() == Some(term) {
             let round_start = tokio::time::Instant::now();
             let result = self.run_round(term, started.elapsed() < WARMUP).await;
@@ -298,7 +302,8 @@ impl Monitor {
 
     /// Runs the checks and publishes a new report. Returns the number of workers.
     async fn run_round(&self, term: u64, is_warming_up: bool) -> Result<usize, CallError> {
-        let (deadline, checked_ms) = (Instant::now() + ROUND_TIMEOUT, now_ms());
+        let deadline = Instant::now() + ROUND_TIMEOUT;
+        let checked_ms = now_ms();
         let call = Call { request: None, principal: String::new(), source: "monitor".to_owned(), deadline };
         let checking =
             timeout(ROUND_TIMEOUT * 2, self.run_checks(&call, CollectionFilter::Examples, self.cache.pace(FRESHNESS)));
@@ -311,13 +316,15 @@ impl Monitor {
         let mut findings: Vec<Finding> = main.iter().chain(&nodes).flat_map(|result| result.findings.clone()).collect();
         // This finding fails no check, because scripts also wait on `roostctl health` in clusters without backups.
         findings.extend(self.backups.lacks_backups()?.then_some(Finding::NoBackups));
-        let (view, config) = (self.metastore.local_view()?, self.metastore.config());
+        let view = self.metastore.local_view()?;
+        let config = self.metastore.config();
         let tracker = {
             let mut tracker = self.cache.tracker.lock();
             tracker.update(view.workers()?, now_ms());
             tracker.clone()
         };
-        let (storage, is_out_of_space) = (&config.object_storage, self.raft.is_disk_full());
+        let storage = &config.object_storage;
+        let is_out_of_space = self.raft.is_disk_full();
         let diagnosis = Diagnosis { view: &view, workers: &workers, tracker: &tracker, storage, is_out_of_space };
         let problems = diagnosis.problems(&findings);
         let is_unchecked = |item: &Finding| matches!(item, Finding::Unchecked | Finding::Failed { .. });
@@ -346,7 +353,8 @@ mod tests {
 
     #[test]
     fn rounds_that_keep_failing_are_a_problem() {
-        let (cache, error) = (HealthCache::default(), Rejection::Internal { detail: "a row is damaged".into() }.into());
+        let cache = HealthCache::default();
+        let error = Rejection::Internal { detail: "a row is damaged".into() }.into();
         cache.record_failure(&error, 1, 1000, 5000);
         assert_eq!(cache.recent_report(), None);
         cache.record_failure(&error, 1, 1000, 11_000);

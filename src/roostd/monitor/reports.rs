@@ -69,7 +69,8 @@ mod tests {
 
     /// Returns the problem's start time as published by a later leader that has received these reports.
     fn start_time_after(received: Vec<LeaderReport>) -> u64 {
-        let (mut reports, now) = (ReportCache::default(), Instant::now());
+        let mut reports = ReportCache::default();
+        let now = Instant::now();
         reports.receive(received, now);
         reports.publish(report(9, 900, Some(0)), now);
         reports.recent(now).unwrap().problems[0].since_ms
@@ -85,7 +86,8 @@ mod tests {
 
     #[test]
     fn an_older_report_does_not_replace_a_newer_one() {
-        let (mut reports, now) = (ReportCache::default(), Instant::now());
+        let mut reports = ReportCache::default();
+        let now = Instant::now();
         let steps = [((1, 200), (1, 200)), ((1, 100), (1, 200)), ((2, 50), (2, 50)), ((1, 300), (2, 50))];
         for ((term, checked_ms), expected) in steps {
             reports.receive(vec![report(term, checked_ms, None)], now);
@@ -95,7 +97,8 @@ mod tests {
 
     #[test]
     fn an_expired_report_is_replaced_by_any_but_itself() {
-        let (mut reports, now) = (ReportCache::default(), Instant::now());
+        let mut reports = ReportCache::default();
+        let now = Instant::now();
         reports.receive(vec![report(1, 200, None)], now);
         let later = now + AGE_MAX;
         reports.receive(vec![report(1, 200, None)], later);

@@ -15,7 +15,8 @@ pub(super) struct RoundTrigger {
 impl RoundTrigger {
     /// Requests a new round and returns whether it finished within `max_wait`.
     pub async fn run_now(&self, max_wait: Duration) -> bool {
-        let (called_at, mut published) = (Instant::now(), self.published.subscribe());
+        let called_at = Instant::now();
+        let mut published = self.published.subscribe();
         self.requested.notify_one();
         timeout(max_wait, published.wait_for(|started| *started >= Some(called_at))).await.is_ok()
     }
@@ -37,7 +38,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_round_that_is_under_way_does_not_count() {
-        let (rounds, second) = (RoundTrigger::default(), Duration::from_secs(1));
+        let rounds = RoundTrigger::default();
+        let second = Duration::from_secs(1);
         let started = Instant::now();
         let looping = async {
             loop {

@@ -21,7 +21,8 @@ const DEPARTURES_MAX: usize = 64;
 impl Monitor {
     /// Returns a summary and one result per node. The summary is at worst degraded, since other checks report outages.
     pub(super) async fn check_nodes(&self, workers: &[Worker]) -> (CheckResult, Vec<CheckResult>) {
-        let (started, mut processes) = (Instant::now(), BTreeMap::<i64, Vec<Worker>>::new());
+        let started = Instant::now();
+        let mut processes = BTreeMap::<i64, Vec<Worker>>::new();
         workers.iter().for_each(|worker| processes.entry(worker.id).or_default().push(worker.clone()));
         let checks: Vec<_> = processes.into_values().map(|roles| self.check_node(roles)).collect();
         let nodes: Vec<CheckResult> = join_all(checks).await.into_iter().flatten().collect();
@@ -57,7 +58,8 @@ impl Monitor {
 
     async fn check_node(&self, mut roles: Vec<Worker>) -> Option<CheckResult> {
         roles.sort_by_key(|item| item.role() != WorkerRole::StreamingNode);
-        let (primary, started) = (roles.first()?, Instant::now());
+        let primary = roles.first()?;
+        let started = Instant::now();
         // A streaming node serves its metrics at the address of its embedded query node.
         let target = roles.iter().find(|item| item.role() == WorkerRole::QueryNode).unwrap_or(primary);
         let report = self.system_info.worker_infos(target).await;

@@ -63,7 +63,8 @@ impl Component for TsoComponent {
     }
 
     fn register_metrics(&self, registry: &mut Registry) {
-        let (oracle, health) = (self.oracle.clone(), self.health.clone());
+        let oracle = self.oracle.clone();
+        let health = self.health.clone();
         on_scrape(registry, move || oracle.gauges(!health.is_quorum_lost()));
     }
 }
@@ -169,7 +170,8 @@ impl Component for WorkerSessions {
 
     fn register_metrics(&self, registry: &mut Registry) {
         self.service.metrics().register(registry);
-        let (raft, hub) = (self.raft.clone(), self.hub.clone());
+        let raft = self.raft.clone();
+        let hub = self.hub.clone();
         on_scrape(registry, move || worker_series(raft.as_ref(), &hub));
     }
 }

@@ -13,7 +13,8 @@ use super::node::ServerNode;
 use crate::gateway::management::InternalService;
 
 pub(super) fn router(node: &ServerNode, internal: InternalService) -> Router {
-    let (config, denials) = (node.services.config.get(), DenialLog::new(&node.services.metrics, "http"));
+    let config = node.services.config.get();
+    let denials = DenialLog::new(&node.services.metrics, "http");
     let console = Arc::new(Console::new(roost_console::ConsoleDeps {
         id: node.services.raft.node_id(),
         internal,

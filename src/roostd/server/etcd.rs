@@ -59,9 +59,10 @@ pub struct EtcdSettings {
 
 impl EtcdSettings {
     pub fn from_config(config: &Config, keyring: &Arc<Keyring>) -> Self {
-        let guard = match config.etcd_needs_secret() {
-            true => EtcdGuard::new(keyring.clone()).protect_settings(&config.etcd.root_path),
-            false => EtcdGuard::open(),
+        let guard = if config.etcd_needs_secret() {
+            EtcdGuard::new(keyring.clone()).protect_settings(&config.etcd.root_path)
+        } else {
+            EtcdGuard::open()
         };
         EtcdSettings {
             guard: config.etcd.enabled.then_some(guard),
@@ -125,7 +126,8 @@ impl Component for EtcdComponent {
             "Renewals of leases answered by this node",
             api.lease.renewals().clone(),
         );
-        let (hub, lessor) = (api.hub.clone(), self.lessor.clone());
+        let hub = api.hub.clone();
+        let lessor = self.lessor.clone();
         on_scrape(registry, move || key_space_series(&hub, &lessor));
     }
 }

@@ -156,7 +156,8 @@ pub async fn run(
 ) -> Result<(), ServerError> {
     let listeners = listeners.with_metrics(&node.services.metrics);
     let raft = node.services.raft.clone();
-    let (stop_calls, call_shutdown) = (node.stop_calls.clone(), node.call_shutdown.clone());
+    let stop_calls = node.stop_calls.clone();
+    let call_shutdown = node.call_shutdown.clone();
     let (stop_peers, peer_shutdown) = shutdown::channel();
     let ingress = |side| IngressLayer { ingress: node.ingress.clone(), side };
     let (health, health_task) = services::health(&node);

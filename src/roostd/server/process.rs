@@ -285,7 +285,8 @@ fn log_serving(config: &Config, node: u64, boot: u64) {
 
 /// Returns the directory lock and the boot id, which grows with every start and is part of each request id.
 fn claim_data_dir(config: &Config) -> std::io::Result<(File, u64)> {
-    let (dir, storage) = (&config.node.data_dir, &config.storage);
+    let dir = &config.node.data_dir;
+    let storage = &config.storage;
     let dir_lock = data_dir::claim(dir)?;
     DiskGuard::new(dir, storage.min_free_bytes, storage.ballast_bytes).free_space_for_startup()?;
     Ok((dir_lock, boot_id::next(dir)?))
@@ -320,7 +321,8 @@ fn host_config(config: &Config, keyring: &Keyring) -> HostConfig {
     let initial: BTreeMap<u64, Member> =
         config.cluster.initial_members.iter().map(|entry| (entry.id, to_raft_member(entry))).collect();
     let bytes = |count: u64| usize::try_from(count).unwrap_or(usize::MAX);
-    let (raft, storage) = (&config.raft, &config.storage);
+    let raft = &config.raft;
+    let storage = &config.storage;
     HostConfig {
         shared_secret: keyring.cluster.clone(),
         replace_after: Duration::from_millis(config.cluster.replace_after_ms),

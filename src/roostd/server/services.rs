@@ -95,16 +95,18 @@ fn build_reflection(names: &[&str]) -> Result<Routes, ReflectionError> {
 /// Returns the gRPC health service and the task that keeps it up to date.
 pub(super) fn health(node: &ServerNode) -> (HealthServer<impl HealthApi + use<>>, JoinHandle<()>) {
     let (reporter, server) = tonic_health::server::health_reporter();
-    let (health, mut leadership) = (node.services.health.clone(), node.services.raft.leadership());
+    let health = node.services.health.clone();
+    let mut leadership = node.services.raft.leadership();
     let mut names = node.service_names(&[ApiKind::Milvus, ApiKind::Etcd, ApiKind::Internal]);
     // The empty name is the node as a whole.
     names.push("");
     let task = tokio::spawn(async move {
         let mut delay = Duration::ZERO;
         loop {
-            let status = match health.not_ready_reasons().is_empty() {
-                true => tonic_health::ServingStatus::Serving,
-                false => tonic_health::ServingStatus::NotServing,
+            let status = if health.not_ready_reasons().is_empty() {
+                tonic_health::ServingStatus::Serving
+            } else {
+                tonic_health::ServingStatus::NotServing
             };
             for name in &names {
                 reporter.set_service_status(*name, status).await;

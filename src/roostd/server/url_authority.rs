@@ -271,7 +271,8 @@ mod tests {
     /// Returns the output when data arrives in chunks of `size` and is read `read_size` bytes at a time.
     async fn read(sent: &[u8], size: usize, read_size: usize) -> Vec<u8> {
         let mut stream = chunked(sent, size);
-        let (mut rewriter, mut output) = (AuthorityRewriter::default(), Vec::new());
+        let mut rewriter = AuthorityRewriter::default();
+        let mut output = Vec::new();
         loop {
             let mut space = vec![0; read_size];
             let mut buffer = ReadBuf::new(&mut space);

@@ -100,7 +100,8 @@ impl Watchdog {
     }
 
     fn run(&self) {
-        let (mut sync, mut apply) = (StallTimer::default(), StallTimer::default());
+        let mut sync = StallTimer::default();
+        let mut apply = StallTimer::default();
         let mut raft = RuntimeProbe::new(self.raft_runtime.clone(), RAFT_THREADS);
         let mut server = RuntimeProbe::new(self.server_runtime.clone(), SERVER_THREADS);
         loop {

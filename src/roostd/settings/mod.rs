@@ -76,7 +76,8 @@ impl SettingsService {
     };
 
     pub fn new(services: &NodeServices, updater: Arc<SettingsUpdater>) -> Self {
-        let (metastore, readiness) = (services.metastore.clone(), services.health.clone());
+        let metastore = services.metastore.clone();
+        let readiness = services.health.clone();
         SettingsService { updater, metastore, peers: services.peers.clone(), readiness, change_lock: Arc::default() }
     }
 

@@ -106,7 +106,8 @@ impl SettingsUpdater {
 
     /// Reloads the object store credentials when their files change. Never returns.
     async fn watch_credentials(self: &Arc<Self>) {
-        let (mut debouncer, mut last_error) = (Debouncer::default(), None);
+        let mut debouncer = Debouncer::default();
+        let mut last_error = None;
         let mut reconfigured = self.config.subscribe();
         loop {
             tokio::time::sleep(SECRET_POLL_INTERVAL).await;

@@ -95,7 +95,8 @@ impl ListingCache {
             self.remove(&oldest);
         }
         self.bytes += bytes;
-        let (created_at, last_used) = (Instant::now(), self.lru_clock);
+        let created_at = Instant::now();
+        let last_used = self.lru_clock;
         self.by_name.insert(database.to_owned(), CachedListing { database_id, listing, created_at, last_used });
         true
     }

@@ -36,7 +36,8 @@ pub(super) async fn run(cache: &Arc<MetadataCache>) {
     };
     scopeguard::defer! { cursor.stop(); }
     let threads = (0..cache.settings.warm_up_threads).map(|_| {
-        let (cache, cursor) = (cache.clone(), cursor.clone());
+        let cache = cache.clone();
+        let cursor = cursor.clone();
         tokio::task::spawn_blocking(move || run_worker(&cache, &cursor))
     });
     for thread in futures::future::join_all(threads).await {
@@ -49,7 +50,8 @@ pub(super) async fn run(cache: &Arc<MetadataCache>) {
     let elapsed = started.elapsed();
     cache.metrics.warm_up_ms.inc_by(u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX));
     // Collections that changed during the read are not cached.
-    let (cached, scanned) = (cache.metrics.warmed.get(), cursor.0.lock().scanned);
+    let cached = cache.metrics.warmed.get();
+    let scanned = cursor.0.lock().scanned;
     tracing::info!(cached, scanned, ?elapsed, "cache filled");
 }
 
@@ -119,9 +121,10 @@ pub(super) fn run_worker(cache: &MetadataCache, cursor: &Cursor) -> io::Result<(
             if !cursor.try_reserve(bytes) {
                 return Ok(());
             }
-            match cache.insert(&token, &name, &entry) {
-                true => _ = cache.metrics.warmed.inc(),
-                false => cursor.release(bytes),
+            if cache.insert(&token, &name, &entry) {
+                _ = cache.metrics.warmed.inc();
+            } else {
+                cursor.release(bytes)
             }
         }
     }

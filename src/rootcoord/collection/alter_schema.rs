@@ -34,7 +34,8 @@ impl Catalog {
         &self,
         request: &CallContext<AlterCollectionSchemaRequest>,
     ) -> Result<AlterCollectionSchemaResponse, CallError> {
-        let (call, collection) = (&request.call, &request.message.collection_name);
+        let call = &request.call;
+        let collection = &request.message.collection_name;
         let database = request.database(&request.message.db_name);
         match schema::parse_schema_action(&request.message) {
             Ok(SchemaAction::Add(field)) => self.add_field(call, database, collection, field).await?,
@@ -107,7 +108,8 @@ impl Catalog {
         &self,
         request: &CallContext<AddCollectionStructFieldRequest>,
     ) -> Result<(), CallError> {
-        let (call, message) = (&request.call, &request.message);
+        let call = &request.call;
+        let message = &request.message;
         let database = request.database(&message.db_name);
         let limits = self.schema_limits_for(MilvusDialect::Milvus3)?;
         let validate = async {
@@ -141,7 +143,8 @@ impl Catalog {
     }
 
     fn schema_limits_for(&self, dialect: MilvusDialect) -> Result<Limits, CallError> {
-        let (view, config) = (self.metastore.local_view()?, self.metastore.config());
+        let view = self.metastore.local_view()?;
+        let config = self.metastore.config();
         // Newer Milvus releases reserve field names such as `like` regardless of letter case.
         let operators_in_any_case = PatchChange::OperatorsInAnyCase.is_in_any_node(view.as_ref())?;
         let has_storage_v3 = writes_storage_v3(&view, &config.tasks)?;

@@ -144,7 +144,8 @@ impl Catalog {
         let dialect = self.dialect()?;
         self.check_features(&state::property_features(&message.properties))?;
         let alteration = schema::parse_alteration(message, dialect)?;
-        let (database, collection) = (request.database(&message.db_name).to_owned(), message.collection_name.clone());
+        let database = request.database(&message.db_name).to_owned();
+        let collection = message.collection_name.clone();
         let ts = self.metastore.timestamp(&request.call).await?;
         let change = match alteration {
             Alteration::DynamicField { enable } => {

@@ -84,7 +84,8 @@ impl Catalog {
     /// Checks that no segment has a column with the next field id, as can happen after a restore. A missing collection
     /// passes, because the command itself reports that.
     pub(super) async fn check_next_field_id(&self, call: &Call, database: &str, name: &str) -> Result<(), CallError> {
-        let (database, name) = (database.to_owned(), name.to_owned());
+        let database = database.to_owned();
+        let name = name.to_owned();
         let check = move |view: &View<'_>| match require_collection(view, &database, &name) {
             Ok(row) => Ok(check_next_id_unused(view, &row)??),
             Err(_) => Ok(()),
@@ -153,7 +154,8 @@ impl Catalog {
     ) -> Result<(), CallError> {
         let AlterCollectionFunctionRequest { db_name, collection_name, function_name, function_schema, .. } =
             &request.message;
-        let (database, name) = (request.database(db_name), Some(function_name.as_str()));
+        let database = request.database(db_name);
+        let name = Some(function_name.as_str());
         self.set_function(&request.call, database, collection_name, name, function_schema.as_ref(), origin).await
     }
 
@@ -203,7 +205,8 @@ impl Catalog {
         expected_id: i64,
         change: FunctionChange,
     ) -> Result<(), CallError> {
-        let (database, collection) = (database.to_owned(), collection.to_owned());
+        let database = database.to_owned();
+        let collection = collection.to_owned();
         let ts = self.metastore.timestamp(call).await?;
         let command = ChangeFunction { database, collection, expected_id, change, ts };
         self.change_collection(call, CollectionChange::Function(command)).await
@@ -257,7 +260,8 @@ mod tests {
 
     fn field(name: &str, data_type: DataType, params: &[(&str, &str)]) -> FieldSchema {
         let pair = |(key, value): &(&str, &str)| KeyValuePair { key: (*key).into(), value: (*value).into() };
-        let (type_params, data_type) = (params.iter().map(pair).collect(), data_type.into());
+        let type_params = params.iter().map(pair).collect();
+        let data_type = data_type.into();
         FieldSchema { name: name.into(), data_type, type_params, ..FieldSchema::default() }
     }
 
@@ -274,7 +278,8 @@ mod tests {
             ],
             ..CollectionSchema::default()
         };
-        let (collection_name, schema) = ("books".to_owned(), schema.encode_to_vec());
+        let collection_name = "books".to_owned();
+        let schema = schema.encode_to_vec();
         let create = CreateCollectionRequest { collection_name, schema, ..Default::default() };
         catalog.create_collection(&with_context(1, create)).await.unwrap();
 
@@ -294,7 +299,8 @@ mod tests {
             params: vec![KeyValuePair { key: "provider".into(), value: "openai".into() }],
             ..FunctionSchema::default()
         };
-        let (collection_name, function_schema) = ("books".to_owned(), Some(function));
+        let collection_name = "books".to_owned();
+        let function_schema = Some(function);
         let add = AddCollectionFunctionRequest { collection_name, function_schema, ..Default::default() };
         for _ in 0..2 {
             catalog.add_collection_function(&with_context(4, add.clone()), RequestOrigin::Client).await.unwrap();

@@ -59,7 +59,8 @@ impl Catalog {
         if let Some(cached) = self.cache.listing(database) {
             return Ok(cached);
         }
-        let (cache, database) = (self.cache.clone(), database.to_owned());
+        let cache = self.cache.clone();
+        let database = database.to_owned();
         let token = cache.begin_read();
         let read = move |view: &View<'_>| {
             let database = require_database(view, &database)?;
@@ -80,7 +81,9 @@ impl Catalog {
         request: &CallContext<ShowCollectionsRequest>,
     ) -> Result<ShowCollectionsResponse, CallError> {
         let ShowCollectionsRequest { db_name, time_stamp, collection_names: names, .. } = &request.message;
-        let (database, time_stamp, names) = (request.database(db_name).to_owned(), *time_stamp, names.clone());
+        let database = request.database(db_name).to_owned();
+        let time_stamp = *time_stamp;
+        let names = names.clone();
         let read = move |view: &View<'_>| {
             let database = require_database(view, &database)?;
             let mut list = empty_response();
@@ -95,10 +98,8 @@ impl Catalog {
             }
             if names.is_empty() {
                 for_each_collection(view, &database, |row| {
-                    let percent = match existed_at(row.created_ts, time_stamp) {
-                        true => collection_percent(view, row.id)?,
-                        false => None,
-                    };
+                    let percent =
+                        if existed_at(row.created_ts, time_stamp) { collection_percent(view, row.id)? } else { None };
                     percent.into_iter().for_each(|percent| describe::push_loaded(&mut list, row.clone(), percent));
                     Ok(())
                 })?;

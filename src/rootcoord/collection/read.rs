@@ -45,17 +45,18 @@ impl Catalog {
             &request.message;
         let request_time = self.metastore.timestamp_floor()?.saturating_sub(1);
         let database = request.database(db_name);
-        let (entry, error) = match name.is_empty() {
-            true => (self.load_by_id(&request.call, *id, lookup).await?, Rejection::CollectionIdNotFound { id: *id }),
-            false => {
-                let (entry, name) = (self.load_by_name(&request.call, database, name).await?, name.clone());
-                (entry, Rejection::CollectionNotFound { database: database.to_owned(), collection: name })
-            }
+        let (entry, error) = if name.is_empty() {
+            (self.load_by_id(&request.call, *id, lookup).await?, Rejection::CollectionIdNotFound { id: *id })
+        } else {
+            let entry = self.load_by_name(&request.call, database, name).await?;
+            let name = name.clone();
+            (entry, Rejection::CollectionNotFound { database: database.to_owned(), collection: name })
         };
         let reply = entry.internal();
-        match existed_at(reply.created_timestamp, *time_stamp) {
-            true => Ok(DescribeCollectionResponse { request_time, ..reply.clone() }),
-            false => Err(error.into()),
+        if existed_at(reply.created_timestamp, *time_stamp) {
+            Ok(DescribeCollectionResponse { request_time, ..reply.clone() })
+        } else {
+            Err(error.into())
         }
     }
 
@@ -116,7 +117,8 @@ impl Catalog {
         request: &CallContext<GetCollectionStatisticsRequest>,
     ) -> Result<GetCollectionStatisticsResponse, CallError> {
         let GetCollectionStatisticsRequest { db_name, collection_name, .. } = &request.message;
-        let (database, name) = (request.database(db_name).to_owned(), collection_name.clone());
+        let database = request.database(db_name).to_owned();
+        let name = collection_name.clone();
         let read = move |view: &View<'_>| Ok(collection_stats(view, require_collection(view, &database, &name)?.id)?);
         let stats = self.metastore.list(&request.call, read).await?;
         Ok(GetCollectionStatisticsResponse { status: Some(common::Status::default()), stats })
@@ -128,7 +130,8 @@ impl Catalog {
         &self,
         request: &CallContext<ShowCollectionIDsRequest>,
     ) -> Result<ShowCollectionIDsResponse, CallError> {
-        let (names, with_dropping) = (request.message.db_names.clone(), request.message.allow_unavailable);
+        let names = request.message.db_names.clone();
+        let with_dropping = request.message.allow_unavailable;
         let read = move |view: &View<'_>| {
             let databases = if names.is_empty() {
                 all_databases(view)?

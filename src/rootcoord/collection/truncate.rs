@@ -37,7 +37,8 @@ impl Catalog {
         request: &CallContext<TruncateCollectionRequest>,
     ) -> Result<Option<i64>, CallError> {
         let TruncateCollectionRequest { db_name, collection_name, .. } = &request.message;
-        let (database, collection) = (request.database(db_name).to_owned(), collection_name.clone());
+        let database = request.database(db_name).to_owned();
+        let collection = collection_name.clone();
         let ts = self.metastore.timestamp(&request.call).await?;
         let command = TruncateCollection { database, collection, ts };
         let extract = reply!(Reply::CollectionAltered { collection_id, .. } => collection_id);

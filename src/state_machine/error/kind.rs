@@ -61,7 +61,8 @@ impl ErrorKind {
 
     /// Starts an error of this kind with a detail and no fields.
     pub(super) fn detail<'a>(&'static self, detail: impl Into<Cow<'a, str>>) -> ErrorParts<'a> {
-        let (context, legacy_code) = (String::new(), self.legacy_code.into());
+        let context = String::new();
+        let legacy_code = self.legacy_code.into();
         ErrorParts { kind: self, legacy_code, context, fields: String::new(), detail: detail.into() }
     }
 
@@ -105,7 +106,9 @@ impl<'a> ErrorParts<'a> {
     /// Formats the error message for clients.
     pub(super) fn text(&self) -> String {
         let detail = truncate(&self.detail, MAX_ERROR_DETAIL_BYTES);
-        let (context, base, fields) = (&self.context, self.kind.base, &self.fields);
+        let context = &self.context;
+        let base = self.kind.base;
+        let fields = &self.fields;
         if detail.is_empty() || base.is_empty() {
             format!("{context}{detail}{base}{fields}")
         } else {

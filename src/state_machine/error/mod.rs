@@ -305,7 +305,8 @@ pub fn ok_status() -> Status {
 
 /// Returns the status with which DescribeCollection reports a missing collection. It sets only the legacy code.
 pub fn describe_not_found_status(database: &str, collection: &str) -> Status {
-    let (database, collection) = (database.to_owned(), collection.to_owned());
+    let database = database.to_owned();
+    let collection = collection.to_owned();
     let missing = Rejection::DescribedCollectionNotFound { database, collection };
     Status { code: 0, detail: String::new(), ..missing.to_status() }
 }

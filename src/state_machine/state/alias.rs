@@ -72,7 +72,8 @@ fn create(ctx: &mut CommandContext<'_, '_>, database: &str, alias: &str, collect
         Some(id) if id == row.id => Ok(Reply::AliasSet { collection_id: id, changed: false }),
         Some(id) => {
             let other = COLLECTIONS.get(ctx.txn, &id)?.ok_or_else(|| COLLECTIONS.missing(&id))?;
-            let (database, alias) = (database.name, alias.to_owned());
+            let database = database.name;
+            let alias = alias.to_owned();
             Err(Rejection::AliasExists { database, alias, collection: other.name }.into())
         }
     }
@@ -95,10 +96,7 @@ fn alter(ctx: &mut CommandContext<'_, '_>, database: &str, alias: &str, collecti
 
 fn drop(ctx: &mut CommandContext<'_, '_>, database: &str, alias: &str) -> CommandResult {
     let database = database::find(ctx, database)?;
-    let target_id = match alias.len() > MAX_NAME_BYTES {
-        true => None,
-        false => resolve(ctx.txn, database.id, alias)?,
-    };
+    let target_id = if alias.len() > MAX_NAME_BYTES { None } else { resolve(ctx.txn, database.id, alias)? };
     let Some(collection_id) = target_id else { return Ok(Reply::AliasDropped { collection_id: None }) };
     detach(ctx, collection_id, alias)?;
     database::remove_alias(ctx.txn, database.id)?;

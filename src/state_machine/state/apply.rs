@@ -65,9 +65,10 @@ fn execute_and_record(
     mut clock: store::Clock,
 ) -> io::Result<(Vec<u8>, store::Clock)> {
     let result = guard.run(entry.command.name(), |guard| {
-        let reply = match clock.migrating && !migration::allows(&entry.command) {
-            true => Reply::Rejected(migration::current(guard.txn)?.not_ready()),
-            false => execute(entry, &mut command_context(guard, context, entry, clock.now_ms))?,
+        let reply = if clock.migrating && !migration::allows(&entry.command) {
+            Reply::Rejected(migration::current(guard.txn)?.not_ready())
+        } else {
+            execute(entry, &mut command_context(guard, context, entry, clock.now_ms))?
         };
         Ok((encode_reply(&reply)?, reply))
     })?;
@@ -121,11 +122,9 @@ fn command_context<'s, 't>(
 
 /// Executes one command. A rejected command leaves neither rows nor events.
 fn execute(Entry { command, .. }: &Entry, ctx: &mut CommandContext<'_, '_>) -> io::Result<Reply> {
-    let (savepoint, first_event) = (ctx.txn.savepoint(), ctx.events.len());
-    let allowed = match command.is_sent_to_secondaries() {
-        true => broadcast::check_ddl_allowed(ctx),
-        false => Ok(()),
-    };
+    let savepoint = ctx.txn.savepoint();
+    let first_event = ctx.events.len();
+    let allowed = if command.is_sent_to_secondaries() { broadcast::check_ddl_allowed(ctx) } else { Ok(()) };
     let outcome = allowed
         .and_then(|()| command.apply(ctx))
         .and_then(|reply| broadcast::outbox::enqueue_events(ctx, first_event).map(|()| reply));

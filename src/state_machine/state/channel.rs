@@ -173,7 +173,8 @@ fn numbers(entries: Vec<(u64, u16)>) -> Vec<u16> {
 /// Returns the `limit` least used pchannels as (vchannel count, pchannel number), from the usage index. First adds any
 /// missing pchannels to the index.
 fn least_used(txn: &mut Txn<'_>, limit: usize) -> io::Result<Vec<(u64, u16)>> {
-    let (before, total) = (IndexBounds::read(txn)?, pchannel::count(txn)?);
+    let before = IndexBounds::read(txn)?;
+    let total = pchannel::count(txn)?;
     let mut bounds = before;
     for number in before.channels..total {
         let entry = (usage(txn, number)?, number);

@@ -166,7 +166,8 @@ pub(super) fn check_collection_limit(
     if ctx.apply_version < NEGATIVE_LIMIT_SINCE {
         parse_limit::<u64>(row)?;
     }
-    let (usage, limit) = (DATABASE_USAGE.get_or_default(ctx.txn, &row.id)?, max_collections(row, limits)?);
+    let usage = DATABASE_USAGE.get_or_default(ctx.txn, &row.id)?;
+    let limit = max_collections(row, limits)?;
     if i128::from(usage.collections) < limit {
         return Ok(usage);
     }

@@ -127,9 +127,10 @@ impl CreateIndex {
                 if same_target && self.is_same(index, &new, ctx.apply_version) {
                     return Ok(IndexReply::Created { index_id: index.id, existed: true });
                 }
-                let detail = match ctx.apply_version >= MILVUS_COMPAT_SINCE {
-                    true => "at most one distinct index is allowed per field",
-                    false => "CreateIndex failed: at most one distinct index is allowed per field",
+                let detail = if ctx.apply_version >= MILVUS_COMPAT_SINCE {
+                    "at most one distinct index is allowed per field"
+                } else {
+                    "CreateIndex failed: at most one distinct index is allowed per field"
                 };
                 return Err(Rejection::invalid(detail).into());
             }

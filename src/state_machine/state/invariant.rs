@@ -68,7 +68,8 @@ impl<'t> ApplyGuard<'_, 't> {
         name: &'static str,
         step: impl FnOnce(&mut ApplyGuard<'_, 't>) -> io::Result<T>,
     ) -> io::Result<Result<T, Rejection>> {
-        let (savepoint, event_count) = (self.txn.savepoint(), self.events.len());
+        let savepoint = self.txn.savepoint();
+        let event_count = self.events.len();
         let was_catching = CATCHES_PANICS.replace(true);
         let result = catch_unwind(AssertUnwindSafe(|| step(self)));
         CATCHES_PANICS.set(was_catching);

@@ -67,7 +67,9 @@ pub const KINDS: &[&str] = &[
 pub(super) struct EventBuilder(monitor::Event);
 
 pub(super) fn event(kind: &str, action: &str, subject: impl Display) -> EventBuilder {
-    let (kind, action, subject) = (kind.to_owned(), action.to_owned(), subject.to_string());
+    let kind = kind.to_owned();
+    let action = action.to_owned();
+    let subject = subject.to_string();
     EventBuilder(monitor::Event { kind, action, subject, ..Default::default() })
 }
 
@@ -87,7 +89,8 @@ impl EventBuilder {
         }
         let mut head = head(ctx.txn)?;
         head.last = head.last.saturating_add(1);
-        let (source, user) = (ctx.source.to_owned(), ctx.principal.to_owned());
+        let source = ctx.source.to_owned();
+        let user = ctx.principal.to_owned();
         JOURNAL.put(
             ctx.txn,
             &head.last,

@@ -43,9 +43,10 @@ pub struct DropPartition {
 
 impl CreatePartition {
     pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
-        match ctx.apply_version < PADDED_NAME_SINCE {
-            true => name::check_partition(&self.name)?,
-            false => name::check_padded_partition(&self.name)?,
+        if ctx.apply_version < PADDED_NAME_SINCE {
+            name::check_partition(&self.name)?
+        } else {
+            name::check_padded_partition(&self.name)?
         }
         let mut row = collection::find(ctx, &self.database, &self.collection)?;
         if schema::has_partition_key(&row.decoded_schema()?) {

@@ -245,7 +245,8 @@ impl<K: Key, V: Message + Default> Table<K, V> {
 
     /// Returns up to `limit` keys from `from` (inclusive) to `to` (exclusive).
     pub fn keys(&self, read: &dyn Read, from: &K, to: &K, limit: usize) -> io::Result<Vec<K>> {
-        let (from, to) = (self.key(from), self.key(to));
+        let from = self.key(from);
+        let to = self.key(to);
         let rows = self.collect(read, KeyRange::new(&from, &to), limit, |_, _| Ok(()))?;
         Ok(rows.into_iter().map(|(key, ())| key).collect())
     }

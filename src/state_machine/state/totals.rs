@@ -44,7 +44,8 @@ pub(super) fn check_collection_limit(
     if totals.collections < limits.max_collections {
         return Ok(totals);
     }
-    let (database, limit) = (database.to_owned(), limits.max_collections);
+    let database = database.to_owned();
+    let limit = limits.max_collections;
     Err(Rejection::CollectionLimit { database, limit }.into())
 }
 

@@ -42,7 +42,8 @@ pub struct FailureTracker {
 
 impl FailureTracker {
     pub fn record_unreachable(&mut self, node: i64, now: Instant, reason: &str) {
-        let (min, max) = (limits::NODE_BACKOFF_MIN, limits::NODE_BACKOFF_MAX);
+        let min = limits::NODE_BACKOFF_MIN;
+        let max = limits::NODE_BACKOFF_MAX;
         // Simultaneous failures count as one.
         if self.nodes.get(&node).is_none_or(|failure| failure.until <= now) {
             let failure = Failure::new(self.nodes.get(&node), now, reason, min, max);
@@ -52,11 +53,13 @@ impl FailureTracker {
 
     /// Records that the node failed to open the channel, which then backs off before it is reassigned.
     pub fn record_failure(&mut self, channel: &str, node: i64, now: Instant, reason: &str) {
-        let (min, max) = (limits::NODE_BACKOFF_MIN, limits::NODE_BACKOFF_MAX);
+        let min = limits::NODE_BACKOFF_MIN;
+        let max = limits::NODE_BACKOFF_MAX;
         let key = (channel.to_owned(), node);
         let failure = Failure::new(self.rejections.get(&key), now, reason, min, max);
         self.rejections.insert(key, failure);
-        let (min, max) = (limits::ASSIGN_RETRY_MIN, limits::ASSIGN_RETRY_MAX);
+        let min = limits::ASSIGN_RETRY_MIN;
+        let max = limits::ASSIGN_RETRY_MAX;
         let failure = Failure::new(self.backoffs.get(channel), now, reason, min, max);
         self.backoffs.insert(channel.to_owned(), failure);
     }
@@ -117,7 +120,8 @@ mod tests {
 
     #[test]
     fn repeated_failures_extend_the_pause_until_the_node_answers() {
-        let (mut failures, start) = (FailureTracker::default(), Instant::now());
+        let mut failures = FailureTracker::default();
+        let start = Instant::now();
         failures.record_unreachable(1, start, "gone");
         failures.record_unreachable(1, start, "gone too");
         assert_eq!(failures.avoid_reason(1, start), Some("gone"), "calls that fail together are one failure");
@@ -132,7 +136,8 @@ mod tests {
 
     #[test]
     fn a_rejected_channel_waits_until_it_is_taken() {
-        let (mut failures, now) = (FailureTracker::default(), Instant::now());
+        let mut failures = FailureTracker::default();
+        let now = Instant::now();
         failures.record_failure("a", 1, now, "no");
         failures.record_failure("b", 1, now, "no");
         assert!(failures.is_backing_off("a", now) && !failures.is_backing_off("a", now + limits::ASSIGN_RETRY_MIN));
@@ -155,7 +160,8 @@ mod tests {
 
     #[test]
     fn a_channel_that_is_lost_repeatedly_waits_longer() {
-        let (mut failures, now) = (FailureTracker::default(), Instant::now());
+        let mut failures = FailureTracker::default();
+        let now = Instant::now();
         failures.record_lost("a", 2, 1, now);
         failures.record_lost("a", 2, 1, now);
         let after = |times: u32| now + times * limits::ASSIGN_RETRY_MIN;

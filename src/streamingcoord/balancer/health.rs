@@ -99,9 +99,10 @@ impl HealthChecker {
                 }
                 _ => 0,
             };
-            match lag > lag_ms_max {
-                true => _ = self.lagging.insert(info.name.clone()),
-                false => _ = self.lagging.remove(&info.name),
+            if lag > lag_ms_max {
+                _ = self.lagging.insert(info.name.clone());
+            } else {
+                _ = self.lagging.remove(&info.name);
             }
             let index = rows.binary_search_by(|row| row.name.as_str().cmp(&info.name));
             let row = index.ok().and_then(|index| rows.get(index));

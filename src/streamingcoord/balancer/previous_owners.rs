@@ -50,9 +50,12 @@ impl PreviousOwners {
         by_addr: &BTreeMap<&str, i64>,
     ) -> Vec<i64> {
         let Some(history) = self.by_channel.get(channel) else { return Vec::new() };
-        let live_id = |node: &store::StreamingNode| match workers.contains_key(&node.server_id) {
-            true => Some(node.server_id),
-            false => by_addr.get(node.address.as_str()).copied(),
+        let live_id = |node: &store::StreamingNode| {
+            if workers.contains_key(&node.server_id) {
+                Some(node.server_id)
+            } else {
+                by_addr.get(node.address.as_str()).copied()
+            }
         };
         history.nodes.iter().filter_map(live_id).collect()
     }

@@ -139,7 +139,8 @@ fn mark_movable(
 }
 
 fn format_notes(recent: usize, lagging: usize, ctx: &SnapshotContext<'_>) -> Vec<String> {
-    let (interval_ms, lag_ms) = (ctx.config.balancer_min_interval_ms, ctx.config.balancer_max_recovery_lag_ms);
+    let interval_ms = ctx.config.balancer_min_interval_ms;
+    let lag_ms = ctx.config.balancer_max_recovery_lag_ms;
     let mut notes = Vec::new();
     if recent > 0 {
         notes.push(format!("{recent} channels stay: they were assigned less than {interval_ms} ms ago"));
@@ -179,9 +180,10 @@ fn find_suspects(workers: &BTreeMap<i64, store::Worker>, ctx: &SnapshotContext<'
     let with_reason = |id: &i64| Some((*id, ctx.failures.avoid_reason(*id, ctx.now)?.to_owned()));
     let suspected: BTreeMap<i64, String> = workers.keys().filter_map(with_reason).collect();
     let is_eligible = |worker: &&store::Worker| !worker.frozen && !worker.draining;
-    match workers.values().filter(is_eligible).any(|worker| !suspected.contains_key(&worker.id)) {
-        true => suspected,
-        false => BTreeMap::new(),
+    if workers.values().filter(is_eligible).any(|worker| !suspected.contains_key(&worker.id)) {
+        suspected
+    } else {
+        BTreeMap::new()
     }
 }
 

@@ -80,7 +80,8 @@ impl CollectionAnnouncer {
 /// Returns the collections that lack a start position in some WAL. Skips those that would crash a streaming node.
 fn find_unannounced(view: &View<'_>) -> std::io::Result<Vec<i64>> {
     let lacks_start = |row: &store::Collection| row.start_positions.len() < row.vchannels.len();
-    let (mut ids, mut database) = (Vec::new(), None);
+    let mut ids = Vec::new();
+    let mut database = None;
     while let Some(current) = view.databases(database.as_deref(), 1)?.pop() {
         database = Some(current.name);
         let mut after: Option<String> = None;

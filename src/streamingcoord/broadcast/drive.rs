@@ -219,7 +219,8 @@ impl BroadcastContext {
         let permits = u32::try_from(permits).unwrap_or(u32::MAX);
         let barrier = self.barrier_property(task).map_err(CallError::from)?;
         let append_one = |vchannel: String| {
-            let (template, barrier) = (&template, barrier.clone());
+            let template = &template;
+            let barrier = barrier.clone();
             async move {
                 // The semaphore is never closed.
                 let _permit = self.byte_permits.acquire_many(permits).await;
@@ -293,8 +294,9 @@ pub(super) fn encode_checkpoint(result: &ProduceMessageResponseResult) -> Vec<u8
         last_confirmed_message_id: result.last_confirmed_id.clone(),
         time_tick: result.timetick,
     };
-    match checkpoint.encoded_len() > MAX_CHECKPOINT_BYTES {
-        true => AckedCheckpoint { time_tick: result.timetick, ..AckedCheckpoint::default() }.encode_to_vec(),
-        false => checkpoint.encode_to_vec(),
+    if checkpoint.encoded_len() > MAX_CHECKPOINT_BYTES {
+        AckedCheckpoint { time_tick: result.timetick, ..AckedCheckpoint::default() }.encode_to_vec()
+    } else {
+        checkpoint.encode_to_vec()
     }
 }

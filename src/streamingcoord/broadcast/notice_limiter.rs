@@ -47,7 +47,9 @@ mod tests {
             batches in prop::collection::vec((0..2000_u64, 1..2 * FULL_BATCH), 1..300),
         ) {
             let began = Instant::now();
-            let (mut limiter, mut now, mut small) = (NoticeLimiter::default(), began, 0_u32);
+            let mut limiter = NoticeLimiter::default();
+            let mut now = began;
+            let mut small = 0_u32;
             for (sent, (pause_ms, queued)) in (0..).zip(batches) {
                 now += Duration::from_millis(pause_ms);
                 if let Some(delay) = limiter.delay(now, queued) {

@@ -50,9 +50,10 @@ pub(super) async fn deliver(
         tracing::debug!(first, reason = %error, "notices not delivered yet; retrying");
         ctx.progress.record_failure(*first, error.to_string());
     }
-    match finished.is_empty() {
-        true => wait_for_retry(&mut backoff, wake).await,
-        false => backoff.reset(),
+    if finished.is_empty() {
+        wait_for_retry(&mut backoff, wake).await
+    } else {
+        backoff.reset()
     }
     NoticeBatchResult { count: ids.len(), remaining, backoff }
 }

@@ -235,7 +235,8 @@ impl Drop for Producer {
 
 impl Owner {
     pub(super) fn stream_error(&self, reason: impl ToString) -> ProduceError {
-        let (pchannel, address) = (self.pchannel.clone(), self.node.address.clone());
+        let pchannel = self.pchannel.clone();
+        let address = self.node.address.clone();
         ProduceError::Broken { pchannel, address, reason: reason.to_string() }
     }
 

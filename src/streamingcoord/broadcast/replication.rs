@@ -42,7 +42,8 @@ impl ReplicationApi {
         if !force_promote && self.wait_for_primary(call, config).await? {
             return Ok(());
         }
-        let (configuration, cluster_id) = (config.encode_to_vec(), self.cluster.clone());
+        let configuration = config.encode_to_vec();
+        let cluster_id = self.cluster.clone();
         let command = BroadcastCommand::Replicate(UpdateReplication { configuration, cluster_id, force_promote });
         let extract = reply!(Reply::Broadcast(BroadcastReply::Replicated { .. }) => ());
         self.metastore.propose(call, Command::Broadcast(command), extract).await

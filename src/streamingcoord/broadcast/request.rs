@@ -68,7 +68,8 @@ pub(super) enum Acknowledgement {
 pub(super) fn parse_ack(request: BroadcastAckRequest, cluster: &str) -> Result<Acknowledgement, Rejection> {
     let Some(message) = request.message else {
         #[allow(deprecated, reason = "older nodes send nothing else")]
-        let (id, vchannel) = (request.broadcast_id, request.vchannel);
+        let id = request.broadcast_id;
+        let vchannel = request.vchannel;
         let checkpoints = vec![(vchannel, Vec::new())];
         return Ok(Acknowledgement::Local(AckBroadcast { id: parse_broadcast_id(id)?, checkpoints, finish: true }));
     };

@@ -62,9 +62,11 @@ impl BroadcastService {
         deadline: Instant,
     ) -> Result<AppendResults, CallError> {
         let _phase = trace::enter(CallPhase::Wal);
-        let (mut changes, mut leadership) = (self.progress.changes(), self.raft.leadership());
+        let mut changes = self.progress.changes();
+        let mut leadership = self.raft.leadership();
         // An earlier attempt of this call may have finished the task already.
-        let (mut check_state, mut is_deleted) = (true, false);
+        let mut check_state = true;
+        let mut is_deleted = false;
         loop {
             changes.borrow_and_update();
             if !leadership.borrow_and_update().is_self {

@@ -52,7 +52,8 @@ impl BroadcastSweeper {
     /// Returns the broadcasts to delete from the next page, and the last id on that page.
     fn find_expired(&self, leader: &Leader, after: Option<i64>) -> io::Result<(Vec<i64>, Option<i64>)> {
         let view = leader.view()?;
-        let (broadcasts, now_ms) = (view.broadcasts(), view.clock_ms()?);
+        let broadcasts = view.broadcasts();
+        let now_ms = view.clock_ms()?;
         let config::BroadcastConfig { tombstone_max_count, tombstone_lifetime_ms, .. } = self.config.get().broadcast;
         let mut excess = broadcasts.totals()?.tombstones.saturating_sub(tombstone_max_count);
         let ids = broadcasts.ids(BroadcastState::Tombstone, after, MAX_BROADCAST_BATCH)?;

@@ -114,7 +114,8 @@ impl AssignmentPublisher {
         if version == *last_version && !self.latest.borrow().body.is_empty() {
             return Ok(());
         }
-        let (snapshot, generation) = (build_snapshot(&view)?, view.streaming()?.generation.max(FIRST_GENERATION));
+        let snapshot = build_snapshot(&view)?;
+        let generation = view.streaming()?.generation.max(FIRST_GENERATION);
         *last_version = version;
         let published = self.latest.borrow().clone();
         if snapshot != published.snapshot || generation != published.generation || published.body.is_empty() {
@@ -177,10 +178,8 @@ fn build_snapshot(view: &View<'_>) -> io::Result<FullStreamingNodeAssignmentWith
             owner.channels.push(PChannelInfo { name, term, access_mode });
         }
     }
-    let pchannel = match streaming.control_channel.is_empty() {
-        true => view.channel_names()?.name(0),
-        false => streaming.control_channel,
-    };
+    let pchannel =
+        if streaming.control_channel.is_empty() { view.channel_names()?.name(0) } else { streaming.control_channel };
     Ok(FullStreamingNodeAssignmentWithVersion {
         assignments: assignments.into_values().collect(),
         cchannel: Some(CChannelAssignment { meta: Some(CChannelMeta { pchannel }) }),

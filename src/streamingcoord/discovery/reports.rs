@@ -92,7 +92,8 @@ impl ErrorReportQueue {
                 match self.balancer.mark_as_unavailable(&call, &channels).await {
                     Ok(()) => backoff.reset(),
                     Err(failure) => {
-                        let (error, channels) = (to_status(failure), lost.len());
+                        let error = to_status(failure);
+                        let channels = lost.len();
                         tracing::warn!(
                             error = error.message(),
                             channels,

@@ -38,7 +38,9 @@ pub fn exchange(
     if count_layouts(movable.len(), layout.nodes.len(), max_moves) > LAYOUTS_MAX {
         return None;
     }
-    let (removed, placed, best) = (Vec::new(), Vec::new(), Vec::new());
+    let removed = Vec::new();
+    let placed = Vec::new();
+    let best = Vec::new();
     let mut search = ExchangeSearch { layout, movable, removed, placed, best_gain: 0.0, best, epsilon };
     // Of exchanges with the same gain, the one that moves the fewest channels wins.
     for size in 1..=max_moves {
@@ -54,7 +56,8 @@ pub fn exchange(
 }
 
 fn count_layouts(channels: usize, nodes: usize, max_moves: usize) -> f64 {
-    let (mut combinations, mut sum) = (1.0, 0.0);
+    let mut combinations = 1.0;
+    let mut sum = 0.0;
     for size in 0..max_moves {
         combinations *= channels.saturating_sub(size) as f64 / (size + 1) as f64 * nodes.saturating_sub(1) as f64;
         sum += combinations;

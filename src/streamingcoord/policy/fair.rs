@@ -50,9 +50,10 @@ fn plan(view: &ClusterView, settings: &Settings) -> Plan {
         }
     }
     search::place_unowned(&mut layout);
-    let outcome = match settings.allow_rebalance {
-        true => search::rebalance(&mut layout, settings.tolerance, settings.max_step),
-        false => RebalanceOutcome::default(),
+    let outcome = if settings.allow_rebalance {
+        search::rebalance(&mut layout, settings.tolerance, settings.max_step)
+    } else {
+        RebalanceOutcome::default()
     };
     let cost_after = layout.cost();
     let after = describe_all(&layout);
@@ -109,7 +110,8 @@ impl PlanExplainer<'_> {
 
     /// Lists the secondary factors for or against the target node.
     fn secondary_reasons(&self, item: &LayoutChannel, to: usize) -> Vec<String> {
-        let (mut reasons, node) = (Vec::new(), &self.layout.nodes[to]);
+        let mut reasons = Vec::new();
+        let node = &self.layout.nodes[to];
         if Layout::was_on(item, to) {
             reasons.push("; it had the channel before".to_owned());
         }

@@ -85,7 +85,8 @@ impl Layout {
         let is_frozen = |id: i64| view.nodes.iter().any(|node| node.id == id && node.frozen && !node.draining);
         let mut items = Vec::with_capacity(view.channels.len());
         for (index, channel) in view.channels.iter().enumerate() {
-            let (owner, pinned) = (channel.owner.and_then(index_of), channel.pinned.and_then(index_of));
+            let owner = channel.owner.and_then(index_of);
+            let pinned = channel.pinned.and_then(index_of);
             if pinned.is_none() && channel.owner.is_some_and(is_frozen) {
                 continue;
             }
@@ -116,7 +117,8 @@ impl Layout {
         let vchannels: f64 = items.iter().map(|item| item.vchannels).sum();
         let shares = shares(&eligible, weights.load, weights.capacity);
         let build_node = |(node, share): (&&NodeView, f64)| {
-            let (channel_share, vchannel_share) = (items.len() as f64 * share, vchannels * share);
+            let channel_share = items.len() as f64 * share;
+            let vchannel_share = vchannels * share;
             let factor = |weight: f64, share: f64| if share > 0.0 { weight / (share * share) } else { 0.0 };
             LayoutNode {
                 id: node.id,
@@ -142,7 +144,8 @@ impl Layout {
 
     /// Puts a channel on a node, or takes it off its node.
     pub fn assign(&mut self, item: usize, node: Option<usize>) {
-        let (vchannels, from) = (self.items[item].vchannels, self.items[item].node);
+        let vchannels = self.items[item].vchannels;
+        let from = self.items[item].node;
         for (index, sign) in [(from, -1.0), (node, 1.0)] {
             if let Some(slot) = index.map(|index| &mut self.nodes[index]) {
                 slot.channels += sign;
@@ -154,7 +157,8 @@ impl Layout {
 
     pub fn cost(&self) -> f64 {
         let node_cost = |slot: &LayoutNode| {
-            let (channels, vchannels) = (slot.channels - slot.channel_share, slot.vchannels - slot.vchannel_share);
+            let channels = slot.channels - slot.channel_share;
+            let vchannels = slot.vchannels - slot.vchannel_share;
             slot.channel_factor * channels * channels + slot.vchannel_factor * vchannels * vchannels
         };
         let similarity = |item: &LayoutChannel| -> f64 {

@@ -42,7 +42,8 @@ pub fn place_unowned(layout: &mut Layout) {
     }
     free.sort_by(|a, b| layout.items[*b].vchannels.total_cmp(&layout.items[*a].vchannels).then(a.cmp(b)));
     place_in_order(layout, &free);
-    let (mut best, mut cost) = (current_nodes(layout, &free), layout.cost());
+    let mut best = current_nodes(layout, &free);
+    let mut cost = layout.cost();
     let work = free.len() * layout.nodes.len();
     let attempts = (ORDER_WORK_MAX / (work * work)).min(ORDERS_MAX);
     let mut order = free.clone();
@@ -90,7 +91,8 @@ impl Lcg {
 
 /// Moves and swaps newly placed channels until that no longer lowers the cost.
 fn refine(layout: &mut Layout, free: &[usize]) {
-    let (mut costs, mut work) = (Vec::new(), 0);
+    let mut costs = Vec::new();
+    let mut work = 0;
     loop {
         let mut improved = false;
         for item in free {
@@ -171,14 +173,16 @@ fn look_ahead(layout: &mut Layout, budget: usize, min_gain: f64) -> bool {
         return false;
     }
     let mut movable = movable_mask(layout);
-    let (mut moves, mut gain): (Vec<UndoMove>, f64) = (Vec::new(), 0.0);
+    let mut moves: Vec<UndoMove> = Vec::new();
+    let mut gain: f64 = 0.0;
     while moves.len() < LOOKAHEAD_MOVES_MAX {
         let Some(step) = best_offload(layout, &movable).filter(|step| step.gain > EPSILON) else { break };
         movable[step.item] = false;
         moves.extend(apply_step(layout, step));
         gain += step.gain;
     }
-    let (mut keep, mut remaining) = (0, budget);
+    let mut keep = 0;
+    let mut remaining = budget;
     while keep < moves.len() && gain > min_gain {
         let needed = budget_cost(layout, moves[keep].0);
         if needed > remaining {
@@ -228,11 +232,14 @@ fn movable_mask(layout: &Layout) -> Vec<bool> {
 /// [`Mobility::Movable`]. Returns the undo list and the cost reduction.
 fn best_series(layout: &mut Layout, max_moves: usize, mut budget: usize) -> (Vec<UndoMove>, f64) {
     let mut movable = movable_mask(layout);
-    let (mut moves, mut gain): (Vec<UndoMove>, f64) = (Vec::new(), 0.0);
-    let (mut best_length, mut best_gain) = (0, 0.0);
+    let mut moves: Vec<UndoMove> = Vec::new();
+    let mut gain: f64 = 0.0;
+    let mut best_length = 0;
+    let mut best_gain = 0.0;
     while moves.len() < max_moves {
         let remaining = max_moves - moves.len();
-        let (single, swap) = (best_move(layout, &movable, budget), best_swap(layout, &movable, budget));
+        let single = best_move(layout, &movable, budget);
+        let swap = best_swap(layout, &movable, budget);
         let swap = swap.filter(|_| remaining >= 2);
         // Of two steps with the same gain, the one that moves fewer channels wins.
         let Some(step) =
@@ -304,7 +311,8 @@ fn best_swap(layout: &Layout, movable: &[bool], budget: usize) -> Option<Step> {
     let candidates: Vec<Vec<usize>> = on_node.into_iter().map(|items| sample_by_size(layout, items)).collect();
     let mut best: Option<Step> = None;
     for (a, b) in swap_node_pairs(layout) {
-        let (ours, theirs) = (move_deltas(layout, &candidates[a], a, b), move_deltas(layout, &candidates[b], b, a));
+        let ours = move_deltas(layout, &candidates[a], a, b);
+        let theirs = move_deltas(layout, &candidates[b], b, a);
         for (item, item_delta) in &ours {
             for (partner, partner_delta) in &theirs {
                 if budget_cost(layout, *item) + budget_cost(layout, *partner) > budget {
@@ -343,7 +351,8 @@ fn swap_node_pairs(layout: &Layout) -> Vec<(usize, usize)> {
     let excess = |node: &usize| layout.nodes[*node].vchannels - layout.nodes[*node].vchannel_share;
     let mut nodes: Vec<usize> = (0..count).collect();
     nodes.sort_by(|a, b| excess(b).total_cmp(&excess(a)).then(a.cmp(b)));
-    let (heaviest, lightest) = (&nodes[..SWAP_NODES_MAX / 2], &nodes[count - SWAP_NODES_MAX / 2..]);
+    let heaviest = &nodes[..SWAP_NODES_MAX / 2];
+    let lightest = &nodes[count - SWAP_NODES_MAX / 2..];
     heaviest.iter().flat_map(|a| lightest.iter().map(move |b| (*a, *b))).collect()
 }
 

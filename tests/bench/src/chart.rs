@@ -42,7 +42,8 @@ pub fn render_svg(entries: &[Entry], peer: &str) -> Option<String> {
     if names.is_empty() {
         return None;
     }
-    let (width, row_height) = (2.0 * (LEFT + PANEL_WIDTH + RIGHT), TOP + PANEL_HEIGHT + BOTTOM);
+    let width = 2.0 * (LEFT + PANEL_WIDTH + RIGHT);
+    let row_height = TOP + PANEL_HEIGHT + BOTTOM;
     let height = LEGEND_HEIGHT + row_height * names.len() as f64;
     let mut out = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {width} {height}\" font-family=\"sans-serif\" \
@@ -109,7 +110,8 @@ fn draw_panel(out: &mut String, left: f64, top: f64, title: &str, lines: &[Serie
     *out += &format!("<text x=\"{left}\" y=\"{}\" font-weight=\"bold\">{title}</text>\n", top - 12.0);
     for step in 0..=GRID_STEPS {
         let value = scale * step as f64 / GRID_STEPS as f64;
-        let (pos, right) = (y(value), left + PANEL_WIDTH);
+        let pos = y(value);
+        let right = left + PANEL_WIDTH;
         *out += &format!("<path d=\"M{left} {pos:.1}H{right}\" stroke=\"#d4d4d4\"/>");
         *out += &format!("<text x=\"{}\" y=\"{:.1}\" text-anchor=\"end\">{value}</text>\n", left - 8.0, pos + 4.0);
     }
@@ -124,7 +126,8 @@ fn draw_panel(out: &mut String, left: f64, top: f64, title: &str, lines: &[Serie
         for (index, (clients, value)) in points.iter().enumerate() {
             let step = if index == 0 { 'M' } else { 'L' };
             let _ = write!(path, "{step}{:.1} {:.1}", x(*clients), y(*value));
-            let (cx, cy) = (x(*clients), y(*value));
+            let cx = x(*clients);
+            let cy = y(*value);
             *out += &format!("<circle cx=\"{cx:.1}\" cy=\"{cy:.1}\" r=\"3\" fill=\"{color}\">");
             *out += &format!("<title>{name}, {clients} clients: {value:.2}</title></circle>\n");
         }

@@ -238,7 +238,8 @@ fn start_roost(env: &BenchEnv, dir: &Path, options: ClusterOptions) -> Result<St
     let ClusterOptions { settings, env_vars, backup, .. } = options;
     let clients_and_peers = port_pairs()?;
     let internal_and_http = port_pairs()?;
-    let (mut members, mut voters) = (String::new(), BTreeMap::new());
+    let mut members = String::new();
+    let mut voters = BTreeMap::new();
     for (node, ((client, peer), (internal, _))) in clients_and_peers.iter().zip(&internal_and_http).enumerate() {
         members.push_str(&format!("    - {{ id: {}, peer: \"127.0.0.1:{peer}\",", node + 1));
         members.push_str(&format!(" client: \"127.0.0.1:{client}\", internal: \"127.0.0.1:{internal}\" }}\n"));

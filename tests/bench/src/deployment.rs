@@ -63,7 +63,8 @@ impl Deployment {
     /// Starts the deployment and waits until it serves clients.
     pub async fn start(env: &BenchEnv, side: Side, topology: Topology) -> Result<Self> {
         let mut settings = if topology.full_log { full_log::SETTINGS } else { "" }.to_owned() + topology.settings;
-        let (mut nodes, mut env_vars) = (None, BTreeMap::new());
+        let mut nodes = None;
+        let mut env_vars = BTreeMap::new();
         if let Some(milvus) = &env.milvus {
             let dir = tempfile::Builder::new().prefix("roost-bench-").tempdir_in(&env.data_dir)?;
             env_vars = nodes

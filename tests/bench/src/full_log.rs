@@ -45,7 +45,8 @@ pub async fn fill(cluster: &Cluster) -> Result<()> {
     if cluster.internal().is_empty() {
         return Ok(());
     }
-    let (tracker, started) = (PurgeTracker::start(cluster).await?, Instant::now());
+    let tracker = PurgeTracker::start(cluster).await?;
+    let started = Instant::now();
     let mut fillers = JoinSet::new();
     for channel in connect_all(cluster.endpoints(), FILLERS).await? {
         fillers.spawn(write_entries(channel));

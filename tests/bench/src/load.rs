@@ -138,7 +138,8 @@ pub async fn run<C: Client>(
     if total.latencies_us.is_empty() {
         bail!("no call was answered within {elapsed:?}");
     }
-    let (cpu, load_cpu) = (cpu_after.0.saturating_sub(cpu_before.0), cpu_after.1.saturating_sub(cpu_before.1));
+    let cpu = cpu_after.0.saturating_sub(cpu_before.0);
+    let load_cpu = cpu_after.1.saturating_sub(cpu_before.1);
     Ok(LoadStats { elapsed, latencies_us: total.latencies_us, cpu, load_cpu, purged: None })
 }
 

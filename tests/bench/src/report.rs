@@ -345,7 +345,8 @@ impl Row {
             let value = |side| sides.get(&side).map(|sample| sample.value);
             let note = |side| sides.get(&side).map(|sample| sample.note.clone()).unwrap_or_default();
             let figures = |side| sides.get(&side).map(|sample| sample.figures).unwrap_or_default();
-            let (ours, theirs) = (value(Side::Roost), value(Side::Etcd));
+            let ours = value(Side::Roost);
+            let theirs = value(Side::Etcd);
             Round {
                 ours,
                 theirs,

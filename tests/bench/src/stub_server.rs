@@ -44,7 +44,8 @@ where
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        let (handler, (head, body)) = (self.0.clone(), request.into_parts());
+        let handler = self.0.clone();
+        let (head, body) = request.into_parts();
         Box::pin(async move {
             // Like a real process that decodes the request, read it into one buffer.
             let buffer = body.collect().await.map(|body| body.to_bytes());

@@ -308,7 +308,8 @@ impl Drop for Cluster {
 /// The GC tolerance for unreferenced files stays at one day. Nothing else protects a file that a worker has not
 /// reported yet, and faults move the clocks by hours.
 fn storage_settings(home: &Path) -> Result<config::Settings> {
-    let (store, backups) = (home.join(STORE_DIR), home.join(BACKUP_DIR));
+    let store = home.join(STORE_DIR);
+    let backups = home.join(BACKUP_DIR);
     std::fs::create_dir(&store)?;
     std::fs::create_dir(&backups)?;
     Ok(vec![

@@ -172,7 +172,9 @@ async fn run_per_wal(wals: &[WalKind], plan: impl Fn() -> RunPlan) -> Result<Exi
     for (part, wal) in wals.iter().copied().enumerate() {
         eprintln!("==> {wal}");
         let full = plan();
-        let (duration, faults_max, seed) = (full.duration / parts, full.faults_max.div_ceil(parts.into()), full.seed);
+        let duration = full.duration / parts;
+        let faults_max = full.faults_max.div_ceil(parts.into());
+        let seed = full.seed;
         let released = full.released.filter(|_| part == 0);
         let outcome = run(RunPlan { wal, duration, faults_max, released, ..full }).await?;
         if let Some(dir) = &outcome.kept_dir {

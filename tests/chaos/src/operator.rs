@@ -51,7 +51,8 @@ impl Cluster {
     /// The inner error is the reason if the leader rejects the change in the current state: `no-quorum` or `lagging`.
     pub async fn change_members(&self, change: &MemberChange, limit: Duration) -> Result<Result<(), String>> {
         let deadline = Instant::now() + limit;
-        let (mut last_error, mut maybe_applied) = (String::new(), false);
+        let mut last_error = String::new();
+        let mut maybe_applied = false;
         while Instant::now() < deadline {
             for via in self.slots() {
                 let status = match timeout(CHANGE_TIMEOUT, change.send(&mut self.admin(via))).await {

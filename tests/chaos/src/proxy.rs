@@ -65,7 +65,8 @@ impl Links {
         }
         let links = Links { links };
         for (from, to, listener) in listeners {
-            let (outbound, inbound) = (links.link(from, to), links.link(to, from));
+            let outbound = links.link(from, to);
+            let inbound = links.link(to, from);
             let route = Arc::new(Route {
                 target: peers[to],
                 outbound: outbound.rule.subscribe(),
@@ -136,7 +137,8 @@ async fn proxy_connection(client: TcpStream, route: Arc<Route>) {
     let Ok(server) = TcpStream::connect(route.target).await else { return };
     // Affects only latency.
     let _ = (client.set_nodelay(true), server.set_nodelay(true));
-    let ((client_rx, client_tx), (server_rx, server_tx)) = (client.into_split(), server.into_split());
+    let (client_rx, client_tx) = client.into_split();
+    let (server_rx, server_tx) = server.into_split();
     tokio::select! {
         () = pump(client_rx, server_tx, route.outbound.clone()) => {}
         () = pump(server_rx, client_tx, route.inbound.clone()) => {}

@@ -114,7 +114,8 @@ pub async fn run(plan: RunPlan) -> Result<ChaosOutcome> {
     violations.extend(workers::wait_for_channels(&cluster).await);
     state.slowest_recovery = Duration::ZERO;
     let mut pending = initial_faults(&cluster, &mut rng);
-    let (mut faults, mut rounds) = (0, 0);
+    let mut faults = 0;
+    let mut rounds = 0;
     while violations.is_empty() && started.elapsed() < plan.duration && faults < plan.faults_max {
         rounds += 1;
         let stage = if rounds % (FAULTS_PER_STAGE + 1) == 0 { stages.next() } else { None };

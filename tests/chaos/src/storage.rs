@@ -116,7 +116,8 @@ pub async fn referenced_files_at(internal: &str, store: &Path) -> Result<BTreeSe
     let mut files = BTreeSet::from_iter(segments.iter().flat_map(|segment| segment_files(store, segment)));
     let mut datacoord = DataCoordClient::new(channel(internal));
     for batch in segments.chunk_by(|one, next| one.collection_id == next.collection_id) {
-        let (collection_id, segment_i_ds) = (batch[0].collection_id, batch.iter().map(|segment| segment.id).collect());
+        let collection_id = batch[0].collection_id;
+        let segment_i_ds = batch.iter().map(|segment| segment.id).collect();
         let request = GetIndexInfoRequest { collection_id, segment_i_ds, index_name: String::new() };
         let response = with_timeout(datacoord.get_index_infos(request)).await?;
         check_status(response.status)?;
@@ -129,8 +130,10 @@ pub async fn referenced_files_at(internal: &str, store: &Path) -> Result<BTreeSe
 /// Fails if a segment is dropped in the meantime.
 pub async fn live_segments_at(internal: &str) -> Result<Vec<SegmentInfo>, ClientError> {
     let internal = channel(internal);
-    let (mut operator, mut datacoord) = (DataClient::new(internal.clone()), DataCoordClient::new(internal));
-    let (mut segments, mut after) = (Vec::new(), String::new());
+    let mut operator = DataClient::new(internal.clone());
+    let mut datacoord = DataCoordClient::new(internal);
+    let mut segments = Vec::new();
+    let mut after = String::new();
     loop {
         let page = with_timeout(operator.list_segments(Filter { after, limit: 1000, ..Filter::default() })).await?;
         let ids = Vec::from_iter(page.segments.iter().filter(|row| row.state != "dropped").map(|row| row.id));

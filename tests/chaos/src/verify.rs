@@ -243,7 +243,8 @@ pub async fn check_collections(
 
 /// Drops collections, several concurrently. Returns those whose removal was acknowledged.
 async fn drop_collections(conn: &NodeConn, names: Vec<String>) -> Vec<String> {
-    let (mut tasks, mut dropped) = (JoinSet::new(), Vec::new());
+    let mut tasks = JoinSet::new();
+    let mut dropped = Vec::new();
     for name in names {
         if tasks.len() == CONCURRENT_DROPS {
             dropped.extend(tasks.join_next().await.and_then(Result::ok).flatten());

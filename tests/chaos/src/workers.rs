@@ -41,7 +41,8 @@ pub async fn check_settled(cluster: &Cluster, epoch: &Epoch, state: &mut VerifyS
 
 /// Waits until every streaming node has a channel, so that the first fault affects some channels.
 pub async fn wait_for_channels(cluster: &Cluster) -> Option<Violation> {
-    let (sim, started) = (cluster.workers()?, Instant::now());
+    let sim = cluster.workers()?;
+    let started = Instant::now();
     loop {
         let nodes = sim.nodes().await.unwrap_or_default();
         if nodes.iter().filter(|node| !node.channels.is_empty()).count() == STREAMING_COUNT as usize {
@@ -57,7 +58,8 @@ pub async fn wait_for_channels(cluster: &Cluster) -> Option<Violation> {
 /// Waits until another search succeeds, and the rows of all completed imports are visible.
 pub async fn check_search(cluster: &Cluster, workload: &Workload, state: &mut VerifyState) -> Option<Violation> {
     cluster.workers()?;
-    let (started, searches) = (Instant::now(), || lock(&workload.ctx.searches));
+    let started = Instant::now();
+    let searches = || lock(&workload.ctx.searches);
     state.searches = searches().completed;
     while searches().completed == state.searches {
         if started.elapsed() > RECOVERY_TIMEOUT {

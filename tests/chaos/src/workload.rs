@@ -239,12 +239,15 @@ impl Workload {
     /// Reads the epoch's keys and allocates timestamps through one node, concurrently and several times each. The
     /// results are recorded in the history like any client's.
     pub fn probe(&self, slot: usize) -> JoinSet<()> {
-        let (epoch, mut probes) = (self.ctx.epoch(), JoinSet::new());
+        let epoch = self.ctx.epoch();
+        let mut probes = JoinSet::new();
         let mut keys: Vec<Option<String>> = lock(&epoch.keys).keys().cloned().map(Some).collect();
         // `None` stands for a timestamp.
         keys.push(None);
         for key in std::iter::repeat_n(keys, PROBES_PER_KEY).flatten() {
-            let (ctx, epoch, conn) = (self.ctx.clone(), epoch.clone(), self.conn(slot));
+            let ctx = self.ctx.clone();
+            let epoch = epoch.clone();
+            let conn = self.conn(slot);
             probes.spawn(async move {
                 match key {
                     Some(key) => drop(read_key(&ctx, &epoch, &conn, &key).await),

@@ -34,9 +34,10 @@ impl PendingAppends {
         let properties = request.message.as_ref().map(|message| &message.properties);
         let vchannel = properties.and_then(message::vchannel).unwrap_or_default();
         let busy_until = self.busy_until.entry(vchannel.to_owned()).or_insert(now);
-        *busy_until = match properties.and_then(message::kind).is_some_and(locks_vchannel) {
-            true => now.max(*busy_until) + latency,
-            false => (now + latency).max(*busy_until),
+        *busy_until = if properties.and_then(message::kind).is_some_and(locks_vchannel) {
+            now.max(*busy_until) + latency
+        } else {
+            (now + latency).max(*busy_until)
         };
         self.sequence += 1;
         self.queue.insert((*busy_until, self.sequence), request);

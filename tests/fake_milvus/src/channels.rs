@@ -188,7 +188,8 @@ mod tests {
 
     #[test]
     fn higher_term_wins_and_older_terms_are_ignored() {
-        let (wals, channels) = (Wals::new(true), ChannelManager::new(7));
+        let wals = Wals::new(true);
+        let channels = ChannelManager::new(7);
         channels.assign(&wals, &info(2)).unwrap();
         assert_eq!(channels.assign(&wals, &info(2)).unwrap_err().code, StreamingCode::IgnoredOperation);
         assert_eq!(channels.assign(&wals, &info(1)).unwrap_err().code, StreamingCode::IgnoredOperation);
@@ -201,7 +202,8 @@ mod tests {
 
     #[test]
     fn removed_channel_is_not_reassigned_in_the_same_term() {
-        let (wals, channels) = (Wals::new(true), ChannelManager::new(7));
+        let wals = Wals::new(true);
+        let channels = ChannelManager::new(7);
         channels.assign(&wals, &info(2)).unwrap();
         channels.remove(&info(2)).unwrap();
         assert_eq!(channels.remove(&info(2)).unwrap_err().code, StreamingCode::IgnoredOperation);
@@ -216,7 +218,8 @@ mod tests {
 
     #[tokio::test]
     async fn closing_a_channel_notifies_its_users() {
-        let (wals, channels) = (Wals::new(true), ChannelManager::new(7));
+        let wals = Wals::new(true);
+        let channels = ChannelManager::new(7);
         channels.assign(&wals, &info(2)).unwrap();
         let first = channels.get(&info(2)).unwrap();
         channels.assign(&wals, &info(3)).unwrap();
@@ -229,7 +232,9 @@ mod tests {
 
     #[test]
     fn read_only_assignment_does_not_fence() {
-        let (wals, reader, writer) = (Wals::new(true), ChannelManager::new(7), ChannelManager::new(8));
+        let wals = Wals::new(true);
+        let reader = ChannelManager::new(7);
+        let writer = ChannelManager::new(8);
         writer.assign(&wals, &info(2)).unwrap();
         let mode = PChannelAccessMode::PchannelAccessReadonly as i32;
         reader.assign(&wals, &PChannelInfo { access_mode: mode, ..info(3) }).unwrap();
@@ -239,7 +244,8 @@ mod tests {
 
     #[test]
     fn invalid_requests_are_rejected() {
-        let (wals, channels) = (Wals::new(true), ChannelManager::new(7));
+        let wals = Wals::new(true);
+        let channels = ChannelManager::new(7);
         for wrong in [info(0), info(-1), PChannelInfo { name: String::new(), ..info(1) }] {
             assert_eq!(channels.assign(&wals, &wrong).unwrap_err().code, StreamingCode::InvaildArgument);
             assert_eq!(channels.remove(&wrong).unwrap_err().code, StreamingCode::InvaildArgument);

@@ -75,15 +75,17 @@ impl NodeService {
 /// Builds the response for the metric type `system_info`. The keys in `quota_metrics` are Go field names.
 fn system_info(node: &Node, server_id: i64) -> Value {
     let Metrics { memory_percent, growing_percent, late_ms, collections, error } = node.metrics();
-    let (role, memory) = (node.role_name(), node.memory_bytes());
+    let role = node.role_name();
+    let memory = node.memory_bytes();
     let memory_share = |percent: u32| memory / 100 * u64::from(percent.min(100));
     let address = node.address().to_string();
     let used = memory_share(memory_percent).max(node.query_state().segments.memory_bytes());
     let hardware = json!({ "ip": address, "memory": memory, "memory_usage": used });
     // A node without channels reports the largest uint64 as its minimum time tick.
-    let time_tick = match collections.is_empty() {
-        true => u64::MAX,
-        false => node.world.wals.tick().saturating_sub(u64::from(late_ms) << LOGICAL_BITS),
+    let time_tick = if collections.is_empty() {
+        u64::MAX
+    } else {
+        node.world.wals.tick().saturating_sub(u64::from(late_ms) << LOGICAL_BITS)
     };
     json!({
         "has_error": !error.is_empty(),

@@ -90,7 +90,8 @@ impl ConsumeSession {
             has_more |= batch.len() == READ_BATCH_SIZE;
             let Some(last) = batch.last() else { continue };
             consumer.next_offset = last.offset + 1;
-            let (consumer_id, mut records) = (consumer.id, batch);
+            let consumer_id = consumer.id;
+            let mut records = batch;
             records.retain(|record| consumer.matches(record));
             for record in records {
                 let message = Some(record.message.as_ref().clone());
@@ -150,7 +151,9 @@ impl ConsumeSession {
             None => return invalid("no place to start from"),
         };
         self.last_id += 1;
-        let (id, vchannel, filters) = (self.last_id, create.vchannel, create.deliver_filters);
+        let id = self.last_id;
+        let vchannel = create.vchannel;
+        let filters = create.deliver_filters;
         self.consumers.push(Consumer { id, vchannel, next_offset, filters });
         Ok(id)
     }

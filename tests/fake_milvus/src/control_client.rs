@@ -33,7 +33,8 @@ pub async fn execute(command: Command) -> io::Result<()> {
         }
         Command::Switch { control, number, power, milvus_version, knobs, reports } => {
             let power = power.map_or(sim::Power::Unspecified, sim::Power::from).into();
-            let (knobs, metrics) = (Some(knobs.into()), Some(reports.into()));
+            let knobs = Some(knobs.into());
+            let metrics = Some(reports.into());
             let milvus_version = milvus_version.unwrap_or_default();
             let request = SwitchRequest { number, power, knobs, metrics, milvus_version };
             connect(&control).await?.switch(request).await.map(drop).map_err(io::Error::other)

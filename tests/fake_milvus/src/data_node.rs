@@ -55,7 +55,8 @@ impl NodeService {
 
     fn run_task(&self, tasks: &TaskResults, request: &CreateTaskRequest) -> Result<(), MilvusError> {
         let properties = &request.properties;
-        let (kind, id) = (property(properties, "task_type")?, property(properties, "task_id")?);
+        let kind = property(properties, "task_type")?;
+        let id = property(properties, "task_id")?;
         property(properties, "cluster_id")?;
         property(properties, "task_slot")?;
         let mut by_id = tasks.by_id.lock();
@@ -64,7 +65,8 @@ impl NodeService {
             return Err(MilvusError(error_code, format!("{kind} {id} is here already")));
         }
         let decode_error = |error: prost::DecodeError| MilvusError(code::INTERNAL, error.to_string());
-        let (bytes, store) = (request.payload.as_slice(), &self.node.world.store);
+        let bytes = request.payload.as_slice();
+        let store = &self.node.world.store;
         let result = match kind.as_str() {
             "Compaction" => {
                 let plan = CompactionPlan::decode(bytes).map_err(decode_error)?;

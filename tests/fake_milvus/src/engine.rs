@@ -14,11 +14,14 @@ impl IndexSpec<'_> {
     /// Returns the error of a node that does not support this index. `is_v3` selects Milvus 3.0 instead of 2.6.
     pub fn unsupported_reason(&self, is_v3: bool) -> Option<String> {
         let param = |key: &str| self.params.iter().find(|param| param.key == key).map(|param| param.value.as_str());
-        let (index_type, algorithm) = (param("index_type")?, param("inverted_index_algo").unwrap_or_default());
-        let (is_vector, is_json) = (param("metric_type").is_some(), param("json_path").is_some());
-        let (version, max_version) = match is_vector {
-            true => (self.vector_version, if is_v3 { 11 } else { 10 }),
-            false => (self.scalar_version, if is_v3 { 4 } else { 3 }),
+        let index_type = param("index_type")?;
+        let algorithm = param("inverted_index_algo").unwrap_or_default();
+        let is_vector = param("metric_type").is_some();
+        let is_json = param("json_path").is_some();
+        let (version, max_version) = if is_vector {
+            (self.vector_version, if is_v3 { 11 } else { 10 })
+        } else {
+            (self.scalar_version, if is_v3 { 4 } else { 3 })
         };
         let min_version = match (index_type, algorithm) {
             ("STL_SORT" | "BITMAP" | "HYBRID", _) if is_json => 4,

@@ -74,7 +74,9 @@ struct EngineVersion {
 
 impl EtcdSessionClient {
     pub fn new(endpoints: Vec<String>, secret: Option<String>, root: String) -> Self {
-        let (endpoint_index, channels, token) = (AtomicUsize::new(0), Peers::new(None), Mutex::default());
+        let endpoint_index = AtomicUsize::new(0);
+        let channels = Peers::new(None);
+        let token = Mutex::default();
         EtcdSessionClient { endpoints, index: endpoint_index, channels, secret, token, root }
     }
 

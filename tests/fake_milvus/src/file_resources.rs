@@ -44,7 +44,8 @@ impl FileResources {
             let files = parts.filter_map(Value::as_object).flatten().filter(|(key, _)| key.ends_with("_file"));
             for (_, file) in files.filter(|(_, file)| file["type"] == "remote") {
                 let current = self.0.lock();
-                let (field, name) = (&info.field, file["resource_name"].as_str().unwrap_or_default());
+                let field = &info.field;
+                let name = file["resource_name"].as_str().unwrap_or_default();
                 let reason =
                     || format!("validate analyzer failed for field: {field}, error: file resource: {name} not found");
                 ids.insert(current.resources.iter().find(|resource| resource.name == name).ok_or_else(reason)?.id);

@@ -88,8 +88,10 @@ impl Flusher {
             self.channels.insert(vchannel, channel);
         }
         let mut end = self.pchannel.wal.end_offset();
-        let (mut synced_at, mut wake_at) = (Instant::now(), Instant::now());
-        let (mut interval, mut is_idle) = (CHECKPOINT_INTERVAL, false);
+        let mut synced_at = Instant::now();
+        let mut wake_at = Instant::now();
+        let mut interval = CHECKPOINT_INTERVAL;
+        let mut is_idle = false;
         let sync_period = self.node.world.sync_period.unwrap_or(Duration::MAX);
         loop {
             end.mark_unchanged();
@@ -120,7 +122,8 @@ impl Flusher {
             let is_large = self.channels.len() > FAST_REPORT_VCHANNELS_MAX;
             interval = if is_large { MILVUS_CHECKPOINT_INTERVAL } else { CHECKPOINT_INTERVAL };
             // Only a record changes a checkpoint, so sleep until the next resend or sync.
-            let (now, until_sync) = (Instant::now(), sync_period.saturating_sub(synced_at.elapsed()));
+            let now = Instant::now();
+            let until_sync = sync_period.saturating_sub(synced_at.elapsed());
             wake_at = now + self.resend_at.saturating_duration_since(now).min(until_sync).max(interval);
         }
     }
@@ -162,7 +165,9 @@ impl Flusher {
             self.node.crash("a node of Milvus 2.6 has read the commit of an import");
         }
         let CommitImportMessageHeader { job_id, .. } = message::header(&record.message.properties);
-        let (base, vchannel, commit_timestamp) = (self.base(), vchannel.to_owned(), record.time_tick);
+        let base = self.base();
+        let vchannel = vchannel.to_owned();
+        let commit_timestamp = record.time_tick;
         let request = HandleCommitVchannelRequest { base, job_id, vchannel, commit_timestamp };
         call_datacoord!(&self.node, HandleCommitVchannel, handle_commit_vchannel, request).await.map(drop)
     }
@@ -350,7 +355,8 @@ impl Flusher {
 
     async fn save_deletes(&mut self, vchannel: &str, mode: SaveMode) -> Result<(), Status> {
         let Some(channel) = self.channels.get_mut(vchannel) else { return Ok(()) };
-        let (collection_id, last) = (channel.collection_id, channel.last.clone());
+        let collection_id = channel.collection_id;
+        let last = channel.last.clone();
         let deletes = std::mem::take(&mut channel.deletes);
         let first = channel.first_delete.take();
         if let Some(first) = first.filter(|_| !deletes.is_empty()) {

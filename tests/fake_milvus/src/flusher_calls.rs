@@ -38,7 +38,8 @@ replies!(GetChannelRecoveryInfoResponse, GetSegmentInfoResponse, AllocSegmentRes
 macro_rules! call_datacoord {
     ($node:expr, $call:ident, $method:ident, $request:expr) => {{
         use roost_core::pb::data::data_coord_client::DataCoordClient;
-        let (node, request): (&$crate::node::Node, _) = ($node, $request);
+        let node: &$crate::node::Node = $node;
+        let request: _ = $request;
         let attempt =
             move || $crate::coordinator::call!(node.world.coordinator, DataCoordClient, $method, request.clone());
         $crate::flusher_calls::retry(node, $crate::reactions::FlusherCall::$call, attempt)
@@ -51,7 +52,8 @@ where
     R: DataCoordReply,
     F: Future<Output = Result<R, Status>>,
 {
-    let (mut failures, mut backoff) = (0, Backoff::new(limits::RETRY_MIN, limits::RETRY_MAX));
+    let mut failures = 0;
+    let mut backoff = Backoff::new(limits::RETRY_MIN, limits::RETRY_MAX);
     loop {
         let reply = attempt().await?;
         let reaction = call.reaction_to(reply.status());

@@ -15,11 +15,15 @@ pub fn violations_without_fence(wals: &[Wal]) -> Vec<String> {
 }
 
 fn check_wal(wal: &Wal, is_fenced: bool) -> Vec<String> {
-    let (name, mut violations) = (&wal.pchannel, Vec::new());
+    let name = &wal.pchannel;
+    let mut violations = Vec::new();
     let mut owners: BTreeMap<i64, i64> = BTreeMap::new();
-    let (mut highest, mut next) = (i64::MIN, None);
+    let mut highest = i64::MIN;
+    let mut next = None;
     for epoch in &wal.epochs {
-        let (term, id, offset) = (epoch.term, epoch.server_id, epoch.first_offset);
+        let term = epoch.term;
+        let id = epoch.server_id;
+        let offset = epoch.first_offset;
         let owner = *owners.entry(term).or_insert(id);
         if owner != id {
             violations.push(format!("{name}: term {term} had two owners, nodes {owner} and {id}"));
@@ -70,7 +74,9 @@ fn order_violations(parts: &[&BroadcastPart]) -> Vec<String> {
             let (any, exclusive) = latest.entry((&part.vchannel, key.domain, &key.key)).or_default();
             let before = if key.shared { *exclusive } else { *any };
             if before > part.broadcast_id {
-                let (id, vchannel, resource) = (part.broadcast_id, &part.vchannel, &key.key);
+                let id = part.broadcast_id;
+                let vchannel = &part.vchannel;
+                let resource = &key.key;
                 violations.push(format!("{vchannel}: broadcast {id} comes after {before}, and both need {resource}"));
             }
             *any = part.broadcast_id.max(*any);

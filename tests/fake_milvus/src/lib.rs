@@ -219,7 +219,8 @@ struct SessionClients {
 
 impl SessionClients {
     fn new(args: &RunArgs) -> Self {
-        let (endpoints, secret) = (args.etcd_endpoints.clone(), args.secret.clone());
+        let endpoints = args.etcd_endpoints.clone();
+        let secret = args.secret.clone();
         SessionClients {
             sessions: Coordinators::new(args.endpoints.clone(), args.secret.as_deref()),
             etcd: Arc::new(EtcdSessionClient::new(endpoints, secret, args.root_path.clone())),

@@ -70,7 +70,8 @@ fn has_v1_body(kind: MessageType) -> bool {
 /// Describes the mismatch if the message has a version that would crash a Milvus reader.
 pub fn version_mismatch(properties: &BTreeMap<String, String>) -> Option<String> {
     let kind = kind(properties)?;
-    let (actual, expected) = (properties.get(VERSION)?, if has_v1_body(kind) { "1" } else { "2" });
+    let actual = properties.get(VERSION)?;
+    let expected = if has_v1_body(kind) { "1" } else { "2" };
     (actual != expected).then(|| format!("{kind:?} has _v {actual}, its readers expect {expected}"))
 }
 
@@ -114,7 +115,8 @@ fn wal_name() -> WalName {
 }
 
 fn encode_id(offset: u64) -> Vec<u8> {
-    let (segment, entry) = (offset / SEGMENT_ENTRIES, offset % SEGMENT_ENTRIES);
+    let segment = offset / SEGMENT_ENTRIES;
+    let entry = offset % SEGMENT_ENTRIES;
     match wal_name() {
         WalName::Pulsar => PulsarMessageId { ledger: segment, entry }.encode_to_vec(),
         _ => LogMessageId { segment, entry }.encode_to_vec(),

@@ -69,8 +69,12 @@ pub struct Node {
 impl Node {
     pub fn new(number: u32, address: SocketAddr, world: Arc<World>, registrar: Registrar) -> Self {
         let power_state = watch::Sender::new(PowerState { generation: 0, on: true, paused: false });
-        let (knobs, incarnation, stop_signal) = (watch::Sender::default(), watch::Sender::default(), Notify::new());
-        let (metrics, violations, role_state) = (Mutex::default(), Mutex::default(), Mutex::default());
+        let knobs = watch::Sender::default();
+        let incarnation = watch::Sender::default();
+        let stop_signal = Notify::new();
+        let metrics = Mutex::default();
+        let violations = Mutex::default();
+        let role_state = Mutex::default();
         Node {
             number,
             address,
@@ -292,7 +296,8 @@ impl Node {
     }
 
     pub fn describe(&self) -> sim::Node {
-        let (state, channels) = (*self.state.borrow(), self.channels());
+        let state = *self.state.borrow();
+        let channels = self.channels();
         let power = match state {
             PowerState { on: false, .. } => Power::Crashed,
             PowerState { paused: true, .. } => Power::Paused,

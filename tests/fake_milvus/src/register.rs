@@ -118,7 +118,8 @@ async fn run_etcd_session(etcd: &EtcdSessionClient, registration: &Registration,
 
 /// Renews the lease until it is reported as expired. Returns how much of the TTL should have been left.
 async fn keep_alive(etcd: &EtcdSessionClient, membership: &Membership, start: Instant, node: &Node) -> Duration {
-    let (mut delay, mut renewed_at) = (membership.ttl / 3, start);
+    let mut delay = membership.ttl / 3;
+    let mut renewed_at = start;
     loop {
         tokio::time::sleep(delay).await;
         node.wait_reachable().await;

@@ -39,7 +39,10 @@ impl WriteBuffer {
     }
 
     pub fn new(partition_id: i64, storage_version: i64) -> Self {
-        let (rows, binlogs, statslogs, manifest) = (Vec::new(), Vec::new(), Vec::new(), String::new());
+        let rows = Vec::new();
+        let binlogs = Vec::new();
+        let statslogs = Vec::new();
+        let manifest = String::new();
         WriteBuffer {
             partition_id,
             rows,
@@ -201,7 +204,8 @@ impl SegmentWriter<'_> {
         last: &MsgPosition,
         mode: SaveMode,
     ) -> Result<(), Status> {
-        let (segment_id, log_id) = (self.node.world.alloc_id().await?, self.node.world.alloc_id().await?);
+        let segment_id = self.node.world.alloc_id().await?;
+        let log_id = self.node.world.alloc_id().await?;
         let location = SegmentPath { collection_id: self.collection_id, partition_id: -1, segment_id };
         let deltalogs = vec![self.node.world.store.write_binlog(BinlogKind::Deltas, location, 100, log_id, &deletes)];
         let request = SaveBinlogPathsRequest {

@@ -245,7 +245,8 @@ impl Wal {
             let cause = format!("no partition {partition_id} on {vchannel}");
             return Err(WalError::new(StreamingCode::Unrecoverable, cause));
         }
-        let (collection_id, count) = (shard.collection_id, batch.keys.len());
+        let collection_id = shard.collection_id;
+        let count = batch.keys.len();
         let (segment_id, rows) = match shard.growing.get(&partition_id) {
             Some(growing) => *growing,
             None => {
@@ -262,12 +263,11 @@ impl Wal {
             PartitionSegmentAssignment { partition_id, rows: num_rows, binary_size: num_rows * 16, segment_assignment };
         let header = InsertMessageHeader { collection_id, partitions: vec![partition] };
         let insert = new_message(MessageType::Insert, vchannel, &header, batch.encode_to_vec());
-        let record = match is_upsert {
-            true => {
-                let delete = delete_message(collection_id, vchannel, batch.keys.clone());
-                self.append_pair(owner.term, owner.server_id, [delete, insert])?
-            }
-            false => self.append(owner.term, owner.server_id, insert)?,
+        let record = if is_upsert {
+            let delete = delete_message(collection_id, vchannel, batch.keys.clone());
+            self.append_pair(owner.term, owner.server_id, [delete, insert])?
+        } else {
+            self.append(owner.term, owner.server_id, insert)?
         };
         // The rows are written already. If the segment cannot be sealed now, it continues to grow.
         if rows + count >= limits::SEGMENT_ROWS

@@ -106,7 +106,8 @@ impl SimStore {
     /// Returns the file names in a folder, which is relative to the root path.
     pub fn list(&self, folder: &str) -> Vec<String> {
         let Some(dir) = &self.dir else {
-            let (memory, prefix) = (self.memory.lock(), format!("{folder}/"));
+            let memory = self.memory.lock();
+            let prefix = format!("{folder}/");
             let names = memory.range(prefix.clone()..).map_while(|(name, _)| name.strip_prefix(&prefix));
             return names.map(str::to_owned).collect();
         };

@@ -183,7 +183,8 @@ fn concurrent_appends_get_distinct_offsets() {
 #[tokio::test]
 async fn wal_survives_a_channel_move() {
     let fixture = Fixture::new();
-    let ((_one, first), (_two, second)) = (fixture.node(7).await, fixture.node(8).await);
+    let (_one, first) = fixture.node(7).await;
+    let (_two, second) = fixture.node(8).await;
     first.assign(2).await.unwrap();
     let mut producer = first.produce(2).await.unwrap();
     assert_eq!(producer.append("dml_0_449v0").await.unwrap(), crate::message::id(0).id);
@@ -218,7 +219,8 @@ async fn wal_survives_a_channel_move() {
 #[tokio::test]
 async fn a_paused_owner_that_comes_back_appends_nothing() {
     let fixture = Fixture::new();
-    let ((old, first), (_new, second)) = (fixture.node(7).await, fixture.node(8).await);
+    let (old, first) = fixture.node(7).await;
+    let (_new, second) = fixture.node(8).await;
     first.assign(2).await.unwrap();
     let mut producer = first.produce(2).await.unwrap();
     producer.append("dml_0").await.unwrap();

@@ -109,8 +109,11 @@ impl Wals {
         if by_name.len() >= limits::WALS_MAX {
             return Err(WalError::new(StreamingCode::ResourceAcquired, "the simulation has too many pchannels"));
         }
-        let (shards, state, end_offset) = (Mutex::default(), Mutex::default(), watch::Sender::new(0));
-        let (checkpoint, shared) = (Mutex::default(), self.shared.clone());
+        let shards = Mutex::default();
+        let state = Mutex::default();
+        let end_offset = watch::Sender::new(0);
+        let checkpoint = Mutex::default();
+        let shared = self.shared.clone();
         let wal = Arc::new(Wal { name: name.to_owned(), shards, state, checkpoint, end_offset, shared });
         by_name.insert(name.to_owned(), wal.clone());
         Ok(wal)
@@ -224,7 +227,8 @@ impl Wal {
             self.begin_epoch(state, term, server_id);
         }
         // Allocate the tick under the lock, so that ticks are in offset order.
-        let (offset, time_tick) = (*self.end_offset.borrow(), self.shared.tick(message::barrier(&message.properties)));
+        let offset = *self.end_offset.borrow();
+        let time_tick = self.shared.tick(message::barrier(&message.properties));
         let message = Arc::new(message::into_immutable(message, offset, time_tick, term));
         let record = WalRecord { offset, time_tick, message };
         if let Some(epoch) = state.epochs.back_mut() {
@@ -234,9 +238,12 @@ impl Wal {
         state.has_rows |= message::kind(&record.message.properties) == Some(MessageType::CreateSegment);
         state.bytes += record.bytes();
         state.records.push_back(record.clone());
-        let too_many = |state: &State| match state.has_rows {
-            true => state.records.len() > WAL_ROWS_MAX,
-            false => state.records.len() > WAL_MESSAGES_MAX || state.bytes > WAL_BYTES_MAX,
+        let too_many = |state: &State| {
+            if state.has_rows {
+                state.records.len() > WAL_ROWS_MAX
+            } else {
+                state.records.len() > WAL_MESSAGES_MAX || state.bytes > WAL_BYTES_MAX
+            }
         };
         while state.records.len() > 1 && too_many(state) {
             let bytes = state.records.pop_front().map_or(0, |record| record.bytes());

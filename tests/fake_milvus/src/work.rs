@@ -79,7 +79,8 @@ pub fn disk_full(job: &CreateJobRequest) -> TaskResult {
 
 /// Builds an index, which consists of one empty file.
 pub fn build_index(store: &SimStore, job: &CreateJobRequest, is_v3: bool) -> TaskResult {
-    let (vector_version, scalar_version) = (job.current_index_version, job.current_scalar_index_version);
+    let vector_version = job.current_index_version;
+    let scalar_version = job.current_scalar_index_version;
     if let Some(reason) =
         (engine::IndexSpec { params: &job.index_params, vector_version, scalar_version }).unsupported_reason(is_v3)
     {
@@ -110,7 +111,10 @@ pub fn build_index(store: &SimStore, job: &CreateJobRequest, is_v3: bool) -> Tas
     let state = if reason.is_empty() { IndexState::Finished } else { IndexState::Failed };
     let file = "part_0".to_owned();
     if reason.is_empty() {
-        let (build, version, partition, segment) = (job.build_id, job.index_version, job.partition_id, job.segment_id);
+        let build = job.build_id;
+        let version = job.index_version;
+        let partition = job.partition_id;
+        let segment = job.segment_id;
         store.put(&format!("{}/{build}/{version}/{partition}/{segment}/{file}", job.index_file_prefix), &[]);
     }
     let result = IndexTaskInfo {
@@ -145,7 +149,8 @@ fn try_build_stats(store: &SimStore, job: &CreateStatsRequest) -> Result<TaskRes
     let segment = V3Segment::open(store, &job.manifest_path)?;
     read_rows(store, segment.as_ref(), location, &job.insert_logs)?;
     let root = &storage.root_path;
-    let (id, version) = (job.task_id, job.task_version);
+    let id = job.task_id;
+    let version = job.task_version;
     let mut build = statistics::StatsBuilder { store, segment, root, schema, location, id, version };
     let mut built = StatsResult::default();
     let wants_json = job.enable_json_key_stats && job.json_key_stats_data_format == statistics::JSON_FORMAT;

@@ -45,8 +45,10 @@ impl World {
     ) -> Arc<Self> {
         let acks = BroadcastAcker::new(endpoints.clone(), secret);
         let coordinator = CoordinatorClient::new(endpoints, secret);
-        let (nodes, ids) = (OnceLock::new(), tokio::sync::Mutex::new((0, 0)));
-        let (fields, owners) = (FieldStore::default(), watch::Sender::new(()));
+        let nodes = OnceLock::new();
+        let ids = tokio::sync::Mutex::new((0, 0));
+        let fields = FieldStore::default();
+        let owners = watch::Sender::new(());
         Arc::new(World { wals, store, fields, coordinator, acks, sync_period, owners, nodes, ids })
     }
 

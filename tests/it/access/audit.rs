@@ -27,7 +27,8 @@ async fn assert_one_line(cluster: &Cluster, method: &str, texts: &[&str]) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn changes_and_commands_leave_one_line_with_their_arguments() {
     let cluster = start_with_proxy(3).await;
-    let (root, done) = (r#"user="root" proof="password""#, r#"outcome="done""#);
+    let root = r#"user="root" proof="password""#;
+    let done = r#"outcome="done""#;
     // At least one of these two nodes forwards its call.
     let role = CreateRoleRequest { entity: Some(RoleEntity { name: "r".into(), ..Default::default() }), base: None };
     cluster.client(1).milvus.create_role(as_root(role)).await.unwrap();
@@ -37,7 +38,8 @@ async fn changes_and_commands_leave_one_line_with_their_arguments() {
     cluster.client(2).milvus.create_credential(as_root(user)).await.unwrap();
     assert_one_line(&cluster, "CreateCredential", &[root, done, r#""username":"alice""#]).await;
 
-    let (address, create) = (cluster.addrs(1).client, "/v2/vectordb/users/create");
+    let address = cluster.addrs(1).client;
+    let create = "/v2/vectordb/users/create";
     post(&address, create, ROOT, &json!({ "userName": "bob", "password": PASSWORD }).to_string()).await;
     assert_one_line(&cluster, create, &[root, done, r#""userName":"bob""#]).await;
     let token = log_in(&address, SECRET).await.unwrap();
@@ -71,7 +73,8 @@ async fn changes_and_commands_leave_one_line_with_their_arguments() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wrong_secrets_leave_lines_at_a_limited_rate() {
     let cluster = start(1, auth_settings()).await;
-    let (at, denied) = (cluster.addrs(1), r#"outcome="denied""#);
+    let at = cluster.addrs(1);
+    let denied = r#"outcome="denied""#;
     for address in [at.internal, at.peer] {
         let before = audit_lines(&cluster, &[denied, "shared secret"]).len();
         ctl::run(&[address], &["--secret", "a guess, and a long one", "member", "list"]).await;

@@ -18,7 +18,8 @@ const PUT: &str = r#"{"key":"YQ==","value":"YQ=="}"#;
 
 /// Starts uploads and withholds their last byte.
 async fn stall_uploads(address: &str, path: &str, authorization: &str, count: usize, bytes: usize) -> Vec<TcpStream> {
-    let (body, mut streams) = (vec![b' '; bytes], Vec::new());
+    let body = vec![b' '; bytes];
+    let mut streams = Vec::new();
     for _ in 0..count {
         streams.push(upload(address, path, authorization, bytes + 1, &body).await);
     }
@@ -62,7 +63,8 @@ async fn json_is_converted_only_for_a_caller_with_a_token() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unfinished_uploads_to_the_rest_api_do_not_fill_the_budget_of_reads() {
     let cluster = start_with_proxy(1).await;
-    let (address, search) = (cluster.addrs(1).client, "/v2/vectordb/entities/search");
+    let address = cluster.addrs(1).client;
+    let search = "/v2/vectordb/entities/search";
     let mut uploads = stall_uploads(&address, search, "", 512, 1 << 20).await;
     uploads.extend(stall_uploads(&address, search, "Bearer root:wrong", 4, 1024).await);
     // Only a proxy can verify API keys, so these requests are forwarded under a separate budget.
@@ -83,7 +85,8 @@ async fn unfinished_uploads_to_the_rest_api_do_not_fill_the_budget_of_reads() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_method_of_any_listener_waits_for_the_body_of_a_caller_without_a_password() {
     let cluster = start_with_proxy(1).await;
-    let (at, pool) = (cluster.addrs(1), DescriptorPool::decode(roost::pb::FILE_DESCRIPTOR_SET).unwrap());
+    let at = cluster.addrs(1);
+    let pool = DescriptorPool::decode(roost::pb::FILE_DESCRIPTOR_SET).unwrap();
     for address in [at.client, at.internal, at.peer] {
         let channel = channel(&address);
         for method in pool.services().flat_map(|service| service.methods().collect::<Vec<_>>()) {

@@ -53,7 +53,9 @@ async fn stall_calls(address: &str, calls: u32, headers: &[(&str, &str)], body: 
         bytes.extend(frame(HEADERS, END_HEADERS | u8::from(body.is_empty()), stream, &block));
         bytes.extend(if body.is_empty() { Vec::new() } else { frame(DATA, END_STREAM, stream, body) });
     }
-    let (mut stream, mut begun, mut header) = (send(address, &bytes).await, 0, [0; 9]);
+    let mut stream = send(address, &bytes).await;
+    let mut begun = 0;
+    let mut header = [0; 9];
     while begun < calls && stream.read_exact(&mut header).await.is_ok() {
         let mut payload = vec![0; u32::from_be_bytes([0, header[0], header[1], header[2]]) as usize];
         let _ = stream.read_exact(&mut payload).await;
@@ -81,7 +83,8 @@ struct TestNode {
 impl TestNode {
     async fn start() -> Self {
         let mut cluster = start_with_proxy_and(1, vec![("ROOST_NODE_MEMORY_BYTES", MEMORY.into())]).await;
-        let (milvus, token) = (cluster.client(1), log_in(&cluster.addrs(1).client, SECRET).await.unwrap());
+        let milvus = cluster.client(1);
+        let token = log_in(&cluster.addrs(1).client, SECRET).await.unwrap();
         soon("a timestamp", async || timestamp(&milvus).await.ok()).await;
         TestNode { idle_bytes: cluster.node(1).peak_memory_bytes(), cluster, milvus, token }
     }

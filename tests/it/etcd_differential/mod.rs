@@ -78,7 +78,8 @@ async fn settle(real: &mut Side, roost: &mut Side) -> Result<(), String> {
     let (expected, found) = tokio::join!(real.settle(), roost.settle());
     expected.map_err(|status| format!("etcd's watchers: {status}"))?;
     found.map_err(|status| format!("Roost's watchers: {status}"))?;
-    let (expected, found) = (real.delivered(), roost.delivered());
+    let expected = real.delivered();
+    let found = roost.delivered();
     ensure_equal("the number of watchers", &expected.len(), &found.len())?;
     for (nth, (expected, found)) in expected.iter().zip(&found).enumerate() {
         let what = format!("what watcher {nth} delivered");
@@ -90,7 +91,8 @@ async fn settle(real: &mut Side, roost: &mut Side) -> Result<(), String> {
             let rest = |watcher: &WatchHistory, other: &WatchHistory| {
                 watcher.events.iter().skip(other.events.len()).cloned().collect()
             };
-            let (more, other): (Vec<_>, Vec<_>) = (rest(expected, found), rest(found, expected));
+            let more: Vec<_> = rest(expected, found);
+            let other: Vec<_> = rest(found, expected);
             ensure_equal(&format!("{what}: its last events"), &more, &other)?;
         }
     }
@@ -132,7 +134,8 @@ fn compare_steps(
         ..Config::default()
     };
     let mut runner = TestRunner::new_with_rng(config, TestRng::from_seed(RngAlgorithm::ChaCha, &bytes));
-    let (sent, started) = (Cell::new(0), Instant::now());
+    let sent = Cell::new(0);
+    let started = Instant::now();
     // proptest's closure is not FnMut.
     let sides = RefCell::new((&mut etcds, &mut real, &mut roost));
     let outcome = runner.run(&sequence(STEPS_MAX), |mut steps| {
@@ -202,7 +205,8 @@ fn each_of_three_nodes_answers_json_as_etcd_does() {
         runtime.block_on(async { tokio::join!(RealEtcd::start(), Cluster::start_with(3, enabled())) });
     let nodes: Vec<EtcdClient> = (1..=3).map(|id| EtcdClient::via_json(&cluster.addrs(id).client)).collect();
     runtime.block_on(futures::future::join_all(nodes.iter().map(EtcdClient::wait_ready)));
-    let (real, roost) = (Side::new(vec![EtcdClient::via_json(&etcd.endpoint())]), Side::new(nodes));
+    let real = Side::new(vec![EtcdClient::via_json(&etcd.endpoint())]);
+    let roost = Side::new(nodes);
     let selected =
         |step: &Step| !matches!(step, Step::Watch(_) | Step::Cancel { .. } | Step::Progress | Step::HashKv { .. });
     let sent = compare_steps(&runtime, vec![etcd], real, roost, requests(), selected);

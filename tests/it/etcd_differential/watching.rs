@@ -83,7 +83,8 @@ impl WatchStream {
     pub fn open(node: EtcdClient) -> Self {
         let (requests, receiver) = mpsc::channel(QUEUE_CAPACITY);
         let received = Arc::new(Inbox::default());
-        let (inbox, mut client) = (received.clone(), node.watch.clone());
+        let inbox = received.clone();
+        let mut client = node.watch.clone();
         // etcd opens its half of the stream only with its first response, so the call must not block here.
         let reader = tokio::spawn(async move {
             let ended = match client.watch(ReceiverStream::new(receiver)).await {
@@ -227,7 +228,8 @@ impl Watcher {
     }
 
     fn covers(&self, key: &[u8]) -> bool {
-        let (first, end) = (self.first_key(), self.create.range_end.as_slice());
+        let first = self.first_key();
+        let end = self.create.range_end.as_slice();
         match end {
             [] => key == first,
             [0] => key >= first.as_slice(),

@@ -31,7 +31,8 @@ async fn a_leader_and_a_follower_replace_themselves_under_writes() {
     let mut cluster = bootstrap_cluster().await;
     cluster.transfer_to(1).await;
     let writers = Writers::start(&cluster, &[3], 1);
-    let (disk, old_disk) = (cluster.node(2).data_dir(), cluster.home().join("old"));
+    let disk = cluster.node(2).data_dir();
+    let old_disk = cluster.home().join("old");
     cluster.node(2).kill();
     fs::rename(&disk, &old_disk).unwrap();
     cluster.node(2).start();
@@ -181,7 +182,8 @@ async fn a_namesake_waits_while_the_member_lives() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_learner_goes_if_the_old_disk_returns_and_is_found_if_it_moves() {
     let mut cluster = bootstrap_cluster().await;
-    let (disk, old_disk) = (cluster.node(3).data_dir(), cluster.home().join("old"));
+    let disk = cluster.node(3).data_dir();
+    let old_disk = cluster.home().join("old");
     cluster.node(3).kill();
     fs::rename(&disk, &old_disk).unwrap();
     start_with_failpoint(&mut cluster, 3, "join-before-seat");

@@ -71,7 +71,8 @@ async fn fixed_ids_give_way_to_a_list_and_a_removed_node_returns_only_when_added
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replacement_by_hand_keeps_its_timeout_and_names_the_cause() {
     let mut cluster = Cluster::start(2).await;
-    let (old, at) = (cluster.followers().await[0], cluster.addrs(4));
+    let old = cluster.followers().await[0];
+    let at = cluster.addrs(4);
     let line = format!(
         "--yes --timeout 3s member replace {old} 4 --peer {} --client {} --internal {}",
         at.peer, at.client, at.internal

@@ -30,7 +30,8 @@ fn command_lines_are_split_as_a_shell_does() {
 
 #[test]
 fn scripts_have_the_options_that_are_named() {
-    let (mut wrong, mut usages) = (Vec::new(), BTreeMap::new());
+    let mut wrong = Vec::new();
+    let mut usages = BTreeMap::new();
     for page in pages() {
         for (_, line) in page.commands() {
             let words = words(&line);
@@ -80,7 +81,8 @@ fn defaults() -> BTreeMap<String, Value> {
     let Value::Object(sections) = serde_json::to_value(&config).unwrap() else { panic!("no sections") };
     sections.into_iter().for_each(|(section, keys)| collect(section, keys, &mut found));
     // Secrets are serialized without their values, which are inserted here.
-    let (security, storage) = (&config.security, &config.object_storage);
+    let security = &config.security;
+    let storage = &config.object_storage;
     for (key, secret) in [
         ("security.default_root_password", &security.default_root_password),
         ("object_storage.access_key_id", &storage.access_key_id),
@@ -122,10 +124,13 @@ fn keys(cell: &str) -> Vec<String> {
 
 #[test]
 fn every_setting_is_listed_with_its_default() {
-    let (defaults, mut listed, mut wrong) = (defaults(), BTreeSet::new(), Vec::new());
+    let defaults = defaults();
+    let mut listed = BTreeSet::new();
+    let mut wrong = Vec::new();
     let page = Page::read(Path::new(SETTINGS));
     for (_, row) in page.tables().iter().filter(|(head, _)| head.starts_with(&["Key", "Default"])) {
-        let (keys, values) = (keys(row[0]), row[1].split(", ").collect::<Vec<_>>());
+        let keys = keys(row[0]);
+        let values = row[1].split(", ").collect::<Vec<_>>();
         for (position, key) in keys.into_iter().enumerate() {
             // The cell has one value for all keys, or one value for each.
             let documented =
@@ -168,7 +173,8 @@ fn the_manual_has_the_scopes_of_settings_and_their_keys_in_milvus() {
 
 #[test]
 fn settings_exist_wherever_they_are_named() {
-    let (defaults, mut wrong) = (defaults(), Vec::new());
+    let defaults = defaults();
+    let mut wrong = Vec::new();
     let sections: BTreeSet<&str> = defaults.keys().filter_map(|key| Some(key.split_once('.')?.0)).collect();
     let is_name = |word: &str| word.bytes().all(|byte| byte.is_ascii_lowercase() || b"._".contains(&byte));
     let exists = |name: &str| defaults.keys().any(|key| key == name || key.starts_with(&format!("{name}.")));
@@ -186,7 +192,9 @@ fn settings_exist_wherever_they_are_named() {
 
 #[test]
 fn examples_of_configurations_are_valid() {
-    let (dir, mut wrong, mut seen) = (tempfile::tempdir().unwrap(), Vec::new(), 0);
+    let dir = tempfile::tempdir().unwrap();
+    let mut wrong = Vec::new();
+    let mut seen = 0;
     let file = dir.path().join("roost.yaml");
     // An example may refer to files that do not exist here.
     let is_local = |error: &ConfigError| match error {
@@ -213,7 +221,9 @@ fn examples_of_configurations_are_valid() {
 
 #[test]
 fn ports_are_the_default_ones() {
-    let (defaults, mut wrong, mut seen) = (defaults(), Vec::new(), 0);
+    let defaults = defaults();
+    let mut wrong = Vec::new();
+    let mut seen = 0;
     let port = |key: &str| Some(defaults.get(key)?.as_str()?.rsplit_once(':')?.1.to_owned());
     for page in pages() {
         for (_, row) in page.tables().into_iter().filter(|(head, _)| head[0] == "Port") {

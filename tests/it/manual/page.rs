@@ -17,7 +17,9 @@ pub struct Page {
 impl Page {
     pub fn read(path: &Path) -> Self {
         let text = fs::read_to_string(root().join(path)).unwrap();
-        let (mut prose, mut blocks, mut block) = (Vec::new(), Vec::new(), None::<(String, String)>);
+        let mut prose = Vec::new();
+        let mut blocks = Vec::new();
+        let mut block = None::<(String, String)>;
         for line in text.lines() {
             match (line.strip_prefix("```"), block.take()) {
                 (Some(language), None) => block = Some((language.to_owned(), String::new())),
@@ -52,7 +54,8 @@ impl Page {
 
     /// Returns the cells of each row of each table, together with the header of the table.
     pub fn tables(&self) -> Vec<(Vec<&str>, Vec<&str>)> {
-        let (mut rows, mut head) = (Vec::new(), None);
+        let mut rows = Vec::new();
+        let mut head = None;
         for line in &self.prose {
             let Some(cells) = line.strip_prefix("| ") else {
                 head = None;
@@ -126,7 +129,9 @@ pub fn replace_generated_tail(page: &str, end: &str) -> String {
 /// Splits a command line into words like a shell, up to a comment, a pipe or a redirection. Leading variable
 /// assignments are skipped.
 pub fn words(line: &str) -> Vec<String> {
-    let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
+    let mut words = Vec::new();
+    let mut word = None::<String>;
+    let mut quote = None;
     for c in line.chars() {
         match quote {
             Some(open) if c == open => quote = None,

@@ -288,7 +288,8 @@ async fn a_cluster_on_earlier_disks_deletes_neither_files_nor_later_backups() {
 
 /// Without a marker in the object store, the cluster can rely only on the marker at the backup URL.
 async fn run_on_earlier_disks(has_own_bucket: bool) {
-    let (dir, store) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let store = tempfile::tempdir().unwrap();
     let mut settings = settings(dir.path(), 2);
     settings.push(("ROOST_OBJECT_STORAGE_KIND", "local".to_owned()));
     settings.push(("ROOST_OBJECT_STORAGE_ROOT_PATH", store.path().display().to_string()));
@@ -296,7 +297,8 @@ async fn run_on_earlier_disks(has_own_bucket: bool) {
     let mut cluster = Cluster::start_with(1, settings).await;
     cluster.ctl(&["backup", "now"]).await.ok();
     cluster.stop(1).await;
-    let (data, copy) = (cluster.node(1).data_dir(), cluster.home().join("copy"));
+    let data = cluster.node(1).data_dir();
+    let copy = cluster.home().join("copy");
     assert!(Command::new("cp").arg("--archive").args([&data, &copy]).status().unwrap().success());
     cluster.node(1).start();
     cluster.ready().await;

@@ -62,7 +62,8 @@ pub fn files_in(dir: &Path) -> Vec<PathBuf> {
 
 impl TestEnv {
     pub async fn records(&mut self) -> Records {
-        let (root, collection_id) = (self.store.path(), self.collection_id);
+        let root = self.store.path();
+        let collection_id = self.collection_id;
         let read = async |leader| Records::read(leader, root, collection_id).await;
         self.leader.retry(&mut self.cluster, "the records are read", read).await
     }

@@ -47,7 +47,8 @@ async fn backup(cluster: &Cluster) -> PathBuf {
 }
 
 async fn restore(mut cluster: Cluster, file: &Path) -> Cluster {
-    let (at, dir) = (cluster.addrs(1), cluster.node(1).data_dir().display().to_string());
+    let at = cluster.addrs(1);
+    let dir = cluster.node(1).data_dir().display().to_string();
     let member = format!("id=1,peer={},client={},internal={}", at.peer, at.client, at.internal);
     let line = format!("-y snapshot restore --force {} --data-dir {dir} --node-id 1 --member {member}", file.display());
     ctl::run(&[], &line.split(' ').collect::<Vec<_>>()).await.ok();
@@ -161,7 +162,8 @@ async fn a_backup_whose_files_were_collected_is_not_released() {
         env.flush().await;
     }
     env.wait_indexed(200).await;
-    let (file, referenced) = (backup(&env.cluster).await, env.records().await.files);
+    let file = backup(&env.cluster).await;
+    let referenced = env.records().await.files;
     eventually("the segments are merged, and their files deleted", TIMEOUT, async || {
         run(&env.cluster, &format!("compaction run {NAME}")).await;
         run(&env.cluster, "gc run --wait").await;

@@ -178,7 +178,8 @@ async fn a_full_node_gives_up_the_collection_that_was_unused_longest_but_only_if
 async fn an_oversized_partition_of_a_served_collection_evicts_nothing() {
     let (mut env, _) = TestEnv::with_full_node(["busy", "unused"]).await;
     env.ctl("collection alter unused --set collection.idle_release.seconds=86400").await;
-    let (partition_id, rows) = (env.ensure_partition("huge").await, TENANT_ROWS / 4);
+    let partition_id = env.ensure_partition("huge").await;
+    let rows = TENANT_ROWS / 4;
     for segment in 0..16 {
         env.insert(segment * rows..(segment + 1) * rows, partition_id).await;
         env.flush().await;
@@ -206,7 +207,8 @@ async fn an_oversized_new_segment_does_not_keep_writes_throttled() {
     let (env, ids) = TestEnv::with_full_node(["busy", "unused"]).await;
     env.ctl("collection alter unused --set collection.idle_release.seconds=86400").await;
     tokio::time::sleep(EVICTION_DELAY).await;
-    let (collection_id, inserts) = (ids[0], (TENANT_ROWS..3 * TENANT_ROWS).collect());
+    let collection_id = ids[0];
+    let inserts = (TENANT_ROWS..3 * TENANT_ROWS).collect();
     env.sim.write(WriteRequest { collection_id, inserts, ..Default::default() }).await.unwrap();
     env.sim.flush(collection_id).await.unwrap();
     env.wait_for_listed_shortage().await;
@@ -223,7 +225,8 @@ async fn new_segments_that_fit_only_in_part_evict_only_if_that_helps() {
     env.ctl("collection alter unused --set collection.idle_release.seconds=86400").await;
     // They reach the node together, like the segments of an import.
     env.ctl_for_query_node("node freeze", 1).await;
-    let (collection_id, rows) = (ids[0], TENANT_ROWS / 8);
+    let collection_id = ids[0];
+    let rows = TENANT_ROWS / 8;
     for segment in 8..40 {
         let inserts = (segment * rows..(segment + 1) * rows).collect();
         env.sim.write(WriteRequest { collection_id, inserts, ..Default::default() }).await.unwrap();
@@ -280,7 +283,8 @@ async fn a_replica_that_cannot_fit_does_not_fail_the_one_that_can() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_node_says_what_is_missing_and_never_gives_up_a_busy_collection() {
     let (mut env, ids) = TestEnv::with_full_node(["busy", "unused"]).await;
-    let (late, started) = (env.add_tenant("late", TENANT_ROWS).await, Instant::now());
+    let late = env.add_tenant("late", TENANT_ROWS).await;
+    let started = Instant::now();
     env.wait_for_shortage("late").await;
     assert!(started.elapsed() < Duration::from_secs(15));
 

@@ -132,7 +132,8 @@ async fn a_wal_that_does_not_answer_holds_up_only_the_changes_of_its_own_collect
     check_status(with_timeout(client.rootcoord.describe_collection(request.clone())).await.unwrap().status).unwrap();
 
     // A proxy has few workers for these reads, and all collections share them.
-    let (collection_name, partition_name) = (NAME.to_owned(), "stuck".to_owned());
+    let collection_name = NAME.to_owned();
+    let partition_name = "stuck".to_owned();
     let creation = CreatePartitionRequest {
         collection_name: collection_name.clone(),
         partition_name: partition_name.clone(),

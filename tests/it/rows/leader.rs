@@ -29,7 +29,8 @@ pub struct Leader {
 impl Leader {
     pub async fn connect(cluster: &mut Cluster) -> Self {
         let id = cluster.leader().await;
-        let (client, internal) = (channel(&cluster.addrs(id).client), channel(&cluster.addrs(id).internal));
+        let client = channel(&cluster.addrs(id).client);
+        let internal = channel(&cluster.addrs(id).internal);
         Leader {
             milvus: MilvusServiceClient::new(client),
             rootcoord: RootCoordClient::new(internal.clone()),

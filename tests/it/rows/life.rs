@@ -182,7 +182,8 @@ impl TestEnv {
                 Ok(found) => {
                     let twice: Vec<_> = found.windows(2).filter(|pair| pair[0] == pair[1]).take(5).collect();
                     let found: BTreeSet<i64> = found.iter().copied().collect();
-                    let (lost, undead) = (self.keys.difference(&found), found.difference(&self.keys));
+                    let lost = self.keys.difference(&found);
+                    let undead = found.difference(&self.keys);
                     let is_known = |key: &&i64| !self.unknown.contains(*key);
                     let lost: Vec<_> = lost.filter(is_known).take(5).collect();
                     let undead: Vec<_> = undead.filter(is_known).take(5).collect();

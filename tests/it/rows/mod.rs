@@ -123,12 +123,16 @@ async fn a_search_returns_every_row_once_through_a_collections_life() {
 /// inserted and deleted, and replicas and policies change. `ROOST_ROWS_SEED` repeats the order of events.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rows_outlive_random_failures() {
-    let (seconds, seed) = (env_number("ROOST_ROWS_SECONDS").unwrap_or(20), env_number("ROOST_ROWS_SEED").unwrap_or(7));
+    let seconds = env_number("ROOST_ROWS_SECONDS").unwrap_or(20);
+    let seed = env_number("ROOST_ROWS_SEED").unwrap_or(7);
     let mut random = StdRng::seed_from_u64(seed);
     let mut env = TestEnv::start_with(flush::no_flush_limit(), 3).await;
     env.create_index().await;
     env.load().await;
-    let (started, mut next, mut events, mut slowest) = (Instant::now(), 0, 0, Duration::ZERO);
+    let started = Instant::now();
+    let mut next = 0;
+    let mut events = 0;
+    let mut slowest = Duration::ZERO;
     let mut away = BTreeMap::new();
     while started.elapsed() < Duration::from_secs(seconds) {
         let what = match random.random_range(0..10) {
@@ -164,11 +168,12 @@ async fn rows_outlive_random_failures() {
             _ => "rows".to_owned(),
         };
         events += 1;
-        let (inserts, deletes): (Vec<i64>, Vec<i64>) =
-            ((next..next + 50).collect(), (0..5).map(|_| random.random_range(0..=next)).collect());
+        let inserts: Vec<i64> = (next..next + 50).collect();
+        let deletes: Vec<i64> = (0..5).map(|_| random.random_range(0..=next)).collect();
         next += 50;
         let touched: Vec<i64> = inserts.iter().chain(&deletes).copied().collect();
-        let (collection_id, gone) = (env.collection_id, deletes.clone());
+        let collection_id = env.collection_id;
+        let gone = deletes.clone();
         let insert = WriteRequest { collection_id, inserts: inserts.clone(), ..WriteRequest::default() };
         let delete = WriteRequest { collection_id, deletes, ..WriteRequest::default() };
         // The rows are inserted before the deletes, because one message has one timestamp.

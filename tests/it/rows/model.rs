@@ -142,14 +142,15 @@ impl Model {
         ];
         let mut env = TestEnv::start_with(settings, SESSION_S).await;
         env.set_role_knobs("datanode", Knobs { slow_ms: SLOW_MS, ..Knobs::default() }).await;
-        let (default_partition, temp_partition) =
-            (env.ensure_partition("_default").await, env.ensure_partition(PARTITION).await);
+        let default_partition = env.ensure_partition("_default").await;
+        let temp_partition = env.ensure_partition(PARTITION).await;
         env.insert(0..MANY_ROWS, default_partition).await;
         env.flush().await;
         env.create_index().await;
         env.wait_indexed(MANY_ROWS).await;
         env.load().await;
-        let (random, started) = (StdRng::seed_from_u64(seed), Instant::now());
+        let random = StdRng::seed_from_u64(seed);
+        let started = Instant::now();
         let files = env.check_files("at the start").await;
         let (temp_keys, delays) = Default::default();
         Model {
@@ -214,7 +215,8 @@ impl Model {
 
     /// Inserts rows, and deletes one of them and some older ones.
     async fn write(&mut self) {
-        let (count, partition_id) = (self.random.random_range(10..600), self.random_partition());
+        let count = self.random.random_range(10..600);
+        let partition_id = self.random_partition();
         let keys = self.new_keys(count, partition_id);
         self.env.insert(keys.clone(), partition_id).await;
         // Append the latest broadcast again, with rows before and after the duplicate.
@@ -287,7 +289,8 @@ impl Model {
 
     /// Imports rows and deletes some of them meanwhile. Returns whether the import completed.
     async fn import(&mut self, step: Step) -> bool {
-        let (count, partition_id) = (*[100, MANY_ROWS].choose(&mut self.random).unwrap(), self.random_partition());
+        let count = *[100, MANY_ROWS].choose(&mut self.random).unwrap();
+        let partition_id = self.random_partition();
         let keys = self.new_keys(count, partition_id);
         self.env.unknown.extend(keys.clone());
         let id = self.submit(&keys, partition_id, Vec::new()).await;

@@ -73,7 +73,8 @@ impl TestEnv {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn segments_and_replicas_move_as_an_operator_says() {
-    let (mut env, plan) = (TestEnv::on_two_nodes().await, format!("load plan {NAME}"));
+    let mut env = TestEnv::on_two_nodes().await;
+    let plan = format!("load plan {NAME}");
     let mut nodes = holders(&env.poll_ctl(&plan, |plan| holders(plan).len() == 2).await);
     env.poll_ctl(&format!("load explain {NAME}"), |plan| plan["notes"][0] == "the load is at 100%").await;
     let emptied = nodes.pop_first().unwrap();

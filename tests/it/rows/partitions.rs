@@ -43,7 +43,8 @@ async fn a_new_partition_is_searched_as_soon_as_its_creation_is_answered() {
     env.check_rows("created by a client").await;
 
     call!(env, rootcoord.create_partition(create_request("by_a_proxy")));
-    let (collection_id, partition_id) = (env.collection_id, env.partition_id("by_a_proxy").await);
+    let collection_id = env.collection_id;
+    let partition_id = env.partition_id("by_a_proxy").await;
     let request = SyncNewCreatedPartitionRequest { collection_id, partition_id, ..Default::default() };
     call!(env, querycoord.sync_new_created_partition(request));
     env.insert(100..200, partition_id).await;

@@ -80,7 +80,8 @@ async fn no_report_about_what_is_gone_stops_a_streaming_node() {
     let mut env = TestEnv::start_with(Vec::new(), super::operator::SESSION_S).await;
     let request = DescribeCollectionRequest { collection_name: NAME.into(), ..Default::default() };
     let described = call!(env, milvus.describe_collection(request));
-    let (pchannel, vchannel) = (&described.physical_channel_names[0], &described.virtual_channel_names[0]);
+    let pchannel = &described.physical_channel_names[0];
+    let vchannel = &described.virtual_channel_names[0];
     let owner = env.ctl(&format!("channel describe {pchannel}")).await["node"].as_i64().unwrap();
     let id = env.collection_id;
     let vchannels = [

@@ -148,7 +148,8 @@ async fn a_new_owner_continues_the_manifest_of_a_growing_segment() {
 
 /// The tolerances are off only while no task runs, because files that are not reported yet would be deleted.
 async fn collect_all(env: &mut TestEnv) {
-    let (dropped, missing) = ("object_storage.gc_drop_tolerance_ms", "object_storage.gc_missing_tolerance_ms");
+    let dropped = "object_storage.gc_drop_tolerance_ms";
+    let missing = "object_storage.gc_missing_tolerance_ms";
     env.wait_indexed(i64::try_from(env.keys.len()).unwrap()).await;
     env.ctl(&format!("config set {dropped}=0 {missing}=0")).await;
     eventually("all garbage is gone", TIMEOUT, async || {

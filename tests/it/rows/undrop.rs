@@ -112,7 +112,8 @@ async fn a_dropped_collection_returns_with_its_rows_and_indexes() {
     let dropped = env.list_dropped().await;
     let [entry] = &dropped[..] else { panic!("{dropped:?}") };
     assert_eq!((&entry["name"], &entry["id"]), (&NAME.into(), &env.collection_id.into()));
-    let (file, aside) = (&built[0], env.cluster.home().join("aside"));
+    let file = &built[0];
+    let aside = env.cluster.home().join("aside");
     fs::copy(file, &aside).unwrap();
     fs::remove_file(file).unwrap();
     env.cluster.ctl(&["collection", "undrop", NAME]).await.fails_with(1, "no longer has the file index_files/");

@@ -72,7 +72,8 @@ async fn all_nodes_go_to_3_0_and_back_under_writes_searches_and_ddl() {
         let mut control = env.sim.control();
         let request = SwitchRequest { number, milvus_version: version.to_owned(), ..SwitchRequest::default() };
         let replacing = tokio::spawn(async move { control.switch(request).await });
-        let (first, when) = (round * ROWS, format!("node {number} goes to {version}"));
+        let first = round * ROWS;
+        let when = format!("node {number} goes to {version}");
         env.insert(first..first + ROWS, 0).await;
         env.delete(first - 20..first + 20).await;
         env.ensure_partition(&format!("part{round}")).await;

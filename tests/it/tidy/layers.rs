@@ -153,7 +153,8 @@ fn modules_used(text: &str) -> Vec<&str> {
             used.extend(rest.split(|c: char| !c.is_alphanumeric() && c != '_').next());
             continue;
         };
-        let (mut depth, mut start) = (1, 0);
+        let mut depth = 1;
+        let mut start = 0;
         for (at, c) in group.char_indices() {
             match c {
                 '{' => depth += 1,

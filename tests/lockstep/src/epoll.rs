@@ -125,7 +125,8 @@ pub unsafe fn wait(fd: c_int, events: &mut [epoll_event], timeout_ms: c_int) -> 
         scheduler::yield_now();
     }
     loop {
-        let (mut count, kernel_events) = (0, world().kernel_events.get());
+        let mut count = 0;
+        let kernel_events = world().kernel_events.get();
         if epoll.ready.kernel_events_seen.replace(kernel_events) != kernel_events {
             count = collect_real(fd, events);
         }

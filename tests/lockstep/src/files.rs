@@ -74,7 +74,8 @@ pub unsafe fn measure_disk(path: *const c_char, disk: *mut libc::statvfs) -> c_i
     let entries = std::fs::read_dir(OsStr::from_bytes(CStr::from_ptr(path).to_bytes())).into_iter().flatten().flatten();
     let files = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_file()));
     let used: u64 = files.filter_map(|file| Some(file.metadata().ok()?.len())).sum();
-    let (disk, free) = (&mut *disk, DISK_BYTES.saturating_sub(used) / BLOCK_BYTES);
+    let disk = &mut *disk;
+    let free = DISK_BYTES.saturating_sub(used) / BLOCK_BYTES;
     (disk.f_bsize, disk.f_frsize, disk.f_blocks) = (BLOCK_BYTES, BLOCK_BYTES, DISK_BYTES / BLOCK_BYTES);
     (disk.f_bfree, disk.f_bavail) = (free, free);
     0

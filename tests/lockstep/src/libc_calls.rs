@@ -280,7 +280,8 @@ unsafe fn address(raw: *const sockaddr_in) -> SocketAddrV4 {
 }
 
 unsafe fn store_address(raw: *mut sockaddr_in, length: *mut socklen_t, address: SocketAddrV4) -> c_int {
-    let (sin_port, sin_addr) = (address.port().to_be(), libc::in_addr { s_addr: address.ip().to_bits().to_be() });
+    let sin_port = address.port().to_be();
+    let sin_addr = libc::in_addr { s_addr: address.ip().to_bits().to_be() };
     store(length, size_of::<sockaddr_in>() as socklen_t);
     store(raw, sockaddr_in { sin_family: libc::AF_INET as u16, sin_port, sin_addr, sin_zero: [0; 8] })
 }

@@ -89,7 +89,8 @@ pub extern "C" fn leave() {
         return;
     }
     if current_process() == FIRST_PROCESS {
-        let (seconds, turns) = (now() as f64 / 1e9, world().scheduler.turns.get());
+        let seconds = now() as f64 / 1e9;
+        let turns = world().scheduler.turns.get();
         eprintln!("lockstep: trace {:016x} after {seconds:.3} s and {turns} turns", world().trace.get());
         return kill_others();
     }

@@ -133,7 +133,8 @@ pub fn interrupt(process: u8) {
 
 /// Blocks until woken or until `deadline`, and may wake spuriously. Returns whether [`wake`] ended the wait.
 pub fn wait(key: WaitKey, deadline: u64) -> bool {
-    let (slot, thread) = (scheduler().current.get(), current_thread());
+    let slot = scheduler().current.get();
+    let thread = current_thread();
     let errno = unsafe { *libc::__errno_location() };
     thread.wait_key.set(key);
     thread.due.set(deadline.max(now()));
@@ -219,7 +220,8 @@ fn await_turn(slot: usize) {
     let second = libc::timespec { tv_sec: 1, tv_nsec: 0 };
     let is_first = Process::by_slot(thread.process.get()).first_thread.get() == slot;
     let timeout = if is_first { &raw const second as c_long } else { 0 };
-    let (mut last_turn, mut seconds) = (0, 0);
+    let mut last_turn = 0;
+    let mut seconds = 0;
     while thread.has_turn.swap(0, Ordering::Acquire) == 0 {
         let word = thread.has_turn.as_ptr() as c_long;
         if unsafe { real::syscall(SYS_futex, word, FUTEX_WAIT.into(), 0, timeout, 0, 0) } < 0 {

@@ -257,7 +257,8 @@ impl Description {
 
     pub fn readiness(&self) -> c_int {
         self.advance();
-        let (socket, arrived) = (&self.socket, self.socket.arrived.get());
+        let socket = &self.socket;
+        let arrived = self.socket.arrived.get();
         let flag = |is_set: bool, flags: c_int| if is_set { flags } else { 0 };
         match socket.state.get() {
             SocketState::Bound | SocketState::Connecting => 0,
@@ -307,7 +308,8 @@ impl Description {
     pub fn receive(&self, buffer: &mut [u8], peek: bool) -> SysResult<isize> {
         let socket = &self.socket;
         socket.peer_address()?;
-        let (offset, arrived) = (socket.read_offset.get(), socket.arrived.get());
+        let offset = socket.read_offset.get();
+        let arrived = socket.arrived.get();
         if offset == arrived.offset && !arrived.has_fin {
             return Err(if arrived.has_reset { libc::ECONNRESET } else { libc::EAGAIN });
         }

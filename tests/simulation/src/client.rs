@@ -117,7 +117,8 @@ impl Client {
     }
 
     fn send_duplicate(&mut self, request: Request) {
-        let (ctx, node) = (self.ctx.clone(), self.random_node());
+        let ctx = self.ctx.clone();
+        let node = self.random_node();
         let delay = Duration::from_millis(self.rng.random_range(0..DUPLICATE_DELAY_MS_MAX));
         tokio::spawn(async move {
             sleep(delay).await;

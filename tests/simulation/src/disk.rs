@@ -86,7 +86,8 @@ impl Engine for Disk {
         for (space, key, value) in &batch.ops {
             hasher.update(&[space.0]).update(key).update(value.as_deref().unwrap_or_default());
         }
-        let (count, hash) = (batch.ops.len(), hasher.finalize().to_hex());
+        let count = batch.ops.len();
+        let hash = hasher.finalize().to_hex();
         self.trace.record(format_args!("{} writes {count} rows, {}", self.name, hash.get(..16).unwrap_or_default()));
         self.engine.write(batch)
     }

@@ -50,9 +50,8 @@ pub enum Fault {
 
 impl Fault {
     pub fn random(rng: &mut SmallRng, node_count: usize) -> Self {
-        let target = |rng: &mut SmallRng| match rng.random_bool(0.4) {
-            true => Target::Leader,
-            false => Target::Place(rng.random_range(0..node_count)),
+        let target = |rng: &mut SmallRng| {
+            if rng.random_bool(0.4) { Target::Leader } else { Target::Place(rng.random_range(0..node_count)) }
         };
         let kind = |rng: &mut SmallRng| if rng.random_bool(0.7) { CrashKind::PowerLoss } else { CrashKind::Kill };
         match rng.random_range(0..22) {

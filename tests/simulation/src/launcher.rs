@@ -135,7 +135,8 @@ impl Launcher {
 
     /// Runs a seed twice and compares the traces.
     pub fn run_twice(&self, seed: u64, settings: &RunSettings) -> Result<RunReport> {
-        let (mut first, second) = (self.run(seed, settings)?, self.run(seed, settings)?);
+        let mut first = self.run(seed, settings)?;
+        let second = self.run(seed, settings)?;
         if first.trace != second.trace {
             let message = format!("two runs have the traces {} and {}", first.trace, second.trace);
             first.violations.push(("runs are repeatable".into(), message));
@@ -150,7 +151,8 @@ impl Launcher {
         run: impl Fn(u64) -> Result<RunReport> + Sync,
         should_stop: impl Fn(&RunReport) -> bool + Sync,
     ) -> Result<Vec<RunReport>> {
-        let (next, end) = (AtomicU64::new(seeds.start), AtomicU64::new(seeds.end));
+        let next = AtomicU64::new(seeds.start);
+        let end = AtomicU64::new(seeds.end);
         let work = || -> Result<Vec<RunReport>> {
             let mut reports = Vec::new();
             loop {

@@ -195,14 +195,16 @@ async fn start(slot: &Arc<NodeSlot>, slots: Vec<Weak<NodeSlot>>) -> anyhow::Resu
 
 /// Traces leader changes, snapshot installs and fatal errors.
 fn spawn_monitors(slot: &Arc<NodeSlot>, host: &Arc<Host<Roost>>) {
-    let (mut failure, mut leadership) = (host.failure(), host.leadership());
+    let mut failure = host.failure();
+    let mut leadership = host.leadership();
     let node = slot.clone();
     tokio::spawn(async move {
         if let Ok(reason) = failure.wait_for(Option::is_some).await {
             node.fail(reason.as_deref().unwrap_or_default());
         }
     });
-    let (node, mut events) = (slot.clone(), host.events());
+    let node = slot.clone();
+    let mut events = host.events();
     tokio::spawn(async move {
         loop {
             match events.recv().await {

@@ -82,7 +82,8 @@ impl Handler {
         let deadline = (Instant::now() + REQUEST_TIMEOUT).into_std();
         match message {
             Request::Propose { request, command } => {
-                let (principal, source) = (String::new(), "simulation".to_owned());
+                let principal = String::new();
+                let source = "simulation".to_owned();
                 let call = Call { request: Some(request), principal, source, deadline };
                 self.to_response(self.proposer.execute(&call, command).await)
             }

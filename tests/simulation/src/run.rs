@@ -118,7 +118,8 @@ impl Run {
     fn add_hosts(&mut self) {
         let all: Vec<_> = self.slots.iter().map(Arc::downgrade).collect();
         for slot in &self.slots {
-            let (slot, all) = (slot.clone(), all.clone());
+            let slot = slot.clone();
+            let all = all.clone();
             self.sim.host(slot.name.clone(), move || node::run(slot.clone(), all.clone()));
         }
         let mut hosts: Vec<Vec<workload::ClientTask>> = (0..CLIENT_HOSTS).map(|_| Vec::new()).collect();
@@ -255,7 +256,8 @@ impl Run {
             Fault::Mute(target) | Fault::Deaf(target) => {
                 let slot = self.resolve(target);
                 for other in self.others(slot) {
-                    let (host, other) = (self.name(slot), self.name(other));
+                    let host = self.name(slot);
+                    let other = self.name(other);
                     let outbound = matches!(fault, Fault::Mute(_));
                     let (from, to) = if outbound { (host, other) } else { (other, host) };
                     self.sim.partition_oneway(from, to);
@@ -366,7 +368,8 @@ impl Run {
         let mut links = BTreeSet::new();
         for slot in 0..self.slots.len() {
             for other in self.other_hosts(slot) {
-                let (host, other) = (self.name(slot), other);
+                let host = self.name(slot);
+                let other = other;
                 links.insert(if host < other { (host, other) } else { (other, host) });
             }
         }

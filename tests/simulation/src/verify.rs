@@ -7,7 +7,8 @@ use crate::workload::History;
 
 /// Returns the violations, and the number of histories that were too long to decide.
 pub fn check_history(history: &History) -> (Vec<Violation>, u64) {
-    let (mut all_violations, mut undecided) = (Vec::new(), 0);
+    let mut all_violations = Vec::new();
+    let mut undecided = 0;
     let keys = history.keys.iter().map(|(key, calls)| key::check_linearizable(key, calls));
     let names = history.collections.iter().map(|(name, calls)| collection::check_linearizable(name, calls));
     for (violations, decided) in keys.chain(names) {

@@ -145,7 +145,8 @@ async fn run_keys(mut client: Client) {
             65..90 => key::Input::Swap { expected, new: client.ctx.unique_value() },
             _ => key::Input::Delete,
         };
-        let (key, called) = (format!("k{number}"), client.ctx.now());
+        let key = format!("k{number}");
+        let called = client.ctx.now();
         let output = key_call(&mut client, &key, &input).await;
         if let Some(key::Output::Got(value) | key::Output::Swapped { found: value, .. }) = &output {
             last_seen.insert(number, *value);
@@ -217,7 +218,8 @@ async fn run_collections(mut client: Client) {
 }
 
 async fn collection_call(client: &mut Client, name: &str, input: &collection::Input) -> Option<collection::Output> {
-    let (database, collection) = (String::new(), name.to_owned());
+    let database = String::new();
+    let collection = name.to_owned();
     let ts = client.ctx.now();
     let command = match input {
         collection::Input::Look => {
@@ -272,7 +274,8 @@ fn new_collection(name: &str, ts: u64) -> CreateCollection {
 
 async fn run_timestamps(mut client: Client) {
     while !client.ctx.is_stopped() {
-        let (count, called) = (client.rng.random_range(1..50), client.ctx.now());
+        let count = client.rng.random_range(1..50);
+        let called = client.ctx.now();
         if client.rng.random_ratio(1, RESET_LEADER_ONE_IN) {
             client.reset_leader();
         }
@@ -290,7 +293,8 @@ async fn run_timestamps(mut client: Client) {
 
 async fn run_ids(mut client: Client) {
     while !client.ctx.is_stopped() {
-        let (count, called) = (client.rng.random_range(1..20), client.ctx.now());
+        let count = client.rng.random_range(1..20);
+        let called = client.ctx.now();
         match client.propose(Command::AllocId(AllocId { count })).await {
             Some(Reply::IdsAllocated { first, count }) => {
                 record_allocation(&client, "ids", called, first.unsigned_abs(), count, |history| &mut history.ids);
@@ -330,7 +334,8 @@ async fn run_bulk_writes(mut client: Client) {
         let command = if count % WRITES_PER_COMPACTION == WRITES_PER_COMPACTION - 1 && revision > KEPT_REVISIONS {
             KeyspaceCommand::Compact { revision: revision - KEPT_REVISIONS }
         } else {
-            let (key, value) = (format!("bulk{}", count % 4).into_bytes(), vec![b'x'; BULK_BYTES]);
+            let key = format!("bulk{}", count % 4).into_bytes();
+            let value = vec![b'x'; BULK_BYTES];
             KeyspaceCommand::Put(PutRequest { key, value, ..PutRequest::default() }.encode_to_vec())
         };
         if let Some(Reply::Keyspace(KeyspaceReply::Done(reply))) = client.propose(Command::Keyspace(command)).await {

@@ -138,7 +138,8 @@ async fn an_index_is_visible_before_its_write_and_applied_after() {
 async fn routine_events_reach_only_subscribers_to_all_events() {
     let (_dir, mut store) = open_store(&Arc::default());
     let shared = store.shared();
-    let (mut all, mut some) = (shared.all_events.subscribe(), shared.events.subscribe());
+    let mut all = shared.all_events.subscribe();
+    let mut some = shared.events.subscribe();
     for (index, data) in (1..).zip(["c", "", "cc", "xc", "x"]) {
         let command = LogCommand { kind: CommandKind::App, term: 1, proposer: 1, data: data.into() };
         store.apply(futures::stream::iter([Ok(entry(index, Payload::Normal(command)))])).await.unwrap();
@@ -171,7 +172,8 @@ async fn readers_see_the_old_state_until_a_snapshot_is_installed_and_wait_for_no
     let (_dir, mut store) = open_store(&engine);
     store.apply(futures::stream::iter([Ok(entry(1, announce(1)))])).await.unwrap();
     let state = store.shared();
-    let (before, after) = (view_summary(&state), view_summary(&source.shared()));
+    let before = view_summary(&state);
+    let after = view_summary(&source.shared());
     assert!(before.0 == 1 && after.0 == 5 && before.1 < after.1, "{before:?} {after:?}");
     (*engine.state.lock(), *engine.views.lock()) = (Some(state.clone()), Some(Vec::new()));
     store.install_snapshot(&snapshot.meta, snapshot.snapshot).await.unwrap();
@@ -182,7 +184,8 @@ async fn readers_see_the_old_state_until_a_snapshot_is_installed_and_wait_for_no
 
 #[tokio::test]
 async fn dead_rows_are_deleted_only_from_the_state_in_which_they_were_found() {
-    let (far, engine) = (Arc::<SpyEngine>::default(), Arc::<SpyEngine>::default());
+    let far = Arc::<SpyEngine>::default();
+    let engine = Arc::<SpyEngine>::default();
     let (_far, mut source) = open_store(&far);
     let mut row = Batch::default();
     row.put(Space::VERSIONS, *b"k", *b"");

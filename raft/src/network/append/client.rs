@@ -52,7 +52,8 @@ impl AppendConnection {
             *self = AppendConnection::Connecting(disk, connect());
         }
         if let AppendConnection::Connecting(disk, future) = self {
-            let (disk, result) = (*disk, future.await);
+            let disk = *disk;
+            let result = future.await;
             *self = AppendConnection::Closed;
             *self = AppendConnection::Open(OpenConnection::new(disk, result?, stall_timeout));
         }
@@ -74,7 +75,8 @@ pub struct OpenConnection {
 
 impl OpenConnection {
     fn new(disk: Incarnation, frames: FramedIo, stall_timeout: Duration) -> Self {
-        let (last_progress, timer) = (Instant::now(), Box::pin(tokio::time::sleep(stall_timeout)));
+        let last_progress = Instant::now();
+        let timer = Box::pin(tokio::time::sleep(stall_timeout));
         OpenConnection { disk, frames, in_flight: 0, last_progress, timer }
     }
 
@@ -154,10 +156,7 @@ impl<'l, S: Stream<Item = Request> + Unpin> AppendStream<'l, S> {
         }
         send(open, context, &mut self.requests, self.stale)?;
         open.check_timeout(context, self.stall_timeout)?;
-        match self.requests.is_none() && open.in_flight <= self.stale {
-            true => Poll::Ready(None),
-            false => Poll::Pending,
-        }
+        if self.requests.is_none() && open.in_flight <= self.stale { Poll::Ready(None) } else { Poll::Pending }
     }
 }
 

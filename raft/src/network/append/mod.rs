@@ -39,7 +39,8 @@ pub fn decode_request(frame: Bytes) -> io::Result<Request> {
     let mut parts = codec::decode_batch(frame)?.into_iter();
     let header = parts.next().ok_or_else(|| codec::corrupt("an append without a record"))?;
     let (vote, prev_log_id, leader_commit) = codec::decode(&header)?;
-    let (vote, prev_log_id) = (Vote::from_record(vote)?, StableFormat::from_record(prev_log_id)?);
+    let vote = Vote::from_record(vote)?;
+    let prev_log_id = StableFormat::from_record(prev_log_id)?;
     let leader_commit = StableFormat::from_record(leader_commit)?;
     let entries = parts.map(codec::decode_entry).collect::<io::Result<_>>()?;
     Ok(Request { vote, prev_log_id, entries, leader_commit })

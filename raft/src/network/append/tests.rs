@@ -194,7 +194,8 @@ async fn a_request_is_created_only_after_the_previous_answer() {
 
 #[tokio::test]
 async fn a_peer_with_another_disk_on_record_is_connected_to_again() {
-    let (mut conn, mut peers) = (AppendConnection::default(), Vec::new());
+    let mut conn = AppendConnection::default();
+    let mut peers = Vec::new();
     for (disk, opened) in [(None, true), (None, false), (Some(7), true), (Some(7), false), (Some(8), true)] {
         let (ours, theirs) = duplex(100);
         peers.push(theirs);

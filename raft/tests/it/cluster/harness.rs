@@ -200,7 +200,8 @@ async fn serve(host: &TestHost, address: &str) {
         Some(listener.into_std().unwrap())
     })
     .await;
-    let (service, appends) = (host.peer_service(), host.append_service());
+    let service = host.peer_service();
+    let appends = host.append_service();
     host.runtime().spawn(async move {
         let listener = TcpListenerStream::new(tokio::net::TcpListener::from_std(listener).unwrap());
         Server::builder().add_service(service).serve_with_incoming(demux(listener, appends)).await

@@ -214,7 +214,8 @@ async fn a_forged_hash_stops_no_node() {
     compare(at, StateHash::default()).await;
     eventually("all nodes have compared their hashes", async || {
         let doubts = |host: &TestHost| {
-            let (mut registry, mut text) = (Registry::default(), String::new());
+            let mut registry = Registry::default();
+            let mut text = String::new();
             host.register_metrics(&mut registry, || true);
             prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
             !text.contains("raft_diverged 0")

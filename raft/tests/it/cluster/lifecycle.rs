@@ -41,7 +41,8 @@ async fn read_count(host: &TestHost) -> u64 {
 async fn each_node_shows_everything_that_another_has_shown() {
     const READS: usize = 2_000;
     let cluster = Cluster::start_tuned(3, |config| config.trust_clock = true).await;
-    let (leader, follower) = (cluster.leader().await, cluster.host(cluster.follower().await));
+    let leader = cluster.leader().await;
+    let follower = cluster.host(cluster.follower().await);
     cluster.propose(&Op::put("count", "0")).await;
     let counting = {
         let leader = leader.clone();
@@ -86,7 +87,8 @@ async fn many_proposals_at_once_share_entries_and_each_gets_its_own_reply() {
     let newest = indexes[PROPOSALS - 1];
     indexes.dedup();
     assert!(indexes.len() < PROPOSALS / 2, "{} entries for {PROPOSALS} proposals", indexes.len());
-    let (mut last, mut seen) = (0, 0);
+    let mut last = 0;
+    let mut seen = 0;
     while last < newest && leader.node_id() == cluster.leader().await.node_id() {
         let event = tokio::time::timeout(Duration::from_secs(30), events.recv()).await.unwrap().unwrap();
         assert!(event.index > last, "events come in the order of the log");

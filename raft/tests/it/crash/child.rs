@@ -78,7 +78,8 @@ async fn vote(stores: &mut Stores, term: u64) {
 
 /// Appends two batches without a pause, as openraft does, and waits for both.
 async fn append(stores: &mut Stores, term: u64, indexes: RangeInclusive<u64>) {
-    let (first, last) = (*indexes.start(), *indexes.end());
+    let first = *indexes.start();
+    let last = *indexes.end();
     report(format!("append {term} {first} {last}"));
     let entries: Vec<LogEntry> = indexes.map(|index| test_entry(term, index)).collect();
     let mut waiting = Vec::new();

@@ -115,11 +115,13 @@ impl Network {
             sleep(CONNECT_TIMEOUT).await;
             return Err(io::ErrorKind::TimedOut.into());
         }
-        let ((ours, near), (far, theirs)) = (duplex(IN_FLIGHT_BYTES), duplex(IN_FLIGHT_BYTES));
+        let (ours, near) = duplex(IN_FLIGHT_BYTES);
+        let (far, theirs) = duplex(IN_FLIGHT_BYTES);
         let listening = self.0.lock().listening.get(&ends[1]).cloned();
         let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
         listening.ok_or_else(refused)?.send(theirs).map_err(|_| refused())?;
-        let ((near_out, near_in), (far_out, far_in)) = (split(near), split(far));
+        let (near_out, near_in) = split(near);
+        let (far_out, far_in) = split(far);
         tokio::spawn(self.clone().forward(ends.clone(), near_out, far_in));
         tokio::spawn(self.forward(ends, far_out, near_in));
         Ok(ours)

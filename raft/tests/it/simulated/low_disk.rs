@@ -50,7 +50,8 @@ async fn accepts_only_urgent_proposals(cluster: &SimulatedCluster) {
 #[test]
 fn one_short_voter_pauses_and_the_others_go_on() {
     run(disks(), first_is_low, async |cluster| {
-        let (leader, short) = (wait_for_low_disk_mode(&cluster).await, &cluster.hosts[&1]);
+        let leader = wait_for_low_disk_mode(&cluster).await;
+        let short = &cluster.hosts[&1];
         let paused_at = short.status().unwrap().last_log_index;
         let written = leader.propose(proposal(&Op::put("key", "value"))).await.unwrap().index;
         sleep(Duration::from_secs(20)).await;

@@ -57,7 +57,8 @@ fn an_isolated_node_does_not_depose_the_leader() {
         three_disks(),
         |_| {},
         async |cluster| {
-            let (leader, away) = (cluster.leader().await, cluster.followers().await[0]);
+            let leader = cluster.leader().await;
+            let away = cluster.followers().await[0];
             let before = *leader.leadership().borrow();
             cluster.network.isolate(away);
             sleep(Duration::from_secs(10)).await;
@@ -91,7 +92,8 @@ fn a_snapshot_whose_sender_hangs_is_replaced_by_another() {
     let disks = three_disks();
     let dirs: Vec<_> = disks.iter().map(|disk| disk.dir.clone()).collect();
     run(disks, short_logs, async move |cluster| {
-        let (leader, late) = (cluster.leader().await, cluster.followers().await[0]);
+        let leader = cluster.leader().await;
+        let late = cluster.followers().await[0];
         cluster.network.isolate(late);
         fill(&leader, 12).await;
         let last = leader.status().unwrap();

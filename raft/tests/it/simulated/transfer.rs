@@ -88,7 +88,8 @@ fn writes_continue_until_the_next_leader_has_caught_up() {
         disks,
         |_| {},
         async |cluster| {
-            let (leader, late) = (cluster.leader().await, cluster.followers().await[0]);
+            let leader = cluster.leader().await;
+            let late = cluster.followers().await[0];
             cluster.network.isolate(late);
             for number in 0..40 {
                 leader.propose(proposal(&Op::put(format!("large{number}"), vec![b'x'; 1 << 20]))).await.unwrap();

@@ -11,7 +11,8 @@ fn create(username: &str, password: &str) -> CallContext<CreateCredentialRequest
 }
 
 fn update(caller: &str, old: &str, new: &str) -> CallContext<UpdateCredentialRequest> {
-    let (old_password, new_password) = (encode_password(old), encode_password(new));
+    let old_password = encode_password(old);
+    let new_password = encode_password(new);
     context_as(
         caller,
         UpdateCredentialRequest { username: "alice".into(), old_password, new_password, ..Default::default() },
@@ -72,7 +73,8 @@ async fn a_repeated_change_of_a_password_gets_the_first_answer() {
 async fn proxies_send_hashes() {
     let fixture = fixture(auth_enabled()).await;
     let info = |hash: &str| {
-        let (username, encrypted_password) = ("alice".to_owned(), hash.to_owned());
+        let username = "alice".to_owned();
+        let encrypted_password = hash.to_owned();
         context(CredentialInfo { username, encrypted_password, ..Default::default() })
     };
     let refused = rejection(fixture.rbac.create_hashed(&info("password")).await);
@@ -110,7 +112,8 @@ async fn grants_with_conditions_are_not_sent_to_proxies() {
         let reply = fixture.rbac.backup(&context(BackupRbacMetaRequest::default())).await.unwrap();
         reply.rbac_meta.unwrap().grants.len()
     };
-    let (lines, grants) = (policy().await.len(), backup().await);
+    let lines = policy().await.len();
+    let grants = backup().await;
     fixture.grant("reader", "Search", "default.books").await;
     assert_eq!((policy().await.len(), backup().await), (lines + 1, grants + 1));
     let key = GrantKey {
@@ -188,7 +191,8 @@ async fn errors_have_the_context_and_the_old_code_of_milvus() {
                 privileges";
     assert_eq!(error_of(accounts.drop_role(&drop("r")).await), err(ErrorCode::DropRoleFailure, used));
     let bind = |user: &str, role: &str| {
-        let (username, role_name) = (user.to_owned(), role.to_owned());
+        let username = user.to_owned();
+        let role_name = role.to_owned();
         context(OperateUserRoleRequest { username, role_name, ..Default::default() })
     };
     let code = ErrorCode::OperateUserRoleFailure;
@@ -223,12 +227,13 @@ async fn members_of_groups_are_defined_and_of_one_level() {
     fixture.rbac.create_privilege_group(&context(group)).await.unwrap();
     let operate = async |group: &str, names: &[&str], operation: OperatePrivilegeGroupType| {
         let privileges = names.iter().map(|name| PrivilegeEntity { name: name.to_string() }).collect();
-        let (group_name, r#type) = (group.to_owned(), operation.into());
+        let group_name = group.to_owned();
+        let r#type = operation.into();
         let request = OperatePrivilegeGroupRequest { group_name, privileges, r#type, ..Default::default() };
         fixture.rbac.operate_privilege_group(&context(request)).await
     };
-    let (add, remove) =
-        (OperatePrivilegeGroupType::AddPrivilegesToGroup, OperatePrivilegeGroupType::RemovePrivilegesFromGroup);
+    let add = OperatePrivilegeGroupType::AddPrivilegesToGroup;
+    let remove = OperatePrivilegeGroupType::RemovePrivilegesFromGroup;
     operate("g", &["Search", "Load"], add).await.unwrap();
     let levels = "privileges are not the same privilege level";
     let unknown = "there is no privilege name or privilege group name [x] defined in system to operate";

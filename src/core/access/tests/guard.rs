@@ -39,7 +39,8 @@ impl Fixture {
         let password = if user == "root" { "Milvus" } else { "password" };
         let mut headers = headers(user, password);
         headers.insert("dbname", HeaderValue::from_str(connection_database).unwrap());
-        let (call, bytes) = (call(user), message.encode_to_vec());
+        let call = call(user);
+        let bytes = message.encode_to_vec();
         let caller = self.guard.authenticate(&headers, &call).await.map_err(to_error)?;
         let rules = AccessRules::load().unwrap();
         let rule = rules.get(&format!("{SERVICE}/{method}")).unwrap();
@@ -131,7 +132,8 @@ async fn a_collection_named_by_its_id_is_checked_by_name() {
             other => panic!("{other:?}"),
         }
     };
-    let (books, orders) = (created("", "books").await, created("sales", "orders").await);
+    let books = created("", "books").await;
+    let orders = created("sales", "orders").await;
     let by_id = |collection_id| ShowPartitionsRequest { collection_id, ..Default::default() };
     // A grant on a whole database does not cover other databases, whatever the connection's database is.
     fixture.grant("reader", "CollectionReadOnly", "default.*").await;
@@ -209,7 +211,8 @@ async fn an_address_is_the_same_through_either_kind_of_socket() {
     };
     let condition = "address == '10.1.2.3' || address == '2001:db8::1'".to_owned();
     fixture.run(Command::Access(AccessCommand::SetCondition(SetCondition { key, condition }))).await;
-    let (headers, bytes) = (headers("alice", "password"), insert("books").encode_to_vec());
+    let headers = headers("alice", "password");
+    let bytes = insert("books").encode_to_vec();
     let rules = AccessRules::load().unwrap();
     let rule = rules.get(&format!("{SERVICE}/Insert")).unwrap();
     for (source, allowed) in [
@@ -267,10 +270,8 @@ async fn calls_about_databases_are_checked_in_the_connections_database() {
     for privilege in ["CreateDatabase", "DropDatabase", "ManageOwnership", "AlterDatabase"] {
         fixture.grant("maker", privilege, "default.*").await;
     }
-    let (create, drop) = (
-        CreateDatabaseRequest { db_name: "sales".into(), ..Default::default() },
-        DropDatabaseRequest { db_name: "sales".into(), ..Default::default() },
-    );
+    let create = CreateDatabaseRequest { db_name: "sales".into(), ..Default::default() };
+    let drop = DropDatabaseRequest { db_name: "sales".into(), ..Default::default() };
     assert!(fixture.is_allowed("alice", "CreateDatabase", create.clone()).await);
     assert!(fixture.is_allowed("alice", "DropDatabase", drop).await);
     for db_name in ["sales", "*", ""] {
@@ -365,7 +366,8 @@ async fn a_changed_group_applies_without_reading_users_again() {
     fixture.rbac.create_privilege_group(&context(create)).await.unwrap();
     let change = async |r#type: OperatePrivilegeGroupType, name: &str| {
         let privileges = vec![PrivilegeEntity { name: name.into() }];
-        let (group_name, r#type) = (group(), r#type.into());
+        let group_name = group();
+        let r#type = r#type.into();
         let request = OperatePrivilegeGroupRequest { group_name, privileges, r#type, ..Default::default() };
         fixture.rbac.operate_privilege_group(&context(request)).await.unwrap();
     };
@@ -420,10 +422,12 @@ async fn a_dropped_role_is_revoked_from_all_users_at_once() {
 #[tokio::test]
 async fn another_nodes_changes_are_seen_after_its_answer() {
     let tables = Arc::default();
-    let (one, two) = (SoloRaftNode::with_tables(1, Arc::clone(&tables)), SoloRaftNode::with_tables(2, tables));
+    let one = SoloRaftNode::with_tables(1, Arc::clone(&tables));
+    let two = SoloRaftNode::with_tables(2, tables);
     one.lead(1);
     two.lead(1);
-    let (one, two) = (fixture_on(one, auth_enabled()).await, fixture_on(two, auth_enabled()).await);
+    let one = fixture_on(one, auth_enabled()).await;
+    let two = fixture_on(two, auth_enabled()).await;
     assert_eq!(
         two.authorize("alice", "GetVersion", GetVersionRequest::default()).await.unwrap_err().0,
         Code::Unauthenticated
@@ -491,7 +495,8 @@ async fn an_explanation_agrees_with_the_check_and_names_the_grants() {
 fn collection(name: &str) -> crate::state::CreateCollection {
     use crate::pb::schema::{CollectionSchema, DataType, FieldSchema};
 
-    let (field_id, data_type) = (100, DataType::Int64.into());
+    let field_id = 100;
+    let data_type = DataType::Int64.into();
     let id = FieldSchema { field_id, name: "id".into(), is_primary_key: true, data_type, ..Default::default() };
     let schema = CollectionSchema { name: name.into(), fields: vec![id], ..Default::default() };
     crate::state::CreateCollection {
@@ -518,7 +523,8 @@ async fn an_alias_is_authorized_as_its_collection() {
     for name in ["books", "maps"] {
         run(Command::CreateCollection(collection(name))).await;
     }
-    let (database, alias) = (String::new(), "latest".to_owned());
+    let database = String::new();
+    let alias = "latest".to_owned();
     fixture.grant("writer", "Insert", "default.books").await;
     assert!(!fixture.is_allowed("alice", "Insert", insert("latest")).await);
     let collection = "books".to_owned();
@@ -600,7 +606,8 @@ async fn a_condition_sees_the_collection_of_a_call_whose_privilege_covers_all() 
     fixture.create_role("tidier", &["alice"]).await;
     for privilege in ["DropCollection", "RenameCollection"] {
         fixture.grant("tidier", privilege, "*.*").await;
-        let (role, privilege) = ("tidier".into(), format!("Privilege{privilege}"));
+        let role = "tidier".into();
+        let privilege = format!("Privilege{privilege}");
         let key =
             GrantKey { role, object_type: ObjectType::Global, database: "*".into(), object: "*".into(), privilege };
         let command = AccessCommand::SetCondition(SetCondition { key, condition: "collection != 'prod'".into() });
@@ -618,6 +625,7 @@ async fn a_condition_sees_the_collection_of_a_call_whose_privilege_covers_all() 
 fn an_overlong_database_name_is_replaced() {
     let rules = AccessRules::load().unwrap();
     let rule = rules.get(&format!("{SERVICE}/CreateCollection")).unwrap();
-    let (message, headers) = (create_collection(&"d".repeat(1 << 20)).encode_to_vec(), HeaderMap::new());
+    let message = create_collection(&"d".repeat(1 << 20)).encode_to_vec();
+    let headers = HeaderMap::new();
     assert!(AccessRequest::new(rule, &message, &headers).unwrap().database.len() < 100);
 }

@@ -52,14 +52,16 @@ pub async fn fixture_on(raft: Arc<SoloRaftNode>, security: SecurityConfig) -> Fi
     let policy_cache = PolicyCache::new(raft.clone(), security.privilege_groups.clone());
     let metastore = Metastore::new(raft.clone(), proposer.clone(), oracle, Default::default())
         .with_limit(PolicyLimit::new(policy_cache.clone()));
-    let (hasher, security) = (PasswordHasher::new(4), Arc::new(security));
+    let hasher = PasswordHasher::new(4);
+    let security = Arc::new(security);
     let rbac = RbacManager::new(metastore, hasher.clone(), security.clone(), policy_cache.clone());
     // A node may start before its cluster has any user.
     policy_cache.current().unwrap();
     let guard = AccessGuard::new(raft.clone(), policy_cache.clone(), hasher.clone(), security.clone());
     let root = RootUserTask::new(hasher, security);
     root.ensure_root(&Leader::new(proposer.clone(), 1)).await.unwrap();
-    let (name, limits) = ("sales".to_owned(), crate::state::DdlLimits::default());
+    let name = "sales".to_owned();
+    let limits = crate::state::DdlLimits::default();
     let sales = crate::state::CreateDatabase { name, properties: Vec::new(), ts: 1, limits };
     // The database already exists if this is a second node of the same cluster.
     let _ = proposer.propose_internal(1, Command::CreateDatabase(sales)).await;
@@ -118,7 +120,8 @@ impl Fixture {
         let entity = Some(RoleEntity { name: name.into(), description: String::new() });
         self.rbac.create_role(&context(CreateRoleRequest { entity, ..Default::default() })).await.unwrap();
         for username in users {
-            let (username, role_name) = (username.to_string(), name.to_owned());
+            let username = username.to_string();
+            let role_name = name.to_owned();
             let request = OperateUserRoleRequest { username, role_name, ..Default::default() };
             self.rbac.operate_user_role(&context(request)).await.unwrap();
         }

@@ -23,7 +23,9 @@ async fn existing_invalid_names_can_be_described_and_removed() {
     let accounts = &fixture.rbac;
     let creation = context(CreateRoleRequest { entity: role("team-old"), ..Default::default() });
     assert_eq!(rejection(accounts.create_role(&creation).await).code(), 1100);
-    let (name, user, description) = ("team-old".to_owned(), "u".repeat(40), String::new());
+    let name = "team-old".to_owned();
+    let user = "u".repeat(40);
+    let description = String::new();
     let key = GrantKey {
         role: name.clone(),
         object_type: ObjectType::Collection,

@@ -208,7 +208,9 @@ fn conditions_are_evaluated_only_if_needed() {
         let mut evaluations = 0;
         let allowed = user.allows(&required, &mut |condition| {
             evaluations += 1;
-            let (database, collection, address) = ("default", "books", "::1");
+            let database = "default";
+            let collection = "books";
+            let address = "::1";
             condition.holds(&ConditionContext { user: name, database, collection, address, at: UNIX_EPOCH })
         });
         (allowed, evaluations)

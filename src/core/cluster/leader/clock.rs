@@ -89,7 +89,8 @@ impl GuardedClock {
 
     /// Returns wall time, or trusted time while the wall clock is suspect.
     pub fn now_ms(&self) -> u64 {
-        let (wall, trusted) = (self.wall_ms(), self.trusted_ms());
+        let wall = self.wall_ms();
+        let trusted = self.trusted_ms();
         if wall > trusted.saturating_add(self.max_ahead_ms) { trusted } else { wall }
     }
 

@@ -230,7 +230,8 @@ mod tests {
 
     #[test]
     fn a_lease_ends_at_its_deadline_and_a_renewal_moves_it() {
-        let (short, long) = (lease(1, 10), lease(2, 60));
+        let short = lease(1, 10);
+        let long = lease(2, 60);
         let mut deadlines = deadlines(&[short.clone(), long.clone()]);
         assert_eq!(deadlines.next_check_ms(), Some(5000), "the first note");
         assert_eq!(deadlines.renew(4000, &short), RenewStatus::Done);

@@ -13,7 +13,8 @@ const PAGE_SIZE: usize = 16;
 /// Returns the length of the longest prefix of `leases` whose keys stay within `keys_max` and `bytes_max` in total. The
 /// first lease is always included.
 pub(super) fn batch_len(read: &dyn Read, leases: &[i64], keys_max: usize, bytes_max: usize) -> io::Result<usize> {
-    let (mut keys, mut bytes) = (0, 0);
+    let mut keys = 0;
+    let mut bytes = 0;
     for (index, id) in leases.iter().enumerate() {
         let mut after: Option<Vec<u8>> = None;
         loop {

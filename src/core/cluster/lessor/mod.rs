@@ -241,7 +241,8 @@ impl Lessor {
     async fn process_due(&self, leader: &Leader) {
         loop {
             let polled = self.with_deadlines(leader.term(), |deadlines, now_ms| {
-                let (due, outdated) = (deadlines.take_due(now_ms), deadlines.outdated_checkpoints());
+                let due = deadlines.take_due(now_ms);
+                let outdated = deadlines.outdated_checkpoints();
                 (due, outdated, deadlines.next_check_ms().map(|next| next.saturating_sub(now_ms)))
             });
             let Ok((due, outdated, next_ms)) = polled else { return };

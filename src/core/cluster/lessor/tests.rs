@@ -147,7 +147,8 @@ async fn a_revoked_lease_is_not_renewed() {
 #[tokio::test]
 async fn only_the_leader_renews() {
     let tables = Arc::default();
-    let (first, second) = (Fixture::new(1, &tables), Fixture::new(2, &tables));
+    let first = Fixture::new(1, &tables);
+    let second = Fixture::new(2, &tables);
     let elsewhere = Err(CallError::Retry(RaftNodeError::NotLeader));
     assert_eq!(first.lessor.renew(7).await, elsewhere);
     first.lead(1).await;
@@ -166,7 +167,8 @@ async fn only_the_leader_renews() {
 #[tokio::test]
 async fn a_new_leader_restores_the_full_ttl_or_the_checkpoint() {
     let tables = Arc::default();
-    let (first, second) = (Fixture::new(1, &tables), Fixture::new(2, &tables));
+    let first = Fixture::new(1, &tables);
+    let second = Fixture::new(2, &tables);
     first.lead(1).await;
     first.grant(7, 60).await;
     first.grant(8, 60).await;
@@ -284,7 +286,8 @@ async fn run_terms(tables: &Arc<Mutex<SharedTables>>, ttl_s: i64, lengths_ms: &[
     fixtures[0].grant(7, ttl_s).await;
     fixtures[0].grant(8, ttl_s).await;
     fixtures[0].wait_tracked(2).await;
-    let (mut lived_ms, mut unrenewed_ms) = (0, 0);
+    let mut lived_ms = 0;
+    let mut unrenewed_ms = 0;
     for (term, length_ms) in (1..).zip(lengths_ms) {
         let fixture = &fixtures[term as usize % 3];
         if term > 1 {

@@ -95,7 +95,8 @@ async fn cluster() -> Vec<TestNode> {
         let clock = Arc::new(GuardedClock::new(Arc::new(SystemClock::default()), 60_000));
         let proposer = Proposer::new(raft.clone(), clock.clone());
         let lessor = Lessor::new(raft.clone(), Arc::new(SystemClock::default()));
-        let (peers, requests) = (Arc::new(Peers::new(Some(SECRET))), RequestTracker::new(id, 1));
+        let peers = Arc::new(Peers::new(Some(SECRET)));
+        let requests = RequestTracker::new(id, 1);
         let relay =
             Relay::new(raft.clone(), proposer, lessor, Arc::default(), peers, requests, Arc::new(Metrics::new()));
         let address = "127.0.0.1:0".parse().unwrap();
@@ -117,12 +118,11 @@ async fn cluster() -> Vec<TestNode> {
 
 fn elect(nodes: &[TestNode], term: u64, leader: u64) {
     for node in nodes {
-        match node.raft.id == leader {
-            true => {
-                node.clock.mark_verified(term);
-                node.raft.lead(term);
-            }
-            false => node.raft.follow(term, Some(leader)),
+        if node.raft.id == leader {
+            node.clock.mark_verified(term);
+            node.raft.lead(term);
+        } else {
+            node.raft.follow(term, Some(leader))
         }
     }
 }
@@ -174,7 +174,8 @@ async fn a_lost_answer_is_asked_for_again_and_not_executed_again() {
             wait_until(async || nodes[0].applied_count().await >= before + 2).await;
             nodes[0].raft.lose_replies.store(false, Ordering::Relaxed);
         });
-        let (found, next) = (found.unwrap(), asker.alloc(LONG_TIMEOUT).await.unwrap());
+        let found = found.unwrap();
+        let next = asker.alloc(LONG_TIMEOUT).await.unwrap();
         assert_eq!(next, found + 1, "the copies took no id");
     }
 }

@@ -31,7 +31,8 @@ pub(super) fn build_request(deadline: Instant, ask: question::Ask) -> Question {
 
 pub(super) fn encode_proposal(call: &Call, command: Bytes) -> question::Ask {
     let RequestId { node, boot, sequence, acked_below } = call.request.unwrap_or_default();
-    let (principal, source) = (call.principal.clone(), call.source.clone());
+    let principal = call.principal.clone();
+    let source = call.source.clone();
     question::Ask::Propose(Propose { node, boot, sequence, acked_below, principal, source, command })
 }
 

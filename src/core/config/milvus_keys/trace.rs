@@ -17,7 +17,8 @@ pub(super) const KEYS: &[KeySpec] = &[
 type SettingResult = Result<Option<String>, String>;
 
 fn endpoint(_: &str, lookup: &KeyLookup<'_>) -> SettingResult {
-    let (exporter, endpoint) = (lookup("trace.exporter"), lookup("trace.otlp.endpoint"));
+    let exporter = lookup("trace.exporter");
+    let endpoint = lookup("trace.otlp.endpoint");
     let is_usable =
         protocol(&lookup("trace.otlp.method"), lookup)?.is_some() && trace::parse_endpoint(&endpoint).is_some();
     Ok(Some(if exporter == "otlp" && is_usable { endpoint } else { String::new() }))

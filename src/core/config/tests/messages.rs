@@ -57,7 +57,8 @@ fn unexpanded_values_are_kept_with_a_warning() {
         std::fs::write(folder.path().join(name), text).unwrap();
         folder.path().join(name).display().to_string()
     };
-    let (password, key) = (file("root", &format!("\"{SECRET}\"\n")), file("key", "# of June\r\nthe-key\r\n"));
+    let password = file("root", &format!("\"{SECRET}\"\n"));
+    let key = file("key", "# of June\r\nthe-key\r\n");
     let yaml =
         "node: { id: 2, data_dir: ~/roost }\nobject_storage:\n  access_key_id: ${KEY_ID}\netcd: { root_path: eu }\n";
     let variables = [

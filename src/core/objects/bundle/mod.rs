@@ -70,7 +70,8 @@ pub fn json_dir(segment: SegmentPath, field_id: i64, json: &JsonKeyStats) -> Str
 /// its index files, and last its manifest.
 pub fn recorded_files(member: &store::SnapshotSegment) -> Vec<String> {
     let (Some(segment), Some(files)) = (&member.segment, &member.files) else { return Vec::new() };
-    let (mut names, location) = (segment_file_paths(segment, files, &member.indexes), SegmentPath::of(segment));
+    let mut names = segment_file_paths(segment, files, &member.indexes);
+    let location = SegmentPath::of(segment);
     let texts = files.text_stats.iter().map(|(id, text)| (text_dir(location, *id, text), &text.files));
     let json = files.json_stats.iter().map(|(id, json)| (json_dir(location, *id, json), &json.files));
     for (dir, files) in texts.chain(json).filter(|_| !segment.has_manifest()) {

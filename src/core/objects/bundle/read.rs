@@ -168,7 +168,8 @@ impl SnapshotReader {
                 let bytes = self.store.size(&format!("{dir}/_data/{}", text(&file["path"]))).await?;
                 log_size = SIZE_MAX.min(i64::saturating_add_unsigned(log_size, bytes));
             }
-            let (timestamp_from, timestamp_to) = (segment.begin_ts(), segment.end_ts().unwrap_or_default());
+            let timestamp_from = segment.begin_ts();
+            let timestamp_to = segment.end_ts().unwrap_or_default();
             let summary = Binlog {
                 entries_num: segment.rows,
                 timestamp_from,
@@ -179,7 +180,8 @@ impl SnapshotReader {
             };
             let columns = list(group, "columns").map_err(damaged)?;
             let child_fields: Vec<i64> = columns.iter().filter_map(|column| text(column).parse().ok()).collect();
-            let (field_id, format) = (child_fields.iter().copied().min().unwrap_or(0), text(&group["format"]).into());
+            let field_id = child_fields.iter().copied().min().unwrap_or(0);
+            let format = text(&group["format"]).into();
             files.binlogs.push(FieldBinlog { field_id, binlogs: vec![summary], child_fields, format });
         }
         Ok(())
@@ -238,9 +240,11 @@ impl Converter<'_> {
         }
         let mut converted = Vec::new();
         for group in groups {
-            let (field_id, mut binlogs) = (counter(group, "field_id")?, Vec::new());
+            let field_id = counter(group, "field_id")?;
+            let mut binlogs = Vec::new();
             for log in list(group, "binlogs")? {
-                let (mut log_id, path) = (long(log, "log_id")?, text(&log["log_path"]));
+                let mut log_id = long(log, "log_id")?;
+                let path = text(&log["log_path"]);
                 if !self.segment.has_manifest() {
                     log_id = parse_log_id(path).ok_or_else(|| format!("the path {path:?} has no log id"))?;
                     self.add_name(binlog_path("", kind, SegmentPath::of(&self.segment), field_id, log_id), path)?;
@@ -279,7 +283,8 @@ impl Converter<'_> {
 
     /// Returns `None` for a build without files, and for that of a dropped index.
     fn index(&mut self, build: &Value) -> Result<Option<store::SegmentIndex>, String> {
-        let (index_id, paths) = (long(build, "index_id")?, list(build, "index_file_paths")?);
+        let index_id = long(build, "index_id")?;
+        let paths = list(build, "index_file_paths")?;
         let index = self.reader.definition.indexes.iter().find(|index| index.id == index_id);
         let Some(index) = index.filter(|_| !paths.is_empty()) else { return Ok(None) };
         let index_type = index.index_params.iter().find(|param| param.key == INDEX_TYPE);

@@ -79,7 +79,8 @@ fn group(group: &FieldBinlog) -> Value {
 }
 
 fn index(build: &store::SegmentIndex, root: &str, indexes: &[store::Index]) -> Option<Value> {
-    let (index, dir) = (indexes.iter().find(|index| index.id == build.index_id)?, index_prefix(root, build));
+    let index = indexes.iter().find(|index| index.id == build.index_id)?;
+    let dir = index_prefix(root, build);
     let pair = |pair: &store::Property| json!({"key": pair.key, "value": pair.value});
     Some(json!({
         "segment_id": build.segment_id,

@@ -89,7 +89,8 @@ impl GoogleTokenProvider {
     async fn renew(&self, credential: Result<Secret, String>) -> Result<CachedToken, String> {
         let now = Instant::now();
         let token = grant::fetch_storage_token(&self.client, &parse(credential.clone()?.expose(), "it")?).await?;
-        let (renew_at, expires_at) = (now + token.lifetime / 2, now + token.lifetime);
+        let renew_at = now + token.lifetime / 2;
+        let expires_at = now + token.lifetime;
         Ok(CachedToken { credential, bearer: token.bearer, renew_at, expires_at })
     }
 }

@@ -46,7 +46,8 @@ struct AwsIdentity<'a> {
 impl AwsIdentity<'_> {
     /// Returns a signed GetCallerIdentity request, which Google sends to AWS to verify the identity.
     async fn signed_request(&self, audience: &str) -> Result<String, String> {
-        let (region, key) = (self.region().await?, self.key().await?);
+        let region = self.region().await?;
+        let key = self.key().await?;
         let url = optional(self.source, "regional_cred_verification_url").unwrap_or(CALLER_IDENTITY_URL);
         let url = url.replace("{region}", &region);
         let request = Request::post(&url).header("x-goog-cloud-target-resource", audience);

@@ -158,7 +158,8 @@ async fn a_token_is_kept_until_it_is_old_or_the_credential_changes() {
 
 #[tokio::test]
 async fn the_default_file_is_followed_and_may_be_half_written() {
-    let (cloud, file) = (MockCloud::start().await, NamedTempFile::new().unwrap());
+    let cloud = MockCloud::start().await;
+    let file = NamedTempFile::new().unwrap();
     let settings = ObjectStoreConfig { gcp_credential: Secret::new(""), ..cloud.settings(json!({})) };
     let tokens =
         GoogleTokenProvider::new(&settings, Some(file.path().into()), StoreTransport::new(&settings).await.unwrap())

@@ -83,7 +83,8 @@ impl ObjectStore for LocalStore {
         self.run(async move {
             let is_head = options.head;
             let mut result = files.get_opts(&location, options).await?;
-            let (meta, range) = (result.meta.clone(), result.range.clone());
+            let meta = result.meta.clone();
+            let range = result.range.clone();
             let attributes = std::mem::take(&mut result.attributes);
             let content = if is_head { None } else { Some(Ok(result.bytes().await?)) };
             let payload = GetResultPayload::Stream(stream::iter(content).boxed());

@@ -65,8 +65,8 @@ async fn a_scan_resumes_at_its_page_and_counts_odd_keys() {
 
 #[tokio::test]
 async fn shrunk_pages_grow_back() {
-    let (bucket, pages) =
-        (MockBucket::start(StoreQuirk::TimesOutMidListing).await, listing::PAGES_BEFORE_RESET as usize);
+    let bucket = MockBucket::start(StoreQuirk::TimesOutMidListing).await;
+    let pages = listing::PAGES_BEFORE_RESET as usize;
     bucket.add((0..5 * pages).map(|number| format!("log/{number}")));
     assert_eq!(scan_names(&bucket.settings).await.unwrap().len(), 5 * pages);
     let mut sizes = bucket.page_sizes.lock().clone();
@@ -106,7 +106,8 @@ async fn a_refusal_is_final_and_deletes_nothing() {
 
 #[tokio::test]
 async fn a_certificate_must_be_listed_and_have_the_name() {
-    let (bucket, other) = (filled_bucket(StoreQuirk::SelfSigned).await, filled_bucket(StoreQuirk::SelfSigned).await);
+    let bucket = filled_bucket(StoreQuirk::SelfSigned).await;
+    let other = filled_bucket(StoreQuirk::SelfSigned).await;
     let unlisted = ObjectStoreConfig { ssl_ca_cert: other.settings.ssl_ca_cert.clone(), ..bucket.settings.clone() };
     let address = bucket.settings.address.as_str().replace("127.0.0.1", "localhost").parse().unwrap();
     for settings in [unlisted, ObjectStoreConfig { address, ..bucket.settings.clone() }] {
@@ -134,11 +135,12 @@ fn a_refused_bulk_deletion_names_one_file_and_the_reason() {
 #[tokio::test]
 async fn client_picks_up_rotated_keys_and_ca() {
     use crate::config::{Config, LiveConfig};
-    let (bucket, ca) = (filled_bucket(StoreQuirk::SelfSigned).await, tempfile::NamedTempFile::new().unwrap());
+    let bucket = filled_bucket(StoreQuirk::SelfSigned).await;
+    let ca = tempfile::NamedTempFile::new().unwrap();
     let object_storage = ObjectStoreConfig { ssl_ca_cert: ca.path().display().to_string(), ..bucket.settings.clone() };
     let mut config = Config { object_storage, ..Config::default() };
-    let (live, store) =
-        (LiveConfig::new(config.clone()), StorageClient::connect(&config.object_storage).await.unwrap());
+    let live = LiveConfig::new(config.clone());
+    let store = StorageClient::connect(&config.object_storage).await.unwrap();
     assert!(store.read("log/1").await.unwrap_err().contains("object_storage.ssl_ca_cert"));
 
     std::fs::copy(&bucket.settings.ssl_ca_cert, &ca).unwrap();

@@ -87,7 +87,8 @@ pub fn remaining_disk_quota(
     collection_id: i64,
     partitions: &[i64],
 ) -> io::Result<Option<u64>> {
-    let (protections, view) = (&quota.protections, View::new(read));
+    let protections = &quota.protections;
+    let view = View::new(read);
     if !quota.is_enabled() || !protections.disk.enabled {
         return Ok(None);
     }
@@ -110,8 +111,8 @@ pub fn remaining_disk_quota(
     }
 
     let database = view.database_by_id(collection.database_id)?.unwrap_or_default();
-    let (cluster_quota, database_quota) =
-        (protections.disk.cluster.bytes(), database_quota(protections, &database.properties));
+    let cluster_quota = protections.disk.cluster.bytes();
+    let database_quota = database_quota(protections, &database.properties);
     if cluster_quota.is_finite() || database_quota.is_finite() {
         let all = view.segments().all_totals()?;
         let db_collections = collections_in(&view, collection.database_id)?;
@@ -123,7 +124,8 @@ pub fn remaining_disk_quota(
 }
 
 fn collections_in(view: &View<'_>, database_id: i64) -> io::Result<BTreeSet<i64>> {
-    let (mut ids, mut after) = (BTreeSet::new(), None);
+    let mut ids = BTreeSet::new();
+    let mut after = None;
     loop {
         let page = view.collection_ids(database_id, after, LIST_PAGE_SIZE)?;
         after = page.last().copied();

@@ -79,7 +79,8 @@ impl DiskQuotaUsage {
 
     /// Computes the usage from scratch.
     pub fn read(read: &dyn Read, protections: &WriteProtections) -> io::Result<Self> {
-        let (view, mut usage) = (View::new(read), DiskQuotaUsage::default());
+        let view = View::new(read);
+        let mut usage = DiskQuotaUsage::default();
         let mut after: Option<String> = None;
         loop {
             let page = view.databases(after.as_deref(), LIST_PAGE_SIZE)?;

@@ -66,7 +66,8 @@ impl LoadCollector {
         cluster: &MilvusCluster,
         loads: Arc<NodeLoads>,
     ) -> Arc<Self> {
-        let (session_prefix, cluster) = (SessionPrefix::new(root), cluster.clone());
+        let session_prefix = SessionPrefix::new(root);
+        let cluster = cluster.clone();
         Arc::new(LoadCollector { clock, config, session_prefix, cluster, loads })
     }
 
@@ -102,7 +103,8 @@ impl LoadCollector {
         self.sync_nodes(leader, nodes)?;
         let rpc_timeout = Duration::from_millis(quota.collect_interval_ms).min(limits::PROXY_CALL_TIMEOUT);
         let fetch = |((role, id), node): (&(WorkerRole, i64), &NodeState)| {
-            let (key, channel) = ((*role, *id), node.channel.clone());
+            let key = (*role, *id);
+            let channel = node.channel.clone();
             async move {
                 let Some(channel) = channel else { return (key, Err("invalid node address".to_owned())) };
                 let result = timeout(rpc_timeout, fetch_metrics(channel, key.0)).await;

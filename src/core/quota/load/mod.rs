@@ -110,7 +110,8 @@ pub fn compute_factors<'n>(
     settings: &WriteProtections,
     now_ms: u64,
 ) -> RateFactors {
-    let (mut factors, mut deletes) = (RateFactors::new(), BTreeMap::<i64, BufferedDeletes>::new());
+    let mut factors = RateFactors::new();
+    let mut deletes = BTreeMap::<i64, BufferedDeletes>::new();
     for (role, node) in nodes {
         if let Some(lowest) = node_factor(role, node, settings, now_ms) {
             node.collections.iter().for_each(|id| lower(&mut factors, *id, lowest));

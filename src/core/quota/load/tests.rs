@@ -286,7 +286,8 @@ proptest! {
             let found = factors_of(&[(WorkerRole::StreamingNode, node_with_memory(ratio, &[1]))], &settings);
             found.get(&1).map_or(1.0, |factor| factor.value)
         };
-        let (less, more) = (a.min(b), a.max(b));
+        let less = a.min(b);
+        let more = a.max(b);
         prop_assert!(value(more) <= value(less));
     }
 

@@ -57,7 +57,8 @@ proptest! {
         database in 0.1..20.0f64,
     ) {
         let mut buckets = TokenBuckets::default();
-        let (mut now, mut admitted) = (0, Vec::new());
+        let mut now = 0;
+        let mut admitted = Vec::new();
         for (pause, id) in calls {
             now += pause;
             let requests = [

@@ -376,7 +376,8 @@ async fn every_database_is_in_the_tree_even_if_not_every_collection_fits() {
     for name in ["a", "b", "c"] {
         fixture.create(name).await;
     }
-    let (view, quota) = (fixture.raft.view().unwrap(), QuotaConfig::default());
+    let view = fixture.raft.view().unwrap();
+    let quota = QuotaConfig::default();
     let read = |most| {
         let found = tree::read_up_to(most, &view, &quota).unwrap();
         found.values().map(|database| database.collections.len()).collect::<Vec<_>>()

@@ -28,12 +28,11 @@ const CONNECTION_PARAMS: [&str; 10] = [
 
 /// Returns the error of Milvus 3.0 for adding or dropping a function without its output field.
 pub fn retired_function_rpc_error(is_add: bool) -> Rejection {
-    Rejection::invalid(match is_add {
-        true => {
-            "AddCollectionFunction RPC is no longer supported; add BM25/MinHash via add_function_field, and define a \
+    Rejection::invalid(if is_add {
+        "AddCollectionFunction RPC is no longer supported; add BM25/MinHash via add_function_field, and define a \
              TextEmbedding function at collection creation"
-        }
-        false => "DropCollectionFunction RPC is no longer supported; drop a function via drop_function_field",
+    } else {
+        "DropCollectionFunction RPC is no longer supported; drop a function via drop_function_field"
     })
 }
 
@@ -159,7 +158,8 @@ fn check_same_vectors(old: &FunctionSchema, new: &FunctionSchema) -> Result<(), 
         let kind = old.r#type().as_str_name();
         return Err(Rejection::invalid(format!("function type {kind} has no alterable params")));
     }
-    let (old, new) = (param_map(old)?, param_map(new)?);
+    let old = param_map(old)?;
+    let new = param_map(new)?;
     let is_forbidden = |key: &&String| old.get(*key) != new.get(*key) && !CONNECTION_PARAMS.contains(&key.as_str());
     match old.keys().chain(new.keys()).find(is_forbidden) {
         None => Ok(()),

@@ -56,9 +56,10 @@ pub enum Alteration {
 
 /// Rejects a request that both sets and deletes properties.
 pub fn check_set_or_delete(req: &AlterCollectionRequest) -> Result<(), Rejection> {
-    match req.properties.is_empty() || req.delete_keys.is_empty() {
-        true => Ok(()),
-        false => Err(Rejection::invalid("cannot provide both DeleteKeys and ExtraParams")),
+    if req.properties.is_empty() || req.delete_keys.is_empty() {
+        Ok(())
+    } else {
+        Err(Rejection::invalid("cannot provide both DeleteKeys and ExtraParams"))
     }
 }
 

@@ -51,7 +51,8 @@ fn valid_alterations() {
     let expected = properties(&[("collection.ttl.seconds", "60"), ("mmap.enabled", "x")]);
     assert_eq!(set, Alteration::Set { properties: expected, description: None, consistency: None });
     let set = validate(&[("collection.description", "d"), ("consistency_level", "Strong"), ("k", "v")], &[]).unwrap();
-    let (description, consistency) = (Some("d".to_owned()), Some(0));
+    let description = Some("d".to_owned());
+    let consistency = Some(0);
     assert_eq!(set, Alteration::Set { properties: properties(&[("k", "v")]), description, consistency });
     assert_eq!(validate(&[], &["a", "b"]).unwrap(), Alteration::Delete(vec!["a".into(), "b".into()]));
     for (value, enable) in [("true", true), ("False", false)] {

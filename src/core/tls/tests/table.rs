@@ -29,7 +29,8 @@ struct Party(TempDir);
 
 impl Party {
     fn new(recipe: &str) -> Self {
-        let (party, issuer) = (Party(tempfile::tempdir().unwrap()), new_ca("ca"));
+        let party = Party(tempfile::tempdir().unwrap());
+        let issuer = new_ca("ca");
         let key = KeyPair::generate().unwrap().serialize_pem();
         for (name, text) in [("ca.crt", issuer.pem()), ("ca.key", issuer.key().serialize_pem()), ("tls.key", key)] {
             fs::write(party.file(name).path, text).unwrap();
@@ -61,7 +62,8 @@ impl Party {
     }
 
     fn links_to(&self, other: &Party) -> TlsLinks {
-        let ([certificate, key], authority) = (self.pair().map(|file| Some(file.path)), other.file("ca.crt").path);
+        let [certificate, key] = self.pair().map(|file| Some(file.path));
+        let authority = other.file("ca.crt").path;
         let mut tls =
             TlsConfig { mode: Some(Require), certificate, key, authority: Some(authority), ..TlsConfig::default() };
         (tls.client.verify_clients, tls.internal.verify_clients, tls.http.verify_clients) = (true, true, true);
@@ -196,7 +198,8 @@ async fn all_certificates_work_everywhere_or_are_mended() {
 async fn check_cases(is_chosen: fn(&str) -> bool) {
     let table = fs::read_to_string(format!("{TEST_DIR}/certificates.txt")).unwrap();
     let lines = table.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
-    let (lines, roost) = (Vec::from_iter(lines), Party::new("leaf"));
+    let lines = Vec::from_iter(lines);
+    let roost = Party::new("leaf");
     let cases = lines.chunks(2).filter(|case| is_chosen(case[0]));
     let checked = futures::future::join_all(cases.map(|case| check(case[0], case[1], &roost))).await;
     assert!(!checked.is_empty());
@@ -206,7 +209,8 @@ async fn check_cases(is_chosen: fn(&str) -> bool) {
 
 #[tokio::test]
 async fn a_copy_of_a_certificate_is_useless_without_its_key() {
-    let (party, roost) = (Party::new("own tls -addext $SAN; pin"), Party::new("leaf"));
+    let party = Party::new("own tls -addext $SAN; pin");
+    let roost = Party::new("leaf");
     let copy =
         Arc::new(CertifiedKey::new(party.identity().unwrap().cert.clone(), roost.identity().unwrap().key.clone()));
     for verdict in [as_server(&party, &copy, &roost).await, as_client(&party, &copy, &roost).await].concat() {
@@ -218,7 +222,8 @@ async fn a_copy_of_a_certificate_is_useless_without_its_key() {
 fn no_byte_of_a_certificate_can_be_changed_even_where_the_normal_form_omits_it() {
     for recipe in ["sign tls ca ''", "leaf \"$CA certificatePolicies=critical,1.2.3.4\""] {
         let party = Party::new(recipe);
-        let (original, trusted) = (party.identity().unwrap().cert[0].to_vec(), party.ca_bundle().current());
+        let original = party.identity().unwrap().cert[0].to_vec();
+        let trusted = party.ca_bundle().current();
         let is_accepted = |bytes: &[u8]| trusted.verify_client_cert(&bytes.into(), &[], UnixTime::now()).is_ok();
         assert!(is_accepted(&original));
         for (at, byte) in original.iter().enumerate() {

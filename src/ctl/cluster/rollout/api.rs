@@ -36,7 +36,8 @@ impl KubernetesApi {
         let env_var = |name| {
             std::env::var(name).map_err(|_| CtlError::Usage(format!("{name} is not set: this command runs in a pod")))
         };
-        let (host, port) = (env_var("KUBERNETES_SERVICE_HOST")?, env_var("KUBERNETES_SERVICE_PORT")?);
+        let host = env_var("KUBERNETES_SERVICE_HOST")?;
+        let port = env_var("KUBERNETES_SERVICE_PORT")?;
         let host = if host.contains(':') { format!("[{host}]") } else { host };
         let ca = PemFile { path: Path::new(ACCOUNT_DIR).join("ca.crt"), setting: "the service account".to_owned() };
         let tls = roost_core::tls::CaBundle::from_file(ca)?.client_config();
@@ -95,7 +96,8 @@ impl KubernetesApi {
 }
 
 fn parse_pod(pod: &Value, newest_revision: &str) -> Pod {
-    let (metadata, status) = (&pod["metadata"], &pod["status"]);
+    let metadata = &pod["metadata"];
+    let status = &pod["status"];
     let mut conditions = status["conditions"].as_array().into_iter().flatten();
     let ready = conditions.find(|condition| condition["type"] == "Ready" && condition["status"] == "True");
     Pod {

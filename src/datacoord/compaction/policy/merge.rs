@@ -39,7 +39,9 @@ pub(super) fn plan(
         return;
     }
     let max_bytes = collection.max_bytes;
-    let (mut standalone, mut to_rewrite, mut small) = (Vec::new(), Vec::new(), Vec::new());
+    let mut standalone = Vec::new();
+    let mut to_rewrite = Vec::new();
+    let mut small = Vec::new();
     for segment in group.segments.iter().filter(|segment| segment.indexed) {
         match why_due(segment, settings, now_ms) {
             Some(_) if stays_alone(segment) => standalone.push(*segment),

@@ -87,7 +87,8 @@ fn sort_descending(mut segments: Vec<Segment>) -> VecDeque<Segment> {
 
 /// Packs segments that must all be rewritten, and fills the gaps with small ones. Returns the remaining small ones too.
 pub(super) fn pack_rewrites(segments: Vec<Segment>, small: Vec<Segment>, full: u64) -> (Vec<Pack>, Vec<Segment>) {
-    let (mut queue, mut small) = (sort_descending(segments), sort_descending(small));
+    let mut queue = sort_descending(segments);
+    let mut small = sort_descending(small);
     let mut packs = Vec::new();
     while let Some(largest) = queue.pop_front() {
         let mut pack = Pack::new(largest);
@@ -103,7 +104,8 @@ pub(super) fn pack_rewrites(segments: Vec<Segment>, small: Vec<Segment>, full: u
 /// Packs small segments. Skips those that cannot fill a segment, unless there are several of similar size.
 pub(super) fn pack_small(small: Vec<Segment>, full: u64, settings: &CompactionConfig) -> Vec<Pack> {
     let mut queue = sort_descending(small);
-    let (mut packs, mut leftovers) = (Vec::new(), Vec::new());
+    let mut packs = Vec::new();
+    let mut leftovers = Vec::new();
     while let Some(largest) = queue.pop_front() {
         let mut pack = Pack::new(largest);
         pack.fill(&mut queue, full, INPUTS_MAX);

@@ -84,7 +84,8 @@ impl FakeNode {
             accepted: Mutex::default(),
             builds: Mutex::default(),
         });
-        let (one, other) = (FakeService(node.clone()), FakeService(node.clone()));
+        let one = FakeService(node.clone());
+        let other = FakeService(node.clone());
         let server = Server::builder().add_service(DataNodeServer::new(one)).add_service(IndexNodeServer::new(other));
         tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
         node
@@ -182,10 +183,10 @@ impl IndexNode for FakeService {
                 let plan = CompactionPlan::decode(payload.as_slice()).unwrap();
                 let is_l0 = plan.r#type() == CompactionType::Level0DeleteCompaction;
                 assert_eq!(plan.plan_id, id);
-                let groups = plan.segment_binlogs.iter().flat_map(|input| match is_l0 {
-                    true => input.deltalogs.first(),
-                    false => input.field_binlogs.first(),
-                });
+                let groups = plan
+                    .segment_binlogs
+                    .iter()
+                    .flat_map(|input| if is_l0 { input.deltalogs.first() } else { input.field_binlogs.first() });
                 let rows: i64 = groups.flat_map(|group| &group.binlogs).map(|log| log.entries_num).sum();
                 assert_eq!(plan.total_rows, rows, "a node fails a plan whose rows differ");
                 assert!(plan.begin_log_id > 0 && plan.json_params.contains("storage_config"));

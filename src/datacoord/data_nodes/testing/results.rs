@@ -56,7 +56,8 @@ pub(super) fn compaction_result(plan: &CompactionPlan) -> CompactionStateRespons
             ..common
         }]
     };
-    let (plan_id, state) = (plan.plan_id, CompactionTaskState::Completed.into());
+    let plan_id = plan.plan_id;
+    let state = CompactionTaskState::Completed.into();
     let result = CompactionPlanResult { plan_id, state, segments, ..CompactionPlanResult::default() };
     CompactionStateResponse { status: None, results: vec![result] }
 }
@@ -80,7 +81,8 @@ pub(super) fn index_result(job: &CreateJobRequest) -> QueryJobsV2Response {
 pub(super) fn pre_import_result(request: &PreImportRequest) -> QueryPreImportResponse {
     let share = |vchannel: &String| {
         let partition = request.partition_i_ds[0];
-        let (partition_rows, partition_data_size) = ([(partition, ROWS)].into(), [(partition, 10 * ROWS)].into());
+        let partition_rows = [(partition, ROWS)].into();
+        let partition_data_size = [(partition, 10 * ROWS)].into();
         (vchannel.clone(), PartitionImportStats { partition_rows, partition_data_size })
     };
     let file = |file: &roost_core::pb::internal::ImportFile| ImportFileStats {

@@ -36,7 +36,8 @@ async fn only_the_files_that_a_backup_names_outlast_their_records() {
     env.drop_segment(OLD_SEGMENT);
     assert_eq!(env.files_after_a_run().await, named, "the snapshot may have been taken");
 
-    let (name, collection_id) = (row.name.clone(), env.collection.id);
+    let name = row.name.clone();
+    let collection_id = env.collection.id;
     env.keep_backup(rows::Backup { next_id: NEW_SEGMENT, open_ids: vec![3], ..row }).await;
     env.add(NEW_SEGMENT, &[]).await;
     env.drop_segment(NEW_SEGMENT);

@@ -117,7 +117,8 @@ async fn the_files_of_a_second_attempt_stay_and_those_of_the_first_go() {
 async fn a_dry_run_deletes_nothing() {
     let env = Fixture::new().await;
     env.add(OLD, &[]).await;
-    let (names, orphan) = (env.names(OLD), "stats_log/1/2/3/100/4");
+    let names = env.names(OLD);
+    let orphan = "stats_log/1/2/3/100/4";
     env.drop_segment(OLD);
     env.put(orphan).await;
     env.run(Command::Garbage(GarbageCommand::Request { dry: true })).await;
@@ -141,7 +142,8 @@ async fn nothing_is_deleted_without_the_query_nodes_or_during_a_pause() {
     assert!(env.has(OLD, &names).await);
 
     *env.loaded.0.lock() = Ok(BTreeSet::new());
-    let (collection_id, ticket) = (env.collection.id, "backup".to_owned());
+    let collection_id = env.collection.id;
+    let ticket = "backup".to_owned();
     let pause = GarbageCommand::Pause { collection_id, ticket: ticket.clone(), for_ms: 3_600_000 };
     env.run(Command::Garbage(pause)).await;
     let orphan = format!("insert_log/{collection_id}/7/{NEW}/0/1");
@@ -158,7 +160,8 @@ async fn nothing_is_deleted_without_the_query_nodes_or_during_a_pause() {
 async fn files_of_unfinished_tasks_and_unknown_files_stay() {
     let env = Fixture::new().await;
     env.add(OLD, &[]).await;
-    let (collection, task) = (env.collection.id, NEW + 100);
+    let collection = env.collection.id;
+    let task = NEW + 100;
     let row =
         rows::Task { id: task, segment_id: OLD, first_log: task + 50, logs: 10, node: 3, ..rows::Task::default() };
     env.write(|txn| {

@@ -132,7 +132,8 @@ async fn a_restored_cluster_keeps_the_later_files_of_its_original_until_it_adopt
     let ctx = env.add_own_segment(&[]).await;
     let recorded = env.all_files().await;
     // Nodes preallocate ids, so the first id predates the backup.
-    let (taken, next) = (env.alloc_id().await, env.view(|view| view.next_id().unwrap()));
+    let taken = env.alloc_id().await;
+    let next = env.view(|view| view.next_id().unwrap());
     let collection = env.collection.id;
     env.put(&format!("insert_log/{collection}/7/{taken}/0/{taken}")).await;
     env.put(&format!("delta_log/{collection}/7/{ctx}/{}", next + 5)).await;
@@ -177,7 +178,8 @@ async fn a_scan_that_misses_recorded_files_deletes_nothing() {
 #[tokio::test]
 async fn files_that_come_or_go_during_the_listing_are_not_missing() {
     let env = Fixture::bootstrapped().await;
-    let (dropped, lost) = (env.add_own_segment(&[]).await, env.add_own_segment(&[]).await);
+    let dropped = env.add_own_segment(&[]).await;
+    let lost = env.add_own_segment(&[]).await;
     let expected = ExpectedFiles::read(env.raft.view().unwrap().as_ref(), std::env::temp_dir()).unwrap();
     // The listing shows none of the files.
     env.add_own_segment(&[]).await;

@@ -70,13 +70,15 @@ impl Model {
             }
             5 => {
                 self.next += 1;
-                let (collection, segment) = (self.env.collection.id, self.next);
+                let collection = self.env.collection.id;
+                let segment = self.next;
                 self.env.put(&format!("insert_log/{collection}/7/{segment}/0/1001")).await;
             }
             6 => self.release_all(),
             _ => {
                 let mut number = |end| u32::try_from(self.random.below(end)).unwrap();
-                let (failures, until_deposed) = (number(5), number(9));
+                let failures = number(5);
+                let until_deposed = number(9);
                 self.env.files.failures.store(failures, Ordering::Relaxed);
                 self.env.files.depose_after.store(until_deposed, Ordering::Relaxed);
             }
@@ -93,7 +95,8 @@ impl Model {
 
 #[tokio::test]
 async fn needed_files_stay_and_all_others_go() {
-    let (mut interrupted, mut failed) = (0, 0);
+    let mut interrupted = 0;
+    let mut failed = 0;
     for seed in 1..=24 {
         let env = Fixture::new().await;
         let random = Random(u64::wrapping_mul(seed, 0x9e37_79b9_7f4a_7c15));

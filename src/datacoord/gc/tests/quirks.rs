@@ -23,7 +23,8 @@ impl Fixture {
 #[tokio::test]
 async fn a_run_deletes_dropped_segments_and_orphans_in_every_store() {
     with_every_store(async |bucket| {
-        let (env, habit) = (Fixture::new().await, bucket.quirk);
+        let env = Fixture::new().await;
+        let habit = bucket.quirk;
         for id in [10, 20] {
             env.add(id, &[]).await;
             bucket.add(env.names(id));
@@ -43,7 +44,8 @@ async fn a_run_deletes_dropped_segments_and_orphans_in_every_store() {
 #[tokio::test]
 async fn markers_are_renewed_found_and_dismissed_in_every_store() {
     with_every_store(async |bucket| {
-        let (env, habit) = (Fixture::new().await, bucket.quirk);
+        let env = Fixture::new().await;
+        let habit = bucket.quirk;
         let store = StorageClient::connect(&bucket.settings).await.unwrap();
         let markers = Markers::new(&store, env.raft.as_ref(), &env.settings).unwrap();
         assert_eq!(markers.renew(Default::default()).await, Ok(()), "{habit:?}");
@@ -58,7 +60,8 @@ async fn markers_are_renewed_found_and_dismissed_in_every_store() {
 
 /// Half of the objects are orphans, and the others have records. One recorded file is missing.
 async fn fixture_with(objects: i64) -> (Fixture, Arc<MockBucket>) {
-    let (bucket, env) = (MockBucket::start(StoreQuirk::FullPages).await, Fixture::new().await);
+    let bucket = MockBucket::start(StoreQuirk::FullPages).await;
+    let env = Fixture::new().await;
     for id in (10..).take(objects as usize / 200) {
         let (segment, mut files) = flushed(id, &env.collection, 10);
         files.binlogs[0].binlogs = (1..=98).map(|log_id| Binlog { log_id, ..Binlog::default() }).collect();

@@ -13,7 +13,8 @@ async fn files_that_change_after_their_scan_fail_the_import() {
         node.written_rows.store(rows, Ordering::Relaxed);
         let job = solo.submit_and_announce().await;
         solo.wait_until("the rows are written", |solo| solo.job(job).tasks_left == 0).await;
-        let (reason, written) = (solo.job(job).reason, 2 * FILES * rows);
+        let reason = solo.job(job).reason;
+        let written = 2 * FILES * rows;
         assert!(reason.starts_with(&format!("600 rows were counted, but {written} were written")), "{reason}");
         assert!(reason.contains("/import/a.json"), "{reason}");
         assert_eq!((solo.job(job).stage(), solo.visible_rows()), (ImportStage::Failed, 0));

@@ -57,7 +57,8 @@ async fn fixture() -> Fixture {
     let proposer = Proposer::new(raft.clone(), clock.clone());
     clock.mark_verified(1);
     raft.lead(1);
-    let (collection, partition) = (store::Collection::default(), 0);
+    let collection = store::Collection::default();
+    let partition = 0;
     let mut fixture = Fixture {
         raft: raft.clone(),
         clock,

@@ -29,7 +29,8 @@ impl Cluster {
         }
         if task.kind() == TaskKind::Index {
             let files = vec!["part_0".to_owned()];
-            let (disk_bytes, memory_bytes) = (5, 6);
+            let disk_bytes = 5;
+            let memory_bytes = 6;
             return TaskOutput::Index(BuiltIndex {
                 files,
                 disk_bytes,

@@ -80,7 +80,8 @@ async fn the_reason_is_recorded_until_the_task_succeeds() {
 #[tokio::test]
 async fn a_failed_task_goes_to_another_node_although_that_has_fewer_slots() {
     let fixture = setup().await;
-    let (broken, _sound) = (fixture.add_node().await, fixture.add_node().await);
+    let broken = fixture.add_node().await;
+    let _sound = fixture.add_node().await;
     broken.slots.store(1000, Ordering::Relaxed);
     broken.broken_collection.store(fixture.collection.id, Ordering::Relaxed);
     fixture.add_sorted(&fixture.collection, 5000..5001);

@@ -193,7 +193,8 @@ async fn flushed_segments_are_sorted_and_indexed_by_nodes_with_free_slots() {
     let fixture = setup().await;
     let handle = fixture.spawn_leader();
     fixture.flush(5000, 2000);
-    let (first, other) = (fixture.add_node().await, fixture.add_node().await);
+    let first = fixture.add_node().await;
+    let other = fixture.add_node().await;
     other.slots.store(0, Ordering::Relaxed);
     fixture.flush(5001, 3000);
     fixture.flush(5002, 10);

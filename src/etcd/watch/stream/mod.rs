@@ -266,7 +266,9 @@ impl<I: Inbound> WatchStream<I> {
         for watch_id in ids {
             self.remove(watch_id);
             // etcd's header has no revision here.
-            let (header, canceled, compact_revision) = (Some(self.headers.build(0)), true, oldest);
+            let header = Some(self.headers.build(0));
+            let canceled = true;
+            let compact_revision = oldest;
             self.respond(WatchResponse { header, watch_id, canceled, compact_revision, ..Default::default() });
         }
     }

@@ -121,7 +121,9 @@ impl<I: Inbound> WatchStream<I> {
     fn reject(&mut self, reason: &str) -> Result<(), Status> {
         let header = Some(self.headers.build(self.current_revision()?));
         let cancel_reason = reason.to_owned();
-        let (created, canceled, watch_id) = (true, true, NO_WATCH_ID);
+        let created = true;
+        let canceled = true;
+        let watch_id = NO_WATCH_ID;
         self.respond(WatchResponse { header, watch_id, created, canceled, cancel_reason, ..Default::default() });
         Ok(())
     }

@@ -62,7 +62,11 @@ impl Reader {
             let request = self.asked.pop_front().unwrap();
             assert!(!response.canceled, "{response:?}");
             let start = if request.start_revision == 0 { revision(&response) + 1 } else { request.start_revision };
-            let (got, last, in_fragment, compacted, canceled) = (Vec::new(), 0, false, None, false);
+            let got = Vec::new();
+            let last = 0;
+            let in_fragment = false;
+            let compacted = None;
+            let canceled = false;
             let watched = WatcherRecord { request, start, got, last, in_fragment, compacted, canceled };
             assert!(self.watched.insert(id, watched).is_none());
             return;
@@ -112,7 +116,8 @@ impl WatcherRecord {
             };
             events.into_iter().map(forget).collect()
         };
-        let (mut expected, got) = (forget(self.expected(node)), forget(self.got.clone()));
+        let mut expected = forget(self.expected(node));
+        let got = forget(self.got.clone());
         if let Some(compacted) = self.compacted {
             let known = got.last().map_or(self.start - 1, |event| event.kv.as_ref().unwrap().mod_revision);
             assert!(known < compacted || compacted == -1, "canceled though nothing was lost: {known} {compacted}");
@@ -130,7 +135,8 @@ async fn run(steps: Vec<Step>) {
     let mut readers: Vec<Reader> = (0..3)
         .map(|_| Reader { client: node.open(), asked: Default::default(), watched: BTreeMap::new(), ended: Vec::new() })
         .collect();
-    let (mut compacted, mut compactions) = (0, Vec::new());
+    let mut compacted = 0;
+    let mut compactions = Vec::new();
     for step in steps {
         match step {
             Step::Write(writes) => {

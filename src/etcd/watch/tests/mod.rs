@@ -51,12 +51,15 @@ impl Node {
         let hub = WatchHub::with_limits(raft.clone(), bounds);
         let (stop, stopped) = shutdown::channel();
         tokio::spawn(hub.clone().run(stopped));
-        let (rows, changes) = (BTreeMap::new(), BTreeMap::new());
+        let rows = BTreeMap::new();
+        let changes = BTreeMap::new();
         Node { raft, hub, stop, rows, revision: 1, changes, written: 0 }
     }
 
     async fn submit(&self, command: KeyspaceCommand) -> KeyspaceReply {
-        let (request, principal, source) = (None, String::new(), String::new());
+        let request = None;
+        let principal = String::new();
+        let source = String::new();
         let entry = Entry { at_ms: 1, request, principal, source, command: Command::Keyspace(command) };
         let command = entry.encode().unwrap().into();
         let proposal = Proposal { command, min_apply_version: 0, urgent: false, term: None };
@@ -74,11 +77,13 @@ impl Node {
 
     /// Writes as [`Node::write`] does, with values of at least `bytes`.
     async fn write_sized(&mut self, writes: &[(&[u8], bool)], bytes: usize) -> i64 {
-        let (mut success, mut events) = (Vec::new(), Vec::new());
+        let mut success = Vec::new();
+        let mut events = Vec::new();
         let revision = self.revision + 1;
         let writes: BTreeMap<&[u8], bool> = writes.iter().copied().collect();
         for (key, put) in writes {
-            let (key, prev_kv) = (key.to_vec(), self.rows.get(key).cloned());
+            let prev_kv = self.rows.get(key).cloned();
+            let key = key.to_vec();
             if !put {
                 success.push(Op::RequestDeleteRange(DeleteRangeRequest { key: key.clone(), ..Default::default() }));
                 if self.rows.remove(&key).is_some() {
@@ -194,7 +199,8 @@ fn decode(frame: super::deliver::WatchFrame) -> WatchResponse {
 }
 
 fn create_request(key: &[u8], range_end: &[u8], start_revision: i64) -> WatchCreateRequest {
-    let (key, range_end) = (key.to_vec(), range_end.to_vec());
+    let key = key.to_vec();
+    let range_end = range_end.to_vec();
     WatchCreateRequest { key, range_end, start_revision, ..Default::default() }
 }
 

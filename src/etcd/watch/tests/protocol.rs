@@ -158,7 +158,8 @@ async fn the_watchers_of_all_streams_share_the_budget() {
     // Milvus' processes may use 5 MiB of this budget.
     let budget = MemoryBudget::new(8 << 20, u64::MAX);
     let large = || create_request(&vec![b'k'; 3 << 20], b"", 0);
-    let (mut first, mut second) = (node.open_with_budget(&budget), node.open_with_budget(&budget));
+    let mut first = node.open_with_budget(&budget);
+    let mut second = node.open_with_budget(&budget);
     assert!(!first.watch(large()).await.canceled);
     assert!(second.watch(large()).await.cancel_reason.contains("too many watchers"));
     first.cancel(0);

@@ -41,7 +41,8 @@ proptest! {
             let (level, prefix) =
                 if *is_l0 { (SegmentLevel::L0, path::DELTALOGS) } else { (SegmentLevel::L1, path::BINLOGS) };
             let info = SegmentInfo { level: level.into(), ..flushed(id, &[]) };
-            let (start_position, dml_position) = (position_at(*start), position_at(*end));
+            let start_position = position_at(*start);
+            let dml_position = position_at(*end);
             put_segment(&mut keys, &SegmentInfo { start_position, dml_position, ..info });
             put_binlogs(&mut keys, prefix, id, &binlogs_for(spans));
         }

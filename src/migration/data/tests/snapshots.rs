@@ -20,7 +20,8 @@ fn an_export_names_each_snapshot_and_waits_for_restores() {
         capacity: None,
         ttl_s: 10,
     };
-    let (collection_id, name) = (COLLECTION, "monday".to_owned());
+    let collection_id = COLLECTION;
+    let name = "monday".to_owned();
     let create = CreateSnapshot { collection_id, name: name.clone(), description: String::new(), protection_ms: 0 };
     for command in [
         Command::Worker(WorkerCommand::SetPrefix { root: ROOT.into() }),
@@ -34,7 +35,9 @@ fn an_export_names_each_snapshot_and_waits_for_restores() {
     assert_mentions(&report.discarded, "The snapshot monday of collection");
     assert!(!report.refusals.lines.iter().any(|line| line.contains("snapshot")), "{:#?}", report.refusals);
 
-    let (database, new_name, limits) = (String::new(), "again".to_owned(), DdlLimits::default());
+    let database = String::new();
+    let new_name = "again".to_owned();
+    let limits = DdlLimits::default();
     let restore = RestoreSnapshot { collection_id, name, database, new_name, ts: TS, limits };
     world.run(Command::CollectionSnapshot(SnapshotCommand::Restore(restore))).into_result().unwrap();
     assert_mentions(&run_export(&world).1.refusals, "The restore of a snapshot into again has not ended");

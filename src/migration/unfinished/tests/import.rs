@@ -192,7 +192,8 @@ fn a_dropped_partition_is_gone() {
 fn a_renamed_collection_takes_its_grants_along() {
     let mut header = AlterCollectionMessageHeader { db_id: 1, collection_id: ARTICLES, ..Default::default() };
     header.update_mask.get_or_insert_default().paths = vec!["db".into(), "collection_name".into()];
-    let (db_name, collection_name) = ("shop".into(), "texts".into());
+    let db_name = "shop".into();
+    let collection_name = "texts".into();
     let updates = Some(AlterCollectionMessageUpdates { db_id: SHOP, db_name, collection_name, ..Default::default() });
     let mut keys =
         keys_with(&pending(MessageType::AlterCollection, &header, &AlterCollectionMessageBody { updates }, &[]));
@@ -208,7 +209,8 @@ fn a_renamed_collection_takes_its_grants_along() {
 
 #[test]
 fn a_dropped_field_takes_its_index_along() {
-    let (orders, index) = (471_221_620_496_558_365, 471_221_620_496_718_397);
+    let orders = 471_221_620_496_558_365;
+    let index = 471_221_620_496_718_397;
     let field_id = message::<FieldIndex>(&recorded(), &path::index(orders, index)).index_info.unwrap().field_id;
     let dropped_field_ids = vec![field_id];
     let header =
@@ -255,7 +257,8 @@ fn databases_aliases_and_indexes_change() {
     assert!(settled.keys.get(&path::database(SHOP)).unwrap().is_none());
     let header = DropAliasMessageHeader { db_id: 1, alias: "news".into(), ..Default::default() };
     assert_eq!(world_after(MessageType::DropAlias, &header, &()).view().alias(1, "news").unwrap(), None);
-    let (orders, index) = (471_221_620_496_558_365, 471_221_620_496_718_397);
+    let orders = 471_221_620_496_558_365;
+    let index = 471_221_620_496_718_397;
     let header = DropIndexMessageHeader { collection_id: orders, index_ids: vec![index] };
     let left = world_after(MessageType::DropIndex, &header, &()).view().indexes(orders).unwrap();
     assert!(left.len() == 1 && left[0].id != index);

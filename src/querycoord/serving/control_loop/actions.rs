@@ -125,9 +125,12 @@ impl ControlLoop<'_> {
         let abandoned_at = self.state.get(&id).and_then(|state| state.abandoned_at);
         let may_load = self.started.elapsed() < task.late_load_window
             || abandoned_at.is_some_and(|at| at.elapsed() < LATE_LOAD_WINDOW);
-        let call = |action: &Action| match self.is_still_valid(id, &target, action) {
-            true => builder.build(&view, action, may_load || loading.contains(&action.key()), self.next_stamp()),
-            false => Ok(None),
+        let call = |action: &Action| {
+            if self.is_still_valid(id, &target, action) {
+                builder.build(&view, action, may_load || loading.contains(&action.key()), self.next_stamp())
+            } else {
+                Ok(None)
+            }
         };
         actions.iter().map(call).collect()
     }
@@ -166,7 +169,8 @@ impl ControlLoop<'_> {
         self.task.cache.set_target(id, None);
         self.tracker.clear_cooldowns(id);
         self.tracker.cancel_waiting(id);
-        let (dist, busy) = (self.task.cache.dist(id), self.tracker.busy_keys(id));
+        let dist = self.task.cache.dist(id);
+        let busy = self.tracker.busy_keys(id);
         let channels = dist.delegators.iter().map(|d| Action::Unwatch { channel: d.channel.to_string(), node: d.node });
         let segments = dist.copies.iter().map(|copy| Action::Release {
             segment: copy.segment,
@@ -206,7 +210,8 @@ impl ControlLoop<'_> {
             return self.queue.schedule(collection, Instant::now() + limits::SERVING_RETRY_MIN);
         };
         tracing::debug!(collection, %order, "sending an action to a query node");
-        let (leader, switch_deadline) = (self.leader.clone(), self.switch_deadline(collection));
+        let leader = self.leader.clone();
+        let switch_deadline = self.switch_deadline(collection);
         let task = self.calls.spawn(async move {
             let outcome = node::execute(&leader, channel, call, switch_deadline).await;
             Completion::Action { collection, action: order, outcome }

@@ -22,7 +22,8 @@ use super::{CollectionHealth, ControlLoop};
 
 impl ControlLoop<'_> {
     pub(super) fn check_collection(&mut self, id: i64) -> io::Result<()> {
-        let (task, started) = (self.task, Instant::now());
+        let task = self.task;
+        let started = Instant::now();
         self.begin_due_handoff(id);
         self.reread_for_missed_drop(id)?;
         let Some((meta, target)) = self.read_inputs(id)? else {

@@ -77,7 +77,8 @@ impl ControlLoop<'_> {
     pub(super) fn record_failure(&mut self, id: i64, action: &Action, error: &QueryNodeError) {
         // Ignore maintenance failures: an index that does not fit must not block smaller segments.
         let Some(state) = self.state.get_mut(&id).filter(|_| !action.is_maintenance()) else { return };
-        let (faults, now) = (&mut state.faults, Instant::now());
+        let faults = &mut state.faults;
+        let now = Instant::now();
         state.timer.has_failed = true;
         match error {
             _ if error.is_out_of_resources() => {

@@ -84,7 +84,8 @@ impl ControlLoop<'_> {
 
     /// Advances the idle timer of a collection that is on query nodes.
     pub(super) fn release_if_idle(&mut self, meta: &CollectionMeta) {
-        let (id, now) = (meta.load.collection_id, Instant::now());
+        let id = meta.load.collection_id;
+        let now = Instant::now();
         let Some(state) = self.state.get_mut(&id) else { return };
         if meta.recorded.residency() == Residency::Resident {
             self.failed_wakes.remove(&id);
@@ -93,7 +94,8 @@ impl ControlLoop<'_> {
         let is_waking = meta.recorded.residency() == Residency::Waking;
         let timeout = meta.idle_timeout.filter(|_| !meta.recorded.has_pending_load());
         if let Some(shortage) = self.task.cache.shortage(id).filter(|_| timeout.is_some() && is_waking) {
-            let (replicas, failure) = (meta.load.replicas.len(), Some(shortage));
+            let replicas = meta.load.replicas.len();
+            let failure = Some(shortage);
             let health = CollectionHealth { is_loaded: true, replicas, failure, ..Default::default() };
             self.failed_wakes.insert(id, FailedWake { at: now, health });
             // Its partial data would only take memory from collections that can answer.

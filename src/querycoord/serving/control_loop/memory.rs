@@ -138,7 +138,8 @@ impl ControlLoop<'_> {
 
     /// Returns all workers of the replica that this node is a worker of.
     fn replica_workers(&self, id: i64, node: i64) -> Option<Vec<i64>> {
-        let (load, recorded) = (&self.state.get(&id)?.load, self.leader.view().ok()?.serving(id).ok()?);
+        let load = &self.state.get(&id)?.load;
+        let recorded = self.leader.view().ok()?.serving(id).ok()?;
         let is_strict = self.config.query.strict_group_isolation;
         let replicas = assign_nodes(load, &recorded, &self.views, &self.node_groups, is_strict);
         replicas.into_iter().map(|replica| replica.workers).find(|workers| workers.contains(&node))

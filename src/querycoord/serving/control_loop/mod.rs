@@ -236,7 +236,8 @@ impl<'t> ControlLoop<'t> {
         if self.sessions_changed {
             self.sync_nodes()?;
         }
-        let (due, now) = (self.poll_nodes(), Instant::now());
+        let due = self.poll_nodes();
+        let now = Instant::now();
         self.update_views();
         self.update_balance_blocker();
         if !self.has_reports() {

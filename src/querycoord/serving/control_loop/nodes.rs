@@ -145,7 +145,8 @@ impl ControlLoop<'_> {
 
     /// Requests reports from the nodes that are due. Returns when the next request is due.
     pub(super) fn poll_nodes(&mut self) -> Instant {
-        let (now, full_interval) = (Instant::now(), self.scale_interval(FULL_REPORT_INTERVAL));
+        let now = Instant::now();
+        let full_interval = self.scale_interval(FULL_REPORT_INTERVAL);
         let mut next = now + limits::FULL_CHECK_INTERVAL;
         let is_in_flight =
             |node: &&TrackedNode| node.poll_sent_at.is_some_and(|sent_at| now < sent_at + POLL_SLOT_TIMEOUT);

@@ -83,7 +83,8 @@ impl ControlLoop<'_> {
         policy: Option<SegmentPolicy>,
     ) -> Result<PlanLoadResponse, CallError> {
         let view = self.leader.view()?;
-        let (load, policy) = (view.load(row.id)?, policy.unwrap_or(self.policy));
+        let load = view.load(row.id)?;
+        let policy = policy.unwrap_or(self.policy);
         let loaded = load.is_some();
         let load = load.map_or_else(|| default_load(&view, row, &self.config.query), Ok)?;
         let meta = CollectionMeta::read(&view, row, load, self.config.compaction.json_shredding)?;
@@ -104,7 +105,8 @@ impl ControlLoop<'_> {
         ];
         let notes =
             blockers.into_iter().flatten().map(|reason| format!("balance waits: {reason}")).chain(plan.stuck.clone());
-        let (policy, notes) = (policy.name().to_owned(), notes.collect());
+        let policy = policy.name().to_owned();
+        let notes = notes.collect();
         Ok(PlanLoadResponse { policy, loaded, notes, ..explain(&target, &replica_nodes, &meta.owners, &plan) })
     }
 

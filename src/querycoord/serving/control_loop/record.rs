@@ -34,7 +34,8 @@ impl ControlLoop<'_> {
         replica_nodes: &[ReplicaNodes],
         plan: &LoadPlan,
     ) -> bool {
-        let (id, recorded) = (meta.load.collection_id, &meta.recorded);
+        let id = meta.load.collection_id;
+        let recorded = &meta.recorded;
         let update = target_update(recorded, target, plan);
         let is_serving = update.is_some() || recorded.target_version != 0;
         let served: Vec<ServedReplica> = replica_nodes
@@ -74,7 +75,8 @@ impl ControlLoop<'_> {
     fn complete_replicas(&mut self, meta: &CollectionMeta, plan: &LoadPlan) -> bool {
         let is_due = plan.replicated && !meta.recorded.awaited_replicas.is_empty();
         if is_due {
-            let (collection_id, load_ts) = (meta.load.collection_id, meta.load.updated_ts);
+            let collection_id = meta.load.collection_id;
+            let load_ts = meta.load.updated_ts;
             self.propose(collection_id, Command::Serving(ServingCommand::CompleteReplicas { collection_id, load_ts }));
         }
         is_due

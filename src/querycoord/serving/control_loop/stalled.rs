@@ -85,7 +85,8 @@ impl ControlLoop<'_> {
 
     /// A deliberate bug for mutation tests: treats a partition as requested if it predates the load's last change.
     fn release_by_time(&self, meta: &CollectionMeta, target: &QueryTarget) -> io::Result<Option<LoadCommand>> {
-        let (collection_id, ts) = (meta.load.collection_id, meta.load.updated_ts.saturating_add(1));
+        let collection_id = meta.load.collection_id;
+        let ts = meta.load.updated_ts.saturating_add(1);
         let segments = target.channels.values().flat_map(|channel| channel.sealed.values());
         let mut waiting: BTreeSet<i64> = segments.map(|sealed| sealed.partition).collect();
         waiting.retain(|id| meta.recorded.partitions.binary_search(id).is_err());
@@ -102,7 +103,8 @@ impl ControlLoop<'_> {
 
     /// Returns the requested partitions that have unloaded segments, or all requested partitions if none has any.
     fn partitions_to_abort(&self, id: i64, meta: &CollectionMeta, target: &QueryTarget) -> Vec<i64> {
-        let (dist, mut lacking) = (self.task.cache.dist(id), BTreeSet::new());
+        let dist = self.task.cache.dist(id);
+        let mut lacking = BTreeSet::new();
         for (name, channel) in &target.channels {
             let is_routed = |id: &i64| dist.delegators_of(name).any(|d| d.shard.routes.contains_key(id));
             lacking.extend(channel.sealed.iter().filter(|(id, _)| !is_routed(id)).map(|(_, sealed)| sealed.partition));

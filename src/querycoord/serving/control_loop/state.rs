@@ -62,7 +62,8 @@ pub(super) struct CollectionState {
 
 impl CollectionState {
     pub fn new() -> Self {
-        let (now, (meta, target, load, cooldown, usage, pins, health)) = (Instant::now(), Default::default());
+        let now = Instant::now();
+        let (meta, target, load, cooldown, usage, pins, health) = Default::default();
         CollectionState {
             meta,
             target,

@@ -22,7 +22,9 @@ impl<'s> Planner<'s> {
         nodes: &'s ReplicaNodes,
         layout: &mut ReplicaLayout,
     ) -> Vec<ReplicaShard<'s>> {
-        let (input, mut shards, mut published) = (self.input, Vec::new(), Vec::new());
+        let input = self.input;
+        let mut shards = Vec::new();
+        let mut published = Vec::new();
         for (pos, (name, channel)) in input.target.channels.iter().enumerate() {
             let mut candidates: Vec<_> =
                 input.dist.delegators_of(name).filter(|d| nodes.streamers.contains(&d.node)).collect();
@@ -122,7 +124,8 @@ impl<'s> Planner<'s> {
         }
         let cost = |node: &i64| {
             let is_on_node = |action: &&Action| matches!(action, Action::Watch { node: id, .. } if id == node);
-            let (view, planned) = (self.node(*node), self.plan.actions.iter().filter(is_on_node).count());
+            let view = self.node(*node);
+            let planned = self.plan.actions.iter().filter(is_on_node).count();
             (Some(node) != self.input.owners.get(name), view.channels + view.loading + planned)
         };
         let is_eligible = |node: &i64| self.node(*node).accepts_data() && self.may_stay(nodes, name, *node);
@@ -142,9 +145,10 @@ impl<'s> Planner<'s> {
             if !self.node(node).accepts_data() || self.input.dist.delegators_of(name).any(|d| d.node == node) {
                 continue;
             }
-            match self.node(node).loading < WATCH_BACKLOG_MAX {
-                true => self.emit(Action::Watch { channel: (*name).to_owned(), node, replica: nodes.replica }),
-                false => self.plan.deferred = true,
+            if self.node(node).loading < WATCH_BACKLOG_MAX {
+                self.emit(Action::Watch { channel: (*name).to_owned(), node, replica: nodes.replica })
+            } else {
+                self.plan.deferred = true;
             }
         }
         self.plan.actions.len() > before

@@ -15,7 +15,9 @@ impl Planner<'_> {
     pub(super) fn update_copy(&mut self, shard: ReplicaShard<'_>, sealed: &TargetSegment, pos: usize) {
         let Some(delegator) = shard.loader.map(|loader| loader.node) else { return };
         let copy = &self.input.dist.copies[pos];
-        let (segment, worker, replica) = (copy.segment, copy.node, shard.nodes.replica);
+        let segment = copy.segment;
+        let worker = copy.node;
+        let replica = shard.nodes.replica;
         let load_part =
             |missing| Action::LoadPart { segment, channel: shard.name.into(), worker, delegator, replica, missing };
         let dropped: Vec<_> = self.input.target.removable_indexes(&copy.parts).collect();

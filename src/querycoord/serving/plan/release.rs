@@ -27,7 +27,8 @@ impl Planner<'_> {
     /// Removes dangling routes outside the target, as left by a worker that died before releasing a segment. No release
     /// would ever remove them, and garbage collection keeps the files of every routed segment.
     fn remove_dead_routes(&mut self, delegator: &DelegatorDist) {
-        let (input, routes) = (self.input, &delegator.shard.routes);
+        let input = self.input;
+        let routes = &delegator.shard.routes;
         let Some(channel) = input.target.channels.get(&*delegator.channel) else { return };
         if !self.serves_target(delegator) || routes.len() <= channel.sealed.len() {
             return;
@@ -44,7 +45,9 @@ impl Planner<'_> {
     /// outlived its RPC or its leader, and the delegator may use it by now. Releasing it through the delegator would
     /// remove the route, and searches would silently miss the segment between its next load and the next target.
     fn release_or_route(&self, copy: &SegmentCopy, delegator: Option<i64>) -> Action {
-        let (input, &SegmentCopy { segment, node, .. }, channel) = (self.input, copy, copy.channel.to_string());
+        let input = self.input;
+        let &SegmentCopy { segment, node, .. } = copy;
+        let channel = copy.channel.to_string();
         let delegators = || input.dist.delegators_of(&copy.channel);
         let route = delegators().find(|d| Some(d.node) == delegator).and_then(|d| d.shard.routes.get(&segment));
         let routed = route.and_then(|worker| input.dist.position(segment, *worker)).map(|pos| &input.dist.copies[pos]);
@@ -68,7 +71,9 @@ impl Planner<'_> {
 
     /// Whether proxies already have another delegator that serves the target. Its upcoming successor is not redundant.
     fn is_redundant(&self, delegator: &DelegatorDist) -> bool {
-        let (input, node, name) = (self.input, delegator.node, &*delegator.channel);
+        let input = self.input;
+        let node = delegator.node;
+        let name = &*delegator.channel;
         let replacement = |nodes: &ReplicaNodes| {
             let leader = self.leaders.get(&(nodes.replica, name)).map(|d| d.leader.node).filter(|d| *d != node)?;
             let recorded = &input.recorded.replicas.iter().find(|recorded| recorded.id == nodes.replica)?.delegators;
@@ -86,7 +91,8 @@ impl Planner<'_> {
 
     /// Returns `None` if the copy is in use, `Some(None)` to release it directly, or else the releasing delegator.
     fn find_releaser(&self, copy: &SegmentCopy) -> Option<Option<i64>> {
-        let (input, SegmentCopy { segment, node, channel: name, .. }) = (self.input, copy);
+        let input = self.input;
+        let SegmentCopy { segment, node, channel: name, .. } = copy;
         let Some(channel) = input.target.channels.get(&**name) else { return Some(None) };
         let delegators = || input.dist.delegators_of(name);
         // Delegators of other replicas count too, because nodes move between replicas.

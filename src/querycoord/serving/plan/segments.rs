@@ -15,7 +15,8 @@ use super::{DelegatorRestart, Planner, ReplicaShard};
 impl Planner<'_> {
     pub(super) fn empty_layout(&self, nodes: &ReplicaNodes) -> ReplicaLayout {
         let input = self.input;
-        let (mut total, mut view) = (seeker(input.totals), seeker(input.nodes));
+        let mut total = seeker(input.totals);
+        let mut view = seeker(input.nodes);
         let mut last_usage = seeker(input.last_usage.iter().copied());
         let worker = |id| {
             let mut others = total(id).copied().unwrap_or_default();
@@ -37,7 +38,8 @@ impl Planner<'_> {
     ) -> bool {
         let input = self.input;
         let is_serviceable = shard.loader.is_some_and(|loader| loader.shard.serviceable);
-        let (mut has_routes, mut can_serve) = (true, is_serviceable);
+        let mut has_routes = true;
+        let mut can_serve = is_serviceable;
         let mut route_of = shard.loader.map(|loader| seeker(&loader.shard.routes));
         let mut copy_of = seeker(input.dist.copies.iter().map(|copy| (copy.segment, copy.node)).zip(0_usize..));
         for (id @ &segment, sealed) in &channel.sealed {
@@ -140,7 +142,8 @@ impl Planner<'_> {
 
     fn route(&mut self, shard: ReplicaShard<'_>, segment: i64, worker: i64, delegator: i64) {
         if self.use_copy(segment, worker).is_some() {
-            let (channel, replica) = (shard.name.into(), shard.nodes.replica);
+            let channel = shard.name.into();
+            let replica = shard.nodes.replica;
             self.emit(Action::Route { segment, channel, worker, delegator, replica });
         }
     }
@@ -219,7 +222,8 @@ impl Planner<'_> {
             || (cause != LoadCause::Balance && is_first_load());
         self.plan.deferred |= !has_capacity;
         let Some(loader) = shard.loader.filter(|_| has_capacity) else { return false };
-        let (channel, replica) = (shard.name.into(), shard.nodes.replica);
+        let channel = shard.name.into();
+        let replica = shard.nodes.replica;
         self.emit(Action::Load { segment, channel, worker: worker.id, delegator: loader.node, replica, cause });
         true
     }
@@ -229,7 +233,8 @@ impl Planner<'_> {
         for _ in 0..self.input.settings.balance_max_moves {
             let Some((pos, worker, reason)) = layout.best_move() else { return };
             let Assignment { segment, channel, .. } = layout.assignments[pos];
-            let (shard, to) = (shards[channel], &layout.workers[worker]);
+            let shard = shards[channel];
+            let to = &layout.workers[worker];
             let is_routed = routes(self.input.dist, shard.name, segment).iter().any(|(node, _)| *node == to.id);
             if is_routed || !self.load(shard, segment, to, LoadCause::Balance) {
                 return;

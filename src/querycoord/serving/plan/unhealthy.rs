@@ -55,7 +55,8 @@ impl Planner<'_> {
 
     /// Whether another replica serves the target for this vchannel and is published to proxies.
     pub(super) fn is_served_without(&self, replica: i64, name: &str) -> bool {
-        let (recorded, pos) = (self.input.recorded, self.input.target.channels.keys().position(|x| x == name));
+        let recorded = self.input.recorded;
+        let pos = self.input.target.channels.keys().position(|x| x == name);
         let is_published = |node: i64| {
             let mut published = recorded.replicas.iter().flat_map(|x| &x.delegators);
             recorded.target_version == 0 || published.any(|x| x.node == node && x.channel == name)
@@ -88,7 +89,8 @@ impl Planner<'_> {
 
 /// Explains why no worker of a replica can accept a segment.
 pub(super) fn no_worker_reason(nodes: &ReplicaNodes, layout: &ReplicaLayout, segment: i64) -> String {
-    let (replica, views) = (nodes.replica, || layout.workers.iter().map(|worker| (worker.id, worker.view)));
+    let replica = nodes.replica;
+    let views = || layout.workers.iter().map(|worker| (worker.id, worker.view));
     let views = || views().filter(|(_, view)| !(view.exhausted && injected_bug::is_active("reset-load-timer")));
     if let Some((node, _)) = views().find(|(_, view)| view.exhausted) {
         format!("query node {node} of replica {replica} lacks the memory or the disk space for segment {segment}")

@@ -180,7 +180,8 @@ async fn statistics_that_nodes_ignore_hold_nothing_up() {
     let fixture = Fixture::new().await;
     fixture.add_field(field(102, "notes", DataType::Json));
     fixture.flush(1001, 10);
-    let (replicas, fields) = (vec![DEFAULT_GROUP.into()], vec![100, 101, 102]);
+    let replicas = vec![DEFAULT_GROUP.into()];
+    let fields = vec![100, 101, 102];
     let load = LoadCollection { replicas, fields, ..load_command(fixture.collection.id) };
     fixture.run(Command::Load(LoadCommand::Collection(load))).await;
     until("loaded", || fixture.search() == Some(10)).await;
@@ -210,7 +211,8 @@ async fn nodes_learn_the_index_of_a_vector_field_that_was_added() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_of_another_group_is_counted_while_it_serves_a_replica() {
     let fixture = Fixture::loaded_with(1001).await;
-    let (name, config) = ("empty".to_owned(), GroupConfig::default());
+    let name = "empty".to_owned();
+    let config = GroupConfig::default();
     fixture.run(Command::Serving(ServingCommand::CreateGroup { name, config })).await;
     let collection_id = fixture.collection.id;
     let change = ChangeReplicas { collection_id, groups: vec!["empty".into()], ts: TS + 1 };

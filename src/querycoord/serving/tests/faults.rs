@@ -36,7 +36,8 @@ async fn partitions_come_and_go_while_a_replica_has_no_query_node() {
     until("both replicas search", || fixture.is_loaded() && fixture.search_all() == [10, 10]).await;
     fixture.kill(3);
     fixture.run(create_partition(NAME, "new")).await;
-    let (collection_id, new) = (fixture.collection.id, fixture.partition("new"));
+    let collection_id = fixture.collection.id;
+    let new = fixture.partition("new");
     fixture.querycoord.wait_for_partition(&call(Duration::from_secs(20)), collection_id, new).await.unwrap();
     assert!(fixture.is_loaded());
     fixture.flush_into("new", SegmentLevel::L1, 1002, 5);
@@ -59,7 +60,8 @@ async fn partitions_are_created_while_a_replica_loads_its_data_again() {
     until("the new node loads", || fixture.nodes.load_requests.lock().iter().any(|req| req.dst_node_id == 5)).await;
     for name in ["first", "second"] {
         fixture.run(create_partition(NAME, name)).await;
-        let (collection_id, new) = (fixture.collection.id, fixture.partition(name));
+        let collection_id = fixture.collection.id;
+        let new = fixture.partition(name);
         fixture.querycoord.wait_for_partition(&call(Duration::from_secs(20)), collection_id, new).await.unwrap();
     }
     fixture.flush_into("second", SegmentLevel::L1, 1002, 5);
@@ -75,7 +77,8 @@ async fn a_replica_that_has_never_searched_gives_up_a_released_partition() {
     fixture.nodes.too_large_for.lock().insert((3, 1002));
     fixture.load_two_replicas().await;
     until("one replica searches", || fixture.is_loaded() && fixture.search_all() == [15]).await;
-    let (collection_id, partition_i_ds) = (fixture.collection.id, vec![fixture.partition(DEFAULT_PARTITION)]);
+    let collection_id = fixture.collection.id;
+    let partition_i_ds = vec![fixture.partition(DEFAULT_PARTITION)];
     let copies = || fixture.querycoord.serving.cache.dist(collection_id).copies_of(1001).count();
     until("both have the small segment", || copies() == 2).await;
     let release = ReleasePartitionsRequest { collection_id, partition_i_ds, ..Default::default() };

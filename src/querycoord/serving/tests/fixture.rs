@@ -88,7 +88,9 @@ impl Fixture {
         let mut tasks: Vec<Arc<dyn LeaderTask>> = querycoord.leader_tasks();
         tasks.push(Arc::new(extender));
         let leader_task = tokio::spawn(roost_core::cluster::leader::run(proposer.clone(), tasks));
-        let (nodes, running, collection) = (Arc::default(), BTreeMap::new(), store::Collection::default());
+        let nodes = Arc::default();
+        let running = BTreeMap::new();
+        let collection = store::Collection::default();
         let mut fixture =
             Fixture { raft, clock, term: 1, proposer, nodes, running, collection, querycoord, leader_task };
         fixture.run(Command::Worker(WorkerCommand::SetPrefix { root: ROOT.into() })).await;

@@ -322,7 +322,8 @@ impl World {
         assert!(action.nodes().all(|node| !self.nodes[&node].view.unresponsive), "{action}");
         match action {
             Action::Watch { channel, node, .. } => {
-                let (wal, wanted) = (&self.wals[channel], &target.channels[channel]);
+                let wal = &self.wals[channel];
+                let wanted = &target.channels[channel];
                 let shard = ShardView {
                     version: self.next_segment + self.event_count as i64,
                     target: target.version,
@@ -402,7 +403,8 @@ impl World {
         for name in self.wals.keys() {
             let node = delegators.iter().find(|d| d.channel == *name)?.node;
             let node = self.nodes.get(&node)?;
-            let (shard, reads) = (node.dist.shards.get(name.as_str())?, node.reads.get(name.as_str())?);
+            let shard = node.dist.shards.get(name.as_str())?;
+            let reads = node.reads.get(name.as_str())?;
             if !shard.serviceable {
                 return None;
             }

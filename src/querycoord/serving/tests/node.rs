@@ -269,7 +269,9 @@ impl QueryNode for Node {
         }
         response.segments = own.sealed.values().cloned().collect();
         for (name, shard) in &own.shards {
-            let (channel, collection, version) = (name.clone(), shard.collection, shard.version);
+            let channel = name.clone();
+            let collection = shard.collection;
+            let version = shard.version;
             response.channels.push(ChannelVersionInfo { channel: channel.clone(), collection, version });
             let data_count = |id: &i64| {
                 let at = shard.routes.get(id).and_then(|place| dist.get(&place.node_id));

@@ -40,7 +40,8 @@ fn a_collection_loads_while_another_holds_all_slots() {
 
 #[test]
 fn an_action_is_complete_when_both_nodes_have_reported_after_it() {
-    let (mut tracker, before) = (ActionTracker::default(), Instant::now() - Duration::from_millis(1));
+    let mut tracker = ActionTracker::default();
+    let before = Instant::now() - Duration::from_millis(1);
     tracker.add(7, &load(1, LoadCause::Fresh));
     let (_, action) = tracker.pop_ready().unwrap();
     tracker.record_result(7, &action, Ok(()));
@@ -52,7 +53,8 @@ fn an_action_is_complete_when_both_nodes_have_reported_after_it() {
 
 #[test]
 fn a_recovery_passes_its_states_and_names_what_failed() {
-    let (mut all, state) = (RecoveryTracker::default(), |all: &RecoveryTracker| all.list(0)[0].state.clone());
+    let state = |all: &RecoveryTracker| all.list(0)[0].state.clone();
+    let mut all = RecoveryTracker::default();
     all.suspect(2, "silent".into(), 10);
     assert_eq!(state(&all), "Detecting");
     all.confirm(2, "dead", &ReportSummary { collections: [(7, 0), (8, 0)].into(), ..ReportSummary::default() }, 11);
@@ -70,7 +72,8 @@ fn a_recovery_passes_its_states_and_names_what_failed() {
 
 #[test]
 fn collections_are_recovered_in_the_order_of_their_use_and_each_to_its_end() {
-    let (mut tracker, start) = (ActionTracker::default(), Instant::now());
+    let mut tracker = ActionTracker::default();
+    let start = Instant::now();
     let plan = |tracker: &mut ActionTracker| {
         (0..6).for_each(|segment| _ = tracker.add(7 + segment % 3, &load(segment, LoadCause::Missing)));
     };

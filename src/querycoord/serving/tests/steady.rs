@@ -206,7 +206,8 @@ async fn a_partition_that_is_no_longer_wanted_does_not_wait_for_a_broken_replica
         LoadCollection { replicas: vec![DEFAULT_GROUP.into(); 2], ts: TS + 1, ..load_command(fixture.collection.id) };
     fixture.run(Command::Load(LoadCommand::Collection(load))).await;
     until("both replicas search", || fixture.is_loaded()).await;
-    let (collection_id, partitions) = (fixture.collection.id, vec![fixture.partition("part")]);
+    let collection_id = fixture.collection.id;
+    let partitions = vec![fixture.partition("part")];
     let release =
         |ts| LoadCommand::ReleasePartitions(ReleasePartitions { collection_id, partitions: partitions.clone(), ts });
     fixture.run(Command::Load(release(TS + 2))).await;

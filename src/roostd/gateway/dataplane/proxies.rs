@@ -80,7 +80,8 @@ pub struct ProxyEndpoint {
 
 impl ProxyEndpoint {
     fn new(address: String) -> Arc<Self> {
-        let (in_flight, state) = (AtomicUsize::new(0), Mutex::new(ProxyState::Unreachable));
+        let in_flight = AtomicUsize::new(0);
+        let state = Mutex::new(ProxyState::Unreachable);
         Arc::new(ProxyEndpoint {
             address,
             in_flight,
@@ -157,7 +158,9 @@ impl ProxyPool {
         tls: &Connector,
         demand: PasswordDemand,
     ) -> Arc<Self> {
-        let (proxies, cursor, client) = (RwLock::default(), AtomicUsize::new(0), grpc_client(tls));
+        let proxies = RwLock::default();
+        let cursor = AtomicUsize::new(0);
+        let client = grpc_client(tls);
         Arc::new(ProxyPool {
             raft,
             session_prefix,
@@ -258,7 +261,9 @@ impl ProxyPool {
 
     /// Probes the proxy periodically until it is removed from the list.
     fn spawn_prober(&self, proxy: &Arc<ProxyEndpoint>) {
-        let (client, probe_now, weak_proxy) = (self.client.clone(), proxy.probe_now.clone(), Arc::downgrade(proxy));
+        let client = self.client.clone();
+        let probe_now = proxy.probe_now.clone();
+        let weak_proxy = Arc::downgrade(proxy);
         let expected_until = self.expected_until.clone();
         let demand = self.demand.clone();
         extend_deadline(&expected_until, CONNECT_TIMEOUT);

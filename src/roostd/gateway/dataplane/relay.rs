@@ -141,7 +141,8 @@ impl DataPlane {
         let mut headers = forwarded_headers(protocol, &parts.headers);
         import_key::copy_to_options(&mut call, &mut headers)?;
         let path = parts.uri.path_and_query().map_or("/", |path| path.as_str());
-        let (mut tried, mut last_error) = (Vec::new(), None);
+        let mut tried = Vec::new();
+        let mut last_error = None;
         while let Some(proxy) = self.proxies.choose(require_auth, &tried) {
             let address = &proxy.0.address;
             let uri = Uri::builder().scheme("http").authority(address.as_str()).path_and_query(path).build();

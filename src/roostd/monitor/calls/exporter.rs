@@ -72,7 +72,8 @@ impl SpanQueue {
         let Some(mut receiver) = self.receiver.lock().take() else { return };
         let address = settings.address().unwrap_or_default();
         let mut collector = Collector { address: address.clone(), settings, client: None };
-        let (mut calls, mut is_failing) = (Vec::new(), false);
+        let mut calls = Vec::new();
+        let mut is_failing = false;
         let mut has_rejected = false;
         while receiver.recv_many(&mut calls, BATCH_CALLS_MAX).await > 0 {
             let is_full = calls.len() == BATCH_CALLS_MAX;
@@ -116,7 +117,8 @@ pub(super) fn attribute(key: &str, value: &str) -> KeyValue {
 }
 
 fn encode_batch(spans: Vec<Span>, node: u64) -> Vec<u8> {
-    let (name, version) = ("roost", env!("CARGO_PKG_VERSION"));
+    let name = "roost";
+    let version = env!("CARGO_PKG_VERSION");
     let attributes = vec![
         attribute("service.name", name),
         attribute("service.version", version),

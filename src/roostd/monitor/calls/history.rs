@@ -41,9 +41,10 @@ impl CallHistory {
         let step = self.steps.entry(self.current).or_default();
         if key.user != UserName::NONE {
             let can_track = self.users.len() < USERS_MAX || self.users.contains_key(&key.user);
-            match can_track && (step.len() < STEP_KEYS_MAX || step.contains_key(&key)) {
-                true => _ = self.users.insert(key.user, self.current),
-                false => key.user = UserName::other(),
+            if can_track && (step.len() < STEP_KEYS_MAX || step.contains_key(&key)) {
+                _ = self.users.insert(key.user, self.current);
+            } else {
+                key.user = UserName::other();
             }
         }
         step.entry(key).or_default().add(stats);

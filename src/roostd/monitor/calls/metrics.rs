@@ -78,19 +78,23 @@ impl Collector for DdlRequests {
             }
         }
         // Use a gauge, because a counter's name would get the suffix `_total`.
-        let (name, help) = ("milvus_rootcoord_ddl_req_count", "Calls about metadata since the start of this node.");
+        let name = "milvus_rootcoord_ddl_req_count";
+        let help = "Calls about metadata since the start of this node.";
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
         for (function, stats) in &functions {
-            let (total, success) = (stats.calls(), stats.outcomes[CallOutcome::Ok as usize]);
+            let total = stats.calls();
+            let success = stats.outcomes[CallOutcome::Ok as usize];
             for (status, count) in [("total", total), ("success", success), ("fail", total - success)] {
                 let labels = [("function_name", *function), ("status", status)];
                 family.encode_family(&labels)?.encode_gauge(&count.cast_signed())?;
             }
         }
-        let (name, help) = ("milvus_rootcoord_ddl_req_latency", "Milliseconds of the calls about metadata.");
+        let name = "milvus_rootcoord_ddl_req_latency";
+        let help = "Milliseconds of the calls about metadata.";
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Histogram)?;
         for (function, stats) in &functions {
-            let (labels, sum_ms) = ([("function_name", *function)], stats.sum_us as f64 / 1e3);
+            let labels = [("function_name", *function)];
+            let sum_ms = stats.sum_us as f64 / 1e3;
             let mut histogram = family.encode_family(&labels)?;
             histogram.encode_histogram::<NoLabelSet>(sum_ms, stats.calls(), &ddl_buckets(stats), None)?;
         }

@@ -221,7 +221,9 @@ impl Drop for CallRecord {
         drop(state);
         let is_slow = !info.is_long_poll && slow.is_slow(took_us);
         if is_slow || self.trace.is_sampled() {
-            let (user, source, trace) = (key.user.as_str(), self.source, &self.trace);
+            let user = key.user.as_str();
+            let source = self.source;
+            let trace = &self.trace;
             let call = FinishedCall { info, user, source, result, took_us, timeline: &timeline, trace };
             tracer.end(&call);
             if is_slow {

@@ -49,7 +49,8 @@ impl CallService {
     }
 
     async fn local_summary(&self, request: ListCallsRequest) -> Result<ListCallsResponse, Status> {
-        let (recorder, node) = (self.recorder.clone(), self.raft.node_id());
+        let recorder = self.recorder.clone();
+        let node = self.raft.node_id();
         let task = tokio::task::spawn_blocking(move || summary::local(&recorder, node, &request));
         task.await.map_err(|error| Status::internal(format!("the list was cut off: {error}")))
     }
@@ -111,7 +112,8 @@ impl Component for CallService {
     fn serve(&self, _shutdown: Shutdown) -> BoxFuture<'static, ()> {
         let this = self.clone();
         Box::pin(async move {
-            let (settings, node) = (this.config.get().trace.clone(), this.raft.node_id());
+            let settings = this.config.get().trace.clone();
+            let node = this.raft.node_id();
             let exporter = this.recorder.ctx.tracer.queue.as_ref().map(|queue| queue.export(settings, node));
             tokio::join!(this.run_ticker(), OptionFuture::from(exporter));
         })

@@ -95,14 +95,16 @@ impl CallStats {
         let [ok, refused, denied, retry, error] = self.outcomes;
         let last_error = self.last_error.as_ref().map(|(at_ms, text)| (*at_ms, text.to_string()));
         let (last_error_ms, last_error) = last_error.unwrap_or_default();
-        let (first_bucket, buckets) = (self.first_bucket as u32, self.buckets.clone());
+        let first_bucket = self.first_bucket as u32;
+        let buckets = self.buckets.clone();
         let defaults = pb::Tally::default();
         pb::Tally { ok, refused, denied, retry, error, last_error, last_error_ms, first_bucket, buckets, ..defaults }
     }
 
     /// Replaces the buckets with percentiles, for display to operators.
     pub fn to_report(&self) -> pb::Tally {
-        let (p50_ms, p99_ms) = (self.quantile_ms(0.5), self.quantile_ms(0.99));
+        let p50_ms = self.quantile_ms(0.5);
+        let p99_ms = self.quantile_ms(0.99);
         pb::Tally { p50_ms, p99_ms, first_bucket: 0, buckets: Vec::new(), ..self.to_proto() }
     }
 }

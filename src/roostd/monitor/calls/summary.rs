@@ -50,7 +50,8 @@ pub(super) fn local(recorder: &CallRecorder, node: u64, request: &ListCallsReque
     let count = step_count(request);
     let first = (request.end_ms / STEP_MS).saturating_sub(count as u64);
     let mut steps = vec![CallStats::default(); count];
-    let (mut methods, mut users) = (BTreeMap::new(), BTreeMap::new());
+    let mut methods = BTreeMap::new();
+    let mut users = BTreeMap::new();
     for (step, entries) in recorder.history().steps.range(first..) {
         // This node's clock may be ahead.
         let step = (step - first).min(count as u64 - 1) as usize;
@@ -86,7 +87,8 @@ pub(super) fn merge(request: &ListCallsRequest, parts: Vec<ListCallsResponse>) -
     let count = step_count(request);
     let mut total = ListCallsResponse { step_ms: STEP_MS, end_ms: request.end_ms, ..ListCallsResponse::default() };
     let mut steps = vec![CallStats::default(); count];
-    let (mut methods, mut users) = (Vec::new(), Vec::new());
+    let mut methods = Vec::new();
+    let mut users = Vec::new();
     for part in parts {
         total.nodes.extend(part.nodes);
         total.in_flight = total.in_flight.saturating_add(part.in_flight);

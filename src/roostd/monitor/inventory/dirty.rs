@@ -23,7 +23,8 @@ impl DirtySet {
 
     /// Removes and returns the part that must be reloaded before a listing is served.
     pub fn take_names(&mut self) -> Self {
-        let (everything, names) = (std::mem::take(&mut self.everything), std::mem::take(&mut self.names));
+        let everything = std::mem::take(&mut self.everything);
+        let names = std::mem::take(&mut self.names);
         DirtySet { everything, names, ..DirtySet::default() }
     }
 

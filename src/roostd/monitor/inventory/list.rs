@@ -53,15 +53,19 @@ pub(super) fn page(
 }
 
 fn filter_items<'l>(tracker: &'l InventoryTracker, request: &ListStorageRequest) -> (Vec<Item<'l>>, StorageTotal) {
-    let (text, order) = (request.text.to_lowercase(), request.order());
-    let (mut items, mut total) = (Vec::new(), StorageTotal::default());
+    let text = request.text.to_lowercase();
+    let order = request.order();
+    let mut items = Vec::new();
+    let mut total = StorageTotal::default();
     for (id, entry) in &tracker.entries {
         let matches =
             (request.db_name.is_empty() || entry.database == request.db_name) && entry.search_key.contains(&text);
         if !matches || !entry.is_listed() {
             continue;
         }
-        let (live, index_bytes, garbage_bytes) = (entry.live, entry.counts.index_bytes, entry.garbage().bytes);
+        let live = entry.live;
+        let index_bytes = entry.counts.index_bytes;
+        let garbage_bytes = entry.garbage().bytes;
         total.collections += u64::from(entry.catalog.is_some());
         total.rows = total.rows.saturating_add(live.rows);
         total.segments = total.segments.saturating_add(live.segments);
@@ -103,7 +107,9 @@ fn to_proto(
     blockers: &GcBlockers,
     item: &Item<'_>,
 ) -> io::Result<CollectionStorage> {
-    let (id, entry, garbage) = (item.id, item.entry, item.entry.garbage());
+    let id = item.id;
+    let entry = item.entry;
+    let garbage = item.entry.garbage();
     let partitions = entry.catalog.map_or(0, |catalog| u32::try_from(catalog.partitions).unwrap_or(u32::MAX));
     let loaded_partitions = view.load(id)?.map_or(partitions, |load| load.loaded_count(partitions));
     let dropped = UndropView::new(view.as_ref()).get(id)?.filter(|_| entry.catalog.is_none());

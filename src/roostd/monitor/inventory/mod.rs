@@ -84,13 +84,16 @@ impl InventoryService {
     async fn run_loop(&self, leader: &Leader) -> io::Result<()> {
         let (sender, mut queries) = mpsc::channel(QUERIES_MAX);
         *self.queries.lock() = Some(sender);
-        let (mut changes, mut dirty) = (leader.changes(), DirtySet::everything());
-        let (mut tracker, mut round_at) = (InventoryTracker::default(), Instant::now());
+        let mut changes = leader.changes();
+        let mut dirty = DirtySet::everything();
+        let mut tracker = InventoryTracker::default();
+        let mut round_at = Instant::now();
         loop {
             tokio::select! {
                 biased;
                 () = tokio::time::sleep_until(round_at) => {
-                    let (started, now_ms) = (Instant::now(), leader.now_ms());
+                    let started = Instant::now();
+                    let now_ms = leader.now_ms();
                     drain(&mut changes, &mut dirty);
                     tracker = self.run_round(leader, tracker, std::mem::take(&mut dirty), now_ms).await?;
                     let delay = (started.elapsed() * DELAY_FACTOR).clamp(DELAY_MIN, DELAY_MAX);
@@ -131,7 +134,9 @@ impl InventoryService {
         names: DirtySet,
         query: Query,
     ) -> io::Result<InventoryTracker> {
-        let (config, now_ms, (request, sender)) = (self.metastore.config(), leader.now_ms(), query);
+        let config = self.metastore.config();
+        let now_ms = leader.now_ms();
+        let (request, sender) = query;
         let serve = move |view: &View<'_>| {
             tracker.update(view, names, now_ms)?;
             _ = sender.send(list::page(view, &tracker, &config.object_storage, &request));

@@ -50,7 +50,9 @@ impl Fixture {
             self.next_segment += 1;
             let (row, files) = flushed(self.next_segment, collection, 10);
             let row = store::Segment { state: state.into(), disk_bytes: 100, dropped_at_ms: START_MS, ..row };
-            let (segment_id, collection_id, state) = (row.id, collection.id, IndexState::Finished.into());
+            let segment_id = row.id;
+            let collection_id = collection.id;
+            let state = IndexState::Finished.into();
             let index = store::SegmentIndex { segment_id, collection_id, index_id, state, ..Default::default() };
             segment::insert(&mut txn, &row, &files, &[store::SegmentIndex { disk_bytes: 7, ..index }]).unwrap();
         }
@@ -99,7 +101,8 @@ fn files_count_as_data_indexes_or_garbage_until_they_are_deleted() {
 #[test]
 fn a_dropped_collection_is_listed_while_it_has_files() {
     let mut site = Fixture::new();
-    let (books, _) = (site.create("books"), site.create("empty"));
+    let books = site.create("books");
+    let _ = site.create("empty");
     let segments = vec![site.add(&books, 1, SegmentState::Dropped, 1)];
     site.list_verified();
     site.run(drop_collection("", "books"));
@@ -123,7 +126,8 @@ fn a_dropped_collection_is_listed_while_it_has_files() {
 #[test]
 fn a_large_collection_does_not_delay_a_small_one_and_the_time_says_so() {
     let mut site = Fixture::new();
-    let (large, small) = (site.create("large"), site.create("small"));
+    let large = site.create("large");
+    let small = site.create("small");
     site.add(&large, 1000, SegmentState::Dropped, 1);
     site.add(&small, 1, SegmentState::Dropped, 1);
     (1..=2).for_each(|now_ms| site.round(now_ms, Duration::ZERO));

@@ -27,7 +27,8 @@ const SCOPES_MAX: usize = 100;
 const TASK_BUCKETS: [f64; 15] = [1.0, 100.0, 500.0, 1e3, 5e3, 1e4, 2e4, 5e4, 1e5, 2.5e5, 5e5, 1e6, 3.6e6, 5e6, 1e7];
 
 pub(super) fn series(stats: &ClusterStats, oracle: &TsoAllocator) -> Vec<Series> {
-    let (samples, inventory) = (&stats.samples, stats.inventory.as_deref());
+    let samples = &stats.samples;
+    let inventory = stats.inventory.as_deref();
     let mut all = timestamps(oracle);
     if let Some(summary) = inventory {
         all.extend(catalog(summary));
@@ -52,7 +53,8 @@ pub(super) fn series(stats: &ClusterStats, oracle: &TsoAllocator) -> Vec<Series>
 
 fn timestamps(oracle: &TsoAllocator) -> Vec<Series> {
     let Some((next_ts, bound_ms)) = oracle.lower_bound().zip(oracle.bound_ms()) else { return Vec::new() };
-    let (now, bound) = ((physical_ms(next_ts) / 1000) as f64, (bound_ms / 1000) as f64);
+    let now = (physical_ms(next_ts) / 1000) as f64;
+    let bound = (bound_ms / 1000) as f64;
     vec![
         Series::gauge("milvus_rootcoord_timestamp", "Unix time of the next timestamp", now),
         Series::gauge("milvus_rootcoord_timestamp_saved", "Unix time of the committed bound of timestamps", bound),
@@ -191,7 +193,8 @@ pub(super) struct QuotaStats {
 
 pub(super) fn quotas(view: &View<'_>, loads: Option<Arc<LoadSnapshot>>) -> io::Result<QuotaStats> {
     let Some(snapshot) = &loads else { return Ok(QuotaStats::default()) };
-    let (full, disk) = (&snapshot.factors.full, ErrorCode::DiskQuotaExhausted);
+    let full = &snapshot.factors.full;
+    let disk = ErrorCode::DiskQuotaExhausted;
     let mut exhausted = BTreeMap::from_iter(full.cluster.then(|| ((disk, "cluster".to_owned()), 1)));
     let databases = full.databases.iter().map(|id| (disk, true, *id));
     let denied = snapshot.factors.iter().filter_map(|(id, factor)| Some((factor.denial()?.code, false, *id)));

@@ -61,7 +61,8 @@ impl MetricsExporter {
             inventory,
             sampler,
         };
-        let (this, oracle) = (exporter.clone(), services.oracle.clone());
+        let this = exporter.clone();
+        let oracle = services.oracle.clone();
         services.metrics.register_unprefixed(|registry| {
             on_scrape(registry, process::series);
             exporter.sampler.task_latency.register(registry);

@@ -75,7 +75,8 @@ impl<T> SampleCache<T> {
         }
         let started = Instant::now();
         let result = read.await.map(Arc::new);
-        let (taken_at, took) = (Instant::now(), started.elapsed());
+        let taken_at = Instant::now();
+        let took = started.elapsed();
         *self.0.lock() = result.as_ref().ok().map(|value| Sample { value: value.clone(), taken_at, took });
         result
     }
@@ -162,12 +163,15 @@ impl StatsSampler {
 
     pub(super) fn samples(&self) -> Samples {
         let Caches { basics, channels, backlogs, checkpoints, serving, .. } = &*self.caches();
-        let (basics, channels, backlogs) = (basics.get(), channels.get(), backlogs.get());
+        let basics = basics.get();
+        let channels = channels.get();
+        let backlogs = backlogs.get();
         Samples { basics, channels, backlogs, checkpoints: checkpoints.get(), serving: serving.get() }
     }
 
     pub async fn channels(&self, leader: &Leader) -> SampleResult<Arc<PChannelStats>> {
-        let (cache, now_ms) = (&self.caches().channels, leader.now_ms());
+        let cache = &self.caches().channels;
+        let now_ms = leader.now_ms();
         let prev = cache.get().unwrap_or_default();
         cache
             .get_or_read(SMALL_TABLES, async { Ok(leader.read(move |view| read_channels(view, &prev, now_ms)).await?) })
@@ -183,7 +187,9 @@ impl StatsSampler {
     }
 
     async fn basics(&self, leader: &Leader) -> SampleResult<BasicStats> {
-        let (raft, sessions, loads) = (leader.raft().clone(), self.sessions.clone(), self.node_loads.latest());
+        let raft = leader.raft().clone();
+        let sessions = self.sessions.clone();
+        let loads = self.node_loads.latest();
         let read = move |view: &View<'_>| {
             let workers = view.workers()?;
             let count = |role| workers.iter().filter(|worker| worker.role() == role).count();
@@ -201,7 +207,8 @@ impl StatsSampler {
     }
 
     async fn backlogs(&self, leader: &Leader) -> SampleResult<TaskBacklogs> {
-        let (datacoord, now_ms) = (self.datacoord.clone(), leader.now_ms());
+        let datacoord = self.datacoord.clone();
+        let now_ms = leader.now_ms();
         let backlogs = leader.read(move |view| datacoord.backlogs(view, now_ms)).await?;
         self.task_latency.observe(&backlogs, now_ms);
         Ok(backlogs)
@@ -243,7 +250,8 @@ fn uses_streaming(view: &View<'_>) -> io::Result<bool> {
 }
 
 fn read_channels(view: &View<'_>, prev: &PChannelStats, now_ms: u64) -> io::Result<PChannelStats> {
-    let (rows, is_streaming) = (view.pchannels()?, uses_streaming(view)?);
+    let rows = view.pchannels()?;
+    let is_streaming = uses_streaming(view)?;
     let mut stats = PChannelStats {
         total: rows.len(),
         oldest_broadcast: view.broadcasts().oldest_pending()?,

@@ -136,9 +136,10 @@ impl Diagnosis<'_> {
             (None, true) => "object_storage.access_key_id and object_storage.secret_access_key",
         };
         let has_both_files = storage.access_key_id_file.is_some() && storage.secret_access_key_file.is_some();
-        let next_step = match has_both_files || storage.gcp_credential_file.is_some() {
-            true => "Roost reads the files of keys again by itself, unless a new address or bucket awaits a restart",
-            false => "Then send the nodes SIGHUP, or restart them one at a time if the key is in a variable",
+        let next_step = if has_both_files || storage.gcp_credential_file.is_some() {
+            "Roost reads the files of keys again by itself, unless a new address or bucket awaits a restart"
+        } else {
+            "Then send the nodes SIGHUP, or restart them one at a time if the key is in a variable"
         };
         format!(
             "Put a valid key for this bucket into {settings} of every Roost node. {next_step}. \
@@ -163,7 +164,8 @@ impl Diagnosis<'_> {
             1 => String::new(),
             total => format!(" At least {total} segments are affected."),
         };
-        let (task, times) = (task_name(last), if *count == 1 { "once".to_owned() } else { format!("{count} times") });
+        let task = task_name(last);
+        let times = if *count == 1 { "once".to_owned() } else { format!("{count} times") };
         let cause = format!(
             "The {task} of segment {segment_id} has failed {times}. Milvus' data node {node}{host} says: {}{others}",
             with_period(reason)
@@ -214,7 +216,8 @@ impl Diagnosis<'_> {
     fn index_problem(&self, collection_id: i64, index_id: i64, status: &str) -> Option<ProblemDraft> {
         let (database, collection) = self.collection_name(collection_id)?;
         let index = self.view.indexes(collection_id).ok()?.into_iter().find(|index| index.id == index_id)?;
-        let (name, kind) = (QualifiedName::new(&database, &collection), index.param(INDEX_TYPE).unwrap_or("AUTOINDEX"));
+        let name = QualifiedName::new(&database, &collection);
+        let kind = index.param(INDEX_TYPE).unwrap_or("AUTOINDEX");
         let draft = degraded(INDEX_FAILING, format!("{name}/{}", index.name))
             .title(format!("The {kind} index {} of collection {name} {status}, so rows stay unindexed", index.name))
             .collection(&database, &collection);

@@ -79,9 +79,10 @@ fn sanitize(text: &str) -> String {
 
 fn shell_quote(name: &str) -> String {
     let is_plain = |ch: char| ch.is_ascii_alphanumeric() || "_-./:".contains(ch);
-    match !name.is_empty() && name.chars().all(is_plain) {
-        true => name.to_owned(),
-        false => format!("'{}'", sanitize(name).replace('\'', r"'\''")),
+    if !name.is_empty() && name.chars().all(is_plain) {
+        name.to_owned()
+    } else {
+        format!("'{}'", sanitize(name).replace('\'', r"'\''"))
     }
 }
 

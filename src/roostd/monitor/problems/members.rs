@@ -118,7 +118,8 @@ impl MemberDiagnosis<'_> {
 
     /// Without a leader, the record is the asked node's own, and that node may be the one with the wrong disk.
     fn disputed_disk(&self, node: u64) -> ProblemDraft {
-        let (local, other) = (self.name(self.cluster.asked_node), self.name(node));
+        let local = self.name(self.cluster.asked_node);
+        let other = self.name(node);
         degraded(MEMBER_FOREIGN, subject(node))
             .title(format!("Roost {other} has another data directory than {local} has on record"))
             .cause("One of the two has a swapped data directory, or was restored from a backup without the other.")
@@ -172,7 +173,8 @@ impl MemberDiagnosis<'_> {
         let foreign = voters(self.cluster).filter(is_foreign).map(|report| self.name(id(report)));
         let foreign = foreign.map(|name| format!("Roost {name} has another data directory than the one on record."));
         let causes: Vec<String> = unreachable.iter().map(describe).chain(foreign).collect();
-        let (majority, local) = (total / 2 + 1, self.cluster.asked_node);
+        let majority = total / 2 + 1;
+        let local = self.cluster.asked_node;
         let missing = majority.saturating_sub(reachable);
         // Quorum was lost at the last time when enough of the now unreachable voters still responded.
         let mut contacts: Vec<u64> =
@@ -209,9 +211,10 @@ impl MemberDiagnosis<'_> {
 
     fn member_down(&self, node: u64, cause: &str) -> ProblemDraft {
         let working = voters(self.cluster).filter_map(member_status).count();
-        let effect = match working == voters(self.cluster).count() / 2 + 1 {
-            true => "one more failure stops the cluster",
-            false => "the others continue",
+        let effect = if working == voters(self.cluster).count() / 2 + 1 {
+            "one more failure stops the cluster"
+        } else {
+            "the others continue"
         };
         let if_lost = self.lost_disk_remedy(node);
         degraded(MEMBER_DOWN, subject(node))
@@ -239,14 +242,16 @@ impl MemberDiagnosis<'_> {
     }
 
     fn disk_full(&self, node: u64, rejects_writes: bool) -> ProblemDraft {
-        let (draft, effect) = match rejects_writes {
-            true => (unhealthy(DISK_FULL, subject(node)), "the cluster rejects writes"),
-            false => (degraded(DISK_FULL, subject(node)), "it has withdrawn while the others continue"),
+        let (draft, effect) = if rejects_writes {
+            (unhealthy(DISK_FULL, subject(node)), "the cluster rejects writes")
+        } else {
+            (degraded(DISK_FULL, subject(node)), "it has withdrawn while the others continue")
         };
         let disk = self.report(node).and_then(|report| report.status.as_ref()?.disk.as_ref());
         let (cause, goal) = match disk {
             Some(disk) => {
-                let (free, min_free) = (format_size(disk.free_bytes), format_size(disk.min_free_bytes));
+                let free = format_size(disk.free_bytes);
+                let min_free = format_size(disk.min_free_bytes);
                 let cause = format!(
                     "Only {free} are free at {}; it needs {min_free} (storage.min_free_bytes).",
                     disk.directory

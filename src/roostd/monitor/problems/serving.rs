@@ -119,7 +119,8 @@ impl Diagnosis<'_> {
         examples: &[Load],
         all: &[Finding],
     ) -> Option<ProblemDraft> {
-        let (first, names) = (examples.first()?, format_collections(count, examples));
+        let first = examples.first()?;
+        let names = format_collections(count, examples);
         let name = QualifiedName::new(&first.database, &first.collection);
         let reason = if first.error.is_empty() { ".".to_owned() } else { format!(": {}", with_period(&first.error)) };
         let draft = match fault {
@@ -149,8 +150,8 @@ impl Diagnosis<'_> {
     }
 
     fn unserved(&self, names: &str, reason: &str, all: &[Finding]) -> ProblemDraft {
-        let (draft, lost) =
-            (unhealthy(COLLECTION_UNSERVED, COLLECTIONS), self.lost_workers(WorkerRole::QueryNode, all));
+        let draft = unhealthy(COLLECTION_UNSERVED, COLLECTIONS);
+        let lost = self.lost_workers(WorkerRole::QueryNode, all);
         if lost.is_none_left {
             return draft
                 .title(format!("No query node is left, so {names} cannot be searched"))
@@ -162,12 +163,11 @@ impl Diagnosis<'_> {
                 .since(lost.last_seen_ms)
                 .command("node list --role querynode");
         }
-        let remedy = match has_lost_channels(all) {
-            true => "Bring a streaming node back first: every search passes through one.",
-            false => {
-                "Roost loads the data on the other nodes by itself. If it does not advance, start more query nodes. \
+        let remedy = if has_lost_channels(all) {
+            "Bring a streaming node back first: every search passes through one."
+        } else {
+            "Roost loads the data on the other nodes by itself. If it does not advance, start more query nodes. \
                  An idle collection then needs another search."
-            }
         };
         let causes = [lost.causes, vec![reason.to_owned()]].concat();
         draft.title(format!("Searches of {names} fail")).cause(causes.join(" ")).remedy(remedy).since(lost.last_seen_ms)
@@ -193,9 +193,10 @@ impl Diagnosis<'_> {
             return Some(draft.command("channel list"));
         }
         let losses = self.lost_workers(WorkerRole::StreamingNode, all);
-        let (reason, remedy) = match losses.is_none_left {
-            true => ("No streaming node is left", "Start a streaming node of Milvus (`milvus run streamingnode`)."),
-            false => ("A streaming node is missing", "If this lasts, look for frozen nodes and pinned channels."),
+        let (reason, remedy) = if losses.is_none_left {
+            ("No streaming node is left", "Start a streaming node of Milvus (`milvus run streamingnode`).")
+        } else {
+            ("A streaming node is missing", "If this lasts, look for frozen nodes and pinned channels.")
         };
         let causes = [losses.causes, vec![format!("{lost} of {count} channels have no streaming node.")]].concat();
         let draft = unhealthy(CHANNEL_UNSERVED, "channels")
@@ -223,7 +224,8 @@ impl Diagnosis<'_> {
         all: &[Finding],
     ) -> Option<ProblemDraft> {
         let worker = roles.first()?;
-        let (id, acts_as) = (worker.id.to_string(), |role| roles.iter().any(|item| has_role(item, role)));
+        let id = worker.id.to_string();
+        let acts_as = |role| roles.iter().any(|item| has_role(item, role));
         let subject = format!("{} {id}", role_label(worker.role()));
         let causes_outage = (acts_as(WorkerRole::QueryNode) && has_fault(all, CollectionFault::Unserved))
             || (acts_as(WorkerRole::StreamingNode) && has_lost_channels(all));

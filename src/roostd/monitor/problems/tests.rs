@@ -30,7 +30,8 @@ fn member_problems(reports: Vec<MemberReport>, is_cut_off: bool) -> Vec<Problem>
 }
 
 fn leader_problems(findings: &[Finding], workers: &[Worker], tracker: &WorkerTracker) -> Vec<Problem> {
-    let (world, storage) = (World::default(), ObjectStoreConfig::default());
+    let world = World::default();
+    let storage = ObjectStoreConfig::default();
     Diagnosis { view: &world.view(), workers, tracker, storage: &storage, is_out_of_space: false }.problems(findings)
 }
 

@@ -159,7 +159,8 @@ impl LoginTracker {
     async fn poll_peers(&self) {
         loop {
             self.inner.remote.send_modify(|remote| remote.rounds_started += 1);
-            let (members, self_id) = (self.inner.raft.members(), self.inner.raft.node_id());
+            let members = self.inner.raft.members();
+            let self_id = self.inner.raft.node_id();
             join_all(members.iter().filter(|member| member.id != self_id).map(|member| self.poll_peer(&member.peer)))
                 .await;
             self.inner.remote.send_modify(|remote| {

@@ -86,7 +86,8 @@ pub fn deduct_elapsed(headers: &mut HeaderMap, started: Instant) {
 impl Middleware for OperatorLayer {
     fn handle(&self, inner: &impl HttpService, mut request: Request<Body>) -> Dispatch {
         let Some(login) = request.headers_mut().remove(OPERATOR_LOGIN_KEY) else { return Dispatch::Pass(request) };
-        let (layer, inner) = (self.clone(), inner.clone());
+        let layer = self.clone();
+        let inner = inner.clone();
         Dispatch::Respond(Box::pin(async move {
             match layer.admit(Credential::from_basic_auth(login.as_bytes()), &mut request).await {
                 Ok(()) => call_local(inner, request).await,

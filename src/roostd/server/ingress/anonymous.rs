@@ -26,7 +26,8 @@ pub(super) async fn login(ingress: &Ingress, inner: impl HttpService, request: R
     if etcd::health_if_leader_required(ingress, request.headers()).is_some_and(|health| health.is_quorum_lost()) {
         return NO_LEADER.status().into_http();
     }
-    let (source, is_authenticate) = (remote_addr(&request), request.uri().path() == AUTHENTICATE);
+    let source = remote_addr(&request);
+    let is_authenticate = request.uri().path() == AUTHENTICATE;
     let account = MemoryAccount::for_request(request.extensions()).clone();
     let (parts, body) = match decompress::wrap_request(
         request,
@@ -72,7 +73,8 @@ async fn copy_body(mut body: Limited<Body>) -> Result<Bytes, Status> {
 
 /// Serves health and reflection, and returns UNIMPLEMENTED for unknown methods.
 pub(super) async fn serve_other(ingress: &Ingress, inner: impl HttpService, request: Request<Body>) -> Response<Body> {
-    let (is_grpc, source) = (is_grpc(&request), remote_addr(&request));
+    let is_grpc = is_grpc(&request);
+    let source = remote_addr(&request);
     let path = request.uri().path().to_owned();
     // A stream that its caller does not read cannot be evicted, so reject new streams instead.
     let Ok(permit) = ingress.other_streams.clone().try_acquire_many_owned(stream_weight(&path)) else {

@@ -214,7 +214,8 @@ mod tests {
             name in prop::sample::select(vec!["gzip", "zstd", "s2"]),
             chunk in 1..400_usize,
         ) {
-            let (mut sent, mut expected) = (Vec::new(), Vec::new());
+            let mut sent = Vec::new();
+            let mut expected = Vec::new();
             for (is_compressed, message) in &messages {
                 sent.extend(if *is_compressed { compress(name, message) } else { frame(0, message) });
                 expected.extend(frame(0, message));

@@ -209,7 +209,8 @@ impl Ingress {
         }
         let mut call = self.new_call(&request, method);
         let wait_policy = WaitPolicy::new(call::requested_timeout(request.headers()).map(reply_deadline));
-        let (checks, quota) = (self.checks(side, request.uri().path())?, self.quota(side, request.uri().path()));
+        let checks = self.checks(side, request.uri().path())?;
+        let quota = self.quota(side, request.uri().path());
         let checks = AuthContext::new(checks, &mut request, &mut call, &self.user_denials).await?;
         record.inspect(|record| record.set_user(&call.principal));
         // Allocate the request id after authentication: while it is open, later requests' dedup records are kept.

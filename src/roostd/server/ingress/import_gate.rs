@@ -130,7 +130,8 @@ impl Middleware for PeerGateLayer {
         if !self.0.import_gate.is_closed() {
             return Dispatch::Pass(request);
         }
-        let (ingress, inner) = (self.0.clone(), inner.clone());
+        let ingress = self.0.clone();
+        let inner = inner.clone();
         Dispatch::Respond(Box::pin(async move {
             let uri = request.uri().clone();
             match ingress.check_import_gate(uri.path()).await {

@@ -21,7 +21,8 @@ pub struct IngressLayer {
 
 impl Middleware for IngressLayer {
     fn handle(&self, inner: &impl HttpService, mut request: Request<Body>) -> Dispatch {
-        let (IngressLayer { ingress, side }, inner) = (self.clone(), inner.clone());
+        let IngressLayer { ingress, side } = self.clone();
+        let inner = inner.clone();
         let method = ingress.method(side, request.uri().path());
         let (tracker, timeline) = ingress.start_record(side, method, &mut request);
         Dispatch::Respond(Box::pin(trace::scope(timeline, async move {

@@ -383,7 +383,8 @@ mod tests {
     /// A method that has no rule, or that streams its requests, would not be checked.
     #[test]
     fn every_method_of_milvus_clients_can_be_checked() {
-        let (methods, rules) = (MethodRegistry::for_tests().unwrap(), roost_core::access::AccessRules::load().unwrap());
+        let methods = MethodRegistry::for_tests().unwrap();
+        let rules = roost_core::access::AccessRules::load().unwrap();
         let client_methods = methods.iter().filter(|(_, method)| method.for_clients && method.etcd.is_none());
         let mut count = 0;
         for (path, method) in client_methods {

@@ -36,9 +36,10 @@ pub(super) async fn serve(
     let account = MemoryAccount::for_request(&parts.extensions);
     // Authorization needs the whole request. If it is disabled, a large request is streamed.
     let reading = async {
-        match auth.needs_authorization() {
-            true => read_body_up_to(REQUEST_BYTES_MAX, body, account).await.map(|buffered| (buffered, None)),
-            false => read_prefix(is_large, body, account).await,
+        if auth.needs_authorization() {
+            read_body_up_to(REQUEST_BYTES_MAX, body, account).await.map(|buffered| (buffered, None))
+        } else {
+            read_prefix(is_large, body, account).await
         }
     };
     let (buffered, tail) = match read_with_timeout(reading).await {

@@ -55,9 +55,10 @@ pub(super) async fn serve(
     record: Option<&CallRecord>,
 ) -> Response<Body> {
     if !plane.proxies().is_available(guard.is_some()) {
-        let detail = match plane.proxies().is_available(false) {
-            true => "the proxies of Milvus check no users: set their common.security.authorizationEnabled".to_owned(),
-            false => format!("Milvus' REST API {NO_PROXY}"),
+        let detail = if plane.proxies().is_available(false) {
+            "the proxies of Milvus check no users: set their common.security.authorizationEnabled".to_owned()
+        } else {
+            format!("Milvus' REST API {NO_PROXY}")
         };
         return reject(&Rejection::Unavailable { detail });
     }
@@ -66,7 +67,8 @@ pub(super) async fn serve(
         return error_response(StatusCode::UNAUTHORIZED, NOT_AUTHENTICATED.0, error.message());
     }
     let addr = remote_addr(&request);
-    let (source, deadline) = (addr.map(|addr| addr.to_string()), Instant::now() + limits::CALL_TIMEOUT_DEFAULT);
+    let source = addr.map(|addr| addr.to_string());
+    let deadline = Instant::now() + limits::CALL_TIMEOUT_DEFAULT;
     let mut call = Call { request: None, principal: String::new(), source: source.unwrap_or_default(), deadline };
     let mut caller = None;
     if let Some(guard) = guard {
@@ -139,7 +141,8 @@ fn reject_body(error: BodyError) -> Response<Body> {
 }
 
 async fn serve_unverified(ingress: &Ingress, plane: &DataPlane, request: Request<Body>) -> Response<Body> {
-    let (addr, uri) = (remote_addr(&request), request.uri().clone());
+    let addr = remote_addr(&request);
+    let uri = request.uri().clone();
     if request.method() != Method::OPTIONS && !RestRoute::find(uri.path()).is_some_and(RestRoute::is_for_rows) {
         ingress.user_denials.record("", addr, uri.path(), API_KEY_REFUSED);
         return error_response(StatusCode::UNAUTHORIZED, NOT_AUTHENTICATED.0, API_KEY_REFUSED);
@@ -170,7 +173,8 @@ async fn forward(plane: &DataPlane, request: Request<Body>, require_auth: bool, 
             Ok(read) => read,
             Err(error) => return reject_body(error),
         };
-    let (path, prefix) = (parts.uri.path(), buffered.bytes.clone());
+    let path = parts.uri.path();
+    let prefix = buffered.bytes.clone();
     let audited = call.filter(|_| parts.method == Method::POST && audit::is_rest_audited(path));
     let pending = audited.and_then(|call| audit::begin_rest(&call.principal, &call.source, path, &prefix));
     let forwarded =

@@ -213,7 +213,8 @@ fn caller() -> Arc<MemoryAccount> {
 
 #[tokio::test]
 async fn received_bytes_count_before_the_request_is_complete() {
-    let (ingress, caller) = (ingress(), caller());
+    let ingress = ingress();
+    let caller = caller();
     caller.move_to(CallerGroup::Clients);
     let _others = MemoryCharge::new(&caller, 40 * MIB);
     let never = tower::service_fn(|_: Request<Body>| std::future::pending::<Result<Response<Body>, Infallible>>());
@@ -268,7 +269,8 @@ async fn a_call_that_has_waited_is_authorized_again() {
     let services = NodeServices::new(raft, &Config::default(), 1);
     let NodeServices { raft, policy, security, proposer, .. } = &services;
     let hasher = PasswordHasher::new(4);
-    let (name, password_hash) = ("eve".to_owned(), hasher.hash(b"secret".into()).await.unwrap());
+    let name = "eve".to_owned();
+    let password_hash = hasher.hash(b"secret".into()).await.unwrap();
     let eve = CreateUser { name: name.clone(), password_hash, description: String::new(), max_users: 9 };
     proposer.propose_internal(1, Command::Access(AccessCommand::CreateUser(eve))).await.unwrap();
     let guard = Some(AccessGuard::new(raft.clone(), policy.clone(), hasher, security.clone()));
@@ -305,10 +307,12 @@ async fn a_call_that_has_waited_is_authorized_again() {
 #[tokio::test(flavor = "multi_thread")]
 async fn few_listings_run_at_once() {
     let ingress = ingress();
-    let (running, most) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
+    let running = Arc::new(AtomicUsize::new(0));
+    let most = Arc::new(AtomicUsize::new(0));
     let seen = most.clone();
     let inner = tower::service_fn(move |_: Request<Body>| {
-        let (running, most) = (running.clone(), most.clone());
+        let running = running.clone();
+        let most = most.clone();
         async move {
             most.fetch_max(running.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -375,7 +379,8 @@ async fn effective_timeout(path: &str, timeout: Option<&str>) -> Duration {
 #[tokio::test]
 async fn only_calls_that_wait_for_other_clients_may_take_long() {
     const DAY: Duration = Duration::from_secs(86_400);
-    let (put, lock) = ("/etcdserverpb.KV/Put", "/v3lockpb.Lock/Lock");
+    let put = "/etcdserverpb.KV/Put";
+    let lock = "/v3lockpb.Lock/Lock";
     assert!(effective_timeout(put, None).await <= limits::CALL_TIMEOUT_DEFAULT);
     assert!(effective_timeout(put, Some("9H")).await <= limits::CALL_TIMEOUT_MAX);
     assert!(effective_timeout(lock, None).await > DAY);
@@ -412,7 +417,9 @@ async fn reader(request: Request<Body>) -> Result<Response<Body>, Infallible> {
 async fn requests_of_etcd_clients_are_bounded_in_bytes() {
     const PUT: &str = "/etcdserverpb.KV/Put";
     const WATCH: &str = "/etcdserverpb.Watch/Watch";
-    let (ingress, caller, inner) = (ingress(), caller(), tower::service_fn(reader));
+    let ingress = ingress();
+    let caller = caller();
+    let inner = tower::service_fn(reader);
     caller.move_to(CallerGroup::Milvus);
     let others = MemoryCharge::new(&caller, 53 * MIB);
     let message = |length: usize, sent: usize| {

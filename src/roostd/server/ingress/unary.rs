@@ -65,9 +65,10 @@ pub(super) async fn serve(
         Ok(()) => {
             let reply = execute_with_retries(ingress, inner, method, active, auth, &parts, &buffered.bytes);
             let reply = IS_CLIENT.scope(active.side == ListenerKind::Client, reply);
-            match is_coordinator_call(active.side, &parts) && method.is_safe_to_retry() {
-                true => ingress.unless_isolated(reply).await.unwrap_or_else(failover_response),
-                false => reply.await,
+            if is_coordinator_call(active.side, &parts) && method.is_safe_to_retry() {
+                ingress.unless_isolated(reply).await.unwrap_or_else(failover_response)
+            } else {
+                reply.await
             }
         }
         Err(error) => method.reject(&error),
@@ -96,7 +97,8 @@ async fn execute_with_retries(
         Ok(permit) => permit,
         Err(error) => return method.reject(&error),
     };
-    let (call, effect) = (active.call.clone(), AttemptOutcome::NotExecuted);
+    let call = active.call.clone();
+    let effect = AttemptOutcome::NotExecuted;
     let mut attempts =
         RetryLoop { ingress, side: active.side, method, auth, call, effect, is_retry: false, has_waited };
     let mut wait_policy = active.wait_policy;

@@ -185,7 +185,8 @@ impl MeteredReply {
 
     /// Only the first chunk can be rejected, which is all of a unary reply. A started stream always continues.
     fn charge(&mut self, bytes: Bytes) -> Result<Frame<ChargedBytes>, Status> {
-        let (account, is_first) = (&self.call.meter.account, !std::mem::replace(&mut self.has_started, true));
+        let account = &self.call.meter.account;
+        let is_first = !std::mem::replace(&mut self.has_started, true);
         if is_first && !account.fits_reply(bytes.len()) {
             let error = Status::resource_exhausted("too many bytes of replies for the memory of this node");
             let mut trailers = HeaderMap::new();

@@ -126,7 +126,8 @@ async fn streams_that_have_sent_a_large_message_count() {
     // Anonymous callers have 4 MiB here. Each message is read before the next stream opens.
     let mut streams = Vec::new();
     for _ in 0..5 {
-        let (mut stream, mut read) = (call(address, ("any", "")).await.into_data_stream(), 0);
+        let mut stream = call(address, ("any", "")).await.into_data_stream();
+        let mut read = 0;
         while read < MIB
             && let Some(Ok(chunk)) = stream.next().await
         {

@@ -152,7 +152,8 @@ async fn users_see_the_databases_that_concern_them() {
     let mut give = async |privilege: &str, database: &str| {
         let privilege = Some(PrivilegeEntity { name: privilege.into() });
         let grantor = Some(GrantorEntity { user: None, privilege });
-        let (db_name, collection_name) = (database.to_owned(), "*".to_owned());
+        let db_name = database.to_owned();
+        let collection_name = "*".to_owned();
         let request =
             OperatePrivilegeV2Request { grantor, db_name, collection_name, ..grant(OperatePrivilegeType::Grant) };
         assert_eq!(client.operate_privilege_v2(as_root(request)).await.unwrap().into_inner().code, 0);

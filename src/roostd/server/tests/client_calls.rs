@@ -61,17 +61,21 @@ fn pairs(pairs: &[(&str, &str)]) -> Vec<KeyValuePair> {
 }
 
 pub(super) fn create_index(collection: &str, field: &str, name: &str, params: &[(&str, &str)]) -> CreateIndexRequest {
-    let (collection_name, field_name, index_name) = (collection.into(), field.into(), name.into());
+    let collection_name = collection.into();
+    let field_name = field.into();
+    let index_name = name.into();
     CreateIndexRequest { collection_name, field_name, index_name, extra_params: pairs(params), ..Default::default() }
 }
 
 fn describe_index(collection: &str, name: &str) -> DescribeIndexRequest {
-    let (collection_name, index_name) = (collection.into(), name.into());
+    let collection_name = collection.into();
+    let index_name = name.into();
     DescribeIndexRequest { collection_name, index_name, ..Default::default() }
 }
 
 fn alter_index(collection: &str, name: &str, params: &[(&str, &str)]) -> AlterIndexRequest {
-    let (collection_name, index_name) = (collection.into(), name.into());
+    let collection_name = collection.into();
+    let index_name = name.into();
     AlterIndexRequest { collection_name, index_name, extra_params: pairs(params), ..Default::default() }
 }
 

@@ -16,7 +16,8 @@ fn alter(value: &str, if_revision: Option<u64>) -> catalog::AlterCollectionReque
 }
 
 fn drop_at(if_revision: u64) -> catalog::DropCollectionRequest {
-    let (collection_name, if_revision) = ("c".into(), Some(if_revision));
+    let collection_name = "c".into();
+    let if_revision = Some(if_revision);
     catalog::DropCollectionRequest { collection_name, if_revision, ..Default::default() }
 }
 

@@ -38,7 +38,9 @@ async fn each_call_is_served_or_refused_with_a_reason() {
     let channel = dial(&nodes[1].internal).await;
     let set = FileDescriptorSet::decode(roost_core::pb::FILE_DESCRIPTOR_SET).unwrap();
     let known = MethodRegistry::for_tests().unwrap();
-    let (mut refused, mut plain, mut count) = (Vec::new(), BTreeSet::new(), 0);
+    let mut refused = Vec::new();
+    let mut plain = BTreeSet::new();
+    let mut count = 0;
     for (package, service) in [("milvus.proto.data", "DataCoord"), ("milvus.proto.query", "QueryCoord")] {
         let files = set.file.iter().filter(|file| file.package() == package);
         let methods = files.flat_map(|file| &file.service).filter(|found| found.name() == service);

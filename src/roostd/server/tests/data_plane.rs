@@ -37,9 +37,10 @@ async fn handle(received: RequestLog, request: HttpRequest) -> ::http::Response<
     }
     let status = common::Status { detail: PROXY_MARKER.into(), ..common::Status::default() };
     let insert_until_proxied = MutationResult { status: Some(status) };
-    let (kind, body) = match path.starts_with("/milvus") {
-        true => ("application/grpc", framed(&insert_until_proxied)),
-        false => ("application/json", br#"{"code":0,"data":[]}"#.to_vec()),
+    let (kind, body) = if path.starts_with("/milvus") {
+        ("application/grpc", framed(&insert_until_proxied))
+    } else {
+        ("application/json", br#"{"code":0,"data":[]}"#.to_vec())
     };
     ::http::Response::builder().header("content-type", kind).header("grpc-status", "0").body(body.into()).unwrap()
 }
@@ -65,7 +66,8 @@ fn serve_until(listener: TcpListener, hangs: Arc<AtomicBool>) -> (RequestLog, Pr
     let received = RequestLog::default();
     let seen = received.clone();
     let router = Router::new().fallback(move |request: HttpRequest| {
-        let (seen, hangs) = (seen.clone(), hangs.clone());
+        let seen = seen.clone();
+        let hangs = hangs.clone();
         async move {
             if hangs.load(Ordering::Relaxed) {
                 std::future::pending::<()>().await;
@@ -189,10 +191,12 @@ async fn many_large_inserts_keep_their_connection() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn another_proxy_takes_the_calls_of_a_dead_one() {
-    let ((one, first), (two, second)) = (listen().await, listen().await);
+    let (one, first) = listen().await;
+    let (two, second) = listen().await;
     let fixed = vec![first, second];
     let nodes = cluster_with_proxies(ProxyAddresses { fixed, port: 1 }, SecurityConfig::default()).await;
-    let ((to_one, one), (to_two, _two)) = (serve(one), serve(two));
+    let (to_one, one) = serve(one);
+    let (to_two, _two) = serve(two);
     // Both proxies are found, and take turns.
     while to_one.lock().is_empty() || to_two.lock().is_empty() {
         insert_until_proxied(&nodes[0]).await;
@@ -259,7 +263,8 @@ async fn the_rest_api_is_forwarded_to_a_proxy() {
 /// The proxy's kernel accepts connections, but the proxy never answers.
 #[tokio::test(flavor = "multi_thread")]
 async fn another_proxy_answers_the_callers_of_a_hanging_one() {
-    let ((one, first), (two, second)) = (listen().await, listen().await);
+    let (one, first) = listen().await;
+    let (two, second) = listen().await;
     let nodes =
         cluster_with_proxies(ProxyAddresses { fixed: vec![first, second], port: 1 }, SecurityConfig::default()).await;
     let hangs = Arc::new(AtomicBool::new(false));

@@ -108,7 +108,8 @@ async fn wait_for_metric(address: &str, name: &str, expected: i64) {
 #[tokio::test(flavor = "multi_thread")]
 async fn watchers_leases_and_revisions_are_counted() {
     let nodes = cluster().await;
-    let (leader, node) = (&nodes[0].http, &nodes[1]);
+    let leader = &nodes[0].http;
+    let node = &nodes[1];
     let mut client = kv(node).await;
     for number in 0..10 {
         client.put(PutRequest { key: "a".into(), value: vec![number], ..Default::default() }).await.unwrap();

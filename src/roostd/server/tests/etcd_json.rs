@@ -145,7 +145,8 @@ async fn health_fails_only_for_an_alarm_of_the_whole_cluster() {
     use roost_raft::system::Alarm;
     use roost_raft::system::AlarmKind::{Corrupt, NoSpace};
     let nodes = cluster().await;
-    let (at, raft) = (&nodes[0].client, &nodes[0].raft);
+    let at = &nodes[0].client;
+    let raft = &nodes[0].raft;
     for (kind, node, refuses_writes, reason) in [
         (NoSpace, 2, false, ""),
         (Corrupt, 2, false, ""),

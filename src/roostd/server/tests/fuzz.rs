@@ -231,10 +231,8 @@ fn random_command(random: &mut StdRng) -> Vec<u8> {
         _ => KeyspaceCommand::DeleteRange(arbitrary(random)),
     };
     let count = number(random) as u32;
-    let command = match random.random_bool(0.2) {
-        true => Command::AllocId(AllocId { count }),
-        false => Command::Keyspace(keyspace),
-    };
+    let command =
+        if random.random_bool(0.2) { Command::AllocId(AllocId { count }) } else { Command::Keyspace(keyspace) };
     let mut bytes = codec::encode(&command).unwrap();
     if random.random_bool(0.5) {
         corrupt(&mut bytes, random);
@@ -306,7 +304,8 @@ async fn fuzz_services(descriptors: &Descriptors, port: &Port, services: &[&str]
 /// Records from now on where anything in this process panics.
 fn record_panics() -> Arc<Mutex<Vec<String>>> {
     let places = Arc::new(Mutex::new(Vec::new()));
-    let (usual, noted) = (std::panic::take_hook(), places.clone());
+    let usual = std::panic::take_hook();
+    let noted = places.clone();
     std::panic::set_hook(Box::new(move |info| {
         noted.lock().extend(info.location().map(ToString::to_string));
         usual(info);

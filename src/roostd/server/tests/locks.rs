@@ -25,7 +25,8 @@ async fn revoke(node: &TestNode, id: i64) {
 
 /// The keys under a name, the oldest first.
 async fn queue(node: &TestNode, name: &str) -> Vec<String> {
-    let (key, range_end) = (format!("{name}/").into(), format!("{name}0").into());
+    let key = format!("{name}/").into();
+    let range_end = format!("{name}0").into();
     let request = RangeRequest { key, range_end, sort_target: 2, ..RangeRequest::default() };
     let kvs = kv(node).await.range(request).await.unwrap().into_inner().kvs;
     kvs.into_iter().map(|row| String::from_utf8(row.key).unwrap()).collect()

@@ -145,8 +145,10 @@ async fn start_cluster(
         let listen = ListenConfig { client: any, internal: any, peer: any, http: any };
         let listeners = Listeners::bind(&listen, &MemoryBudget::from_config(&config)).await.unwrap();
         let name = |listener: &PortListener| listener.address().unwrap().to_string();
-        let (client, internal) = (name(&listeners.client), name(&listeners.internal));
-        let (peer, http) = (name(&listeners.peer), name(&listeners.http));
+        let client = name(&listeners.client);
+        let internal = name(&listeners.internal);
+        let peer = name(&listeners.peer);
+        let http = name(&listeners.http);
         let etcd = EtcdSettings {
             guard: guard.clone(),
             auto_compaction_revisions: 0,
@@ -154,7 +156,8 @@ async fn start_cluster(
             proxies: proxies.clone(),
         };
         let services = NodeServices::new(raft.clone(), &config, id);
-        let (live, health) = (services.config.clone(), services.health.clone());
+        let live = services.config.clone();
+        let health = services.health.clone();
         let policy = services.policy.clone();
         let node = ServerNode::new(services, &config, etcd, admin.clone(), &base(&config)).unwrap();
         let (trigger, shutdown) = shutdown::channel();
@@ -235,10 +238,7 @@ fn reconfigure(nodes: &[TestNode], change: impl Fn(&mut Config)) {
 
 fn elect(nodes: &[TestNode], term: u64, leader: u64) {
     for node in nodes {
-        match node.raft.id == leader {
-            true => node.raft.lead(term),
-            false => node.raft.follow(term, Some(leader)),
-        }
+        if node.raft.id == leader { node.raft.lead(term) } else { node.raft.follow(term, Some(leader)) }
     }
 }
 

@@ -72,22 +72,26 @@ fn describe_database(name: &str) -> DescribeDatabaseRequest {
 }
 
 fn new_partition(collection: &str, name: &str) -> CreatePartitionRequest {
-    let (collection_name, partition_name) = (collection.into(), name.into());
+    let collection_name = collection.into();
+    let partition_name = name.into();
     CreatePartitionRequest { collection_name, partition_name, ..Default::default() }
 }
 
 fn drop_partition(collection: &str, name: &str) -> DropPartitionRequest {
-    let (collection_name, partition_name) = (collection.into(), name.into());
+    let collection_name = collection.into();
+    let partition_name = name.into();
     DropPartitionRequest { collection_name, partition_name, ..Default::default() }
 }
 
 fn has_partition(collection: &str, name: &str) -> HasPartitionRequest {
-    let (collection_name, partition_name) = (collection.into(), name.into());
+    let collection_name = collection.into();
+    let partition_name = name.into();
     HasPartitionRequest { collection_name, partition_name, ..Default::default() }
 }
 
 fn partition_statistics(collection: &str, name: &str) -> GetPartitionStatisticsRequest {
-    let (collection_name, partition_name) = (collection.into(), name.into());
+    let collection_name = collection.into();
+    let partition_name = name.into();
     GetPartitionStatisticsRequest { collection_name, partition_name, ..Default::default() }
 }
 
@@ -137,7 +141,9 @@ async fn databases(client: &mut Milvus) -> ListDatabasesResponse {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_database_lives_through_any_node() {
     let nodes = cluster().await;
-    let (mut one, mut two, mut three) = (nodes[0].milvus().await, nodes[1].milvus().await, nodes[2].milvus().await);
+    let mut one = nodes[0].milvus().await;
+    let mut two = nodes[1].milvus().await;
+    let mut three = nodes[2].milvus().await;
     assert_eq!(outcome!(three.create_database(new_database("shelf", &[("owner", "me")]))), success());
     let listed = databases(&mut two).await;
     assert_eq!((listed.db_names.as_slice(), listed.db_ids[0]), (&["default".into(), "shelf".into()][..], 1));
@@ -252,7 +258,9 @@ async fn databases_are_refused_in_milvus_words() {
 #[tokio::test(flavor = "multi_thread")]
 async fn partitions_live_through_any_node() {
     let nodes = cluster().await;
-    let (mut one, mut two, mut three) = (nodes[0].milvus().await, nodes[1].milvus().await, nodes[2].milvus().await);
+    let mut one = nodes[0].milvus().await;
+    let mut two = nodes[1].milvus().await;
+    let mut three = nodes[2].milvus().await;
     assert_eq!(outcome!(one.create_collection(new_collection("c"))), success());
     for again in ["p", "p"] {
         assert_eq!(outcome!(three.create_partition(new_partition("c", again))), success());
@@ -343,7 +351,9 @@ async fn partitions_are_refused_in_milvus_words() {
 #[tokio::test(flavor = "multi_thread")]
 async fn aliases_live_through_any_node() {
     let nodes = cluster().await;
-    let (mut one, mut two, mut three) = (nodes[0].milvus().await, nodes[1].milvus().await, nodes[2].milvus().await);
+    let mut one = nodes[0].milvus().await;
+    let mut two = nodes[1].milvus().await;
+    let mut three = nodes[2].milvus().await;
     for name in ["c", "d"] {
         assert_eq!(outcome!(one.create_collection(new_collection(name))), success());
     }
@@ -353,7 +363,8 @@ async fn aliases_live_through_any_node() {
     let found = two.describe_alias(describe_alias("x")).await.unwrap().into_inner();
     assert_eq!((found.db_name, found.alias, found.collection), ("default".into(), "x".into(), "c".into()));
     let described = two.describe_collection(describe("x")).await.unwrap().into_inner();
-    let (asked, own) = (described.collection_name.as_str(), described.schema.unwrap().name);
+    let asked = described.collection_name.as_str();
+    let own = described.schema.unwrap().name;
     assert_eq!((asked, own.as_str(), described.aliases), ("x", "c", vec!["x".into(), "y".into()]));
     let listed = one.list_aliases(list_aliases("c")).await.unwrap().into_inner();
     assert_eq!((listed.collection_name.as_str(), listed.aliases), ("c", vec!["x".into(), "y".into()]));
@@ -515,7 +526,8 @@ async fn a_collection_moves_only_between_existing_databases() {
     let mut client = nodes[1].milvus().await;
     assert_eq!(outcome!(client.create_collection(new_collection("c"))), success());
     let moved = |from: &str, to: &str| {
-        let (db_name, new_db_name) = (from.to_owned(), to.to_owned());
+        let db_name = from.to_owned();
+        let new_db_name = to.to_owned();
         RenameCollectionRequest { db_name, new_db_name, ..rename("c", "c") }
     };
     for (request, code, text) in [

@@ -90,7 +90,8 @@ async fn replication_is_refused_by_name_in_both_directions() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_secondary_rejects_changes_on_every_listener() {
     let nodes = cluster().await;
-    let (mut client, mut internal) = (nodes[1].milvus().await, nodes[2].rootcoord().await);
+    let mut client = nodes[1].milvus().await;
+    let mut internal = nodes[2].rootcoord().await;
     assert_eq!(client.create_collection(new_collection("c")).await.unwrap().into_inner().code, 0);
     store_configuration(&nodes[0], configuration("b", "by-dev")).await;
     let index = CreateIndexRequest {
@@ -155,7 +156,8 @@ async fn roles_are_switched_by_what_comes_from_the_primary_and_by_force() {
     assert!(early.reason.contains("has not come from the primary"), "{}", early.reason);
     // Operators send the new configuration to both clusters, and this one follows the other.
     let waiting = tokio::spawn({
-        let (mut client, request) = (client.clone(), update(primary.clone(), false));
+        let mut client = client.clone();
+        let request = update(primary.clone(), false);
         async move { client.update_replicate_configuration(request).await }
     });
     let mut logs = StreamingCoordBroadcastServiceClient::new(dial(&nodes[2].internal).await);

@@ -5,7 +5,8 @@ use super::*;
 #[tokio::test(flavor = "multi_thread")]
 async fn ids_and_timestamps_come_from_one_place() {
     let nodes = cluster().await;
-    let (mut last_ts, mut last_id) = (0, 0);
+    let mut last_ts = 0;
+    let mut last_id = 0;
     for round in 0..9u32 {
         let node = &nodes[round as usize % 3];
         let mut coordinator = node.rootcoord().await;
@@ -35,7 +36,8 @@ async fn a_stream_of_timestamps_passes_through_a_follower() {
     let mut client = tso::timestamp_client::TimestampClient::new(dial(&nodes[2].internal).await);
     let request = (1..=500).map(|id| tso::AllocateRequest { id, count: (id % 7) as u32 });
     let mut answers = client.allocate(tokio_stream::iter(request)).await.unwrap().into_inner();
-    let (mut next, mut seen) = (0, 0);
+    let mut next = 0;
+    let mut seen = 0;
     while let Some(answer) = answers.message().await.unwrap() {
         seen += 1;
         assert_eq!(answer.id, seen);

@@ -51,17 +51,20 @@ impl Fixture {
                 drop(catalog.drop_collection(&with_context(request)).await);
             }
             Change::Rename(from, to) => {
-                let (old_name, new_name) = (name(from), name(to));
+                let old_name = name(from);
+                let new_name = name(to);
                 let request = RenameCollectionRequest { old_name, new_name, ..Default::default() };
                 drop(catalog.rename_collection(&with_context(request)).await);
             }
             Change::CreateAlias(alias, of) => {
-                let (alias, collection_name) = (name(alias), name(of));
+                let alias = name(alias);
+                let collection_name = name(of);
                 let request = CreateAliasRequest { alias, collection_name, ..Default::default() };
                 drop(catalog.create_alias(&with_context(request)).await);
             }
             Change::AlterAlias(alias, of) => {
-                let (alias, collection_name) = (name(alias), name(of));
+                let alias = name(alias);
+                let collection_name = name(of);
                 let request = AlterAliasRequest { alias, collection_name, ..Default::default() };
                 drop(catalog.alter_alias(&with_context(request)).await);
             }
@@ -70,12 +73,14 @@ impl Fixture {
                 drop(catalog.drop_alias(&with_context(request)).await);
             }
             Change::CreatePartition(at) => {
-                let (collection_name, partition_name) = (name(at), "p".to_owned());
+                let collection_name = name(at);
+                let partition_name = "p".to_owned();
                 let request = CreatePartitionRequest { collection_name, partition_name, ..Default::default() };
                 drop(catalog.create_partition(&with_context(request)).await);
             }
             Change::DropPartition(at) => {
-                let (collection_name, partition_name) = (name(at), "p".to_owned());
+                let collection_name = name(at);
+                let partition_name = "p".to_owned();
                 let request = DropPartitionRequest { collection_name, partition_name, ..Default::default() };
                 drop(catalog.drop_partition(&with_context(request)).await);
             }
@@ -84,7 +89,8 @@ impl Fixture {
             }
             Change::Describe(at, value) => {
                 let text = KeyValuePair { key: "collection.description".into(), value: value.to_string() };
-                let (collection_name, properties) = (name(at), vec![text]);
+                let collection_name = name(at);
+                let properties = vec![text];
                 let request = AlterCollectionRequest { collection_name, properties, ..Default::default() };
                 drop(catalog.alter_collection(&with_context(request)).await);
             }
@@ -95,7 +101,8 @@ impl Fixture {
                     nullable: true,
                     ..FieldSchema::default()
                 };
-                let (collection_name, schema) = (name(at), field.encode_to_vec());
+                let collection_name = name(at);
+                let schema = field.encode_to_vec();
                 let request = AddCollectionFieldRequest { collection_name, schema, ..Default::default() };
                 drop(catalog.add_collection_field(&with_context(request)).await);
             }
@@ -104,12 +111,15 @@ impl Fixture {
                 drop(catalog.delete_rows(&with_context(request)).await);
             }
             Change::Move(at, back) => {
-                let (mut from, mut to) = ("default", OTHER);
+                let mut from = "default";
+                let mut to = OTHER;
                 if *back {
                     std::mem::swap(&mut from, &mut to);
                 }
-                let (db_name, new_db_name) = (from.to_owned(), to.to_owned());
-                let (old_name, new_name) = (name(at), name(at));
+                let db_name = from.to_owned();
+                let new_db_name = to.to_owned();
+                let old_name = name(at);
+                let new_name = name(at);
                 let request =
                     RenameCollectionRequest { db_name, old_name, new_db_name, new_name, ..Default::default() };
                 drop(catalog.rename_collection(&with_context(request)).await);

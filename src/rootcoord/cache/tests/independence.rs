@@ -128,7 +128,8 @@ impl Fixture {
             "create" => catalog.create_collection(&with_context(new_collection(name))).await,
             "alter" => catalog.alter_collection(&with_context(set_property(name, 1))).await,
             "rename" => {
-                let (old_name, new_name) = (collection_name, format!("new_{name}"));
+                let old_name = collection_name;
+                let new_name = format!("new_{name}");
                 let request = RenameCollectionRequest {
                     old_name: old_name.clone(),
                     new_name: new_name.clone(),

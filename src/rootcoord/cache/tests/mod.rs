@@ -72,7 +72,8 @@ fn new_collection(name: &str) -> CreateCollectionRequest {
     let id = FieldSchema { is_primary_key: true, ..field("id", DataType::Int64) };
     let vector = FieldSchema { type_params: vec![dim], ..field("vector", DataType::FloatVector) };
     let schema = CollectionSchema { name: name.into(), fields: vec![id, vector], ..CollectionSchema::default() };
-    let (collection_name, schema) = (name.to_owned(), schema.encode_to_vec());
+    let collection_name = name.to_owned();
+    let schema = schema.encode_to_vec();
     CreateCollectionRequest { collection_name, schema, ..Default::default() }
 }
 
@@ -177,7 +178,8 @@ async fn acknowledged_changes_are_visible_to_all_readers() {
     let acknowledged = Arc::new(AtomicU64::new(0));
     let readers: Vec<_> = (0..3)
         .map(|_| {
-            let (fixture, acknowledged) = (fixture.clone(), acknowledged.clone());
+            let fixture = fixture.clone();
+            let acknowledged = acknowledged.clone();
             tokio::spawn(async move {
                 loop {
                     let before = acknowledged.load(Ordering::SeqCst);
@@ -238,7 +240,8 @@ async fn acknowledged_collections_are_listed_for_all_readers() {
     let acknowledged = Arc::new(AtomicU64::new(0));
     let readers: Vec<_> = (0..3)
         .map(|_| {
-            let (fixture, acknowledged) = (fixture.clone(), acknowledged.clone());
+            let fixture = fixture.clone();
+            let acknowledged = acknowledged.clone();
             tokio::spawn(async move {
                 loop {
                     let before = acknowledged.load(Ordering::SeqCst) as usize;

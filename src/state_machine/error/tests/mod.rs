@@ -23,7 +23,8 @@ struct Case {
 }
 
 fn case(rejection: Rejection, code: i32, text: &'static str) -> Case {
-    let (legacy, grpc) = (ErrorCode::UnexpectedError, Code::Internal);
+    let legacy = ErrorCode::UnexpectedError;
+    let grpc = Code::Internal;
     Case { rejection, code, text, retriable: false, input: false, legacy, grpc }
 }
 

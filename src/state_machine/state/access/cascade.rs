@@ -59,7 +59,8 @@ pub(super) fn delete_role_grants(ctx: &mut CommandContext<'_, '_>, role: &str) -
         shift::cut_grants(ctx, role)?;
         return Ok(None);
     }
-    let (mut shifts, mut visible) = (ShiftCache::read(ctx.txn)?, Vec::new());
+    let mut shifts = ShiftCache::read(ctx.txn)?;
+    let mut visible = Vec::new();
     for (key, row) in page {
         let status = shifts.status(ctx.txn, &key, &row)?;
         grant::remove(ctx, &key, &row, &status)?;
@@ -80,7 +81,8 @@ pub(super) fn unbind_users(ctx: &mut CommandContext<'_, '_>, role: &str) -> io::
         shift::cut_users(ctx, role)?;
         return Ok(None);
     }
-    let (mut shifts, mut users) = (ShiftCache::read(ctx.txn)?, Vec::new());
+    let mut shifts = ShiftCache::read(ctx.txn)?;
+    let mut users = Vec::new();
     for ((_, user), row) in page {
         role::unbind(ctx, &user, role);
         if shifts.has_role(ctx.txn, role, &row)? {
@@ -187,7 +189,8 @@ pub(in crate::state) fn rename_object(
     to: (&str, &str),
 ) -> Result<(), ApplyError> {
     origin::on_collection_change(ctx, from, (from.0 == to.0).then_some(to.1))?;
-    let (from, to) = (ObjectName::new(from.0, from.1), ObjectName::new(to.0, to.1));
+    let from = ObjectName::new(from.0, from.1);
+    let to = ObjectName::new(to.0, to.1);
     let mut shifts = ShiftCache::read(ctx.txn)?;
     match stored_grants(ctx, &mut shifts, &from)? {
         None => {

@@ -82,7 +82,8 @@ impl Key for GrantKey {
     fn read(bytes: &mut &[u8]) -> Option<Self> {
         let role = KeyName::read(bytes)?.into();
         let object_type = ObjectType::read(bytes)?;
-        let (database, object) = (KeyName::read(bytes)?.into(), KeyName::read(bytes)?.into());
+        let database = KeyName::read(bytes)?.into();
+        let object = KeyName::read(bytes)?.into();
         Some(GrantKey { role, object_type, database, object, privilege: String::read(bytes)? })
     }
 }
@@ -90,8 +91,10 @@ impl Key for GrantKey {
 impl fmt::Display for GrantKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let GrantKey { role, object_type, database, object, privilege } = self;
-        let (role, database) = (role.escape_debug(), database.escape_debug());
-        let (object, privilege) = (object.escape_debug(), privilege.escape_debug());
+        let role = role.escape_debug();
+        let database = database.escape_debug();
+        let object = object.escape_debug();
+        let privilege = privilege.escape_debug();
         write!(f, "{privilege} on {} {database}.{object} to {role}", object_type.name())
     }
 }
@@ -163,7 +166,8 @@ pub(super) fn put_ranked(
     row: store::Grant,
     rank: u64,
 ) -> io::Result<usize> {
-    let (mut next, mut rows_written) = (Some((key.clone(), row, rank)), 0);
+    let mut next = Some((key.clone(), row, rank));
+    let mut rows_written = 0;
     while let Some((key, row, rank)) = next.take() {
         if shifts.is_outranked(ctx.txn, &key, rank)? {
             break;

@@ -141,7 +141,8 @@ impl<'a> AccessView<'a> {
     /// Returns a user's roles in name order. Omits `public`, which every user has.
     pub fn user_roles(&self, user: &str) -> io::Result<Vec<String>> {
         let page = USER_ROLES.page(self.read, &KeyName::from(user.to_owned()), None, usize::MAX)?;
-        let (mut shifts, mut roles) = (ShiftCache::read(self.read)?, Vec::with_capacity(page.len()));
+        let mut shifts = ShiftCache::read(self.read)?;
+        let mut roles = Vec::with_capacity(page.len());
         for ((_, role), row) in page {
             if shifts.has_role(self.read, &role, &row)? {
                 roles.push(role);
@@ -153,7 +154,8 @@ impl<'a> AccessView<'a> {
     /// Returns the users who have a role, in name order.
     pub fn role_users(&self, role: &str) -> io::Result<Vec<String>> {
         let page = ROLE_USERS.page(self.read, &KeyName::from(role.to_owned()), None, usize::MAX)?;
-        let (mut shifts, mut users) = (ShiftCache::read(self.read)?, Vec::with_capacity(page.len()));
+        let mut shifts = ShiftCache::read(self.read)?;
+        let mut users = Vec::with_capacity(page.len());
         for ((_, user), row) in page {
             if shifts.has_role(self.read, role, &row)? {
                 users.push(user);

@@ -85,9 +85,12 @@ pub(super) fn on_collection_change(
         return Ok(());
     }
     let origin = |name: &str| GrantOrigin { object_type: ObjectType::Collection as i32, object: name.to_owned() };
-    let (old, mut shifts) = (origin(name), ShiftCache::read(ctx.txn)?);
+    let old = origin(name);
+    let mut shifts = ShiftCache::read(ctx.txn)?;
     for (role, _) in ROLES.page(ctx.txn, &(), None, usize::MAX)? {
-        let (database, object, privilege) = (database.to_owned(), ANY.to_owned(), ANY.to_owned());
+        let database = database.to_owned();
+        let object = ANY.to_owned();
+        let privilege = ANY.to_owned();
         let key = GrantKey { role, object_type: ObjectType::Global, database, object, privilege };
         let mut stored = shifts.lookup(ctx.txn, &key)?.into_iter();
         let Some(mut grant) = stored.find(|grant| grant.row.origins.contains(&old)) else { continue };

@@ -94,7 +94,8 @@ fn sweep_object(
     let mut shifts = ShiftCache::read(ctx.txn)?;
     let page = next_keys(ctx, object, decode_cursor(&shift.after))?;
     let mut has_more = page.len() == test_scaled(GRANT_BATCH);
-    let (mut last, mut rows_written) = (None, 0);
+    let mut last = None;
+    let mut rows_written = 0;
     for key in page {
         // `rows_written` also counts displaced rows, so it can exceed the page size.
         if rows_written > test_scaled(GRANT_BATCH) {

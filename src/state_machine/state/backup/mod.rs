@@ -225,7 +225,8 @@ pub fn open_ids(read: &dyn Read) -> io::Result<Option<Vec<i64>>> {
 pub fn inherit(txn: &mut Txn<'_>) -> io::Result<()> {
     let Some(mut old) = BACKUP_REGISTRY.get(txn, &())? else { return Ok(()) };
     if let Some(row) = BACKUPS.get(txn, &old.writing)? {
-        let (ended_ms, next_id) = (clock::now_ms(txn)?.max(1), id::next(txn)?);
+        let ended_ms = clock::now_ms(txn)?.max(1);
+        let next_id = id::next(txn)?;
         BACKUPS.put(txn, &old.writing, &store::Backup { ended_ms, next_id, ..row });
     }
     cuts::inherit(txn, &old)?;
@@ -284,7 +285,8 @@ fn begin(
     registry.attempts = registry.attempts.saturating_add(1);
     let time = i64::try_from(ctx.now_ms).ok().and_then(DateTime::from_timestamp_millis).unwrap_or_default();
     let name = format!("{}-{}-{:06}", time.format("%Y%m%dT%H%M%SZ"), registry.series, registry.number);
-    let (family, begun_ms) = (registry.family.clone(), ctx.now_ms);
+    let family = registry.family.clone();
+    let begun_ms = ctx.now_ms;
     put(ctx.txn, registry, &store::Backup { name: name.clone(), family, begun_ms, ..store::Backup::default() })?;
     registry.writing.clone_from(&name);
     Ok(name)

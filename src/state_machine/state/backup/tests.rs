@@ -108,7 +108,8 @@ fn a_later_backup_keeps_what_its_ids_cover_whatever_the_times_say() {
     let mut fixture = Fixture::default();
     let later = store::Backup { later: true, begun_ms: 5000, ended_ms: 6000, next_id: 50, ..Default::default() };
     fixture.write(|txn| BACKUPS.put(txn, &later.name, &later));
-    let (pins, copied_ms) = (fixture.pins(), u64::MAX);
+    let pins = fixture.pins();
+    let copied_ms = u64::MAX;
     assert!(pins.pins_record(49, 1000) && !pins.pins_record(50, 1000));
     assert!(pins.pins_file("insert_log/1/2/3/0/49", copied_ms) && !pins.pins_file("insert_log/1/2/3/0/50", copied_ms));
 }
@@ -117,7 +118,8 @@ fn a_later_backup_keeps_what_its_ids_cover_whatever_the_times_say() {
 fn an_interrupted_backup_is_given_up_and_its_request_stays() {
     let mut fixture = Fixture::default();
     assert_eq!(fixture.run(10, BackupCommand::Request), Reply::Backup(BackupReply::Requested { number: 1 }));
-    let (first, second) = (fixture.begin(1000), fixture.begin(2000));
+    let first = fixture.begin(1000);
+    let second = fixture.begin(2000);
     assert!(!fixture.retain(first), "a deposed leader's backup does not count");
     assert_eq!((fixture.registry().wanted, fixture.registry().attempts), (1, 2));
     assert!(matches!(fixture.run(2000, BackupCommand::Remove { name: second.name.clone() }), Reply::Rejected(_)));

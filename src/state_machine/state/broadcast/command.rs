@@ -138,7 +138,8 @@ impl fmt::Display for BroadcastCommand {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             BroadcastCommand::Submit(SubmitBroadcast { message_type, vchannels, payload, .. }) => {
-                let (channels, bytes) = (vchannels.len(), payload.len());
+                let channels = vchannels.len();
+                let bytes = payload.len();
                 write!(f, "submit broadcast type={message_type} vchannels={channels} bytes={bytes}")
             }
             BroadcastCommand::Begin { ids } => write!(f, "begin broadcasts ids={ids:?}"),
@@ -153,7 +154,8 @@ impl fmt::Display for BroadcastCommand {
             BroadcastCommand::Abandon { id } => write!(f, "abandon broadcast id={id}"),
             BroadcastCommand::Sweep { ids } => write!(f, "sweep broadcasts ids={ids:?}"),
             BroadcastCommand::Replicate(UpdateReplication { configuration, cluster_id, force_promote }) => {
-                let (bytes, cluster) = (configuration.len(), cluster_id.escape_debug());
+                let bytes = configuration.len();
+                let cluster = cluster_id.escape_debug();
                 write!(f, "replicate bytes={bytes} cluster={cluster} force_promote={force_promote}")
             }
             BroadcastCommand::Announce { ids, is_all } => write!(f, "announce collections ids={ids:?} is_all={is_all}"),

@@ -103,7 +103,9 @@ fn update_collection(
         COLLECTIONS.put(ctx.txn, &row.id, &row);
     } else if changed {
         revision::save(ctx, &mut row);
-        let (database_id, collection_id, name) = (row.database_id, row.id, row.name);
+        let database_id = row.database_id;
+        let collection_id = row.id;
+        let name = row.name;
         ctx.events.push(Event::CollectionAltered { database_id, collection_id, name });
     }
     Ok(())

@@ -100,7 +100,8 @@ fn check_channels(read: &dyn Read, command: &SubmitBroadcast) -> Result<(), Appl
         |vchannel: &&String| names.number(to_pchannel(vchannel)).is_some_and(|number| number < pchannels);
     match command.vchannels.iter().find(|vchannel| !has_pchannel(vchannel)) {
         Some(vchannel) => {
-            let (vchannel, pchannel) = (vchannel.escape_debug(), to_pchannel(vchannel).escape_debug());
+            let pchannel = to_pchannel(vchannel).escape_debug();
+            let vchannel = vchannel.escape_debug();
             Err(Rejection::invalid(format!("vchannel {vchannel}: there is no pchannel {pchannel}")).into())
         }
         None => Ok(()),

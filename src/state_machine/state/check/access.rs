@@ -12,7 +12,9 @@ use crate::state::table::KeyName;
 use crate::state::tables::*;
 
 pub(super) fn check(checker: &mut Checker<'_>) {
-    let (users, roles, grants) = (checker.count(&USERS), check_roles(checker), check_grants(checker));
+    let users = checker.count(&USERS);
+    let roles = check_roles(checker);
+    let grants = check_grants(checker);
     let sweeps = checker.count(&ROLE_CUTS) + check_shifts(checker);
     checker.singleton(&ACCESS_TOTALS, |row, totals| {
         row.require_count("users", totals.users, users);
@@ -32,7 +34,8 @@ fn role_cut(read: &dyn Read, role: &String) -> io::Result<store::RoleCut> {
 /// Returns the number of roles.
 fn check_roles(checker: &mut Checker<'_>) -> u64 {
     checker.for_each(&ROLES, |row, name, role| {
-        let (cut, mut grants) = (role_cut(row.read, name)?, 0);
+        let cut = role_cut(row.read, name)?;
+        let mut grants = 0;
         let count = |_, grant: store::Grant| grants += u64::from(grant.written >= cut.before);
         GRANTS.for_each(row.read, &KeyName::from(name.clone()), count)?;
         row.require_count("grants", role.grants, grants);
@@ -51,9 +54,8 @@ fn check_grants(checker: &mut Checker<'_>) -> u64 {
         grant.of_group.then(|| index_entry((key.privilege.clone().into(), key.clone())))
     };
     checker.check_index((&GRANTS, &GROUP_GRANTS), by_group, |(_, key), _| key.clone());
-    checker.for_each(&GRANTS, |row, key, grant| match grant.written < role_cut(row.read, &key.role)?.before {
-        true => Ok(()),
-        false => row.require_key(&ROLES, &key.role),
+    checker.for_each(&GRANTS, |row, key, grant| {
+        if grant.written < role_cut(row.read, &key.role)?.before { Ok(()) } else { row.require_key(&ROLES, &key.role) }
     })
 }
 

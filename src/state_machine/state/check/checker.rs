@@ -182,7 +182,8 @@ impl<'a> Checker<'a> {
         format_key: &dyn Fn(&[u8]) -> String,
         check: &mut CheckFn<'_>,
     ) -> u64 {
-        let (Checker { read, should_stop, report }, mut rows) = (self, 0);
+        let Checker { read, should_stop, report } = self;
+        let mut rows = 0;
         // The transaction remembers any storage error, and `finish` returns it.
         let _ = read.scan_prefix(space, prefix, &mut |key, value| {
             read.check_storage()?;

@@ -50,7 +50,8 @@ fn check_replies(checker: &mut Checker<'_>) {
 }
 
 fn check_events(checker: &mut Checker<'_>) {
-    let (mut first, mut last) = (None, None);
+    let mut first = None;
+    let mut last = None;
     let events = checker.for_each(&JOURNAL, |row, id, event| {
         row.require(event.id == *id, "its id differs from its key");
         (first, last) = (first.or(Some(*id)), Some(*id));

@@ -111,8 +111,7 @@ fn check_index_totals(checker: &mut Checker<'_>) {
         row.require(stored == actual, &format!("it has {stored:?}, but its segments add up to {actual:?}"));
         Ok(())
     });
-    checker.for_each(&INDEX_TOTALS, |row, key, _| match is_undrop_in_progress(row.read, key.0)? {
-        true => Ok(()),
-        false => row.require_key(&INDEXES, key),
+    checker.for_each(&INDEX_TOTALS, |row, key, _| {
+        if is_undrop_in_progress(row.read, key.0)? { Ok(()) } else { row.require_key(&INDEXES, key) }
     });
 }

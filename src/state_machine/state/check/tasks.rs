@@ -65,7 +65,8 @@ fn check_imports(checker: &mut Checker<'_>) {
         }
         if matches!(job.stage(), ImportStage::Scanning | ImportStage::Writing) {
             // `task.writes` distinguishes import tasks from the pre-import tasks that only scan the files.
-            let (writes, mut pending) = (job.stage() == ImportStage::Writing, 0);
+            let writes = job.stage() == ImportStage::Writing;
+            let mut pending = 0;
             IMPORT_TASKS.for_each(row.read, id, |_, task| pending += u64::from(task.writes == writes && !task.done))?;
             row.require_count("unfinished tasks", job.tasks_left, pending);
         }

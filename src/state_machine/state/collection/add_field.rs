@@ -77,7 +77,9 @@ impl AddField {
 
 impl EnableDynamicField {
     pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
-        let (database, collection, ts) = (&self.database, &self.collection, self.ts);
+        let database = &self.database;
+        let collection = &self.collection;
+        let ts = self.ts;
         let target = EditTarget { database, collection, expected_id: 0, ts };
         let may_drop =
             !self.enable && ctx.apply_version >= dialect::MILVUS3_SINCE && dialect::has_seen_milvus3(ctx.txn)?;
@@ -164,9 +166,10 @@ pub fn user_field_count(schema: &CollectionSchema) -> usize {
 pub fn check_unique_name(schema: &CollectionSchema, name: &str) -> Result<(), Rejection> {
     let members = schema.struct_array_fields.iter().flat_map(|parent| &parent.fields);
     let structs = schema.struct_array_fields.iter().map(|parent| &parent.name);
-    match schema.fields.iter().chain(members).map(|field| &field.name).chain(structs).any(|other| other == name) {
-        true => Err(Rejection::invalid(format!("duplicate field name: {name}"))),
-        false => Ok(()),
+    if schema.fields.iter().chain(members).map(|field| &field.name).chain(structs).any(|other| other == name) {
+        Err(Rejection::invalid(format!("duplicate field name: {name}")))
+    } else {
+        Ok(())
     }
 }
 
@@ -212,14 +215,16 @@ fn append_field(
 
 impl fmt::Display for AddField {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (database, name) = (name::database_or_default(&self.database), self.collection.escape_debug());
+        let database = name::database_or_default(&self.database);
+        let name = self.collection.escape_debug();
         write!(f, "add field to collection {}.{name}", database.escape_debug())
     }
 }
 
 impl fmt::Display for EnableDynamicField {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (database, name) = (name::database_or_default(&self.database), self.collection.escape_debug());
+        let database = name::database_or_default(&self.database);
+        let name = self.collection.escape_debug();
         write!(f, "alter collection {}.{name} dynamic_field={}", database.escape_debug(), self.enable)
     }
 }

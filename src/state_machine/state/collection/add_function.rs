@@ -132,7 +132,8 @@ impl store::SegmentFiles {
 
 impl fmt::Display for AddFunctionField {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (database, name) = (name::database_or_default(&self.database), self.collection.escape_debug());
+        let database = name::database_or_default(&self.database);
+        let name = self.collection.escape_debug();
         write!(f, "add function field to collection {}.{name}", database.escape_debug())
     }
 }

@@ -61,18 +61,23 @@ pub struct AlterField {
 
 impl AlterField {
     pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
-        let (database, collection, ts) = (&self.database, &self.collection, self.ts);
+        let database = &self.database;
+        let collection = &self.collection;
+        let ts = self.ts;
         let target = EditTarget { database, collection, expected_id: 0, ts };
         let row = edit::find_target(ctx, &target)?;
         let loaded = alterable::is_loaded(ctx, &row)?;
-        let (lenient, quoted) = (ctx.apply_version >= LENIENT_SINCE, ctx.name_for_error(&self.field));
+        let lenient = ctx.apply_version >= LENIENT_SINCE;
+        let quoted = ctx.name_for_error(&self.field);
         let quoted = if lenient { trim_for_error(&quoted) } else { quoted.as_str() };
         let error_name = if lenient { collection } else { &row.name };
         let reject_loaded = |action| {
-            let (collection, detail) = (error_name.clone(), format!("can not {action} if collection loaded"));
+            let collection = error_name.clone();
+            let detail = format!("can not {action} if collection loaded");
             Err(Rejection::CollectionLoaded { collection, detail })
         };
-        let (dialect, alters_structs) = (dialect::for_command(ctx)?, ctx.apply_version >= STRUCTS_SINCE);
+        let dialect = dialect::for_command(ctx)?;
+        let alters_structs = ctx.apply_version >= STRUCTS_SINCE;
         // A field accepts the collection-level warmup keys, although they have no effect there.
         let is_exempt =
             |key: &str| (lenient && WARMUPS.contains(&key)) || (dialect.is_v3() && ANALYZER_KEYS.contains(&key));
@@ -113,7 +118,8 @@ impl AlterField {
 
     /// Returns whether anything has changed.
     fn update_attributes(&self, mut field: FieldAttributes<'_>) -> bool {
-        let (description, params) = (field.description.clone(), field.params.clone());
+        let description = field.description.clone();
+        let params = field.params.clone();
         for (key, value) in &self.set {
             field.set(canonical_key(key), value);
         }
@@ -275,7 +281,8 @@ fn is_string_field(field: &FieldSchema) -> bool {
 
 impl fmt::Display for AlterField {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (database, collection) = (name::database_or_default(&self.database), self.collection.escape_debug());
+        let database = name::database_or_default(&self.database);
+        let collection = self.collection.escape_debug();
         let field = self.field.escape_debug();
         write!(f, "alter field {}.{collection}.{field}", database.escape_debug())?;
         for (key, _) in &self.set {

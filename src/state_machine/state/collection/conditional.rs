@@ -35,7 +35,8 @@ impl ConditionalCommand {
         let database = database::find(ctx, database)?;
         let actual = resolve(ctx.txn, database.id, collection)?.map_or(0, |row| row.revision());
         if actual != self.revision {
-            let (collection, expected) = (ctx.name_for_error(collection), self.revision);
+            let collection = ctx.name_for_error(collection);
+            let expected = self.revision;
             return Err(Rejection::RevisionDiffers { collection, expected, actual }.into());
         }
         match &self.change {

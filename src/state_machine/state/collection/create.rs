@@ -118,7 +118,8 @@ impl CreateCollection {
     /// Runs the checks that need no stored state. Returns the decoded schema and the properties to store.
     fn validate(&self, apply_version: u32) -> Result<(CollectionSchema, Vec<store::Property>), Rejection> {
         name::check_collection(&self.name)?;
-        let (shards, max_shards) = (u64::from(self.shards), self.limits.max_shards);
+        let shards = u64::from(self.shards);
+        let max_shards = self.limits.max_shards;
         if shards == 0 {
             return Err(Rejection::invalid("shard num must be greater than 0"));
         }
@@ -249,8 +250,10 @@ fn same_properties(stored: &[store::Property], new: &[store::Property]) -> bool 
 
 impl fmt::Display for CreateCollection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (database, name) = (name::database_or_default(&self.database).escape_debug(), self.name.escape_debug());
-        let (shards, partitions) = (self.shards, self.partitions.len());
+        let database = name::database_or_default(&self.database).escape_debug();
+        let name = self.name.escape_debug();
+        let shards = self.shards;
+        let partitions = self.partitions.len();
         write!(f, "create collection {database}.{name} shards={shards} partitions={partitions}")
     }
 }

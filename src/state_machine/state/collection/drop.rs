@@ -145,7 +145,8 @@ fn erase(ctx: &mut CommandContext<'_, '_>, row: &mut store::Collection, limit: u
 
 impl fmt::Display for DropCollection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (database, name) = (name::database_or_default(&self.database).escape_debug(), self.name.escape_debug());
+        let database = name::database_or_default(&self.database).escape_debug();
+        let name = self.name.escape_debug();
         write!(f, "drop collection {database}.{name}")
     }
 }

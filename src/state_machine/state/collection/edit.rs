@@ -94,7 +94,8 @@ pub(super) fn write(ctx: &mut CommandContext<'_, '_>, mut row: store::Collection
     row.updated_ts = row.updated_ts.max(ts);
     outbox::collection_altered(ctx, &row)?;
     revision::save(ctx, &mut row);
-    let (database_id, collection_id) = (row.database_id, row.id);
+    let database_id = row.database_id;
+    let collection_id = row.id;
     ctx.events.push(Event::CollectionAltered { database_id, collection_id, name: row.name });
     Ok(Reply::CollectionAltered { collection_id, changed: true })
 }

@@ -138,7 +138,8 @@ fn unbind_fields(schema: &mut CollectionSchema, function: &FunctionSchema) {
 
 impl fmt::Display for ChangeFunction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (database, collection) = (name::database_or_default(&self.database), self.collection.escape_debug());
+        let database = name::database_or_default(&self.database);
+        let collection = self.collection.escape_debug();
         let database = database.escape_debug();
         match &self.change {
             FunctionChange::Add(_) => write!(f, "add function to collection {database}.{collection}"),

@@ -62,7 +62,8 @@ impl RenameCollection {
             return Err(Rejection::AliasIsCollection { database: to.name, alias: self.new_name.clone() }.into());
         }
         if lookup(ctx.txn, to.id, &self.new_name)?.is_some() {
-            let (database, name) = (&to.name, &self.new_name);
+            let database = &to.name;
+            let name = &self.new_name;
             let detail =
                 format!("duplicated new collection name {database}:{name} with other collection name or alias");
             return Err(Rejection::invalid(detail).into());
@@ -88,7 +89,8 @@ impl RenameCollection {
     ) -> CommandResult {
         let mut schema = row.decoded_schema()?;
         schema.name.clone_from(&self.new_name);
-        let (id, old_database_id) = (row.id, row.database_id);
+        let id = row.id;
+        let old_database_id = row.database_id;
         let old_name = std::mem::replace(&mut row.name, self.new_name.clone());
         COLLECTION_NAMES.delete(ctx.txn, &(old_database_id, old_name.clone()));
         DATABASE_COLLECTIONS.delete(ctx.txn, &(old_database_id, id));
@@ -117,7 +119,8 @@ impl fmt::Display for RenameCollection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let old = name::database_or_default(&self.database);
         let new = if self.new_database.is_empty() { old } else { &self.new_database };
-        let (old_name, new_name) = (self.name.escape_debug(), self.new_name.escape_debug());
+        let old_name = self.name.escape_debug();
+        let new_name = self.new_name.escape_debug();
         write!(f, "rename collection {}.{old_name} to {}.{new_name}", old.escape_debug(), new.escape_debug())
     }
 }

@@ -41,7 +41,9 @@ pub struct TruncateCollection {
 
 impl AlterSettings {
     pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
-        let (database, collection, ts) = (&self.database, &self.collection, self.ts);
+        let database = &self.database;
+        let collection = &self.collection;
+        let ts = self.ts;
         let mut row = edit::find_target(ctx, &EditTarget { database, collection, expected_id: 0, ts })?;
         alterable::check(ctx, &row, &self.set, &[])?;
         let before = row.clone();
@@ -79,7 +81,9 @@ impl TruncateCollection {
         if changed {
             row.truncated_ts = self.ts;
             revision::save(ctx, &mut row);
-            let (database_id, collection_id, name) = (row.database_id, row.id, row.name.clone());
+            let database_id = row.database_id;
+            let collection_id = row.id;
+            let name = row.name.clone();
             ctx.events.push(Event::CollectionTruncated { database_id, collection_id, name });
             collection_snapshot::on_target_truncated(ctx, collection_id)?;
         }
@@ -90,7 +94,8 @@ impl TruncateCollection {
 /// Omits the values: some of them are secrets.
 impl fmt::Display for AlterSettings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (database, collection) = (name::database_or_default(&self.database), self.collection.escape_debug());
+        let database = name::database_or_default(&self.database);
+        let collection = self.collection.escape_debug();
         write!(f, "alter collection {}.{collection}", database.escape_debug())?;
         if self.description.is_some() {
             f.write_str(" description")?;
@@ -107,7 +112,8 @@ impl fmt::Display for AlterSettings {
 
 impl fmt::Display for TruncateCollection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (database, collection) = (name::database_or_default(&self.database), self.collection.escape_debug());
+        let database = name::database_or_default(&self.database);
+        let collection = self.collection.escape_debug();
         write!(f, "truncate collection {}.{collection} ts={}", database.escape_debug(), self.ts)
     }
 }

@@ -177,7 +177,8 @@ impl fmt::Display for SnapshotCommand {
             }
             SnapshotCommand::Unpin { pin } => write!(f, "unpin snapshot pin={pin}"),
             SnapshotCommand::Restore(RestoreSnapshot { collection_id, name, database, new_name, .. }) => {
-                let (database, new_name) = (database.escape_debug(), new_name.escape_debug());
+                let database = database.escape_debug();
+                let new_name = new_name.escape_debug();
                 write!(
                     f,
                     "restore snapshot {} collection={collection_id} as {database}.{new_name}",
@@ -195,7 +196,8 @@ impl fmt::Display for SnapshotCommand {
             SnapshotCommand::Claim { job, task } => write!(f, "claim restore job={job} task={task}"),
             SnapshotCommand::RestoreBundle(command) => {
                 let RestoreBundle { address, restore, .. } = command.as_ref();
-                let (database, new_name) = (restore.database.escape_debug(), restore.new_name.escape_debug());
+                let database = restore.database.escape_debug();
+                let new_name = restore.new_name.escape_debug();
                 write!(f, "restore bundle {address:?} as {database}.{new_name}")
             }
             SnapshotCommand::Ingest(IngestBatch { id, is_last, .. }) => {

@@ -99,7 +99,8 @@ impl Destination<'_> {
         ctx: &mut CommandContext<'_, '_>,
         source: store::SnapshotSegment,
     ) -> Result<Option<store::SegmentCopy>, ApplyError> {
-        let (old, mut files) = (source.segment.unwrap_or_default(), source.files.unwrap_or_default());
+        let old = source.segment.unwrap_or_default();
+        let mut files = source.files.unwrap_or_default();
         let Some(partition_id) = self.map_partition(ctx.txn, old.partition_id)? else { return Ok(None) };
         let mut copy =
             store::SegmentCopy { source: old.id, target: id::alloc(ctx, 1)?, partition_id, builds: BTreeMap::new() };
@@ -117,7 +118,8 @@ impl Destination<'_> {
         for index in source.indexes {
             let Some(index_id) = self.job.indexes.get(&index.index_id).copied() else { continue };
             let build_id = map_build_id(ctx, &mut copy, index.build_id)?;
-            let (segment_id, collection_id) = (copy.target, self.job.id);
+            let segment_id = copy.target;
+            let collection_id = self.job.id;
             // Bypass `put_index`: a hidden segment does not count toward the index's build progress yet.
             let new = store::SegmentIndex { segment_id, index_id, collection_id, partition_id, build_id, ..index };
             SEGMENT_INDEXES.put(ctx.txn, &(segment_id, index_id), &new);
@@ -210,9 +212,10 @@ pub(super) fn finish(ctx: &mut CommandContext<'_, '_>, job: i64, number: u64, at
     let Some((mut job, task)) = active else { return Ok(SnapshotReply::Gone) };
     job.copied_segments = job.copied_segments.saturating_add(task.sources.len() as u64);
     TASKS.put(ctx.txn, &(job.id, number), &store::RestoreTask { done: true, ..task });
-    match job.copied_segments < job.segments {
-        true => save_job(ctx, &job)?,
-        false => restore::enter_stage(ctx, job, RestoreStage::Revealing)?,
+    if job.copied_segments < job.segments {
+        save_job(ctx, &job)?
+    } else {
+        restore::enter_stage(ctx, job, RestoreStage::Revealing)?
     }
     Ok(SnapshotReply::Done)
 }

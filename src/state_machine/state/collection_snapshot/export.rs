@@ -36,9 +36,10 @@ impl store::ExportJob {
     }
 
     pub(in crate::state) fn due_ms(&self) -> u64 {
-        match self.has_ended() {
-            true => self.ended_ms.saturating_add(JOB_RETENTION_MS),
-            false => self.begun_ms.saturating_add(TIMEOUT_MS),
+        if self.has_ended() {
+            self.ended_ms.saturating_add(JOB_RETENTION_MS)
+        } else {
+            self.begun_ms.saturating_add(TIMEOUT_MS)
         }
     }
 }
@@ -72,9 +73,10 @@ impl ExportProgress {
         // A new leader counts from the beginning.
         job.copied_files = job.copied_files.max(self.copied_files);
         (job.files, job.copied_bytes) = (self.files, self.copied_bytes);
-        match self.is_complete {
-            true => end(ctx, job, ExportStage::Completed)?,
-            false => EXPORTS.put(ctx.txn, &job.id, &job),
+        if self.is_complete {
+            end(ctx, job, ExportStage::Completed)?
+        } else {
+            EXPORTS.put(ctx.txn, &job.id, &job)
         }
         Ok(SnapshotReply::Done)
     }

@@ -93,7 +93,10 @@ impl RestoreSnapshot {
         ctx: &mut CommandContext<'_, '_>,
         definition: &store::SnapshotDefinition,
     ) -> Result<store::Collection, ApplyError> {
-        let (database, new_name, ts, limits) = (&self.database, &self.new_name, self.ts, &self.limits);
+        let database = &self.database;
+        let new_name = &self.new_name;
+        let ts = self.ts;
+        let limits = &self.limits;
         let database_id = database::find(ctx, database)?.id;
         if collection::lookup(ctx.txn, database_id, new_name)?.is_some() {
             return Err(Rejection::CollectionDiffers { collection: new_name.clone() }.into());
@@ -181,12 +184,13 @@ pub(super) fn advance(ctx: &mut CommandContext<'_, '_>, job: store::RestoreJob) 
 /// Splits the next batch of segments into copy tasks: first L0 (`of_deletes`), then the rest (`is_past_deletes`).
 fn plan(ctx: &mut CommandContext<'_, '_>, mut job: store::RestoreJob) -> Result<(), ApplyError> {
     let group = if job.is_past_deletes { DATA_GROUP } else { L0_GROUP };
-    let (from, to) =
-        ((job.snapshot_id, group, job.after_segment.saturating_add(1)), (job.snapshot_id, group, i64::MAX));
+    let from = (job.snapshot_id, group, job.after_segment.saturating_add(1));
+    let to = (job.snapshot_id, group, i64::MAX);
     let keys = SNAPSHOT_SEGMENTS.keys(ctx.txn, &from, &to, test_scaled(BATCH_SIZE))?;
     for chunk in keys.chunks(test_scaled(MAX_TASK_SEGMENTS)) {
         let sources = chunk.iter().map(|(_, _, id)| *id).collect();
-        let (id, of_deletes) = (id::alloc(ctx, 1)?, group == L0_GROUP);
+        let id = id::alloc(ctx, 1)?;
+        let of_deletes = group == L0_GROUP;
         let task = store::RestoreTask { id, of_deletes, sources, ..store::RestoreTask::default() };
         TASKS.put(ctx.txn, &(job.id, job.tasks), &task);
         job.tasks += 1;
@@ -271,7 +275,8 @@ fn roll_back(ctx: &mut CommandContext<'_, '_>, job: store::RestoreJob) -> Result
         TASKS.delete(ctx.txn, &key);
         return Ok(copy::discard(ctx, &task)?);
     }
-    let (id, keep_collection) = (job.id, job.leaves_collection);
+    let id = job.id;
+    let keep_collection = job.leaves_collection;
     record_event(ctx, &job, "failed", job.reason.clone())?;
     enter_stage(ctx, job, RestoreStage::Failed)?;
     if keep_collection { Ok(()) } else { drop_if_unused(ctx, id) }

@@ -58,7 +58,8 @@ fn check_batch_size(segments: usize, others: usize) -> Result<(), Rejection> {
 impl DiscardRecords {
     pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<GarbageReply, ApplyError> {
         check_batch_size(self.segments.len(), self.indexes.len())?;
-        let (mut segments, mut indexes) = (0, 0);
+        let mut segments = 0;
+        let mut indexes = 0;
         if GARBAGE.get_or_default(ctx.txn, &())?.held.is_empty() {
             for id in &self.segments {
                 segments += u32::from(self.discard_segment(ctx, *id)?);

@@ -73,7 +73,8 @@ impl ScanFindings {
 }
 
 fn format_missing(findings: &store::GarbageFindings) -> Option<String> {
-    let (files, collections) = (findings.missing_files, findings.incomplete_collections.join(", "));
+    let files = findings.missing_files;
+    let collections = findings.incomplete_collections.join(", ");
     (files > 0).then(|| format!("{files} recorded files are missing in the object store, of {collections}"))
 }
 
@@ -186,7 +187,8 @@ pub(super) fn record_findings(
 ) -> Result<GarbageReply, ApplyError> {
     let is_running = |run: &store::GarbageRun| run.state() == GarbageRunState::Running;
     let Some(mut run) = RUNS.get(ctx.txn, &findings.run)?.filter(is_running) else { return Ok(GarbageReply::Stop) };
-    let (mut row, mut ownership) = (run::load(ctx)?, OWNERSHIP.get_or_default(ctx.txn, &())?);
+    let mut row = run::load(ctx)?;
+    let mut ownership = OWNERSHIP.get_or_default(ctx.txn, &())?;
     let is_new = findings.foreign_files > 0 && findings.foreign_written_ms > ownership.seen_until_ms;
     let reason = findings.describe_missing().or_else(|| is_new.then(|| HOLD_FOREIGN_FILES.to_owned()));
     if let Some(reason) = reason.filter(|_| row.held.is_empty()) {

@@ -27,7 +27,8 @@ pub(super) fn pause(
         return Err(Rejection::invalid(detail).into());
     }
     let key = (collection_id, ticket.to_owned());
-    let (mut others, mut until_ms) = (0, ctx.now_ms.saturating_add(duration_ms));
+    let mut others = 0;
+    let mut until_ms = ctx.now_ms.saturating_add(duration_ms);
     for (other, row) in PAUSES.page(ctx.txn, &(), None, usize::MAX)? {
         if other == key {
             until_ms = until_ms.max(row.until_ms);

@@ -277,9 +277,10 @@ fn next_run(read: &dyn Read, row: &store::Garbage, schedule: GcSchedule, now_ms:
         }
     }
     let is_due = |last_ms: u64, interval_ms: u64| now_ms.saturating_sub(last_ms) >= interval_ms;
-    match may_delete && row.open.is_empty() && is_due(row.last_run_ms, schedule.interval_ms) {
-        true => Ok(NextRun::Scheduled { scan: is_due(row.last_scan_ms, schedule.scan_interval_ms) }),
-        false => Ok(NextRun::Nothing),
+    if may_delete && row.open.is_empty() && is_due(row.last_run_ms, schedule.interval_ms) {
+        Ok(NextRun::Scheduled { scan: is_due(row.last_scan_ms, schedule.scan_interval_ms) })
+    } else {
+        Ok(NextRun::Nothing)
     }
 }
 

@@ -121,7 +121,8 @@ impl<'a> GarbageView<'a> {
         drop_tolerance_ms: u64,
         discarded: &mut BTreeSet<i64>,
     ) -> io::Result<(Vec<store::Segment>, Option<i64>)> {
-        let (now_ms, mut unused) = (clock::now_ms(self.read)?, Vec::new());
+        let now_ms = clock::now_ms(self.read)?;
+        let mut unused = Vec::new();
         let page = SEGMENTS.page(self.read, &(), after.as_ref(), limit)?;
         let last = page.last().map(|(id, _)| *id);
         for (id, row) in page {
@@ -142,7 +143,8 @@ impl<'a> GarbageView<'a> {
         limit: usize,
     ) -> io::Result<(Vec<store::SegmentIndex>, Option<SegmentIndexKey>)> {
         let page = SEGMENT_INDEXES.page(self.read, &(), after.as_ref(), limit)?;
-        let (last, mut unused) = (page.last().map(|(key, _)| *key), Vec::new());
+        let last = page.last().map(|(key, _)| *key);
+        let mut unused = Vec::new();
         for (_, row) in page {
             if is_index_unused(self.read, &row)? {
                 unused.push(row);

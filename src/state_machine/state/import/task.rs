@@ -216,7 +216,8 @@ fn create_write_tasks(ctx: &mut CommandContext<'_, '_>, mut job: store::ImportJo
         let count = u32::try_from(places.len()).unwrap_or(u32::MAX);
         let id = id::alloc(ctx, count.saturating_add(1))?;
         let first_segment = id.saturating_add(1);
-        let (job_id, writes) = (job.id, true);
+        let job_id = job.id;
+        let writes = true;
         let task = store::ImportTask { id, job_id, writes, files, places, first_segment, ..Default::default() };
         IMPORT_TASKS.put(ctx.txn, &(job.id, id), &task);
     }
@@ -296,7 +297,8 @@ fn write_segment(
     }
     let is_v3 = ctx.apply_version >= segment::STORAGE_V3_SINCE && !written.manifest_path.is_empty();
     let storage_version = if is_v3 { segment::V3 } else { segment::V2 };
-    let (channel_name, timestamp) = (vchannel.clone(), job.data_ts);
+    let channel_name = vchannel.clone();
+    let timestamp = job.data_ts;
     let position = Some(MsgPosition { channel_name, timestamp, ..MsgPosition::default() });
     let row = store::Segment {
         id: written.id,
@@ -328,7 +330,8 @@ pub(super) fn enqueue_segments(ctx: &mut CommandContext<'_, '_>, key: TaskKey) -
     let Some(mut task) = IMPORT_TASKS.get(ctx.txn, &key)?.filter(|task| task.writes && task.done) else {
         return Ok(ImportReply::Gone);
     };
-    let (released, total) = (task.released as usize, task.places.len());
+    let released = task.released as usize;
+    let total = task.places.len();
     if released >= total {
         return Ok(ImportReply::Gone);
     }

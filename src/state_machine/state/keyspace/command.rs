@@ -125,7 +125,8 @@ impl KeyspaceCommand {
 
     /// Executes the command. A rejected command leaves neither rows nor events.
     pub(in crate::state) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
-        let (savepoint, event_count) = (ctx.txn.savepoint(), ctx.events.len());
+        let savepoint = ctx.txn.savepoint();
+        let event_count = ctx.events.len();
         let reply = match self.execute(ctx) {
             Ok(reply) => reply,
             Err(MvccError::Storage(error)) => return Err(error.into()),

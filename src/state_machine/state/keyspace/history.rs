@@ -104,7 +104,8 @@ pub(super) struct ChangePage {
 
 /// Returns the changes from `from` to revision `last` without their values, as many as one step may read.
 pub(super) fn read_page(read: &dyn Read, from: Revision, last: i64, max_rows: usize) -> io::Result<ChangePage> {
-    let (from, to) = (from.key(), Revision::new(last.saturating_add(1), 0).key());
+    let from = from.key();
+    let to = Revision::new(last.saturating_add(1), 0).key();
     let mut page = ChangePage { changes: Vec::new(), next: None };
     let mut bytes = 0;
     read.scan(Space::REVISIONS, KeyRange::new(&from, &to), false, &mut |key, row| {
@@ -178,10 +179,11 @@ pub(super) fn changes(
         }
         batcher.bytes += bytes;
         if let Some(change) = change()? {
-            let prev_kv = match query.with_prev && rev.main > revisions.compacted && !is_creation(&change) {
+            let prev_kv = if query.with_prev && rev.main > revisions.compacted && !is_creation(&change) {
                 // The value before the revision, not before an earlier change of the same command.
-                true => previous_kv(read, &change.key, Revision::new(rev.main, 0))?,
-                false => None,
+                previous_kv(read, &change.key, Revision::new(rev.main, 0))?
+            } else {
+                None
             };
             batcher.bytes += prev_kv.as_ref().map_or(0, |kv| kv.key.len() + kv.value.len());
             batcher.events.push(event(rev, change, prev_kv));
@@ -218,9 +220,10 @@ pub(super) fn changes(
 }
 
 fn event(rev: Revision, change: kv::KeyValue, prev_kv: Option<kv::KeyValue>) -> kv::Event {
-    let (kind, kv) = match is_tombstone(&change) {
-        true => (EventType::Delete, kv::KeyValue { mod_revision: rev.main, ..change }),
-        false => (EventType::Put, change),
+    let (kind, kv) = if is_tombstone(&change) {
+        (EventType::Delete, kv::KeyValue { mod_revision: rev.main, ..change })
+    } else {
+        (EventType::Put, change)
     };
     kv::Event { r#type: kind.into(), kv: Some(kv), prev_kv }
 }

@@ -60,7 +60,8 @@ pub fn get(read: &dyn Read, key: &[u8]) -> io::Result<Option<kv::KeyValue>> {
 
 /// Whether any key starts with `prefix`.
 pub fn has_prefix(read: &dyn Read, prefix: &[u8]) -> io::Result<bool> {
-    let (mut found, end) = (false, prefix_end(prefix));
+    let mut found = false;
+    let end = prefix_end(prefix);
     let to = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
     let range = KeyRange { from: Bound::Included(prefix), to };
     read.scan(Space::KEYS, range, false, &mut |_, _| {

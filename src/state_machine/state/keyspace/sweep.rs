@@ -153,7 +153,8 @@ impl Page {
         let cutoff = Revision::new(compacted, 0);
         let fits_run = |change: &Change| change.is_overwritten && change.rev < cutoff;
         let runs = changes.chunk_by(|prev, next| fits_run(prev) && fits_run(next)).filter_map(|run| {
-            let (first, last) = (run.first()?, run.last()?);
+            let first = run.first()?;
+            let last = run.last()?;
             (run.len() >= min_run_rows && fits_run(first)).then(|| first.rev..last.rev.next())
         });
         let versions = keys.into_iter().filter(|(_, last)| last.has_history).map(|(key, last)| {
@@ -191,7 +192,8 @@ impl DeadRows {
     }
 
     fn delete_versions(&mut self, view: &dyn Read, sizes: SweepSizes) -> io::Result<Batch> {
-        let (mut rows, mut budget) = (Vec::new(), sizes.step_rows);
+        let mut rows = Vec::new();
+        let mut budget = sizes.step_rows;
         while budget > 0 && !self.versions.is_empty() {
             self.collect_versions(view, &mut budget, &mut rows)?;
         }
@@ -215,7 +217,8 @@ impl DeadRows {
     /// Collects the keys of dead rows into `rows`, with one seek. Stops where another seek is cheaper than scanning on.
     fn collect_versions(&mut self, view: &dyn Read, budget: &mut usize, rows: &mut Vec<Vec<u8>>) -> io::Result<()> {
         let Some(from) = self.versions.front().map(|first| first.start.clone()) else { return Ok(()) };
-        let (mut skipped, mut stopped) = (0, false);
+        let mut skipped = 0;
+        let mut stopped = false;
         let range = KeyRange { from: Bound::Included(&from), to: Bound::Unbounded };
         view.scan(Space::VERSIONS, range, false, &mut |row, _| {
             while self.versions.front().is_some_and(|dead| dead.end.as_slice() <= row) {

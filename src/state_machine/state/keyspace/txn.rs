@@ -191,10 +191,11 @@ fn eval_compare(read: &dyn Read, compare: &Compare, budget: &mut Budget) -> Resu
         matched = compare_kv(compare, &load()?);
         Ok::<_, MvccError>(if matched { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
     })?;
-    Ok(match found {
-        true => matched,
+    Ok(if found {
+        matched
+    } else {
         // A missing value cannot be distinguished from an empty one, so a compare of values does not hold.
-        false => compare.target() != CompareTarget::Value && compare_kv(compare, &KeyValue::default()),
+        compare.target() != CompareTarget::Value && compare_kv(compare, &KeyValue::default())
     })
 }
 

@@ -28,7 +28,8 @@ pub struct AbortLoad {
 
 impl AbortLoad {
     pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<LoadReply, ApplyError> {
-        let (collection_id, unchanged) = (self.collection_id, LoadReply::Released { changed: false });
+        let collection_id = self.collection_id;
+        let unchanged = LoadReply::Released { changed: false };
         let Some(load) = LOADS.get(ctx.txn, &collection_id)?.filter(|load| load.updated_ts == self.load_ts) else {
             return Ok(unchanged);
         };

@@ -151,7 +151,8 @@ pub(in crate::state) fn configure(
     collections: &[i64],
     settings: Option<&LoadSettings>,
 ) -> Result<bool, ApplyError> {
-    let (all_groups, mut changed) = (serving::groups(ctx.txn)?, false);
+    let all_groups = serving::groups(ctx.txn)?;
+    let mut changed = false;
     for id in collections {
         let (Some(load), Some(row)) = (LOADS.get(ctx.txn, id)?, COLLECTIONS.get(ctx.txn, id)?) else { continue };
         let props = LoadSettings::from_properties(&row, &DATABASES.get_or_default(ctx.txn, &row.database_id)?);

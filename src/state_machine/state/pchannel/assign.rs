@@ -26,7 +26,8 @@ type PChannelResult = Result<PChannelReply, ApplyError>;
 pub(super) fn add(ctx: &mut CommandContext<'_, '_>, names: &[String]) -> PChannelResult {
     check_count(names.len(), MAX_PCHANNELS_ADDED)?;
     let mut meta = streaming_meta(ctx.txn)?;
-    let (mut added, naming) = (0, ChannelNames::read(ctx.txn)?);
+    let mut added = 0;
+    let naming = ChannelNames::read(ctx.txn)?;
     for name in names {
         let Some(number) = naming.number(name) else {
             return Err(Rejection::invalid(format!("{} is no name of a pchannel", display_name(name))).into());
@@ -162,7 +163,8 @@ fn assign_one(
         return Ok(Some(AssignOutcome::Unchanged(row.term)));
     }
     let is_first_since_restore = is_first_assignment(ctx, &row)?;
-    let (txn, now_ms) = (&mut *ctx.txn, ctx.now_ms);
+    let txn = &mut *ctx.txn;
+    let now_ms = ctx.now_ms;
     if let Some(node) = row.node.take() {
         let entry = store::PChannelTerm { term: row.term, node: Some(node), ..store::PChannelTerm::default() };
         row.histories.push(entry);
@@ -287,9 +289,10 @@ pub(super) fn publish(ctx: &mut CommandContext<'_, '_>, meta: &mut store::Stream
 }
 
 fn check_count(count: usize, limit: usize) -> Result<(), ApplyError> {
-    match count > limit {
-        true => Err(Rejection::invalid(format!("{count} pchannels in one command, at most {limit} may be")).into()),
-        false => Ok(()),
+    if count > limit {
+        Err(Rejection::invalid(format!("{count} pchannels in one command, at most {limit} may be")).into())
+    } else {
+        Ok(())
     }
 }
 

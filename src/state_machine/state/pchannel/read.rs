@@ -10,10 +10,7 @@ use crate::state::tables::{PCHANNEL_ROWS, PCHANNEL_TERMS, PCHANNELS_ASSIGNING, S
 use crate::state::worker;
 
 pub(in crate::state) fn find(read: &dyn Read, name: &str) -> io::Result<Option<store::PChannel>> {
-    match name.len() > MAX_NAME_BYTES {
-        true => Ok(None),
-        false => PCHANNEL_ROWS.get(read, &name.to_owned()),
-    }
+    if name.len() > MAX_NAME_BYTES { Ok(None) } else { PCHANNEL_ROWS.get(read, &name.to_owned()) }
 }
 
 /// Returns all pchannels, ordered by name.

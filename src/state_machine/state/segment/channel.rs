@@ -173,9 +173,10 @@ pub(super) fn drop_channel(ctx: &mut CommandContext<'_, '_>, vchannel: &str) -> 
             MsgPosition { channel_name: vchannel.to_owned(), timestamp: DROPPED_TS, ..MsgPosition::default() };
         put(ctx.txn, &vchannel.to_owned(), dropped);
     }
-    match drop_batch(ctx, vchannel, test_scaled(DROP_BATCH_SIZE))? {
-        true => Ok(SegmentReply::More),
-        false => Ok(SegmentReply::Done),
+    if drop_batch(ctx, vchannel, test_scaled(DROP_BATCH_SIZE))? {
+        Ok(SegmentReply::More)
+    } else {
+        Ok(SegmentReply::Done)
     }
 }
 

@@ -59,7 +59,8 @@ fn diff(old: &[FieldBinlog], new: &[FieldBinlog]) -> Vec<BinlogGroupChange> {
         let before = old.iter().find(|old| old.field_id == group.field_id).map_or(&[][..], |old| &old.binlogs);
         let kept = before.iter().zip(&group.binlogs).take_while(|(old, new)| old == new).count();
         let binlogs = group.binlogs.iter().skip(kept).map(Message::encode_to_vec).collect();
-        let (child_fields, format) = (group.child_fields.clone(), group.format.clone());
+        let child_fields = group.child_fields.clone();
+        let format = group.format.clone();
         let added = EncodedGroup { field_id: group.field_id, binlogs, child_fields, format };
         BinlogGroupChange { kept: u32::try_from(kept).unwrap_or(u32::MAX), added: added.encode_to_vec() }
     };

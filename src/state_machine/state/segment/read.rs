@@ -172,7 +172,8 @@ impl<'a> SegmentView<'a> {
         &self,
         prefix: &impl Key,
     ) -> io::Result<Vec<store::Segment>> {
-        let (mut segments, mut growing) = (Vec::new(), Vec::new());
+        let mut segments = Vec::new();
+        let mut growing = Vec::new();
         CHANNEL_SEGMENTS.read_as::<Row>().for_each(self.read, prefix, |(_, (_, id)), row| {
             let row = row.into();
             // The vchannel index holds only an empty placeholder for a growing segment.

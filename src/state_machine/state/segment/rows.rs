@@ -161,9 +161,10 @@ pub(super) fn journal_state(ctx: &mut CommandContext<'_, '_>, row: &store::Segme
 pub(in crate::state) fn emit_changed(ctx: &mut CommandContext<'_, '_>, row: &store::Segment) {
     let collection_id = row.collection_id;
     let is_unsorted = row.level() == SegmentLevel::L1 && !row.sorted && !row.importing;
-    match is_unsorted && row.state() != SegmentState::Dropped {
-        true => emit_once(ctx, Event::UnsortedSegmentsChanged { collection_id }),
-        false => emit_once(ctx, Event::SegmentsChanged { collection_id }),
+    if is_unsorted && row.state() != SegmentState::Dropped {
+        emit_once(ctx, Event::UnsortedSegmentsChanged { collection_id })
+    } else {
+        emit_once(ctx, Event::SegmentsChanged { collection_id })
     }
 }
 
@@ -189,7 +190,8 @@ fn collection_key(row: &store::Segment) -> (i64, i64, i64) {
 
 /// Subtracts the old segment from its partition's totals and adds the new one.
 fn update_totals(txn: &mut Txn<'_>, old: Option<&store::Segment>, new: Option<&store::Segment>) -> io::Result<()> {
-    let (old, new) = (old.and_then(contribution), new.and_then(contribution));
+    let old = old.and_then(contribution);
+    let new = new.and_then(contribution);
     if old == new {
         return Ok(());
     }

@@ -67,9 +67,10 @@ fn check_transition(ctx: &CommandContext<'_, '_>, row: &store::Segment, state: S
     if ctx.apply_version < STAYS_FLUSHED_SINCE || !leaves_flushed {
         return Ok(());
     }
-    match SEGMENT_INDEXES.page(ctx.txn, &row.id, None, 1)?.is_empty() {
-        true => Ok(()),
-        false => Err(Rejection::invalid(format!("segment {} has indexes, so it can only be dropped", row.id)).into()),
+    if SEGMENT_INDEXES.page(ctx.txn, &row.id, None, 1)?.is_empty() {
+        Ok(())
+    } else {
+        Err(Rejection::invalid(format!("segment {} has indexes, so it can only be dropped", row.id)).into())
     }
 }
 

@@ -113,7 +113,8 @@ impl GroupConfig {
 
     fn check(&self, name: &str, groups: &GroupMap) -> Result<(), Rejection> {
         let reject = |detail: String| {
-            let (group, config) = (name.to_owned(), self.to_string());
+            let group = name.to_owned();
+            let config = self.to_string();
             Err(Rejection::ResourceGroupConfig { group, config, detail })
         };
         if self.requests < 0 || self.limits < 0 {
@@ -159,7 +160,8 @@ pub fn all(read: &dyn Read) -> io::Result<GroupMap> {
 
 /// Whether the stored node placement is stale. Nothing needs to be stored while there is only the default group.
 pub fn needs_placement(read: &dyn Read) -> io::Result<bool> {
-    let (stored, current) = (stored_groups(read)?, all(read)?);
+    let stored = stored_groups(read)?;
+    let current = all(read)?;
     Ok(stored != current && !(stored.is_empty() && current.len() == 1))
 }
 
@@ -224,7 +226,8 @@ pub(super) fn update(ctx: &mut CommandContext<'_, '_>, changes: &[(String, Group
     }
     for (name, config) in changes {
         if let Some(group) = groups.get_mut(name) {
-            let (nodes, created) = (std::mem::take(&mut group.nodes), group.created);
+            let nodes = std::mem::take(&mut group.nodes);
+            let created = group.created;
             *group = ResourceGroup { nodes, created, ..config.to_row(name) };
         }
     }
@@ -252,7 +255,8 @@ pub(super) fn drop(ctx: &mut CommandContext<'_, '_>, name: &str) -> ServingResul
     let mut groups = all(ctx.txn)?;
     let Some(group) = groups.get(name) else { return Ok(ServingReply::Recorded { changed: false }) };
     let reject = |expected: &str, detail: String| {
-        let (expected, actual) = (expected.to_owned(), name.to_owned());
+        let expected = expected.to_owned();
+        let actual = name.to_owned();
         Err(Rejection::ParameterUnexpected { expected, actual, detail }.into())
     };
     let reject_default = || reject("not default resource group", "default resource group is not deletable".to_owned());
@@ -296,7 +300,8 @@ pub(super) fn transfer(ctx: &mut CommandContext<'_, '_>, source: &str, target: &
         return Err(Rejection::invalid(format!("{message} {source}")).into());
     }
     if count <= 0 {
-        let (expected, actual) = ("NumNode > 0".to_owned(), format!("invalid NumNode {count}"));
+        let expected = "NumNode > 0".to_owned();
+        let actual = format!("invalid NumNode {count}");
         return Err(Rejection::ParameterUnexpected { expected, actual, detail: String::new() }.into());
     }
     let mut groups = all(ctx.txn)?;
@@ -307,7 +312,8 @@ pub(super) fn transfer(ctx: &mut CommandContext<'_, '_>, source: &str, target: &
     }
     let reduce = |number: i32| number.saturating_sub(count).max(0);
     if let Some(group) = groups.get_mut(source) {
-        let (nodes, wanted) = (group.nodes.len() as u64, u64::from(count.unsigned_abs()));
+        let nodes = group.nodes.len() as u64;
+        let wanted = u64::from(count.unsigned_abs());
         if nodes < wanted {
             return Err(Rejection::TooFewNodes { group: source.to_owned(), nodes, wanted }.into());
         }
@@ -340,7 +346,8 @@ impl ChangeReplicas {
 
 /// Returns the number of replicas in the group, by collection.
 pub fn replica_counts(read: &dyn Read, name: &str) -> io::Result<BTreeMap<i64, i32>> {
-    let (mut after, mut counts) = (None, BTreeMap::new());
+    let mut after = None;
+    let mut counts = BTreeMap::new();
     loop {
         let page = LOADS.page(read, &(), after.as_ref(), PAGE_SIZE)?;
         let Some((last, _)) = page.last() else { return Ok(counts) };

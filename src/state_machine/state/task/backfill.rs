@@ -34,7 +34,8 @@ pub(in crate::state) fn on_index_created(
 
 /// Returns up to `limit` flushed segments of a vchannel, after the id `after`.
 pub(super) fn flushed_ids(read: &dyn Read, vchannel: &str, after: i64, limit: usize) -> io::Result<Vec<i64>> {
-    let (name, state) = (KeyName::from(vchannel.to_owned()), state_key(SegmentState::Flushed));
+    let name = KeyName::from(vchannel.to_owned());
+    let state = state_key(SegmentState::Flushed);
     let last = (name.clone(), (state, after));
     let page = CHANNEL_SEGMENTS.page(read, &(name, state), Some(&last), limit)?;
     Ok(page.into_iter().map(|((_, (_, id)), _)| id).collect())
@@ -47,7 +48,8 @@ pub(super) fn step(
 ) -> Result<TaskReply, ApplyError> {
     let key = (collection_id, index_id);
     let Some(mut cursor) = INDEX_BACKFILLS.get(ctx.txn, &key)? else { return Ok(TaskReply::Started { more: false }) };
-    let (collection, index) = (COLLECTIONS.get(ctx.txn, &collection_id)?, INDEXES.get(ctx.txn, &key)?);
+    let collection = COLLECTIONS.get(ctx.txn, &collection_id)?;
+    let index = INDEXES.get(ctx.txn, &key)?;
     let vchannel = collection.as_ref().and_then(|row| row.vchannels.get(cursor.vchannel as usize));
     let (Some(vchannel), Some(index)) = (vchannel, index) else {
         INDEX_BACKFILLS.delete(ctx.txn, &key);

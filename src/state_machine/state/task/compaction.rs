@@ -75,7 +75,8 @@ pub(super) fn begin_manual(
         return Err(Rejection::invalid(detail).into());
     }
     let id = id::alloc(ctx, 1)?;
-    let (mut tasks, mut plans) = (Vec::with_capacity(specs.len()), Vec::new());
+    let mut tasks = Vec::with_capacity(specs.len());
+    let mut plans = Vec::new();
     for spec in specs {
         let task = try_enqueue(ctx, spec, id)?;
         plans.extend(task.as_ref().map(manual::new_plan));

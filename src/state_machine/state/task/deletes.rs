@@ -74,7 +74,8 @@ fn affected_segments(
 ) -> io::Result<Vec<store::Segment>> {
     let Some(first) = inputs.first() else { return Ok(Vec::new()) };
     let last_ts = last_ts(inputs);
-    let (segments, mut affected) = (SegmentView::new(ctx.txn), Vec::new());
+    let segments = SegmentView::new(ctx.txn);
+    let mut affected = Vec::new();
     for row in segments.by_channel_state(&first.vchannel, state)? {
         let in_partition = first.partition_id < 0 || row.partition_id == first.partition_id;
         if in_partition && row.level() != SegmentLevel::L0 {

@@ -270,7 +270,8 @@ pub(super) fn fail(
     end(ctx, &task, CompactionPlanState::Failed, Vec::new())?;
     let key = (task.segment_id, task.index_id);
     if let Some(row) = SEGMENT_INDEXES.get(ctx.txn, &key)?.filter(|row| is_needed && row.build_id == task.id) {
-        let (state, fail_reason) = (IndexState::Failed.into(), reason.to_owned());
+        let state = IndexState::Failed.into();
+        let fail_reason = reason.to_owned();
         totals::put(ctx.txn, &store::SegmentIndex { state, fail_reason, ..row })?;
         ctx.events.push(Event::TasksChanged { collection_id: task.collection_id });
     }

@@ -80,7 +80,8 @@ pub(super) fn finish_merge(
 fn write(ctx: &mut CommandContext<'_, '_>, new: store::Segment, content: &SortedSegment) -> Result<(), ApplyError> {
     let files = decode(&content.files)?;
     let logs = files.binlogs.iter().flat_map(|group| &group.binlogs).filter(|log| log.timestamp_to > 0);
-    let (first, last) = (logs.clone().map(|log| log.timestamp_from).min(), logs.map(|log| log.timestamp_to).max());
+    let first = logs.clone().map(|log| log.timestamp_from).min();
+    let last = logs.map(|log| log.timestamp_to).max();
     let position_at =
         |timestamp| MsgPosition { channel_name: new.vchannel.clone(), timestamp, ..MsgPosition::default() };
     let has_rows = content.rows > 0;

@@ -107,8 +107,10 @@ fn a_flushed_segment_is_sorted_and_then_indexed() {
     let (_, files) = flushed(0, &collection, 1999);
     assert_eq!(world.finish_task(sort.id, 2, sort_output(1999, &files)), TaskReply::Done);
 
-    let (old, new) = (world.view().segments().get(5000).unwrap(), world.view().segments().get(sort.id + 1).unwrap());
-    let (old, new) = (old.unwrap(), new.unwrap());
+    let old = world.view().segments().get(5000).unwrap();
+    let new = world.view().segments().get(sort.id + 1).unwrap();
+    let old = old.unwrap();
+    let new = new.unwrap();
     assert!(old.state() == SegmentState::Dropped && old.compacted && old.dropped_at_ms > 0);
     assert!(new.state() == SegmentState::Flushed && new.sorted && !new.invisible && !new.created_by_streaming);
     assert_eq!((new.rows, &new.compaction_from[..], new.partition_id), (1999, &[5000][..], 7));

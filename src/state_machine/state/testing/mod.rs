@@ -164,7 +164,8 @@ pub fn create_with_text(name: &str) -> Command {
 }
 
 pub fn create_database(name: &str) -> Command {
-    let (name, limits) = (name.into(), DdlLimits::default());
+    let name = name.into();
+    let limits = DdlLimits::default();
     Command::CreateDatabase(CreateDatabase { name, properties: Vec::new(), ts: TS, limits })
 }
 
@@ -198,7 +199,8 @@ pub fn erase_collection(collection_id: i64) -> Command {
 
 /// Builds a command that adds a field to a collection in the default database.
 pub fn add_field(collection: &str, field: Vec<u8>) -> AddField {
-    let (database, collection) = (String::new(), collection.to_owned());
+    let database = String::new();
+    let collection = collection.to_owned();
     let limits = FieldLimits { max_fields: 64, max_vector_fields: 10 };
     AddField { database, collection, expected_id: 0, field, ts: TS + 7, limits }
 }
@@ -250,7 +252,8 @@ pub fn alter_field(collection: &str, field: &str, set: &[(&str, &str)], delete: 
 }
 
 pub fn change_function(collection: &str, function: FunctionChange) -> Command {
-    let (database, collection) = (String::new(), collection.to_owned());
+    let database = String::new();
+    let collection = collection.to_owned();
     let command = ChangeFunction { database, collection, expected_id: 0, change: function, ts: TS + 7 };
     change(CollectionChange::Function(command))
 }
@@ -281,7 +284,8 @@ pub fn create_partition(collection: &str, name: &str) -> Command {
 }
 
 pub fn drop_partition(collection: &str, name: &str) -> Command {
-    let (collection, name) = (collection.into(), name.into());
+    let collection = collection.into();
+    let name = name.into();
     Command::DropPartition(DropPartition { database: String::new(), collection, name })
 }
 
@@ -304,12 +308,16 @@ pub fn alter_database(name: &str, set: &[(&str, &str)], delete: &[&str]) -> Comm
 }
 
 pub fn create_alias(database: &str, alias: &str, collection: &str) -> Command {
-    let (database, alias, collection) = (database.into(), alias.into(), collection.into());
+    let database = database.into();
+    let alias = alias.into();
+    let collection = collection.into();
     Command::Alias(AliasCommand::Create { database, alias, collection })
 }
 
 pub fn alter_alias(database: &str, alias: &str, collection: &str) -> Command {
-    let (database, alias, collection) = (database.into(), alias.into(), collection.into());
+    let database = database.into();
+    let alias = alias.into();
+    let collection = collection.into();
     Command::Alias(AliasCommand::Alter { database, alias, collection })
 }
 

@@ -59,7 +59,8 @@ fn a_property_limits_the_number_of_collections() {
     let mut world = World::default();
     let create = |name: &str, value: &str| {
         let properties = vec![("database.max.collections".to_owned(), value.to_owned())];
-        let (name, limits) = (name.to_owned(), DdlLimits::default());
+        let name = name.to_owned();
+        let limits = DdlLimits::default();
         Command::CreateDatabase(CreateDatabase { name, properties, ts: TS, limits })
     };
     world.run(create("a", "1"));

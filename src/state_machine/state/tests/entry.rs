@@ -48,7 +48,10 @@ fn long_commands_are_recognised() {
         limits: DdlLimits::default(),
     };
     let drop = DropCollection { database: String::new(), name: "a".into() };
-    let (users, roles, grants, groups) = (vec![], vec![], vec![], vec![]);
+    let users = vec![];
+    let roles = vec![];
+    let grants = vec![];
+    let groups = vec![];
     let restore = access::RestoreRbac { users, roles, grants, groups, max_users: 1, max_roles: 1 };
     let drop_role = |force| access::DropRole { name: "r".into(), force };
     let drop_channel = SegmentCommand::DropChannel { vchannel: "v".into() };

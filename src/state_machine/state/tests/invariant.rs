@@ -32,7 +32,8 @@ fn miscounted_world() -> World {
 
 /// Applies commands that share one Raft log entry.
 fn apply(world: &mut World, commands: Vec<(Option<RequestId>, Command)>) -> (Vec<Reply>, Vec<Event>) {
-    let (mut replies, mut events) = (Vec::new(), Vec::new());
+    let mut replies = Vec::new();
+    let mut events = Vec::new();
     edit(world, |txn| {
         for (request, command) in commands {
             let entry = entry(START_MS, request, command).encode().unwrap();
@@ -48,8 +49,10 @@ fn raised_alarms(world: &World) -> Vec<(String, u64)> {
 
 #[test]
 fn only_the_broken_command_of_an_entry_is_undone() {
-    let (mut world, mut without) = (miscounted_world(), miscounted_world());
-    let (before, after) = ((None, create_database("x")), (None, create_database("y")));
+    let mut world = miscounted_world();
+    let mut without = miscounted_world();
+    let before = (None, create_database("x"));
+    let after = (None, create_database("y"));
     let (replies, events) = apply(&mut world, vec![before.clone(), (None, drop_collection("", "a")), after.clone()]);
     assert_eq!(replies.iter().map(is_violation).collect::<Vec<_>>(), [false, true, false]);
     assert_eq!(events, apply(&mut without, vec![before, after]).1);
@@ -90,7 +93,8 @@ fn a_broken_step_around_the_command_does_not_reject_all_commands() {
 #[test]
 fn an_overflow_or_any_error_is_a_rejection() {
     let tables = MemTables::default();
-    let (mut txn, mut events) = (Txn::new(&tables), Vec::new());
+    let mut txn = Txn::new(&tables);
+    let mut events = Vec::new();
     let mut guard = ApplyGuard { txn: &mut txn, events: &mut events, index: 5, apply_version: 9 };
     let overflowed = guard.run("a", |guard| {
         assert!(catches_panics());

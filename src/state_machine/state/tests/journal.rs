@@ -32,6 +32,7 @@ fn only_the_latest_events_are_kept() {
     for value in 0..MAX_EVENTS {
         world.run(alter_database("a", &[("k", &value.to_string())], &[]));
     }
-    let (head, oldest) = (journal::head(&world.tables).unwrap(), journal::page(&world.tables, 0, 1).unwrap());
+    let head = journal::head(&world.tables).unwrap();
+    let oldest = journal::page(&world.tables, 0, 1).unwrap();
     assert_eq!((head.last - head.deleted, oldest[0].id, &*oldest[0].action), (MAX_EVENTS, head.deleted + 1, "altered"));
 }

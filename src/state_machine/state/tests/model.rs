@@ -211,7 +211,8 @@ impl CatalogModel {
         let id = self.alloc_ids(1);
         let partitions = command.partitions.iter().map(|name| (name.clone(), self.alloc_ids(1))).collect();
         let properties = inherited();
-        let (shards, fields) = (command.shards, Vec::new());
+        let shards = command.shards;
+        let fields = Vec::new();
         let collection = ModelCollection { id, shards, pchannels, partitions, properties, fields, truncated_ts: 0 };
         self.collections.insert(key, collection);
         Ok(Reply::CollectionCreated { collection_id: id, existed: false })
@@ -237,7 +238,9 @@ impl CatalogModel {
     }
 
     fn create_partition(&mut self, command: &CreatePartition) -> ModelResult {
-        let (capacity, next_id, limits) = (self.capacity(), self.next_id, command.limits);
+        let capacity = self.capacity();
+        let next_id = self.next_id;
+        let limits = command.limits;
         let collection = self.collection(&command.database, &command.collection)?;
         if let Some(&partition_id) = collection.partitions.get(&command.name) {
             return Ok(Reply::PartitionCreated { partition_id, existed: true });
@@ -288,7 +291,8 @@ impl CatalogModel {
         if !self.databases.contains_key(&command.database) || !self.databases.contains_key(to) {
             return Err(800);
         }
-        let (old, new) = ((command.database.clone(), command.name.clone()), (to.clone(), command.new_name.clone()));
+        let old = (command.database.clone(), command.name.clone());
+        let new = (to.clone(), command.new_name.clone());
         if old == new || self.aliases.contains_key(&old) {
             return Err(1100);
         }

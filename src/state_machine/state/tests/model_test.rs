@@ -135,7 +135,9 @@ fn compare(world: &World, model: &CatalogModel) {
     let partitions: usize = model.collections.values().map(|collection| collection.partitions.len()).sum();
     assert_eq!(world.count(0x35), 0, "small collections are dropped in one step");
     let counts = [0x20, 0x21, 0x30, 0x31, 0x32, 0x33, 0x34, 0x40, 0x41].map(|tag| world.count(tag));
-    let (databases, collections, aliases) = (model.databases.len(), model.collections.len(), model.aliases.len());
+    let databases = model.databases.len();
+    let collections = model.collections.len();
+    let aliases = model.aliases.len();
     let expected = [databases, databases, collections, collections, collections, aliases, aliases];
     assert_eq!(counts[..7], expected);
     assert_eq!(counts[7..], [partitions, partitions]);
@@ -190,10 +192,12 @@ proptest! {
 
     #[test]
     fn replies_and_tables_match_the_model(log in log()) {
-        let (mut world, mut model) = (World::default(), CatalogModel::default());
+        let mut world = World::default();
+        let mut model = CatalogModel::default();
         let mut replies: BTreeMap<RequestId, Vec<u8>> = BTreeMap::new();
         for entry in &log {
-            let (facts, rows) = (world.data_rows(), world.rows());
+            let facts = world.data_rows();
+            let rows = world.rows();
             let (reply, events) = world.apply(entry);
             let request = entry.request.unwrap();
             if let Some(first) = replies.get(&request) {
@@ -214,7 +218,8 @@ proptest! {
 
     #[test]
     fn the_same_log_gives_the_same_rows_however_it_is_cut(log in log(), cut in 1_usize..9) {
-        let (mut one, mut many) = (World::default(), World::default());
+        let mut one = World::default();
+        let mut many = World::default();
         let mut replies = Vec::new();
         for entry in &log {
             replies.push(one.apply(entry));

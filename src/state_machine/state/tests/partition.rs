@@ -44,7 +44,9 @@ fn invalid_commands_are_rejected() {
         assert!(error.reason().starts_with("Invalid partition name: "), "{bad}");
     }
     let limited = |limits| {
-        let (database, collection, name) = ("default".into(), "books".into(), "p".into());
+        let database = "default".into();
+        let collection = "books".into();
+        let name = "p".into();
         Command::CreatePartition(CreatePartition { database, collection, name, ts: TS, limits })
     };
     let few = DdlLimits { max_partitions: 1, ..DdlLimits::default() };

@@ -251,7 +251,8 @@ fn a_previous_owner_cannot_pass_its_rejected_save_when_the_channel_returns() {
     let mut cluster = Cluster::new();
     cluster.alloc(SEGMENT);
     cluster.world.run(Command::Worker(WorkerCommand::SetPrefix { root: "by-dev".into() }));
-    let (first, second) = (cluster.register(1), cluster.register(2));
+    let first = cluster.register(1);
+    let second = cluster.register(2);
     cluster.node = first;
     cluster.assign(first);
     cluster.confirm_assignment();

@@ -33,7 +33,8 @@ fn transfer(source: &str, target: &str, count: i32) -> ServingCommand {
 }
 
 fn transfer_replica(collection_id: i64, source: &str, target: &str) -> ServingCommand {
-    let (source, target) = (source.into(), target.into());
+    let source = source.into();
+    let target = target.into();
     ServingCommand::TransferReplicas(TransferReplicas { collection_id, source, target, count: 1, ts: 1 })
 }
 
@@ -148,7 +149,8 @@ fn commands_about_groups_get_milvus_replies() {
 #[test]
 fn nodes_join_the_groups_that_need_them_and_stay() {
     let mut world = World::with_workers();
-    let (first, second) = (world.query_node(&[]), world.query_node(&[]));
+    let first = world.query_node(&[]);
+    let second = world.query_node(&[]);
     world.query_node(&[("STREAMING-EMBEDDED", "1")]);
     assert_eq!(world.nodes_of(DEFAULT), [first, second], "those inside streaming nodes belong to no group");
     assert!(!world.view().has_unplaced_nodes().unwrap());

@@ -136,7 +136,9 @@ impl RegisterWorker {
 }
 
 fn registered_reply(worker: &store::Worker, ttl_s: i64, existed: bool) -> Reply {
-    let (server_id, lease, revision) = (worker.id, worker.lease, worker.revision);
+    let server_id = worker.id;
+    let lease = worker.lease;
+    let revision = worker.revision;
     Reply::Worker(WorkerReply::Registered { server_id, lease, ttl_s, revision, existed })
 }
 

@@ -67,7 +67,8 @@ impl<'r, 't> RegistryWriter<'r, 't> {
 
     /// Uses the sessions under `root` from now on. Returns whether the root has changed.
     pub fn set_prefix(txn: &'r mut Txn<'t>, events: &'r mut Vec<Event>, now_ms: u64, root: &str) -> io::Result<bool> {
-        let (session_prefix, old) = (session_prefix(root), WORKER_META.get(txn, &())?);
+        let session_prefix = session_prefix(root);
+        let old = WORKER_META.get(txn, &())?;
         if old.as_ref().is_some_and(|meta| meta.session_prefix == session_prefix) {
             return Ok(false);
         }

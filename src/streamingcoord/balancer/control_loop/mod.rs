@@ -139,7 +139,8 @@ impl<'b> ControlLoop<'b> {
         let mut ticker = self.new_ticker();
         loop {
             self.advance().await?;
-            let (retry_at, vchannels_due_at) = (self.retry_at, self.vchannels_due_at);
+            let retry_at = self.retry_at;
+            let vchannels_due_at = self.vchannels_due_at;
             tokio::select! {
                 change = changes.next() => match change {
                     StateChange::Events(events) => self.handle_events(&events)?,
@@ -197,7 +198,8 @@ impl<'b> ControlLoop<'b> {
         if execute {
             self.start_operations()?;
         }
-        let (started, now) = (Instant::now(), Instant::now());
+        let started = Instant::now();
+        let now = Instant::now();
         let snapshot = self.snapshot(force, now)?;
         if let Some(wait) = snapshot.assign_delay.filter(|_| execute) {
             self.retry_at = Some(now + wait);
@@ -289,7 +291,8 @@ impl<'b> ControlLoop<'b> {
         if self.opened.iter().any(|(name, term)| *name == row.name && *term == row.term) {
             return;
         }
-        let (name, term) = (row.name.clone(), row.term);
+        let name = row.name.clone();
+        let term = row.term;
         let node = row.node.as_ref().map_or(0, |node| node.server_id);
         let span = tracing::info_span!("assignment", pchannel = name, term, node);
         let operation = AssignOperation {
@@ -337,7 +340,8 @@ impl<'b> ControlLoop<'b> {
             }
             Outcome::Failed(error) => {
                 self.balancer.metrics.record_assignment("failed", elapsed);
-                let (now, reason) = (Instant::now(), error.to_string());
+                let now = Instant::now();
+                let reason = error.to_string();
                 if matches!(error, NodeError::Unreachable(_)) {
                     self.failures.record_unreachable(node, now, &reason);
                 }

@@ -27,7 +27,8 @@ impl ControlLoop<'_> {
         // address.
         for worker in workers.into_values().filter(|worker| worker.capacity.is_none()) {
             if let Some(query_node) = view.worker_with_role(worker.id, WorkerRole::QueryNode)? {
-                let (nodes, loads) = (self.balancer.nodes.clone(), self.balancer.loads.clone());
+                let nodes = self.balancer.nodes.clone();
+                let loads = self.balancer.loads.clone();
                 self.load_probes.spawn(async move { probe_load(&nodes, &loads, &query_node).await });
             }
         }
@@ -59,7 +60,8 @@ impl ControlLoop<'_> {
                 term = info.term,
                 "node holds a channel that is assigned to another node"
             );
-            let (nodes, node) = (self.balancer.nodes.clone(), node.clone());
+            let nodes = self.balancer.nodes.clone();
+            let node = node.clone();
             // The next check finds the channel again if this fails.
             tokio::spawn(async move { nodes.remove(&node, info, limits::NODE_STATUS_TIMEOUT).await });
         }

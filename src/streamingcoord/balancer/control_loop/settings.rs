@@ -32,7 +32,8 @@ impl ControlLoop<'_> {
 
     pub(super) fn reload_settings(&mut self, ticker: &mut Interval) {
         let previous = std::mem::replace(&mut self.config, self.balancer.config.get());
-        let (old, new) = (&previous.streaming, &self.config.streaming);
+        let old = &previous.streaming;
+        let new = &self.config.streaming;
         if old == new {
             return;
         }

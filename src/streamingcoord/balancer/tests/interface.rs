@@ -36,11 +36,10 @@ impl Fixture {
         let clock = Arc::new(GuardedClock::new(Arc::new(SystemClock::default()), 60_000));
         let proposer = Proposer::new(raft.clone(), clock.clone());
         let lessor = roost_core::cluster::lessor::Lessor::new(raft.clone(), Arc::new(SystemClock::default()));
-        let (peers, requests) = (
-            Arc::new(roost_core::cluster::peers::Peers::new(None)),
-            roost_core::cluster::call::RequestTracker::new(1, 1),
-        );
-        let (loads, metrics) = (Arc::<WorkerLoads>::default(), Arc::new(Metrics::new()));
+        let peers = Arc::new(roost_core::cluster::peers::Peers::new(None));
+        let requests = roost_core::cluster::call::RequestTracker::new(1, 1);
+        let loads = Arc::<WorkerLoads>::default();
+        let metrics = Arc::new(Metrics::new());
         let relay = Relay::new(raft.clone(), proposer.clone(), lessor, loads.clone(), peers, requests, metrics);
         clock.mark_verified(1);
         raft.lead(1);

@@ -63,7 +63,8 @@ async fn a_replayed_ack_of_a_blocked_broadcast_names_the_remedy_at_an_older_appl
     fixture.assign(&fixture.node().await, &[0]).await;
     let _pending = [(); 2].map(|()| fixture.spawn_broadcast(message(&[0, 1], "c")));
     wait_until("both are submitted", || fixture.tasks().len() == 2).await;
-    let (blocker, id) = (fixture.tasks()[0].id, fixture.tasks()[1].id);
+    let blocker = fixture.tasks()[0].id;
+    let id = fixture.tasks()[1].id;
     let ack = BroadcastAckRequest { broadcast_id: id.unsigned_abs(), vchannel: vchannel(1), message: None };
     let refusal = format!("{:?}", fixture.acknowledge(ack.clone()).await.unwrap_err());
     assert!(refusal.contains(&format!("waits for broadcast {blocker}; if that lasts")), "{refusal}");
@@ -75,7 +76,8 @@ async fn a_replayed_ack_of_a_blocked_broadcast_names_the_remedy_at_an_older_appl
 #[tokio::test(flavor = "multi_thread")]
 async fn one_order_for_each_resource_and_no_waiting_for_others() {
     let fixture = Fixture::new(config::BroadcastConfig::default()).await;
-    let (one, two) = (fixture.node().await, fixture.node().await);
+    let one = fixture.node().await;
+    let two = fixture.node().await;
     fixture.assign(&one, &[0]).await;
     let first = fixture.spawn_broadcast(message(&[0, 1], "c"));
     wait_until("it waits for a node", || fixture.tasks().len() == 1).await;
@@ -93,12 +95,14 @@ async fn one_order_for_each_resource_and_no_waiting_for_others() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_next_leader_finishes_broadcasts_in_progress() {
     let mut fixture = Fixture::new(config::BroadcastConfig::default()).await;
-    let (one, two) = (fixture.node().await, fixture.node().await);
+    let one = fixture.node().await;
+    let two = fixture.node().await;
     fixture.assign(&one, &[0]).await;
     fixture.assign(&two, &[1]).await;
     two.faults.hangs.store(true, Ordering::Relaxed);
     let call = fixture.call();
-    let (service, kept) = (fixture.service.clone(), call.clone());
+    let service = fixture.service.clone();
+    let kept = call.clone();
     let pending = tokio::spawn(async move {
         let mut request = tonic::Request::new(BroadcastRequest { message: Some(message(&[0, 1], "c")) });
         request.extensions_mut().insert(kept);
@@ -130,7 +134,9 @@ async fn the_next_leader_finishes_broadcasts_in_progress() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_broadcast_survives_the_death_of_a_node() {
     let fixture = Fixture::new(config::BroadcastConfig::default()).await;
-    let (one, two, three) = (fixture.node().await, fixture.node().await, fixture.node().await);
+    let one = fixture.node().await;
+    let two = fixture.node().await;
+    let three = fixture.node().await;
     fixture.assign(&one, &[0]).await;
     fixture.assign(&two, &[1]).await;
     fixture.broadcast(message(&[0, 1], "c")).await.unwrap();

@@ -10,7 +10,8 @@ use super::*;
 #[tokio::test(flavor = "multi_thread")]
 async fn a_broadcast_reaches_all_its_vchannels_over_streams_that_are_used_again() {
     let fixture = Fixture::new(config::BroadcastConfig::default()).await;
-    let (one, two) = (fixture.node().await, fixture.node().await);
+    let one = fixture.node().await;
+    let two = fixture.node().await;
     fixture.assign(&one, &[0, 1]).await;
     fixture.assign(&two, &[2]).await;
     for n in 1..=3 {

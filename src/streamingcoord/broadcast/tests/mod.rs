@@ -59,7 +59,8 @@ impl Fixture {
         let progress = Arc::<BroadcastProgress>::default();
         let service = BroadcastService { metastore, raft: raft.clone(), progress, cluster: "by-dev".into() };
         let leading = tokio::spawn(async {});
-        let (wals, requests) = (Arc::<Wals>::default(), RequestTracker::new(1, 1));
+        let wals = Arc::<Wals>::default();
+        let requests = RequestTracker::new(1, 1);
         let mut fixture = Fixture {
             raft,
             proposer,
@@ -157,7 +158,8 @@ impl Fixture {
     }
 
     fn spawn_broadcast(&self, message: Message) -> JoinHandle<Result<BroadcastResponse, tonic::Status>> {
-        let (service, call) = (self.service.clone(), self.call());
+        let service = self.service.clone();
+        let call = self.call();
         tokio::spawn(async move {
             let mut request = tonic::Request::new(BroadcastRequest { message: Some(message) });
             request.extensions_mut().insert(call);

@@ -133,7 +133,9 @@ impl StreamingNodeHandlerService for Handler {
             std::future::pending::<()>().await;
         }
         let (send, answers) = mpsc::channel(16);
-        let (wals, faults, mut request) = (self.wals.clone(), self.faults.clone(), request.into_inner());
+        let wals = self.wals.clone();
+        let faults = self.faults.clone();
+        let mut request = request.into_inner();
         tokio::spawn(async move {
             let created = CreateProducerResponse { producer_server_id: 1, ..Default::default() };
             let _ = send.send(Ok(ProduceResponse { response: Some(ResponseKind::Create(created)) })).await;

@@ -35,7 +35,8 @@ fn vchannels_are_spread_as_well() {
     let vchannels = |id: i64| {
         view.channels.iter().filter(|channel| channel.owner == Some(id)).map(|channel| channel.collections.len()).sum()
     };
-    let (ours, theirs): (usize, usize) = (vchannels(1), vchannels(2));
+    let ours: usize = vchannels(1);
+    let theirs: usize = vchannels(2);
     assert_eq!((counts(&view), ours, theirs), (vec![4, 4], 18, 18));
 }
 

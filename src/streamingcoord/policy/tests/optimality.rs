@@ -66,7 +66,8 @@ proptest! {
     #[test]
     fn a_first_layout_is_nearly_the_best(view in small_cluster(false)) {
         for settings in [Settings::default(), label_settings()] {
-            let (found, best) = (VChannelFair.plan(&view, &settings).cost_after, best_cost(&view, &settings, 0));
+            let found = VChannelFair.plan(&view, &settings).cost_after;
+            let best = best_cost(&view, &settings, 0);
             prop_assert!(is_near_optimal(found, best), "{found} where {best} is possible");
         }
     }
@@ -96,7 +97,8 @@ fn round_robin_is_not_near_optimal() {
         let view = cluster((0..nodes).map(node), (0..channels).map(dealt));
         let settings = Settings::default();
         let stays = Settings { allow_rebalance: false, ..settings.clone() };
-        let (found, best) = (VChannelFair.plan(&view, &stays).cost_after, best_cost(&view, &settings, channels));
+        let found = VChannelFair.plan(&view, &stays).cost_after;
+        let best = best_cost(&view, &settings, channels);
         assert!(found >= best - 1e-9, "nothing is better than the best: {found} and {best}");
         !is_near_optimal(found, best)
     };
@@ -116,7 +118,8 @@ fn the_change_of_cost_is_the_difference_of_costs() {
     let mut layout = Layout::new(&view, &label_settings());
     let mut near = Vec::new();
     for item in 0..9 {
-        let (before, from) = (layout.cost(), layout.items[item].node.unwrap());
+        let before = layout.cost();
+        let from = layout.items[item].node.unwrap();
         let to = (from + 1) % 3;
         layout.preference_costs(item, &mut near);
         let change =

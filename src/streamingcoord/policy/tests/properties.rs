@@ -136,7 +136,8 @@ proptest! {
         let mut view = view;
         view.channels.iter_mut().for_each(|channel| channel.movable = true);
         for policy in policies() {
-            let (mut view, mut settled) = (view.clone(), false);
+            let mut view = view.clone();
+            let mut settled = false;
             for round in 0..200 {
                 let plan = policy.plan(&view, &settings);
                 prop_assert!(plan.moves.is_empty() || !settled, "{} plans again: {:?}", policy.name(), plan);

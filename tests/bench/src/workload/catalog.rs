@@ -78,7 +78,8 @@ async fn measure_cache(env: &BenchEnv) -> Result<Vec<Sample>> {
     let cached = measure_rates(env, "").await?;
     let rates = CACHE_RATIOS.into_iter().zip(cached.iter().zip(&uncached));
     let sample = |(metric, (cached, uncached)): (Metric, (&LoadStats, &LoadStats))| {
-        let (cached, uncached) = (cached.per_second(), uncached.per_second());
+        let cached = cached.per_second();
+        let uncached = uncached.per_second();
         let note = format!("{cached:.0} over {uncached:.0} /s, {CACHED_COLLECTIONS} collections");
         Sample::new(metric, cached / uncached).with_note(&note)
     };
@@ -104,7 +105,8 @@ pub async fn run(env: &BenchEnv) -> Result<Vec<Sample>> {
     }
 
     tokio::time::sleep(env.warm_up()).await;
-    let (before, since) = (cluster.cpu()?, Instant::now());
+    let before = cluster.cpu()?;
+    let since = Instant::now();
     tokio::time::sleep(env.duration()).await;
     let busy = cluster.cpu()?.saturating_sub(before).as_secs_f64() / since.elapsed().as_secs_f64();
     samples.push(Sample::new(IDLE_CPU, busy / cluster.endpoints().len() as f64 * 100.0));

@@ -74,11 +74,14 @@ pub async fn run(env: &BenchEnv) -> Result<Vec<Sample>> {
     tokio::time::timeout(READY_TIMEOUT, wait_for_proxy(&node)).await.context("the node did not find the proxy")??;
 
     let rounds = if env.size == Size::Quick { ROUNDS_QUICK } else { ROUNDS_FULL };
-    let (mut overheads, mut ratios) = (Vec::new(), Vec::new());
+    let mut overheads = Vec::new();
+    let mut ratios = Vec::new();
     for _ in 0..rounds {
-        let (direct, via_roost) = (run_searches(&proxy).await?, run_searches(&node).await?);
+        let direct = run_searches(&proxy).await?;
+        let via_roost = run_searches(&node).await?;
         overheads.push(via_roost.latency_ms(0.5) - direct.latency_ms(0.5));
-        let (direct, via_roost) = (run_inserts(&proxy).await?, run_inserts(&node).await?);
+        let direct = run_inserts(&proxy).await?;
+        let via_roost = run_inserts(&node).await?;
         ratios.push(via_roost.per_second() / direct.per_second());
     }
     Ok(vec![Sample::new(SEARCH, median(overheads)), Sample::new(INSERT, median(ratios))])

@@ -108,7 +108,8 @@ fn with_snapshot(key: &str, ts: u64, value_bytes: usize) -> [PutRequest; 2] {
 }
 
 fn proposals(id: u64) -> [Vec<PutRequest>; 7] {
-    let (partition, ts) = (id + 1, id);
+    let partition = id + 1;
+    let ts = id;
     let collection = format!("database/collection-info/1/{id}");
     let channel = format!("by-dev-rootcoord-dml_{}_{id}v0", id % 16);
     let mut children = with_snapshot(&format!("partitions/{id}/{partition}"), ts, 40).to_vec();

@@ -68,7 +68,8 @@ async fn first_write(channels: &[Channel]) -> Result<()> {
             _ = ack_rx.recv() => return Ok(()),
             _ = ticker.tick() => {
                 for channel in channels {
-                    let (mut client, ack_tx) = (KvClient::new(channel.clone()), ack_tx.clone());
+                    let mut client = KvClient::new(channel.clone());
+                    let ack_tx = ack_tx.clone();
                     writes.spawn(async move {
                         let request = PutRequest { key: b"bench/fail-over".to_vec(), ..Default::default() };
                         // Errors are expected until there is a leader.

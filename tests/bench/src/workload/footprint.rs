@@ -31,7 +31,9 @@ pub async fn run(env: &BenchEnv, side: Side) -> Result<Vec<Sample>> {
     let endpoint = deployment.endpoint().await?;
     deployment.call::<()>("load", json!({ "entry": endpoint, "count": count }))?;
     tokio::time::sleep(SETTLE_TIME).await;
-    let (nodes_before, before, started) = (deployment.nodes_cpu()?, deployment.cpu()?, Instant::now());
+    let nodes_before = deployment.nodes_cpu()?;
+    let before = deployment.cpu()?;
+    let started = Instant::now();
     tokio::time::sleep(DURATION).await;
     let utilization = (deployment.cpu()? - before).div_duration_f64(started.elapsed());
     let of_nodes = (deployment.nodes_cpu()? - nodes_before).div_duration_f64(started.elapsed());

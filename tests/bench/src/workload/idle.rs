@@ -50,7 +50,8 @@ pub async fn run(env: &BenchEnv, side: Side) -> Result<Vec<Sample>> {
     }
     // Wait for one full round of keep-alives, so that the setup cost is not measured.
     run_for(&mut renewals, RENEW_INTERVAL).await?;
-    let (cpu_before, started) = (cluster.cpu()?, Instant::now());
+    let cpu_before = cluster.cpu()?;
+    let started = Instant::now();
     let duration = if env.size == Size::Quick { RENEW_INTERVAL } else { RENEW_INTERVAL * 3 };
     run_for(&mut renewals, duration).await?;
     let cpu = cluster.cpu()?.saturating_sub(cpu_before);

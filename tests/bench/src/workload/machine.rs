@@ -23,7 +23,8 @@ const CONNECTIONS: usize = 8;
 const CLIENTS: [usize; 2] = [1, 256];
 
 pub async fn run(env: &BenchEnv) -> Result<Vec<Sample>> {
-    let (directory, time) = (env.data_dir.clone(), env.duration() / 4);
+    let directory = env.data_dir.clone();
+    let time = env.duration() / 4;
     let mut samples = vec![tokio::task::spawn_blocking(move || measure_fsync(&directory, time)).await??];
     let channels = connect_all(&noop_server::serve(1)?, CONNECTIONS).await?;
     for clients in CLIENTS {

@@ -54,7 +54,8 @@ impl Drop for Victim {
 
 pub async fn run(env: &BenchEnv) -> Result<Vec<Sample>> {
     let (mut state, metas) = fixture::prepare(&vec![SEGMENTS_EACH; collection_count(env)], 1)?;
-    let (nodes, count) = (SimNodes::default(), metas.len() * SEGMENTS_EACH);
+    let nodes = SimNodes::default();
+    let count = metas.len() * SEGMENTS_EACH;
     let victim = register(&mut state, &nodes)?;
     metas.iter().zip(0..).try_for_each(|(meta, number)| load_collection(&mut state, &nodes, meta, number))?;
     let streaming = store::Streaming { ever_enabled: true, announced: true, ..state.view().streaming()? };
@@ -63,8 +64,10 @@ pub async fn run(env: &BenchEnv) -> Result<Vec<Sample>> {
         Ok(())
     })?;
     let mut cluster = fixture::start(env, SETTINGS, state).await?;
-    let (started, leader) = (Instant::now(), cluster.leader().await?);
-    let (http, channel) = (cluster.http()[leader].clone(), connect(&cluster.internal()[leader]).await?);
+    let started = Instant::now();
+    let leader = cluster.leader().await?;
+    let http = cluster.http()[leader].clone();
+    let channel = connect(&cluster.internal()[leader]).await?;
     wait_for_round(&http, 1.0).await?;
     eprintln!("    the leader has checked {count} segments after {:.0?}", started.elapsed());
     fixture::wait_until_idle(&cluster).await?;
@@ -89,10 +92,12 @@ pub async fn run(env: &BenchEnv) -> Result<Vec<Sample>> {
 /// Starts the simulated nodes and registers their sessions.
 fn register(state: &mut OfflineState, nodes: &SimNodes) -> Result<Victim> {
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-    let (victim_rt, victim) = (runtime.handle().clone(), Victim(Some(runtime)));
+    let victim_rt = runtime.handle().clone();
+    let victim = Victim(Some(runtime));
     state.apply(Command::Worker(WorkerCommand::SetPrefix { root: "by-dev".to_owned() }))?;
     for id in 1..=WORKERS + STREAMERS + 1 {
-        let (nodes, runtime) = (nodes.clone(), if id == 1 { victim_rt.clone() } else { Handle::current() });
+        let nodes = nodes.clone();
+        let runtime = if id == 1 { victim_rt.clone() } else { Handle::current() };
         let address = stub_server::serve(&runtime, move |method, request| {
             nodes.lock().handle(id, method, request).map_err(|error| Status::invalid_argument(error.to_string()))
         })?;
@@ -114,14 +119,16 @@ fn register(state: &mut OfflineState, nodes: &SimNodes) -> Result<Victim> {
 
 /// Loads a collection as the default policy does: each of its two vchannels on one half of the workers.
 fn load_collection(state: &mut OfflineState, nodes: &SimNodes, meta: &CollectionMeta, number: i64) -> Result<()> {
-    let (collection_id, delegator) = (meta.collection_id, |shard: i64| WORKERS + 1 + (2 * number + shard) % STREAMERS);
+    let collection_id = meta.collection_id;
+    let delegator = |shard: i64| WORKERS + 1 + (2 * number + shard) % STREAMERS;
     for (&segment_id, ordinal) in meta.segments.iter().zip(0_i64..) {
-        let (insert_channel, index_infos) =
-            (meta.vchannels[ordinal as usize % 2].clone(), vec![nodes::index(meta.index_id, segment_id + 1)]);
+        let insert_channel = meta.vchannels[ordinal as usize % 2].clone();
+        let index_infos = vec![nodes::index(meta.index_id, segment_id + 1)];
         let info = SegmentLoadInfo { segment_id, collection_id, insert_channel, index_infos, ..Default::default() };
         nodes.lock().load(delegator(ordinal % 2), 1 + (number + ordinal) % WORKERS, info);
     }
-    let (replicas, fields) = (vec![DEFAULT_GROUP.to_owned()], vec![100, VECTOR_FIELD]);
+    let replicas = vec![DEFAULT_GROUP.to_owned()];
+    let fields = vec![100, VECTOR_FIELD];
     state.apply(Command::Load(LoadCommand::Collection(LoadCollection { collection_id, replicas, fields, ts: 1 })))?;
     let id = state.view().load(collection_id)?.context("not loaded")?.replicas[0].id;
     let mut delegators: Vec<_> =
@@ -154,7 +161,8 @@ async fn wait_for_round(http: &str, baseline: f64) -> Result<(f64, Duration)> {
     poll_until("a round", async || {
         let text = metrics::read(http).await?;
         let value = |name: &str| metrics::value(&text, &format!("roost_serving_{name}"));
-        let (rounds, elapsed) = (value("rounds_total")?, Duration::from_secs_f64(value("round_seconds")?));
+        let rounds = value("rounds_total")?;
+        let elapsed = Duration::from_secs_f64(value("round_seconds")?);
         Ok((rounds > baseline && value("orders")? == 0.0).then_some((rounds, elapsed)))
     })
     .await

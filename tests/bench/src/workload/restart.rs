@@ -57,7 +57,8 @@ pub async fn run(env: &BenchEnv, side: Side) -> Result<Vec<Sample>> {
     cluster.server(node).kill()?;
     load.run_for(if env.size == Size::Quick { DOWNTIME_QUICK } else { DOWNTIME_FULL }).await?;
     cluster.server(node).restart()?;
-    let (started, acknowledged) = (Instant::now(), load.acknowledged.clone());
+    let started = Instant::now();
+    let acknowledged = load.acknowledged.clone();
     tokio::select! {
         error = load.first_error() => bail!("the load ended: {error:#}"),
         result = tokio::time::timeout(TIMEOUT, wait_for_catch_up(&endpoint, &acknowledged)) => {

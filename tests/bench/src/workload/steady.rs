@@ -113,7 +113,8 @@ impl Bench {
     /// Returns the largest database size in use, without logs. A single sample would depend on the last compaction.
     async fn peak_stored_mib(&self, duration: Duration) -> Result<f64> {
         let mut client = MaintenanceClient::new(self.channels[0].clone());
-        let (started, mut peak) = (Instant::now(), 0);
+        let started = Instant::now();
+        let mut peak = 0;
         while started.elapsed() < duration {
             peak = peak.max(client.status(StatusRequest {}).await?.into_inner().db_size_in_use);
             tokio::time::sleep(Duration::from_secs(1)).await;

@@ -108,7 +108,10 @@ async fn measure_notification(env: &BenchEnv) -> Result<Sample> {
     let (ready_tx, mut ready_rx) = mpsc::channel(LISTENERS);
     for channel in connect_all(cluster.internal(), LISTENERS / LISTENERS_PER_CONNECTION).await? {
         for _ in 0..LISTENERS_PER_CONNECTION {
-            let (channel, name, target, ready_tx) = (channel.clone(), name.clone(), target.server_id, ready_tx.clone());
+            let channel = channel.clone();
+            let name = name.clone();
+            let target = target.server_id;
+            let ready_tx = ready_tx.clone();
             listeners.spawn(async move {
                 let mut discovery = Discovery::with_channel(channel).await?;
                 discovery.next().await?;
@@ -151,11 +154,13 @@ async fn measure_keep_alives(env: &BenchEnv) -> Result<Sample> {
         ..RegisterRequest::default()
     };
     let session = client.register(request).await?.into_inner();
-    let (server_id, lease_id) = (session.server_id, session.lease_id);
+    let server_id = session.server_id;
+    let lease_id = session.lease_id;
     let count = if env.size == Size::Quick { KEEP_ALIVES_QUICK } else { KEEP_ALIVES_FULL };
     let (requests, rx) = mpsc::channel(IN_FLIGHT);
     let mut responses = client.keep_alive(ReceiverStream::new(rx)).await?.into_inner();
-    let (before, started) = (log_index(&cluster).await?, Instant::now());
+    let before = log_index(&cluster).await?;
+    let started = Instant::now();
     tokio::spawn(async move {
         for _ in 0..count {
             // If the stream breaks, the response side reports the error.
@@ -168,7 +173,8 @@ async fn measure_keep_alives(env: &BenchEnv) -> Result<Sample> {
             other => bail!("not renewed: {other:?}"),
         }
     }
-    let (entries, elapsed) = (log_index(&cluster).await? - before, started.elapsed());
+    let entries = log_index(&cluster).await? - before;
+    let elapsed = started.elapsed();
     let note = format!("{entries} entries, {count} keep-alives in {:.1} s", elapsed.as_secs_f64());
     Ok(Sample::new(KEEP_ALIVE_COST, entries as f64 * 1000.0 / count as f64).with_note(&note))
 }

@@ -133,7 +133,8 @@ impl OrderChecker {
 fn measure_window() -> Result<f64> {
     let now_ms = || SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_millis() as u64);
     let window = TsoWindow::new(1, now_ms(), now_ms() + 3_600_000);
-    let (started, mut last) = (Instant::now(), 0);
+    let started = Instant::now();
+    let mut last = 0;
     for _ in 0..ALLOCATIONS {
         match window.reserve(now_ms(), 1) {
             Ok(ts) if ts > last => last = ts,

@@ -56,11 +56,16 @@ pub async fn run(env: &BenchEnv, side: Side) -> Result<Vec<Sample>> {
         tasks.spawn(write(channels[writer % STREAMS].clone(), writer, progress.clone()));
     }
     run_for(&mut tasks, env.warm_up()).await?;
-    let (events, cpu, load_cpu, started) = (progress.events(), cluster.cpu()?, self_cpu()?, Instant::now());
+    let events = progress.events();
+    let cpu = cluster.cpu()?;
+    let load_cpu = self_cpu()?;
+    let started = Instant::now();
     run_for(&mut tasks, env.duration()).await?;
-    let (seconds, events) = (started.elapsed().as_secs_f64(), (progress.events() - events) as f64);
+    let seconds = started.elapsed().as_secs_f64();
+    let events = (progress.events() - events) as f64;
     let us = |before: Duration, after: Duration| after.saturating_sub(before).as_secs_f64() * 1e6 / events.max(1.0);
-    let (cpu_us, load_cpu_us) = (us(cpu, cluster.cpu()?), us(load_cpu, self_cpu()?));
+    let cpu_us = us(cpu, cluster.cpu()?);
+    let load_cpu_us = us(load_cpu, self_cpu()?);
     Ok(vec![
         Sample::new(EVENTS, events / seconds).with_cpu(cpu_us).with_load_cpu(load_cpu_us),
         Sample::new(CPU, cpu_us),
@@ -141,7 +146,8 @@ impl WatchStream {
             for event in &response.events {
                 let revision = event.kv.as_ref().map_or(0, |pair| pair.mod_revision);
                 if revision != *last + 1 {
-                    let (last, header) = (*last, response.header.unwrap_or_default().revision);
+                    let last = *last;
+                    let header = response.header.unwrap_or_default().revision;
                     let others: BTreeSet<i64> = self.revisions.values().copied().collect();
                     bail!(
                         "watcher {} saw revision {revision} of {} after {last}, as of {header}; all are at {others:?}",

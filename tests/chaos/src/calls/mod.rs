@@ -71,7 +71,9 @@ pub async fn run(program: LaunchConfig, data: &Path, seed: u64, duration: Durati
     let (counts, peak_kib) = outcome.map_err(|error| anyhow!("{error}; seed {seed}, see {}", home.path().display()))?;
     let calls: u64 = counts.iter().map(|(calls, _)| calls).sum();
     let called: BTreeSet<_> = counts.into_iter().flat_map(|(_, called)| called).collect();
-    let (called, total, peak_mib) = (called.len(), methods.len(), peak_kib >> 10);
+    let called = called.len();
+    let total = methods.len();
+    let peak_mib = peak_kib >> 10;
     println!("calls: {calls} of {called} of {total} methods; the node took {peak_mib} MiB at most — seed {seed}");
     Ok(())
 }
@@ -90,7 +92,8 @@ async fn prepare(channel: &Channel) -> Result<()> {
     let as_root = async |method: &str, message: Vec<u8>| {
         call(channel, &format!("/{MILVUS_SERVICE}/{method}"), Some(("authorization", &login)), &message).await
     };
-    let (username, password) = (UNPRIVILEGED_USER.0.to_owned(), BASE64_STANDARD.encode(UNPRIVILEGED_USER.1));
+    let username = UNPRIVILEGED_USER.0.to_owned();
+    let password = BASE64_STANDARD.encode(UNPRIVILEGED_USER.1);
     let user = CreateCredentialRequest { username, password, ..Default::default() };
     let started = Instant::now();
     while started.elapsed() < STARTUP_TIMEOUT {

@@ -89,9 +89,10 @@ impl Generator<'_> {
         let mut bytes = Vec::new();
         for field in message.fields().filter(|_| depth < DEPTH_MAX) {
             let is_name = field.name().ends_with("name") && field.name() != "db_name";
-            let count = match field.is_list() || field.is_map() {
-                true => self.rng.random_range(0..3),
-                false => usize::from(self.rng.random_ratio(if is_name { 9 } else { 4 }, 10)),
+            let count = if field.is_list() || field.is_map() {
+                self.rng.random_range(0..3)
+            } else {
+                usize::from(self.rng.random_ratio(if is_name { 9 } else { 4 }, 10))
             };
             for _ in 0..count {
                 bytes.extend(self.field(&field, depth));
@@ -154,9 +155,10 @@ impl Generator<'_> {
         if !self.choose_huge() {
             return text.to_owned();
         }
-        match self.rng.random() {
-            true => text.repeat(self.huge_bytes() / text.len().max(1)),
-            false => format!("{{\"a\":[{}0]}}", COSTLY_JSON.repeat(self.huge_bytes() / COSTLY_JSON.len())),
+        if self.rng.random() {
+            text.repeat(self.huge_bytes() / text.len().max(1))
+        } else {
+            format!("{{\"a\":[{}0]}}", COSTLY_JSON.repeat(self.huge_bytes() / COSTLY_JSON.len()))
         }
     }
 }

@@ -68,7 +68,8 @@ impl Events {
     }
 
     fn unlink(&mut self, pos: usize) {
-        let (previous, next) = (self.previous[pos], self.next[pos]);
+        let previous = self.previous[pos];
+        let next = self.next[pos];
         match previous {
             NONE => self.first = next,
             _ => self.next[previous] = next,
@@ -79,7 +80,8 @@ impl Events {
     }
 
     fn relink(&mut self, pos: usize) {
-        let (previous, next) = (self.previous[pos], self.next[pos]);
+        let previous = self.previous[pos];
+        let next = self.next[pos];
         match previous {
             NONE => self.first = pos,
             _ => self.next[previous] = pos,
@@ -199,7 +201,8 @@ mod tests {
     #[test]
     fn an_unknown_write_may_happen_late_or_never_but_not_twice() {
         let unknown = open(0, Input::Put(1));
-        let (seen, gone) = (Output::Got(Some(1)), Output::Got(None));
+        let seen = Output::Got(Some(1));
+        let gone = Output::Got(None);
         let late = [unknown.clone(), call(5, 6, Input::Get, gone.clone()), call(50, 51, Input::Get, seen.clone())];
         assert_eq!(verdict(&late), Verdict::Linearizable);
         assert_eq!(verdict(&[unknown.clone(), call(5, 6, Input::Get, gone)]), Verdict::Linearizable);

@@ -44,7 +44,8 @@ mod tests {
     #[test]
     fn two_holders_count_only_at_the_same_time_and_with_sessions() {
         let held = |term, server_id| HeldChannel { pchannel: "dml_0".into(), term, server_id };
-        let (both, live) = ([held(4, 7), held(5, 8)], BTreeSet::from([7, 8]));
+        let both = [held(4, 7), held(5, 8)];
+        let live = BTreeSet::from([7, 8]);
         assert_eq!(check_single_writer(&both, &both, &live).len(), 1);
         assert!(check_single_writer(&both, &both[1..], &live).is_empty(), "it moved while the nodes were queried");
         assert!(check_single_writer(&both, &both, &BTreeSet::from([8])).is_empty(), "one has outlived its session");

@@ -21,18 +21,12 @@ pub struct RowModel {
 impl RowModel {
     pub fn record_write(&mut self, inserts: &[i64], deletes: &[i64], acknowledged: bool) {
         let deleted: Vec<i64> = deletes.iter().copied().filter(|key| self.present.remove(key)).collect();
-        match acknowledged {
-            true => self.present.extend(inserts),
-            false => self.unknown.extend(inserts.iter().chain(&deleted)),
-        }
+        if acknowledged { self.present.extend(inserts) } else { self.unknown.extend(inserts.iter().chain(&deleted)) }
     }
 
     /// Records the outcome of an import, whose keys were recorded earlier as an unacknowledged write.
     pub fn finish_import(&mut self, keys: &[i64], completed: bool) {
-        match completed {
-            true => self.imported.extend(keys),
-            false => self.unknown.retain(|key| !keys.contains(key)),
-        }
+        if completed { self.imported.extend(keys) } else { self.unknown.retain(|key| !keys.contains(key)) }
     }
 
     pub fn imported(&self) -> &BTreeSet<i64> {

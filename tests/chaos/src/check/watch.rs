@@ -41,11 +41,13 @@ pub fn check_complete(watcher: &str, events: &[Event], writes: &[Write], up_to: 
 /// Checks that two watchers of the same keys received the same events up to `up_to`.
 pub fn check_same(first: (&str, &[Event]), other: (&str, &[Event]), up_to: i64) -> Vec<Violation> {
     let prefix = |events: &[Event]| events.iter().filter(|event| event.revision <= up_to).cloned().collect::<Vec<_>>();
-    let (left, right) = (prefix(first.1), prefix(other.1));
+    let left = prefix(first.1);
+    let right = prefix(other.1);
     let index = left.iter().zip(&right).position(|(left, right)| left != right);
     let index = index.or_else(|| (left.len() != right.len()).then(|| left.len().min(right.len())));
     let error = index.map(|index| {
-        let (left, right) = (left.get(index), right.get(index));
+        let left = left.get(index);
+        let right = right.get(index);
         Checker::Watch
             .violation(format!("watchers differ: {} received {left:?} where {} received {right:?}", first.0, other.0))
     });

@@ -99,8 +99,8 @@ impl Promise {
 
 /// Retries `attempt` until it succeeds. A timeout is reported as a violation of `promise`.
 pub async fn insist<T>(promise: Promise, mut attempt: impl AsyncFnMut() -> Result<T, String>) -> Result<T> {
-    let (started, timeout) =
-        (Instant::now(), if uses_default_timeouts() { PRODUCTION_RETRY_TIMEOUT } else { RETRY_TIMEOUT });
+    let started = Instant::now();
+    let timeout = if uses_default_timeouts() { PRODUCTION_RETRY_TIMEOUT } else { RETRY_TIMEOUT };
     loop {
         match attempt().await {
             Ok(value) => return Ok(value),
@@ -129,8 +129,10 @@ pub fn items(list: &Value) -> &[Value] {
 }
 
 pub fn format_diff<T: Ord + fmt::Debug>(expected: &BTreeSet<T>, found: &BTreeSet<T>) -> String {
-    let (missing, extra) = (Vec::from_iter(expected.difference(found)), Vec::from_iter(found.difference(expected)));
-    let (count, first) = (expected.len(), missing.first().or(extra.first()));
+    let missing = Vec::from_iter(expected.difference(found));
+    let extra = Vec::from_iter(found.difference(expected));
+    let count = expected.len();
+    let first = missing.first().or(extra.first());
     format!("{} of {count} are missing and {} are too many, such as {first:?}", missing.len(), extra.len())
 }
 

@@ -226,7 +226,8 @@ impl World<'_> {
         if !self.env.has_real_nodes {
             return Ok(format!("/{name}"));
         }
-        let (store, vector) = (&self.site.dirs.store, [0.5; 8]);
+        let store = &self.site.dirs.store;
+        let vector = [0.5; 8];
         let rows = Vec::from_iter(keys.iter().map(|key| serde_json::json!({ "id": key, "vector": vector })));
         std::fs::create_dir_all(store.join(folder))?;
         std::fs::write(store.join(&name), serde_json::to_vec(&rows)?)?;

@@ -206,7 +206,8 @@ impl World<'_> {
         for node in copy.indexes() {
             copy.offline_command(node, &format!("backup restore {}", backup.name)).await?;
         }
-        let (manifests, listed) = (self.manifests()?, self.listed_manifests().await?);
+        let manifests = self.manifests()?;
+        let listed = self.listed_manifests().await?;
         copy.start_all()?;
         let keys = insist(Promise::Progress, async || read_keys(&copy.any_healthy()).await).await?;
         Promise::Keys.require(keys == backup.keys, || "the copy has other keys than its backup".to_owned())?;

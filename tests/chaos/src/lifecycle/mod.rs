@@ -157,12 +157,15 @@ async fn run_cases(options: &LifecycleOptions, runner: &Runner<'_>, first_seed: 
 
 /// Runs consecutive seeds until their total run time reaches `duration`. Returns the number of failed runs.
 async fn search(options: &LifecycleOptions, runner: &Runner<'_>, first_seed: u64, duration: Duration) -> Result<usize> {
-    let (started, run_time) = (Instant::now(), Cell::new(Duration::ZERO));
+    let started = Instant::now();
+    let run_time = Cell::new(Duration::ZERO);
     let run_seed =
         async |seed| (seed, runner.execute(seed, &step::generate(seed), started.checked_add(duration)).await);
     let seeds = (first_seed..).take_while(|_| run_time.get() < duration);
     let mut runs = futures::stream::iter(seeds).map(run_seed).buffer_unordered(options.simulated_jobs().unwrap_or(1));
-    let (mut coverage, mut count, mut failures) = (Coverage::from_sources()?, 0, Vec::new());
+    let mut coverage = Coverage::from_sources()?;
+    let mut count = 0;
+    let mut failures = Vec::new();
     while (failures.is_empty() || options.keep_going)
         && let Some((seed, outcome)) = runs.next().await
     {
@@ -175,7 +178,9 @@ async fn search(options: &LifecycleOptions, runner: &Runner<'_>, first_seed: u64
     }
     drop(runs);
     coverage.report(&runner.env.data.join(format!("roost-coverage-{first_seed}.txt")))?;
-    let (failed, run_time, wall_time) = (failures.len(), run_time.get().as_secs(), started.elapsed().as_secs());
+    let failed = failures.len();
+    let run_time = run_time.get().as_secs();
+    let wall_time = started.elapsed().as_secs();
     println!(
         "lifecycle: {failed} of {count} runs from seed {first_seed} failed; their {run_time} s took {wall_time} s"
     );
@@ -188,7 +193,8 @@ async fn search(options: &LifecycleOptions, runner: &Runner<'_>, first_seed: u64
 
 /// Minimizes a failing run by removing ever smaller chunks of steps, as long as the same promise is violated.
 async fn shrink(runner: &Runner<'_>, seed: u64, failure: RunFailure, duration: Duration) -> Result<Vec<Step>> {
-    let (started, mut steps) = (Instant::now(), failure.steps.clone());
+    let started = Instant::now();
+    let mut steps = failure.steps.clone();
     let mut length = steps.len().div_ceil(2);
     while length > 0 {
         let mut start = 0;

@@ -232,7 +232,8 @@ impl World<'_> {
 
     /// Both checkpoints change in one transaction, because Roost would store a single kind as the `mq.type`.
     async fn mix_wal_kinds(&self) -> Result<&'static str> {
-        let (mut put, mut delete) = (TxnRequest::default(), TxnRequest::default());
+        let mut put = TxnRequest::default();
+        let mut delete = TxnRequest::default();
         for (number, wal) in [(14, WalName::Kafka), (15, WalName::Pulsar)] {
             let key = format!("by-dev/meta/streamingnode-meta/wal/by-dev-rootcoord-dml_{number}/consume-checkpoint");
             let message_id = Some(MessageId { id: "1".into(), wal_name: wal.into() });
@@ -331,7 +332,8 @@ impl World<'_> {
 
     async fn lose_backup_folder(&mut self) -> Result<&'static str> {
         self.back_up().await?;
-        let (dir, aside) = (&self.site.dirs.backups, self.home().join("backups-aside"));
+        let dir = &self.site.dirs.backups;
+        let aside = self.home().join("backups-aside");
         fs::rename(dir, &aside)?;
         fs::write(dir, "not a folder")?;
         let has_failed = self.site.try_command("backup now").await.is_err();

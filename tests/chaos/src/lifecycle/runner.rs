@@ -129,7 +129,8 @@ pub async fn report_to_parent(env: &TestEnv, steps: &[Step]) -> Result<ExitCode>
 
 /// Executes the steps on a new cluster, then heals the cluster and runs all checks.
 async fn execute_in_process(env: &TestEnv, steps: &[Step], deadline: Option<Instant>) -> Result<RunOutcome> {
-    let (started, mut executed) = (Instant::now(), Vec::new());
+    let started = Instant::now();
+    let mut executed = Vec::new();
     let mut world = World::new(env, steps.first().map(|step| step.verb))?;
     let run = async {
         world.bootstrap().await?;

@@ -50,7 +50,8 @@ async fn alter(mut client: Client, collection: &str, value: &str) -> Result<(), 
 
 /// Returns the partition id.
 async fn create_partition(mut client: Client, name: &str) -> Result<Option<i64>, ClientError> {
-    let (collection_name, partition_name) = (COLLECTION.to_owned(), name.to_owned());
+    let collection_name = COLLECTION.to_owned();
+    let partition_name = name.to_owned();
     let list = ShowPartitionsRequest { collection_name: collection_name.clone(), ..Default::default() };
     let create = CreatePartitionRequest { collection_name, partition_name, ..Default::default() };
     check_status(Some(with_timeout(client.milvus.create_partition(create)).await?))?;
@@ -331,7 +332,8 @@ impl World<'_> {
     }
 
     async fn send_ddl(&mut self, choice: usize) {
-        let (mut client, name) = (self.site.client(), self.model.next_name());
+        let mut client = self.site.client();
+        let name = self.model.next_name();
         match choice {
             0 => drop(client.milvus.flush_all(FlushAllRequest::default()).await),
             1 => drop(alter(client, COLLECTION, &name).await),

@@ -66,7 +66,8 @@ impl Site {
     ) -> Result<Site> {
         let ports = Ports::claim();
         let addresses = |ports: &Ports| Vec::from_iter((1..=size as u64).map(|id| ports.addrs(id)));
-        let (listen, advertised) = (addresses(&ports), addresses(original.map_or(&ports, |site| &site.ports)));
+        let listen = addresses(&ports);
+        let advertised = addresses(original.map_or(&ports, |site| &site.ports));
         let routes = routes(&advertised, &listen);
         let mut nodes = Vec::new();
         let mut has_small_disks = !checks::uses_default_timeouts();
@@ -79,7 +80,8 @@ impl Site {
             nodes.push(Node::new(id as u64, &home, program.clone(), routes.clone(), &config, false)?);
             nodes[node].has_shared_disk = true;
         }
-        let (impairments, roostd) = (vec![None; size], program.roostd.clone());
+        let impairments = vec![None; size];
+        let roostd = program.roostd.clone();
         Ok(Site { nodes, impairments, dirs, has_small_disks, ports, problems_seen: RefCell::default(), roostd })
     }
 

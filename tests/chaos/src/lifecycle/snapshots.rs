@@ -44,7 +44,8 @@ impl World<'_> {
             self.site.try_command(&show).await.map_err(|error| error.text)
         })
         .await?;
-        let (rows, uncertain_rows) = (self.model.rows.clone(), self.model.uncertain_rows.clone());
+        let rows = self.model.rows.clone();
+        let uncertain_rows = self.model.uncertain_rows.clone();
         self.snapshot = Some(TrackedSnapshot { name, rows, uncertain_rows });
         self.backup = None;
         Ok(())

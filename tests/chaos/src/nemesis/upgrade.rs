@@ -17,7 +17,8 @@ impl Nemesis<'_> {
         let (Some(old), new) = (self.cluster.released.clone(), self.cluster.roostd_under_test()) else {
             bail!("no released version to upgrade from");
         };
-        let (mut released, mut upgraded) = (Vec::new(), Vec::new());
+        let mut released = Vec::new();
+        let mut upgraded = Vec::new();
         for slot in self.cluster.slots() {
             let group = if self.cluster.node(slot)?.roostd == old { &mut released } else { &mut upgraded };
             group.push(slot);

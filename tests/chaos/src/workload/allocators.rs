@@ -37,7 +37,8 @@ async fn run_allocator<F>(
 {
     while !ctx.is_stopped() {
         let epoch = ctx.epoch();
-        let (called, count) = (ctx.clock.now(), rand::random_range(1..=max_count));
+        let called = ctx.clock.now();
+        let count = rand::random_range(1..=max_count);
         let delay = match timeout(CALL_TIMEOUT, call(ctx.clone(), count)).await {
             Ok(Some(first)) => {
                 record(&ctx, &epoch, kind, &by, called, first, count);
@@ -110,7 +111,9 @@ pub async fn streamed_timestamps(ctx: Arc<LoadContext>, number: usize) {
         if let Ok(Ok(stream)) = open.await {
             let mut responses = stream.into_inner();
             for id in 1.. {
-                let (called, count, epoch) = (ctx.clock.now(), rand::random_range(1..=100), ctx.epoch());
+                let called = ctx.clock.now();
+                let count = rand::random_range(1..=100);
+                let epoch = ctx.epoch();
                 if ctx.is_stopped() || requests.send(AllocateRequest { id, count }).await.is_err() {
                     break;
                 }

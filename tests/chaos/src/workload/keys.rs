@@ -129,7 +129,8 @@ async fn call(conn: &NodeConn, key: &str, input: &Input) -> CallOutcome<KeyRespo
         }
         Input::Swap { expected, new } => {
             map_outcome(call_outcome(kv.txn(swap_txn(key, *expected, *new))).await, |response| {
-                let (done, found) = (response.succeeded, failed_swap_value(&response));
+                let done = response.succeeded;
+                let found = failed_swap_value(&response);
                 to_response(Output::Swapped { done, found }, response.header, done.then_some(Some(*new)))
             })
         }

@@ -34,7 +34,8 @@ pub async fn run(ctx: Arc<LoadContext>, sim: SimClient<Channel>) {
         match create_and_load(ctx.conn(attempt).milvus).await {
             Ok(import) => {
                 let id = import.collection_id;
-                let (writes, flushes) = (write_and_search(&ctx, sim.clone(), id), flush_loop(&ctx, sim.clone(), id));
+                let writes = write_and_search(&ctx, sim.clone(), id);
+                let flushes = flush_loop(&ctx, sim.clone(), id);
                 tokio::join!(writes, flushes, imports::run(&ctx, import));
             }
             Err(error) => lock(&ctx.searches).last_error = format!("not loaded: {error:?}"),

@@ -136,7 +136,8 @@ impl Proxy {
         names: &[String],
     ) -> Result<Vec<Row>, Status> {
         let partitions = collection.partitions(names)?;
-        let (start, mut matches) = (Instant::now(), Vec::new());
+        let start = Instant::now();
+        let mut matches = Vec::new();
         let mut rows = loop {
             match self.rows(collection, &partitions).await {
                 // Like a real proxy, retry while channels and segments move.
@@ -170,7 +171,8 @@ impl Proxy {
         let filter = parse_filter(&collection, &request.expr, &request.expr_template_values)?;
         let has_limit = int_param(&request.query_params, "limit")?.is_some_and(|limit| limit >= 0);
         let page = if has_limit { Some(Page::parse(&request.query_params, "limit")?) } else { None };
-        let (status, collection_name) = (Some(ok_status()), collection.name.clone());
+        let status = Some(ok_status());
+        let collection_name = collection.name.clone();
         let primary_field_name = collection.primary.name.clone();
         let result = QueryResults { status, collection_name, primary_field_name, ..QueryResults::default() };
         if request.output_fields == [COUNT] {

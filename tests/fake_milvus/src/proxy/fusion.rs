@@ -37,9 +37,10 @@ impl Fusion {
             "weighted" if params["norm_score"] == true => {
                 let weights = params["weights"].as_array().map(Vec::as_slice).unwrap_or_default();
                 let weights: Vec<f64> = weights.iter().filter_map(serde_json::Value::as_f64).collect();
-                match weights.len() == searches {
-                    true => Ok(Fusion::Weighted(weights)),
-                    false => Err(invalid(format!("{} weights for {searches} searches", weights.len()))),
+                if weights.len() == searches {
+                    Ok(Fusion::Weighted(weights))
+                } else {
+                    Err(invalid(format!("{} weights for {searches} searches", weights.len())))
                 }
             }
             _ => Err(unsupported(&format!("hybrid searches with the strategy {strategy} and {text}"))),

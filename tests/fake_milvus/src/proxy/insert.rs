@@ -32,10 +32,8 @@ pub fn validate_rows(
     }
     let mut columns = Vec::new();
     for field in &collection.schema.fields {
-        let is_for_field = |column: &&FieldData| match field.is_dynamic {
-            true => column.is_dynamic,
-            false => column.field_name == field.name,
-        };
+        let is_for_field =
+            |column: &&FieldData| if field.is_dynamic { column.is_dynamic } else { column.field_name == field.name };
         let column = match request.fields_data.iter().find(is_for_field) {
             Some(input) => copy_column(field, input, rows)?,
             None if field.is_primary_key && field.auto_id => auto_id_column(field, ids)?,
@@ -108,10 +106,7 @@ fn dim(column: &FieldData) -> Option<i64> {
 fn default_column(field: &FieldSchema, rows: usize) -> Result<FieldData, Status> {
     let mut column = new_column(field)?;
     for _ in 0..rows {
-        match field.is_dynamic {
-            true => push_empty_json(&mut column),
-            false => push_missing(field, &mut column)?,
-        }
+        if field.is_dynamic { push_empty_json(&mut column) } else { push_missing(field, &mut column)? }
     }
     Ok(column)
 }

@@ -85,7 +85,8 @@ impl Proxy {
 
     /// Waits until a node serves the vchannel's pchannel, and returns the one opened with the highest term.
     async fn owner(&self, vchannel: &str) -> Result<Arc<OpenChannel>, Status> {
-        let (start, mut owners) = (Instant::now(), self.world.owners.subscribe());
+        let start = Instant::now();
+        let mut owners = self.world.owners.subscribe();
         loop {
             let find_pchannel = |node: &Arc<Node>| {
                 let channels = node.channels().filter(|_| node.is_running())?;
@@ -110,7 +111,8 @@ impl Proxy {
         vchannel: &str,
         write: impl Fn(&OpenChannel, WalOwner) -> Result<T, WalError>,
     ) -> Result<T, Status> {
-        let (start, mut owners) = (Instant::now(), self.world.owners.subscribe());
+        let start = Instant::now();
+        let mut owners = self.world.owners.subscribe();
         loop {
             let pchannel = self.owner(vchannel).await?;
             match write(&pchannel, WalOwner { term: pchannel.info.term, server_id: pchannel.server_id }) {

@@ -27,7 +27,8 @@ pub struct OutputFields<'c> {
 impl<'c> OutputFields<'c> {
     pub fn new(collection: &'c Collection, requested: &[String]) -> Result<Self, Status> {
         let schema = &collection.schema;
-        let (mut fields, mut names): (Vec<&FieldSchema>, Vec<String>) = (Vec::new(), Vec::new());
+        let mut fields: Vec<&FieldSchema> = Vec::new();
+        let mut names: Vec<String> = Vec::new();
         for name in requested.iter().map(|name| name.trim()) {
             if name != ALL && !name.chars().all(|c| c.is_alphanumeric() || matches!(c, '_' | '$')) {
                 return Err(invalid(format!("parse output field name failed: {name}")));
@@ -38,9 +39,10 @@ impl<'c> OutputFields<'c> {
                 Some(field) => vec![field],
                 None => return Err(invalid(format!("field {name} not exist"))),
             };
-            match name == ALL {
-                true => names.extend(selected.iter().map(|field| field.name.clone())),
-                false => names.push(name.to_owned()),
+            if name == ALL {
+                names.extend(selected.iter().map(|field| field.name.clone()))
+            } else {
+                names.push(name.to_owned())
             }
             fields.extend(selected);
         }

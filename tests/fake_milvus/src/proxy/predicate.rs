@@ -42,9 +42,10 @@ impl<'a> Predicate<'a> {
     pub fn matches(&self, fields: &FieldStore, row: &Row) -> Result<bool, Status> {
         let read = |name: &str| {
             let value = self.schema.fields.iter().find(|field| field.name == name).and_then(|field| {
-                match field.is_primary_key && field.data_type() == DataType::Int64 {
-                    true => Some(row.key.into()),
-                    false => Some(fields.find(row.id)?.value(field)),
+                if field.is_primary_key && field.data_type() == DataType::Int64 {
+                    Some(row.key.into())
+                } else {
+                    Some(fields.find(row.id)?.value(field))
                 }
             });
             value.ok_or_else(|| missing_field(name, row))

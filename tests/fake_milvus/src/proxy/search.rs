@@ -135,7 +135,8 @@ impl<'c> Search<'c> {
         let metric = Metric::from_name(&index_metric)?;
         for name in [parameter(parameters, METRIC), inner.get(METRIC).and_then(|value| value.as_str())] {
             if let Some(name) = name.filter(|name| !name.is_empty() && !name.eq_ignore_ascii_case(&index_metric)) {
-                let (expected, actual) = (index_metric.clone(), name.to_owned());
+                let expected = index_metric.clone();
+                let actual = name.to_owned();
                 let detail = "metric type not match".to_owned();
                 return Err(Rejection::ParameterUnexpected { expected, actual, detail }.to_status());
             }
@@ -223,13 +224,13 @@ fn decode_queries(placeholders: &[u8], dim: usize) -> Result<Vec<Vec<f32>>, Stat
     let query = |bytes: &Vec<u8>| {
         let floats: Vec<f32> =
             bytes.chunks_exact(4).filter_map(|chunk| Some(f32::from_le_bytes(chunk.try_into().ok()?))).collect();
-        match floats.len() == dim && bytes.len() == dim * 4 {
-            true => Ok(floats),
-            false => {
-                let (expected, actual) = ((dim * 4).to_string(), bytes.len().to_string());
-                let detail = "vector dimension mismatch, expected vector size(byte) and actual one differ".to_owned();
-                Err(Rejection::ParameterUnexpected { expected, actual, detail }.to_status())
-            }
+        if floats.len() == dim && bytes.len() == dim * 4 {
+            Ok(floats)
+        } else {
+            let expected = (dim * 4).to_string();
+            let actual = bytes.len().to_string();
+            let detail = "vector dimension mismatch, expected vector size(byte) and actual one differ".to_owned();
+            Err(Rejection::ParameterUnexpected { expected, actual, detail }.to_status())
         }
     };
     vectors.values.iter().map(query).collect()

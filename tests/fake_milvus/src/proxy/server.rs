@@ -161,7 +161,8 @@ impl MilvusService for Server {
 
     async fn get_component_states(&self, _: Request<Unread>) -> RpcResult<States> {
         let state_code = if self.ready().await.is_ok() { StateCode::Healthy } else { StateCode::Initializing };
-        let (node_id, role) = (self.node.server_id().unwrap_or_default(), self.node.role_name().to_owned());
+        let node_id = self.node.server_id().unwrap_or_default();
+        let role = self.node.role_name().to_owned();
         let state = State { node_id, role, state_code: state_code.into() };
         Ok(Response::new(States { state: Some(state), status: Some(ok_status()) }))
     }

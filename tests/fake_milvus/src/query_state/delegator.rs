@@ -101,12 +101,14 @@ impl Delegator {
             if segment.level() != SegmentLevel::L0 {
                 let rows = read_rows(&world.store, manifest, segment.binlogs.get(..1).unwrap_or_default())?;
                 let saved_up_to = segment.dml_position.as_ref().map_or(0, |position| position.timestamp);
-                let (partition_id, start) = (segment.partition_id, segment.start_position.clone());
+                let partition_id = segment.partition_id;
+                let start = segment.start_position.clone();
                 let rows = RowSet::new(rows);
                 state.growing.insert(*id, GrowingSegment { partition_id, start, rows, saved_up_to });
             }
         }
-        let (growing, deletes) = (&mut state.growing, &state.deletes);
+        let growing = &mut state.growing;
+        let deletes = &state.deletes;
         growing.values_mut().for_each(|growing| growing.rows.delete(deletes));
         let delegator = Arc::new(Delegator {
             collection_id: request.collection_id,
@@ -144,7 +146,8 @@ impl Delegator {
     }
 
     async fn consume(self: Arc<Self>, after: u64) {
-        let (mut end, mut closed) = (self.wal.end_offset(), self.closed.subscribe());
+        let mut end = self.wal.end_offset();
+        let mut closed = self.closed.subscribe();
         loop {
             end.mark_unchanged();
             let records = self.wal.records(*self.visible.borrow(), usize::MAX);

@@ -53,13 +53,15 @@ impl SealedSegments {
 
     /// Loads a segment, or adds indexes or statistics to a loaded one. A partial load of a missing segment is ignored.
     pub fn load(&self, node: &Node, request: &LoadSegmentsRequest, info: &SegmentLoadInfo) -> Result<(), MilvusError> {
-        let (store, is_v3) = (&node.world.store, node.is_v3());
+        let store = &node.world.store;
+        let is_v3 = node.is_v3();
         if is_v3 && request.load_scope() == LoadScope::Index {
             return Err(MilvusError(code::INTERNAL, "load scope 2 is no longer supported".to_owned()));
         }
         let schema = request.schema.as_ref().ok_or_else(|| MilvusError(code::INTERNAL, "no schema".to_owned()))?;
         for index in info.index_infos.iter().filter(|index| !index.index_file_paths.is_empty()) {
-            let (vector_version, scalar_version) = (index.current_index_version, index.current_scalar_index_version);
+            let vector_version = index.current_index_version;
+            let scalar_version = index.current_scalar_index_version;
             let error = engine::IndexSpec { params: &index.index_params, vector_version, scalar_version }
                 .unsupported_reason(is_v3);
             error.map_or(Ok(()), |error| Err(MilvusError(code::SEGCORE, error)))?;

@@ -27,7 +27,8 @@ impl Delegator {
             return Err(MilvusError(code::INTERNAL, "schema version changed".to_owned()));
         }
         let worker_state = worker.query_state();
-        let (segment, delete_files) = (info.segment_id, info.deltalogs.iter().flat_map(|group| &group.binlogs).count());
+        let segment = info.segment_id;
+        let delete_files = info.deltalogs.iter().flat_map(|group| &group.binlogs).count();
         tracing::debug!(segment, worker = request.dst_node_id, delete_files, "loading");
         worker_state.segments.load(worker, request, info)?;
         worker_state.touch();

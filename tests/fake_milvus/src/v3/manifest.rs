@@ -111,8 +111,10 @@ fn schema() -> Value {
     };
     let array = |items: &Value| json!({ "type": "array", "items": items });
     let map = |values: &Value| json!({ "type": "map", "values": values });
-    let (text, long) = (&json!("string"), &json!("long"));
-    let (path, properties) = (("path", text), ("properties", &map(text)));
+    let text = &json!("string");
+    let long = &json!("long");
+    let path = ("path", text);
+    let properties = ("properties", &map(text));
     let file = record("ColumnGroupFile", &[path, ("start_index", long), ("end_index", long), properties]);
     let group = record("ColumnGroup", &[("columns", &array(text)), ("files", &array(&file)), ("format", text)]);
     let delta = record("DeltaLog", &[path, ("type", &json!("int")), ("num_entries", long)]);

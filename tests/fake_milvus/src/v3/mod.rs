@@ -123,7 +123,8 @@ impl<'s> V3Segment<'s> {
         let mut summaries = Vec::new();
         for (field_id, child_fields) in column_groups(schema) {
             let id = next_id();
-            let (path, mut properties) = (format!("{field_id}_{id}.{FORMAT}"), BTreeMap::new());
+            let path = format!("{field_id}_{id}.{FORMAT}");
+            let mut properties = BTreeMap::new();
             let cells = if text::text_fields(schema).any(|text_field| text_field == field_id) {
                 properties.insert(text::FIELD_PROPERTY.to_owned(), field_id.to_string());
                 &self.write_long_values(field_id, id, rows, texts)

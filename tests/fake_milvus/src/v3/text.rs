@@ -92,7 +92,8 @@ impl V3Segment<'_> {
                 return cells;
             }
         }
-        let (path, count) = (lob_path(field_id, number), long.len());
+        let path = lob_path(field_id, number);
+        let count = long.len();
         self.store.put_relative(&lob_name(&self.dir, &path), &long);
         let file_size_bytes = count * VALUE_BYTES;
         self.manifest.lob_files.push(LobFile { path, field_id, total_rows: count, valid_rows: count, file_size_bytes });

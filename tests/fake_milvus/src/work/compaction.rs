@@ -78,7 +78,8 @@ pub fn run(
         CompactionType::MixCompaction => settings["lob_hole_ratio_threshold"].as_f64().unwrap_or_default(),
         _ => 0.0,
     };
-    let (expiry, long_values) = (RowExpiry::new(schema, fields), LongValues::default());
+    let expiry = RowExpiry::new(schema, fields);
+    let long_values = LongValues::default();
     let task = Task { store, plan, schema, expiry, root, log_ids, storage_version, long_values, hole_ratio };
     match plan.r#type() {
         CompactionType::SortCompaction => task.sort(),
@@ -188,7 +189,8 @@ impl Task<'_> {
 
     /// The rows of all inputs that are neither deleted nor expired.
     fn live_rows(&mut self) -> Result<Vec<Row>, String> {
-        let (mut total, mut live) = (0, BTreeSet::new());
+        let mut total = 0;
+        let mut live = BTreeSet::new();
         for input in &self.plan.segment_binlogs {
             if input.level() == SegmentLevel::L0 {
                 return Err(format!("segment {} has no rows", input.segment_id));
@@ -338,8 +340,8 @@ impl Task<'_> {
             if matching.is_empty() {
                 continue;
             }
-            let (log_id, location) =
-                (self.log_ids.next().ok_or("too few ids for logs")?, location_of(target, target.segment_id));
+            let log_id = self.log_ids.next().ok_or("too few ids for logs")?;
+            let location = location_of(target, target.segment_id);
             let deltalogs = if let Some(segment) = segment {
                 vec![segment.write_deletes(log_id, &matching)]
             } else {

@@ -23,7 +23,8 @@ impl Model {
         self.upgrade_nodes().await;
         let first_id = self.add_field().await;
         let extra_params = vec![KeyValuePair { key: "index_type".into(), value: "INVERTED".into() }];
-        let (collection_name, field_name) = (NAME.to_owned(), FIELD.to_owned());
+        let collection_name = NAME.to_owned();
+        let field_name = FIELD.to_owned();
         let request = CreateIndexRequest { collection_name, field_name, extra_params, ..Default::default() };
         call!(self.env, milvus.create_index(request));
         let keys = self.new_keys(MANY_ROWS, self.default_partition);

@@ -50,9 +50,10 @@ impl Model {
         let command = ["restore", NAME, SNAPSHOT, "--as", RESTORED];
         let id =
             self.ensure(&command, "jobs", "jobs", |job| job["id"].as_i64() > earlier).await["id"].as_i64().unwrap();
-        match self.random.random() {
-            true => self.kill_leader().await,
-            false => self.lose_node("datanode").await,
+        if self.random.random() {
+            self.kill_leader().await
+        } else {
+            self.lose_node("datanode").await
         }
         eventually("the restore completes", TIMEOUT, async || {
             let jobs = self.snapshot_ctl(&["jobs"]).await?;

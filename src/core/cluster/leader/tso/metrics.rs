@@ -7,7 +7,8 @@ impl TsoAllocator {
     /// Reports a leader without a quorum as not serving: it still holds a timestamp range, but cannot answer requests.
     pub fn gauges(&self, has_quorum: bool) -> Vec<Series> {
         let bound_ms = self.bound_ms().filter(|_| has_quorum);
-        let (is_serving, bound_ms) = (bound_ms.is_some(), bound_ms.unwrap_or(0) as f64);
+        let is_serving = bound_ms.is_some();
+        let bound_ms = bound_ms.unwrap_or(0) as f64;
         let help = "Timestamps are served below this Unix time; 0 if there are none";
         vec![
             Series::gauge("tso_serving", "1 if this node serves timestamps, else 0", is_serving.into()),

@@ -45,7 +45,8 @@ pub struct TsoAllocator {
 
 impl TsoAllocator {
     pub fn new(raft: Arc<dyn RaftNode>, clock: Arc<GuardedClock>, window_ms: u64) -> Arc<Self> {
-        let (window, changed) = (RwLock::new(None), watch::Sender::new(0));
+        let window = RwLock::new(None);
+        let changed = watch::Sender::new(0);
         Arc::new(TsoAllocator { window, changed, window_low: Notify::new(), clock, raft, window_ms })
     }
 

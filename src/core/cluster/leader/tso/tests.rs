@@ -75,7 +75,9 @@ proptest! {
     #[test]
     fn timestamps_increase_across_clock_and_leader_changes(steps in steps()) {
         let mut clocks = [START_MS, START_MS + 700, START_MS - 40_000];
-        let (mut stored_ms, mut term, mut leader) = (0u64, 1u64, 0usize);
+        let mut stored_ms = 0u64;
+        let mut term = 1u64;
+        let mut leader = 0usize;
         let open = |term, leader: usize, clocks: &[u64; 3], stored_ms: &mut u64| {
             let from = (*stored_ms).max(clocks[leader]);
             *stored_ms = from + WINDOW_MS;
@@ -172,7 +174,8 @@ async fn many_callers_and_changing_leaders_never_get_the_same_timestamp() {
     let done = Arc::new(std::sync::atomic::AtomicBool::new(false));
     let callers: Vec<_> = (0..8)
         .map(|caller| {
-            let (nodes, done) = (nodes.clone(), done.clone());
+            let nodes = nodes.clone();
+            let done = done.clone();
             tokio::spawn(async move {
                 let mut mine = Vec::new();
                 while !done.load(Ordering::Relaxed) {
@@ -191,7 +194,8 @@ async fn many_callers_and_changing_leaders_never_get_the_same_timestamp() {
         .collect();
     for term in 2..30u64 {
         tokio::time::sleep(Duration::from_millis(15)).await;
-        let (old, new) = (&nodes[(term as usize + 1) % 3], &nodes[(term as usize + 2) % 3]);
+        let old = &nodes[(term as usize + 1) % 3];
+        let new = &nodes[(term as usize + 2) % 3];
         for node in nodes.iter() {
             node.clock.advance(400);
         }

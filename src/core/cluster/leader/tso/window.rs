@@ -21,7 +21,8 @@ pub struct WindowExhausted;
 impl TsoWindow {
     /// Creates the window of `term`, from `start_ms` up to the bound that its leader has committed.
     pub fn new(term: u64, start_ms: u64, committed_ms: u64) -> Self {
-        let (next, bound) = (AtomicU64::new(compose(start_ms)), AtomicU64::new(compose(committed_ms)));
+        let next = AtomicU64::new(compose(start_ms));
+        let bound = AtomicU64::new(compose(committed_ms));
         TsoWindow { term, next, bound }
     }
 

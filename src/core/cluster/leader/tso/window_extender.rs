@@ -203,7 +203,8 @@ impl WindowExtender {
         };
         let clock = &self.oracle.clock;
         if !clock.verify(&others) {
-            let (own_ms, trusted_ms) = (clock.wall_ms(), clock.trusted_ms());
+            let own_ms = clock.wall_ms();
+            let trusted_ms = clock.trusted_ms();
             tracing::error!(own_ms, trusted_ms, "this node's clock is far ahead of the other voters'; ignoring it");
         }
         Ok(())

@@ -104,7 +104,8 @@ fn apply(raft: &SoloRaftNode, change: &Change) {
             Change::Collection { id, database, properties } => {
                 let old = COLLECTIONS.get(txn, &id).unwrap();
                 old.iter().for_each(|old| DATABASE_COLLECTIONS.delete(txn, &(old.database_id, id)));
-                let (name, properties) = (format!("c{id}"), to_properties(&properties));
+                let name = format!("c{id}");
+                let properties = to_properties(&properties);
                 let row = store::Collection { id, database_id: database, properties, ..store::Collection::default() };
                 COLLECTIONS.put(txn, &id, &row);
                 DATABASE_COLLECTIONS.put(txn, &(database, id), &store::Present {});
@@ -156,7 +157,8 @@ fn build(raft: &SoloRaftNode, quota: &QuotaConfig, factors: &WriteLimits) -> Lim
 
 /// Returns the paths of the nodes that deny writes, with the text for clients.
 fn denied_paths(root: &LimiterNode) -> Vec<(Vec<i64>, String)> {
-    let (mut found, mut open) = (Vec::new(), vec![(Vec::new(), root)]);
+    let mut found = Vec::new();
+    let mut open = vec![(Vec::new(), root)];
     while let Some((path, node)) = open.pop() {
         let limiter = node.limiter.as_ref().unwrap();
         if let [code] = limiter.codes[..] {
@@ -181,7 +183,8 @@ fn usage(raft: &SoloRaftNode, quota: &QuotaConfig) -> DiskQuotaUsage {
 #[test]
 fn a_scope_is_full_from_its_quota_on() {
     let denied_paths = |disk: &str, changes: &[Change]| {
-        let (raft, quota) = (fixture(), settings(disk));
+        let raft = fixture();
+        let quota = settings(disk);
         changes.iter().for_each(|change| apply(&raft, change));
         let full = usage(&raft, &quota).full().clone();
         let found = denied_paths(&build(&raft, &quota, &WriteLimits::new(BTreeMap::new(), full)));
@@ -198,9 +201,10 @@ fn a_scope_is_full_from_its_quota_on() {
     // Properties override the settings in both directions, and invalid ones do not count.
     let with = |key: &'static str, value: &str| {
         let properties = vec![(key, value.to_owned())];
-        let own = match key.starts_with("database") {
-            true => Change::Database { id: 1, properties },
-            false => Change::Collection { id: 10, database: 1, properties },
+        let own = if key.starts_with("database") {
+            Change::Database { id: 1, properties }
+        } else {
+            Change::Collection { id: 10, database: 1, properties }
         };
         [&sizes[..], &[own]].concat()
     };
@@ -232,7 +236,9 @@ fn texts_are_those_of_milvus() {
 /// The collector publishes the limits derived from segments and properties, even if no Milvus node is registered.
 #[tokio::test]
 async fn writes_are_denied_above_the_quota_and_go_on_below_it() {
-    let (raft, quota, loads) = (fixture(), settings("collection: 5"), Arc::<NodeLoads>::default());
+    let raft = fixture();
+    let quota = settings("collection: 5");
+    let loads = Arc::<NodeLoads>::default();
     apply(&raft, &size(10, 100, 6));
     let clock = FakeClock::at(1);
     let collector =
@@ -299,7 +305,8 @@ async fn changed_quotas_apply_to_sizes_that_have_not_changed() {
 
 #[tokio::test]
 async fn missed_changes_are_read_again() {
-    let (raft, quota) = (fixture(), settings("collection: 5"));
+    let raft = fixture();
+    let quota = settings("collection: 5");
     let mut tracker = DiskUsageTracker::new(raft.clone());
     tracker.update(&quota.protections).await.unwrap();
     assert!(tracker.usage().full().is_empty());

@@ -55,7 +55,8 @@ fn properties(keys: &'static [&'static str]) -> impl Strategy<Value = Properties
 }
 
 fn change() -> impl Strategy<Value = Change> {
-    let (databases, collections) = (1..4_i64, 10..14_i64);
+    let databases = 1..4_i64;
+    let collections = 10..14_i64;
     prop_oneof![
         8 => (collections.clone(), 100..103_i64, 0..7_i64, 0..300_i64)
             .prop_map(|(collection, partition, mib, deleted)| Change::Size { collection, partition, mib, deleted }),
@@ -74,7 +75,8 @@ proptest! {
     fn the_order_of_changes_does_not_matter(batches in proptest::collection::vec(
         proptest::collection::vec(change(), 0..6), 1..10,
     )) {
-        let (raft, quota) = (SoloRaftNode::new(), settings(SETTINGS));
+        let raft = SoloRaftNode::new();
+        let quota = settings(SETTINGS);
         let mut changes = raft.changes();
         let mut kept = DiskQuotaUsage::default();
         for batch in &batches {

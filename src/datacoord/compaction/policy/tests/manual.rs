@@ -30,7 +30,8 @@ fn plan_summary(collection: &Collection, request: ManualCompactionRequest) -> Ve
 
 #[test]
 fn without_conditions_everything_is_rewritten() {
-    let (all, request) = (full_collection(), ManualCompactionRequest::default());
+    let all = full_collection();
+    let request = ManualCompactionRequest::default();
     let first = [(Merge, 7, vec![5]), (Merge, 7, vec![1, 3]), (Merge, 7, vec![2])];
     let second = (Merge, 8, vec![6]);
     assert_eq!(plan_summary(&all, request.clone()), [&first[..], std::slice::from_ref(&second)].concat());

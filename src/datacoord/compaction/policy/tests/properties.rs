@@ -34,8 +34,8 @@ fn any_l0_segment() -> impl Strategy<Value = L0Segment> {
 }
 
 fn any_group() -> impl Strategy<Value = Group> {
-    let (segments, all_deletes) =
-        (prop::collection::vec(any_segment(), 0..40), prop::collection::vec(any_l0_segment(), 0..4));
+    let segments = prop::collection::vec(any_segment(), 0..40);
+    let all_deletes = prop::collection::vec(any_l0_segment(), 0..4);
     let unsaved_from = prop_oneof![2 => Just(NEVER), 1 => (0..100u64).prop_map(ts_ago)];
     (segments, all_deletes, unsaved_from, prop_oneof![5 => Just(0usize), 1 => 1..3usize]).prop_map(
         |(segments, deletes, unsaved_from, merging)| Group {
@@ -89,7 +89,8 @@ fn apply(mut collection: Collection, spec: &CompactionSpec, next_id: &mut i64) -
     let rows = find_group(&collection, spec.partition_id).segments.iter();
     let used = rows.filter(|segment| spec.inputs.contains(&segment.id)).collect::<Vec<_>>();
     let useful = |segment: &&Segment| segment.bytes / 1000 * (1000 - segment.deleted_rows.min(1000));
-    let (mut bytes, clustered) = (used.iter().map(useful).sum::<u64>(), used.iter().all(|segment| segment.clustered));
+    let mut bytes = used.iter().map(useful).sum::<u64>();
+    let clustered = used.iter().all(|segment| segment.clustered);
     collection.retain(|id| !spec.inputs.contains(&id));
     let groups = &mut collection.channels[0].groups;
     let group = groups.iter_mut().find(|group| group.partition_id == spec.partition_id).unwrap();
@@ -167,7 +168,8 @@ proptest! {
     #[test]
     fn planning_comes_to_an_end(mut collection in any_collection()) {
         collection.channels[0].groups.iter_mut().for_each(|group| group.merge_tasks = 0);
-        let (mut next_id, mut rounds) = (1_000_000, 0);
+        let mut next_id = 1_000_000;
+        let mut rounds = 0;
         loop {
             let specs = plan(&collection, CompactionConfig::default(), NOW_MS);
             if specs.is_empty() {

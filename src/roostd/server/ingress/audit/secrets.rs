@@ -28,9 +28,10 @@ impl AuditRedactor {
                 let key = fields.get("key").and_then(Value::as_str);
                 let is_secret_option = key.is_some_and(is_secret);
                 for (name, field) in fields {
-                    match is_secret(name) || is_secret_option && name != "key" {
-                        true => self.hide(field),
-                        false => self.redact_json(field, text_bytes),
+                    if is_secret(name) || is_secret_option && name != "key" {
+                        self.hide(field)
+                    } else {
+                        self.redact_json(field, text_bytes)
                     }
                 }
             }

@@ -109,7 +109,8 @@ fn fill_message(descriptor: &MessageDescriptor, markers: &mut Vec<String>, depth
 
 #[test]
 fn every_audited_method_leaves_one_line_with_its_arguments_and_no_secret() {
-    let (fixture, pool) = (Fixture::new(), DescriptorPool::decode(pb::FILE_DESCRIPTOR_SET).unwrap());
+    let fixture = Fixture::new();
+    let pool = DescriptorPool::decode(pb::FILE_DESCRIPTOR_SET).unwrap();
     let mut count = 0;
     for service in pool.services() {
         for method in service.methods() {
@@ -162,7 +163,8 @@ fn writes_are_audited_and_routine_calls_are_not() {
 
 #[test]
 fn options_and_errors_show_no_secret() {
-    let (fixture, path) = (Fixture::new(), format!("/{MILVUS}/AlterCollection"));
+    let fixture = Fixture::new();
+    let path = format!("/{MILVUS}/AlterCollection");
     let properties = [
         ("minio.secretAccessKey", SECRET.to_owned()),
         ("cipher.key", SECRET.to_owned()),
@@ -181,7 +183,8 @@ fn options_and_errors_show_no_secret() {
 
 #[test]
 fn code_200_of_the_rest_api_is_a_success_or_a_missing_partition() {
-    let (fixture, path) = (Fixture::new(), format!("/{MILVUS}/DropPartition"));
+    let fixture = Fixture::new();
+    let path = format!("/{MILVUS}/DropPartition");
     for (reply, outcome) in [
         (r#"{"code":200,"data":{}}"#, r#"outcome="done" code=0"#),
         (r#"{"code":200,"message":"partition not found"}"#, r#"outcome="refused" code=200"#),
@@ -194,7 +197,8 @@ fn code_200_of_the_rest_api_is_a_success_or_a_missing_partition() {
 /// Each of these secrets is a substring of the redaction placeholder.
 #[test]
 fn what_replaces_a_secret_is_not_searched_for_secrets() {
-    let (fixture, path) = (Fixture::new(), format!("/{MILVUS}/AlterCollection"));
+    let fixture = Fixture::new();
+    let path = format!("/{MILVUS}/AlterCollection");
     let values = std::iter::once("permission").chain(["(sec", "ret)"].into_iter().cycle().take(20));
     let properties = values.map(|value| KeyValuePair { key: "token".into(), value: value.into() }).collect();
     let request = AlterCollectionRequest { properties, ..Default::default() }.encode_to_vec();
@@ -205,7 +209,8 @@ fn what_replaces_a_secret_is_not_searched_for_secrets() {
 
 #[test]
 fn a_caller_can_neither_forge_nor_hide_anything() {
-    let (fixture, path) = (Fixture::new(), format!("/{MILVUS}/OperatePrivilegeGroup"));
+    let fixture = Fixture::new();
+    let path = format!("/{MILVUS}/OperatePrivilegeGroup");
     let forged = "x\" outcome=\"done\" \n\r\u{1b}[2K\u{85}\u{2028} INFO audit: ";
     let privileges = vec![PrivilegeEntity { name: forged.repeat(100) }; 1000];
     let padding = OperatePrivilegeGroupRequest { group_name: "first".into(), privileges, ..Default::default() };

@@ -44,9 +44,10 @@ impl BoundedBody {
             let reason = format!("the request has too many items, or too long a name: more than {FOOTPRINT_MAX} bytes");
             return Err(Status::resource_exhausted(reason));
         }
-        match self.charge.try_set(footprint) {
-            true => Ok(()),
-            false => Err(Status::resource_exhausted("too many large requests are in progress on this node")),
+        if self.charge.try_set(footprint) {
+            Ok(())
+        } else {
+            Err(Status::resource_exhausted("too many large requests are in progress on this node"))
         }
     }
 }

@@ -65,7 +65,8 @@ impl Footprint {
 
 impl FootprintScan {
     pub fn new(layouts: Arc<MessageLayouts>, request: LayoutId) -> Self {
-        let (state, footprint) = (ScanState::Header, Footprint::default());
+        let state = ScanState::Header;
+        let footprint = Footprint::default();
         FootprintScan { layouts, request, offset: 0, state, value: 0, value_bytes: 0, stack: Vec::new(), footprint }
     }
 
@@ -246,7 +247,8 @@ mod tests {
     #[test]
     fn an_overlong_name_counts_for_each_item() {
         let with = |length: usize| {
-            let (db_name, segment_i_ds) = ("d".repeat(length), (0..1000).collect());
+            let db_name = "d".repeat(length);
+            let segment_i_ds = (0..1000).collect();
             let request = GetFlushStateRequest { db_name, segment_i_ds, ..Default::default() };
             footprint("GetFlushStateRequest", &frame(&request.encode_to_vec()), 7)
         };

@@ -94,9 +94,10 @@ impl JsonGateway {
             Ok(response) => response,
             Err(impossible) => match impossible {},
         };
-        match method.is_streaming() {
-            true => reply::stream(method.clone(), response, &account, &parse_error).await,
-            false => reply::unary(method.clone(), response, &account).await,
+        if method.is_streaming() {
+            reply::stream(method.clone(), response, &account, &parse_error).await
+        } else {
+            reply::unary(method.clone(), response, &account).await
         }
     }
 
@@ -118,10 +119,12 @@ impl JsonGateway {
         }
         // All admitted etcd clients share the memory budget of Milvus' processes.
         account.move_to(CallerGroup::Milvus);
-        let (charge, converter) = (MemoryCharge::new(account, 0), self.converter.clone());
-        match method.is_client_streaming() {
-            true => Ok(request::stream(converter, method.clone(), body, charge, parse_error.clone())),
-            false => request::unary(&converter, method, body, &charge).await,
+        let charge = MemoryCharge::new(account, 0);
+        let converter = self.converter.clone();
+        if method.is_client_streaming() {
+            Ok(request::stream(converter, method.clone(), body, charge, parse_error.clone()))
+        } else {
+            request::unary(&converter, method, body, &charge).await
         }
     }
 }
@@ -160,7 +163,8 @@ impl Middleware for JsonLayer {
         if !path.starts_with(PREFIX) && !path.starts_with(OLD_PREFIX) {
             return Dispatch::Pass(request);
         }
-        let (gateway, inner) = (self.0.clone(), inner.clone());
+        let gateway = self.0.clone();
+        let inner = inner.clone();
         Dispatch::Respond(Box::pin(async move {
             match gateway {
                 Some(gateway) => gateway.serve(inner, request).await,

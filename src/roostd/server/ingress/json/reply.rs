@@ -67,7 +67,8 @@ pub(super) async fn stream(
 
 /// Returns etcd's response for a gRPC status.
 pub(super) fn error_response(status: &Status) -> Response<Body> {
-    let (code, message) = (status.code() as i32, status.message());
+    let code = status.code() as i32;
+    let message = status.message();
     let text = json!({ "error": message, "code": code, "message": message }).to_string();
     json_response(http_status(status.code()), Body::new(Full::new(Bytes::from(text))))
 }
@@ -117,15 +118,17 @@ fn truncated_error() -> Status {
 async fn render(method: &Arc<JsonMethod>, prefix: &str, message: Bytes, suffix: &str) -> Result<Bytes, Status> {
     let is_large = message.len() > LARGE_REPLY_BYTES;
     let mut text = prefix.as_bytes().to_vec();
-    let (method, suffix) = (method.clone(), suffix.to_owned());
+    let method = method.clone();
+    let suffix = suffix.to_owned();
     let render = move || {
         method.reply_to_json(message, &mut text).map_err(Status::internal)?;
         text.extend_from_slice(suffix.as_bytes());
         Ok(Bytes::from(text))
     };
-    match is_large {
-        true => tokio::task::spawn_blocking(render).await.unwrap_or_else(|_| Err(truncated_error())),
-        false => render(),
+    if is_large {
+        tokio::task::spawn_blocking(render).await.unwrap_or_else(|_| Err(truncated_error()))
+    } else {
+        render()
     }
 }
 

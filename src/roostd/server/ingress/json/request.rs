@@ -37,7 +37,8 @@ impl Converter {
         if text.len() <= INLINE_BYTES_MAX {
             return method.request_from_json(&text).map_err(Status::invalid_argument);
         }
-        let (permit, method) = (self.0.clone().acquire_owned().await.map_err(|_| STOPPED.status())?, method.clone());
+        let permit = self.0.clone().acquire_owned().await.map_err(|_| STOPPED.status())?;
+        let method = method.clone();
         // The thread holds the permit even if the caller disconnects.
         let task = tokio::task::spawn_blocking(move || {
             let _permit = permit;

@@ -49,7 +49,8 @@ impl UnaryService<GetMetricsRequest> for FakeNode {
     fn call(&mut self, request: Request<GetMetricsRequest>) -> Self::Future {
         assert_eq!(request.metadata().get("serverid").unwrap(), "61");
         assert!(request.get_ref().request.contains("system_info"));
-        let (status, response) = (Some(common::Status::default()), self.0.lock().clone());
+        let status = Some(common::Status::default());
+        let response = self.0.lock().clone();
         std::future::ready(Ok(Response::new(GetMetricsResponse { status, response, ..Default::default() })))
     }
 }

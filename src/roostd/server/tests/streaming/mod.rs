@@ -65,9 +65,10 @@ impl FakeNode {
         while self.hangs.load(Ordering::Relaxed) || self.is_unresponsive.load(Ordering::Relaxed) {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
-        match self.rejects.load(Ordering::Relaxed) {
-            true => Err(streaming_status(StreamingCode::Inner, "it does not want to")),
-            false => Ok(()),
+        if self.rejects.load(Ordering::Relaxed) {
+            Err(streaming_status(StreamingCode::Inner, "it does not want to"))
+        } else {
+            Ok(())
         }
     }
 }
@@ -161,7 +162,8 @@ impl TestCluster {
 
     async fn register(&self, fake: &Arc<FakeNode>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (address, id) = (listener.local_addr().unwrap(), fake.id);
+        let address = listener.local_addr().unwrap();
+        let id = fake.id;
         let service = StreamingNodeManagerServiceServer::new(Manager(fake.clone()));
         let serving = Server::builder().add_service(service).serve_with_incoming(TcpListenerStream::new(listener));
         *fake.listener.lock() = Some(tokio::spawn(serving).abort_handle());
@@ -339,7 +341,8 @@ async fn channels_are_spread_over_nodes_and_leave_one_that_dies() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_old_owner_releases_first_and_a_manual_move_persists() {
     let cluster = TestCluster::start(eager_config()).await;
-    let (one, two) = (cluster.join(911).await, cluster.join(912).await);
+    let one = cluster.join(911).await;
+    let two = cluster.join(912).await;
     let wait_assigned = cluster.wait_balanced([911, 912]).await;
     let channel = wait_assigned.iter().find(|channel| channel.server_id == 911).unwrap();
     let mut operator = cluster.operator().await;
@@ -371,7 +374,8 @@ async fn the_old_owner_releases_first_and_a_manual_move_persists() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_rejects_or_hangs_is_avoided() {
     let cluster = TestCluster::start(eager_config()).await;
-    let (rejecting, hanging) = (cluster.join(921).await, cluster.join(922).await);
+    let rejecting = cluster.join(921).await;
+    let hanging = cluster.join(922).await;
     cluster.wait_assigned(&[921, 922]).await;
     rejecting.rejects.store(true, Ordering::Relaxed);
     hanging.hangs.store(true, Ordering::Relaxed);
@@ -430,7 +434,8 @@ async fn an_error_report_moves_a_channel_once_and_watchers_close_cleanly() {
     let cluster = TestCluster::start(eager_config()).await;
     cluster.join(941).await;
     cluster.wait_assigned(&[941]).await;
-    let (mut listener, second) = (cluster.listen(1).await, cluster.listen(1).await);
+    let mut listener = cluster.listen(1).await;
+    let second = cluster.listen(1).await;
     let channel = pchannel_name(5);
     listener.until(|snapshot| count(snapshot) == 16).await;
     // Reports about other terms and other channels have no effect.

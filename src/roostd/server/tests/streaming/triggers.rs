@@ -131,7 +131,8 @@ async fn an_imbalance_below_the_threshold_is_left_alone() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_owner_that_does_not_let_go_is_passed_over_in_time() {
     let cluster = TestCluster::start(eager_config()).await;
-    let (one, two) = (cluster.join(1051).await, cluster.join(1052).await);
+    let one = cluster.join(1051).await;
+    let two = cluster.join(1052).await;
     let settled = cluster.wait_balanced([1051, 1052]).await;
     let channel = settled.iter().find(|channel| channel.server_id == 1051).unwrap().clone();
     one.is_unresponsive.store(true, Ordering::Relaxed);
@@ -164,7 +165,8 @@ async fn an_owner_that_does_not_let_go_is_passed_over_in_time() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pin_to_a_node_that_refuses_is_void_for_a_while() {
     let cluster = TestCluster::start(eager_config()).await;
-    let (refusing, _two) = (cluster.join(1061).await, cluster.join(1062).await);
+    let refusing = cluster.join(1061).await;
+    let _two = cluster.join(1062).await;
     let settled = cluster.wait_assigned(&[1061, 1062]).await;
     let channel = settled.iter().find(|channel| channel.server_id == 1062).unwrap().clone();
     refusing.rejects.store(true, Ordering::Relaxed);
@@ -175,13 +177,15 @@ async fn a_pin_to_a_node_that_refuses_is_void_for_a_while() {
         cluster.actions.lines.lock().iter().filter(|line| line.starts_with(&wanted)).count()
     };
     let now = async || cluster.channels().await.into_iter().find(|one| one.name == channel.name).unwrap();
-    let (mut served, looks) = (0, cluster.plan_count("timer").await);
+    let mut served = 0;
+    let looks = cluster.plan_count("timer").await;
     while served == 0 || cluster.plan_count("timer").await < looks + 8 {
         let now = now().await;
         served += u32::from((now.state.as_str(), now.server_id) == ("assigned", 1062));
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    let (tried, plans) = (tries() as u64, cluster.plan_count("timer").await - looks);
+    let tried = tries() as u64;
+    let plans = cluster.plan_count("timer").await - looks;
     assert!(tried >= 1 && tried * 3 <= plans, "{tried} tries in {plans} plans");
     refusing.rejects.store(false, Ordering::Relaxed);
     while now().await.server_id != 1061 {

@@ -59,7 +59,8 @@ fn channel_owned_by(channels: Vec<ChannelLine>, node: i64) -> ChannelLine {
 async fn every_leader_waits_until_the_owner_of_a_kafka_wal_has_closed_it() {
     let cluster = TestCluster::start_without_wals(eager_config()).await;
     cluster.record_wals(WalName::Kafka).await;
-    let (old, new) = (cluster.join(1101).await, cluster.join(1102).await);
+    let old = cluster.join(1101).await;
+    let new = cluster.join(1102).await;
     let held = channel_owned_by(cluster.wait_balanced([1101, 1102]).await, 1101);
     old.is_closing.store(true, Ordering::Relaxed);
     cluster.pin(&held.name, 1102).await;
@@ -76,7 +77,8 @@ async fn every_leader_waits_until_the_owner_of_a_kafka_wal_has_closed_it() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_unknown_wal_waits_for_an_owner_that_outlives_its_session() {
     let cluster = TestCluster::start_without_wals(eager_config()).await;
-    let (old, new) = (cluster.join(1111).await, cluster.join(1112).await);
+    let old = cluster.join(1111).await;
+    let new = cluster.join(1112).await;
     let held = channel_owned_by(cluster.wait_balanced([1111, 1112]).await, 1111);
     old.rejects.store(true, Ordering::Relaxed);
     cluster.pin(&held.name, 1112).await;
@@ -106,7 +108,8 @@ async fn a_kafka_wal_moves_with_the_session_of_an_owner_whose_port_is_closed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_channel_returns_to_a_node_only_after_its_old_instance_is_closed() {
     let cluster = TestCluster::start_without_wals(eager_config()).await;
-    let (old, _new) = (cluster.join(1121).await, cluster.join(1122).await);
+    let old = cluster.join(1121).await;
+    let _new = cluster.join(1122).await;
     let held = channel_owned_by(cluster.wait_balanced([1121, 1122]).await, 1121);
     old.is_closing.store(true, Ordering::Relaxed);
     cluster.pin(&held.name, 1122).await;

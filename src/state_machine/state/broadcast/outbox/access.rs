@@ -62,7 +62,8 @@ fn send(
     subject_id: i64,
     outgoing: Outgoing,
 ) -> Result<(), ApplyError> {
-    let (vchannels, keys) = (vec![control], vec![ResourceKey::access()]);
+    let vchannels = vec![control];
+    let keys = vec![ResourceKey::access()];
     Outgoing { vchannels, keys, subject_id, ..outgoing }.send(ctx)
 }
 
@@ -79,7 +80,8 @@ pub(in crate::state) fn user_set(ctx: &mut CommandContext<'_, '_>, name: &str, i
     let (Some(control), Some(row)) = (target_channel(ctx)?, USERS.get(ctx.txn, &name.to_owned())?) else {
         return Ok(());
     };
-    let (id, user_entity) = (subject(USER, &[name]), user_entity(name));
+    let id = subject(USER, &[name]);
+    let user_entity = user_entity(name);
     cancel_unstarted(ctx, id, &[MessageType::AlterUser], |task, header: &AlterUserMessageHeader| {
         !task.creates && header.user_entity == user_entity
     })?;
@@ -105,7 +107,8 @@ pub(in crate::state) fn user_dropped(
     for role in roles {
         cancel_binding(ctx, name, role)?;
     }
-    let (id, user_entity) = (subject(USER, &[name]), user_entity(name));
+    let id = subject(USER, &[name]);
+    let user_entity = user_entity(name);
     let cancelled = cancel_unstarted(ctx, id, &[MessageType::AlterUser], |_, header: &AlterUserMessageHeader| {
         header.user_entity == user_entity
     })?;
@@ -172,7 +175,8 @@ fn binding(user: &str, role: &str) -> Option<RoleBinding> {
 /// Cancels pending messages about a binding. Returns whether one of them would have created it.
 fn cancel_binding(ctx: &mut CommandContext<'_, '_>, user: &str, role: &str) -> Result<bool, ApplyError> {
     // The alter and drop headers have the same encoding.
-    let (id, role_binding) = (subject(BINDING, &[user, role]), binding(user, role));
+    let id = subject(BINDING, &[user, role]);
+    let role_binding = binding(user, role);
     let cancelled =
         cancel_unstarted(ctx, id, &[MessageType::AlterUserRole], |_, header: &AlterUserRoleMessageHeader| {
             header.role_binding == role_binding
@@ -315,19 +319,17 @@ pub(in crate::state) fn group_changed(
     if !to_remove.is_empty() {
         send(ctx, control.clone(), id, drop_group_message(name, to_remove))?;
     }
-    match to_add.is_empty() {
-        true => Ok(()),
-        false => send(ctx, control, id, alter_group_message(name, to_add)),
-    }
+    if to_add.is_empty() { Ok(()) } else { send(ctx, control, id, alter_group_message(name, to_add)) }
 }
 
 pub(in crate::state) fn group_dropped(ctx: &mut CommandContext<'_, '_>, name: &str) -> Result<(), ApplyError> {
     let Some(control) = target_channel(ctx)? else { return Ok(()) };
     cancel_members(ctx, name, MessageType::DropPrivilegeGroup, |count| count > 0)?;
     let (_, never_sent) = cancel_members(ctx, name, MessageType::AlterPrivilegeGroup, |_| true)?;
-    match never_sent {
-        true => Ok(()),
-        false => send(ctx, control, subject(GROUP, &[name]), drop_group_message(name, BTreeSet::new())),
+    if never_sent {
+        Ok(())
+    } else {
+        send(ctx, control, subject(GROUP, &[name]), drop_group_message(name, BTreeSet::new()))
     }
 }
 

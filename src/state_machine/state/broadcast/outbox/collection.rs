@@ -149,7 +149,8 @@ pub(super) fn is_rename(header: &AlterCollectionMessageHeader) -> bool {
 pub(in crate::state) fn altered(ctx: &mut CommandContext<'_, '_>, row: &store::Collection) -> Result<(), ApplyError> {
     let Some(control) = control_channel(ctx.txn)? else { return Ok(()) };
     let old = COLLECTIONS.get(ctx.txn, &row.id)?.unwrap_or_default();
-    let (old_schema, schema) = (old.decoded_schema()?, row.decoded_schema()?);
+    let old_schema = old.decoded_schema()?;
+    let schema = row.decoded_schema()?;
     // Nodes read the TTL field only from the schema, and accept a schema whose version is unchanged.
     let ttl_field_changed = old.ttl_field() != row.ttl_field() && dialect::for_command(ctx)?.is_v3();
     let changes = [
@@ -161,10 +162,7 @@ pub(in crate::state) fn altered(ctx: &mut CommandContext<'_, '_>, row: &store::C
     let changed = changes.into_iter().filter(|(_, changed)| *changed);
     let paths: Vec<String> = changed.map(|(path, _)| path.to_owned()).collect();
     let dropped_fields = &field_ids::all(&old_schema) - &field_ids::all(&schema);
-    match paths.is_empty() {
-        true => Ok(()),
-        false => send_alter(ctx, &control, row, paths, dropped_fields, Vec::new()),
-    }
+    if paths.is_empty() { Ok(()) } else { send_alter(ctx, &control, row, paths, dropped_fields, Vec::new()) }
 }
 
 /// Announces a rename. Also locks the old name, so that messages stay ordered across the rename.

@@ -18,7 +18,8 @@ pub(super) fn check(
     let reject = |detail: String| Err(Rejection::invalid(detail));
     let clusters = &configuration.clusters;
     let Some(first) = clusters.first() else { return reject("clusters list cannot be empty".to_owned()) };
-    let (mut ids, mut uris) = (BTreeMap::new(), BTreeMap::new());
+    let mut ids = BTreeMap::new();
+    let mut uris = BTreeMap::new();
     for (i, cluster) in clusters.iter().enumerate() {
         let MilvusCluster { cluster_id: id, connection_param, pchannels } = cluster;
         if id.is_empty() {
@@ -44,7 +45,9 @@ pub(super) fn check(
         }
         check_pchannels(id, pchannels)?;
         if pchannels.len() != first.pchannels.len() {
-            let (count, expected, first_id) = (pchannels.len(), first.pchannels.len(), &first.cluster_id);
+            let count = pchannels.len();
+            let expected = first.pchannels.len();
+            let first_id = &first.cluster_id;
             return reject(format!(
                 "cluster '{id}' has {count} pchannels, but expected {expected} (same as cluster '{first_id}')"
             ));
@@ -98,7 +101,8 @@ fn check_topology(
     // The out-degree and in-degree of each cluster.
     let mut degrees: BTreeMap<&str, (usize, usize)> = clusters.keys().map(|id| (*id, (0, 0))).collect();
     for (i, edge) in edges.iter().enumerate() {
-        let (source, target) = (edge.source_cluster_id.as_str(), edge.target_cluster_id.as_str());
+        let source = edge.source_cluster_id.as_str();
+        let target = edge.target_cluster_id.as_str();
         match degrees.get_mut(source) {
             Some((out_degree, _)) => *out_degree += 1,
             None => {
@@ -153,7 +157,8 @@ pub(super) fn check_unchanged(
             )));
         }
         let connection = |cluster: &MilvusCluster| cluster.connection_param.clone().unwrap_or_default();
-        let (old, new) = (connection(previous), connection(cluster));
+        let old = connection(previous);
+        let new = connection(cluster);
         if old.uri != new.uri {
             return Err(Rejection::invalid(format!(
                 "cluster '{id}' connection_param.uri cannot be changed: current={}, incoming={}",

@@ -179,12 +179,13 @@ pub(super) fn apply_replicated(
     let Some(mut row) = REPLICATION.get(ctx.txn, &())? else { return Err(Rejection::NotSecondary.into()) };
     let current = row.decode_config()?;
     // A cluster that was removed from the configuration is independent again.
-    let configuration = match requested.clusters.iter().any(|cluster| cluster.cluster_id == *cluster_id) {
-        true => requested,
-        false => ReplicateConfiguration {
+    let configuration = if requested.clusters.iter().any(|cluster| cluster.cluster_id == *cluster_id) {
+        requested
+    } else {
+        ReplicateConfiguration {
             clusters: current.clusters.iter().filter(|cluster| cluster.cluster_id == *cluster_id).cloned().collect(),
             cross_cluster_topology: Vec::new(),
-        },
+        }
     };
     if configuration == current {
         return Ok(BroadcastReply::Replicated { changed: false });
@@ -232,10 +233,8 @@ fn announce(
         return Ok(());
     }
     // On the pchannel that hosts the control channel, address the control channel instead.
-    let channel = |name: &String| match *name == streaming.control_channel {
-        true => message::control_channel(name),
-        false => name.clone(),
-    };
+    let channel =
+        |name: &String| if *name == streaming.control_channel { message::control_channel(name) } else { name.clone() };
     let submit = SubmitBroadcast {
         message_type: MessageType::AlterReplicateConfig.into(),
         payload: AlterReplicateConfigMessageBody {}.encode_to_vec(),
@@ -266,9 +265,10 @@ pub(super) fn check_primary(ctx: &CommandContext<'_, '_>) -> Result<(), ApplyErr
 
 /// Rejects catalog and RBAC changes on a secondary cluster.
 pub(in crate::state) fn check_ddl_allowed(ctx: &CommandContext<'_, '_>) -> Result<(), ApplyError> {
-    match ctx.apply_version >= STRICT_SECONDARY_SINCE && is_secondary(ctx)? {
-        true => Err(Rejection::NotPrimary.into()),
-        false => Ok(()),
+    if ctx.apply_version >= STRICT_SECONDARY_SINCE && is_secondary(ctx)? {
+        Err(Rejection::NotPrimary.into())
+    } else {
+        Ok(())
     }
 }
 

@@ -28,7 +28,8 @@ pub(super) fn reserve(
         return Err(error.into());
     };
     if resolve(ctx.txn, database.id, &row.new_name)?.is_some() {
-        let (database, name) = (&database.name, &row.new_name);
+        let database = &database.name;
+        let name = &row.new_name;
         let detail = format!("{database}.{name} is the name of another collection or of an alias; choose a new name");
         return Err(Rejection::invalid(detail).into());
     }
@@ -48,7 +49,8 @@ pub(super) fn publish(
     mut collection: store::Collection,
     database_id: i64,
 ) -> Result<(), ApplyError> {
-    let (collection_id, name) = (row.id, row.new_name.clone());
+    let collection_id = row.id;
+    let name = row.new_name.clone();
     let mut schema = collection.decoded_schema()?;
     // A resource may have been removed since the drop, and added again under another id.
     let resources_changed = file_resource::bind(ctx, collection_id, &mut schema)?;

@@ -165,9 +165,10 @@ fn enqueue_tasks(ctx: &mut CommandContext<'_, '_>, mut row: store::DroppedCollec
         task::enqueue_next(ctx, &segment)?;
         (row.after_partition, row.after_segment) = (*partition_id, *id);
     }
-    match page.len() == test_scaled(ERASE_BATCH) {
-        true => DROPPED.put(ctx.txn, &row.id, &row),
-        false => remove(ctx.txn, &mut row)?,
+    if page.len() == test_scaled(ERASE_BATCH) {
+        DROPPED.put(ctx.txn, &row.id, &row)
+    } else {
+        remove(ctx.txn, &mut row)?
     }
     Ok(())
 }

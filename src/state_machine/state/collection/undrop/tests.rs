@@ -54,7 +54,9 @@ impl Fixture {
     fn sorted_segment(&self, id: i64) -> store::Segment {
         let vchannel = self.old.vchannels[usize::from(id % 2 == 1)].clone();
         let at = |timestamp| Some(MsgPosition { msg_id: vec![1], timestamp, ..MsgPosition::default() });
-        let (start_position, dml_position, partition_id) = (at(TS + 1), at(TS + 9), self.partition);
+        let start_position = at(TS + 1);
+        let dml_position = at(TS + 9);
+        let partition_id = self.partition;
         let plain = flushed(id, &self.old, 2000).0;
         store::Segment { vchannel, partition_id, start_position, dml_position, sorted: true, invisible: false, ..plain }
     }
@@ -161,7 +163,8 @@ impl Fixture {
 fn a_collection_returns_with_its_ids_on_new_channels_again_and_again() {
     let mut fixture = Fixture::new();
     fixture.put_indexed(5000..5004);
-    let (id, totals) = (fixture.old.id, fixture.world.view().totals().unwrap());
+    let id = fixture.old.id;
+    let totals = fixture.world.view().totals().unwrap();
     let partitions = fixture.world.view().partitions(id).unwrap();
     let mut last = fixture.old.clone();
     for (round, name) in [(1, "books"), (2, "tomes")] {
@@ -237,7 +240,8 @@ fn unfinished_tasks_are_requeued_on_the_new_vchannels() {
     let before = fixture.tasks();
     fixture.drop_as("books");
     fixture.undrop("books");
-    let (after, vchannels) = (fixture.tasks(), fixture.collection().unwrap().vchannels);
+    let after = fixture.tasks();
+    let vchannels = fixture.collection().unwrap().vchannels;
     let found: Vec<_> = after.iter().map(|task| (task.kind(), &task.vchannel)).collect();
     assert_eq!(found, [(TaskKind::Sort, &vchannels[0]), (TaskKind::Index, &vchannels[1])]);
     assert!(before.len() == 2 && before.iter().all(|old| after.iter().all(|new| new.id != old.id)));
@@ -249,8 +253,11 @@ fn late_calls_about_a_retired_vchannel_change_nothing_live() {
     fixture.put_indexed(5000..5002);
     fixture.drop_as("books");
     fixture.undrop("books");
-    let (collection_id, partition_id, vchannel) = (fixture.old.id, fixture.partition, fixture.old.vchannels[0].clone());
-    let (name, node) = (fixture.old.pchannels[0].clone(), store::StreamingNode { server_id: 3, ..Default::default() });
+    let collection_id = fixture.old.id;
+    let partition_id = fixture.partition;
+    let vchannel = fixture.old.vchannels[0].clone();
+    let name = fixture.old.pchannels[0].clone();
+    let node = store::StreamingNode { server_id: 3, ..Default::default() };
     let owned = store::PChannel { name: name.clone(), node: Some(node), ..Default::default() };
     fixture.edit(|txn| PCHANNEL_ROWS.put(txn, &name, &owned));
     let before = fixture.world.data_rows();
@@ -275,7 +282,8 @@ fn late_calls_about_a_retired_vchannel_change_nothing_live() {
     let saved = fixture.world.run(Command::Segment(SegmentCommand::Save(Box::new(save))));
     assert_eq!(saved, Reply::Segment(SegmentReply::Done));
     assert_eq!(fixture.world.data_rows(), before);
-    let (storage_version, created_by_streaming) = (2, true);
+    let storage_version = 2;
+    let created_by_streaming = true;
     let late =
         AllocSegment { segment_id: 9, collection_id, partition_id, vchannel, storage_version, created_by_streaming };
     fixture.world.run(Command::Segment(SegmentCommand::Alloc(late)));
@@ -393,7 +401,8 @@ fn stored_bytes() {
         assert_eq!(change(command.clone()).min_apply_version(), UNDROP_SINCE);
         assert_eq!(hex(codec::encode(&change(command)).unwrap()), golden);
     }
-    let (one, two) = ("8000000000000001", "8000000000000002");
+    let one = "8000000000000001";
+    let two = "8000000000000002";
     assert_eq!([DROPPED.key(&1), DEFINITIONS.key(&1)].map(hex), [format!("37{one}"), format!("38{one}")]);
     let parts = [KEPT_PARTITIONS.key(&(1, 2)), KEPT_INDEXES.key(&(1, 2)), KEPT_SEGMENTS.key(&(1, 2))];
     assert_eq!(parts.map(hex), ["39", "3a", "3b"].map(|tag| format!("{tag}{one}{two}")));

@@ -115,20 +115,17 @@ fn an_import_fails_with_its_collection_or_partition() {
         fixture.finish_tasks();
         fixture.finish_tasks();
         fixture.finish_segment_tasks();
-        let (id, reason) = match partition {
-            true => {
-                let rows = {
-                    let mut txn = Txn::new(&fixture.world.tables);
-                    PARTITIONS.delete(&mut txn, &(fixture.collection.id, fixture.partition));
-                    txn.into_rows()
-                };
-                fixture.world.tables.commit(rows);
-                (fixture.partition, "partition")
-            }
-            false => {
-                fixture.world.run(drop_collection("", "c"));
-                (fixture.collection.id, "collection")
-            }
+        let (id, reason) = if partition {
+            let rows = {
+                let mut txn = Txn::new(&fixture.world.tables);
+                PARTITIONS.delete(&mut txn, &(fixture.collection.id, fixture.partition));
+                txn.into_rows()
+            };
+            fixture.world.tables.commit(rows);
+            (fixture.partition, "partition")
+        } else {
+            fixture.world.run(drop_collection("", "c"));
+            (fixture.collection.id, "collection")
         };
         assert_eq!(fixture.run(ImportCommand::Complete { job: fixture.job }), ImportReply::Gone);
         assert_eq!(fixture.row().reason, format!("{reason} {id} dropped"));
@@ -203,7 +200,8 @@ fn files_without_rows_are_imported_at_once() {
 #[test]
 fn wrong_requests_are_rejected() {
     let mut fixture = ImportFixture::announced();
-    let (collection, partition) = (fixture.collection.clone(), fixture.partition);
+    let collection = fixture.collection.clone();
+    let partition = fixture.partition;
     let good = submit(&collection, &[partition]);
     let mut rejected =
         |submit: SubmitImport| fixture.world.run_rejected(Command::Import(ImportCommand::Submit(Box::new(submit))));

@@ -97,7 +97,8 @@ impl ImportFixture {
 
     /// Returns what a node reports for an attempt of a task.
     fn result(&self, task: &store::ImportTask, attempt: i64) -> ImportCommand {
-        let (job, id) = (self.job, task.id);
+        let job = self.job;
+        let id = task.id;
         if !task.writes {
             let place = |vchannel| store::ImportPlace { vchannel, partition: 0, bytes: 9 };
             let file = |file: &store::ImportedFile| store::ImportedFile {
@@ -184,7 +185,8 @@ impl ImportFixture {
         let all: Vec<_> = whole.segments.chunks(IMPORT_SEGMENT_BATCH).collect();
         let mut reply = ImportReply::Done;
         for (n, segments) in all.iter().enumerate().take(parts) {
-            let (segments, is_last) = (segments.to_vec(), n + 1 == all.len());
+            let segments = segments.to_vec();
+            let is_last = n + 1 == all.len();
             reply = self.run(ImportCommand::Write(WriteImport { segments, is_last, ..whole.clone() }));
         }
         reply

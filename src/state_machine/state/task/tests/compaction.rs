@@ -35,7 +35,8 @@ impl World {
     /// Adds a sorted segment whose rows begin at this time.
     pub(super) fn add_sorted(&mut self, id: i64, collection: &store::Collection, begin_ts: u64) {
         let (segment, files) = flushed(id, collection, 2000);
-        let (start_position, dml_position) = (position_at(collection, begin_ts), position_at(collection, begin_ts + 9));
+        let start_position = position_at(collection, begin_ts);
+        let dml_position = position_at(collection, begin_ts + 9);
         let segment = store::Segment { sorted: true, invisible: false, start_position, dml_position, ..segment };
         self.put_segment(&segment, &files);
     }
@@ -93,7 +94,8 @@ fn l0_spec(collection: &store::Collection, inputs: &[i64]) -> CompactionSpec {
 
 fn merged(id: i64, rows: i64, collection: &store::Collection) -> CompactedSegment {
     let files = if rows == 0 { store::SegmentFiles::default() } else { flushed(0, collection, rows).1 };
-    let (manifest_path, files) = (String::new(), files.encode_to_vec());
+    let manifest_path = String::new();
+    let files = files.encode_to_vec();
     CompactedSegment { id, is_sorted: true, content: SortedSegment { rows, storage_version: 2, manifest_path, files } }
 }
 
@@ -130,7 +132,8 @@ fn a_merge_replaces_its_inputs_and_is_recorded_for_the_user() {
     assert_eq!(world.run_rejected(Command::Task(TaskCommand::Finish(foreign))).code(), 1100);
     let made = vec![merged(new, 3500, &collection), merged(new + 1, 0, &collection)];
     assert_eq!(world.finish_task(task.id, 1, TaskOutput::Compacted(made)), TaskReply::Done);
-    let (whole, empty) = (world.get_segment(new), world.get_segment(new + 1));
+    let whole = world.get_segment(new);
+    let empty = world.get_segment(new + 1);
     assert!(whole.sorted && whole.created_by_compaction && !whole.invisible && !whole.created_by_streaming);
     assert_eq!((whole.state(), whole.level(), whole.rows), (SegmentState::Flushed, SegmentLevel::L1, 3500));
     assert_eq!((&whole.compaction_from[..], whole.partition_id), (&[5000, 5001][..], PARTITION));
@@ -253,7 +256,8 @@ fn a_segment_that_begins_after_the_checkpoint_does_not_outdate_earlier_deletes()
             txn.into_rows()
         };
         world.tables.commit(rows);
-        let (state, level) = (SegmentState::Growing.into(), SegmentLevel::L1.into());
+        let state = SegmentState::Growing.into();
+        let level = SegmentLevel::L1.into();
         let new =
             store::Segment { id: 7000, collection_id: collection.id, vchannel, state, level, ..Default::default() };
         world.put_segment(&new, &store::SegmentFiles::default());

@@ -15,7 +15,8 @@ pub fn access(command: AccessCommand) -> Command {
 }
 
 pub fn create_user(name: &str) -> AccessCommand {
-    let (name, password_hash) = (name.to_owned(), format!("hash of {name}"));
+    let password_hash = format!("hash of {name}");
+    let name = name.to_owned();
     AccessCommand::CreateUser(CreateUser { name, password_hash, description: "one".into(), max_users: 100 })
 }
 

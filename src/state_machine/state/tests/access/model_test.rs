@@ -176,7 +176,8 @@ proptest! {
 
     #[test]
     fn replies_and_tables_match_the_model(log in vec(command(), 1..50)) {
-        let (mut world, mut model) = (World::default(), Model::default());
+        let mut world = World::default();
+        let mut model = Model::default();
         world.access(root());
         for command in log {
             let before = world.data_rows();

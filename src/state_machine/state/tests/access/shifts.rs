@@ -199,7 +199,8 @@ fn op() -> impl Strategy<Value = Op> {
 }
 
 fn world() -> (World, Model) {
-    let (mut world, mut model) = (World::default(), Model::default());
+    let mut world = World::default();
+    let mut model = Model::default();
     for number in 0..USERS {
         world.access(create_user(&user(number)));
         model.users.insert(user(number));
@@ -267,7 +268,8 @@ fn a_rename_back_leaves_no_grant_behind() {
 
 /// Returns how much a command writes, whatever the number of grants.
 fn write_size(world: &mut World, op: &Op) -> usize {
-    let (before, mut model) = (world.rows(), model_of(world));
+    let before = world.rows();
+    let mut model = model_of(world);
     run(world, &mut model, op);
     let after = world.rows();
     let changed = after.iter().filter(|(key, row)| before.get(*key) != Some(row)).count();

@@ -31,7 +31,10 @@ fn existing(picker: &mut Picker<'_>) -> Option<(String, String)> {
 }
 
 pub fn databases_and_collections(picker: &mut Picker<'_>) -> Option<Command> {
-    let (database, name, ts, limits) = (database(picker), picker.name(&NAMES), picker.ts, limits());
+    let database = database(picker);
+    let name = picker.name(&NAMES);
+    let ts = picker.ts;
+    let limits = limits();
     Some(match picker.below(24) {
         0 | 1 => Command::CreateDatabase(CreateDatabase { name: database, properties: Vec::new(), ts, limits }),
         2 => drop_database(&database),
@@ -48,7 +51,8 @@ pub fn databases_and_collections(picker: &mut Picker<'_>) -> Option<Command> {
         }
         13..=16 => erase_collection(picker.row(&DROPPING)?.0.1),
         17..=19 => {
-            let (new_database, new_name) = (database, name);
+            let new_database = database;
+            let new_name = name;
             let (database, name) = existing(picker)?;
             change(CollectionChange::Rename(RenameCollection { database, name, new_database, new_name, ts, limits }))
         }
@@ -76,7 +80,9 @@ pub fn dropped_collections(picker: &mut Picker<'_>) -> Option<Command> {
     let Some((collection_id, row)) = picker.row(&DROPPED).filter(|_| !picker.one_in(30)) else {
         return drop_one(picker).filter(|_| picker.one_in(4));
     };
-    let (name, ts, limits) = (picker.name(&NAMES), picker.ts, limits());
+    let name = picker.name(&NAMES);
+    let ts = picker.ts;
+    let limits = limits();
     let is_unsettled = UndropView::new(&picker.world.tables).pending_drop_reason(collection_id).unwrap().is_some();
     let is_held = closing::held_drop(&picker.world.tables, collection_id).unwrap().is_some();
     Some(change(match picker.below(8) {
@@ -94,7 +100,9 @@ pub fn dropped_collections(picker: &mut Picker<'_>) -> Option<Command> {
 
 /// Partitions, aliases and indexes.
 pub fn parts(picker: &mut Picker<'_>) -> Option<Command> {
-    let ((database, collection), name, ts) = (existing(picker)?, picker.name(&NAMES), picker.ts);
+    let (database, collection) = existing(picker)?;
+    let name = picker.name(&NAMES);
+    let ts = picker.ts;
     let collection_id = picker.collection()?.id;
     Some(match picker.below(16) {
         0..=2 => Command::CreatePartition(CreatePartition { database, collection, name, ts, limits: limits() }),
@@ -111,8 +119,10 @@ pub fn parts(picker: &mut Picker<'_>) -> Option<Command> {
 }
 
 pub fn loads(picker: &mut Picker<'_>) -> Option<Command> {
-    let (collection_id, ts) = (picker.collection()?.id, picker.ts);
-    let (partitions, replicas) = (vec![picker.partition_of(collection_id)?], vec![picker.name(&GROUPS)]);
+    let collection_id = picker.collection()?.id;
+    let ts = picker.ts;
+    let partitions = vec![picker.partition_of(collection_id)?];
+    let replicas = vec![picker.name(&GROUPS)];
     Some(match picker.below(16) {
         0 | 1 => Command::Load(LoadCommand::Collection(LoadCollection { replicas, ts, ..load_command(collection_id) })),
         2 => {
@@ -128,7 +138,8 @@ pub fn loads(picker: &mut Picker<'_>) -> Option<Command> {
         }
         7 => {
             let (collection_id, load) = picker.row(&LOADS)?;
-            let (source, target) = (load.replicas.first()?.resource_group.clone(), picker.name(&GROUPS));
+            let source = load.replicas.first()?.resource_group.clone();
+            let target = picker.name(&GROUPS);
             let transfer = TransferReplicas { collection_id, source, target, count: 1, ts };
             Command::Serving(ServingCommand::TransferReplicas(transfer))
         }
@@ -167,9 +178,12 @@ pub fn loads(picker: &mut Picker<'_>) -> Option<Command> {
 }
 
 pub fn resource_groups(picker: &mut Picker<'_>) -> Option<Command> {
-    let (name, other, nodes) = (picker.name(&GROUPS), picker.name(&GROUPS), picker.below(2).cast_signed());
+    let name = picker.name(&GROUPS);
+    let other = picker.name(&GROUPS);
+    let nodes = picker.below(2).cast_signed();
     let transfer_from = Vec::from_iter(picker.one_in(3).then(|| other.clone()));
-    let (transfer_to, node_labels) = (Vec::new(), Vec::new());
+    let transfer_to = Vec::new();
+    let node_labels = Vec::new();
     let config = GroupConfig { requests: nodes, limits: nodes, transfer_from, transfer_to, node_labels };
     Some(Command::Serving(match picker.below(7) {
         0 | 1 => ServingCommand::CreateGroup { name, config },
@@ -182,8 +196,10 @@ pub fn resource_groups(picker: &mut Picker<'_>) -> Option<Command> {
 }
 
 pub fn roles_and_grants(picker: &mut Picker<'_>) -> Option<Command> {
-    let (user, role) = (picker.name(&["t", "u", "v", "w"]), picker.name(&["r", "r", "s", PUBLIC]));
-    let (group, of_group) = (picker.name(&["g", "h"]), picker.one_in(4));
+    let user = picker.name(&["t", "u", "v", "w"]);
+    let role = picker.name(&["r", "r", "s", PUBLIC]);
+    let group = picker.name(&["g", "h"]);
+    let of_group = picker.one_in(4);
     let privilege = if of_group { group.clone() } else { picker.name(&["PrivilegeLoad", "PrivilegeQuery", ANY]) };
     let key = key(&role, &picker.name(&["a", "a", "b", "c", ANY]), &privilege);
     Some(Command::Access(match picker.below(32) {

@@ -36,13 +36,14 @@ pub fn set_up(mut run: impl FnMut(Command) -> Option<Reply>) {
 }
 
 pub fn keys(picker: &mut Picker<'_>) -> Option<Command> {
-    let (id, key) = (i64::from(picker.below(3)), picker.name(&["a", "b", "c", "d"]));
+    let id = i64::from(picker.below(3));
+    let key = picker.name(&["a", "b", "c", "d"]);
     let put = api::PutRequest { key: key.clone().into(), value: "v".into(), lease: id, ..Default::default() };
     Some(Command::Keyspace(match picker.below(14) {
         0..=3 => put_command(&put),
         4 => {
-            let (key, value) =
-                (session_key("streamingnode", id + 1), milvus_session(id + 1, "streamingnode", "n:1", ""));
+            let key = session_key("streamingnode", id + 1);
+            let value = milvus_session(id + 1, "streamingnode", "n:1", "");
             put_command(&api::PutRequest { key: key.into(), value: value.into(), ..put })
         }
         5 => delete_command(&api::DeleteRangeRequest { key: key.into(), range_end: "d".into(), ..Default::default() }),
@@ -73,7 +74,8 @@ pub fn workers(picker: &mut Picker<'_>) -> Option<Command> {
 }
 
 pub fn pchannels(picker: &mut Picker<'_>) -> Option<Command> {
-    let ((name, row), ((node, _), _)) = (picker.row(&PCHANNEL_ROWS)?, picker.row(&WORKERS)?);
+    let (name, row) = picker.row(&PCHANNEL_ROWS)?;
+    let ((node, _), _) = picker.row(&WORKERS)?;
     let term = picker.attempt(row.term);
     Some(Command::PChannel(match picker.below(9) {
         0..=2 => PChannelCommand::Assign { assignments: vec![AssignPChannel { name, term, node }] },
@@ -116,9 +118,10 @@ pub fn deliver(picker: &mut Picker<'_>) -> Option<Command> {
     let left = channels.iter().filter(|channel| !channel.acked);
     let most = if picker.one_in(8) { 1 } else { usize::MAX };
     let checkpoints: Vec<_> = left.take(most).map(|channel| (channel.vchannel.clone(), checkpoint.clone())).collect();
-    Some(Command::Broadcast(match checkpoints.is_empty() {
-        true => BroadcastCommand::Finish { id: *id },
-        false => BroadcastCommand::Acked(AckBroadcast { id: *id, checkpoints, finish: !picker.one_in(8) }),
+    Some(Command::Broadcast(if checkpoints.is_empty() {
+        BroadcastCommand::Finish { id: *id }
+    } else {
+        BroadcastCommand::Acked(AckBroadcast { id: *id, checkpoints, finish: !picker.one_in(8) })
     }))
 }
 

@@ -71,8 +71,10 @@ fn snapshot_command(picker: &mut Picker<'_>) -> Option<SnapshotCommand> {
         0 | 1 => SnapshotCommand::Drop { collection_id, name },
         2 => SnapshotCommand::Pin { collection_id, name, for_ms: picker.pick(&[0, 20_000])? },
         _ => {
-            let (database, new_name) = (String::new(), picker.name(&["a", "b", "c", "restored"]));
-            let (ts, limits) = (picker.ts, DdlLimits::default());
+            let database = String::new();
+            let new_name = picker.name(&["a", "b", "c", "restored"]);
+            let ts = picker.ts;
+            let limits = DdlLimits::default();
             SnapshotCommand::Restore(RestoreSnapshot { collection_id, name, database, new_name, ts, limits })
         }
     })
@@ -97,12 +99,14 @@ fn bundle_command(picker: &mut Picker<'_>) -> Option<SnapshotCommand> {
         }
         1 => SnapshotCommand::Fail { job: picker.row(&EXPORTS)?.0, reason: "r".into() },
         2 | 3 => {
-            let (job, is_complete) = (picker.row(&EXPORTS)?.0, picker.one_in(2));
+            let job = picker.row(&EXPORTS)?.0;
+            let is_complete = picker.one_in(2);
             SnapshotCommand::ReportExport(ExportProgress { job, files: 2, is_complete, ..Default::default() })
         }
         4 | 5 => {
             let SnapshotCommand::Restore(restore) = snapshot_command(picker)? else { return None };
-            let (files_dir, definition) = (String::new(), picker.row(&DEFINITIONS)?.1.encode_to_vec());
+            let files_dir = String::new();
+            let definition = picker.row(&DEFINITIONS)?.1.encode_to_vec();
             SnapshotCommand::RestoreBundle(Box::new(RestoreBundle { address, files_dir, definition, restore }))
         }
         6..=9 => {

@@ -24,7 +24,9 @@ fn position(picker: &Picker<'_>) -> WalPosition {
 }
 
 fn group(picker: &Picker<'_>, field_id: i64, rows: i64) -> FieldBinlog {
-    let (timestamp_from, timestamp_to, log_id) = (TS, picker.ts, picker.ts.cast_signed());
+    let timestamp_from = TS;
+    let timestamp_to = picker.ts;
+    let log_id = picker.ts.cast_signed();
     let log = Binlog { entries_num: rows, timestamp_from, timestamp_to, log_size: 9, log_id, ..Binlog::default() };
     FieldBinlog { field_id, binlogs: vec![log], child_fields: vec![field_id], format: String::new() }
 }
@@ -75,9 +77,11 @@ fn save(picker: &mut Picker<'_>, row: store::Segment, files: &store::SegmentFile
 
 pub fn segments(picker: &mut Picker<'_>) -> Option<Command> {
     let collection = picker.collection()?;
-    let (collection_id, partition_id) = (collection.id, picker.partition_of(collection.id)?);
+    let collection_id = collection.id;
+    let partition_id = picker.partition_of(collection.id)?;
     // Streaming nodes take their ids from ranges that apply never uses.
-    let (segment_id, vchannel) = (picker.ts.cast_signed(), picker.pick(&collection.vchannels)?);
+    let segment_id = picker.ts.cast_signed();
+    let vchannel = picker.pick(&collection.vchannels)?;
     let storage_version = if picker.one_in(10) { 3 } else { 2 };
     Some(Command::Segment(match picker.below(40) {
         0..=8 => {
@@ -98,12 +102,14 @@ pub fn segments(picker: &mut Picker<'_>) -> Option<Command> {
             }
         }
         9..=22 => {
-            let (row, count) = (segment(picker, SegmentState::Growing)?, picker.pick(&[0, 7, ROWS, ROWS, ROWS])?);
+            let row = segment(picker, SegmentState::Growing)?;
+            let count = picker.pick(&[0, 7, ROWS, ROWS, ROWS])?;
             let files = rows(picker, count);
             save(picker, row, &files)?
         }
         23..=25 => {
-            let (partition_id, level) = (picker.pick(&[-1, partition_id])?, SegmentLevel::L0.into());
+            let partition_id = picker.pick(&[-1, partition_id])?;
+            let level = SegmentLevel::L0.into();
             let row =
                 store::Segment { id: segment_id, collection_id, partition_id, vchannel, level, ..Default::default() };
             let files = deletes(picker);
@@ -199,7 +205,9 @@ pub fn tasks(picker: &mut Picker<'_>) -> Option<Command> {
 
 /// Usually advances a task by one step, and sometimes fails or reassigns it.
 fn task_step(picker: &mut Picker<'_>, task: &store::Task) -> Option<TaskCommand> {
-    let (id, attempt, reason) = (task.id, picker.attempt(task.attempt), "r".to_owned());
+    let id = task.id;
+    let attempt = picker.attempt(task.attempt);
+    let reason = "r".to_owned();
     Some(match picker.below(20) {
         0 => TaskCommand::Fail { id, attempt, reason },
         1 => TaskCommand::Abandon { id, attempt },
@@ -262,7 +270,9 @@ pub fn imports(picker: &mut Picker<'_>) -> Option<Command> {
 }
 
 fn import_step(picker: &mut Picker<'_>, import_job: &store::ImportJob, row: &store::ImportTask) -> ImportCommand {
-    let (job, task, attempt) = (import_job.id, row.id, picker.attempt(row.attempt));
+    let job = import_job.id;
+    let task = row.id;
+    let attempt = picker.attempt(row.attempt);
     if row.node == 0 || picker.one_in(8) {
         return ImportCommand::Assign(AssignImport { job, task, node: 3, node_revision: 9 });
     }
@@ -287,9 +297,10 @@ fn import_step(picker: &mut Picker<'_>, import_job: &store::ImportJob, row: &sto
 }
 
 pub fn garbage(picker: &mut Picker<'_>) -> Option<Command> {
-    let (collection_id, ticket) =
-        (picker.collection().filter(|_| picker.one_in(3)).map_or(0, |row| row.id), picker.name(&["s", "t"]));
-    let (run, progress) = (picker.row(&RUNS).map_or(0, |(id, _)| id), GcProgress::default());
+    let collection_id = picker.collection().filter(|_| picker.one_in(3)).map_or(0, |row| row.id);
+    let ticket = picker.name(&["s", "t"]);
+    let run = picker.row(&RUNS).map_or(0, |(id, _)| id);
+    let progress = GcProgress::default();
     Some(Command::Garbage(match picker.below(32) {
         0 => GarbageCommand::Pause { collection_id, ticket, for_ms: 60_000 },
         1 => GarbageCommand::Resume { collection_id, ticket },

@@ -47,10 +47,14 @@ const GENERATORS: [((Generator, u32), u32); 19] = [
 /// Runs the commands of one seed. Returns the names of the accepted commands that changed their subsystem's rows.
 fn run(seed: u64, steps: u64, apply_version: u32) -> BTreeSet<&'static str> {
     LIMIT_OVERRIDE.set(Some(2 + u8::from(seed % 2 == 1)));
-    let (mut world, mut random) = (World { apply_version, ..World::default() }, picker::seeded(seed));
+    let mut world = World { apply_version, ..World::default() };
+    let mut random = picker::seeded(seed);
     cluster::set_up(|command| Some(world.run(command)));
-    let (mut effective, mut facts) = (BTreeSet::new(), world.data_rows());
-    let ((mut subject, mut turn), mut now_ms, mut request) = (GENERATORS[0].0, START_MS, request(0));
+    let mut effective = BTreeSet::new();
+    let mut facts = world.data_rows();
+    let (mut subject, mut turn) = GENERATORS[0].0;
+    let mut now_ms = START_MS;
+    let mut request = request(0);
     // The remaining generators need apply version 10.
     let generators = if apply_version < 10 { &GENERATORS[..17] } else { &GENERATORS[..] };
     for step in 0..steps {

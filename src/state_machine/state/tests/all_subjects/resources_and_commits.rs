@@ -56,12 +56,14 @@ fn imports(picker: &mut Picker<'_>) -> Option<Command> {
 /// Returns the names of the commands that changed rows.
 fn run(seed: u64) -> BTreeSet<&'static str> {
     LIMIT_OVERRIDE.set(Some(3));
-    let (mut world, mut random) = (World::default(), picker::seeded(seed));
+    let mut world = World::default();
+    let mut random = picker::seeded(seed);
     cluster::set_up(|command| Some(world.run(command)));
     let old = worker::all(&world.tables).unwrap()[0].id;
     world.run(Command::Worker(WorkerCommand::Leave { id: old }));
     register_milvus3_node(&mut world);
-    let (mut effective, (mut subject, mut turn)) = (BTreeSet::new(), GENERATORS[0].0);
+    let mut effective = BTreeSet::new();
+    let (mut subject, mut turn) = GENERATORS[0].0;
     for step in 0..800 {
         let mut picker = Picker::new(&mut random, &world, TS + (step << LOGICAL_BITS));
         if picker.one_in(turn) {

@@ -13,7 +13,9 @@ pub fn fields(picker: &mut Picker<'_>) -> Option<Command> {
     let database = DATABASES.get(&picker.world.tables, &row.database_id).unwrap()?.name;
     let schema = row.decoded_schema().unwrap();
     let function = add_function_field(&row, &picker.name(&["f", "h"]));
-    let (collection, name, ts) = (row.name, picker.name(&["f", "g"]), picker.ts);
+    let collection = row.name;
+    let name = picker.name(&["f", "g"]);
+    let ts = picker.ts;
     let added = FieldSchema { nullable: true, ..field(0, &name, DataType::Int64) };
     let add = AddField { database: database.clone(), ts, ..add_field(&collection, added.encode_to_vec()) };
     Some(change(match picker.below(9) {
@@ -21,7 +23,8 @@ pub fn fields(picker: &mut Picker<'_>) -> Option<Command> {
         2 => {
             let member = field(0, &format!("{name}[m]"), DataType::Array);
             let parent = StructArrayFieldSchema { name, nullable: true, fields: vec![member], ..Default::default() };
-            let (field, limits) = (parent.encode_to_vec(), add.limits);
+            let field = parent.encode_to_vec();
+            let limits = add.limits;
             CollectionChange::AddStructField(AddStructField { database, collection, field, ts, limits })
         }
         3 => {

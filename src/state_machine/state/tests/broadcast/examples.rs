@@ -155,7 +155,8 @@ fn every_copy_names_its_broadcast_and_vchannel() {
     let id = world.submit_task(submit(&["a", "b"], &collection("c")));
     let whole = world.view();
     let view = whole.broadcasts();
-    let (task, carried) = (view.task(id).unwrap().unwrap(), view.message(id).unwrap().unwrap());
+    let task = view.task(id).unwrap().unwrap();
+    let carried = view.message(id).unwrap().unwrap();
     let original = message::MessageTemplate::new(&task, &carried);
     let copy = original.copy_for(&vchannel("b"));
     assert_eq!(copy, message::MessageTemplate::new(&task, &carried).copy_for(&vchannel("b")));

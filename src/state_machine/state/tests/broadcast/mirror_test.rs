@@ -100,19 +100,19 @@ impl Mirror {
             }
             MessageType::AlterPrivilegeGroup => {
                 let info = read::<AlterPrivilegeGroupMessageHeader>(header).privilege_group_info.unwrap();
-                match info.privileges.is_empty() {
-                    true => assert_eq!(self.groups.insert(info.group_name, BTreeSet::new()), None),
-                    false => self.groups.get_mut(&info.group_name).unwrap().extend(members(&info)),
+                if info.privileges.is_empty() {
+                    assert_eq!(self.groups.insert(info.group_name, BTreeSet::new()), None)
+                } else {
+                    self.groups.get_mut(&info.group_name).unwrap().extend(members(&info))
                 }
             }
             MessageType::DropPrivilegeGroup => {
                 let info = read::<DropPrivilegeGroupMessageHeader>(header).privilege_group_info.unwrap();
-                match info.privileges.is_empty() {
-                    true => assert!(self.groups.remove(&info.group_name).is_some()),
-                    false => {
-                        let gone = members(&info);
-                        self.groups.get_mut(&info.group_name).unwrap().retain(|name| !gone.contains(name));
-                    }
+                if info.privileges.is_empty() {
+                    assert!(self.groups.remove(&info.group_name).is_some())
+                } else {
+                    let gone = members(&info);
+                    self.groups.get_mut(&info.group_name).unwrap().retain(|name| !gone.contains(name));
                 }
             }
             MessageType::CreateCollection => {

@@ -189,7 +189,8 @@ impl Harness {
         assert_eq!(view.ids(BroadcastState::Tombstone, None, usize::MAX).unwrap(), ids(Stage::Tombstone));
         assert_eq!(view.tasks(None, usize::MAX).unwrap().len(), self.world.count(0xC2));
         let totals = view.totals().unwrap();
-        let (pending, tombstones) = (ids(Stage::Pending).len() as u64, ids(Stage::Tombstone).len() as u64);
+        let pending = ids(Stage::Pending).len() as u64;
+        let tombstones = ids(Stage::Tombstone).len() as u64;
         assert_eq!((totals.pending, totals.pending_bytes, totals.tombstones), (pending, pending * 6, tombstones));
         assert_eq!(self.world.count(0xC3) as u64, pending);
         let mut locks = 0;

@@ -46,7 +46,8 @@ fn a_collection_starts_at_its_create_message_in_the_wals() {
     world.run(alloc(1));
     enable(&mut world);
     world.run(Command::CreateCollection(CreateCollection { shards: 2, ..create_collection("", "c") }));
-    let (task, row) = (world.begin_pending(MessageType::CreateCollection), world.row("c"));
+    let task = world.begin_pending(MessageType::CreateCollection);
+    let row = world.row("c");
     let [first, second] = [0, 1].map(|shard| row.vchannels[shard].clone());
     let control = task.channels[2].vchannel.clone();
     world.apply_version = 10;
@@ -104,7 +105,8 @@ fn a_changed_schema_applies_from_its_wal_position() {
     world.run(Command::CreateCollection(CreateCollection { shards: 2, ..create_collection("", "c") }));
     enable(&mut world);
     world.run(alter("c", &[("k", "v")], &[]));
-    let (task, before) = (world.begin_pending(MessageType::AlterCollection), world.row("c").updated_ts);
+    let task = world.begin_pending(MessageType::AlterCollection);
+    let before = world.row("c").updated_ts;
     let vchannel = |at: usize| task.channels[at].vchannel.clone();
     world.ack_with_checkpoints(
         task.id,

@@ -30,7 +30,8 @@ fn configuration(edges: &[(&str, &str)]) -> ReplicateConfiguration {
 }
 
 fn update(configuration: &ReplicateConfiguration, force_promote: bool) -> Command {
-    let (configuration, cluster_id) = (configuration.encode_to_vec(), "own".to_owned());
+    let configuration = configuration.encode_to_vec();
+    let cluster_id = "own".to_owned();
     command(BroadcastCommand::Replicate(UpdateReplication { configuration, cluster_id, force_promote }))
 }
 

@@ -107,7 +107,9 @@ proptest! {
     fn the_least_used_are_taken_before_and_after_an_upgrade(steps in prop::collection::vec(op(), 1..60)) {
         let mut world = World { apply_version: 6, ..World::default() };
         world.run(extend(START_MS));
-        let (mut channels, mut live, mut next) = (PCHANNELS, BTreeMap::new(), 0);
+        let mut channels = PCHANNELS;
+        let mut live = BTreeMap::new();
+        let mut next = 0;
         for op in steps {
             match op {
                 Op::Create(shards) => {

@@ -23,8 +23,10 @@ fn a_new_name_means_the_same_collection() {
     let (reply, events) = world.apply(&entry(START_MS, None, rename(rename_collection("books", "tomes"))));
     let altered = Reply::CollectionAltered { collection_id: old.id, changed: true };
     assert_eq!(Reply::decode(&reply).unwrap(), altered);
-    let (old_name, name) = ("books".to_owned(), "tomes".to_owned());
-    let (database_id, collection_id) = (1, old.id);
+    let old_name = "books".to_owned();
+    let name = "tomes".to_owned();
+    let database_id = 1;
+    let collection_id = old.id;
     let renamed = Event::CollectionRenamed { old_database_id: 1, old_name, database_id, name, collection_id };
     assert_eq!(events, [renamed]);
     assert_eq!(world.view().collection(1, "books").unwrap(), None);

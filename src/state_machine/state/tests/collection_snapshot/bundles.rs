@@ -20,7 +20,10 @@ impl Fixture {
         let partitions = self.world.view().partitions(self.books.id).unwrap();
         let definition =
             store::SnapshotDefinition { collection: Some(self.books.clone()), partitions, indexes: vec![] };
-        let (name, database, new_name, limits) = ("s".into(), String::new(), "copy".into(), DdlLimits::default());
+        let name = "s".into();
+        let database = String::new();
+        let new_name = "copy".into();
+        let limits = DdlLimits::default();
         let restore = RestoreSnapshot { collection_id: 1, name, database, new_name, ts: TS + 200, limits };
         let command = RestoreBundle {
             address: address(),

@@ -8,7 +8,10 @@ fn stored_bytes() {
     let of = |command| codec::encode(&Command::CollectionSnapshot(command)).unwrap();
     let reply = |reply| Reply::CollectionSnapshot(reply).encode().unwrap();
     let create = CreateSnapshot { collection_id: 1, name: "s".into(), description: "d".into(), protection_ms: 5 };
-    let (name, database, new_name, limits) = ("s".into(), "d".into(), "n".into(), DdlLimits::default());
+    let name = "s".into();
+    let database = "d".into();
+    let new_name = "n".into();
+    let limits = DdlLimits::default();
     let mut restore =
         of(SnapshotCommand::Restore(RestoreSnapshot { collection_id: 1, name, database, new_name, ts: 5, limits }));
     // The remaining bytes are the limits, which the golden test of CreateCollection pins.
@@ -58,7 +61,10 @@ fn stored_bytes() {
 fn stored_bytes_of_bundles() {
     let of = |command| codec::encode(&Command::CollectionSnapshot(command)).unwrap();
     let address = BundleAddress { uri: "u".into(), spec: "x".into() };
-    let (name, database, new_name, limits) = ("s".into(), "d".into(), "n".into(), DdlLimits::default());
+    let name = "s".into();
+    let database = "d".into();
+    let new_name = "n".into();
+    let limits = DdlLimits::default();
     let restore = RestoreSnapshot { collection_id: 1, name, database, new_name, ts: 5, limits };
     let restore = RestoreBundle { address: address.clone(), files_dir: "f".into(), definition: vec![7], restore };
     let progress = ExportProgress { job: 1, files: 3, copied_files: 4, copied_bytes: 5, is_complete: true };

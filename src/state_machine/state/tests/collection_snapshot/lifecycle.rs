@@ -79,7 +79,8 @@ fn a_snapshot_retains_discarded_records_until_it_is_dropped() {
     fixture
         .world
         .run(Command::Index(IndexCommand::Drop(DropIndex { collection_id: fixture.books.id, name: "v".into() })));
-    let (segments, indexes) = (vec![1], vec![(2, fixture.index)]);
+    let segments = vec![1];
+    let indexes = vec![(2, fixture.index)];
     let discard = DiscardRecords { segments: segments.clone(), indexes: indexes.clone(), drop_tolerance_ms: 0 };
     let forget = Command::Garbage(GarbageCommand::Purge(PurgeRecords { segments, indexes, vchannels: Vec::new() }));
     let left =

@@ -67,8 +67,10 @@ impl Fixture {
     /// Returns a sorted segment of the default partition. Its shard is its id modulo the shard count.
     fn sorted(&self, id: i64) -> store::Segment {
         let vchannel = self.books.vchannels[usize::from(id % 2 == 1)].clone();
-        let (start_position, dml_position) = (position_at(&vchannel, TS + 1), position_at(&vchannel, TS + 9));
-        let (partition_id, plain) = (self.partitions[0], flushed(id, &self.books, ROWS).0);
+        let start_position = position_at(&vchannel, TS + 1);
+        let dml_position = position_at(&vchannel, TS + 9);
+        let partition_id = self.partitions[0];
+        let plain = flushed(id, &self.books, ROWS).0;
         store::Segment { vchannel, partition_id, start_position, dml_position, sorted: true, invisible: false, ..plain }
     }
 
@@ -115,7 +117,8 @@ impl Fixture {
     }
 
     fn create_command(&self, name: &str, protection_ms: u64) -> SnapshotCommand {
-        let (collection_id, name) = (self.books.id, name.to_owned());
+        let collection_id = self.books.id;
+        let name = name.to_owned();
         SnapshotCommand::Create(CreateSnapshot { collection_id, name, description: String::new(), protection_ms })
     }
 

@@ -8,8 +8,12 @@ const DAY_MS: u64 = 24 * 3_600_000;
 
 impl Fixture {
     fn restore_command(&self, name: &str, new_name: &str) -> SnapshotCommand {
-        let (collection_id, name, new_name) = (self.books.id, name.to_owned(), new_name.to_owned());
-        let (database, ts, limits) = (String::new(), TS + 200, DdlLimits::default());
+        let collection_id = self.books.id;
+        let name = name.to_owned();
+        let new_name = new_name.to_owned();
+        let database = String::new();
+        let ts = TS + 200;
+        let limits = DdlLimits::default();
         SnapshotCommand::Restore(RestoreSnapshot { collection_id, name, database, new_name, ts, limits })
     }
 
@@ -68,7 +72,8 @@ fn nothing_shows_before_all_is_copied_and_then_deletes_come_first() {
     assert_eq!(fixture.job(job).stage(), RestoreStage::Completed);
 
     let view = fixture.world.view();
-    let (copy, index) = (view.collection_by_id(job).unwrap().unwrap(), view.indexes(job).unwrap().remove(0));
+    let copy = view.collection_by_id(job).unwrap().unwrap();
+    let index = view.indexes(job).unwrap().remove(0);
     let shard = |row: &store::Segment| copy.vchannels.iter().position(|vchannel| *vchannel == row.vchannel).unwrap();
     let rows = fixture.segments_in(job, SegmentState::Flushed);
     assert_eq!(rows.iter().map(shard).collect::<Vec<_>>(), [1, 1, 0, 1, 0, 1, 0], "in the order 7, 1 to 5, 6");
@@ -98,7 +103,8 @@ fn a_new_attempt_has_its_own_files_and_the_old_one_no_longer_counts() {
     let mut fixture = Fixture::new();
     fixture.put_sorted(1..2);
     let job = fixture.begin_restore();
-    let (old, new) = (fixture.assign(job, 0), fixture.assign(job, 0));
+    let old = fixture.assign(job, 0);
+    let new = fixture.assign(job, 0);
     assert_ne!(old.copies[0].builds[&(1 + BUILD_ID_OFFSET)], new.copies[0].builds[&(1 + BUILD_ID_OFFSET)]);
     let dropped = fixture.segments_in(job, SegmentState::Dropped);
     assert_eq!(dropped.iter().map(|row| (row.id, row.importing)).collect::<Vec<_>>(), [(old.copies[0].target, false)]);

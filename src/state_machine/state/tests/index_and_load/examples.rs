@@ -227,7 +227,8 @@ fn before_version_9_a_load_of_partitions_gets_no_new_ones() {
 fn releasing_the_last_partition_releases_the_collection() {
     let (mut world, books) = world();
     world.run(create(index_command(books, 101, "")));
-    let (p, default) = (partition(&mut world, "p"), default_partition(&world, books));
+    let p = partition(&mut world, "p");
+    let default = default_partition(&world, books);
     for whole in [false, true] {
         world.run(if whole { load(load_command(books)) } else { load_partitions(books, &[p, default], 1) });
         assert_eq!(world.run(release_partitions(books, &[p])), Reply::Load(LoadReply::Released { changed: true }));
@@ -299,7 +300,8 @@ fn only_partitions_that_were_requested_and_are_not_searched_are_given_up() {
         world.run(create_partition("books", name));
         world.view().partition(collection_id, name).unwrap().unwrap().id
     };
-    let (searched, requested) = (partition(&mut world, "searched"), partition(&mut world, "requested"));
+    let searched = partition(&mut world, "searched");
+    let requested = partition(&mut world, "requested");
     world.run(load_partitions(collection_id, &[searched], 1));
     let target = Some(ServedTarget { version: 1, channels: Vec::new(), partitions: vec![searched] });
     let record = RecordServing { collection_id, load_ts: TS, target, ..Default::default() };

@@ -44,7 +44,8 @@ fn load(load: LoadCollection) -> Command {
 
 fn load_partitions(collection_id: i64, partitions: &[i64], replicas: usize) -> Command {
     let LoadCollection { fields, ts, .. } = load_command(collection_id);
-    let (partitions, replicas) = (partitions.to_vec(), vec!["g".to_owned(); replicas]);
+    let partitions = partitions.to_vec();
+    let replicas = vec!["g".to_owned(); replicas];
     Command::Load(LoadCommand::Partitions(LoadPartitions { collection_id, partitions, replicas, fields, ts }))
 }
 

@@ -56,7 +56,8 @@ fn hashes_are_those_of_a_real_etcd() {
     assert_eq!(hashes(&world, 0..=0), [Ok(1666988156)]);
     world.keyspace(KeyspaceCommand::GrantLease { id: -5, ttl_s: 100 }).0.unwrap();
     let put = |value: &str, lease, ignore_lease| {
-        let (key, value) = (b"l".to_vec(), value.as_bytes().to_vec());
+        let key = b"l".to_vec();
+        let value = value.as_bytes().to_vec();
         api::PutRequest { key, value, lease, ignore_lease, ..Default::default() }
     };
     for request in [put("1", -5, false), put("2", 0, true), put("3", 0, false)] {

@@ -27,7 +27,8 @@ pub struct KvModel {
 
 impl Default for KvModel {
     fn default() -> Self {
-        let (at, changes) = (vec![Keys::new(); 2], vec![Vec::new(); 2]);
+        let at = vec![Keys::new(); 2];
+        let changes = vec![Vec::new(); 2];
         KvModel { snapshots: at, changes, compacted: 0, leases: BTreeMap::new(), generation: 0 }
     }
 }
@@ -142,7 +143,8 @@ impl KvModel {
             return Err(KeyspaceError::LeaseNotFound);
         }
         let old = draft.now.get(&request.key).cloned();
-        let (mut value, mut lease) = (request.value.clone(), request.lease);
+        let mut value = request.value.clone();
+        let mut lease = request.lease;
         if request.ignore_value {
             value = old.as_ref().ok_or(KeyspaceError::KeyNotFound)?.value.clone();
         }

@@ -190,7 +190,8 @@ fn changed(events: &[Event]) -> Vec<(i64, Vec<KeyEvent>)> {
 }
 
 pub fn history(world: &World) -> Vec<(i64, Vec<u8>)> {
-    let (mut by_revision, mut by_key) = (Vec::new(), BTreeSet::new());
+    let mut by_revision = Vec::new();
+    let mut by_key = BTreeSet::new();
     let number = |bytes: &[u8]| i64::from_be_bytes(bytes.try_into().unwrap());
     let row = &mut |key: &[u8], row: &[u8]| {
         let kv = <crate::pb::etcd::kv::KeyValue as prost::Message>::decode(row).unwrap();
@@ -272,11 +273,13 @@ proptest! {
     #[test]
     fn replies_and_rows_match_the_model(log in vec((op(), range_request()), 1..30)) {
         // The last version that deletes history during apply. sweep.rs compares later versions with the model.
-        let (mut world, mut model) = (World { apply_version: 9, ..World::default() }, KvModel::default());
+        let mut world = World { apply_version: 9, ..World::default() };
+        let mut model = KvModel::default();
         world.put("first", "apply");
         model.put(&PutRequest { key: b"first".to_vec(), value: b"apply".to_vec(), ..Default::default() }).unwrap();
         for (op, request) in &log {
-            let (facts, before) = (world.data_rows(), model.current());
+            let facts = world.data_rows();
+            let before = model.current();
             let command = command(op, &model);
             let wanted = expected(op, &mut model);
             let (result, events) = world.keyspace(command);
@@ -303,7 +306,8 @@ proptest! {
             .iter()
             .map(|op| entry(START_MS, None, crate::state::Command::Keyspace(command(op, &KvModel::default()))))
             .collect();
-        let (mut one, mut many) = (World::default(), World::default());
+        let mut one = World::default();
+        let mut many = World::default();
         let replies: Vec<_> = log.iter().map(|entry| one.apply(entry)).collect();
         let again: Vec<_> = log.chunks(cut).flat_map(|batch| many.apply_batch(batch)).collect();
         prop_assert_eq!(replies, again);

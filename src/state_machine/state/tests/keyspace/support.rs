@@ -63,7 +63,8 @@ pub fn all() -> api::RangeRequest {
 
 pub fn format_kvs(kvs: &[kv::KeyValue]) -> String {
     let one = |kv: &kv::KeyValue| {
-        let (key, value) = (String::from_utf8_lossy(&kv.key), String::from_utf8_lossy(&kv.value));
+        let key = String::from_utf8_lossy(&kv.key);
+        let value = String::from_utf8_lossy(&kv.value);
         format!("{key}={value}@{}-{}v{}", kv.create_revision, kv.mod_revision, kv.version)
     };
     kvs.iter().map(one).collect::<Vec<_>>().join(" ")

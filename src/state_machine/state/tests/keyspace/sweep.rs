@@ -63,7 +63,8 @@ fn the_history_of_busy_keys_goes_in_ranges() {
 
 #[test]
 fn a_sweeper_reads_only_new_changes_and_finds_old_versions_far_apart() {
-    let (mut world, mut sweeper) = (World::default(), HistorySweeper::default());
+    let mut world = World::default();
+    let mut sweeper = HistorySweeper::default();
     world.put_keys(0..5000);
     world.compact_all();
     assert_eq!(deletions(&world.sweep_with(&mut sweeper)), (0, 0));
@@ -146,7 +147,8 @@ fn sizes() -> impl Strategy<Value = SweepSizes> {
 
 /// What a watcher of `key..end` gets from the compaction's own revision on.
 fn watch_events(world: &World, key: &[u8], end: &[u8]) -> Vec<(i64, Vec<Event>)> {
-    let (from, mut seen) = (revisions(&world.tables).unwrap().compacted, Vec::new());
+    let from = revisions(&world.tables).unwrap().compacted;
+    let mut seen = Vec::new();
     changes(&world.tables, key, end, from, true, 1 << 20, &mut |at, events| seen.push((at, events))).unwrap();
     seen
 }
@@ -172,10 +174,12 @@ proptest! {
         sizes in sizes(),
         apply_version in 9_u32..=10,
     ) {
-        let (mut swept, mut model) = (World { apply_version, ..World::default() }, KvModel::default());
+        let mut swept = World { apply_version, ..World::default() };
+        let mut model = KvModel::default();
         swept.put("first", "apply");
         model.put(&PutRequest { key: b"first".to_vec(), value: b"apply".to_vec(), ..Default::default() }).unwrap();
-        let (mut unswept, mut sweeper) = (swept.clone(), HistorySweeper::new(sizes));
+        let mut unswept = swept.clone();
+        let mut sweeper = HistorySweeper::new(sizes);
         for step in steps {
             let op = match step {
                 Step::Apply(op) => op,

@@ -7,7 +7,8 @@ use crate::state::tables::PCHANNEL_ROWS;
 fn a_channel_moves_between_nodes_under_new_terms() {
     let mut world = world(2);
     assert_eq!(status(&world, 1), (1, 0, PChannelState::Uninitialized));
-    let (one, two) = (join(&mut world, WorkerRole::StreamingNode), join(&mut world, WorkerRole::StreamingNode));
+    let one = join(&mut world, WorkerRole::StreamingNode);
+    let two = join(&mut world, WorkerRole::StreamingNode);
     assert!(!world.view().streaming().unwrap().ever_enabled);
     assert_eq!(assign(&mut world, 1, 1, one), Some(2));
     assert!(world.view().streaming().unwrap().ever_enabled);
@@ -60,7 +61,8 @@ fn only_live_streaming_nodes_get_channels() {
     let other = join(&mut world, WorkerRole::QueryNode);
     assert_eq!(assign(&mut world, 0, 1, other), None);
     assert_eq!(assign(&mut world, 0, 1, 9999), None);
-    let (one, two) = (join(&mut world, WorkerRole::StreamingNode), join(&mut world, WorkerRole::StreamingNode));
+    let one = join(&mut world, WorkerRole::StreamingNode);
+    let two = join(&mut world, WorkerRole::StreamingNode);
     assign(&mut world, 0, 1, one);
     leave(&mut world, one);
     assert_eq!(assign(&mut world, 0, 2, one), None);
@@ -108,7 +110,8 @@ fn events_say_whether_a_channel_may_need_a_node() {
     let node = join(&mut world, WorkerRole::StreamingNode);
     let mut seen = |command| world.apply(&entry(START_MS, None, Command::PChannel(command))).1;
     let event = |revision, unsettled| [Event::AssignmentsChanged { revision, needs_balance: unsettled }];
-    let (name, both) = (pchannel_name(0), |term| vec![(pchannel_name(0), term)]);
+    let name = pchannel_name(0);
+    let both = |term| vec![(pchannel_name(0), term)];
     assert_eq!(seen(PChannelCommand::Assign { assignments: vec![assignment(0, 1, node)] }), event(2, false));
     assert_eq!(seen(PChannelCommand::AssignDone { accepted: both(2) }), event(3, false));
     assert_eq!(seen(PChannelCommand::MarkUnavailable { lost: both(1) }), []);
@@ -199,7 +202,8 @@ fn a_restored_cluster_uses_new_terms() {
         assign(&mut world, 0, term, [node, other][term as usize % 2]);
     }
     assert_eq!(world.view().pchannel_terms(&pchannel_name(0)).unwrap().len(), 64);
-    let (version, mut txn) = (world.view().assignment_version().unwrap(), roost_machine::kv::Txn::new(&world.tables));
+    let version = world.view().assignment_version().unwrap();
+    let mut txn = roost_machine::kv::Txn::new(&world.tables);
     pchannel::skip_terms(&mut txn, 1000).unwrap();
     let rows = txn.into_rows();
     world.tables.commit(rows);

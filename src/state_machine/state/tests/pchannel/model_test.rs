@@ -85,7 +85,8 @@ fn play(steps: Vec<Op>) {
         let channel = Channel { term: 1, owner: 0, state: PChannelState::Uninitialized, may_hold: BTreeMap::default() };
         model.channels.insert(number, channel);
     }
-    let (mut ever, mut version) = (vec![1_000_000], world.view().assignment_version().unwrap());
+    let mut ever = vec![1_000_000];
+    let mut version = world.view().assignment_version().unwrap();
     for op in steps {
         let before: Vec<i64> = model.channels.values().map(|channel| channel.term).collect();
         match op {

@@ -19,7 +19,8 @@ fn cluster(nodes: &[(WorkerRole, &str)]) -> World {
 
 /// Uses the feature as a command does. Returns the text of a rejection.
 fn begin(world: &mut World, feature: Feature) -> Result<(), String> {
-    let (mut txn, mut events) = (Txn::new(&world.tables), Vec::new());
+    let mut txn = Txn::new(&world.tables);
+    let mut events = Vec::new();
     world.index += 1;
     let mut ctx = CommandContext {
         txn: &mut txn,

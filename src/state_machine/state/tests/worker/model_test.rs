@@ -130,7 +130,8 @@ proptest! {
     #[test]
     fn rows_match_the_session_keys(ops in vec(op(), 1..40)) {
         let mut world = World::with_workers();
-        let (mut followed, mut revision) = (BTreeMap::new(), 0);
+        let mut followed = BTreeMap::new();
+        let mut revision = 0;
         let mut given = BTreeMap::new();
         for (step, op) in ops.iter().enumerate() {
             let reply = run(&mut world, op);

@@ -86,7 +86,8 @@ pub async fn wait_until_idle(cluster: &Cluster) -> Result<()> {
 
 /// Creates collections with an index each, and assigns their channels.
 fn create_collections(state: &mut OfflineState, count: usize) -> Result<Vec<CollectionMeta>> {
-    let (mut metas, mut pchannels) = (Vec::new(), BTreeSet::new());
+    let mut metas = Vec::new();
+    let mut pchannels = BTreeSet::new();
     for number in 0..count {
         let created = state.apply(Command::CreateCollection(collection(&format!("c{number}"))))?;
         let Reply::CollectionCreated { collection_id, .. } = created else { bail!("{created:?}") };
@@ -179,7 +180,8 @@ fn indexed_segment(meta: &CollectionMeta, id: i64, ordinal: usize) -> (store::Se
 
 /// Returns a WAL position that increases with `id`.
 pub fn position(vchannel: &str, id: i64) -> MsgPosition {
-    let (channel_name, msg_id) = (vchannel.to_owned(), id.to_le_bytes().to_vec());
+    let channel_name = vchannel.to_owned();
+    let msg_id = id.to_le_bytes().to_vec();
     MsgPosition { channel_name, msg_id, timestamp: timestamp(id), ..Default::default() }
 }
 

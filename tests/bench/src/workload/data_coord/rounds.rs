@@ -62,7 +62,8 @@ fn durations(spans: &[Range<SystemTime>]) -> LoadStats {
 }
 
 async fn next_rounds(http: &str, count: usize) -> Result<Vec<Range<SystemTime>>> {
-    let (mut rounds, mut last) = (Vec::new(), SystemTime::now());
+    let mut rounds = Vec::new();
+    let mut last = SystemTime::now();
     while rounds.len() < count {
         tokio::time::sleep(POLL_INTERVAL).await;
         let metrics = metrics::read(http).await?;

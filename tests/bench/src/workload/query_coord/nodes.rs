@@ -126,7 +126,8 @@ impl SimState {
                     .and_then(|id| self.sort_results.get(id));
                 let state = if result.is_some() { JobState::Finished } else { JobState::InProgress };
                 let properties = [("task_state".to_owned(), state.as_str_name().to_owned())].into();
-                let (status, payload) = (Some(common::Status::default()), result.cloned().unwrap_or_default());
+                let status = Some(common::Status::default());
+                let payload = result.cloned().unwrap_or_default();
                 return Ok(QueryTaskResponse { status, payload, properties }.encode_to_vec());
             }
             _ => {}

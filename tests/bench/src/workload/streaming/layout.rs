@@ -43,7 +43,9 @@ fn node(id: i64) -> NodeView {
 
 fn channel(number: usize, mut collections: Vec<i64>) -> ChannelView {
     collections.sort_unstable();
-    let (owner, former, pinned) = (None, Vec::new(), None);
+    let owner = None;
+    let former = Vec::new();
+    let pinned = None;
     ChannelView { name: format!("dml_{number:05}"), collections, owner, former, movable: true, pinned }
 }
 
@@ -105,7 +107,8 @@ fn optimal_cost(view: &mut ClusterView, first: usize) -> f64 {
 
 /// Measures the microseconds to place a collection with two shards. The note gives the time with a full scan.
 fn measure_placement() -> Result<Sample> {
-    let (now, before) = (placement_us(Roost::APPLY_VERSION)?, placement_us(FULL_SCAN_VERSION)?);
+    let now = placement_us(Roost::APPLY_VERSION)?;
+    let before = placement_us(FULL_SCAN_VERSION)?;
     Ok(Sample::new(PLACEMENT, now).with_note(&format!("{before:.0} us before pchannels were kept in order")))
 }
 
