@@ -147,6 +147,12 @@ fn every_setting_is_listed_with_its_default() {
     assert_no_mismatches(wrong);
 }
 
+/// Returns whether a key of Milvus gives this setting, or a mapping that contains it.
+fn sets(key: &KeySpec, name: &str) -> bool {
+    let KeyEffect::Mapped { setting, .. } = key.effect else { return false };
+    name == setting || name.starts_with(&format!("{setting}."))
+}
+
 /// Fills in a settings row's scopes and Milvus keys from the code. Other lines are returned unchanged.
 fn regenerate_row(line: &str) -> String {
     let cells: Vec<&str> = line.split('|').map(str::trim).collect();
@@ -157,9 +163,9 @@ fn regenerate_row(line: &str) -> String {
     }
     let mut scopes: Vec<&str> = row_keys.iter().map(|key| SettingScope::for_key(key).unwrap().name()).collect();
     scopes.dedup();
-    let sets = |key: &KeySpec, name: &str| matches!(key.effect, KeyEffect::Mapped { setting, .. } if setting == name);
     let milvus_keys = row_keys.iter().flat_map(|name| milvus_keys::all().filter(move |key| sets(key, name)));
-    let milvus_keys: Vec<String> = milvus_keys.map(|key| key.name.replace('*', "\\*")).collect();
+    let mut milvus_keys: Vec<String> = milvus_keys.map(|key| key.name.replace('*', "\\*")).collect();
+    milvus_keys.dedup();
     format!("| {names} | {default} | {} | {meaning} | {} |", scopes.join(", "), milvus_keys.join(", "))
 }
 
