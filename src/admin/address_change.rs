@@ -4,10 +4,10 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use roost_core::cluster::peers::Peers;
-use roost_core::cluster::status::find_member;
-use roost_core::pb::admin::admin_client::AdminClient;
-use roost_core::pb::admin::{Address, MemberMoveRequest, NodeStatus};
+use roost_cluster::peers::Peers;
+use roost_cluster::status::find_member;
+use roost_state_machine::pb::admin::admin_client::AdminClient;
+use roost_state_machine::pb::admin::{Address, MemberMoveRequest, NodeStatus};
 use tokio::net::TcpStream;
 use tonic::Code;
 

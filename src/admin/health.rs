@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use roost_core::cluster::status::{find_leader, member_status, member_statuses, voter_reports};
-use roost_core::pb::admin::{
+use roost_cluster::status::{find_leader, member_status, member_statuses, voter_reports};
+use roost_raft::system::AlarmKind;
+use roost_state_machine::pb::admin::{
     Alarm, ClusterStatusResponse, HealthResponse, MemberReport, NodeState, NodeStatus, Verdict,
 };
-use roost_core::state::invariant;
-use roost_raft::system::AlarmKind;
+use roost_state_machine::state::engine::invariant;
 
 /// A member that lags further than this is reported. Under typical load, this is more than one second of entries.
 const HEALTHY_LAG_ENTRIES_MAX: u64 = 10_000;
@@ -275,7 +275,7 @@ fn check_sync_latency(node: u64, status: &NodeStatus) -> Option<MemberFinding> {
 
 #[cfg(test)]
 mod tests {
-    use roost_core::pb::admin::{Member, Role};
+    use roost_state_machine::pb::admin::{Member, Role};
 
     use super::*;
 

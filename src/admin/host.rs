@@ -4,12 +4,9 @@ use std::io;
 use std::sync::Arc;
 use std::time::Instant;
 
-use roost_core::cluster::leader::tso::{TsoAllocator, TsoError};
-use roost_core::cluster::proposer::Proposer;
-use roost_core::cluster::raft_node::removal_message;
-use roost_core::pb::admin;
-use roost_core::state::Command;
-use roost_core::state::invariant::{ALARM, DisarmAlarm};
+use roost_cluster::leader::tso::{TsoAllocator, TsoError};
+use roost_cluster::proposer::Proposer;
+use roost_cluster::raft_node::removal_message;
 use roost_raft::Host;
 use roost_raft::apply::StateHash;
 use roost_raft::error::MembershipError;
@@ -17,6 +14,9 @@ use roost_raft::host::{HostStatus, LogLine, MemberStatus, NodeState};
 use roost_raft::machine::Machine;
 use roost_raft::system::{self, AlarmKind};
 use roost_raft::types::Member;
+use roost_state_machine::pb::admin;
+use roost_state_machine::state::Command;
+use roost_state_machine::state::engine::invariant::{ALARM, DisarmAlarm};
 
 use super::node::{AdminNode, SnapshotSource};
 use super::vitals::VitalsSource;

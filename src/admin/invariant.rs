@@ -2,12 +2,12 @@
 
 use std::io;
 
-use roost_core::cluster::raft_node::RaftNode;
-use roost_core::pb::admin::Alarm;
-use roost_core::pb::store::BrokenInvariant;
-use roost_core::process::series::Series;
-use roost_core::state::invariant;
+use roost_cluster::raft_node::RaftNode;
+use roost_platform::process::series::Series;
 use roost_raft::kv::Read;
+use roost_state_machine::pb::admin::Alarm;
+use roost_state_machine::pb::store::BrokenInvariant;
+use roost_state_machine::state::engine::invariant;
 
 pub(super) fn alarms(read: &dyn Read) -> io::Result<Vec<Alarm>> {
     Ok(invariant::alarms(read)?.into_iter().map(to_proto).collect())

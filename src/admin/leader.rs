@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use roost_core::cluster::status::{find_member, is_voter, member_address};
-use roost_core::pb::admin::{LeaderShowResponse, LeaderTransferRequest, LeaderTransferResponse, NodeStatus};
+use roost_cluster::status::{find_member, is_voter, member_address};
+use roost_state_machine::pb::admin::{LeaderShowResponse, LeaderTransferRequest, LeaderTransferResponse, NodeStatus};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{AdminError, AdminNode};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 // Limits that several crates share.
-pub use roost_core::limits::*;
+pub use roost_state_machine::limits::*;
 
 /// Timeout for a member's status request, after which the member counts as unreachable.
 pub const MEMBER_STATUS_TIMEOUT: Duration = Duration::from_secs(1);

@@ -1,9 +1,9 @@
 //! Handlers for `Init` and for membership changes. Requests are validated against the current membership only to give
 //! clear errors; the Raft host makes the final decision. A change that is already in effect succeeds.
 
-use roost_core::cluster::peers::MemberAddress;
-use roost_core::cluster::status::{find_member, is_voter};
-use roost_core::pb::admin::{
+use roost_cluster::peers::MemberAddress;
+use roost_cluster::status::{find_member, is_voter};
+use roost_state_machine::pb::admin::{
     Address, InitRequest, InitResponse, Member, MemberAddRequest, MemberChangeResponse, MemberListResponse,
     MemberMoveRequest, MemberPromoteRequest, MemberRemoveRequest, NodeStatus,
 };

@@ -1,8 +1,8 @@
 //! The client that fetches the status of another cluster member.
 
-use roost_core::cluster::peers::{MemberAddress, Peers};
-use roost_core::pb::admin::admin_client::AdminClient;
-use roost_core::pb::admin::{NodeStatus, StatusRequest};
+use roost_cluster::peers::{MemberAddress, Peers};
+use roost_state_machine::pb::admin::admin_client::AdminClient;
+use roost_state_machine::pb::admin::{NodeStatus, StatusRequest};
 use tonic::Request;
 
 use crate::limits;

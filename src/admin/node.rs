@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Instant;
 
-use roost_core::pb::admin::{Address, Alarm, HashPoint, LogEntry, NodeStatus, SnapshotBegin};
+use roost_state_machine::pb::admin::{Address, Alarm, HashPoint, LogEntry, NodeStatus, SnapshotBegin};
 
 use super::AdminError;
 

@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::time::Instant;
 
-use roost_core::pb::admin::{HashPoint, LogEntry, LogTailRequest, NodeStatus, StateHashRequest, StateHashResponse};
+use roost_state_machine::pb::admin::{
+    HashPoint, LogEntry, LogTailRequest, NodeStatus, StateHashRequest, StateHashResponse,
+};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::sleep;
 use tonic::Status;

@@ -1,9 +1,11 @@
 //! Handler for the `MemberReplace` admin RPC: add a learner, wait for it, swap it in, remove the old member. Each step
 //! is derived from the current membership, so a repeated call resumes after any interruption, even on a new leader.
 
-use roost_core::cluster::peers::MemberAddress;
-use roost_core::cluster::status::{find_member, is_voter};
-use roost_core::pb::admin::{Address, Member, MemberReplaceProgress, MemberReplaceRequest, NodeStatus, ReplacePhase};
+use roost_cluster::peers::MemberAddress;
+use roost_cluster::status::{find_member, is_voter};
+use roost_state_machine::pb::admin::{
+    Address, Member, MemberReplaceProgress, MemberReplaceRequest, NodeStatus, ReplacePhase,
+};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 use tonic::Status;
@@ -163,7 +165,7 @@ fn disconnected_error() -> AdminError {
 
 #[cfg(test)]
 mod tests {
-    use roost_core::pb::admin::Role;
+    use roost_state_machine::pb::admin::Role;
 
     use super::*;
 

@@ -4,10 +4,10 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use roost_core::cluster::method_table::{ApiKind, MethodSpec, MethodTable};
-use roost_core::pb::admin::admin_server::{Admin, AdminServer};
-use roost_core::pb::admin::*;
-use roost_core::rpc::component::Component;
+use roost_cluster::method_table::{ApiKind, MethodSpec, MethodTable};
+use roost_cluster::rpc::component::Component;
+use roost_state_machine::pb::admin::admin_server::{Admin, AdminServer};
+use roost_state_machine::pb::admin::*;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::service::Routes;
@@ -79,7 +79,7 @@ fn try_acquire(permits: &Arc<Semaphore>, what: &str) -> Result<OwnedSemaphorePer
 
 /// Returns the caller's deadline, within the server's limits.
 fn deadline<T>(request: &Request<T>) -> Instant {
-    let timeout: Duration = roost_core::cluster::call::effective_timeout(request.metadata().as_ref());
+    let timeout: Duration = roost_cluster::call::effective_timeout(request.metadata().as_ref());
     Instant::now() + timeout
 }
 

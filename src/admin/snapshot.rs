@@ -2,8 +2,8 @@
 
 use std::io::{self, Write};
 
-use roost_core::pb::admin::snapshot_save_chunk::Part;
-use roost_core::pb::admin::{
+use roost_state_machine::pb::admin::snapshot_save_chunk::Part;
+use roost_state_machine::pb::admin::{
     NodeStatus, SnapshotEnd, SnapshotSaveChunk, SnapshotStatusResponse, SnapshotTriggerResponse,
 };
 use tokio::sync::{OwnedSemaphorePermit, mpsc};

@@ -2,9 +2,9 @@
 
 use std::time::Instant;
 
-use roost_core::cluster::peers::MemberAddress;
-use roost_core::cluster::status::find_leader;
-use roost_core::pb::admin::{ClusterStatusResponse, Member, MemberReport, Role};
+use roost_cluster::peers::MemberAddress;
+use roost_cluster::status::find_leader;
+use roost_state_machine::pb::admin::{ClusterStatusResponse, Member, MemberReport, Role};
 
 use super::{AdminError, AdminNode, MemberClient};
 

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use parking_lot::Mutex;
-use roost_core::cluster::peers::MemberAddress;
-use roost_core::pb::admin::*;
+use roost_cluster::peers::MemberAddress;
 use roost_raft::apply::StateHash;
 use roost_raft::kv::{MemTables, Space, Txn};
 use roost_raft::snapshot::{SnapshotHeader, write_snapshot};
+use roost_state_machine::pb::admin::*;
 use tonic::transport::Server;
 
 use crate::{AdminError, AdminNode, AdminService, MemberClient, SnapshotSource};

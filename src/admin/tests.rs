@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use roost_core::pb::admin::admin_client::AdminClient;
-use roost_core::pb::admin::snapshot_save_chunk::Part;
-use roost_core::pb::admin::*;
+use roost_state_machine::pb::admin::admin_client::AdminClient;
+use roost_state_machine::pb::admin::snapshot_save_chunk::Part;
+use roost_state_machine::pb::admin::*;
 use tokio_stream::StreamExt;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};

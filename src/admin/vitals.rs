@@ -4,12 +4,12 @@ use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
 
-use roost_core::VERSION;
-use roost_core::budget::MemoryBudget;
-use roost_core::config::LiveConfig;
-use roost_core::inspect::readiness::NodeHealth;
-use roost_core::pb::admin;
-use roost_core::tls::TlsLinks;
+use roost_cluster::budget::MemoryBudget;
+use roost_config::LiveConfig;
+use roost_milvus::VERSION;
+use roost_milvus::inspect::readiness::NodeHealth;
+use roost_platform::tls::TlsLinks;
+use roost_state_machine::pb::admin;
 
 const EVICTION_NOTICE: Duration = Duration::from_secs(300);
 

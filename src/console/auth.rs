@@ -6,12 +6,12 @@ use std::time::SystemTime;
 
 use http::request::Parts;
 use http::{HeaderValue, Request, Response, StatusCode, Version, header};
-use roost_core::access::{AuthenticatedOperator, Credential};
-use roost_core::cluster::call::OPERATOR_PREFIX;
-use roost_core::cluster::peers::{OPERATOR_KEY, secret_proof};
-use roost_core::rpc::AuthProof;
-use roost_core::state::operator::Role;
+use roost_cluster::call::OPERATOR_PREFIX;
+use roost_cluster::peers::{OPERATOR_KEY, secret_proof};
+use roost_cluster::rpc::AuthProof;
+use roost_milvus::access::{AuthenticatedOperator, Credential};
 use roost_raft::network::SharedSecret;
+use roost_state_machine::state::access::operator::Role;
 use roostctl::embedded::AuthChannel;
 use serde::Deserialize;
 use tonic::Status;

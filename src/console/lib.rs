@@ -22,10 +22,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use auth::ConsoleUser;
 use http::request::Parts;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
-use roost_core::access::OperatorGuard;
+use reply::HttpError;
+use roost_milvus::access::OperatorGuard;
 use roost_raft::network::SharedSecret;
 use roostctl::embedded::{self, CommandLine, CommandOutput};
 use serde::de::DeserializeOwned;
@@ -36,9 +38,6 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::transport::server::TcpConnectInfo;
 use tower::util::BoxCloneSyncService;
-
-use auth::ConsoleUser;
-use reply::HttpError;
 
 /// The console's URL path prefix.
 pub const PATH: &str = "/webui";

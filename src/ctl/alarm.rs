@@ -1,6 +1,7 @@
 //! `roostctl alarm list|disarm`: lists and clears the cluster's alarms.
 
 use clap::Subcommand;
+use roost_state_machine::pb::admin::{AlarmDisarmRequest, AlarmListRequest};
 use serde::Serialize;
 
 use super::Context;
@@ -8,7 +9,6 @@ use super::confirm::confirm;
 use super::exit::CtlError;
 use super::output::{Report, warn};
 use super::view::{AlarmView, alarm_table, to_views};
-use roost_core::pb::admin::{AlarmDisarmRequest, AlarmListRequest};
 
 const JSON_HELP: &str = "JSON: {\"alarms\": [{\"kind\", \"node_id\", \"message\"}]}";
 const KINDS: [&str; 3] = ["NOSPACE", "CORRUPT", "INVARIANT"];

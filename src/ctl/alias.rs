@@ -1,16 +1,16 @@
 //! `roostctl alias list|describe|create|alter|drop`: manages collection aliases.
 
 use clap::Subcommand;
+use roost_state_machine::pb::milvus::{
+    AlterAliasRequest, CreateAliasRequest, DescribeAliasRequest, DropAliasRequest, ListAliasesRequest,
+};
+use roost_state_machine::state::DEFAULT_DATABASE;
 use serde::Serialize;
 
 use super::Context;
 use super::confirm::confirm;
 use super::exit::CtlError;
 use super::output::{DoneReport, Report, drop_outcome, format_pairs, warn};
-use roost_core::pb::milvus::{
-    AlterAliasRequest, CreateAliasRequest, DescribeAliasRequest, DropAliasRequest, ListAliasesRequest,
-};
-use roost_core::state::DEFAULT_DATABASE;
 
 const LIST_JSON: &str = "JSON: {\"aliases\": [name]}";
 const DESCRIBE_JSON: &str = "JSON: {\"alias\", \"database\", \"collection\"}";

@@ -1,16 +1,16 @@
 //! `roostctl broadcast list|show|cancel`: inspects and cancels messages that are broadcast to the WAL.
 
 use clap::Subcommand;
+use roost_state_machine::pb::roost_streaming::{
+    AbandonBroadcastRequest, Broadcast, BroadcastChannel, DescribeBroadcastRequest, DescribeBroadcastResponse,
+    ListBroadcastsRequest,
+};
 use serde::Serialize;
 
 use super::Context;
 use super::channel::client;
 use super::exit::{CtlError, one_line};
 use super::output::{DoneReport, Report, format_pairs, or_dash, table};
-use roost_core::pb::roost_streaming::{
-    AbandonBroadcastRequest, Broadcast, BroadcastChannel, DescribeBroadcastRequest, DescribeBroadcastResponse,
-    ListBroadcastsRequest,
-};
 
 const LIST_JSON: &str = "JSON: {\"pending\", \"tombstones\", \"broadcasts\": [{\"id\", \"type\", \"state\", \"begun\", \
     \"own\", \"channels\", \"acked\", \"waits_for\", \"bytes\", \"created_ms\", \"finished_ms\"}]}; counts of all";

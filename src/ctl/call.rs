@@ -1,15 +1,15 @@
 //! `roostctl call list`: shows RPC statistics for the last few minutes, by method and by user.
 
 use clap::{Subcommand, value_parser};
+use roost_state_machine::limits;
+use roost_state_machine::pb::calls::calls_client::CallsClient;
+use roost_state_machine::pb::calls::{Group, ListCallsRequest, ListCallsResponse, SlowCall, Tally};
 use serde::Serialize;
 
 use super::Context;
 use super::data::format_time;
 use super::exit::{CtlError, one_line};
 use super::output::{Report, or_dash, table};
-use roost_core::limits;
-use roost_core::pb::calls::calls_client::CallsClient;
-use roost_core::pb::calls::{Group, ListCallsRequest, ListCallsResponse, SlowCall, Tally};
 
 const JSON_HELP: &str = "\
 JSON: {\"step_ms\", \"end_ms\": the end of the last step, which is still running, \"nodes\": [id], \"missing\": [id],

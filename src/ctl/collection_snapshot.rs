@@ -1,6 +1,14 @@
 //! `roostctl collection-snapshot`: manages snapshots of single collections, their restores and their exports.
 
 use clap::{Subcommand, value_parser};
+use roost_cluster::client::data::collection_snapshots_client::CollectionSnapshotsClient;
+use roost_cluster::client::data::{
+    CollectionSnapshot, CreateCollectionSnapshotRequest, ExportCollectionSnapshotRequest, ExportJob,
+    ListCollectionSnapshotsResponse, ListRestoreJobsResponse, RestoreBundleRequest, RestoreCollectionSnapshotRequest,
+    RestoreJob, SnapshotName, SnapshotPin, UnpinCollectionSnapshotRequest,
+};
+use roost_state_machine::limits;
+use roost_state_machine::state::catalog::name::QualifiedName;
 use serde::Serialize;
 use tonic::{Request, Response, Status};
 
@@ -12,14 +20,6 @@ use super::exit::{CtlError, one_line};
 use super::output::{DoneReport, Report, format_pairs, table};
 use super::session::AuthChannel;
 use super::storage::format_size;
-use roost_core::client::data::collection_snapshots_client::CollectionSnapshotsClient;
-use roost_core::client::data::{
-    CollectionSnapshot, CreateCollectionSnapshotRequest, ExportCollectionSnapshotRequest, ExportJob,
-    ListCollectionSnapshotsResponse, ListRestoreJobsResponse, RestoreBundleRequest, RestoreCollectionSnapshotRequest,
-    RestoreJob, SnapshotName, SnapshotPin, UnpinCollectionSnapshotRequest,
-};
-use roost_core::limits;
-use roost_core::state::name::QualifiedName;
 
 const LIST_JSON: &str = "\
 JSON: {\"snapshots\": [{\"name\", \"id\", \"database\", \"collection\", \"collection_id\", \"state\", \"description\",

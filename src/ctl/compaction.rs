@@ -2,6 +2,10 @@
 //! are individual compactions.
 
 use clap::Subcommand;
+use roost_cluster::client::data::{
+    Compaction, DescribeCompactionRequest, DescribeCompactionResponse, ListCompactionsRequest, ListCompactionsResponse,
+    RunCompactionRequest, RunCompactionResponse,
+};
 use serde::Serialize;
 
 use super::alias::DatabaseArg;
@@ -9,10 +13,6 @@ use super::data::{ListArgs, call_data, client, non_empty, non_zero, text_or_dash
 use super::exit::CtlError;
 use super::output::{Report, format_pairs, or_dash, table};
 use super::{Context, option};
-use roost_core::client::data::{
-    Compaction, DescribeCompactionRequest, DescribeCompactionResponse, ListCompactionsRequest, ListCompactionsResponse,
-    RunCompactionRequest, RunCompactionResponse,
-};
 
 const LIST_JSON: &str = "\
 JSON: {\"compactions\": [{\"id\", \"kind\": or null, \"state\", \"collection_id\", \"partition_id\": or null,

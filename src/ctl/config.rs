@@ -3,19 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Subcommand;
+use roost_config::milvus_keys::{self, KeyEffect, normalize};
+use roost_state_machine::limits;
+use roost_state_machine::pb::settings::settings_client::SettingsClient;
+use roost_state_machine::pb::settings::{
+    Change, ChangeSettingsRequest, ChangeSettingsResponse, NodeSettings, Setting, ShowSettingsRequest,
+    ShowSettingsResponse, Unconfirmed,
+};
 use serde::Serialize;
 
 use super::Context;
 use super::exit::{CtlError, one_line};
 use super::output::{self, Report, table};
 use super::session::{AuthChannel, CtlSession};
-use roost_core::config::milvus_keys::{self, KeyEffect, normalize};
-use roost_core::limits;
-use roost_core::pb::settings::settings_client::SettingsClient;
-use roost_core::pb::settings::{
-    Change, ChangeSettingsRequest, ChangeSettingsResponse, NodeSettings, Setting, ShowSettingsRequest,
-    ShowSettingsResponse, Unconfirmed,
-};
 
 const SHOW_JSON: &str = "\
 JSON: {\"node\", \"current\", \"settings\": [{\"key\", \"value\", \"default_value\", \"origin\",

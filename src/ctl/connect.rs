@@ -9,6 +9,9 @@ use std::time::Duration;
 use clap::Args;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
+use roost_cluster::peers::Peers;
+use roost_platform::tls::Connector;
+use roost_state_machine::pb::admin::{LeaderShowRequest, LeaderShowResponse};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tonic::body::Body;
 use tonic::{Request, Response, Status};
@@ -19,9 +22,6 @@ use super::login::CtlLogin;
 use super::session::{self, AdminApi, AuthChannel, CtlSession};
 use super::tls::{self, TlsArgs};
 use super::{limits, option};
-use roost_core::cluster::peers::Peers;
-use roost_core::pb::admin::{LeaderShowRequest, LeaderShowResponse};
-use roost_core::tls::Connector;
 
 /// Upper limit for `roostctl --timeout`. No operator waits a day, and adding a day to an `Instant` cannot overflow.
 const CTL_TIMEOUT_MAX: Duration = Duration::from_secs(86_400);

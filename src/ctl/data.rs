@@ -1,6 +1,10 @@
 //! Shared code for the DataCoord commands (segments, indexes, jobs): list options, API calls and formatting.
 
 use clap::value_parser;
+use roost_cluster::client::data::data_client::DataClient;
+use roost_cluster::client::data::{Cause, Filter};
+use roost_state_machine::limits;
+use roost_state_machine::state::LOGICAL_BITS;
 use serde::Serialize;
 use tonic::{Request, Response, Status};
 
@@ -10,10 +14,6 @@ use super::exit::{CtlError, one_line};
 use super::output::{Report, or_dash};
 use super::session::AuthChannel;
 use super::tso::format_ts;
-use roost_core::client::data::data_client::DataClient;
-use roost_core::client::data::{Cause, Filter};
-use roost_core::limits;
-use roost_core::state::LOGICAL_BITS;
 
 /// Which rows a list contains.
 #[derive(Debug, clap::Args)]

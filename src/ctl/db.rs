@@ -3,6 +3,9 @@
 use std::collections::BTreeMap;
 
 use clap::{ArgGroup, Subcommand};
+use roost_state_machine::pb::common::KeyValuePair;
+use roost_state_machine::pb::milvus::{CreateDatabaseRequest, DropDatabaseRequest, ListDatabasesRequest};
+use roost_state_machine::pb::rootcoord::{AlterDatabaseRequest, DescribeDatabaseRequest};
 use serde::Serialize;
 
 use super::confirm::confirm;
@@ -10,9 +13,6 @@ use super::exit::CtlError;
 use super::output::{DoneReport, Report, drop_outcome, format_pairs, table};
 use super::tso::format_ts;
 use super::{Context, property};
-use roost_core::pb::common::KeyValuePair;
-use roost_core::pb::milvus::{CreateDatabaseRequest, DropDatabaseRequest, ListDatabasesRequest};
-use roost_core::pb::rootcoord::{AlterDatabaseRequest, DescribeDatabaseRequest};
 
 const LIST_JSON: &str = "JSON: {\"databases\": [{\"name\", \"id\", \"created_timestamp\"}]}";
 const DESCRIBE_JSON: &str = "JSON: {\"name\", \"id\", \"created_timestamp\", \"properties\": {key: value}}";

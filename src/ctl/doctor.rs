@@ -1,10 +1,11 @@
 //! `roostctl doctor`: checks that a node's state machine tables are consistent with each other.
 
+use roost_state_machine::pb::monitor::monitor_client::MonitorClient;
+use roost_state_machine::pb::monitor::{CheckTablesRequest, CheckTablesResponse, TableFinding};
+
 use super::Context;
 use super::exit::{CtlError, one_line};
 use super::output::{Report, table, warn};
-use roost_core::pb::monitor::monitor_client::MonitorClient;
-use roost_core::pb::monitor::{CheckTablesRequest, CheckTablesResponse, TableFinding};
 
 pub const JSON_HELP: &str = "\
 JSON: {\"node_id\", \"findings\": [{\"table\", \"key\", \"problem\"}], \"omitted\": further findings, \"complete\",

@@ -5,6 +5,13 @@ use std::time::{Duration, Instant};
 
 use clap::{Subcommand, value_parser};
 use futures::{StreamExt, stream};
+use roost_cluster::client::data::Filter;
+use roost_state_machine::pb::catalog::InspectCollectionRequest;
+use roost_state_machine::pb::monitor::monitor_client::MonitorClient;
+use roost_state_machine::pb::monitor::{Event, ReadEventsRequest, ReadEventsResponse};
+use roost_state_machine::pb::settings::Setting;
+use roost_state_machine::state::catalog::name::QualifiedName;
+use roost_state_machine::state::cluster::journal::{COLLECTION, IMPORT, INDEX, KINDS, LOAD, RESTORE, SETTING};
 use serde::Serialize;
 
 use super::data::{self, format_time};
@@ -12,13 +19,6 @@ use super::exit::{CtlError, one_line};
 use super::output::{Report, note, warn};
 use super::session::CtlSession;
 use super::{Context, config, option};
-use roost_core::client::data::Filter;
-use roost_core::pb::catalog::InspectCollectionRequest;
-use roost_core::pb::monitor::monitor_client::MonitorClient;
-use roost_core::pb::monitor::{Event, ReadEventsRequest, ReadEventsResponse};
-use roost_core::pb::settings::Setting;
-use roost_core::state::journal::{COLLECTION, IMPORT, INDEX, KINDS, LOAD, RESTORE, SETTING};
-use roost_core::state::name::QualifiedName;
 
 const JSON_HELP: &str = "\
 JSON: one object a line: {\"id\", \"time_ms\", \"kind\", \"action\", \"subject\", \"collection_id\", \"detail\",

@@ -4,11 +4,10 @@ use std::error::Error as _;
 use std::io;
 use std::time::Duration;
 
+use roost_state_machine::error::UNFINISHED_SUFFIX;
+use roost_state_machine::error::code::UNAVAILABLE;
+use roost_state_machine::pb::common;
 use tonic::{Code, Status};
-
-use roost_core::error::UNFINISHED_SUFFIX;
-use roost_core::error::code::UNAVAILABLE;
-use roost_core::pb::common;
 
 /// The gRPC metadata key for an error's reason, which is more precise than the status code.
 pub const REASON_KEY: &str = "roost-reason";

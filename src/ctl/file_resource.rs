@@ -1,15 +1,15 @@
 //! `roostctl file-resource list|add|remove`: manages the dictionaries and word lists that analyzers use.
 
 use clap::Subcommand;
+use roost_cluster::client::data::{
+    AddResourceRequest, FileResource, ListResourcesRequest, ListResourcesResponse, RemoveResourceRequest,
+};
 
 use super::Context;
 use super::confirm::confirm;
 use super::data::{call_data, client, text_or_dash};
 use super::exit::{CtlError, one_line};
 use super::output::{DoneReport, Report, table};
-use roost_core::client::data::{
-    AddResourceRequest, FileResource, ListResourcesRequest, ListResourcesResponse, RemoveResourceRequest,
-};
 
 const KIND: &str = "file resource";
 const LIST_JSON: &str = "\

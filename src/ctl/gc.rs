@@ -4,6 +4,11 @@
 use std::time::Duration;
 
 use clap::Subcommand;
+use roost_cluster::client::data::{
+    DescribeGarbageRunRequest, GarbagePause, GarbageRun, ListGarbageRunsRequest, ListGarbageRunsResponse,
+    PauseGarbageCollectionRequest, ReleaseGarbageCollectionRequest, ResumeGarbageCollectionRequest,
+    StartGarbageRunRequest,
+};
 use tokio::time::sleep;
 
 use super::alias::DatabaseArg;
@@ -14,11 +19,6 @@ use super::limits;
 use super::output::{DoneReport, Report, format_pairs, table};
 use super::session::CtlSession;
 use super::{Context, option};
-use roost_core::client::data::{
-    DescribeGarbageRunRequest, GarbagePause, GarbageRun, ListGarbageRunsRequest, ListGarbageRunsResponse,
-    PauseGarbageCollectionRequest, ReleaseGarbageCollectionRequest, ResumeGarbageCollectionRequest,
-    StartGarbageRunRequest,
-};
 
 const LIST_JSON: &str = "\
 JSON: {\"held\": reason or null, \"reviewed\": bool, \"pauses\": [{\"collection_id\": or null for all, \"ticket\",

@@ -4,18 +4,18 @@ use std::convert::Infallible;
 use std::fmt;
 
 use clap::Subcommand;
+use roost_state_machine::pb::access::{ExplainRequest, ExplainResponse, Grant, ListGrantsRequest, SetConditionRequest};
+use roost_state_machine::pb::milvus::{
+    GrantEntity, GrantorEntity, ObjectEntity, OperatePrivilegeRequest, OperatePrivilegeType, PrivilegeEntity,
+    RoleEntity, UserEntity,
+};
+use roost_state_machine::state::access::ROOT;
 use serde::Serialize;
 
 use super::Context;
 use super::confirm::confirm;
 use super::exit::CtlError;
 use super::output::{DoneReport, Report, or_dash, table, warn};
-use roost_core::pb::access::{ExplainRequest, ExplainResponse, Grant, ListGrantsRequest, SetConditionRequest};
-use roost_core::pb::milvus::{
-    GrantEntity, GrantorEntity, ObjectEntity, OperatePrivilegeRequest, OperatePrivilegeType, PrivilegeEntity,
-    RoleEntity, UserEntity,
-};
-use roost_core::state::access::ROOT;
 
 const JSON_HELP: &str =
     "JSON: {\"grants\": [{\"role\", \"privilege\", \"database\", \"object\", \"type\", \"grantor\", \"condition\"}]}";
@@ -231,7 +231,7 @@ impl GrantView {
 impl From<ExplainResponse> for Explanation {
     fn from(response: ExplainResponse) -> Self {
         let ExplainResponse { allowed, depends_on_address, reason, grants } = response;
-        let view = |relevant: roost_core::pb::access::RelevantGrant| {
+        let view = |relevant: roost_state_machine::pb::access::RelevantGrant| {
             GrantView::new(relevant.grant.unwrap_or_default(), Some(relevant.holds))
         };
         Explanation { allowed, depends_on_address, reason, grants: grants.into_iter().map(view).collect() }
@@ -276,7 +276,7 @@ mod tests {
             grantor: String::new(),
             condition: "weekday < 6".into(),
         };
-        let relevant = roost_core::pb::access::RelevantGrant { grant: Some(grant), holds: false };
+        let relevant = roost_state_machine::pb::access::RelevantGrant { grant: Some(grant), holds: false };
         let response = ExplainResponse { reason: "why".into(), grants: vec![relevant], ..Default::default() };
         let expected = "denied: why\n\
                         ROLE    PRIVILEGE  ON         TYPE        CONDITION    HOLDS\n\

@@ -1,6 +1,14 @@
 //! `roostctl group list|create|alter|transfer|drop`: manages the resource groups of query nodes.
 
 use clap::Subcommand;
+use roost_state_machine::pb::common::KeyValuePair;
+use roost_state_machine::pb::milvus::{CreateResourceGroupRequest, DropResourceGroupRequest, TransferNodeRequest};
+use roost_state_machine::pb::query::{DescribeResourceGroupRequest, ResourceGroupInfo, UpdateResourceGroupsRequest};
+use roost_state_machine::pb::rg::{
+    ResourceGroupConfig, ResourceGroupLimit, ResourceGroupNodeFilter, ResourceGroupTransfer,
+};
+use roost_state_machine::pb::serving::{Group, ListGroupsRequest, ListGroupsResponse};
+use roost_state_machine::state::catalog::name::check_resource_group;
 
 use super::confirm::confirm;
 use super::exit::{CtlError, one_line};
@@ -8,12 +16,6 @@ use super::output::{DoneReport, Report, drop_outcome, table};
 use super::query::{DONE_JSON, call_querycoord, call_serving, join_list};
 use super::replica::TransferArgs;
 use super::{Context, option, property};
-use roost_core::pb::common::KeyValuePair;
-use roost_core::pb::milvus::{CreateResourceGroupRequest, DropResourceGroupRequest, TransferNodeRequest};
-use roost_core::pb::query::{DescribeResourceGroupRequest, ResourceGroupInfo, UpdateResourceGroupsRequest};
-use roost_core::pb::rg::{ResourceGroupConfig, ResourceGroupLimit, ResourceGroupNodeFilter, ResourceGroupTransfer};
-use roost_core::pb::serving::{Group, ListGroupsRequest, ListGroupsResponse};
-use roost_core::state::name::check_resource_group;
 
 const LIST_JSON: &str = "\
 JSON: {\"groups\": [{\"name\", \"requests\", \"limits\", \"nodes\", \"replicas\", \"transfer_from\", \"transfer_to\",

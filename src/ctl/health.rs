@@ -1,11 +1,12 @@
 //! `roostctl health`: runs health checks on members, coordinators, worker nodes and loaded collections.
 
+use roost_state_machine::limits;
+use roost_state_machine::pb::monitor::monitor_client::MonitorClient;
+use roost_state_machine::pb::monitor::{Check, CheckHealthRequest, CheckHealthResponse};
+
 use super::Context;
 use super::exit::{CtlError, one_line};
 use super::output::{Report, table};
-use roost_core::limits;
-use roost_core::pb::monitor::monitor_client::MonitorClient;
-use roost_core::pb::monitor::{Check, CheckHealthRequest, CheckHealthResponse};
 
 pub const JSON_HELP: &str = "\
 JSON: {\"state\": Healthy|Degraded|Unhealthy,

@@ -1,6 +1,11 @@
 //! `roostctl import-job list|show|commit|abort`: manages bulk import jobs.
 
 use clap::Subcommand;
+use roost_cluster::client::data::{
+    AbortImportJobRequest, CommitImportJobRequest, DescribeImportJobRequest, DescribeImportJobResponse, ImportFile,
+    ImportJob, ListImportJobsResponse,
+};
+use roost_state_machine::state::catalog::name::QualifiedName;
 use serde::Serialize;
 
 use super::confirm::confirm;
@@ -8,11 +13,6 @@ use super::data::{ListArgs, call_data, client, format_time, text_or_dash, time_o
 use super::exit::{CtlError, one_line};
 use super::output::{DoneReport, Report, format_pairs, table};
 use super::{Context, option};
-use roost_core::client::data::{
-    AbortImportJobRequest, CommitImportJobRequest, DescribeImportJobRequest, DescribeImportJobResponse, ImportFile,
-    ImportJob, ListImportJobsResponse,
-};
-use roost_core::state::name::QualifiedName;
 
 const STATES: &[&str] =
     &["announced", "scanning", "writing", "building", "uncommitted", "committing", "loading", "completed", "failed"];

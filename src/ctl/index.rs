@@ -3,6 +3,10 @@
 use std::collections::BTreeMap;
 
 use clap::Subcommand;
+use roost_cluster::client::data::{
+    DescribeIndexRequest, DescribeIndexResponse, Index, IndexCause, ListIndexesResponse,
+};
+use roost_state_machine::state::catalog::name::QualifiedName;
 use serde::Serialize;
 
 use super::alias::DatabaseArg;
@@ -10,8 +14,6 @@ use super::data::{ListArgs, call_data, text_or_dash, with_page_hint};
 use super::exit::{CtlError, one_line};
 use super::output::{Report, format_pairs, table};
 use super::{Context, option};
-use roost_core::client::data::{DescribeIndexRequest, DescribeIndexResponse, Index, IndexCause, ListIndexesResponse};
-use roost_core::state::name::QualifiedName;
 
 const LIST_JSON: &str = "\
 JSON: {\"indexes\": [{\"id\", \"name\", \"database\", \"collection\", \"collection_id\", \"field_id\", \"type\",

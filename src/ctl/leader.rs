@@ -1,13 +1,13 @@
 //! `roostctl leader show|transfer`: shows the Raft leader or transfers the leadership.
 
 use clap::Subcommand;
+use roost_state_machine::pb::admin::{Address, LeaderShowResponse, LeaderTransferRequest, LeaderTransferResponse};
 use serde::Serialize;
 
 use super::Context;
 use super::connect::Endpoint;
 use super::exit::CtlError;
 use super::output::{Report, format_pairs, note, or_dash};
-use roost_core::pb::admin::{Address, LeaderShowResponse, LeaderTransferRequest, LeaderTransferResponse};
 
 const SHOW_JSON: &str = "\
 JSON: {\"leader\": id or null, \"term\": n, \"address\": {\"peer\", \"client\", \"internal\"} or null}
@@ -120,8 +120,9 @@ async fn transfer(ctx: &Context, to: Option<u64>) -> Result<(), CtlError> {
 
 #[cfg(test)]
 mod tests {
+    use roost_state_machine::pb::admin::Address;
+
     use super::*;
-    use roost_core::pb::admin::Address;
 
     fn reply(term: u64, leader: Option<u64>) -> (Endpoint, Result<LeaderShowResponse, CtlError>) {
         let address = leader.map(|id| Address { client: format!("c{id}:1"), ..Default::default() });

@@ -75,7 +75,6 @@ use std::sync::Arc;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
-
 use connect::{ConnectArgs, CtlDialer};
 use exit::CtlError;
 use output::{OutputFormat, Printer};
@@ -356,7 +355,7 @@ async fn dispatch(ctx: Context, noun: Noun) -> Result<(), CtlError> {
 }
 
 fn write_manuals(dir: &Path) -> Result<(), CtlError> {
-    roost_core::process::manuals::write(Cli::command(), dir).map_err(|error| CtlError::io(dir.display(), &error))
+    roost_platform::process::manuals::write(Cli::command(), dir).map_err(|error| CtlError::io(dir.display(), &error))
 }
 
 fn completion(ctx: &Context, shell: Shell) -> Result<(), CtlError> {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-pub use roost_core::limits::*;
+pub use roost_state_machine::limits::*;
 
 /// Maximum time for an endpoint to answer a probe before the next one is tried.
 pub const CTL_PROBE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -3,6 +3,11 @@
 use std::collections::BTreeMap;
 
 use clap::Subcommand;
+use roost_config::SegmentPolicy;
+use roost_state_machine::pb::query::{
+    LoadBalanceRequest, LoadCollectionRequest, LoadPartitionsRequest, ReleaseCollectionRequest,
+};
+use roost_state_machine::pb::serving::*;
 use serde::Serialize;
 
 use super::confirm::confirm;
@@ -12,11 +17,6 @@ use super::output::{Report, format_pairs, or_dash, table};
 use super::query::{CollectionArg, DONE_JSON, call_querycoord, call_serving, join_list};
 use super::replica::ReplicaArgs;
 use super::{Context, option, partition};
-use roost_core::config::SegmentPolicy;
-use roost_core::pb::query::{
-    LoadBalanceRequest, LoadCollectionRequest, LoadPartitionsRequest, ReleaseCollectionRequest,
-};
-use roost_core::pb::serving::*;
 
 const LIST_JSON: &str = "\
 JSON: {\"loads\": [{\"collection_id\", \"database\", \"collection\", \"percent\", \"groups\", \"error\", \"replicas\",

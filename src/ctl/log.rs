@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use clap::Subcommand;
+use roost_state_machine::pb::admin::{LogEntry, LogTailRequest};
+use roost_state_machine::pb::settings::{SetLogLevelRequest, SetLogLevelResponse};
 
 use super::Context;
 use super::config::{client, format_confirmations};
 use super::exit::{CtlError, one_line};
 use super::option;
 use super::output::Report;
-use roost_core::pb::admin::{LogEntry, LogTailRequest};
-use roost_core::pb::settings::{SetLogLevelRequest, SetLogLevelResponse};
 
 const JSON_HELP: &str =
     "JSON: one object a line: {\"index\", \"term\", \"kind\": command|membership|blank|..., \"text\"}";

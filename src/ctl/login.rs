@@ -4,11 +4,11 @@ use std::convert::Infallible;
 use std::path::PathBuf;
 
 use clap::Args;
+use roost_cluster::peers::Peers;
+use roost_config::{Secret, read_password, read_secrets, unquote};
 
 use super::exit::CtlError;
 use super::user::warn_about_password;
-use roost_core::cluster::peers::Peers;
-use roost_core::config::{Secret, read_password, read_secrets, unquote};
 
 const PASSWORD_VARIABLE: &str = "ROOST_OPERATOR_PASSWORD";
 

@@ -2,9 +2,10 @@
 
 use std::path::PathBuf;
 
+use roost_config::{Config, ConfigError, ConfigOverrides, ConfigSources, RoostdArgs};
+
 use super::exit::CtlError;
 use super::output::warn;
-use roost_core::config::{Config, ConfigError, ConfigOverrides, ConfigSources, RoostdArgs};
 
 /// The options that supply a configuration, and so make other options optional (`required_unless_present_any`).
 pub const OPTIONS: [&str; 2] = ["config", "milvus_config"];

@@ -1,6 +1,9 @@
 //! `roostctl operator list|add|role|password|remove`: manages the accounts that may use `roostctl`.
 
 use clap::{Subcommand, ValueEnum};
+use roost_state_machine::pb::access::operators_client::OperatorsClient;
+use roost_state_machine::pb::access::{ListOperatorsRequest, OperatorChange};
+use roost_state_machine::pb::store::OperatorRole;
 use serde::Serialize;
 use tonic::{Request, Response, Status};
 
@@ -10,9 +13,6 @@ use super::exit::CtlError;
 use super::output::{DoneReport, Report, table};
 use super::session::AuthChannel;
 use super::user::{PasswordArgs, hash_password};
-use roost_core::pb::access::operators_client::OperatorsClient;
-use roost_core::pb::access::{ListOperatorsRequest, OperatorChange};
-use roost_core::pb::store::OperatorRole;
 
 const DONE_JSON: &str = "JSON: {\"kind\": \"operator\", \"name\", \"done\"}";
 

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::error::{ContextKind, ContextValue};
-
-use roost_core::config::value;
+use roost_config::value;
 
 /// The known environment variables with the `ROOSTCTL_` prefix.
 const ENV_VARS: [&str; 6] = [

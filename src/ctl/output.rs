@@ -7,11 +7,11 @@ use std::sync::Arc;
 
 use comfy_table::{ContentArrangement, Table, presets};
 use parking_lot::Mutex;
+use roost_state_machine::state::catalog::name::QualifiedName;
 use serde::Serialize;
 
 use super::exit::{CtlError, one_line};
 use super::terminal;
-use roost_core::state::name::QualifiedName;
 
 /// The values of `-o`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]

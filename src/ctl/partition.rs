@@ -1,6 +1,8 @@
 //! `roostctl partition list|describe|create|drop`: manages the partitions of a collection.
 
 use clap::Subcommand;
+use roost_state_machine::pb::milvus::{CreatePartitionRequest, DropPartitionRequest, ShowPartitionsRequest};
+use roost_state_machine::state::catalog::name::QualifiedName;
 use serde::Serialize;
 
 use super::Context;
@@ -9,8 +11,6 @@ use super::confirm::confirm;
 use super::exit::CtlError;
 use super::output::{DoneReport, Report, drop_outcome, format_pairs, table};
 use super::tso::format_ts;
-use roost_core::pb::milvus::{CreatePartitionRequest, DropPartitionRequest, ShowPartitionsRequest};
-use roost_core::state::name::QualifiedName;
 
 const LIST_JSON: &str = "JSON: {\"partitions\": [{\"name\", \"id\", \"created_timestamp\"}]}";
 const DESCRIBE_JSON: &str = "JSON: {\"name\", \"id\", \"created_timestamp\"}";

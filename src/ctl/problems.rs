@@ -1,12 +1,13 @@
 //! `roostctl problems`: lists the cluster's current problems, each with its start time, cause and remedy.
 
+use roost_state_machine::pb::monitor::monitor_client::MonitorClient;
+use roost_state_machine::pb::monitor::{ListProblemsRequest, ListProblemsResponse, Problem};
+
 use super::Context;
 use super::data::format_time;
 use super::exit::{CtlError, one_line};
 use super::health::ensure_healthy;
 use super::output::Report;
-use roost_core::pb::monitor::monitor_client::MonitorClient;
-use roost_core::pb::monitor::{ListProblemsRequest, ListProblemsResponse, Problem};
 
 pub const JSON_HELP: &str = "\
 JSON: {\"state\": Healthy|Degraded|Unhealthy, \"node\": the member that answered,

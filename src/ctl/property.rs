@@ -5,11 +5,12 @@
 
 use std::collections::BTreeMap;
 
+use roost_config::value;
+use roost_state_machine::pb::common::KeyValuePair;
+use roost_state_machine::state::IDLE_TIMEOUT_KEYS;
+use roost_state_machine::state::catalog::param_key::{AUTO_COMPACTION, ISOLATION, MMAP, TTL_SECONDS};
+
 use super::output::warn;
-use roost_core::config::value;
-use roost_core::pb::common::KeyValuePair;
-use roost_core::state::IDLE_TIMEOUT_KEYS;
-use roost_core::state::param_key::{AUTO_COMPACTION, ISOLATION, MMAP, TTL_SECONDS};
 
 const MIB: f64 = 1_048_576.0;
 
@@ -149,7 +150,7 @@ fn to_megabytes(text: &str) -> Result<String, String> {
 
 /// Converts a boolean such as `yes` to a spelling that Milvus accepts.
 pub fn to_bool(text: &str) -> Result<String, String> {
-    if roost_core::state::parse_bool(text).is_some() {
+    if roost_state_machine::state::parse_bool(text).is_some() {
         return identity(text);
     }
     value::parse_bool(text).map(|is_on| is_on.to_string()).map_err(|_| format!("{text} is not true or false"))

@@ -1,5 +1,10 @@
 //! Shared code for the QueryCoord commands (loads, replicas, resource groups): API calls and the collection argument.
 
+use roost_state_machine::limits;
+use roost_state_machine::pb::catalog::{InspectCollectionRequest, InspectCollectionResponse};
+use roost_state_machine::pb::query::query_coord_client::QueryCoordClient;
+use roost_state_machine::pb::serving::serving_client::ServingClient;
+use roost_state_machine::state::catalog::name::QualifiedName;
 use tonic::{Request, Response, Status};
 
 use super::Context;
@@ -7,11 +12,6 @@ use super::alias::DatabaseArg;
 use super::exit::CtlError;
 use super::output::DoneReport;
 use super::session::{AuthChannel, MilvusResponse};
-use roost_core::limits;
-use roost_core::pb::catalog::{InspectCollectionRequest, InspectCollectionResponse};
-use roost_core::pb::query::query_coord_client::QueryCoordClient;
-use roost_core::pb::serving::serving_client::ServingClient;
-use roost_core::state::name::QualifiedName;
 
 pub const DONE_JSON: &str = "JSON: {\"kind\", \"name\", \"done\"}";
 

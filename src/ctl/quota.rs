@@ -1,15 +1,15 @@
 //! `roostctl quota list|describe`: shows quota usage and rate limits.
 
 use clap::Subcommand;
+use roost_milvus::proxies::ProxyStatus;
+use roost_milvus::proxies::report::{DenialInfo, FactorInfo, ObjectCount, QuotaReport, RateInfo};
+use roost_milvus::quota::RateScope;
+use roost_milvus::quota::load::NodeLoadInfo;
+use roost_state_machine::pb::internal::GetQuotaMetricsRequest;
 
 use super::Context;
 use super::exit::{CtlError, one_line};
 use super::output::{Report, format_pairs, or_dash, table};
-use roost_core::pb::internal::GetQuotaMetricsRequest;
-use roost_core::proxies::ProxyStatus;
-use roost_core::proxies::report::{DenialInfo, FactorInfo, ObjectCount, QuotaReport, RateInfo};
-use roost_core::quota::RateScope;
-use roost_core::quota::load::NodeLoadInfo;
 
 const LIST_JSON: &str =
     "JSON: {\"counts\": [{\"what\", \"database\", \"used\", \"limit\"}]}; without a database: for the whole cluster";

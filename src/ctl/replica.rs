@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use clap::{Subcommand, value_parser};
+use roost_state_machine::pb::milvus::{GetReplicasRequest, ReplicaInfo};
+use roost_state_machine::pb::query::{TransferReplicaRequest, UpdateLoadConfigRequest};
 use serde::Serialize;
 
 use super::exit::{CtlError, one_line};
 use super::output::{Report, table};
 use super::query::{CollectionArg, DONE_JSON, call_querycoord, join_list};
 use super::{Context, option};
-use roost_core::pb::milvus::{GetReplicasRequest, ReplicaInfo};
-use roost_core::pb::query::{TransferReplicaRequest, UpdateLoadConfigRequest};
 
 const LIST_JSON: &str = "JSON: {\"replicas\": [{\"id\", \"group\", \"nodes\", \"delegators\": {channel: node}}]}";
 

@@ -1,16 +1,16 @@
 //! `roostctl role list|describe|create|drop|grant|revoke`: manages RBAC roles and their users.
 
 use clap::Subcommand;
+use roost_state_machine::pb::milvus::{
+    CreateRoleRequest, DropRoleRequest, OperateUserRoleRequest, OperateUserRoleType, RoleEntity, RoleResult,
+    SelectRoleRequest,
+};
 use serde::Serialize;
 
 use super::Context;
 use super::confirm::confirm;
 use super::exit::CtlError;
 use super::output::{DoneReport, Report, format_entities};
-use roost_core::pb::milvus::{
-    CreateRoleRequest, DropRoleRequest, OperateUserRoleRequest, OperateUserRoleType, RoleEntity, RoleResult,
-    SelectRoleRequest,
-};
 
 const JSON_HELP: &str = "JSON: {\"roles\": [{\"name\", \"users\", \"description\"}]}; grants: roostctl grant list";
 const DONE_JSON: &str = "JSON: {\"kind\": \"role\", \"name\", \"done\"}";

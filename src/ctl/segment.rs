@@ -1,15 +1,15 @@
 //! `roostctl segment list|show|explain`: inspects segments and explains what they are waiting for.
 
 use clap::Subcommand;
+use roost_cluster::client::data::{
+    DescribeSegmentRequest, DescribeSegmentResponse, ListSegmentsResponse, Segment, SegmentIndex, Task,
+};
 use serde::Serialize;
 
 use super::data::{ListArgs, WaitCauses, call_data, non_empty, non_zero, text_or_dash, time_or_dash, with_page_hint};
 use super::exit::CtlError;
 use super::output::{Report, format_pairs, or_dash, table};
 use super::{Context, option};
-use roost_core::client::data::{
-    DescribeSegmentRequest, DescribeSegmentResponse, ListSegmentsResponse, Segment, SegmentIndex, Task,
-};
 
 const LIST_JSON: &str = "\
 JSON: {\"segments\": [{\"id\", \"collection_id\", \"partition_id\", \"vchannel\", \"state\", \"level\", \"rows\",

@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
+use roost_state_machine::limits;
+use roost_state_machine::pb::access::access_client::AccessClient;
+use roost_state_machine::pb::admin::admin_client::AdminClient;
+use roost_state_machine::pb::catalog::catalog_client::CatalogClient;
+use roost_state_machine::pb::rootcoord::root_coord_client::RootCoordClient;
+use roost_state_machine::pb::{catalog, common, internal, milvus, query, rootcoord};
 use tokio::time::{Instant, timeout_at};
 use tonic::body::Body;
 use tonic::{Request, Response, Status, Streaming};
 use tower::util::BoxCloneSyncService;
 
 use super::exit::{self, CtlError};
-use roost_core::limits;
-use roost_core::pb::access::access_client::AccessClient;
-use roost_core::pb::admin::admin_client::AdminClient;
-use roost_core::pb::catalog::catalog_client::CatalogClient;
-use roost_core::pb::rootcoord::root_coord_client::RootCoordClient;
-use roost_core::pb::{catalog, common, internal, milvus, query, rootcoord};
 
 /// A gRPC transport that attaches the caller's credentials: a network connection, or the node's in-process services.
 pub type AuthChannel = BoxCloneSyncService<http::Request<Body>, http::Response<Body>, Status>;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use clap::Subcommand;
+use roost_state_machine::pb::admin::{MemberListRequest, StateHashRequest, StateHashResponse};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
@@ -12,7 +13,6 @@ use super::limits;
 use super::output::{Report, or_dash, table};
 use super::session::CtlSession;
 use super::view::hex;
-use roost_core::pb::admin::{MemberListRequest, StateHashRequest, StateHashResponse};
 
 const JSON_HELP: &str = "\
 JSON: {\"index\", \"equal\": bool, \"nodes\": [{\"node_id\", \"hash\": hex or null, \"error\": text or null}]}

@@ -1,13 +1,13 @@
 //! `roostctl storage list`: shows the object store usage of each collection.
 
 use clap::{Subcommand, value_parser};
+use roost_state_machine::pb::inventory::inventory_client::InventoryClient;
+use roost_state_machine::pb::inventory::{CollectionStorage, ListStorageRequest, ListStorageResponse, Order};
 
 use super::data::format_time;
 use super::exit::{CtlError, one_line};
 use super::output::{Report, or_dash, table};
 use super::{Context, option};
-use roost_core::pb::inventory::inventory_client::InventoryClient;
-use roost_core::pb::inventory::{CollectionStorage, ListStorageRequest, ListStorageResponse, Order};
 
 const LIST_JSON: &str = "\
 JSON: {\"counted_ms\": null while a new leader counts, \"matched\": count, \"total\": {\"collections\", \"rows\",

@@ -3,6 +3,8 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use clap::Subcommand;
+use roost_cluster::client::data::{CancelTaskRequest, ListedTask, Task};
+use roost_state_machine::state::catalog::name::QualifiedName;
 use serde::Serialize;
 
 use super::confirm::confirm;
@@ -10,8 +12,6 @@ use super::data::{ListArgs, call_data, client, format_time, non_empty, non_zero,
 use super::exit::{CtlError, one_line};
 use super::output::{DoneReport, Report, or_dash, table};
 use super::{Context, option};
-use roost_core::client::data::{CancelTaskRequest, ListedTask, Task};
-use roost_core::state::name::QualifiedName;
 
 const LIST_JSON: &str = "\
 JSON: {\"tasks\": [{\"id\", \"kind\", \"database\": null if dropped, \"collection\": the same, \"collection_id\",

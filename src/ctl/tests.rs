@@ -4,14 +4,14 @@
 #[allow(dead_code, reason = "the other tests of the manual use more of it")]
 mod page;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, Command, CommandFactory};
+use page::{assert_generated, assert_no_mismatches, is_placeholder, pages, replace_generated_tail, words};
 use roost_admin::testing;
 
 use super::*;
-use page::{assert_generated, assert_no_mismatches, is_placeholder, pages, replace_generated_tail, words};
 
 fn parse(line: &str) -> Result<Cli, clap::Error> {
     Cli::try_parse_from(std::iter::once("roostctl").chain(line.split_whitespace()))
@@ -399,8 +399,7 @@ fn completion_covers_every_noun() {
 
 #[test]
 fn command_lines_of_the_manual_parse() {
-    let programs =
-        BTreeMap::from([("roostctl", Cli::command()), ("roostd", roost_core::config::RoostdArgs::command())]);
+    let programs = BTreeMap::from([("roostctl", Cli::command()), ("roostd", roost_config::RoostdArgs::command())]);
     let mut wrong = Vec::new();
     let mut seen = 0;
     for page in pages() {
@@ -460,57 +459,109 @@ fn format_arg(arg: &Arg) -> String {
     [short, long, value].into_iter().flatten().collect::<Vec<_>>().join(" ") + more
 }
 
-/// Returns an item for each option, and for each other argument that has a help text.
-fn format_arguments(command: &Command, indent: &str) -> String {
-    let mut text = String::new();
-    let has_item = |arg: &&Arg| !arg.is_hide_set() && (!arg.is_positional() || arg.get_help().is_some());
-    for arg in command.get_arguments().filter(has_item) {
-        let mut notes = Vec::from_iter(arg.get_help().map(markdown));
-        let choices: Vec<String> = arg.get_possible_values().iter().map(|v| v.get_name().to_owned()).collect();
-        if arg.get_action().takes_values() && !choices.is_empty() {
-            notes.push(format!("One of {}", choices.join(", ")));
-        }
-        notes.extend(arg.get_default_values().iter().map(|v| format!("Default: `{}`", v.to_string_lossy())));
-        notes.extend(arg.get_env().map(|v| format!("Variable: `{}`", v.to_string_lossy())));
-        text += format!("{indent}- `{}` {}", format_arg(arg), notes.join(". ")).trim_end();
-        text += "\n";
-    }
-    text
+/// An option that this many commands have, with the same text, is explained once for all of them.
+const SHARED_OPTION_COMMANDS_MIN: usize = 4;
+
+/// The explanation of an argument.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Item {
+    /// `--db` or `NAME`.
+    name: String,
+    line: String,
 }
 
-/// Returns an item for each command at or below this one, with its arguments.
-fn format_commands(prefix: &str, command: &Command) -> String {
-    let words = format!("{prefix}{} ", command.get_name());
+/// A command without subcommands.
+struct Entry {
+    name: String,
+    /// The name with the required and the positional arguments.
+    usage: String,
+    about: String,
+    items: Vec<Item>,
+}
+
+fn item(arg: &Arg) -> Item {
+    let mut notes = Vec::from_iter(arg.get_help().map(markdown));
+    let choices: Vec<String> = arg.get_possible_values().iter().map(|v| v.get_name().to_owned()).collect();
+    if arg.get_action().takes_values() && !choices.is_empty() {
+        notes.push(format!("One of {}", choices.join(", ")));
+    }
+    notes.extend(arg.get_default_values().iter().map(|v| format!("Default: `{}`", v.to_string_lossy())));
+    notes.extend(arg.get_env().map(|v| format!("Variable: `{}`", v.to_string_lossy())));
+    let name = arg.get_long().map_or_else(|| format_arg(arg), |long| format!("--{long}"));
+    Item { name, line: format!("- `{}` {}", format_arg(arg), notes.join(". ")).trim_end().to_owned() }
+}
+
+/// Returns an item for each option, and for each other argument that has a help text.
+fn items(command: &Command) -> Vec<Item> {
+    let has_item = |arg: &&Arg| !arg.is_hide_set() && (!arg.is_positional() || arg.get_help().is_some());
+    command.get_arguments().filter(has_item).map(item).collect()
+}
+
+fn format_items<'a>(items: impl IntoIterator<Item = &'a Item>, indent: &str) -> String {
+    items.into_iter().map(|item| format!("{indent}{}\n", item.line)).collect()
+}
+
+/// Returns an entry for each command at or below this one.
+fn entries(prefix: &str, command: &Command) -> Vec<Entry> {
+    let name = format!("{prefix}{}", command.get_name());
     if command.has_subcommands() {
-        return command
-            .get_subcommands()
-            .filter(|sub| !sub.is_hide_set())
-            .map(|sub| format_commands(&words, sub))
-            .collect();
+        return entries_below(&format!("{name} "), command);
     }
     let shown = |arg: &Arg| {
         if arg.is_required_set() {
-            Some(format_arg(arg))
+            Some(format!(" {}", format_arg(arg)))
         } else {
-            arg.is_positional().then(|| format!("[{}]", format_arg(arg)))
+            arg.is_positional().then(|| format!(" [{}]", format_arg(arg)))
         }
     };
-    let usage = words + &command.get_arguments().filter_map(shown).collect::<Vec<_>>().join(" ");
-    let about = markdown(command.get_about().unwrap());
-    format!("- **`{}`** {about}\n{}", usage.trim_end(), format_arguments(command, "  "))
+    let arguments: String = command.get_arguments().filter_map(shown).collect();
+    let usage = format!("{name}{arguments}");
+    vec![Entry { name, usage, about: markdown(command.get_about().unwrap()), items: items(command) }]
+}
+
+fn entries_below(prefix: &str, command: &Command) -> Vec<Entry> {
+    command.get_subcommands().filter(|sub| !sub.is_hide_set()).flat_map(|sub| entries(prefix, sub)).collect()
+}
+
+fn shared_options(entries: &[Entry]) -> BTreeSet<&Item> {
+    let options = || entries.iter().flat_map(|entry| &entry.items).filter(|item| item.name.starts_with("--"));
+    options().filter(|item| options().filter(|other| other == item).count() >= SHARED_OPTION_COMMANDS_MIN).collect()
+}
+
+/// Shared options are only named. So are several arguments that one of the `earlier` commands has explained.
+fn format_entry(entry: &Entry, earlier: &[Entry], shared: &BTreeSet<&Item>) -> String {
+    let (named, mut own): (Vec<&Item>, Vec<&Item>) = entry.items.iter().partition(|item| shared.contains(*item));
+    let options: String = named.iter().map(|item| format!(" [{}]", item.name)).collect();
+    let mut text = format!("- **`{}{options}`** {}\n", entry.usage, entry.about);
+    if let Some(other) = earlier.iter().find(|other| own.iter().filter(|item| other.items.contains(item)).count() > 1) {
+        let same = own.iter().filter(|item| other.items.contains(item));
+        let names: Vec<String> = same.map(|item| format!("`{}`", item.name)).collect();
+        text += &format!("  - {} as for `{}`\n", names.join(", "), other.name);
+        own.retain(|item| !other.items.contains(item));
+    }
+    text + &format_items(own, "  ")
+}
+
+fn format_entries(entries: &[Entry], shared: &BTreeSet<&Item>) -> String {
+    entries.iter().enumerate().map(|(position, entry)| format_entry(entry, &entries[..position], shared)).collect()
 }
 
 #[test]
 fn the_manual_has_every_command() {
     let program = Cli::command();
-    let server = roost_core::config::RoostdArgs::command();
-    let mut text = format!("\n## Options of all commands\n\n{}", format_arguments(&program, ""));
+    let server = roost_config::RoostdArgs::command();
+    let all = entries_below("", &program);
+    let shared = shared_options(&all);
+    let mut text = format!("\n## Options of all commands\n\n{}", format_items(&items(&program), ""));
+    text += "\n## Options of several commands\n\nA command that takes one of these names it in brackets.\n\n";
+    text += &format_items(shared.iter().copied(), "");
     text += &format!("\n## Exit codes\n\n```text\n{}\n```\n", exit::EXIT_CODES);
     for (task, names) in help::GROUPS {
-        text += &format!("\n## Commands to {task}\n\n");
-        text.extend(names.iter().map(|name| format_commands("", program.find_subcommand(name).unwrap())));
+        let commands = names.iter().map(|name| program.find_subcommand(name).unwrap());
+        let group: Vec<Entry> = commands.flat_map(|command| entries("", command)).collect();
+        text += &format!("\n## Commands to {task}\n\n{}", format_entries(&group, &shared));
     }
-    text += &format!("\n## Options and commands of roostd\n\n{}", format_arguments(&server, ""));
-    text.extend(server.get_subcommands().filter(|sub| !sub.is_hide_set()).map(|sub| format_commands("", sub)));
+    text += &format!("\n## Options and commands of roostd\n\n{}", format_items(&items(&server), ""));
+    text += &format_entries(&entries_below("", &server), &BTreeSet::new());
     assert_generated("docs/reference/commands.md", |page| replace_generated_tail(page, &text));
 }

@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use roost_core::config::PemFile;
-use roost_core::tls::{Connector, TlsError, open_socket};
+use roost_config::PemFile;
+use roost_platform::tls::{Connector, TlsError, open_socket};
 use tonic::transport::Channel;
 
 use crate::connect::Endpoint;

@@ -1,13 +1,13 @@
 //! `roostctl tso now|decode`. A 64-bit hybrid timestamp is Unix milliseconds followed by an 18-bit logical counter.
 
 use clap::Subcommand;
+use roost_cluster::leader::tso::LOGICAL_BITS;
+use roost_state_machine::pb::admin::TsoNowRequest;
 use serde::Serialize;
 
 use super::Context;
 use super::exit::CtlError;
 use super::output::{Report, format_pairs};
-use roost_core::cluster::leader::tso::LOGICAL_BITS;
-use roost_core::pb::admin::TsoNowRequest;
 
 const JSON_HELP: &str = "\
 JSON: {\"timestamp\": n, \"physical_ms\": n, \"logical\": n, \"utc\": \"2026-01-02T03:04:05.678Z\"}

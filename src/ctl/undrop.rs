@@ -1,5 +1,7 @@
 //! `roostctl collection dropped|undrop`: lists dropped collections that are still recoverable, and restores them.
 
+use roost_cluster::client::data::{DroppedCollection, ListDroppedCollectionsRequest, UndropCollectionRequest};
+use roost_state_machine::state::catalog::name::QualifiedName;
 use serde::Serialize;
 
 use super::Context;
@@ -7,8 +9,6 @@ use super::alias::DatabaseArg;
 use super::data::{call_data, client, format_time, non_empty};
 use super::exit::{CtlError, one_line};
 use super::output::{Report, table};
-use roost_core::client::data::{DroppedCollection, ListDroppedCollectionsRequest, UndropCollectionRequest};
-use roost_core::state::name::QualifiedName;
 
 pub const LIST_JSON: &str = "\
 JSON: {\"collections\": [{\"name\", \"id\", \"state\", \"dropped_ms\", \"kept_until_ms\", \"segments\", \"rows\",

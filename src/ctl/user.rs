@@ -4,16 +4,16 @@ use std::io::{self, BufRead, IsTerminal, Read};
 use std::path::Path;
 
 use clap::Subcommand;
+use roost_config::{Secret, parse_password, read_password};
+use roost_state_machine::pb::access::{CollectionUse, GetCollectionUseRequest, LimitCollectionsRequest};
+use roost_state_machine::pb::internal::CredentialInfo;
+use roost_state_machine::pb::milvus::{DeleteCredentialRequest, SelectUserRequest, UserEntity};
 use serde::Serialize;
 
 use super::Context;
 use super::confirm::confirm;
 use super::exit::CtlError;
 use super::output::{DoneReport, Report, drop_outcome, format_entities, format_pairs, note, or_dash, warn};
-use roost_core::config::{Secret, parse_password, read_password};
-use roost_core::pb::access::{CollectionUse, GetCollectionUseRequest, LimitCollectionsRequest};
-use roost_core::pb::internal::CredentialInfo;
-use roost_core::pb::milvus::{DeleteCredentialRequest, SelectUserRequest, UserEntity};
 
 const JSON_HELP: &str = "JSON: {\"users\": [{\"name\", \"roles\", \"description\"}]}";
 const DONE_JSON: &str = "JSON: {\"kind\": \"user\" or \"password\", \"name\", \"done\"}";
@@ -94,7 +94,7 @@ async fn fetch_users(ctx: &Context, name: Option<String>) -> Result<Vec<User>, C
     let request = SelectUserRequest { user, include_role_info: true, ..SelectUserRequest::default() };
     let session = ctx.dialer.any_node().await?;
     let reply = session.call_root(request, async |mut client, req| client.select_user(req).await).await?;
-    let user = |result: roost_core::pb::milvus::UserResult| User {
+    let user = |result: roost_state_machine::pb::milvus::UserResult| User {
         name: result.user.unwrap_or_default().name,
         roles: result.roles.into_iter().map(|role| role.name).collect(),
         description: result.description,
@@ -152,7 +152,7 @@ async fn drop(ctx: &Context, name: String) -> Result<(), CtlError> {
 
 /// Warns if the password seems to include quotes, a comment or a variable name by mistake.
 pub fn warn_about_password(password: &str) {
-    if let Some(warning) = roost_core::config::lint_secret(password) {
+    if let Some(warning) = roost_config::lint_secret(password) {
         warn(&format!("the password {warning}"));
     }
 }

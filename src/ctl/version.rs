@@ -1,11 +1,11 @@
 //! `roostctl version`: prints the versions of `roostctl` and of each member.
 
+use roost_state_machine::pb::admin::ClusterStatusRequest;
 use serde::Serialize;
 
 use super::exit::{CtlError, one_line};
 use super::output::{Report, table};
 use super::{BUILD, Context};
-use roost_core::pb::admin::ClusterStatusRequest;
 
 pub const JSON_HELP: &str = "\
 If no node answers, the command shows its own version and then fails. --version asks no node.

@@ -2,11 +2,11 @@
 
 use std::fmt::Write;
 
+use roost_state_machine::pb::admin;
 use serde::Serialize;
 
 use super::exit::one_line;
 use super::output::{or_dash, table};
-use roost_core::pb::admin;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct MemberView {

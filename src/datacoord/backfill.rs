@@ -3,11 +3,11 @@
 
 use std::io;
 
-use roost_core::pb::common::{SegmentLevel, SegmentState};
-use roost_core::pb::store;
-use roost_core::state::collection_snapshot::SnapshotView;
-use roost_core::state::task::FunctionOutput;
-use roost_core::state::{View, physical_ms};
+use roost_state_machine::pb::common::{SegmentLevel, SegmentState};
+use roost_state_machine::pb::store;
+use roost_state_machine::state::data::collection_snapshot::SnapshotView;
+use roost_state_machine::state::data::task::FunctionOutput;
+use roost_state_machine::state::{View, physical_ms};
 
 use crate::recovery::searched_ids;
 

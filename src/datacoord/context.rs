@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::leader::Leader;
-use roost_core::config::LiveConfig;
-use roost_core::error::Rejection;
-use roost_core::nodes::milvus_channel::MilvusCluster;
-use roost_core::state::{Command, Reply, TaskCommand, TaskReply};
+use roost_cluster::call_error::CallError;
+use roost_cluster::leader::Leader;
+use roost_config::LiveConfig;
+use roost_milvus::nodes::milvus_channel::MilvusCluster;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::state::{Command, Reply, TaskCommand, TaskReply};
 
 use crate::data_nodes::DataNodes;
 use crate::task::ManifestWriter;

@@ -2,9 +2,10 @@
 
 use std::io;
 
-use roost_core::config::CompactionConfig;
-use roost_core::pb::store;
-use roost_core::state::{View, worker};
+use roost_config::CompactionConfig;
+use roost_state_machine::pb::store;
+use roost_state_machine::state::View;
+use roost_state_machine::state::cluster::worker;
 
 /// Returns `None` or 0 if rows never expire, or if a TTL field sets the expiry per row.
 pub(crate) fn ttl_ms(view: &View<'_>, row: &store::Collection, settings: &CompactionConfig) -> io::Result<Option<u64>> {
@@ -19,9 +20,9 @@ pub(crate) fn ttl_ms(view: &View<'_>, row: &store::Collection, settings: &Compac
 
 #[cfg(test)]
 mod tests {
-    use roost_core::state::param_key::{TTL_FIELD, TTL_SECONDS};
-    use roost_core::state::tables::FIRST_USES;
     use roost_raft::kv::{MemTables, Txn};
+    use roost_state_machine::state::catalog::param_key::{TTL_FIELD, TTL_SECONDS};
+    use roost_state_machine::state::engine::tables::FIRST_USES;
 
     use super::*;
 

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use roost_core::pb::store::TaskFailure;
+use roost_state_machine::pb::store::TaskFailure;
 
 use crate::gc::StoreFault;
 use crate::operator::task_name;

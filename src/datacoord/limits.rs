@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-pub use roost_core::limits::*;
+pub use roost_state_machine::limits::*;
 
 /// How long the leader waits after a Raft log or storage error.
 pub const TASK_RETRY_DELAY: Duration = Duration::from_millis(500);

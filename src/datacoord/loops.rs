@@ -4,9 +4,9 @@
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
-use roost_core::cluster::leader::{Leader, LeaderTask};
-use roost_core::config::LiveConfig;
-use roost_core::nodes::milvus_channel::MilvusCluster;
+use roost_cluster::leader::{Leader, LeaderTask};
+use roost_config::LiveConfig;
+use roost_milvus::nodes::milvus_channel::MilvusCluster;
 
 use crate::context::TermContext;
 use crate::data_nodes::DataNodes;
@@ -112,7 +112,7 @@ impl LeaderTask for LeaderLoop {
 
 #[cfg(test)]
 mod tests {
-    use roost_core::testing::SoloRaftNode;
+    use roost_cluster::testing::SoloRaftNode;
 
     use super::*;
 

@@ -1,8 +1,8 @@
 //! The DataCoord service on the internal listener, for Milvus' own processes.
 
-use roost_core::cluster::method_table::ApiKind;
-use roost_core::pb::{common, data, index, internal, milvus};
-use roost_core::rpc::handler::{service, unsupported};
+use roost_cluster::method_table::ApiKind;
+use roost_cluster::rpc::handler::{service, unsupported};
+use roost_state_machine::pb::{common, data, index, internal, milvus};
 
 use super::DataCoord;
 

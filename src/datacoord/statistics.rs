@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::pb::common::{self, KeyValuePair};
-use roost_core::pb::data::{
+use roost_cluster::call_error::CallError;
+use roost_cluster::rpc::handler::CallContext;
+use roost_state_machine::pb::common::{self, KeyValuePair};
+use roost_state_machine::pb::data::{
     GetCollectionStatisticsRequest, GetCollectionStatisticsResponse, GetPartitionStatisticsRequest,
     GetPartitionStatisticsResponse,
 };
-use roost_core::pb::milvus::{CheckHealthResponse, GetMetricsRequest, GetMetricsResponse};
-use roost_core::rpc::handler::CallContext;
-use roost_core::state::segment::is_dropped;
-use roost_core::state::worker::is_rollback_blocked;
-use roost_core::state::{View, physical_ms};
+use roost_state_machine::pb::milvus::{CheckHealthResponse, GetMetricsRequest, GetMetricsResponse};
+use roost_state_machine::state::cluster::worker::is_rollback_blocked;
+use roost_state_machine::state::data::segment::is_dropped;
+use roost_state_machine::state::{View, physical_ms};
 use serde_json::json;
 
 use super::{DataCoord, DataCoordFinding};

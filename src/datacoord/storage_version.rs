@@ -2,10 +2,10 @@
 
 use std::io;
 
-use roost_core::config::TasksConfig;
-use roost_core::pb::schema::CollectionSchema;
-use roost_core::state::segment::{V2, V3, is_v3_available};
-use roost_core::state::{View, has_text_field};
+use roost_config::TasksConfig;
+use roost_state_machine::pb::schema::CollectionSchema;
+use roost_state_machine::state::data::segment::{V2, V3, is_v3_available};
+use roost_state_machine::state::{View, has_text_field};
 
 /// Whether the operator has turned Storage V3 on, and all nodes can work with it.
 pub fn writes_storage_v3(view: &View<'_>, settings: &TasksConfig) -> io::Result<bool> {

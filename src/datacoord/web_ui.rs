@@ -3,15 +3,15 @@
 
 use std::collections::BTreeMap;
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::lookup::all_databases;
-use roost_core::inspect::system_info::SYSTEM_INFO;
-use roost_core::inspect::webui::{MetricsQuery, ROWS_MAX, check_row_limit, format_ids, format_time, segment_json};
-use roost_core::pb::common::IndexState;
-use roost_core::pb::milvus::{GetMetricsRequest, GetMetricsResponse};
-use roost_core::pb::store::{self, ImportStage, TaskKind, WorkerRole};
-use roost_core::rpc::handler::CallContext;
-use roost_core::state::{View, physical_ms};
+use roost_cluster::call_error::CallError;
+use roost_cluster::lookup::all_databases;
+use roost_cluster::rpc::handler::CallContext;
+use roost_milvus::inspect::system_info::SYSTEM_INFO;
+use roost_milvus::inspect::webui::{MetricsQuery, ROWS_MAX, check_row_limit, format_ids, format_time, segment_json};
+use roost_state_machine::pb::common::IndexState;
+use roost_state_machine::pb::milvus::{GetMetricsRequest, GetMetricsResponse};
+use roost_state_machine::pb::store::{self, ImportStage, TaskKind, WorkerRole};
+use roost_state_machine::state::{View, physical_ms};
 use serde_json::{Value, json};
 
 use super::DataCoord;

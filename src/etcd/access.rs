@@ -6,9 +6,9 @@ use std::fmt;
 use std::sync::Arc;
 
 use http::{HeaderMap, HeaderValue};
-use roost_core::cluster::keyring::Keyring;
-use roost_core::config::{Config, Secret};
-use roost_core::rpc::AuthProof;
+use roost_cluster::keyring::Keyring;
+use roost_cluster::rpc::AuthProof;
+use roost_config::{Config, Secret};
 use tonic::metadata::MetadataMap;
 use tonic::service::Interceptor;
 use tonic::{Request, Status};

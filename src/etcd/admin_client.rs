@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use roost_admin::REASON_KEY;
-use roost_core::cluster::peers::{AuthInterceptor, Peers};
-use roost_core::cluster::raft_node::RaftNode;
-use roost_core::limits;
-use roost_core::pb::admin::admin_client::AdminClient;
+use roost_cluster::peers::{AuthInterceptor, Peers};
+use roost_cluster::raft_node::RaftNode;
+use roost_state_machine::limits;
+use roost_state_machine::pb::admin::admin_client::AdminClient;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};

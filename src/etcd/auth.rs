@@ -1,9 +1,9 @@
 //! etcd's Auth service. It exchanges a valid password for a token, and reports a single root account. Accounts are not
 //! stored in the key space, so all account changes are rejected.
 
-use roost_core::cluster::method_table::{ApiKind, MethodSpec, MethodTable};
-use roost_core::pb::etcd::api::auth_server::Auth;
-use roost_core::pb::etcd::api::*;
+use roost_cluster::method_table::{ApiKind, MethodSpec, MethodTable};
+use roost_state_machine::pb::etcd::api::auth_server::Auth;
+use roost_state_machine::pb::etcd::api::*;
 use tonic::{Request, Response, Status};
 
 use super::EtcdKeyspace;

@@ -5,15 +5,15 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use roost_admin::MemberClient;
-use roost_core::cluster::call::Call;
-use roost_core::cluster::method_table::{ApiKind, MethodSpec, MethodTable};
-use roost_core::cluster::peers::MemberAddress;
-use roost_core::cluster::raft_node::{ClusterMember, RaftNode};
-use roost_core::config::{LinkKind, TlsConfig, TlsMode};
-use roost_core::limits;
-use roost_core::pb::admin;
-use roost_core::pb::etcd::api::cluster_server::Cluster;
-use roost_core::pb::etcd::api::*;
+use roost_cluster::call::Call;
+use roost_cluster::method_table::{ApiKind, MethodSpec, MethodTable};
+use roost_cluster::peers::MemberAddress;
+use roost_cluster::raft_node::{ClusterMember, RaftNode};
+use roost_config::{LinkKind, TlsConfig, TlsMode};
+use roost_state_machine::limits;
+use roost_state_machine::pb::admin;
+use roost_state_machine::pb::etcd::api::cluster_server::Cluster;
+use roost_state_machine::pb::etcd::api::*;
 use tonic::{Request, Response, Status};
 
 use super::HeaderBuilder;

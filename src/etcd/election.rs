@@ -2,17 +2,17 @@
 //! leader proclaims.
 
 use futures::stream::BoxStream;
-use roost_core::cluster::call::Call;
-use roost_core::cluster::method_table::{ApiKind, MethodSpec, MethodTable};
-use roost_core::pb::etcd::api::request_op::Request as Op;
-use roost_core::pb::etcd::api::{DeleteRangeRequest, PutRequest, ResponseHeader};
-use roost_core::pb::etcd::election::election_server::Election;
-use roost_core::pb::etcd::election::{
+use roost_cluster::call::Call;
+use roost_cluster::method_table::{ApiKind, MethodSpec, MethodTable};
+use roost_state_machine::pb::etcd::api::request_op::Request as Op;
+use roost_state_machine::pb::etcd::api::{DeleteRangeRequest, PutRequest, ResponseHeader};
+use roost_state_machine::pb::etcd::election::election_server::Election;
+use roost_state_machine::pb::etcd::election::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest, ProclaimResponse,
     ResignRequest, ResignResponse,
 };
-use roost_core::pb::etcd::kv;
-use roost_core::pb::etcd::kv::event::EventType;
+use roost_state_machine::pb::etcd::kv;
+use roost_state_machine::pb::etcd::kv::event::EventType;
 use tonic::{Request, Response, Status};
 
 use super::lock_queue::{LockQueue, LockWaitError, QueuedKey, strip_code, sub_call, subscription_status};
@@ -160,7 +160,7 @@ impl Observer {
     /// Returns the current leader, or waits for the next one.
     async fn next_leader(&mut self) -> Result<LeaderResponse, Status> {
         // The stream has no deadline, so give each read the default call timeout.
-        self.call.deadline = std::time::Instant::now() + roost_core::limits::CALL_TIMEOUT_DEFAULT;
+        self.call.deadline = std::time::Instant::now() + roost_state_machine::limits::CALL_TIMEOUT_DEFAULT;
         let mut first = self.locks.first(&self.call, &self.name).await?;
         let read_revision = first.header.as_ref().map_or(0, |header| header.revision);
         let (revision, kv) = match first.kvs.pop() {

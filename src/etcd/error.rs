@@ -1,10 +1,10 @@
 //! etcd's errors. Both the gRPC code and the message must match etcd's, because clients compare them. Where etcd 3.4
 //! and 3.5 differ, this module follows 3.5.
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::raft_node::RaftNodeError;
-use roost_core::error::Rejection;
-use roost_core::state::keyspace::{KeyspaceError, MvccError};
+use roost_cluster::call_error::CallError;
+use roost_cluster::raft_node::RaftNodeError;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::state::keyspace::{KeyspaceError, MvccError};
 use tonic::{Code, Status};
 
 /// A gRPC code and message as etcd returns them.

@@ -2,11 +2,10 @@
 
 use std::sync::{Arc, OnceLock};
 
-use roost_core::cluster::raft_node::{RaftNode, numeric_cluster_id};
-use roost_core::pb::etcd::api;
-use tokio::sync::watch;
-
+use roost_cluster::raft_node::{RaftNode, numeric_cluster_id};
 use roost_raft::types::Leadership;
+use roost_state_machine::pb::etcd::api;
+use tokio::sync::watch;
 
 /// Cheap to clone.
 #[derive(Clone)]
@@ -51,7 +50,7 @@ impl HeaderBuilder {
 
 #[cfg(test)]
 mod tests {
-    use roost_core::testing::SoloRaftNode;
+    use roost_cluster::testing::SoloRaftNode;
 
     use super::*;
 

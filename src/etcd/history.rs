@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::leader::Leader;
-use roost_core::cluster::leader::cleanup::CleanupTask;
-use roost_core::state::keyspace::{self, KeyspaceCommand, KeyspaceReply, Revisions};
-use roost_core::state::{Command, Reply};
+use roost_cluster::call_error::CallError;
+use roost_cluster::leader::Leader;
+use roost_cluster::leader::cleanup::CleanupTask;
+use roost_state_machine::state::keyspace::{self, KeyspaceCommand, KeyspaceReply, Revisions};
+use roost_state_machine::state::{Command, Reply};
 
 /// How often to check for new compactions. Callers never wait for this: a physical compaction deletes its own rows.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -99,12 +99,12 @@ mod tests {
     use std::sync::atomic::Ordering;
 
     use prost::Message;
-    use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};
-    use roost_core::cluster::proposer::Proposer;
-    use roost_core::cluster::raft_node::RaftNode;
-    use roost_core::pb::etcd::api::PutRequest;
-    use roost_core::state::tables::KEY_SPACE;
-    use roost_core::testing::SoloRaftNode;
+    use roost_cluster::leader::clock::{GuardedClock, SystemClock};
+    use roost_cluster::proposer::Proposer;
+    use roost_cluster::raft_node::RaftNode;
+    use roost_cluster::testing::SoloRaftNode;
+    use roost_state_machine::pb::etcd::api::PutRequest;
+    use roost_state_machine::state::engine::tables::KEY_SPACE;
 
     use super::*;
 
@@ -132,7 +132,7 @@ mod tests {
             let proposer = Proposer::new(raft.clone(), clock);
             raft.lead(1);
             let task = HistoryCompactor::with_intervals(revisions, TICK, TICK);
-            let tasks = tokio::spawn(roost_core::cluster::leader::run(proposer.clone(), vec![task]));
+            let tasks = tokio::spawn(roost_cluster::leader::run(proposer.clone(), vec![task]));
             Fixture { raft, proposer, tasks }
         }
 

@@ -4,14 +4,16 @@ use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
 use prost::Message;
-use roost_core::cluster::call::Call;
-use roost_core::cluster::raft_node::RaftNode;
-use roost_core::cluster::relay::Relay;
-use roost_core::pb::etcd::api;
-use roost_core::pb::etcd::api::request_op::Request as Op;
-use roost_core::state::keyspace::{self, KeyspaceCommand, KeyspaceError, KeyspaceReply, MvccError};
-use roost_core::state::{Command, Reply, quarantine, woodpecker};
+use roost_cluster::call::Call;
+use roost_cluster::raft_node::RaftNode;
+use roost_cluster::relay::Relay;
 use roost_raft::kv::Read;
+use roost_state_machine::pb::etcd::api;
+use roost_state_machine::pb::etcd::api::request_op::Request as Op;
+use roost_state_machine::state::keyspace::woodpecker;
+use roost_state_machine::state::keyspace::{self, KeyspaceCommand, KeyspaceError, KeyspaceReply, MvccError};
+use roost_state_machine::state::streaming::quarantine;
+use roost_state_machine::state::{Command, Reply};
 use tokio::sync::Semaphore;
 use tonic::Status;
 
@@ -71,7 +73,7 @@ fn seed_wal_id_from_clock(request: &mut api::TxnRequest) {
 }
 
 impl EtcdKeyspace {
-    /// `budget_bytes` is the node's [memory budget](roost_core::budget). One reply may use a third of it.
+    /// `budget_bytes` is the node's [memory budget](roost_cluster::budget). One reply may use a third of it.
     pub fn new(raft: Arc<dyn RaftNode>, relay: Arc<Relay>, headers: HeaderBuilder, budget_bytes: usize) -> Self {
         let semaphore = |limit| Arc::new(Semaphore::new(limit));
         let scans = semaphore(ETCD_SCANS_MAX);
@@ -313,7 +315,7 @@ mod tests {
     use std::time::Duration;
 
     use futures::future::join_all;
-    use roost_core::testing::call;
+    use roost_cluster::testing::call;
 
     use super::*;
     use crate::testing;

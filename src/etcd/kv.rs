@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use roost_core::cluster::call::Call;
-use roost_core::cluster::method_table::{ApiKind, MethodSpec, MethodTable};
-use roost_core::nodes::StrayCallers;
-use roost_core::pb::etcd::api::kv_server::Kv;
-use roost_core::pb::etcd::api::*;
+use roost_cluster::call::Call;
+use roost_cluster::method_table::{ApiKind, MethodSpec, MethodTable};
+use roost_milvus::nodes::StrayCallers;
+use roost_state_machine::pb::etcd::api::kv_server::Kv;
+use roost_state_machine::pb::etcd::api::*;
 use tonic::{Request, Response, Status};
 
 use super::keyspace::EtcdKeyspace;

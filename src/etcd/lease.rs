@@ -6,15 +6,15 @@ use std::time::Instant;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use prometheus_client::metrics::counter::Counter;
-use roost_core::cluster::call::Call;
-use roost_core::cluster::lessor::all_leases;
-use roost_core::cluster::method_table::{ApiKind, MethodSpec, MethodTable};
-use roost_core::cluster::relay::{LeaseRenewal, Relay};
-use roost_core::limits;
-use roost_core::pb::etcd::api::lease_server::Lease as LeaseApi;
-use roost_core::pb::etcd::api::*;
-use roost_core::state::keyspace::{self, KeyspaceCommand, KeyspaceError, KeyspaceReply, MvccError};
+use roost_cluster::call::Call;
+use roost_cluster::lessor::all_leases;
+use roost_cluster::method_table::{ApiKind, MethodSpec, MethodTable};
+use roost_cluster::relay::{LeaseRenewal, Relay};
 use roost_raft::kv::Read;
+use roost_state_machine::limits;
+use roost_state_machine::pb::etcd::api::lease_server::Lease as LeaseApi;
+use roost_state_machine::pb::etcd::api::*;
+use roost_state_machine::state::keyspace::{self, KeyspaceCommand, KeyspaceError, KeyspaceReply, MvccError};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::error::{self, LEASE_TTL_TOO_LARGE, keyspace_status};
@@ -191,9 +191,9 @@ fn all_keys(read: &dyn Read, id: i64) -> Result<Vec<Vec<u8>>, MvccError> {
 mod tests {
     use std::collections::BTreeMap;
 
-    use roost_core::pb::etcd::api::lease_client::LeaseClient;
-    use roost_core::pb::etcd::api::lease_server::LeaseServer;
-    use roost_core::testing::call;
+    use roost_cluster::testing::call;
+    use roost_state_machine::pb::etcd::api::lease_client::LeaseClient;
+    use roost_state_machine::pb::etcd::api::lease_server::LeaseServer;
     use tonic::Code;
     use tonic::service::interceptor::InterceptedService;
     use tonic::transport::{Channel, Server};

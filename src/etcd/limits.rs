@@ -2,7 +2,7 @@
 //! no difference.
 
 // Limits that several crates share.
-pub use roost_core::limits::*;
+pub use roost_state_machine::limits::*;
 
 /// Maximum size of an encoded request that is written to the Raft log (etcd's `--max-request-bytes`).
 pub const ETCD_REQUEST_BYTES_MAX: usize = 1536 << 10;

@@ -1,10 +1,10 @@
 //! The Lock service. The oldest key under a lock's name holds the lock, as long as the key's lease lives.
 
-use roost_core::cluster::call::Call;
-use roost_core::cluster::method_table::{ApiKind, MethodSpec, MethodTable};
-use roost_core::pb::etcd::api::DeleteRangeRequest;
-use roost_core::pb::etcd::lock::lock_server::Lock;
-use roost_core::pb::etcd::lock::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
+use roost_cluster::call::Call;
+use roost_cluster::method_table::{ApiKind, MethodSpec, MethodTable};
+use roost_state_machine::pb::etcd::api::DeleteRangeRequest;
+use roost_state_machine::pb::etcd::lock::lock_server::Lock;
+use roost_state_machine::pb::etcd::lock::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use tonic::{Request, Response, Status};
 
 use super::lock_queue::{LockQueue, LockWaitError, strip_code, sub_call};

@@ -5,18 +5,18 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use roost_core::cluster::call::Call;
-use roost_core::pb::etcd::api::compare::{CompareResult, CompareTarget, TargetUnion};
-use roost_core::pb::etcd::api::range_request::{SortOrder, SortTarget};
-use roost_core::pb::etcd::api::request_op::Request as Op;
-use roost_core::pb::etcd::api::response_op::Response as OpResponse;
-use roost_core::pb::etcd::api::{
+use roost_cluster::call::Call;
+use roost_state_machine::pb::etcd::api::compare::{CompareResult, CompareTarget, TargetUnion};
+use roost_state_machine::pb::etcd::api::range_request::{SortOrder, SortTarget};
+use roost_state_machine::pb::etcd::api::request_op::Request as Op;
+use roost_state_machine::pb::etcd::api::response_op::Response as OpResponse;
+use roost_state_machine::pb::etcd::api::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, ResponseHeader, TxnRequest,
     TxnResponse,
 };
-use roost_core::pb::etcd::kv;
-use roost_core::pb::etcd::kv::event::EventType;
-use roost_core::state::keyspace::KeyspaceCommand;
+use roost_state_machine::pb::etcd::kv;
+use roost_state_machine::pb::etcd::kv::event::EventType;
+use roost_state_machine::state::keyspace::KeyspaceCommand;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tonic::{Code, Status};
 

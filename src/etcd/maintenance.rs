@@ -3,16 +3,16 @@
 use std::sync::Arc;
 
 use roost_admin::AdminNode;
-use roost_core::cluster::call::Call;
-use roost_core::cluster::method_table::{ApiKind, MethodSpec, MethodTable};
-use roost_core::limits;
-use roost_core::pb::admin::{AlarmDisarmRequest, LeaderTransferRequest, NodeState, NodeStatus, Role};
-use roost_core::pb::etcd::api::alarm_request::AlarmAction;
-use roost_core::pb::etcd::api::maintenance_server::Maintenance;
-use roost_core::pb::etcd::api::*;
-use roost_core::rpc::AuthProof;
-use roost_core::state::keyspace;
+use roost_cluster::call::Call;
+use roost_cluster::method_table::{ApiKind, MethodSpec, MethodTable};
+use roost_cluster::rpc::AuthProof;
 use roost_raft::snapshot::SealWriter;
+use roost_state_machine::limits;
+use roost_state_machine::pb::admin::{AlarmDisarmRequest, LeaderTransferRequest, NodeState, NodeStatus, Role};
+use roost_state_machine::pb::etcd::api::alarm_request::AlarmAction;
+use roost_state_machine::pb::etcd::api::maintenance_server::Maintenance;
+use roost_state_machine::pb::etcd::api::*;
+use roost_state_machine::state::keyspace;
 use tokio::sync::Semaphore;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};

@@ -1,7 +1,7 @@
 //! Metrics of the key space, its watches and its leases, read on each scrape.
 
-use roost_core::cluster::lessor::Lessor;
-use roost_core::process::series::Series;
+use roost_cluster::lessor::Lessor;
+use roost_platform::process::series::Series;
 
 use super::watch::WatchHub;
 

@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
-use roost_core::pb::etcd::api::request_op::Request as Op;
-use roost_core::pb::etcd::api::{DeleteRangeRequest, PutRequest, TxnRequest};
-use roost_core::pb::etcd::election::{CampaignRequest, ProclaimRequest, ResignRequest};
-use roost_core::pb::etcd::lock::{LockRequest, UnlockRequest};
+use roost_state_machine::pb::etcd::api::request_op::Request as Op;
+use roost_state_machine::pb::etcd::api::{DeleteRangeRequest, PutRequest, TxnRequest};
+use roost_state_machine::pb::etcd::election::{CampaignRequest, ProclaimRequest, ResignRequest};
+use roost_state_machine::pb::etcd::lock::{LockRequest, UnlockRequest};
 use tonic::Request;
 
 use super::error::{EtcdError, SECRET_REQUIRED};

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use roost_core::cluster::call::RequestTracker;
-use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};
-use roost_core::cluster::lessor::Lessor;
-use roost_core::cluster::peers::Peers;
-use roost_core::cluster::proposer::Proposer;
-use roost_core::cluster::relay::Relay;
-use roost_core::process::metrics::Metrics;
-use roost_core::testing::SoloRaftNode;
+use roost_cluster::call::RequestTracker;
+use roost_cluster::leader::clock::{GuardedClock, SystemClock};
+use roost_cluster::lessor::Lessor;
+use roost_cluster::peers::Peers;
+use roost_cluster::proposer::Proposer;
+use roost_cluster::relay::Relay;
+use roost_cluster::testing::SoloRaftNode;
+use roost_platform::process::metrics::Metrics;
 
 use crate::{EtcdKeyspace, HeaderBuilder};
 
@@ -26,6 +26,6 @@ pub fn keyspace() -> (EtcdKeyspace, Arc<Relay>) {
     let relay = Relay::new(raft.clone(), proposer.clone(), lessor.clone(), loads, peers, requests, metrics);
     clock.mark_verified(1);
     raft.lead(1);
-    tokio::spawn(roost_core::cluster::leader::run(proposer, vec![lessor]));
+    tokio::spawn(roost_cluster::leader::run(proposer, vec![lessor]));
     (EtcdKeyspace::new(raft.clone(), relay.clone(), HeaderBuilder::new(raft), usize::MAX), relay)
 }

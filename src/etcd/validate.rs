@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use roost_core::pb::etcd::api::range_request::{SortOrder, SortTarget};
-use roost_core::pb::etcd::api::request_op::Request as Op;
-use roost_core::pb::etcd::api::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
+use roost_state_machine::pb::etcd::api::range_request::{SortOrder, SortTarget};
+use roost_state_machine::pb::etcd::api::request_op::Request as Op;
+use roost_state_machine::pb::etcd::api::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
 
 use super::error::{
     DUPLICATE_KEY, EMPTY_KEY, EtcdError, INVALID_SORT, KEY_NOT_FOUND, LEASE_PROVIDED, TOO_MANY_OPERATIONS,
@@ -145,7 +145,7 @@ impl Intervals {
 
 #[cfg(test)]
 mod tests {
-    use roost_core::pb::etcd::api::Compare;
+    use roost_state_machine::pb::etcd::api::Compare;
 
     use super::*;
 

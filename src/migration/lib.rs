@@ -1,6 +1,6 @@
 //! Translates between the keys that Milvus' coordinators keep in etcd and Roost's state, in both directions.
 //!
-//! [`import`] converts the keys into records, which `roost_core::state::migration` applies. [`export`] converts the
+//! [`import`] converts the keys into records, which `roost_state_machine::state::cluster::migration` applies. [`export`] converts the
 //! state into keys. Both are deterministic, so an interrupted command can resume where it stopped. Each kind of
 //! metadata has a module with its import, its export and its key layout.
 #![cfg_attr(not(test), warn(clippy::too_many_lines))]
@@ -24,8 +24,8 @@ mod testing;
 mod tests;
 mod unfinished;
 
-use roost_core::pb::migration::record::Subject;
-use roost_core::state::View;
+use roost_state_machine::pb::migration::record::Subject;
+use roost_state_machine::state::View;
 
 pub use cluster::{prefixes, sessions};
 pub use error::{MigrationError, Result};

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use roost_core::objects::sample::FileSample;
+use roost_platform::objects::sample::FileSample;
 use serde::Serialize;
 
 /// The maximum number of lines per report section. A cluster may have a million unknown keys.

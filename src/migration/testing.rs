@@ -6,8 +6,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use proptest::test_runner::{Config, RngSeed};
 use prost::Message;
-use roost_core::pb::migration::record::Subject;
-use roost_core::state::testing::{World, migration};
+use roost_state_machine::pb::migration::record::Subject;
+use roost_state_machine::state::testing::{World, migration};
 use serde::Deserialize;
 
 use crate::{KvSink, MigrationReport, RecordSink, Result};

@@ -1,7 +1,7 @@
 //! End-to-end tests of import and export.
 
 use proptest::prelude::*;
-use roost_core::state::testing::World;
+use roost_state_machine::state::testing::World;
 
 use crate::testing::{KeyMap, ROOT, recorded, report, run_export, run_import};
 

@@ -4,23 +4,23 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::metastore::Metastore;
-use roost_core::error::Rejection;
-use roost_core::nodes::file_resources;
-use roost_core::nodes::milvus_channel::MilvusCluster;
-use roost_core::pb::common;
-use roost_core::pb::milvus::{self, RunAnalyzerResponse};
-use roost_core::pb::query::{
+use roost_cluster::call::Call;
+use roost_cluster::call_error::CallError;
+use roost_cluster::metastore::Metastore;
+use roost_cluster::rpc::handler::CallContext;
+use roost_datacoord::AnalyzerCheck;
+use roost_milvus::nodes::file_resources;
+use roost_milvus::nodes::milvus_channel::MilvusCluster;
+use roost_milvus::schema::collect_analyzers;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::common;
+use roost_state_machine::pb::milvus::{self, RunAnalyzerResponse};
+use roost_state_machine::pb::query::{
     AnalyzerInfo, GetShardLeadersRequest, RunAnalyzerRequest, ValidateAnalyzerRequest, ValidateAnalyzerResponse,
 };
-use roost_core::pb::schema::FieldSchema;
-use roost_core::pb::store::Worker;
-use roost_core::rpc::handler::CallContext;
-use roost_core::schema::collect_analyzers;
-use roost_core::state::file_resource;
-use roost_datacoord::AnalyzerCheck;
+use roost_state_machine::pb::schema::FieldSchema;
+use roost_state_machine::pb::store::Worker;
+use roost_state_machine::state::catalog::file_resource;
 use tokio::task::JoinSet;
 use tonic::Request;
 

@@ -5,14 +5,16 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::leader::{Leader, LeaderTask};
-use roost_core::cluster::raft_node::StateChange;
-use roost_core::pb::store;
-use roost_core::state::param_key::BACKFILLING_FIELDS;
-use roost_core::state::tables::COLLECTIONS;
-use roost_core::state::{AlterCollectionProperties, Command, ConditionalChange, ConditionalCommand, Event, View};
+use roost_cluster::call_error::CallError;
+use roost_cluster::leader::{Leader, LeaderTask};
+use roost_cluster::raft_node::StateChange;
 use roost_datacoord::BackfillStage;
+use roost_state_machine::pb::store;
+use roost_state_machine::state::catalog::param_key::BACKFILLING_FIELDS;
+use roost_state_machine::state::engine::tables::COLLECTIONS;
+use roost_state_machine::state::{
+    AlterCollectionProperties, Command, ConditionalChange, ConditionalCommand, Event, View,
+};
 
 use super::serving::ServingTask;
 

@@ -1,10 +1,10 @@
 //! Manual balancing: operator requests that move segments and vchannels off a query node, within their replica.
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::raft_node::RaftNodeError;
-use roost_core::error::Rejection;
-use roost_core::pb::{milvus, query};
-use roost_core::rpc::handler::CallContext;
+use roost_cluster::call_error::CallError;
+use roost_cluster::raft_node::RaftNodeError;
+use roost_cluster::rpc::handler::CallContext;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::{milvus, query};
 
 use super::release::wait_deadline;
 use super::serving::DataTransfer;

@@ -29,7 +29,7 @@ const STEMMERS: [&str; 18] = [
 
 /// Whether these analyzer parameters are known to be valid without calling a node.
 pub(super) fn is_built_in(params: &str) -> bool {
-    let Ok(analyzer) = roost_core::schema::embedded_json::parse::<Map<String, Value>>(params) else {
+    let Ok(analyzer) = roost_milvus::schema::embedded_json::parse::<Map<String, Value>>(params) else {
         return params.is_empty();
     };
     if let Some(template) = analyzer.get("type") {

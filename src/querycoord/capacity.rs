@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::error::Rejection;
-use roost_core::pb::store::WorkerRole;
-use roost_core::state::View;
+use roost_cluster::call_error::CallError;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::store::WorkerRole;
+use roost_state_machine::state::View;
 
 /// `groups` lists each replica's resource group, which must exist. Node counts are enforced only for new loads
 /// (`is_new`), and only if the cluster has ever had a streaming node: until then, loads complete without any nodes.

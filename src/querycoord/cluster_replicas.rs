@@ -4,11 +4,11 @@
 use std::io;
 use std::time::{Duration, Instant};
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::leader::{Leader, LeaderTask};
-use roost_core::config::LiveConfig;
-use roost_core::error::Rejection;
-use roost_core::state::{ClusterReplicas, Command, ServingCommand, View};
+use roost_cluster::call_error::CallError;
+use roost_cluster::leader::{Leader, LeaderTask};
+use roost_config::LiveConfig;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::state::{ClusterReplicas, Command, ServingCommand, View};
 
 use super::groups::LOAD_BATCH_SIZE;
 use crate::limits;

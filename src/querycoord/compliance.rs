@@ -4,12 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::pb::serving::{CheckReplicasRequest, CheckReplicasResponse};
-use roost_core::pb::store::{self, Worker, WorkerRole};
-use roost_core::pb::streaming::PChannelAccessMode;
-use roost_core::rpc::handler::CallContext;
-use roost_core::state::{ClusterReplicas, DEFAULT_GROUP, View, group_label};
+use roost_cluster::call_error::CallError;
+use roost_cluster::rpc::handler::CallContext;
+use roost_state_machine::pb::serving::{CheckReplicasRequest, CheckReplicasResponse};
+use roost_state_machine::pb::store::{self, Worker, WorkerRole};
+use roost_state_machine::pb::streaming::PChannelAccessMode;
+use roost_state_machine::state::{ClusterReplicas, DEFAULT_GROUP, View, group_label};
 
 use super::replicas::replica_members;
 use super::serving::{ServingCache, live_nodes};
@@ -124,7 +124,7 @@ fn find_leaked_data(
 
 #[cfg(test)]
 mod tests {
-    use roost_core::state::LoadSettings;
+    use roost_state_machine::state::LoadSettings;
 
     use super::*;
 

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use roost_core::error::{Rejection, trim_for_error};
-use roost_core::pb::schema::{CollectionSchema, FieldSchema};
-use roost_core::schema;
-use roost_core::state::default_load_fields;
-use roost_core::state::system_field::FIRST_USER_ID;
-use roost_core::state::vector::is_vector_field;
+use roost_milvus::schema;
+use roost_state_machine::error::{Rejection, trim_for_error};
+use roost_state_machine::pb::schema::{CollectionSchema, FieldSchema};
+use roost_state_machine::state::catalog::system_field::FIRST_USER_ID;
+use roost_state_machine::state::catalog::vector::is_vector_field;
+use roost_state_machine::state::default_load_fields;
 
 /// Returns the ids of the fields to load.
 pub(super) fn select_by_name(
@@ -83,7 +83,7 @@ fn validate(schema: &CollectionSchema, names: &[String], selected: &[&FieldSchem
 
 #[cfg(test)]
 mod tests {
-    use roost_core::pb::schema::{DataType, StructArrayFieldSchema};
+    use roost_state_machine::pb::schema::{DataType, StructArrayFieldSchema};
 
     use super::*;
 

@@ -2,19 +2,20 @@
 
 use std::collections::BTreeMap;
 
-use roost_core::access::names::unless_exists;
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::metastore::{Metastore, reply};
-use roost_core::error::Rejection;
-use roost_core::pb::common::{self, NodeInfo};
-use roost_core::pb::rg::ResourceGroupConfig;
-use roost_core::pb::{milvus, query, store};
-use roost_core::rpc::handler::CallContext;
-use roost_core::state::worker::PatchChange;
-use roost_core::state::{
+use roost_cluster::call::Call;
+use roost_cluster::call_error::CallError;
+use roost_cluster::metastore::{Metastore, reply};
+use roost_cluster::rpc::handler::CallContext;
+use roost_milvus::access::names::unless_exists;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::common::{self, NodeInfo};
+use roost_state_machine::pb::rg::ResourceGroupConfig;
+use roost_state_machine::pb::{milvus, query, store};
+use roost_state_machine::state::catalog::name;
+use roost_state_machine::state::cluster::worker::PatchChange;
+use roost_state_machine::state::{
     Command, DEFAULT_GROUP, GroupConfig, LoadSettings, Reply, ServingCommand, ServingReply, TransferReplicas,
-    UNBOUNDED, View, name,
+    UNBOUNDED, View,
 };
 
 use super::QueryCoord;
@@ -316,7 +317,7 @@ fn parse_config(name: &str, config: &ResourceGroupConfig) -> Result<GroupConfig,
 
 #[cfg(test)]
 mod tests {
-    use roost_core::pb::rg::{ResourceGroupLimit, ResourceGroupNodeFilter};
+    use roost_state_machine::pb::rg::{ResourceGroupLimit, ResourceGroupNodeFilter};
 
     use super::*;
 

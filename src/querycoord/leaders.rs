@@ -1,12 +1,12 @@
 //! GetShardLeaders: lists the delegators of each vchannel, to which proxies route searches. It reads only replicated
 //! state, so a new leader returns the same response. The call also shows that a collection is in use, and wakes it.
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::error::Rejection;
-use roost_core::pb::common;
-use roost_core::pb::query::{GetShardLeadersRequest, GetShardLeadersResponse, ShardLeadersList};
-use roost_core::pb::store::Residency;
-use roost_core::rpc::handler::CallContext;
+use roost_cluster::call_error::CallError;
+use roost_cluster::rpc::handler::CallContext;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::common;
+use roost_state_machine::pb::query::{GetShardLeadersRequest, GetShardLeadersResponse, ShardLeadersList};
+use roost_state_machine::pb::store::Residency;
 
 use super::{LoadProgress, QueryCoord};
 

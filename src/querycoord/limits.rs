@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 // Limits shared with other crates.
-pub use roost_core::limits::*;
+pub use roost_state_machine::limits::*;
 
 /// How often a query node's data distribution is polled while a change is expected.
 pub const FAST_POLL_INTERVAL: Duration = Duration::from_millis(50);

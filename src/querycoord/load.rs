@@ -3,18 +3,18 @@
 
 use std::collections::BTreeMap;
 
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::metastore::reply;
-use roost_core::error::Rejection;
-use roost_core::pb::common::LoadPriority;
-use roost_core::pb::milvus::{LoadCollectionRequest, LoadPartitionsRequest};
-use roost_core::pb::schema::CollectionSchema;
-use roost_core::pb::{query, store};
-use roost_core::rpc::handler::CallContext;
-use roost_core::schema;
-use roost_core::state::vector::is_vector_field;
-use roost_core::state::{
+use roost_cluster::call::Call;
+use roost_cluster::call_error::CallError;
+use roost_cluster::metastore::reply;
+use roost_cluster::rpc::handler::CallContext;
+use roost_milvus::schema;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::common::LoadPriority;
+use roost_state_machine::pb::milvus::{LoadCollectionRequest, LoadPartitionsRequest};
+use roost_state_machine::pb::schema::CollectionSchema;
+use roost_state_machine::pb::{query, store};
+use roost_state_machine::state::catalog::vector::is_vector_field;
+use roost_state_machine::state::{
     ClusterReplicas, Command, LoadCollection, LoadCommand, LoadPartitions, LoadReply, LoadSettings, Reply, View,
 };
 

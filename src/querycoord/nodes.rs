@@ -3,21 +3,21 @@
 use std::collections::BTreeSet;
 use std::time::Instant;
 
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::metastore::reply;
-use roost_core::error::Rejection;
-use roost_core::pb::common;
-use roost_core::pb::milvus::{CheckHealthRequest, CheckHealthResponse};
-use roost_core::pb::query::{
+use roost_cluster::call::Call;
+use roost_cluster::call_error::CallError;
+use roost_cluster::metastore::reply;
+use roost_cluster::rpc::handler::CallContext;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::common;
+use roost_state_machine::pb::milvus::{CheckHealthRequest, CheckHealthResponse};
+use roost_state_machine::pb::query::{
     CheckBalanceStatusResponse, CheckQueryNodeDistributionRequest, GetQueryNodeDistributionRequest,
     GetQueryNodeDistributionResponse, ListCheckersResponse, ListQueryNodeRequest, ListQueryNodeResponse, NodeInfo,
 };
-use roost_core::pb::serving::SetBalanceRequest;
-use roost_core::pb::store::Residency;
-use roost_core::pb::store::Worker;
-use roost_core::rpc::handler::CallContext;
-use roost_core::state::{Command, Reply, WorkerCommand, WorkerReply};
+use roost_state_machine::pb::serving::SetBalanceRequest;
+use roost_state_machine::pb::store::Residency;
+use roost_state_machine::pb::store::Worker;
+use roost_state_machine::state::{Command, Reply, WorkerCommand, WorkerReply};
 
 use super::release::wait_deadline;
 use super::serving::live_nodes;

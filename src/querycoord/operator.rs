@@ -2,16 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::{CallError, to_grpc};
-use roost_core::cluster::method_table::{ApiKind, MethodSpec, MethodTable};
-use roost_core::config::SegmentPolicy;
-use roost_core::error::Rejection;
-use roost_core::pb::serving::serving_server::Serving;
-use roost_core::pb::serving::*;
-use roost_core::pb::store;
-use roost_core::rpc::handler::CallContext;
-use roost_core::state::{GroupConfig, ServingCommand, View};
+use roost_cluster::call::Call;
+use roost_cluster::call_error::{CallError, to_grpc};
+use roost_cluster::method_table::{ApiKind, MethodSpec, MethodTable};
+use roost_cluster::rpc::handler::CallContext;
+use roost_config::SegmentPolicy;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::serving::serving_server::Serving;
+use roost_state_machine::pb::serving::*;
+use roost_state_machine::pb::store;
+use roost_state_machine::state::{GroupConfig, ServingCommand, View};
 use tonic::{Request, Response, Status};
 
 use super::serving::live_nodes;

@@ -4,14 +4,14 @@
 use std::io;
 use std::time::Instant;
 
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::metastore::reply;
-use roost_core::cluster::raft_node::RaftNodeError;
-use roost_core::pb::query::SyncNewCreatedPartitionRequest;
-use roost_core::pb::store::WorkerRole;
-use roost_core::rpc::handler::CallContext;
-use roost_core::state::{Command, LoadCommand, LoadPartitions, LoadReply, Reply, View};
+use roost_cluster::call::Call;
+use roost_cluster::call_error::CallError;
+use roost_cluster::metastore::reply;
+use roost_cluster::raft_node::RaftNodeError;
+use roost_cluster::rpc::handler::CallContext;
+use roost_state_machine::pb::query::SyncNewCreatedPartitionRequest;
+use roost_state_machine::pb::store::WorkerRole;
+use roost_state_machine::state::{Command, LoadCommand, LoadPartitions, LoadReply, Reply, View};
 
 use super::{LoadProgress, QueryCoord};
 use crate::limits;

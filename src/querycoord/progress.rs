@@ -3,17 +3,17 @@
 
 use std::io;
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::lookup::require_collection;
-use roost_core::error::Rejection;
-use roost_core::pb::common::{self, LoadState};
-use roost_core::pb::milvus::{
+use roost_cluster::call_error::CallError;
+use roost_cluster::lookup::require_collection;
+use roost_cluster::rpc::handler::CallContext;
+use roost_milvus::schema;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::common::{self, LoadState};
+use roost_state_machine::pb::milvus::{
     GetLoadStateRequest, GetLoadStateResponse, GetLoadingProgressRequest, GetLoadingProgressResponse,
 };
-use roost_core::pb::store::{self, WorkerRole};
-use roost_core::rpc::handler::CallContext;
-use roost_core::schema;
-use roost_core::state::View;
+use roost_state_machine::pb::store::{self, WorkerRole};
+use roost_state_machine::state::View;
 
 use super::QueryCoord;
 

@@ -3,11 +3,11 @@
 use std::io;
 use std::time::Instant;
 
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::raft_node::RaftNodeError;
-use roost_core::error::Rejection;
-use roost_core::trace::{self, CallPhase};
+use roost_cluster::call::Call;
+use roost_cluster::call_error::CallError;
+use roost_cluster::raft_node::RaftNodeError;
+use roost_platform::trace::{self, CallPhase};
+use roost_state_machine::error::Rejection;
 
 use super::QueryCoord;
 use super::release::wait_deadline;

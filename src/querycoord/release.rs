@@ -2,15 +2,15 @@
 
 use std::time::{Duration, Instant};
 
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::metastore::reply;
-use roost_core::error::Rejection;
-use roost_core::pb::milvus::{ReleaseCollectionRequest, ReleasePartitionsRequest};
-use roost_core::pb::query;
-use roost_core::rpc::handler::CallContext;
-use roost_core::schema;
-use roost_core::state::{Command, LoadCommand, LoadReply, ReleaseCollection, ReleasePartitions, Reply};
+use roost_cluster::call::Call;
+use roost_cluster::call_error::CallError;
+use roost_cluster::metastore::reply;
+use roost_cluster::rpc::handler::CallContext;
+use roost_milvus::schema;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::milvus::{ReleaseCollectionRequest, ReleasePartitionsRequest};
+use roost_state_machine::pb::query;
+use roost_state_machine::state::{Command, LoadCommand, LoadReply, ReleaseCollection, ReleasePartitions, Reply};
 
 use super::QueryCoord;
 use super::progress::partition_ids;

@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 use std::io;
 
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::raft_node::RaftNodeError;
-use roost_core::state::View;
+use roost_cluster::call::Call;
+use roost_cluster::call_error::CallError;
+use roost_cluster::raft_node::RaftNodeError;
+use roost_state_machine::state::View;
 
 use super::QueryCoord;
 use super::release::wait_deadline;

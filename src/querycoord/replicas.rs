@@ -2,17 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::error::Rejection;
-use roost_core::pb::common::{self, SegmentState};
-use roost_core::pb::index::IndexFilePathInfo;
-use roost_core::pb::milvus::{
+use roost_cluster::call_error::CallError;
+use roost_cluster::rpc::handler::CallContext;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::common::{self, SegmentState};
+use roost_state_machine::pb::index::IndexFilePathInfo;
+use roost_state_machine::pb::milvus::{
     GetQuerySegmentInfoRequest, GetQuerySegmentInfoResponse, GetReplicasRequest, GetReplicasResponse, QuerySegmentInfo,
     ReplicaInfo, ShardReplica,
 };
-use roost_core::pb::query;
-use roost_core::pb::store::{self, Worker};
-use roost_core::rpc::handler::CallContext;
+use roost_state_machine::pb::query;
+use roost_state_machine::pb::store::{self, Worker};
 
 use super::QueryCoord;
 use super::serving::{live_nodes, sources};
@@ -135,7 +135,7 @@ impl QueryCoord {
         let ids: Vec<i64> = holders.keys().copied().collect();
         let view = self.metastore.view(&request.call).await?;
         let built_indexes = sources::built_indexes(&view, &ids, "")?;
-        let info = |info: roost_core::pb::data::SegmentInfo| {
+        let info = |info: roost_state_machine::pb::data::SegmentInfo| {
             let indexes = built_indexes.get(&info.id).map(Vec::as_slice).unwrap_or_default();
             let is_loaded = |index: &&IndexFilePathInfo| {
                 dist.copies_of(info.id).any(|(_, copy)| copy.parts.has_index(index.index_id))

@@ -1,10 +1,10 @@
 //! The QueryCoord gRPC service on the internal listener, called by Milvus components.
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::method_table::ApiKind;
-use roost_core::error::Rejection;
-use roost_core::pb::{common, internal, milvus, query};
-use roost_core::rpc::handler::service;
+use roost_cluster::call_error::CallError;
+use roost_cluster::method_table::ApiKind;
+use roost_cluster::rpc::handler::service;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::{common, internal, milvus, query};
 
 use super::QueryCoord;
 

@@ -1,17 +1,17 @@
 //! Internal RPCs that report the load state of collections and partitions to proxies and other coordinators.
 
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::CallError;
-use roost_core::error::Rejection;
-use roost_core::limits;
-use roost_core::pb::common;
-use roost_core::pb::query::{
+use roost_cluster::call::Call;
+use roost_cluster::call_error::CallError;
+use roost_cluster::rpc::handler::CallContext;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::limits;
+use roost_state_machine::pb::common;
+use roost_state_machine::pb::query::{
     GetPartitionStatesRequest, GetPartitionStatesResponse, ListLoadedSegmentsResponse, PartitionState, PartitionStates,
     ShowCollectionsRequest, ShowCollectionsResponse, ShowPartitionsRequest, ShowPartitionsResponse,
 };
-use roost_core::pb::schema::LongArray;
-use roost_core::rpc::handler::CallContext;
-use roost_core::state::View;
+use roost_state_machine::pb::schema::LongArray;
+use roost_state_machine::state::View;
 
 use super::{LoadProgress, QueryCoord};
 

@@ -1,11 +1,11 @@
 //! Tests of how a load request's fields and replicas are resolved.
 
-use roost_core::cluster::raft_node::RaftNode;
-use roost_core::config::QueryConfig;
-use roost_core::error::Rejection;
-use roost_core::pb::common::KeyValuePair;
-use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema, StructArrayFieldSchema};
-use roost_core::pb::store;
+use roost_cluster::raft_node::RaftNode;
+use roost_config::QueryConfig;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::common::KeyValuePair;
+use roost_state_machine::pb::schema::{CollectionSchema, DataType, FieldSchema, StructArrayFieldSchema};
+use roost_state_machine::pb::store;
 
 use super::fields::select_by_name;
 use super::progress::partition_ids;
@@ -45,7 +45,7 @@ fn select(names: &[&str], skip_dynamic: bool) -> Result<Vec<i64>, String> {
 
 #[test]
 fn the_number_of_partitions_in_a_request_is_limited() {
-    let raft = roost_core::testing::SoloRaftNode::new();
+    let raft = roost_cluster::testing::SoloRaftNode::new();
     let view = raft.view().unwrap();
     let names = |count| vec!["p".to_owned(); count];
     let refused = |count| partition_ids(&view, 1, &names(count), "_default").unwrap_err().to_string();
@@ -137,7 +137,7 @@ fn the_replicas_of_the_cluster_come_last_unless_they_are_forced() {
     };
     assert_eq!(chosen(0, &plain, &["a", "b"], false), ["a", "b"]);
     assert_eq!(chosen(0, &three, &["a"], false), ["a"; 3]);
-    assert_eq!(chosen(1, &plain, &["a"], false), [roost_core::state::DEFAULT_GROUP]);
+    assert_eq!(chosen(1, &plain, &["a"], false), [roost_state_machine::state::DEFAULT_GROUP]);
     assert_eq!(chosen(1, &three, &["a"], true), ["a"; 2]);
     assert_eq!(chosen(1, &plain, &[], true).len(), 1, "without groups nothing is forced");
 }

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use roost_core::pb::{query, store};
-use roost_core::state::View;
+use roost_state_machine::pb::{query, store};
+use roost_state_machine::state::View;
 
 use super::QueryCoord;
 

@@ -9,15 +9,15 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::lookup::require_collection;
-use roost_core::cluster::raft_node::RaftNodeError;
-use roost_core::error::Rejection;
-use roost_core::pb::milvus::{AlterAliasRequest, RenameCollectionRequest};
-use roost_core::pb::store::Residency;
-use roost_core::rpc::handler::CallContext;
-use roost_core::state::View;
+use roost_cluster::call::Call;
+use roost_cluster::call_error::CallError;
+use roost_cluster::lookup::require_collection;
+use roost_cluster::raft_node::RaftNodeError;
+use roost_cluster::rpc::handler::CallContext;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::milvus::{AlterAliasRequest, RenameCollectionRequest};
+use roost_state_machine::pb::store::Residency;
+use roost_state_machine::state::View;
 
 use super::QueryCoord;
 

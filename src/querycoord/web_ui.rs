@@ -2,13 +2,13 @@
 
 use std::io;
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::inspect::system_info::SYSTEM_INFO;
-use roost_core::inspect::webui::{MetricsQuery, ROWS_MAX, check_row_limit, format_ids, segment_json};
-use roost_core::pb::milvus::{GetMetricsRequest, GetMetricsResponse};
-use roost_core::pb::store::{self, WorkerRole};
-use roost_core::rpc::handler::CallContext;
-use roost_core::state::View;
+use roost_cluster::call_error::CallError;
+use roost_cluster::rpc::handler::CallContext;
+use roost_milvus::inspect::system_info::SYSTEM_INFO;
+use roost_milvus::inspect::webui::{MetricsQuery, ROWS_MAX, check_row_limit, format_ids, segment_json};
+use roost_state_machine::pb::milvus::{GetMetricsRequest, GetMetricsResponse};
+use roost_state_machine::pb::store::{self, WorkerRole};
+use roost_state_machine::state::View;
 use serde_json::{Value, json};
 
 use super::QueryCoord;

@@ -24,14 +24,16 @@
 #![cfg_attr(not(test), warn(clippy::too_many_lines))]
 
 pub use roost_admin as admin;
-pub use roost_core::{
-    MILVUS_VERSION, VERSION, access, budget, client, cluster, config, error, nodes, objects, pb, process, proxies,
-    quota, rpc, schema, services, state, tls, vault,
-};
+pub use roost_cluster as cluster;
+pub use roost_cluster::{budget, client, rpc};
+pub use roost_config as config;
 pub use roost_datacoord as datacoord;
 pub use roost_etcd as etcd;
+pub use roost_milvus::{MILVUS_VERSION, VERSION, access, nodes, proxies, quota, schema, services};
+pub use roost_platform::{objects, process, tls};
 pub use roost_querycoord as querycoord;
 pub use roost_rootcoord as rootcoord;
+pub use roost_state_machine::{error, pb, state};
 pub use roost_streamingcoord as streamingcoord;
 
 pub mod limits;

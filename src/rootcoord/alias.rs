@@ -1,17 +1,18 @@
 //! Alias RPCs (create, alter, drop, describe, list), served to both clients and proxies.
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::lookup::require_database;
-use roost_core::cluster::metastore::reply;
-use roost_core::error::Rejection;
-use roost_core::pb::common;
-use roost_core::pb::milvus::{
+use roost_cluster::call_error::CallError;
+use roost_cluster::lookup::require_database;
+use roost_cluster::metastore::reply;
+use roost_cluster::rpc::handler::CallContext;
+use roost_milvus::schema;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::limits;
+use roost_state_machine::pb::common;
+use roost_state_machine::pb::milvus::{
     AlterAliasRequest, CreateAliasRequest, DescribeAliasRequest, DescribeAliasResponse, DropAliasRequest,
     ListAliasesRequest, ListAliasesResponse,
 };
-use roost_core::rpc::handler::CallContext;
-use roost_core::state::{AliasCommand, Command, Reply, View};
-use roost_core::{limits, schema};
+use roost_state_machine::state::{AliasCommand, Command, Reply, View};
 
 use super::catalog::Catalog;
 

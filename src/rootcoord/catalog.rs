@@ -4,20 +4,20 @@
 use std::sync::Arc;
 
 use prometheus_client::metrics::counter::Counter;
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::lookup::{require_collection, require_database};
-use roost_core::cluster::metastore::{Metastore, reply};
-use roost_core::error::Rejection;
-use roost_core::nodes::VersionGate;
-use roost_core::nodes::milvus_channel::MilvusCluster;
-use roost_core::pb::rootcoord::{AllocIdRequest, AllocIdResponse};
-use roost_core::pb::schema::FieldSchema;
-use roost_core::pb::{common, store};
-use roost_core::rpc::handler::CallContext;
-use roost_core::schema::collect_analyzers;
-use roost_core::state::{AllocId, Command, Reply};
+use roost_cluster::call::Call;
+use roost_cluster::call_error::CallError;
+use roost_cluster::lookup::{require_collection, require_database};
+use roost_cluster::metastore::{Metastore, reply};
+use roost_cluster::rpc::handler::CallContext;
+use roost_milvus::nodes::VersionGate;
+use roost_milvus::nodes::milvus_channel::MilvusCluster;
+use roost_milvus::schema::collect_analyzers;
 use roost_querycoord::validate_analyzers;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::rootcoord::{AllocIdRequest, AllocIdResponse};
+use roost_state_machine::pb::schema::FieldSchema;
+use roost_state_machine::pb::{common, store};
+use roost_state_machine::state::{AllocId, Command, Reply};
 
 use super::cache::MetadataCache;
 
@@ -78,7 +78,7 @@ impl Catalog {
 
     /// Checks the name of a new object of this kind against `limits.max_name_bytes`.
     pub fn check_new_name(&self, kind: &str, name: &str) -> Result<(), Rejection> {
-        roost_core::schema::check_name_len(kind, name, &self.metastore.config().limits)
+        roost_milvus::schema::check_name_len(kind, name, &self.metastore.config().limits)
     }
 
     /// Has a Milvus node validate the fields' analyzers. Must be called before any change that introduces fields.

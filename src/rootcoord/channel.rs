@@ -1,14 +1,14 @@
 //! Lists the collections on a physical channel.
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::lookup::all_databases;
-use roost_core::limits;
-use roost_core::pb::rootcoord::{
+use roost_cluster::call_error::CallError;
+use roost_cluster::lookup::all_databases;
+use roost_cluster::rpc::handler::CallContext;
+use roost_state_machine::limits;
+use roost_state_machine::pb::rootcoord::{
     CollectionInfoOnPChannel, GetPChannelInfoRequest, GetPChannelInfoResponse, PartitionInfoOnPChannel,
 };
-use roost_core::pb::{common, store};
-use roost_core::rpc::handler::CallContext;
-use roost_core::state::View;
+use roost_state_machine::pb::{common, store};
+use roost_state_machine::state::View;
 
 use super::catalog::Catalog;
 
@@ -61,7 +61,7 @@ fn info_on_pchannel(
     // Omit a collection whose CreateCollection message is not in the WAL yet. Rows written before that message would
     // precede the collection's start position.
     let has_start = row.start_positions.iter().any(|position| position.channel_name == vchannel);
-    let is_open = roost_core::state::closing::is_open(view.as_ref(), row)?;
+    let is_open = roost_state_machine::state::closing::is_open(view.as_ref(), row)?;
     if is_open && !has_start && view.streaming()?.ever_enabled {
         return Ok(None);
     }

@@ -1,19 +1,21 @@
 //! Database RPCs, served to both clients and Milvus components.
 
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::change_barrier::BarrierScope;
-use roost_core::cluster::lookup::{all_databases, require_database};
-use roost_core::cluster::metastore::reply;
-use roost_core::error::Rejection;
-use roost_core::pb::common::{self, KeyValuePair};
-use roost_core::pb::internal::{BackupEzkRequest, BackupEzkResponse};
-use roost_core::pb::milvus::{CreateDatabaseRequest, DropDatabaseRequest, ListDatabasesRequest, ListDatabasesResponse};
-use roost_core::pb::store;
-use roost_core::rpc::handler::CallContext;
-use roost_core::schema;
-use roost_core::state::{self, AlterDatabase, Command, CreateDatabase, DropDatabase, LoadSettings, Reply};
+use roost_cluster::call::Call;
+use roost_cluster::call_error::CallError;
+use roost_cluster::change_barrier::BarrierScope;
+use roost_cluster::lookup::{all_databases, require_database};
+use roost_cluster::metastore::reply;
+use roost_cluster::rpc::handler::CallContext;
+use roost_milvus::schema;
 use roost_querycoord::configure_loads;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::common::{self, KeyValuePair};
+use roost_state_machine::pb::internal::{BackupEzkRequest, BackupEzkResponse};
+use roost_state_machine::pb::milvus::{
+    CreateDatabaseRequest, DropDatabaseRequest, ListDatabasesRequest, ListDatabasesResponse,
+};
+use roost_state_machine::pb::store;
+use roost_state_machine::state::{self, AlterDatabase, Command, CreateDatabase, DropDatabase, LoadSettings, Reply};
 
 use super::catalog::Catalog;
 

@@ -2,11 +2,11 @@
 
 use std::io;
 
-use roost_core::pb::common::{KeyDataPair, Status};
-use roost_core::pb::milvus::{DescribeCollectionResponse, ShowCollectionsResponse, ShowPartitionsResponse};
-use roost_core::pb::schema::CollectionSchema;
-use roost_core::pb::store;
-use roost_core::state::{View, hidden_outputs, physical_ms, to_pairs};
+use roost_state_machine::pb::common::{KeyDataPair, Status};
+use roost_state_machine::pb::milvus::{DescribeCollectionResponse, ShowCollectionsResponse, ShowPartitionsResponse};
+use roost_state_machine::pb::schema::CollectionSchema;
+use roost_state_machine::pb::store;
+use roost_state_machine::state::{View, hidden_outputs, physical_ms, to_pairs};
 
 /// Builds the full description of a collection. Milvus components expect the collection's properties and database name
 /// inside the schema, so both are added to the stored schema.

@@ -7,13 +7,13 @@ use bytes::Bytes;
 use http::Request;
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use prost::Message;
-use roost_core::access::RbacManager;
-use roost_core::limits;
-use roost_core::pb::internal::ListPolicyRequest;
-use roost_core::pb::milvus::ShowCollectionsRequest;
-use roost_core::rpc::body::grpc_reply;
-use roost_core::rpc::handler::CallContext;
-use roost_core::rpc::{Dispatch, HttpService, Middleware, call_local};
+use roost_cluster::rpc::body::grpc_reply;
+use roost_cluster::rpc::handler::CallContext;
+use roost_cluster::rpc::{Dispatch, HttpService, Middleware, call_local};
+use roost_milvus::access::RbacManager;
+use roost_state_machine::limits;
+use roost_state_machine::pb::internal::ListPolicyRequest;
+use roost_state_machine::pb::milvus::ShowCollectionsRequest;
 use tonic::body::Body;
 use tonic::metadata::MetadataMap;
 
@@ -70,7 +70,7 @@ where
     let server = server.clone();
     Dispatch::Respond(Box::pin(async move {
         let (parts, body) = request.into_parts();
-        let max_bytes = limits::MESSAGE_BYTES_MAX + roost_core::rpc::fields::FRAME_HEADER_LEN;
+        let max_bytes = limits::MESSAGE_BYTES_MAX + roost_cluster::rpc::fields::FRAME_HEADER_LEN;
         let body = match Limited::new(body, max_bytes).collect().await {
             Ok(collected) => collected.to_bytes(),
             Err(error) => return body_error_status(&*error).into_http(),
@@ -94,7 +94,7 @@ fn body_error_status(error: &(dyn std::error::Error + 'static)) -> tonic::Status
 
 /// Returns `None` unless the body is exactly one valid message, leaving error reporting to the generated server.
 fn decode_request<T: Message + Default>(parts: &http::request::Parts, body: &Bytes) -> Option<CallContext<T>> {
-    let message = T::decode(roost_core::rpc::fields::unframe(body)?).ok()?;
+    let message = T::decode(roost_cluster::rpc::fields::unframe(body)?).ok()?;
     let metadata = MetadataMap::from_headers(parts.headers.clone());
     CallContext::from_request(tonic::Request::from_parts(metadata, parts.extensions.clone(), message)).ok()
 }

@@ -3,21 +3,21 @@
 use std::io;
 use std::sync::Arc;
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::lookup::require_collection;
-use roost_core::cluster::method_table::ApiKind;
-use roost_core::error::Rejection;
-use roost_core::pb::catalog::{
+use roost_cluster::call_error::CallError;
+use roost_cluster::lookup::require_collection;
+use roost_cluster::method_table::ApiKind;
+use roost_cluster::rpc::handler::{CallContext, service};
+use roost_milvus::schema;
+use roost_querycoord::collection_percent;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::catalog::{
     AlterCollectionRequest, CreateCollectionRequest, DropCollectionRequest, InspectCollectionRequest,
     InspectCollectionResponse, catalog_server,
 };
-use roost_core::pb::schema::CollectionSchema;
-use roost_core::pb::store::{self, CollectionState};
-use roost_core::pb::{common, milvus};
-use roost_core::rpc::handler::{CallContext, service};
-use roost_core::schema;
-use roost_core::state::{View, default_load_fields};
-use roost_querycoord::collection_percent;
+use roost_state_machine::pb::schema::CollectionSchema;
+use roost_state_machine::pb::store::{self, CollectionState};
+use roost_state_machine::pb::{common, milvus};
+use roost_state_machine::state::{View, default_load_fields};
 
 use super::catalog::Catalog;
 use super::{LookupScope, describe};

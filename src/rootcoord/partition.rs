@@ -3,20 +3,20 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::lookup::require_collection;
-use roost_core::cluster::metastore::reply;
-use roost_core::error::Rejection;
-use roost_core::pb::milvus::{
+use roost_cluster::call_error::CallError;
+use roost_cluster::lookup::require_collection;
+use roost_cluster::metastore::reply;
+use roost_cluster::rpc::handler::CallContext;
+use roost_datacoord::statistics::row_count;
+use roost_milvus::schema;
+use roost_querycoord::LoadProgress;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::milvus::{
     CreatePartitionRequest, DropPartitionRequest, GetPartitionStatisticsRequest, GetPartitionStatisticsResponse,
     HasPartitionRequest, ShowPartitionsRequest, ShowPartitionsResponse, ShowType,
 };
-use roost_core::pb::{common, store};
-use roost_core::rpc::handler::CallContext;
-use roost_core::schema;
-use roost_core::state::{self, Command, CreatePartition, DEFAULT_PARTITION, DropPartition, Reply, View};
-use roost_datacoord::statistics::row_count;
-use roost_querycoord::LoadProgress;
+use roost_state_machine::pb::{common, store};
+use roost_state_machine::state::{self, Command, CreatePartition, DEFAULT_PARTITION, DropPartition, Reply, View};
 
 use super::catalog::Catalog;
 use super::visibility::{Reader, hidden_partitions};
@@ -30,7 +30,7 @@ impl Catalog {
     /// Must run on the leader. Returns the partition's id. Creating an existing partition is a success.
     pub async fn create_partition(&self, request: &CallContext<CreatePartitionRequest>) -> Result<i64, CallError> {
         let CreatePartitionRequest { db_name, collection_name, partition_name, .. } = &request.message;
-        state::name::check_padded_partition(partition_name)?;
+        state::catalog::name::check_padded_partition(partition_name)?;
         self.check_new_name("partition", partition_name.trim())?;
         let command = CreatePartition {
             database: request.database(db_name).to_owned(),

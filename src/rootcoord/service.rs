@@ -4,19 +4,24 @@
 use std::sync::Arc;
 
 use futures::TryFutureExt;
-use roost_core::access::{PolicyCache, RbacManager, Visibility};
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::leader::tso::TsoAllocator;
-use roost_core::cluster::method_table::ApiKind;
-use roost_core::inspect::readiness::NodeHealth;
-use roost_core::inspect::system_info::SystemInfo;
-use roost_core::inspect::webui::MetricsQuery;
-use roost_core::pb::internal::{
+use roost_cluster::call_error::CallError;
+use roost_cluster::leader::tso::TsoAllocator;
+use roost_cluster::method_table::ApiKind;
+use roost_cluster::rpc::handler::{CallContext, service};
+use roost_datacoord::DataCoord;
+use roost_milvus::access::{PolicyCache, RbacManager, Visibility};
+use roost_milvus::inspect::readiness::NodeHealth;
+use roost_milvus::inspect::system_info::SystemInfo;
+use roost_milvus::inspect::webui::MetricsQuery;
+use roost_milvus::proxies::{ProxyRegistry, QuotaReporter};
+use roost_milvus::schema::RequestOrigin;
+use roost_querycoord::QueryCoord;
+use roost_state_machine::pb::internal::{
     BackupEzkRequest, BackupEzkResponse, ChannelTimeTickMsg, CredentialInfo, GetQuotaMetricsRequest,
     GetQuotaMetricsResponse, GetStatisticsChannelRequest, GetTimeTickChannelRequest, ListPolicyRequest,
     ListPolicyResponse, ShowConfigurationsRequest, ShowConfigurationsResponse,
 };
-use roost_core::pb::milvus::{
+use roost_state_machine::pb::milvus::{
     AddCollectionFieldRequest, AddCollectionFunctionRequest, AddCollectionStructFieldRequest, AlterAliasRequest,
     AlterCollectionFieldRequest, AlterCollectionFunctionRequest, AlterCollectionRequest, AlterCollectionSchemaRequest,
     AlterCollectionSchemaResponse, AlterRoleRequest, BackupRbacMetaRequest, BackupRbacMetaResponse, BoolResponse,
@@ -33,23 +38,18 @@ use roost_core::pb::milvus::{
     ShowCollectionsResponse, ShowPartitionsRequest, ShowPartitionsResponse, ShowSegmentsRequest, ShowSegmentsResponse,
     ShowType, StringResponse, TruncateCollectionRequest, TruncateCollectionResponse,
 };
-use roost_core::pb::milvus::{
+use roost_state_machine::pb::milvus::{
     AddFileResourceRequest, ListFileResourcesRequest, ListFileResourcesResponse, RemoveFileResourceRequest,
 };
-use roost_core::pb::proxy::InvalidateCollMetaCacheRequest;
-use roost_core::pb::rootcoord::root_coord_server::RootCoord;
-use roost_core::pb::rootcoord::{
+use roost_state_machine::pb::proxy::InvalidateCollMetaCacheRequest;
+use roost_state_machine::pb::rootcoord::root_coord_server::RootCoord;
+use roost_state_machine::pb::rootcoord::{
     AllocIdRequest, AllocIdResponse, AllocTimestampRequest, AllocTimestampResponse, AlterDatabaseRequest,
     CreatePartitionResponse, DescribeDatabaseRequest, DescribeDatabaseResponse, GetCredentialRequest,
     GetCredentialResponse, GetPChannelInfoRequest, GetPChannelInfoResponse, ShowCollectionIDsRequest,
     ShowCollectionIDsResponse,
 };
-use roost_core::pb::{common, store};
-use roost_core::proxies::{ProxyRegistry, QuotaReporter};
-use roost_core::rpc::handler::{CallContext, service};
-use roost_core::schema::RequestOrigin;
-use roost_datacoord::DataCoord;
-use roost_querycoord::QueryCoord;
+use roost_state_machine::pb::{common, store};
 
 use super::{Catalog, DroppedCollectionGc, EncodedListing, ListingSource, LookupScope, MetadataCache, allocate_after};
 use crate::describe::hide_backfills;

@@ -1,13 +1,12 @@
 //! Implements `blockTimestamp` of AllocTimestamp: allocates timestamps only after the oracle has passed a given one.
 
+use std::time::Duration;
 use std::time::Instant;
 
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::leader::tso::{TsoAllocator, TsoError};
-use roost_core::error::Rejection;
-
-use std::time::Duration;
+use roost_cluster::call::Call;
+use roost_cluster::call_error::CallError;
+use roost_cluster::leader::tso::{TsoAllocator, TsoError};
+use roost_state_machine::error::Rejection;
 
 /// Maximum time that AllocTimestamp waits for the oracle to pass `blockTimestamp`.
 const BLOCK_TIMESTAMP_TIMEOUT: Duration = Duration::from_secs(5);

@@ -7,15 +7,16 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::{Duration, Instant};
 
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::delivery::{self, DeliveryOutcome, has_streaming_node};
-use roost_core::error::Rejection;
-use roost_core::pb::messages::MessageType;
-use roost_core::pb::milvus::{ShowPartitionsRequest, ShowPartitionsResponse};
-use roost_core::pb::store::BroadcastTask;
-use roost_core::rpc::handler::CallContext;
-use roost_core::state::{PARTITION_ANNOUNCED_SINCE, View, worker};
+use roost_cluster::call::Call;
+use roost_cluster::call_error::CallError;
+use roost_cluster::delivery::{self, DeliveryOutcome, has_streaming_node};
+use roost_cluster::rpc::handler::CallContext;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::messages::MessageType;
+use roost_state_machine::pb::milvus::{ShowPartitionsRequest, ShowPartitionsResponse};
+use roost_state_machine::pb::store::BroadcastTask;
+use roost_state_machine::state::cluster::worker;
+use roost_state_machine::state::{PARTITION_ANNOUNCED_SINCE, View};
 
 use crate::LookupScope;
 use crate::catalog::Catalog;

@@ -4,17 +4,17 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use prometheus_client::registry::Registry;
-use roost_core::cluster::leader::LeaderTask;
-use roost_core::cluster::leader::clock::SystemClock;
-use roost_core::cluster::method_table::MethodTable;
-use roost_core::config::Config;
-use roost_core::nodes::streaming::StreamingNodeClients;
-use roost_core::pb::roost_streaming::streaming_server::StreamingServer;
-use roost_core::pb::streaming::streaming_coord_broadcast_service_server::StreamingCoordBroadcastServiceServer;
-use roost_core::process::series::on_scrape;
-use roost_core::process::shutdown::Shutdown;
-use roost_core::rpc::component::{Component, limited};
-use roost_core::services::NodeServices;
+use roost_cluster::leader::LeaderTask;
+use roost_cluster::leader::clock::SystemClock;
+use roost_cluster::method_table::MethodTable;
+use roost_cluster::rpc::component::{Component, limited};
+use roost_config::Config;
+use roost_milvus::nodes::streaming::StreamingNodeClients;
+use roost_milvus::services::NodeServices;
+use roost_platform::process::series::on_scrape;
+use roost_platform::process::shutdown::Shutdown;
+use roost_state_machine::pb::roost_streaming::streaming_server::StreamingServer;
+use roost_state_machine::pb::streaming::streaming_coord_broadcast_service_server::StreamingCoordBroadcastServiceServer;
 use tonic::service::Routes;
 
 use crate::Extensions;

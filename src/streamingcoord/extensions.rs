@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use roost_core::config::{ConfigProblem, StreamingConfig};
+use roost_config::{ConfigProblem, StreamingConfig};
 
 use crate::balancer::Interceptor;
 use crate::policy::{Policy, PolicyRegistry};

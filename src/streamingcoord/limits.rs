@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 // Re-export the limits that several crates share.
-pub use roost_core::limits::*;
+pub use roost_state_machine::limits::*;
 
 /// Concurrent appends of one broadcast, and concurrent appends on one stream.
 pub const APPEND_CONCURRENCY: usize = 64;

@@ -2,26 +2,26 @@
 
 use std::sync::Arc;
 
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::metastore::{Metastore, reply};
-use roost_core::cluster::method_table::{ApiKind, MethodSpec, MethodTable};
-use roost_core::cluster::retry;
-use roost_core::error::Rejection;
-use roost_core::pb::roost_streaming::streaming_server::Streaming;
-use roost_core::pb::roost_streaming::{
+use roost_cluster::call::Call;
+use roost_cluster::call_error::CallError;
+use roost_cluster::metastore::{Metastore, reply};
+use roost_cluster::method_table::{ApiKind, MethodSpec, MethodTable};
+use roost_cluster::retry;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::roost_streaming::streaming_server::Streaming;
+use roost_state_machine::pb::roost_streaming::{
     AbandonBroadcastRequest, AbandonBroadcastResponse, BalanceRequest, BalanceResponse, Channel,
     DescribeBroadcastRequest, DescribeBroadcastResponse, DescribeChannelRequest, DescribeChannelResponse,
     ListBroadcastsRequest, ListBroadcastsResponse, ListChannelsRequest, ListChannelsResponse, MoveChannelRequest,
     MoveChannelResponse, PlanRequest, PlanResponse, Term,
 };
-use roost_core::pb::store::{self, PChannelState, WorkerRole};
-use roost_core::pb::streaming::{
+use roost_state_machine::pb::store::{self, PChannelState, WorkerRole};
+use roost_state_machine::pb::streaming::{
     PChannelAccessMode, UpdateWalBalancePolicyRequest, UpdateWalBalancePolicyResponse, WalBalancePolicyConfig,
 };
-use roost_core::state::limits::MAX_WORKERS;
-use roost_core::state::name::truncate;
-use roost_core::state::{BalancePolicyChange, Command, PChannelCommand, PChannelReply, Reply, View};
+use roost_state_machine::state::catalog::name::truncate;
+use roost_state_machine::state::engine::limits::MAX_WORKERS;
+use roost_state_machine::state::{BalancePolicyChange, Command, PChannelCommand, PChannelReply, Reply, View};
 use tonic::{Request, Response, Status};
 
 use super::balancer::Balancer;

@@ -9,11 +9,17 @@ fn main() -> Result<(), Box<dyn Error>> {
     tonic_prost_build::configure()
         .build_client(false)
         .btree_map(".")
-        .extern_path(".milvus.proto.common", "::roost_core::pb::common")
-        .extern_path(".milvus.proto.schema", "::roost_core::pb::schema")
-        .extern_path(".milvus.proto.milvus.RunAnalyzerRequest", "::roost_core::pb::milvus::RunAnalyzerRequest")
-        .extern_path(".milvus.proto.milvus.RunAnalyzerResponse", "::roost_core::pb::milvus::RunAnalyzerResponse")
-        .extern_path(".milvus.proto.milvus.ListImportTasksRequest", "::roost_core::pb::milvus::ListImportTasksRequest")
+        .extern_path(".milvus.proto.common", "::roost_state_machine::pb::common")
+        .extern_path(".milvus.proto.schema", "::roost_state_machine::pb::schema")
+        .extern_path(".milvus.proto.milvus.RunAnalyzerRequest", "::roost_state_machine::pb::milvus::RunAnalyzerRequest")
+        .extern_path(
+            ".milvus.proto.milvus.RunAnalyzerResponse",
+            "::roost_state_machine::pb::milvus::RunAnalyzerResponse",
+        )
+        .extern_path(
+            ".milvus.proto.milvus.ListImportTasksRequest",
+            "::roost_state_machine::pb::milvus::ListImportTasksRequest",
+        )
         .compile_fds(compiler.file_descriptor_set())?;
     Ok(())
 }

@@ -18,7 +18,7 @@ use roost::pb::streaming::{
     BroadcastRequest, BroadcastResponse, ConsumeRequest, CreateConsumerRequest, CreateVChannelConsumerRequest,
     CreateVChannelConsumersRequest, DeliverPolicy, PChannelInfo,
 };
-use roost::state::broadcast::message;
+use roost::state::streaming::broadcast::message;
 use roost_sim::{CREATE_CONSUMER, invariant};
 use tonic::{Request, Status};
 

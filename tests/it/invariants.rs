@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use roost::state::DEFAULT_DATABASE_ID;
-use roost::state::tables::DATABASE_USAGE;
+use roost::state::engine::tables::DATABASE_USAGE;
 use roost_raft::apply::AppliedPosition;
 use roost_raft::kv::{Batch, Read, Space};
 use roost_raft::storage::engine::Engine;

@@ -4,7 +4,7 @@ use prost::Message;
 use roost::pb::common::{MessageId, WalName};
 use roost::pb::data::GetFlushStateRequest;
 use roost::pb::data::data_coord_client::DataCoordClient;
-use roost_core::state::pchannel::RecoveryCheckpoint;
+use roost_state_machine::state::streaming::pchannel::RecoveryCheckpoint;
 
 use crate::support::client::channel;
 use crate::support::etcd::{EtcdClient, enabled};

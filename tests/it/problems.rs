@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use roost::pb::migration::BeginImportRequest;
 use roost::pb::migration::migration_client::MigrationClient;
-use roost_core::state::tables::REPLICATION;
 use roost_raft::apply::AppliedPosition;
 use roost_raft::kv::{Batch, Space};
 use roost_raft::storage::engine::Engine;
 use roost_raft::storage::rocks::{RocksBudget, RocksEngine};
+use roost_state_machine::state::engine::tables::REPLICATION;
 
 use crate::manual::page::root;
 use crate::support::client::channel;

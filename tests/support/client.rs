@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use prost::Message;
-use roost_core::pb::common::{self, KeyValuePair};
-use roost_core::pb::milvus::milvus_service_client::MilvusServiceClient;
-use roost_core::pb::milvus::{
+use roost_state_machine::pb::common::{self, KeyValuePair};
+use roost_state_machine::pb::milvus::milvus_service_client::MilvusServiceClient;
+use roost_state_machine::pb::milvus::{
     AllocTimestampRequest, CreateCollectionRequest, CreateIndexRequest, DescribeCollectionRequest,
     DescribeCollectionResponse, DropCollectionRequest, ShowCollectionsRequest,
 };
-use roost_core::pb::rootcoord::root_coord_client::RootCoordClient;
-use roost_core::pb::rootcoord::{AllocIdRequest, AllocTimestampRequest as CountedRequest};
-use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema};
+use roost_state_machine::pb::rootcoord::root_coord_client::RootCoordClient;
+use roost_state_machine::pb::rootcoord::{AllocIdRequest, AllocTimestampRequest as CountedRequest};
+use roost_state_machine::pb::schema::{CollectionSchema, DataType, FieldSchema};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Response, Status};
 

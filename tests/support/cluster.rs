@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use roost_core::pb::admin::LeaderShowRequest;
-use roost_core::pb::admin::admin_client::AdminClient;
+use roost_state_machine::pb::admin::LeaderShowRequest;
+use roost_state_machine::pb::admin::admin_client::AdminClient;
 use tempfile::TempDir;
 
 use super::client::{Client, channel};

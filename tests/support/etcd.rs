@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use roost_core::pb::etcd::api::kv_client::KvClient;
-use roost_core::pb::etcd::api::lease_client::LeaseClient;
-use roost_core::pb::etcd::api::maintenance_client::MaintenanceClient;
-use roost_core::pb::etcd::api::watch_client::WatchClient;
-use roost_core::pb::etcd::api::{DeleteRangeRequest, PutRequest, RangeRequest};
-use roost_core::pb::etcd::kv::KeyValue;
+use roost_state_machine::pb::etcd::api::kv_client::KvClient;
+use roost_state_machine::pb::etcd::api::lease_client::LeaseClient;
+use roost_state_machine::pb::etcd::api::maintenance_client::MaintenanceClient;
+use roost_state_machine::pb::etcd::api::watch_client::WatchClient;
+use roost_state_machine::pb::etcd::api::{DeleteRangeRequest, PutRequest, RangeRequest};
+use roost_state_machine::pb::etcd::kv::KeyValue;
 use tempfile::TempDir;
 use tonic::Status;
 use tonic::body::Body;

@@ -41,7 +41,7 @@ pub struct JsonTransport {
 
 impl JsonTransport {
     pub fn new(address: &str) -> Self {
-        let pool = DescriptorPool::decode(roost_core::pb::FILE_DESCRIPTOR_SET).unwrap();
+        let pool = DescriptorPool::decode(roost_state_machine::pb::FILE_DESCRIPTOR_SET).unwrap();
         let client = Client::builder(TokioExecutor::new()).build_http();
         JsonTransport { address: address.to_owned(), client, pool }
     }

@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use roost_core::pb::data::SegmentInfo;
 use roost_sim::manifest::{Manifest, Pointer};
+use roost_state_machine::pb::data::SegmentInfo;
 
 /// Returns the binlogs, or the manifest with all that it lists. `root` is the directory of a local object store.
 pub fn segment_files(root: &Path, segment: &SegmentInfo) -> Vec<PathBuf> {

@@ -6,8 +6,8 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use roost_core::pb::sim::sim_client::SimClient;
-use roost_core::pb::sim::{
+use roost_state_machine::pb::sim::sim_client::SimClient;
+use roost_state_machine::pb::sim::{
     FlushRequest, Knobs, Metrics, Node, NodesRequest, NodesResponse, Power, RepeatRequest, RowsRequest, SwitchRequest,
     WalsRequest, WalsResponse, WriteRequest,
 };

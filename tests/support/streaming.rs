@@ -4,17 +4,17 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use roost_core::pb::messages::Message;
-use roost_core::pb::streaming::assignment_discover_response::Response as Discovered;
-use roost_core::pb::streaming::produce_message_response::Response as Appended;
-use roost_core::pb::streaming::produce_response::Response as Produced;
-use roost_core::pb::streaming::streaming_coord_assignment_service_client::StreamingCoordAssignmentServiceClient;
-use roost_core::pb::streaming::streaming_node_handler_service_client::StreamingNodeHandlerServiceClient;
-use roost_core::pb::streaming::{
+use roost_sim::{CREATE_PRODUCER, producer_metadata};
+use roost_state_machine::pb::messages::Message;
+use roost_state_machine::pb::streaming::assignment_discover_response::Response as Discovered;
+use roost_state_machine::pb::streaming::produce_message_response::Response as Appended;
+use roost_state_machine::pb::streaming::produce_response::Response as Produced;
+use roost_state_machine::pb::streaming::streaming_coord_assignment_service_client::StreamingCoordAssignmentServiceClient;
+use roost_state_machine::pb::streaming::streaming_node_handler_service_client::StreamingNodeHandlerServiceClient;
+use roost_state_machine::pb::streaming::{
     AssignmentDiscoverRequest, AssignmentDiscoverResponse, PChannelInfo, ProduceMessageRequest, ProduceRequest,
     ProduceResponse, StreamingCode, produce_request,
 };
-use roost_sim::{CREATE_PRODUCER, producer_metadata};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::AsciiMetadataValue;
@@ -131,7 +131,7 @@ impl Producer {
         let reply = match timed(self.responses.message()).await {
             Ok(reply) => reply.and_then(|reply| reply.response).ok_or_else(|| lost("the stream ended"))?,
             Err(status) => {
-                let code = roost_core::nodes::streaming_error::streaming_code(&status);
+                let code = roost_milvus::nodes::streaming_error::streaming_code(&status);
                 return Err(code.map_or(AppendError::Lost(status), AppendError::Refused));
             }
         };

@@ -7,6 +7,13 @@ use std::hash::{BuildHasher, RandomState};
 use std::path::Path;
 
 use clap::Subcommand;
+use roost_cluster::backup_store::{self, BackupStore, ScratchDir};
+use roost_cluster::client::data::{SkipWalRequest, TakeOverWalRequest};
+use roost_config::Config;
+use roost_state_machine::pb::backup::backups_client::BackupsClient;
+use roost_state_machine::pb::backup::*;
+use roost_state_machine::pb::store::Backup;
+use roost_state_machine::state::cluster::backup::parse_name;
 use tokio::time::{Instant, sleep};
 use tonic::{Request, Response, Status};
 
@@ -19,13 +26,6 @@ use super::node_config::ConfigFiles;
 use super::output::{DoneReport, warn};
 use super::session::AuthChannel;
 use super::snapshot::restore::{NodeArgs, create_scratch_dir};
-use roost_core::client::data::{SkipWalRequest, TakeOverWalRequest};
-use roost_core::config::Config;
-use roost_core::pb::backup::backups_client::BackupsClient;
-use roost_core::pb::backup::*;
-use roost_core::pb::store::Backup;
-use roost_core::state::backup::parse_name;
-use roost_core::vault::{self, BackupStore, ScratchDir};
 
 const NOW_JSON: &str = "\
 Flushes all collections, and waits until the backup is verified.
@@ -207,7 +207,7 @@ async fn verify_offline(config: &Config, name: Option<String>) -> Result<Verific
     let store = open_store(config).await?;
     let backup = find_backup(&store, name).await?;
     let dir = std::env::temp_dir().join(format!("roost-verify-{:016x}", random()));
-    vault::verify(config, &store, &backup, ScratchDir::new(dir, None).map_err(to_error)?).await.map_err(to_error)
+    backup_store::verify(config, &store, &backup, ScratchDir::new(dir, None).map_err(to_error)?).await.map_err(to_error)
 }
 
 fn random() -> u64 {
@@ -275,7 +275,7 @@ async fn check_files(
     is_explicit: bool,
 ) -> Result<(), CtlError> {
     let name = &backup.name;
-    match vault::verify(config, store, backup, create_scratch_dir(dir)?).await {
+    match backup_store::verify(config, store, backup, create_scratch_dir(dir)?).await {
         Ok(Verification { missing_files: 0, .. }) => {}
         Ok(Verification { missing_files, .. }) if is_explicit => {
             warn(&format!(

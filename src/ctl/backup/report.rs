@@ -1,7 +1,7 @@
 //! What `roostctl backup` prints.
 
-use roost_core::pb::backup::Verification;
-use roost_core::pb::store::Backup;
+use roost_state_machine::pb::backup::Verification;
+use roost_state_machine::pb::store::Backup;
 use serde::Serialize;
 
 use crate::data::{format_time, non_empty};

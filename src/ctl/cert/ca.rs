@@ -8,8 +8,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose};
-use roost_core::config::{PemFile, read_text};
-use roost_core::tls::Connector;
+use roost_config::{PemFile, read_text};
+use roost_platform::tls::Connector;
 
 use super::CertSpec;
 use crate::exit::CtlError;

@@ -7,14 +7,14 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::str::FromStr;
 
+use ca::CertAuthority;
 use clap::Subcommand;
-use roost_core::config::{MILVUS_SERVER_NAME, NODE_SERVER_NAME};
+use roost_config::{MILVUS_SERVER_NAME, NODE_SERVER_NAME};
 use serde::Serialize;
 
 use crate::Context;
 use crate::exit::CtlError;
 use crate::output::{self, Report};
-use ca::CertAuthority;
 
 /// Every server certificate has these names, to match Milvus' default settings and roostctl's default endpoint.
 const DEFAULT_SERVER_NAMES: [&str; 2] = [MILVUS_SERVER_NAME, "127.0.0.1"];

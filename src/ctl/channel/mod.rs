@@ -3,6 +3,11 @@
 mod plan;
 
 use clap::Subcommand;
+use roost_state_machine::pb::roost_streaming::streaming_client::StreamingClient;
+use roost_state_machine::pb::roost_streaming::{
+    BalanceRequest, Channel, DescribeChannelRequest, DescribeChannelResponse, ListChannelsRequest, MoveChannelRequest,
+    PlanRequest, Term,
+};
 use serde::Serialize;
 use tokio::time::sleep;
 
@@ -12,11 +17,6 @@ use super::exit::CtlError;
 use super::limits;
 use super::output::{DoneReport, Report, format_pairs, or_dash, table};
 use super::session::{AuthChannel, CtlSession};
-use roost_core::pb::roost_streaming::streaming_client::StreamingClient;
-use roost_core::pb::roost_streaming::{
-    BalanceRequest, Channel, DescribeChannelRequest, DescribeChannelResponse, ListChannelsRequest, MoveChannelRequest,
-    PlanRequest, Term,
-};
 
 const LIST_JSON: &str = "JSON: {\"channels\": [{\"name\", \"state\", \"term\", \"node\", \"address\", \
     \"access_mode\", \"vchannels\", \"pinned\", \"last_assigned_ms\", \"changed_ms\", \"removing\", \"waits_for\"}], \

@@ -1,11 +1,11 @@
 //! The channel balancer's plan, as printed by `roostctl channel plan` and `balance`.
 
+use roost_state_machine::pb::roost_streaming::{Move, PlanResponse, PlannedNode};
 use serde::Serialize;
 
 use super::non_zero_id;
 use crate::exit::one_line;
 use crate::output::{Report, format_pairs, or_dash, table};
-use roost_core::pb::roost_streaming::{Move, PlanResponse, PlannedNode};
 
 #[derive(Debug, Serialize)]
 pub struct PlanView {

@@ -1,12 +1,12 @@
 //! `roostctl cluster health`: reports the health of the Raft members and sets the exit code accordingly.
 
+use roost_state_machine::pb::admin::{HealthRequest, HealthResponse, Verdict};
 use serde::Serialize;
 
 use crate::Context;
 use crate::exit::{CtlError, one_line};
 use crate::output::{Report, format_pairs, or_dash};
 use crate::view::{AlarmView, alarm_table, to_views};
-use roost_core::pb::admin::{HealthRequest, HealthResponse, Verdict};
 
 pub const HELP: &str = "\
 JSON: {\"verdict\": healthy|degraded|unhealthy, \"reasons\": [text], \"alarms\": [...], \"leader\": id or null,
@@ -82,8 +82,9 @@ impl Health {
 
 #[cfg(test)]
 mod tests {
+    use roost_state_machine::pb::admin::Alarm;
+
     use super::*;
-    use roost_core::pb::admin::Alarm;
 
     #[test]
     fn health_decides_the_exit_code() {

@@ -6,6 +6,10 @@ mod recover;
 mod rollout;
 
 use clap::Subcommand;
+use roost_cluster::status::{find_leader, member_statuses};
+use roost_state_machine::pb::admin::{
+    ClusterStatusRequest, ClusterStatusResponse, InitRequest, InitResponse, MemberReport, NodeStatus,
+};
 use serde::Serialize;
 
 use self::recover::RecoverArgs;
@@ -15,10 +19,6 @@ use super::exit::{CtlError, one_line};
 use super::member::MemberArg;
 use super::output::{Report, format_pairs, or_dash, table};
 use super::view::{AlarmView, MemberView, hex, state_name, to_views};
-use roost_core::cluster::status::{find_leader, member_statuses};
-use roost_core::pb::admin::{
-    ClusterStatusRequest, ClusterStatusResponse, InitRequest, InitResponse, MemberReport, NodeStatus,
-};
 
 pub const STATUS_JSON: &str = "\
 JSON: {\"cluster_id\", \"asked_node\", \"leader\": id or null, \"term\", \"nodes\": [{
@@ -264,8 +264,9 @@ impl Report for InitReport {
 
 #[cfg(test)]
 mod tests {
+    use roost_state_machine::pb::admin::{Address, Member, NodeState, Role};
+
     use super::*;
-    use roost_core::pb::admin::{Address, Member, NodeState, Role};
 
     fn report(id: u64, status: Option<NodeStatus>) -> MemberReport {
         let address = Address { client: format!("h:{id}"), internal: format!("h:1{id}"), ..Default::default() };

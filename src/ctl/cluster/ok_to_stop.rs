@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
-use roost_core::pb::admin::{ClusterStatusRequest, ClusterStatusResponse, MemberReport, NodeState, NodeStatus, Role};
 use roost_raft::storage::wal::SYNC_STALL_THRESHOLD;
+use roost_state_machine::pb::admin::{
+    ClusterStatusRequest, ClusterStatusResponse, MemberReport, NodeState, NodeStatus, Role,
+};
 use serde::Serialize;
 
 use crate::Context;
@@ -76,7 +78,7 @@ fn are_connected(a: &NodeStatus, b: &NodeStatus) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use roost_core::pb::admin::{Alarm, Member, Vitals};
+    use roost_state_machine::pb::admin::{Alarm, Member, Vitals};
 
     use super::*;
 

@@ -3,15 +3,15 @@
 use std::path::PathBuf;
 
 use prost::Message;
+use roost_cluster::client::data::CreateFieldIndexRequest;
+use roost_state_machine::pb::catalog::CreateCollectionRequest;
+use roost_state_machine::pb::common::{ConsistencyLevel, KeyValuePair};
+use roost_state_machine::state::DEFAULT_DATABASE;
 
 use super::RevisionArg;
 use crate::exit::CtlError;
 use crate::schema_file::{self, CollectionSpec};
 use crate::{Context, data, property};
-use roost_core::client::data::CreateFieldIndexRequest;
-use roost_core::pb::catalog::CreateCollectionRequest;
-use roost_core::pb::common::{ConsistencyLevel, KeyValuePair};
-use roost_core::state::DEFAULT_DATABASE;
 
 #[derive(Debug, clap::Args)]
 pub struct CreateCollectionArgs {

@@ -4,6 +4,10 @@ mod create;
 mod report;
 
 use clap::{ArgGroup, Subcommand};
+use roost_state_machine::pb::catalog::{AlterCollectionRequest, DropCollectionRequest, InspectCollectionRequest};
+use roost_state_machine::pb::common::KeyValuePair;
+use roost_state_machine::pb::milvus::{HasCollectionRequest, ShowCollectionsRequest};
+use roost_state_machine::state::catalog::name::QualifiedName;
 use serde::Serialize;
 
 use self::create::CreateCollectionArgs;
@@ -14,10 +18,6 @@ use super::exit::CtlError;
 use super::output::{DoneReport, Report, drop_outcome, table};
 use super::tso::format_ts;
 use super::{Context, property, schema_file, undrop};
-use roost_core::pb::catalog::{AlterCollectionRequest, DropCollectionRequest, InspectCollectionRequest};
-use roost_core::pb::common::KeyValuePair;
-use roost_core::pb::milvus::{HasCollectionRequest, ShowCollectionsRequest};
-use roost_core::state::name::QualifiedName;
 
 const LIST_JSON: &str = "JSON: {\"collections\": [{\"name\", \"id\", \"shards\", \"created_timestamp\"}]}";
 const DESCRIBE_JSON: &str = "\

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use roost_state_machine::pb::catalog::InspectCollectionResponse;
+use roost_state_machine::pb::schema::{DataType, FieldSchema, FunctionSchema};
 use serde::Serialize;
 use serde_json::Value;
 
 use crate::output::{Report, format_pairs, table};
 use crate::tso::format_ts;
 use crate::{property, schema_file};
-use roost_core::pb::catalog::InspectCollectionResponse;
-use roost_core::pb::schema::{DataType, FieldSchema, FunctionSchema};
 
 #[derive(Debug, Serialize)]
 pub struct CollectionDetails {
@@ -229,10 +229,11 @@ impl Report for CollectionDetails {
 
 #[cfg(test)]
 mod tests {
+    use roost_state_machine::pb::common::KeyValuePair;
+    use roost_state_machine::pb::milvus::DescribeCollectionResponse;
+    use roost_state_machine::pb::schema::{CollectionSchema, StructArrayFieldSchema};
+
     use super::*;
-    use roost_core::pb::common::KeyValuePair;
-    use roost_core::pb::milvus::DescribeCollectionResponse;
-    use roost_core::pb::schema::{CollectionSchema, StructArrayFieldSchema};
 
     #[test]
     fn fields_show_what_they_are() {

@@ -11,16 +11,16 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use clap::{Parser, Subcommand};
 use futures::FutureExt;
 use futures::future::{LocalBoxFuture, join_all};
+use roost_state_machine::limits;
+use roost_state_machine::pb::admin::MemberListRequest;
+use roost_state_machine::pb::monitor::ReadDiagnosticsRequest;
+use roost_state_machine::pb::monitor::monitor_client::MonitorClient;
 use serde::Serialize;
 
 use super::exit::{CtlError, one_line};
 use super::login::CtlLogin;
 use super::output::{Printer, Report};
 use super::{Cli, Context};
-use roost_core::limits;
-use roost_core::pb::admin::MemberListRequest;
-use roost_core::pb::monitor::ReadDiagnosticsRequest;
-use roost_core::pb::monitor::monitor_client::MonitorClient;
 
 const JSON_HELP: &str = "JSON: {\"file\", \"bytes\", \"parts\": [name], \"missing\": [{\"part\", \"reason\"}]}";
 /// The top-level directory of the archive.

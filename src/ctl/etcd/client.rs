@@ -3,6 +3,15 @@
 
 use std::time::Duration;
 
+use roost_platform::tls::Connector;
+use roost_state_machine::pb::etcd::api::auth_client::AuthClient;
+use roost_state_machine::pb::etcd::api::kv_client::KvClient;
+use roost_state_machine::pb::etcd::api::maintenance_client::MaintenanceClient;
+use roost_state_machine::pb::etcd::api::request_op::Request as Op;
+use roost_state_machine::pb::etcd::api::{
+    AuthenticateRequest, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, StatusRequest,
+    StatusResponse, TxnRequest,
+};
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::Channel;
@@ -12,15 +21,6 @@ use super::super::connect::Endpoint;
 use super::super::exit::{self, CtlError};
 use crate::limits;
 use crate::tls;
-use roost_core::pb::etcd::api::auth_client::AuthClient;
-use roost_core::pb::etcd::api::kv_client::KvClient;
-use roost_core::pb::etcd::api::maintenance_client::MaintenanceClient;
-use roost_core::pb::etcd::api::request_op::Request as Op;
-use roost_core::pb::etcd::api::{
-    AuthenticateRequest, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, StatusRequest,
-    StatusResponse, TxnRequest,
-};
-use roost_core::tls::Connector;
 
 const TIMEOUT_MESSAGE: &str = "no answer in time";
 

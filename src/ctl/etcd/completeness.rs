@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use roost_core::pb::etcd::api::RangeRequest;
-use roost_core::state::quarantine::WOODPECKER_PREFIX;
+use roost_state_machine::pb::etcd::api::RangeRequest;
+use roost_state_machine::state::streaming::quarantine::WOODPECKER_PREFIX;
 
 use super::super::exit::CtlError;
 use super::client::EtcdClient;

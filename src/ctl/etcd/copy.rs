@@ -1,7 +1,11 @@
 //! Copies the source's keys at a pinned revision to the target, page by page, and then compares both sides.
 
 use std::path::PathBuf;
+use std::time::Duration;
 use std::time::Instant;
+
+use roost_state_machine::pb::etcd::api::{PutRequest, RangeRequest, ResponseHeader};
+use roost_state_machine::pb::etcd::kv::KeyValue;
 
 use super::super::confirm::confirm;
 use super::super::exit::CtlError;
@@ -10,9 +14,6 @@ use super::client::{EtcdCallError, EtcdClient};
 use super::pages::{self, PageReader, RangeDigest};
 use super::resume::CopyProgress;
 use super::{CopyOptions, CopyReport, completeness};
-use roost_core::pb::etcd::api::{PutRequest, RangeRequest, ResponseHeader};
-use roost_core::pb::etcd::kv::KeyValue;
-use std::time::Duration;
 
 /// Maximum puts per transaction: fewer than the 128 operations that etcd accepts by default.
 const TXN_OPS_MAX: usize = 100;

@@ -1,8 +1,9 @@
 //! Reads the keys under a prefix at one revision, in pages of bounded size, and hashes them.
 
+use roost_state_machine::pb::etcd::api::{RangeRequest, RangeResponse};
+use roost_state_machine::pb::etcd::kv::KeyValue;
+
 use super::client::{EtcdCallError, EtcdClient};
-use roost_core::pb::etcd::api::{RangeRequest, RangeResponse};
-use roost_core::pb::etcd::kv::KeyValue;
 
 /// The number of keys in the first page. They fit in one response even with etcd's largest values.
 const FIRST_PAGE_KEYS: i64 = 64;

@@ -5,6 +5,11 @@ mod replace;
 use std::str::FromStr;
 
 use clap::{Args, Subcommand};
+use roost_config::HostPort;
+use roost_state_machine::pb::admin::{
+    Address, Member, MemberAddRequest, MemberChangeResponse, MemberListRequest, MemberListResponse,
+    MemberPromoteRequest, MemberRemoveRequest, MemberReplaceRequest, Role,
+};
 use serde::Serialize;
 
 use self::replace::replace;
@@ -14,11 +19,6 @@ use super::connect::Endpoint;
 use super::exit::CtlError;
 use super::output::{Report, format_pairs, note, or_dash};
 use super::view::{MemberView, member_table, to_views};
-use roost_core::config::HostPort;
-use roost_core::pb::admin::{
-    Address, Member, MemberAddRequest, MemberChangeResponse, MemberListRequest, MemberListResponse,
-    MemberPromoteRequest, MemberRemoveRequest, MemberReplaceRequest, Role,
-};
 
 const LIST_JSON: &str = "\
 JSON: {\"term\", \"leader\": id or null, \"members\": [{\"id\", \"name\", \"role\": voter|learner,

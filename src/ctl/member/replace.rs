@@ -1,5 +1,6 @@
 //! `roostctl member replace`: streams the leader's progress reports, and fails if the replacement stalls.
 
+use roost_state_machine::pb::admin::{MemberReplaceProgress, MemberReplaceRequest, ReplacePhase};
 use tokio::time::{Instant, sleep};
 
 use super::{MemberList, fetch_members};
@@ -9,7 +10,6 @@ use crate::exit::{CtlError, one_line};
 use crate::limits;
 use crate::output::note;
 use crate::session::StreamError;
-use roost_core::pb::admin::{MemberReplaceProgress, MemberReplaceRequest, ReplacePhase};
 
 /// The latest report, and the time when a report last showed progress.
 struct Progress {

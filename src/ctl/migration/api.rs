@@ -2,8 +2,8 @@
 
 use std::cell::{Cell, RefCell};
 
-use roost_core::pb::migration::migration_client::MigrationClient;
-use roost_core::pb::migration::{
+use roost_state_machine::pb::migration::migration_client::MigrationClient;
+use roost_state_machine::pb::migration::{
     AbortImportRequest, AddBatchRequest, BeginImportRequest, CheckSettingsRequest, CheckSettingsResponse,
     FinishImportRequest, GetImportRequest, Import, PrepareExportRequest, ReopenRequest,
 };

@@ -4,11 +4,11 @@
 use std::io;
 
 use prost::Message;
-use roost_core::pb::migration::record::Subject;
-use roost_core::pb::migration::{Batch, Record};
-use roost_core::state::migration::{MAX_BATCH_BYTES, MigrationDigest};
 use roost_migration::source::{SortedKeys, SortedWriter};
 use roost_migration::{KvSource, MigrationReport, RecordSink};
+use roost_state_machine::pb::migration::record::Subject;
+use roost_state_machine::pb::migration::{Batch, Record};
+use roost_state_machine::state::cluster::migration::{MAX_BATCH_BYTES, MigrationDigest};
 
 use super::file_error;
 use super::meter::ProgressMeter;
@@ -100,7 +100,7 @@ impl RecordSink for BatchWriter {
 
 #[cfg(test)]
 mod tests {
-    use roost_core::pb::migration::Key;
+    use roost_state_machine::pb::migration::Key;
 
     use super::*;
 

@@ -1,10 +1,10 @@
 //! Milvus' counter of server ids. Every process takes an id from it before anything else, and waits while its value is
 //! not a number. So a text in its place keeps Milvus from starting on an etcd.
 
-use roost_core::pb::etcd::api::compare::{CompareResult, CompareTarget, TargetUnion};
-use roost_core::pb::etcd::api::request_op::Request as Op;
-use roost_core::pb::etcd::api::{Compare, PutRequest, RangeRequest, RequestOp, TxnRequest};
-use roost_core::state::worker;
+use roost_state_machine::pb::etcd::api::compare::{CompareResult, CompareTarget, TargetUnion};
+use roost_state_machine::pb::etcd::api::request_op::Request as Op;
+use roost_state_machine::pb::etcd::api::{Compare, PutRequest, RangeRequest, RequestOp, TxnRequest};
+use roost_state_machine::state::cluster::worker;
 
 use crate::etcd::client::EtcdClient;
 use crate::exit::CtlError;

@@ -2,10 +2,10 @@
 
 use std::collections::VecDeque;
 
-use roost_core::pb::etcd::kv::KeyValue;
 use roost_migration::KvSource;
 use roost_migration::keys::{KvIter, KvPair};
 use roost_migration::source::SortedKeys;
+use roost_state_machine::pb::etcd::kv::KeyValue;
 
 use super::{file_error, prefixes};
 use crate::etcd::client::EtcdClient;

@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use roost_core::config::{read_password, unquote};
-use roost_core::pb::etcd::api::{RangeRequest, ResponseHeader};
+use roost_config::{read_password, unquote};
+use roost_state_machine::pb::etcd::api::{RangeRequest, ResponseHeader};
 
 use crate::Context;
 use crate::connect::Endpoint;

@@ -2,11 +2,12 @@
 
 use std::io::{BufReader, Seek, Write};
 
-use roost_core::cluster::raft_node::numeric_cluster_id;
-use roost_core::pb::admin::SnapshotBegin;
-use roost_core::state::{View, migration};
+use roost_cluster::raft_node::numeric_cluster_id;
 use roost_migration::source::{KeySorter, SnapshotState, SortedKeys, temporary_file};
 use roost_migration::{KvSink, MigrationReport};
+use roost_state_machine::pb::admin::SnapshotBegin;
+use roost_state_machine::state::View;
+use roost_state_machine::state::cluster::migration;
 
 use super::api::{MigrationApi, MigrationRpc};
 use super::etcd_args::{self, EtcdLoginArgs};

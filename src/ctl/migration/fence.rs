@@ -1,7 +1,7 @@
 //! Keeps Milvus from starting on an etcd whose metadata has moved to Roost. Its coordinator would work with outdated
 //! metadata on the same WAL and files, and delete the newer files.
 
-use roost_core::pb::migration::Phase;
+use roost_state_machine::pb::migration::Phase;
 
 use super::api::{MigrationApi, MigrationRpc};
 use super::counter::ServerIdCounter;

@@ -5,9 +5,9 @@ use std::convert::Infallible;
 use std::path::PathBuf;
 
 use futures::{StreamExt, TryStreamExt, stream};
-use roost_core::pb::migration::{AddBatchRequest, BeginImportRequest, FinishImportRequest, Import, Phase};
-use roost_core::state::migration::MigrationDigest;
 use roost_migration::MetaKv;
+use roost_state_machine::pb::migration::{AddBatchRequest, BeginImportRequest, FinishImportRequest, Import, Phase};
+use roost_state_machine::state::cluster::migration::MigrationDigest;
 
 use super::api::{MigrationApi, MigrationRpc};
 use super::batches::ImportBatches;

@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use roost_core::objects::sample::LOCAL_LOCATION_PREFIX;
-use roost_core::pb::migration::CheckSettingsResponse;
-use roost_core::state::migration::KEPT_PASSWORD_SINCE;
 use roost_migration::ImportRequirements;
+use roost_platform::objects::sample::LOCAL_LOCATION_PREFIX;
+use roost_state_machine::pb::migration::CheckSettingsResponse;
+use roost_state_machine::state::cluster::migration::KEPT_PASSWORD_SINCE;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
@@ -154,7 +154,7 @@ fn wal_mismatch(needs: &ImportRequirements, ours: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use roost_core::config::{ObjectStoreConfig, StorageKind};
+    use roost_config::{ObjectStoreConfig, StorageKind};
 
     use super::*;
 
@@ -162,7 +162,7 @@ mod tests {
     fn only_missing_files_of_a_local_store_demand_the_upgrade() {
         let needs_upgrade = |doubles_local_root, kind, missing: usize| {
             let store =
-                roost_core::objects::sample::describe_location(&ObjectStoreConfig { kind, ..Default::default() });
+                roost_platform::objects::sample::describe_location(&ObjectStoreConfig { kind, ..Default::default() });
             let roost = CheckSettingsResponse { store, missing_files: vec!["f".into(); missing], ..Default::default() };
             doubled_root_error(&ImportRequirements { doubles_local_root, ..Default::default() }, &roost).is_some()
         };

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use roost_core::pb::etcd::api::RangeRequest;
-use roost_core::pb::etcd::kv::KeyValue;
 use roost_migration::KvSource;
 use roost_migration::source::{EtcdSnapshot, SortedKeys, SortedWriter};
+use roost_state_machine::pb::etcd::api::RangeRequest;
+use roost_state_machine::pb::etcd::kv::KeyValue;
 
 use super::counter::ServerIdCounter;
 use super::fence::Fence;

@@ -1,6 +1,6 @@
 //! `roostctl import milvus --status` and `--abort`: shows or aborts the current import.
 
-use roost_core::pb::migration::{Import, Phase};
+use roost_state_machine::pb::migration::{Import, Phase};
 use serde::Serialize;
 
 use super::api::{MigrationApi, MigrationRpc};

@@ -7,10 +7,10 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use futures::future::try_join_all;
-use roost_core::pb::etcd::api::request_op::Request as Op;
-use roost_core::pb::etcd::api::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
 use roost_migration::KvSource;
 use roost_migration::source::SortedKeys;
+use roost_state_machine::pb::etcd::api::request_op::Request as Op;
+use roost_state_machine::pb::etcd::api::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
 
 use super::counter::ServerIdCounter;
 use super::diff::{DiffScanner, KeyDiff};

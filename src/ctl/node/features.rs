@@ -1,9 +1,10 @@
 //! `roostctl node features`: lists the Milvus 3.0 feature gates. `way_back` means that a rollback to 2.6 is possible.
 
+use roost_state_machine::pb::session::{Feature, ListFeaturesResponse};
+
 use crate::data::format_time;
 use crate::exit::one_line;
 use crate::output::{Report, or_dash, table};
-use roost_core::pb::session::{Feature, ListFeaturesResponse};
 
 pub const JSON_HELP: &str = "\
 JSON: {\"way_back\": nodes of 2.6 can still serve, \"features\": [{\"name\", \"open\", \"waits_for\",

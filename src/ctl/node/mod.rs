@@ -7,6 +7,14 @@ use std::time::Duration;
 
 use clap::builder::RangedI64ValueParser;
 use clap::{Subcommand, ValueEnum, value_parser};
+use roost_state_machine::limits;
+use roost_state_machine::pb::serving::{ListRecoveriesRequest, ListRecoveriesResponse, Recovery};
+use roost_state_machine::pb::session::session_client::SessionClient;
+use roost_state_machine::pb::session::{
+    DrainRequest, FreezeRequest, ListFeaturesRequest, ListRequest, ListResponse, LoadReport, Resources, Worker,
+};
+use roost_state_machine::pb::store::WorkerRole;
+use roost_state_machine::state::cluster::worker::role_name;
 use serde::Serialize;
 
 use super::Context;
@@ -15,14 +23,6 @@ use super::exit::{CtlError, one_line};
 use super::output::{DoneReport, Report, format_pairs, or_dash, table, warn};
 use super::query::call_serving;
 use super::session::AuthChannel;
-use roost_core::limits;
-use roost_core::pb::serving::{ListRecoveriesRequest, ListRecoveriesResponse, Recovery};
-use roost_core::pb::session::session_client::SessionClient;
-use roost_core::pb::session::{
-    DrainRequest, FreezeRequest, ListFeaturesRequest, ListRequest, ListResponse, LoadReport, Resources, Worker,
-};
-use roost_core::pb::store::WorkerRole;
-use roost_core::state::worker::role_name;
 
 const LIST_JSON: &str = "\
 JSON: {\"revision\", \"stale\": no leader answered, \

@@ -3,17 +3,17 @@
 
 use std::collections::BTreeMap;
 
+use roost_cluster::client::data::CreateFieldIndexRequest;
+use roost_state_machine::pb::common::ConsistencyLevel;
+use roost_state_machine::pb::schema::{FunctionSchema, FunctionType};
+use roost_state_machine::state::catalog::param_key::{
+    BACKFILLING_FIELDS, INDEX_TYPE, ISOLATION, MAX_FIELD_ID, METRIC_TYPE, MMAP, REPLICATE_ID, TTL_FIELD,
+};
 use serde_json::json;
 
 use super::entry::{Diagnostics, KeyAliases, SchemaEntry, find_key, required, text_or_empty};
 use super::{CollectionSpec, field};
 use crate::property;
-use roost_core::client::data::CreateFieldIndexRequest;
-use roost_core::pb::common::ConsistencyLevel;
-use roost_core::pb::schema::{FunctionSchema, FunctionType};
-use roost_core::state::param_key::{
-    BACKFILLING_FIELDS, INDEX_TYPE, ISOLATION, MAX_FIELD_ID, METRIC_TYPE, MMAP, REPLICATE_ID, TTL_FIELD,
-};
 
 const KEYS: [KeyAliases; 14] = [
     "fields",

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
+use roost_config::value;
 use serde_json::Value;
 
 use super::syntax;
-use roost_core::config::value;
 
 /// Collects the warnings about a schema file.
 #[derive(Debug, Default)]

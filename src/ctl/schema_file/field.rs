@@ -2,17 +2,21 @@
 
 use std::collections::BTreeMap;
 
+use roost_config::value;
+use roost_state_machine::pb::schema::value_field::Data;
+use roost_state_machine::pb::schema::{CollectionSchema, DataType, FieldSchema, StructArrayFieldSchema, ValueField};
+use roost_state_machine::state::catalog::param_key::{
+    DIM, ENABLE_ANALYZER, ENABLE_MATCH, MAX_CAPACITY, MAX_LENGTH, MMAP, WARMUP,
+};
+use roost_state_machine::state::catalog::system_field::{
+    FIRST_USER_ID, ROW_ID, ROW_ID_FIELD, TIMESTAMP, TIMESTAMP_FIELD,
+};
+use roost_state_machine::state::catalog::vector::is_vector;
 use serde_json::Value;
 
 use super::entry::{Diagnostics, KeyAliases, SchemaEntry, as_text, find_key, join_keys, required, text_or_empty};
 use super::syntax;
 use crate::property;
-use roost_core::config::value;
-use roost_core::pb::schema::value_field::Data;
-use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema, StructArrayFieldSchema, ValueField};
-use roost_core::state::param_key::{DIM, ENABLE_ANALYZER, ENABLE_MATCH, MAX_CAPACITY, MAX_LENGTH, MMAP, WARMUP};
-use roost_core::state::system_field::{FIRST_USER_ID, ROW_ID, ROW_ID_FIELD, TIMESTAMP, TIMESTAMP_FIELD};
-use roost_core::state::vector::is_vector;
 
 const KEYS: [KeyAliases; 9] = [
     "name|fieldName",

@@ -14,12 +14,13 @@ mod tests;
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use entry::{Diagnostics, SchemaEntry};
+use roost_cluster::client::data::CreateFieldIndexRequest;
+use roost_state_machine::pb::common::ConsistencyLevel;
+use roost_state_machine::pb::schema::CollectionSchema;
+
 use super::exit::CtlError;
 use super::output::warn;
-use entry::{Diagnostics, SchemaEntry};
-use roost_core::client::data::CreateFieldIndexRequest;
-use roost_core::pb::common::ConsistencyLevel;
-use roost_core::pb::schema::CollectionSchema;
 
 pub use field::default_to_json;
 
@@ -52,7 +53,7 @@ pub struct CollectionSpec {
 /// Reads the definition of a collection called `name`, and prints any warnings.
 pub fn read(path: &Path, name: &str) -> Result<CollectionSpec, CtlError> {
     let with_path = |message: &str| format!("{}: {}", path.display(), message.replace(char::is_control, " "));
-    let text = roost_core::config::read_text(path).map_err(|error| CtlError::Usage(with_path(&error.to_string())))?;
+    let text = roost_config::read_text(path).map_err(|error| CtlError::Usage(with_path(&error.to_string())))?;
     let (spec, warnings) = parse(&text, name).map_err(|reason| CtlError::Usage(with_path(&reason)))?;
     warnings.iter().for_each(|warning| warn(&with_path(warning)));
     Ok(spec)

@@ -1,14 +1,14 @@
 //! Tests the supported schema file formats, and the error messages for invalid files.
 
 use prost::Message;
+use roost_milvus::schema::{self, RequestOrigin};
+use roost_state_machine::limits::Limits;
+use roost_state_machine::pb::milvus::CreateCollectionRequest;
+use roost_state_machine::pb::schema::value_field::Data;
+use roost_state_machine::pb::schema::{DataType, FunctionType, ValueField};
 use serde_json::Value;
 
 use super::*;
-use roost_core::limits::Limits;
-use roost_core::pb::milvus::CreateCollectionRequest;
-use roost_core::pb::schema::value_field::Data;
-use roost_core::pb::schema::{DataType, FunctionType, ValueField};
-use roost_core::schema::{self, RequestOrigin};
 
 const ROOST_FORMAT: &str = r#"{
     "description": "all books", "dynamic_field": true,

@@ -6,13 +6,13 @@ use std::io::{self, BufReader};
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use roost_config::ObjectStoreConfig;
 use roost_raft::kv::{Batch, MemTables, Space};
 use roost_raft::snapshot::SnapshotReader;
+use roost_state_machine::state::View;
+use roost_state_machine::state::cluster::backup::{self, BACKUP_REGISTRY};
 
 use crate::data::format_time;
-use roost_core::config::ObjectStoreConfig;
-use roost_core::state::View;
-use roost_core::state::backup::{self, BACKUP_REGISTRY};
 
 /// Returns the expiry time in Unix milliseconds, or `None` if the file cannot be read.
 pub fn complete_until_ms(file: &Path) -> Option<u64> {
@@ -62,5 +62,5 @@ fn has_passed(time_ms: u64) -> bool {
 }
 
 fn format_ms(time_ms: u64) -> String {
-    format_time(time_ms.min(u64::MAX >> roost_core::state::LOGICAL_BITS))
+    format_time(time_ms.min(u64::MAX >> roost_state_machine::state::LOGICAL_BITS))
 }

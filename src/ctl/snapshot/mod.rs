@@ -9,6 +9,11 @@ use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
 use roost_raft::snapshot::SnapshotFile;
+use roost_state_machine::pb::admin::snapshot_save_chunk::Part;
+use roost_state_machine::pb::admin::{
+    SnapshotBegin, SnapshotEnd, SnapshotSaveChunk, SnapshotSaveRequest, SnapshotStatusRequest, SnapshotStatusResponse,
+    SnapshotTriggerRequest, SnapshotTriggerResponse,
+};
 use serde::Serialize;
 
 use self::expiry::complete_until_ms;
@@ -19,11 +24,6 @@ use super::exit::{CtlError, one_line};
 use super::output::{Report, format_pairs, note, or_dash, warn};
 use super::session::{CtlSession, ResponseStream};
 use super::view::hex;
-use roost_core::pb::admin::snapshot_save_chunk::Part;
-use roost_core::pb::admin::{
-    SnapshotBegin, SnapshotEnd, SnapshotSaveChunk, SnapshotSaveRequest, SnapshotStatusRequest, SnapshotStatusResponse,
-    SnapshotTriggerRequest, SnapshotTriggerResponse,
-};
 
 const SAVE_JSON: &str = "\
 The data is written to FILE.partial, which is renamed to FILE once it is complete, verified and synced. --timeout limits

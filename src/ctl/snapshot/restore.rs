@@ -4,7 +4,12 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use roost_cluster::backup_store::{SCRATCH_DIR, ScratchDir};
+use roost_cluster::data_dir;
+use roost_cluster::restore::{self, RestoreOptions};
+use roost_config::{self as config, Config, HostPort};
 use roost_raft::types::Member;
+use roost_state_machine::pb::store::AccessRemoval;
 use serde::Serialize;
 
 use crate::Context;
@@ -13,11 +18,6 @@ use crate::exit::CtlError;
 use crate::member::{MemberArg, check_distinct};
 use crate::node_config::{self, ConfigFiles};
 use crate::output::{Report, format_pairs, warn};
-use roost_core::cluster::data_dir;
-use roost_core::cluster::restore::{self, RestoreOptions};
-use roost_core::config::{self, Config, HostPort};
-use roost_core::pb::store::AccessRemoval;
-use roost_core::vault::{SCRATCH_DIR, ScratchDir};
 
 /// The node to restore. Options override its configuration.
 #[derive(clap::Args, Debug)]

@@ -4,14 +4,15 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use roost_core::config::Config;
-use roost_core::pb::common::SegmentState;
-use roost_core::pb::store::{AccessRemoval, Backup};
-use roost_core::state::backup::{self, CUTS_SINCE, parse_name};
-use roost_core::state::tables::SEGMENTS;
-use roost_core::state::{View, operator};
-use roost_core::vault::{self, BackupStore, ScratchDir, StateFiles};
+use roost_cluster::backup_store::{self, BackupStore, ScratchDir, StateFiles};
+use roost_config::Config;
 use roost_raft::kv::Read;
+use roost_state_machine::pb::common::SegmentState;
+use roost_state_machine::pb::store::{AccessRemoval, Backup};
+use roost_state_machine::state::View;
+use roost_state_machine::state::access::operator;
+use roost_state_machine::state::cluster::backup::{self, CUTS_SINCE, parse_name};
+use roost_state_machine::state::engine::tables::SEGMENTS;
 
 use super::expiry;
 
@@ -45,7 +46,7 @@ pub(super) async fn later_removals(
 pub(super) async fn find(config: Option<&Config>, file: &Path, scratch: ScratchDir, has_removals: bool) -> Vec<String> {
     let is_expired = expiry::is_expired(file);
     let dir = scratch.spill_dir();
-    match vault::read_restored(file.to_owned(), scratch, move |read| Content::read(read, dir)).await {
+    match backup_store::read_restored(file.to_owned(), scratch, move |read| Content::read(read, dir)).await {
         Ok(content) => content.risks(config, is_expired, has_removals).await,
         Err(reason) => vec![format!("it cannot be checked: {reason}")],
     }
@@ -105,11 +106,11 @@ impl Content {
 
 #[cfg(test)]
 mod tests {
-    use roost_core::config::StorageKind;
-    use roost_core::pb::data::{Binlog, FieldBinlog};
-    use roost_core::pb::store;
-    use roost_core::state::segment;
+    use roost_config::StorageKind;
     use roost_raft::kv::{MemTables, Txn};
+    use roost_state_machine::pb::data::{Binlog, FieldBinlog};
+    use roost_state_machine::pb::store;
+    use roost_state_machine::state::data::segment;
 
     use super::*;
 

@@ -3,27 +3,28 @@
 use std::sync::Arc;
 
 use prost::Message;
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::metastore::reply;
-use roost_core::config::StoreLocation;
-use roost_core::error::{Rejection, ok_status};
-use roost_core::limits::Limits;
-use roost_core::objects::StorageClient;
-use roost_core::objects::bundle::{SnapshotFiles, SnapshotReader};
-use roost_core::objects::copier::CopyError;
-use roost_core::pb::milvus::{ExportSnapshotInfo, ExportSnapshotState};
-use roost_core::pb::schema::FieldSchema;
-use roost_core::pb::store::ExportStage;
-use roost_core::pb::{data, milvus};
-use roost_core::rpc::handler::CallContext;
-use roost_core::state::collection_snapshot::{
+use roost_cluster::call::Call;
+use roost_cluster::call_error::CallError;
+use roost_cluster::metastore::reply;
+use roost_cluster::rpc::handler::CallContext;
+use roost_config::StoreLocation;
+use roost_platform::objects::StorageClient;
+use roost_platform::objects::bundle::{SnapshotFiles, SnapshotReader};
+use roost_platform::objects::copier::CopyError;
+use roost_state_machine::error::{Rejection, ok_status};
+use roost_state_machine::limits::Limits;
+use roost_state_machine::pb::milvus::{ExportSnapshotInfo, ExportSnapshotState};
+use roost_state_machine::pb::schema::FieldSchema;
+use roost_state_machine::pb::store::ExportStage;
+use roost_state_machine::pb::{data, milvus};
+use roost_state_machine::state::catalog::file_resource;
+use roost_state_machine::state::catalog::name::check_collection;
+use roost_state_machine::state::cluster::worker::{Feature, check_available};
+use roost_state_machine::state::data::collection_snapshot::{
     BundleAddress, ExportSnapshot, RestoreBundle, RestoreSnapshot, SnapshotCommand, SnapshotReply, SnapshotView,
 };
-use roost_core::state::name::check_collection;
-use roost_core::state::segment::is_v3_available;
-use roost_core::state::worker::{Feature, check_available};
-use roost_core::state::{Command, DdlLimits, Reply, dialect, file_resource};
+use roost_state_machine::state::data::segment::is_v3_available;
+use roost_state_machine::state::{Command, DdlLimits, Reply, dialect};
 
 use super::calls::RESPONSE_MARGIN;
 use super::{current_names, definition, location, metadata_uri};

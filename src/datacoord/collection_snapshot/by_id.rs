@@ -1,18 +1,18 @@
 //! Collection snapshot RPCs from proxies, which identify collections by id. A restore job shares its target's id.
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::error::{Rejection, ok_status};
-use roost_core::pb::data::{
+use roost_cluster::call_error::CallError;
+use roost_cluster::rpc::handler::CallContext;
+use roost_state_machine::error::{Rejection, ok_status};
+use roost_state_machine::pb::data::{
     CollectionDescription, CreateSnapshotRequest, DescribeSnapshotRequest, DescribeSnapshotResponse,
     DropSnapshotRequest, GetRestoreSnapshotStateRequest, GetRestoreSnapshotStateResponse,
     ListRestoreSnapshotJobsRequest, ListRestoreSnapshotJobsResponse, ListSnapshotsRequest, ListSnapshotsResponse,
     PinSnapshotDataRequest, PinSnapshotDataResponse, RestoreSnapshotInfo, RestoreSnapshotRequest,
     RestoreSnapshotResponse, SnapshotInfo, SnapshotState, UnpinSnapshotDataRequest,
 };
-use roost_core::pb::store;
-use roost_core::rpc::handler::CallContext;
-use roost_core::state::collection_snapshot::{CreateSnapshot, SnapshotCommand, SnapshotView};
-use roost_core::state::to_pairs;
+use roost_state_machine::pb::store;
+use roost_state_machine::state::data::collection_snapshot::{CreateSnapshot, SnapshotCommand, SnapshotView};
+use roost_state_machine::state::to_pairs;
 
 use super::calls::{self, RestoreProgress};
 use crate::{DataCoord, to_index_info};

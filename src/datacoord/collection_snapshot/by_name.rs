@@ -2,22 +2,22 @@
 
 use std::io;
 
-use roost_core::access::names;
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::lookup::{require_collection, require_database};
-use roost_core::error::{Rejection, ok_status};
-use roost_core::pb::milvus::{
+use roost_cluster::call_error::CallError;
+use roost_cluster::lookup::{require_collection, require_database};
+use roost_cluster::rpc::handler::CallContext;
+use roost_milvus::access::names;
+use roost_state_machine::error::{Rejection, ok_status};
+use roost_state_machine::pb::milvus::{
     CreateSnapshotRequest, DescribeSnapshotRequest, DescribeSnapshotResponse, DropSnapshotRequest,
     GetRestoreSnapshotStateRequest, GetRestoreSnapshotStateResponse, ListRestoreSnapshotJobsRequest,
     ListRestoreSnapshotJobsResponse, ListSnapshotsRequest, ListSnapshotsResponse, PinSnapshotDataRequest,
     PinSnapshotDataResponse, RestoreSnapshotInfo, RestoreSnapshotRequest, RestoreSnapshotResponse,
     UnpinSnapshotDataRequest,
 };
-use roost_core::pb::store;
-use roost_core::rpc::handler::CallContext;
-use roost_core::state::View;
-use roost_core::state::collection_snapshot::{CreateSnapshot, SnapshotCommand, SnapshotView};
-use roost_core::state::name::check_collection as check_collection_name;
+use roost_state_machine::pb::store;
+use roost_state_machine::state::View;
+use roost_state_machine::state::catalog::name::check_collection as check_collection_name;
+use roost_state_machine::state::data::collection_snapshot::{CreateSnapshot, SnapshotCommand, SnapshotView};
 
 use super::calls::{self, RestoreProgress};
 use crate::DataCoord;

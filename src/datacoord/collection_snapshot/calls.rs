@@ -2,19 +2,19 @@
 
 use std::time::{Duration, Instant};
 
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::leader::Leader;
-use roost_core::cluster::metastore::reply;
-use roost_core::error::Rejection;
-use roost_core::pb::milvus::RestoreSnapshotState;
-use roost_core::pb::store::{self, RestoreStage};
-use roost_core::state::collection_snapshot::{
+use roost_cluster::call::Call;
+use roost_cluster::call_error::CallError;
+use roost_cluster::leader::Leader;
+use roost_cluster::metastore::reply;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::milvus::RestoreSnapshotState;
+use roost_state_machine::pb::store::{self, RestoreStage};
+use roost_state_machine::state::catalog::name::for_error;
+use roost_state_machine::state::cluster::worker::{Feature, check_available};
+use roost_state_machine::state::data::collection_snapshot::{
     CUT_SINCE, CreateSnapshot, RestoreSnapshot, SnapshotCommand, SnapshotReply, SnapshotView,
 };
-use roost_core::state::name::for_error;
-use roost_core::state::worker::{Feature, check_available};
-use roost_core::state::{Command, DdlLimits, Reply, View};
+use roost_state_machine::state::{Command, DdlLimits, Reply, View};
 
 use crate::{DataCoord, FlushError};
 

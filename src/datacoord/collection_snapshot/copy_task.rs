@@ -5,11 +5,11 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use futures::{StreamExt, stream};
-use roost_core::objects::copier::CopyError;
-use roost_core::pb::store::{self, RestoreStage, TaskKind};
-use roost_core::process::backoff::Backoff;
-use roost_core::state::collection_snapshot::{AssignCopy, SnapshotCommand, SnapshotReply, SnapshotView};
-use roost_core::state::task::kind_rank;
+use roost_platform::objects::copier::CopyError;
+use roost_platform::process::backoff::Backoff;
+use roost_state_machine::pb::store::{self, RestoreStage, TaskKind};
+use roost_state_machine::state::data::collection_snapshot::{AssignCopy, SnapshotCommand, SnapshotReply, SnapshotView};
+use roost_state_machine::state::data::task::kind_rank;
 use tokio::sync::Semaphore;
 
 use super::request::{CopySpec, SLOTS};

@@ -1,15 +1,15 @@
 //! Checks the collection of a bundle like a client's CreateCollection. Its ids stay, because the files have them.
 
 use prost::Message;
-use roost_core::error::Rejection;
-use roost_core::limits::Limits;
-use roost_core::pb::milvus::CreateCollectionRequest;
-use roost_core::pb::schema::{CollectionSchema, FieldSchema};
-use roost_core::pb::store;
-use roost_core::schema::{self, RequestOrigin};
-use roost_core::state::param_key::INDEX_TYPE;
-use roost_core::state::system_field::FIRST_USER_ID;
-use roost_core::state::to_pairs;
+use roost_milvus::schema::{self, RequestOrigin};
+use roost_state_machine::error::Rejection;
+use roost_state_machine::limits::Limits;
+use roost_state_machine::pb::milvus::CreateCollectionRequest;
+use roost_state_machine::pb::schema::{CollectionSchema, FieldSchema};
+use roost_state_machine::pb::store;
+use roost_state_machine::state::catalog::param_key::INDEX_TYPE;
+use roost_state_machine::state::catalog::system_field::FIRST_USER_ID;
+use roost_state_machine::state::to_pairs;
 
 use super::ingest::RECORD_BYTES_MAX;
 

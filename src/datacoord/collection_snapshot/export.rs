@@ -7,17 +7,17 @@ use std::time::{Duration, Instant};
 
 use futures::TryStreamExt;
 use futures::future::try_join_all;
-use roost_core::objects::StorageClient;
-use roost_core::objects::bundle::{
+use roost_platform::objects::StorageClient;
+use roost_platform::objects::bundle::{
     FILES_DIR, FORMAT_VERSION, FileSizes, SnapshotFiles, encode_metadata, encode_segment,
 };
-use roost_core::objects::copier::{CopyError, FileCopier};
-use roost_core::objects::files::{SegmentPath, join_root};
-use roost_core::objects::manifest::ManifestFile;
-use roost_core::pb::data::{SnapshotLayout, SnapshotMetadata, StorageV2SegmentManifest};
-use roost_core::pb::store;
-use roost_core::state::collection_snapshot::{ExportProgress, SnapshotCommand, SnapshotView};
-use roost_core::state::segment::ManifestPath;
+use roost_platform::objects::copier::{CopyError, FileCopier};
+use roost_platform::objects::files::{SegmentPath, join_root};
+use roost_platform::objects::manifest::ManifestFile;
+use roost_state_machine::pb::data::{SnapshotLayout, SnapshotMetadata, StorageV2SegmentManifest};
+use roost_state_machine::pb::store;
+use roost_state_machine::state::data::collection_snapshot::{ExportProgress, SnapshotCommand, SnapshotView};
+use roost_state_machine::state::data::segment::ManifestPath;
 
 use super::by_id::{describe_collection, snapshot_info};
 use super::jobs::{CONCURRENT_FILES, JobSlot, commit, refused, retry_file};

@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use futures::future::try_join_all;
 use prost::Message;
-use roost_core::objects::StorageClient;
-use roost_core::objects::bundle::{SnapshotFiles, SnapshotReader};
-use roost_core::objects::copier::CopyError;
-use roost_core::objects::files::index_prefix;
-use roost_core::pb::common::SegmentLevel;
-use roost_core::pb::store::{self, SnapshotBatch, SnapshotSegment};
-use roost_core::state::collection_snapshot::{IngestBatch, SnapshotCommand, SnapshotView};
-use roost_core::state::limits::MAX_ENTRY_BYTES;
-use roost_core::state::physical_ms;
+use roost_platform::objects::StorageClient;
+use roost_platform::objects::bundle::{SnapshotFiles, SnapshotReader};
+use roost_platform::objects::copier::CopyError;
+use roost_platform::objects::files::index_prefix;
+use roost_state_machine::pb::common::SegmentLevel;
+use roost_state_machine::pb::store::{self, SnapshotBatch, SnapshotSegment};
+use roost_state_machine::state::data::collection_snapshot::{IngestBatch, SnapshotCommand, SnapshotView};
+use roost_state_machine::state::engine::limits::MAX_ENTRY_BYTES;
+use roost_state_machine::state::physical_ms;
 
 use super::jobs::{CONCURRENT_FILES, JobSlot, commit, refused, retry_file};
 use super::location;

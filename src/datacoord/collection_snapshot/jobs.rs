@@ -7,12 +7,12 @@ use std::time::Duration;
 use futures::future::{AbortHandle, abortable};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
-use roost_core::cluster::call_error::CallError;
-use roost_core::error::Rejection;
-use roost_core::objects::copier::CopyError;
-use roost_core::pb::store::RestoreStage;
-use roost_core::process::backoff::Backoff;
-use roost_core::state::collection_snapshot::{SnapshotCommand, SnapshotView};
+use roost_cluster::call_error::CallError;
+use roost_platform::objects::copier::CopyError;
+use roost_platform::process::backoff::Backoff;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::store::RestoreStage;
+use roost_state_machine::state::data::collection_snapshot::{SnapshotCommand, SnapshotView};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 

@@ -6,15 +6,15 @@ use std::io;
 
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt, stream};
-use roost_core::config::StorageKind;
-use roost_core::objects::StorageClient;
-use roost_core::objects::bundle::{FileSizes, recorded_files};
-use roost_core::objects::copier::{CopyError, FileCopier};
-use roost_core::objects::files::{SegmentPath, join_root};
-use roost_core::objects::manifest::ManifestFile;
-use roost_core::pb::store::{self, RestoreStage, SnapshotSegment};
-use roost_core::state::View;
-use roost_core::state::collection_snapshot::{BUNDLES_SINCE, SnapshotCommand, SnapshotView};
+use roost_config::StorageKind;
+use roost_platform::objects::StorageClient;
+use roost_platform::objects::bundle::{FileSizes, recorded_files};
+use roost_platform::objects::copier::{CopyError, FileCopier};
+use roost_platform::objects::files::{SegmentPath, join_root};
+use roost_platform::objects::manifest::ManifestFile;
+use roost_state_machine::pb::store::{self, RestoreStage, SnapshotSegment};
+use roost_state_machine::state::View;
+use roost_state_machine::state::data::collection_snapshot::{BUNDLES_SINCE, SnapshotCommand, SnapshotView};
 use tokio::sync::Semaphore;
 
 use super::jobs::{CONCURRENT_FILES, JobSlot, commit, refused, retry_file, retry_or_fail};

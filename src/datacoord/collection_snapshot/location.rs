@@ -1,10 +1,10 @@
 //! Decides where a bundle may be. Each leader decides again, by its own settings.
 
 use object_store::path::Path;
-use roost_core::config::{BackupLocation, Config, ObjectStoreConfig, StorageKind, StoreLocation};
-use roost_core::error::Rejection;
-use roost_core::objects::bundle::SnapshotFiles;
-use roost_core::objects::files::join_root;
+use roost_config::{BackupLocation, Config, ObjectStoreConfig, StorageKind, StoreLocation};
+use roost_platform::objects::bundle::SnapshotFiles;
+use roost_platform::objects::files::join_root;
+use roost_state_machine::error::Rejection;
 
 use crate::gc::SCAN_PREFIXES;
 

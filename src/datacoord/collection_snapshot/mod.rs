@@ -22,11 +22,11 @@ mod request;
 pub(crate) use location::root_dirs;
 use std::time::Duration;
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::raft_node::ChangeFeed;
-use roost_core::error::Rejection;
-use roost_core::state::collection_snapshot::{SnapshotCommand, SnapshotReply, SnapshotView};
-use roost_core::state::{Command, Event, Reply};
+use roost_cluster::call_error::CallError;
+use roost_cluster::raft_node::ChangeFeed;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::state::data::collection_snapshot::{SnapshotCommand, SnapshotReply, SnapshotView};
+use roost_state_machine::state::{Command, Event, Reply};
 
 pub use bundle_calls::AnalyzerCheck;
 pub(crate) use by_name::current_names;

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use prost::Message;
-use roost_core::config::ObjectStoreConfig;
-use roost_core::objects::bundle::{json_dir, text_dir};
-use roost_core::objects::files::{BinlogKind, SegmentPath, index_prefix, join_root, with_paths};
-use roost_core::pb::data::{
+use roost_config::ObjectStoreConfig;
+use roost_platform::objects::bundle::{json_dir, text_dir};
+use roost_platform::objects::files::{BinlogKind, SegmentPath, index_prefix, join_root, with_paths};
+use roost_state_machine::pb::data::{
     CopySegmentRequest, CopySegmentResult, CopySegmentSource, CopySegmentTarget, FieldBinlog, QueryCopySegmentResponse,
 };
-use roost_core::pb::index::{IndexFilePathInfo, JobState, QueryTaskResponse};
-use roost_core::pb::store;
+use roost_state_machine::pb::index::{IndexFilePathInfo, JobState, QueryTaskResponse};
+use roost_state_machine::pb::store;
 
 use crate::data_nodes::node::{TaskKey, TaskRequest};
 use crate::data_nodes::poll::AttemptError;
@@ -150,7 +150,7 @@ fn log_ids(groups: &[FieldBinlog]) -> impl Iterator<Item = i64> {
 
 #[cfg(test)]
 mod tests {
-    use roost_core::pb::data::{Binlog, JsonKeyStats, VectorScalarIndexInfo};
+    use roost_state_machine::pb::data::{Binlog, JsonKeyStats, VectorScalarIndexInfo};
 
     use super::*;
 

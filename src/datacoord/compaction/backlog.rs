@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use roost_core::config::CompactionConfig;
+use roost_config::CompactionConfig;
 use tokio::time::Instant;
 
 use super::summary::Collection;

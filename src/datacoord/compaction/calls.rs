@@ -4,21 +4,21 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::leader::Leader;
-use roost_core::cluster::metastore::reply;
-use roost_core::cluster::proposer::decode_reply;
-use roost_core::config::Config;
-use roost_core::error::Rejection;
-use roost_core::pb::common::{self, CompactionState};
-use roost_core::pb::milvus::{
+use roost_cluster::call::Call;
+use roost_cluster::call_error::CallError;
+use roost_cluster::leader::Leader;
+use roost_cluster::metastore::reply;
+use roost_cluster::proposer::decode_reply;
+use roost_cluster::rpc::handler::CallContext;
+use roost_config::Config;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::common::{self, CompactionState};
+use roost_state_machine::pb::milvus::{
     GetCompactionStateRequest, GetCompactionStateResponse, ManualCompactionRequest, ManualCompactionResponse,
 };
-use roost_core::pb::store::{self, CompactionPlanState, TaskKind};
-use roost_core::rpc::handler::CallContext;
-use roost_core::state::task::{CompactionSpec, DeferCompaction, QUEUED_L0_SINCE, QUEUED_MERGES_SINCE};
-use roost_core::state::{Command, Reply, TaskCommand, TaskReply, View};
+use roost_state_machine::pb::store::{self, CompactionPlanState, TaskKind};
+use roost_state_machine::state::data::task::{CompactionSpec, DeferCompaction, QUEUED_L0_SINCE, QUEUED_MERGES_SINCE};
+use roost_state_machine::state::{Command, Reply, TaskCommand, TaskReply, View};
 
 use super::policy::manual::{ManualKind, ManualPlan, ManualRequest, plan_manual};
 use super::{clustering, deferred, into_batches, read};

@@ -1,10 +1,10 @@
 //! Limits the output segment size of a manual merge, based on the nodes' memory and count.
 
 use futures::future::join_all;
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::CallError;
-use roost_core::pb::store::{Worker, WorkerRole};
-use roost_core::state::View;
+use roost_cluster::call::Call;
+use roost_cluster::call_error::CallError;
+use roost_state_machine::pb::store::{Worker, WorkerRole};
+use roost_state_machine::state::View;
 
 use super::policy::manual::NodeCapacity;
 use crate::DataCoord;

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use parking_lot::Mutex;
-use roost_core::cluster::raft_node::{ChangeFeed, StateChange};
-use roost_core::state::Event;
+use roost_cluster::raft_node::{ChangeFeed, StateChange};
+use roost_state_machine::state::Event;
 
 /// Accumulates changes between calls to `take`.
 #[derive(Default)]

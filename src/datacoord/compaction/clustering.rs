@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
-use roost_core::objects::StorageClient;
-use roost_core::pb::common::{IndexState, SegmentState};
-use roost_core::pb::store;
-use roost_core::state::task::EndClustering;
-use roost_core::state::{TaskCommand, View};
+use roost_platform::objects::StorageClient;
+use roost_state_machine::pb::common::{IndexState, SegmentState};
+use roost_state_machine::pb::store;
+use roost_state_machine::state::data::task::EndClustering;
+use roost_state_machine::state::{TaskCommand, View};
 
 use crate::context::TermContext;
 

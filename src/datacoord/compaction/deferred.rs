@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use std::io;
 use std::time::{Duration, Instant};
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::config::CompactionConfig;
-use roost_core::pb::common::{SegmentLevel, SegmentState};
-use roost_core::pb::milvus::ManualCompactionRequest;
-use roost_core::pb::store::{self, TaskKind};
-use roost_core::state::task::{DEFERRED_SINCE, DeferCompaction};
-use roost_core::state::{TaskCommand, View};
+use roost_cluster::call_error::CallError;
+use roost_config::CompactionConfig;
+use roost_state_machine::pb::common::{SegmentLevel, SegmentState};
+use roost_state_machine::pb::milvus::ManualCompactionRequest;
+use roost_state_machine::pb::store::{self, TaskKind};
+use roost_state_machine::state::data::task::{DEFERRED_SINCE, DeferCompaction};
+use roost_state_machine::state::{TaskCommand, View};
 
 use super::calls::propose_remaining;
 use super::policy::manual::{ManualKind, ManualRequest, NodeCapacity};

@@ -2,12 +2,12 @@
 
 use std::io;
 
-use roost_core::config::Config;
-use roost_core::pb::common::{SegmentLevel, SegmentState};
-use roost_core::pb::milvus::ManualCompactionRequest;
-use roost_core::pb::store;
-use roost_core::state::View;
-use roost_core::state::collection_snapshot::SnapshotView;
+use roost_config::Config;
+use roost_state_machine::pb::common::{SegmentLevel, SegmentState};
+use roost_state_machine::pb::milvus::ManualCompactionRequest;
+use roost_state_machine::pb::store;
+use roost_state_machine::state::View;
+use roost_state_machine::state::data::collection_snapshot::SnapshotView;
 
 use super::policy::due::{Due, why_due};
 use super::policy::manual::ManualRequest;

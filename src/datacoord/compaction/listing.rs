@@ -2,13 +2,13 @@
 
 use std::io;
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::error::{Rejection, ok_status};
-use roost_core::pb::common::{CompactionTaskState, CompactionType, SegmentLevel};
-use roost_core::pb::milvus::{CompactionMergeInfo, GetCompactionPlansRequest, GetCompactionPlansResponse};
-use roost_core::pb::store::{self, CompactionPlanState, TaskKind};
-use roost_core::rpc::handler::CallContext;
-use roost_core::state::View;
+use roost_cluster::call_error::CallError;
+use roost_cluster::rpc::handler::CallContext;
+use roost_state_machine::error::{Rejection, ok_status};
+use roost_state_machine::pb::common::{CompactionTaskState, CompactionType, SegmentLevel};
+use roost_state_machine::pb::milvus::{CompactionMergeInfo, GetCompactionPlansRequest, GetCompactionPlansResponse};
+use roost_state_machine::pb::store::{self, CompactionPlanState, TaskKind};
+use roost_state_machine::state::View;
 
 use super::calls::{NO_ID, manual_status, resolve_clustering, to_state};
 use crate::DataCoord;

@@ -26,8 +26,8 @@ mod tests;
 
 use std::sync::Arc;
 
-use roost_core::pb::store::TaskKind;
-use roost_core::state::task::CompactionSpec;
+use roost_state_machine::pb::store::TaskKind;
+use roost_state_machine::state::data::task::CompactionSpec;
 
 use crate::context::TermContext;
 pub(crate) use backlog::Backlog;

@@ -6,10 +6,10 @@ use std::io;
 use std::sync::Arc;
 use std::time::{self, Duration};
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::config::CompactionConfig;
-use roost_core::state::task::CompactionSpec;
-use roost_core::state::{Command, TaskCommand, View};
+use roost_cluster::call_error::CallError;
+use roost_config::CompactionConfig;
+use roost_state_machine::state::data::task::CompactionSpec;
+use roost_state_machine::state::{Command, TaskCommand, View};
 use tokio::time::Instant;
 
 use super::changes::{ChangeSet, ChangeTracker};

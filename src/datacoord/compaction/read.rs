@@ -3,18 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-use roost_core::config::{CompactionConfig, Config};
-use roost_core::pb::common::{SegmentLevel, SegmentState};
-use roost_core::pb::data::{Binlog, FieldBinlog};
-use roost_core::pb::msg::MsgPosition;
-use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema};
-use roost_core::pb::store::{self, TaskKind};
-use roost_core::state::collection_snapshot::{CompactionProtection, SnapshotView};
-use roost_core::state::param_key::{AUTO_COMPACTION, INDEX_TYPE};
-use roost_core::state::segment::STORAGE_V3_SINCE;
-use roost_core::state::task::{IndexCoverage, TURNS_SINCE};
-use roost_core::state::vector::{is_vector, vector_fields};
-use roost_core::state::{View, parse_bool, physical_ms};
+use roost_config::{CompactionConfig, Config};
+use roost_state_machine::pb::common::{SegmentLevel, SegmentState};
+use roost_state_machine::pb::data::{Binlog, FieldBinlog};
+use roost_state_machine::pb::msg::MsgPosition;
+use roost_state_machine::pb::schema::{CollectionSchema, DataType, FieldSchema};
+use roost_state_machine::pb::store::{self, TaskKind};
+use roost_state_machine::state::catalog::param_key::{AUTO_COMPACTION, INDEX_TYPE};
+use roost_state_machine::state::catalog::vector::{is_vector, vector_fields};
+use roost_state_machine::state::data::collection_snapshot::{CompactionProtection, SnapshotView};
+use roost_state_machine::state::data::segment::STORAGE_V3_SINCE;
+use roost_state_machine::state::data::task::{IndexCoverage, TURNS_SINCE};
+use roost_state_machine::state::{View, parse_bool, physical_ms};
 
 use super::summary::{Channel, ClusteringKey, Collection, Group, L0Segment, NEVER, Segment};
 use crate::backfill::Backfill;

@@ -1,8 +1,8 @@
 //! Compact summaries of collections and their segments: the input of the compaction policies. A segment takes a few
 //! dozen bytes, so the leader can cache a million of them.
 
-use roost_core::pb::store::TaskKind;
-use roost_core::state::task::CompactionSpec;
+use roost_state_machine::pb::store::TaskKind;
+use roost_state_machine::state::data::task::CompactionSpec;
 
 /// A time or WAL timestamp later than any real one.
 pub(super) const NEVER: u64 = u64::MAX;

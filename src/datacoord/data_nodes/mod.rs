@@ -17,17 +17,16 @@ use std::collections::btree_map::{Entry, OccupiedEntry};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-
-use futures::future::join_all;
-use parking_lot::Mutex;
-use roost_core::cluster::raft_node::RaftNode;
-use roost_core::nodes::milvus_channel::{MilvusCluster, dial_for_term};
-use roost_core::pb::store::{self, WorkerRole};
-use tokio::sync::{Notify, oneshot};
+use std::time::{Duration, Instant};
 
 use abandoned::AbandonedTasks;
+use futures::future::join_all;
 use node::{DataNode, DataNodeError};
-use std::time::{Duration, Instant};
+use parking_lot::Mutex;
+use roost_cluster::raft_node::RaftNode;
+use roost_milvus::nodes::milvus_channel::{MilvusCluster, dial_for_term};
+use roost_state_machine::pb::store::{self, WorkerRole};
+use tokio::sync::{Notify, oneshot};
 
 use crate::limits;
 

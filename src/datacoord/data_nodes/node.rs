@@ -4,12 +4,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use roost_core::nodes::milvus_channel::NodeChannel;
-use roost_core::pb::common;
-use roost_core::pb::data::QuerySlotRequest;
-use roost_core::pb::data::data_node_client::DataNodeClient;
-use roost_core::pb::index::index_node_client::IndexNodeClient;
-use roost_core::pb::index::{CreateTaskRequest, DropTaskRequest, QueryTaskRequest, QueryTaskResponse};
+use roost_milvus::nodes::milvus_channel::NodeChannel;
+use roost_state_machine::pb::common;
+use roost_state_machine::pb::data::QuerySlotRequest;
+use roost_state_machine::pb::data::data_node_client::DataNodeClient;
+use roost_state_machine::pb::index::index_node_client::IndexNodeClient;
+use roost_state_machine::pb::index::{CreateTaskRequest, DropTaskRequest, QueryTaskRequest, QueryTaskResponse};
 use tonic::{Request, Response, Status};
 
 use crate::limits;

@@ -3,9 +3,9 @@
 use std::io;
 use std::time::{Duration, Instant};
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::pb::index::QueryTaskResponse;
-use roost_core::process::backoff::Backoff;
+use roost_cluster::call_error::CallError;
+use roost_platform::process::backoff::Backoff;
+use roost_state_machine::pb::index::QueryTaskResponse;
 
 use super::DataNodes;
 use super::node::{DataNode, DataNodeError, TaskKey};

@@ -3,22 +3,23 @@
 use std::io;
 use std::time::{Duration, Instant};
 
-use roost_core::client::data::{FileResource, ListResourcesResponse};
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::metastore::reply;
-use roost_core::error::Rejection;
-use roost_core::limits::REPLY_DEADLINE_MARGIN;
-use roost_core::nodes::file_resources::{sync_nodes, sync_streaming_nodes, target_nodes};
-use roost_core::pb::milvus::{
+use roost_cluster::call::Call;
+use roost_cluster::call_error::CallError;
+use roost_cluster::client::data::{FileResource, ListResourcesResponse};
+use roost_cluster::metastore::reply;
+use roost_cluster::rpc::handler::CallContext;
+use roost_milvus::nodes::file_resources::{sync_nodes, sync_streaming_nodes, target_nodes};
+use roost_raft::kv::Read;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::limits::REPLY_DEADLINE_MARGIN;
+use roost_state_machine::pb::milvus::{
     AddFileResourceRequest, FileResourceInfo, ListFileResourcesResponse, RemoveFileResourceRequest,
 };
-use roost_core::pb::{common, store};
-use roost_core::rpc::handler::CallContext;
-use roost_core::state::name::QualifiedName;
-use roost_core::state::worker::{Feature, check_available, has_milvus3};
-use roost_core::state::{Command, FileResourceCommand, Reply, View, file_resource};
-use roost_raft::kv::Read;
+use roost_state_machine::pb::{common, store};
+use roost_state_machine::state::catalog::file_resource;
+use roost_state_machine::state::catalog::name::QualifiedName;
+use roost_state_machine::state::cluster::worker::{Feature, check_available, has_milvus3};
+use roost_state_machine::state::{Command, FileResourceCommand, Reply, View};
 
 use super::path;
 use crate::DataCoord;

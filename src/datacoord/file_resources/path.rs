@@ -1,10 +1,10 @@
 //! Validates the path of a file resource: an analyzer's dictionary or word list.
 
-use roost_core::access::binlog_import::is_binlog_path;
-use roost_core::config::{ObjectStoreConfig, StorageKind};
-use roost_core::error::Rejection;
-use roost_core::objects::StorageClient;
-use roost_core::objects::files::join_root;
+use roost_config::{ObjectStoreConfig, StorageKind};
+use roost_milvus::access::binlog_import::is_binlog_path;
+use roost_platform::objects::StorageClient;
+use roost_platform::objects::files::join_root;
+use roost_state_machine::error::Rejection;
 
 use crate::gc::SCAN_PREFIXES;
 use crate::import::{is_allowed_path, refuse_own_files};
@@ -46,7 +46,7 @@ fn gc_prefix(root: &str, path: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use roost_core::objects::testing::with_every_store;
+    use roost_platform::objects::testing::with_every_store;
 
     use super::*;
 

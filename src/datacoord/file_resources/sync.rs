@@ -7,13 +7,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use roost_core::cluster::leader::{Leader, LeaderTask};
-use roost_core::nodes::file_resources::{sync_node, target_nodes};
-use roost_core::nodes::milvus_channel::MilvusCluster;
-use roost_core::pb::internal::SyncFileResourceRequest;
-use roost_core::pb::store::Worker;
-use roost_core::process::backoff::Backoff;
-use roost_core::state::{Event, file_resource};
+use roost_cluster::leader::{Leader, LeaderTask};
+use roost_milvus::nodes::file_resources::{sync_node, target_nodes};
+use roost_milvus::nodes::milvus_channel::MilvusCluster;
+use roost_platform::process::backoff::Backoff;
+use roost_state_machine::pb::internal::SyncFileResourceRequest;
+use roost_state_machine::pb::store::Worker;
+use roost_state_machine::state::Event;
+use roost_state_machine::state::catalog::file_resource;
 use tokio::task::JoinSet;
 
 use crate::{DataCoordFinding, limits};

@@ -4,24 +4,24 @@
 use std::collections::BTreeSet;
 
 use futures::future::try_join_all;
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::lookup::require_collection;
-use roost_core::error::Rejection;
-use roost_core::limits::COLLECTIONS_PER_FLUSH;
-use roost_core::pb::common::{self, SegmentState};
-use roost_core::pb::milvus::flush_all_response::MessageEntry;
-use roost_core::pb::milvus::flush_response::{CheckpointEntry, SegmentsEntry};
-use roost_core::pb::milvus::{
+use roost_cluster::call::Call;
+use roost_cluster::call_error::CallError;
+use roost_cluster::lookup::require_collection;
+use roost_cluster::rpc::handler::CallContext;
+use roost_milvus::schema;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::limits::COLLECTIONS_PER_FLUSH;
+use roost_state_machine::pb::common::{self, SegmentState};
+use roost_state_machine::pb::milvus::flush_all_response::MessageEntry;
+use roost_state_machine::pb::milvus::flush_response::{CheckpointEntry, SegmentsEntry};
+use roost_state_machine::pb::milvus::{
     FlushAllRequest, FlushAllResponse, FlushRequest, FlushResponse, GetFlushAllStateRequest, GetFlushAllStateResponse,
     GetFlushStateRequest, GetFlushStateResponse, GetPersistentSegmentInfoRequest, GetPersistentSegmentInfoResponse,
     PersistentSegmentInfo,
 };
-use roost_core::pb::schema::LongArray;
-use roost_core::pb::store;
-use roost_core::rpc::handler::CallContext;
-use roost_core::schema;
-use roost_core::state::View;
+use roost_state_machine::pb::schema::LongArray;
+use roost_state_machine::pb::store;
+use roost_state_machine::state::View;
 
 use super::{is_flushed, manual_flush, read_flush_status, sealed_segments, unix_seconds};
 use crate::{DataCoord, recovery};

@@ -1,12 +1,12 @@
 //! Per-collection flush RPCs from proxies. The proxy appends the flush message to the WAL, then polls the state here.
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::error::Rejection;
-use roost_core::pb::common;
-use roost_core::pb::data::{FlushRequest, FlushResponse, GetFlushStateRequest};
-use roost_core::pb::milvus::GetFlushStateResponse;
-use roost_core::rpc::handler::CallContext;
-use roost_core::state::View;
+use roost_cluster::call_error::CallError;
+use roost_cluster::rpc::handler::CallContext;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::common;
+use roost_state_machine::pb::data::{FlushRequest, FlushResponse, GetFlushStateRequest};
+use roost_state_machine::pb::milvus::GetFlushStateResponse;
+use roost_state_machine::state::View;
 
 use super::{is_flushed, read_flush_status, unix_seconds};
 use crate::DataCoord;

@@ -10,13 +10,13 @@ use std::time::{Duration, Instant};
 use std::{io, slice};
 
 use futures::future::try_join_all;
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::leader::Leader;
-use roost_core::cluster::leader::tso::TsoAllocator;
-use roost_core::pb::store;
-use roost_core::process::backoff::Backoff;
-use roost_core::state::View;
-use roost_core::state::broadcast::message::to_pchannel;
+use roost_cluster::call_error::CallError;
+use roost_cluster::leader::Leader;
+use roost_cluster::leader::tso::TsoAllocator;
+use roost_platform::process::backoff::Backoff;
+use roost_state_machine::pb::store;
+use roost_state_machine::state::View;
+use roost_state_machine::state::streaming::broadcast::message::to_pchannel;
 use roost_streamingcoord::broadcast::{AppendError, WalAppender};
 
 use super::{are_flushed, manual_flush, sealed_segments};

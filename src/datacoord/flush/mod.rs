@@ -14,13 +14,13 @@ mod task;
 use std::collections::BTreeMap;
 use std::io;
 
-use roost_core::pb::common::{SegmentLevel, SegmentState};
-use roost_core::pb::messages::{ManualFlushExtraResponse, ManualFlushMessageHeader, Message, MessageType};
-use roost_core::pb::msg::MsgPosition;
-use roost_core::pb::store;
-use roost_core::pb::streaming::ProduceMessageResponseResult;
-use roost_core::state::broadcast::message;
-use roost_core::state::{View, physical_ms};
+use roost_state_machine::pb::common::{SegmentLevel, SegmentState};
+use roost_state_machine::pb::messages::{ManualFlushExtraResponse, ManualFlushMessageHeader, Message, MessageType};
+use roost_state_machine::pb::msg::MsgPosition;
+use roost_state_machine::pb::store;
+use roost_state_machine::pb::streaming::ProduceMessageResponseResult;
+use roost_state_machine::state::streaming::broadcast::message;
+use roost_state_machine::state::{View, physical_ms};
 use roost_streamingcoord::broadcast::time_tick;
 
 pub use cut::{Cut, FlushError, Flusher};

@@ -8,15 +8,16 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::leader::{Leader, LeaderTask};
-use roost_core::cluster::raft_node::StateChange;
-use roost_core::pb::store::{self, PChannelState};
-use roost_core::process::backoff::Backoff;
-use roost_core::proxies::ProxyRegistry;
-use roost_core::state::closing::{self, CloseCollection};
-use roost_core::state::collection_snapshot::{SnapshotCommand, SnapshotView};
-use roost_core::state::{CollectionChange, Command, Event, replayed_drop};
+use roost_cluster::call_error::CallError;
+use roost_cluster::leader::{Leader, LeaderTask};
+use roost_cluster::raft_node::StateChange;
+use roost_milvus::proxies::ProxyRegistry;
+use roost_platform::process::backoff::Backoff;
+use roost_state_machine::pb::store::{self, PChannelState};
+use roost_state_machine::state::closing::{self, CloseCollection};
+use roost_state_machine::state::data::collection_snapshot::{SnapshotCommand, SnapshotView};
+use roost_state_machine::state::streaming::replayed_drop;
+use roost_state_machine::state::{CollectionChange, Command, Event};
 
 use super::{FlushError, Flusher};
 use crate::{DataCoord, limits};

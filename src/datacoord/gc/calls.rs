@@ -2,15 +2,16 @@
 
 use std::time::{Duration, Instant};
 
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::metastore::reply;
-use roost_core::error::Rejection;
-use roost_core::objects::StorageClient;
-use roost_core::pb::common;
-use roost_core::pb::data::{GcCommand, GcConfirmRequest, GcConfirmResponse, GcControlRequest};
-use roost_core::rpc::handler::CallContext;
-use roost_core::state::{Command, GarbageCommand, GarbageReply, Reply, quarantine};
+use roost_cluster::call::Call;
+use roost_cluster::call_error::CallError;
+use roost_cluster::metastore::reply;
+use roost_cluster::rpc::handler::CallContext;
+use roost_platform::objects::StorageClient;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::common;
+use roost_state_machine::pb::data::{GcCommand, GcConfirmRequest, GcConfirmResponse, GcControlRequest};
+use roost_state_machine::state::streaming::quarantine;
+use roost_state_machine::state::{Command, GarbageCommand, GarbageReply, Reply};
 
 use super::marker::{ForeignMarkers, Markers};
 use crate::DataCoord;

@@ -5,11 +5,11 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::leader::Leader;
-use roost_core::state::backup::{self, BackupCommand};
-use roost_core::state::garbage::HOLD_CLONED;
-use roost_core::state::{Command, GarbageCommand};
+use roost_cluster::call_error::CallError;
+use roost_cluster::leader::Leader;
+use roost_state_machine::state::cluster::backup::{self, BackupCommand};
+use roost_state_machine::state::data::garbage::HOLD_CLONED;
+use roost_state_machine::state::{Command, GarbageCommand};
 use serde::{Deserialize, Serialize};
 
 use super::collector::propose;

@@ -8,16 +8,16 @@ use std::time::{Duration, Instant};
 
 use futures::TryStreamExt;
 use object_store::path::Path;
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::leader::Leader;
-use roost_core::config::ObjectStoreConfig;
-use roost_core::error::Rejection;
-use roost_core::objects::StorageClient;
-use roost_core::pb::store;
-use roost_core::state::collection_snapshot::SnapshotView;
-use roost_core::state::garbage::{GcProgress, GcStep};
-use roost_core::state::{Command, GarbageCommand, GarbageReply, Reply};
+use roost_cluster::call_error::CallError;
+use roost_cluster::leader::Leader;
+use roost_config::ObjectStoreConfig;
+use roost_platform::objects::StorageClient;
 use roost_raft::kv::Read;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::store;
+use roost_state_machine::state::data::collection_snapshot::SnapshotView;
+use roost_state_machine::state::data::garbage::{GcProgress, GcStep};
+use roost_state_machine::state::{Command, GarbageCommand, GarbageReply, Reply};
 
 use super::usage::UsageSource;
 

@@ -2,11 +2,11 @@
 
 use std::io;
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::raft_node::RaftNode;
-use roost_core::config::ObjectStoreConfig;
-use roost_core::pb::store::{GarbageRun, GarbageRunState};
-use roost_core::state::garbage::GarbageView;
+use roost_cluster::call_error::CallError;
+use roost_cluster::raft_node::RaftNode;
+use roost_config::ObjectStoreConfig;
+use roost_state_machine::pb::store::{GarbageRun, GarbageRunState};
+use roost_state_machine::state::data::garbage::GarbageView;
 
 use super::has_another_coordinator;
 use crate::{DataCoord, DataCoordFinding};

@@ -9,16 +9,16 @@ use std::io;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use object_store::ObjectMeta;
-use roost_core::objects::files::BinlogKind;
-use roost_core::objects::manifest::{CONCURRENT_MANIFESTS, LOB_DIR, ManifestError, ManifestFile};
-use roost_core::pb::common::SegmentState;
-use roost_core::pb::store::{self, TaskKind};
-use roost_core::state::backup::BackupPins;
-use roost_core::state::collection_snapshot::SnapshotView;
-use roost_core::state::garbage::FileOwnership;
-use roost_core::state::import::ImportView;
-use roost_core::state::{View, physical_ms};
+use roost_platform::objects::files::BinlogKind;
+use roost_platform::objects::manifest::{CONCURRENT_MANIFESTS, LOB_DIR, ManifestError, ManifestFile};
 use roost_raft::kv::Read;
+use roost_state_machine::pb::common::SegmentState;
+use roost_state_machine::pb::store::{self, TaskKind};
+use roost_state_machine::state::cluster::backup::BackupPins;
+use roost_state_machine::state::data::collection_snapshot::SnapshotView;
+use roost_state_machine::state::data::garbage::FileOwnership;
+use roost_state_machine::state::data::import::ImportView;
+use roost_state_machine::state::{View, physical_ms};
 
 use super::collector::{Collector, GarbageFile, GcError};
 use super::marker;

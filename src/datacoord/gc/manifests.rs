@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::io;
 
 use futures::{StreamExt, stream};
-use roost_core::objects::manifest::{CONCURRENT_MANIFESTS, ManifestError, ManifestFile};
-use roost_core::pb::common::SegmentState;
-use roost_core::pb::store;
-use roost_core::state::collection_snapshot::SnapshotView;
-use roost_core::state::garbage::ScanFindings;
-use roost_core::state::segment::STORAGE_V3_SINCE;
-use roost_core::state::{GarbageCommand, View};
+use roost_platform::objects::manifest::{CONCURRENT_MANIFESTS, ManifestError, ManifestFile};
 use roost_raft::kv::Read;
+use roost_state_machine::pb::common::SegmentState;
+use roost_state_machine::pb::store;
+use roost_state_machine::state::data::collection_snapshot::SnapshotView;
+use roost_state_machine::state::data::garbage::ScanFindings;
+use roost_state_machine::state::data::segment::STORAGE_V3_SINCE;
+use roost_state_machine::state::{GarbageCommand, View};
 
 use super::collector::{Collector, GcError};
 use super::referenced::{add_missing, for_each_segment};

@@ -11,10 +11,10 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use futures::TryStreamExt;
 use object_store::ObjectMeta;
-use roost_core::cluster::raft_node::RaftNode;
-use roost_core::config::ObjectStoreConfig;
-use roost_core::objects::StorageClient;
-use roost_core::state::migration;
+use roost_cluster::raft_node::RaftNode;
+use roost_config::ObjectStoreConfig;
+use roost_platform::objects::StorageClient;
+use roost_state_machine::state::cluster::migration;
 use serde::{Deserialize, Serialize};
 
 use super::clone_detector::MarkerWriter;

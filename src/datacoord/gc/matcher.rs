@@ -5,16 +5,16 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
-use roost_core::objects::files::INDEX_PREFIX;
-use roost_core::pb::common::{IndexState, SegmentState};
-use roost_core::pb::data::FieldBinlog;
-use roost_core::pb::store;
-use roost_core::state::View;
-use roost_core::state::collection_snapshot::SnapshotView;
-use roost_core::state::garbage::GarbageView;
-use roost_core::state::import::ImportView;
-use roost_core::state::task::RANK_ASSIGNED;
+use roost_platform::objects::files::INDEX_PREFIX;
 use roost_raft::kv::Read;
+use roost_state_machine::pb::common::{IndexState, SegmentState};
+use roost_state_machine::pb::data::FieldBinlog;
+use roost_state_machine::pb::store;
+use roost_state_machine::state::View;
+use roost_state_machine::state::data::collection_snapshot::SnapshotView;
+use roost_state_machine::state::data::garbage::GarbageView;
+use roost_state_machine::state::data::import::ImportView;
+use roost_state_machine::state::data::task::RANK_ASSIGNED;
 
 use super::paths::{JSON_STATS, LEGACY_JSON, TEXT_LOG, strip_cluster_id};
 use crate::compaction::clustering::PARTITION_STATS_PREFIX;

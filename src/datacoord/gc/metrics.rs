@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
-use roost_core::cluster::raft_node::RaftNode;
-use roost_core::config::ObjectStoreConfig;
-use roost_core::pb::store::{GarbageRun, GarbageRunState};
-use roost_core::state::garbage::GarbageView;
+use roost_cluster::raft_node::RaftNode;
+use roost_config::ObjectStoreConfig;
 use roost_raft::kv::Read;
+use roost_state_machine::pb::store::{GarbageRun, GarbageRunState};
+use roost_state_machine::state::data::garbage::GarbageView;
 
 use super::health::is_gc_applicable;
 

@@ -5,11 +5,12 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::leader::{Leader, LeaderTask};
-use roost_core::config::LiveConfig;
-use roost_core::objects::sample::{self, FileSample};
-use roost_core::state::{View, migration};
+use roost_cluster::call_error::CallError;
+use roost_cluster::leader::{Leader, LeaderTask};
+use roost_config::LiveConfig;
+use roost_platform::objects::sample::{self, FileSample};
+use roost_state_machine::state::View;
+use roost_state_machine::state::cluster::migration;
 use tokio::sync::watch;
 
 use super::StoreFault;

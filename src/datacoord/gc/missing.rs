@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 
-use roost_core::objects::FileChecklist;
-use roost_core::state::garbage::ScanFindings;
+use roost_platform::objects::FileChecklist;
 use roost_raft::kv::Read;
+use roost_state_machine::state::data::garbage::ScanFindings;
 
 use super::referenced::{add_missing, for_each_file};
 

@@ -36,15 +36,15 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::raft_node::RaftNode;
-use roost_core::config::ObjectStoreConfig;
-use roost_core::error::Rejection;
-use roost_core::nodes::proxy::SessionPrefix;
-use roost_core::objects::StorageClient;
-use roost_core::state::garbage::{GcProgress, GcSchedule};
-use roost_core::state::worker::session_prefix;
-use roost_core::state::{GarbageCommand, GarbageReply};
+use roost_cluster::call_error::CallError;
+use roost_cluster::raft_node::RaftNode;
+use roost_config::ObjectStoreConfig;
+use roost_milvus::nodes::proxy::SessionPrefix;
+use roost_platform::objects::StorageClient;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::state::cluster::worker::session_prefix;
+use roost_state_machine::state::data::garbage::{GcProgress, GcSchedule};
+use roost_state_machine::state::{GarbageCommand, GarbageReply};
 
 use self::collector::{Collector, propose};
 use self::usage::QueryNodes;

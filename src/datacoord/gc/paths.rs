@@ -1,8 +1,8 @@
 //! Maps metadata records to object paths, and extracts ids from paths.
 
-use roost_core::objects::files::{BinlogKind, INDEX_PREFIX, SegmentPath, TEXT_LOG_PREFIX, binlog_path};
-use roost_core::pb::common::IndexState;
-use roost_core::pb::store;
+use roost_platform::objects::files::{BinlogKind, INDEX_PREFIX, SegmentPath, TEXT_LOG_PREFIX, binlog_path};
+use roost_state_machine::pb::common::IndexState;
+use roost_state_machine::pb::store;
 
 /// The prefixes of text indexes, and of JSON field statistics in the current and the legacy format.
 pub(super) const TEXT_LOG: &str = TEXT_LOG_PREFIX;
@@ -38,7 +38,7 @@ pub(super) fn segment_files(row: &store::DiscardedSegment) -> RecordFiles {
     for (kind, groups) in lists.into_iter().filter(|_| !segment.has_manifest()) {
         for group in groups {
             let name = |log_id| binlog_path("", kind, location, group.field_id, log_id);
-            let entry = |binlog: &roost_core::pb::data::Binlog| {
+            let entry = |binlog: &roost_state_machine::pb::data::Binlog| {
                 (name(binlog.log_id), u64::try_from(binlog.log_size).unwrap_or(0))
             };
             result.objects.extend(group.binlogs.iter().map(entry));

@@ -5,12 +5,12 @@
 use std::io;
 
 use futures::{StreamExt, TryStreamExt};
-use roost_core::cluster::call_error::CallError;
-use roost_core::error::Rejection;
-use roost_core::objects::InvalidKeys;
-use roost_core::state::GarbageCommand;
-use roost_core::state::garbage::{GarbageView, ScanFindings};
+use roost_cluster::call_error::CallError;
+use roost_platform::objects::InvalidKeys;
 use roost_raft::kv::Read;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::state::GarbageCommand;
+use roost_state_machine::state::data::garbage::{GarbageView, ScanFindings};
 
 use super::collector::{Collector, FILES_PER_STEP, GcError};
 use super::marker::{self, Markers};

@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
-use roost_core::cluster::leader::{Leader, LeaderTask};
-use roost_core::config::{LiveConfig, ObjectStoreConfig};
-use roost_core::objects::StorageClient;
-use roost_core::pb::store::{GarbageRun, GarbageRunState};
-use roost_core::state::{DEFAULT_DATABASE_ID, GarbageCommand};
+use roost_cluster::leader::{Leader, LeaderTask};
+use roost_config::{LiveConfig, ObjectStoreConfig};
+use roost_platform::objects::StorageClient;
+use roost_state_machine::pb::store::{GarbageRun, GarbageRunState};
+use roost_state_machine::state::{DEFAULT_DATABASE_ID, GarbageCommand};
 use tokio::sync::watch;
 
 use super::clone_detector::CloneDetector;

@@ -7,13 +7,15 @@ use std::collections::BTreeSet;
 use std::io;
 
 use object_store::ObjectMeta;
-use roost_core::objects::files::SegmentPath;
-use roost_core::objects::manifest::{ManifestError, ManifestFile};
-use roost_core::pb::store;
-use roost_core::state::backup::BackupPins;
-use roost_core::state::collection_snapshot::SnapshotView;
-use roost_core::state::garbage::{DiscardRecords, GarbageView, INDEX_BATCH_SIZE, PurgeRecords, SEGMENT_BATCH_SIZE};
-use roost_core::state::{GarbageCommand, View};
+use roost_platform::objects::files::SegmentPath;
+use roost_platform::objects::manifest::{ManifestError, ManifestFile};
+use roost_state_machine::pb::store;
+use roost_state_machine::state::cluster::backup::BackupPins;
+use roost_state_machine::state::data::collection_snapshot::SnapshotView;
+use roost_state_machine::state::data::garbage::{
+    DiscardRecords, GarbageView, INDEX_BATCH_SIZE, PurgeRecords, SEGMENT_BATCH_SIZE,
+};
+use roost_state_machine::state::{GarbageCommand, View};
 
 use super::collector::{Collector, GarbageFile, GcError};
 use super::marker;

@@ -3,15 +3,15 @@
 
 use std::io;
 
-use roost_core::objects::files::segment_file_paths;
-use roost_core::pb::common::SegmentState;
-use roost_core::pb::store::{self, DroppedState};
-use roost_core::state::View;
-use roost_core::state::collection_snapshot::SnapshotView;
-use roost_core::state::garbage::ScanFindings;
-use roost_core::state::tables::INDEXES;
-use roost_core::state::undrop::UndropView;
+use roost_platform::objects::files::segment_file_paths;
 use roost_raft::kv::Read;
+use roost_state_machine::pb::common::SegmentState;
+use roost_state_machine::pb::store::{self, DroppedState};
+use roost_state_machine::state::View;
+use roost_state_machine::state::data::collection_snapshot::SnapshotView;
+use roost_state_machine::state::data::garbage::ScanFindings;
+use roost_state_machine::state::engine::tables::INDEXES;
+use roost_state_machine::state::undrop::UndropView;
 
 const PAGE_SIZE: usize = 1024;
 

@@ -5,11 +5,11 @@ use std::time::{Duration, Instant, SystemTime};
 
 use futures::{StreamExt, TryStreamExt};
 use object_store::ObjectMeta;
-use roost_core::cluster::call_error::CallError;
-use roost_core::state::View;
-use roost_core::state::backup::BackupPins;
-use roost_core::state::garbage::{FileOrigin, GarbageView};
+use roost_cluster::call_error::CallError;
 use roost_raft::injected_bug;
+use roost_state_machine::state::View;
+use roost_state_machine::state::cluster::backup::BackupPins;
+use roost_state_machine::state::data::garbage::{FileOrigin, GarbageView};
 
 use super::collector::{Collector, FILES_PER_STEP, GarbageFile, GcError};
 use super::lobs::LobPartition;

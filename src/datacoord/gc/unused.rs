@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-use roost_core::pb::store;
-use roost_core::state::View;
-use roost_core::state::garbage::GarbageView;
 use roost_raft::kv::Read;
+use roost_state_machine::pb::store;
+use roost_state_machine::state::View;
+use roost_state_machine::state::data::garbage::GarbageView;
 
 use crate::recovery::recovery_info;
 

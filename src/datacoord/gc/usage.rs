@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use roost_core::cluster::raft_node::RaftNode;
-use roost_core::nodes::milvus_channel::{MilvusCluster, dial};
-use roost_core::pb::common::MsgBase;
-use roost_core::pb::query::GetDataDistributionRequest;
-use roost_core::pb::query::query_node_client::QueryNodeClient;
-use roost_core::pb::store::{Worker, WorkerRole};
+use roost_cluster::raft_node::RaftNode;
+use roost_milvus::nodes::milvus_channel::{MilvusCluster, dial};
+use roost_state_machine::pb::common::MsgBase;
+use roost_state_machine::pb::query::GetDataDistributionRequest;
+use roost_state_machine::pb::query::query_node_client::QueryNodeClient;
+use roost_state_machine::pb::store::{Worker, WorkerRole};
 use tonic::{Request, async_trait};
 
 /// How long a node may take to report its segments. Generous, because a large node responds slowly.

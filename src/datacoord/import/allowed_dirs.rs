@@ -3,10 +3,10 @@
 
 use std::path::{Component, Path, PathBuf};
 
-use roost_core::config::{ObjectStoreConfig, StorageKind};
-use roost_core::error::Rejection;
-use roost_core::process::file_pool::{FILE_TIMEOUT, STORE_FILES};
-use roost_core::state::name::truncate;
+use roost_config::{ObjectStoreConfig, StorageKind};
+use roost_platform::process::file_pool::{FILE_TIMEOUT, STORE_FILES};
+use roost_state_machine::error::Rejection;
+use roost_state_machine::state::catalog::name::truncate;
 
 const SETTING: &str = "object_storage.import_folders";
 

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use roost_core::config::ObjectStoreConfig;
-use roost_core::error::Rejection;
-use roost_core::objects::StorageClient;
+use roost_config::ObjectStoreConfig;
+use roost_platform::objects::StorageClient;
+use roost_state_machine::error::Rejection;
 
 use super::allowed_dirs::AllowedDirs;
 
@@ -70,9 +70,9 @@ fn segment_id(prefix: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
-    use roost_core::objects::testing::with_every_store;
-
     use std::path::Path;
+
+    use roost_platform::objects::testing::with_every_store;
 
     use super::*;
     use crate::import::tests::storage;

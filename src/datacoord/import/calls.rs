@@ -1,20 +1,21 @@
 //! Import RPCs. Responses reflect only committed state.
 
 use prost::Message as _;
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::metastore::reply;
-use roost_core::error::Rejection;
-use roost_core::limits::LIST_PAGE_SIZE;
-use roost_core::pb::common;
-use roost_core::pb::internal::{
+use roost_cluster::call::Call;
+use roost_cluster::call_error::CallError;
+use roost_cluster::metastore::reply;
+use roost_cluster::rpc::handler::CallContext;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::limits::LIST_PAGE_SIZE;
+use roost_state_machine::pb::common;
+use roost_state_machine::pb::internal::{
     GetImportProgressRequest, GetImportProgressResponse, ImportRequestInternal, ImportResponse,
     ListImportsRequestInternal, ListImportsResponse,
 };
-use roost_core::pb::store::{self, ImportStage};
-use roost_core::rpc::handler::CallContext;
-use roost_core::state::import::{ImportView, SubmitImport};
-use roost_core::state::{Command, Event, ImportCommand, ImportReply, Reply, worker};
+use roost_state_machine::pb::store::{self, ImportStage};
+use roost_state_machine::state::cluster::worker;
+use roost_state_machine::state::data::import::{ImportView, SubmitImport};
+use roost_state_machine::state::{Command, Event, ImportCommand, ImportReply, Reply};
 
 use super::allowed_dirs::AllowedDirs;
 use super::{backup, deletes, options, progress, retries};

@@ -1,11 +1,11 @@
 //! RPCs that commit or roll back a two-phase import (`auto_commit=false`), whose rows stay hidden until the commit.
 
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::metastore::reply;
-use roost_core::error::Rejection;
-use roost_core::pb::store::{ImportJob, ImportStage};
-use roost_core::state::{Command, Event, ImportCommand, Reply};
+use roost_cluster::call::Call;
+use roost_cluster::call_error::CallError;
+use roost_cluster::metastore::reply;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::store::{ImportJob, ImportStage};
+use roost_state_machine::state::{Command, Event, ImportCommand, Reply};
 
 use crate::DataCoord;
 

@@ -3,11 +3,11 @@
 
 use std::io;
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::error::Rejection;
-use roost_core::pb::common::{KeyValuePair, SegmentState};
-use roost_core::pb::store::{self, ImportStage};
-use roost_core::state::View;
+use roost_cluster::call_error::CallError;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::common::{KeyValuePair, SegmentState};
+use roost_state_machine::pb::store::{self, ImportStage};
+use roost_state_machine::state::View;
 
 use super::options;
 

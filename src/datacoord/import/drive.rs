@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream;
-use roost_core::cluster::call_error::CallError;
-use roost_core::error::Rejection;
-use roost_core::pb::store::{self, ImportStage};
-use roost_core::process::backoff::Backoff;
-use roost_core::quota::DISK_QUOTA_DENIAL;
-use roost_core::state::{ImportCommand, ImportReply};
+use roost_cluster::call_error::CallError;
+use roost_milvus::quota::DISK_QUOTA_DENIAL;
+use roost_platform::process::backoff::Backoff;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::store::{self, ImportStage};
+use roost_state_machine::state::{ImportCommand, ImportReply};
 use tokio::sync::Notify;
 
 use super::task::{TaskRunner, propose};

@@ -6,10 +6,10 @@ use std::io;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::raft_node::StateChange;
-use roost_core::pb::store::ImportJob;
-use roost_core::state::{Event, ImportCommand};
+use roost_cluster::call_error::CallError;
+use roost_cluster::raft_node::StateChange;
+use roost_state_machine::pb::store::ImportJob;
+use roost_state_machine::state::{Event, ImportCommand};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 

@@ -1,10 +1,10 @@
 //! The import options that the coordinator interprets. All but the idempotency key also go to data nodes.
 
-use roost_core::access::binlog_import::{BACKUP, L0_IMPORT};
-use roost_core::error::Rejection;
-use roost_core::pb::common::KeyValuePair;
-use roost_core::rpc::idempotency::IMPORT_OPTION;
-use roost_core::state::name::truncate;
+use roost_cluster::rpc::idempotency::IMPORT_OPTION;
+use roost_milvus::access::binlog_import::{BACKUP, L0_IMPORT};
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::common::KeyValuePair;
+use roost_state_machine::state::catalog::name::truncate;
 
 /// The job's timeout, as a Go duration string.
 const TIMEOUT: &str = "timeout";

@@ -3,10 +3,10 @@
 use std::io;
 
 use chrono::DateTime;
-use roost_core::pb::common;
-use roost_core::pb::internal::{GetImportProgressResponse, ImportJobState, ImportTaskProgress};
-use roost_core::pb::store::{self, ImportStage};
-use roost_core::state::import::ImportView;
+use roost_state_machine::pb::common;
+use roost_state_machine::pb::internal::{GetImportProgressResponse, ImportJobState, ImportTaskProgress};
+use roost_state_machine::pb::store::{self, ImportStage};
+use roost_state_machine::state::data::import::ImportView;
 
 const PERCENT_DONE: i64 = 100;
 

@@ -1,13 +1,13 @@
 //! Builds the import requests for data nodes: PreImport counts the rows of files; Import (`task.writes`) writes them.
 
 use prost::Message;
-use roost_core::config::{Config, ObjectStoreConfig, TasksConfig};
-use roost_core::pb::data::{IdRange, ImportRequest, ImportRequestSegment, PreImportRequest};
-use roost_core::pb::internal::ImportFile;
-use roost_core::pb::schema::CollectionSchema;
-use roost_core::pb::store;
-use roost_core::state::segment::{V2, V3};
-use roost_core::state::to_pairs;
+use roost_config::{Config, ObjectStoreConfig, TasksConfig};
+use roost_state_machine::pb::data::{IdRange, ImportRequest, ImportRequestSegment, PreImportRequest};
+use roost_state_machine::pb::internal::ImportFile;
+use roost_state_machine::pb::schema::CollectionSchema;
+use roost_state_machine::pb::store;
+use roost_state_machine::state::data::segment::{V2, V3};
+use roost_state_machine::state::to_pairs;
 
 use super::task::ImportSpec;
 use crate::data_nodes::node::{TaskKey, TaskRequest};

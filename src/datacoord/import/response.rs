@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 
 use prost::Message;
-use roost_core::error::Rejection;
-use roost_core::objects::files;
-use roost_core::pb::data::{
+use roost_platform::objects::files;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::data::{
     FieldBinlog, ImportFileStats, ImportSegmentInfo, QueryImportResponse, QueryPreImportResponse,
 };
-use roost_core::pb::index::{JobState, QueryTaskResponse};
-use roost_core::pb::store;
-use roost_core::state::import::WrittenSegment;
-use roost_core::state::to_pairs;
+use roost_state_machine::pb::index::{JobState, QueryTaskResponse};
+use roost_state_machine::pb::store;
+use roost_state_machine::state::data::import::WrittenSegment;
+use roost_state_machine::state::to_pairs;
 
 use super::task::ImportSpec;
 use super::{options, request};
@@ -178,7 +178,7 @@ fn to_written_segment(id: i64, info: &ImportSegmentInfo) -> Result<WrittenSegmen
 
 #[cfg(test)]
 mod tests {
-    use roost_core::pb::data::Binlog;
+    use roost_state_machine::pb::data::Binlog;
 
     use super::*;
 

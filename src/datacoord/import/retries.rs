@@ -1,12 +1,12 @@
 //! Recognizes a repeated import by its idempotency key. The state machine decides; see its `import::keys`.
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::error::Rejection;
-use roost_core::pb::internal::ImportRequestInternal;
-use roost_core::rpc::handler::CallContext;
-use roost_core::rpc::idempotency::IMPORT_OPTION;
-use roost_core::state::ImportCommand;
-use roost_core::state::import::{IdempotencyKey, SubmitImport, SubmitImportOnce};
+use roost_cluster::call_error::CallError;
+use roost_cluster::rpc::handler::CallContext;
+use roost_cluster::rpc::idempotency::IMPORT_OPTION;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::internal::ImportRequestInternal;
+use roost_state_machine::state::ImportCommand;
+use roost_state_machine::state::data::import::{IdempotencyKey, SubmitImport, SubmitImportOnce};
 
 use crate::DataCoord;
 

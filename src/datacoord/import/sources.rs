@@ -4,13 +4,13 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use roost_core::access::binlog_import::{ImportSource, TOKEN};
-use roost_core::cluster::call_error::CallError;
-use roost_core::config::{ObjectStoreConfig, StorageKind};
-use roost_core::error::Rejection;
-use roost_core::pb::internal::ImportRequestInternal;
-use roost_core::rpc::handler::CallContext;
-use roost_core::state::name::truncate;
+use roost_cluster::call_error::CallError;
+use roost_cluster::rpc::handler::CallContext;
+use roost_config::{ObjectStoreConfig, StorageKind};
+use roost_milvus::access::binlog_import::{ImportSource, TOKEN};
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::internal::ImportRequestInternal;
+use roost_state_machine::state::catalog::name::truncate;
 
 use super::allowed_dirs::canonicalize;
 use super::options;

@@ -2,10 +2,10 @@
 
 use std::io;
 
-use roost_core::pb::store::{self, ImportStage};
-use roost_core::quota::remaining_disk_quota;
-use roost_core::state::import::ImportView;
-use roost_core::state::to_pairs;
+use roost_milvus::quota::remaining_disk_quota;
+use roost_state_machine::pb::store::{self, ImportStage};
+use roost_state_machine::state::data::import::ImportView;
+use roost_state_machine::state::to_pairs;
 
 use super::options;
 use crate::compaction::max_segment_bytes;

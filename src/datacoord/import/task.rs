@@ -4,13 +4,13 @@
 use std::io;
 use std::time::{Duration, Instant};
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::error::Rejection;
-use roost_core::pb::store::{self, TaskKind};
-use roost_core::process::backoff::Backoff;
-use roost_core::state::import::{AssignImport, IMPORT_SEGMENT_BATCH, WriteImport, WrittenSegment};
-use roost_core::state::task::kind_rank;
-use roost_core::state::{Command, ImportCommand, ImportReply, Reply};
+use roost_cluster::call_error::CallError;
+use roost_platform::process::backoff::Backoff;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::store::{self, TaskKind};
+use roost_state_machine::state::data::import::{AssignImport, IMPORT_SEGMENT_BATCH, WriteImport, WrittenSegment};
+use roost_state_machine::state::data::task::kind_rank;
+use roost_state_machine::state::{Command, ImportCommand, ImportReply, Reply};
 
 use super::request;
 use super::response::{TaskStatus, parse_status};

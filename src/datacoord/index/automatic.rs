@@ -1,9 +1,9 @@
 //! Resolves AUTOINDEX to a concrete index for a field, in the same way as Milvus' proxy.
 
-use roost_core::config::{ConfigProblem, IndexConfig};
-use roost_core::error::Rejection;
-use roost_core::pb::schema::{DataType, FieldSchema};
-use roost_core::state::param_key::{INDEX_TYPE, METRIC_TYPE};
+use roost_config::{ConfigProblem, IndexConfig};
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::schema::{DataType, FieldSchema};
+use roost_state_machine::state::catalog::param_key::{INDEX_TYPE, METRIC_TYPE};
 
 use super::params::ParamMap;
 use super::{metric_types, scalar, vector_types};

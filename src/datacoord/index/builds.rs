@@ -2,15 +2,15 @@
 
 use std::io;
 
-use roost_core::objects::files::index_prefix;
-use roost_core::pb::common::{IndexState, KeyValuePair};
-use roost_core::pb::index::IndexFilePathInfo;
-use roost_core::pb::store;
-use roost_core::state::View;
-use roost_core::state::param_key::INDEX_TYPE;
+use roost_platform::objects::files::index_prefix;
+use roost_state_machine::pb::common::{IndexState, KeyValuePair};
+use roost_state_machine::pb::index::IndexFilePathInfo;
+use roost_state_machine::pb::store;
+use roost_state_machine::state::View;
+use roost_state_machine::state::catalog::param_key::INDEX_TYPE;
 
 /// Returns the finished indexes of each segment. File paths are full paths under the object store's `root`
-/// ([`roost_core::config::ObjectStoreConfig::root`]). An index without files means brute-force search.
+/// ([`roost_config::ObjectStoreConfig::root`]). An index without files means brute-force search.
 pub fn path_infos(view: &View<'_>, root: &str, segment_ids: &[i64]) -> io::Result<Vec<(i64, Vec<IndexFilePathInfo>)>> {
     let mut cache = IndexCache::default();
     let mut by_segment = Vec::with_capacity(segment_ids.len());

@@ -2,23 +2,23 @@
 
 use std::collections::BTreeMap;
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::metastore::reply;
-use roost_core::error::Rejection;
-use roost_core::pb::common::{self, IndexState, KeyValuePair};
-use roost_core::pb::index::{
+use roost_cluster::call_error::CallError;
+use roost_cluster::metastore::reply;
+use roost_cluster::rpc::handler::CallContext;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::common::{self, IndexState, KeyValuePair};
+use roost_state_machine::pb::index::{
     AlterIndexRequest, CreateIndexRequest, DescribeIndexRequest, DescribeIndexResponse, DropIndexRequest,
     GetIndexBuildProgressRequest, GetIndexBuildProgressResponse, GetIndexInfoRequest, GetIndexInfoResponse,
     GetIndexStateRequest, GetIndexStateResponse, GetIndexStatisticsRequest, GetIndexStatisticsResponse,
     GetSegmentIndexStateRequest, GetSegmentIndexStateResponse, IndexInfo, ListIndexesRequest, ListIndexesResponse,
     SegmentIndexState, SegmentInfo,
 };
-use roost_core::pb::schema::{DataType, FieldSchema};
-use roost_core::pb::store;
-use roost_core::rpc::handler::CallContext;
-use roost_core::state::limits::MAX_INDEX_DEFINITION_BYTES;
-use roost_core::state::param_key::INDEX_TYPE;
-use roost_core::state::{
+use roost_state_machine::pb::schema::{DataType, FieldSchema};
+use roost_state_machine::pb::store;
+use roost_state_machine::state::catalog::param_key::INDEX_TYPE;
+use roost_state_machine::state::engine::limits::MAX_INDEX_DEFINITION_BYTES;
+use roost_state_machine::state::{
     AlterIndex, Command, CreateIndex, DropIndex, IndexCommand, IndexReply, JSON_PATH, Properties, Reply, View, to_pairs,
 };
 

@@ -1,21 +1,21 @@
 //! Index requests from clients, which identify the collection by name. Each request is validated as Milvus' proxy would
 //! validate it, and is then passed to the id-based handler that serves proxies.
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::lookup::require_collection;
-use roost_core::error::Rejection;
-use roost_core::pb::common::{self, KeyValuePair};
-use roost_core::pb::index::{self, IndexInfo};
-use roost_core::pb::milvus::{
+use roost_cluster::call_error::CallError;
+use roost_cluster::lookup::require_collection;
+use roost_cluster::rpc::handler::CallContext;
+use roost_milvus::schema;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::common::{self, KeyValuePair};
+use roost_state_machine::pb::index::{self, IndexInfo};
+use roost_state_machine::pb::milvus::{
     AlterIndexRequest, CreateIndexRequest, DescribeIndexRequest, DescribeIndexResponse, DropIndexRequest,
     GetIndexBuildProgressRequest, GetIndexBuildProgressResponse, GetIndexStateRequest, GetIndexStateResponse,
     GetIndexStatisticsRequest, GetIndexStatisticsResponse, IndexDescription,
 };
-use roost_core::pb::schema::{CollectionSchema, FieldSchema};
-use roost_core::pb::store;
-use roost_core::rpc::handler::CallContext;
-use roost_core::schema;
-use roost_core::state::{JSON_PATH, Properties};
+use roost_state_machine::pb::schema::{CollectionSchema, FieldSchema};
+use roost_state_machine::pb::store;
+use roost_state_machine::state::{JSON_PATH, Properties};
 
 use super::by_id::filter_by_name;
 use super::progress::CountMode;

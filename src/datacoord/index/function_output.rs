@@ -1,14 +1,14 @@
 //! The index that is created together with a function's output field.
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::config::IndexConfig;
-use roost_core::error::Rejection;
-use roost_core::pb::common::KeyValuePair;
-use roost_core::pb::milvus::alter_collection_schema_request::FieldInfo;
-use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema};
-use roost_core::schema;
-use roost_core::state::param_key::METRIC_TYPE;
-use roost_core::state::{CreateIndex, View};
+use roost_cluster::call_error::CallError;
+use roost_config::IndexConfig;
+use roost_milvus::schema;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::common::KeyValuePair;
+use roost_state_machine::pb::milvus::alter_collection_schema_request::FieldInfo;
+use roost_state_machine::pb::schema::{CollectionSchema, DataType, FieldSchema};
+use roost_state_machine::state::catalog::param_key::METRIC_TYPE;
+use roost_state_machine::state::{CreateIndex, View};
 
 use super::by_id::{PER_INDEX_PARAMS, check_size};
 use super::{metric_types, milvus3, params};

@@ -3,8 +3,8 @@
 //! Milvus parses a path with the grammar of its query language, and returns that parser's errors. This module
 //! reproduces the common error messages.
 
-use roost_core::error::Rejection;
-use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema};
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::schema::{CollectionSchema, DataType, FieldSchema};
 
 /// The tokens with which an expression may start, in the order of Milvus' grammar.
 const START_TOKENS: &str = "'(', '[', '{', EXISTS, TEXTMATCH, PHRASEMATCH, RANDOMSAMPLE, ISO, '+', '-', '~', NOT, \
@@ -124,7 +124,7 @@ fn quoted_len(text: &str, quote: char) -> Option<usize> {
 
 #[cfg(test)]
 mod tests {
-    use roost_core::pb::schema::DataType;
+    use roost_state_machine::pb::schema::DataType;
 
     use super::*;
 

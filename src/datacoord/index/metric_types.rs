@@ -1,8 +1,8 @@
 //! Metric types, which define the distance between two vectors, and the vector types that each supports.
 
-use roost_core::error::Rejection;
-use roost_core::pb::schema::{DataType, FieldSchema};
-use roost_core::state::param_key::METRIC_TYPE;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::schema::{DataType, FieldSchema};
+use roost_state_machine::state::catalog::param_key::METRIC_TYPE;
 
 use super::params::{ParamMap, invalid_params};
 

@@ -1,14 +1,14 @@
 //! Index types and parameter rules added by Milvus 3.0 (knowhere 3.0.6), and the index engine versions they require.
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::config::IndexConfig;
-use roost_core::error::Rejection;
-use roost_core::pb::schema::DataType::{BinaryVector, FloatVector};
-use roost_core::pb::schema::{DataType, FieldSchema};
-use roost_core::state::index_kind::{NEW_JSON_INDEX_TYPES, NEW_SCALAR_VERSION, NEW_VECTOR_VERSION};
-use roost_core::state::param_key::INDEX_TYPE;
-use roost_core::state::worker::{self, Feature};
-use roost_core::state::{Properties, View};
+use roost_cluster::call_error::CallError;
+use roost_config::IndexConfig;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::schema::DataType::{BinaryVector, FloatVector};
+use roost_state_machine::pb::schema::{DataType, FieldSchema};
+use roost_state_machine::state::catalog::index_kind::{NEW_JSON_INDEX_TYPES, NEW_SCALAR_VERSION, NEW_VECTOR_VERSION};
+use roost_state_machine::state::catalog::param_key::INDEX_TYPE;
+use roost_state_machine::state::cluster::worker::{self, Feature};
+use roost_state_machine::state::{Properties, View};
 
 use super::params::ParamMap;
 use super::rules::Rule::{self, Bools, Custom, Float, Floats, Integer, Integers, Required};
@@ -142,7 +142,7 @@ fn check_one_of(params: &ParamMap, key: &str, supported: &[&str]) -> Option<Stri
 }
 
 fn check_quant_type(params: &ParamMap, _: Option<i32>) -> Option<String> {
-    let metric = params.get(roost_core::state::param_key::METRIC_TYPE)?;
+    let metric = params.get(roost_state_machine::state::catalog::param_key::METRIC_TYPE)?;
     let [small, large] = if metric == "IP" { ["fp16", "fp32"] } else { ["u16", "u32"] };
     let value = params.get("quant_type").filter(|value| !["", small, large].contains(&value.as_str()))?;
     Some(format!("quant_type for {metric} metric must be '{small}' or '{large}', got '{value}'"))

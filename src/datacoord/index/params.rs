@@ -3,15 +3,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use roost_core::config::IndexConfig;
-use roost_core::error::{Rejection, trim_for_error};
-use roost_core::limits::MilvusDialect;
-use roost_core::pb::common::KeyValuePair;
-use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema, FunctionSchema, FunctionType};
-use roost_core::schema;
-use roost_core::state::param_key::{DIM, INDEX_TYPE, MAX_LENGTH, METRIC_TYPE, MMAP, WARMUP};
-use roost_core::state::vector::has_vectors;
-use roost_core::state::{JSON_PATH, Properties};
+use roost_config::IndexConfig;
+use roost_milvus::schema;
+use roost_state_machine::error::{Rejection, trim_for_error};
+use roost_state_machine::limits::MilvusDialect;
+use roost_state_machine::pb::common::KeyValuePair;
+use roost_state_machine::pb::schema::{CollectionSchema, DataType, FieldSchema, FunctionSchema, FunctionType};
+use roost_state_machine::state::catalog::param_key::{DIM, INDEX_TYPE, MAX_LENGTH, METRIC_TYPE, MMAP, WARMUP};
+use roost_state_machine::state::catalog::vector::has_vectors;
+use roost_state_machine::state::{JSON_PATH, Properties};
 
 use super::{automatic, metric_types, milvus3, scalar, vector_types};
 
@@ -123,7 +123,7 @@ pub(super) fn flatten(extra: &[KeyValuePair]) -> Result<ParamMap, Rejection> {
             params.insert(key.clone(), value.clone());
             continue;
         }
-        let inner: Option<BTreeMap<String, serde_json::Value>> = roost_core::schema::embedded_json::parse(value)
+        let inner: Option<BTreeMap<String, serde_json::Value>> = roost_milvus::schema::embedded_json::parse(value)
             .map_err(|error| Rejection::invalid(format!("unmarshal params failed, {error}")))?;
         for (key, value) in inner.unwrap_or_default() {
             let value = match value {

@@ -5,9 +5,9 @@ use std::collections::{BTreeSet, HashMap};
 use std::fmt::Write;
 use std::io;
 
-use roost_core::pb::common::{IndexState, SegmentLevel, SegmentState};
-use roost_core::pb::store::{self, TaskKind};
-use roost_core::state::{View, backfilled_fields};
+use roost_state_machine::pb::common::{IndexState, SegmentLevel, SegmentState};
+use roost_state_machine::pb::store::{self, TaskKind};
+use roost_state_machine::state::{View, backfilled_fields};
 
 use crate::backfill::Backfill;
 

@@ -5,8 +5,8 @@ use std::num::IntErrorKind::{NegOverflow, PosOverflow};
 use std::num::ParseIntError;
 use std::str::FromStr;
 
-use roost_core::error::Rejection;
-use roost_core::state::param_key::METRIC_TYPE;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::state::catalog::param_key::METRIC_TYPE;
 
 use super::params::ParamMap;
 

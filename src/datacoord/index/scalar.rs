@@ -1,8 +1,8 @@
 //! Index types of scalar fields: the fields and parameters that each supports.
 
-use roost_core::config::IndexConfig;
-use roost_core::error::Rejection;
-use roost_core::pb::schema::{DataType, FieldSchema};
+use roost_config::IndexConfig;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::schema::{DataType, FieldSchema};
 
 use super::params::ParamMap;
 

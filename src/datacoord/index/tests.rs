@@ -4,10 +4,10 @@ mod milvus3;
 mod rejections;
 mod rules;
 
-use roost_core::config::IndexConfig;
-use roost_core::error::Rejection;
-use roost_core::pb::common::KeyValuePair;
-use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema, FunctionSchema, FunctionType};
+use roost_config::IndexConfig;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::common::KeyValuePair;
+use roost_state_machine::pb::schema::{CollectionSchema, DataType, FieldSchema, FunctionSchema, FunctionType};
 
 use super::params::{IndexSpec, build_spec, find_field};
 
@@ -197,7 +197,7 @@ fn json_indexes_refer_to_a_path() {
 fn a_parameter_counts_once_towards_the_size_of_an_index() {
     let check = |bytes: usize| {
         let params = vec![("words".to_owned(), "x".repeat(bytes))];
-        let mut index = roost_core::state::testing::index_command(1, 101, "v");
+        let mut index = roost_state_machine::state::testing::index_command(1, 101, "v");
         index.index_params.extend(params.clone());
         index.user_params = params;
         super::by_id::check_size(&index, &FieldSchema::default()).map_err(|error| error.code())

@@ -1,10 +1,10 @@
 //! The vector index types of knowhere 2.6.17 (Milvus' index library), with their supported vector types, parameter
 //! rules and defaults. The rules include conditions that knowhere checks only at build time.
 
-use roost_core::config::IndexConfig;
-use roost_core::error::Rejection;
-use roost_core::pb::schema::DataType;
-use roost_core::pb::schema::DataType::{
+use roost_config::IndexConfig;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::schema::DataType;
+use roost_state_machine::pb::schema::DataType::{
     BFloat16Vector, BinaryVector, Float16Vector, FloatVector, Int8Vector, SparseFloatVector,
 };
 

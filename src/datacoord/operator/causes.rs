@@ -2,16 +2,16 @@
 
 use std::io;
 
-use roost_core::client::data::Cause;
-use roost_core::config::Config;
-use roost_core::pb::common::{IndexState, SegmentLevel, SegmentState};
-use roost_core::pb::store::{self, TaskKind};
-use roost_core::state::View;
-use roost_core::state::limits::MIN_INDEXED_ROWS;
-use roost_core::state::tables::PARTITIONS;
-use roost_core::state::task::is_compaction;
-use roost_core::state::vector::vector_fields;
+use roost_cluster::client::data::Cause;
+use roost_config::Config;
 use roost_raft::kv::Read;
+use roost_state_machine::pb::common::{IndexState, SegmentLevel, SegmentState};
+use roost_state_machine::pb::store::{self, TaskKind};
+use roost_state_machine::state::View;
+use roost_state_machine::state::catalog::vector::vector_fields;
+use roost_state_machine::state::data::task::is_compaction;
+use roost_state_machine::state::engine::limits::MIN_INDEXED_ROWS;
+use roost_state_machine::state::engine::tables::PARTITIONS;
 
 use super::garbage;
 use super::tasks::{self, DataNodeList};

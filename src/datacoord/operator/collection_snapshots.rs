@@ -2,16 +2,16 @@
 
 use std::io;
 
-use roost_core::client::data::collection_snapshots_server::CollectionSnapshots;
-use roost_core::client::data::*;
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::{CallError, to_grpc};
-use roost_core::cluster::method_table::{ApiKind, MethodSpec, MethodTable};
-use roost_core::pb::store;
-use roost_core::rpc::handler::CallContext;
-use roost_core::state::collection_snapshot::{CreateSnapshot, SnapshotCommand, SnapshotView};
-use roost_core::state::name::{check_collection, database_or_default};
-use roost_core::state::{View, physical_ms};
+use roost_cluster::call::Call;
+use roost_cluster::call_error::{CallError, to_grpc};
+use roost_cluster::client::data::collection_snapshots_server::CollectionSnapshots;
+use roost_cluster::client::data::*;
+use roost_cluster::method_table::{ApiKind, MethodSpec, MethodTable};
+use roost_cluster::rpc::handler::CallContext;
+use roost_state_machine::pb::store;
+use roost_state_machine::state::catalog::name::{check_collection, database_or_default};
+use roost_state_machine::state::data::collection_snapshot::{CreateSnapshot, SnapshotCommand, SnapshotView};
+use roost_state_machine::state::{View, physical_ms};
 use tonic::Request;
 
 use super::RpcResult;

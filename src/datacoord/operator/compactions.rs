@@ -2,17 +2,17 @@
 
 use std::io;
 
-use roost_core::client::data::{
+use roost_cluster::call_error::CallError;
+use roost_cluster::client::data::{
     Compaction, DescribeCompactionResponse, ListCompactionsRequest, ListCompactionsResponse, RunCompactionRequest,
 };
-use roost_core::cluster::call_error::CallError;
-use roost_core::error::Rejection;
-use roost_core::pb::milvus::ManualCompactionRequest;
-use roost_core::pb::store::{self, CompactionPlanState, TaskKind};
-use roost_core::state::View;
-use roost_core::state::name::truncate;
-use roost_core::state::tables::COMPACTIONS;
 use roost_raft::kv::Read;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::milvus::ManualCompactionRequest;
+use roost_state_machine::pb::store::{self, CompactionPlanState, TaskKind};
+use roost_state_machine::state::View;
+use roost_state_machine::state::catalog::name::truncate;
+use roost_state_machine::state::engine::tables::COMPACTIONS;
 
 use super::page::{self, Cursor};
 use super::tasks::{self, DataNodeList};

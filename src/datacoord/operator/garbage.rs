@@ -5,16 +5,16 @@
 use std::collections::BTreeSet;
 use std::io;
 
-use roost_core::client::data::{GarbagePause, GarbageRun, ListGarbageRunsResponse};
-use roost_core::cluster::call_error::CallError;
-use roost_core::config::ObjectStoreConfig;
-use roost_core::error::Rejection;
-use roost_core::pb::common::KeyValuePair;
-use roost_core::pb::data::{GcCommand, GcControlRequest};
-use roost_core::pb::store::{self, GarbageRunState};
-use roost_core::state::View;
-use roost_core::state::garbage::{ActivePause, GarbageView};
+use roost_cluster::call_error::CallError;
+use roost_cluster::client::data::{GarbagePause, GarbageRun, ListGarbageRunsResponse};
+use roost_config::ObjectStoreConfig;
 use roost_raft::kv::Read;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::common::KeyValuePair;
+use roost_state_machine::pb::data::{GcCommand, GcControlRequest};
+use roost_state_machine::pb::store::{self, GarbageRunState};
+use roost_state_machine::state::View;
+use roost_state_machine::state::data::garbage::{ActivePause, GarbageView};
 
 use super::page;
 

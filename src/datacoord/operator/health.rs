@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::CallError;
-use roost_core::pb::store;
-use roost_core::state::import::ImportView;
-use roost_core::state::{View, physical_ms};
+use roost_cluster::call::Call;
+use roost_cluster::call_error::CallError;
 use roost_raft::kv::Read;
+use roost_state_machine::pb::store;
+use roost_state_machine::state::data::import::ImportView;
+use roost_state_machine::state::{View, physical_ms};
 
 use super::causes::Explainer;
 use super::tasks::{self, DataNodeList};

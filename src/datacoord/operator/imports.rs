@@ -2,14 +2,14 @@
 
 use std::io;
 
-use roost_core::client::data::{DescribeImportJobResponse, Filter, ImportFile, ImportJob, ListImportJobsResponse};
-use roost_core::cluster::call_error::CallError;
-use roost_core::error::Rejection;
-use roost_core::pb::internal::{GetImportProgressResponse, ImportTaskProgress};
-use roost_core::pb::store::{self, ImportStage};
-use roost_core::state::View;
-use roost_core::state::import::ImportView;
+use roost_cluster::call_error::CallError;
+use roost_cluster::client::data::{DescribeImportJobResponse, Filter, ImportFile, ImportJob, ListImportJobsResponse};
 use roost_raft::kv::Read;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::internal::{GetImportProgressResponse, ImportTaskProgress};
+use roost_state_machine::pb::store::{self, ImportStage};
+use roost_state_machine::state::View;
+use roost_state_machine::state::data::import::ImportView;
 
 use super::page::{self, Cursor};
 

@@ -3,18 +3,18 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use roost_core::client::data::{
+use roost_cluster::call_error::CallError;
+use roost_cluster::client::data::{
     DescribeIndexRequest, DescribeIndexResponse, Filter, Index, IndexCause, ListIndexesResponse,
 };
-use roost_core::cluster::call_error::CallError;
-use roost_core::error::Rejection;
-use roost_core::pb::common::{IndexState, SegmentLevel, SegmentState};
-use roost_core::pb::store;
-use roost_core::state::View;
-use roost_core::state::name::truncate;
-use roost_core::state::param_key::INDEX_TYPE;
-use roost_core::state::tables::{INDEXES, SEGMENTS};
 use roost_raft::kv::Read;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::common::{IndexState, SegmentLevel, SegmentState};
+use roost_state_machine::pb::store;
+use roost_state_machine::state::View;
+use roost_state_machine::state::catalog::name::truncate;
+use roost_state_machine::state::catalog::param_key::INDEX_TYPE;
+use roost_state_machine::state::engine::tables::{INDEXES, SEGMENTS};
 
 use super::causes::Explainer;
 use super::page::{self, Cursor};

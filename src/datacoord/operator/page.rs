@@ -3,12 +3,12 @@
 
 use std::io;
 
-use roost_core::client::data::Filter;
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::lookup::require_collection;
-use roost_core::error::Rejection;
-use roost_core::state::View;
-use roost_core::state::name::truncate;
+use roost_cluster::call_error::CallError;
+use roost_cluster::client::data::Filter;
+use roost_cluster::lookup::require_collection;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::state::View;
+use roost_state_machine::state::catalog::name::truncate;
 
 const DEFAULT_PAGE_SIZE: u32 = 100;
 const MAX_PAGE_SIZE: u32 = 1000;

@@ -1,14 +1,14 @@
 //! Operator API for listing and cancelling data node tasks.
 
-use roost_core::client::data::{Filter, ListTasksResponse, ListedTask};
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::metastore::reply;
-use roost_core::error::Rejection;
-use roost_core::pb::store;
-use roost_core::state::task::{FailAttempt, is_compaction};
-use roost_core::state::{Command, Reply, TaskCommand, TaskReply, View};
+use roost_cluster::call::Call;
+use roost_cluster::call_error::CallError;
+use roost_cluster::client::data::{Filter, ListTasksResponse, ListedTask};
+use roost_cluster::metastore::reply;
 use roost_raft::kv::Read;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::store;
+use roost_state_machine::state::data::task::{FailAttempt, is_compaction};
+use roost_state_machine::state::{Command, Reply, TaskCommand, TaskReply, View};
 
 use super::compactions::{RUNNING, TASK_STATES, WAITING, queue_cursors};
 use super::page::{self, Cursor};

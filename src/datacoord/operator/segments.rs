@@ -2,18 +2,20 @@
 
 use std::io;
 
-use roost_core::client::data::{Cause, DescribeSegmentResponse, Filter, ListSegmentsResponse, Segment, SegmentIndex};
-use roost_core::cluster::call_error::CallError;
-use roost_core::config::Config;
-use roost_core::error::Rejection;
-use roost_core::pb::common::{IndexState, SegmentState};
-use roost_core::pb::data::FieldBinlog;
-use roost_core::pb::store;
-use roost_core::state::View;
-use roost_core::state::backup::BackupPins;
-use roost_core::state::garbage::GarbageView;
-use roost_core::state::tables::{CHANNEL_SEGMENTS, COLLECTION_SEGMENTS, SEGMENTS};
+use roost_cluster::call_error::CallError;
+use roost_cluster::client::data::{
+    Cause, DescribeSegmentResponse, Filter, ListSegmentsResponse, Segment, SegmentIndex,
+};
+use roost_config::Config;
 use roost_raft::kv::Read;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::common::{IndexState, SegmentState};
+use roost_state_machine::pb::data::FieldBinlog;
+use roost_state_machine::pb::store;
+use roost_state_machine::state::View;
+use roost_state_machine::state::cluster::backup::BackupPins;
+use roost_state_machine::state::data::garbage::GarbageView;
+use roost_state_machine::state::engine::tables::{CHANNEL_SEGMENTS, COLLECTION_SEGMENTS, SEGMENTS};
 
 use super::causes::{DELETED, Explainer};
 use super::page::{self, Cursor};

@@ -2,11 +2,11 @@
 
 use std::io;
 
-use roost_core::client::data::Task;
-use roost_core::pb::store::{self, TaskKind, WorkerRole};
-use roost_core::state::View;
-use roost_core::state::tables::{SEGMENT_TASKS, TASKS};
+use roost_cluster::client::data::Task;
 use roost_raft::kv::Read;
+use roost_state_machine::pb::store::{self, TaskKind, WorkerRole};
+use roost_state_machine::state::View;
+use roost_state_machine::state::engine::tables::{SEGMENT_TASKS, TASKS};
 
 /// Maximum number of tasks that are shown for one segment.
 const SEGMENT_TASKS_MAX: usize = 1000;

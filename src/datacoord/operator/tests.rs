@@ -3,20 +3,20 @@
 use std::collections::BTreeMap;
 
 use prost::Message;
-use roost_core::client::data::{DescribeIndexRequest, Filter, ListCompactionsRequest, RunCompactionRequest};
-use roost_core::cluster::call_error::CallError;
-use roost_core::config::Config;
-use roost_core::pb::common::{SegmentLevel, SegmentState};
-use roost_core::pb::store::{self, TaskKind, WorkerRole};
-use roost_core::state::task::{AssignTask, CompactionSpec, FinishTask, SortedSegment, TaskOutput};
-use roost_core::state::testing::segments::{flushed, write};
-use roost_core::state::testing::{TS, TS_MS, World, alter, create_collection};
-use roost_core::state::worker::RegisterWorker;
-use roost_core::state::{
+use roost_cluster::call_error::CallError;
+use roost_cluster::client::data::{DescribeIndexRequest, Filter, ListCompactionsRequest, RunCompactionRequest};
+use roost_config::Config;
+use roost_raft::kv::Txn;
+use roost_state_machine::pb::common::{SegmentLevel, SegmentState};
+use roost_state_machine::pb::store::{self, TaskKind, WorkerRole};
+use roost_state_machine::state::cluster::worker::RegisterWorker;
+use roost_state_machine::state::data::task::{AssignTask, CompactionSpec, FinishTask, SortedSegment, TaskOutput};
+use roost_state_machine::state::testing::segments::{flushed, write};
+use roost_state_machine::state::testing::{TS, TS_MS, World, alter, create_collection};
+use roost_state_machine::state::{
     Command, CreateIndex, GarbageCommand, GarbageReply, IndexCommand, IndexReply, Reply, TaskCommand, TaskReply,
     WorkerCommand, WorkerReply,
 };
-use roost_raft::kv::Txn;
 
 use super::{compactions, garbage, indexes, page, segments};
 

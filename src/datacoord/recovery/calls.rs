@@ -1,15 +1,15 @@
 //! The RPCs that return recovery info for vchannels and collections.
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::error::Rejection;
-use roost_core::pb::common;
-use roost_core::pb::data::{
+use roost_cluster::call_error::CallError;
+use roost_cluster::rpc::handler::CallContext;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::common;
+use roost_state_machine::pb::data::{
     GetChannelRecoveryInfoRequest, GetChannelRecoveryInfoResponse, GetRecoveryInfoRequest, GetRecoveryInfoRequestV2,
     GetRecoveryInfoResponse, GetRecoveryInfoResponseV2, SegmentBinlogs,
 };
-use roost_core::rpc::handler::CallContext;
-use roost_core::state::segment::{collection_of, is_dropped};
-use roost_core::state::{View, closing};
+use roost_state_machine::state::data::segment::{collection_of, is_dropped};
+use roost_state_machine::state::{View, closing};
 
 use super::{RecoveryInfo, SuccessorDeletes, channel_recovery, recovery_info};
 use crate::DataCoord;

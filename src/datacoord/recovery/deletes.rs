@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 use std::io;
 
-use roost_core::objects::files::{BinlogKind, SegmentPath, with_paths};
-use roost_core::pb::data::{FieldBinlog, SegmentInfo};
-use roost_core::state::View;
+use roost_platform::objects::files::{BinlogKind, SegmentPath, with_paths};
+use roost_state_machine::pb::data::{FieldBinlog, SegmentInfo};
+use roost_state_machine::state::View;
 
 /// The deletes in all segments that have replaced one segment.
 #[derive(Default)]

@@ -14,12 +14,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 pub use deletes::SuccessorDeletes;
-use roost_core::pb::common::{SegmentLevel, SegmentState};
-use roost_core::pb::msg::MsgPosition;
-use roost_core::pb::{data, store};
-use roost_core::state::View;
-use roost_core::state::segment::is_seekable;
-
+use roost_state_machine::pb::common::{SegmentLevel, SegmentState};
+use roost_state_machine::pb::msg::MsgPosition;
+use roost_state_machine::pb::{data, store};
+use roost_state_machine::state::View;
+use roost_state_machine::state::data::segment::is_seekable;
 use selection::SegmentLists;
 
 /// Dropped segments are listed for this long (Milvus: dataCoord.gc.dropTolerance), and beyond that for as long as WAL
@@ -142,7 +141,7 @@ fn channel_recovery(
     }
     info.dropped_segment_ids = recently_dropped(&dropped, now_ms, seek_ts);
     Ok(Some(data::GetChannelRecoveryInfoResponse {
-        status: Some(roost_core::pb::common::Status::default()),
+        status: Some(roost_state_machine::pb::common::Status::default()),
         info: Some(info),
         segments_not_created_by_streaming: non_streaming,
         ..data::GetChannelRecoveryInfoResponse::default()

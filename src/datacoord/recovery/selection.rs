@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use litemap::LiteMap;
-use roost_core::pb::common::{SegmentLevel, SegmentState};
-use roost_core::pb::store;
+use roost_state_machine::pb::common::{SegmentLevel, SegmentState};
+use roost_state_machine::pb::store;
 
 /// The segments of one vchannel, by how query nodes read them.
 #[derive(Debug, Default)]
@@ -134,7 +134,7 @@ fn has_ancestor(all: &AllSegments<'_>, row: &store::Segment, candidates: &Segmen
 
 #[cfg(test)]
 mod tests {
-    use roost_core::pb::msg::MsgPosition;
+    use roost_state_machine::pb::msg::MsgPosition;
 
     use super::*;
 

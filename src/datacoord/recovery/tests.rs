@@ -9,16 +9,16 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::{Index as Pick, select};
 use prost::Message;
-use roost_core::pb::common::{SegmentLevel, SegmentState};
-use roost_core::pb::data::{Binlog, FieldBinlog, SegmentInfo};
-use roost_core::pb::msg::MsgPosition;
-use roost_core::pb::schema::{DataType, FieldSchema};
-use roost_core::pb::store::{self, TaskKind};
-use roost_core::state::task::{AssignTask, CompactionSpec, FinishTask};
-use roost_core::state::testing::segments::write;
-use roost_core::state::testing::*;
-use roost_core::state::{CollectionChange, Command, IndexCommand, Reply, TaskCommand, TaskReply};
 use roost_raft::kv::Txn;
+use roost_state_machine::pb::common::{SegmentLevel, SegmentState};
+use roost_state_machine::pb::data::{Binlog, FieldBinlog, SegmentInfo};
+use roost_state_machine::pb::msg::MsgPosition;
+use roost_state_machine::pb::schema::{DataType, FieldSchema};
+use roost_state_machine::pb::store::{self, TaskKind};
+use roost_state_machine::state::data::task::{AssignTask, CompactionSpec, FinishTask};
+use roost_state_machine::state::testing::segments::write;
+use roost_state_machine::state::testing::*;
+use roost_state_machine::state::{CollectionChange, Command, IndexCommand, Reply, TaskCommand, TaskReply};
 
 use super::{SuccessorDeletes, recovery_info, to_outline};
 

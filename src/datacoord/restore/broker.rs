@@ -3,9 +3,9 @@
 
 use std::io;
 
-use roost_core::nodes::wal_kind::kinds_in_use;
-use roost_core::state::worker;
+use roost_milvus::nodes::wal_kind::kinds_in_use;
 use roost_raft::kv::Read;
+use roost_state_machine::state::cluster::worker;
 
 /// As long as Milvus keeps the WALs that it trims itself. Kafka's own default is a week.
 const ASSUMED_RETENTION_HOURS: u64 = 72;
@@ -27,15 +27,15 @@ pub(super) fn possible_loss(read: &dyn Read, backup_age_ms: u64) -> io::Result<O
 #[cfg(test)]
 mod tests {
     use prost::Message;
-    use roost_core::pb::common::{MessageId, WalName};
-    use roost_core::pb::etcd::api::PutRequest;
-    use roost_core::pb::store::PChannel;
-    use roost_core::state::keyspace::KeyspaceCommand;
-    use roost_core::state::pchannel::RecoveryCheckpoint;
-    use roost_core::state::tables::PCHANNEL_ROWS;
-    use roost_core::state::testing::World;
-    use roost_core::state::{Command, WorkerCommand};
     use roost_raft::kv::Txn;
+    use roost_state_machine::pb::common::{MessageId, WalName};
+    use roost_state_machine::pb::etcd::api::PutRequest;
+    use roost_state_machine::pb::store::PChannel;
+    use roost_state_machine::state::engine::tables::PCHANNEL_ROWS;
+    use roost_state_machine::state::keyspace::KeyspaceCommand;
+    use roost_state_machine::state::streaming::pchannel::RecoveryCheckpoint;
+    use roost_state_machine::state::testing::World;
+    use roost_state_machine::state::{Command, WorkerCommand};
 
     use super::*;
 

@@ -4,7 +4,7 @@
 //! - `woodpecker`: reconciles Woodpecker's metadata with its files; `old_cluster`: continues its timestamps;
 //! - `broker`: the retention of Kafka and Pulsar;
 //! - `replayed_drops`: drops made after the backup; `reopen`: undoes them in the WALs;
-//! - this file: the leader task that ends the quarantine (`roost_core::state::quarantine`). It never skips part of a
+//! - this file: the leader task that ends the quarantine (`roost_state_machine::state::streaming::quarantine`). It never skips part of a
 //!   WAL unless an operator accepts the loss.
 
 mod broker;
@@ -19,22 +19,23 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use prost::Message;
-use roost_core::client::data::{SkipWalRequest, SkipWalResponse, TakeOverWalResponse};
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::leader::Leader;
-use roost_core::cluster::leader::cleanup::CleanupTask;
-use roost_core::cluster::leader::tso::TsoAllocator;
-use roost_core::config::{ObjectStoreConfig, StorageKind};
-use roost_core::error::Rejection;
-use roost_core::objects::StorageClient;
-use roost_core::pb::etcd::api::request_op::Request;
-use roost_core::pb::etcd::api::{PutRequest, RequestOp, TxnRequest};
-use roost_core::rpc::handler::CallContext;
-use roost_core::state::keyspace::{KeyspaceCommand, KeyspaceReply};
-use roost_core::state::limits::MAX_PCHANNEL_BATCH;
-use roost_core::state::undrop::UndropView;
-use roost_core::state::{Command, LOGICAL_BITS, PChannelCommand, Reply, quarantine};
+use roost_cluster::call::Call;
+use roost_cluster::call_error::CallError;
+use roost_cluster::client::data::{SkipWalRequest, SkipWalResponse, TakeOverWalResponse};
+use roost_cluster::leader::Leader;
+use roost_cluster::leader::cleanup::CleanupTask;
+use roost_cluster::leader::tso::TsoAllocator;
+use roost_cluster::rpc::handler::CallContext;
+use roost_config::{ObjectStoreConfig, StorageKind};
+use roost_platform::objects::StorageClient;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::etcd::api::request_op::Request;
+use roost_state_machine::pb::etcd::api::{PutRequest, RequestOp, TxnRequest};
+use roost_state_machine::state::engine::limits::MAX_PCHANNEL_BATCH;
+use roost_state_machine::state::keyspace::{KeyspaceCommand, KeyspaceReply};
+use roost_state_machine::state::streaming::quarantine;
+use roost_state_machine::state::undrop::UndropView;
+use roost_state_machine::state::{Command, LOGICAL_BITS, PChannelCommand, Reply};
 
 use self::old_cluster::skip_timestamps;
 pub use self::reopen::ClosedCollection;

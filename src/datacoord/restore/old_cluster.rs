@@ -3,11 +3,11 @@
 
 use std::time::Instant;
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::leader::Leader;
-use roost_core::cluster::leader::tso::TsoAllocator;
-use roost_core::limits::CALL_TIMEOUT_DEFAULT;
-use roost_core::state::{Command, ExtendTso};
+use roost_cluster::call_error::CallError;
+use roost_cluster::leader::Leader;
+use roost_cluster::leader::tso::TsoAllocator;
+use roost_state_machine::limits::CALL_TIMEOUT_DEFAULT;
+use roost_state_machine::state::{Command, ExtendTso};
 
 /// Makes all further timestamps at least `floor_ms`.
 pub(super) async fn skip_timestamps(leader: &Leader, oracle: &TsoAllocator, floor_ms: u64) -> Result<(), CallError> {

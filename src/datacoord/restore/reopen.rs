@@ -4,13 +4,14 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use futures::{StreamExt, stream};
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::leader::Leader;
-use roost_core::cluster::leader::cleanup::CleanupTask;
-use roost_core::pb::store;
-use roost_core::state::backup::{BackupCommand, CUTS_SINCE};
-use roost_core::state::reopen::{self, ReopenCollection, Repair};
-use roost_core::state::{Command, View, replayed_drop};
+use roost_cluster::call_error::CallError;
+use roost_cluster::leader::Leader;
+use roost_cluster::leader::cleanup::CleanupTask;
+use roost_state_machine::pb::store;
+use roost_state_machine::state::cluster::backup::{BackupCommand, CUTS_SINCE};
+use roost_state_machine::state::reopen::{self, ReopenCollection, Repair};
+use roost_state_machine::state::streaming::replayed_drop;
+use roost_state_machine::state::{Command, View};
 
 use crate::{DataCoord, FlushError, Flusher};
 

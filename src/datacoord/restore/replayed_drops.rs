@@ -5,13 +5,13 @@
 
 use std::io;
 
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::leader::Leader;
-use roost_core::pb::common::SegmentState;
-use roost_core::pb::data::{SaveBinlogPathsRequest, SegmentLevel};
-use roost_core::state::View;
-use roost_core::state::replayed_drop::{self, WalChange};
+use roost_cluster::call::Call;
+use roost_cluster::call_error::CallError;
+use roost_cluster::leader::Leader;
+use roost_state_machine::pb::common::SegmentState;
+use roost_state_machine::pb::data::{SaveBinlogPathsRequest, SegmentLevel};
+use roost_state_machine::state::View;
+use roost_state_machine::state::streaming::replayed_drop::{self, WalChange};
 
 use crate::DataCoord;
 

@@ -9,12 +9,12 @@ use std::io;
 
 use futures::TryStreamExt;
 use prost::Message;
-use roost_core::objects::StorageClient;
-use roost_core::pb::etcd::api::{PutRequest, RangeRequest};
-use roost_core::pb::etcd::kv::KeyValue;
-use roost_core::state::keyspace;
-use roost_core::state::quarantine::woodpecker_prefixes;
+use roost_platform::objects::StorageClient;
 use roost_raft::kv::Read;
+use roost_state_machine::pb::etcd::api::{PutRequest, RangeRequest};
+use roost_state_machine::pb::etcd::kv::KeyValue;
+use roost_state_machine::state::keyspace;
+use roost_state_machine::state::streaming::quarantine::woodpecker_prefixes;
 
 /// Where the WALs are stored under the root path. In a local store, the bucket's root path comes after this name.
 const WAL_DIR: &str = "wp";
@@ -245,7 +245,7 @@ impl Wal {
 
 #[cfg(test)]
 mod tests {
-    use roost_core::objects::testing::with_every_store;
+    use roost_platform::objects::testing::with_every_store;
 
     use super::*;
 

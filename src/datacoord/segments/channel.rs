@@ -3,14 +3,16 @@
 use std::io;
 use std::time::{Duration, Instant};
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::error::Rejection;
-use roost_core::pb::common;
-use roost_core::pb::data::{DropVirtualChannelRequest, DropVirtualChannelResponse, UpdateChannelCheckpointRequest};
-use roost_core::rpc::handler::CallContext;
-use roost_core::state::broadcast::message::to_pchannel;
-use roost_core::state::segment::{SaveCheckpoints, WalPosition, is_seekable};
-use roost_core::state::{SegmentCommand, SegmentReply, View};
+use roost_cluster::call_error::CallError;
+use roost_cluster::rpc::handler::CallContext;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::common;
+use roost_state_machine::pb::data::{
+    DropVirtualChannelRequest, DropVirtualChannelResponse, UpdateChannelCheckpointRequest,
+};
+use roost_state_machine::state::data::segment::{SaveCheckpoints, WalPosition, is_seekable};
+use roost_state_machine::state::streaming::broadcast::message::to_pchannel;
+use roost_state_machine::state::{SegmentCommand, SegmentReply, View};
 
 use super::ensure_done;
 use crate::DataCoord;

@@ -1,10 +1,10 @@
 //! Legacy RPCs, used by tools and by nodes older than Milvus 2.6.
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::error::Rejection;
-use roost_core::pb::common;
-use roost_core::pb::data::{AssignSegmentIdResponse, WatchChannelsRequest, WatchChannelsResponse};
-use roost_core::rpc::handler::CallContext;
+use roost_cluster::call_error::CallError;
+use roost_cluster::rpc::handler::CallContext;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::common;
+use roost_state_machine::pb::data::{AssignSegmentIdResponse, WatchChannelsRequest, WatchChannelsResponse};
 
 use crate::DataCoord;
 

@@ -1,11 +1,11 @@
 //! The RPCs that set segment states directly. Milvus 2.6 nodes never call them, but tools may.
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::pb::common::{self, SegmentState};
-use roost_core::pb::data::{MarkSegmentsDroppedRequest, SetSegmentStateRequest, SetSegmentStateResponse};
-use roost_core::rpc::handler::CallContext;
-use roost_core::state::SegmentCommand;
-use roost_core::state::segment::{MAX_SEGMENTS_PER_COMMAND, SetSegmentState};
+use roost_cluster::call_error::CallError;
+use roost_cluster::rpc::handler::CallContext;
+use roost_state_machine::pb::common::{self, SegmentState};
+use roost_state_machine::pb::data::{MarkSegmentsDroppedRequest, SetSegmentStateRequest, SetSegmentStateResponse};
+use roost_state_machine::state::SegmentCommand;
+use roost_state_machine::state::data::segment::{MAX_SEGMENTS_PER_COMMAND, SetSegmentState};
 
 use super::ensure_done;
 use crate::DataCoord;

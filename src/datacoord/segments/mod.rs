@@ -21,11 +21,11 @@ pub use rejected::RejectedSave;
 pub(crate) use rejected::RejectedSaves;
 pub use sweep::SegmentSweeper;
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::raft_node::RaftNodeError;
-use roost_core::pb::data;
-use roost_core::state::segment::to_info;
-use roost_core::state::{SegmentReply, View};
+use roost_cluster::call_error::CallError;
+use roost_cluster::raft_node::RaftNodeError;
+use roost_state_machine::pb::data;
+use roost_state_machine::state::data::segment::to_info;
+use roost_state_machine::state::{SegmentReply, View};
 
 /// Maximum number of attempts for a command that conflicts with concurrent changes. Each conflict means that another
 /// command has succeeded.

@@ -2,17 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::error::Rejection;
-use roost_core::pb::common::{self, SegmentState};
-use roost_core::pb::data::{
+use roost_cluster::call_error::CallError;
+use roost_cluster::rpc::handler::CallContext;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::common::{self, SegmentState};
+use roost_state_machine::pb::data::{
     self, GetFlushedSegmentsRequest, GetFlushedSegmentsResponse, GetSegmentInfoRequest, GetSegmentInfoResponse,
     GetSegmentStatesRequest, GetSegmentStatesResponse, GetSegmentsByStatesRequest, GetSegmentsByStatesResponse,
     SegmentStateInfo,
 };
-use roost_core::pb::store::WorkerRole;
-use roost_core::rpc::handler::CallContext;
-use roost_core::state::View;
+use roost_state_machine::pb::store::WorkerRole;
+use roost_state_machine::state::View;
 
 use super::segment_infos;
 use crate::recovery::SuccessorDeletes;

@@ -8,9 +8,9 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::registry::Registry;
-use roost_core::cluster::call_error::CallError;
-use roost_core::error::code::SEGMENT_NOT_FOUND;
-use roost_core::pb::data::{FieldBinlog, SaveBinlogPathsRequest};
+use roost_cluster::call_error::CallError;
+use roost_state_machine::error::code::SEGMENT_NOT_FOUND;
+use roost_state_machine::pb::data::{FieldBinlog, SaveBinlogPathsRequest};
 
 use crate::{DataCoord, DataCoordFinding};
 
@@ -95,7 +95,7 @@ impl DataCoord {
         }
         tracing::warn!(
             segment = request.segment_id,
-            vchannel = ?roost_core::state::name::truncate(&request.channel),
+            vchannel = ?roost_state_machine::state::catalog::name::truncate(&request.channel),
             node = request.base.as_ref().map_or(0, |base| base.source_id),
             rows = entry_count(&request.field2_binlog_paths),
             deletes = entry_count(&request.deltalogs),

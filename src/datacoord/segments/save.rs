@@ -1,19 +1,19 @@
 //! The RPCs with which streaming nodes create segments and save binlog paths. A node discards its rows as soon as a
 //! save succeeds, so success is returned only once the paths are committed to the Raft log.
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::metastore::reply;
-use roost_core::error::Rejection;
-use roost_core::objects::files::{self, SegmentPath};
-use roost_core::pb::data::{
+use roost_cluster::call_error::CallError;
+use roost_cluster::metastore::reply;
+use roost_cluster::rpc::handler::CallContext;
+use roost_platform::objects::files::{self, SegmentPath};
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::data::{
     AllocSegmentRequest, AllocSegmentResponse, CheckPoint, FieldBinlog, SaveBinlogPathsRequest,
 };
-use roost_core::pb::{common, store};
-use roost_core::rpc::handler::CallContext;
-use roost_core::state::segment::{
+use roost_state_machine::pb::{common, store};
+use roost_state_machine::state::data::segment::{
     AllocDetails, AllocSegment, FilesChange, ManifestPath, SaveSegment, V3, WalPosition, summarize_v3,
 };
-use roost_core::state::{Command, Reply, SegmentCommand, SegmentReply};
+use roost_state_machine::state::{Command, Reply, SegmentCommand, SegmentReply};
 
 use super::{MAX_ATTEMPTS, conflict_error, ensure_done, to_info};
 use crate::DataCoord;
@@ -127,7 +127,7 @@ fn own_checkpoint(request: &SaveBinlogPathsRequest) -> Option<&CheckPoint> {
 
 fn save_command(request: &SaveBinlogPathsRequest, files: FilesChange) -> SaveSegment {
     let checkpoint = own_checkpoint(request);
-    let to_start = |start: &roost_core::pb::data::SegmentStartPosition| {
+    let to_start = |start: &roost_state_machine::pb::data::SegmentStartPosition| {
         start.start_position.as_ref().map(|position| (start.segment_id, WalPosition::from_proto(position)))
     };
     SaveSegment {

@@ -1,10 +1,10 @@
 //! The leader task that drops the remaining segments of a partition or vchannel if there were too many for one command.
 //! The pending work is in the state machine, so a new leader resumes it.
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::leader::Leader;
-use roost_core::cluster::leader::cleanup::CleanupTask;
-use roost_core::state::{Command, SegmentCommand};
+use roost_cluster::call_error::CallError;
+use roost_cluster::leader::Leader;
+use roost_cluster::leader::cleanup::CleanupTask;
+use roost_state_machine::state::{Command, SegmentCommand};
 
 /// Maximum number of partitions, and of vchannels, per round.
 const PAGE_SIZE: usize = 64;

@@ -7,28 +7,30 @@ mod responses;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use roost_core::cluster::leader::tso::{PeerClocks, WindowExtender};
-use roost_core::cluster::peers::Peers;
-use roost_core::cluster::proposer::Proposer;
-use roost_core::cluster::raft_node::RaftNode;
-use roost_core::config::Config;
-use roost_core::nodes::streaming::StreamingNodeClients;
-use roost_core::pb::common::{MsgBase, SegmentLevel, SegmentState, WalName};
-use roost_core::pb::data::data_coord_server::DataCoord as DataCoordServer;
-use roost_core::pb::data::{self, Binlog, CheckPoint, FieldBinlog, SaveBinlogPathsRequest, SegmentStartPosition};
-use roost_core::pb::msg::MsgPosition;
-use roost_core::pb::store::{self, WorkerRole};
-use roost_core::pb::streaming::AckedCheckpoint;
-use roost_core::services::NodeServices;
-use roost_core::state::CollectionChange;
-use roost_core::state::broadcast::{AckBroadcast, BroadcastCommand};
-use roost_core::state::closing::CloseCollection;
-use roost_core::state::testing::{change, create_collection, drop_collection};
-use roost_core::state::worker::RegisterWorker;
-use roost_core::state::{
+use roost_cluster::leader::tso::{PeerClocks, WindowExtender};
+use roost_cluster::peers::Peers;
+use roost_cluster::proposer::Proposer;
+use roost_cluster::raft_node::RaftNode;
+use roost_cluster::testing::{SoloRaftNode, call};
+use roost_config::Config;
+use roost_milvus::nodes::streaming::StreamingNodeClients;
+use roost_milvus::services::NodeServices;
+use roost_state_machine::pb::common::{MsgBase, SegmentLevel, SegmentState, WalName};
+use roost_state_machine::pb::data::data_coord_server::DataCoord as DataCoordServer;
+use roost_state_machine::pb::data::{
+    self, Binlog, CheckPoint, FieldBinlog, SaveBinlogPathsRequest, SegmentStartPosition,
+};
+use roost_state_machine::pb::msg::MsgPosition;
+use roost_state_machine::pb::store::{self, WorkerRole};
+use roost_state_machine::pb::streaming::AckedCheckpoint;
+use roost_state_machine::state::CollectionChange;
+use roost_state_machine::state::closing::CloseCollection;
+use roost_state_machine::state::cluster::worker::RegisterWorker;
+use roost_state_machine::state::streaming::broadcast::{AckBroadcast, BroadcastCommand};
+use roost_state_machine::state::testing::{change, create_collection, drop_collection};
+use roost_state_machine::state::{
     AssignPChannel, Command, CreateCollection, PChannelCommand, Reply, WorkerCommand, WorkerReply, pchannel_name,
 };
-use roost_core::testing::{SoloRaftNode, call};
 use roost_streamingcoord::broadcast::{BroadcastProgress, BroadcastService, WalWriter};
 use tonic::Request;
 
@@ -58,7 +60,7 @@ impl Cluster {
         raft.lead(1);
         let clocks = Arc::new(PeerClocks::new(raft.clone(), Arc::new(Peers::new(None))));
         let keeper = WindowExtender::new(services.oracle.clone(), clocks);
-        tokio::spawn(roost_core::cluster::leader::run(proposer.clone(), vec![Arc::new(keeper)]));
+        tokio::spawn(roost_cluster::leader::run(proposer.clone(), vec![Arc::new(keeper)]));
         let metastore = services.metastore.clone();
         let board = Arc::<BroadcastProgress>::default();
         let cluster = "by-dev".to_owned();
@@ -366,7 +368,7 @@ async fn a_checkpoint_that_was_first_sent_before_its_wal_returned_is_rejected() 
             data::UpdateChannelCheckpointRequest { base: cluster.base(), channel_checkpoints, ..Default::default() };
         let deadline = std::time::Instant::now() + std::time::Duration::from_secs(remaining_s);
         let mut request = Request::new(message);
-        request.extensions_mut().insert(roost_core::cluster::call::Call { deadline, ..call() });
+        request.extensions_mut().insert(roost_cluster::call::Call { deadline, ..call() });
         cluster.service().update_channel_checkpoint(request).await.unwrap().into_inner().code
     };
     assert_eq!(report(10).await, 0, "the node had no earlier instance");
@@ -386,7 +388,7 @@ async fn a_checkpoint_that_was_first_sent_before_its_wal_returned_is_rejected() 
 async fn permanently_rejected_saves_are_counted() {
     let cluster = Cluster::new().await;
     let mut registry = prometheus_client::registry::Registry::default();
-    roost_core::rpc::component::Component::register_metrics(&cluster.datacoord, &mut registry);
+    roost_cluster::rpc::component::Component::register_metrics(&cluster.datacoord, &mut registry);
     let save =
         async |request| cluster.service().save_binlog_paths(grpc_request(request)).await.unwrap().into_inner().code;
     assert_eq!(save(cluster.save_flushed_request()).await, 600);
@@ -423,8 +425,8 @@ async fn rejected_rows_are_a_problem_while_their_collection_exists() {
 #[tokio::test]
 async fn compactions_are_refused_while_they_are_disabled() {
     let cluster = Cluster::new().await;
-    let request = roost_core::pb::milvus::ManualCompactionRequest::default();
-    let request = roost_core::rpc::handler::CallContext::from_request(grpc_request(request)).unwrap();
+    let request = roost_state_machine::pb::milvus::ManualCompactionRequest::default();
+    let request = roost_cluster::rpc::handler::CallContext::from_request(grpc_request(request)).unwrap();
     assert_eq!(cluster.datacoord.compact(&request).await.unwrap().compaction_id, -1);
     let mut config = Config::default();
     config.compaction.enabled = false;

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use roost_core::cluster::leader::clock::GuardedClock;
-use roost_core::cluster::raft_node::RaftNode;
-use roost_core::pb::store;
-use roost_core::process::shutdown::Shutdown;
+use roost_cluster::leader::clock::GuardedClock;
+use roost_cluster::raft_node::RaftNode;
+use roost_platform::process::shutdown::Shutdown;
+use roost_state_machine::pb::store;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Above this limit, every other sample is discarded. Some tasks then appear younger than they are.

@@ -4,11 +4,11 @@
 use std::collections::{HashMap, VecDeque};
 use std::io;
 
-use roost_core::pb::common::{SegmentLevel, SegmentState};
-use roost_core::pb::schema::CollectionSchema;
-use roost_core::pb::store::{self, TaskKind};
-use roost_core::state::View;
-use roost_core::state::task::missing_statistics;
+use roost_state_machine::pb::common::{SegmentLevel, SegmentState};
+use roost_state_machine::pb::schema::CollectionSchema;
+use roost_state_machine::pb::store::{self, TaskKind};
+use roost_state_machine::state::View;
+use roost_state_machine::state::data::task::missing_statistics;
 
 pub(super) struct StatsBacklog {
     pub with_json: bool,

@@ -1,14 +1,14 @@
 //! Creates the data node request for an index build on one segment.
 
-use roost_core::config::{IndexConfig, ObjectStoreConfig};
-use roost_core::objects::files::{INDEX_PREFIX, join_root};
-use roost_core::pb::common::KeyValuePair;
-use roost_core::pb::data::Binlog;
-use roost_core::pb::index::{CreateJobRequest, OptionalFieldInfo};
-use roost_core::pb::schema::{DataType, FieldSchema};
-use roost_core::pb::store;
-use roost_core::state::param_key::{DIM, INDEX_TYPE, ISOLATION};
-use roost_core::state::{parse_bool, to_pairs};
+use roost_config::{IndexConfig, ObjectStoreConfig};
+use roost_platform::objects::files::{INDEX_PREFIX, join_root};
+use roost_state_machine::pb::common::KeyValuePair;
+use roost_state_machine::pb::data::Binlog;
+use roost_state_machine::pb::index::{CreateJobRequest, OptionalFieldInfo};
+use roost_state_machine::pb::schema::{DataType, FieldSchema};
+use roost_state_machine::pb::store;
+use roost_state_machine::state::catalog::param_key::{DIM, INDEX_TYPE, ISOLATION};
+use roost_state_machine::state::{parse_bool, to_pairs};
 
 use super::input::TaskInput;
 

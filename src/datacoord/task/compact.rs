@@ -1,8 +1,8 @@
 //! Creates the compaction plans for merges, clustering, and L0 compactions, which move deletes into other segments.
 
-use roost_core::config::ObjectStoreConfig;
-use roost_core::pb::data::{CompactionPlan, CompactionSegmentBinlogs, CompactionType, IdRange};
-use roost_core::pb::store::{self, TaskKind};
+use roost_config::ObjectStoreConfig;
+use roost_state_machine::pb::data::{CompactionPlan, CompactionSegmentBinlogs, CompactionType, IdRange};
+use roost_state_machine::pb::store::{self, TaskKind};
 
 use super::input::{SegmentWithFiles, TaskInput};
 use super::sort;

@@ -4,12 +4,12 @@
 use std::io;
 use std::time::{Duration, Instant};
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::error::Rejection;
-use roost_core::pb::store::{self, TaskKind};
-use roost_core::state::task::{AssignTask, FailAttempt, is_compaction};
-use roost_core::state::worker::{Feature, was_used};
-use roost_core::state::{TaskCommand, TaskReply};
+use roost_cluster::call_error::CallError;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::store::{self, TaskKind};
+use roost_state_machine::state::cluster::worker::{Feature, was_used};
+use roost_state_machine::state::data::task::{AssignTask, FailAttempt, is_compaction};
+use roost_state_machine::state::{TaskCommand, TaskReply};
 
 use super::guard;
 use super::input::TaskInput;

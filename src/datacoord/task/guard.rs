@@ -1,11 +1,11 @@
 //! Safety checks before a task is sent to a node: the task must not lose deletes, nor build an index that older nodes
 //! cannot read while a rollback is still possible.
 
-use roost_core::pb::store::{self, TaskKind};
-use roost_core::state::index_kind::{NEW_SCALAR_VERSION, NEW_VECTOR_VERSION};
-use roost_core::state::segment::V3;
-use roost_core::state::task::missing_statistics;
-use roost_core::state::vector::is_vector_field;
+use roost_state_machine::pb::store::{self, TaskKind};
+use roost_state_machine::state::catalog::index_kind::{NEW_SCALAR_VERSION, NEW_VECTOR_VERSION};
+use roost_state_machine::state::catalog::vector::is_vector_field;
+use roost_state_machine::state::data::segment::V3;
+use roost_state_machine::state::data::task::missing_statistics;
 
 use super::input::TaskInput;
 

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::state::{TaskCommand, TaskReply};
+use roost_cluster::call_error::CallError;
+use roost_state_machine::state::{TaskCommand, TaskReply};
 
 use super::wait_for_change;
 use crate::context::TermContext;

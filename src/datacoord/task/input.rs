@@ -5,15 +5,16 @@ use std::io;
 use std::sync::Arc;
 
 use prost::Message;
-use roost_core::config::{Config, ObjectStoreConfig};
-use roost_core::pb::data::FieldBinlog;
-use roost_core::pb::internal::FileResourceInfo;
-use roost_core::pb::schema::{CollectionSchema, FieldSchema};
-use roost_core::pb::store::{self, TaskKind, WorkerRole};
-use roost_core::state::vector::is_vector_field;
-use roost_core::state::worker::is_milvus3;
-use roost_core::state::{View, file_resource, to_pairs};
+use roost_config::{Config, ObjectStoreConfig};
 use roost_raft::kv::Read;
+use roost_state_machine::pb::data::FieldBinlog;
+use roost_state_machine::pb::internal::FileResourceInfo;
+use roost_state_machine::pb::schema::{CollectionSchema, FieldSchema};
+use roost_state_machine::pb::store::{self, TaskKind, WorkerRole};
+use roost_state_machine::state::catalog::file_resource;
+use roost_state_machine::state::catalog::vector::is_vector_field;
+use roost_state_machine::state::cluster::worker::is_milvus3;
+use roost_state_machine::state::{View, to_pairs};
 
 use super::slots::{l0_slots, slots};
 use super::versions::IndexVersions;
@@ -173,7 +174,7 @@ impl TaskInput {
             }
             TaskKind::Index | TaskKind::Unspecified => 0,
         };
-        u32::try_from(count).unwrap_or(u32::MAX).min(roost_core::state::limits::MAX_BINLOG_IDS)
+        u32::try_from(count).unwrap_or(u32::MAX).min(roost_state_machine::state::engine::limits::MAX_BINLOG_IDS)
     }
 
     pub(super) fn build_request(

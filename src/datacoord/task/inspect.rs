@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::state::task::STATISTICS_BATCH_SIZE;
-use roost_core::state::{Command, TaskCommand, View};
+use roost_cluster::call_error::CallError;
+use roost_state_machine::state::data::task::STATISTICS_BATCH_SIZE;
+use roost_state_machine::state::{Command, TaskCommand, View};
 use tokio::time::Instant;
 
 use super::backlog::StatsBacklog;

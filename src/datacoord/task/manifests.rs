@@ -6,14 +6,14 @@ use std::io;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use prost::Message;
-use roost_core::objects::StorageClient;
-use roost_core::objects::files::SegmentPath;
-use roost_core::objects::manifest::{CONCURRENT_MANIFESTS, Manifest, ManifestError, ManifestFile};
-use roost_core::pb::common::SegmentState;
-use roost_core::pb::data::Binlog;
-use roost_core::pb::store;
-use roost_core::state::task::{FinishTask, ManifestUpdate, TaskOutput};
-use roost_core::state::{TaskCommand, TaskReply};
+use roost_platform::objects::StorageClient;
+use roost_platform::objects::files::SegmentPath;
+use roost_platform::objects::manifest::{CONCURRENT_MANIFESTS, Manifest, ManifestError, ManifestFile};
+use roost_state_machine::pb::common::SegmentState;
+use roost_state_machine::pb::data::Binlog;
+use roost_state_machine::pb::store;
+use roost_state_machine::state::data::task::{FinishTask, ManifestUpdate, TaskOutput};
+use roost_state_machine::state::{TaskCommand, TaskReply};
 use tokio::sync::{Mutex, OnceCell};
 
 use crate::context::TermContext;

@@ -34,8 +34,8 @@ pub(crate) mod versions;
 
 use std::sync::Arc;
 
-use roost_core::cluster::raft_node::ChangeFeed;
-use roost_core::state::Event;
+use roost_cluster::raft_node::ChangeFeed;
+use roost_state_machine::state::Event;
 
 pub(crate) use ages::TaskAges;
 pub(crate) use manifests::ManifestWriter;

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
-use roost_core::pb::store::{self, TaskKind};
-use roost_core::state::task::{RANK_ASSIGNED, RANK_URGENT, is_compaction, kind_rank};
+use roost_state_machine::pb::store::{self, TaskKind};
+use roost_state_machine::state::data::task::{RANK_ASSIGNED, RANK_URGENT, is_compaction, kind_rank};
 use tokio::time::Instant;
 
 /// Maximum number of active tasks per pool, including those waiting for a node. Sorts have a separate pool, because

@@ -4,14 +4,14 @@
 use std::collections::BTreeMap;
 
 use prost::Message;
-use roost_core::pb::common::IndexState;
-use roost_core::pb::data::{
+use roost_state_machine::pb::common::IndexState;
+use roost_state_machine::pb::data::{
     Binlog, CompactionPlanResult, CompactionSegment, CompactionStateResponse, CompactionTaskState, FieldBinlog,
 };
-use roost_core::pb::index::query_jobs_v2_response::Result as Jobs;
-use roost_core::pb::index::{IndexTaskInfo, JobState, QueryJobsV2Response, QueryTaskResponse, StatsResult};
-use roost_core::pb::store::{self, TaskKind};
-use roost_core::state::task::{BuiltIndex, CompactedSegment, SortedSegment, TaskOutput, WrittenDeletes};
+use roost_state_machine::pb::index::query_jobs_v2_response::Result as Jobs;
+use roost_state_machine::pb::index::{IndexTaskInfo, JobState, QueryJobsV2Response, QueryTaskResponse, StatsResult};
+use roost_state_machine::pb::store::{self, TaskKind};
+use roost_state_machine::state::data::task::{BuiltIndex, CompactedSegment, SortedSegment, TaskOutput, WrittenDeletes};
 
 use super::manifests::NodeManifest;
 

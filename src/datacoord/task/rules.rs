@@ -3,11 +3,11 @@
 use std::io;
 use std::time::Duration;
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::config::Config;
-use roost_core::state::task::TaskRules;
-use roost_core::state::worker::{Feature, was_used};
-use roost_core::state::{Command, TaskCommand};
+use roost_cluster::call_error::CallError;
+use roost_config::Config;
+use roost_state_machine::state::cluster::worker::{Feature, was_used};
+use roost_state_machine::state::data::task::TaskRules;
+use roost_state_machine::state::{Command, TaskCommand};
 
 use crate::context::TermContext;
 use crate::writes_storage_v3;

@@ -5,9 +5,9 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use roost_core::cluster::raft_node::ChangeFeed;
-use roost_core::state::Event;
-use roost_core::state::collection_snapshot::SnapshotView;
+use roost_cluster::raft_node::ChangeFeed;
+use roost_state_machine::state::Event;
+use roost_state_machine::state::data::collection_snapshot::SnapshotView;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::Instant;
 

@@ -1,7 +1,7 @@
 //! Computes how many data node slots a task needs, from the settings and the input size.
 
-use roost_core::config::TasksConfig;
-use roost_core::pb::store::TaskKind;
+use roost_config::TasksConfig;
+use roost_state_machine::pb::store::TaskKind;
 
 const MIB: u64 = 1 << 20;
 

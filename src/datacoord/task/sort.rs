@@ -1,12 +1,12 @@
 //! The request to sort a segment: a compaction plan with one input.
 
-use roost_core::config::{Config, ObjectStoreConfig, StorageFormat};
-use roost_core::pb::data::{CompactionPlan, CompactionSegmentBinlogs, CompactionType, IdRange, SegmentLevel};
-use roost_core::pb::index::StorageConfig;
-use roost_core::pb::schema::{CollectionSchema, FunctionSchema};
-use roost_core::pb::store;
-use roost_core::state::segment::V3;
-use roost_core::state::{can_backfill, function_inputs};
+use roost_config::{Config, ObjectStoreConfig, StorageFormat};
+use roost_state_machine::pb::data::{CompactionPlan, CompactionSegmentBinlogs, CompactionType, IdRange, SegmentLevel};
+use roost_state_machine::pb::index::StorageConfig;
+use roost_state_machine::pb::schema::{CollectionSchema, FunctionSchema};
+use roost_state_machine::pb::store;
+use roost_state_machine::state::data::segment::V3;
+use roost_state_machine::state::{can_backfill, function_inputs};
 use serde::Serialize;
 
 use super::input::TaskInput;

@@ -1,8 +1,8 @@
 //! The request to build a text index or JSON statistics of a segment.
 
-use roost_core::config::ObjectStoreConfig;
-use roost_core::pb::index::{CreateStatsRequest, StatsSubJob};
-use roost_core::pb::store::{self, TaskKind};
+use roost_config::ObjectStoreConfig;
+use roost_state_machine::pb::index::{CreateStatsRequest, StatsSubJob};
+use roost_state_machine::pb::store::{self, TaskKind};
 
 use super::input::TaskInput;
 

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use roost_core::config::CompactionConfig;
+use roost_config::CompactionConfig;
 
 use crate::data_nodes::poll::AttemptError;
 

@@ -5,11 +5,11 @@
 
 use std::io;
 
-use roost_core::config::IndexConfig;
-use roost_core::pb::store::{self, WorkerRole};
-use roost_core::state::index_kind::{NEW_SCALAR_VERSION, NEW_VECTOR_VERSION};
-use roost_core::state::worker::{self, Feature};
-use roost_core::state::{View, keyspace};
+use roost_config::IndexConfig;
+use roost_state_machine::pb::store::{self, WorkerRole};
+use roost_state_machine::state::catalog::index_kind::{NEW_SCALAR_VERSION, NEW_VECTOR_VERSION};
+use roost_state_machine::state::cluster::worker::{self, Feature};
+use roost_state_machine::state::{View, keyspace};
 use serde::Deserialize;
 
 /// The highest versions that the data nodes may build now.

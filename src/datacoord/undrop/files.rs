@@ -4,15 +4,15 @@
 use std::collections::BTreeSet;
 
 use futures::{StreamExt, TryStreamExt, stream};
-use roost_core::cluster::call_error::CallError;
-use roost_core::error::Rejection;
-use roost_core::objects::StorageClient;
-use roost_core::objects::files::{BinlogKind, SegmentPath, binlog_path, index_prefix};
-use roost_core::objects::manifest::{ManifestError, ManifestFile};
-use roost_core::pb::store;
-use roost_core::state::View;
-use roost_core::state::undrop::UndropView;
+use roost_cluster::call_error::CallError;
+use roost_platform::objects::StorageClient;
+use roost_platform::objects::files::{BinlogKind, SegmentPath, binlog_path, index_prefix};
+use roost_platform::objects::manifest::{ManifestError, ManifestFile};
 use roost_raft::kv::Read;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::store;
+use roost_state_machine::state::View;
+use roost_state_machine::state::undrop::UndropView;
 
 use crate::DataCoord;
 
@@ -129,7 +129,7 @@ fn index_files(build: &store::SegmentIndex) -> ExpectedFiles {
 
 #[cfg(test)]
 mod tests {
-    use roost_core::objects::testing::with_every_store;
+    use roost_platform::objects::testing::with_every_store;
 
     use super::*;
 

@@ -9,22 +9,23 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use chrono::{DateTime, SecondsFormat};
-use roost_core::client::data::{
+use roost_cluster::call::Call;
+use roost_cluster::call_error::CallError;
+use roost_cluster::change_barrier::BarrierScope;
+use roost_cluster::client::data::{
     DroppedCollection, ListDroppedCollectionsRequest, ListDroppedCollectionsResponse, UndropCollectionRequest,
     UndropCollectionResponse,
 };
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::change_barrier::BarrierScope;
-use roost_core::cluster::metastore::reply;
-use roost_core::config::ObjectStoreConfig;
-use roost_core::error::Rejection;
-use roost_core::pb::store::{self, DroppedState};
-use roost_core::rpc::handler::CallContext;
-use roost_core::state::name::database_or_default;
-use roost_core::state::undrop::{UndropCollection, UndropView};
-use roost_core::state::{CollectionChange, Command, DdlLimits, Reply, View, closing, orphan, physical_ms};
+use roost_cluster::metastore::reply;
+use roost_cluster::rpc::handler::CallContext;
+use roost_config::ObjectStoreConfig;
 use roost_raft::kv::Read;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::store::{self, DroppedState};
+use roost_state_machine::state::catalog::name::database_or_default;
+use roost_state_machine::state::streaming::orphan;
+use roost_state_machine::state::undrop::{UndropCollection, UndropView};
+use roost_state_machine::state::{CollectionChange, Command, DdlLimits, Reply, View, closing, physical_ms};
 pub(crate) use task::DroppedCollectionTask;
 
 use crate::DataCoord;

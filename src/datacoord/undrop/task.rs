@@ -1,12 +1,12 @@
 //! The leader task that finishes undrops (recoveries of dropped collections), and deletes obsolete drop records.
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::leader::Leader;
-use roost_core::cluster::leader::cleanup::CleanupTask;
-use roost_core::config::LiveConfig;
-use roost_core::pb::store::DroppedState;
-use roost_core::state::undrop::{AdvanceDropped, UndropView};
-use roost_core::state::{CollectionChange, Command, DdlLimits, Reply};
+use roost_cluster::call_error::CallError;
+use roost_cluster::leader::Leader;
+use roost_cluster::leader::cleanup::CleanupTask;
+use roost_config::LiveConfig;
+use roost_state_machine::pb::store::DroppedState;
+use roost_state_machine::state::undrop::{AdvanceDropped, UndropView};
+use roost_state_machine::state::{CollectionChange, Command, DdlLimits, Reply};
 
 /// Maximum number of collections per round.
 const PAGE_SIZE: usize = 64;

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use roost_core::config::ObjectStoreConfig;
-use roost_core::limits::LIST_PAGE_SIZE;
-use roost_core::state::View;
-use roost_core::state::backup::BackupPins;
-use roost_core::state::collection_snapshot::SnapshotView;
+use roost_config::ObjectStoreConfig;
+use roost_state_machine::limits::LIST_PAGE_SIZE;
+use roost_state_machine::state::View;
+use roost_state_machine::state::cluster::backup::BackupPins;
+use roost_state_machine::state::data::collection_snapshot::SnapshotView;
 
 use crate::gc::LOAD_GRACE_MS;
 

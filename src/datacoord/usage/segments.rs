@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use roost_core::pb::common::{SegmentLevel, SegmentState};
-use roost_core::pb::store;
-use roost_core::state::View;
-use roost_core::state::collection_snapshot::SnapshotView;
-use roost_core::state::tables::{COLLECTION_SEGMENTS, INDEXES};
+use roost_state_machine::pb::common::{SegmentLevel, SegmentState};
+use roost_state_machine::pb::store;
+use roost_state_machine::state::View;
+use roost_state_machine::state::data::collection_snapshot::SnapshotView;
+use roost_state_machine::state::engine::tables::{COLLECTION_SEGMENTS, INDEXES};
 
 use super::garbage::{GarbageUsage, Stage};
 

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use roost_core::pb::store::{ImportStage, TaskKind};
-use roost_core::state::View;
-use roost_core::state::tables::TASKS;
+use roost_state_machine::pb::store::{ImportStage, TaskKind};
+use roost_state_machine::state::View;
+use roost_state_machine::state::engine::tables::TASKS;
 
 use crate::DataCoord;
 use crate::operator::kind_name;

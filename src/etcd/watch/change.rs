@@ -5,8 +5,8 @@ use std::sync::{Arc, OnceLock};
 use bytes::{Bytes, BytesMut};
 use prost::Message;
 use prost::encoding::{self, WireType};
-use roost_core::pb::etcd::kv;
-use roost_core::state::keyspace::KeysChanged;
+use roost_state_machine::pb::etcd::kv;
+use roost_state_machine::state::keyspace::KeysChanged;
 
 /// The number of the field `events` in a WatchResponse.
 const EVENTS_FIELD: u32 = 11;
@@ -104,7 +104,7 @@ pub fn encode_header(header: &impl Message, buffer: &mut BytesMut) {
 
 #[cfg(test)]
 mod tests {
-    use roost_core::pb::etcd::api;
+    use roost_state_machine::pb::etcd::api;
 
     use super::*;
 

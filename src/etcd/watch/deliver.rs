@@ -5,10 +5,10 @@ use std::collections::VecDeque;
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 use prost::encoding;
-use roost_core::pb::etcd::api;
-use roost_core::pb::etcd::kv::event::EventType;
-use roost_core::rpc::encoded::EncodedMessage;
+use roost_cluster::rpc::encoded::EncodedMessage;
 use roost_raft::injected_bug;
+use roost_state_machine::pb::etcd::api;
+use roost_state_machine::pb::etcd::kv::event::EventType;
 
 use super::change::{HEADER_FIELD, encode_header};
 use super::queue::{EventMatches, WatchItem};

@@ -3,8 +3,8 @@
 use std::io;
 use std::sync::Arc;
 
-use roost_core::cluster::raft_node::RaftNode;
-use roost_core::state::keyspace::{self, KeysChanged, KeyspaceError, MvccError};
+use roost_cluster::raft_node::RaftNode;
+use roost_state_machine::state::keyspace::{self, KeysChanged, KeyspaceError, MvccError};
 use tokio::sync::Semaphore;
 
 use super::selector::KeySelector;

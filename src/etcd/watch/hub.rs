@@ -11,11 +11,11 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use roost_core::cluster::raft_node::{self, RaftNode};
-use roost_core::pb::etcd::kv;
-use roost_core::process::shutdown::Shutdown;
-use roost_core::state::Event;
-use roost_core::state::keyspace::{self, KeysChanged, Revisions};
+use roost_cluster::raft_node::{self, RaftNode};
+use roost_platform::process::shutdown::Shutdown;
+use roost_state_machine::pb::etcd::kv;
+use roost_state_machine::state::Event;
+use roost_state_machine::state::keyspace::{self, KeysChanged, Revisions};
 use tokio::sync::{Notify, Semaphore, watch};
 
 use super::change::WatchChange;
@@ -100,7 +100,7 @@ pub struct WatchRegistration {
 }
 
 impl WatchHub {
-    /// Creates a hub, which is idle until [`WatchHub::run`]. Its queues are sized by the [budget](roost_core::budget).
+    /// Creates a hub, which is idle until [`WatchHub::run`]. Its queues are sized by the [budget](roost_cluster::budget).
     pub fn new(raft: Arc<dyn RaftNode>, budget_bytes: usize) -> Arc<Self> {
         let all_queues_bytes = WATCH_QUEUES_BYTES_MAX.min(budget_bytes / 8);
         Self::with_limits(raft, WatchLimits { all_queues_bytes, ..WatchLimits::default() })

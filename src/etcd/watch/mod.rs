@@ -18,7 +18,7 @@ mod subscription;
 mod tests;
 
 use futures::Stream;
-use roost_core::pb::etcd::api::WatchRequest;
+use roost_state_machine::pb::etcd::api::WatchRequest;
 use tonic::Status;
 
 pub use hub::WatchHub;

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use roost_core::pb::etcd::kv;
+use roost_state_machine::pb::etcd::kv;
 
 use super::history::HistoryError;
 use super::hub::{WatchHub, WatchRegistration};

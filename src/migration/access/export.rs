@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use prost::Message;
-use roost_core::access::built_in::BuiltInGroup;
-use roost_core::access::policy::GroupMembers;
-use roost_core::access::privilege::Privilege;
-use roost_core::pb::milvus::{PrivilegeEntity, PrivilegeGroupInfo};
-use roost_core::state::View;
-use roost_core::state::access::AccessView;
+use roost_milvus::access::built_in::BuiltInGroup;
+use roost_milvus::access::policy::GroupMembers;
+use roost_milvus::access::privilege::Privilege;
+use roost_state_machine::pb::milvus::{PrivilegeEntity, PrivilegeGroupInfo};
+use roost_state_machine::state::View;
+use roost_state_machine::state::access::AccessView;
 
 use super::{GROUP_PREFIX, StoredRole, StoredUser, export_grants, path, scope};
 use crate::{KvSink, MigrationReport, Result};

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use roost_core::access::built_in::BuiltInGroup;
-use roost_core::access::policy::GroupMembers;
-use roost_core::access::privilege::{Privilege, PrivilegeSet};
-use roost_core::access::public_grants;
-use roost_core::pb::store::GrantOrigin;
-use roost_core::state::access::{ANY, AccessView, GrantKey, ObjectType, PUBLIC, PrivilegeLevel, ROOT};
+use roost_milvus::access::built_in::BuiltInGroup;
+use roost_milvus::access::policy::GroupMembers;
+use roost_milvus::access::privilege::{Privilege, PrivilegeSet};
+use roost_milvus::access::public_grants;
+use roost_state_machine::pb::store::GrantOrigin;
+use roost_state_machine::state::access::{ANY, AccessView, GrantKey, ObjectType, PUBLIC, PrivilegeLevel, ROOT};
 
 use super::export::FlatGroup;
 use super::scope::{self, ScopedGlobalGrants};

@@ -2,16 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use roost_core::access::password::is_default_root_hash;
-use roost_core::access::policy::GroupMembers;
-use roost_core::access::privilege::Privilege;
-use roost_core::pb::migration::access_record::Kind;
-use roost_core::pb::migration::record::Subject;
-use roost_core::pb::migration::{AccessRecord, Membership, PrivilegeGroup, Role, User};
-use roost_core::pb::milvus::PrivilegeGroupInfo;
-use roost_core::pb::store;
-use roost_core::state::access::{ADMIN, PUBLIC, ROOT, is_built_in};
-use roost_core::state::limits::MAX_PRIVILEGE_GROUPS;
+use roost_milvus::access::password::is_default_root_hash;
+use roost_milvus::access::policy::GroupMembers;
+use roost_milvus::access::privilege::Privilege;
+use roost_state_machine::pb::migration::access_record::Kind;
+use roost_state_machine::pb::migration::record::Subject;
+use roost_state_machine::pb::migration::{AccessRecord, Membership, PrivilegeGroup, Role, User};
+use roost_state_machine::pb::milvus::PrivilegeGroupInfo;
+use roost_state_machine::pb::store;
+use roost_state_machine::state::access::{ADMIN, PUBLIC, ROOT, is_built_in};
+use roost_state_machine::state::engine::limits::MAX_PRIVILEGE_GROUPS;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 

@@ -2,16 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use roost_core::access::built_in::BuiltInGroup;
-use roost_core::access::policy::GroupMembers;
-use roost_core::access::privilege::Privilege;
-use roost_core::access::proxy_policy::{POLICY_BYTES_MAX, ProxyPolicy};
-use roost_core::pb::migration::Grant;
-use roost_core::pb::migration::access_record::Kind;
-use roost_core::pb::store::GrantOrigin;
-use roost_core::state::DEFAULT_DATABASE;
-use roost_core::state::access::{ANY, GrantKey, ObjectType, PrivilegeLevel, ROOT};
-use roost_core::state::limits::MAX_GRANTS;
+use roost_milvus::access::built_in::BuiltInGroup;
+use roost_milvus::access::policy::GroupMembers;
+use roost_milvus::access::privilege::Privilege;
+use roost_milvus::access::proxy_policy::{POLICY_BYTES_MAX, ProxyPolicy};
+use roost_state_machine::pb::migration::Grant;
+use roost_state_machine::pb::migration::access_record::Kind;
+use roost_state_machine::pb::store::GrantOrigin;
+use roost_state_machine::state::DEFAULT_DATABASE;
+use roost_state_machine::state::access::{ANY, GrantKey, ObjectType, PrivilegeLevel, ROOT};
+use roost_state_machine::state::engine::limits::MAX_GRANTS;
 
 use super::import::Importer;
 use super::scope::{self, ScopedGlobalGrants};

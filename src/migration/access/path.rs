@@ -1,7 +1,7 @@
 //! The etcd key layout of Milvus' users, roles and grants. All paths are relative to `<root path>/meta/`.
 
 use md5::{Digest, Md5};
-use roost_core::state::access::GrantKey;
+use roost_state_machine::state::access::GrantKey;
 
 use crate::kinds::{Action, KeyKind};
 

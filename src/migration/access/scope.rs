@@ -1,8 +1,8 @@
 //! Differences between Milvus and Roost in the scope of a grant.
 
-use roost_core::access::policy::GroupMembers;
-use roost_core::access::privilege::Privilege;
-use roost_core::state::access::{ANY, GrantKey, ObjectType, PrivilegeLevel};
+use roost_milvus::access::policy::GroupMembers;
+use roost_milvus::access::privilege::Privilege;
+use roost_state_machine::state::access::{ANY, GrantKey, ObjectType, PrivilegeLevel};
 
 use super::stricter::is_scoped_global;
 

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use roost_core::access::policy::{GroupMembers, RolePolicy, UserPolicy, compile_grant};
-use roost_core::state::access::{ADMIN, ANY, GrantKey, ObjectType, PUBLIC, ROOT};
+use roost_milvus::access::policy::{GroupMembers, RolePolicy, UserPolicy, compile_grant};
+use roost_state_machine::state::access::{ADMIN, ANY, GrantKey, ObjectType, PUBLIC, ROOT};
 
 /// The roles of each user.
 pub(super) type UserRoles = BTreeMap<String, BTreeSet<String>>;

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use roost_core::pb::etcd_meta::{AliasInfo, CollectionInfo};
-use roost_core::pb::migration::Alias;
-use roost_core::pb::migration::catalogue_record::Kind;
-use roost_core::state::DEFAULT_DATABASE_ID;
-use roost_core::state::limits::{MAX_ALIASES, MAX_DATABASE_ALIASES};
+use roost_state_machine::pb::etcd_meta::{AliasInfo, CollectionInfo};
+use roost_state_machine::pb::migration::Alias;
+use roost_state_machine::pb::migration::catalogue_record::Kind;
+use roost_state_machine::state::DEFAULT_DATABASE_ID;
+use roost_state_machine::state::engine::limits::{MAX_ALIASES, MAX_DATABASE_ALIASES};
 
 use super::{Catalog, Importer, path};
 use crate::Result;

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use prost::Message;
-use roost_core::pb::etcd_meta::{CollectionInfo, PartitionInfo, PartitionState};
-use roost_core::pb::migration::Partitions;
-use roost_core::pb::migration::catalogue_record::Kind;
-use roost_core::pb::msg::MsgPosition;
-use roost_core::pb::store;
+use roost_state_machine::pb::etcd_meta::{CollectionInfo, PartitionInfo, PartitionState};
+use roost_state_machine::pb::migration::Partitions;
+use roost_state_machine::pb::migration::catalogue_record::Kind;
+use roost_state_machine::pb::msg::MsgPosition;
+use roost_state_machine::pb::store;
 
 use super::{Importer, LiveCollection, path};
 use crate::{MigrationError, Result};

@@ -1,16 +1,16 @@
 //! Exports databases, collections, partitions, aliases and index definitions in the format of Milvus 2.6.20.
 
 use prost::Message;
-use roost_core::limits::LIST_PAGE_SIZE;
-use roost_core::pb::common::KeyDataPair;
-use roost_core::pb::etcd_meta::{
+use roost_state_machine::limits::LIST_PAGE_SIZE;
+use roost_state_machine::pb::common::KeyDataPair;
+use roost_state_machine::pb::etcd_meta::{
     AliasInfo, CollectionInfo, CollectionShardInfo, CollectionState, DatabaseInfo, DatabaseState, PartitionInfo,
 };
-use roost_core::pb::index::{FieldIndex, IndexInfo};
-use roost_core::pb::schema::CollectionSchema;
-use roost_core::pb::store::{self, DroppedState};
-use roost_core::state::undrop::UndropView;
-use roost_core::state::{DEFAULT_DATABASE, DEFAULT_DATABASE_ID, View, to_pairs};
+use roost_state_machine::pb::index::{FieldIndex, IndexInfo};
+use roost_state_machine::pb::schema::CollectionSchema;
+use roost_state_machine::pb::store::{self, DroppedState};
+use roost_state_machine::state::undrop::UndropView;
+use roost_state_machine::state::{DEFAULT_DATABASE, DEFAULT_DATABASE_ID, View, to_pairs};
 
 use super::{NS_PER_MS, path};
 use crate::{KvSink, MigrationReport, Result};

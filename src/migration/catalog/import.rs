@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use roost_core::pb::etcd_meta::{CollectionInfo, CollectionState, DatabaseInfo};
-use roost_core::pb::migration::catalogue_record::Kind;
-use roost_core::pb::store;
-use roost_core::state::{DEFAULT_DATABASE, DEFAULT_DATABASE_ID, LOGICAL_BITS};
+use roost_state_machine::pb::etcd_meta::{CollectionInfo, CollectionState, DatabaseInfo};
+use roost_state_machine::pb::migration::catalogue_record::Kind;
+use roost_state_machine::pb::store;
+use roost_state_machine::state::{DEFAULT_DATABASE, DEFAULT_DATABASE_ID, LOGICAL_BITS};
 
 use super::{Catalog, Importer, NS_PER_MS, path};
 use crate::{MetaKv, MigrationReport, RecordSink, Result};

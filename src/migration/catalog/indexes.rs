@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use roost_core::pb::index::FieldIndex;
-use roost_core::pb::migration::catalogue_record::Kind;
-use roost_core::pb::schema::CollectionSchema;
-use roost_core::pb::store;
-use roost_core::state::limits::MAX_INDEXES;
+use roost_state_machine::pb::index::FieldIndex;
+use roost_state_machine::pb::migration::catalogue_record::Kind;
+use roost_state_machine::pb::schema::CollectionSchema;
+use roost_state_machine::pb::store;
+use roost_state_machine::state::engine::limits::MAX_INDEXES;
 
 use super::{Importer, path};
 use crate::Result;

@@ -13,10 +13,10 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use roost_core::pb::migration::CatalogueRecord;
-use roost_core::pb::migration::catalogue_record::Kind;
-use roost_core::pb::migration::record::Subject;
-use roost_core::pb::store;
+use roost_state_machine::pb::migration::CatalogueRecord;
+use roost_state_machine::pb::migration::catalogue_record::Kind;
+use roost_state_machine::pb::migration::record::Subject;
+use roost_state_machine::pb::store;
 
 use crate::{MetaKv, MigrationReport, RecordSink, Result};
 

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use roost_core::pb::common::KeyValuePair;
-use roost_core::pb::store::Property;
-use roost_core::state::param_key::TTL_FIELD;
-use roost_core::state::parse_bool;
+use roost_state_machine::pb::common::KeyValuePair;
+use roost_state_machine::pb::store::Property;
+use roost_state_machine::state::catalog::param_key::TTL_FIELD;
+use roost_state_machine::state::parse_bool;
 
 use super::Importer;
 use crate::{Result, cluster};

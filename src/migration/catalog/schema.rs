@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use prost::Message;
-use roost_core::pb::schema::{CollectionSchema, FunctionSchema, FunctionType};
-use roost_core::state::system_field::{FIRST_USER_ID, NAMESPACE_FIELD};
+use roost_state_machine::pb::schema::{CollectionSchema, FunctionSchema, FunctionType};
+use roost_state_machine::state::catalog::system_field::{FIRST_USER_ID, NAMESPACE_FIELD};
 
 use super::{Importer, path, properties};
 use crate::Result;

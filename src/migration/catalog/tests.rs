@@ -1,20 +1,20 @@
 //! Tests catalog migration with keys recorded from a real cluster, older Milvus layouts, and catalogs created by Roost.
 
 use prost::Message;
-use roost_core::pb::common::KeyValuePair;
-use roost_core::pb::etcd_meta::{
+use roost_milvus::schema::client_schema;
+use roost_state_machine::pb::common::KeyValuePair;
+use roost_state_machine::pb::etcd_meta::{
     AliasInfo, CollectionInfo, CollectionState, DatabaseInfo, PartitionInfo, PartitionState,
 };
-use roost_core::pb::index::FieldIndex;
-use roost_core::pb::migration::record::Subject;
-use roost_core::pb::schema::{
+use roost_state_machine::pb::index::FieldIndex;
+use roost_state_machine::pb::migration::record::Subject;
+use roost_state_machine::pb::schema::{
     CollectionSchema, DataType, FieldSchema, FunctionSchema, FunctionType, StructArrayFieldSchema,
 };
-use roost_core::pb::store;
-use roost_core::schema::client_schema;
-use roost_core::state::limits::{ERASE_BATCH, MAX_ALIASES};
-use roost_core::state::testing::{self as commands, World, field};
-use roost_core::state::{Command, CreateCollection, IndexCommand, Reply};
+use roost_state_machine::pb::store;
+use roost_state_machine::state::engine::limits::{ERASE_BATCH, MAX_ALIASES};
+use roost_state_machine::state::testing::{self as commands, World, field};
+use roost_state_machine::state::{Command, CreateCollection, IndexCommand, Reply};
 use serde_json::{Value, json};
 
 use super::path;
@@ -204,8 +204,8 @@ fn milvus_finishes_a_drop_without_touching_a_reused_name() {
     }
     world.run(commands::drop_collection("", "empty"));
     world.run(commands::drop_collection("shop", "orders"));
-    let close = roost_core::state::closing::CloseCollection { collection_id: ORDERS, is_flushed: false };
-    world.run(commands::change(roost_core::state::CollectionChange::Close(close)));
+    let close = roost_state_machine::state::closing::CloseCollection { collection_id: ORDERS, is_flushed: false };
+    world.run(commands::change(roost_state_machine::state::CollectionChange::Close(close)));
     assert_eq!(world.view().dropping(None, 10).unwrap(), [(1, EMPTY)]);
     let (keys, report) = run_export(&world);
     assert_mentions(&report.unfinished, &format!("{EMPTY} is being dropped"));

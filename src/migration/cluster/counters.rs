@@ -3,9 +3,10 @@
 //! Each Milvus allocator persists a physical time that is an upper bound for all values it has allocated. A value
 //! consists of a physical time in milliseconds and a logical counter.
 
-use roost_core::pb::migration::record::Subject;
-use roost_core::pb::migration::{Counters, Key};
-use roost_core::state::{LOGICAL_BITS, View, keyspace, worker};
+use roost_state_machine::pb::migration::record::Subject;
+use roost_state_machine::pb::migration::{Counters, Key};
+use roost_state_machine::state::cluster::worker;
+use roost_state_machine::state::{LOGICAL_BITS, View, keyspace};
 
 use super::SERVER_ID;
 use crate::{KvSink, MetaKv, MigrationReport, RecordSink, Result};

@@ -7,9 +7,9 @@ mod tests;
 mod wals;
 mod woodpecker;
 
-use roost_core::config::Config;
-use roost_core::state::View;
-use roost_core::state::worker::{PatchChange, is_milvus3, parse_version};
+use roost_config::Config;
+use roost_state_machine::state::View;
+use roost_state_machine::state::cluster::worker::{PatchChange, is_milvus3, parse_version};
 
 use crate::kinds::{Action, KeyKind};
 use crate::{KvSink, MetaKv, MigrationError, MigrationReport, RecordSink, Result, milvus3};

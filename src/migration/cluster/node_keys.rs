@@ -5,11 +5,14 @@ use std::io;
 use std::ops::ControlFlow;
 
 use prost::Message;
-use roost_core::pb::migration::Key;
-use roost_core::pb::migration::record::Subject;
-use roost_core::pb::store::KeyRow;
-use roost_core::state::{View, orphan, quarantine, replayed_drop, settings, woodpecker, worker};
 use roost_raft::kv::Space;
+use roost_state_machine::pb::migration::Key;
+use roost_state_machine::pb::migration::record::Subject;
+use roost_state_machine::pb::store::KeyRow;
+use roost_state_machine::state::View;
+use roost_state_machine::state::cluster::{settings, worker};
+use roost_state_machine::state::keyspace::woodpecker;
+use roost_state_machine::state::streaming::{orphan, quarantine, replayed_drop};
 
 use super::woodpecker::{ClusterWals, SKIP_LEASED};
 use crate::{KvSink, MetaKv, MigrationReport, RecordSink, Result};

@@ -1,13 +1,13 @@
 //! Tests of the version, the counters and the copied keys.
 
 use prost::Message;
-use roost_core::pb::common::{MessageId, WalName};
-use roost_core::pb::etcd::api::PutRequest;
-use roost_core::state::keyspace::{self, KeyspaceCommand};
-use roost_core::state::pchannel::RecoveryCheckpoint;
-use roost_core::state::settings::ChangeSettings;
-use roost_core::state::testing::World;
-use roost_core::state::{Command, LOGICAL_BITS};
+use roost_state_machine::pb::common::{MessageId, WalName};
+use roost_state_machine::pb::etcd::api::PutRequest;
+use roost_state_machine::state::cluster::settings::ChangeSettings;
+use roost_state_machine::state::keyspace::{self, KeyspaceCommand};
+use roost_state_machine::state::streaming::pchannel::RecoveryCheckpoint;
+use roost_state_machine::state::testing::World;
+use roost_state_machine::state::{Command, LOGICAL_BITS};
 
 use super::woodpecker::LogMeta;
 use crate::MetaKv;
@@ -167,7 +167,7 @@ fn an_export_names_the_settings_and_keys_that_stay() {
     let (mut world, _) = run_import(&recorded());
     let foreign = PutRequest { key: b"app/key".to_vec(), ..PutRequest::default() };
     world.run(Command::Keyspace(KeyspaceCommand::Put(foreign.encode_to_vec())));
-    let revision = roost_core::state::settings::read(world.view().as_ref(), ROOT).unwrap().revision;
+    let revision = roost_state_machine::state::cluster::settings::read(world.view().as_ref(), ROOT).unwrap().revision;
     let own = vec![("query.replicas".to_owned(), Some("2".to_owned()))];
     world.run(Command::Settings(ChangeSettings { revision, root: ROOT.to_owned(), own, milvus: Vec::new() }));
     let (keys, report) = run_export(&world);

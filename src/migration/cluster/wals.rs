@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use prost::Message;
-use roost_core::pb::common::WalName;
-use roost_core::state::pchannel::RecoveryCheckpoint;
-use roost_core::state::woodpecker;
+use roost_state_machine::pb::common::WalName;
+use roost_state_machine::state::keyspace::woodpecker;
+use roost_state_machine::state::streaming::pchannel::RecoveryCheckpoint;
 
 use crate::streaming::PCHANNELS;
 use crate::{MetaKv, MigrationReport, Result};

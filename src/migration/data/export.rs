@@ -4,12 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 
 use prost::Message;
-use roost_core::objects::files::{SegmentPath, without_paths};
-use roost_core::pb::common::{IndexState, SegmentLevel, SegmentState};
-use roost_core::pb::data::PartitionStatsInfo;
-use roost_core::pb::messages::MessageType;
-use roost_core::pb::{index, store};
-use roost_core::state::{View, backup, physical_ms, segment};
+use roost_platform::objects::files::{SegmentPath, without_paths};
+use roost_state_machine::pb::common::{IndexState, SegmentLevel, SegmentState};
+use roost_state_machine::pb::data::PartitionStatsInfo;
+use roost_state_machine::pb::messages::MessageType;
+use roost_state_machine::pb::{index, store};
+use roost_state_machine::state::cluster::backup;
+use roost_state_machine::state::data::segment;
+use roost_state_machine::state::{View, physical_ms};
 
 use super::export_snapshots::report_snapshots;
 use super::{CHECKPOINTS, DROPPED_SEGMENTS, PARTITION_STATS, SEGMENT_INDEXES, SEGMENTS, export_jobs, path};

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use chrono::{DateTime, SecondsFormat};
 use prost::Message;
-use roost_core::pb::data::{ImportFileStats, ImportJob, ImportTaskStateV2, ImportTaskV2};
-use roost_core::pb::internal::ImportJobState;
-use roost_core::pb::schema::CollectionSchema;
-use roost_core::pb::store::{self, ImportStage};
-use roost_core::state::{LOGICAL_BITS, View, to_pairs};
+use roost_state_machine::pb::data::{ImportFileStats, ImportJob, ImportTaskStateV2, ImportTaskV2};
+use roost_state_machine::pb::internal::ImportJobState;
+use roost_state_machine::pb::schema::CollectionSchema;
+use roost_state_machine::pb::store::{self, ImportStage};
+use roost_state_machine::state::{LOGICAL_BITS, View, to_pairs};
 
 use super::jobs::NEVER;
 use super::{BULK_IMPORTS, path};

@@ -1,7 +1,7 @@
 //! Collection snapshots cannot be exported: Milvus reads them from its own files, which Roost does not write.
 
-use roost_core::state::View;
-use roost_core::state::collection_snapshot::SnapshotView;
+use roost_state_machine::state::View;
+use roost_state_machine::state::data::collection_snapshot::SnapshotView;
 
 use crate::{MigrationReport, Result};
 

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use roost_core::pb::data::FileResourceInfo;
-use roost_core::pb::migration::data_record::Kind;
-use roost_core::pb::migration::record::Subject;
-use roost_core::pb::migration::{self, DataRecord};
-use roost_core::pb::msg::MsgPosition;
-use roost_core::pb::store;
-use roost_core::state::segment::collection_of;
+use roost_state_machine::pb::data::FileResourceInfo;
+use roost_state_machine::pb::migration::data_record::Kind;
+use roost_state_machine::pb::migration::record::Subject;
+use roost_state_machine::pb::migration::{self, DataRecord};
+use roost_state_machine::pb::msg::MsgPosition;
+use roost_state_machine::pb::store;
+use roost_state_machine::state::data::segment::collection_of;
 
 use super::lineage::Lineage;
 use super::{CHECKPOINTS, PARTITION_STATS, jobs, path, segments, tasks};

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 
 use chrono::DateTime;
 use prost::Message;
-use roost_core::pb::common::KeyValuePair;
-use roost_core::pb::data::{ImportFileStats, ImportJob, ImportTaskV2};
-use roost_core::pb::internal::ImportJobState;
-use roost_core::pb::migration::BulkImport;
-use roost_core::pb::migration::data_record::Kind;
-use roost_core::pb::store::{self, ImportStage};
-use roost_core::state::import::{MAX_IMPORT_FILES, MAX_IMPORT_TASKS, MAX_IMPORTS};
-use roost_core::state::physical_ms;
+use roost_state_machine::pb::common::KeyValuePair;
+use roost_state_machine::pb::data::{ImportFileStats, ImportJob, ImportTaskV2};
+use roost_state_machine::pb::internal::ImportJobState;
+use roost_state_machine::pb::migration::BulkImport;
+use roost_state_machine::pb::migration::data_record::Kind;
+use roost_state_machine::pb::store::{self, ImportStage};
+use roost_state_machine::state::data::import::{MAX_IMPORT_FILES, MAX_IMPORT_TASKS, MAX_IMPORTS};
+use roost_state_machine::state::physical_ms;
 
 use super::import::add;
 use super::lineage::Lineage;

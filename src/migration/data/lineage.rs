@@ -1,8 +1,8 @@
 //! Resolves interrupted compactions. Milvus saves a compaction's results and then drops its inputs, each in several
 //! transactions. Roost does both atomically, so an import must keep either the inputs or the results.
 
-use roost_core::pb::common::SegmentState;
-use roost_core::pb::data::SegmentInfo;
+use roost_state_machine::pb::common::SegmentState;
+use roost_state_machine::pb::data::SegmentInfo;
 
 use super::path;
 use crate::catalog::Catalog;

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use roost_core::pb::common::{SegmentLevel, SegmentState};
-use roost_core::pb::data::FieldBinlog;
-use roost_core::pb::msg::MsgPosition;
-use roost_core::pb::store;
+use roost_state_machine::pb::common::{SegmentLevel, SegmentState};
+use roost_state_machine::pb::data::FieldBinlog;
+use roost_state_machine::pb::msg::MsgPosition;
+use roost_state_machine::pb::store;
 
 use crate::MigrationReport;
 

@@ -4,15 +4,15 @@
 use std::collections::BTreeMap;
 
 use prost::Message;
-use roost_core::error::Rejection;
-use roost_core::objects::files::{segment_file_paths, without_paths};
-use roost_core::pb::common::{IndexState, SegmentLevel, SegmentState};
-use roost_core::pb::data::{FieldBinlog, SegmentInfo};
-use roost_core::pb::migration::data_record::Kind;
-use roost_core::pb::migration::{Segment, Segments};
-use roost_core::pb::{index, store};
-use roost_core::state::migration::MAX_BATCH_BYTES;
-use roost_core::state::segment::{from_info, summarize_v3};
+use roost_platform::objects::files::{segment_file_paths, without_paths};
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::common::{IndexState, SegmentLevel, SegmentState};
+use roost_state_machine::pb::data::{FieldBinlog, SegmentInfo};
+use roost_state_machine::pb::migration::data_record::Kind;
+use roost_state_machine::pb::migration::{Segment, Segments};
+use roost_state_machine::pb::{index, store};
+use roost_state_machine::state::cluster::migration::MAX_BATCH_BYTES;
+use roost_state_machine::state::data::segment::{from_info, summarize_v3};
 
 use super::import::add;
 use super::lineage::Lineage;

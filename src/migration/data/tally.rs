@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use roost_core::pb::common::{SegmentLevel, SegmentState};
-use roost_core::pb::store;
+use roost_state_machine::pb::common::{SegmentLevel, SegmentState};
+use roost_state_machine::pb::store;
 
 use super::repairs::row_count;
 use crate::MigrationReport;

@@ -1,8 +1,8 @@
 //! Handles unfinished compaction and stats tasks. None is imported, because the data nodes have stopped and Roost plans
 //! its own. The tasks do show, however, which writes of the old coordinator may be incomplete.
 
-use roost_core::pb::data::{CompactionTask, CompactionTaskState as State, CompactionType, SegmentInfo};
-use roost_core::pb::index::{JobState, StatsTask};
+use roost_state_machine::pb::data::{CompactionTask, CompactionTaskState as State, CompactionType, SegmentInfo};
+use roost_state_machine::pb::index::{JobState, StatsTask};
 
 use super::lineage::Lineage;
 use super::path;

@@ -2,15 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use roost_core::pb::common::SegmentState;
-use roost_core::pb::data::{ImportJob, SegmentInfo};
-use roost_core::pb::index::SegmentIndex;
-use roost_core::pb::migration::record::Subject;
-use roost_core::state::segment::V3;
-use roost_core::state::worker::Feature;
-use roost_core::state::{
-    file_resource, has_dropped_field, has_text_field, index_kind, property_features, schema_features, to_pairs,
-};
+use roost_state_machine::pb::common::SegmentState;
+use roost_state_machine::pb::data::{ImportJob, SegmentInfo};
+use roost_state_machine::pb::index::SegmentIndex;
+use roost_state_machine::pb::migration::record::Subject;
+use roost_state_machine::state::catalog::{file_resource, index_kind};
+use roost_state_machine::state::cluster::worker::Feature;
+use roost_state_machine::state::data::segment::V3;
+use roost_state_machine::state::{has_dropped_field, has_text_field, property_features, schema_features, to_pairs};
 
 use crate::catalog::{Catalog, LiveCollection};
 use crate::cluster::Wals;

@@ -11,7 +11,9 @@ mod snapshots;
 mod tests;
 mod unsupported;
 
-use roost_core::state::{View, woodpecker, worker};
+use roost_state_machine::state::View;
+use roost_state_machine::state::cluster::worker;
+use roost_state_machine::state::keyspace::woodpecker;
 
 use crate::catalog::Catalog;
 use crate::kinds::{Action, KeyKind};

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use prost::Message;
-use roost_core::pb::internal::FileResourceInfo;
-use roost_core::pb::migration::record::Subject;
-use roost_core::state::View;
-use roost_core::state::file_resource::{self, MAX_FILE_RESOURCES};
+use roost_state_machine::pb::internal::FileResourceInfo;
+use roost_state_machine::pb::migration::record::Subject;
+use roost_state_machine::state::View;
+use roost_state_machine::state::catalog::file_resource::{self, MAX_FILE_RESOURCES};
 
 use crate::{KvSink, MetaKv, MigrationReport, RecordSink, Result};
 

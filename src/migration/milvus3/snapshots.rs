@@ -1,11 +1,11 @@
 //! Migrates Milvus' collection snapshots. Its etcd has only their names and pins. The leader reads the rest from the
 //! object store after the import, and until then deletes no file of their collections.
 
-use roost_core::pb::data::{SnapshotInfo, SnapshotState};
-use roost_core::pb::migration::record::Subject;
-use roost_core::pb::msg::MsgPosition;
-use roost_core::pb::store;
-use roost_core::state::physical_ms;
+use roost_state_machine::pb::data::{SnapshotInfo, SnapshotState};
+use roost_state_machine::pb::migration::record::Subject;
+use roost_state_machine::pb::msg::MsgPosition;
+use roost_state_machine::pb::store;
+use roost_state_machine::state::physical_ms;
 
 use crate::catalog::Catalog;
 use crate::{MetaKv, MigrationReport, RecordSink, Result};

@@ -1,18 +1,20 @@
 //! Tests migrating the recorded cluster, extended with the keys and fields of Milvus 3.0.
 
 use prost::Message;
-use roost_core::pb::common::KeyValuePair;
-use roost_core::pb::data::{SegmentInfo, SnapshotInfo};
-use roost_core::pb::etcd_meta::CollectionInfo;
-use roost_core::pb::index::SegmentIndex;
-use roost_core::pb::internal::FileResourceInfo;
-use roost_core::pb::schema::{DataType, FieldSchema};
-use roost_core::pb::store;
-use roost_core::pb::streaming::StreamingVersion;
-use roost_core::state::access::{ANY, AccessCommand, Grant, GrantKey, ObjectType};
-use roost_core::state::collection_snapshot::{IngestBatch, SnapshotCommand, SnapshotView};
-use roost_core::state::testing::World;
-use roost_core::state::{Command, file_resource, worker};
+use roost_state_machine::pb::common::KeyValuePair;
+use roost_state_machine::pb::data::{SegmentInfo, SnapshotInfo};
+use roost_state_machine::pb::etcd_meta::CollectionInfo;
+use roost_state_machine::pb::index::SegmentIndex;
+use roost_state_machine::pb::internal::FileResourceInfo;
+use roost_state_machine::pb::schema::{DataType, FieldSchema};
+use roost_state_machine::pb::store;
+use roost_state_machine::pb::streaming::StreamingVersion;
+use roost_state_machine::state::Command;
+use roost_state_machine::state::access::{ANY, AccessCommand, Grant, GrantKey, ObjectType};
+use roost_state_machine::state::catalog::file_resource;
+use roost_state_machine::state::cluster::worker;
+use roost_state_machine::state::data::collection_snapshot::{IngestBatch, SnapshotCommand, SnapshotView};
+use roost_state_machine::state::testing::World;
 
 use super::unsupported::{IndexBuild, RestoreJob};
 use super::{RESTORES, resources};

@@ -5,12 +5,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message;
-use roost_core::error::Rejection;
-use roost_core::limits::MilvusDialect;
-use roost_core::pb::etcd_meta::CollectionInfo;
-use roost_core::pb::index::SegmentIndex;
-use roost_core::schema;
-use roost_core::state::parse_bool;
+use roost_milvus::schema;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::limits::MilvusDialect;
+use roost_state_machine::pb::etcd_meta::CollectionInfo;
+use roost_state_machine::pb::index::SegmentIndex;
+use roost_state_machine::state::parse_bool;
 
 use super::RESTORES;
 use crate::catalog::{self, Catalog, LiveCollection};

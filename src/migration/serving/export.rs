@@ -1,9 +1,9 @@
 //! Exports resource groups, loads and replicas. Their node lists are empty, because Milvus assigns nodes as they join.
 
 use prost::Message;
-use roost_core::pb::query::{self, CollectionLoadInfo, LoadStatus, PartitionLoadInfo};
-use roost_core::pb::store;
-use roost_core::state::{DEFAULT_GROUP, UNBOUNDED, View};
+use roost_state_machine::pb::query::{self, CollectionLoadInfo, LoadStatus, PartitionLoadInfo};
+use roost_state_machine::pb::store;
+use roost_state_machine::state::{DEFAULT_GROUP, UNBOUNDED, View};
 
 use super::{GROUPS, LOADED_PARTITIONS, LOADS, REPLICAS};
 use crate::{KvSink, MigrationReport, Result};

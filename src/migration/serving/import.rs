@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use roost_core::pb::migration::record::Subject;
-use roost_core::pb::migration::serving_record::Kind;
-use roost_core::pb::migration::{Load, ResourceGroups, ServingRecord};
-use roost_core::pb::query::{self, CollectionLoadInfo, LoadStatus, PartitionLoadInfo};
-use roost_core::pb::{milvus, store};
-use roost_core::state::limits::MAX_REPLICAS;
-use roost_core::state::system_field::FIRST_USER_ID;
-use roost_core::state::{DEFAULT_GROUP, GroupConfig};
+use roost_state_machine::pb::migration::record::Subject;
+use roost_state_machine::pb::migration::serving_record::Kind;
+use roost_state_machine::pb::migration::{Load, ResourceGroups, ServingRecord};
+use roost_state_machine::pb::query::{self, CollectionLoadInfo, LoadStatus, PartitionLoadInfo};
+use roost_state_machine::pb::{milvus, store};
+use roost_state_machine::state::catalog::system_field::FIRST_USER_ID;
+use roost_state_machine::state::engine::limits::MAX_REPLICAS;
+use roost_state_machine::state::{DEFAULT_GROUP, GroupConfig};
 
 use super::{GROUPS, LOADED_PARTITIONS, LOADS, OLD_REPLICAS, REPLICAS};
 use crate::catalog::{Catalog, LiveCollection};

@@ -1,10 +1,10 @@
 //! Tests of loads, replicas and resource groups in both directions.
 
 use prost::Message;
-use roost_core::pb::query::{self, CollectionLoadInfo, LoadStatus, PartitionLoadInfo};
-use roost_core::pb::{milvus, store};
-use roost_core::state::DEFAULT_GROUP;
-use roost_core::state::testing::World;
+use roost_state_machine::pb::query::{self, CollectionLoadInfo, LoadStatus, PartitionLoadInfo};
+use roost_state_machine::pb::{milvus, store};
+use roost_state_machine::state::DEFAULT_GROUP;
+use roost_state_machine::state::testing::World;
 
 use super::{GROUPS, LOADED_PARTITIONS, LOADS, OLD_REPLICAS, REPLICAS};
 use crate::testing::{KeyMap, message, paths, put, recorded, remove, run_export, run_import};

@@ -9,7 +9,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use prost::Message;
-use roost_core::pb::etcd::kv::KeyValue;
+use roost_state_machine::pb::etcd::kv::KeyValue;
 use sha2::{Digest, Sha256};
 
 use super::bolt::{self, BoltDb, Element, damaged};

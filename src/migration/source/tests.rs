@@ -7,10 +7,10 @@ use std::sync::LazyLock;
 
 use proptest::prelude::*;
 use prost::Message;
-use roost_core::pb::etcd::kv::KeyValue;
 use roost_raft::apply::StateHash;
 use roost_raft::kv::{Batch, KeyRange, MemTables, Space};
 use roost_raft::snapshot::{SnapshotHeader, write_snapshot};
+use roost_state_machine::pb::etcd::kv::KeyValue;
 
 use super::*;
 use crate::keys::{KvPair, KvSource};

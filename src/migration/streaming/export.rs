@@ -3,12 +3,12 @@
 use std::io;
 
 use prost::Message as _;
-use roost_core::pb::store;
-use roost_core::pb::streaming::{
+use roost_state_machine::pb::store;
+use roost_state_machine::pb::streaming::{
     CChannelMeta, PChannelInfo, PChannelMeta, PChannelMetaState, ReplicateConfigurationMeta, StreamingVersion,
 };
-use roost_core::state::View;
-use roost_core::state::pchannel::FIRST_TERM;
+use roost_state_machine::state::View;
+use roost_state_machine::state::streaming::pchannel::FIRST_TERM;
 
 use super::{CONTROL_CHANNEL, PCHANNELS, REPLICATION, VERSION, VERSION_2_6_5};
 use crate::{KvSink, MigrationReport, Result};

@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message as _;
-use roost_core::pb::migration::record::Subject;
-use roost_core::pb::migration::streaming_record::Kind;
-use roost_core::pb::migration::{PChannel, PChannels, StreamingRecord};
-use roost_core::pb::store;
-use roost_core::pb::streaming::{CChannelMeta, PChannelMeta, ReplicateConfigurationMeta, StreamingVersion};
-use roost_core::state::pchannel::FIRST_TERM;
+use roost_state_machine::pb::migration::record::Subject;
+use roost_state_machine::pb::migration::streaming_record::Kind;
+use roost_state_machine::pb::migration::{PChannel, PChannels, StreamingRecord};
+use roost_state_machine::pb::store;
+use roost_state_machine::pb::streaming::{CChannelMeta, PChannelMeta, ReplicateConfigurationMeta, StreamingVersion};
+use roost_state_machine::state::streaming::pchannel::FIRST_TERM;
 
 use super::{
     CONTROL_CHANNEL, OLD_CONTROL_CHANNEL, OLD_VERSION, PCHANNELS, REPLICATION, VERSION, VERSION_2_6_0, VERSION_3_0,

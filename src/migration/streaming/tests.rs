@@ -1,16 +1,16 @@
 //! Tests the import and export of pchannels, the streaming version and the replication configuration.
 
 use prost::Message as _;
-use roost_core::pb::common::{ConnectionParam, CrossClusterTopology, MilvusCluster, ReplicateConfiguration};
-use roost_core::pb::migration::record::Subject;
-use roost_core::pb::migration::streaming_record::Kind;
-use roost_core::pb::migration::{PChannel, PChannels, StreamingRecord};
-use roost_core::pb::store::PChannelState;
-use roost_core::pb::streaming::{
+use roost_state_machine::pb::common::{ConnectionParam, CrossClusterTopology, MilvusCluster, ReplicateConfiguration};
+use roost_state_machine::pb::migration::record::Subject;
+use roost_state_machine::pb::migration::streaming_record::Kind;
+use roost_state_machine::pb::migration::{PChannel, PChannels, StreamingRecord};
+use roost_state_machine::pb::store::PChannelState;
+use roost_state_machine::pb::streaming::{
     CChannelMeta, PChannelInfo, PChannelMeta, PChannelMetaState, ReplicateConfigurationMeta, StreamingVersion,
 };
-use roost_core::state::testing::{self, World, create_collection};
-use roost_core::state::{Command, PChannelCommand, pchannel_name};
+use roost_state_machine::state::testing::{self, World, create_collection};
+use roost_state_machine::state::{Command, PChannelCommand, pchannel_name};
 
 use super::*;
 use crate::testing::{KeyMap, ROOT, message, put, recorded, remove, report, run_export, run_import};

@@ -5,7 +5,7 @@ use std::io;
 
 use prost::encoding::{WireType, decode_key, decode_varint};
 use prost_reflect::{DescriptorPool, MessageDescriptor};
-use roost_core::pb::FILE_DESCRIPTOR_SET;
+use roost_state_machine::pb::FILE_DESCRIPTOR_SET;
 
 use crate::Result;
 

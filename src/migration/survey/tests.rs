@@ -1,7 +1,7 @@
 //! Tests key classification and the reporting of unknown keys and fields.
 
 use prost::Message;
-use roost_core::pb::query::ResourceGroup;
+use roost_state_machine::pb::query::ResourceGroup;
 
 use super::fields::Layouts;
 use crate::kinds::{Action, KeyKinds};

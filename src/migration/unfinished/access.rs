@@ -1,14 +1,14 @@
 //! Applies Milvus' unfinished broadcasts for users, roles, grants and privilege groups to an overlay of its keys.
 
 use prost::Message as _;
-use roost_core::pb::common::ObjectPrivilege;
-use roost_core::pb::messages::{
+use roost_state_machine::pb::common::ObjectPrivilege;
+use roost_state_machine::pb::messages::{
     AlterPrivilegeGroupMessageHeader, AlterPrivilegeMessageHeader, AlterRoleMessageHeader, AlterUserMessageBody,
     AlterUserRoleMessageHeader, DropRoleMessageHeader, DropUserMessageHeader, MessageType,
 };
-use roost_core::pb::milvus::PrivilegeGroupInfo;
-use roost_core::state::DEFAULT_DATABASE;
-use roost_core::state::name::database_or_default;
+use roost_state_machine::pb::milvus::PrivilegeGroupInfo;
+use roost_state_machine::state::DEFAULT_DATABASE;
+use roost_state_machine::state::catalog::name::database_or_default;
 use serde_json::{Map, Value, json};
 
 use super::{Outcome, Overlay, Task};

@@ -1,16 +1,16 @@
 //! Applies Milvus' unfinished broadcasts for databases, aliases, indexes and bulk imports to an overlay of its keys.
 
 use prost::Message as _;
-use roost_core::pb::common::KeyValuePair;
-use roost_core::pb::etcd_meta::{AliasInfo, AliasState, DatabaseInfo, DatabaseState};
-use roost_core::pb::index::FieldIndex;
-use roost_core::pb::messages::{
+use roost_state_machine::pb::common::KeyValuePair;
+use roost_state_machine::pb::etcd_meta::{AliasInfo, AliasState, DatabaseInfo, DatabaseState};
+use roost_state_machine::pb::index::FieldIndex;
+use roost_state_machine::pb::messages::{
     AlterAliasMessageHeader, AlterDatabaseMessageBody, AlterDatabaseMessageHeader, AlterIndexMessageBody,
     AlterIndexMessageHeader, CreateDatabaseMessageBody, CreateDatabaseMessageHeader, CreateIndexMessageBody,
     CreateIndexMessageHeader, DropAliasMessageHeader, DropDatabaseMessageHeader, DropIndexMessageHeader,
 };
-use roost_core::pb::store::ImportMessage;
-use roost_core::state::{DEFAULT_DATABASE, physical_ms};
+use roost_state_machine::pb::store::ImportMessage;
+use roost_state_machine::state::{DEFAULT_DATABASE, physical_ms};
 
 use super::{Outcome, Overlay, Task};
 use crate::catalog::path;

@@ -1,15 +1,17 @@
 //! Applies Milvus' unfinished collection and partition broadcasts, which go to vchannels, to an overlay of its keys.
 
 use prost::Message as _;
-use roost_core::pb::common::ConsistencyLevel;
-use roost_core::pb::etcd_meta::{CollectionInfo, CollectionShardInfo, CollectionState, PartitionInfo, PartitionState};
-use roost_core::pb::messages::{
+use roost_state_machine::pb::common::ConsistencyLevel;
+use roost_state_machine::pb::etcd_meta::{
+    CollectionInfo, CollectionShardInfo, CollectionState, PartitionInfo, PartitionState,
+};
+use roost_state_machine::pb::messages::{
     AlterCollectionMessageBody, AlterCollectionMessageHeader, CreateCollectionMessageHeader,
     CreatePartitionMessageHeader, DropCollectionMessageHeader, DropPartitionMessageHeader,
     TruncateCollectionMessageHeader,
 };
-use roost_core::pb::msg::{CreateCollectionRequest, CreatePartitionRequest, DropPartitionRequest};
-use roost_core::pb::schema::CollectionSchema;
+use roost_state_machine::pb::msg::{CreateCollectionRequest, CreatePartitionRequest, DropPartitionRequest};
+use roost_state_machine::pb::schema::CollectionSchema;
 
 use super::{Outcome, Overlay, Task, access, catalog, serving};
 use crate::catalog::path;

@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use std::io;
 
 use prost::Message as _;
-use roost_core::pb::messages::{AlterCollectionMessageHeader, MessageType};
-use roost_core::pb::store::{self, BroadcastState};
-use roost_core::pb::streaming::{AckedCheckpoint, BroadcastTask, BroadcastTaskState};
-use roost_core::state::broadcast::ResourceKey;
-use roost_core::state::broadcast::message::{self, HEADER, MessageTemplate, VCHANNEL};
-use roost_core::state::{View, keyspace};
+use roost_state_machine::pb::messages::{AlterCollectionMessageHeader, MessageType};
+use roost_state_machine::pb::store::{self, BroadcastState};
+use roost_state_machine::pb::streaming::{AckedCheckpoint, BroadcastTask, BroadcastTaskState};
+use roost_state_machine::state::streaming::broadcast::ResourceKey;
+use roost_state_machine::state::streaming::broadcast::message::{self, HEADER, MessageTemplate, VCHANNEL};
+use roost_state_machine::state::{View, keyspace};
 
 use super::TASKS;
 use super::collection::MASK_SCHEMA;

@@ -18,11 +18,11 @@ mod task;
 #[cfg(test)]
 mod tests;
 
-use roost_core::pb::messages::MessageType;
-use roost_core::pb::migration::record::Subject;
-use roost_core::pb::migration::streaming_record::Kind as RecordKind;
-use roost_core::pb::migration::{Broadcast, StreamingRecord};
-use roost_core::pb::streaming::{BroadcastTask, BroadcastTaskState};
+use roost_state_machine::pb::messages::MessageType;
+use roost_state_machine::pb::migration::record::Subject;
+use roost_state_machine::pb::migration::streaming_record::Kind as RecordKind;
+use roost_state_machine::pb::migration::{Broadcast, StreamingRecord};
+use roost_state_machine::pb::streaming::{BroadcastTask, BroadcastTaskState};
 
 use crate::kinds::{Action, KeyKind};
 use crate::{MetaKv, MigrationReport, RecordSink, Result};

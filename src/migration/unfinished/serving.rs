@@ -1,11 +1,13 @@
 //! Applies Milvus' unfinished broadcasts that change loads and resource groups to an overlay of its keys.
 
 use prost::Message as _;
-use roost_core::pb::messages::{
+use roost_state_machine::pb::messages::{
     AlterLoadConfigMessageHeader, AlterResourceGroupMessageHeader, DropLoadConfigMessageHeader,
     DropResourceGroupMessageHeader,
 };
-use roost_core::pb::query::{CollectionLoadInfo, LoadStatus, LoadType, PartitionLoadInfo, Replica, ResourceGroup};
+use roost_state_machine::pb::query::{
+    CollectionLoadInfo, LoadStatus, LoadType, PartitionLoadInfo, Replica, ResourceGroup,
+};
 
 use super::{Outcome, Overlay, Task};
 use crate::Result;

@@ -1,13 +1,15 @@
 //! An unfinished broadcast (a DDL or DCL message for the WALs of several vchannels), as Milvus stores it in etcd.
 
 use prost::Message;
-use roost_core::pb::messages::{self, BroadcastHeader, MessageType, ResourceKey};
-use roost_core::pb::migration::Broadcast;
-use roost_core::pb::store;
-use roost_core::pb::streaming::{AckedCheckpoint, BroadcastTask, BroadcastTaskState};
-use roost_core::schema;
-use roost_core::state::broadcast::message::{self, BROADCAST_HEADER, HEADER, REPLICATE_HEADER, TYPE};
-use roost_core::state::limits::MAX_BROADCAST_BYTES;
+use roost_milvus::schema;
+use roost_state_machine::pb::messages::{self, BroadcastHeader, MessageType, ResourceKey};
+use roost_state_machine::pb::migration::Broadcast;
+use roost_state_machine::pb::store;
+use roost_state_machine::pb::streaming::{AckedCheckpoint, BroadcastTask, BroadcastTaskState};
+use roost_state_machine::state::engine::limits::MAX_BROADCAST_BYTES;
+use roost_state_machine::state::streaming::broadcast::message::{
+    self, BROADCAST_HEADER, HEADER, REPLICATE_HEADER, TYPE,
+};
 
 use crate::keys::KvEntry;
 use crate::{MigrationError, Result};

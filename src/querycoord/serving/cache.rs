@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use parking_lot::Mutex;
-use roost_core::pb::common::LoadPriority;
-use roost_core::trace::{self, CallPhase};
+use roost_platform::trace::{self, CallPhase};
+use roost_state_machine::pb::common::LoadPriority;
 use tokio::sync::watch;
 
 use super::node_data::{Distribution, NodeDist};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use roost_core::pb::serving::{Placement, PlanLoadResponse, Score};
+use roost_state_machine::pb::serving::{Placement, PlanLoadResponse, Score};
 
 use super::action::{Action, LoadCause};
 use super::layout::{self, AssignReason};

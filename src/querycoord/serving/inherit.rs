@@ -1,12 +1,12 @@
 //! Propagates the `mmap` and `warmup` settings, which query nodes read only from fields and indexes. A field or index
 //! without its own value inherits it from its parent struct field or its collection.
 
-use roost_core::pb::common::KeyValuePair;
-use roost_core::pb::query::FieldIndexInfo;
-use roost_core::pb::schema::{CollectionSchema, FieldSchema};
-use roost_core::state::param_key::{MMAP, WARMUP};
-use roost_core::state::parse_bool;
-use roost_core::state::vector::is_vector_field;
+use roost_state_machine::pb::common::KeyValuePair;
+use roost_state_machine::pb::query::FieldIndexInfo;
+use roost_state_machine::pb::schema::{CollectionSchema, FieldSchema};
+use roost_state_machine::state::catalog::param_key::{MMAP, WARMUP};
+use roost_state_machine::state::catalog::vector::is_vector_field;
+use roost_state_machine::state::parse_bool;
 
 /// Copies the setting `name` in `from` to `params` as `key`, unless `params` already has that key.
 fn inherit(params: &mut Vec<KeyValuePair>, key: &str, from: &[KeyValuePair], name: &str) {
@@ -47,7 +47,7 @@ pub fn apply_to_index(schema: &CollectionSchema, index: &mut FieldIndexInfo) {
 
 #[cfg(test)]
 mod tests {
-    use roost_core::state::testing::schema;
+    use roost_state_machine::state::testing::schema;
 
     use super::*;
 

@@ -6,7 +6,7 @@
 
 use std::cmp::Reverse;
 
-use roost_core::config::{QueryConfig, SegmentPolicy};
+use roost_config::{QueryConfig, SegmentPolicy};
 
 use super::action::LoadCause;
 use super::plan::QueryNodeView;

@@ -41,22 +41,22 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use control_loop::StateCallback;
 use parking_lot::Mutex;
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::leader::clock::{Clock, SystemClock};
-use roost_core::cluster::leader::{Leader, LeaderTask};
-use roost_core::cluster::raft_node::{RaftNode, RaftNodeError};
-use roost_core::config::{LiveConfig, SegmentPolicy};
-use roost_core::nodes::milvus_channel::MilvusCluster;
-use roost_core::nodes::proxy;
-use roost_core::proxies::ProxyRegistry;
-use roost_core::quota::load::NodeLoads;
-use roost_core::state::View;
+use roost_cluster::call_error::CallError;
+use roost_cluster::leader::clock::{Clock, SystemClock};
+use roost_cluster::leader::{Leader, LeaderTask};
+use roost_cluster::raft_node::{RaftNode, RaftNodeError};
+use roost_config::{LiveConfig, SegmentPolicy};
+use roost_milvus::nodes::milvus_channel::MilvusCluster;
+use roost_milvus::nodes::proxy;
+use roost_milvus::proxies::ProxyRegistry;
+use roost_milvus::quota::load::NodeLoads;
+use roost_state_machine::state::View;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tonic::async_trait;
 
 use crate::wake::ExpectedRetries;
-use control_loop::StateCallback;
 
 pub use action::Action;
 pub use cache::ServingCache;

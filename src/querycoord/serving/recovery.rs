@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use roost_core::pb::serving::Recovery;
+use roost_state_machine::pb::serving::Recovery;
 
 use super::report::ReportSummary;
 

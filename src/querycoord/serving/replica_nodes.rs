@@ -2,8 +2,8 @@
 //! replicas in its own resource group.
 
 use litemap::LiteMap;
-use roost_core::pb::store;
-use roost_core::state::{DEFAULT_GROUP, ServedReplica};
+use roost_state_machine::pb::store;
+use roost_state_machine::state::{DEFAULT_GROUP, ServedReplica};
 
 use super::plan::QueryNodeView;
 use super::seek::seeker;

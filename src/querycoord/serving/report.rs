@@ -7,9 +7,9 @@ use std::num::Wrapping;
 
 use bytes::{Buf, Bytes};
 use prost::Message;
-use roost_core::pb::common;
-use roost_core::pb::data::SegmentLevel;
-use roost_core::pb::query::{ChannelVersionInfo, GetDataDistributionRequest, LeaderViewStatus, SegmentDist};
+use roost_state_machine::pb::common;
+use roost_state_machine::pb::data::SegmentLevel;
+use roost_state_machine::pb::query::{ChannelVersionInfo, GetDataDistributionRequest, LeaderViewStatus, SegmentDist};
 use tonic::Status;
 use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder};
 use tonic_prost::ProstCodec;
@@ -228,7 +228,7 @@ impl Decoder for RawCodec {
 
 #[cfg(test)]
 mod tests {
-    use roost_core::pb::query::{FieldIndexInfo, GetDataDistributionResponse, LeaderView, SegmentVersionInfo};
+    use roost_state_machine::pb::query::{FieldIndexInfo, GetDataDistributionResponse, LeaderView, SegmentVersionInfo};
 
     use super::*;
 

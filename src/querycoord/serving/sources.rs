@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use roost_core::objects::files::{BinlogKind, SegmentPath, add_text_paths, with_paths};
-use roost_core::pb::data::SegmentInfo;
-use roost_core::pb::index;
-use roost_core::state::View;
-use roost_core::state::segment::V3;
 use roost_datacoord::recovery::{self, RecoveryInfo, SuccessorDeletes};
 use roost_datacoord::{builds, segments, to_index_info};
+use roost_platform::objects::files::{BinlogKind, SegmentPath, add_text_paths, with_paths};
+use roost_state_machine::pb::data::SegmentInfo;
+use roost_state_machine::pb::index;
+use roost_state_machine::state::View;
+use roost_state_machine::state::data::segment::V3;
 
 /// Returns all segments of a collection that must be loaded, and the WAL seek positions of its vchannels.
 /// The segments that were dropped after `since_ms` are listed as such.

@@ -15,10 +15,10 @@ use std::time::{Duration, Instant};
 
 use futures::stream::{self, StreamExt};
 use http::uri::PathAndQuery;
-use roost_core::nodes::milvus_channel::NodeChannel;
-use roost_core::pb::common;
-use roost_core::pb::milvus::GetComponentStatesRequest;
-use roost_core::pb::query::query_node_client::QueryNodeClient;
+use roost_milvus::nodes::milvus_channel::NodeChannel;
+use roost_state_machine::pb::common;
+use roost_state_machine::pb::milvus::GetComponentStatesRequest;
+use roost_state_machine::pb::query::query_node_client::QueryNodeClient;
 use tokio::sync::oneshot;
 use tonic::client::Grpc;
 use tonic::{Request, Response, Status};

@@ -5,11 +5,11 @@ use std::io;
 use std::time::Instant;
 
 use litemap::LiteMap;
-use roost_core::pb::common::IndexState;
-use roost_core::pb::data::VchannelInfo;
-use roost_core::pb::store;
-use roost_core::state::segment::is_seekable;
 use roost_datacoord::recovery::RecoveryInfo;
+use roost_state_machine::pb::common::IndexState;
+use roost_state_machine::pb::data::VchannelInfo;
+use roost_state_machine::pb::store;
+use roost_state_machine::state::data::segment::is_seekable;
 
 use super::node_data::{Distribution, IdList, LoadedIndex, LoadedParts};
 

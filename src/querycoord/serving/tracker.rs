@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use roost_core::process::backoff::Backoff;
+use roost_platform::process::backoff::Backoff;
 use tokio::task::AbortHandle;
 
 use super::action::{Action, ActionKey, LoadCause};

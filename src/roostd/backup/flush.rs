@@ -5,13 +5,14 @@ use std::time::{Duration, Instant};
 
 use futures::{StreamExt, stream};
 use parking_lot::Mutex;
-use roost_core::cluster::delivery::has_streaming_node;
-use roost_core::cluster::leader::Leader;
-use roost_core::pb::store;
-use roost_core::state::backup::{BackupCommand, CUTS_SINCE, cuts};
-use roost_core::state::replayed_drop::{self, DropScope};
-use roost_core::state::{View, closing, quarantine};
+use roost_cluster::delivery::has_streaming_node;
+use roost_cluster::leader::Leader;
 use roost_datacoord::{Cut, FlushError, Flusher};
+use roost_state_machine::pb::store;
+use roost_state_machine::state::cluster::backup::{BackupCommand, CUTS_SINCE, cuts};
+use roost_state_machine::state::streaming::quarantine;
+use roost_state_machine::state::streaming::replayed_drop::{self, DropScope};
+use roost_state_machine::state::{View, closing};
 
 use super::BackupContext;
 use super::task::BackupError;

@@ -6,19 +6,19 @@
 
 use std::time::Duration;
 
-use roost_core::cluster::leader::Leader;
-use roost_core::pb::store::{Backup, BackupBook};
-use roost_core::state::backup::{self, parse_name};
-use roost_core::vault::BackupStore;
+use roost_cluster::backup_store::BackupStore;
+use roost_cluster::leader::Leader;
+use roost_datacoord::{CloneDetector, MarkerHeartbeat};
+use roost_state_machine::pb::store::{Backup, BackupBook};
+use roost_state_machine::state::cluster::backup::{self, parse_name};
 use serde::{Deserialize, Serialize};
 
 use super::BackupContext;
 use super::task::BackupError;
-use roost_datacoord::{CloneDetector, MarkerHeartbeat};
 
 /// A marker is named after the cluster's series, the random ID in its backup names. A restored cluster inherits backups
 /// before it has a series, so it also writes a marker named after its restore epoch.
-const EXTENSION: &str = roost_core::vault::OWNER_EXTENSION;
+const EXTENSION: &str = roost_cluster::backup_store::OWNER_EXTENSION;
 
 /// The content of a marker, as JSON.
 #[derive(Serialize, Deserialize)]

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use prost::Message;
-use roost_core::pb::store::{AccessRemovalPage, BackupBook};
-use roost_core::state::backup::{self, removals::REMOVALS};
-use roost_core::vault::removals_file;
+use roost_cluster::backup_store::removals_file;
+use roost_state_machine::pb::store::{AccessRemovalPage, BackupBook};
+use roost_state_machine::state::cluster::backup;
+use roost_state_machine::state::cluster::backup::removals::REMOVALS;
 
 use super::BackupContext;
 use super::task::BackupError;

@@ -8,15 +8,15 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use prost::Message;
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::leader::Leader;
-use roost_core::error::Rejection;
-use roost_core::pb::store::{Backup, BackupBook};
-use roost_core::state::View;
-use roost_core::state::backup::{self, BackupCommand, CUTS_SINCE, parse_name};
-use roost_core::state::garbage::GarbageView;
-use roost_core::vault::{BackupStore, backup_name, manifest_file};
+use roost_cluster::backup_store::{BackupStore, backup_name, manifest_file};
+use roost_cluster::call_error::CallError;
+use roost_cluster::leader::Leader;
 use roost_raft::kv::Read;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::store::{Backup, BackupBook};
+use roost_state_machine::state::View;
+use roost_state_machine::state::cluster::backup::{self, BackupCommand, CUTS_SINCE, parse_name};
+use roost_state_machine::state::data::garbage::GarbageView;
 
 use super::BackupContext;
 use super::owner::has_live_predecessor;

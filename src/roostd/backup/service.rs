@@ -1,13 +1,13 @@
 //! The operators' API for backups (`proto/roost/backup.proto`).
 
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::{CallError, to_grpc};
-use roost_core::cluster::method_table::{ApiKind, MethodSpec, MethodTable};
-use roost_core::error::Rejection;
-use roost_core::pb::backup::*;
-use roost_core::state::backup::{BackupCommand, BackupReply};
-use roost_core::state::{Command, Reply};
-use roost_core::vault::NO_URL;
+use roost_cluster::backup_store::NO_URL;
+use roost_cluster::call::Call;
+use roost_cluster::call_error::{CallError, to_grpc};
+use roost_cluster::method_table::{ApiKind, MethodSpec, MethodTable};
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::backup::*;
+use roost_state_machine::state::cluster::backup::{BackupCommand, BackupReply};
+use roost_state_machine::state::{Command, Reply};
 use tonic::{Request, Response, Status};
 
 use super::BackupService;

@@ -1,12 +1,12 @@
 //! Reports backup status to `roostctl health` and as metrics.
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::raft_node::RaftNode;
-use roost_core::config::BackupSchedule;
-use roost_core::pb::store::BackupBook;
-use roost_core::process::series::Series;
-use roost_core::state::View;
-use roost_core::state::backup;
+use roost_cluster::call_error::CallError;
+use roost_cluster::raft_node::RaftNode;
+use roost_config::BackupSchedule;
+use roost_platform::process::series::Series;
+use roost_state_machine::pb::store::BackupBook;
+use roost_state_machine::state::View;
+use roost_state_machine::state::cluster::backup;
 
 use super::BackupService;
 use super::retention::BackupCatalog;

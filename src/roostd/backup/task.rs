@@ -3,16 +3,17 @@
 use std::io;
 use std::time::{Duration, Instant};
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::data_dir;
-use roost_core::cluster::leader::{Leader, LeaderTask};
-use roost_core::config::{BackupLocation, BackupSchedule, ObjectStoreConfig};
-use roost_core::error::Rejection;
-use roost_core::pb::migration::{Import, Phase};
-use roost_core::pb::store::{BackupBook, PChannel, PChannelState};
-use roost_core::state::backup::{self, BackupCommand, BackupReply};
-use roost_core::state::{Command, Reply, View, migration};
-use roost_core::vault::{BackupStore, SCRATCH_DIR};
+use roost_cluster::backup_store::{BackupStore, SCRATCH_DIR};
+use roost_cluster::call_error::CallError;
+use roost_cluster::data_dir;
+use roost_cluster::leader::{Leader, LeaderTask};
+use roost_config::{BackupLocation, BackupSchedule, ObjectStoreConfig};
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::migration::{Import, Phase};
+use roost_state_machine::pb::store::{BackupBook, PChannel, PChannelState};
+use roost_state_machine::state::cluster::backup::{self, BackupCommand, BackupReply};
+use roost_state_machine::state::cluster::migration;
+use roost_state_machine::state::{Command, Reply, View};
 
 use super::{BackupContext, LeaderStatus, retention};
 

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use prost::Message;
 use roost_admin::SnapshotSource;
-use roost_core::pb::store::{AccessRemoval, AccessRemovalPage, Backup, BackupBook, PChannel, PChannelState};
-use roost_core::testing::SoloRaftNode;
-use roost_core::vault::{self, BackupStore, newest, verify};
+use roost_cluster::backup_store::{self, BackupStore, newest, verify};
+use roost_cluster::testing::SoloRaftNode;
+use roost_state_machine::pb::store::{AccessRemoval, AccessRemovalPage, Backup, BackupBook, PChannel, PChannelState};
 
 use super::retention::BackupCatalog;
 use super::*;
@@ -74,7 +74,7 @@ async fn a_restore_takes_the_removals_of_successors_but_not_of_rehearsals() {
         ("g", ANCESTOR, vec![removal(92, 200)]),
     ] {
         let page = AccessRemovalPage { family: family.into(), series: series.into(), removals };
-        store.write(&vault::removals_file(series, 0), page.encode_to_vec()).await.unwrap();
+        store.write(&backup_store::removals_file(series, 0), page.encode_to_vec()).await.unwrap();
     }
     store.write(&format!("{OWN}.owner"), br#"{"written_ms": 100}"#.to_vec()).await.unwrap();
     let restored = Backup { index: 10, ..backup(OWN, 1) };
@@ -166,13 +166,13 @@ async fn pieces_are_joined_and_checked() {
     store.download(&row, &home.path().join("whole")).await.unwrap();
     assert!(std::fs::read(home.path().join("whole")).unwrap() == content);
 
-    let piece = folder.join(vault::part_file(&row.name, 1));
+    let piece = folder.join(backup_store::part_file(&row.name, 1));
     assert_eq!(piece.metadata().unwrap().permissions().mode() & 0o777, 0o600);
     std::fs::write(&piece, "other").unwrap();
     assert!(store.download(&row, &home.path().join("changed")).await.unwrap_err().contains("damaged"));
     std::fs::remove_file(&piece).unwrap();
     assert!(store.download(&row, &home.path().join("short")).await.unwrap_err().contains("missing"));
-    std::fs::write(folder.join(vault::manifest_file(&row.name)), "{").unwrap();
+    std::fs::write(folder.join(backup_store::manifest_file(&row.name)), "{").unwrap();
     assert_eq!(store.backups().await.unwrap().1.len(), 1);
 
     config.storage.min_free_bytes = u64::MAX;

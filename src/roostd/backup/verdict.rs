@@ -2,13 +2,13 @@
 
 use std::time::Instant;
 
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::CallError;
-use roost_core::limits;
-use roost_core::pb::backup::Verification;
-use roost_core::state::Command;
-use roost_core::state::backup::{self, BACKUPS, BackupCommand};
-use roost_core::vault::{BackupStore, verify};
+use roost_cluster::backup_store::{BackupStore, verify};
+use roost_cluster::call::Call;
+use roost_cluster::call_error::CallError;
+use roost_state_machine::limits;
+use roost_state_machine::pb::backup::Verification;
+use roost_state_machine::state::Command;
+use roost_state_machine::state::cluster::backup::{self, BACKUPS, BackupCommand};
 
 use super::BackupService;
 

@@ -4,11 +4,11 @@ use std::io::{self, Write};
 
 use prost::Message;
 use roost_admin::SnapshotSource;
-use roost_core::cluster::leader::Leader;
-use roost_core::pb::store::Backup;
-use roost_core::state::View;
-use roost_core::state::backup::{self, BACKUPS, BackupCommand, BackupReply};
-use roost_core::vault::{BackupStore, part_file, run_blocking, with_restored};
+use roost_cluster::backup_store::{BackupStore, part_file, run_blocking, with_restored};
+use roost_cluster::leader::Leader;
+use roost_state_machine::pb::store::Backup;
+use roost_state_machine::state::View;
+use roost_state_machine::state::cluster::backup::{self, BACKUPS, BackupCommand, BackupReply};
 use tokio::sync::mpsc;
 
 use super::BackupContext;

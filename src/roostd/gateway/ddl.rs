@@ -1,9 +1,12 @@
 //! The DDL validation of a Milvus proxy, for clients that call Roost directly. It precedes RootCoord's validation.
 //! `unless_committed` ignores a failed check if an earlier attempt of the call committed, and may be the cause.
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::error::Rejection;
-use roost_core::pb::milvus::{
+use roost_cluster::call_error::CallError;
+use roost_cluster::rpc::handler::CallContext;
+use roost_milvus::schema;
+use roost_rootcoord::LookupScope;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::milvus::{
     AddCollectionFieldRequest, AddCollectionStructFieldRequest, AlterAliasRequest, AlterCollectionFieldRequest,
     AlterCollectionRequest, AlterCollectionSchemaRequest, AlterCollectionSchemaResponse, AlterDatabaseRequest,
     CreateAliasRequest, CreateIndexRequest, CreatePartitionRequest, CreateResourceGroupRequest, DescribeAliasRequest,
@@ -11,9 +14,6 @@ use roost_core::pb::milvus::{
     RenameCollectionRequest, ShowCollectionsRequest, ShowCollectionsResponse, ShowPartitionsRequest,
     ShowPartitionsResponse, ShowType, TruncateCollectionRequest, TruncateCollectionResponse,
 };
-use roost_core::rpc::handler::CallContext;
-use roost_core::schema;
-use roost_rootcoord::LookupScope;
 
 use super::Gateway;
 

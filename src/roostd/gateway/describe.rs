@@ -2,18 +2,18 @@
 //! even when they report an error.
 
 use futures::future::try_join_all;
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::CallError;
-use roost_core::error::{Rejection, describe_not_found_status};
-use roost_core::limits;
-use roost_core::pb::common;
-use roost_core::pb::milvus::{
+use roost_cluster::call::Call;
+use roost_cluster::call_error::CallError;
+use roost_cluster::rpc::handler::CallContext;
+use roost_milvus::schema;
+use roost_state_machine::error::{Rejection, describe_not_found_status};
+use roost_state_machine::limits;
+use roost_state_machine::pb::common;
+use roost_state_machine::pb::milvus::{
     BatchDescribeCollectionRequest, BatchDescribeCollectionResponse, DescribeCollectionRequest,
     DescribeCollectionResponse, HasCollectionRequest,
 };
-use roost_core::rpc::handler::CallContext;
-use roost_core::schema;
-use roost_core::state::memory;
+use roost_state_machine::state::catalog::memory;
 
 use super::Gateway;
 

@@ -1,10 +1,10 @@
 //! File resource calls. Milvus 2.6 declares them but does not implement them.
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::pb::milvus::{
+use roost_cluster::call_error::CallError;
+use roost_cluster::rpc::handler::CallContext;
+use roost_state_machine::pb::milvus::{
     AddFileResourceRequest, ListFileResourcesRequest, ListFileResourcesResponse, RemoveFileResourceRequest,
 };
-use roost_core::rpc::handler::CallContext;
 
 use super::Gateway;
 

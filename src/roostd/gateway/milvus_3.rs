@@ -1,10 +1,10 @@
 //! Validation that Milvus 3.0 adds to calls that exist in 2.6. It applies once all nodes run 3.0.
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::error::Rejection;
-use roost_core::pb::common::KeyValuePair;
-use roost_core::pb::milvus::{ListResourceGroupsRequest, ManualCompactionRequest, ManualCompactionResponse};
-use roost_core::rpc::handler::CallContext;
+use roost_cluster::call_error::CallError;
+use roost_cluster::rpc::handler::CallContext;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::common::KeyValuePair;
+use roost_state_machine::pb::milvus::{ListResourceGroupsRequest, ManualCompactionRequest, ManualCompactionResponse};
 
 use super::Gateway;
 

@@ -14,24 +14,24 @@ mod service;
 
 use std::sync::Arc;
 
-use roost_core::access::{PolicyCache, RbacManager, Visibility};
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::leader::tso::TsoAllocator;
-use roost_core::inspect::readiness::NodeHealth;
-use roost_core::inspect::system_info::SystemInfo;
-use roost_core::pb::common::{self, ServerInfo};
-use roost_core::pb::milvus::{
+use roost_cluster::call_error::CallError;
+use roost_cluster::leader::tso::TsoAllocator;
+use roost_cluster::rpc::handler::CallContext;
+use roost_datacoord::DataCoord;
+use roost_milvus::access::{PolicyCache, RbacManager, Visibility};
+use roost_milvus::inspect::readiness::NodeHealth;
+use roost_milvus::inspect::system_info::SystemInfo;
+use roost_milvus::quota::RateLimiter;
+use roost_milvus::{MILVUS_VERSION, VERSION};
+use roost_querycoord::QueryCoord;
+use roost_rootcoord::{Catalog, EncodedListing, ListingSource, RootCoordService};
+use roost_state_machine::pb::common::{self, ServerInfo};
+use roost_state_machine::pb::milvus::{
     AllocTimestampRequest, AllocTimestampResponse, ConnectRequest, ConnectResponse, DescribeDatabaseRequest,
     FlushRequest, FlushResponse, ListDatabasesRequest, ListDatabasesResponse, ShowCollectionsRequest,
     ShowCollectionsResponse, UpdateReplicateConfigurationRequest,
 };
-use roost_core::pb::store;
-use roost_core::quota::RateLimiter;
-use roost_core::rpc::handler::CallContext;
-use roost_core::{MILVUS_VERSION, VERSION};
-use roost_datacoord::DataCoord;
-use roost_querycoord::QueryCoord;
-use roost_rootcoord::{Catalog, EncodedListing, ListingSource, RootCoordService};
+use roost_state_machine::pb::store;
 use roost_streamingcoord::broadcast::ReplicationApi;
 
 /// The client-facing MilvusService. Cheap to clone.

@@ -1,14 +1,14 @@
 //! Fallback handlers for data plane calls (insert, search, import, ...), used only when `dataplane` has no proxy to
 //! forward them to. They report catalog errors first, such as a missing or unloaded collection, and otherwise fail.
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::error::{Rejection, ok_status};
-use roost_core::pb::internal::ListImportsRequestInternal;
-use roost_core::pb::milvus::{
+use roost_cluster::call_error::CallError;
+use roost_cluster::rpc::handler::CallContext;
+use roost_state_machine::error::{Rejection, ok_status};
+use roost_state_machine::pb::internal::ListImportsRequestInternal;
+use roost_state_machine::pb::milvus::{
     DeleteRequest, GetImportStateRequest, GetImportStateResponse, HybridSearchRequest, ImportRequest, ImportResponse,
     InsertRequest, ListImportTasksRequest, ListImportTasksResponse, QueryRequest, SearchRequest, UpsertRequest,
 };
-use roost_core::rpc::handler::CallContext;
 
 use super::Gateway;
 use crate::gateway::dataplane::NO_PROXY;

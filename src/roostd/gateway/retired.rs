@@ -1,9 +1,9 @@
 //! Obsolete calls, which get the same responses as from Milvus.
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::error::Rejection;
-use roost_core::pb::common;
-use roost_core::pb::milvus::{DummyRequest, DummyResponse, RegisterLinkResponse};
+use roost_cluster::call_error::CallError;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::common;
+use roost_state_machine::pb::milvus::{DummyRequest, DummyResponse, RegisterLinkResponse};
 
 use super::Gateway;
 

@@ -4,12 +4,14 @@
 //! Unlike Milvus, Roost also rate-limits alias calls and the alteration of collections and indexes; otherwise a client
 //! that may create nothing could still alter everything. As in Milvus, user and role calls are not rate-limited.
 
-use roost_core::MILVUS_VERSION;
-use roost_core::cluster::method_table::ApiKind;
-use roost_core::pb::common;
-use roost_core::pb::internal::RateType;
-use roost_core::pb::milvus::milvus_service_server::MilvusService;
-use roost_core::pb::milvus::{
+use roost_cluster::method_table::ApiKind;
+use roost_cluster::rpc::handler::service;
+use roost_milvus::MILVUS_VERSION;
+use roost_milvus::schema::RequestOrigin;
+use roost_state_machine::pb::common;
+use roost_state_machine::pb::internal::RateType;
+use roost_state_machine::pb::milvus::milvus_service_server::MilvusService;
+use roost_state_machine::pb::milvus::{
     AddCollectionFieldRequest, AddCollectionFunctionRequest, AddCollectionStructFieldRequest, AddFileResourceRequest,
     AllocTimestampRequest, AllocTimestampResponse, AlterAliasRequest, AlterCollectionFieldRequest,
     AlterCollectionFunctionRequest, AlterCollectionRequest, AlterCollectionSchemaRequest,
@@ -48,9 +50,7 @@ use roost_core::pb::milvus::{
     TransferNodeRequest, TransferReplicaRequest, TruncateCollectionRequest, TruncateCollectionResponse,
     UpdateCredentialRequest, UpdateReplicateConfigurationRequest, UpdateResourceGroupsRequest, UpsertRequest,
 };
-use roost_core::pb::{feder, milvus};
-use roost_core::rpc::handler::service;
-use roost_core::schema::RequestOrigin;
+use roost_state_machine::pb::{feder, milvus};
 
 use super::Gateway;
 use super::retired::retired;

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::CallError;
-use roost_core::pb::serving::Load;
-use roost_core::state::name::QualifiedName;
+use roost_cluster::call::Call;
+use roost_cluster::call_error::CallError;
 use roost_querycoord::CollectionHealth;
+use roost_state_machine::pb::serving::Load;
+use roost_state_machine::state::catalog::name::QualifiedName;
 
 use super::Monitor;
 use super::finding::{CheckOutcome, CheckResult, CollectionFault, Finding, HealthState, summarize};

@@ -2,12 +2,12 @@
 
 use std::time::Instant;
 
-use roost_core::cluster::call::Call;
-use roost_core::cluster::peers::MemberAddress;
-use roost_core::limits;
-use roost_core::pb::monitor::monitor_client::MonitorClient;
-use roost_core::pb::monitor::{ReadDiagnosticsRequest, ReadDiagnosticsResponse};
-use roost_core::process::recent_log;
+use roost_cluster::call::Call;
+use roost_cluster::peers::MemberAddress;
+use roost_platform::process::recent_log;
+use roost_state_machine::limits;
+use roost_state_machine::pb::monitor::monitor_client::MonitorClient;
+use roost_state_machine::pb::monitor::{ReadDiagnosticsRequest, ReadDiagnosticsResponse};
 use tonic::Status;
 
 use super::Monitor;

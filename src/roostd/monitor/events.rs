@@ -3,13 +3,13 @@
 
 use std::time::{Duration, Instant};
 
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::CallError;
-use roost_core::error::Rejection;
-use roost_core::pb::monitor::{Event, ReadEventsRequest, ReadEventsResponse};
-use roost_core::rpc::handler::CallContext;
-use roost_core::state::journal::{self, KINDS};
+use roost_cluster::call::Call;
+use roost_cluster::call_error::CallError;
+use roost_cluster::rpc::handler::CallContext;
 use roost_raft::kv::Read;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::monitor::{Event, ReadEventsRequest, ReadEventsResponse};
+use roost_state_machine::state::cluster::journal::{self, KINDS};
 
 use super::Monitor;
 
@@ -97,9 +97,9 @@ fn read(tables: &dyn Read, request: &ReadEventsRequest) -> Result<ReadEventsResp
 
 #[cfg(test)]
 mod tests {
-    use roost_core::state::Command;
-    use roost_core::state::testing::{World, create_collection, create_partition};
     use roost_raft::kv::Txn;
+    use roost_state_machine::state::Command;
+    use roost_state_machine::state::testing::{World, create_collection, create_partition};
 
     use super::*;
 

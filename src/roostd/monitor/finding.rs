@@ -3,15 +3,16 @@
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use roost_cluster::call_error::CallError;
+use roost_datacoord::RestoreFinding;
+use roost_milvus::quota::Denial;
+use roost_state_machine::pb::monitor::Check;
+use roost_state_machine::pb::serving::Load;
+use roost_state_machine::pb::settings::Ignored;
+use roost_state_machine::pb::store::{BroadcastTask, Worker};
+
 use super::names::NameMismatch;
 use crate::backup::BackupProblem;
-use roost_core::cluster::call_error::CallError;
-use roost_core::pb::monitor::Check;
-use roost_core::pb::serving::Load;
-use roost_core::pb::settings::Ignored;
-use roost_core::pb::store::{BroadcastTask, Worker};
-use roost_core::quota::Denial;
-use roost_datacoord::RestoreFinding;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum HealthState {
@@ -100,7 +101,7 @@ pub(super) enum Finding {
     /// A proxy checks users, but Roost does not, and so refuses all clients.
     OpenBesideClosedProxy,
     /// A proxy has not confirmed changes of its caches for a while.
-    UnconfirmedProxy(roost_core::proxies::ProxyStatus),
+    UnconfirmedProxy(roost_milvus::proxies::ProxyStatus),
     /// The grants take more bytes than a proxy can read.
     PolicyTooLarge {
         bytes: usize,

@@ -3,14 +3,15 @@
 use std::time::Duration;
 
 use roost_admin::{MemberFinding, member_findings};
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::leader::Leader;
-use roost_core::nodes::wal_kind;
-use roost_core::pb::admin::ClusterStatusResponse;
-use roost_core::pb::monitor::CheckHealthResponse;
-use roost_core::pb::store::{Worker, WorkerRole};
-use roost_core::state::{migration, physical_ms};
+use roost_cluster::call::Call;
+use roost_cluster::call_error::CallError;
+use roost_cluster::leader::Leader;
+use roost_milvus::nodes::wal_kind;
+use roost_state_machine::pb::admin::ClusterStatusResponse;
+use roost_state_machine::pb::monitor::CheckHealthResponse;
+use roost_state_machine::pb::store::{Worker, WorkerRole};
+use roost_state_machine::state::cluster::migration;
+use roost_state_machine::state::physical_ms;
 use tonic::Request;
 
 use super::Monitor;
@@ -107,7 +108,7 @@ impl Monitor {
     /// Returns a result only if proxies lack changes or grants.
     fn check_proxies(&self) -> Result<Option<CheckResult>, CallError> {
         // Longer than a proxy may take to read all grants.
-        let late = self.proxies.unconfirmed(roost_core::limits::PROXY_POLICY_TIMEOUT);
+        let late = self.proxies.unconfirmed(roost_state_machine::limits::PROXY_POLICY_TIMEOUT);
         let mut issues =
             Vec::from_iter(late.iter().map(|proxy| format!("proxy {} has not confirmed changes", proxy.id)));
         let mut findings = Vec::from_iter(late.into_iter().map(Finding::UnconfirmedProxy));

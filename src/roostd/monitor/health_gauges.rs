@@ -1,6 +1,6 @@
 //! Exports the latest health snapshot as the metrics `roost_health` and `roost_problems`, on every node.
 
-use roost_core::process::series::Series;
+use roost_platform::process::series::Series;
 
 use super::finding::HealthState;
 use super::poller::{HealthCache, HealthSnapshot};

@@ -31,42 +31,42 @@ mod workers;
 
 use std::sync::Arc;
 
-use crate::backup::BackupService;
 use futures::future::BoxFuture;
 use prometheus_client::registry::Registry;
 use roost_admin::AdminService;
-use roost_core::access::PolicyCache;
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::to_grpc;
-use roost_core::cluster::metastore::Metastore;
-use roost_core::cluster::method_table::{ApiKind, MethodSpec, MethodTable};
-use roost_core::cluster::peers::Peers;
-use roost_core::cluster::proposer::Proposer;
-use roost_core::cluster::raft_node::RaftNode;
-use roost_core::inspect::readiness::NodeHealth;
-use roost_core::inspect::system_info::SystemInfo;
-use roost_core::nodes::milvus_channel::MilvusCluster;
-use roost_core::nodes::{StrayCallers, VersionGate};
-use roost_core::pb::monitor::monitor_server::{self, MonitorServer};
-use roost_core::pb::monitor::{
+use roost_cluster::call::Call;
+use roost_cluster::call_error::to_grpc;
+use roost_cluster::metastore::Metastore;
+use roost_cluster::method_table::{ApiKind, MethodSpec, MethodTable};
+use roost_cluster::peers::Peers;
+use roost_cluster::proposer::Proposer;
+use roost_cluster::raft_node::RaftNode;
+use roost_cluster::rpc::component::{Component, limited};
+use roost_cluster::rpc::handler::CallContext;
+use roost_datacoord::DataCoord;
+use roost_milvus::access::PolicyCache;
+use roost_milvus::inspect::readiness::NodeHealth;
+use roost_milvus::inspect::system_info::SystemInfo;
+use roost_milvus::nodes::milvus_channel::MilvusCluster;
+use roost_milvus::nodes::{StrayCallers, VersionGate};
+use roost_milvus::proxies::ProxyRegistry;
+use roost_milvus::services::NodeServices;
+use roost_platform::process::metrics::Metrics;
+use roost_platform::process::series::on_scrape;
+use roost_platform::process::shutdown::Shutdown;
+use roost_querycoord::QueryCoord;
+use roost_rootcoord::RootCoordService;
+use roost_state_machine::pb::monitor::monitor_server::{self, MonitorServer};
+use roost_state_machine::pb::monitor::{
     CheckHealthRequest, CheckHealthResponse, CheckTablesRequest, CheckTablesResponse, LeaderReport,
     ListProblemsRequest, ListProblemsResponse, ReadDiagnosticsRequest, ReadDiagnosticsResponse, ReadEventsRequest,
     ReadEventsResponse, ReadLeaderReportRequest,
 };
-use roost_core::process::metrics::Metrics;
-use roost_core::process::series::on_scrape;
-use roost_core::process::shutdown::Shutdown;
-use roost_core::proxies::ProxyRegistry;
-use roost_core::rpc::component::{Component, limited};
-use roost_core::rpc::handler::CallContext;
-use roost_core::services::NodeServices;
-use roost_datacoord::DataCoord;
-use roost_querycoord::QueryCoord;
-use roost_rootcoord::RootCoordService;
 use tokio::sync::Semaphore;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 
+use crate::backup::BackupService;
 use crate::monitor::demand::PasswordDemand;
 use crate::monitor::metrics::sampler::StatsSampler;
 use crate::settings::SettingsUpdater;

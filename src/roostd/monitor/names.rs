@@ -8,19 +8,19 @@
 use std::collections::BTreeSet;
 use std::io;
 
-use roost_core::config::{Config, ObjectStoreConfig, StorageKind};
-use roost_core::limits::PROXY_CALL_TIMEOUT;
-use roost_core::nodes::milvus_channel::{NodeChannel, dial};
-use roost_core::nodes::proxy::SessionPrefix;
-use roost_core::nodes::wal_kind;
-use roost_core::pb::data::data_node_client::DataNodeClient;
-use roost_core::pb::internal::ShowConfigurationsRequest;
-use roost_core::pb::query::query_node_client::QueryNodeClient;
-use roost_core::pb::store::{Worker, WorkerRole};
-use roost_core::state::keyspace;
-use roost_core::state::tables::LEASE_KEYS;
-use roost_core::state::worker::session_prefix;
+use roost_config::{Config, ObjectStoreConfig, StorageKind};
+use roost_milvus::nodes::milvus_channel::{NodeChannel, dial};
+use roost_milvus::nodes::proxy::SessionPrefix;
+use roost_milvus::nodes::wal_kind;
 use roost_raft::kv::Read;
+use roost_state_machine::limits::PROXY_CALL_TIMEOUT;
+use roost_state_machine::pb::data::data_node_client::DataNodeClient;
+use roost_state_machine::pb::internal::ShowConfigurationsRequest;
+use roost_state_machine::pb::query::query_node_client::QueryNodeClient;
+use roost_state_machine::pb::store::{Worker, WorkerRole};
+use roost_state_machine::state::cluster::worker::session_prefix;
+use roost_state_machine::state::engine::tables::LEASE_KEYS;
+use roost_state_machine::state::keyspace;
 use tokio::time::timeout;
 
 use super::Monitor;

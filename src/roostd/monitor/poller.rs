@@ -10,13 +10,13 @@ use std::time::{Duration, Instant};
 use futures::future::join_all;
 use parking_lot::Mutex;
 use roost_admin::{MemberFinding, member_findings};
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::peers::MemberAddress;
-use roost_core::error::Rejection;
-use roost_core::pb::admin::ClusterStatusResponse;
-use roost_core::pb::monitor::monitor_client::MonitorClient;
-use roost_core::pb::monitor::{Check, LeaderReport, ListProblemsResponse, Problem, ReadLeaderReportRequest};
+use roost_cluster::call::Call;
+use roost_cluster::call_error::CallError;
+use roost_cluster::peers::MemberAddress;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::admin::ClusterStatusResponse;
+use roost_state_machine::pb::monitor::monitor_client::MonitorClient;
+use roost_state_machine::pb::monitor::{Check, LeaderReport, ListProblemsResponse, Problem, ReadLeaderReportRequest};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -259,7 +259,8 @@ impl Monitor {
         let request =
             ReadLeaderReportRequest { watched: self.cache.is_watched(), wait_ms: round_wait.as_millis() as u64 };
         let rpc = self.peers.call(MemberAddress::Internal(&address), wait, |channel| async move {
-            let mut client = MonitorClient::new(channel).max_decoding_message_size(roost_core::limits::REPLY_BYTES_MAX);
+            let mut client =
+                MonitorClient::new(channel).max_decoding_message_size(roost_state_machine::limits::REPLY_BYTES_MAX);
             client.read_leader_report(request).await
         });
         rpc.await.ok().filter(|report| report.checked_ms != 0)
@@ -340,7 +341,7 @@ impl Monitor {
 
 /// Records when each member last responded, and drops former members.
 fn update_last_seen(last_seen_ms: &mut BTreeMap<u64, u64>, cluster: &ClusterStatusResponse) {
-    let contact = |report: &roost_core::pb::admin::MemberReport| {
+    let contact = |report: &roost_state_machine::pb::admin::MemberReport| {
         let id = report.member.as_ref()?.id;
         Some((id, if report.status.is_some() { now_ms() } else { *last_seen_ms.get(&id)? }))
     };

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use roost_core::pb::monitor::LeaderReport;
+use roost_state_machine::pb::monitor::LeaderReport;
 
 use super::start_times::StartTimes;
 
@@ -57,7 +57,7 @@ impl ReportCache {
 
 #[cfg(test)]
 mod tests {
-    use roost_core::pb::monitor::Problem;
+    use roost_state_machine::pb::monitor::Problem;
 
     use super::*;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use roost_core::pb::monitor::Problem;
+use roost_state_machine::pb::monitor::Problem;
 
 /// Problem start times, keyed by kind and subject.
 #[derive(Debug, Default)]

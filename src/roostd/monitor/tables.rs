@@ -3,14 +3,15 @@
 use std::io;
 use std::time::Instant;
 
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::CallError;
-use roost_core::error::Rejection;
-use roost_core::pb::monitor::{CheckTablesResponse, TableFinding};
-use roost_core::state::check::{self, CheckFinding};
-use roost_core::state::collection_snapshot::SnapshotView;
-use roost_core::state::undrop::UndropView;
-use roost_core::state::{View, migration};
+use roost_cluster::call::Call;
+use roost_cluster::call_error::CallError;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::monitor::{CheckTablesResponse, TableFinding};
+use roost_state_machine::state::View;
+use roost_state_machine::state::check::{self, CheckFinding};
+use roost_state_machine::state::cluster::migration;
+use roost_state_machine::state::data::collection_snapshot::SnapshotView;
+use roost_state_machine::state::undrop::UndropView;
 
 use super::Monitor;
 

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use roost_core::nodes::wal_kind;
-use roost_core::pb::store::WorkerRole;
-use roost_core::state::View;
-use roost_core::state::worker::role_name;
+use roost_milvus::nodes::wal_kind;
 use roost_raft::kv::Read;
+use roost_state_machine::pb::store::WorkerRole;
+use roost_state_machine::state::View;
+use roost_state_machine::state::cluster::worker::role_name;
 
 /// Returns one message per cause. `has_failed` reports whether the node check with the given name has failed.
 pub(super) fn wait_reasons(read: &dyn Read, root: &str, has_failed: impl Fn(&str) -> bool) -> io::Result<Vec<String>> {

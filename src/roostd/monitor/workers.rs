@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Instant;
 
 use futures::future::join_all;
-use roost_core::nodes::proxy::SessionPrefix;
-use roost_core::nodes::untested_version;
-use roost_core::pb::store::{Worker, WorkerRole};
-use roost_core::state::worker::role_name;
+use roost_milvus::nodes::proxy::SessionPrefix;
+use roost_milvus::nodes::untested_version;
+use roost_state_machine::pb::store::{Worker, WorkerRole};
+use roost_state_machine::state::cluster::worker::role_name;
 
 use super::Monitor;
 use super::finding::{CheckOutcome, CheckResult, Finding, HealthState, WorkerFault, now_ms, summarize};

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::process::ExitCode;
 
-use roost_core::config::milvus_keys::{ChangedKey, KeyOutcome};
-use roost_core::config::{
+use roost_config::milvus_keys::{ChangedKey, KeyOutcome};
+use roost_config::{
     ConfigCommand, ConfigError, ConfigOverrides, ConfigProblem, ConfigSources, ResolvedConfig, RoostdArgs, ValueOrigin,
     is_secret,
 };
-use roost_core::tls::{TlsError, TlsLinks};
+use roost_platform::tls::{TlsError, TlsLinks};
 use serde_json::{Map, Value};
 
 use super::Extensions;
@@ -207,7 +207,7 @@ mod tests {
     use std::path::Path;
 
     use clap::Parser;
-    use roost_core::config::{Config, RoostdCommand};
+    use roost_config::{Config, RoostdCommand};
 
     use super::*;
 

@@ -7,10 +7,10 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::time::Duration;
 
-use roost_core::cluster::data_dir;
-use roost_core::cluster::keyring::Keyring;
-use roost_core::config::Config;
-use roost_core::process::{shutdown, supervisor};
+use roost_cluster::data_dir;
+use roost_cluster::keyring::Keyring;
+use roost_config::Config;
+use roost_platform::process::{shutdown, supervisor};
 use roost_raft::join::has_live_quorum;
 use roost_raft::storage::damage;
 

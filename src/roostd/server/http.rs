@@ -11,8 +11,8 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use roost_core::inspect::readiness::NodeHealth;
-use roost_core::process::metrics::Metrics;
+use roost_milvus::inspect::readiness::NodeHealth;
+use roost_platform::process::metrics::Metrics;
 use serde_json::json;
 use tonic::transport::server::TcpConnectInfo;
 

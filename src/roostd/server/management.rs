@@ -10,12 +10,12 @@ use axum::routing::any;
 use axum::{Extension, Router};
 use http::StatusCode;
 use http::request::Parts;
-use roost_core::access::{AccessGuard, AuthenticatedOperator, Credential};
-use roost_core::cluster::call::Call;
-use roost_core::limits;
-use roost_core::rpc::AuthProof;
-use roost_core::services::NodeServices;
-use roost_core::state::access::ROOT;
+use roost_cluster::call::Call;
+use roost_cluster::rpc::AuthProof;
+use roost_milvus::access::{AccessGuard, AuthenticatedOperator, Credential};
+use roost_milvus::services::NodeServices;
+use roost_state_machine::limits;
+use roost_state_machine::state::access::ROOT;
 use tonic::transport::server::TcpConnectInfo;
 use tonic::{Code, Status};
 

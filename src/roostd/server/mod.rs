@@ -43,20 +43,19 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use roost_core::config::ListenConfig;
-use roost_core::process::metrics::Metrics;
-use roost_core::process::series::on_scrape;
-use roost_core::process::shutdown::{self, Shutdown};
-use roost_core::process::supervisor;
-use roost_core::rpc::{ForwardedCallLayer, Middleware};
-use roost_core::tls::TlsLinks;
+use ingress::{IngressLayer, JsonGateway, JsonLayer, ListenerKind, PeerGateLayer, PeerTimingLayer, RevocationLayer};
+use listener::{ListenerPort, PeerLayer, TrafficCounters};
+use roost_cluster::rpc::{ForwardedCallLayer, Middleware};
+use roost_config::ListenConfig;
+use roost_platform::process::metrics::Metrics;
+use roost_platform::process::series::on_scrape;
+use roost_platform::process::shutdown::{self, Shutdown};
+use roost_platform::process::supervisor;
+use roost_platform::tls::TlsLinks;
 use roost_raft::network::AppendService;
 use tokio::runtime::Handle;
 use tokio::task::{JoinHandle, JoinSet};
 use tonic::service::Routes;
-
-use ingress::{IngressLayer, JsonGateway, JsonLayer, ListenerKind, PeerGateLayer, PeerTimingLayer, RevocationLayer};
-use listener::{ListenerPort, PeerLayer, TrafficCounters};
 
 pub use etcd::EtcdSettings;
 pub use listener::PortListener;
@@ -216,7 +215,7 @@ pub async fn run(
 async fn stop_requested(shutdown: &Shutdown) {
     let reason = shutdown.requested().await;
     tracing::info!(reason, "shutting down");
-    roost_core::process::telemetry::set_stopping();
+    roost_platform::process::telemetry::set_stopping();
 }
 
 fn stopped(shutdown: &Shutdown) -> impl Future<Output = ()> + Send + 'static {

@@ -2,21 +2,20 @@
 
 use std::sync::Arc;
 
-use crate::backup::BackupService;
 use roost_admin::{AdminNode, AdminService, invariant_series};
-use roost_core::access::{AccessGuard, PasswordHasher};
-use roost_core::cluster::leader::clock::SystemClock;
-use roost_core::cluster::method_table::{ApiKind, MethodTable};
-use roost_core::cluster::relay::RelayService;
-use roost_core::config::Config;
-use roost_core::nodes::TargetCheckLayer;
-use roost_core::process::series::on_scrape;
-use roost_core::process::shutdown::{self, Shutdown, ShutdownTrigger};
-use roost_core::quota::RateLimiter;
-use roost_core::rpc::ClusterSecretLayer;
-use roost_core::rpc::component::Component;
-use roost_core::services::NodeServices;
+use roost_cluster::leader::clock::SystemClock;
+use roost_cluster::method_table::{ApiKind, MethodTable};
+use roost_cluster::relay::RelayService;
+use roost_cluster::rpc::ClusterSecretLayer;
+use roost_cluster::rpc::component::Component;
+use roost_config::Config;
 use roost_datacoord::DataCoord;
+use roost_milvus::access::{AccessGuard, PasswordHasher};
+use roost_milvus::nodes::TargetCheckLayer;
+use roost_milvus::quota::RateLimiter;
+use roost_milvus::services::NodeServices;
+use roost_platform::process::series::on_scrape;
+use roost_platform::process::shutdown::{self, Shutdown, ShutdownTrigger};
 use roost_querycoord::QueryCoord;
 use roost_rootcoord::RootCoordService;
 use roost_streamingcoord::{Extensions, StreamingCoord};
@@ -26,6 +25,7 @@ use super::components::{AccessControl, MilvusProxies, TsoComponent, WorkerSessio
 use super::etcd::{EtcdComponent, EtcdSettings};
 use super::ingress::{ClientListenerDeps, DenialLog, Ingress, MethodRegistry, MethodTableError};
 use super::migration::{ImportTask, LeaderTasks, MigrationService};
+use crate::backup::BackupService;
 use crate::gateway::Gateway;
 use crate::monitor::Monitor;
 use crate::monitor::calls::CallService;

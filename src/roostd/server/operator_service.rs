@@ -1,16 +1,16 @@
 //! The gRPC service that manages operators, Roost's own admin accounts (`proto/roost/operators.proto`).
 
-use roost_core::access::validate_bcrypt_hash;
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::to_grpc;
-use roost_core::cluster::metastore::{Metastore, reply};
-use roost_core::cluster::method_table::{ApiKind, MethodSpec, MethodTable};
-use roost_core::pb::access::operators_server::Operators;
-use roost_core::pb::access::{
+use roost_cluster::call::Call;
+use roost_cluster::call_error::to_grpc;
+use roost_cluster::metastore::{Metastore, reply};
+use roost_cluster::method_table::{ApiKind, MethodSpec, MethodTable};
+use roost_milvus::access::validate_bcrypt_hash;
+use roost_state_machine::pb::access::operators_server::Operators;
+use roost_state_machine::pb::access::{
     ListOperatorsRequest, ListOperatorsResponse, ListedOperator, OperatorChange, OperatorChanged,
 };
-use roost_core::state::operator::{self, AccountChange, ChangeOperator};
-use roost_core::state::{Command, Reply};
+use roost_state_machine::state::access::operator::{self, AccountChange, ChangeOperator};
+use roost_state_machine::state::{Command, Reply};
 use tonic::{Request, Response, Status};
 
 type RpcResult<T> = Result<Response<T>, Status>;

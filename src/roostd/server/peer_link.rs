@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use roost_core::cluster::keyring::Keyring;
-use roost_core::cluster::raft_node::RaftNode;
-use roost_core::config::Config;
-use roost_core::tls::{TlsError, TlsLink, TlsLinks};
+use roost_cluster::keyring::Keyring;
+use roost_cluster::raft_node::RaftNode;
+use roost_config::Config;
+use roost_platform::tls::{TlsError, TlsLink, TlsLinks};
 use roost_raft::network::AppendService;
 use roost_raft::system::{FIRST_APPLY_VERSION, apply_version};
 

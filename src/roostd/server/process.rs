@@ -9,18 +9,16 @@ use std::time::Duration;
 use clap::{CommandFactory, FromArgMatches};
 use futures::FutureExt;
 use roost_admin::{HostNode, VitalsSource, address_change};
-use roost_core::VERSION;
-use roost_core::cluster::data_dir;
-use roost_core::cluster::keyring::Keyring;
-use roost_core::cluster::raft_node::{HostRaftNode, RaftNode, log_when_removed};
-use roost_core::config::{
+use roost_cluster::data_dir;
+use roost_cluster::keyring::Keyring;
+use roost_cluster::raft_node::{HostRaftNode, RaftNode, log_when_removed};
+use roost_config::{
     Config, ConfigError, ConfigOverrides, ConfigSources, ListenConfig, ResolvedConfig, RoostdArgs, RoostdCommand,
 };
-use roost_core::pb::admin;
-use roost_core::process::{boot_id, manuals, shutdown, sockets, supervisor, telemetry};
-use roost_core::services::NodeServices;
-use roost_core::state::{Roost, invariant};
-use roost_core::tls::TlsError;
+use roost_milvus::VERSION;
+use roost_milvus::services::NodeServices;
+use roost_platform::process::{boot_id, manuals, shutdown, sockets, supervisor, telemetry};
+use roost_platform::tls::TlsError;
 use roost_raft::Host;
 use roost_raft::error::HostStartError;
 use roost_raft::host::{BatchLimits, DiskFault, HostConfig};
@@ -28,6 +26,9 @@ use roost_raft::injected_bug;
 use roost_raft::storage::disk::DiskGuard;
 use roost_raft::storage::rocks::RocksBudget;
 use roost_raft::types::Member;
+use roost_state_machine::pb::admin;
+use roost_state_machine::state::Roost;
+use roost_state_machine::state::engine::invariant;
 use tokio::runtime::{Builder, Handle};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::task::JoinSet;
@@ -309,7 +310,7 @@ async fn check_own_addresses(listen: ListenConfig, advertised: admin::Address) {
     address_change::check_advertised("peer", listen.peer, &advertised.peer).await;
 }
 
-pub(super) fn to_raft_member(configured: &roost_core::config::MemberConfig) -> Member {
+pub(super) fn to_raft_member(configured: &roost_config::MemberConfig) -> Member {
     Member {
         peer: configured.peer.as_str().to_owned(),
         client: configured.client.as_str().to_owned(),

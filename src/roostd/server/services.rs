@@ -1,16 +1,17 @@
 //! The services of each listener, with their message limits.
 
 use std::sync::{Arc, LazyLock};
+use std::time::Duration;
 
-use roost_core::cluster::method_table::ApiKind;
-use roost_core::limits;
-use roost_core::pb::DOCUMENTED_DESCRIPTOR_SET;
-use roost_core::pb::milvus::milvus_service_server::MilvusServiceServer;
-use roost_core::pb::relay::relay_server::RelayServer;
-use roost_core::process::backoff::sleep_until_change;
-use roost_core::rpc::Middleware;
-use roost_core::rpc::component::limited;
+use roost_cluster::method_table::ApiKind;
+use roost_cluster::rpc::Middleware;
+use roost_cluster::rpc::component::limited;
+use roost_platform::process::backoff::sleep_until_change;
 use roost_rootcoord::ListingLayer;
+use roost_state_machine::limits;
+use roost_state_machine::pb::DOCUMENTED_DESCRIPTOR_SET;
+use roost_state_machine::pb::milvus::milvus_service_server::MilvusServiceServer;
+use roost_state_machine::pb::relay::relay_server::RelayServer;
 use tokio::task::JoinHandle;
 use tonic::service::Routes;
 use tonic_health::pb::health_server::{Health as HealthApi, HealthServer};
@@ -19,7 +20,6 @@ use tower::ServiceExt;
 
 use super::node::ServerNode;
 use crate::server::http;
-use std::time::Duration;
 
 /// Refresh interval of the gRPC health status. Leadership changes also trigger a refresh.
 const HEALTH_INTERVAL: Duration = Duration::from_millis(500);

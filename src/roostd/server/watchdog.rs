@@ -11,8 +11,8 @@ use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::Duration;
 
-use roost_core::cluster::raft_node::RaftNode;
-use roost_core::process::sockets;
+use roost_cluster::raft_node::RaftNode;
+use roost_platform::process::sockets;
 use roost_raft::host::HostProgress;
 use roost_raft::injected_bug;
 use tokio::runtime::{Builder, Handle};

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use roost_core::config::milvus_keys::{self, KeyEffect, MilvusConfig, normalize};
-use roost_core::config::{Config, ConfigProblem, is_within};
-use roost_core::pb::settings::{Change, ChangeSettingsRequest, Ignored};
-use roost_core::state::settings::{ChangeSettings, MAX_CHANGES, StoredSetting, StoredSettings};
+use roost_config::milvus_keys::{self, KeyEffect, MilvusConfig, normalize};
+use roost_config::{Config, ConfigProblem, is_within};
+use roost_state_machine::pb::settings::{Change, ChangeSettingsRequest, Ignored};
+use roost_state_machine::state::cluster::settings::{ChangeSettings, MAX_CHANGES, StoredSetting, StoredSettings};
 
 use super::merge::{BaseConfig, WAL_KIND_KEY, format_error, is_node_local, label, node_local_error};
 

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use roost_core::config::LiveConfig;
-use roost_core::process::telemetry;
+use roost_config::LiveConfig;
+use roost_platform::process::telemetry;
 use tokio::time::Instant;
 
 pub(super) struct LogLevel {

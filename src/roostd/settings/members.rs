@@ -3,11 +3,11 @@
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
-use roost_core::cluster::peers::{MemberAddress, Peers};
-use roost_core::cluster::raft_node::ClusterMember;
-use roost_core::limits;
-use roost_core::pb::settings::settings_client::SettingsClient;
-use roost_core::pb::settings::{NodeSettings, SetLogLevelRequest, ShowSettingsRequest, Unconfirmed};
+use roost_cluster::peers::{MemberAddress, Peers};
+use roost_cluster::raft_node::ClusterMember;
+use roost_state_machine::limits;
+use roost_state_machine::pb::settings::settings_client::SettingsClient;
+use roost_state_machine::pb::settings::{NodeSettings, SetLogLevelRequest, ShowSettingsRequest, Unconfirmed};
 use tonic::Request;
 
 /// Limits how long an unresponsive member can delay a call.

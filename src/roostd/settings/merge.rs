@@ -3,13 +3,13 @@
 
 use std::collections::BTreeMap;
 
-use roost_core::config::milvus_keys::normalize;
-use roost_core::config::{
+use roost_config::milvus_keys::normalize;
+use roost_config::{
     Config, ConfigError, ConfigOverrides, ConfigProblem, ConfigSources, RawSetting, ResolvedConfig, SettingScope,
     ValueOrigin,
 };
-use roost_core::pb::settings::Ignored;
-use roost_core::state::settings::StoredSetting;
+use roost_state_machine::pb::settings::Ignored;
+use roost_state_machine::state::cluster::settings::StoredSetting;
 use roost_streamingcoord::Extensions;
 
 /// Milvus' `mq.type`. The leader writes and tracks this key itself, separately from the settings.

@@ -17,31 +17,30 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use change::SettingsPlanner;
 use futures::future::BoxFuture;
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::{CallError, to_grpc};
-use roost_core::cluster::metastore::{Metastore, reply};
-use roost_core::cluster::method_table::{ApiKind, MethodSpec, MethodTable};
-use roost_core::cluster::peers::Peers;
-use roost_core::config::ConfigOverrides;
-use roost_core::error::Rejection;
-use roost_core::inspect::readiness::NodeHealth;
-use roost_core::pb::settings::settings_server::{self, SettingsServer};
-use roost_core::pb::settings::{
+use members::MemberRequest;
+use roost_cluster::call::Call;
+use roost_cluster::call_error::{CallError, to_grpc};
+use roost_cluster::metastore::{Metastore, reply};
+use roost_cluster::method_table::{ApiKind, MethodSpec, MethodTable};
+use roost_cluster::peers::Peers;
+use roost_cluster::rpc::component::{Component, limited};
+use roost_config::ConfigOverrides;
+use roost_milvus::inspect::readiness::NodeHealth;
+use roost_milvus::services::NodeServices;
+use roost_platform::process::shutdown::Shutdown;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::settings::settings_server::{self, SettingsServer};
+use roost_state_machine::pb::settings::{
     ChangeSettingsRequest, ChangeSettingsResponse, GetMilvusValuesRequest, GetMilvusValuesResponse, NodeSettings,
     SetLogLevelRequest, SetLogLevelResponse, ShowSettingsRequest, ShowSettingsResponse,
 };
-use roost_core::process::shutdown::Shutdown;
-use roost_core::rpc::component::{Component, limited};
-use roost_core::services::NodeServices;
-use roost_core::state::settings::MAX_CHANGES;
-use roost_core::state::{Command, Reply};
+use roost_state_machine::state::cluster::settings::MAX_CHANGES;
+use roost_state_machine::state::{Command, Reply};
 use tokio::sync::Mutex;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
-
-use change::SettingsPlanner;
-use members::MemberRequest;
 
 pub use merge::{BaseConfig, format_error};
 pub use updater::{SettingsUpdater, check_wal_kind, startup_config};

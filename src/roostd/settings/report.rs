@@ -2,11 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use roost_core::config::milvus_keys::{self, KeyEffect, normalize};
-use roost_core::config::redact::{REDACTED, is_secret_setting, redact_urls};
-use roost_core::config::{Config, Secret, SettingScope, ValueOrigin};
-use roost_core::pb::settings::{ChangeSettingsResponse, MilvusValue, Setting, ShowSettingsResponse, Unconfirmed};
-use roost_core::state::settings::StoredSetting;
+use roost_config::milvus_keys::{self, KeyEffect, normalize};
+use roost_config::redact::{REDACTED, is_secret_setting, redact_urls};
+use roost_config::{Config, Secret, SettingScope, ValueOrigin};
+use roost_state_machine::pb::settings::{
+    ChangeSettingsResponse, MilvusValue, Setting, ShowSettingsResponse, Unconfirmed,
+};
+use roost_state_machine::state::cluster::settings::StoredSetting;
 
 use super::merge::label;
 use super::updater::SettingsState;

@@ -1,8 +1,8 @@
 //! Tests of merging stored values and of validating changes.
 
-use roost_core::config::{Config, ConfigSources, Secret};
-use roost_core::pb::settings::{Change, ChangeSettingsRequest};
-use roost_core::state::settings::{StoredSetting, StoredSettings};
+use roost_config::{Config, ConfigSources, Secret};
+use roost_state_machine::pb::settings::{Change, ChangeSettingsRequest};
+use roost_state_machine::state::cluster::settings::{StoredSetting, StoredSettings};
 
 use super::change::{SettingsPlan, SettingsPlanner};
 use super::merge::{BaseConfig, MergedConfig};

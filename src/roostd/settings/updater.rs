@@ -5,20 +5,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::keyring::Keyring;
-use roost_core::cluster::raft_node::RaftNode;
-use roost_core::config::{
+use roost_cluster::call_error::CallError;
+use roost_cluster::keyring::Keyring;
+use roost_cluster::raft_node::RaftNode;
+use roost_config::{
     Config, ConfigError, ConfigOverrides, ConfigSources, Debouncer, LiveConfig, ObjectStoreConfig, SECRET_POLL_INTERVAL,
 };
-use roost_core::error::Rejection;
-use roost_core::inspect::system_info::SystemInfo;
-use roost_core::nodes::wal_kind;
-use roost_core::pb::settings::Ignored;
-use roost_core::process::shutdown::Shutdown;
-use roost_core::services::NodeServices;
-use roost_core::state::Event;
-use roost_core::state::settings::{self, StoredSettings};
+use roost_milvus::inspect::system_info::SystemInfo;
+use roost_milvus::nodes::wal_kind;
+use roost_milvus::services::NodeServices;
+use roost_platform::process::shutdown::Shutdown;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::settings::Ignored;
+use roost_state_machine::state::Event;
+use roost_state_machine::state::cluster::settings::{self, StoredSettings};
 
 use super::log_level::LogLevel;
 use super::merge::{BaseConfig, MergedConfig, format_error};

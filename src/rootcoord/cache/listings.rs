@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
-use roost_core::error::Rejection;
-use roost_core::limits::REPLY_BYTES_MAX;
-use roost_core::pb::milvus::ShowCollectionsResponse;
-use roost_core::rpc::fields::FRAME_HEADER_LEN;
+use roost_cluster::rpc::fields::FRAME_HEADER_LEN;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::limits::REPLY_BYTES_MAX;
+use roost_state_machine::pb::milvus::ShowCollectionsResponse;
 
 /// Memory overhead per entry, on top of the encoded listing.
 const OVERHEAD_BYTES: u64 = 256;
@@ -143,7 +143,7 @@ mod tests {
         let reply = listing(&["a", "b"]).decode().unwrap();
         assert_eq!(reply.collection_names, ["a", "b"]);
         let frame = listing(&["a", "b"]).frame();
-        assert_eq!(roost_core::rpc::fields::unframe(&frame), Some(&reply.encode_to_vec()[..]));
+        assert_eq!(roost_cluster::rpc::fields::unframe(&frame), Some(&reply.encode_to_vec()[..]));
     }
 
     #[test]

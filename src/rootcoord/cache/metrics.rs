@@ -1,7 +1,7 @@
 //! Metrics of the metadata cache.
 
 use prometheus_client::metrics::counter::Counter;
-use roost_core::process::series::Series;
+use roost_platform::process::series::Series;
 
 use super::MetadataCache;
 

@@ -13,12 +13,14 @@ use std::time::Duration;
 use moka::sync::Cache;
 use parking_lot::Mutex;
 use prost::Message;
-use roost_core::cluster::raft_node::{ChangeFeed, RaftNode, StateChange};
-use roost_core::pb::milvus::DescribeCollectionResponse;
-use roost_core::pb::store;
-use roost_core::process::shutdown::Shutdown;
-use roost_core::state::{Event, View, memory};
-use roost_core::{config, schema};
+use roost_cluster::raft_node::{ChangeFeed, RaftNode, StateChange};
+use roost_config as config;
+use roost_milvus::schema;
+use roost_platform::process::shutdown::Shutdown;
+use roost_state_machine::pb::milvus::DescribeCollectionResponse;
+use roost_state_machine::pb::store;
+use roost_state_machine::state::catalog::memory;
+use roost_state_machine::state::{Event, View};
 
 use super::describe;
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use parking_lot::Mutex;
-use roost_core::pb::store;
-use roost_core::state::View;
+use roost_state_machine::pb::store;
+use roost_state_machine::state::View;
 
 use super::{CachedCollection, MetadataCache};
 

@@ -3,24 +3,24 @@
 use std::time::{Duration, Instant};
 
 use prost::Message;
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::change_barrier::BarrierScope;
-use roost_core::limits::{Limits, MilvusDialect};
-use roost_core::pb::common::Status;
-use roost_core::pb::milvus::alter_collection_schema_request::FieldInfo;
-use roost_core::pb::milvus::{
+use roost_cluster::call::Call;
+use roost_cluster::call_error::CallError;
+use roost_cluster::change_barrier::BarrierScope;
+use roost_cluster::rpc::handler::CallContext;
+use roost_datacoord::{BackfillStage, function_index, writes_storage_v3};
+use roost_milvus::schema::{self, SchemaAction};
+use roost_state_machine::limits::{Limits, MilvusDialect};
+use roost_state_machine::pb::common::Status;
+use roost_state_machine::pb::milvus::alter_collection_schema_request::FieldInfo;
+use roost_state_machine::pb::milvus::{
     AddCollectionStructFieldRequest, AlterCollectionSchemaRequest, AlterCollectionSchemaResponse,
 };
-use roost_core::pb::schema::FunctionSchema;
-use roost_core::rpc::handler::CallContext;
-use roost_core::schema::{self, SchemaAction};
-use roost_core::state::worker::PatchChange;
-use roost_core::state::worker::{self, Feature};
-use roost_core::state::{
+use roost_state_machine::pb::schema::FunctionSchema;
+use roost_state_machine::state::cluster::worker::PatchChange;
+use roost_state_machine::state::cluster::worker::{self, Feature};
+use roost_state_machine::state::{
     self, AddFunctionField, AddStructField, CollectionChange, CreateIndex, DropField, FieldLimits,
 };
-use roost_datacoord::{BackfillStage, function_index, writes_storage_v3};
 
 use crate::catalog::Catalog;
 

@@ -2,22 +2,22 @@
 //! authoritative.
 
 use prost::Message;
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::lookup::require_collection;
-use roost_core::cluster::metastore::reply;
-use roost_core::config::StreamingConfig;
-use roost_core::error::Rejection;
-use roost_core::pb::milvus::{
+use roost_cluster::call::Call;
+use roost_cluster::call_error::CallError;
+use roost_cluster::lookup::require_collection;
+use roost_cluster::metastore::reply;
+use roost_cluster::rpc::handler::CallContext;
+use roost_config::StreamingConfig;
+use roost_milvus::schema::{self, AlterTarget, Alteration, RequestOrigin};
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::milvus::{
     AlterCollectionRequest, CreateCollectionRequest, DropCollectionRequest, RenameCollectionRequest,
 };
-use roost_core::pb::schema::{CollectionSchema, FieldSchema};
-use roost_core::pb::store;
-use roost_core::rpc::handler::CallContext;
-use roost_core::schema::{self, AlterTarget, Alteration, RequestOrigin};
-use roost_core::state::param_key::BACKFILLING_FIELDS;
-use roost_core::state::vector::is_vector;
-use roost_core::state::{
+use roost_state_machine::pb::schema::{CollectionSchema, FieldSchema};
+use roost_state_machine::pb::store;
+use roost_state_machine::state::catalog::param_key::BACKFILLING_FIELDS;
+use roost_state_machine::state::catalog::vector::is_vector;
+use roost_state_machine::state::{
     self, AlterCollectionProperties, AlterSettings, CollectionChange, Command, ConditionalChange, ConditionalCommand,
     CreateCollection, DropCollection, EnableDynamicField, RenameCollection, Reply, to_pairs,
 };
@@ -59,9 +59,9 @@ impl Catalog {
         }
         // A schema copied from DescribeCollection carries file resource ids. The state machine resolves them again.
         if !spec.schema.file_resource_ids.is_empty() {
-            state::worker::check_available(
+            state::cluster::worker::check_available(
                 self.metastore.local_view()?.as_ref(),
-                state::worker::Feature::FileResourcesInSchema,
+                state::cluster::worker::Feature::FileResourcesInSchema,
             )?;
         }
         self.configure_channels(&request.call, &config.streaming).await?;

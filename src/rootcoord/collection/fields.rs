@@ -2,20 +2,20 @@
 //! schema. It rejects a change that was validated against another collection of the same name.
 
 use prost::Message;
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::change_barrier::BarrierScope;
-use roost_core::cluster::lookup::require_collection;
-use roost_core::error::Rejection;
-use roost_core::pb::common::{KeyValuePair, SegmentLevel, SegmentState};
-use roost_core::pb::milvus::{
+use roost_cluster::call::Call;
+use roost_cluster::call_error::CallError;
+use roost_cluster::change_barrier::BarrierScope;
+use roost_cluster::lookup::require_collection;
+use roost_cluster::rpc::handler::CallContext;
+use roost_milvus::schema::{self, RequestOrigin};
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::common::{KeyValuePair, SegmentLevel, SegmentState};
+use roost_state_machine::pb::milvus::{
     AddCollectionFieldRequest, AddCollectionFunctionRequest, AlterCollectionFieldRequest,
     AlterCollectionFunctionRequest, DropCollectionFunctionRequest,
 };
-use roost_core::pb::schema::{DataType, FunctionSchema};
-use roost_core::rpc::handler::CallContext;
-use roost_core::schema::{self, RequestOrigin};
-use roost_core::state::{
+use roost_state_machine::pb::schema::{DataType, FunctionSchema};
+use roost_state_machine::state::{
     AddField, AlterField, ChangeFunction, CollectionChange, FieldLimits, FunctionChange, ParamLimits, View,
     check_next_id_unused,
 };
@@ -218,15 +218,15 @@ mod tests {
     use std::sync::Arc;
     use std::time::{Duration, Instant};
 
-    use roost_core::cluster::call::RequestId;
-    use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};
-    use roost_core::cluster::leader::tso::{PeerClocks, TsoAllocator, WindowExtender};
-    use roost_core::cluster::metastore::Metastore;
-    use roost_core::cluster::peers::Peers;
-    use roost_core::cluster::proposer::Proposer;
-    use roost_core::pb::milvus::CreateCollectionRequest;
-    use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema, FunctionType};
-    use roost_core::testing::SoloRaftNode;
+    use roost_cluster::call::RequestId;
+    use roost_cluster::leader::clock::{GuardedClock, SystemClock};
+    use roost_cluster::leader::tso::{PeerClocks, TsoAllocator, WindowExtender};
+    use roost_cluster::metastore::Metastore;
+    use roost_cluster::peers::Peers;
+    use roost_cluster::proposer::Proposer;
+    use roost_cluster::testing::SoloRaftNode;
+    use roost_state_machine::pb::milvus::CreateCollectionRequest;
+    use roost_state_machine::pb::schema::{CollectionSchema, DataType, FieldSchema, FunctionType};
     use tonic::Request;
 
     use super::*;
@@ -242,8 +242,8 @@ mod tests {
         let proposer = Proposer::new(raft.clone(), clock);
         let clocks = Arc::new(PeerClocks::new(raft.clone(), Arc::new(Peers::new(None))));
         let extender = WindowExtender::new(oracle.clone(), clocks);
-        tokio::spawn(roost_core::cluster::leader::run(proposer.clone(), vec![Arc::new(extender)]));
-        let cache = MetadataCache::new(raft.clone(), &roost_core::config::CacheConfig::default());
+        tokio::spawn(roost_cluster::leader::run(proposer.clone(), vec![Arc::new(extender)]));
+        let cache = MetadataCache::new(raft.clone(), &roost_config::CacheConfig::default());
         Catalog::new(Metastore::new(raft, proposer, oracle, Default::default()), cache, &"by-dev".into())
     }
 

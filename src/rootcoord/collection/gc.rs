@@ -4,10 +4,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::leader::Leader;
-use roost_core::cluster::leader::cleanup::CleanupTask;
-use roost_core::state::{CollectionChange, Command, EraseCollection, Reply, closing};
+use roost_cluster::call_error::CallError;
+use roost_cluster::leader::Leader;
+use roost_cluster::leader::cleanup::CleanupTask;
+use roost_state_machine::state::{CollectionChange, Command, EraseCollection, Reply, closing};
 
 /// How often to check for dropped collections. Callers never wait for this, since a drop frees the name immediately.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -70,13 +70,13 @@ impl DroppedCollectionGc {
 #[cfg(test)]
 mod tests {
     use prost::Message;
-    use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};
-    use roost_core::cluster::proposer::Proposer;
-    use roost_core::cluster::raft_node::RaftNode;
-    use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema};
-    use roost_core::state::limits::ERASE_BATCH;
-    use roost_core::state::{CreateCollection, DdlLimits, DropCollection};
-    use roost_core::testing::SoloRaftNode;
+    use roost_cluster::leader::clock::{GuardedClock, SystemClock};
+    use roost_cluster::proposer::Proposer;
+    use roost_cluster::raft_node::RaftNode;
+    use roost_cluster::testing::SoloRaftNode;
+    use roost_state_machine::pb::schema::{CollectionSchema, DataType, FieldSchema};
+    use roost_state_machine::state::engine::limits::ERASE_BATCH;
+    use roost_state_machine::state::{CreateCollection, DdlLimits, DropCollection};
 
     use super::*;
 
@@ -133,7 +133,7 @@ mod tests {
         let (raft, proposer, _) = leader_with_drops().await;
         assert_eq!(dropping_count(&raft), 2);
         let task = DroppedCollectionGc::with_interval(SHORT_INTERVAL);
-        let tasks = tokio::spawn(roost_core::cluster::leader::run(proposer, vec![task]));
+        let tasks = tokio::spawn(roost_cluster::leader::run(proposer, vec![task]));
         wait_until_erased(&raft).await;
         let now = std::time::Instant::now();
         let before = raft.read_barrier(now).await.unwrap();
@@ -154,7 +154,7 @@ mod tests {
         // Commands of the previous leader are rejected.
         assert!(gc.clean(&previous).await.is_err());
         assert_eq!(dropping_count(&raft), 2);
-        let tasks = tokio::spawn(roost_core::cluster::leader::run(proposer, vec![gc]));
+        let tasks = tokio::spawn(roost_cluster::leader::run(proposer, vec![gc]));
         wait_until_erased(&raft).await;
         tasks.abort();
     }

@@ -3,16 +3,17 @@
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap};
 
-use roost_core::access::retain_collections;
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::lookup::{require_collection, require_database};
-use roost_core::error::Rejection;
-use roost_core::pb::milvus::{ShowCollectionsRequest, ShowCollectionsResponse, ShowType};
-use roost_core::pb::{common, store};
-use roost_core::rpc::handler::CallContext;
-use roost_core::state::View;
-use roost_core::{limits, schema};
+use roost_cluster::call_error::CallError;
+use roost_cluster::lookup::{require_collection, require_database};
+use roost_cluster::rpc::handler::CallContext;
+use roost_milvus::access::retain_collections;
+use roost_milvus::schema;
 use roost_querycoord::collection_percent;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::limits;
+use roost_state_machine::pb::milvus::{ShowCollectionsRequest, ShowCollectionsResponse, ShowType};
+use roost_state_machine::pb::{common, store};
+use roost_state_machine::state::View;
 
 use super::read::existed_at;
 use crate::cache::EncodedListing;

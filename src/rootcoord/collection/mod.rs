@@ -10,8 +10,8 @@ mod truncate;
 
 use std::io;
 
-use roost_core::pb::store;
-use roost_core::state::View;
+use roost_state_machine::pb::store;
+use roost_state_machine::state::View;
 
 pub use gc::DroppedCollectionGc;
 

@@ -3,20 +3,20 @@
 use std::io;
 use std::sync::Arc;
 
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::lookup::{all_databases, require_collection, require_database};
-use roost_core::error::Rejection;
-use roost_core::limits;
-use roost_core::pb::milvus::{
+use roost_cluster::call::Call;
+use roost_cluster::call_error::CallError;
+use roost_cluster::lookup::{all_databases, require_collection, require_database};
+use roost_cluster::rpc::handler::CallContext;
+use roost_datacoord::statistics::collection_stats;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::limits;
+use roost_state_machine::pb::milvus::{
     DescribeCollectionRequest, DescribeCollectionResponse, GetCollectionStatisticsRequest,
     GetCollectionStatisticsResponse, HasCollectionRequest,
 };
-use roost_core::pb::rootcoord::{DbCollections, ShowCollectionIDsRequest, ShowCollectionIDsResponse};
-use roost_core::pb::{common, store};
-use roost_core::rpc::handler::CallContext;
-use roost_core::state::View;
-use roost_datacoord::statistics::collection_stats;
+use roost_state_machine::pb::rootcoord::{DbCollections, ShowCollectionIDsRequest, ShowCollectionIDsResponse};
+use roost_state_machine::pb::{common, store};
+use roost_state_machine::state::View;
 
 use crate::LookupScope;
 use crate::cache::CachedCollection;

@@ -3,15 +3,15 @@
 use std::io;
 use std::time::{Duration, Instant};
 
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::metastore::reply;
-use roost_core::pb::messages::MessageType;
-use roost_core::pb::milvus::{TruncateCollectionRequest, TruncateCollectionResponse};
-use roost_core::pb::{common, store};
-use roost_core::rpc::handler::CallContext;
-use roost_core::state::{CollectionChange, Command, Reply, TruncateCollection, View};
+use roost_cluster::call::Call;
+use roost_cluster::call_error::CallError;
+use roost_cluster::metastore::reply;
+use roost_cluster::rpc::handler::CallContext;
 use roost_querycoord::QueryCoord;
+use roost_state_machine::pb::messages::MessageType;
+use roost_state_machine::pb::milvus::{TruncateCollectionRequest, TruncateCollectionResponse};
+use roost_state_machine::pb::{common, store};
+use roost_state_machine::state::{CollectionChange, Command, Reply, TruncateCollection, View};
 
 use crate::catalog::Catalog;
 

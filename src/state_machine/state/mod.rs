@@ -173,120 +173,73 @@
 //! until all its dependent rows are deleted. Its name, its database entry and its counts are removed immediately.
 
 pub mod access;
-mod alias;
-mod apply;
-pub mod backup;
-pub mod broadcast;
-mod channel;
+pub mod catalog;
 pub mod check;
-mod clock;
-pub mod codec;
-mod collection;
-pub mod collection_snapshot;
-mod command;
-mod command_properties;
-mod context;
-mod database;
-mod dedup;
-mod entry;
-mod event;
-pub mod file_resource;
-pub mod garbage;
-pub mod id;
-pub mod import;
-mod index;
-pub mod index_kind;
-pub mod invariant;
-pub mod journal;
+pub mod cluster;
+pub mod data;
+pub mod engine;
 pub mod keyspace;
-pub mod limits;
-mod load;
-pub mod memory;
-pub mod migration;
-pub mod name;
-pub mod operator;
-pub mod orphan;
-pub mod param_key;
-mod partition;
-pub mod pchannel;
-mod property;
-pub mod quarantine;
-pub mod replayed_drop;
-mod reply;
-mod reply_gc;
-mod rewind;
-mod schema;
-pub mod segment;
 pub mod serving;
-pub mod settings;
-pub mod system_field;
-mod table;
-pub mod tables;
-pub mod task;
+pub mod streaming;
 #[cfg(any(test, feature = "testing"))]
 #[allow(clippy::unwrap_used, clippy::panic, reason = "only tests use it")]
 pub mod testing;
 #[cfg(test)]
 mod tests;
-mod totals;
-mod tso;
-pub mod vector;
-mod view;
-pub mod woodpecker;
-mod wording;
-pub mod worker;
 
 use std::io;
 
 use roost_machine::kv::{Read, Txn};
 use roost_machine::machine::{ApplyContext, Machine, RowSweeper};
 
-pub use alias::AliasCommand;
-pub use broadcast::{BroadcastCommand, BroadcastReply, PARTITION_ANNOUNCED_SINCE};
-pub use channel::{ChannelNames, PCHANNELS, pchannel_name};
-pub use clock::{LOGICAL_BITS, physical_ms};
-pub use collection::dialect::{check_warmup_policy, dialect, has_seen_milvus3, property_features, schema_features};
-pub use collection::field_ids::{check_next_id_unused, check_not_reserved, has_dropped_field};
-pub use collection::{
+pub use catalog::alias::AliasCommand;
+pub use catalog::channel::{ChannelNames, PCHANNELS, pchannel_name};
+pub use catalog::collection::dialect::{
+    check_warmup_policy, dialect, has_seen_milvus3, property_features, schema_features,
+};
+pub use catalog::collection::field_ids::{check_next_id_unused, check_not_reserved, has_dropped_field};
+pub use catalog::collection::{
     AddField, AddFunctionField, AddStructField, AlterField, AlterSettings, ChangeFunction, ConditionalChange,
     ConditionalCommand, DropField, EnableDynamicField, EraseCollection, FieldLimits, FunctionChange, ParamLimits,
     RenameCollection, SchemaPart, TruncateCollection, backfilled_fields, can_backfill, check_added_field, check_ttl,
     check_unique_name, function_inputs, hidden_outputs, user_field_count,
 };
-pub use collection::{closing, reopen, undrop};
-pub use command::{
+pub use catalog::collection::{closing, reopen, undrop};
+pub use catalog::database::max_collections;
+pub use catalog::file_resource::FileResourceCommand;
+pub use catalog::index::{AlterIndex, CreateIndex, DropIndex, IndexCommand, IndexReply, JSON_PATH};
+pub use catalog::property::{Properties, parse_bool, to_pairs};
+pub use catalog::schema::has_text_field;
+pub use cluster::migration::MigrationCommand;
+pub use cluster::rewind::RewindClock;
+pub use cluster::worker::{RegisterWorker, WorkerCommand, WorkerReply};
+pub use data::garbage::{GarbageCommand, GarbageReply};
+pub use data::import::{ImportCommand, ImportReply};
+pub use data::segment::{SegmentCommand, SegmentReply, SegmentView};
+pub use data::task::{TaskCommand, TaskReply};
+pub use engine::clock::{LOGICAL_BITS, physical_ms};
+pub use engine::command::{
     AccessCommand, AllocId, AlterCollectionProperties, AlterDatabase, CollectionChange, Command, CreateCollection,
     CreateDatabase, CreatePartition, DropCollection, DropDatabase, DropPartition, ExtendTso,
 };
-pub use database::max_collections;
-pub use dedup::clear_replies;
-pub use entry::{Entry, RequestId};
-pub use event::Event;
-pub use file_resource::FileResourceCommand;
-pub use garbage::{GarbageCommand, GarbageReply};
-pub use import::{ImportCommand, ImportReply};
-pub use index::{AlterIndex, CreateIndex, DropIndex, IndexCommand, IndexReply, JSON_PATH};
-pub use limits::DdlLimits;
-pub use load::{
+pub use engine::dedup::clear_replies;
+pub use engine::entry::{Entry, RequestId};
+pub use engine::event::Event;
+pub use engine::limits::DdlLimits;
+pub use engine::reply::Reply;
+pub use engine::table::Table;
+pub use engine::view::View;
+pub use serving::load::{
     AbortLoad, ClusterReplicas, LOAD_ABORT_SINCE, LoadCollection, LoadCommand, LoadPartitions, LoadReply, LoadSettings,
     ReleaseCollection, ReleasePartitions, SKIP_LOAD, default_load_fields,
 };
-pub use migration::MigrationCommand;
-pub use pchannel::{AssignPChannel, BalancePolicyChange, PChannelCommand, PChannelReply};
-pub use property::{Properties, parse_bool, to_pairs};
-pub use reply::Reply;
-pub use rewind::RewindClock;
-pub use schema::has_text_field;
-pub use segment::{SegmentCommand, SegmentReply, SegmentView};
 pub use serving::{
     ChangeReplicas, ConfirmChanges, DEFAULT_GROUP, GroupConfig, IDLE_RELEASE_SINCE, IDLE_TIMEOUT_KEYS,
     MIN_VERSION_SINCE, PartitionProgress, RecordServing, SLOW_SWITCHES_SINCE, ServedReplica, ServedTarget,
     ServingCommand, ServingReply, TransferReplicas, UNBOUNDED, group_label, idle_timeout,
 };
-pub use table::Table;
-pub use task::{TaskCommand, TaskReply};
-pub use view::View;
-pub use worker::{RegisterWorker, WorkerCommand, WorkerReply};
+pub use streaming::broadcast::{BroadcastCommand, BroadcastReply, PARTITION_ANNOUNCED_SINCE};
+pub use streaming::pchannel::{AssignPChannel, BalancePolicyChange, PChannelCommand, PChannelReply};
 
 /// The database of requests that do not name one.
 pub const DEFAULT_DATABASE: &str = "default";
@@ -317,11 +270,15 @@ impl Machine for Roost {
         // Other members may be able to decode the command, so this member must fail rather than skip it.
         let undecodable =
             |error| io::Error::new(io::ErrorKind::InvalidData, format!("log entry {}: {error}", context.index));
-        apply::apply_entry(context, &Entry::decode(command).map_err(undecodable)?, txn, events)
+        engine::apply::apply_entry(context, &Entry::decode(command).map_err(undecodable)?, txn, events)
     }
 
     fn counted_bytes(&self, apply_version: u32, reply: &[u8]) -> usize {
-        if apply_version >= wording::SINCE && Reply::is_rejection(reply) { wording::COUNTED_BYTES } else { reply.len() }
+        if apply_version >= engine::wording::SINCE && Reply::is_rejection(reply) {
+            engine::wording::COUNTED_BYTES
+        } else {
+            reply.len()
+        }
     }
 
     fn is_slow(&self, command: &[u8]) -> bool {

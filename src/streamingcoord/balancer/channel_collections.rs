@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use roost_core::state::{DEFAULT_DATABASE_ID, Event, View};
+use roost_state_machine::state::{DEFAULT_DATABASE_ID, Event, View};
 
 /// Number of rows read from the tables at a time during the initial load.
 const PAGE_SIZE: usize = 256;

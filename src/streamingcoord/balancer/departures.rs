@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::{Duration, Instant};
 
-use roost_core::nodes::exit::refuses_connections;
-use roost_core::pb::store::{self, WorkerRole};
-use roost_core::process::backoff::Backoff;
-use roost_core::state::{View, keyspace};
+use roost_milvus::nodes::exit::refuses_connections;
+use roost_platform::process::backoff::Backoff;
+use roost_state_machine::pb::store::{self, WorkerRole};
+use roost_state_machine::state::{View, keyspace};
 use tokio::time::{sleep, sleep_until};
 
 use super::operation::{AssignOperation, NODE_RETRY_MAX, NODE_RETRY_MIN};
@@ -147,8 +147,8 @@ impl AssignOperation {
 
 #[cfg(test)]
 mod tests {
-    use roost_core::state::tables::SERVINGS;
     use roost_raft::kv::{MemTables, Txn};
+    use roost_state_machine::state::engine::tables::SERVINGS;
 
     use super::*;
 

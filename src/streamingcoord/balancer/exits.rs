@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use roost_core::cluster::raft_node::RaftNode;
-use roost_core::nodes::exit::wait_for_exit;
-use roost_core::nodes::streaming::StreamingNodeClients;
-use roost_core::nodes::wal_kind;
-use roost_core::pb::store::{self, WorkerRole};
+use roost_cluster::raft_node::RaftNode;
+use roost_milvus::nodes::exit::wait_for_exit;
+use roost_milvus::nodes::streaming::StreamingNodeClients;
+use roost_milvus::nodes::wal_kind;
+use roost_state_machine::pb::store::{self, WorkerRole};
 use tokio::sync::Notify;
 use tokio::task::{AbortHandle, JoinSet};
 

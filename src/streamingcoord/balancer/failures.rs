@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use roost_core::process::backoff::Backoff;
+use roost_platform::process::backoff::Backoff;
 
 use crate::limits;
 

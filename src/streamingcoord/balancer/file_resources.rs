@@ -4,11 +4,12 @@
 use std::io;
 use std::time::{Duration, Instant};
 
-use roost_core::nodes::file_resources::sync_node;
-use roost_core::nodes::streaming::NodeError;
-use roost_core::pb::internal::SyncFileResourceRequest;
-use roost_core::pb::store::{Worker, WorkerRole};
-use roost_core::state::{file_resource, worker};
+use roost_milvus::nodes::file_resources::sync_node;
+use roost_milvus::nodes::streaming::NodeError;
+use roost_state_machine::pb::internal::SyncFileResourceRequest;
+use roost_state_machine::pb::store::{Worker, WorkerRole};
+use roost_state_machine::state::catalog::file_resource;
+use roost_state_machine::state::cluster::worker;
 
 use super::operation::AssignOperation;
 

@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use roost_core::nodes::streaming::{NodeError, StreamingNodeClients};
-use roost_core::pb::store::{self, PChannelState};
-use roost_core::pb::streaming::streaming_node_wal_metrics::Metrics;
-use roost_core::pb::streaming::{PChannelInfo, StreamingNodeMetrics};
-use roost_core::state::physical_ms;
+use roost_milvus::nodes::streaming::{NodeError, StreamingNodeClients};
+use roost_state_machine::pb::store::{self, PChannelState};
+use roost_state_machine::pb::streaming::streaming_node_wal_metrics::Metrics;
+use roost_state_machine::pb::streaming::{PChannelInfo, StreamingNodeMetrics};
+use roost_state_machine::state::physical_ms;
 use tokio::task::JoinSet;
 
 /// The result of one health check.
@@ -138,7 +138,7 @@ fn is_removing(row: &store::PChannel, node: i64) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use roost_core::pb::streaming::{StreamingNodeRwwalMetrics, StreamingNodeWalMetrics};
+    use roost_state_machine::pb::streaming::{StreamingNodeRwwalMetrics, StreamingNodeWalMetrics};
 
     use super::*;
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
-use roost_core::cluster::leader::clock::Clock;
-use roost_core::config::LiveConfig;
+use roost_cluster::leader::clock::Clock;
+use roost_config::LiveConfig;
 
 use super::operation::Outcome;
 
@@ -150,8 +150,8 @@ impl Interceptor for RateLimitInterceptor {
 
 #[cfg(test)]
 mod tests {
-    use roost_core::cluster::leader::clock::fake::FakeClock;
-    use roost_core::config::Config;
+    use roost_cluster::leader::clock::fake::FakeClock;
+    use roost_config::Config;
 
     use super::*;
 

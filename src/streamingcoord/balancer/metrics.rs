@@ -8,9 +8,9 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
-use roost_core::cluster::raft_node::RaftNode;
-use roost_core::pb::store::PChannelState;
-use roost_core::process::series::Series;
+use roost_cluster::raft_node::RaftNode;
+use roost_platform::process::series::Series;
+use roost_state_machine::pb::store::PChannelState;
 
 /// Why the balancer plans.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

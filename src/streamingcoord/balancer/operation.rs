@@ -11,16 +11,17 @@ use std::time::{Duration, Instant};
 
 use futures::future::try_join_all;
 use parking_lot::Mutex;
-use roost_core::cluster::leader::Leader;
-use roost_core::cluster::raft_node::RaftNode;
-use roost_core::limits;
-use roost_core::nodes::streaming::{NodeError, StreamingNodeClients};
-use roost_core::nodes::wal_kind;
-use roost_core::pb::store;
-use roost_core::pb::streaming::PChannelInfo;
-use roost_core::process::backoff::Backoff;
-use roost_core::proxies::ProxyRegistry;
-use roost_core::state::{AssignPChannel, Command, WorkerCommand, worker};
+use roost_cluster::leader::Leader;
+use roost_cluster::raft_node::RaftNode;
+use roost_milvus::nodes::streaming::{NodeError, StreamingNodeClients};
+use roost_milvus::nodes::wal_kind;
+use roost_milvus::proxies::ProxyRegistry;
+use roost_platform::process::backoff::Backoff;
+use roost_state_machine::limits;
+use roost_state_machine::pb::store;
+use roost_state_machine::pb::streaming::PChannelInfo;
+use roost_state_machine::state::cluster::worker;
+use roost_state_machine::state::{AssignPChannel, Command, WorkerCommand};
 
 use super::departures::ExitDeadlines;
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
-use roost_core::state::AssignPChannel;
+use roost_state_machine::state::AssignPChannel;
 
 use super::failures::FailureTracker;
 use super::interceptor::{Intended, InterceptorChain};

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-use roost_core::pb::store;
-use roost_core::state::View;
+use roost_state_machine::pb::store;
+use roost_state_machine::state::View;
 
 /// Maximum number of previous owners that are kept for each channel.
 const PREVIOUS_OWNERS_MAX: usize = 4;

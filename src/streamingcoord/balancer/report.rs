@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use roost_core::pb::roost_streaming::{Move, PlanResponse, PlannedNode};
+use roost_state_machine::pb::roost_streaming::{Move, PlanResponse, PlannedNode};
 
 use super::planning::ReviewedPlan;
 use crate::policy::ChannelView;

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::{Duration, Instant};
 
-use roost_core::cluster::loads::WorkerLoads;
-use roost_core::config;
-use roost_core::pb::store::{self, PChannelState, WorkerRole};
-use roost_core::state::{DEFAULT_GROUP, View, closing, group_label};
+use roost_cluster::loads::WorkerLoads;
+use roost_config as config;
+use roost_state_machine::pb::store::{self, PChannelState, WorkerRole};
+use roost_state_machine::state::{DEFAULT_GROUP, View, closing, group_label};
 
 use super::arrivals::NodeArrivals;
 use super::channel_collections::ChannelCollections;

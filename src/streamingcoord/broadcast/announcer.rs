@@ -4,11 +4,11 @@
 
 use std::time::Duration;
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::leader::{Leader, LeaderTask};
-use roost_core::error::Rejection;
-use roost_core::pb::store;
-use roost_core::state::{BroadcastCommand, Command, View};
+use roost_cluster::call_error::CallError;
+use roost_cluster::leader::{Leader, LeaderTask};
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::store;
+use roost_state_machine::state::{BroadcastCommand, Command, View};
 
 use crate::limits;
 
@@ -104,9 +104,9 @@ fn find_unannounced(view: &View<'_>) -> std::io::Result<Vec<i64>> {
 #[cfg(test)]
 mod tests {
     use prost::Message;
-    use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema};
-    use roost_core::state::Reply;
-    use roost_core::state::testing::{World, create_collection};
+    use roost_state_machine::pb::schema::{CollectionSchema, DataType, FieldSchema};
+    use roost_state_machine::state::Reply;
+    use roost_state_machine::state::testing::{World, create_collection};
 
     use super::*;
 

@@ -8,15 +8,15 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::change_barrier::{BarrierScope, ChangeBarrier};
-use roost_core::cluster::delivery::{DeliveryOutcome, has_streaming_node, wait_for_wal};
-use roost_core::cluster::raft_node::{RaftNode, RaftNodeError};
-use roost_core::pb::store::{BroadcastState, BroadcastTask};
-use roost_core::proxies::ProxyRegistry;
-use roost_core::state::View;
-use roost_core::trace::{self, CallPhase};
+use roost_cluster::call::Call;
+use roost_cluster::call_error::CallError;
+use roost_cluster::change_barrier::{BarrierScope, ChangeBarrier};
+use roost_cluster::delivery::{DeliveryOutcome, has_streaming_node, wait_for_wal};
+use roost_cluster::raft_node::{RaftNode, RaftNodeError};
+use roost_milvus::proxies::ProxyRegistry;
+use roost_platform::trace::{self, CallPhase};
+use roost_state_machine::pb::store::{BroadcastState, BroadcastTask};
+use roost_state_machine::state::View;
 
 use crate::broadcast::BroadcastProgress;
 

@@ -7,17 +7,17 @@ use std::time::{Duration, Instant};
 
 use futures::{StreamExt, TryFutureExt, stream};
 use prost::Message as _;
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::leader::Leader;
-use roost_core::config::{self, LiveConfig};
-use roost_core::pb::messages::MessageType;
-use roost_core::pb::store;
-use roost_core::pb::streaming::{AckedCheckpoint, ProduceMessageResponseResult};
-use roost_core::process::backoff::Backoff;
-use roost_core::state::broadcast::{AckBroadcast, message};
-use roost_core::state::limits::MAX_CHECKPOINT_BYTES;
-use roost_core::state::{BroadcastCommand, BroadcastReply, Command, Reply};
+use roost_cluster::call_error::CallError;
+use roost_cluster::leader::Leader;
+use roost_config::{self as config, LiveConfig};
+use roost_platform::process::backoff::Backoff;
 use roost_raft::injected_bug;
+use roost_state_machine::pb::messages::MessageType;
+use roost_state_machine::pb::store;
+use roost_state_machine::pb::streaming::{AckedCheckpoint, ProduceMessageResponseResult};
+use roost_state_machine::state::engine::limits::MAX_CHECKPOINT_BYTES;
+use roost_state_machine::state::streaming::broadcast::{AckBroadcast, message};
+use roost_state_machine::state::{BroadcastCommand, BroadcastReply, Command, Reply};
 use tokio::sync::{Notify, Semaphore};
 
 use super::metrics::BroadcastMetrics;
@@ -281,7 +281,7 @@ impl BroadcastContext {
             other => {
                 tracing::error!(?other, "unexpected reply to a broadcast command");
                 let detail = "unexpected reply of the state machine".into();
-                Err(roost_core::error::Rejection::Internal { detail }.into())
+                Err(roost_state_machine::error::Rejection::Internal { detail }.into())
             }
         }
     }

@@ -8,9 +8,9 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
-use roost_core::cluster::raft_node::RaftNode;
-use roost_core::process::metrics::Metrics;
-use roost_core::process::series::{Series, on_scrape};
+use roost_cluster::raft_node::RaftNode;
+use roost_platform::process::metrics::Metrics;
+use roost_platform::process::series::{Series, on_scrape};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct OutcomeLabels {

@@ -5,11 +5,11 @@ use std::io;
 use std::time::Instant;
 
 use futures::future::join_all;
-use roost_core::pb::messages::Message;
-use roost_core::pb::store::BroadcastTask;
-use roost_core::process::backoff::Backoff;
-use roost_core::state::broadcast::{AckBroadcast, message};
-use roost_core::state::{BroadcastCommand, BroadcastReply};
+use roost_platform::process::backoff::Backoff;
+use roost_state_machine::pb::messages::Message;
+use roost_state_machine::pb::store::BroadcastTask;
+use roost_state_machine::state::streaming::broadcast::{AckBroadcast, message};
+use roost_state_machine::state::{BroadcastCommand, BroadcastReply};
 use tokio::sync::Notify;
 
 use super::drive::{AttemptError, BroadcastContext, encode_checkpoint, wait_for_retry};

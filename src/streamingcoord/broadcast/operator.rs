@@ -1,19 +1,19 @@
 //! The operator API for listing, describing and abandoning broadcasts (`proto/roost/streaming.proto`).
 
 use prost::Message as _;
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::metastore::{Metastore, reply};
-use roost_core::error::Rejection;
-use roost_core::pb::messages::{MessageType, ResourceDomain};
-use roost_core::pb::roost_streaming::{
+use roost_cluster::call::Call;
+use roost_cluster::call_error::CallError;
+use roost_cluster::metastore::{Metastore, reply};
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::messages::{MessageType, ResourceDomain};
+use roost_state_machine::pb::roost_streaming::{
     AbandonBroadcastRequest, AbandonBroadcastResponse, Broadcast, BroadcastChannel, DescribeBroadcastRequest,
     DescribeBroadcastResponse, ListBroadcastsRequest, ListBroadcastsResponse,
 };
-use roost_core::pb::store::{self, BroadcastState};
-use roost_core::pb::streaming::AckedCheckpoint;
-use roost_core::state::broadcast::message::to_pchannel;
-use roost_core::state::{BroadcastCommand, BroadcastReply, Command, Reply, View};
+use roost_state_machine::pb::store::{self, BroadcastState};
+use roost_state_machine::pb::streaming::AckedCheckpoint;
+use roost_state_machine::state::streaming::broadcast::message::to_pchannel;
+use roost_state_machine::state::{BroadcastCommand, BroadcastReply, Command, Reply, View};
 
 use super::progress::{BroadcastProgress, Failures};
 
@@ -124,5 +124,5 @@ fn format_key(key: &store::ResourceKey) -> String {
 }
 
 fn escape(text: &str) -> String {
-    roost_core::state::name::truncate(text).escape_debug().to_string()
+    roost_state_machine::state::catalog::name::truncate(text).escape_debug().to_string()
 }

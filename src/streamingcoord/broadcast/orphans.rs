@@ -5,18 +5,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use prost::Message as _;
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::leader::Leader;
-use roost_core::cluster::leader::cleanup::CleanupTask;
-use roost_core::pb::common::{MsgBase, MsgType};
-use roost_core::pb::messages::{DropCollectionMessageHeader, Message, MessageType};
-use roost_core::pb::msg::DropCollectionRequest;
-use roost_core::state::broadcast::message::{self, to_pchannel};
-use roost_core::state::orphan::{self, OrphanAction};
-use roost_core::state::segment::collection_of;
+use roost_cluster::call_error::CallError;
+use roost_cluster::leader::Leader;
+use roost_cluster::leader::cleanup::CleanupTask;
+use roost_milvus::nodes::streaming::StreamingNodeClients;
+use roost_state_machine::pb::common::{MsgBase, MsgType};
+use roost_state_machine::pb::messages::{DropCollectionMessageHeader, Message, MessageType};
+use roost_state_machine::pb::msg::DropCollectionRequest;
+use roost_state_machine::state::data::segment::collection_of;
+use roost_state_machine::state::streaming::broadcast::message::{self, to_pchannel};
+use roost_state_machine::state::streaming::orphan::{self, OrphanAction};
 
 use super::producer_pool::ProducerPool;
-use roost_core::nodes::streaming::StreamingNodeClients;
 
 /// Keeps an unresponsive node from blocking the drops in other WALs.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(10);

@@ -4,20 +4,21 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use parking_lot::Mutex;
 use prost::Message as _;
-use roost_core::nodes::milvus_channel::NodeChannel;
-use roost_core::nodes::streaming_error::streaming_error;
-use roost_core::pb::messages::Message;
-use roost_core::pb::store;
-use roost_core::pb::streaming::produce_message_response::Response as AppendResponse;
-use roost_core::pb::streaming::produce_request::Request as RequestKind;
-use roost_core::pb::streaming::produce_response::Response as ResponseKind;
-use roost_core::pb::streaming::streaming_node_handler_service_client::StreamingNodeHandlerServiceClient;
-use roost_core::pb::streaming::{
+use roost_milvus::nodes::milvus_channel::NodeChannel;
+use roost_milvus::nodes::streaming_error::streaming_error;
+use roost_state_machine::pb::messages::Message;
+use roost_state_machine::pb::store;
+use roost_state_machine::pb::streaming::produce_message_response::Response as AppendResponse;
+use roost_state_machine::pb::streaming::produce_request::Request as RequestKind;
+use roost_state_machine::pb::streaming::produce_response::Response as ResponseKind;
+use roost_state_machine::pb::streaming::streaming_node_handler_service_client::StreamingNodeHandlerServiceClient;
+use roost_state_machine::pb::streaming::{
     CloseProducerRequest, CreateProducerRequest, PChannelInfo, ProduceMessageRequest, ProduceMessageResponseResult,
     ProduceRequest, ProduceResponse, StreamingCode, StreamingError,
 };
@@ -26,8 +27,6 @@ use tokio::task::AbortHandle;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::{Request, Status, Streaming};
-
-use std::time::Duration;
 
 use crate::limits;
 

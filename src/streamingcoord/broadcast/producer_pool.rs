@@ -6,14 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use roost_core::cluster::leader::Leader;
-use roost_core::nodes::milvus_channel::{NodeChannel, dial_for_term};
-use roost_core::nodes::streaming::StreamingNodeClients;
-use roost_core::pb::messages::Message;
-use roost_core::pb::store::{PChannelState, StreamingNode};
-use roost_core::pb::streaming::ProduceMessageResponseResult;
-use roost_core::state::broadcast::message::to_pchannel;
-use roost_core::state::{Command, PChannelCommand};
+use roost_cluster::leader::Leader;
+use roost_milvus::nodes::milvus_channel::{NodeChannel, dial_for_term};
+use roost_milvus::nodes::streaming::StreamingNodeClients;
+use roost_state_machine::pb::messages::Message;
+use roost_state_machine::pb::store::{PChannelState, StreamingNode};
+use roost_state_machine::pb::streaming::ProduceMessageResponseResult;
+use roost_state_machine::state::streaming::broadcast::message::to_pchannel;
+use roost_state_machine::state::{Command, PChannelCommand};
 
 use super::producer::{Owner, ProduceError, Producer};
 use crate::limits;

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use parking_lot::Mutex;
-use roost_core::pb::streaming::ProduceMessageResponseResult;
+use roost_state_machine::pb::streaming::ProduceMessageResponseResult;
 use tokio::sync::watch;
 
 /// Number of finished broadcasts whose results are kept for callers that have not read them yet.

@@ -1,19 +1,18 @@
 //! The cross-cluster replication configuration, behind two Milvus RPCs and one StreamingCoord RPC. Roost replicates no
 //! data, so it accepts only configurations that remove the cluster from a replication topology.
 
+use std::time::Duration;
 use std::time::Instant;
 
 use prost::Message;
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::metastore::{Metastore, reply};
-use roost_core::error::Rejection;
-use roost_core::pb::common::{self, ConnectionParam, ReplicateConfiguration};
-use roost_core::pb::milvus::GetReplicateConfigurationResponse;
-use roost_core::state::broadcast::UpdateReplication;
-use roost_core::state::{BroadcastCommand, BroadcastReply, Command, Reply};
-
-use std::time::Duration;
+use roost_cluster::call::Call;
+use roost_cluster::call_error::CallError;
+use roost_cluster::metastore::{Metastore, reply};
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::common::{self, ConnectionParam, ReplicateConfiguration};
+use roost_state_machine::pb::milvus::GetReplicateConfigurationResponse;
+use roost_state_machine::state::streaming::broadcast::UpdateReplication;
+use roost_state_machine::state::{BroadcastCommand, BroadcastReply, Command, Reply};
 
 /// How often a secondary cluster checks whether the expected configuration has arrived from its primary.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

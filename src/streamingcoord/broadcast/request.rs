@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 
 use prost::Message as _;
-use roost_core::error::Rejection;
-use roost_core::pb::common::{ImmutableMessage, MessageId, WalName};
-use roost_core::pb::messages::{
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::common::{ImmutableMessage, MessageId, WalName};
+use roost_state_machine::pb::messages::{
     AlterCollectionMessageBody, AlterReplicateConfigMessageHeader, BroadcastHeader, DropPartitionMessageHeader,
     Message, MessageType, ResourceKey as WireKey,
 };
-use roost_core::pb::streaming::{AckedCheckpoint, BroadcastAckRequest};
-use roost_core::state::broadcast::{
+use roost_state_machine::pb::streaming::{AckedCheckpoint, BroadcastAckRequest};
+use roost_state_machine::state::streaming::broadcast::{
     AckBroadcast, ReplicatedUpdate, ResourceKey, SubmitBroadcast, changes_schema, message,
 };
-use roost_core::state::replayed_drop::WalChange;
+use roost_state_machine::state::streaming::replayed_drop::WalChange;
 
 /// The radix that Milvus uses for numbers in message properties.
 const RADIX: u32 = 36;
@@ -161,7 +161,7 @@ fn time_tick(properties: &BTreeMap<String, String>) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use roost_core::pb::common::ReplicateConfiguration;
+    use roost_state_machine::pb::common::ReplicateConfiguration;
 
     use super::*;
 

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use roost_core::pb::store;
+use roost_state_machine::pb::store;
 
 /// The domain and key of a resource.
 type ResourceId = (u32, String);

@@ -6,25 +6,26 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use prost::Message as _;
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::metastore::{Metastore, reply};
-use roost_core::cluster::method_table::{ApiKind, MethodSpec, MethodTable};
-use roost_core::cluster::raft_node::{RaftNode, RaftNodeError};
-use roost_core::cluster::retry;
-use roost_core::error::Rejection;
-use roost_core::nodes::streaming_error::streaming_status;
-use roost_core::pb::store;
-use roost_core::pb::streaming::streaming_coord_broadcast_service_server::StreamingCoordBroadcastService;
-use roost_core::pb::streaming::{
+use roost_cluster::call::Call;
+use roost_cluster::call_error::CallError;
+use roost_cluster::metastore::{Metastore, reply};
+use roost_cluster::method_table::{ApiKind, MethodSpec, MethodTable};
+use roost_cluster::raft_node::{RaftNode, RaftNodeError};
+use roost_cluster::retry;
+use roost_milvus::nodes::streaming_error::streaming_status;
+use roost_platform::trace::{self, CallPhase};
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::store;
+use roost_state_machine::pb::streaming::streaming_coord_broadcast_service_server::StreamingCoordBroadcastService;
+use roost_state_machine::pb::streaming::{
     AckedCheckpoint, BroadcastAckRequest, BroadcastAckResponse, BroadcastRequest, BroadcastResponse,
     ProduceMessageResponseResult, StreamingCode,
 };
-use roost_core::state::broadcast::{ACK_BEGINS_SINCE, AckBroadcast, is_newer_duplicate};
-use roost_core::state::keyspace::KeyspaceReply;
-use roost_core::state::replayed_drop::{self, WalChange};
-use roost_core::state::{BroadcastCommand, BroadcastReply, Command, Reply, View, orphan};
-use roost_core::trace::{self, CallPhase};
+use roost_state_machine::state::keyspace::KeyspaceReply;
+use roost_state_machine::state::streaming::broadcast::{ACK_BEGINS_SINCE, AckBroadcast, is_newer_duplicate};
+use roost_state_machine::state::streaming::orphan;
+use roost_state_machine::state::streaming::replayed_drop::{self, WalChange};
+use roost_state_machine::state::{BroadcastCommand, BroadcastReply, Command, Reply, View};
 use tonic::{Request, Response, Status};
 
 use super::progress::{AppendResults, BroadcastProgress, BroadcastStatus};

@@ -3,12 +3,12 @@
 use std::io;
 use std::time::Duration;
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::leader::{Leader, LeaderTask};
-use roost_core::config::{self, LiveConfig};
-use roost_core::pb::store::BroadcastState;
-use roost_core::state::limits::MAX_BROADCAST_BATCH;
-use roost_core::state::{BroadcastCommand, Command};
+use roost_cluster::call_error::CallError;
+use roost_cluster::leader::{Leader, LeaderTask};
+use roost_config::{self as config, LiveConfig};
+use roost_state_machine::pb::store::BroadcastState;
+use roost_state_machine::state::engine::limits::MAX_BROADCAST_BATCH;
+use roost_state_machine::state::{BroadcastCommand, Command};
 
 pub struct BroadcastSweeper {
     pub config: LiveConfig,
@@ -74,11 +74,11 @@ impl BroadcastSweeper {
 mod tests {
     use std::sync::Arc;
 
-    use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};
-    use roost_core::cluster::proposer::Proposer;
-    use roost_core::state::broadcast::{AckBroadcast, SubmitBroadcast};
-    use roost_core::state::{BroadcastReply, Reply};
-    use roost_core::testing::SoloRaftNode;
+    use roost_cluster::leader::clock::{GuardedClock, SystemClock};
+    use roost_cluster::proposer::Proposer;
+    use roost_cluster::testing::SoloRaftNode;
+    use roost_state_machine::state::streaming::broadcast::{AckBroadcast, SubmitBroadcast};
+    use roost_state_machine::state::{BroadcastReply, Reply};
 
     use super::*;
 

@@ -3,19 +3,19 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::leader::Leader;
-use roost_core::cluster::metastore::reply;
-use roost_core::cluster::raft_node::RaftNodeError;
-use roost_core::error::Rejection;
-use roost_core::nodes::streaming::StreamingNodeClients;
-use roost_core::pb::messages::Message;
-use roost_core::pb::streaming::ProduceMessageResponseResult;
-use roost_core::process::backoff::Backoff;
-use roost_core::state::broadcast::SubmitBroadcast;
-use roost_core::state::{BroadcastCommand, BroadcastReply, Command, Reply};
-use roost_core::trace::{self, CallPhase};
+use roost_cluster::call::Call;
+use roost_cluster::call_error::CallError;
+use roost_cluster::leader::Leader;
+use roost_cluster::metastore::reply;
+use roost_cluster::raft_node::RaftNodeError;
+use roost_milvus::nodes::streaming::StreamingNodeClients;
+use roost_platform::process::backoff::Backoff;
+use roost_platform::trace::{self, CallPhase};
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::messages::Message;
+use roost_state_machine::pb::streaming::ProduceMessageResponseResult;
+use roost_state_machine::state::streaming::broadcast::SubmitBroadcast;
+use roost_state_machine::state::{BroadcastCommand, BroadcastReply, Command, Reply};
 
 use super::producer_pool::ProducerPool;
 use super::progress::AppendResults;

@@ -3,24 +3,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;
-use roost_core::cluster::raft_node::RaftNode;
-use roost_core::pb::store::{self, PChannelState, WorkerRole};
-use roost_core::pb::streaming::assignment_discover_response::Response;
-use roost_core::pb::streaming::{
+use roost_cluster::raft_node::RaftNode;
+use roost_platform::process::series::Series;
+use roost_platform::process::shutdown::Shutdown;
+use roost_state_machine::pb::store::{self, PChannelState, WorkerRole};
+use roost_state_machine::pb::streaming::assignment_discover_response::Response;
+use roost_state_machine::pb::streaming::{
     AssignmentDiscoverResponse, CChannelAssignment, CChannelMeta, FullStreamingNodeAssignmentWithVersion, PChannelInfo,
     StreamingNodeAssignment, StreamingNodeInfo, StreamingVersion, VersionPair,
 };
-use roost_core::process::series::Series;
-use roost_core::process::shutdown::Shutdown;
-use roost_core::state::{Event, View};
+use roost_state_machine::state::{Event, View};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tonic::Status;
-
-use std::time::Duration;
 
 use crate::limits;
 

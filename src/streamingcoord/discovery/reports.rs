@@ -3,20 +3,20 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 use std::time::Instant;
 
 use parking_lot::Mutex;
-use roost_core::cluster::call::Call;
-use roost_core::limits;
-use roost_core::pb::streaming::{PChannelInfo, ReportAssignmentErrorRequest};
-use roost_core::process::backoff::Backoff;
-use roost_core::process::shutdown::Shutdown;
-use roost_core::state::limits::MAX_PCHANNEL_BATCH;
+use roost_cluster::call::Call;
+use roost_platform::process::backoff::Backoff;
+use roost_platform::process::shutdown::Shutdown;
+use roost_state_machine::limits;
+use roost_state_machine::pb::streaming::{PChannelInfo, ReportAssignmentErrorRequest};
+use roost_state_machine::state::engine::limits::MAX_PCHANNEL_BATCH;
 use tokio::sync::Notify;
 
 use crate::balancer::Balancer;
 use crate::service::to_status;
-use std::time::Duration;
 
 /// Exponential backoff before a report is resent to the leader.
 const RETRY_MIN: Duration = Duration::from_millis(50);

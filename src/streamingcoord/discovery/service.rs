@@ -10,15 +10,15 @@ use bytes::Bytes;
 use futures::Stream;
 use futures::future::BoxFuture;
 use http_body::Body as HttpBody;
-use roost_core::cluster::call::Call;
-use roost_core::cluster::method_table::{ApiKind, MethodSpec, MethodTable};
-use roost_core::cluster::raft_node::RaftNode;
-use roost_core::cluster::retry;
-use roost_core::limits;
-use roost_core::pb::streaming::{
+use roost_cluster::call::Call;
+use roost_cluster::method_table::{ApiKind, MethodSpec, MethodTable};
+use roost_cluster::raft_node::RaftNode;
+use roost_cluster::retry;
+use roost_cluster::rpc::encoded::PassthroughCodec;
+use roost_state_machine::limits;
+use roost_state_machine::pb::streaming::{
     AssignmentDiscoverRequest, UpdateReplicateConfigurationRequest, UpdateReplicateConfigurationResponse,
 };
-use roost_core::rpc::encoded::PassthroughCodec;
 use tonic::body::Body;
 use tonic::codec::Streaming;
 use tonic::codegen::StdError;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use prost::Message;
-use roost_core::pb::streaming::assignment_discover_request::Command;
-use roost_core::pb::streaming::assignment_discover_response::Response;
-use roost_core::pb::streaming::{
+use roost_state_machine::pb::streaming::assignment_discover_request::Command;
+use roost_state_machine::pb::streaming::assignment_discover_response::Response;
+use roost_state_machine::pb::streaming::{
     AssignmentDiscoverRequest, AssignmentDiscoverResponse, CloseAssignmentDiscoverResponse,
 };
 use tokio::sync::{OwnedSemaphorePermit, watch};

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 
 pub use fair::{PChannelCountFair, VChannelFair};
 pub use registry::PolicyRegistry;
-pub use roost_core::config::{Settings, Weights};
+pub use roost_config::{Settings, Weights};
 
 /// The input of a policy: a consistent snapshot of the cluster.
 #[derive(Clone, Debug, Default, PartialEq)]

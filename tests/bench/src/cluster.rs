@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail};
 use clap::ValueEnum;
-use roost_core::pb::etcd::api::kv_client::KvClient;
-use roost_core::pb::etcd::api::maintenance_client::MaintenanceClient;
-use roost_core::pb::etcd::api::{PutRequest, StatusRequest};
 use roost_raft::restore::restore;
 use roost_raft::types::Member;
+use roost_state_machine::pb::etcd::api::kv_client::KvClient;
+use roost_state_machine::pb::etcd::api::maintenance_client::MaintenanceClient;
+use roost_state_machine::pb::etcd::api::{PutRequest, StatusRequest};
 use tempfile::TempDir;
 
 use crate::connect::connect;

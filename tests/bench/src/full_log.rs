@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use rand::RngExt;
-use roost_core::pb::admin::StatusRequest;
-use roost_core::pb::admin::admin_client::AdminClient;
-use roost_core::pb::etcd::api::compare::{CompareResult, CompareTarget, TargetUnion};
-use roost_core::pb::etcd::api::kv_client::KvClient;
-use roost_core::pb::etcd::api::request_op::Request;
-use roost_core::pb::etcd::api::{Compare, PutRequest, RequestOp, TxnRequest};
+use roost_state_machine::pb::admin::StatusRequest;
+use roost_state_machine::pb::admin::admin_client::AdminClient;
+use roost_state_machine::pb::etcd::api::compare::{CompareResult, CompareTarget, TargetUnion};
+use roost_state_machine::pb::etcd::api::kv_client::KvClient;
+use roost_state_machine::pb::etcd::api::request_op::Request;
+use roost_state_machine::pb::etcd::api::{Compare, PutRequest, RequestOp, TxnRequest};
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 

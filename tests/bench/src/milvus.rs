@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::Result;
 use prost::Message;
-use roost_core::pb::common::{self, KeyValuePair};
-use roost_core::pb::milvus::CreateCollectionRequest;
-use roost_core::pb::milvus::milvus_service_client::MilvusServiceClient;
-use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema};
+use roost_state_machine::pb::common::{self, KeyValuePair};
+use roost_state_machine::pb::milvus::CreateCollectionRequest;
+use roost_state_machine::pb::milvus::milvus_service_client::MilvusServiceClient;
+use roost_state_machine::pb::schema::{CollectionSchema, DataType, FieldSchema};
 use tonic::Status;
 use tonic::transport::Channel;
 

@@ -2,8 +2,8 @@
 //! the upper bound set by the machine and by the client's own overhead.
 
 use anyhow::{Context, Result, ensure};
-use roost_core::pb::etcd::api::kv_server::{Kv, KvServer};
-use roost_core::pb::etcd::api::{
+use roost_state_machine::pb::etcd::api::kv_server::{Kv, KvServer};
+use roost_state_machine::pb::etcd::api::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
     RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse,
 };

@@ -7,14 +7,14 @@ use std::path::Path;
 
 use anyhow::{Result, ensure};
 use prost::Message;
-use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema};
-use roost_core::state::{Command, CreateCollection, DEFAULT_PARTITION, DdlLimits, Entry, Reply, Roost, View};
 use roost_raft::apply::StateHash;
 use roost_raft::kv::{KeyRange, MemTables, Read, Space, Txn};
 use roost_raft::machine::{ApplyContext, Machine};
 use roost_raft::snapshot::{SnapshotHeader, write_snapshot};
 use roost_raft::system::{self, SystemCommand};
 use roost_raft::types::{CommittedLeaderId, LogId};
+use roost_state_machine::pb::schema::{CollectionSchema, DataType, FieldSchema};
+use roost_state_machine::state::{Command, CreateCollection, DEFAULT_PARTITION, DdlLimits, Entry, Reply, Roost, View};
 
 /// The wall-clock time stamped on every command.
 pub const NOW_MS: u64 = 1_732_245_423_000;

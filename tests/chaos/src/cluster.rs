@@ -9,8 +9,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use roost_core::pb::admin::admin_client::AdminClient;
-use roost_core::pb::admin::{
+use roost_state_machine::pb::admin::admin_client::AdminClient;
+use roost_state_machine::pb::admin::{
     Address, LeaderShowRequest, NodeStatus, StateHashRequest, StateHashResponse, StatusRequest,
 };
 use tempfile::TempDir;

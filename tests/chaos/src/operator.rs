@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use roost_core::pb::admin::admin_client::AdminClient;
-use roost_core::pb::admin::{
+use roost_state_machine::pb::admin::admin_client::AdminClient;
+use roost_state_machine::pb::admin::{
     Address, LeaderTransferRequest, MemberAddRequest, MemberPromoteRequest, MemberRemoveRequest, MemberReplaceRequest,
 };
 use tokio::time::{Instant, sleep, timeout};

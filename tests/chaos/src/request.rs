@@ -1,10 +1,10 @@
 //! Builds and decodes the etcd requests of the key-value workload, whose values are decimal numbers.
 
-use roost_core::pb::etcd::api::compare::{CompareResult, CompareTarget, TargetUnion};
-use roost_core::pb::etcd::api::{
+use roost_state_machine::pb::etcd::api::compare::{CompareResult, CompareTarget, TargetUnion};
+use roost_state_machine::pb::etcd::api::{
     Compare, PutRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse, request_op, response_op,
 };
-use roost_core::pb::etcd::kv::KeyValue;
+use roost_state_machine::pb::etcd::kv::KeyValue;
 
 /// Writes `new` if the value equals `expected`, which may be absent. Otherwise reads the value.
 pub fn swap_txn(key: &str, expected: Option<u64>, new: u64) -> TxnRequest {

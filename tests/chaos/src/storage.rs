@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use roost_core::client::data::Filter;
-use roost_core::client::data::data_client::DataClient;
-use roost_core::pb::data::data_coord_client::DataCoordClient;
-use roost_core::pb::data::{GetSegmentInfoRequest, SegmentInfo};
-use roost_core::pb::index::GetIndexInfoRequest;
+use roost_cluster::client::data::Filter;
+use roost_cluster::client::data::data_client::DataClient;
+use roost_state_machine::pb::data::data_coord_client::DataCoordClient;
+use roost_state_machine::pb::data::{GetSegmentInfoRequest, SegmentInfo};
+use roost_state_machine::pb::index::GetIndexInfoRequest;
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::Cluster;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use roost_core::pb::admin::{AlarmDisarmRequest, AlarmListRequest};
-use roost_core::pb::etcd::api::RangeRequest;
+use roost_state_machine::pb::admin::{AlarmDisarmRequest, AlarmListRequest};
+use roost_state_machine::pb::etcd::api::RangeRequest;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 

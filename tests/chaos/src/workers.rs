@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use roost_core::pb::roost_streaming::ListBroadcastsRequest;
-use roost_core::pb::roost_streaming::streaming_client::StreamingClient;
-use roost_core::pb::session::Worker;
+use roost_state_machine::pb::roost_streaming::ListBroadcastsRequest;
+use roost_state_machine::pb::roost_streaming::streaming_client::StreamingClient;
+use roost_state_machine::pb::session::Worker;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::check::{append, broadcast};

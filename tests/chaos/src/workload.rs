@@ -20,8 +20,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 
-use roost_core::pb::etcd::api::kv_client::KvClient;
-use roost_core::pb::sim::sim_client::SimClient;
+use roost_state_machine::pb::etcd::api::kv_client::KvClient;
+use roost_state_machine::pb::sim::sim_client::SimClient;
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 use tonic::{Response, Status};

@@ -3,12 +3,13 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use roost_cluster::peers::Peers;
+use roost_platform::process::backoff::Backoff;
+use roost_state_machine::pb::common::ImmutableMessage;
+use roost_state_machine::pb::streaming::BroadcastAckRequest;
+use roost_state_machine::pb::streaming::streaming_coord_broadcast_service_client::StreamingCoordBroadcastServiceClient;
+
 use crate::limits;
-use roost_core::cluster::peers::Peers;
-use roost_core::pb::common::ImmutableMessage;
-use roost_core::pb::streaming::BroadcastAckRequest;
-use roost_core::pb::streaming::streaming_coord_broadcast_service_client::StreamingCoordBroadcastServiceClient;
-use roost_core::process::backoff::Backoff;
 
 pub struct BroadcastAcker {
     endpoints: Vec<String>,

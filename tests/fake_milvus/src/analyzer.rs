@@ -1,7 +1,7 @@
 //! Validates analyzers as a Milvus 2.6.20 node does, but only by the names of their parts. Roost's own list of names is
 //! deliberately not used, so that tests catch errors in that list.
 
-use roost_core::pb::query::AnalyzerInfo;
+use roost_state_machine::pb::query::AnalyzerInfo;
 use serde_json::Value;
 
 /// Returns the error message for the first invalid analyzer.

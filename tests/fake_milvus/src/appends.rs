@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use roost_core::pb::messages::MessageType;
-use roost_core::pb::streaming::ProduceMessageRequest;
+use roost_state_machine::pb::messages::MessageType;
+use roost_state_machine::pb::streaming::ProduceMessageRequest;
 use tokio::time::Instant;
 
 use super::message;

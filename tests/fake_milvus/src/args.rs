@@ -5,9 +5,9 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
+use roost_state_machine::pb::sim;
 
 use crate::limits;
-use roost_core::pb::sim;
 
 /// How many nodes of one kind one process may simulate.
 const NODE_COUNT_RANGE: RangeInclusive<i64> = 0..=limits::NODES_MAX as i64;
@@ -223,7 +223,7 @@ pub struct RunArgs {
     #[arg(long, value_name = "SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u32).range(2..=3600))]
     pub ttl: u32,
     /// The version of Milvus that the nodes report; from 3.0 on they behave like 3.0.0, below like the default one
-    #[arg(long, value_name = "VERSION", default_value = roost_core::MILVUS_VERSION)]
+    #[arg(long, value_name = "VERSION", default_value = roost_milvus::MILVUS_VERSION)]
     pub milvus_version: String,
     /// Another version for the node with this number; repeatable
     #[arg(long = "node-version", value_name = "NUMBER=VERSION", value_parser = parse_node_version)]

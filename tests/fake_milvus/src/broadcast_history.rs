@@ -3,9 +3,10 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use roost_state_machine::pb::sim::BroadcastPart;
+
 use super::message;
 use super::wal::WalRecord;
-use roost_core::pb::sim::BroadcastPart;
 
 /// The maximum number of broadcast parts recorded per WAL.
 const BROADCASTS_MAX: usize = 4096;

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use roost_state_machine::pb::messages::MessageType;
+use roost_state_machine::pb::streaming::{PChannelAccessMode, PChannelInfo, StreamingCode};
 use tokio::sync::watch;
 
 use super::message::new_message;
 use super::wal::{Wal, WalError, Wals};
 use crate::limits;
-use roost_core::pb::messages::MessageType;
-use roost_core::pb::streaming::{PChannelAccessMode, PChannelInfo, StreamingCode};
 
 /// The pchannels that a streaming node serves or has served under one server id.
 #[derive(Debug)]

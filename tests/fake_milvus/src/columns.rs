@@ -1,13 +1,14 @@
 //! Creates and copies columns in Milvus' format.
 
+use roost_state_machine::pb::common::KeyValuePair;
+use roost_state_machine::pb::schema::field_data::Field;
+use roost_state_machine::pb::schema::scalar_field::Data as Scalars;
+use roost_state_machine::pb::schema::value_field::Data as Value;
+use roost_state_machine::pb::schema::vector_field::Data as Vectors;
+use roost_state_machine::pb::schema::{
+    ArrayArray, DataType, FieldData, FieldSchema, ScalarField, ValueField, VectorField,
+};
 use serde_json::Value as Json;
-
-use roost_core::pb::common::KeyValuePair;
-use roost_core::pb::schema::field_data::Field;
-use roost_core::pb::schema::scalar_field::Data as Scalars;
-use roost_core::pb::schema::value_field::Data as Value;
-use roost_core::pb::schema::vector_field::Data as Vectors;
-use roost_core::pb::schema::{ArrayArray, DataType, FieldData, FieldSchema, ScalarField, ValueField, VectorField};
 
 /// Creates an empty column for a field; `None` if its type is not supported.
 pub fn empty_column(schema: &FieldSchema) -> Option<FieldData> {

@@ -2,21 +2,21 @@
 
 use std::sync::Arc;
 
+use roost_milvus::inspect::system_info::check_metric;
+use roost_state_machine::error::ok_status;
+use roost_state_machine::pb::common::StateCode;
+use roost_state_machine::pb::internal::{ShowConfigurationsRequest, ShowConfigurationsResponse};
+use roost_state_machine::pb::milvus::{
+    ComponentInfo, ComponentStates, GetComponentStatesRequest, GetMetricsRequest, GetMetricsResponse,
+};
+use roost_state_machine::pb::sim::Metrics;
+use roost_state_machine::pb::streaming::streaming_node_state_service_server::StreamingNodeStateService;
 use serde_json::{Value, json};
 use tonic::{Request, Response, Status};
 
 use super::manager::admit;
 use super::node::Node;
 use super::wal::LOGICAL_BITS;
-use roost_core::error::ok_status;
-use roost_core::inspect::system_info::check_metric;
-use roost_core::pb::common::StateCode;
-use roost_core::pb::internal::{ShowConfigurationsRequest, ShowConfigurationsResponse};
-use roost_core::pb::milvus::{
-    ComponentInfo, ComponentStates, GetComponentStatesRequest, GetMetricsRequest, GetMetricsResponse,
-};
-use roost_core::pb::sim::Metrics;
-use roost_core::pb::streaming::streaming_node_state_service_server::StreamingNodeStateService;
 
 pub(super) type RpcResult<T> = Result<Response<T>, Status>;
 
@@ -54,7 +54,7 @@ impl NodeService {
         let mut configuations =
             settings.ok_or_else(|| Status::unimplemented("without --store-root, any store fits"))?;
         // Milvus masks the location of a remote object store from this version on.
-        if roost_core::state::worker::parse_version(&self.node.version()) >= Some([3, 0, 3]) {
+        if roost_state_machine::state::cluster::worker::parse_version(&self.node.version()) >= Some([3, 0, 3]) {
             let store_settings = configuations.iter_mut().filter(|pair| pair.key.starts_with("minio"));
             store_settings.for_each(|pair| "*****".clone_into(&mut pair.value));
         }

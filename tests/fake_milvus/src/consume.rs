@@ -3,6 +3,16 @@
 
 use std::sync::Arc;
 
+use roost_state_machine::pb::streaming::consume_request::Request;
+use roost_state_machine::pb::streaming::consume_response::Response;
+use roost_state_machine::pb::streaming::create_v_channel_consumer_response::Response as Created;
+use roost_state_machine::pb::streaming::deliver_filter::Filter;
+use roost_state_machine::pb::streaming::deliver_policy::Policy;
+use roost_state_machine::pb::streaming::{
+    CloseConsumerResponse, CloseVChannelConsumerResponse, ConsumeMessageReponse, ConsumeRequest, ConsumeResponse,
+    CreateVChannelConsumerRequest, CreateVChannelConsumerResponse, CreateVChannelConsumersResponse, DeliverFilter,
+    StreamingCode, StreamingError,
+};
 use tokio::sync::mpsc;
 use tonic::{Status, Streaming};
 
@@ -11,16 +21,6 @@ use super::handler::fenced_error;
 use super::message;
 use super::node::Node;
 use super::wal::{WalError, WalRecord};
-use roost_core::pb::streaming::consume_request::Request;
-use roost_core::pb::streaming::consume_response::Response;
-use roost_core::pb::streaming::create_v_channel_consumer_response::Response as Created;
-use roost_core::pb::streaming::deliver_filter::Filter;
-use roost_core::pb::streaming::deliver_policy::Policy;
-use roost_core::pb::streaming::{
-    CloseConsumerResponse, CloseVChannelConsumerResponse, ConsumeMessageReponse, ConsumeRequest, ConsumeResponse,
-    CreateVChannelConsumerRequest, CreateVChannelConsumerResponse, CreateVChannelConsumersResponse, DeliverFilter,
-    StreamingCode, StreamingError,
-};
 
 /// The maximum number of vchannel consumers on one stream.
 const CONSUMERS_MAX: usize = 1024;

@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
+use roost_state_machine::pb::sim::sim_server::Sim;
+use roost_state_machine::pb::sim::{
+    FlushRequest, FlushResponse, NodesRequest, NodesResponse, Power, RepeatRequest, RepeatResponse, RowsRequest,
+    RowsResponse, SwitchRequest, SwitchResponse, WalsRequest, WalsResponse, WriteRequest, WriteResponse,
+};
 use tonic::{Request, Response, Status};
 
 use super::node::Node;
 use super::proxy::Proxy;
 use super::wal::Wals;
-use roost_core::pb::sim::sim_server::Sim;
-use roost_core::pb::sim::{
-    FlushRequest, FlushResponse, NodesRequest, NodesResponse, Power, RepeatRequest, RepeatResponse, RowsRequest,
-    RowsResponse, SwitchRequest, SwitchResponse, WalsRequest, WalsResponse, WriteRequest, WriteResponse,
-};
 
 /// The maximum number of collections in a node's injected metrics.
 const COLLECTIONS_MAX: usize = 65_536;

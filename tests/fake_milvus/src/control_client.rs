@@ -2,12 +2,12 @@
 
 use std::io::{self, Write};
 
+use roost_state_machine::limits;
+use roost_state_machine::pb::sim::sim_client::SimClient;
+use roost_state_machine::pb::sim::{self, NodesRequest, SwitchRequest, WalsRequest};
 use tonic::transport::{Channel, Endpoint};
 
 use super::args::{Command, ControlArgs};
-use roost_core::limits;
-use roost_core::pb::sim::sim_client::SimClient;
-use roost_core::pb::sim::{self, NodesRequest, SwitchRequest, WalsRequest};
 
 /// Sends the command to the control API and prints the response.
 pub async fn execute(command: Command) -> io::Result<()> {

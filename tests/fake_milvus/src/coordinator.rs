@@ -3,14 +3,14 @@
 
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 
+use roost_cluster::peers::{AuthInterceptor, Peers};
+use roost_platform::process::backoff::Backoff;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
 use crate::limits;
 use crate::reactions::{ATTEMPTS_MAX, CallOutcome, MISSED_DEADLINES_MAX, Reaction, reaction_to};
-use roost_core::cluster::peers::{AuthInterceptor, Peers};
-use roost_core::process::backoff::Backoff;
 
 const OUTAGE_CODES: [Code; 4] = [Code::Unavailable, Code::DeadlineExceeded, Code::Cancelled, Code::Unknown];
 

@@ -6,6 +6,20 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use prost::Message;
+use roost_state_machine::error::ok_status;
+use roost_state_machine::pb::common;
+use roost_state_machine::pb::data::data_node_server::DataNode;
+use roost_state_machine::pb::data::{CompactionPlan, CopySegmentRequest, QuerySlotRequest, QuerySlotResponse};
+use roost_state_machine::pb::index::index_node_server::IndexNode;
+use roost_state_machine::pb::index::{
+    CreateJobRequest, CreateStatsRequest, CreateTaskRequest, DropTaskRequest, QueryTaskRequest, QueryTaskResponse,
+};
+use roost_state_machine::pb::internal::{
+    ShowConfigurationsRequest, ShowConfigurationsResponse, SyncFileResourceRequest,
+};
+use roost_state_machine::pb::milvus::{
+    ComponentStates, GetComponentStatesRequest, GetMetricsRequest, GetMetricsResponse,
+};
 use tonic::{Request, Response, Status};
 
 use super::advice::with_advice;
@@ -13,16 +27,6 @@ use super::component::{NodeService, RpcResult};
 use super::manager::admit;
 use super::query_state::{MilvusError, code, to_status};
 use super::{import, work};
-use roost_core::error::ok_status;
-use roost_core::pb::common;
-use roost_core::pb::data::data_node_server::DataNode;
-use roost_core::pb::data::{CompactionPlan, CopySegmentRequest, QuerySlotRequest, QuerySlotResponse};
-use roost_core::pb::index::index_node_server::IndexNode;
-use roost_core::pb::index::{
-    CreateJobRequest, CreateStatsRequest, CreateTaskRequest, DropTaskRequest, QueryTaskRequest, QueryTaskResponse,
-};
-use roost_core::pb::internal::{ShowConfigurationsRequest, ShowConfigurationsResponse, SyncFileResourceRequest};
-use roost_core::pb::milvus::{ComponentStates, GetComponentStatesRequest, GetMetricsRequest, GetMetricsResponse};
 
 /// Milvus' error codes for a duplicate task and a duplicate compaction plan.
 const DUPLICATE_TASK: i32 = 703;

@@ -1,7 +1,7 @@
 //! Decides which indexes the engines of Milvus 2.6 and 3.0 cannot build or load. Roost's lists are deliberately not
 //! used, so that tests catch errors in those lists.
 
-use roost_core::pb::common::KeyValuePair;
+use roost_state_machine::pb::common::KeyValuePair;
 
 /// An index as described in a build or load request.
 pub struct IndexSpec<'i> {

@@ -6,6 +6,18 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use roost_cluster::client::{Membership, Registration};
+use roost_cluster::peers::Peers;
+use roost_state_machine::pb::etcd::api::auth_client::AuthClient;
+use roost_state_machine::pb::etcd::api::compare::{CompareResult, CompareTarget, TargetUnion};
+use roost_state_machine::pb::etcd::api::kv_client::KvClient;
+use roost_state_machine::pb::etcd::api::lease_client::LeaseClient;
+use roost_state_machine::pb::etcd::api::{
+    AuthenticateRequest, Compare, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, PutRequest,
+    RangeRequest, RequestOp, TxnRequest, request_op,
+};
+use roost_state_machine::pb::session::Role;
+use roost_state_machine::state::cluster::worker::is_milvus3;
 use serde::Serialize;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::Channel;
@@ -13,18 +25,6 @@ use tonic::{Code, Request, Response, Status};
 
 use super::register::role_name;
 use crate::limits;
-use roost_core::client::{Membership, Registration};
-use roost_core::cluster::peers::Peers;
-use roost_core::pb::etcd::api::auth_client::AuthClient;
-use roost_core::pb::etcd::api::compare::{CompareResult, CompareTarget, TargetUnion};
-use roost_core::pb::etcd::api::kv_client::KvClient;
-use roost_core::pb::etcd::api::lease_client::LeaseClient;
-use roost_core::pb::etcd::api::{
-    AuthenticateRequest, Compare, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, PutRequest,
-    RangeRequest, RequestOp, TxnRequest, request_op,
-};
-use roost_core::pb::session::Role;
-use roost_core::state::worker::is_milvus3;
 
 /// The maximum number of compare-and-swap attempts to increment the id counter.
 const COUNTER_ATTEMPTS: usize = 64;

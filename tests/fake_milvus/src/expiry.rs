@@ -4,12 +4,12 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use chrono::DateTime;
+use roost_state_machine::pb::schema::{CollectionSchema, FieldSchema};
+use roost_state_machine::state::catalog::param_key::TTL_FIELD;
 
 use crate::columns::parameter;
 use crate::fields::FieldStore;
 use crate::store::Row;
-use roost_core::pb::schema::{CollectionSchema, FieldSchema};
-use roost_core::state::param_key::TTL_FIELD;
 
 /// The expiry of a row whose field is null.
 const NEVER: i64 = i64::MAX;

@@ -1,9 +1,9 @@
 //! Watches a node's power state and injected faults (knobs) for changes.
 
+use roost_state_machine::pb::sim::Knobs;
 use tokio::sync::watch;
 
 use super::wire::PowerState;
-use roost_core::pb::sim::Knobs;
 
 pub struct FaultWatcher {
     pub power_state: watch::Receiver<PowerState>,

@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use prost::Message;
+use roost_state_machine::pb::schema::{FieldData, FieldSchema};
 use serde_json::Value;
 
 use super::columns::{empty_column, push_default, value_at};
-use roost_core::pb::schema::{FieldData, FieldSchema};
 
 /// The maximum size of all fields in the process.
 const FIELD_BYTES_MAX: usize = 256 << 20;

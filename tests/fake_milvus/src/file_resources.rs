@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use parking_lot::Mutex;
-use roost_core::pb::common;
-use roost_core::pb::internal::SyncFileResourceRequest;
-use roost_core::pb::query::AnalyzerInfo;
-use roost_core::pb::schema::CollectionSchema;
+use roost_state_machine::pb::common;
+use roost_state_machine::pb::internal::SyncFileResourceRequest;
+use roost_state_machine::pb::query::AnalyzerInfo;
+use roost_state_machine::pb::schema::CollectionSchema;
 use serde_json::Value;
 use tonic::{Response, Status};
 

@@ -3,7 +3,19 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
+use roost_platform::process::backoff::Backoff;
+use roost_state_machine::pb::common::MsgBase;
+use roost_state_machine::pb::data::data_coord_client::DataCoordClient;
+use roost_state_machine::pb::data::{
+    AllocSegmentRequest, GetChannelRecoveryInfoRequest, GetSegmentInfoRequest, HandleCommitVchannelRequest,
+    SegmentInfo, UpdateChannelCheckpointRequest,
+};
+use roost_state_machine::pb::messages::{
+    CommitImportMessageHeader, DropPartitionMessageHeader, FlushMessageHeader, InsertMessageHeader, MessageType,
+};
+use roost_state_machine::pb::msg::MsgPosition;
 use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 
@@ -15,18 +27,6 @@ use super::replay::report_drop;
 use super::segment_writer::{SaveMode, SegmentWriter, VChannelState, WriteBuffer};
 use super::wal::WalRecord;
 use crate::limits;
-use roost_core::pb::common::MsgBase;
-use roost_core::pb::data::data_coord_client::DataCoordClient;
-use roost_core::pb::data::{
-    AllocSegmentRequest, GetChannelRecoveryInfoRequest, GetSegmentInfoRequest, HandleCommitVchannelRequest,
-    SegmentInfo, UpdateChannelCheckpointRequest,
-};
-use roost_core::pb::messages::{
-    CommitImportMessageHeader, DropPartitionMessageHeader, FlushMessageHeader, InsertMessageHeader, MessageType,
-};
-use roost_core::pb::msg::MsgPosition;
-use roost_core::process::backoff::Backoff;
-use std::time::Duration;
 
 /// How soon a node reports a changed channel checkpoint.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_millis(500);

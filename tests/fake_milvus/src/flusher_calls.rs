@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use roost_platform::process::backoff::Backoff;
+use roost_state_machine::pb::{common, data};
 use tonic::Status;
 
 use super::node::Node;
 use crate::limits;
 use crate::reactions::{FAILURES_MAX, FlusherCall, FlusherReaction};
-use roost_core::pb::{common, data};
-use roost_core::process::backoff::Backoff;
 
 /// Milvus' mean backoff after an error that counts towards its retry limit.
 const ERROR_BACKOFF: Duration = Duration::from_secs(2);
@@ -37,7 +37,7 @@ replies!(GetChannelRecoveryInfoResponse, GetSegmentInfoResponse, AllocSegmentRes
 /// `call_datacoord!(node, FlusherCall, method, request)` returns the reply, or `None` if the flusher skips the call.
 macro_rules! call_datacoord {
     ($node:expr, $call:ident, $method:ident, $request:expr) => {{
-        use roost_core::pb::data::data_coord_client::DataCoordClient;
+        use roost_state_machine::pb::data::data_coord_client::DataCoordClient;
         let node: &$crate::node::Node = $node;
         let request: _ = $request;
         let attempt =

@@ -9,6 +9,17 @@ use base64::prelude::BASE64_STANDARD;
 use futures::Stream;
 use prost::Message;
 use prost_types::Any;
+use roost_milvus::nodes::streaming_error::streaming_status;
+use roost_state_machine::pb::messages::{self, ManualFlushExtraResponse, MessageType};
+use roost_state_machine::pb::streaming::streaming_node_handler_service_server::StreamingNodeHandlerService;
+use roost_state_machine::pb::streaming::{
+    CloseProducerResponse, ConsumeRequest, ConsumeResponse, CreateConsumerRequest, CreateConsumerResponse,
+    CreateProducerRequest, CreateProducerResponse, GetReplicateCheckpointRequest, GetReplicateCheckpointResponse,
+    GetSalvageCheckpointRequest, GetSalvageCheckpointResponse, PChannelInfo, ProduceMessageRequest,
+    ProduceMessageResponse, ProduceMessageResponseResult, ProduceRateLimitResponse, ProduceRequest, ProduceResponse,
+    StreamingCode, StreamingError, WalRateLimitState, consume_response, produce_message_response, produce_request,
+    produce_response,
+};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataMap;
@@ -23,17 +34,6 @@ use super::node::Node;
 use super::shards::WalOwner;
 use super::wal::WalError;
 use crate::limits;
-use roost_core::nodes::streaming_error::streaming_status;
-use roost_core::pb::messages::{self, ManualFlushExtraResponse, MessageType};
-use roost_core::pb::streaming::streaming_node_handler_service_server::StreamingNodeHandlerService;
-use roost_core::pb::streaming::{
-    CloseProducerResponse, ConsumeRequest, ConsumeResponse, CreateConsumerRequest, CreateConsumerResponse,
-    CreateProducerRequest, CreateProducerResponse, GetReplicateCheckpointRequest, GetReplicateCheckpointResponse,
-    GetSalvageCheckpointRequest, GetSalvageCheckpointResponse, PChannelInfo, ProduceMessageRequest,
-    ProduceMessageResponse, ProduceMessageResponseResult, ProduceRateLimitResponse, ProduceRequest, ProduceResponse,
-    StreamingCode, StreamingError, WalRateLimitState, consume_response, produce_message_response, produce_request,
-    produce_response,
-};
 
 /// The metadata keys of a base64-encoded CreateProducerRequest and CreateConsumerRequest.
 pub const CREATE_PRODUCER: &str = "create-producer";

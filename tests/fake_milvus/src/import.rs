@@ -5,6 +5,15 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use prost::Message;
+use roost_platform::objects::files::SegmentPath;
+use roost_state_machine::error::ok_status;
+use roost_state_machine::pb::data::{
+    FieldBinlog, ImportFileStats, ImportRequest, ImportSegmentInfo, ImportTaskStateV2, PartitionImportStats,
+    PreImportRequest, QueryImportResponse, QueryPreImportResponse,
+};
+use roost_state_machine::pb::index::StorageConfig;
+use roost_state_machine::pb::internal::ImportFile;
+use roost_state_machine::pb::schema::CollectionSchema;
 
 use super::advice::with_advice;
 use super::data_node::TaskResult;
@@ -12,15 +21,6 @@ use super::query_state::{MilvusError, code};
 use super::store::{Row, SegmentFiles, SimStore};
 use super::v3::{TextSource, V2, V3, V3Segment, has_text};
 use super::work::{FAILED, FINISHED};
-use roost_core::error::ok_status;
-use roost_core::objects::files::SegmentPath;
-use roost_core::pb::data::{
-    FieldBinlog, ImportFileStats, ImportRequest, ImportSegmentInfo, ImportTaskStateV2, PartitionImportStats,
-    PreImportRequest, QueryImportResponse, QueryPreImportResponse,
-};
-use roost_core::pb::index::StorageConfig;
-use roost_core::pb::internal::ImportFile;
-use roost_core::pb::schema::CollectionSchema;
 
 const ROW_BYTES: i64 = 48;
 /// Rows imported from a backup keep their timestamps, which are one hour old here.
@@ -181,7 +181,7 @@ fn write(store: &SimStore, request: &ImportRequest, task: &Task<'_>) -> Result<V
     let time_tick = if is_backup { request.ts.saturating_sub(BACKUP_AGE) } else { request.ts };
     let mut written = Vec::new();
     for ((vchannel, partition), keys) in sharded {
-        let is_target = |segment: &&roost_core::pb::data::ImportRequestSegment| {
+        let is_target = |segment: &&roost_state_machine::pb::data::ImportRequestSegment| {
             segment.vchannel == vchannel && segment.partition_id == partition
         };
         let segment = request.request_segments.iter().find(is_target);
@@ -241,9 +241,10 @@ fn job_state(state: ImportTaskStateV2) -> &'static str {
 
 #[cfg(test)]
 mod tests {
+    use roost_state_machine::pb::data::{IdRange, ImportRequestSegment};
+    use roost_state_machine::pb::schema::FieldSchema;
+
     use super::*;
-    use roost_core::pb::data::{IdRange, ImportRequestSegment};
-    use roost_core::pb::schema::FieldSchema;
 
     fn request(paths: &[&str], ids: i64) -> ImportRequest {
         let file = |(id, path): (i64, &&str)| ImportFile { id, paths: vec![(*path).to_owned()] };

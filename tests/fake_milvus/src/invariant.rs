@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use roost_core::pb::sim::{BroadcastPart, Wal};
+use roost_state_machine::pb::sim::{BroadcastPart, Wal};
 
 /// Describes each append under a stale term, each term with two owners, and each gap in the offsets.
 pub fn violations(wals: &[Wal]) -> Vec<String> {
@@ -90,9 +90,10 @@ fn order_violations(parts: &[&BroadcastPart]) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use roost_state_machine::pb::messages::ResourceKey;
+    use roost_state_machine::pb::sim::Epoch;
+
     use super::*;
-    use roost_core::pb::messages::ResourceKey;
-    use roost_core::pb::sim::Epoch;
 
     fn wal(epochs: &[(i64, i64, u64, u64)]) -> Vec<Wal> {
         let epoch = |(term, server_id, first_offset, accepted): &(i64, i64, u64, u64)| Epoch {

@@ -1,7 +1,7 @@
 //! The legacy `error_code` field of a Milvus status. Clients still act on it: pymilvus fetches a changed schema only
 //! after the legacy code SchemaMismatch.
 
-use roost_core::pb::common::ErrorCode;
+use roost_state_machine::pb::common::ErrorCode;
 
 /// Returns the legacy code that Milvus sends along with `code`.
 pub fn legacy_code(code: i32) -> ErrorCode {

@@ -64,26 +64,24 @@ use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use clap::Parser;
-use tokio::net::TcpListener;
-use tokio_stream::wrappers::TcpListenerStream;
-use tonic::transport::Server;
-
 use args::{Cli, Command, RegisterMode, RunArgs};
+use clap::Parser;
 use control::ControlService;
 use etcd::EtcdSessionClient;
 use node::Node;
 use proxy::Proxy;
 use register::{Registrar, SessionApi};
+use roost_cluster::client::{Coordinators, Registration};
+use roost_config::{LogConfig, LogFormat};
+use roost_platform::process::{shutdown, telemetry};
+use roost_state_machine::pb::session::{Resources, Role};
+use roost_state_machine::pb::sim::sim_server::SimServer;
 use store::SimStore;
+use tokio::net::TcpListener;
+use tokio_stream::wrappers::TcpListenerStream;
+use tonic::transport::Server;
 use wal::Wals;
 use world::World;
-
-use roost_core::client::{Coordinators, Registration};
-use roost_core::config::{LogConfig, LogFormat};
-use roost_core::pb::session::{Resources, Role};
-use roost_core::pb::sim::sim_server::SimServer;
-use roost_core::process::{shutdown, telemetry};
 
 pub use handler::{CREATE_CONSUMER, CREATE_PRODUCER, producer_metadata};
 pub use message::offset as message_offset;
@@ -154,7 +152,7 @@ async fn simulate(args: RunArgs) -> io::Result<()> {
     let serving = Server::builder()
         .add_service(
             SimServer::new(ControlService { nodes, wals, proxy })
-                .max_encoding_message_size(roost_core::limits::REPLY_BYTES_MAX),
+                .max_encoding_message_size(roost_state_machine::limits::REPLY_BYTES_MAX),
         )
         .serve_with_incoming(TcpListenerStream::new(control));
     tokio::select! {

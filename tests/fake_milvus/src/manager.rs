@@ -2,6 +2,15 @@
 
 use std::sync::Arc;
 
+use roost_milvus::nodes::streaming_error::streaming_status;
+use roost_state_machine::pb::streaming::streaming_node_manager_service_server::StreamingNodeManagerService;
+use roost_state_machine::pb::streaming::{
+    PChannelAccessMode, PChannelInfo, StreamingCode, StreamingNodeManagerAssignRequest,
+    StreamingNodeManagerAssignResponse, StreamingNodeManagerCollectStatusRequest,
+    StreamingNodeManagerCollectStatusResponse, StreamingNodeManagerRemoveRequest, StreamingNodeManagerRemoveResponse,
+    StreamingNodeMetrics, StreamingNodeRowalMetrics, StreamingNodeRwwalMetrics, StreamingNodeWalMetrics,
+    streaming_node_wal_metrics,
+};
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
@@ -10,15 +19,6 @@ use super::flusher::Flusher;
 use super::node::Node;
 use super::replay::replay;
 use super::wal::{LOGICAL_BITS, WalError};
-use roost_core::nodes::streaming_error::streaming_status;
-use roost_core::pb::streaming::streaming_node_manager_service_server::StreamingNodeManagerService;
-use roost_core::pb::streaming::{
-    PChannelAccessMode, PChannelInfo, StreamingCode, StreamingNodeManagerAssignRequest,
-    StreamingNodeManagerAssignResponse, StreamingNodeManagerCollectStatusRequest,
-    StreamingNodeManagerCollectStatusResponse, StreamingNodeManagerRemoveRequest, StreamingNodeManagerRemoveResponse,
-    StreamingNodeMetrics, StreamingNodeRowalMetrics, StreamingNodeRwwalMetrics, StreamingNodeWalMetrics,
-    streaming_node_wal_metrics,
-};
 
 /// The service by which the coordinator assigns pchannels to a node.
 pub struct ManagerService {

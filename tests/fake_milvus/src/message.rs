@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use prost::Message as _;
+use roost_state_machine::pb::common::{ImmutableMessage, MessageId, WalName};
+use roost_state_machine::pb::messages::{BroadcastHeader, Message, MessageType};
+use roost_state_machine::pb::msg::MsgPosition;
+use roost_state_machine::pb::sim::Rows;
 
 use super::store::Row;
 use super::wal::WalRecord;
-use roost_core::pb::common::{ImmutableMessage, MessageId, WalName};
-use roost_core::pb::messages::{BroadcastHeader, Message, MessageType};
-use roost_core::pb::msg::MsgPosition;
-use roost_core::pb::sim::Rows;
 
 /// The message type, in decimal.
 const TYPE: &str = "_t";
@@ -217,8 +217,9 @@ fn base36(mut number: u64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use roost_state_machine::pb::messages::FlushMessageHeader;
+
     use super::*;
-    use roost_core::pb::messages::FlushMessageHeader;
 
     #[test]
     fn numbers_are_written_in_base_36() {

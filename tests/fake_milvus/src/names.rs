@@ -1,6 +1,6 @@
 //! The node settings that must match the coordinator's: object store root, bucket and cluster name.
 
-use roost_core::pb::common::KeyValuePair;
+use roost_state_machine::pb::common::KeyValuePair;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 

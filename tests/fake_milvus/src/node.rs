@@ -7,6 +7,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use roost_platform::tls::MaybeTlsAcceptor;
+use roost_state_machine::pb::data::data_node_server::DataNodeServer;
+use roost_state_machine::pb::index::index_node_server::IndexNodeServer;
+use roost_state_machine::pb::query::query_node_server::QueryNodeServer;
+use roost_state_machine::pb::session::Role;
+use roost_state_machine::pb::sim::{self, Knobs, Metrics, Power};
+use roost_state_machine::pb::streaming::streaming_node_handler_service_server::StreamingNodeHandlerServiceServer;
+use roost_state_machine::pb::streaming::streaming_node_manager_service_server::StreamingNodeManagerServiceServer;
+use roost_state_machine::pb::streaming::streaming_node_state_service_server::StreamingNodeStateServiceServer;
+use roost_state_machine::state::cluster::worker::is_milvus3;
 use tokio::net::TcpListener;
 use tokio::sync::{Notify, watch};
 use tonic::transport::Server;
@@ -24,16 +34,6 @@ use super::register::{Registrar, role_name};
 use super::wire::{self, PowerState};
 use super::world::World;
 use crate::limits;
-use roost_core::pb::data::data_node_server::DataNodeServer;
-use roost_core::pb::index::index_node_server::IndexNodeServer;
-use roost_core::pb::query::query_node_server::QueryNodeServer;
-use roost_core::pb::session::Role;
-use roost_core::pb::sim::{self, Knobs, Metrics, Power};
-use roost_core::pb::streaming::streaming_node_handler_service_server::StreamingNodeHandlerServiceServer;
-use roost_core::pb::streaming::streaming_node_manager_service_server::StreamingNodeManagerServiceServer;
-use roost_core::pb::streaming::streaming_node_state_service_server::StreamingNodeStateServiceServer;
-use roost_core::state::worker::is_milvus3;
-use roost_core::tls::MaybeTlsAcceptor;
 
 /// The maximum size of a Produce or Consume request.
 const MESSAGE_BYTES_MAX: usize = 4 << 20;

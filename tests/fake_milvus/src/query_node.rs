@@ -1,17 +1,19 @@
 //! The parts of Milvus' QueryNode service that the coordinator calls. A request that would crash a real node crashes
 //! the simulated node too.
 
+use roost_state_machine::pb::internal::{ShowConfigurationsRequest, ShowConfigurationsResponse};
+use roost_state_machine::pb::milvus::{
+    self, ComponentStates, GetComponentStatesRequest, GetMetricsRequest, GetMetricsResponse,
+};
+use roost_state_machine::pb::query::query_node_server::QueryNode;
+use roost_state_machine::pb::session::Role;
+use roost_state_machine::pb::{common, internal, query};
 use tonic::{Request, Response, Status};
 
 use super::advice::with_advice;
 use super::component::{NodeService, RpcResult};
 use super::manager::admit;
 use super::query_state::{Delegator, MilvusError, code, to_status};
-use roost_core::pb::internal::{ShowConfigurationsRequest, ShowConfigurationsResponse};
-use roost_core::pb::milvus::{self, ComponentStates, GetComponentStatesRequest, GetMetricsRequest, GetMetricsResponse};
-use roost_core::pb::query::query_node_server::QueryNode;
-use roost_core::pb::session::Role;
-use roost_core::pb::{common, internal, query};
 
 impl NodeService {
     /// Applies the injected faults and checks that the request is addressed to this node. Returns the server id.

@@ -5,7 +5,7 @@
 
 use std::error::Error;
 
-use roost_core::pb::common;
+use roost_state_machine::pb::common;
 use tonic::{Code, Status};
 
 /// Milvus reconnects when more calls than this have missed their deadlines in a row (`grpc.client.maxCancelError`).

@@ -5,16 +5,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use roost_cluster::client::{Coordinators, Membership, Registration, Standing, WorkerSession};
+use roost_platform::process::backoff::Backoff;
+use roost_state_machine::pb::session::{LoadReport, Role};
+use roost_state_machine::pb::store::WorkerRole;
+use roost_state_machine::state::cluster::worker;
 use tokio::time::Instant;
 
 use super::etcd::EtcdSessionClient;
 use super::node::Node;
 use crate::limits;
-use roost_core::client::{Coordinators, Membership, Registration, Standing, WorkerSession};
-use roost_core::pb::session::{LoadReport, Role};
-use roost_core::pb::store::WorkerRole;
-use roost_core::process::backoff::Backoff;
-use roost_core::state::worker;
 
 #[derive(Clone)]
 pub struct Registrar {

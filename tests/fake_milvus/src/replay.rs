@@ -1,15 +1,15 @@
 //! WAL recovery during Assign: the streaming node reads the WAL from its recovery checkpoint to the end, acknowledges
 //! each broadcast, and reports each dropped vchannel. Assign returns only after the coordinator has accepted them all.
 
+use roost_state_machine::pb::common::MsgBase;
+use roost_state_machine::pb::data::DropVirtualChannelRequest;
+use roost_state_machine::pb::messages::MessageType;
 use tonic::Status;
 
 use super::flusher_calls::call_datacoord;
 use super::message;
 use super::node::Node;
 use super::wal::Wal;
-use roost_core::pb::common::MsgBase;
-use roost_core::pb::data::DropVirtualChannelRequest;
-use roost_core::pb::messages::MessageType;
 
 /// A larger jump in the term can only come from a restore.
 const RESTORE_TERM_GAP: i64 = 1 << 19;

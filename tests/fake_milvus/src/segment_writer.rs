@@ -2,6 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use roost_platform::objects::files::{BinlogKind, SegmentPath};
+use roost_state_machine::pb::common::MsgBase;
+use roost_state_machine::pb::data::{
+    CheckPoint, FieldBinlog, SaveBinlogPathsRequest, SegmentInfo, SegmentLevel, SegmentStartPosition,
+};
+use roost_state_machine::pb::msg::MsgPosition;
+use roost_state_machine::pb::schema::CollectionSchema;
 use tonic::Status;
 
 use super::flusher_calls::call_datacoord;
@@ -9,13 +16,6 @@ use super::limits;
 use super::node::Node;
 use super::store::Row;
 use super::v3::{FORMAT, TextSource, V3, V3Segment};
-use roost_core::objects::files::{BinlogKind, SegmentPath};
-use roost_core::pb::common::MsgBase;
-use roost_core::pb::data::{
-    CheckPoint, FieldBinlog, SaveBinlogPathsRequest, SegmentInfo, SegmentLevel, SegmentStartPosition,
-};
-use roost_core::pb::msg::MsgPosition;
-use roost_core::pb::schema::CollectionSchema;
 
 /// The write buffer of one growing segment.
 pub struct WriteBuffer {

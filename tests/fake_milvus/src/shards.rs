@@ -5,21 +5,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message as _;
+use roost_state_machine::pb::messages::{
+    AlterCollectionMessageBody, AlterCollectionMessageHeader, CreatePartitionMessageHeader, DeleteMessageHeader,
+    DropCollectionMessageHeader, DropPartitionMessageHeader, FlushMessageHeader, InsertMessageHeader, Message,
+    MessageType, PartitionSegmentAssignment, SegmentAssignment,
+};
+use roost_state_machine::pb::msg::CreateCollectionRequest;
+use roost_state_machine::pb::schema::CollectionSchema;
+use roost_state_machine::pb::sim::Rows;
+use roost_state_machine::pb::streaming::StreamingCode;
+use roost_state_machine::state::data::segment::collection_of;
 
 use super::message::{self, new_message};
 use super::wal::{Wal, WalError, WalRecord};
 use crate::limits;
 use crate::v3::{V2, V3, has_text};
-use roost_core::pb::messages::{
-    AlterCollectionMessageBody, AlterCollectionMessageHeader, CreatePartitionMessageHeader, DeleteMessageHeader,
-    DropCollectionMessageHeader, DropPartitionMessageHeader, FlushMessageHeader, InsertMessageHeader, Message,
-    MessageType, PartitionSegmentAssignment, SegmentAssignment,
-};
-use roost_core::pb::msg::CreateCollectionRequest;
-use roost_core::pb::schema::CollectionSchema;
-use roost_core::pb::sim::Rows;
-use roost_core::pb::streaming::StreamingCode;
-use roost_core::state::segment::collection_of;
 
 /// The shards of one pchannel. As in Milvus, recovery state is keyed by vchannel, and writes by collection id.
 #[derive(Debug, Default)]

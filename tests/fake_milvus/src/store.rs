@@ -7,10 +7,9 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
-
-use roost_core::objects::files::{BinlogKind, SegmentPath};
-use roost_core::pb::data::{Binlog, FieldBinlog};
-use roost_core::pb::schema::{CollectionSchema, DataType};
+use roost_platform::objects::files::{BinlogKind, SegmentPath};
+use roost_state_machine::pb::data::{Binlog, FieldBinlog};
+use roost_state_machine::pb::schema::{CollectionSchema, DataType};
 
 /// An inserted row or a delete: a primary key and the time tick of the write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -6,6 +6,24 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use roost_cluster::client::{Coordinators, Registration};
+use roost_milvus::nodes::streaming_error::streaming_code;
+use roost_state_machine::pb::messages::Message;
+use roost_state_machine::pb::session::Role;
+use roost_state_machine::pb::sim::{Knobs, Power};
+use roost_state_machine::pb::streaming::consume_response::Response as Consumed;
+use roost_state_machine::pb::streaming::create_v_channel_consumer_response::Response as Created;
+use roost_state_machine::pb::streaming::deliver_policy::Policy;
+use roost_state_machine::pb::streaming::produce_message_response::Response as Appended;
+use roost_state_machine::pb::streaming::produce_response::Response as Produced;
+use roost_state_machine::pb::streaming::streaming_node_handler_service_client::StreamingNodeHandlerServiceClient;
+use roost_state_machine::pb::streaming::streaming_node_manager_service_client::StreamingNodeManagerServiceClient;
+use roost_state_machine::pb::streaming::{
+    ConsumeRequest, ConsumeResponse, CreateConsumerRequest, CreateProducerRequest, CreateVChannelConsumerRequest,
+    DeliverPolicy, PChannelInfo, ProduceMessageRequest, ProduceRequest, ProduceResponse, StreamingCode,
+    StreamingNodeManagerAssignRequest, StreamingNodeManagerCollectStatusRequest, StreamingNodeManagerRemoveRequest,
+    consume_request, produce_request,
+};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -18,24 +36,6 @@ use super::register::{Registrar, SessionApi};
 use super::wal::Wals;
 use super::world::World;
 use super::{CREATE_CONSUMER, CREATE_PRODUCER};
-use roost_core::client::{Coordinators, Registration};
-use roost_core::nodes::streaming_error::streaming_code;
-use roost_core::pb::messages::Message;
-use roost_core::pb::session::Role;
-use roost_core::pb::sim::{Knobs, Power};
-use roost_core::pb::streaming::consume_response::Response as Consumed;
-use roost_core::pb::streaming::create_v_channel_consumer_response::Response as Created;
-use roost_core::pb::streaming::deliver_policy::Policy;
-use roost_core::pb::streaming::produce_message_response::Response as Appended;
-use roost_core::pb::streaming::produce_response::Response as Produced;
-use roost_core::pb::streaming::streaming_node_handler_service_client::StreamingNodeHandlerServiceClient;
-use roost_core::pb::streaming::streaming_node_manager_service_client::StreamingNodeManagerServiceClient;
-use roost_core::pb::streaming::{
-    ConsumeRequest, ConsumeResponse, CreateConsumerRequest, CreateProducerRequest, CreateVChannelConsumerRequest,
-    DeliverPolicy, PChannelInfo, ProduceMessageRequest, ProduceRequest, ProduceResponse, StreamingCode,
-    StreamingNodeManagerAssignRequest, StreamingNodeManagerCollectStatusRequest, StreamingNodeManagerRemoveRequest,
-    consume_request, produce_request,
-};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -262,7 +262,7 @@ async fn knobs_reject_isolate_and_lag() {
     let mut manager = node_client.manager();
     let status = manager.collect_status(node_client.request(StreamingNodeManagerCollectStatusRequest {}));
     let wals = timed(status).await.unwrap().into_inner().metrics.unwrap().wals;
-    let Some(roost_core::pb::streaming::streaming_node_wal_metrics::Metrics::Rw(rw)) = wals[0].metrics else {
+    let Some(roost_state_machine::pb::streaming::streaming_node_wal_metrics::Metrics::Rw(rw)) = wals[0].metrics else {
         panic!()
     };
     assert_eq!((wals[0].info.clone(), (rw.mvcc_time_tick - rw.recovery_time_tick) >> 18), (Some(info(2)), 5_000));

@@ -7,6 +7,10 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use parking_lot::{Mutex, MutexGuard};
+use roost_state_machine::pb::common::ImmutableMessage;
+use roost_state_machine::pb::messages::{Message, MessageType};
+use roost_state_machine::pb::sim;
+use roost_state_machine::pb::streaming::StreamingCode;
 use tokio::sync::watch;
 
 use super::broadcast_history::BroadcastHistory;
@@ -14,10 +18,6 @@ use super::message;
 use super::replay::RecoveryCheckpoint;
 use super::shards::Shards;
 use crate::limits;
-use roost_core::pb::common::ImmutableMessage;
-use roost_core::pb::messages::{Message, MessageType};
-use roost_core::pb::sim;
-use roost_core::pb::streaming::StreamingCode;
 
 /// The number of messages that a WAL without rows retains, within `WAL_BYTES_MAX`. The last is always retained.
 const WAL_MESSAGES_MAX: usize = 1024;
@@ -27,7 +27,7 @@ const WAL_BYTES_MAX: usize = 1 << 20;
 /// The maximum number of epochs recorded per WAL.
 const EPOCHS_MAX: usize = 4096;
 
-pub use roost_core::cluster::leader::tso::LOGICAL_BITS;
+pub use roost_cluster::leader::tso::LOGICAL_BITS;
 
 /// A failure to open or append to a WAL.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use futures::{FutureExt, Stream, StreamExt, TryStreamExt};
-use roost_core::config::{TlsConfig, TlsMode};
-use roost_core::tls::{self, MaybeTlsAcceptor, TlsLinks};
+use roost_config::{TlsConfig, TlsMode};
+use roost_platform::tls::{self, MaybeTlsAcceptor, TlsLinks};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};

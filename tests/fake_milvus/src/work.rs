@@ -12,23 +12,24 @@ use prost::Message;
 
 pub use copy::copy_segments;
 
+use roost_platform::objects::files::{BinlogKind, SegmentPath};
+use roost_state_machine::error::ok_status;
+use roost_state_machine::pb::common::IndexState;
+use roost_state_machine::pb::data::{
+    CompactionPlan, CompactionPlanResult, CompactionStateResponse, CompactionTaskState, FieldBinlog,
+};
+use roost_state_machine::pb::index::query_jobs_v2_response::Result as Job;
+use roost_state_machine::pb::index::{
+    CreateJobRequest, CreateStatsRequest, IndexJobResults, IndexTaskInfo, JobState, QueryJobsV2Response,
+    QueryTaskResponse, StatsResult, StatsResults, StatsSubJob,
+};
+use roost_state_machine::state::catalog::vector::has_vectors;
+
 use super::data_node::TaskResult;
 use super::engine;
 use super::store::{Row, SimStore};
 use super::v3::V3Segment;
 use super::world::World;
-use roost_core::error::ok_status;
-use roost_core::objects::files::{BinlogKind, SegmentPath};
-use roost_core::pb::common::IndexState;
-use roost_core::pb::data::{
-    CompactionPlan, CompactionPlanResult, CompactionStateResponse, CompactionTaskState, FieldBinlog,
-};
-use roost_core::pb::index::query_jobs_v2_response::Result as Job;
-use roost_core::pb::index::{
-    CreateJobRequest, CreateStatsRequest, IndexJobResults, IndexTaskInfo, JobState, QueryJobsV2Response,
-    QueryTaskResponse, StatsResult, StatsResults, StatsSubJob,
-};
-use roost_core::state::vector::has_vectors;
 
 pub const FINISHED: &str = "JobStateFinished";
 pub const FAILED: &str = "JobStateFailed";

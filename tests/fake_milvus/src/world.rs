@@ -4,6 +4,9 @@ use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use roost_state_machine::pb::common::{MsgBase, MsgType};
+use roost_state_machine::pb::rootcoord::AllocIdRequest;
+use roost_state_machine::pb::rootcoord::root_coord_client::RootCoordClient;
 use tokio::sync::watch;
 use tonic::Status;
 
@@ -13,9 +16,6 @@ use super::fields::FieldStore;
 use super::node::Node;
 use super::store::SimStore;
 use super::wal::Wals;
-use roost_core::pb::common::{MsgBase, MsgType};
-use roost_core::pb::rootcoord::AllocIdRequest;
-use roost_core::pb::rootcoord::root_coord_client::RootCoordClient;
 
 /// The minimum number of ids allocated from the coordinator at a time.
 const ID_BATCH_SIZE: u32 = 1000;

@@ -1,6 +1,6 @@
 //! Fuzzes the parsing of TLS handshake certificates. The input is a chain of certificates joined by `SEPARATOR`.
 
-use roost_core::tls::testing::{genuine_chain, is_trusted};
+use roost_platform::tls::testing::{genuine_chain, is_trusted};
 
 const SEPARATOR: &[u8] = b"\n-----\n";
 

@@ -4,9 +4,9 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor};
-use roost_core::pb::FILE_DESCRIPTOR_SET;
-use roost_core::rpc::fields::FRAME_HEADER_LEN;
-use roost_core::rpc::json::{JsonMethod, JsonSplitter};
+use roost_cluster::rpc::fields::FRAME_HEADER_LEN;
+use roost_cluster::rpc::json::{JsonMethod, JsonSplitter};
+use roost_state_machine::pb::FILE_DESCRIPTOR_SET;
 
 /// Every etcd method, with the descriptor of its request.
 static METHODS: LazyLock<Vec<(JsonMethod, MessageDescriptor)>> = LazyLock::new(|| {

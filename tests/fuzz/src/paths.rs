@@ -2,13 +2,13 @@
 
 use std::sync::LazyLock;
 
-use roost_core::objects::files;
-use roost_core::pb::data::{Binlog, FieldBinlog};
-use roost_core::pb::store::{Collection, IdCounter};
-use roost_core::state::tables::ID_COUNTER;
-use roost_core::state::testing::segments::{flushed, write};
 use roost_datacoord::is_orphan;
+use roost_platform::objects::files;
 use roost_raft::kv::{MemTables, Txn};
+use roost_state_machine::pb::data::{Binlog, FieldBinlog};
+use roost_state_machine::pb::store::{Collection, IdCounter};
+use roost_state_machine::state::engine::tables::ID_COUNTER;
+use roost_state_machine::state::testing::segments::{flushed, write};
 
 /// The only segment that exists in the metadata.
 const LIVE_SEGMENT: i64 = 333;

@@ -14,8 +14,8 @@ use std::process::Stdio;
 
 use base64::prelude::*;
 use prost::Message;
-use roost_core::pb::common::{MessageId, WalName};
-use roost_core::state::pchannel::RecoveryCheckpoint;
+use roost_state_machine::pb::common::{MessageId, WalName};
+use roost_state_machine::state::streaming::pchannel::RecoveryCheckpoint;
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::net::TcpSocket;

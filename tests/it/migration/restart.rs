@@ -1,13 +1,13 @@
 //! Tests an import during which all nodes are killed between the steps.
 
 use prost::Message;
-use roost_core::pb::migration::migration_client::MigrationClient;
-use roost_core::pb::migration::record::Subject;
-use roost_core::pb::migration::{
+use roost_state_machine::pb::migration::migration_client::MigrationClient;
+use roost_state_machine::pb::migration::record::Subject;
+use roost_state_machine::pb::migration::{
     AddBatchRequest, Batch, BeginImportRequest, Counters, FinishImportRequest, Key, Phase, Record,
 };
-use roost_core::state::migration::MigrationDigest;
-use roost_core::state::physical_ms;
+use roost_state_machine::state::cluster::migration::MigrationDigest;
+use roost_state_machine::state::physical_ms;
 
 use super::*;
 use crate::support::client::channel;

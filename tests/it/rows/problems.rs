@@ -9,7 +9,7 @@ use roost::pb::data::{Binlog, FieldBinlog, SaveBinlogPathsRequest};
 use roost::pb::internal::{ImportFile, ImportRequestInternal};
 use roost::pb::milvus::DescribeCollectionRequest;
 use roost::pb::sim::{Knobs, Metrics, Power};
-use roost_core::state::pchannel::RecoveryCheckpoint;
+use roost_state_machine::state::streaming::pchannel::RecoveryCheckpoint;
 
 use super::leader::call;
 use super::life::{NAME, TestEnv};

@@ -68,7 +68,7 @@ fn a_limit_of_a_single_other_crate_is_found() {
     let source = |path: &str, text: &str| Source { path: path.to_owned(), text: text.to_owned() };
     let sources = [
         source("src/state_machine/limits/mod.rs", "pub const A: u8 = 1;\npub const B: u8 = 1;\npub const C: u8 = 1;"),
-        source("src/core/rpc/mod.rs", "limits::A // limits::C"),
+        source("src/cluster/rpc/mod.rs", "limits::A // limits::C"),
         source("src/ctl/main.rs", "limits::B"),
         source("src/ctl/tests.rs", "limits::C"),
         source("src/roostd/backup/mod.rs", "limits::B + limits::C"),

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use reqwest::header::CONTENT_TYPE;
 use reqwest::{Client, RequestBuilder, StatusCode};
-use roost_core::config::PemFile;
+use roost_config::PemFile;
 use serde_json::{Value, json};
 
 use super::plan::{Pod, PodPhase};
@@ -40,7 +40,7 @@ impl KubernetesApi {
         let port = env_var("KUBERNETES_SERVICE_PORT")?;
         let host = if host.contains(':') { format!("[{host}]") } else { host };
         let ca = PemFile { path: Path::new(ACCOUNT_DIR).join("ca.crt"), setting: "the service account".to_owned() };
-        let tls = roost_core::tls::CaBundle::from_file(ca)?.client_config();
+        let tls = roost_platform::tls::CaBundle::from_file(ca)?.client_config();
         let tls = tls.map_err(|reason| CtlError::Failed(reason.to_string()))?;
         let client = Client::builder().tls_backend_preconfigured(tls).no_proxy().timeout(REQUEST_TIMEOUT);
         let client = client.build().map_err(transport_error)?;

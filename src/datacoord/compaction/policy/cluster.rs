@@ -1,9 +1,9 @@
 //! Clustering compaction policy: redistributes a partition's rows into new segments by a scalar key, so that searches
 //! that filter on the key can skip most segments.
 
-use roost_core::config::CompactionConfig;
-use roost_core::pb::store::TaskKind;
-use roost_core::state::task::CompactionSpec;
+use roost_config::CompactionConfig;
+use roost_state_machine::pb::store::TaskKind;
+use roost_state_machine::state::data::task::CompactionSpec;
 
 use crate::compaction::summary::{Channel, ClusteringKey, Collection, Group};
 

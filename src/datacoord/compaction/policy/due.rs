@@ -1,7 +1,7 @@
 //! Says why a segment must be rewritten, whatever its size. The planner, manual compactions and the explanation for
 //! operators all ask here.
 
-use roost_core::config::CompactionConfig;
+use roost_config::CompactionConfig;
 
 use crate::compaction::summary::Segment;
 

@@ -1,8 +1,8 @@
 //! L0 compaction policy: moves the deletes of L0 segments into the deltalogs of the affected segments. Until then,
 //! searches apply every L0 delete to every segment, so L0 segments are compacted promptly.
 
-use roost_core::config::CompactionConfig;
-use roost_core::state::physical_ms;
+use roost_config::CompactionConfig;
+use roost_state_machine::state::physical_ms;
 
 use crate::compaction::summary::{Channel, Collection, Group, L0Segment};
 

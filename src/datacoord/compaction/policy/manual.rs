@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use roost_core::config::CompactionConfig;
-use roost_core::error::Rejection;
-use roost_core::pb::milvus::ManualCompactionRequest;
-use roost_core::pb::store::TaskKind;
-use roost_core::state::task::CompactionSpec;
+use roost_config::CompactionConfig;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::milvus::ManualCompactionRequest;
+use roost_state_machine::pb::store::TaskKind;
+use roost_state_machine::state::data::task::CompactionSpec;
 
 use super::due::{stays_alone, why_due};
 use super::{cluster, has_l0_task, has_merge_task, level0, merge, pack};

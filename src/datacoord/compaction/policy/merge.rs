@@ -1,8 +1,8 @@
 //! Mix compaction policy: merges small segments and rewrites those with many deleted or expired rows or stale indexes.
 
-use roost_core::config::CompactionConfig;
-use roost_core::pb::store::TaskKind;
-use roost_core::state::task::CompactionSpec;
+use roost_config::CompactionConfig;
+use roost_state_machine::pb::store::TaskKind;
+use roost_state_machine::state::data::task::CompactionSpec;
 
 use super::due::{stays_alone, why_due};
 use super::pack::{self, Pack};

@@ -17,9 +17,9 @@ mod pack;
 #[cfg(test)]
 mod tests;
 
-use roost_core::config::CompactionConfig;
-use roost_core::pb::store::TaskKind;
-use roost_core::state::task::CompactionSpec;
+use roost_config::CompactionConfig;
+use roost_state_machine::pb::store::TaskKind;
+use roost_state_machine::state::data::task::CompactionSpec;
 
 use super::summary::{Channel, Collection};
 

@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use roost_core::config::CompactionConfig;
+use roost_config::CompactionConfig;
 
 use crate::compaction::summary::Segment;
 

@@ -9,23 +9,24 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use prost::Message;
-use roost_core::pb::common;
-use roost_core::pb::data::data_node_server::{DataNode, DataNodeServer};
-use roost_core::pb::data::{
+use results::{compaction_result, import_result, index_result, pre_import_result};
+use roost_state_machine::pb::common;
+use roost_state_machine::pb::data::data_node_server::{DataNode, DataNodeServer};
+use roost_state_machine::pb::data::{
     CompactionPlan, CompactionType, ImportRequest, PreImportRequest, QuerySlotRequest, QuerySlotResponse,
 };
-use roost_core::pb::index::index_node_server::{IndexNode, IndexNodeServer};
-use roost_core::pb::index::{
+use roost_state_machine::pb::index::index_node_server::{IndexNode, IndexNodeServer};
+use roost_state_machine::pb::index::{
     CreateJobRequest, CreateTaskRequest, DropTaskRequest, QueryTaskRequest, QueryTaskResponse,
 };
-use roost_core::pb::internal::{ShowConfigurationsRequest, ShowConfigurationsResponse};
-use roost_core::pb::milvus::{ComponentStates, GetComponentStatesRequest, GetMetricsRequest, GetMetricsResponse};
+use roost_state_machine::pb::internal::{ShowConfigurationsRequest, ShowConfigurationsResponse};
+use roost_state_machine::pb::milvus::{
+    ComponentStates, GetComponentStatesRequest, GetMetricsRequest, GetMetricsResponse,
+};
 use tokio::net::TcpListener;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::Server;
 use tonic::{Request, Response, Status};
-
-use results::{compaction_result, import_result, index_result, pre_import_result};
 
 /// Rows of each imported file in each shard, too few for an index.
 pub(crate) const ROWS: i64 = 100;
@@ -155,7 +156,7 @@ impl DataNode for FakeService {
 
     async fn sync_file_resource(
         &self,
-        _: Request<roost_core::pb::internal::SyncFileResourceRequest>,
+        _: Request<roost_state_machine::pb::internal::SyncFileResourceRequest>,
     ) -> Result<Response<common::Status>, Status> {
         Err(Status::unimplemented("not used in these tests"))
     }

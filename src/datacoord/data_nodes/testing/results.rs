@@ -1,12 +1,12 @@
 //! The results that the fake data node reports for finished tasks.
 
-use roost_core::pb::common::IndexState;
-use roost_core::pb::data::{
+use roost_state_machine::pb::common::IndexState;
+use roost_state_machine::pb::data::{
     Binlog, CompactionPlan, CompactionPlanResult, CompactionSegment, CompactionSegmentBinlogs, CompactionStateResponse,
     CompactionTaskState, CompactionType, FieldBinlog, ImportFileStats, ImportRequest, ImportSegmentInfo,
     PartitionImportStats, PreImportRequest, QueryImportResponse, QueryPreImportResponse,
 };
-use roost_core::pb::index::{
+use roost_state_machine::pb::index::{
     CreateJobRequest, IndexJobResults, IndexTaskInfo, QueryJobsV2Response, query_jobs_v2_response,
 };
 
@@ -85,7 +85,7 @@ pub(super) fn pre_import_result(request: &PreImportRequest) -> QueryPreImportRes
         let partition_data_size = [(partition, 10 * ROWS)].into();
         (vchannel.clone(), PartitionImportStats { partition_rows, partition_data_size })
     };
-    let file = |file: &roost_core::pb::internal::ImportFile| ImportFileStats {
+    let file = |file: &roost_state_machine::pb::internal::ImportFile| ImportFileStats {
         import_file: Some(file.clone()),
         file_size: 7,
         total_rows: ROWS * request.vchannels.len() as i64,
@@ -100,7 +100,7 @@ pub(super) fn import_result(request: &ImportRequest, rows_per_file: i64) -> Quer
     let ids = request.id_range.unwrap();
     let rows = rows_per_file * request.files.len() as i64;
     assert!(ids.end - ids.begin > rows * request.vchannels.len() as i64);
-    let segment = |(log, segment): (i64, &roost_core::pb::data::ImportRequestSegment)| {
+    let segment = |(log, segment): (i64, &roost_state_machine::pb::data::ImportRequestSegment)| {
         // The first segment of a shard gets the remainder.
         let shard_segments = request.request_segments.iter().filter(|other| other.vchannel == segment.vchannel);
         let count = shard_segments.clone().count() as i64;

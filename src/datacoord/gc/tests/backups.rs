@@ -1,8 +1,8 @@
 //! Garbage collection keeps the files of backups.
 
 use prost::Message;
-use roost_core::state::backup::{BACKUPS, BackupCommand, BackupReply};
-use roost_core::state::tables::INDEXES;
+use roost_state_machine::state::cluster::backup::{BACKUPS, BackupCommand, BackupReply};
+use roost_state_machine::state::engine::tables::INDEXES;
 
 use super::*;
 

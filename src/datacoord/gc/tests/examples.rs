@@ -1,10 +1,10 @@
 //! Example tests for the individual GC rules.
 
-use roost_core::pb::common::IndexState;
-use roost_core::pb::store::{GarbageRunState, TaskKind};
-use roost_core::state::TaskCommand;
-use roost_core::state::tables::{INDEXES, SEGMENT_INDEXES, SEGMENT_TASKS, TASK_QUEUE, TASKS};
-use roost_core::state::task::{AssignTask, BuiltIndex, FinishTask, TaskOutput};
+use roost_state_machine::pb::common::IndexState;
+use roost_state_machine::pb::store::{GarbageRunState, TaskKind};
+use roost_state_machine::state::TaskCommand;
+use roost_state_machine::state::data::task::{AssignTask, BuiltIndex, FinishTask, TaskOutput};
+use roost_state_machine::state::engine::tables::{INDEXES, SEGMENT_INDEXES, SEGMENT_TASKS, TASK_QUEUE, TASKS};
 
 use super::*;
 
@@ -43,7 +43,7 @@ async fn inputs_stay_until_the_result_has_its_indexes() {
     let inputs = env.names(OLD);
     // A result waits only for the indexes that are older than itself.
     let result = env.view(|view| view.next_id().unwrap());
-    env.run(roost_core::state::testing::alloc(1)).await;
+    env.run(roost_state_machine::state::testing::alloc(1)).await;
     env.add_with_rows(result, &[OLD], 5000).await;
     env.drop_segment(OLD);
     assert_eq!(env.collect().await.unwrap().state(), GarbageRunState::Completed);
@@ -166,7 +166,7 @@ async fn files_of_unfinished_tasks_and_unknown_files_stay() {
         rows::Task { id: task, segment_id: OLD, first_log: task + 50, logs: 10, node: 3, ..rows::Task::default() };
     env.write(|txn| {
         TASKS.put(txn, &task, &row);
-        TASK_QUEUE.put(txn, &(roost_core::state::task::RANK_ASSIGNED, task), &rows::Present {});
+        TASK_QUEUE.put(txn, &(roost_state_machine::state::data::task::RANK_ASSIGNED, task), &rows::Present {});
     });
     let kept = [
         // The output segment, deltalogs of an existing segment, and binlogs with reserved ids.
@@ -211,7 +211,7 @@ async fn files_of_unfinished_tasks_and_unknown_files_stay() {
 
 #[tokio::test]
 async fn a_partition_keeps_its_two_latest_statistics_and_a_coming_one() {
-    use roost_core::state::tables::{CLUSTERINGS, PARTITION_STATS};
+    use roost_state_machine::state::engine::tables::{CLUSTERINGS, PARTITION_STATS};
     let env = Fixture::new().await;
     let vchannel = &env.collection.vchannels[0];
     env.write(|txn| {
@@ -233,8 +233,8 @@ async fn replaced_statistics_stay_as_long_as_their_segment() {
     let env = Fixture::new().await;
     env.add(OLD, &[]).await;
     let mut files = env.view(|view| view.segments().files(OLD).unwrap());
-    files.json_stats.insert(102, roost_core::pb::data::JsonKeyStats { build_id: 2, ..Default::default() });
-    env.write(|txn| roost_core::state::tables::SEGMENT_FILES.put(txn, &OLD, &files));
+    files.json_stats.insert(102, roost_state_machine::pb::data::JsonKeyStats { build_id: 2, ..Default::default() });
+    env.write(|txn| roost_state_machine::state::engine::tables::SEGMENT_FILES.put(txn, &OLD, &files));
     let name = |build: i64| format!("json_stats/3/{build}/1/{}/7/{OLD}/102/file", env.collection.id);
     for build in 1..=3 {
         env.put(&name(build)).await;

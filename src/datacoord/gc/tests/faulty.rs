@@ -12,9 +12,9 @@ use object_store::{
     CopyOptions, Error, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore,
     PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
 };
-use roost_core::cluster::leader::clock::GuardedClock;
-use roost_core::cluster::raft_node::RaftNode;
-use roost_core::testing::SoloRaftNode;
+use roost_cluster::leader::clock::GuardedClock;
+use roost_cluster::raft_node::RaftNode;
+use roost_cluster::testing::SoloRaftNode;
 use tonic::async_trait;
 
 pub struct FaultyStore {

@@ -2,10 +2,10 @@
 
 use std::sync::atomic::Ordering;
 
-use roost_core::pb::store::GarbageRunState;
-use roost_core::state::AllocId;
-use roost_core::state::garbage::{HOLD_RESTORED, ScanFindings, hold_after_restore};
-use roost_core::state::tables::ID_COUNTER;
+use roost_state_machine::pb::store::GarbageRunState;
+use roost_state_machine::state::AllocId;
+use roost_state_machine::state::data::garbage::{HOLD_RESTORED, ScanFindings, hold_after_restore};
+use roost_state_machine::state::engine::tables::ID_COUNTER;
 
 use super::*;
 use crate::gc::marker::{MarkerWatch, Markers, now_ms};
@@ -203,7 +203,7 @@ async fn missing_files_fail_a_dry_run_while_a_member_has_an_older_version() {
 #[tokio::test]
 async fn imported_files_with_the_prefix_of_the_cluster_are_its_own() {
     let env = Fixture::bootstrapped().await;
-    let prefix = roost_core::config::MilvusSettings { cluster_id: 5, ..Default::default() }.auto_id_prefix();
+    let prefix = roost_config::MilvusSettings { cluster_id: 5, ..Default::default() }.auto_id_prefix();
     let (segment, mut files) = flushed(env.alloc_id().await, &env.collection, 10);
     let segment = rows::Segment { sorted: true, invisible: false, ..segment };
     files.statslogs[0].binlogs[0].log_id = env.alloc_id().await | prefix;

@@ -13,29 +13,29 @@ mod stores;
 use std::collections::BTreeSet;
 use std::sync::atomic::AtomicU32;
 
+use faulty::FaultyStore;
 use futures::TryStreamExt;
 use object_store::memory::InMemory;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt, PutPayload};
 use parking_lot::Mutex;
-use roost_core::cluster::leader::Leader;
-use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};
-use roost_core::cluster::proposer::Proposer;
-use roost_core::cluster::raft_node::RaftNode;
-use roost_core::pb::common::SegmentState;
-use roost_core::pb::msg::MsgPosition;
-use roost_core::pb::store::{self as rows, GarbageRun};
-use roost_core::state::tables::CHECKPOINTS;
-use roost_core::state::testing::segments::{flushed, write};
-use roost_core::state::testing::{create_collection, index_command};
-use roost_core::state::{Command, IndexCommand, Reply, View};
-use roost_core::testing::SoloRaftNode;
+use roost_cluster::leader::Leader;
+use roost_cluster::leader::clock::{GuardedClock, SystemClock};
+use roost_cluster::proposer::Proposer;
+use roost_cluster::raft_node::RaftNode;
+use roost_cluster::testing::SoloRaftNode;
 use roost_raft::kv::Txn;
+use roost_state_machine::pb::common::SegmentState;
+use roost_state_machine::pb::msg::MsgPosition;
+use roost_state_machine::pb::store::{self as rows, GarbageRun};
+use roost_state_machine::state::engine::tables::CHECKPOINTS;
+use roost_state_machine::state::testing::segments::{flushed, write};
+use roost_state_machine::state::testing::{create_collection, index_command};
+use roost_state_machine::state::{Command, IndexCommand, Reply, View};
 use tonic::async_trait;
 
 use super::usage::{InUse, UsageSource};
 use super::*;
-use faulty::FaultyStore;
 
 /// A leader with one collection and an object store. Files can be deleted regardless of their age.
 struct Fixture {
@@ -61,7 +61,7 @@ impl Fixture {
     /// Tests may use any id from 2^52 up to the allocated range.
     async fn new() -> Self {
         let env = Fixture::bootstrapped().await;
-        env.write(|txn| roost_core::state::garbage::set_first_id(txn, 1 << 52).unwrap());
+        env.write(|txn| roost_state_machine::state::data::garbage::set_first_id(txn, 1 << 52).unwrap());
         env
     }
 

@@ -1,7 +1,7 @@
 //! Tests GC runs and markers against the quirks of real object stores, and the memory use of a large scan.
 
-use roost_core::objects::testing::{MockBucket, StoreQuirk, with_every_store};
-use roost_core::pb::data::Binlog;
+use roost_platform::objects::testing::{MockBucket, StoreQuirk, with_every_store};
+use roost_state_machine::pb::data::Binlog;
 
 use super::*;
 

@@ -1,11 +1,11 @@
 //! Tests which referenced files a scan reports as missing.
 
-use roost_core::state::SegmentCommand;
-use roost_core::state::collection_snapshot::{CreateSnapshot, SnapshotCommand};
-use roost_core::state::garbage::ScanFindings;
-use roost_core::state::segment::SetSegmentState;
-use roost_core::state::testing::imports::register_milvus3_node;
-use roost_core::state::testing::{World, drop_collection};
+use roost_state_machine::state::SegmentCommand;
+use roost_state_machine::state::data::collection_snapshot::{CreateSnapshot, SnapshotCommand};
+use roost_state_machine::state::data::garbage::ScanFindings;
+use roost_state_machine::state::data::segment::SetSegmentState;
+use roost_state_machine::state::testing::imports::register_milvus3_node;
+use roost_state_machine::state::testing::{World, drop_collection};
 
 use super::*;
 use crate::gc::missing::ExpectedFiles;

@@ -1,11 +1,11 @@
 //! Garbage collection of Storage V3 segments and their LOB files.
 
-use roost_core::objects::files::SegmentPath;
-use roost_core::objects::manifest::ManifestFile;
-use roost_core::objects::manifest::testing::manifest_bytes;
-use roost_core::state::garbage::{HOLD_RESTORED, hold_after_restore};
-use roost_core::state::segment::ManifestPath;
-use roost_core::state::tables::V3_SEGMENTS;
+use roost_platform::objects::files::SegmentPath;
+use roost_platform::objects::manifest::ManifestFile;
+use roost_platform::objects::manifest::testing::manifest_bytes;
+use roost_state_machine::state::data::garbage::{HOLD_RESTORED, hold_after_restore};
+use roost_state_machine::state::data::segment::ManifestPath;
+use roost_state_machine::state::engine::tables::V3_SEGMENTS;
 use serde_json::json;
 
 use super::guards::next_millisecond;

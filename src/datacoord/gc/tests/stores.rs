@@ -3,8 +3,8 @@
 use std::fs;
 use std::time::SystemTime;
 
-use roost_core::config::{Secret, StorageKind};
-use roost_core::pb::store::GarbageRunState;
+use roost_config::{Secret, StorageKind};
+use roost_state_machine::pb::store::GarbageRunState;
 
 use super::*;
 

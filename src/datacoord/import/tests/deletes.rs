@@ -1,7 +1,7 @@
 //! L0 imports and two-phase imports are mutually exclusive.
 
-use roost_core::pb::common::KeyValuePair;
-use roost_core::state::tables::COLLECTIONS;
+use roost_state_machine::pb::common::KeyValuePair;
+use roost_state_machine::state::engine::tables::COLLECTIONS;
 
 use super::super::deletes::check;
 use super::*;

@@ -10,22 +10,22 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use prost::Message;
-use roost_core::cluster::leader::Leader;
-use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};
-use roost_core::cluster::proposer::Proposer;
-use roost_core::cluster::raft_node::RaftNode;
-use roost_core::config::{CompactionConfig, Config, LiveConfig, ObjectStoreConfig, QuotaConfig, StorageKind};
-use roost_core::pb::common::SegmentState;
-use roost_core::pb::internal::ImportJobState;
-use roost_core::pb::store::{self, ImportStage, TaskKind, WorkerRole};
-use roost_core::state::import::SubmitImport;
-use roost_core::state::task::{AssignTask, FinishTask, SortedSegment, TaskOutput};
-use roost_core::state::testing::imports::{acks, enable_streaming, submit};
-use roost_core::state::testing::{TS, create_collection};
-use roost_core::state::{
+use roost_cluster::leader::Leader;
+use roost_cluster::leader::clock::{GuardedClock, SystemClock};
+use roost_cluster::proposer::Proposer;
+use roost_cluster::raft_node::RaftNode;
+use roost_cluster::testing::{SoloRaftNode, eventually};
+use roost_config::{CompactionConfig, Config, LiveConfig, ObjectStoreConfig, QuotaConfig, StorageKind};
+use roost_state_machine::pb::common::SegmentState;
+use roost_state_machine::pb::internal::ImportJobState;
+use roost_state_machine::pb::store::{self, ImportStage, TaskKind, WorkerRole};
+use roost_state_machine::state::data::import::SubmitImport;
+use roost_state_machine::state::data::task::{AssignTask, FinishTask, SortedSegment, TaskOutput};
+use roost_state_machine::state::testing::imports::{acks, enable_streaming, submit};
+use roost_state_machine::state::testing::{TS, create_collection};
+use roost_state_machine::state::{
     Command, CreateCollection, ImportCommand, ImportReply, RegisterWorker, Reply, TaskCommand, WorkerCommand,
 };
-use roost_core::testing::{SoloRaftNode, eventually};
 use tokio::task::JoinHandle;
 
 use super::{progress, run};
@@ -127,7 +127,7 @@ impl Fixture {
             ttl_s: 60,
         };
         match self.run(Command::Worker(WorkerCommand::Register(command))).await {
-            Reply::Worker(roost_core::state::WorkerReply::Registered { server_id, .. }) => (server_id, node),
+            Reply::Worker(roost_state_machine::state::WorkerReply::Registered { server_id, .. }) => (server_id, node),
             reply => panic!("{reply:?}"),
         }
     }
@@ -291,7 +291,7 @@ async fn an_import_fails_after_its_time_limit_or_with_its_collection() {
     fixture.wait_for_stage(late, ImportStage::Failed).await;
     assert_eq!(fixture.job(late).reason, "import timeout");
     let dropped = fixture.submit(0).await;
-    fixture.run(roost_core::state::testing::drop_collection("", "c")).await;
+    fixture.run(roost_state_machine::state::testing::drop_collection("", "c")).await;
     fixture.wait_for_stage(dropped, ImportStage::Failed).await;
     assert_eq!(fixture.job(dropped).reason, format!("collection {} dropped", fixture.collection.id));
     leading.abort();

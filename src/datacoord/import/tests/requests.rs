@@ -1,11 +1,11 @@
 //! Compares import requests with those that a Milvus 2.6.20 coordinator sent for the same files.
 
 use prost::Message;
-use roost_core::config::{Config, TasksConfig};
-use roost_core::pb::data::ImportRequest;
-use roost_core::pb::internal::ImportFile;
-use roost_core::pb::schema::{CollectionSchema, FieldSchema};
-use roost_core::pb::store;
+use roost_config::{Config, TasksConfig};
+use roost_state_machine::pb::data::ImportRequest;
+use roost_state_machine::pb::internal::ImportFile;
+use roost_state_machine::pb::schema::{CollectionSchema, FieldSchema};
+use roost_state_machine::pb::store;
 
 use super::super::request;
 use super::super::task::ImportSpec;

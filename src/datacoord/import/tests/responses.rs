@@ -1,10 +1,10 @@
 //! Tests the parsing of responses from Milvus 2.6.20 data nodes.
 
 use prost::Message;
-use roost_core::pb::data::{ImportFileStats, PartitionImportStats, QueryPreImportResponse};
-use roost_core::pb::index::{JobState, QueryTaskResponse};
-use roost_core::pb::schema::{CollectionSchema, FieldSchema};
-use roost_core::pb::store;
+use roost_state_machine::pb::data::{ImportFileStats, PartitionImportStats, QueryPreImportResponse};
+use roost_state_machine::pb::index::{JobState, QueryTaskResponse};
+use roost_state_machine::pb::schema::{CollectionSchema, FieldSchema};
+use roost_state_machine::pb::store;
 
 use super::super::response::{TaskStatus, parse_status};
 use super::requests::import_spec;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use roost_core::config::BuildParams;
+use roost_config::BuildParams;
 
 use super::*;
 use crate::index_problems;

@@ -1,8 +1,8 @@
 //! A simulated data node that executes tasks on the model's rows.
 
 use prost::Message;
-use roost_core::pb::store::{self, TaskKind};
-use roost_core::state::task::{BuiltIndex, CompactedSegment, SortedSegment, TaskOutput, WrittenDeletes};
+use roost_state_machine::pb::store::{self, TaskKind};
+use roost_state_machine::state::data::task::{BuiltIndex, CompactedSegment, SortedSegment, TaskOutput, WrittenDeletes};
 
 use super::{Cluster, ROW_WEIGHT, Row, is_deleted};
 

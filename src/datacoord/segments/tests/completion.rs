@@ -1,12 +1,13 @@
 //! Tests that an operation is reported as complete only when all the requested work is done.
 
-use roost_core::pb::common::{CompactionState, IndexState, KeyValuePair, SegmentLevel};
-use roost_core::pb::internal::ImportRequestInternal;
-use roost_core::pb::milvus::{GetCompactionStateRequest, GetFlushAllStateRequest, ManualCompactionRequest};
-use roost_core::state::task::CompactionSpec;
-use roost_core::state::testing::index_command;
-use roost_core::state::testing::segments::{flushed, write};
-use roost_core::state::{CreateIndex, IndexCommand, TaskCommand, tables};
+use roost_state_machine::pb::common::{CompactionState, IndexState, KeyValuePair, SegmentLevel};
+use roost_state_machine::pb::internal::ImportRequestInternal;
+use roost_state_machine::pb::milvus::{GetCompactionStateRequest, GetFlushAllStateRequest, ManualCompactionRequest};
+use roost_state_machine::state::data::task::CompactionSpec;
+use roost_state_machine::state::engine::tables;
+use roost_state_machine::state::testing::index_command;
+use roost_state_machine::state::testing::segments::{flushed, write};
+use roost_state_machine::state::{CreateIndex, IndexCommand, TaskCommand};
 
 use super::responses::with_request_id;
 use super::*;

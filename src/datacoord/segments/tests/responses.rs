@@ -3,16 +3,20 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use prost::Message;
-use roost_core::cluster::call::Call;
-use roost_core::pb::common::{CompactionState, IndexState, KeyValuePair};
-use roost_core::pb::index::{DescribeIndexRequest, GetIndexStatisticsRequest, IndexInfo};
-use roost_core::pb::internal::ImportRequestInternal;
-use roost_core::pb::milvus::{GetCompactionPlansRequest, ManualCompactionRequest};
-use roost_core::pb::schema::{DataType, FieldSchema};
-use roost_core::state::task::{AssignTask, BuiltIndex, CompactedSegment, FinishTask, SortedSegment, TaskOutput};
-use roost_core::state::testing::segments::{flushed, write};
-use roost_core::state::testing::{TS, index_command};
-use roost_core::state::{AddField, CollectionChange, CreateIndex, FieldLimits, IndexCommand, RequestId, TaskCommand};
+use roost_cluster::call::Call;
+use roost_state_machine::pb::common::{CompactionState, IndexState, KeyValuePair};
+use roost_state_machine::pb::index::{DescribeIndexRequest, GetIndexStatisticsRequest, IndexInfo};
+use roost_state_machine::pb::internal::ImportRequestInternal;
+use roost_state_machine::pb::milvus::{GetCompactionPlansRequest, ManualCompactionRequest};
+use roost_state_machine::pb::schema::{DataType, FieldSchema};
+use roost_state_machine::state::data::task::{
+    AssignTask, BuiltIndex, CompactedSegment, FinishTask, SortedSegment, TaskOutput,
+};
+use roost_state_machine::state::testing::segments::{flushed, write};
+use roost_state_machine::state::testing::{TS, index_command};
+use roost_state_machine::state::{
+    AddField, CollectionChange, CreateIndex, FieldLimits, IndexCommand, RequestId, TaskCommand,
+};
 
 use super::*;
 
@@ -93,7 +97,7 @@ async fn a_merge_does_not_reduce_index_progress() {
     let cluster = Cluster::indexed().await;
     assert_eq!(cluster.describe_index(0).await, (IndexState::Finished, 12_000, 0));
     cluster.compact(false).await;
-    let began_ts = cluster.finish_next().await.given_ms << roost_core::state::LOGICAL_BITS;
+    let began_ts = cluster.finish_next().await.given_ms << roost_state_machine::state::LOGICAL_BITS;
     assert_eq!(cluster.describe_index(0).await, (IndexState::Finished, 12_000, 12_000));
     assert_eq!(cluster.describe_index(began_ts - 1).await, (IndexState::Finished, 12_000, 12_000));
     assert_eq!(cluster.describe_index(began_ts).await, (IndexState::InProgress, 12_000, 12_000));

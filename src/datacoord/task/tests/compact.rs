@@ -1,11 +1,11 @@
 //! Tests of compactions on a data node. Plans are compared with those that Milvus 2.6.20 sent for the same segments.
 
-use roost_core::pb::common::SegmentLevel;
-use roost_core::pb::data::{Binlog, CompactionPlan, CompactionType, FieldBinlog};
-use roost_core::pb::msg::MsgPosition;
-use roost_core::pb::schema::{CollectionSchema, FieldSchema};
-use roost_core::pb::store::TaskKind;
-use roost_core::state::task::CompactionSpec;
+use roost_state_machine::pb::common::SegmentLevel;
+use roost_state_machine::pb::data::{Binlog, CompactionPlan, CompactionType, FieldBinlog};
+use roost_state_machine::pb::msg::MsgPosition;
+use roost_state_machine::pb::schema::{CollectionSchema, FieldSchema};
+use roost_state_machine::pb::store::TaskKind;
+use roost_state_machine::state::data::task::CompactionSpec;
 
 use super::super::compact;
 use super::super::input::{SegmentWithFiles, TaskInput};

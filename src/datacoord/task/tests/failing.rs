@@ -1,6 +1,6 @@
 //! Tasks that keep failing.
 
-use roost_core::state::testing::index_command;
+use roost_state_machine::state::testing::index_command;
 
 use super::*;
 

@@ -11,21 +11,21 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use roost_core::cluster::leader;
-use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};
-use roost_core::cluster::proposer::Proposer;
-use roost_core::cluster::raft_node::RaftNode;
-use roost_core::config::{CompactionConfig, Config, LiveConfig, ObjectStoreConfig, StorageKind};
-use roost_core::pb::common::{IndexState, SegmentState};
-use roost_core::pb::store::{self, WorkerRole};
-use roost_core::state::View;
-use roost_core::state::task::AssignTask;
-use roost_core::state::testing::create_collection;
-use roost_core::state::testing::segments::{flushed, write};
-use roost_core::state::{
+use roost_cluster::leader;
+use roost_cluster::leader::clock::{GuardedClock, SystemClock};
+use roost_cluster::proposer::Proposer;
+use roost_cluster::raft_node::RaftNode;
+use roost_cluster::testing::{SoloRaftNode, eventually};
+use roost_config::{CompactionConfig, Config, LiveConfig, ObjectStoreConfig, StorageKind};
+use roost_state_machine::pb::common::{IndexState, SegmentState};
+use roost_state_machine::pb::store::{self, WorkerRole};
+use roost_state_machine::state::View;
+use roost_state_machine::state::data::task::AssignTask;
+use roost_state_machine::state::testing::create_collection;
+use roost_state_machine::state::testing::segments::{flushed, write};
+use roost_state_machine::state::{
     Command, CreateIndex, IndexCommand, RegisterWorker, Reply, TaskCommand, TaskReply, WorkerCommand, WorkerReply,
 };
-use roost_core::testing::{SoloRaftNode, eventually};
 
 use crate::data_nodes::testing::FakeNode;
 use crate::loops::LeaderLoops;

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use roost_core::cluster::raft_node::RaftNode;
-use roost_core::pb::common::{KeyValuePair, SegmentLevel, SegmentState};
-use roost_core::pb::data::{Binlog, CompactionType, FieldBinlog};
-use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema, FunctionSchema, FunctionType};
-use roost_core::pb::store::{self, TaskKind};
-use roost_core::state::testing;
+use roost_cluster::raft_node::RaftNode;
+use roost_state_machine::pb::common::{KeyValuePair, SegmentLevel, SegmentState};
+use roost_state_machine::pb::data::{Binlog, CompactionType, FieldBinlog};
+use roost_state_machine::pb::schema::{CollectionSchema, DataType, FieldSchema, FunctionSchema, FunctionType};
+use roost_state_machine::pb::store::{self, TaskKind};
+use roost_state_machine::state::testing;
 
 use super::super::input::TaskInput;
 use super::super::sort;
@@ -159,9 +159,9 @@ fn only_indexes_that_get_the_partition_key_are_isolated_by_it() {
 
 #[test]
 fn access_keys_are_sent_to_nodes_but_never_displayed() {
-    let storage = roost_core::config::ObjectStoreConfig {
-        access_key_id: roost_core::config::Secret::new("AKIDEXAMPLE"),
-        secret_access_key: roost_core::config::Secret::new("wJalrXUtnFEMI"),
+    let storage = roost_config::ObjectStoreConfig {
+        access_key_id: roost_config::Secret::new("AKIDEXAMPLE"),
+        secret_access_key: roost_config::Secret::new("wJalrXUtnFEMI"),
         ..Default::default()
     };
     let task = store::Task { id: 5, kind: TaskKind::Sort.into(), ..store::Task::default() };

@@ -1,12 +1,12 @@
 //! Text indexes and JSON statistics of segments that are older than their field.
 
 use prost::Message;
-use roost_core::pb::common::KeyValuePair;
-use roost_core::pb::schema::{DataType, FieldSchema};
-use roost_core::pb::store::TaskKind;
-use roost_core::state::task::FailAttempt;
-use roost_core::state::{AddField, CollectionChange, FieldLimits};
 use roost_raft::system::{self, SystemCommand};
+use roost_state_machine::pb::common::KeyValuePair;
+use roost_state_machine::pb::schema::{DataType, FieldSchema};
+use roost_state_machine::pb::store::TaskKind;
+use roost_state_machine::state::data::task::FailAttempt;
+use roost_state_machine::state::{AddField, CollectionChange, FieldLimits};
 
 use super::super::backlog::StatsBacklog;
 use super::*;

@@ -12,8 +12,8 @@ mod requests;
 use std::collections::{HashMap, VecDeque};
 
 use futures::{FutureExt, StreamExt};
-use roost_core::budget::MemoryCharge;
-use roost_core::pb::etcd::api::{WatchRequest, WatchResponse};
+use roost_cluster::budget::MemoryCharge;
+use roost_state_machine::pb::etcd::api::{WatchRequest, WatchResponse};
 use tokio::sync::watch;
 use tokio::time::{Interval, MissedTickBehavior};
 use tonic::Status;

@@ -1,8 +1,8 @@
 //! Handles the create, cancel and progress requests of a Watch stream.
 
-use roost_core::pb::etcd::api::watch_create_request::FilterType;
-use roost_core::pb::etcd::api::watch_request::RequestUnion;
-use roost_core::pb::etcd::api::{WatchCreateRequest, WatchRequest, WatchResponse};
+use roost_state_machine::pb::etcd::api::watch_create_request::FilterType;
+use roost_state_machine::pb::etcd::api::watch_request::RequestUnion;
+use roost_state_machine::pb::etcd::api::{WatchCreateRequest, WatchRequest, WatchResponse};
 use tonic::Status;
 
 use super::super::Inbound;

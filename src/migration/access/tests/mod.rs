@@ -5,16 +5,16 @@ mod revocations;
 use std::collections::BTreeSet;
 
 use prost::Message;
-use roost_core::access::built_in::{BuiltInGroup, legacy_group};
-use roost_core::access::policy::{GroupMembers, Permission, RolePolicy};
-use roost_core::access::privilege::{Privilege, PrivilegeSet};
-use roost_core::pb::milvus::{PrivilegeEntity, PrivilegeGroupInfo};
-use roost_core::state::access::{
+use roost_milvus::access::built_in::{BuiltInGroup, legacy_group};
+use roost_milvus::access::policy::{GroupMembers, Permission, RolePolicy};
+use roost_milvus::access::privilege::{Privilege, PrivilegeSet};
+use roost_state_machine::pb::milvus::{PrivilegeEntity, PrivilegeGroupInfo};
+use roost_state_machine::state::access::{
     ANY, AccessCommand, AlterPrivilegeGroup, CreatePrivilegeGroup, Grant, GrantKey, GroupMember, ObjectType,
     PrivilegeLevel, Revoke, SetCondition,
 };
-use roost_core::state::testing::World;
-use roost_core::state::{Command, Reply};
+use roost_state_machine::state::testing::World;
+use roost_state_machine::state::{Command, Reply};
 use serde_json::{Value, json};
 
 use super::{GROUP_PREFIX, path, scope};

@@ -1,11 +1,11 @@
 //! Tests that every imported grant can be revoked with the same arguments that granted it in Milvus.
 
 use proptest::prelude::*;
-use roost_core::access::GrantOperation;
-use roost_core::access::built_in::BUILT_IN_GROUPS;
-use roost_core::pb::milvus::{GrantEntity, GrantorEntity, ObjectEntity, OperatePrivilegeType, RoleEntity};
-use roost_core::state::CollectionChange;
-use roost_core::state::testing::{change, create_collection, drop_collection, migration, rename_collection};
+use roost_milvus::access::GrantOperation;
+use roost_milvus::access::built_in::BUILT_IN_GROUPS;
+use roost_state_machine::pb::milvus::{GrantEntity, GrantorEntity, ObjectEntity, OperatePrivilegeType, RoleEntity};
+use roost_state_machine::state::CollectionChange;
+use roost_state_machine::state::testing::{change, create_collection, drop_collection, migration, rename_collection};
 
 use super::*;
 use crate::testing::seeded_config;

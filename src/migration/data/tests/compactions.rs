@@ -1,6 +1,6 @@
 //! Tests importing compactions whose coordinator was killed between two writes.
 
-use roost_core::pb::data::{CompactionTask, CompactionTaskState as State, CompactionType};
+use roost_state_machine::pb::data::{CompactionTask, CompactionTaskState as State, CompactionType};
 
 use super::*;
 

@@ -1,11 +1,11 @@
 //! Tests the import and export of bulk import jobs.
 
-use roost_core::pb::data::{ImportFileStats, ImportJob, ImportTaskV2};
-use roost_core::pb::internal::{ImportFile, ImportJobState};
-use roost_core::pb::store::ImportStage;
-use roost_core::state::import::{AssignImport, WriteImport, WrittenSegment};
-use roost_core::state::testing::schema;
-use roost_core::state::{Command, ImportCommand, ImportReply, Reply};
+use roost_state_machine::pb::data::{ImportFileStats, ImportJob, ImportTaskV2};
+use roost_state_machine::pb::internal::{ImportFile, ImportJobState};
+use roost_state_machine::pb::store::ImportStage;
+use roost_state_machine::state::data::import::{AssignImport, WriteImport, WrittenSegment};
+use roost_state_machine::state::testing::schema;
+use roost_state_machine::state::{Command, ImportCommand, ImportReply, Reply};
 
 use super::*;
 
@@ -145,7 +145,7 @@ fn a_job_continues_under_roost_and_exports_at_each_step() {
 #[test]
 fn a_job_in_two_phases_begins_anew_in_both_directions_unless_it_is_being_committed() {
     let keys = |state| {
-        let option = roost_core::pb::common::KeyValuePair { key: "auto_commit".into(), value: "False".into() };
+        let option = roost_state_machine::pb::common::KeyValuePair { key: "auto_commit".into(), value: "False".into() };
         let mut keys = with_job(&ImportJob { options: vec![option], ..job(state) }, 0);
         put(&mut keys, "session/version", "3.0.0".into());
         keys

@@ -8,12 +8,12 @@ mod segments;
 mod snapshots;
 
 use prost::Message;
-use roost_core::pb::common::{IndexState, SegmentState};
-use roost_core::pb::data::{Binlog, FieldBinlog, SegmentInfo, SegmentLevel};
-use roost_core::pb::index;
-use roost_core::pb::msg::MsgPosition;
-use roost_core::pb::store::{self, TaskKind};
-use roost_core::state::testing::World;
+use roost_state_machine::pb::common::{IndexState, SegmentState};
+use roost_state_machine::pb::data::{Binlog, FieldBinlog, SegmentInfo, SegmentLevel};
+use roost_state_machine::pb::index;
+use roost_state_machine::pb::msg::MsgPosition;
+use roost_state_machine::pb::store::{self, TaskKind};
+use roost_state_machine::state::testing::World;
 
 use super::path;
 use crate::ReportLines;

@@ -1,13 +1,13 @@
 //! Tests exporting segments, both right after an import and after Roost has processed them.
 
-use roost_core::pb::etcd_meta::{CollectionInfo, CollectionState};
-use roost_core::pb::schema::{FunctionSchema, FunctionType};
-use roost_core::state::garbage::DiscardRecords;
-use roost_core::state::tables::{COLLECTIONS, TRUNCATIONS};
-use roost_core::state::task::{AssignTask, BuiltIndex, FinishTask, SortedSegment, TaskOutput};
-use roost_core::state::testing::drop_collection;
-use roost_core::state::{Command, DEFAULT_DATABASE_ID, GarbageCommand, GarbageReply, Reply, TaskCommand};
 use roost_raft::kv::Txn;
+use roost_state_machine::pb::etcd_meta::{CollectionInfo, CollectionState};
+use roost_state_machine::pb::schema::{FunctionSchema, FunctionType};
+use roost_state_machine::state::data::garbage::DiscardRecords;
+use roost_state_machine::state::data::task::{AssignTask, BuiltIndex, FinishTask, SortedSegment, TaskOutput};
+use roost_state_machine::state::engine::tables::{COLLECTIONS, TRUNCATIONS};
+use roost_state_machine::state::testing::drop_collection;
+use roost_state_machine::state::{Command, DEFAULT_DATABASE_ID, GarbageCommand, GarbageReply, Reply, TaskCommand};
 
 use super::*;
 use crate::{KvSink, MigrationReport, catalog};
@@ -106,7 +106,7 @@ fn milvus_never_falls_back_to_compaction_inputs() {
 
 /// Deletes the row that pauses garbage collection after an import. An operator would need a dry run first.
 fn release_garbage(world: &mut World) {
-    let garbage = roost_core::state::Table::<(), store::Garbage>::new(0xf0, "garbage");
+    let garbage = roost_state_machine::state::Table::<(), store::Garbage>::new(0xf0, "garbage");
     change(world, &|txn| garbage.delete(txn, &()));
 }
 

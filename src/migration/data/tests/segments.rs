@@ -1,13 +1,13 @@
 //! Tests the migration of segments, binlogs, segment indexes, checkpoints and partition stats.
 
-use roost_core::pb::common;
-use roost_core::pb::data::Statistics;
-use roost_core::pb::data::{FileResourceInfo, JsonKeyStats, PartitionStatsInfo};
-use roost_core::pb::migration::data_record::Kind;
-use roost_core::pb::migration::record::Subject;
-use roost_core::pb::migration::{DataRecord, Segment, Segments};
-use roost_core::state::segment::from_info;
-use roost_core::state::testing::migration;
+use roost_state_machine::pb::common;
+use roost_state_machine::pb::data::Statistics;
+use roost_state_machine::pb::data::{FileResourceInfo, JsonKeyStats, PartitionStatsInfo};
+use roost_state_machine::pb::migration::data_record::Kind;
+use roost_state_machine::pb::migration::record::Subject;
+use roost_state_machine::pb::migration::{DataRecord, Segment, Segments};
+use roost_state_machine::state::data::segment::from_info;
+use roost_state_machine::state::testing::migration;
 
 use super::*;
 

@@ -1,9 +1,9 @@
 //! Tests exporting a cluster that has collection snapshots.
 
-use roost_core::pb::store::WorkerRole;
-use roost_core::state::collection_snapshot::{CreateSnapshot, RestoreSnapshot, SnapshotCommand};
-use roost_core::state::testing::TS;
-use roost_core::state::{Command, DdlLimits, RegisterWorker, WorkerCommand};
+use roost_state_machine::pb::store::WorkerRole;
+use roost_state_machine::state::data::collection_snapshot::{CreateSnapshot, RestoreSnapshot, SnapshotCommand};
+use roost_state_machine::state::testing::TS;
+use roost_state_machine::state::{Command, DdlLimits, RegisterWorker, WorkerCommand};
 
 use super::*;
 

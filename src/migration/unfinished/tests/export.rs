@@ -1,11 +1,11 @@
 //! Tests exporting Roost's pending broadcasts.
 
-use roost_core::pb::messages::AlterCollectionMessageHeader;
-use roost_core::pb::msg::CreateCollectionRequest;
-use roost_core::pb::schema::{DataType, FieldSchema};
-use roost_core::state::CollectionChange;
-use roost_core::state::testing::imports::register_milvus3_node;
-use roost_core::state::testing::{
+use roost_state_machine::pb::messages::AlterCollectionMessageHeader;
+use roost_state_machine::pb::msg::CreateCollectionRequest;
+use roost_state_machine::pb::schema::{DataType, FieldSchema};
+use roost_state_machine::state::CollectionChange;
+use roost_state_machine::state::testing::imports::register_milvus3_node;
+use roost_state_machine::state::testing::{
     add_field, alter, change, create_collection, create_database, create_partition, create_with_text, drop_collection,
     field,
 };
@@ -18,7 +18,7 @@ fn world_after(commands: impl IntoIterator<Item = Command>) -> World {
     let (mut world, _) = run_import(&recorded());
     for command in commands {
         let reply = world.run(command);
-        assert!(!matches!(reply, roost_core::state::Reply::Rejected(_)), "{reply:?}");
+        assert!(!matches!(reply, roost_state_machine::state::Reply::Rejected(_)), "{reply:?}");
     }
     world
 }

@@ -1,17 +1,17 @@
 //! Tests importing the unfinished broadcasts of a coordinator that was killed.
 
 use prost::Message as _;
-use roost_core::pb::common::KeyValuePair;
-use roost_core::pb::etcd_meta::{CollectionInfo, DatabaseInfo};
-use roost_core::pb::index::FieldIndex;
-use roost_core::pb::internal::CredentialInfo;
-use roost_core::pb::messages::*;
-use roost_core::pb::milvus::{
+use roost_state_machine::pb::common::KeyValuePair;
+use roost_state_machine::pb::etcd_meta::{CollectionInfo, DatabaseInfo};
+use roost_state_machine::pb::index::FieldIndex;
+use roost_state_machine::pb::internal::CredentialInfo;
+use roost_state_machine::pb::messages::*;
+use roost_state_machine::pb::milvus::{
     GrantEntity, GrantorEntity, ObjectEntity, PrivilegeEntity, PrivilegeGroupInfo, RoleEntity, UserEntity,
 };
-use roost_core::pb::msg::{CreatePartitionRequest, DropPartitionRequest};
-use roost_core::pb::query::{CollectionLoadInfo, PartitionLoadInfo};
-use roost_core::state::{BroadcastReply, Reply};
+use roost_state_machine::pb::msg::{CreatePartitionRequest, DropPartitionRequest};
+use roost_state_machine::pb::query::{CollectionLoadInfo, PartitionLoadInfo};
+use roost_state_machine::state::{BroadcastReply, Reply};
 
 use super::{
     ARTICLES, AckBroadcast, BroadcastCommand, BroadcastTask, BroadcastTaskState, CONTROL, Command, KeyMap, LATE_ID,

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Instant;
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::error::code::{INTERNAL, SEGMENT_NOT_FOUND};
+use roost_cluster::call_error::CallError;
+use roost_state_machine::error::code::{INTERNAL, SEGMENT_NOT_FOUND};
 
 use super::super::LATE_LOAD_WINDOW;
 use super::super::action::{Action, MissingPart};

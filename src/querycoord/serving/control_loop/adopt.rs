@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{io, mem};
 
-use roost_core::state::View;
+use roost_state_machine::state::View;
 
 use super::super::target::{QueryTarget, TargetChange};
 use super::ControlLoop;

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::{Duration, Instant};
 
-use roost_core::pb::store;
-use roost_core::state::{Command, ConfirmChanges, MIN_VERSION_SINCE, ServingCommand};
+use roost_state_machine::pb::store;
+use roost_state_machine::state::{Command, ConfirmChanges, MIN_VERSION_SINCE, ServingCommand};
 
 use super::super::plan::{LoadPlan, MinVersions};
 use super::super::target::QueryTarget;

@@ -5,9 +5,9 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use roost_core::config::SegmentPolicy;
-use roost_core::pb::common::SegmentState;
-use roost_core::pb::store;
+use roost_config::SegmentPolicy;
+use roost_state_machine::pb::common::SegmentState;
+use roost_state_machine::pb::store;
 
 use super::super::action::{Action, LoadCause};
 use super::super::layout::DataSize;

@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use roost_core::cluster::raft_node::StateChange;
-use roost_core::pb::common::LoadPriority;
-use roost_core::state::Event;
+use roost_cluster::raft_node::StateChange;
+use roost_state_machine::pb::common::LoadPriority;
+use roost_state_machine::state::Event;
 
 use super::{Completion, ControlLoop};
 use crate::limits;

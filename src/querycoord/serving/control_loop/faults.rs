@@ -7,8 +7,8 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use litemap::LiteMap;
-use roost_core::state::{Command, SLOW_SWITCHES_SINCE, ServingCommand};
 use roost_raft::injected_bug;
+use roost_state_machine::state::{Command, SLOW_SWITCHES_SINCE, ServingCommand};
 
 use super::super::action::{Action, LoadCause};
 use super::super::node::QueryNodeError;

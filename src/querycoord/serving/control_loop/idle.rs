@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::{Duration, Instant};
 
-use roost_core::pb::store::Residency;
-use roost_core::state::{Command, LOGICAL_BITS, RecordServing, ServedTarget, ServingCommand, View};
+use roost_state_machine::pb::store::Residency;
+use roost_state_machine::state::{Command, LOGICAL_BITS, RecordServing, ServedTarget, ServingCommand, View};
 
 use super::ControlLoop;
 use super::meta::CollectionMeta;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 use std::{io, mem};
 
-use roost_core::pb::store::{ImportJob, ImportStage};
+use roost_state_machine::pb::store::{ImportJob, ImportStage};
 
 use super::ControlLoop;
 use super::state::CollectionState;

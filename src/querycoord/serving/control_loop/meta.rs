@@ -5,11 +5,11 @@ use std::io;
 use std::time::Duration;
 
 use litemap::LiteMap;
-use roost_core::pb::common::SegmentState;
-use roost_core::pb::schema::{DataType, FieldSchema};
-use roost_core::pb::store;
-use roost_core::state::vector::{vector_bytes, vector_fields};
-use roost_core::state::{IDLE_RELEASE_SINCE, View, idle_timeout, physical_ms};
+use roost_state_machine::pb::common::SegmentState;
+use roost_state_machine::pb::schema::{DataType, FieldSchema};
+use roost_state_machine::pb::store;
+use roost_state_machine::state::catalog::vector::{vector_bytes, vector_fields};
+use roost_state_machine::state::{IDLE_RELEASE_SINCE, View, idle_timeout, physical_ms};
 
 use super::super::node_data::Distribution;
 use super::super::sources;

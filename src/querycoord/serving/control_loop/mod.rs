@@ -39,10 +39,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use litemap::LiteMap;
-use roost_core::cluster::leader::Leader;
-use roost_core::config::{Config, SegmentPolicy};
-use roost_core::state::Event;
-use roost_core::state::tables::LOADS;
+use queue::CheckQueue;
+use roost_cluster::leader::Leader;
+use roost_config::{Config, SegmentPolicy};
+use roost_state_machine::state::Event;
+use roost_state_machine::state::engine::tables::LOADS;
+use state::CollectionState;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::{JoinError, JoinSet};
 
@@ -56,8 +58,6 @@ use super::report::NodeReport;
 use super::switch::SwitchFence;
 use super::tracker::ActionTracker;
 use crate::limits;
-use queue::CheckQueue;
-use state::CollectionState;
 
 /// How long a new leader waits for the first report of every query node before it decides anything.
 const FIRST_REPORT_TIMEOUT: Duration = Duration::from_secs(6);

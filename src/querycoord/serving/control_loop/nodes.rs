@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use litemap::LiteMap;
-use roost_core::config::SegmentPolicy;
-use roost_core::nodes::exit::wait_for_exit;
-use roost_core::pb::store::{Worker, WorkerRole};
-use roost_core::state::{Command, Event, ServingCommand, group_label};
+use roost_config::SegmentPolicy;
+use roost_milvus::nodes::exit::wait_for_exit;
+use roost_state_machine::pb::store::{Worker, WorkerRole};
+use roost_state_machine::state::{Command, Event, ServingCommand, group_label};
 
 use super::super::action::{Action, LoadCause};
 use super::super::node::{QueryNodeError, REPORT_TIMEOUT, TrackedNode, fetch_report, fetch_search_backlog};

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::config::{QueryConfig, SegmentPolicy};
-use roost_core::error::Rejection;
-use roost_core::pb::serving::{PlanLoadResponse, Recovery};
-use roost_core::pb::store::{self, LoadType};
-use roost_core::state::{LoadSettings, View};
+use roost_cluster::call_error::CallError;
+use roost_config::{QueryConfig, SegmentPolicy};
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::serving::{PlanLoadResponse, Recovery};
+use roost_state_machine::pb::store::{self, LoadType};
+use roost_state_machine::state::{LoadSettings, View};
 
 use super::super::action::Action;
 use super::super::explain::explain;

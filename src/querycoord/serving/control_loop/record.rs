@@ -1,8 +1,10 @@
 //! Commits the serving state, from which load progress is reported. It must never list a partition that a delegator
 //! lacks, so a partition is added after all delegators have switched, and removed before any of them does.
 
-use roost_core::pb::store;
-use roost_core::state::{Command, PartitionProgress, RecordServing, ServedReplica, ServedTarget, ServingCommand};
+use roost_state_machine::pb::store;
+use roost_state_machine::state::{
+    Command, PartitionProgress, RecordServing, ServedReplica, ServedTarget, ServingCommand,
+};
 
 use super::super::plan::{LoadPlan, awaits_all_replicas};
 use super::super::replica_nodes::ReplicaNodes;

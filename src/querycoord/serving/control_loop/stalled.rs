@@ -6,8 +6,10 @@ use std::collections::BTreeSet;
 use std::io;
 use std::time::{Duration, Instant};
 
-use roost_core::state::{AbortLoad, Command, LOAD_ABORT_SINCE, LoadCommand, ReleaseCollection, ReleasePartitions};
 use roost_raft::injected_bug;
+use roost_state_machine::state::{
+    AbortLoad, Command, LOAD_ABORT_SINCE, LoadCommand, ReleaseCollection, ReleasePartitions,
+};
 
 use super::super::plan::LoadPlan;
 use super::super::target::QueryTarget;

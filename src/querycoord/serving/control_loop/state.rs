@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use roost_core::pb::store;
+use roost_state_machine::pb::store;
 
 use super::super::layout::DataSize;
 use super::super::node_data::{Distribution, IdList};

@@ -19,17 +19,17 @@ mod unhealthy;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use leftovers::Leftovers;
 use litemap::LiteMap;
-use roost_core::config::{QueryConfig, SegmentPolicy};
-use roost_core::pb::store;
+use roost_config::{QueryConfig, SegmentPolicy};
 use roost_raft::injected_bug;
+use roost_state_machine::pb::store;
 
 use super::action::{Action, ActionKey};
 use super::layout::{DataSize, ReplicaLayout};
 use super::node_data::{DelegatorDist, Distribution};
 use super::replica_nodes::ReplicaNodes;
 use super::target::QueryTarget;
-use leftovers::Leftovers;
 pub use outdated::MinVersions;
 
 /// A live query node as the planner sees it.

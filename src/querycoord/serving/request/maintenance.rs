@@ -3,8 +3,8 @@
 //! A Milvus 2.6 worker has a dedicated call for each change, and does not report indexes loaded by reopening a segment.
 //! A 3.0 worker supports only reopening.
 
-use roost_core::pb::common::{LoadPriority, MsgType};
-use roost_core::pb::query::{
+use roost_state_machine::pb::common::{LoadPriority, MsgType};
+use roost_state_machine::pb::query::{
     DropIndexRequest, LoadScope, LoadSegmentsRequest, SegmentLoadInfo, SyncAction, SyncDistributionRequest, SyncType,
 };
 

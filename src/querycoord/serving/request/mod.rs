@@ -10,17 +10,17 @@ mod segments;
 use std::collections::BTreeMap;
 use std::io;
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::pb::common::{LoadPriority, MsgBase, MsgType};
-use roost_core::pb::msg::MsgPosition;
-use roost_core::pb::query::{
+use roost_cluster::call_error::CallError;
+use roost_state_machine::pb::common::{LoadPriority, MsgBase, MsgType};
+use roost_state_machine::pb::msg::MsgPosition;
+use roost_state_machine::pb::query::{
     DataScope, DropIndexRequest, LoadMetaInfo, LoadSegmentsRequest, LoadType, ReleaseSegmentsRequest, SyncAction,
     SyncDistributionRequest, SyncType, UnsubDmChannelRequest, WatchDmChannelsRequest,
 };
-use roost_core::pb::schema::CollectionSchema;
-use roost_core::pb::{data, index, store};
-use roost_core::state::worker::is_milvus3;
-use roost_core::state::{View, to_pairs};
+use roost_state_machine::pb::schema::CollectionSchema;
+use roost_state_machine::pb::{data, index, store};
+use roost_state_machine::state::cluster::worker::is_milvus3;
+use roost_state_machine::state::{View, to_pairs};
 
 use super::action::Action;
 use super::target::{QueryTarget, TargetChannel};
@@ -92,7 +92,9 @@ impl<'t> RpcBuilder<'t> {
             load_fields: load.fields.clone(),
             db_properties: to_pairs(&database.properties),
             // Delegators reject versions older than the WAL's, so after a restore use at least the time it ended.
-            schema_version: row.updated_ts.max(roost_core::state::quarantine::ended_ts(view.as_ref())?),
+            schema_version: row
+                .updated_ts
+                .max(roost_state_machine::state::streaming::quarantine::ended_ts(view.as_ref())?),
             ..Default::default()
         };
         let segment_ids: Vec<i64> = actions.iter().filter_map(Action::segment_to_load).collect();

@@ -1,13 +1,13 @@
 //! Builds the RPCs that load a segment on a worker, or tell a delegator which worker holds it (a *route*).
 
-use roost_core::pb::common::{KeyValuePair, LoadPriority, MsgType};
-use roost_core::pb::index;
-use roost_core::pb::msg::MsgPosition;
-use roost_core::pb::query::{
+use roost_state_machine::pb::common::{KeyValuePair, LoadPriority, MsgType};
+use roost_state_machine::pb::index;
+use roost_state_machine::pb::msg::MsgPosition;
+use roost_state_machine::pb::query::{
     FieldIndexInfo, LoadSegmentsRequest, SegmentLoadInfo, SyncAction, SyncDistributionRequest, SyncType,
 };
-use roost_core::pb::schema::CollectionSchema;
-use roost_core::state::param_key::INDEX_TYPE;
+use roost_state_machine::pb::schema::CollectionSchema;
+use roost_state_machine::state::catalog::param_key::INDEX_TYPE;
 
 use super::super::action::LoadCause;
 use super::super::inherit;

@@ -3,17 +3,17 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use roost_core::cluster::call::Call;
-use roost_core::pb::common::{LoadPriority, SegmentLevel};
-use roost_core::pb::milvus::{
+use roost_cluster::call::Call;
+use roost_cluster::rpc::handler::CallContext;
+use roost_state_machine::pb::common::{LoadPriority, SegmentLevel};
+use roost_state_machine::pb::milvus::{
     DescribeResourceGroupRequest, GetLoadingProgressRequest, GetQuerySegmentInfoRequest, GetReplicasRequest,
     LoadCollectionRequest, LoadPartitionsRequest,
 };
-use roost_core::pb::query::{AnalyzerInfo, LoadScope, ShowPartitionsRequest};
-use roost_core::pb::schema::{DataType, FieldSchema};
-use roost_core::rpc::handler::CallContext;
-use roost_core::state::testing::{TS, create_partition, field, index_command, load_command};
-use roost_core::state::*;
+use roost_state_machine::pb::query::{AnalyzerInfo, LoadScope, ShowPartitionsRequest};
+use roost_state_machine::pb::schema::{DataType, FieldSchema};
+use roost_state_machine::state::testing::{TS, create_partition, field, index_command, load_command};
+use roost_state_machine::state::*;
 use tonic::Request;
 
 use super::fixture::{Fixture, until};
@@ -185,8 +185,10 @@ async fn statistics_that_nodes_ignore_hold_nothing_up() {
     let load = LoadCollection { replicas, fields, ..load_command(fixture.collection.id) };
     fixture.run(Command::Load(LoadCommand::Collection(load))).await;
     until("loaded", || fixture.search() == Some(10)).await;
-    let files =
-        roost_core::pb::store::SegmentFiles { json_stats: [(102, Default::default())].into(), ..Default::default() };
+    let files = roost_state_machine::pb::store::SegmentFiles {
+        json_stats: [(102, Default::default())].into(),
+        ..Default::default()
+    };
     fixture.raft.write(|txn| {
         tables::SEGMENT_FILES.put(txn, &1001, &files);
         vec![Event::SegmentsChanged { collection_id: fixture.collection.id }]

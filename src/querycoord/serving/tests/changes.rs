@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use roost_core::pb::common::SegmentLevel;
-use roost_core::pb::milvus::LoadPartitionsRequest;
-use roost_core::state::testing::{create_partition, drop_partition};
-use roost_core::state::*;
+use roost_state_machine::pb::common::SegmentLevel;
+use roost_state_machine::pb::milvus::LoadPartitionsRequest;
+use roost_state_machine::state::testing::{create_partition, drop_partition};
+use roost_state_machine::state::*;
 
 use super::calls::{call, context};
 use super::fixture::{Fixture, until};

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use roost_core::pb::common::SegmentLevel;
-use roost_core::pb::query::ReleasePartitionsRequest;
-use roost_core::state::testing::{TS, create_partition, load_command};
-use roost_core::state::*;
+use roost_state_machine::pb::common::SegmentLevel;
+use roost_state_machine::pb::query::ReleasePartitionsRequest;
+use roost_state_machine::state::testing::{TS, create_partition, load_command};
+use roost_state_machine::state::*;
 
 use super::calls::{call, context};
 use super::fixture::{Fixture, until};
@@ -152,7 +152,7 @@ async fn nodes_without_memory_are_named_as_the_cause() {
             fixture.querycoord.collection_health().await.unwrap().0.remove(&fixture.collection.id).unwrap().failure;
         failure.is_some_and(|reason| reason.contains("lacks the memory"))
     };
-    assert!(roost_core::testing::eventually(names_memory).await);
+    assert!(roost_cluster::testing::eventually(names_memory).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]

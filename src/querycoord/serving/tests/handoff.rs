@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use roost_core::pb::common::{SegmentLevel, SegmentState};
-use roost_core::state::DEFAULT_PARTITION;
+use roost_state_machine::pb::common::{SegmentLevel, SegmentState};
+use roost_state_machine::state::DEFAULT_PARTITION;
 
 use super::calls::call;
 use super::fixture::{Fixture, until};

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use roost_core::pb::common::SegmentLevel;
-use roost_core::pb::store::WorkerRole;
+use roost_state_machine::pb::common::SegmentLevel;
+use roost_state_machine::pb::store::WorkerRole;
 use tokio::io::{AsyncReadExt, Interest};
 use tokio::net::TcpListener;
 

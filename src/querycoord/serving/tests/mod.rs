@@ -20,14 +20,14 @@ mod steady;
 mod wake;
 
 use litemap::LiteMap;
+use model::{SimEvent, World};
 use proptest::prelude::*;
-use roost_core::config::SegmentPolicy;
-use roost_core::pb::store;
+use roost_config::SegmentPolicy;
+use roost_state_machine::pb::store;
 
 use super::action::{Action, ActionKey};
 use super::plan::QueryNodeView;
 use super::replica_nodes::assign_nodes;
-use model::{SimEvent, World};
 
 #[test]
 fn an_empty_collection_is_watched_synced_and_then_searched() {

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use litemap::LiteMap;
-use roost_core::config::{QueryConfig, SegmentPolicy};
-use roost_core::pb::data::VchannelInfo;
-use roost_core::pb::store;
+use roost_config::{QueryConfig, SegmentPolicy};
+use roost_state_machine::pb::data::VchannelInfo;
+use roost_state_machine::pb::store;
 
 use super::super::action::{Action, ActionKey};
 use super::super::node_data::{Distribution, LoadedParts, LoadedSegment, NodeDist, ShardView};

@@ -2,12 +2,12 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use roost_core::cluster::leader::tso::compose;
-use roost_core::pb::common::{SegmentLevel, SegmentState};
-use roost_core::pb::milvus::{DescribeResourceGroupRequest, GetReplicasRequest};
-use roost_core::pb::query::LoadScope;
-use roost_core::state::testing::{TS, load_command};
-use roost_core::state::*;
+use roost_cluster::leader::tso::compose;
+use roost_state_machine::pb::common::{SegmentLevel, SegmentState};
+use roost_state_machine::pb::milvus::{DescribeResourceGroupRequest, GetReplicasRequest};
+use roost_state_machine::pb::query::LoadScope;
+use roost_state_machine::state::testing::{TS, load_command};
+use roost_state_machine::state::*;
 
 use super::calls::{call, context};
 use super::fixture::{Fixture, until};

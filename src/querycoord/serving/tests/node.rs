@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use roost_core::pb::internal::{ShowConfigurationsRequest, ShowConfigurationsResponse};
-use roost_core::pb::query::query_node_server::{QueryNode, QueryNodeServer};
-use roost_core::pb::query::{
+use roost_state_machine::pb::internal::{ShowConfigurationsRequest, ShowConfigurationsResponse};
+use roost_state_machine::pb::query::query_node_server::{QueryNode, QueryNodeServer};
+use roost_state_machine::pb::query::{
     self, ChannelVersionInfo, GetDataDistributionRequest, GetDataDistributionResponse, LeaderView, LeaderViewStatus,
     LoadSegmentsRequest, ReleaseSegmentsRequest, SegmentDist, SegmentVersionInfo, SyncDistributionRequest, SyncType,
     UnsubDmChannelRequest, WatchDmChannelsRequest,
 };
-use roost_core::pb::{common, internal, milvus};
+use roost_state_machine::pb::{common, internal, milvus};
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Runtime};
 use tokio_stream::wrappers::TcpListenerStream;

@@ -1,7 +1,7 @@
 //! Tests of the whole task with query nodes over sockets. They search after each change.
 
-use roost_core::pb::common::SegmentLevel;
-use roost_core::state::{Command, LoadCommand, ReleaseCollection};
+use roost_state_machine::pb::common::SegmentLevel;
+use roost_state_machine::state::{Command, LoadCommand, ReleaseCollection};
 
 use super::fixture::{Fixture, until};
 

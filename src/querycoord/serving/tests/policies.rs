@@ -2,8 +2,8 @@
 
 use proptest::collection::vec;
 use proptest::prelude::*;
-use roost_core::config::QueryConfig;
-use roost_core::config::SegmentPolicy::{self, *};
+use roost_config::QueryConfig;
+use roost_config::SegmentPolicy::{self, *};
 
 use super::super::layout::{AssignReason, Assignment, DataSize, ReplicaLayout, WorkerLoad};
 use super::super::plan::QueryNodeView;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use roost_core::pb::common::LoadPriority;
-use roost_core::pb::milvus::LoadCollectionRequest;
-use roost_core::state::{ClusterReplicas, Command, DEFAULT_GROUP, GroupConfig, ServingCommand};
+use roost_state_machine::pb::common::LoadPriority;
+use roost_state_machine::pb::milvus::LoadCollectionRequest;
+use roost_state_machine::state::{ClusterReplicas, Command, DEFAULT_GROUP, GroupConfig, ServingCommand};
 
 use super::calls::context;
 use super::fixture::{Fixture, until};

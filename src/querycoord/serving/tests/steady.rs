@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
-use roost_core::pb::common::{LoadState, SegmentLevel};
-use roost_core::pb::milvus::{GetLoadStateRequest, LoadCollectionRequest, LoadPartitionsRequest};
-use roost_core::pb::query::{GetQueryNodeDistributionRequest, ReleaseCollectionRequest, ReleasePartitionsRequest};
-use roost_core::rpc::handler::CallContext;
-use roost_core::state::testing::{TS, create_partition, load_command};
-use roost_core::state::*;
+use roost_cluster::rpc::handler::CallContext;
+use roost_state_machine::pb::common::{LoadState, SegmentLevel};
+use roost_state_machine::pb::milvus::{GetLoadStateRequest, LoadCollectionRequest, LoadPartitionsRequest};
+use roost_state_machine::pb::query::{
+    GetQueryNodeDistributionRequest, ReleaseCollectionRequest, ReleasePartitionsRequest,
+};
+use roost_state_machine::state::testing::{TS, create_partition, load_command};
+use roost_state_machine::state::*;
 
 use super::calls::{call, context};
 use super::fixture::{Fixture, until};

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use roost_core::cluster::call_error::CallError;
-use roost_core::pb::milvus::AlterAliasRequest;
-use roost_core::pb::query::GetShardLeadersRequest;
-use roost_core::state::testing::{alter, alter_alias, create_alias, create_collection, rename_collection};
-use roost_core::state::*;
-use roost_core::testing::eventually;
+use roost_cluster::call_error::CallError;
+use roost_cluster::testing::eventually;
+use roost_state_machine::pb::milvus::AlterAliasRequest;
+use roost_state_machine::pb::query::GetShardLeadersRequest;
+use roost_state_machine::state::testing::{alter, alter_alias, create_alias, create_collection, rename_collection};
+use roost_state_machine::state::*;
 
 use super::super::HELD_SEARCHES_MAX;
 use super::calls::{call, context};

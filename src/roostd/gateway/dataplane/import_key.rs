@@ -3,9 +3,9 @@
 
 use bytes::{BufMut, Bytes};
 use http::{HeaderMap, header};
-use roost_core::error::Rejection;
-use roost_core::pb::common::KeyValuePair;
-use roost_core::rpc::idempotency::{self, IMPORT_OPTION};
+use roost_cluster::rpc::idempotency::{self, IMPORT_OPTION};
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::common::KeyValuePair;
 use serde_json::{Map, Value};
 
 use super::relay::{ForwardedRequest, declared_length};

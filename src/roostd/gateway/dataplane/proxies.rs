@@ -3,21 +3,21 @@
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
-use roost_core::cluster::raft_node::RaftNode;
-use roost_core::limits;
-use roost_core::nodes::proxy::{ProxySession, SessionPrefix};
-use roost_core::process::backoff::Backoff;
-use roost_core::process::shutdown::Shutdown;
-use roost_core::state::Event;
-use roost_core::state::worker::VersionRange;
-use roost_core::tls::Connector;
+use roost_cluster::raft_node::RaftNode;
+use roost_milvus::nodes::proxy::{ProxySession, SessionPrefix};
+use roost_platform::process::backoff::Backoff;
+use roost_platform::process::shutdown::Shutdown;
+use roost_platform::tls::Connector;
+use roost_state_machine::limits;
+use roost_state_machine::state::Event;
+use roost_state_machine::state::cluster::worker::VersionRange;
 use tokio::sync::{Notify, watch};
 
 use super::relay::{CONNECT_TIMEOUT, Client, grpc_client, probe};
 use crate::monitor::demand::{Answer, PasswordDemand};
-use std::time::{Duration, Instant};
 
 /// Probe interval for a healthy proxy.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);

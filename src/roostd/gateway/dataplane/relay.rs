@@ -12,10 +12,10 @@ use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, Ur
 use http_body_util::{BodyExt, Full, Limited, StreamBody};
 use hyper_util::client::legacy;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
-use roost_core::error::Rejection;
-use roost_core::rpc::body::with_guard;
-use roost_core::tls::{ConnectService, Connector, open_socket};
-use roost_core::trace::{self, CallPhase};
+use roost_cluster::rpc::body::with_guard;
+use roost_platform::tls::{ConnectService, Connector, open_socket};
+use roost_platform::trace::{self, CallPhase};
+use roost_state_machine::error::Rejection;
 use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::body::Body;

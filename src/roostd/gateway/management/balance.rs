@@ -1,7 +1,7 @@
 //! Routes for query node balancing and for segment and channel transfers. Milvus' paths call query nodes "batch".
 
 use http::Method;
-use roost_core::pb::query::{
+use roost_state_machine::pb::query::{
     CheckBalanceStatusRequest, CheckBalanceStatusResponse, ResumeBalanceRequest, SuspendBalanceRequest,
     TransferChannelRequest, TransferSegmentRequest,
 };

@@ -2,7 +2,7 @@
 //! compliance before they remove query nodes.
 
 use http::Method;
-use roost_core::pb::serving::{CheckReplicasRequest, CheckReplicasResponse};
+use roost_state_machine::pb::serving::{CheckReplicasRequest, CheckReplicasResponse};
 use serde_json::json;
 
 use super::{RouteContext, RouteResult};

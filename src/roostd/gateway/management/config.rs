@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use http::Method;
-use roost_core::config::milvus_keys::normalize;
-use roost_core::pb::settings::{
+use roost_config::milvus_keys::normalize;
+use roost_state_machine::pb::settings::{
     Change, ChangeSettingsRequest, ChangeSettingsResponse, GetMilvusValuesRequest, GetMilvusValuesResponse, MilvusValue,
 };
 use serde_json::{Value, json};

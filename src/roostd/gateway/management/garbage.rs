@@ -2,10 +2,10 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use roost_core::client::data::{ListGarbageRunsRequest, ListGarbageRunsResponse};
-use roost_core::pb::common::KeyValuePair;
-use roost_core::pb::data::{GcCommand, GcControlRequest};
-use roost_core::proxies::gc_ticket;
+use roost_cluster::client::data::{ListGarbageRunsRequest, ListGarbageRunsResponse};
+use roost_milvus::proxies::gc_ticket;
+use roost_state_machine::pb::common::KeyValuePair;
+use roost_state_machine::pb::data::{GcCommand, GcControlRequest};
 use serde_json::json;
 
 use super::{RouteContext, RouteError, RouteResult};

@@ -14,12 +14,11 @@ mod streaming;
 
 use axum::extract::Request;
 use axum::response::Response;
-use http::StatusCode;
-use roost_core::services::NodeServices;
-use serde_json::{Value, json};
-
 use error::RouteError;
+use http::StatusCode;
 use request::RouteContext;
+use roost_milvus::services::NodeServices;
+use serde_json::{Value, json};
 
 pub use caller::{InternalService, ManagementCaller};
 

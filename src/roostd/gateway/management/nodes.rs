@@ -1,8 +1,8 @@
 //! Query nodes: their list, their state, and the segments and channels that they hold.
 
-use roost_core::error::Rejection;
-use roost_core::inspect::webui::format_ids;
-use roost_core::pb::query::{
+use roost_milvus::inspect::webui::format_ids;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::query::{
     CheckQueryNodeDistributionRequest, GetQueryNodeDistributionRequest, GetQueryNodeDistributionResponse,
     ListQueryNodeRequest, ListQueryNodeResponse, NodeInfo, ResumeNodeRequest, SuspendNodeRequest,
 };

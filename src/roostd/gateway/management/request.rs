@@ -6,7 +6,7 @@ use axum::extract::{Query, Request};
 use bytes::Bytes;
 use http::{Method, StatusCode, Uri, header};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
-use roost_core::services::NodeServices;
+use roost_milvus::services::NodeServices;
 use serde_json::{Map, Value};
 
 use super::{ManagementCaller, RouteError};

@@ -3,12 +3,12 @@
 
 use futures::future::join_all;
 use prost_types::FieldMask;
-use roost_core::pb::query::NodeInfo;
-use roost_core::pb::roost_streaming::{ListChannelsRequest, ListChannelsResponse};
-use roost_core::pb::session::{
+use roost_state_machine::pb::query::NodeInfo;
+use roost_state_machine::pb::roost_streaming::{ListChannelsRequest, ListChannelsResponse};
+use roost_state_machine::pb::session::{
     DrainRequest, DrainResponse, FreezeRequest, FreezeResponse, ListRequest, ListResponse, Role, Worker,
 };
-use roost_core::pb::streaming::{
+use roost_state_machine::pb::streaming::{
     UpdateWalBalancePolicyRequest, UpdateWalBalancePolicyResponse, WalBalancePolicyConfig,
 };
 use serde_json::{Value, json};

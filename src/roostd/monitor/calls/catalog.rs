@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use roost_core::access::rest_routes::REST_ROUTES;
+use roost_milvus::access::rest_routes::REST_ROUTES;
 
 /// Probe and keep-alive methods of any service.
 const PERIODIC: [&str; 8] = [

@@ -11,13 +11,13 @@ use hyper_util::rt::TokioExecutor;
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prost::Message;
-use roost_core::config::{PemFile, TraceConfig, TraceProtocol};
-use roost_core::pb::otlp::{
+use roost_config::{PemFile, TraceConfig, TraceProtocol};
+use roost_platform::process::file_pool::{CONFIG_FILES, FILE_TIMEOUT};
+use roost_platform::tls::{CaBundle, ConnectService, Connector, open_socket};
+use roost_state_machine::pb::otlp::{
     AnyValue, ExportTracePartialSuccess, ExportTraceServiceRequest, ExportTraceServiceResponse, InstrumentationScope,
     KeyValue, Resource, ResourceSpans, ScopeSpans, Span, any_value,
 };
-use roost_core::process::file_pool::{CONFIG_FILES, FILE_TIMEOUT};
-use roost_core::tls::{CaBundle, ConnectService, Connector, open_socket};
 use tokio::sync::mpsc;
 use tower::BoxError;
 

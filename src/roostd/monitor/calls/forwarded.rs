@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use http::{HeaderMap, HeaderName};
-use roost_core::trace::{self, Timeline};
+use roost_platform::trace::{self, Timeline};
 
 use super::outcome::RecordedResult;
 use super::recorder::{CallRecorder, FinishedCall, RecorderContext};

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
-use roost_core::process::metrics::Metrics;
+use roost_platform::process::metrics::Metrics;
 
 use super::catalog::CallMethod;
 use super::outcome::CallOutcome;

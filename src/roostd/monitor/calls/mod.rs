@@ -4,7 +4,7 @@
 //! the `CallHistory`, which serves `/metrics` and `ListCalls`. Slow calls also go to the `SlowLog`, and sampled calls
 //! to the span exporter.
 //!
-//! A fast, unsampled call writes only to its thread's shard. [`roost_core::trace`] times the phases of a call.
+//! A fast, unsampled call writes only to its thread's shard. [`roost_platform::trace`] times the phases of a call.
 
 mod catalog;
 mod exporter;

@@ -1,7 +1,7 @@
 //! Classifies the outcome of a call from its Milvus, gRPC or HTTP status code.
 
 use http::StatusCode;
-use roost_core::pb::common::{self, ErrorCode};
+use roost_state_machine::pb::common::{self, ErrorCode};
 use tonic::Code;
 
 /// Milvus' catch-all error code.
@@ -122,7 +122,7 @@ impl RecordedResult {
 
 #[cfg(test)]
 mod tests {
-    use roost_core::error::{Rejection, describe_not_found_status};
+    use roost_state_machine::error::{Rejection, describe_not_found_status};
 
     use super::*;
     use crate::etcd::error as etcd;

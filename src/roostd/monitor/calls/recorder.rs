@@ -7,8 +7,8 @@ use std::time::Instant;
 
 use http::HeaderMap;
 use parking_lot::{Mutex, MutexGuard};
-use roost_core::config::Config;
-use roost_core::trace::{self, CallPhase, Timeline};
+use roost_config::Config;
+use roost_platform::trace::{self, CallPhase, Timeline};
 
 use super::catalog::{CallMethod, MethodCatalog};
 use super::history::{CallHistory, CallKey};

@@ -4,17 +4,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, OptionFuture, join_all};
-use roost_core::cluster::method_table::{ApiKind, MethodSpec, MethodTable};
-use roost_core::cluster::peers::{MemberAddress, Peers};
-use roost_core::cluster::raft_node::{ClusterMember, RaftNode};
-use roost_core::config::LiveConfig;
-use roost_core::limits;
-use roost_core::pb::calls::calls_client::CallsClient;
-use roost_core::pb::calls::calls_server::{Calls, CallsServer};
-use roost_core::pb::calls::{ListCallsRequest, ListCallsResponse};
-use roost_core::process::shutdown::Shutdown;
-use roost_core::rpc::component::{Component, limited};
-use roost_core::services::NodeServices;
+use roost_cluster::method_table::{ApiKind, MethodSpec, MethodTable};
+use roost_cluster::peers::{MemberAddress, Peers};
+use roost_cluster::raft_node::{ClusterMember, RaftNode};
+use roost_cluster::rpc::component::{Component, limited};
+use roost_config::LiveConfig;
+use roost_milvus::services::NodeServices;
+use roost_platform::process::shutdown::Shutdown;
+use roost_state_machine::limits;
+use roost_state_machine::pb::calls::calls_client::CallsClient;
+use roost_state_machine::pb::calls::calls_server::{Calls, CallsServer};
+use roost_state_machine::pb::calls::{ListCallsRequest, ListCallsResponse};
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
 

@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use roost_core::pb::calls::{Phase, SlowCall};
-use roost_core::process::throttle::LogThrottle;
-use roost_core::trace::Timeline;
+use roost_platform::process::throttle::LogThrottle;
+use roost_platform::trace::Timeline;
+use roost_state_machine::pb::calls::{Phase, SlowCall};
 
 use super::history::CallKey;
 use super::recorder::FinishedCall;

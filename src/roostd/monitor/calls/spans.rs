@@ -4,11 +4,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Instant, UNIX_EPOCH};
 
 use http::{HeaderMap, HeaderName, HeaderValue};
-use roost_core::config::Config;
-use roost_core::pb::otlp::span::SpanKind;
-use roost_core::pb::otlp::status::StatusCode;
-use roost_core::pb::otlp::{Span, Status};
-use roost_core::trace::{TRACEPARENT, Timeline, TraceContext, TraceId};
+use roost_config::Config;
+use roost_platform::trace::{TRACEPARENT, Timeline, TraceContext, TraceId};
+use roost_state_machine::pb::otlp::span::SpanKind;
+use roost_state_machine::pb::otlp::status::StatusCode;
+use roost_state_machine::pb::otlp::{Span, Status};
 
 use super::exporter::{SpanQueue, attribute};
 use super::outcome::CallOutcome;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use roost_core::pb::calls as pb;
+use roost_state_machine::pb::calls as pb;
 
 use super::outcome::{CallOutcome, RecordedResult};
 

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use roost_core::pb::calls::{self as pb, ListCallsRequest, ListCallsResponse};
+use roost_state_machine::pb::calls::{self as pb, ListCallsRequest, ListCallsResponse};
 
 use super::history::{CallKey, STEP_MS};
 use super::recorder::CallRecorder;
@@ -121,7 +121,7 @@ fn merge_groups(groups: Vec<pb::Group>, steps: usize) -> Vec<pb::Group> {
 mod tests {
     use std::sync::Arc;
 
-    use roost_core::config::Config;
+    use roost_config::Config;
 
     use super::super::{CallMethod, RecordedResult};
     use super::*;

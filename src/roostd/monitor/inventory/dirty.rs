@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use roost_core::cluster::raft_node::StateChange;
-use roost_core::state::Event;
+use roost_cluster::raft_node::StateChange;
+use roost_state_machine::state::Event;
 
 #[derive(Debug, Default)]
 pub(super) struct DirtySet {

@@ -3,17 +3,17 @@
 use std::cmp::Ordering;
 use std::io;
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::config::ObjectStoreConfig;
-use roost_core::error::Rejection;
-use roost_core::pb::inventory::{
-    CollectionStorage, KeptCollection, ListStorageRequest, ListStorageResponse, Order, StorageTotal,
-};
-use roost_core::state::View;
-use roost_core::state::name::truncate;
-use roost_core::state::undrop::UndropView;
+use roost_cluster::call_error::CallError;
+use roost_config::ObjectStoreConfig;
 use roost_datacoord::usage::GcBlockers;
 use roost_querycoord::collection_percent;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::inventory::{
+    CollectionStorage, KeptCollection, ListStorageRequest, ListStorageResponse, Order, StorageTotal,
+};
+use roost_state_machine::state::View;
+use roost_state_machine::state::catalog::name::truncate;
+use roost_state_machine::state::undrop::UndropView;
 
 use super::tracker::{CollectionStats, InventoryTracker};
 

@@ -15,24 +15,23 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dirty::DirtySet;
 use parking_lot::Mutex;
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::{CallError, to_grpc};
-use roost_core::cluster::leader::{Leader, LeaderTask};
-use roost_core::cluster::metastore::Metastore;
-use roost_core::cluster::method_table::{ApiKind, MethodSpec, MethodTable};
-use roost_core::cluster::raft_node::{ChangeFeed, RaftNodeError};
-use roost_core::pb::inventory::inventory_server::{self, InventoryServer};
-use roost_core::pb::inventory::{ListStorageRequest, ListStorageResponse};
-use roost_core::rpc::component::{Component, limited};
-use roost_core::state::View;
+use roost_cluster::call::Call;
+use roost_cluster::call_error::{CallError, to_grpc};
+use roost_cluster::leader::{Leader, LeaderTask};
+use roost_cluster::metastore::Metastore;
+use roost_cluster::method_table::{ApiKind, MethodSpec, MethodTable};
+use roost_cluster::raft_node::{ChangeFeed, RaftNodeError};
+use roost_cluster::rpc::component::{Component, limited};
+use roost_state_machine::pb::inventory::inventory_server::{self, InventoryServer};
+use roost_state_machine::pb::inventory::{ListStorageRequest, ListStorageResponse};
+use roost_state_machine::state::View;
+pub use summary::{InventorySummary, StoredSegments};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
-
-use dirty::DirtySet;
-pub use summary::{InventorySummary, StoredSegments};
 use tracker::InventoryTracker;
 
 /// The time that one round may spend on counting segments.

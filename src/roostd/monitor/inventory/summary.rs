@@ -3,8 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use roost_core::pb::common::SegmentState;
 use roost_datacoord::usage::{SegmentKind, SegmentUsage};
+use roost_state_machine::pb::common::SegmentState;
 
 use super::tracker::{CatalogStats, CollectionStats, InventoryTracker};
 

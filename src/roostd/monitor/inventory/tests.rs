@@ -2,15 +2,16 @@
 
 use std::time::Duration;
 
-use roost_core::config::ObjectStoreConfig;
-use roost_core::pb::common::{IndexState, SegmentState};
-use roost_core::pb::inventory::{CollectionStorage, ListStorageRequest, ListStorageResponse, Order};
-use roost_core::pb::store;
-use roost_core::state::garbage::{DiscardRecords, PurgeRecords};
-use roost_core::state::testing::segments::flushed;
-use roost_core::state::testing::*;
-use roost_core::state::{Command, Event, GarbageCommand, IndexCommand, segment};
+use roost_config::ObjectStoreConfig;
 use roost_raft::kv::Txn;
+use roost_state_machine::pb::common::{IndexState, SegmentState};
+use roost_state_machine::pb::inventory::{CollectionStorage, ListStorageRequest, ListStorageResponse, Order};
+use roost_state_machine::pb::store;
+use roost_state_machine::state::data::garbage::{DiscardRecords, PurgeRecords};
+use roost_state_machine::state::data::segment;
+use roost_state_machine::state::testing::segments::flushed;
+use roost_state_machine::state::testing::*;
+use roost_state_machine::state::{Command, Event, GarbageCommand, IndexCommand};
 
 use super::dirty::DirtySet;
 use super::tracker::InventoryTracker;
@@ -40,7 +41,7 @@ impl Fixture {
 
     fn create(&mut self, name: &str) -> store::Collection {
         self.run(Command::CreateCollection(create_collection("", name)));
-        self.world.view().collection(roost_core::state::DEFAULT_DATABASE_ID, name).unwrap().unwrap()
+        self.world.view().collection(roost_state_machine::state::DEFAULT_DATABASE_ID, name).unwrap().unwrap()
     }
 
     /// Adds segments of 10 rows and 100 bytes, each with 7 bytes of the index. Returns the last id.

@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::time::{Duration, Instant};
 
-use roost_core::pb::store;
-use roost_core::state::name::QualifiedName;
-use roost_core::state::tables::{COLLECTION_SUMMARIES, INDEXES, SEGMENT_TOTALS};
-use roost_core::state::undrop::UndropView;
-use roost_core::state::{View, physical_ms};
 use roost_datacoord::usage::{self, GarbageUsage, SegmentCounter, SegmentCounts, SegmentUsage};
 use roost_querycoord::collection_percent;
+use roost_state_machine::pb::store;
+use roost_state_machine::state::catalog::name::QualifiedName;
+use roost_state_machine::state::engine::tables::{COLLECTION_SUMMARIES, INDEXES, SEGMENT_TOTALS};
+use roost_state_machine::state::undrop::UndropView;
+use roost_state_machine::state::{View, physical_ms};
 
 use super::dirty::DirtySet;
 

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use roost_core::pb::common::{SegmentLevel, SegmentState};
-use roost_core::process::series::Series;
 use roost_datacoord::usage::TaskBacklogs;
+use roost_platform::process::series::Series;
+use roost_state_machine::pb::common::{SegmentLevel, SegmentState};
 
 use super::ClusterStats;
 use super::sampler::{BasicStats, PChannelStats};

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
-use roost_core::cluster::leader::tso::TsoAllocator;
-use roost_core::pb::common::ErrorCode;
-use roost_core::process::series::{Labels, Series};
-use roost_core::quota::load::LoadSnapshot;
-use roost_core::state::tables::COLLECTION_SUMMARIES;
-use roost_core::state::{View, physical_ms};
+use roost_cluster::leader::tso::TsoAllocator;
 use roost_datacoord::usage::{SegmentUsage, TaskBacklog, TaskBacklogs};
+use roost_milvus::quota::load::LoadSnapshot;
+use roost_platform::process::series::{Labels, Series};
+use roost_state_machine::pb::common::ErrorCode;
+use roost_state_machine::state::engine::tables::COLLECTION_SUMMARIES;
+use roost_state_machine::state::{View, physical_ms};
 
 use super::ClusterStats;
 use super::sampler::{BasicStats, OldestCheckpoints};
@@ -62,7 +62,7 @@ fn timestamps(oracle: &TsoAllocator) -> Vec<Series> {
 }
 
 fn catalog(summary: &InventorySummary) -> [Series; 3] {
-    let mut collections = BTreeMap::from([(roost_core::state::DEFAULT_DATABASE, 0.0)]);
+    let mut collections = BTreeMap::from([(roost_state_machine::state::DEFAULT_DATABASE, 0.0)]);
     collections
         .extend(summary.collections.iter().map(|(name, count)| (name.as_deref().unwrap_or(OTHERS), *count as f64)));
     [

@@ -15,18 +15,18 @@ pub(crate) mod sampler;
 use std::sync::Arc;
 
 use prometheus_client::registry::Registry;
-use roost_core::cluster::leader::LeaderTask;
-use roost_core::cluster::leader::clock::GuardedClock;
-use roost_core::cluster::metastore::Metastore;
-use roost_core::cluster::method_table::MethodTable;
-use roost_core::inspect::readiness::NodeHealth;
-use roost_core::process::series::on_scrape;
-use roost_core::rpc::component::Component;
-use roost_core::services::NodeServices;
+use roost_cluster::leader::LeaderTask;
+use roost_cluster::leader::clock::GuardedClock;
+use roost_cluster::metastore::Metastore;
+use roost_cluster::method_table::MethodTable;
+use roost_cluster::rpc::component::Component;
+use roost_milvus::inspect::readiness::NodeHealth;
+use roost_milvus::services::NodeServices;
+use roost_platform::process::series::on_scrape;
+use sampler::{Samples, StatsSampler};
 use tonic::service::Routes;
 
 use crate::monitor::inventory::{InventoryService, InventorySummary};
-use sampler::{Samples, StatsSampler};
 
 /// The leader's statistics at the time of a scrape.
 struct ClusterStats {

@@ -1,9 +1,9 @@
 //! Per-node metrics: readiness, build information and a configuration hash.
 
-use roost_core::config::Config;
-use roost_core::inspect::readiness::NodeHealth;
-use roost_core::process::series::Series;
-use roost_core::{MILVUS_VERSION, VERSION};
+use roost_config::Config;
+use roost_milvus::inspect::readiness::NodeHealth;
+use roost_milvus::{MILVUS_VERSION, VERSION};
+use roost_platform::process::series::Series;
 
 pub(super) fn series(health: &NodeHealth, config: &Config) -> Vec<Series> {
     let commit = crate::BUILD.rsplit(' ').next().unwrap_or_default().trim_end_matches(')');

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use roost_core::process::series::Series;
+use roost_platform::process::series::Series;
 
 /// `USER_HZ`, the time unit of `/proc`, which is independent of the kernel's tick rate.
 const TICKS_PER_SECOND: f64 = 100.0;

@@ -7,20 +7,20 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::leader::{Leader, LeaderTask};
-use roost_core::nodes::proxy::SessionPrefix;
-use roost_core::pb::store::{AccessTotals, BroadcastTask, PChannelState, WorkerRole};
-use roost_core::quota::load::NodeLoads;
-use roost_core::services::NodeServices;
-use roost_core::state::replayed_drop::{self, DropScope};
-use roost_core::state::segment::is_dropped;
-use roost_core::state::tables::CHECKPOINTS;
-use roost_core::state::{View, physical_ms};
+use roost_cluster::call::Call;
+use roost_cluster::call_error::CallError;
+use roost_cluster::leader::{Leader, LeaderTask};
 use roost_datacoord::usage::TaskBacklogs;
 use roost_datacoord::{DataCoord, DataCoordFinding};
+use roost_milvus::nodes::proxy::SessionPrefix;
+use roost_milvus::quota::load::NodeLoads;
+use roost_milvus::services::NodeServices;
 use roost_querycoord::{QueryCoord, ServingCounts};
+use roost_state_machine::pb::store::{AccessTotals, BroadcastTask, PChannelState, WorkerRole};
+use roost_state_machine::state::data::segment::is_dropped;
+use roost_state_machine::state::engine::tables::CHECKPOINTS;
+use roost_state_machine::state::streaming::replayed_drop::{self, DropScope};
+use roost_state_machine::state::{View, physical_ms};
 
 use super::milvus::{self, QuotaStats, TaskLatency};
 

@@ -1,12 +1,11 @@
 //! Describes cluster-wide problems: the leader, quotas, WALs, backups and settings.
 
-use crate::backup::BackupProblem;
-use roost_core::pb::common::ErrorCode;
-use roost_core::pb::settings::Ignored;
-use roost_core::pb::store::BroadcastTask;
-use roost_core::quota::{DISK_QUOTA_DENIAL, Denial, DeniedOps};
-use roost_core::state::reopen::Repair;
 use roost_datacoord::{ClosedCollection, RestoreFinding};
+use roost_milvus::quota::{DISK_QUOTA_DENIAL, Denial, DeniedOps};
+use roost_state_machine::pb::common::ErrorCode;
+use roost_state_machine::pb::settings::Ignored;
+use roost_state_machine::pb::store::BroadcastTask;
+use roost_state_machine::state::reopen::Repair;
 
 use super::draft::{ProblemDraft, degraded, sentence, unhealthy, with_period};
 use super::{
@@ -14,6 +13,7 @@ use super::{
     LEADER_STARTING, MIGRATION_OPEN, NO_BACKUPS, NO_TIMESTAMPS, OPEN_ACCESS, REPLICATION_UNSUPPORTED, REQUESTS_DENIED,
     RESTORE_UNFINISHED, SETTING_IGNORED, WAL_MISMATCH,
 };
+use crate::backup::BackupProblem;
 
 const LEADER: &str = "leader";
 

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use roost_core::config::StorageKind;
-use roost_core::objects::sample;
-use roost_core::pb::store::TaskFailure;
-use roost_core::state::name::QualifiedName;
-use roost_core::state::param_key::INDEX_TYPE;
-use roost_core::state::segment::collection_of;
+use roost_config::StorageKind;
 use roost_datacoord::{DataCoordFinding, RejectedSave, StoreFault, task_name};
+use roost_platform::objects::sample;
+use roost_state_machine::pb::store::TaskFailure;
+use roost_state_machine::state::catalog::name::QualifiedName;
+use roost_state_machine::state::catalog::param_key::INDEX_TYPE;
+use roost_state_machine::state::data::segment::collection_of;
 
 use super::draft::{ProblemDraft, degraded, sentence, with_period};
 use super::serving::has_lost_channels;
@@ -266,7 +266,7 @@ fn gc_held(reason: &str, blocker: Option<&String>, is_reviewed: bool) -> Problem
     let dry_run = "gc run --dry-run --wait --timeout 600";
     match blocker {
         Some(blocker) => draft.remedy(sentence(blocker)).command(dry_run),
-        None if reason == roost_core::state::garbage::HOLD_CLONED => draft
+        None if reason == roost_state_machine::state::data::garbage::HOLD_CLONED => draft
             .remedy("Stop the copy permanently. On the cluster that stays, look at a dry run, then allow deletions.")
             .command(dry_run)
             .command("gc release"),

@@ -2,8 +2,8 @@
 
 use std::fmt::Display;
 
-use roost_core::pb::monitor::Problem;
-use roost_core::state::DEFAULT_DATABASE;
+use roost_state_machine::pb::monitor::Problem;
+use roost_state_machine::state::DEFAULT_DATABASE;
 
 use crate::monitor::finding::HealthState;
 

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use roost_admin::MemberFinding;
-use roost_core::cluster::status::member_status;
-use roost_core::pb::admin::{Alarm, ClusterStatusResponse, MemberReport, Role};
-use roost_core::pb::monitor::Problem;
+use roost_cluster::status::member_status;
+use roost_state_machine::pb::admin::{Alarm, ClusterStatusResponse, MemberReport, Role};
+use roost_state_machine::pb::monitor::Problem;
 
 use super::draft::{ProblemDraft, degraded, join_list, sentence, unhealthy, with_period};
 use super::{

@@ -17,17 +17,17 @@ mod vitals;
 
 use std::cmp::Reverse;
 
-use roost_core::config::ObjectStoreConfig;
-use roost_core::pb::monitor::Problem;
-use roost_core::pb::store::Worker;
-use roost_core::state::View;
+use draft::ProblemDraft;
+use kinds::*;
+use roost_config::ObjectStoreConfig;
+use roost_state_machine::pb::monitor::Problem;
+use roost_state_machine::pb::store::Worker;
+use roost_state_machine::state::View;
 
 use super::finding::{Finding, HealthState};
 use super::names::NameMismatch;
 use super::workers::WorkerTracker;
 use crate::backup::BackupProblem;
-use draft::ProblemDraft;
-use kinds::*;
 
 pub(super) use kinds::KINDS;
 pub(super) use members::{MemberDiagnosis, voters};

@@ -1,7 +1,7 @@
 //! Describes proxies whose caches or grants are not up to date.
 
-use roost_core::access::proxy_policy::POLICY_BYTES_MAX;
-use roost_core::proxies::ProxyStatus;
+use roost_milvus::access::proxy_policy::POLICY_BYTES_MAX;
+use roost_milvus::proxies::ProxyStatus;
 
 use super::draft::{ProblemDraft, degraded, with_period};
 use super::{GRANTS_TOO_LARGE, PROXY_STALE};

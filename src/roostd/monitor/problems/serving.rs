@@ -1,11 +1,11 @@
 //! Describes problems with Milvus processes and with the channels and collections that they serve. A dead process that
 //! causes an outage is named in the outage's problem instead of being reported separately.
 
-use roost_core::pb::serving::Load;
-use roost_core::pb::store::{Worker, WorkerRole};
-use roost_core::state::name::QualifiedName;
-use roost_core::state::worker::role_name;
 use roost_datacoord::RestoreFinding;
+use roost_state_machine::pb::serving::Load;
+use roost_state_machine::pb::store::{Worker, WorkerRole};
+use roost_state_machine::state::catalog::name::QualifiedName;
+use roost_state_machine::state::cluster::worker::role_name;
 
 use super::draft::{ProblemDraft, degraded, join_list, sentence, unhealthy, with_period};
 use super::{

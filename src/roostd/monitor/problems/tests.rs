@@ -7,11 +7,11 @@ mod page;
 use std::collections::BTreeMap;
 
 use roost_admin::member_findings;
-use roost_core::pb::admin::{Alarm, ClusterStatusResponse, Disk, Member, MemberReport, NodeStatus, Role};
-use roost_core::pb::serving::Load;
-use roost_core::pb::store::WorkerRole;
-use roost_core::state::testing::World;
 use roost_datacoord::{DataCoordFinding, StoreFault};
+use roost_state_machine::pb::admin::{Alarm, ClusterStatusResponse, Disk, Member, MemberReport, NodeStatus, Role};
+use roost_state_machine::pb::serving::Load;
+use roost_state_machine::pb::store::WorkerRole;
+use roost_state_machine::state::testing::World;
 
 use super::*;
 use crate::monitor::finding::{CollectionFault, WorkerFault};

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use roost_core::pb::admin::{ClusterStatusResponse, Vitals};
+use roost_state_machine::pb::admin::{ClusterStatusResponse, Vitals};
 
 use super::draft::{ProblemDraft, degraded, join_list};
 use super::{CALLERS_EVICTED, CERT_EXPIRING, FEW_VOTERS, FREQUENT_ELECTIONS, SETTINGS_DIFFER, voters};

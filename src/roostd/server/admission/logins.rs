@@ -12,16 +12,16 @@ use std::time::{Duration, Instant};
 
 use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
-use roost_core::cluster::keyring::Keyring;
-use roost_core::cluster::method_table::{ApiKind, MethodSpec, MethodTable};
-use roost_core::cluster::peers::{MemberAddress, Peers};
-use roost_core::cluster::raft_node::RaftNode;
-use roost_core::config::{Config, IpNetwork};
-use roost_core::pb::access::logins_client::LoginsClient;
-use roost_core::pb::access::logins_server::{self, LoginsServer};
-use roost_core::pb::access::{ListAddressesRequest, ListAddressesResponse};
-use roost_core::process::shutdown::Shutdown;
-use roost_core::rpc::component::Component;
+use roost_cluster::keyring::Keyring;
+use roost_cluster::method_table::{ApiKind, MethodSpec, MethodTable};
+use roost_cluster::peers::{MemberAddress, Peers};
+use roost_cluster::raft_node::RaftNode;
+use roost_cluster::rpc::component::Component;
+use roost_config::{Config, IpNetwork};
+use roost_platform::process::shutdown::Shutdown;
+use roost_state_machine::pb::access::logins_client::LoginsClient;
+use roost_state_machine::pb::access::logins_server::{self, LoginsServer};
+use roost_state_machine::pb::access::{ListAddressesRequest, ListAddressesResponse};
 use tokio::sync::{Notify, watch};
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
@@ -239,7 +239,7 @@ impl Component for LoginTracker {
 
 #[cfg(test)]
 mod tests {
-    use roost_core::testing::SoloRaftNode;
+    use roost_cluster::testing::SoloRaftNode;
 
     use super::*;
 
@@ -247,7 +247,7 @@ mod tests {
     fn a_login_lapses_after_its_last_call() {
         let mut config = Config::default();
         config.cluster.trusted_networks = vec!["10.0.0.0/8".parse().unwrap()];
-        config.milvus.password = Some(roost_core::config::Secret::new("the password of Milvus"));
+        config.milvus.password = Some(roost_config::Secret::new("the password of Milvus"));
         let keyring = Keyring::from_config(&config);
         let token = keyring.etcd_milvus.token();
         let logins = LoginTracker::new(SoloRaftNode::new(), Arc::new(Peers::new(None)), keyring, &config);

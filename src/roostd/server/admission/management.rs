@@ -5,12 +5,12 @@ use std::net::{IpAddr, SocketAddr};
 
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
-use roost_core::access::Credential;
-use roost_core::cluster::keyring::Keyring;
-use roost_core::cluster::peers::{SECRET_KEY, secret_proof};
-use roost_core::config::{Config, IpNetwork};
-use roost_core::process::metrics::Metrics;
-use roost_core::rpc::AuthProof;
+use roost_cluster::keyring::Keyring;
+use roost_cluster::peers::{SECRET_KEY, secret_proof};
+use roost_cluster::rpc::AuthProof;
+use roost_config::{Config, IpNetwork};
+use roost_milvus::access::Credential;
+use roost_platform::process::metrics::Metrics;
 use roost_raft::network::SharedSecret;
 use tonic::Status;
 
@@ -97,7 +97,7 @@ fn is_from_browser(headers: &HeaderMap) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use roost_core::config::Secret;
+    use roost_config::Secret;
 
     use super::*;
 

@@ -13,8 +13,8 @@ mod operators;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use roost_core::process::metrics::Metrics;
-use roost_core::rpc::{AuthProof, SecretExemptions};
+use roost_cluster::rpc::{AuthProof, SecretExemptions};
+use roost_platform::process::metrics::Metrics;
 use tonic::Status;
 
 use super::ingress::DenialLog;

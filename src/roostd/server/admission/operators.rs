@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use http::{HeaderMap, Request};
-use roost_core::access::{AuthenticatedOperator, Credential, OperatorGuard};
-use roost_core::cluster::call::{OPERATOR_PREFIX, requested_timeout};
-use roost_core::cluster::peers::OPERATOR_LOGIN_KEY;
-use roost_core::cluster::raft_node::RaftNode;
-use roost_core::process::metrics::Metrics;
-use roost_core::rpc::{AuthProof, Dispatch, HttpService, Middleware, call_local, remote_addr};
+use roost_cluster::call::{OPERATOR_PREFIX, requested_timeout};
+use roost_cluster::peers::OPERATOR_LOGIN_KEY;
+use roost_cluster::raft_node::RaftNode;
+use roost_cluster::rpc::{AuthProof, Dispatch, HttpService, Middleware, call_local, remote_addr};
+use roost_milvus::access::{AuthenticatedOperator, Credential, OperatorGuard};
+use roost_platform::process::metrics::Metrics;
 use tonic::Status;
 use tonic::body::Body;
 

@@ -4,8 +4,8 @@
 use bytes::Bytes;
 use http::{Request, Response, StatusCode, Version};
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
-use roost_core::rpc::body::with_guard;
-use roost_core::rpc::{HttpService, call_local, remote_addr};
+use roost_cluster::rpc::body::with_guard;
+use roost_cluster::rpc::{HttpService, call_local, remote_addr};
 use tonic::body::Body;
 use tonic::{Code, Status};
 

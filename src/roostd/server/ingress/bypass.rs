@@ -2,7 +2,7 @@
 //! make themselves admins of that proxy.
 
 use http::Request;
-use roost_core::rpc::remote_addr;
+use roost_cluster::rpc::remote_addr;
 use tonic::Status;
 use tonic::body::Body;
 

@@ -4,15 +4,15 @@
 use bytes::Bytes;
 use http::{Request, Response};
 use prost::Message;
-use roost_core::access::binlog_import::ImportSource;
-use roost_core::access::guard::{AccessGuard, Caller};
-use roost_core::access::{AccessRequest, AccessRule};
-use roost_core::cluster::call::Call;
-use roost_core::error::Rejection;
-use roost_core::pb::milvus::ImportRequest;
-use roost_core::quota::{RateLimitedMethod, RateLimiter};
-use roost_core::rpc::{AuthProof, fields, remote_addr};
-use roost_core::trace::{self, CallPhase};
+use roost_cluster::call::Call;
+use roost_cluster::rpc::{AuthProof, fields, remote_addr};
+use roost_milvus::access::binlog_import::ImportSource;
+use roost_milvus::access::guard::{AccessGuard, Caller};
+use roost_milvus::access::{AccessRequest, AccessRule};
+use roost_milvus::quota::{RateLimitedMethod, RateLimiter};
+use roost_platform::trace::{self, CallPhase};
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::milvus::ImportRequest;
 use tonic::Status;
 use tonic::body::Body;
 

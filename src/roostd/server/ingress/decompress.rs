@@ -8,7 +8,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use http::{HeaderName, Request, header};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
-use roost_core::rpc::fields::FRAME_HEADER_LEN;
+use roost_cluster::rpc::fields::FRAME_HEADER_LEN;
 use tokio::sync::Semaphore;
 use tonic::Status;
 use tonic::body::Body;

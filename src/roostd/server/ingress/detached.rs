@@ -6,7 +6,7 @@
 use futures::FutureExt;
 use futures::future::select;
 use http::Response;
-use roost_core::error::Rejection;
+use roost_state_machine::error::Rejection;
 use tonic::Status;
 use tonic::body::Body;
 

@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 
 use http::{HeaderMap, HeaderValue, Request, Response};
 use http_body_util::Full;
-use roost_core::cluster::call;
-use roost_core::inspect::readiness::NodeHealth;
-use roost_core::rpc::body::with_guard;
-use roost_core::rpc::{AuthProof, HttpService, call_local, remote_addr};
+use roost_cluster::call;
+use roost_cluster::rpc::body::with_guard;
+use roost_cluster::rpc::{AuthProof, HttpService, call_local, remote_addr};
+use roost_milvus::inspect::readiness::NodeHealth;
 use tonic::body::Body;
 use tonic::{Code, Status};
 

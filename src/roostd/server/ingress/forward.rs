@@ -3,10 +3,10 @@
 use std::time::Instant;
 
 use http::{HeaderValue, Request, Response};
-use roost_core::cluster::call::Call;
-use roost_core::cluster::peers::{CLUSTER_KEY, SECRET_KEY};
-use roost_core::rpc::{HttpService, body, call_local};
-use roost_core::trace::{self, CallPhase};
+use roost_cluster::call::Call;
+use roost_cluster::peers::{CLUSTER_KEY, SECRET_KEY};
+use roost_cluster::rpc::{HttpService, body, call_local};
+use roost_platform::trace::{self, CallPhase};
 use tonic::body::Body;
 use tower::ServiceExt;
 

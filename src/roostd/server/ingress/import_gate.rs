@@ -7,11 +7,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use http::{Request, Response};
-use roost_core::cluster::raft_node::{RaftNode, StateChange};
-use roost_core::error::Rejection;
-use roost_core::pb::migration::Import;
-use roost_core::rpc::{Dispatch, HttpService, Middleware, call_local};
-use roost_core::state::migration;
+use roost_cluster::raft_node::{RaftNode, StateChange};
+use roost_cluster::rpc::{Dispatch, HttpService, Middleware, call_local};
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::migration::Import;
+use roost_state_machine::state::cluster::migration;
 use tokio::sync::watch;
 use tonic::body::Body;
 

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use http::{Request, Response};
-use roost_core::access::AuthenticatedOperator;
-use roost_core::rpc::{Dispatch, HttpService, Middleware};
-use roost_core::trace;
+use roost_cluster::rpc::{Dispatch, HttpService, Middleware};
+use roost_milvus::access::AuthenticatedOperator;
+use roost_platform::trace;
 use tonic::body::Body;
 
 use super::dispatch::{Ingress, ListenerKind, grpc_code};

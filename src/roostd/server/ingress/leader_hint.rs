@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use http::{HeaderMap, HeaderValue};
 use parking_lot::RwLock;
-use roost_core::cluster::peers::LEADER_KEY;
-use roost_core::cluster::raft_node::RaftNode;
+use roost_cluster::peers::LEADER_KEY;
+use roost_cluster::raft_node::RaftNode;
 use roost_raft::types::Leadership;
 
 use super::dispatch::ListenerKind;

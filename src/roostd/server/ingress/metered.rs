@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use http_body::{Body as HttpBody, Frame};
-use roost_core::rpc::fields::FRAME_HEADER_LEN;
+use roost_cluster::rpc::fields::FRAME_HEADER_LEN;
 use tonic::Status;
 use tonic::body::Body;
 

@@ -7,18 +7,17 @@ use std::sync::Arc;
 use http::Response;
 use prost::Message;
 use prost_types::{DescriptorProto, FileDescriptorSet, MethodDescriptorProto};
-pub use roost_core::cluster::method_table::MethodRoute;
-use roost_core::cluster::method_table::{ApiKind, MethodSpec, MethodTable};
-use roost_core::error::Rejection;
-use roost_core::pb;
-use roost_core::rpc::body::grpc_reply;
-use roost_core::rpc::fields;
-use roost_core::state::operator::Role;
+pub use roost_cluster::method_table::MethodRoute;
+use roost_cluster::method_table::{ApiKind, MethodSpec, MethodTable};
+use roost_cluster::rpc::body::grpc_reply;
+use roost_cluster::rpc::fields;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb;
+use roost_state_machine::state::access::operator::Role;
 use tonic::body::Body;
 
-use crate::monitor::calls::CallMethod;
-
 use super::footprint::{LayoutId, MessageLayouts};
+use crate::monitor::calls::CallMethod;
 
 const STATUS_TYPE: &str = ".milvus.proto.common.Status";
 
@@ -267,9 +266,9 @@ fn encode_field(number: u32, value: &[u8]) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use http_body_util::BodyExt;
-    use roost_core::cluster::leader::tso::TimestampService;
-    use roost_core::quota::deny::is_ddl;
-    use roost_core::quota::limits::RATE_TYPES;
+    use roost_cluster::leader::tso::TimestampService;
+    use roost_milvus::quota::deny::is_ddl;
+    use roost_milvus::quota::limits::RATE_TYPES;
 
     use super::*;
     use crate::gateway::Gateway;
@@ -384,7 +383,7 @@ mod tests {
     #[test]
     fn every_method_of_milvus_clients_can_be_checked() {
         let methods = MethodRegistry::for_tests().unwrap();
-        let rules = roost_core::access::AccessRules::load().unwrap();
+        let rules = roost_milvus::access::AccessRules::load().unwrap();
         let client_methods = methods.iter().filter(|(_, method)| method.for_clients && method.etcd.is_none());
         let mut count = 0;
         for (path, method) in client_methods {

@@ -9,7 +9,7 @@
 //!                             retry
 //! ```
 //!
-//! The layers that check the secret and read the stamp are in [`roost_core::rpc`]. A call's body is neither read nor
+//! The layers that check the secret and read the stamp are in [`roost_cluster::rpc`]. A call's body is neither read nor
 //! charged to the memory budget until its caller is authenticated; `anonymous` serves calls without a password.
 
 mod anonymous;

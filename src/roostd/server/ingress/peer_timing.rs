@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use http::Request;
-use roost_core::cluster::call::Call;
-use roost_core::rpc::{Dispatch, HttpService, Middleware, call_local};
-use roost_core::trace;
+use roost_cluster::call::Call;
+use roost_cluster::rpc::{Dispatch, HttpService, Middleware, call_local};
+use roost_platform::trace;
 use tonic::body::Body;
 
 use super::dispatch::Ingress;

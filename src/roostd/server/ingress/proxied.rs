@@ -2,9 +2,9 @@
 //! proxy.
 
 use http::{Request, Response};
-use roost_core::error::Rejection;
-use roost_core::limits;
-use roost_core::trace::{self, CallPhase};
+use roost_platform::trace::{self, CallPhase};
+use roost_state_machine::error::Rejection;
+use roost_state_machine::limits;
 use tonic::body::Body;
 
 use super::audit::{AuditLog, CallRequest};

@@ -4,10 +4,10 @@ use std::ops::Range;
 use std::time::Instant;
 
 use http::{Request, Response};
-use roost_core::access::AuthenticatedOperator;
-use roost_core::cluster::peers::OPERATOR_KEY;
-use roost_core::rpc::remote_addr;
-use roost_core::trace::Timeline;
+use roost_cluster::peers::OPERATOR_KEY;
+use roost_cluster::rpc::remote_addr;
+use roost_milvus::access::AuthenticatedOperator;
+use roost_platform::trace::Timeline;
 use tonic::body::Body;
 
 use super::audit::{AuditRedactor, is_rest_audited};

@@ -9,8 +9,8 @@ use http::{HeaderMap, StatusCode};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use prost::Message;
 use prost::encoding::{WireType, decode_key, decode_varint};
-use roost_core::pb::common;
-use roost_core::rpc::fields::{self, FRAME_HEADER_LEN};
+use roost_cluster::rpc::fields::{self, FRAME_HEADER_LEN};
+use roost_state_machine::pb::common;
 use tonic::Status;
 use tonic::body::Body;
 
@@ -206,8 +206,8 @@ fn is_rest_success(status: StatusCode, prefix: &[u8]) -> bool {
 mod tests {
     use proptest::collection::vec;
     use proptest::prelude::*;
-    use roost_core::error::Rejection;
-    use roost_core::pb::milvus::{ComponentInfo, ComponentStates, ShowCollectionsResponse};
+    use roost_state_machine::error::Rejection;
+    use roost_state_machine::pb::milvus::{ComponentInfo, ComponentStates, ShowCollectionsResponse};
 
     use super::*;
     use crate::monitor::calls::{CallOutcome, RecordedResult};

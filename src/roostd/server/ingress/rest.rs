@@ -4,15 +4,15 @@
 use std::time::Instant;
 
 use http::{Method, Request, Response, StatusCode, header};
-use roost_core::access::guard::Caller;
-use roost_core::access::rest_routes::RestRoute;
-use roost_core::access::{AccessGuard, Credential};
-use roost_core::cluster::call::Call;
-use roost_core::error::Rejection;
-use roost_core::limits;
-use roost_core::rpc::body::with_guard;
-use roost_core::rpc::remote_addr;
-use roost_core::trace::{self, CallPhase};
+use roost_cluster::call::Call;
+use roost_cluster::rpc::body::with_guard;
+use roost_cluster::rpc::remote_addr;
+use roost_milvus::access::guard::Caller;
+use roost_milvus::access::rest_routes::RestRoute;
+use roost_milvus::access::{AccessGuard, Credential};
+use roost_platform::trace::{self, CallPhase};
+use roost_state_machine::error::Rejection;
+use roost_state_machine::limits;
 use tonic::body::Body;
 use tonic::{Code, Status};
 

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use http::Request;
-use roost_core::cluster::peers::SECRET_KEY;
-use roost_core::rpc::{AuthProof, Dispatch, HttpService, Middleware, call_local, remote_addr};
+use roost_cluster::peers::SECRET_KEY;
+use roost_cluster::rpc::{AuthProof, Dispatch, HttpService, Middleware, call_local, remote_addr};
 use tonic::Status;
 use tonic::body::Body;
 

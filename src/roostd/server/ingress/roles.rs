@@ -4,9 +4,9 @@ use std::time::Instant;
 
 use http::request::Parts;
 use http::{Request, Response};
-use roost_core::access::AuthenticatedOperator;
-use roost_core::state::operator::Role;
-use roost_core::trace::{self, CallPhase};
+use roost_milvus::access::AuthenticatedOperator;
+use roost_platform::trace::{self, CallPhase};
+use roost_state_machine::state::access::operator::Role;
 use tonic::Status;
 use tonic::body::Body;
 

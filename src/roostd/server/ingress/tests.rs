@@ -14,20 +14,20 @@ use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use parking_lot::Mutex;
 use prost::Message;
-use roost_core::access::{AccessGuard, PasswordHasher};
-use roost_core::cluster::call_error::{CallError, to_response};
-use roost_core::cluster::raft_node::{Proposal, RaftNode, RaftNodeError};
-use roost_core::cluster::retry;
-use roost_core::config::Config;
-use roost_core::error::Rejection;
-use roost_core::pb::common;
-use roost_core::pb::milvus::ShowCollectionsResponse;
-use roost_core::rpc::{HttpService, Middleware};
-use roost_core::services::NodeServices;
-use roost_core::state::access::{AccessCommand, CreateUser, DropUser};
-use roost_core::state::testing::create_collection;
-use roost_core::state::{Command, Entry};
-use roost_core::testing::SoloRaftNode;
+use roost_cluster::call_error::{CallError, to_response};
+use roost_cluster::raft_node::{Proposal, RaftNode, RaftNodeError};
+use roost_cluster::retry;
+use roost_cluster::rpc::{HttpService, Middleware};
+use roost_cluster::testing::SoloRaftNode;
+use roost_config::Config;
+use roost_milvus::access::{AccessGuard, PasswordHasher};
+use roost_milvus::services::NodeServices;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::common;
+use roost_state_machine::pb::milvus::ShowCollectionsResponse;
+use roost_state_machine::state::access::{AccessCommand, CreateUser, DropUser};
+use roost_state_machine::state::testing::create_collection;
+use roost_state_machine::state::{Command, Entry};
 use tonic::body::Body;
 use tower::ServiceExt;
 
@@ -48,7 +48,7 @@ fn ingress() -> Arc<Ingress> {
 }
 
 fn ingress_with(services: &NodeServices) -> Arc<Ingress> {
-    let (trigger, stop) = roost_core::process::shutdown::channel();
+    let (trigger, stop) = roost_platform::process::shutdown::channel();
     // No stop is requested while the tests run.
     std::mem::forget(trigger);
     let methods = MethodRegistry::for_tests().unwrap();
@@ -130,11 +130,9 @@ async fn a_refusal_does_not_hide_that_an_earlier_attempt_may_take_effect() {
     assert_eq!((status.code, attempts), (disk_full, 1), "nothing came before it");
     let (status, _) = create(vec![not_done(), full()]).await;
     assert_eq!(status.code, disk_full, "nothing that came before it was done");
-    for error in [
-        full(),
-        Err(CallError::from(RaftNodeError::Busy)),
-        Err(roost_core::cluster::leader::tso::TsoError::Stalled.into()),
-    ] {
+    for error in
+        [full(), Err(CallError::from(RaftNodeError::Busy)), Err(roost_cluster::leader::tso::TsoError::Stalled.into())]
+    {
         let (status, attempts) = create(vec![lost(), error.clone()]).await;
         assert_eq!(status.code, unknown, "{error:?}");
         assert!(attempts > 2, "it is asked again");
@@ -172,7 +170,7 @@ async fn a_committed_change_without_an_answer_is_not_unknown() {
     raft.lead(1);
     let services = NodeServices::new(raft.clone(), &Config::default(), 1);
     let inner = tower::service_fn(move |request: Request<Body>| {
-        let request = request.extensions().get::<roost_core::cluster::call::Call>().unwrap().request;
+        let request = request.extensions().get::<roost_cluster::call::Call>().unwrap().request;
         let command = Command::CreateCollection(create_collection("", "c"));
         let entry = Entry { at_ms: 1, request, principal: String::new(), source: String::new(), command };
         let command = entry.encode().unwrap().into();
@@ -183,7 +181,7 @@ async fn a_committed_change_without_an_answer_is_not_unknown() {
         }
     });
     let status = status(call(&ingress_with(&services), inner, CREATE, Body::empty()).await).await;
-    assert!(status.code == 2 && status.reason.ends_with(roost_core::error::UNFINISHED_SUFFIX), "{status:?}");
+    assert!(status.code == 2 && status.reason.ends_with(roost_state_machine::error::UNFINISHED_SUFFIX), "{status:?}");
 }
 
 #[tokio::test]
@@ -274,7 +272,7 @@ async fn a_call_that_has_waited_is_authorized_again() {
     let eve = CreateUser { name: name.clone(), password_hash, description: String::new(), max_users: 9 };
     proposer.propose_internal(1, Command::Access(AccessCommand::CreateUser(eve))).await.unwrap();
     let guard = Some(AccessGuard::new(raft.clone(), policy.clone(), hasher, security.clone()));
-    let (_trigger, stop) = roost_core::process::shutdown::channel();
+    let (_trigger, stop) = roost_platform::process::shutdown::channel();
     let ingress = Ingress::new(
         &services,
         MethodRegistry::for_tests().unwrap(),
@@ -363,7 +361,7 @@ async fn effective_timeout(path: &str, timeout: Option<&str>) -> Duration {
     let seen = given.clone();
     let inner = tower::service_fn(move |request: Request<Body>| {
         *seen.lock() =
-            request.extensions().get::<roost_core::cluster::call::Call>().map(|call| call.deadline - Instant::now());
+            request.extensions().get::<roost_cluster::call::Call>().map(|call| call.deadline - Instant::now());
         std::future::ready(Ok(Response::new(Body::empty())))
     });
     let mut request = Request::builder().version(http::Version::HTTP_2).uri(path).body(Body::empty()).unwrap();

@@ -4,7 +4,7 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use http::Response;
-use roost_core::error::Rejection;
+use roost_state_machine::error::Rejection;
 use tonic::body::Body;
 
 use super::dispatch::ListenerKind;
@@ -128,7 +128,7 @@ fn heartbeat() -> Response<Body> {
     const SERVER_TIMESTAMP: u32 = 2;
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let mut message = Vec::new();
-    prost::encoding::message::encode(STATUS, &roost_core::error::ok_status(), &mut message);
+    prost::encoding::message::encode(STATUS, &roost_state_machine::error::ok_status(), &mut message);
     prost::encoding::int64::encode(SERVER_TIMESTAMP, &i64::try_from(now.as_millis()).unwrap_or(0), &mut message);
     message_reply(&message)
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::HeaderMap;
 use http_body::{Body as HttpBody, Frame};
-use roost_core::process::shutdown::Shutdown;
+use roost_platform::process::shutdown::Shutdown;
 use tonic::Status;
 use tonic::body::Body;
 
@@ -80,7 +80,7 @@ impl HttpBody for UntilShutdown {
 mod tests {
     use futures::{FutureExt, StreamExt};
     use http_body_util::{BodyExt, StreamBody};
-    use roost_core::process::shutdown;
+    use roost_platform::process::shutdown;
 
     use super::*;
 

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use roost_core::limits;
+use roost_state_machine::limits;
 
 /// Each round proposes the request again, and a shorter round is not worth the Raft log entry.
 const ROUND_MIN: Duration = Duration::from_secs(1);

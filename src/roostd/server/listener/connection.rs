@@ -5,8 +5,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use roost_core::rpc::coalesce::WriteCoalescer;
-use roost_core::tls::{self, PlainConnectionGuard};
+use roost_cluster::rpc::coalesce::WriteCoalescer;
+use roost_platform::tls::{self, PlainConnectionGuard};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::meter::ConnectionMeter;

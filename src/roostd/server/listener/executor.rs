@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use http::Request;
 use hyper::rt::{Executor, Sleep, Timer};
 use hyper_util::rt::TokioTimer;
-use roost_core::rpc::{Dispatch, HttpService, Middleware};
+use roost_cluster::rpc::{Dispatch, HttpService, Middleware};
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tonic::body::Body;

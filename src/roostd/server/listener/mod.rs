@@ -21,11 +21,13 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+use connection::Connection;
+use executor::ConnectionExecutor;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use prometheus_client::metrics::counter::Counter;
-use roost_core::rpc::HttpService;
-use roost_core::tls::{self, MaybeTlsAcceptor};
+use roost_cluster::rpc::HttpService;
+use roost_platform::tls::{self, MaybeTlsAcceptor};
 use roost_raft::network::{AppendService, PeerConnection};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::runtime::Handle;
@@ -33,8 +35,6 @@ use tokio::sync::watch;
 use tonic::transport::server::Connected;
 
 use crate::budget::{CallerGroup, MemoryBudget};
-use connection::Connection;
-use executor::ConnectionExecutor;
 pub(super) use executor::PeerLayer;
 use meter::ConnectionMeter;
 

@@ -8,8 +8,8 @@ use http_body_util::{BodyExt, Full};
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioExecutor;
 use proptest::prelude::*;
-use roost_core::cluster::peers::{SECRET_KEY, secret_proof};
-use roost_core::rpc::{AuthProof, ClusterSecretLayer, Middleware, SecretExemptions};
+use roost_cluster::peers::{SECRET_KEY, secret_proof};
+use roost_cluster::rpc::{AuthProof, ClusterSecretLayer, Middleware, SecretExemptions};
 use tokio::io::AsyncWriteExt;
 use tonic::body::Body;
 use tonic::{Code, Status};
@@ -88,7 +88,7 @@ async fn a_reply_that_does_not_fit_is_not_sent() {
     let (listener, address) = listener(ListenerPort::Client).await;
     let service = tower::service_fn(async |request: Request<Body>| {
         let mebibytes: usize = request.headers()["size"].to_str().unwrap().parse().unwrap();
-        Ok(roost_core::rpc::body::grpc_reply(Bytes::from(vec![0; mebibytes * MIB])))
+        Ok(roost_cluster::rpc::body::grpc_reply(Bytes::from(vec![0; mebibytes * MIB])))
     });
     tokio::spawn(listener.serve(service, std::future::pending()));
     // Anonymous callers have 12 MiB here.

@@ -8,8 +8,8 @@ mod task;
 
 use std::sync::Arc;
 
-use roost_core::cluster::leader::{self, LeaderTask};
-use roost_core::cluster::proposer::Proposer;
+use roost_cluster::leader::{self, LeaderTask};
+use roost_cluster::proposer::Proposer;
 use tokio::sync::watch;
 
 use super::ingress::ImportStage;

@@ -4,23 +4,25 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use roost_core::cluster::call::Call;
-use roost_core::cluster::call_error::{CallError, to_grpc};
-use roost_core::cluster::metastore::{Metastore, reply};
-use roost_core::cluster::method_table::{ApiKind, MethodSpec, MethodTable};
-use roost_core::config::{Config, LiveConfig};
-use roost_core::error::Rejection;
-use roost_core::objects::sample;
-use roost_core::pb::migration::migration_server::{Migration, MigrationServer};
-use roost_core::pb::migration::{
+use roost_cluster::call::Call;
+use roost_cluster::call_error::{CallError, to_grpc};
+use roost_cluster::metastore::{Metastore, reply};
+use roost_cluster::method_table::{ApiKind, MethodSpec, MethodTable};
+use roost_cluster::rpc::component::{Component, limited};
+use roost_config::{Config, LiveConfig};
+use roost_datacoord::DataCoord;
+use roost_milvus::services::NodeServices;
+use roost_platform::objects::sample;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::migration::migration_server::{Migration, MigrationServer};
+use roost_state_machine::pb::migration::{
     AbortImportRequest, AddBatchRequest, BeginImportRequest, CheckSettingsRequest, CheckSettingsResponse,
     FinishImportRequest, GetImportRequest, Import, Phase, PrepareExportRequest, PrepareExportResponse, ReopenRequest,
 };
-use roost_core::rpc::component::{Component, limited};
-use roost_core::services::NodeServices;
-use roost_core::state::migration::{self, AddBatch, BeginMigration, MAX_BATCH_BYTES, MigrationDigest};
-use roost_core::state::{Command, MigrationCommand, Reply, View};
-use roost_datacoord::DataCoord;
+use roost_state_machine::state::cluster::migration::{
+    self, AddBatch, BeginMigration, MAX_BATCH_BYTES, MigrationDigest,
+};
+use roost_state_machine::state::{Command, MigrationCommand, Reply, View};
 use tokio::sync::watch;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};

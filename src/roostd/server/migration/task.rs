@@ -4,13 +4,13 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::leader::Leader;
-use roost_core::cluster::leader::cleanup::CleanupTask;
-use roost_core::pb::migration::{Import, Phase};
-use roost_core::state::check::{self, CheckFinding};
-use roost_core::state::migration::{self, MigrationDigest};
-use roost_core::state::{Command, MigrationCommand};
+use roost_cluster::call_error::CallError;
+use roost_cluster::leader::Leader;
+use roost_cluster::leader::cleanup::CleanupTask;
+use roost_state_machine::pb::migration::{Import, Phase};
+use roost_state_machine::state::check::{self, CheckFinding};
+use roost_state_machine::state::cluster::migration::{self, MigrationDigest};
+use roost_state_machine::state::{Command, MigrationCommand};
 
 /// Short, because the cluster accepts no writes during an import. The task runs only while an import is open.
 const INTERVAL: Duration = Duration::from_millis(50);

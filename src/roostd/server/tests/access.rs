@@ -2,8 +2,8 @@
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use roost_core::pb::access::access_client::AccessClient;
-use roost_core::pb::access::{ExplainRequest, Grant, ListGrantsRequest, SetConditionRequest};
+use roost_state_machine::pb::access::access_client::AccessClient;
+use roost_state_machine::pb::access::{ExplainRequest, Grant, ListGrantsRequest, SetConditionRequest};
 
 use super::*;
 

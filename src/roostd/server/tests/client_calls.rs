@@ -259,7 +259,7 @@ async fn calls_that_milvus_does_not_serve_get_its_texts() {
     let dummy = client.dummy(DummyRequest::default()).await.unwrap().into_inner();
     assert_eq!(dummy.response, r#"{"status": "fail"}"#);
     let version = client.get_version(GetVersionRequest {}).await.unwrap().into_inner();
-    assert_eq!(version.version, roost_core::MILVUS_VERSION);
+    assert_eq!(version.version, roost_milvus::MILVUS_VERSION);
     let flushed = client.get_flush_all_state(GetFlushAllStateRequest::default()).await.unwrap().into_inner();
     assert_eq!(flushed.status.unwrap().code, 0);
 }

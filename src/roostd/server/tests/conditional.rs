@@ -1,7 +1,7 @@
 //! Tests of conditional (`if_revision`) changes by operators through any node.
 
-use roost_core::pb::catalog;
-use roost_core::pb::catalog::catalog_client::CatalogClient;
+use roost_state_machine::pb::catalog;
+use roost_state_machine::pb::catalog::catalog_client::CatalogClient;
 
 use super::*;
 

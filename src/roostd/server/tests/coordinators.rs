@@ -36,7 +36,7 @@ const NO_OPS: [&str; 4] = [
 async fn each_call_is_served_or_refused_with_a_reason() {
     let nodes = cluster().await;
     let channel = dial(&nodes[1].internal).await;
-    let set = FileDescriptorSet::decode(roost_core::pb::FILE_DESCRIPTOR_SET).unwrap();
+    let set = FileDescriptorSet::decode(roost_state_machine::pb::FILE_DESCRIPTOR_SET).unwrap();
     let known = MethodRegistry::for_tests().unwrap();
     let mut refused = Vec::new();
     let mut plain = BTreeSet::new();

@@ -89,7 +89,7 @@ pub(super) fn run_proxy(listener: TcpListener, router: Router) -> ProxyRuntime {
 }
 
 pub(super) async fn cluster_with_proxies(proxies: ProxyAddresses, security: SecurityConfig) -> Vec<TestNode> {
-    let streaming = roost_core::config::StreamingConfig::default();
+    let streaming = roost_config::StreamingConfig::default();
     start_cluster(Some(EtcdGuard::open()), security, QuotaConfig::default(), streaming, proxies).await
 }
 

@@ -1,13 +1,13 @@
 //! Tests of long-lived streams: their metrics, and their termination on shutdown.
 
 use futures::StreamExt;
-use roost_core::pb::etcd::api::lease_client::LeaseClient;
-use roost_core::pb::etcd::api::watch_client::WatchClient;
-use roost_core::pb::etcd::api::watch_request::RequestUnion;
-use roost_core::pb::etcd::api::*;
-use roost_core::pb::etcd::election::LeaderRequest;
-use roost_core::pb::etcd::election::election_client::ElectionClient;
-use roost_core::pb::tso::timestamp_client::TimestampClient;
+use roost_state_machine::pb::etcd::api::lease_client::LeaseClient;
+use roost_state_machine::pb::etcd::api::watch_client::WatchClient;
+use roost_state_machine::pb::etcd::api::watch_request::RequestUnion;
+use roost_state_machine::pb::etcd::api::*;
+use roost_state_machine::pb::etcd::election::LeaderRequest;
+use roost_state_machine::pb::etcd::election::election_client::ElectionClient;
+use roost_state_machine::pb::tso::timestamp_client::TimestampClient;
 use tonic::Streaming;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;

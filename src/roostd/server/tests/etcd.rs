@@ -2,12 +2,12 @@
 
 use roost_admin::AdminNode as _;
 use roost_admin::testing::MemoryNode;
-use roost_core::pb::etcd::api::auth_client::AuthClient;
-use roost_core::pb::etcd::api::cluster_client::ClusterClient;
-use roost_core::pb::etcd::api::kv_client::KvClient;
-use roost_core::pb::etcd::api::maintenance_client::MaintenanceClient;
-use roost_core::pb::etcd::api::watch_client::WatchClient;
-use roost_core::pb::etcd::api::*;
+use roost_state_machine::pb::etcd::api::auth_client::AuthClient;
+use roost_state_machine::pb::etcd::api::cluster_client::ClusterClient;
+use roost_state_machine::pb::etcd::api::kv_client::KvClient;
+use roost_state_machine::pb::etcd::api::maintenance_client::MaintenanceClient;
+use roost_state_machine::pb::etcd::api::watch_client::WatchClient;
+use roost_state_machine::pb::etcd::api::*;
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 
@@ -44,8 +44,7 @@ async fn a_large_range_is_read_up_to_a_third_of_the_budget() {
     let NodeServices { raft, relay, .. } = NodeServices::new(nodes[0].raft.clone(), &Config::default(), 9);
     let keyspace = crate::etcd::EtcdKeyspace::new(raft.clone(), relay, crate::etcd::HeaderBuilder::new(raft), 33 << 20);
     let deadline = std::time::Instant::now() + Duration::from_secs(60);
-    let call =
-        roost_core::cluster::call::Call { request: None, principal: String::new(), source: String::new(), deadline };
+    let call = roost_cluster::call::Call { request: None, principal: String::new(), source: String::new(), deadline };
     let range = |end: &str| keyspace.range(&call, RangeRequest { range_end: end.into(), ..get("k") });
     assert_eq!(range("k10").await.unwrap().kvs.len(), 10);
     assert_error(range("l").await.map(drop), Code::InvalidArgument, "etcdserver: request is too large");
@@ -333,7 +332,7 @@ async fn leadership_is_moved_by_the_leader_only() {
     let unknown = client.move_leader(MoveLeaderRequest { target_id: 9 }).await;
     assert_error(unknown, Code::FailedPrecondition, "etcdserver: bad leader transferee");
     client.move_leader(MoveLeaderRequest { target_id: 3 }).await.unwrap();
-    nodes[0].admin.change(|status| status.state = roost_core::pb::admin::NodeState::Follower.into());
+    nodes[0].admin.change(|status| status.state = roost_state_machine::pb::admin::NodeState::Follower.into());
     let follower = client.move_leader(MoveLeaderRequest { target_id: 2 }).await;
     assert_error(follower, Code::FailedPrecondition, "etcdserver: not leader");
 }

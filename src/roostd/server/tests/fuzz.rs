@@ -3,11 +3,6 @@
 
 use std::collections::HashMap;
 
-use roost_core::cluster::peers::CLUSTER_KEY;
-use roost_core::pb::etcd::api;
-use roost_core::state::keyspace::KeyspaceCommand;
-use roost_core::state::{AllocId, Command, codec};
-
 use ::http::uri::PathAndQuery;
 use bytes::{Buf, BufMut};
 use parking_lot::Mutex;
@@ -17,6 +12,11 @@ use prost_types::{DescriptorProto, FileDescriptorSet};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
+use roost_cluster::peers::CLUSTER_KEY;
+use roost_state_machine::pb::etcd::api;
+use roost_state_machine::state::engine::codec;
+use roost_state_machine::state::keyspace::KeyspaceCommand;
+use roost_state_machine::state::{AllocId, Command};
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
 use super::etcd::kv;
@@ -117,7 +117,7 @@ struct Descriptors {
 
 impl Descriptors {
     fn load() -> Self {
-        let set = FileDescriptorSet::decode(roost_core::pb::FILE_DESCRIPTOR_SET).unwrap();
+        let set = FileDescriptorSet::decode(roost_state_machine::pb::FILE_DESCRIPTOR_SET).unwrap();
         let mut descriptors = Descriptors { messages: HashMap::new(), targets: Vec::new() };
         for file in &set.file {
             for message in &file.message_type {

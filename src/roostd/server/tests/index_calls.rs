@@ -1,11 +1,11 @@
 //! Replays the index calls of a Milvus 2.6.20 proxy, and expects the replies of Milvus' own coordinator.
 
-use roost_core::pb::data::data_coord_client::DataCoordClient;
-use roost_core::pb::index::{
+use roost_state_machine::pb::data::data_coord_client::DataCoordClient;
+use roost_state_machine::pb::index::{
     AlterIndexRequest, CreateIndexRequest, DescribeIndexRequest, DropIndexRequest, GetIndexInfoRequest,
     ListIndexesRequest,
 };
-use roost_core::pb::milvus::{GetCompactionStateRequest, ManualCompactionRequest};
+use roost_state_machine::pb::milvus::{GetCompactionStateRequest, ManualCompactionRequest};
 
 use super::*;
 
@@ -99,7 +99,7 @@ async fn an_automatic_index_of_an_older_version_is_still_the_same_index() {
             assert_eq!(client.create_index(stored).await.unwrap().into_inner().code, 0);
         }
         for extra_params in [automatic.clone(), Vec::new()] {
-            let request = roost_core::pb::milvus::CreateIndexRequest {
+            let request = roost_state_machine::pb::milvus::CreateIndexRequest {
                 collection_name: name.into(),
                 field_name: "vector".into(),
                 extra_params,

@@ -39,8 +39,10 @@ async fn the_client_listener_forwards_only_the_methods_that_it_serves() {
         let refused = rootcoord.alloc_id(AllocIdRequest { count: 1, ..Default::default() }).await.unwrap_err();
         assert_eq!(refused.code(), Code::Unimplemented);
         let mut admin = AdminClient::new(dial(&node.client).await);
-        let refused =
-            admin.member_remove(roost_core::pb::admin::MemberRemoveRequest { id: 3, force: false }).await.unwrap_err();
+        let refused = admin
+            .member_remove(roost_state_machine::pb::admin::MemberRemoveRequest { id: 3, force: false })
+            .await
+            .unwrap_err();
         assert_eq!(refused.code(), Code::Unimplemented);
     }
     let served = nodes[1].rootcoord().await.alloc_id(AllocIdRequest { count: 1, ..Default::default() }).await.unwrap();

@@ -1,11 +1,11 @@
 //! Tests of etcd's Lock and Election services: queue order, notifications, and cleanup after cancelled calls.
 
-use roost_core::pb::etcd::api::lease_client::LeaseClient;
-use roost_core::pb::etcd::api::{LeaseGrantRequest, LeaseRevokeRequest, RangeRequest};
-use roost_core::pb::etcd::election::election_client::ElectionClient;
-use roost_core::pb::etcd::election::*;
-use roost_core::pb::etcd::lock::lock_client::LockClient;
-use roost_core::pb::etcd::lock::{LockRequest, UnlockRequest};
+use roost_state_machine::pb::etcd::api::lease_client::LeaseClient;
+use roost_state_machine::pb::etcd::api::{LeaseGrantRequest, LeaseRevokeRequest, RangeRequest};
+use roost_state_machine::pb::etcd::election::election_client::ElectionClient;
+use roost_state_machine::pb::etcd::election::*;
+use roost_state_machine::pb::etcd::lock::lock_client::LockClient;
+use roost_state_machine::pb::etcd::lock::{LockRequest, UnlockRequest};
 use tokio::task::JoinHandle;
 
 use super::etcd::{assert_error, kv};

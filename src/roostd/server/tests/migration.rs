@@ -1,19 +1,21 @@
 //! End-to-end tests of an import from Milvus: its calls, the import gate, and leader changes.
 
-use roost_core::pb::etcd::api::{PutRequest, RangeRequest};
-use roost_core::pb::migration::migration_client::MigrationClient;
-use roost_core::pb::migration::record::Subject;
-use roost_core::pb::migration::{
+use roost_cluster::testing::eventually;
+use roost_state_machine::pb::etcd::api::{PutRequest, RangeRequest};
+use roost_state_machine::pb::migration::migration_client::MigrationClient;
+use roost_state_machine::pb::migration::record::Subject;
+use roost_state_machine::pb::migration::{
     AbortImportRequest, AccessRecord, AddBatchRequest, BeginImportRequest, CatalogueRecord, Counters,
     FinishImportRequest, GetImportRequest, Import, Key, Phase, PrepareExportRequest, User, access_record,
     catalogue_record,
 };
-use roost_core::pb::monitor::{self, monitor_client::MonitorClient};
-use roost_core::pb::store;
-use roost_core::state::migration::MAX_BATCH_BYTES;
-use roost_core::state::testing::migration::PreparedImport;
-use roost_core::state::{physical_ms, tables};
-use roost_core::testing::eventually;
+use roost_state_machine::pb::monitor;
+use roost_state_machine::pb::monitor::monitor_client::MonitorClient;
+use roost_state_machine::pb::store;
+use roost_state_machine::state::cluster::migration::MAX_BATCH_BYTES;
+use roost_state_machine::state::engine::tables;
+use roost_state_machine::state::physical_ms;
+use roost_state_machine::state::testing::migration::PreparedImport;
 
 use super::access::as_user;
 use super::etcd::kv;
@@ -168,7 +170,7 @@ async fn the_leader_refuses_what_a_follower_forwards() {
     let import = prepare_import(Vec::new());
     send(&nodes[0], &import).await;
     assert_closed(&nodes[0], "3 of 3 batches").await;
-    let peers = roost_core::cluster::peers::Peers::new(Some(SECRET));
+    let peers = roost_cluster::peers::Peers::new(Some(SECRET));
     let channel = peers.authenticated(dial(&nodes[0].peer).await);
     let listed = RootCoordClient::new(channel.clone()).list_databases(ListDatabasesRequest::default()).await;
     assert_eq!(listed.unwrap().into_inner().status.unwrap().code, NOT_READY);
@@ -234,10 +236,10 @@ async fn only_the_imported_password_of_root_is_accepted() {
     for node in &nodes {
         wait_until("root does not come", async || logs_in(node, "Milvus").await).await;
     }
-    let password_hash = roost_core::access::PasswordHasher::new(4).hash(b"imported".to_vec()).await.unwrap();
+    let password_hash = roost_milvus::access::PasswordHasher::new(4).hash(b"imported".to_vec()).await.unwrap();
     let root = access_record::Kind::User(User { name: "root".into(), password_hash, ..Default::default() });
     let import = prepare_import(vec![Subject::Access(AccessRecord { kind: Some(root) })]);
-    let peers = roost_core::cluster::peers::Peers::new(Some(SECRET));
+    let peers = roost_cluster::peers::Peers::new(Some(SECRET));
     let mut operator = MigrationClient::new(peers.authenticated(dial(&nodes[1].internal).await));
     operator.begin_import(begin_request(&import)).await.unwrap();
     for number in 0..3 {

@@ -34,21 +34,21 @@ use std::time::{Duration, Instant};
 
 use prost::Message;
 use roost_admin::testing::MemoryNode;
-use roost_core::cluster::method_table::MethodTable;
-use roost_core::cluster::peers::secret_proof;
-use roost_core::cluster::raft_node::ClusterMember;
-use roost_core::config::{Config, LiveConfig, QuotaConfig, Secret, SecurityConfig};
-use roost_core::nodes::PublishMode;
-use roost_core::pb::admin::admin_client::AdminClient;
-use roost_core::pb::common::{self, KeyValuePair};
-use roost_core::pb::milvus::milvus_service_client::MilvusServiceClient;
-use roost_core::pb::milvus::*;
-use roost_core::pb::rootcoord::root_coord_client::RootCoordClient;
-use roost_core::pb::rootcoord::{AllocIdRequest, AllocTimestampRequest as CountedRequest};
-use roost_core::pb::schema::{self, CollectionSchema, DataType, FieldSchema};
-use roost_core::pb::tso;
-use roost_core::services::NodeServices;
-use roost_core::testing::SoloRaftNode;
+use roost_cluster::method_table::MethodTable;
+use roost_cluster::peers::secret_proof;
+use roost_cluster::raft_node::ClusterMember;
+use roost_cluster::testing::SoloRaftNode;
+use roost_config::{Config, LiveConfig, QuotaConfig, Secret, SecurityConfig};
+use roost_milvus::nodes::PublishMode;
+use roost_milvus::services::NodeServices;
+use roost_state_machine::pb::admin::admin_client::AdminClient;
+use roost_state_machine::pb::common::{self, KeyValuePair};
+use roost_state_machine::pb::milvus::milvus_service_client::MilvusServiceClient;
+use roost_state_machine::pb::milvus::*;
+use roost_state_machine::pb::rootcoord::root_coord_client::RootCoordClient;
+use roost_state_machine::pb::rootcoord::{AllocIdRequest, AllocTimestampRequest as CountedRequest};
+use roost_state_machine::pb::schema::{self, CollectionSchema, DataType, FieldSchema};
+use roost_state_machine::pb::tso;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::metadata::MetadataValue;
@@ -67,8 +67,8 @@ const SECRET: &str = "one for all";
 struct TestNode {
     raft: Arc<SoloRaftNode>,
     config: LiveConfig,
-    health: Arc<roost_core::inspect::readiness::NodeHealth>,
-    policy: Arc<roost_core::access::PolicyCache>,
+    health: Arc<roost_milvus::inspect::readiness::NodeHealth>,
+    policy: Arc<roost_milvus::access::PolicyCache>,
     client: String,
     internal: String,
     peer: String,
@@ -109,7 +109,7 @@ async fn cluster_with_security(guard: Option<EtcdGuard>, security: SecurityConfi
 
 /// Starts three nodes that limit clients to this quota.
 async fn cluster_with_quota(guard: Option<EtcdGuard>, security: SecurityConfig, quota: QuotaConfig) -> Vec<TestNode> {
-    cluster_with_balancer(guard, security, quota, roost_core::config::StreamingConfig::default()).await
+    cluster_with_balancer(guard, security, quota, roost_config::StreamingConfig::default()).await
 }
 
 /// Starts three nodes that assign channels to streaming nodes with these settings.
@@ -117,7 +117,7 @@ async fn cluster_with_balancer(
     guard: Option<EtcdGuard>,
     security: SecurityConfig,
     quota: QuotaConfig,
-    streaming: roost_core::config::StreamingConfig,
+    streaming: roost_config::StreamingConfig,
 ) -> Vec<TestNode> {
     // No proxy listens at this port, because the proxies of these tests serve no clients.
     start_cluster(guard, security, quota, streaming, ProxyAddresses { fixed: Vec::new(), port: 1 }).await
@@ -128,7 +128,7 @@ async fn start_cluster(
     guard: Option<EtcdGuard>,
     security: SecurityConfig,
     quota: QuotaConfig,
-    streaming: roost_core::config::StreamingConfig,
+    streaming: roost_config::StreamingConfig,
     proxies: ProxyAddresses,
 ) -> Vec<TestNode> {
     // A random secret is not required on loopback, so the tests call the internal listener without one.
@@ -203,10 +203,7 @@ async fn start_cluster(
 }
 
 fn base(config: &Config) -> BaseConfig {
-    BaseConfig {
-        sources: roost_core::config::ConfigSources::from_config(config.clone()),
-        extensions: Extensions::default(),
-    }
+    BaseConfig { sources: roost_config::ConfigSources::from_config(config.clone()), extensions: Extensions::default() }
 }
 
 /// Returns a node's method tables.

@@ -1,7 +1,7 @@
 //! Databases, partitions and aliases, through both services of any node.
 
-use roost_core::pb::rootcoord;
-use roost_core::pb::schema::FieldSchema;
+use roost_state_machine::pb::rootcoord;
+use roost_state_machine::pb::schema::FieldSchema;
 
 use super::*;
 

@@ -1,9 +1,9 @@
 //! Tests of the leader's problem reports, and that a problem's start time survives a leader change.
 
-use roost_core::pb::monitor::monitor_client::MonitorClient;
-use roost_core::pb::monitor::{LeaderReport, ReadLeaderReportRequest};
-use roost_core::state::tables::TSO_BOUND;
 use roost_raft::kv::Space;
+use roost_state_machine::pb::monitor::monitor_client::MonitorClient;
+use roost_state_machine::pb::monitor::{LeaderReport, ReadLeaderReportRequest};
+use roost_state_machine::state::engine::tables::TSO_BOUND;
 
 use super::*;
 
@@ -90,11 +90,12 @@ async fn a_problem_keeps_its_time_if_a_new_leader_misses_it_at_first() {
 /// Only settings, an upgrade of Milvus or older data can lead there, so the test adds the lines itself.
 #[tokio::test(flavor = "multi_thread")]
 async fn grants_that_a_proxy_cannot_read_are_a_problem() {
-    use roost_core::access::policy::GroupMembers;
-    use roost_core::state::access::{GrantKey, ObjectType};
+    use roost_milvus::access::policy::GroupMembers;
+    use roost_state_machine::state::access::{GrantKey, ObjectType};
     let nodes = cluster().await;
-    roost_core::testing::wait_until("root exists", || nodes[0].policy.current().unwrap().user("root").is_some()).await;
-    let object = "x".repeat(roost_core::limits::REPLY_BYTES_MAX / 64);
+    roost_cluster::testing::wait_until("root exists", || nodes[0].policy.current().unwrap().user("root").is_some())
+        .await;
+    let object = "x".repeat(roost_state_machine::limits::REPLY_BYTES_MAX / 64);
     for number in 0..64 {
         let key = GrantKey {
             role: format!("r{number}"),

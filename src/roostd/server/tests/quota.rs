@@ -1,8 +1,8 @@
 //! End-to-end tests of rate limits and quota denials.
 
-use roost_core::limits::Limits;
-use roost_core::pb::internal::GetQuotaMetricsRequest;
-use roost_core::proxies::report::QuotaReport;
+use roost_milvus::proxies::report::QuotaReport;
+use roost_state_machine::limits::Limits;
+use roost_state_machine::pb::internal::GetQuotaMetricsRequest;
 
 use super::*;
 

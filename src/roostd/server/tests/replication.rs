@@ -1,14 +1,14 @@
 //! Replication between clusters is refused. A cluster that an older version made a secondary can leave that role.
 
-use roost_core::cluster::raft_node::{Proposal, RaftNode};
-use roost_core::pb::common::{
+use roost_cluster::raft_node::{Proposal, RaftNode};
+use roost_state_machine::pb::common::{
     ConnectionParam, CrossClusterTopology, ImmutableMessage, MilvusCluster, ReplicateConfiguration,
 };
-use roost_core::pb::messages::{AlterReplicateConfigMessageHeader, BroadcastHeader, MessageType};
-use roost_core::pb::streaming::BroadcastAckRequest;
-use roost_core::pb::streaming::streaming_coord_broadcast_service_client::StreamingCoordBroadcastServiceClient;
-use roost_core::state::broadcast::{UpdateReplication, message};
-use roost_core::state::{BroadcastCommand, Command, PCHANNELS, Reply, pchannel_name};
+use roost_state_machine::pb::messages::{AlterReplicateConfigMessageHeader, BroadcastHeader, MessageType};
+use roost_state_machine::pb::streaming::BroadcastAckRequest;
+use roost_state_machine::pb::streaming::streaming_coord_broadcast_service_client::StreamingCoordBroadcastServiceClient;
+use roost_state_machine::state::streaming::broadcast::{UpdateReplication, message};
+use roost_state_machine::state::{BroadcastCommand, Command, PCHANNELS, Reply, pchannel_name};
 
 use super::*;
 
@@ -41,7 +41,8 @@ async fn store_configuration(leader: &TestNode, configuration: ReplicateConfigur
         cluster_id: "by-dev".into(),
         force_promote: false,
     };
-    let entry = roost_core::state::testing::entry(1, None, Command::Broadcast(BroadcastCommand::Replicate(update)));
+    let entry =
+        roost_state_machine::state::testing::entry(1, None, Command::Broadcast(BroadcastCommand::Replicate(update)));
     let proposal = Proposal { command: entry.encode().unwrap().into(), min_apply_version: 1, urgent: true, term: None };
     let reply = leader.raft.propose(proposal).await.unwrap().reply;
     Reply::decode(&reply).unwrap().into_result().unwrap();

@@ -1,9 +1,8 @@
 //! RootCoord as a whole: its methods, and the calls about the coordinator itself.
 
-use roost_core::pb::internal::{BackupEzkRequest, ChannelTimeTickMsg, ShowConfigurationsRequest};
-use roost_core::pb::rootcoord::GetPChannelInfoRequest;
-
 use ::http::uri::PathAndQuery;
+use roost_state_machine::pb::internal::{BackupEzkRequest, ChannelTimeTickMsg, ShowConfigurationsRequest};
+use roost_state_machine::pb::rootcoord::GetPChannelInfoRequest;
 
 use super::fuzz::RawCodec;
 use super::*;
@@ -145,7 +144,8 @@ async fn a_channel_lists_its_collections() {
     assert_eq!(found[0].vchannel, described.virtual_channel_names[1]);
     assert_eq!((found[0].partitions.len(), found[0].state), (1, 0));
     assert!(client.get_p_channel_info(ask("x".into())).await.unwrap().into_inner().collections.is_empty());
-    let channel = client.get_time_tick_channel(roost_core::pb::internal::GetTimeTickChannelRequest {}).await.unwrap();
+    let channel =
+        client.get_time_tick_channel(roost_state_machine::pb::internal::GetTimeTickChannelRequest {}).await.unwrap();
     assert_eq!(channel.into_inner().value, "by-dev-rootcoord-timetick");
 }
 

@@ -1,11 +1,11 @@
 //! Tests of worker sessions, registered through Roost's own API and through Milvus' etcd keys.
 
 use futures::stream;
-use roost_core::client::{Coordinators, Registration, Standing, WorkerSession};
-use roost_core::pb::etcd::api::lease_client::LeaseClient;
-use roost_core::pb::etcd::api::{LeaseGrantRequest, PutRequest};
-use roost_core::pb::session::session_client::SessionClient;
-use roost_core::pb::session::*;
+use roost_cluster::client::{Coordinators, Registration, Standing, WorkerSession};
+use roost_state_machine::pb::etcd::api::lease_client::LeaseClient;
+use roost_state_machine::pb::etcd::api::{LeaseGrantRequest, PutRequest};
+use roost_state_machine::pb::session::session_client::SessionClient;
+use roost_state_machine::pb::session::*;
 use tonic::Streaming;
 
 use super::etcd::kv;

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use roost_core::pb::etcd::api::PutRequest;
-use roost_core::pb::etcd::api::kv_client::KvClient;
-use roost_core::pb::internal::ShowConfigurationsRequest;
-use roost_core::pb::monitor::CheckHealthRequest;
-use roost_core::pb::monitor::monitor_client::MonitorClient;
-use roost_core::pb::settings::settings_client::SettingsClient;
-use roost_core::pb::settings::{Change, ChangeSettingsRequest, ChangeSettingsResponse, ShowSettingsRequest};
+use roost_state_machine::pb::etcd::api::PutRequest;
+use roost_state_machine::pb::etcd::api::kv_client::KvClient;
+use roost_state_machine::pb::internal::ShowConfigurationsRequest;
+use roost_state_machine::pb::monitor::CheckHealthRequest;
+use roost_state_machine::pb::monitor::monitor_client::MonitorClient;
+use roost_state_machine::pb::settings::settings_client::SettingsClient;
+use roost_state_machine::pb::settings::{Change, ChangeSettingsRequest, ChangeSettingsResponse, ShowSettingsRequest};
 use serde_json::{Value, json};
 
 use super::*;
@@ -16,7 +16,7 @@ use super::*;
 /// Replicated settings take effect only once all members support them.
 async fn upgraded_cluster() -> Vec<TestNode> {
     let nodes = cluster().await;
-    nodes[0].raft.raise_apply_version(roost_core::state::settings::SINCE);
+    nodes[0].raft.raise_apply_version(roost_state_machine::state::cluster::settings::SINCE);
     nodes
 }
 
@@ -117,7 +117,7 @@ async fn keys_of_the_etcd_api_wait_until_all_members_know_settings() {
         nodes[2].config.get().limits.max_partitions
     };
     assert_eq!(in_force().await, Config::default().limits.max_partitions);
-    nodes[0].raft.raise_apply_version(roost_core::state::settings::SINCE);
+    nodes[0].raft.raise_apply_version(roost_state_machine::state::cluster::settings::SINCE);
     assert_eq!(in_force().await, 55);
 }
 
@@ -136,5 +136,5 @@ async fn the_first_collection_fixes_a_lowered_number_of_channels() {
     for name in ["second", "third", "fourth"] {
         used.insert(channel_of_new(name).await);
     }
-    assert_eq!(used, [0, 1].map(roost_core::state::pchannel_name).into());
+    assert_eq!(used, [0, 1].map(roost_state_machine::state::pchannel_name).into());
 }

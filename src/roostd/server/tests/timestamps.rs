@@ -55,7 +55,7 @@ async fn a_stream_of_timestamps_passes_through_a_follower() {
 async fn many_callers_share_a_stream_that_outlives_leaders() {
     let nodes = cluster().await;
     let endpoints = nodes.iter().rev().map(|node| node.internal.clone()).collect();
-    let client = roost_core::client::Timestamps::new(endpoints, None);
+    let client = roost_cluster::client::Timestamps::new(endpoints, None);
     let within = Duration::from_secs(10);
     let callers: Vec<_> = (1..=16u32)
         .map(|count| {
@@ -81,5 +81,5 @@ async fn many_callers_share_a_stream_that_outlives_leaders() {
     }
     assert_eq!(all.len(), 200 * (1..=16).sum::<usize>());
     let refused = client.allocate(0, within).await;
-    assert!(matches!(refused, Err(roost_core::client::Error::Refused(_))));
+    assert!(matches!(refused, Err(roost_cluster::client::Error::Refused(_))));
 }

@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use parking_lot::Mutex;
-use roost_core::cluster::raft_node::{AppliedCommand, ChangeFeed, ClusterMember, Proposal, RaftNode, RaftNodeError};
-use roost_core::config;
-use roost_core::pb::milvus::*;
-use roost_core::state::{Command, Entry, View};
-use roost_core::testing::SoloRaftNode;
+use roost_cluster::raft_node::{AppliedCommand, ChangeFeed, ClusterMember, Proposal, RaftNode, RaftNodeError};
+use roost_cluster::testing::SoloRaftNode;
+use roost_config as config;
 use roost_raft::types::Leadership;
+use roost_state_machine::pb::milvus::*;
+use roost_state_machine::state::{Command, Entry, View};
 use tokio::sync::watch;
 
 use super::{Fixture, fixture_on, new_collection, set_property, with_context};

@@ -7,16 +7,16 @@ mod warm_up;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-use roost_core::cluster::call::{Call, RequestId};
-use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};
-use roost_core::cluster::leader::tso::{PeerClocks, TsoAllocator, WindowExtender};
-use roost_core::cluster::metastore::Metastore;
-use roost_core::cluster::proposer::Proposer;
-use roost_core::pb::common::KeyValuePair;
-use roost_core::pb::milvus::*;
-use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema};
-use roost_core::rpc::handler::CallContext;
-use roost_core::testing::SoloRaftNode;
+use roost_cluster::call::{Call, RequestId};
+use roost_cluster::leader::clock::{GuardedClock, SystemClock};
+use roost_cluster::leader::tso::{PeerClocks, TsoAllocator, WindowExtender};
+use roost_cluster::metastore::Metastore;
+use roost_cluster::proposer::Proposer;
+use roost_cluster::rpc::handler::CallContext;
+use roost_cluster::testing::SoloRaftNode;
+use roost_state_machine::pb::common::KeyValuePair;
+use roost_state_machine::pb::milvus::*;
+use roost_state_machine::pb::schema::{CollectionSchema, DataType, FieldSchema};
 use tonic::Request;
 
 use super::*;
@@ -40,10 +40,10 @@ async fn fixture_on(tables: Arc<SoloRaftNode>, raft: Arc<dyn RaftNode>, settings
     clock.mark_verified(1);
     let oracle = TsoAllocator::new(raft.clone(), clock.clone(), 3000);
     let proposer = Proposer::new(raft.clone(), clock);
-    let peers = Arc::new(roost_core::cluster::peers::Peers::new(None));
+    let peers = Arc::new(roost_cluster::peers::Peers::new(None));
     let clocks = Arc::new(PeerClocks::new(raft.clone(), peers));
     let keeper = WindowExtender::new(oracle.clone(), clocks);
-    tokio::spawn(roost_core::cluster::leader::run(proposer.clone(), vec![Arc::new(keeper)]));
+    tokio::spawn(roost_cluster::leader::run(proposer.clone(), vec![Arc::new(keeper)]));
     let metastore = Metastore::new(raft.clone(), proposer, oracle, Default::default());
     let cache = MetadataCache::new(raft.clone(), &settings);
     Fixture { tables, catalog: Catalog::new(metastore, cache.clone(), &"by-dev".into()), cache }

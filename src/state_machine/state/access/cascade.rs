@@ -13,10 +13,10 @@ use super::{AccessView, origin, role};
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::Event;
-use crate::state::context::{ApplyError, CommandContext};
-use crate::state::limits::{BINDING_BATCH, GRANT_BATCH, MAX_GRANT_SHIFTS, MAX_GRANT_SOURCES, test_scaled};
-use crate::state::table::KeyName;
-use crate::state::tables::{GRANTS, OBJECT_GRANTS, ROLE_USERS, ROLES};
+use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::engine::limits::{BINDING_BATCH, GRANT_BATCH, MAX_GRANT_SHIFTS, MAX_GRANT_SOURCES, test_scaled};
+use crate::state::engine::table::KeyName;
+use crate::state::engine::tables::{GRANTS, OBJECT_GRANTS, ROLE_USERS, ROLES};
 
 /// The first apply version that writes a renamed grant under its new key before deleting the old row. A row stored at
 /// the new key may itself be pending a move to the old key, and would be written there if that key were free.
@@ -118,7 +118,7 @@ fn stored_grants(
 type GrantWithStatus = (GrantKey, store::Grant, GrantStatus);
 
 /// Deletes every grant on a dropped collection.
-pub(in crate::state) fn delete_object_grants(
+pub(crate) fn delete_object_grants(
     ctx: &mut CommandContext<'_, '_>,
     database: &str,
     object: &str,
@@ -140,7 +140,7 @@ pub(in crate::state) fn delete_object_grants(
 }
 
 /// Deletes every grant in a dropped database, so that none applies to the next database of that name.
-pub(in crate::state) fn delete_database_grants(ctx: &mut CommandContext<'_, '_>, database: &str) -> io::Result<()> {
+pub(crate) fn delete_database_grants(ctx: &mut CommandContext<'_, '_>, database: &str) -> io::Result<()> {
     if ctx.apply_version < DATABASE_GRANTS_SINCE {
         return Ok(());
     }
@@ -183,7 +183,7 @@ pub(super) fn database_grants(
 }
 
 /// Moves every grant on a collection to its new name. An existing grant on the new name stays as it is.
-pub(in crate::state) fn rename_object(
+pub(crate) fn rename_object(
     ctx: &mut CommandContext<'_, '_>,
     from: (&str, &str),
     to: (&str, &str),

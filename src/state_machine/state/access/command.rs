@@ -10,7 +10,7 @@ use super::restore::RestoreRbac;
 use super::role::{AlterRole, BindRole, CreateRole, DropRole};
 use super::user::{CreateRoot, CreateUser, DropUser, UpdateUser};
 use super::{seed_built_in_roles, sweep};
-use crate::state::context::{CommandContext, CommandResult};
+use crate::state::engine::context::{CommandContext, CommandResult};
 
 /// Variants are stored by index: only append them, never reorder, change or remove them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,7 +78,7 @@ impl AccessCommand {
         }
     }
 
-    pub(in crate::state) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
+    pub(crate) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
         seed_built_in_roles(ctx)?;
         match self {
             AccessCommand::CreateRoot(command) => command.apply(ctx),

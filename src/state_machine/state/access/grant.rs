@@ -13,11 +13,11 @@ use super::shift::{GrantStatus, ShiftCache, StoredGrant};
 use super::{ANY, AccessView, check_name, group, origin, role, update_totals};
 use crate::error::Rejection;
 use crate::pb::store;
-use crate::state::broadcast::outbox;
-use crate::state::context::{ApplyError, CommandContext, CommandResult};
-use crate::state::limits::{GRANT_BATCH, MAX_CONDITION_BYTES, MAX_GRANTS, test_scaled};
-use crate::state::table::{FixedKey, Key, KeyName};
-use crate::state::tables::{GRANTS, GROUP_GRANTS, OBJECT_GRANTS, ROLES};
+use crate::state::engine::context::{ApplyError, CommandContext, CommandResult};
+use crate::state::engine::limits::{GRANT_BATCH, MAX_CONDITION_BYTES, MAX_GRANTS, test_scaled};
+use crate::state::engine::table::{FixedKey, Key, KeyName};
+use crate::state::engine::tables::{GRANTS, GROUP_GRANTS, OBJECT_GRANTS, ROLES};
+use crate::state::streaming::broadcast::outbox;
 use crate::state::{Event, Reply};
 
 /// The type of object that a grant applies to. Discriminants match Milvus' enum and are stored in keys.
@@ -138,7 +138,7 @@ impl Grant {
 }
 
 /// Writes a grant to an existing role, without an event. Returns false if the grant exists already.
-pub(in crate::state) fn put(ctx: &mut CommandContext<'_, '_>, grant: &Grant) -> Result<bool, ApplyError> {
+pub(crate) fn put(ctx: &mut CommandContext<'_, '_>, grant: &Grant) -> Result<bool, ApplyError> {
     let Grant { key, grantor, of_group } = grant;
     let mut shifts = ShiftCache::read(ctx.txn)?;
     if !shifts.lookup(ctx.txn, key)?.is_empty() {

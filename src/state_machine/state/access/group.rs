@@ -9,10 +9,10 @@ use super::{check_name, grant};
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::Reply;
-use crate::state::broadcast::outbox;
-use crate::state::context::{ApplyError, CommandContext, CommandResult};
-use crate::state::limits::{MAX_GROUP_PRIVILEGES, MAX_PRIVILEGE_GROUPS, test_scaled};
-use crate::state::tables::PRIVILEGE_GROUPS;
+use crate::state::engine::context::{ApplyError, CommandContext, CommandResult};
+use crate::state::engine::limits::{MAX_GROUP_PRIVILEGES, MAX_PRIVILEGE_GROUPS, test_scaled};
+use crate::state::engine::tables::PRIVILEGE_GROUPS;
+use crate::state::streaming::broadcast::outbox;
 
 /// The scope of a privilege, stored by its number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -58,21 +58,17 @@ pub struct AlterPrivilegeGroup {
 /// same name would inherit the membership.
 const DROP_MEMBERSHIP_SINCE: u32 = 6;
 
-pub(in crate::state) fn lookup(read: &dyn Read, name: &str) -> io::Result<Option<store::PrivilegeGroup>> {
+pub(crate) fn lookup(read: &dyn Read, name: &str) -> io::Result<Option<store::PrivilegeGroup>> {
     PRIVILEGE_GROUPS.get(read, &name.to_owned())
 }
 
 /// Returns the number of groups, capped at `MAX_PRIVILEGE_GROUPS`.
-pub(in crate::state) fn count(read: &dyn Read) -> io::Result<usize> {
+pub(crate) fn count(read: &dyn Read) -> io::Result<usize> {
     Ok(PRIVILEGE_GROUPS.page(read, &(), None, test_scaled(MAX_PRIVILEGE_GROUPS))?.len())
 }
 
 /// Writes a new empty group. The caller has checked that the name is free, and passes the current number of groups.
-pub(in crate::state) fn insert(
-    ctx: &mut CommandContext<'_, '_>,
-    name: &str,
-    group_count: usize,
-) -> Result<(), ApplyError> {
+pub(crate) fn insert(ctx: &mut CommandContext<'_, '_>, name: &str, group_count: usize) -> Result<(), ApplyError> {
     check_name("privilege group name", name)?;
     if group_count >= test_scaled(MAX_PRIVILEGE_GROUPS) {
         let detail = format!("there are {MAX_PRIVILEGE_GROUPS} privilege groups already");

@@ -1,12 +1,13 @@
 //! Access control: users with hashed passwords, roles, grants and privilege groups.
 //!
-//! A privilege here is only a name: `PrivilegeLoad`, `*`, or a custom group. `src/core/access` defines the meaning of
+//! A privilege here is only a name: `PrivilegeLoad`, `*`, or a custom group. `src/milvus/access` defines the meaning of
 //! these names and checks calls against them. Apply keeps the rows consistent with each other.
 
 mod cascade;
 mod command;
 pub(super) mod grant;
 pub(super) mod group;
+pub mod operator;
 pub(super) mod origin;
 mod restore;
 pub(super) mod role;
@@ -29,12 +30,12 @@ pub(super) use cascade::{delete_database_grants, delete_object_grants, rename_ob
 
 use self::shift::ShiftCache;
 use super::Event;
-use super::context::CommandContext;
-use super::limits::MAX_NAME_BYTES;
-use super::table::KeyName;
-use super::tables::{ACCESS_TOTALS, PRIVILEGE_GROUPS, ROLE_USERS, ROLES, USER_ROLES, USERS};
 use crate::error::Rejection;
 use crate::pb::store;
+use crate::state::engine::context::CommandContext;
+use crate::state::engine::limits::MAX_NAME_BYTES;
+use crate::state::engine::table::KeyName;
+use crate::state::engine::tables::{ACCESS_TOTALS, PRIVILEGE_GROUPS, ROLE_USERS, ROLES, USER_ROLES, USERS};
 
 /// The superuser, who passes every check. The first leader creates this user, and it cannot be deleted.
 pub const ROOT: &str = "root";
@@ -112,12 +113,12 @@ impl<'a> AccessView<'a> {
 
     /// Whether Milvus 3.0's set of privileges and groups applies.
     pub fn is_milvus3(&self) -> std::io::Result<bool> {
-        crate::state::worker::runs_milvus3(self.read)
+        crate::state::cluster::worker::runs_milvus3(self.read)
     }
 
     /// Whether any Milvus node supports the ImportBinlog privilege.
     pub fn has_import_binlog(&self) -> std::io::Result<bool> {
-        crate::state::worker::PatchChange::ImportBinlogPrivilege.is_in_any_node(self.read)
+        crate::state::cluster::worker::PatchChange::ImportBinlogPrivilege.is_in_any_node(self.read)
     }
 
     pub fn user(&self, name: &str) -> io::Result<Option<store::User>> {

@@ -8,9 +8,9 @@ use roost_machine::kv::Read;
 use super::shift::{GrantStatus, ShiftCache, StoredGrant};
 use super::{ANY, GrantKey, ObjectType, grant};
 use crate::pb::store::GrantOrigin;
-use crate::state::context::CommandContext;
-use crate::state::migration;
-use crate::state::tables::{GRANTS, ROLES};
+use crate::state::cluster::migration;
+use crate::state::engine::context::CommandContext;
+use crate::state::engine::tables::{GRANTS, ROLES};
 
 /// The first apply version that stores origins.
 const ORIGINS_SINCE: u32 = 11;
@@ -22,11 +22,7 @@ impl GrantKey {
 }
 
 /// Records the origins of a grant that the migration has just written.
-pub(in crate::state) fn record(
-    ctx: &mut CommandContext<'_, '_>,
-    key: &GrantKey,
-    origins: Vec<GrantOrigin>,
-) -> io::Result<()> {
+pub(crate) fn record(ctx: &mut CommandContext<'_, '_>, key: &GrantKey, origins: Vec<GrantOrigin>) -> io::Result<()> {
     if ctx.apply_version >= ORIGINS_SINCE && !origins.is_empty() {
         let mut row = GRANTS.get(ctx.txn, key)?.ok_or_else(|| GRANTS.missing(key))?;
         row.origins = origins;

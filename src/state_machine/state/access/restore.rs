@@ -9,8 +9,8 @@ use super::grant::{self, Grant};
 use super::group::{self, AlterPrivilegeGroup, GroupMember};
 use super::{AccessView, ROOT, role, user};
 use crate::error::Rejection;
-use crate::state::broadcast::outbox;
-use crate::state::context::{ApplyError, CommandContext, CommandResult};
+use crate::state::engine::context::{ApplyError, CommandContext, CommandResult};
+use crate::state::streaming::broadcast::outbox;
 use crate::state::{Event, Reply};
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -10,9 +10,9 @@ use super::user::check_description;
 use super::{AccessView, MILVUS_26_ERRORS_SINCE, cascade, check_name, is_built_in, update_totals};
 use crate::error::Rejection;
 use crate::pb::store;
-use crate::state::broadcast::outbox;
-use crate::state::context::{ApplyError, CommandContext, CommandResult};
-use crate::state::tables::{ROLE_USERS, ROLES, USER_ROLES, USERS};
+use crate::state::engine::context::{ApplyError, CommandContext, CommandResult};
+use crate::state::engine::tables::{ROLE_USERS, ROLES, USER_ROLES, USERS};
+use crate::state::streaming::broadcast::outbox;
 use crate::state::{Event, Reply};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,7 +53,7 @@ pub(super) fn require(ctx: &CommandContext<'_, '_>, name: &str) -> Result<store:
 }
 
 /// Checks that the role named in a grant or revoke exists.
-pub(in crate::state) fn ensure_exists(ctx: &CommandContext<'_, '_>, name: &str) -> Result<(), ApplyError> {
+pub(crate) fn ensure_exists(ctx: &CommandContext<'_, '_>, name: &str) -> Result<(), ApplyError> {
     if ctx.apply_version < MILVUS_26_ERRORS_SINCE {
         return require(ctx, name).map(|_| ());
     }
@@ -62,11 +62,7 @@ pub(in crate::state) fn ensure_exists(ctx: &CommandContext<'_, '_>, name: &str) 
 }
 
 /// Writes a new role. The caller checked that the name is free.
-pub(in crate::state) fn insert(
-    ctx: &mut CommandContext<'_, '_>,
-    name: &str,
-    description: &str,
-) -> Result<(), ApplyError> {
+pub(crate) fn insert(ctx: &mut CommandContext<'_, '_>, name: &str, description: &str) -> Result<(), ApplyError> {
     check_name("role name", name)?;
     check_description("role", description)?;
     ROLES.put(ctx.txn, &name.to_owned(), &store::Role { description: description.to_owned(), grants: 0 });
@@ -79,7 +75,7 @@ pub(in crate::state) fn insert(
 }
 
 /// Grants the role to the user. The caller checked that both exist.
-pub(in crate::state) fn bind(ctx: &mut CommandContext<'_, '_>, user: &str, role: &str) -> io::Result<()> {
+pub(crate) fn bind(ctx: &mut CommandContext<'_, '_>, user: &str, role: &str) -> io::Result<()> {
     // `written` orders the binding relative to role cuts, the tombstones of dropped roles (see shift.rs).
     let supports_cuts = ctx.apply_version >= USERS_CUT_SINCE;
     let row = store::Binding { written: if supports_cuts { AccessView::new(ctx.txn).totals()?.shifts } else { 0 } };

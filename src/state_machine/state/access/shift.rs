@@ -27,10 +27,10 @@ use super::grant::{GrantKey, ObjectType};
 use super::{ANY, update_totals};
 use crate::pb::store;
 use crate::state::Event;
-use crate::state::context::CommandContext;
-use crate::state::limits::{MAX_GRANT_SOURCES, test_scaled};
-use crate::state::table::KeyName;
-use crate::state::tables::{ACCESS_TOTALS, GRANT_SHIFTS, GRANT_SOURCES, GRANTS, ROLE_CUTS};
+use crate::state::engine::context::CommandContext;
+use crate::state::engine::limits::{MAX_GRANT_SOURCES, test_scaled};
+use crate::state::engine::table::KeyName;
+use crate::state::engine::tables::{ACCESS_TOTALS, GRANT_SHIFTS, GRANT_SOURCES, GRANTS, ROLE_CUTS};
 
 /// The first apply version in which drops and renames leave grants in place if there are many.
 pub(super) const SHIFTS_SINCE: u32 = 7;

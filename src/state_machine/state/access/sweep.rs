@@ -9,10 +9,10 @@ use super::shift::{GrantStatus, ObjectName, ShiftCache};
 use super::{ANY, cascade, role, update_totals};
 use crate::pb::store;
 use crate::state::Reply;
-use crate::state::context::{CommandContext, CommandResult};
-use crate::state::limits::{BINDING_BATCH, GRANT_BATCH, test_scaled};
-use crate::state::table::{Key, KeyName};
-use crate::state::tables::{GRANT_SHIFTS, GRANT_SOURCES, GRANTS, OBJECT_GRANTS, ROLE_CUTS, ROLE_USERS};
+use crate::state::engine::context::{CommandContext, CommandResult};
+use crate::state::engine::limits::{BINDING_BATCH, GRANT_BATCH, test_scaled};
+use crate::state::engine::table::{Key, KeyName};
+use crate::state::engine::tables::{GRANT_SHIFTS, GRANT_SOURCES, GRANTS, OBJECT_GRANTS, ROLE_CUTS, ROLE_USERS};
 
 /// Sweeps one batch of the first pending cut or shift.
 pub(super) fn apply(ctx: &mut CommandContext<'_, '_>) -> CommandResult {

@@ -7,11 +7,11 @@ use super::grant::{self, Grant};
 use super::{AccessView, ROOT, check_name, role, update_totals};
 use crate::error::Rejection;
 use crate::pb::store;
-use crate::state::broadcast::outbox;
-use crate::state::context::{ApplyError, CommandContext, CommandResult};
-use crate::state::limits::{MAX_DESCRIPTION_BYTES, MAX_HASH_BYTES};
-use crate::state::table::KeyName;
-use crate::state::tables::{USER_ROLES, USER_USAGE, USERS};
+use crate::state::engine::context::{ApplyError, CommandContext, CommandResult};
+use crate::state::engine::limits::{MAX_DESCRIPTION_BYTES, MAX_HASH_BYTES};
+use crate::state::engine::table::KeyName;
+use crate::state::engine::tables::{USER_ROLES, USER_USAGE, USERS};
+use crate::state::streaming::broadcast::outbox;
 use crate::state::{Event, Reply};
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,7 +80,7 @@ impl CreateRoot {
 }
 
 /// Writes a new user. The caller checked that the name is free.
-pub(in crate::state) fn insert(
+pub(crate) fn insert(
     ctx: &mut CommandContext<'_, '_>,
     name: &str,
     password_hash: &str,
@@ -199,14 +199,14 @@ fn next_generation(ctx: &mut CommandContext<'_, '_>) -> Result<u64, ApplyError> 
     Ok(generation)
 }
 
-pub(in crate::state) fn check_hash(hash: &str) -> Result<(), Rejection> {
+pub(crate) fn check_hash(hash: &str) -> Result<(), Rejection> {
     match hash.len() {
         1..=MAX_HASH_BYTES => Ok(()),
         length => Err(Rejection::invalid(format!("a password's hash of {length} bytes, at most {MAX_HASH_BYTES}"))),
     }
 }
 
-pub(in crate::state) fn check_description(entity: &str, description: &str) -> Result<(), Rejection> {
+pub(crate) fn check_description(entity: &str, description: &str) -> Result<(), Rejection> {
     match description.len() {
         0..=MAX_DESCRIPTION_BYTES => Ok(()),
         length => Err(Rejection::invalid(format!(

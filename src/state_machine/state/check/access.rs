@@ -8,8 +8,8 @@ use roost_machine::kv::Read;
 use super::checker::{Checker, index_entry};
 use crate::pb::store;
 use crate::state::access::{ANY, GrantKey};
-use crate::state::table::KeyName;
-use crate::state::tables::*;
+use crate::state::engine::table::KeyName;
+use crate::state::engine::tables::*;
 
 pub(super) fn check(checker: &mut Checker<'_>) {
     let users = checker.count(&USERS);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::checker::{Checker, count_rows, index_entry};
 use crate::pb::store::{self, Collection, CollectionState, Reference};
-use crate::state::tables::*;
+use crate::state::engine::tables::*;
 use crate::state::{ChannelNames, DEFAULT_DATABASE_ID, closing};
 
 pub(super) fn check(checker: &mut Checker<'_>) {

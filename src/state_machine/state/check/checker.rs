@@ -10,7 +10,7 @@ use roost_machine::kv::{Read, Space, Txn};
 
 use super::{CheckFinding, CheckReport, MAX_FINDINGS};
 use crate::pb::store::Present;
-use crate::state::table::{Key, Table};
+use crate::state::engine::table::{Key, Table};
 
 /// Maximum length of a key or a problem in a finding.
 const MAX_FINDING_CHARS: usize = 300;

@@ -6,11 +6,11 @@ use roost_machine::kv::Space;
 
 use super::checker::{Checker, enum_key};
 use crate::pb::store::{self, WorkerName};
-use crate::state::backup::{BACKUP_REGISTRY, BACKUPS, cuts, removals};
+use crate::state::access::operator;
+use crate::state::cluster::backup::{BACKUP_REGISTRY, BACKUPS, cuts, removals};
+use crate::state::engine::tables::*;
+use crate::state::engine::wording;
 use crate::state::keyspace;
-use crate::state::operator;
-use crate::state::tables::*;
-use crate::state::wording;
 
 const REVISION_KEY_BYTES: usize = 16;
 

@@ -8,12 +8,12 @@ use roost_machine::kv::Read;
 use super::checker::{Checker, RowCheck, count_rows, index_entry};
 use super::segments::data_rows;
 use crate::pb::store::{self, CollectionSnapshot, CollectionSnapshotState, Reference};
-use crate::state::collection_snapshot::{
+use crate::state::data::collection_snapshot::{
     DEFINITIONS, DUE, EXCLUDED_GROUP, EXPORTS, FLUSHING, HOLDS, IN_PROGRESS, JOBS, NAMES, PINS, PROTECTING,
     SNAPSHOT_SEGMENTS, SNAPSHOTS, TASKS, UNREAD,
 };
-use crate::state::garbage::{DISCARDED_INDEXES, DISCARDED_SEGMENTS};
-use crate::state::tables::{COLLECTIONS, SEGMENT_INDEXES, SEGMENTS};
+use crate::state::data::garbage::{DISCARDED_INDEXES, DISCARDED_SEGMENTS};
+use crate::state::engine::tables::{COLLECTIONS, SEGMENT_INDEXES, SEGMENTS};
 
 pub(super) fn check(checker: &mut Checker<'_>) {
     check_secondary_indexes(checker);

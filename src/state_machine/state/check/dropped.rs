@@ -7,9 +7,11 @@ use roost_machine::kv::Read;
 use super::checker::{Checker, count_rows, index_entry};
 use super::segments::data_rows;
 use crate::pb::store::{CollectionState, DroppedCollection, DroppedState};
-use crate::state::collection::closing::CLOSING;
-use crate::state::collection::undrop::{DEFINITIONS, DROPPED, DUE, KEPT_INDEXES, KEPT_PARTITIONS, KEPT_SEGMENTS};
-use crate::state::tables::{COLLECTIONS, SEGMENTS, SUBJECT_BROADCASTS};
+use crate::state::catalog::collection::closing::CLOSING;
+use crate::state::catalog::collection::undrop::{
+    DEFINITIONS, DROPPED, DUE, KEPT_INDEXES, KEPT_PARTITIONS, KEPT_SEGMENTS,
+};
+use crate::state::engine::tables::{COLLECTIONS, SEGMENTS, SUBJECT_BROADCASTS};
 
 pub(super) fn check(checker: &mut Checker<'_>) {
     let due = |id: &i64, row: DroppedCollection| row.due_since_ms.map(|since_ms| index_entry((since_ms, *id)));

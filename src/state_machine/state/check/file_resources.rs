@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use super::checker::Checker;
 use crate::pb::store::CollectionState;
-use crate::state::file_resource::{FILE_RESOURCE_META, FILE_RESOURCE_USERS, FILE_RESOURCES};
-use crate::state::tables::COLLECTIONS;
+use crate::state::catalog::file_resource::{FILE_RESOURCE_META, FILE_RESOURCE_USERS, FILE_RESOURCES};
+use crate::state::engine::tables::COLLECTIONS;
 
 pub(super) fn check(checker: &mut Checker<'_>) {
     let mut ids = BTreeSet::new();

@@ -6,8 +6,8 @@ use super::checker::{Checker, enum_key, index_entry};
 use super::dropped::is_undrop_in_progress;
 use crate::pb::common::{IndexState, SegmentLevel, SegmentState};
 use crate::pb::store::{self, Segment};
-use crate::state::table::KeyName;
-use crate::state::tables::*;
+use crate::state::engine::table::KeyName;
+use crate::state::engine::tables::*;
 
 pub(super) fn check(checker: &mut Checker<'_>) {
     check_secondary_indexes(checker);

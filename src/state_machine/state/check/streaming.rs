@@ -3,9 +3,9 @@
 use super::checker::{Checker, enum_key, index_entry};
 use crate::pb::store::{self, BroadcastTask, PChannelState};
 use crate::state::ChannelNames;
-use crate::state::broadcast::LockName;
 use crate::state::closing::CLOSING;
-use crate::state::tables::*;
+use crate::state::engine::tables::*;
+use crate::state::streaming::broadcast::LockName;
 
 pub(super) fn check(checker: &mut Checker<'_>) {
     check_pchannels(checker);

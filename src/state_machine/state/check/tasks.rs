@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 
 use super::checker::{Checker, enum_key, index_entry};
 use crate::pb::store::{self, CompactionPlanState, ImportStage, Reference, Task, TaskKind};
-use crate::state::garbage::{
+use crate::state::data::garbage::{
     COLLECTION_DISCARDED, DISCARDED_INDEXES, DISCARDED_SEGMENTS, GARBAGE, OWNERSHIP, PAUSES, RUNS,
 };
-use crate::state::import::tables::{IMPORT_INPUTS, IMPORT_JOBS, IMPORT_KEYS, IMPORT_TASKS, OPEN_IMPORTS};
-use crate::state::table::KeyName;
-use crate::state::tables::*;
-use crate::state::task::{RANK_ASSIGNED, is_compaction, kind_rank};
+use crate::state::data::import::tables::{IMPORT_INPUTS, IMPORT_JOBS, IMPORT_KEYS, IMPORT_TASKS, OPEN_IMPORTS};
+use crate::state::data::task::{RANK_ASSIGNED, is_compaction, kind_rank};
+use crate::state::engine::table::KeyName;
+use crate::state::engine::tables::*;
 
 pub(super) fn check(checker: &mut Checker<'_>) {
     check_queue(checker);

@@ -2,7 +2,7 @@
 
 use super::error::KeyspaceError;
 use super::query::MvccError;
-use crate::state::limits::{MAX_COPIED_BYTES, MAX_KEYSPACE_REPLY_BYTES, MAX_RANGE_BYTES, MAX_VISITED_KEYS};
+use crate::state::engine::limits::{MAX_COPIED_BYTES, MAX_KEYSPACE_REPLY_BYTES, MAX_RANGE_BYTES, MAX_VISITED_KEYS};
 
 /// The remaining budget of a request.
 #[derive(Debug)]

@@ -13,9 +13,10 @@ use super::write::Writer;
 use super::{history, lease, txn};
 use crate::pb::etcd::api::request_op::Request as Op;
 use crate::pb::etcd::{api, kv};
-use crate::state::context::{CommandContext, CommandResult};
-use crate::state::limits::MAX_SESSION_BYTES;
-use crate::state::{Event, Reply, worker};
+use crate::state::cluster::worker;
+use crate::state::engine::context::{CommandContext, CommandResult};
+use crate::state::engine::limits::MAX_SESSION_BYTES;
+use crate::state::{Event, Reply};
 
 /// Requests are encoded as etcd's wire messages, and validated both by the proposer and by apply. The Raft log stores
 /// variants by index: only append variants, never reorder, change or remove them.
@@ -124,7 +125,7 @@ impl KeyspaceCommand {
     }
 
     /// Executes the command. A rejected command leaves neither rows nor events.
-    pub(in crate::state) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
+    pub(crate) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
         let savepoint = ctx.txn.savepoint();
         let event_count = ctx.events.len();
         let reply = match self.execute(ctx) {

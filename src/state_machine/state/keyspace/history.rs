@@ -21,8 +21,8 @@ use super::rows::{
 use crate::pb::etcd::kv;
 use crate::pb::etcd::kv::event::EventType;
 use crate::state::Event;
-use crate::state::limits::{RECLAIM_BYTES, RECLAIM_ROWS, test_scaled};
-use crate::state::tables::KEY_SPACE;
+use crate::state::engine::limits::{RECLAIM_BYTES, RECLAIM_ROWS, test_scaled};
+use crate::state::engine::tables::KEY_SPACE;
 
 /// The first apply version at which each node deletes compacted history by itself.
 pub(super) const SWEEPER_SINCE: u32 = 10;

@@ -13,7 +13,7 @@ use super::write::Writer;
 use crate::pb::etcd::api::{DeleteRangeRequest, PutRequest};
 use crate::pb::store;
 use crate::state::Event;
-use crate::state::tables::LEASES;
+use crate::state::engine::tables::LEASES;
 
 /// The base of the lease ids that Roost chooses itself. Clients choose random 63-bit ids.
 const FIRST_LEASE_ID: i64 = 0x5e55 << 48;

@@ -11,10 +11,10 @@ use super::rows::key_space;
 use super::write::Writer;
 use crate::pb::store;
 use crate::state::Event;
-use crate::state::limits::{
+use crate::state::engine::limits::{
     MAX_CHANGED_KEYS, MAX_DELETED_KEY_BYTES, MAX_EXPIRED_KEYS, MAX_LEASE_BATCH, MAX_LEASE_TTL_S, test_scaled,
 };
-use crate::state::tables::{KEY_SPACE, LEASE_KEYS, LEASES};
+use crate::state::engine::tables::{KEY_SPACE, LEASE_KEYS, LEASES};
 
 /// Number of a lease's keys that are read at once: 96 MiB if all have the maximum length.
 const KEYS_PAGE: usize = 64;

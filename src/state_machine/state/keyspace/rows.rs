@@ -10,8 +10,8 @@ use roost_machine::kv::{KeyRange, Read, Space, Txn, prefix_end};
 use super::query::Revisions;
 use crate::pb::etcd::kv;
 use crate::pb::store;
-use crate::state::invariant;
-use crate::state::tables::KEY_SPACE;
+use crate::state::engine::invariant;
+use crate::state::engine::tables::KEY_SPACE;
 
 /// The value of a deletion's row in `VERSIONS`. A put's row has an empty value.
 pub(super) const TOMBSTONE: &[u8] = &[1];
@@ -136,7 +136,7 @@ pub(super) fn version_before(read: &dyn Read, key: &[u8], end: Revision) -> io::
 }
 
 /// Whether the row with this `VERSIONS` key is superseded by a later version at or below the compaction revision.
-pub(in crate::state) fn is_superseded(read: &dyn Read, row: &[u8]) -> io::Result<bool> {
+pub(crate) fn is_superseded(read: &dyn Read, row: &[u8]) -> io::Result<bool> {
     let (escaped, rev) = split_version(row)?;
     let end = Revision::new(key_space(read)?.compacted.saturating_add(1), 0);
     Ok(newest_version(read, escaped, end)?.is_some_and(|(newest, _)| newest > rev))

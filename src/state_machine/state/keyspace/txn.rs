@@ -19,7 +19,7 @@ use crate::pb::etcd::api::{
     Compare, PutRequest, RangeRequest, RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
 };
 use crate::pb::etcd::kv::KeyValue;
-use crate::state::limits::{MAX_KEYSPACE_REPLY_BYTES, MAX_TXN_DEPTH, MAX_TXN_OPS};
+use crate::state::engine::limits::{MAX_KEYSPACE_REPLY_BYTES, MAX_TXN_DEPTH, MAX_TXN_OPS};
 
 /// The branch of a transaction that its compares have selected.
 struct Branch<'t> {

@@ -17,9 +17,10 @@ use super::rows::{self, KeySpan, Revision, TOMBSTONE, key_space, key_value, vers
 use crate::pb::etcd::api::{DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse};
 use crate::pb::etcd::kv;
 use crate::pb::store;
-use crate::state::limits::{MAX_CHANGED_KEYS, MAX_DELETED_KEY_BYTES, MAX_EVENT_BYTES};
-use crate::state::tables::KEY_SPACE;
-use crate::state::{Event, settings, worker};
+use crate::state::Event;
+use crate::state::cluster::{settings, worker};
+use crate::state::engine::limits::{MAX_CHANGED_KEYS, MAX_DELETED_KEY_BYTES, MAX_EVENT_BYTES};
+use crate::state::engine::tables::KEY_SPACE;
 
 const PREV_KV_OVERHEAD_BYTES: usize = 64;
 

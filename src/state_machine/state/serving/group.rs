@@ -12,11 +12,13 @@ use super::{ServingReply, load};
 use crate::error::Rejection;
 use crate::pb::rg::{ResourceGroupConfig, ResourceGroupLimit, ResourceGroupNodeFilter, ResourceGroupTransfer};
 use crate::pb::store::{self, ResourceGroup};
-use crate::state::context::{ApplyError, CommandContext};
-use crate::state::event::Event;
-use crate::state::limits::{MAX_NAME_BYTES, MAX_REPLICAS, MAX_RESOURCE_GROUPS, test_scaled};
-use crate::state::tables::{LOADS, RESOURCE_GROUPS};
-use crate::state::{memory, to_pairs, worker};
+use crate::state::catalog::memory;
+use crate::state::cluster::worker;
+use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::engine::event::Event;
+use crate::state::engine::limits::{MAX_NAME_BYTES, MAX_REPLICAS, MAX_RESOURCE_GROUPS, test_scaled};
+use crate::state::engine::tables::{LOADS, RESOURCE_GROUPS};
+use crate::state::to_pairs;
 
 /// The group that always exists.
 pub const DEFAULT_GROUP: &str = "__default_resource_group";

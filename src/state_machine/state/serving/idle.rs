@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use super::{ServingReply, is_load_current};
 use crate::pb::store::{self, Residency};
-use crate::state::context::{ApplyError, CommandContext};
-use crate::state::event::Event;
-use crate::state::load::inherited_property;
-use crate::state::tables::{LOADS, SERVINGS};
+use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::engine::event::Event;
+use crate::state::engine::tables::{LOADS, SERVINGS};
+use crate::state::serving::load::inherited_property;
 
 /// The first apply version with idle collections.
 pub const IDLE_RELEASE_SINCE: u32 = 12;

@@ -7,6 +7,7 @@
 
 mod group;
 mod idle;
+pub mod load;
 mod placement;
 mod transfer;
 pub(super) mod unserved;
@@ -17,13 +18,13 @@ use std::io;
 use roost_machine::kv::Txn;
 use serde::{Deserialize, Serialize};
 
-use super::context::{ApplyError, CommandContext, CommandResult};
-use super::event::Event;
-use super::journal;
-use super::load::{self, ClusterReplicas, LoadSettings};
-use super::reply::Reply;
-use super::tables::{BALANCE, LOADS, SERVINGS};
 use crate::pb::store;
+use crate::state::cluster::journal;
+use crate::state::engine::context::{ApplyError, CommandContext, CommandResult};
+use crate::state::engine::event::Event;
+use crate::state::engine::reply::Reply;
+use crate::state::engine::tables::{BALANCE, LOADS, SERVINGS};
+use crate::state::serving::load::{ClusterReplicas, LoadSettings};
 
 pub use group::{
     ChangeReplicas, DEFAULT_GROUP, GroupConfig, UNBOUNDED, all as groups, needs_placement, replica_counts,

@@ -6,9 +6,9 @@ use super::placement::GroupMap;
 use super::{ChangeReplicas, ServingReply, group};
 use crate::error::Rejection;
 use crate::pb::store;
-use crate::state::collection;
-use crate::state::context::{ApplyError, CommandContext};
-use crate::state::tables::LOADS;
+use crate::state::catalog::collection;
+use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::engine::tables::LOADS;
 
 /// The replicas are chosen when the command is applied, so that concurrent changes do not undo each other.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

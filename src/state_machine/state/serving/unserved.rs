@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 use super::{ServingReply, is_load_current};
 use crate::error::Rejection;
 use crate::pb::store;
-use crate::state::context::{ApplyError, CommandContext};
-use crate::state::event::Event;
-use crate::state::tables::{LOADS, SERVINGS};
+use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::engine::event::Event;
+use crate::state::engine::tables::{LOADS, SERVINGS};
 
 /// The first apply version that records these changes.
 pub const MIN_VERSION_SINCE: u32 = 13;
@@ -65,18 +65,14 @@ fn record(
     Ok(())
 }
 
-pub(in crate::state) fn on_import(ctx: &mut CommandContext<'_, '_>, job: &store::ImportJob) -> io::Result<()> {
+pub(crate) fn on_import(ctx: &mut CommandContext<'_, '_>, job: &store::ImportJob) -> io::Result<()> {
     if !LOADS.get(ctx.txn, &job.collection_id)?.is_some_and(|load| load.includes_any(&job.partitions)) {
         return Ok(());
     }
     record(ctx, job.collection_id, |row| row.unserved_imports.push(job.id))
 }
 
-pub(in crate::state) fn on_release(
-    ctx: &mut CommandContext<'_, '_>,
-    collection_id: i64,
-    partitions: Vec<i64>,
-) -> io::Result<()> {
+pub(crate) fn on_release(ctx: &mut CommandContext<'_, '_>, collection_id: i64, partitions: Vec<i64>) -> io::Result<()> {
     record(ctx, collection_id, |row| {
         row.unserved_releases.extend(partitions);
         row.unserved_releases.sort_unstable();
@@ -84,16 +80,13 @@ pub(in crate::state) fn on_release(
     })
 }
 
-pub(in crate::state) fn on_truncation(ctx: &mut CommandContext<'_, '_>, collection_id: i64) -> io::Result<()> {
+pub(crate) fn on_truncation(ctx: &mut CommandContext<'_, '_>, collection_id: i64) -> io::Result<()> {
     let index = ctx.index;
     record(ctx, collection_id, |row| row.unserved_truncation = Some(index))
 }
 
 /// Fails while searches may still find the rows of a released partition.
-pub(in crate::state) fn check_released(
-    ctx: &CommandContext<'_, '_>,
-    partition: &store::Partition,
-) -> Result<(), ApplyError> {
+pub(crate) fn check_released(ctx: &CommandContext<'_, '_>, partition: &store::Partition) -> Result<(), ApplyError> {
     if SERVINGS.get_or_default(ctx.txn, &partition.collection_id)?.unserved_releases.contains(&partition.id) {
         let detail = format!("partition {} is still searched: drop it when its release has ended", partition.name);
         return Err(Rejection::Unavailable { detail }.into());

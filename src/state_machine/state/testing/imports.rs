@@ -6,9 +6,9 @@ use roost_machine::kv::Txn;
 use super::{World, schema};
 use crate::pb::store;
 use crate::pb::streaming::AckedCheckpoint;
-use crate::state::broadcast::AckBroadcast;
-use crate::state::import::SubmitImport;
-use crate::state::tables::STREAMING;
+use crate::state::data::import::SubmitImport;
+use crate::state::engine::tables::STREAMING;
+use crate::state::streaming::broadcast::AckBroadcast;
 use crate::state::{BroadcastCommand, Command, RegisterWorker, View, WorkerCommand};
 
 pub const PATHS: [&str; 3] = ["/import/a.json", "/import/b.json", "/import/c.json"];

@@ -7,7 +7,7 @@ use crate::error::Rejection;
 use crate::pb::migration::record::Subject;
 use crate::pb::migration::{AccessRecord, Batch, Counters, Record, access_record};
 use crate::state::access::{AccessCommand, CreateRoot};
-use crate::state::migration::{AddBatch, BeginMigration, MigrationDigest};
+use crate::state::cluster::migration::{AddBatch, BeginMigration, MigrationDigest};
 use crate::state::{Command, MigrationCommand, check};
 
 /// Small, so that even small tests have several batches.

@@ -14,6 +14,7 @@ use roost_machine::{codec, system};
 
 use crate::error::Rejection;
 use crate::pb::schema::{CollectionSchema, DataType, FieldSchema};
+use crate::state::engine::invariant;
 use crate::state::*;
 
 /// The initial clock of a `World`. It is close to zero, so ids are small.

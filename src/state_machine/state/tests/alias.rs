@@ -6,7 +6,8 @@ use prost::Message;
 use roost_machine::kv::Txn;
 
 use crate::pb::store;
-use crate::state::limits::{MAX_ALIASES, MAX_DATABASE_ALIASES};
+use crate::state::engine::limits::{MAX_ALIASES, MAX_DATABASE_ALIASES};
+use crate::state::engine::tables;
 use crate::state::testing::*;
 use crate::state::*;
 

@@ -10,6 +10,7 @@ use super::access::*;
 use crate::pb::schema::{DataType, FieldSchema};
 use crate::pb::store;
 use crate::state::access::*;
+use crate::state::engine::{invariant, tables};
 use crate::state::testing::*;
 use crate::state::*;
 

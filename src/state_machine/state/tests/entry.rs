@@ -4,7 +4,8 @@ use proptest::prelude::*;
 use roost_machine::kv::{MemTables, Txn};
 use roost_machine::machine::{ApplyContext, Machine};
 
-use crate::state::limits::MAX_ENTRY_BYTES;
+use crate::state::engine::codec;
+use crate::state::engine::limits::MAX_ENTRY_BYTES;
 use crate::state::testing::*;
 use crate::state::*;
 

@@ -9,6 +9,7 @@ use crate::pb::etcd::api;
 use crate::pb::msg::MsgPosition;
 use crate::pb::store;
 use crate::state::access::*;
+use crate::state::engine::tables;
 use crate::state::keyspace::{KeyspaceCommand, KeyspaceError, KeyspaceReply};
 use crate::state::testing::*;
 use crate::state::*;
@@ -150,7 +151,7 @@ fn entries() {
 
 #[test]
 fn entries_of_version_11() {
-    use crate::state::migration::MigrationCommand;
+    use crate::state::cluster::migration::MigrationCommand;
     let commands = [
         ("rewind clock", Command::RewindClock(RewindClock { to_ms: 300 })),
         ("close", Command::Migration(MigrationCommand::CloseForExport)),

@@ -8,8 +8,10 @@ use roost_machine::machine::{ApplyContext, Machine};
 use super::golden;
 use crate::pb::common::{IndexState, SegmentState};
 use crate::pb::store;
-use crate::state::invariant::{ApplyGuard, DisarmAlarm, PANICKED, alarms, catches_panics, is_violation};
-use crate::state::tables::*;
+use crate::state::data::segment;
+use crate::state::engine::codec;
+use crate::state::engine::invariant::{ApplyGuard, DisarmAlarm, PANICKED, alarms, catches_panics, is_violation};
+use crate::state::engine::tables::*;
 use crate::state::testing::*;
 use crate::state::*;
 

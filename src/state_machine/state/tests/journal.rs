@@ -1,6 +1,6 @@
 //! Tests of the event journal.
 
-use crate::state::journal::{self, DATABASE, MAX_EVENTS};
+use crate::state::cluster::journal::{self, DATABASE, MAX_EVENTS};
 use crate::state::testing::*;
 
 #[test]

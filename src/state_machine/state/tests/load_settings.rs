@@ -1,5 +1,6 @@
 //! Tests of the properties that control loads.
 
+use crate::state::engine::tables;
 use crate::state::testing::*;
 use crate::state::*;
 

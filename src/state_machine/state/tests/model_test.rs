@@ -8,6 +8,7 @@ use prost::Message;
 
 use super::model::CatalogModel;
 use crate::pb::schema::{DataType, FieldSchema};
+use crate::state::engine::tables;
 use crate::state::testing::*;
 use crate::state::*;
 

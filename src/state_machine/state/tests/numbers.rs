@@ -1,6 +1,6 @@
 //! Tests of ids, the timestamp bound and the replicated clock.
 
-use crate::state::limits::{MAX_IDS, MAX_TSO_BOUND_MS, MAX_TSO_STEP_MS};
+use crate::state::engine::limits::{MAX_IDS, MAX_TSO_BOUND_MS, MAX_TSO_STEP_MS};
 use crate::state::testing::*;
 use crate::state::*;
 

@@ -1,11 +1,12 @@
 //! Tests of operator accounts.
 
 use super::golden;
-use crate::state::migration::BeginMigration;
-use crate::state::operator::{self, AccountChange, ChangeOperator, Role};
-use crate::state::tables::OPERATORS;
+use crate::state::access::operator::{self, AccountChange, ChangeOperator, Role};
+use crate::state::cluster::migration::BeginMigration;
+use crate::state::engine::codec;
+use crate::state::engine::tables::OPERATORS;
 use crate::state::testing::World;
-use crate::state::{Command, MigrationCommand, Reply, codec};
+use crate::state::{Command, MigrationCommand, Reply};
 
 fn change_operator(name: &str, change: AccountChange) -> Command {
     Command::Operator(ChangeOperator { name: name.into(), change })

@@ -8,8 +8,11 @@ use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::data::{Binlog, FieldBinlog};
 use crate::pb::msg::MsgPosition;
 use crate::pb::store;
-use crate::state::segment::{AllocSegment, FilesChange, SaveCheckpoints, SaveSegment, SetSegmentState, WalPosition};
-use crate::state::tables::PCHANNEL_ROWS;
+use crate::state::cluster::worker;
+use crate::state::data::segment::{
+    AllocSegment, FilesChange, SaveCheckpoints, SaveSegment, SetSegmentState, WalPosition,
+};
+use crate::state::engine::tables::PCHANNEL_ROWS;
 use crate::state::testing::*;
 use crate::state::*;
 

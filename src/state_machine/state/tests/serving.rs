@@ -7,6 +7,7 @@ use proptest::prelude::*;
 use super::golden::check;
 use super::worker::registration;
 use crate::pb::store::{self, Worker, WorkerRole};
+use crate::state::engine::tables;
 use crate::state::testing::*;
 use crate::state::*;
 

@@ -1,6 +1,6 @@
 //! Tests of request deduplication: duplicates, acknowledgements, restarts and idle nodes.
 
-use crate::state::limits::{
+use crate::state::engine::limits::{
     MAX_PAGED_REPLY_BYTES, REPLIES_PER_PAGE, REPLY_GC_BATCH, REPLY_GC_THRESHOLD, REQUEST_WINDOW, SESSION_IDLE_MS,
     SWEEP_INTERVAL_MS,
 };

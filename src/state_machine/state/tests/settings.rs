@@ -4,10 +4,12 @@ use super::golden;
 use super::keyspace::support::put_command;
 use super::worker::{ROOT, set_root};
 use crate::pb::etcd::api::PutRequest;
-use crate::state::settings::{self, ChangeSettings, SettingUpdate};
-use crate::state::tables::{SETTINGS, SETTINGS_META};
+use crate::state::cluster::journal;
+use crate::state::cluster::settings::{self, ChangeSettings, SettingUpdate};
+use crate::state::engine::codec;
+use crate::state::engine::tables::{SETTINGS, SETTINGS_META};
 use crate::state::testing::*;
-use crate::state::{Command, Event, Reply, check, codec, journal};
+use crate::state::{Command, Event, Reply, check};
 
 fn changes(all: &[(&str, Option<&str>)]) -> Vec<SettingUpdate> {
     all.iter().map(|(name, value)| ((*name).to_owned(), value.map(str::to_owned))).collect()

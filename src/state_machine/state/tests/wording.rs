@@ -4,9 +4,9 @@ use roost_machine::kv::{Space, Txn};
 use roost_machine::machine::{ApplyContext, Machine};
 
 use super::released_logs::state_hash;
-use crate::state::invariant::{ApplyGuard, DisarmAlarm, alarms, violation};
-use crate::state::limits::{REPLY_GC_THRESHOLD, SESSION_IDLE_MS};
-use crate::state::tables::REPLIES;
+use crate::state::engine::invariant::{ApplyGuard, DisarmAlarm, alarms, violation};
+use crate::state::engine::limits::{REPLY_GC_THRESHOLD, SESSION_IDLE_MS};
+use crate::state::engine::tables::REPLIES;
 use crate::state::testing::*;
 use crate::state::*;
 

@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::error::Rejection;
-use roost_core::state::limits::MAX_PCHANNELS_ADDED;
-use roost_core::state::{ChannelNames, PChannelCommand};
+use roost_cluster::call_error::CallError;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::state::engine::limits::MAX_PCHANNELS_ADDED;
+use roost_state_machine::state::{ChannelNames, PChannelCommand};
 
 use super::ControlLoop;
 use crate::balancer::snapshot::streaming_nodes;

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::state::Event;
+use roost_cluster::call_error::CallError;
+use roost_state_machine::state::Event;
 
 use super::ControlLoop;
 use crate::balancer::channel_collections::ChannelCollections;

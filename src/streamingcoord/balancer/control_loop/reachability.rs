@@ -8,8 +8,9 @@ use std::io;
 use std::time::Instant;
 
 use futures::future::join_all;
-use roost_core::pb::store::{StreamingNode, WorkerRole};
-use roost_core::state::{AssignPChannel, worker};
+use roost_state_machine::pb::store::{StreamingNode, WorkerRole};
+use roost_state_machine::state::AssignPChannel;
+use roost_state_machine::state::cluster::worker;
 
 use super::ControlLoop;
 

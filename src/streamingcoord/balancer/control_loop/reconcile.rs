@@ -3,15 +3,15 @@
 use std::io;
 use std::time::Instant;
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::loads::WorkerLoads;
-use roost_core::limits;
-use roost_core::nodes::streaming::StreamingNodeClients;
-use roost_core::pb::session::Resources;
-use roost_core::pb::store::{self, WorkerRole};
-use roost_core::quota::load;
-use roost_core::state::PChannelCommand;
-use roost_core::state::limits::MAX_PCHANNEL_BATCH;
+use roost_cluster::call_error::CallError;
+use roost_cluster::loads::WorkerLoads;
+use roost_milvus::nodes::streaming::StreamingNodeClients;
+use roost_milvus::quota::load;
+use roost_state_machine::limits;
+use roost_state_machine::pb::session::Resources;
+use roost_state_machine::pb::store::{self, WorkerRole};
+use roost_state_machine::state::PChannelCommand;
+use roost_state_machine::state::engine::limits::MAX_PCHANNEL_BATCH;
 use tokio::time::timeout;
 
 use super::ControlLoop;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use roost_core::config::Config;
+use roost_config::Config;
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
 use super::ControlLoop;

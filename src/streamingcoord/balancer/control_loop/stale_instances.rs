@@ -7,11 +7,11 @@ use std::io;
 use std::time::Instant;
 
 use futures::future::join_all;
-use roost_core::limits;
-use roost_core::nodes::streaming::NodeError;
-use roost_core::pb::store;
-use roost_core::pb::streaming::PChannelInfo;
-use roost_core::state::{AssignPChannel, View};
+use roost_milvus::nodes::streaming::NodeError;
+use roost_state_machine::limits;
+use roost_state_machine::pb::store;
+use roost_state_machine::pb::streaming::PChannelInfo;
+use roost_state_machine::state::{AssignPChannel, View};
 
 use super::ControlLoop;
 
@@ -63,8 +63,8 @@ fn old_instance(view: &View<'_>, assign: &AssignPChannel) -> io::Result<Option<W
 
 #[cfg(test)]
 mod tests {
-    use roost_core::state::tables::{PCHANNEL_ROWS, PCHANNEL_TERMS};
     use roost_raft::kv::{MemTables, Txn};
+    use roost_state_machine::state::engine::tables::{PCHANNEL_ROWS, PCHANNEL_TERMS};
 
     use super::*;
 

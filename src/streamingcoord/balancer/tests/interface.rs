@@ -4,18 +4,20 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::leader::LeaderTask;
-use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};
-use roost_core::cluster::proposer::Proposer;
-use roost_core::cluster::raft_node::{RaftNode, RaftNodeError};
-use roost_core::cluster::relay::Relay;
-use roost_core::nodes::streaming::StreamingNodeClients;
-use roost_core::pb::streaming::PChannelInfo;
-use roost_core::process::metrics::Metrics;
-use roost_core::state::worker::RegisterWorker;
-use roost_core::state::{AssignPChannel, Command, PChannelCommand, Reply, WorkerCommand, WorkerReply, pchannel_name};
-use roost_core::testing::{SoloRaftNode, call, eventually};
+use roost_cluster::call_error::CallError;
+use roost_cluster::leader::LeaderTask;
+use roost_cluster::leader::clock::{GuardedClock, SystemClock};
+use roost_cluster::proposer::Proposer;
+use roost_cluster::raft_node::{RaftNode, RaftNodeError};
+use roost_cluster::relay::Relay;
+use roost_cluster::testing::{SoloRaftNode, call, eventually};
+use roost_milvus::nodes::streaming::StreamingNodeClients;
+use roost_platform::process::metrics::Metrics;
+use roost_state_machine::pb::streaming::PChannelInfo;
+use roost_state_machine::state::cluster::worker::RegisterWorker;
+use roost_state_machine::state::{
+    AssignPChannel, Command, PChannelCommand, Reply, WorkerCommand, WorkerReply, pchannel_name,
+};
 
 use super::*;
 use crate::balancer::{Balancer, BalancerDeps};
@@ -35,9 +37,9 @@ impl Fixture {
         let raft = SoloRaftNode::new();
         let clock = Arc::new(GuardedClock::new(Arc::new(SystemClock::default()), 60_000));
         let proposer = Proposer::new(raft.clone(), clock.clone());
-        let lessor = roost_core::cluster::lessor::Lessor::new(raft.clone(), Arc::new(SystemClock::default()));
-        let peers = Arc::new(roost_core::cluster::peers::Peers::new(None));
-        let requests = roost_core::cluster::call::RequestTracker::new(1, 1);
+        let lessor = roost_cluster::lessor::Lessor::new(raft.clone(), Arc::new(SystemClock::default()));
+        let peers = Arc::new(roost_cluster::peers::Peers::new(None));
+        let requests = roost_cluster::call::RequestTracker::new(1, 1);
         let loads = Arc::<WorkerLoads>::default();
         let metrics = Arc::new(Metrics::new());
         let relay = Relay::new(raft.clone(), proposer.clone(), lessor, loads.clone(), peers, requests, metrics);
@@ -153,7 +155,7 @@ async fn the_balancer_runs_while_it_leads_until_it_is_closed() {
     let leader = Fixture::new().await;
     assert!(leader.balancer.trigger().is_err_and(|failure| is_not_leader(&failure)), "it is not running");
     let tasks: Vec<Arc<dyn LeaderTask>> = vec![leader.balancer.clone()];
-    let running = tokio::spawn(roost_core::cluster::leader::run(leader.proposer.clone(), tasks));
+    let running = tokio::spawn(roost_cluster::leader::run(leader.proposer.clone(), tasks));
     wait_until(|| leader.balancer.trigger().is_ok()).await;
     assert!(leader.balancer.plan(&call(), true).await.unwrap().moves.is_empty());
     leader.balancer.close();
@@ -174,7 +176,7 @@ async fn a_request_waits_while_the_balancer_restarts() {
     // The balancer fails when it cannot create the channels.
     leader.raft.outdated.store(true, Ordering::SeqCst);
     let tasks: Vec<Arc<dyn LeaderTask>> = vec![leader.balancer.clone()];
-    let running = tokio::spawn(roost_core::cluster::leader::run(leader.proposer.clone(), tasks));
+    let running = tokio::spawn(roost_cluster::leader::run(leader.proposer.clone(), tasks));
     wait_until(|| leader.raft.rejected_count.load(Ordering::SeqCst) > 4).await;
     leader.raft.outdated.store(false, Ordering::SeqCst);
     leader.balancer.plan(&call(), true).await.unwrap();
@@ -190,7 +192,7 @@ async fn the_running_balancer_follows_its_settings() {
     };
     let stored = || leader.raft.view().unwrap().streaming().unwrap();
     let tasks: Vec<Arc<dyn LeaderTask>> = vec![leader.balancer.clone()];
-    let running = tokio::spawn(roost_core::cluster::leader::run(leader.proposer.clone(), tasks));
+    let running = tokio::spawn(roost_cluster::leader::run(leader.proposer.clone(), tasks));
     wait_until(|| stored().generation > 0).await;
     configure(2, "vchannelFair");
     wait_until(|| stored().initial_pchannel_count() == 2).await;

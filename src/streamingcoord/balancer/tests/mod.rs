@@ -5,12 +5,12 @@ mod interface;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use roost_core::cluster::loads::WorkerLoads;
-use roost_core::config;
-use roost_core::pb::store::{self, PChannelState, WorkerCapacity, WorkerRole};
-use roost_core::state::View;
-use roost_core::state::tables::{PCHANNEL_ROWS, WORKERS};
+use roost_cluster::loads::WorkerLoads;
+use roost_config as config;
 use roost_raft::kv::{MemTables, Txn};
+use roost_state_machine::pb::store::{self, PChannelState, WorkerCapacity, WorkerRole};
+use roost_state_machine::state::View;
+use roost_state_machine::state::engine::tables::{PCHANNEL_ROWS, WORKERS};
 
 use super::channel_collections::ChannelCollections;
 use super::failures::FailureTracker;

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use roost_core::cluster::call_error::CallError;
-use roost_core::cluster::metastore::reply;
-use roost_core::error::Rejection;
-use roost_core::state::CreateCollection;
-use roost_core::state::testing::{alter, create_alias, create_collection, create_partition};
+use roost_cluster::call_error::CallError;
+use roost_cluster::metastore::reply;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::state::CreateCollection;
+use roost_state_machine::state::testing::{alter, create_alias, create_collection, create_partition};
 
 use super::*;
 use crate::broadcast::CatalogBarrier;

@@ -2,9 +2,9 @@
 
 use std::sync::atomic::Ordering;
 
-use roost_core::nodes::streaming_error::streaming_code;
-use roost_core::pb::store::PChannelState;
-use roost_core::pb::streaming::StreamingCode;
+use roost_milvus::nodes::streaming_error::streaming_code;
+use roost_state_machine::pb::store::PChannelState;
+use roost_state_machine::pb::streaming::StreamingCode;
 
 use super::*;
 

@@ -2,8 +2,8 @@
 
 use std::sync::atomic::Ordering;
 
-use roost_core::pb::common::ImmutableMessage;
-use roost_core::pb::store::BroadcastState;
+use roost_state_machine::pb::common::ImmutableMessage;
+use roost_state_machine::pb::store::BroadcastState;
 
 use super::*;
 

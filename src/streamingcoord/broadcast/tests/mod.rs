@@ -9,31 +9,31 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use node::{StreamingNode, Wals};
 use parking_lot::Mutex;
-use roost_core::cluster::call::{Call, OpenRequest, RequestTracker};
-use roost_core::cluster::leader::LeaderTask;
-use roost_core::cluster::leader::clock::{GuardedClock, SystemClock};
-use roost_core::cluster::leader::tso::TsoAllocator;
-use roost_core::cluster::metastore::Metastore;
-use roost_core::cluster::proposer::Proposer;
-use roost_core::cluster::raft_node::RaftNode;
-use roost_core::config;
-use roost_core::nodes::streaming::StreamingNodeClients;
-use roost_core::pb::messages::{BroadcastHeader, Message, MessageType, ResourceKey as WireKey};
-use roost_core::pb::store::{self, WorkerRole};
-use roost_core::pb::streaming::streaming_coord_broadcast_service_server::StreamingCoordBroadcastService;
-use roost_core::pb::streaming::{BroadcastAckRequest, BroadcastRequest, BroadcastResponse};
-use roost_core::process::metrics::Metrics;
-use roost_core::state::broadcast::message;
-use roost_core::state::worker::RegisterWorker;
-use roost_core::state::{
+use roost_cluster::call::{Call, OpenRequest, RequestTracker};
+use roost_cluster::leader::LeaderTask;
+use roost_cluster::leader::clock::{GuardedClock, SystemClock};
+use roost_cluster::leader::tso::TsoAllocator;
+use roost_cluster::metastore::Metastore;
+use roost_cluster::proposer::Proposer;
+use roost_cluster::raft_node::RaftNode;
+use roost_cluster::testing::{SoloRaftNode, call, wait_until};
+use roost_config as config;
+use roost_milvus::nodes::streaming::StreamingNodeClients;
+use roost_platform::process::metrics::Metrics;
+use roost_state_machine::pb::messages::{BroadcastHeader, Message, MessageType, ResourceKey as WireKey};
+use roost_state_machine::pb::store::{self, WorkerRole};
+use roost_state_machine::pb::streaming::streaming_coord_broadcast_service_server::StreamingCoordBroadcastService;
+use roost_state_machine::pb::streaming::{BroadcastAckRequest, BroadcastRequest, BroadcastResponse};
+use roost_state_machine::state::cluster::worker::RegisterWorker;
+use roost_state_machine::state::streaming::broadcast::message;
+use roost_state_machine::state::{
     AssignPChannel, BroadcastCommand, Command, PChannelCommand, PChannelReply, Reply, WorkerCommand, WorkerReply,
 };
-use roost_core::testing::{SoloRaftNode, call, wait_until};
 use tokio::task::JoinHandle;
 
 use super::*;
-use node::{StreamingNode, Wals};
 
 /// A leader of term 1 with streaming nodes.
 struct Fixture {
@@ -90,7 +90,7 @@ impl Fixture {
             nodes: Arc::new(StreamingNodeClients::new("by-dev".into())),
         });
         let tasks: Vec<Arc<dyn LeaderTask>> = vec![broadcaster];
-        self.leading = tokio::spawn(roost_core::cluster::leader::run(self.proposer.clone(), tasks));
+        self.leading = tokio::spawn(roost_cluster::leader::run(self.proposer.clone(), tasks));
     }
 
     async fn propose(&self, command: Command) -> Reply {

@@ -10,17 +10,17 @@ use base64::prelude::BASE64_STANDARD;
 use futures::Stream;
 use parking_lot::Mutex;
 use prost::Message as _;
-use roost_core::nodes::streaming_error::streaming_status;
-use roost_core::pb::common::MessageId;
-use roost_core::pb::messages::{BroadcastHeader, Message};
-use roost_core::pb::streaming::produce_message_response::Response as AppendResponse;
-use roost_core::pb::streaming::produce_request::Request as RequestKind;
-use roost_core::pb::streaming::produce_response::Response as ResponseKind;
-use roost_core::pb::streaming::streaming_node_handler_service_server::{
+use roost_milvus::nodes::streaming_error::streaming_status;
+use roost_state_machine::pb::common::MessageId;
+use roost_state_machine::pb::messages::{BroadcastHeader, Message};
+use roost_state_machine::pb::streaming::produce_message_response::Response as AppendResponse;
+use roost_state_machine::pb::streaming::produce_request::Request as RequestKind;
+use roost_state_machine::pb::streaming::produce_response::Response as ResponseKind;
+use roost_state_machine::pb::streaming::streaming_node_handler_service_server::{
     StreamingNodeHandlerService, StreamingNodeHandlerServiceServer,
 };
-use roost_core::pb::streaming::*;
-use roost_core::state::broadcast::message;
+use roost_state_machine::pb::streaming::*;
+use roost_state_machine::state::streaming::broadcast::message;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;

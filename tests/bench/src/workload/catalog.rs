@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use roost_core::access::policy::{GroupMembers, Permission, RolePolicy, UserPolicy};
-use roost_core::access::privilege::Privilege;
-use roost_core::pb::milvus::DescribeCollectionRequest;
-use roost_core::pb::milvus::milvus_service_client::MilvusServiceClient;
-use roost_core::state::access::{GrantKey, ObjectType};
+use roost_milvus::access::policy::{GroupMembers, Permission, RolePolicy, UserPolicy};
+use roost_milvus::access::privilege::Privilege;
+use roost_state_machine::pb::milvus::DescribeCollectionRequest;
+use roost_state_machine::pb::milvus::milvus_service_client::MilvusServiceClient;
+use roost_state_machine::state::access::{GrantKey, ObjectType};
 
 use super::root_coord::{self, CLIENTS};
 use crate::cluster::{Cluster, Side};

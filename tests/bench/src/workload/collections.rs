@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use anyhow::Result;
 use prost::Message;
-use roost_core::pb::common::KeyValuePair;
-use roost_core::pb::milvus::CreateCollectionRequest;
-use roost_core::pb::milvus::milvus_service_client::MilvusServiceClient;
-use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema};
+use roost_state_machine::pb::common::KeyValuePair;
+use roost_state_machine::pb::milvus::CreateCollectionRequest;
+use roost_state_machine::pb::milvus::milvus_service_client::MilvusServiceClient;
+use roost_state_machine::pb::schema::{CollectionSchema, DataType, FieldSchema};
 use tonic::Status;
 use tonic::transport::Channel;
 

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use roost_core::pb::milvus::milvus_service_client::MilvusServiceClient;
-use roost_core::pb::milvus::{InsertRequest, MutationResult, SearchRequest};
+use roost_state_machine::pb::milvus::milvus_service_client::MilvusServiceClient;
+use roost_state_machine::pb::milvus::{InsertRequest, MutationResult, SearchRequest};
 use tokio::runtime::Handle;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;

@@ -1,12 +1,13 @@
 //! Compares one CreateCollection call to Roost with the etcd transactions that Milvus issues to create a collection.
 
-use anyhow::Result;
-use roost_core::pb::etcd::api::kv_client::KvClient;
-use roost_core::pb::etcd::api::request_op::Request;
-use roost_core::pb::etcd::api::{PutRequest, RequestOp, TxnRequest};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+
+use anyhow::Result;
+use roost_state_machine::pb::etcd::api::kv_client::KvClient;
+use roost_state_machine::pb::etcd::api::request_op::Request;
+use roost_state_machine::pb::etcd::api::{PutRequest, RequestOp, TxnRequest};
 use tonic::Status;
 use tonic::transport::Channel;
 

@@ -8,8 +8,9 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use roost_core::pb::etcd::api::DeleteRangeRequest;
-use roost_core::pb::etcd::api::kv_client::KvClient;
+use roost_state_machine::pb::etcd::api::DeleteRangeRequest;
+use roost_state_machine::pb::etcd::api::kv_client::KvClient;
+use source::Source;
 
 use super::data_coord::{SEGMENTS_EACH, collection_count, metric};
 use crate::cluster::{Cluster, READY_KEY, SECRET, Side};
@@ -17,7 +18,6 @@ use crate::connect::connect;
 use crate::env::BenchEnv;
 use crate::process::peak_bytes_of;
 use crate::report::{Metric, Sample};
-use source::Source;
 
 const SCALE_FACTOR: usize = 10;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);

@@ -3,9 +3,9 @@
 use anyhow::Result;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
-use roost_core::pb::etcd::api::kv_client::KvClient;
-use roost_core::pb::etcd::api::request_op::Request;
-use roost_core::pb::etcd::api::{PutRequest, RequestOp, TxnRequest};
+use roost_state_machine::pb::etcd::api::kv_client::KvClient;
+use roost_state_machine::pb::etcd::api::request_op::Request;
+use roost_state_machine::pb::etcd::api::{PutRequest, RequestOp, TxnRequest};
 use tonic::Status;
 use tonic::transport::Channel;
 

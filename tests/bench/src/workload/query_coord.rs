@@ -7,13 +7,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, bail, ensure};
-use roost_core::pb::query::query_coord_client::QueryCoordClient;
-use roost_core::pb::query::{GetShardLeadersRequest, SegmentLoadInfo};
-use roost_core::pb::serving::serving_client::ServingClient;
-use roost_core::pb::serving::{ListRecoveriesRequest, SetBalanceRequest};
-use roost_core::pb::store::{self, WorkerRole};
-use roost_core::state::tables::STREAMING;
-use roost_core::state::*;
+use nodes::{SERVED_VERSION, SimNodes};
+use roost_state_machine::pb::query::query_coord_client::QueryCoordClient;
+use roost_state_machine::pb::query::{GetShardLeadersRequest, SegmentLoadInfo};
+use roost_state_machine::pb::serving::serving_client::ServingClient;
+use roost_state_machine::pb::serving::{ListRecoveriesRequest, SetBalanceRequest};
+use roost_state_machine::pb::store::{self, WorkerRole};
+use roost_state_machine::state::engine::tables::STREAMING;
+use roost_state_machine::state::*;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tonic::Status;
 use tonic::transport::Channel;
@@ -28,7 +29,6 @@ use crate::milvus::check_status;
 use crate::offline::{OfflineState, VECTOR_FIELD};
 use crate::report::{Metric, Sample};
 use crate::{metrics, stub_server};
-use nodes::{SERVED_VERSION, SimNodes};
 
 /// Server ids start at 1 with the workers (query nodes), followed by the streaming nodes and one data node.
 const WORKERS: i64 = 50;
@@ -107,7 +107,7 @@ fn register(state: &mut OfflineState, nodes: &SimNodes) -> Result<Victim> {
             request: id.to_le_bytes().into(),
             role: role.into(),
             address,
-            version: roost_core::MILVUS_VERSION.to_owned(),
+            version: roost_milvus::MILVUS_VERSION.to_owned(),
             hostname: String::new(),
             labels: label.into_iter().collect(),
             capacity: None,

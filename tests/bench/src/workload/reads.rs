@@ -3,10 +3,10 @@
 use anyhow::Result;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
-use roost_core::pb::etcd::api::RangeRequest;
-use roost_core::pb::etcd::api::kv_client::KvClient;
-use roost_core::pb::milvus::DescribeCollectionRequest;
-use roost_core::pb::milvus::milvus_service_client::MilvusServiceClient;
+use roost_state_machine::pb::etcd::api::RangeRequest;
+use roost_state_machine::pb::etcd::api::kv_client::KvClient;
+use roost_state_machine::pb::milvus::DescribeCollectionRequest;
+use roost_state_machine::pb::milvus::milvus_service_client::MilvusServiceClient;
 use tonic::Status;
 use tonic::transport::Channel;
 

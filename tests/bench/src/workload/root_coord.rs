@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use anyhow::Result;
 use prost::Message;
-use roost_core::pb::common::{MsgBase, MsgType, Status as MilvusStatus};
-use roost_core::pb::milvus::{
+use roost_state_machine::pb::common::{MsgBase, MsgType, Status as MilvusStatus};
+use roost_state_machine::pb::milvus::{
     CreateCollectionRequest, DescribeCollectionRequest, HasCollectionRequest, ShowCollectionsRequest,
 };
-use roost_core::pb::rootcoord::AllocTimestampRequest;
-use roost_core::pb::rootcoord::root_coord_client::RootCoordClient;
+use roost_state_machine::pb::rootcoord::AllocTimestampRequest;
+use roost_state_machine::pb::rootcoord::root_coord_client::RootCoordClient;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 

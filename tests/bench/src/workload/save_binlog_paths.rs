@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
-use roost_core::pb::etcd::api::RangeRequest;
-use roost_core::pb::etcd::api::kv_client::KvClient;
-use roost_core::pb::milvus::milvus_service_client::MilvusServiceClient;
-use roost_core::pb::milvus::{DescribeCollectionRequest, ShowPartitionsRequest};
+use roost_state_machine::pb::etcd::api::RangeRequest;
+use roost_state_machine::pb::etcd::api::kv_client::KvClient;
+use roost_state_machine::pb::milvus::milvus_service_client::MilvusServiceClient;
+use roost_state_machine::pb::milvus::{DescribeCollectionRequest, ShowPartitionsRequest};
 use tonic::transport::Channel;
 
 use super::collections;

@@ -5,9 +5,9 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use roost_core::pb::etcd::api::kv_client::KvClient;
-use roost_core::pb::etcd::api::maintenance_client::MaintenanceClient;
-use roost_core::pb::etcd::api::{RangeRequest, StatusRequest};
+use roost_state_machine::pb::etcd::api::kv_client::KvClient;
+use roost_state_machine::pb::etcd::api::maintenance_client::MaintenanceClient;
+use roost_state_machine::pb::etcd::api::{RangeRequest, StatusRequest};
 use tempfile::TempDir;
 use tokio::process::Command;
 use tonic::Code;

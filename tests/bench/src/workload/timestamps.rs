@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Result, bail};
-use roost_core::client::Timestamps;
-use roost_core::cluster::leader::tso::TsoWindow;
-use roost_core::pb::rootcoord::AllocTimestampRequest;
-use roost_core::pb::rootcoord::root_coord_client::RootCoordClient;
+use roost_cluster::client::Timestamps;
+use roost_cluster::leader::tso::TsoWindow;
+use roost_state_machine::pb::rootcoord::AllocTimestampRequest;
+use roost_state_machine::pb::rootcoord::root_coord_client::RootCoordClient;
 use tonic::Status;
 use tonic::transport::Channel;
 

@@ -5,8 +5,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use roost_core::config::PemFile;
-use roost_core::tls::Connector;
+use roost_config::PemFile;
+use roost_platform::tls::Connector;
 use tonic::transport::{Channel, Endpoint};
 
 use super::puts::Putter;

@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use roost_core::pb::etcd::api::kv_client::KvClient;
-use roost_core::pb::etcd::api::watch_client::WatchClient;
-use roost_core::pb::etcd::api::watch_request::RequestUnion;
-use roost_core::pb::etcd::api::{PutRequest, RangeRequest, WatchCreateRequest, WatchRequest, WatchResponse};
+use roost_state_machine::pb::etcd::api::kv_client::KvClient;
+use roost_state_machine::pb::etcd::api::watch_client::WatchClient;
+use roost_state_machine::pb::etcd::api::watch_request::RequestUnion;
+use roost_state_machine::pb::etcd::api::{PutRequest, RangeRequest, WatchCreateRequest, WatchRequest, WatchResponse};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;

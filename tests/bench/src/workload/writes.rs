@@ -1,9 +1,9 @@
 //! Measures replicated writes. Both puts and AlterCollection are compared with etcd's puts of the same size.
 
 use anyhow::Result;
-use roost_core::pb::common::KeyValuePair;
-use roost_core::pb::milvus::AlterCollectionRequest;
-use roost_core::pb::milvus::milvus_service_client::MilvusServiceClient;
+use roost_state_machine::pb::common::KeyValuePair;
+use roost_state_machine::pb::milvus::AlterCollectionRequest;
+use roost_state_machine::pb::milvus::milvus_service_client::MilvusServiceClient;
 use tonic::Status;
 use tonic::transport::Channel;
 

@@ -2,8 +2,8 @@
 
 use std::collections::HashMap;
 
-use roost_core::pb::sim::{Epoch, Wal};
 use roost_sim::invariant;
+use roost_state_machine::pb::sim::{Epoch, Wal};
 
 use crate::history::{Checker, Violation};
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use roost_core::pb::sim::{BroadcastPart, Wal};
 use roost_sim::invariant;
+use roost_state_machine::pb::sim::{BroadcastPart, Wal};
 
 use crate::history::{Checker, Violation};
 

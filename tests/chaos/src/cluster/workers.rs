@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::ValueEnum;
-use roost_core::pb::session::session_client::SessionClient;
-use roost_core::pb::session::{DrainRequest, ListRequest, Worker};
-use roost_core::pb::sim::sim_client::SimClient;
-use roost_core::pb::sim::{self, Knobs, Power};
-use roost_core::pb::streaming::StreamingCode;
+use roost_state_machine::pb::session::session_client::SessionClient;
+use roost_state_machine::pb::session::{DrainRequest, ListRequest, Worker};
+use roost_state_machine::pb::sim::sim_client::SimClient;
+use roost_state_machine::pb::sim::{self, Knobs, Power};
+use roost_state_machine::pb::streaming::StreamingCode;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 use tonic::transport::Channel;

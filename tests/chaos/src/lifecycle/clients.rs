@@ -5,15 +5,17 @@ use std::time::Duration;
 
 use anyhow::Result;
 use prost::Message;
-use roost_core::pb::data::data_coord_client::DataCoordClient;
-use roost_core::pb::etcd::api::compare::{CompareResult, CompareTarget, TargetUnion};
-use roost_core::pb::etcd::api::kv_client::KvClient;
-use roost_core::pb::etcd::api::request_op::Request;
-use roost_core::pb::etcd::api::{Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
-use roost_core::pb::internal::{ImportFile, ImportRequestInternal};
-use roost_core::pb::milvus::{AddCollectionFieldRequest, HasCollectionRequest, TruncateCollectionRequest};
-use roost_core::pb::schema::{DataType, FieldSchema};
-use roost_core::pb::sim::{Knobs, Power, WriteRequest};
+use roost_state_machine::pb::data::data_coord_client::DataCoordClient;
+use roost_state_machine::pb::etcd::api::compare::{CompareResult, CompareTarget, TargetUnion};
+use roost_state_machine::pb::etcd::api::kv_client::KvClient;
+use roost_state_machine::pb::etcd::api::request_op::Request;
+use roost_state_machine::pb::etcd::api::{
+    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+};
+use roost_state_machine::pb::internal::{ImportFile, ImportRequestInternal};
+use roost_state_machine::pb::milvus::{AddCollectionFieldRequest, HasCollectionRequest, TruncateCollectionRequest};
+use roost_state_machine::pb::schema::{DataType, FieldSchema};
+use roost_state_machine::pb::sim::{Knobs, Power, WriteRequest};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::checks::{Promise, RETRY_DELAY, insist};

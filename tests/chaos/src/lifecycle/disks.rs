@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Result, ensure};
-use roost_core::pb::sim::Power;
+use roost_state_machine::pb::sim::Power;
 
 use super::checks::{EXIT_DISK, Promise, insist};
 use super::clients::{read_keys, write_untracked};

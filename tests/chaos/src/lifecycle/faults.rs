@@ -5,8 +5,8 @@ use std::process::Command;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::Result;
-use roost_core::pb::sim::{Knobs, Power};
-use roost_core::state::physical_ms;
+use roost_state_machine::pb::sim::{Knobs, Power};
+use roost_state_machine::state::physical_ms;
 use tokio::time::{sleep, timeout};
 
 use super::checks::{FAILOVER_LIMIT, Promise, insist, insist_within, items, uses_default_timeouts};
@@ -70,7 +70,7 @@ impl World<'_> {
         let stream = self.open_stream(node).await?;
         let has_stream = has_stream && !self.older.contains(&node);
         let data = self.site.nodes[node].data_dir();
-        let bytes = roost_core::cluster::data_dir::free_bytes(&data)?.saturating_sub(LEFT_FREE_BYTES);
+        let bytes = roost_cluster::data_dir::free_bytes(&data)?.saturating_sub(LEFT_FREE_BYTES);
         if has_simulated_disk {
             fs::File::create(data.join(FILLER_FILE))?.set_len(bytes)?;
         } else {

@@ -8,7 +8,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use roost_core::pb::sim::Power;
+use roost_state_machine::pb::sim::Power;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep, timeout};
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use roost_core::pb::milvus::CreateCollectionRequest;
+use roost_state_machine::pb::milvus::CreateCollectionRequest;
 use tokio::time::{Instant, sleep};
 use tonic::client::Grpc;
 use tonic_prost::ProstCodec;

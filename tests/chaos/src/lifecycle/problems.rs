@@ -4,14 +4,14 @@ use std::fs;
 
 use anyhow::Result;
 use prost::Message;
-use roost_core::pb::common::{MessageId, WalName};
-use roost_core::pb::etcd::api::request_op::Request;
-use roost_core::pb::etcd::api::{DeleteRangeRequest, RequestOp, TxnRequest};
-use roost_core::pb::migration::BeginImportRequest;
-use roost_core::pb::migration::migration_client::MigrationClient;
-use roost_core::pb::milvus::FlushAllRequest;
-use roost_core::pb::sim::{Knobs, Power};
-use roost_core::state::pchannel::RecoveryCheckpoint;
+use roost_state_machine::pb::common::{MessageId, WalName};
+use roost_state_machine::pb::etcd::api::request_op::Request;
+use roost_state_machine::pb::etcd::api::{DeleteRangeRequest, RequestOp, TxnRequest};
+use roost_state_machine::pb::migration::BeginImportRequest;
+use roost_state_machine::pb::migration::migration_client::MigrationClient;
+use roost_state_machine::pb::milvus::FlushAllRequest;
+use roost_state_machine::pb::sim::{Knobs, Power};
+use roost_state_machine::state::streaming::pchannel::RecoveryCheckpoint;
 
 use super::checks::{Promise, insist, items};
 use super::clients::put_op;

@@ -4,13 +4,13 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use roost_core::config::SegmentPolicy;
-use roost_core::pb::common::{KeyValuePair, LoadState};
-use roost_core::pb::milvus::{
+use roost_config::SegmentPolicy;
+use roost_state_machine::pb::common::{KeyValuePair, LoadState};
+use roost_state_machine::pb::milvus::{
     AlterCollectionRequest, CreatePartitionRequest, DescribeCollectionRequest, FlushAllRequest, GetLoadStateRequest,
     GetLoadingProgressRequest, LoadCollectionRequest, ReleasePartitionsRequest, ShowPartitionsRequest,
 };
-use roost_core::pb::sim::{Knobs, Metrics, Power};
+use roost_state_machine::pb::sim::{Knobs, Metrics, Power};
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 

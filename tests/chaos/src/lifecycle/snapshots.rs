@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::Result;
-use roost_core::pb::milvus::{
+use roost_state_machine::pb::milvus::{
     ExportSnapshotRequest, ExportSnapshotState, GetExportSnapshotStateRequest, RestoreExternalSnapshotRequest,
 };
 

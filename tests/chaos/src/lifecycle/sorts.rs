@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use roost_core::pb::sim::Knobs;
+use roost_state_machine::pb::sim::Knobs;
 use tokio::time::{Instant, sleep};
 
 use super::checks::Promise;

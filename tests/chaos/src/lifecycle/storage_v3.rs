@@ -3,14 +3,16 @@
 
 use anyhow::Result;
 use prost::Message;
-use roost_core::pb::common::{KeyValuePair, SegmentState};
-use roost_core::pb::data::data_coord_client::DataCoordClient;
-use roost_core::pb::data::{GetRecoveryInfoRequestV2, SegmentInfo, SegmentLevel, VchannelInfo};
-use roost_core::pb::milvus::alter_collection_schema_request::action::Op;
-use roost_core::pb::milvus::alter_collection_schema_request::{Action, AddRequest, FieldInfo};
-use roost_core::pb::milvus::{AlterCollectionSchemaRequest, DescribeCollectionRequest, GetCollectionStatisticsRequest};
-use roost_core::pb::schema::{DataType, FieldSchema, FunctionSchema, FunctionType};
-use roost_core::pb::sim::{Knobs, Power};
+use roost_state_machine::pb::common::{KeyValuePair, SegmentState};
+use roost_state_machine::pb::data::data_coord_client::DataCoordClient;
+use roost_state_machine::pb::data::{GetRecoveryInfoRequestV2, SegmentInfo, SegmentLevel, VchannelInfo};
+use roost_state_machine::pb::milvus::alter_collection_schema_request::action::Op;
+use roost_state_machine::pb::milvus::alter_collection_schema_request::{Action, AddRequest, FieldInfo};
+use roost_state_machine::pb::milvus::{
+    AlterCollectionSchemaRequest, DescribeCollectionRequest, GetCollectionStatisticsRequest,
+};
+use roost_state_machine::pb::schema::{DataType, FieldSchema, FunctionSchema, FunctionType};
+use roost_state_machine::pb::sim::{Knobs, Power};
 
 use super::checks::{Promise, insist};
 use super::world::{DATA_NODE, STREAMING_NODES, World};

@@ -6,8 +6,8 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
-use roost_core::pb::internal::ImportRequestInternal;
-use roost_core::pb::sim::Power;
+use roost_state_machine::pb::internal::ImportRequestInternal;
+use roost_state_machine::pb::sim::Power;
 use tempfile::TempDir;
 use tokio::task::JoinSet;
 

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use roost_core::client::Timestamps;
-use roost_core::pb::tso::AllocateRequest;
-use roost_core::pb::tso::timestamp_client::TimestampClient;
+use roost_cluster::client::Timestamps;
+use roost_state_machine::pb::tso::AllocateRequest;
+use roost_state_machine::pb::tso::timestamp_client::TimestampClient;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;

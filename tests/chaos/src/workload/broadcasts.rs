@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use roost_core::pb::messages::{BroadcastHeader, Message, MessageType, ResourceKey};
-use roost_core::pb::streaming::BroadcastRequest;
-use roost_core::pb::streaming::streaming_coord_broadcast_service_client::StreamingCoordBroadcastServiceClient;
-use roost_core::state::broadcast::message;
-use roost_core::state::{PCHANNELS, pchannel_name};
+use roost_state_machine::pb::messages::{BroadcastHeader, Message, MessageType, ResourceKey};
+use roost_state_machine::pb::streaming::BroadcastRequest;
+use roost_state_machine::pb::streaming::streaming_coord_broadcast_service_client::StreamingCoordBroadcastServiceClient;
+use roost_state_machine::state::streaming::broadcast::message;
+use roost_state_machine::state::{PCHANNELS, pchannel_name};
 use tokio::time::sleep;
 use tonic::Request;
 

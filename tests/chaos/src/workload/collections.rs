@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use roost_core::pb::common::{ErrorCode, KeyValuePair, Status};
-use roost_core::pb::milvus::{
+use roost_state_machine::pb::common::{ErrorCode, KeyValuePair, Status};
+use roost_state_machine::pb::milvus::{
     AlterCollectionRequest, CreateCollectionRequest, DescribeCollectionRequest, DropCollectionRequest,
 };
 

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use roost_core::client::data::DescribeImportJobRequest;
-use roost_core::client::data::data_client::DataClient;
-use roost_core::pb::data::data_coord_client::DataCoordClient;
-use roost_core::pb::internal::{ImportFile, ImportRequestInternal};
+use roost_cluster::client::data::DescribeImportJobRequest;
+use roost_cluster::client::data::data_client::DataClient;
+use roost_state_machine::pb::data::data_coord_client::DataCoordClient;
+use roost_state_machine::pb::internal::{ImportFile, ImportRequestInternal};
 use tokio::time::sleep;
 
 use super::{LoadContext, lock};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use roost_core::pb::etcd::api::{DeleteRangeRequest, PutRequest, RangeRequest, ResponseHeader};
+use roost_state_machine::pb::etcd::api::{DeleteRangeRequest, PutRequest, RangeRequest, ResponseHeader};
 
 use super::{CALL_TIMEOUT, CallOutcome, Epoch, LoadContext, NodeConn, RETRY_DELAY, WATCH_PREFIX, call_outcome, lock};
 use crate::check::key::{Input, Output};

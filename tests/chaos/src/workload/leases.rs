@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use roost_core::pb::etcd::api::lease_client::LeaseClient;
-use roost_core::pb::etcd::api::{LeaseGrantRequest, LeaseKeepAliveRequest, PutRequest, RangeRequest};
+use roost_state_machine::pb::etcd::api::lease_client::LeaseClient;
+use roost_state_machine::pb::etcd::api::{LeaseGrantRequest, LeaseKeepAliveRequest, PutRequest, RangeRequest};
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 

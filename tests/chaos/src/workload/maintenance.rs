@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use roost_core::client::data::data_client::DataClient;
-use roost_core::client::data::{DescribeCompactionRequest, ListGarbageRunsRequest, RunCompactionRequest};
+use roost_cluster::client::data::data_client::DataClient;
+use roost_cluster::client::data::{DescribeCompactionRequest, ListGarbageRunsRequest, RunCompactionRequest};
 use tokio::time::sleep;
 use tonic::transport::Channel;
 

@@ -4,12 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use roost_core::pb::roost_streaming::ListChannelsRequest;
-use roost_core::pb::roost_streaming::streaming_client::StreamingClient;
-use roost_core::pb::session::ListRequest;
-use roost_core::pb::session::session_client::SessionClient;
-use roost_core::pb::sim::NodesRequest;
-use roost_core::pb::sim::sim_client::SimClient;
+use roost_state_machine::pb::roost_streaming::ListChannelsRequest;
+use roost_state_machine::pb::roost_streaming::streaming_client::StreamingClient;
+use roost_state_machine::pb::session::ListRequest;
+use roost_state_machine::pb::session::session_client::SessionClient;
+use roost_state_machine::pb::sim::NodesRequest;
+use roost_state_machine::pb::sim::sim_client::SimClient;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 use tonic::transport::Channel;
@@ -50,7 +50,7 @@ async fn check_owners(
 }
 
 async fn held_channels(sim: &mut SimClient<Channel>) -> Result<Vec<HeldChannel>, Status> {
-    let node_channels = |node: roost_core::pb::sim::Node| {
+    let node_channels = |node: roost_state_machine::pb::sim::Node| {
         let held = move |pchannel, term| HeldChannel { pchannel, term, server_id: node.server_id };
         node.channels.into_iter().map(move |info| held(info.name, info.term))
     };

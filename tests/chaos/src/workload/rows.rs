@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use roost_core::pb::internal::ImportRequestInternal;
-use roost_core::pb::milvus::{LoadCollectionRequest, ShowPartitionsRequest};
-use roost_core::pb::sim::sim_client::SimClient;
-use roost_core::pb::sim::{FlushRequest, RowsRequest, WriteRequest};
+use roost_state_machine::pb::internal::ImportRequestInternal;
+use roost_state_machine::pb::milvus::{LoadCollectionRequest, ShowPartitionsRequest};
+use roost_state_machine::pb::sim::sim_client::SimClient;
+use roost_state_machine::pb::sim::{FlushRequest, RowsRequest, WriteRequest};
 use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
 

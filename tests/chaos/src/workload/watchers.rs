@@ -3,10 +3,10 @@
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use roost_core::pb::etcd::api::watch_client::WatchClient;
-use roost_core::pb::etcd::api::watch_request::RequestUnion;
-use roost_core::pb::etcd::api::{WatchCreateRequest, WatchRequest, WatchResponse};
-use roost_core::pb::etcd::kv::event::EventType;
+use roost_state_machine::pb::etcd::api::watch_client::WatchClient;
+use roost_state_machine::pb::etcd::api::watch_request::RequestUnion;
+use roost_state_machine::pb::etcd::api::{WatchCreateRequest, WatchRequest, WatchResponse};
+use roost_state_machine::pb::etcd::kv::event::EventType;
 use tonic::Status;
 
 use super::keys::kv_value;

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use roost_state_machine::pb::common::MsgType;
+use roost_state_machine::pb::proxy::InvalidateCollMetaCacheRequest;
+use roost_state_machine::pb::query::ShardLeadersList;
 
 use super::collection::CollectionInfo;
-use roost_core::pb::common::MsgType;
-use roost_core::pb::proxy::InvalidateCollMetaCacheRequest;
-use roost_core::pb::query::ShardLeadersList;
 
 /// A database name and a collection name or alias, as sent by the client.
 pub type QualifiedName = (String, String);

@@ -4,6 +4,10 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message;
+use roost_state_machine::error::{Rejection, ok_status};
+use roost_state_machine::pb::common::{KeyValuePair, Status};
+use roost_state_machine::pb::internal::RateType;
+use roost_state_machine::pb::sim::Rows;
 use tokio::time::Instant;
 
 use super::collection::{Collection, rpc_error, unsupported};
@@ -24,10 +28,6 @@ use crate::limits;
 use crate::query_state::{MilvusError, code, to_status};
 use crate::shards::NewRows;
 use crate::store::Row;
-use roost_core::error::{Rejection, ok_status};
-use roost_core::pb::common::{KeyValuePair, Status};
-use roost_core::pb::internal::RateType;
-use roost_core::pb::sim::Rows;
 
 /// Milvus' code for a client with an outdated schema. The client then reads the schema and tries again.
 const SCHEMA_MISMATCH: i32 = 109;

@@ -4,6 +4,15 @@ use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::Arc;
 
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::common::Status;
+use roost_state_machine::pb::data::data_coord_client::DataCoordClient;
+use roost_state_machine::pb::index::DescribeIndexRequest;
+use roost_state_machine::pb::milvus::{DescribeCollectionRequest, ShowPartitionsRequest};
+use roost_state_machine::pb::rootcoord::root_coord_client::RootCoordClient;
+use roost_state_machine::pb::schema::{CollectionSchema, FieldSchema};
+use roost_state_machine::state::DEFAULT_DATABASE;
+
 use super::caches::{ProxyCaches, QualifiedName};
 use super::keys::ClientKeys;
 use super::search::invalid;
@@ -12,14 +21,6 @@ use crate::columns::parameter;
 use crate::coordinator::call;
 use crate::reactions::{CallOutcome, Reaction, reaction_to};
 use crate::world::World;
-use roost_core::error::Rejection;
-use roost_core::pb::common::Status;
-use roost_core::pb::data::data_coord_client::DataCoordClient;
-use roost_core::pb::index::DescribeIndexRequest;
-use roost_core::pb::milvus::{DescribeCollectionRequest, ShowPartitionsRequest};
-use roost_core::pb::rootcoord::root_coord_client::RootCoordClient;
-use roost_core::pb::schema::{CollectionSchema, FieldSchema};
-use roost_core::state::DEFAULT_DATABASE;
 
 /// The partition of new rows if the client names none.
 const DEFAULT_PARTITION: &str = "_default";

@@ -1,21 +1,22 @@
 //! The RPCs that a proxy translates and forwards to the coordinator: RunAnalyzer and the legacy import API.
 
 use prost::Message;
+use roost_state_machine::error::ok_status;
+use roost_state_machine::pb::common::{KeyValuePair, Status};
+use roost_state_machine::pb::data::data_coord_client::DataCoordClient;
+use roost_state_machine::pb::internal::{
+    GetImportProgressRequest, ImportFile, ImportJobState, ImportRequestInternal, ListImportsRequestInternal, RateType,
+};
+use roost_state_machine::pb::milvus::{ListImportTasksRequest, RunAnalyzerRequest, RunAnalyzerResponse};
+use roost_state_machine::pb::query;
+use roost_state_machine::pb::query::query_coord_client::QueryCoordClient;
+use roost_state_machine::pb::schema::DataType;
 
 use super::Proxy;
 use super::collection::{Collection, check_status, rpc_error, unsupported};
 use super::rows::{ImportFiles, ImportStarted, ImportTask, ImportTaskId, ImportTasks};
 use super::search::invalid;
 use crate::coordinator::call;
-use roost_core::error::ok_status;
-use roost_core::pb::common::{KeyValuePair, Status};
-use roost_core::pb::data::data_coord_client::DataCoordClient;
-use roost_core::pb::internal::{
-    GetImportProgressRequest, ImportFile, ImportJobState, ImportRequestInternal, ListImportsRequestInternal, RateType,
-};
-use roost_core::pb::milvus::{ListImportTasksRequest, RunAnalyzerRequest, RunAnalyzerResponse};
-use roost_core::pb::query::{self, query_coord_client::QueryCoordClient};
-use roost_core::pb::schema::DataType;
 
 impl Proxy {
     /// Splits texts into words on a query node.

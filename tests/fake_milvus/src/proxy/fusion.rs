@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::f64::consts::PI;
 
+use roost_state_machine::pb::common::{KeyValuePair, Status};
+
 use super::collection::unsupported;
 use super::search::{Hit, Metric, invalid};
 use crate::columns::parameter;
 use crate::store::Row;
-use roost_core::pb::common::{KeyValuePair, Status};
 
 /// The default constant of reciprocal rank fusion.
 const RANK_CONSTANT: f64 = 60.0;

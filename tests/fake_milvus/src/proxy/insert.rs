@@ -2,15 +2,16 @@
 
 use std::ops::Range;
 
+use roost_state_machine::pb::common::Status;
+use roost_state_machine::pb::schema::field_data::Field;
+use roost_state_machine::pb::schema::scalar_field::Data;
+use roost_state_machine::pb::schema::{FieldData, FieldSchema, ScalarField};
+
 use super::collection::{Collection, unsupported};
 use super::keys::stored_key;
 use super::rows::WriteRequest;
 use super::search::invalid;
 use crate::columns::{copy_value, empty_column, parameter, push_default, push_null, value_at};
-use roost_core::pb::common::Status;
-use roost_core::pb::schema::field_data::Field;
-use roost_core::pb::schema::scalar_field::Data;
-use roost_core::pb::schema::{FieldData, FieldSchema, ScalarField};
 
 pub struct ValidatedRows {
     /// The keys in the form that the nodes store.

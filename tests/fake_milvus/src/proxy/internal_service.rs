@@ -3,6 +3,14 @@
 
 use std::sync::Arc;
 
+use roost_state_machine::error::ok_status;
+use roost_state_machine::pb::common;
+use roost_state_machine::pb::milvus::{GetMetricsRequest, GetMetricsResponse};
+use roost_state_machine::pb::proxy::proxy_server::Proxy;
+use roost_state_machine::pb::proxy::{
+    InvalidateCollMetaCacheRequest, InvalidateCredCacheRequest, InvalidateShardLeaderCacheRequest,
+    RefreshPolicyInfoCacheRequest, SetRatesRequest,
+};
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response};
 
@@ -10,14 +18,6 @@ use super::rates::RateLimiter;
 use crate::component::{NodeService, RpcResult};
 use crate::manager::admit;
 use crate::node::Node;
-use roost_core::error::ok_status;
-use roost_core::pb::common;
-use roost_core::pb::milvus::{GetMetricsRequest, GetMetricsResponse};
-use roost_core::pb::proxy::proxy_server::Proxy;
-use roost_core::pb::proxy::{
-    InvalidateCollMetaCacheRequest, InvalidateCredCacheRequest, InvalidateShardLeaderCacheRequest,
-    RefreshPolicyInfoCacheRequest, SetRatesRequest,
-};
 
 /// The service that the coordinator calls on a proxy.
 pub struct ProxyService {

@@ -3,14 +3,14 @@
 
 use std::hash::{DefaultHasher, Hasher};
 
+use roost_state_machine::pb::common::Status;
+use roost_state_machine::pb::schema::i_ds::IdField;
+use roost_state_machine::pb::schema::{DataType, FieldSchema, IDs, LongArray, StringArray};
 use serde_json::Value;
 
 use super::output::missing_field;
 use crate::fields::FieldStore;
 use crate::store::Row;
-use roost_core::pb::common::Status;
-use roost_core::pb::schema::i_ds::IdField;
-use roost_core::pb::schema::{DataType, FieldSchema, IDs, LongArray, StringArray};
 
 /// Returns the integer that represents a key. A million strings collide with a probability of 1 in 30 million.
 pub fn stored_key(key: &Value) -> Option<i64> {

@@ -2,6 +2,10 @@
 
 use std::sync::Arc;
 
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::common;
+use roost_state_machine::pb::query::query_coord_client::QueryCoordClient;
+use roost_state_machine::pb::query::{GetShardLeadersRequest, ShardLeadersList};
 use tonic::Status;
 
 use super::Proxy;
@@ -9,10 +13,6 @@ use super::collection::{Collection, check_status, rpc_error};
 use crate::coordinator::call;
 use crate::query_state::to_status;
 use crate::store::Row;
-use roost_core::error::Rejection;
-use roost_core::pb::common;
-use roost_core::pb::query::query_coord_client::QueryCoordClient;
-use roost_core::pb::query::{GetShardLeadersRequest, ShardLeadersList};
 
 impl Proxy {
     /// Returns the sorted keys of a loaded collection, one for each visible row.

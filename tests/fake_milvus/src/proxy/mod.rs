@@ -20,7 +20,13 @@ mod search;
 mod server;
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use roost_platform::process::backoff::sleep_until_change;
+use roost_state_machine::pb::data::data_coord_client::DataCoordClient;
+use roost_state_machine::pb::messages::{ManualFlushMessageHeader, MessageType};
+use roost_state_machine::pb::sim::{Rows, WriteRequest};
+use roost_state_machine::pb::{data, streaming};
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -33,12 +39,6 @@ use super::wal::WalError;
 use super::world::World;
 use crate::limits;
 use crate::reactions::{CallOutcome, Reaction, reaction_to};
-use roost_core::pb::data::data_coord_client::DataCoordClient;
-use roost_core::pb::messages::{ManualFlushMessageHeader, MessageType};
-use roost_core::pb::sim::{Rows, WriteRequest};
-use roost_core::pb::{data, streaming};
-use roost_core::process::backoff::sleep_until_change;
-use std::time::Duration;
 
 pub use caches::ProxyCaches;
 pub use server::routes;

@@ -1,16 +1,17 @@
 //! Returns the requested fields of rows, in columns.
 
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::common::Status;
+use roost_state_machine::pb::schema::field_data::Field;
+use roost_state_machine::pb::schema::scalar_field::Data;
+use roost_state_machine::pb::schema::{DataType, FieldData, FieldSchema, LongArray, ScalarField};
+
 use super::collection::Collection;
 use super::insert::new_column;
 use super::search::invalid;
 use crate::columns::{copy_value, push_default, push_null};
 use crate::fields::{FieldStore, RowRef};
 use crate::store::Row;
-use roost_core::error::Rejection;
-use roost_core::pb::common::Status;
-use roost_core::pb::schema::field_data::Field;
-use roost_core::pb::schema::scalar_field::Data;
-use roost_core::pb::schema::{DataType, FieldData, FieldSchema, LongArray, ScalarField};
 
 /// The output field that counts rows.
 pub const COUNT: &str = "count(*)";

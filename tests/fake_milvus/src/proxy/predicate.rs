@@ -1,5 +1,7 @@
 //! Applies a filter to the rows of a collection. A name that the schema lacks is a key of the dynamic field.
 
+use roost_state_machine::pb::common::Status;
+use roost_state_machine::pb::schema::{CollectionSchema, DataType, FieldSchema};
 use serde_json::{Number, Value};
 
 use super::collection::unsupported;
@@ -9,8 +11,6 @@ use super::output::missing_field;
 use super::search::invalid;
 use crate::fields::FieldStore;
 use crate::store::Row;
-use roost_core::pb::common::Status;
-use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema};
 
 /// A filter that has been type-checked against a schema.
 pub struct Predicate<'a> {

@@ -4,14 +4,14 @@
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::common::{ErrorCode, Status};
+use roost_state_machine::pb::internal::RateType;
+use roost_state_machine::pb::milvus::QuotaState;
+use roost_state_machine::pb::proxy::{Limiter, LimiterNode};
 use tokio::time::Instant;
 
 use super::collection::Collection;
-use roost_core::error::Rejection;
-use roost_core::pb::common::{ErrorCode, Status};
-use roost_core::pb::internal::RateType;
-use roost_core::pb::milvus::QuotaState;
-use roost_core::pb::proxy::{Limiter, LimiterNode};
 
 /// The rate type, and the database, collection and partition ids that lead to the limiter.
 type LimiterKey = (RateType, Vec<i64>);

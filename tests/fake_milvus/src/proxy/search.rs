@@ -4,6 +4,9 @@ use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::common::{KeyValuePair, Status};
+use roost_state_machine::pb::schema::{DataType, FieldSchema};
 
 use super::collection::{Collection, unsupported};
 use super::keys::ClientKeys;
@@ -12,9 +15,6 @@ use super::rows::{PlaceholderGroup, SearchRequest};
 use crate::columns::{parameter, vector_at};
 use crate::fields::FieldStore;
 use crate::store::Row;
-use roost_core::error::Rejection;
-use roost_core::pb::common::{KeyValuePair, Status};
-use roost_core::pb::schema::{DataType, FieldSchema};
 
 /// Milvus' limit for both topk and nq.
 const HITS_MAX: usize = 16_384;

@@ -7,6 +7,11 @@ use std::sync::Arc;
 use http::{HeaderMap, HeaderName, Uri};
 use http_body::Frame;
 use http_body_util::StreamBody;
+use roost_cluster::rpc::handler::{StatusResponse, connection_database};
+use roost_state_machine::error::{Rejection, ok_status};
+use roost_state_machine::pb::common::{self, ServerInfo, StateCode};
+use roost_state_machine::pb::milvus::{ListImportTasksRequest, RunAnalyzerRequest, RunAnalyzerResponse};
+use roost_state_machine::pb::proxy::proxy_server::ProxyServer;
 use tonic::body::Body;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
@@ -24,11 +29,6 @@ use super::rows::{
 use crate::advice::with_advice;
 use crate::component::RpcResult;
 use crate::node::Node;
-use roost_core::error::{Rejection, ok_status};
-use roost_core::pb::common::{self, ServerInfo, StateCode};
-use roost_core::pb::milvus::{ListImportTasksRequest, RunAnalyzerRequest, RunAnalyzerResponse};
-use roost_core::pb::proxy::proxy_server::ProxyServer;
-use roost_core::rpc::handler::{StatusResponse, connection_database};
 
 /// The maximum size of a request: the default of Milvus' `proxy.grpc.serverMaxRecvSize`.
 const REQUEST_BYTES_MAX: usize = 64 << 20;

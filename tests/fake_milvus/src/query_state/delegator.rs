@@ -6,6 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
+use roost_state_machine::pb::data::SegmentLevel;
+use roost_state_machine::pb::messages::{InsertMessageHeader, MessageType};
+use roost_state_machine::pb::msg::MsgPosition;
+use roost_state_machine::pb::query::WatchDmChannelsRequest;
 use tokio::sync::watch;
 
 use super::segments::{RowSet, read_deletes, read_rows};
@@ -14,10 +18,6 @@ use crate::message;
 use crate::store::Row;
 use crate::wal::{Wal, WalRecord};
 use crate::world::World;
-use roost_core::pb::data::SegmentLevel;
-use roost_core::pb::messages::{InsertMessageHeader, MessageType};
-use roost_core::pb::msg::MsgPosition;
-use roost_core::pb::query::WatchDmChannelsRequest;
 
 /// The node id in a route whose worker is unreachable.
 const OFFLINE: i64 = -1;

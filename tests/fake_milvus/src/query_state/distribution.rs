@@ -1,11 +1,12 @@
 //! Builds the response to GetDataDistribution.
 
-use super::QueryState;
-use super::delegator::Delegator;
-use roost_core::error::ok_status;
-use roost_core::pb::query::{
+use roost_state_machine::error::ok_status;
+use roost_state_machine::pb::query::{
     ChannelVersionInfo, GetDataDistributionResponse, LeaderView, LeaderViewStatus, SegmentDist,
 };
+
+use super::QueryState;
+use super::delegator::Delegator;
 
 impl QueryState {
     /// Omits the distribution if no request has changed it since `since_ts`. A delegator that catches up or loses a

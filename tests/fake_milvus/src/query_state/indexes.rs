@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use roost_state_machine::pb::query::{FieldIndexInfo, JsonStatsInfo, SegmentLoadInfo};
+use roost_state_machine::pb::schema::{CollectionSchema, DataType, FieldSchema};
+
 use super::{MilvusError, code};
 use crate::store::SimStore;
-use roost_core::pb::query::{FieldIndexInfo, JsonStatsInfo, SegmentLoadInfo};
-use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema};
 
 /// Nodes ignore JSON statistics of any other format.
 const JSON_FORMAT: i64 = 3;

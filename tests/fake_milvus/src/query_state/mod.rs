@@ -16,8 +16,8 @@ use parking_lot::Mutex;
 pub use delegator::Delegator;
 pub use segments::SealedSegments;
 
-use roost_core::error::ok_status;
-use roost_core::pb::common::Status;
+use roost_state_machine::error::ok_status;
+use roost_state_machine::pb::common::Status;
 
 use crate::legacy_code::legacy_code;
 

@@ -5,6 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use roost_state_machine::pb::data::FieldBinlog;
+use roost_state_machine::pb::query::{LoadScope, LoadSegmentsRequest, SegmentLoadInfo, SegmentVersionInfo};
+use roost_state_machine::pb::schema::CollectionSchema;
 
 use super::indexes::SegmentIndexes;
 use super::{MilvusError, code};
@@ -12,9 +15,6 @@ use crate::engine;
 use crate::node::Node;
 use crate::store::{Row, SimStore, primary_field_id, with_commit_ts};
 use crate::v3::{BLOOM_FILTER, JSON_STATS, TEXT_INDEX, V3Segment};
-use roost_core::pb::data::FieldBinlog;
-use roost_core::pb::query::{LoadScope, LoadSegmentsRequest, SegmentLoadInfo, SegmentVersionInfo};
-use roost_core::pb::schema::CollectionSchema;
 
 /// Milvus: queryCoord.overloadedMemoryThresholdPercentage.
 const USABLE_MEMORY_PERCENT: u64 = 90;

@@ -1,12 +1,13 @@
 //! How a delegator handles the coordinator's requests to load and release segments and to switch the target.
 
-use super::delegator::{Delegator, SegmentRoute};
-use super::{MilvusError, code};
-use roost_core::pb::data::SegmentLevel;
-use roost_core::pb::query::{
+use roost_state_machine::pb::data::SegmentLevel;
+use roost_state_machine::pb::query::{
     DataScope, DropIndexRequest, LoadScope, LoadSegmentsRequest, ReleaseSegmentsRequest, SegmentLoadInfo, SyncAction,
     SyncDistributionRequest, SyncType,
 };
+
+use super::delegator::{Delegator, SegmentRoute};
+use super::{MilvusError, code};
 
 impl Delegator {
     /// Loads a segment on a worker, forwards the buffered deletes, and routes searches to it. Milvus pins its delete

@@ -9,11 +9,12 @@ use std::collections::BTreeMap;
 
 pub use text::{LongValues, TextSource, has_text};
 
-use crate::store::{Row, SimStore, binlog, column_groups, primary_field_id};
 use manifest::{ColumnGroup, DataFile, Manifest, Pointer};
-use roost_core::objects::files::{SegmentPath, join_root};
-use roost_core::pb::data::{Binlog, FieldBinlog};
-use roost_core::pb::schema::CollectionSchema;
+use roost_platform::objects::files::{SegmentPath, join_root};
+use roost_state_machine::pb::data::{Binlog, FieldBinlog};
+use roost_state_machine::pb::schema::CollectionSchema;
+
+use crate::store::{Row, SimStore, binlog, column_groups, primary_field_id};
 
 pub const V2: i64 = 2;
 pub const V3: i64 = 3;

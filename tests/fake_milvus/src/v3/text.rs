@@ -3,10 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use roost_state_machine::pb::schema::{CollectionSchema, DataType};
+
 use super::V3Segment;
 use super::manifest::{LobFile, lob_name};
 use crate::store::Row;
-use roost_core::pb::schema::{CollectionSchema, DataType};
 
 /// Marks a data file of references, and names their field.
 pub(super) const FIELD_PROPERTY: &str = "text_field";

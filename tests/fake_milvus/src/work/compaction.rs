@@ -3,6 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use roost_platform::objects::files::{BinlogKind, SegmentPath, with_paths};
+use roost_state_machine::pb::data::{
+    CompactionPlan, CompactionSegment, CompactionSegmentBinlogs, CompactionType, FieldBinlog, IdRange, SegmentLevel,
+};
+use roost_state_machine::pb::schema::CollectionSchema;
+use roost_state_machine::state::{function_inputs, physical_ms};
 use serde_json::json;
 
 use super::statistics;
@@ -11,12 +17,6 @@ use crate::expiry::RowExpiry;
 use crate::fields::FieldStore;
 use crate::store::{Row, SegmentFiles, SimStore, primary_field_id, with_commit_ts};
 use crate::v3::{BLOOM_FILTER, LongValues, TextSource, V2, V3, V3Segment, has_text};
-use roost_core::objects::files::{BinlogKind, SegmentPath, with_paths};
-use roost_core::pb::data::{
-    CompactionPlan, CompactionSegment, CompactionSegmentBinlogs, CompactionType, FieldBinlog, IdRange, SegmentLevel,
-};
-use roost_core::pb::schema::CollectionSchema;
-use roost_core::state::{function_inputs, physical_ms};
 
 /// The nominal size of a row in one binlog.
 const ROW_BYTES: i64 = 16;

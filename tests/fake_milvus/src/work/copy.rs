@@ -2,15 +2,15 @@
 //! the copy is derived from it by substituting the target's ids.
 
 use prost::Message;
+use roost_state_machine::error::ok_status;
+use roost_state_machine::pb::data::{
+    Binlog, CopySegmentRequest, CopySegmentResult, CopySegmentSource, CopySegmentTarget, FieldBinlog,
+    QueryCopySegmentResponse, VectorScalarIndexInfo,
+};
 
 use super::{FAILED, FINISHED};
 use crate::data_node::TaskResult;
 use crate::store::SimStore;
-use roost_core::error::ok_status;
-use roost_core::pb::data::{
-    Binlog, CopySegmentRequest, CopySegmentResult, CopySegmentSource, CopySegmentTarget, FieldBinlog,
-    QueryCopySegmentResponse, VectorScalarIndexInfo,
-};
 
 /// For each prefix: the positions of the build id and the segment id, in path components after the prefix. The
 /// collection and partition ids precede the segment id. Index paths have no collection id.

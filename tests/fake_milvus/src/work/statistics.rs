@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use roost_platform::objects::files::{SegmentPath, join_root};
+use roost_state_machine::pb::data::{JsonKeyStats, TextIndexStats};
+use roost_state_machine::pb::schema::{CollectionSchema, DataType, FieldSchema};
+use roost_state_machine::state::parse_bool;
+
 use crate::store::SimStore;
 use crate::v3::{JSON_STATS, TEXT_INDEX, V3Segment};
-use roost_core::objects::files::{SegmentPath, join_root};
-use roost_core::pb::data::{JsonKeyStats, TextIndexStats};
-use roost_core::pb::schema::{CollectionSchema, DataType, FieldSchema};
-use roost_core::state::parse_bool;
 
 /// The only format of JSON statistics that a node builds.
 pub const JSON_FORMAT: i64 = 3;

@@ -1,11 +1,11 @@
 //! Tests for each kind of manual compaction.
 
-use roost_core::error::Rejection;
-use roost_core::pb::milvus::ManualCompactionRequest;
+use TaskKind::{Cluster, Merge};
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::milvus::ManualCompactionRequest;
 
 use super::super::manual::{self, ManualPlan, ManualRequest, NodeCapacity};
 use super::*;
-use TaskKind::{Cluster, Merge};
 
 fn plan_with_defaults(collection: &Collection, request: &ManualRequest) -> Result<ManualPlan, Rejection> {
     manual::plan_manual(collection, request, &CompactionConfig::default())

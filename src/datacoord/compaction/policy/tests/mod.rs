@@ -28,7 +28,7 @@ pub fn l0_segment(id: i64, age_s: u64, logs: u64, mib: u64) -> L0Segment {
 }
 
 pub fn ts_ago(age_s: u64) -> u64 {
-    (NOW_MS - age_s * 1000) << roost_core::state::LOGICAL_BITS
+    (NOW_MS - age_s * 1000) << roost_state_machine::state::LOGICAL_BITS
 }
 
 pub fn group(partition_id: i64, segments: Vec<Segment>) -> Group {

@@ -16,24 +16,24 @@ mod tests;
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
+use arguments::RequestSchemas;
 use http::request::Parts;
+use outcome::{AuditOutcome, PendingAudit};
 use prometheus_client::metrics::counter::Counter;
 use prost::Message;
 use prost_types::FileDescriptorSet;
-use roost_core::access::AccessRequest;
-use roost_core::cluster::call::Call;
-use roost_core::cluster::peers::OPERATOR_KEY;
-use roost_core::pb;
-use roost_core::process::metrics::Metrics;
-use roost_core::process::throttle::LogThrottle;
-use roost_core::rpc::{AuthProof, fields};
+use roost_cluster::call::Call;
+use roost_cluster::peers::OPERATOR_KEY;
+use roost_cluster::rpc::{AuthProof, fields};
+use roost_milvus::access::AccessRequest;
+use roost_platform::process::metrics::Metrics;
+use roost_platform::process::throttle::LogThrottle;
+use roost_state_machine::pb;
+use secrets::printable;
 use serde_json::{Value, json};
 use tonic::{Code, Status};
 
 use super::methods::MethodInfo;
-use arguments::RequestSchemas;
-use outcome::{AuditOutcome, PendingAudit};
-use secrets::printable;
 
 pub(super) use outcome::audit_response;
 pub(super) use scope::is_rest_audited;

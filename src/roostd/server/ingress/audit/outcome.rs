@@ -1,7 +1,7 @@
 //! Reads the outcome of an audited call from its reply, while the reply is passed on unchanged.
 
 use http::Response;
-use roost_core::error::{Rejection, UNFINISHED_SUFFIX, code};
+use roost_state_machine::error::{Rejection, UNFINISHED_SUFFIX, code};
 use serde_json::Value;
 use tonic::Code;
 use tonic::body::Body;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use roost_core::config::redact::{REDACTED, is_secret, redact_urls};
+use roost_config::redact::{REDACTED, is_secret, redact_urls};
 use serde_json::Value;
 
 /// Shorter secrets are not searched for in other strings, where they would match ordinary words.

@@ -7,10 +7,10 @@ use http::Request;
 use http_body_util::BodyExt;
 use parking_lot::Mutex;
 use prost_reflect::{DescriptorPool, DynamicMessage, Kind, MapKey, MessageDescriptor, Value as Field};
-use roost_core::error::Rejection;
-use roost_core::pb::common::KeyValuePair;
-use roost_core::pb::milvus::*;
-use roost_core::rpc::body::grpc_reply;
+use roost_cluster::rpc::body::grpc_reply;
+use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::common::KeyValuePair;
+use roost_state_machine::pb::milvus::*;
 
 use super::super::methods::{MethodRegistry, MethodRoute};
 use super::*;

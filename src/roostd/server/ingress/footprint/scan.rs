@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use roost_core::limits::MAX_NAME_BYTES;
+use roost_state_machine::limits::MAX_NAME_BYTES;
 
 use super::layouts::{FieldLayout, LayoutId, MessageLayouts, SCALAR_BYTES};
 
@@ -207,9 +207,9 @@ mod tests {
     use proptest::prelude::*;
     use prost::Message;
     use prost_types::FileDescriptorSet;
-    use roost_core::pb::FILE_DESCRIPTOR_SET;
-    use roost_core::pb::common::KeyValuePair;
-    use roost_core::pb::milvus::{AlterCollectionRequest, GetFlushStateRequest, ShowCollectionsRequest};
+    use roost_state_machine::pb::FILE_DESCRIPTOR_SET;
+    use roost_state_machine::pb::common::KeyValuePair;
+    use roost_state_machine::pb::milvus::{AlterCollectionRequest, GetFlushStateRequest, ShowCollectionsRequest};
 
     use super::*;
 

@@ -12,12 +12,14 @@ use std::sync::{Arc, OnceLock};
 
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri, Version, header};
+use paths::PATHS;
 use prost::Message;
 use prost_reflect::DescriptorPool;
 use prost_types::{FileDescriptorProto, FileDescriptorSet};
-use roost_core::pb;
-use roost_core::rpc::json::JsonMethod;
-use roost_core::rpc::{Dispatch, HttpService, Middleware};
+use request::Converter;
+use roost_cluster::rpc::json::JsonMethod;
+use roost_cluster::rpc::{Dispatch, HttpService, Middleware};
+use roost_state_machine::pb;
 use tonic::body::Body;
 use tonic::{Code, Status};
 use tower::ServiceExt;
@@ -26,8 +28,6 @@ use super::anonymous::{LOGIN_PATHS, read_login};
 use super::dispatch::Ingress;
 use crate::budget::{CallerGroup, MemoryAccount, MemoryCharge};
 use crate::etcd::access::EtcdGuard;
-use paths::PATHS;
-use request::Converter;
 
 const PREFIX: &str = "/v3/";
 /// The prefix before etcd 3.4. etcd still accepts it.

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use http_body::Frame;
 use http_body_util::{BodyExt, Full, StreamBody};
-use roost_core::rpc::json::{JsonMethod, JsonSplitter};
+use roost_cluster::rpc::json::{JsonMethod, JsonSplitter};
 use tokio::sync::Semaphore;
 use tonic::Status;
 use tonic::body::Body;

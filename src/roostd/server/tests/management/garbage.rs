@@ -1,7 +1,7 @@
 //! Tests of the GC pause routes that milvus-backup and scripts use.
 
-use roost_core::client::data::ListGarbageRunsRequest;
-use roost_core::client::data::data_client::DataClient;
+use roost_cluster::client::data::ListGarbageRunsRequest;
+use roost_cluster::client::data::data_client::DataClient;
 
 use super::*;
 
@@ -43,7 +43,7 @@ async fn a_ticket_ends_its_own_pause_at_any_node() {
 #[test]
 fn a_ticket_has_the_format_that_milvus_proxies_use() {
     use base64::prelude::{BASE64_STANDARD, Engine};
-    use roost_core::proxies::gc_ticket;
+    use roost_milvus::proxies::gc_ticket;
 
     let of_proxy = BASE64_STANDARD.encode(r#"{"collection_id":"7","token":"t"}"#);
     assert_eq!(gc_ticket::collection_id(&of_proxy).unwrap(), "7");

@@ -1,7 +1,7 @@
 //! The routes about query nodes and replicas, under the names of the coordinator and of the proxies.
 
-use roost_core::pb::etcd::api::lease_client::LeaseClient;
-use roost_core::pb::etcd::api::{LeaseGrantRequest, PutRequest};
+use roost_state_machine::pb::etcd::api::lease_client::LeaseClient;
+use roost_state_machine::pb::etcd::api::{LeaseGrantRequest, PutRequest};
 
 use super::super::etcd::kv;
 use super::*;

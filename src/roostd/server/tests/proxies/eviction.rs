@@ -44,7 +44,7 @@ async fn a_change_of_rights_ends_the_session_of_a_proxy_whose_internal_port_is_c
     wait_for_proxies(&nodes[0], &[11]).await;
     assert_ok(client.create_collection(new_collection("c"))).await;
     let has_lease =
-        || roost_core::state::keyspace::lease(nodes[0].raft.view().unwrap().as_ref(), 11).unwrap().is_some();
+        || roost_state_machine::state::keyspace::lease(nodes[0].raft.view().unwrap().as_ref(), 11).unwrap().is_some();
     assert!(has_lease(), "a new collection takes nothing away");
 
     let began = Instant::now();

@@ -5,7 +5,7 @@ use std::future::Ready;
 use std::task::{Context, Poll};
 
 use futures::future::BoxFuture;
-use roost_core::quota::load::NodeLoadInfo;
+use roost_milvus::quota::load::NodeLoadInfo;
 use tonic::body::Body;
 use tonic::server::{Grpc, NamedService, UnaryService};
 use tonic_prost::ProstCodec;

@@ -7,17 +7,17 @@ mod upgrade;
 use std::sync::atomic::AtomicBool;
 
 use parking_lot::Mutex;
-use roost_core::cluster::raft_node::RaftNode;
-use roost_core::pb::etcd::api::lease_client::LeaseClient;
-use roost_core::pb::etcd::api::{DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest};
-use roost_core::pb::internal::{GetQuotaMetricsRequest, RateType};
-use roost_core::pb::milvus::ReleaseCollectionRequest;
-use roost_core::pb::proxy::proxy_server::{Proxy, ProxyServer};
-use roost_core::pb::proxy::*;
-use roost_core::proxies::ProxyStatus;
-use roost_core::proxies::report::QuotaReport;
-use roost_core::state::access::ROOT;
-use roost_core::testing::wait_until;
+use roost_cluster::raft_node::RaftNode;
+use roost_cluster::testing::wait_until;
+use roost_milvus::proxies::ProxyStatus;
+use roost_milvus::proxies::report::QuotaReport;
+use roost_state_machine::pb::etcd::api::lease_client::LeaseClient;
+use roost_state_machine::pb::etcd::api::{DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest};
+use roost_state_machine::pb::internal::{GetQuotaMetricsRequest, RateType};
+use roost_state_machine::pb::milvus::ReleaseCollectionRequest;
+use roost_state_machine::pb::proxy::proxy_server::{Proxy, ProxyServer};
+use roost_state_machine::pb::proxy::*;
+use roost_state_machine::state::access::ROOT;
 use tokio::net::TcpListener;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::Server;
@@ -113,7 +113,7 @@ impl Proxy for FakeProxy {
         request: Request<RefreshPolicyInfoCacheRequest>,
     ) -> Result<Response<common::Status>, Status> {
         if self.0.has_many_grants.load(Ordering::Relaxed) {
-            tokio::time::sleep(roost_core::limits::PROXY_CALL_TIMEOUT + Duration::from_millis(300)).await;
+            tokio::time::sleep(roost_state_machine::limits::PROXY_CALL_TIMEOUT + Duration::from_millis(300)).await;
         }
         let RefreshPolicyInfoCacheRequest { op_type, op_key, .. } = request.get_ref();
         self.0.record(&request, format!("policy {op_type} {op_key}").trim_end().to_owned()).await
@@ -293,7 +293,7 @@ async fn a_proxy_that_answers_other_calls_is_not_given_up() {
     locked.is_locked.store(true, Ordering::Relaxed);
     let mut request =
         Request::new(CreateAliasRequest { alias: "a".into(), collection_name: "c".into(), ..Default::default() });
-    request.set_timeout(roost_core::limits::PROXY_ACK_TIMEOUT + Duration::from_secs(4));
+    request.set_timeout(roost_state_machine::limits::PROXY_ACK_TIMEOUT + Duration::from_secs(4));
     assert_eq!(client.create_alias(request).await.unwrap().into_inner().code, 2);
 }
 
@@ -510,7 +510,7 @@ async fn proxies_follow_the_main_switch_and_changed_rates() {
     set("{collect_interval_ms: 100, force_deny_writing: true}");
     wait_until("a denial", || root().is_some_and(|root| root.states == [i32::from(QuotaState::DenyToWrite)])).await;
     set("{collect_interval_ms: 100, dql: {enabled: true, search: {cluster: 7}}}");
-    let is_search = |rate: &roost_core::pb::internal::Rate| rate.rt() == RateType::DqlSearch && rate.r == 7.0;
+    let is_search = |rate: &roost_state_machine::pb::internal::Rate| rate.rt() == RateType::DqlSearch && rate.r == 7.0;
     wait_until("a rate", || root().is_some_and(|root| root.states.is_empty() && root.rates.iter().any(is_search)))
         .await;
     set("{collect_interval_ms: 100, force_deny_reading: true}");

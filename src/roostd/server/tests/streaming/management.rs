@@ -1,7 +1,7 @@
 //! The routes below `/management/streaming`, called at a follower.
 
-use roost_core::pb::session::FreezeRequest;
-use roost_core::pb::session::session_client::SessionClient;
+use roost_state_machine::pb::session::FreezeRequest;
+use roost_state_machine::pb::session::session_client::SessionClient;
 use serde_json::{Value, json};
 
 use super::super::management::{read, send, success};
@@ -52,11 +52,9 @@ async fn the_balance_of_channels_is_suspended_and_resumed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_cluster_is_not_ready_while_wals_are_outside_the_primary_group() {
-    let cluster = TestCluster::start(roost_core::config::StreamingConfig {
-        primary_resource_group: "east".into(),
-        ..eager_config()
-    })
-    .await;
+    let cluster =
+        TestCluster::start(roost_config::StreamingConfig { primary_resource_group: "east".into(), ..eager_config() })
+            .await;
     cluster.join(1).await;
     cluster.wait_assigned(&[1]).await;
     let answer = read(&cluster.nodes[1], "replica/loadconfig/compliance").await;

@@ -9,20 +9,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicBool;
 
 use parking_lot::Mutex;
-use roost_core::nodes::streaming_error::streaming_status;
-use roost_core::pb::etcd::api::lease_client::LeaseClient;
-use roost_core::pb::etcd::api::{LeaseGrantRequest, LeaseRevokeRequest, PutRequest};
-use roost_core::pb::roost_streaming::streaming_client::StreamingClient;
-use roost_core::pb::roost_streaming::{
+use roost_milvus::nodes::streaming_error::streaming_status;
+use roost_state_machine::pb::etcd::api::lease_client::LeaseClient;
+use roost_state_machine::pb::etcd::api::{LeaseGrantRequest, LeaseRevokeRequest, PutRequest};
+use roost_state_machine::pb::roost_streaming::streaming_client::StreamingClient;
+use roost_state_machine::pb::roost_streaming::{
     BalanceRequest, Channel as ChannelLine, DescribeChannelRequest, ListChannelsRequest, MoveChannelRequest,
     PlanRequest,
 };
-use roost_core::pb::streaming::streaming_coord_assignment_service_client::StreamingCoordAssignmentServiceClient;
-use roost_core::pb::streaming::streaming_node_manager_service_server::{
+use roost_state_machine::pb::streaming::streaming_coord_assignment_service_client::StreamingCoordAssignmentServiceClient;
+use roost_state_machine::pb::streaming::streaming_node_manager_service_server::{
     StreamingNodeManagerService, StreamingNodeManagerServiceServer,
 };
-use roost_core::pb::streaming::*;
-use roost_core::state::pchannel_name;
+use roost_state_machine::pb::streaming::*;
+use roost_state_machine::state::pchannel_name;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::{TcpListenerStream, UnboundedReceiverStream};
@@ -124,8 +124,8 @@ impl StreamingNodeManagerService for Manager {
 }
 
 /// Returns the settings of a balancer that does not wait.
-fn eager_config() -> roost_core::config::StreamingConfig {
-    roost_core::config::StreamingConfig {
+fn eager_config() -> roost_config::StreamingConfig {
+    roost_config::StreamingConfig {
         balancer_check_interval_ms: 100,
         balancer_operation_timeout_ms: 500,
         balancer_min_interval_ms: 0,
@@ -141,13 +141,13 @@ struct TestCluster {
 
 impl TestCluster {
     /// Starts a cluster whose WALs support fencing.
-    async fn start(streaming: roost_core::config::StreamingConfig) -> Self {
+    async fn start(streaming: roost_config::StreamingConfig) -> Self {
         let cluster = TestCluster::start_without_wals(streaming).await;
-        cluster.record_wals(roost_core::pb::common::WalName::WoodPecker).await;
+        cluster.record_wals(roost_state_machine::pb::common::WalName::WoodPecker).await;
         cluster
     }
 
-    async fn start_without_wals(streaming: roost_core::config::StreamingConfig) -> Self {
+    async fn start_without_wals(streaming: roost_config::StreamingConfig) -> Self {
         let security = SecurityConfig { bcrypt_cost: 4, ..SecurityConfig::default() };
         let nodes = cluster_with_balancer(Some(EtcdGuard::open()), security, QuotaConfig::default(), streaming).await;
         TestCluster { nodes, actions: Arc::default() }
@@ -396,11 +396,9 @@ async fn a_node_that_rejects_or_hangs_is_avoided() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_next_leader_continues_where_the_last_one_stopped() {
-    let cluster = TestCluster::start(roost_core::config::StreamingConfig {
-        balancer_operation_timeout_ms: 60_000,
-        ..eager_config()
-    })
-    .await;
+    let cluster =
+        TestCluster::start(roost_config::StreamingConfig { balancer_operation_timeout_ms: 60_000, ..eager_config() })
+            .await;
     let mut listener = cluster.listen(2).await;
     let node = Arc::new(FakeNode { id: 931, actions: cluster.actions.clone(), ..FakeNode::default() });
     node.hangs.store(true, Ordering::Relaxed);
@@ -474,8 +472,7 @@ async fn an_error_report_moves_a_channel_once_and_watchers_close_cleanly() {
 #[tokio::test(flavor = "multi_thread")]
 async fn operators_see_plans_and_set_the_policy() {
     let cluster =
-        TestCluster::start(roost_core::config::StreamingConfig { balancer_min_interval_ms: 600_000, ..eager_config() })
-            .await;
+        TestCluster::start(roost_config::StreamingConfig { balancer_min_interval_ms: 600_000, ..eager_config() }).await;
     cluster.join(951).await;
     cluster.wait_assigned(&[951]).await;
     cluster.join_as_old(952).await;

@@ -1,7 +1,7 @@
 //! Nodes that start together share the channels, with the default limits on moves.
 
-use roost_core::pb::store;
-use roost_core::state::tables::{STREAMING, WORKERS};
+use roost_state_machine::pb::store;
+use roost_state_machine::state::engine::tables::{STREAMING, WORKERS};
 
 use super::*;
 
@@ -37,7 +37,7 @@ impl TestCluster {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_share_the_channels_although_the_first_had_taken_all() {
-    let cluster = TestCluster::start(roost_core::config::StreamingConfig::default()).await;
+    let cluster = TestCluster::start(roost_config::StreamingConfig::default()).await;
     cluster.join(1101).await;
     cluster.wait_assigned(&[1101]).await;
     cluster.join(1102).await;
@@ -47,7 +47,7 @@ async fn nodes_share_the_channels_although_the_first_had_taken_all() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_was_not_ready_at_first_gets_its_share() {
-    let cluster = TestCluster::start(roost_core::config::StreamingConfig::default()).await;
+    let cluster = TestCluster::start(roost_config::StreamingConfig::default()).await;
     let rejects = AtomicBool::new(true);
     let late = Arc::new(FakeNode { id: 1111, actions: cluster.actions.clone(), rejects, ..FakeNode::default() });
     cluster.register(&late).await;
@@ -66,7 +66,7 @@ async fn a_node_that_was_not_ready_at_first_gets_its_share() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_first_node_that_returns_does_not_open_all_channels() {
-    let cluster = TestCluster::start(roost_core::config::StreamingConfig::default()).await;
+    let cluster = TestCluster::start(roost_config::StreamingConfig::default()).await;
     let mut killed = Vec::new();
     for id in 1121..=1123 {
         killed.push(cluster.join(id).await);

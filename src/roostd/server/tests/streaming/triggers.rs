@@ -1,12 +1,12 @@
 //! The triggers of the balancer. Each is tested alone, where no other trigger applies.
 
-use roost_core::error::UNFINISHED_SUFFIX;
+use roost_state_machine::error::UNFINISHED_SUFFIX;
 
 use super::*;
 
 /// Returns the settings of a balancer that is never triggered by time.
-fn no_timer_config() -> roost_core::config::StreamingConfig {
-    roost_core::config::StreamingConfig { balancer_check_interval_ms: 600_000, ..eager_config() }
+fn no_timer_config() -> roost_config::StreamingConfig {
+    roost_config::StreamingConfig { balancer_check_interval_ms: 600_000, ..eager_config() }
 }
 
 impl TestCluster {
@@ -95,7 +95,7 @@ async fn an_operator_triggers_a_plan_which_only_the_leader_makes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn time_triggers_a_plan_that_moves_channels_past_their_minimum_stay() {
-    let settings = roost_core::config::StreamingConfig { balancer_min_interval_ms: 2000, ..eager_config() };
+    let settings = roost_config::StreamingConfig { balancer_min_interval_ms: 2000, ..eager_config() };
     let cluster = TestCluster::start(settings).await;
     cluster.join(1031).await;
     cluster.wait_assigned(&[1031]).await;
@@ -113,7 +113,7 @@ async fn time_triggers_a_plan_that_moves_channels_past_their_minimum_stay() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_imbalance_below_the_threshold_is_left_alone() {
-    let settings = roost_core::config::StreamingConfig { balancer_rebalance_threshold: 1000.0, ..eager_config() };
+    let settings = roost_config::StreamingConfig { balancer_rebalance_threshold: 1000.0, ..eager_config() };
     let cluster = TestCluster::start(settings).await;
     cluster.join(1041).await;
     cluster.wait_assigned(&[1041]).await;

@@ -1,7 +1,7 @@
 //! Tests of channels whose WAL has no fencing, and of channels that return to a previous owner.
 
 use prost::Message;
-use roost_core::pb::common::{MessageId, WalName};
+use roost_state_machine::pb::common::{MessageId, WalName};
 
 use super::*;
 

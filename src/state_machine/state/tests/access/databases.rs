@@ -1,7 +1,7 @@
 //! Tests that a dropped database takes its grants along, however many they are.
 
 use super::*;
-use crate::state::limits::GRANT_BATCH;
+use crate::state::engine::limits::GRANT_BATCH;
 
 const ROLES: [&str; 3] = ["b", "aa", "c"];
 

@@ -4,10 +4,10 @@ use roost_machine::kv::{MemTables, Txn};
 use roost_machine::machine::Machine;
 
 use super::{bind, change_group, create_group, create_role, create_user, grant, key, root};
+use crate::state::access::operator::{self, AccountChange, ChangeOperator, Role};
 use crate::state::access::*;
-use crate::state::backup::removals::{self, REMOVALS};
-use crate::state::backup::{BACKUPS, BackupCommand};
-use crate::state::operator::{self, AccountChange, ChangeOperator, Role};
+use crate::state::cluster::backup::removals::{self, REMOVALS};
+use crate::state::cluster::backup::{BACKUPS, BackupCommand};
 use crate::state::testing::*;
 use crate::state::{CollectionChange, Command, Roost, check};
 

@@ -7,7 +7,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::*;
-use crate::state::limits::{BINDING_BATCH, GRANT_BATCH};
+use crate::state::engine::limits::{BINDING_BATCH, GRANT_BATCH};
 
 /// More grants than one command may change.
 const MANY: usize = GRANT_BATCH + 6;

@@ -5,10 +5,10 @@ use prost::Message;
 use super::data;
 use super::picker::Picker;
 use crate::pb::store::{SnapshotBatch, WorkerRole};
-use crate::state::collection_snapshot::*;
-use crate::state::tables::{CHECKPOINTS, COLLECTIONS, SEGMENTS};
+use crate::state::cluster::worker::has_milvus3;
+use crate::state::data::collection_snapshot::*;
+use crate::state::engine::tables::{CHECKPOINTS, COLLECTIONS, SEGMENTS};
 use crate::state::tests::worker::registration;
-use crate::state::worker::has_milvus3;
 use crate::state::{Command, DdlLimits, RegisterWorker, WorkerCommand};
 
 pub fn any(picker: &mut Picker<'_>) -> Option<Command> {

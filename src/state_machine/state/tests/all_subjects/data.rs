@@ -7,14 +7,15 @@ use super::picker::Picker;
 use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::data::{Binlog, FieldBinlog};
 use crate::pb::store::{self, ImportStage, TaskKind};
-use crate::state::garbage::*;
-use crate::state::import::tables::{IMPORT_JOBS, IMPORT_TASKS};
-use crate::state::import::*;
-use crate::state::segment::*;
-use crate::state::tables::*;
-use crate::state::task::*;
+use crate::state::Command;
+use crate::state::data::garbage::*;
+use crate::state::data::import::tables::{IMPORT_JOBS, IMPORT_TASKS};
+use crate::state::data::import::*;
+use crate::state::data::segment::*;
+use crate::state::data::task::*;
+use crate::state::engine::limits;
+use crate::state::engine::tables::*;
 use crate::state::testing::*;
-use crate::state::{Command, limits};
 
 /// Enough rows for an index.
 const ROWS: i64 = limits::MIN_INDEXED_ROWS;
@@ -94,7 +95,7 @@ pub fn segments(picker: &mut Picker<'_>) -> Option<Command> {
                 storage_version,
                 created_by_streaming,
             };
-            let details = crate::state::segment::AllocDetails { schema_version: 1, manifest_path: String::new() };
+            let details = crate::state::data::segment::AllocDetails { schema_version: 1, manifest_path: String::new() };
             if storage_version == 3 {
                 SegmentCommand::AllocWithDetails(alloc, details)
             } else {
@@ -188,7 +189,7 @@ pub fn tasks(picker: &mut Picker<'_>) -> Option<Command> {
             TaskCommand::EndClustering(EndClustering { vchannel, partition_id, version, has_statistics: true })
         }
         7 if picker.one_in(3) => TaskCommand::UseStorageV3,
-        7 => TaskCommand::Configure(crate::state::task::TaskRules { files_per_scan: 1, ..Default::default() }),
+        7 => TaskCommand::Configure(crate::state::data::task::TaskRules { files_per_scan: 1, ..Default::default() }),
         8 => match picker.row(&COMPACTIONS).filter(|(_, row)| row.deferred.is_some()) {
             Some((id, _)) => TaskCommand::EndDeferral { id },
             None => {

@@ -12,12 +12,12 @@ mod schemas;
 
 use std::collections::BTreeSet;
 
+use picker::Picker;
 use roost_machine::machine::Machine;
 
-use crate::state::limits::LIMIT_OVERRIDE;
+use crate::state::engine::limits::LIMIT_OVERRIDE;
 use crate::state::testing::*;
 use crate::state::*;
-use picker::Picker;
 
 type Generator = fn(&mut Picker<'_>) -> Option<Command>;
 

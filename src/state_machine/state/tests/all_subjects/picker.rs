@@ -6,8 +6,8 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
 use crate::pb::store;
-use crate::state::table::Key;
-use crate::state::tables::{COLLECTIONS, PARTITIONS};
+use crate::state::engine::table::Key;
+use crate::state::engine::tables::{COLLECTIONS, PARTITIONS};
 use crate::state::testing::World;
 use crate::state::{RequestId, Table};
 

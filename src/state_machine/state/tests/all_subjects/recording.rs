@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use super::picker::{self, Picker};
 use super::{GENERATORS, Generator, cluster};
+use crate::state::engine::codec;
 use crate::state::testing::*;
 use crate::state::tests::golden;
 use crate::state::tests::released_logs::{EntryEffect, RecordedEntry, log_path, state_hash};

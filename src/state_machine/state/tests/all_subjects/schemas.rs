@@ -4,7 +4,7 @@ use prost::Message;
 
 use super::picker::Picker;
 use crate::pb::schema::{DataType, FieldSchema, StructArrayFieldSchema};
-use crate::state::tables::DATABASES;
+use crate::state::engine::tables::DATABASES;
 use crate::state::testing::*;
 use crate::state::*;
 

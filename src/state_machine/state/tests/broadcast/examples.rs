@@ -3,9 +3,9 @@
 use super::*;
 use crate::pb::messages::{BroadcastHeader, ResourceDomain};
 use crate::pb::store::BroadcastState;
-use crate::state::broadcast::message;
-use crate::state::limits::{MAX_BROADCAST_BYTES, MAX_PENDING_BROADCASTS, MAX_TOMBSTONES};
-use crate::state::tables::BROADCAST_TOTALS;
+use crate::state::engine::limits::{MAX_BROADCAST_BYTES, MAX_PENDING_BROADCASTS, MAX_TOMBSTONES};
+use crate::state::engine::tables::BROADCAST_TOTALS;
+use crate::state::streaming::broadcast::message;
 
 #[test]
 fn a_task_lives_from_its_submission_to_its_sweep() {

@@ -4,7 +4,8 @@ use prost::Message;
 
 use super::*;
 use crate::pb::store;
-use crate::state::broadcast::{LockName, ReplicatedUpdate, UpdateReplication};
+use crate::state::engine::tables;
+use crate::state::streaming::broadcast::{LockName, ReplicatedUpdate, UpdateReplication};
 use crate::state::tests::golden::check;
 
 #[test]

@@ -14,7 +14,8 @@ use crate::pb::messages::*;
 use crate::pb::milvus::{GrantEntity, PrivilegeGroupInfo};
 use crate::pb::store;
 use crate::state::access::*;
-use crate::state::broadcast::message;
+use crate::state::engine::tables;
+use crate::state::streaming::broadcast::message;
 use crate::state::tests::access::{access, bind, change_group, create_group, create_role, grant, key, root};
 
 /// The state of a secondary cluster, built only from messages.

@@ -9,7 +9,7 @@ pub mod outbox;
 mod positions;
 mod replicate;
 
-use crate::state::broadcast::{AckBroadcast, ResourceKey, SubmitBroadcast};
+use crate::state::streaming::broadcast::{AckBroadcast, ResourceKey, SubmitBroadcast};
 use crate::state::testing::*;
 use crate::state::*;
 

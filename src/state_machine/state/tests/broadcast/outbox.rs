@@ -11,9 +11,10 @@ use crate::pb::messages::{
 use crate::pb::msg::CreateCollectionRequest;
 use crate::pb::store;
 use crate::state::access::*;
-use crate::state::broadcast::message;
-use crate::state::limits::MAX_PENDING_BROADCASTS;
-use crate::state::tables::{BROADCAST_TOTALS, STREAMING};
+use crate::state::engine::limits::MAX_PENDING_BROADCASTS;
+use crate::state::engine::tables;
+use crate::state::engine::tables::{BROADCAST_TOTALS, STREAMING};
+use crate::state::streaming::broadcast::message;
 use crate::state::testing::imports::enable_streaming;
 use crate::state::tests::access::{bind, change_group, create_group, create_role, grant, key, root};
 

@@ -9,10 +9,10 @@ use crate::pb::etcd::api::PutRequest;
 use crate::pb::messages::MessageType;
 use crate::pb::store;
 use crate::pb::streaming::AckedCheckpoint;
+use crate::state::data::segment::{SaveCheckpoints, SegmentCommand, WalPosition};
+use crate::state::engine::tables::{CHECKPOINTS, PCHANNEL_ROWS};
 use crate::state::keyspace::KeyspaceCommand;
-use crate::state::pchannel::RecoveryCheckpoint;
-use crate::state::segment::{SaveCheckpoints, SegmentCommand, WalPosition};
-use crate::state::tables::{CHECKPOINTS, PCHANNEL_ROWS};
+use crate::state::streaming::pchannel::RecoveryCheckpoint;
 
 /// Returns the checkpoint that a node returns for an append to RocksMQ.
 pub(super) fn checkpoint(id: &str, time_tick: u64) -> Vec<u8> {

@@ -6,7 +6,7 @@ use super::*;
 use crate::error::Rejection;
 use crate::pb::common::{ConnectionParam, CrossClusterTopology, MilvusCluster, ReplicateConfiguration};
 use crate::pb::messages::{AlterReplicateConfigMessageHeader, MessageType};
-use crate::state::broadcast::{ReplicatedUpdate, UpdateReplication, message};
+use crate::state::streaming::broadcast::{ReplicatedUpdate, UpdateReplication, message};
 use crate::state::tests::access::{create_role, root};
 
 fn cluster(id: &str, channels: usize) -> MilvusCluster {

@@ -6,6 +6,7 @@ use proptest::prelude::*;
 use roost_machine::kv::Txn;
 
 use super::*;
+use crate::state::engine::tables;
 
 fn add(world: &mut World, from: u16, to: u16) {
     let names = (from..to).map(pchannel_name).collect();

@@ -1,7 +1,7 @@
 //! Tests of collection drops that take several Raft entries.
 
 use crate::pb::store;
-use crate::state::limits::ERASE_BATCH;
+use crate::state::engine::limits::ERASE_BATCH;
 use crate::state::testing::*;
 use crate::state::*;
 

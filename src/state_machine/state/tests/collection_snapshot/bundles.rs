@@ -6,6 +6,8 @@ use super::*;
 use crate::pb::common::SegmentState;
 use crate::pb::schema::{CollectionSchema, DataType, FunctionSchema, FunctionType};
 use crate::pb::store::RestoreStage;
+use crate::state::catalog::param_key;
+use crate::state::cluster::worker;
 
 const HOUR_MS: u64 = 3_600_000;
 const FOREIGN_LOG: i64 = 1 << 59;

@@ -2,7 +2,8 @@
 
 use super::*;
 use crate::pb::common::SegmentLevel;
-use crate::state::task::CompactionSpec;
+use crate::state::data::task::CompactionSpec;
+use crate::state::engine::codec;
 use crate::state::tests::golden;
 
 /// Between the segments of the fixture and its checkpoints.

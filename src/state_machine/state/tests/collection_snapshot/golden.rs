@@ -1,6 +1,7 @@
 //! The stored bytes of commands, replies and keys.
 
 use super::*;
+use crate::state::engine::codec;
 use crate::state::tests::golden;
 
 #[test]

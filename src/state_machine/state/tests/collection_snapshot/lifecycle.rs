@@ -3,9 +3,9 @@
 use super::*;
 use crate::pb::common::SegmentState;
 use crate::pb::store::TaskKind;
-use crate::state::garbage::{DISCARDED_INDEXES, DISCARDED_SEGMENTS, DiscardRecords, PurgeRecords};
-use crate::state::segment::SetSegmentState;
-use crate::state::task::CompactionSpec;
+use crate::state::data::garbage::{DISCARDED_INDEXES, DISCARDED_SEGMENTS, DiscardRecords, PurgeRecords};
+use crate::state::data::segment::SetSegmentState;
+use crate::state::data::task::CompactionSpec;
 
 impl Fixture {
     fn drop_segments(&mut self, segments: &[i64]) {

@@ -12,8 +12,9 @@ use super::worker::registration;
 use crate::pb::common::IndexState;
 use crate::pb::msg::MsgPosition;
 use crate::pb::store::{self, WorkerRole};
-use crate::state::collection_snapshot::*;
-use crate::state::limits::LIMIT_OVERRIDE;
+use crate::state::data::collection_snapshot::*;
+use crate::state::data::{segment, task};
+use crate::state::engine::limits::LIMIT_OVERRIDE;
 use crate::state::testing::segments::flushed;
 use crate::state::testing::*;
 use crate::state::*;
@@ -178,11 +179,11 @@ fn the_checks_detect_dangling_snapshot_and_segment_references() {
     };
     fixture.world.run(Command::CollectionSnapshot(SnapshotCommand::Create(create)));
     fixture.edit(|txn| {
-        let members = &crate::state::collection_snapshot::SNAPSHOT_SEGMENTS;
+        let members = &crate::state::data::collection_snapshot::SNAPSHOT_SEGMENTS;
         let (key, mut member) = members.page(txn, &(), None, 1).unwrap().remove(0);
         member.segment.as_mut().unwrap().rows -= 1;
         members.put(txn, &key, &member);
-        crate::state::tables::SEGMENT_FILES.delete(txn, &1);
+        crate::state::engine::tables::SEGMENT_FILES.delete(txn, &1);
     });
     let findings = check::run(&fixture.world.tables, &|| false).unwrap().findings;
     assert_eq!(Vec::from_iter(findings.iter().map(|finding| finding.table)), ["collection snapshot", "segment"]);

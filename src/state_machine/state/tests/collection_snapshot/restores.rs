@@ -3,6 +3,7 @@
 use super::*;
 use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::store::{RestoreStage, TaskKind};
+use crate::state::engine::tables;
 
 const DAY_MS: u64 = 24 * 3_600_000;
 

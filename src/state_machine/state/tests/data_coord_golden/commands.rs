@@ -1,9 +1,9 @@
 //! An example of each command, in variant order. Each flag is set alone in some example, to detect swapped flags.
 
-use crate::state::garbage::*;
-use crate::state::import::*;
-use crate::state::segment::*;
-use crate::state::task::*;
+use crate::state::data::garbage::*;
+use crate::state::data::import::*;
+use crate::state::data::segment::*;
+use crate::state::data::task::*;
 
 fn position() -> WalPosition {
     WalPosition { message_id: vec![21], group: "g".into(), timestamp: 22, wal: 23 }
@@ -52,7 +52,7 @@ pub fn segment_commands() -> Vec<SegmentCommand> {
         SegmentCommand::SweepChannel { vchannel: "v".into() },
         SegmentCommand::AllocWithDetails(
             alloc,
-            crate::state::segment::AllocDetails { schema_version: 5, manifest_path: "m".into() },
+            crate::state::data::segment::AllocDetails { schema_version: 5, manifest_path: "m".into() },
         ),
     ]
 }
@@ -103,14 +103,14 @@ pub fn task_commands() -> Vec<TaskCommand> {
             version: 2,
             has_statistics: true,
         }),
-        TaskCommand::Configure(crate::state::task::TaskRules {
+        TaskCommand::Configure(crate::state::data::task::TaskRules {
             min_indexed_rows: 1,
             files_per_scan: 3,
             import_task_bytes: 2,
             ids_per_value: 4,
         }),
         TaskCommand::UseNewIndexVersion,
-        TaskCommand::DeferCompaction(crate::state::task::DeferCompaction {
+        TaskCommand::DeferCompaction(crate::state::data::task::DeferCompaction {
             collection_id: 1,
             partition_id: 2,
             vchannel: "v".into(),
@@ -122,7 +122,7 @@ pub fn task_commands() -> Vec<TaskCommand> {
         TaskCommand::EndDeferral { id: 1 },
         TaskCommand::FinishWithManifests(
             FinishTask { id: 1, attempt: 2, output: TaskOutput::Statistics(vec![3]) },
-            vec![crate::state::task::ManifestUpdate { segment_id: 4, base: "b".into(), new: "n".into() }],
+            vec![crate::state::data::task::ManifestUpdate { segment_id: 4, base: "b".into(), new: "n".into() }],
         ),
         TaskCommand::UseStorageV3,
     ]

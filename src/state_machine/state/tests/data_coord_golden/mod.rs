@@ -6,7 +6,9 @@ mod commands;
 
 use serde::de::DeserializeOwned;
 
-use crate::state::import::tables as imports;
+use crate::state::data::garbage;
+use crate::state::data::import::tables as imports;
+use crate::state::engine::{codec, tables};
 use crate::state::testing::entry;
 use crate::state::tests::golden::check;
 use crate::state::*;

@@ -5,6 +5,7 @@ use prost::Message;
 use super::*;
 use crate::error::Rejection;
 use crate::pb::schema::{CollectionSchema, DataType};
+use crate::state::engine::limits;
 
 fn expect_created(reply: Reply) -> (i64, bool) {
     match reply {

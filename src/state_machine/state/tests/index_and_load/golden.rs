@@ -4,6 +4,7 @@ use prost::Message;
 
 use super::*;
 use crate::pb::store;
+use crate::state::engine::tables;
 use crate::state::tests::golden::check;
 
 #[test]

@@ -2,8 +2,8 @@
 
 use super::support::*;
 use crate::pb::etcd::api;
+use crate::state::engine::limits::{MAX_CHANGED_KEYS, MAX_EXPIRED_KEYS, MAX_LEASE_BATCH, MAX_LEASE_TTL_S};
 use crate::state::keyspace::*;
-use crate::state::limits::{MAX_CHANGED_KEYS, MAX_EXPIRED_KEYS, MAX_LEASE_BATCH, MAX_LEASE_TTL_S};
 use crate::state::testing::*;
 use crate::state::*;
 

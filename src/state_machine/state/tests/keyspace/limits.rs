@@ -6,11 +6,11 @@ use roost_machine::kv::Space;
 
 use super::support::*;
 use crate::pb::etcd::api;
-use crate::state::keyspace::*;
-use crate::state::limits::{
+use crate::state::engine::limits::{
     MAX_CHANGED_KEYS, MAX_COPIED_BYTES, MAX_EVENT_BYTES, MAX_KEYSPACE_REPLY_BYTES, MAX_STORED_REPLY_BYTES,
     MAX_TXN_DEPTH, MAX_TXN_OPS, RECLAIM_ROWS,
 };
+use crate::state::keyspace::*;
 use crate::state::testing::*;
 use crate::state::*;
 

@@ -2,9 +2,10 @@
 
 use super::*;
 use crate::state::access::{Grant, GrantKey, ObjectType};
-use crate::state::garbage::{FileOrigin, GarbageView, GcSchedule};
-use crate::state::limits::LIMIT_OVERRIDE;
-use crate::state::{GarbageCommand, GarbageReply, quarantine};
+use crate::state::data::garbage::{FileOrigin, GarbageView, GcSchedule};
+use crate::state::engine::limits::LIMIT_OVERRIDE;
+use crate::state::streaming::quarantine;
+use crate::state::{GarbageCommand, GarbageReply};
 
 fn origin(world: &World, id: i64, written_ms: u64) -> FileOrigin {
     GarbageView::new(&world.tables).ownership().unwrap().origin(id, written_ms)

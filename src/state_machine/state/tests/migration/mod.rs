@@ -16,10 +16,12 @@ use crate::pb::migration::{
 };
 use crate::pb::store::{self, WorkerRole};
 use crate::state::access::{AccessCommand, CreateRoot};
-use crate::state::migration::{AddBatch, BeginMigration, MigrationDigest};
+use crate::state::cluster::migration::{AddBatch, BeginMigration, MigrationDigest};
+use crate::state::cluster::{journal, migration};
+use crate::state::engine::{codec, tables};
 use crate::state::testing::migration::{PreparedImport, import, run};
 use crate::state::testing::*;
-use crate::state::{Command, Event, MigrationCommand, Reply, check, codec, journal, keyspace, migration, tables};
+use crate::state::{Command, Event, MigrationCommand, Reply, check, keyspace};
 
 const NEXT_ID: i64 = 1 << 58;
 const BOUND_MS: u64 = 1_900_000_000_000;
@@ -148,7 +150,7 @@ fn imported_settings_are_the_clusters_unless_an_operator_has_set_them() {
     let setting = |(name, value): (&str, &str)| key(&format!("by-dev/config/{name}"), value);
     let settings = [("kept", "old"), ("same", "own"), ("mqtype", "kafka"), ("new", "old")];
     import(&mut world, ROOT, settings.map(setting).to_vec()).unwrap();
-    let stored = crate::state::settings::read(&world.tables, ROOT).unwrap().values;
+    let stored = crate::state::cluster::settings::read(&world.tables, ROOT).unwrap().values;
     let stored: Vec<String> = stored.iter().map(|value| format!("{}={}", value.name, value.text)).collect();
     assert_eq!(stored, ["kept=own", "same=own", "mqtype=kafka", "new=old"]);
     assert_eq!(row(&world).kept_settings, ["by-dev/config/kept"]);
@@ -200,7 +202,12 @@ fn a_replay_gives_the_same_rows() {
 fn other_commands_are_rejected_while_an_import_is_open() {
     let settings = |milvus| {
         let own = vec![("a".to_owned(), Some("b".to_owned()))];
-        Command::Settings(crate::state::settings::ChangeSettings { revision: 0, root: ROOT.into(), own, milvus })
+        Command::Settings(crate::state::cluster::settings::ChangeSettings {
+            revision: 0,
+            root: ROOT.into(),
+            own,
+            milvus,
+        })
     };
     for steps in 1..=5 {
         let (mut world, _) = after(steps);

@@ -1,7 +1,8 @@
 //! Tests of the assignment of pchannels, and of commands that must not change it.
 
 use super::*;
-use crate::state::tables::PCHANNEL_ROWS;
+use crate::state::engine::tables::PCHANNEL_ROWS;
+use crate::state::streaming::{orphan, pchannel, quarantine};
 
 #[test]
 fn a_channel_moves_between_nodes_under_new_terms() {

@@ -3,6 +3,7 @@
 use prost::Message;
 
 use super::*;
+use crate::state::engine::tables;
 use crate::state::tests::golden::check;
 
 #[test]

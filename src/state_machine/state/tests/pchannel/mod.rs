@@ -5,8 +5,8 @@ mod golden;
 mod model_test;
 
 use crate::pb::store::{self, PChannelState, WorkerRole};
+use crate::state::cluster::worker::{RegisterWorker, WorkerCommand, WorkerReply};
 use crate::state::testing::*;
-use crate::state::worker::{RegisterWorker, WorkerCommand, WorkerReply};
 use crate::state::*;
 
 fn run(world: &mut World, command: PChannelCommand) -> PChannelReply {

@@ -8,8 +8,9 @@ use roost_machine::kv::{RowMap, Txn};
 use roost_machine::machine::{ApplyContext, Machine};
 use serde::{Deserialize, Serialize};
 
+use crate::state::engine::{codec, wording};
 use crate::state::testing::World;
-use crate::state::{Entry, Reply, Roost, codec, wording};
+use crate::state::{Entry, Reply, Roost};
 
 /// The state hash after each version's Raft log. Existing lines must never change.
 const RELEASED_HASHES: [(u32, &str); 12] = [

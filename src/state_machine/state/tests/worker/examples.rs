@@ -8,7 +8,8 @@ use roost_machine::machine::{ApplyContext, Machine};
 
 use super::*;
 use crate::error::Rejection;
-use crate::state::limits::MAX_WORKERS;
+use crate::state::cluster::worker;
+use crate::state::engine::limits::MAX_WORKERS;
 use crate::state::tests::keyspace::support::*;
 
 fn ids(workers: &[store::Worker]) -> Vec<i64> {

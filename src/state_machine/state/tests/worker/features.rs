@@ -3,8 +3,9 @@
 use roost_machine::kv::Txn;
 
 use super::*;
-use crate::state::context::{ApplyError, CommandContext};
-use crate::state::worker::{self, Feature};
+use crate::state::cluster::journal;
+use crate::state::cluster::worker::{self, Feature};
+use crate::state::engine::context::{ApplyError, CommandContext};
 
 const OLD: &str = "2.6.20";
 const NEW: &str = "3.0.0";

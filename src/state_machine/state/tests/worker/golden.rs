@@ -3,11 +3,12 @@
 use prost::Message;
 
 use super::*;
+use crate::state::engine::tables;
 use crate::state::tests::golden::check;
 
 #[test]
 fn entries() {
-    let served = crate::state::worker::VersionRange { oldest: [1, 2, 3], newest_minor: [4, 5] };
+    let served = crate::state::cluster::worker::VersionRange { oldest: [1, 2, 3], newest_minor: [4, 5] };
     let found: Vec<_> = [
         ("found", WorkerCommand::SetPrefix { root: "r".into() }),
         ("register", WorkerCommand::Register(registration("a", WorkerRole::QueryNode))),

@@ -8,9 +8,9 @@ mod model_test;
 
 use crate::pb::etcd::api;
 use crate::pb::store::{self, WorkerRole};
+use crate::state::cluster::worker::NodeCapacity;
 use crate::state::keyspace::KeyspaceCommand;
 use crate::state::testing::*;
-use crate::state::worker::NodeCapacity;
 use crate::state::*;
 
 pub const ROOT: &str = "by-dev";

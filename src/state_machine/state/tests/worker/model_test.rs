@@ -10,6 +10,7 @@ use prost::Message;
 use roost_machine::kv::{Read, Space};
 
 use super::*;
+use crate::state::cluster::worker;
 use crate::state::tests::keyspace::support::*;
 
 #[derive(Clone, Debug)]

@@ -4,15 +4,16 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use roost_core::pb::common::{IndexState, SegmentLevel, SegmentState};
-use roost_core::pb::data::{Binlog, FieldBinlog};
-use roost_core::pb::msg::MsgPosition;
-use roost_core::pb::store;
-use roost_core::state::tables::{CHECKPOINTS, PCHANNEL_ROWS};
-use roost_core::state::{
-    Command, CreateIndex, IndexCommand, IndexReply, LOGICAL_BITS, PChannelCommand, Reply, Roost, segment,
-};
 use roost_raft::machine::Machine;
+use roost_state_machine::pb::common::{IndexState, SegmentLevel, SegmentState};
+use roost_state_machine::pb::data::{Binlog, FieldBinlog};
+use roost_state_machine::pb::msg::MsgPosition;
+use roost_state_machine::pb::store;
+use roost_state_machine::state::data::segment;
+use roost_state_machine::state::engine::tables::{CHECKPOINTS, PCHANNEL_ROWS};
+use roost_state_machine::state::{
+    Command, CreateIndex, IndexCommand, IndexReply, LOGICAL_BITS, PChannelCommand, Reply, Roost,
+};
 
 use crate::cluster::Cluster;
 use crate::env::BenchEnv;

@@ -1,9 +1,9 @@
 //! Requests a recovery view (GetRecoveryInfoV2) and decodes every `SegmentInfo` in full, as Milvus nodes do.
 
 use anyhow::Result;
-use roost_core::pb::common::Status;
-use roost_core::pb::data::{GetRecoveryInfoRequestV2, SegmentInfo, VchannelInfo};
 use roost_proto::codec::SliceCodec;
+use roost_state_machine::pb::common::Status;
+use roost_state_machine::pb::data::{GetRecoveryInfoRequestV2, SegmentInfo, VchannelInfo};
 use tonic::Request;
 use tonic::client::Grpc;
 use tonic::transport::Channel;

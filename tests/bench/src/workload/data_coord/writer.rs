@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use roost_core::pb::common::{MsgBase, SegmentLevel};
-use roost_core::pb::data::data_coord_client::DataCoordClient;
-use roost_core::pb::data::{AllocSegmentRequest, CheckPoint, SaveBinlogPathsRequest, SegmentStartPosition};
+use roost_state_machine::pb::common::{MsgBase, SegmentLevel};
+use roost_state_machine::pb::data::data_coord_client::DataCoordClient;
+use roost_state_machine::pb::data::{AllocSegmentRequest, CheckPoint, SaveBinlogPathsRequest, SegmentStartPosition};
 use tonic::Status;
 use tonic::transport::Channel;
 

@@ -5,11 +5,11 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 use futures::{StreamExt, TryStreamExt};
-use roost_core::pb::etcd::api::kv_client::KvClient;
-use roost_core::pb::etcd::api::{PutRequest, RequestOp, TxnRequest, request_op};
-use roost_core::pb::store::IdCounter;
-use roost_core::state::tables::ID_COUNTER;
 use roost_migration::KvSink;
+use roost_state_machine::pb::etcd::api::kv_client::KvClient;
+use roost_state_machine::pb::etcd::api::{PutRequest, RequestOp, TxnRequest, request_op};
+use roost_state_machine::pb::store::IdCounter;
+use roost_state_machine::state::engine::tables::ID_COUNTER;
 use tempfile::TempDir;
 
 use crate::cluster::wait_for_write;

@@ -7,13 +7,13 @@ use std::time::Instant;
 
 use prost::encoding::message;
 use prost::{DecodeError, Message};
-use roost_core::pb::common::{self, KeyValuePair};
-use roost_core::pb::data::{
+use roost_state_machine::pb::common::{self, KeyValuePair};
+use roost_state_machine::pb::data::{
     CompactionPlan, CompactionPlanResult, CompactionSegment, CompactionStateResponse, CompactionTaskState,
     CompactionType, QuerySlotResponse,
 };
-use roost_core::pb::index::{CreateTaskRequest, JobState, QueryTaskRequest, QueryTaskResponse};
-use roost_core::pb::query::*;
+use roost_state_machine::pb::index::{CreateTaskRequest, JobState, QueryTaskRequest, QueryTaskResponse};
+use roost_state_machine::pb::query::*;
 
 /// The protobuf field numbers of the segments, channels and leader views in `GetDataDistributionResponse`.
 const SEGMENTS_TAG: u32 = 3;

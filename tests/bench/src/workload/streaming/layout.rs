@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use roost_core::state::limits::MAX_PCHANNELS_ADDED;
-use roost_core::state::{Command, PChannelCommand, Roost, pchannel_name};
 use roost_raft::machine::Machine;
+use roost_state_machine::state::engine::limits::MAX_PCHANNELS_ADDED;
+use roost_state_machine::state::{Command, PChannelCommand, Roost, pchannel_name};
 use roost_streamingcoord::policy::{ChannelView, ClusterView, NodeView, Policy, Settings, VChannelFair};
 
 use super::metric;

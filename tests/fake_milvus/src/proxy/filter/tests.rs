@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 
 use proptest::prelude::*;
+use roost_state_machine::pb::schema::LongArray;
 use serde_json::{Value, json};
 
 use super::Filter;
@@ -11,7 +12,6 @@ use super::grammar::DEPTH_MAX;
 use crate::proxy::rows::template_list::Items;
 use crate::proxy::rows::template_value::Kind;
 use crate::proxy::rows::{TemplateList, TemplateValue};
-use roost_core::pb::schema::LongArray;
 
 fn parse(text: &str) -> Result<Filter, String> {
     let list = TemplateList { items: Some(Items::Integers(LongArray { data: vec![4, 2] })) };

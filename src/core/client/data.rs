@@ -1,3 +1,0 @@
-//! The messages and gRPC client of the admin API for segments and tasks (`proto/roost/data.proto`).
-
-pub use crate::pb::roost_data::*;

@@ -1,0 +1,115 @@
+//! The registry through which other modules list the proxies, invalidate their caches and wait for them.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures::future::join_all;
+use parking_lot::Mutex;
+use roost_platform::trace::{self, CallPhase};
+use roost_state_machine::error::Rejection;
+use roost_state_machine::limits;
+use roost_state_machine::pb::common::MsgType;
+use roost_state_machine::pb::proxy::InvalidateCollMetaCacheRequest;
+use serde::{Deserialize, Serialize};
+use tokio::sync::{mpsc, oneshot};
+
+use super::connection::{InvalidationBarrier, ProxyConnection};
+use super::invalidation::{Invalidation, StaleMeta, Urgency};
+
+/// Maximum number of barrier requests that may be queued for the proxy task.
+const BARRIER_REQUESTS_MAX: usize = 8192;
+
+/// A proxy's status for operators.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ProxyStatus {
+    pub id: i64,
+    pub address: String,
+    pub version: String,
+    /// Number of pending invalidations.
+    pub stale: usize,
+    /// Whether the proxy has accepted rates from the current leader.
+    pub rates_set: bool,
+    /// The error of the last attempt, or `None` if it succeeded.
+    pub error: Option<String>,
+}
+
+/// Asks the proxy task for one barrier per proxy, covering all invalidations so far.
+pub(super) type BarrierRequest = oneshot::Sender<Vec<InvalidationBarrier>>;
+
+/// The proxy connections of the current term; empty unless this node is the leader.
+#[derive(Default)]
+pub struct ProxyRegistry {
+    connections: Mutex<Vec<Arc<ProxyConnection>>>,
+    /// The channel to the proxy task, while this node is the leader.
+    requests: Mutex<Option<mpsc::Sender<BarrierRequest>>>,
+}
+
+impl ProxyRegistry {
+    pub fn statuses(&self) -> Vec<ProxyStatus> {
+        self.connections.lock().iter().map(|conn| conn.status()).collect()
+    }
+
+    /// Returns the proxies that have owed a confirmation for this long.
+    pub fn unconfirmed(&self, at_least: Duration) -> Vec<ProxyStatus> {
+        let connections = self.connections.lock();
+        let late = connections.iter().filter(|conn| conn.unconfirmed_for().is_some_and(|age| age >= at_least));
+        late.map(|conn| conn.status()).collect()
+    }
+
+    /// Queues an invalidation for every proxy without waiting. Has no effect on a follower, or before a new leader has
+    /// connected to the proxies; the leader invalidates their whole caches when it connects.
+    pub fn invalidate(&self, request: InvalidateCollMetaCacheRequest) -> Result<(), Rejection> {
+        let msg_type = request.base.as_ref().map_or(MsgType::Undefined, |base| base.msg_type());
+        let InvalidateCollMetaCacheRequest { db_name, collection_name, collection_id, partition_name, .. } = request;
+        if [&db_name, &collection_name, &partition_name].into_iter().any(|name| name.len() > limits::MAX_NAME_BYTES) {
+            let detail = format!("a name of more than {} bytes", limits::MAX_NAME_BYTES);
+            return Err(Rejection::ParameterTooLarge { detail });
+        }
+        let database = db_name;
+        let collection = collection_name;
+        let partition = partition_name;
+        let item = Invalidation::Meta(StaleMeta { msg_type, database, collection, collection_id, partition });
+        self.connections.lock().iter().for_each(|conn| conn.invalidate(std::slice::from_ref(&item), Urgency::Routine));
+        Ok(())
+    }
+
+    /// Makes every proxy call GetShardLeaders before its next search of the collection. Does not wait.
+    pub fn invalidate_shard_leaders(&self, collection_id: i64) {
+        let items = [Invalidation::ShardLeaders(collection_id)];
+        self.connections.lock().iter().for_each(|conn| conn.invalidate(&items, Urgency::Routine));
+    }
+
+    /// Waits until each proxy has processed the invalidations of all changes that were applied before this call.
+    /// Returns `None` on success, or the id of a lagging proxy if the deadline expires first.
+    pub async fn wait_and_find_lagging(&self, deadline: Instant) -> Option<i64> {
+        let _phase = trace::enter(CallPhase::ProxyCaches);
+        let first_id = self.connections.lock().first()?.session.id;
+        let requests = self.requests.lock().clone()?;
+        let (tx, rx) = oneshot::channel();
+        let round_trip = async {
+            requests.send(tx).await.ok()?;
+            rx.await.ok()
+        };
+        let Ok(Some(barrier)) = tokio::time::timeout_at(deadline.into(), round_trip).await else {
+            return Some(first_id);
+        };
+        let timed_out = join_all(barrier.into_iter().map(|barrier| barrier.wait_and_find_lagging(deadline))).await;
+        timed_out.into_iter().flatten().next()
+    }
+
+    /// Opens the channel for barrier requests. The proxy task calls this when the node becomes the leader.
+    pub(super) fn open(&self) -> mpsc::Receiver<BarrierRequest> {
+        let (sender, requests) = mpsc::channel(BARRIER_REQUESTS_MAX);
+        *self.requests.lock() = Some(sender);
+        requests
+    }
+
+    pub(super) fn close(&self) {
+        *self.requests.lock() = None;
+        self.connections.lock().clear();
+    }
+
+    pub(super) fn set_connections(&self, connections: Vec<Arc<ProxyConnection>>) {
+        *self.connections.lock() = connections;
+    }
+}

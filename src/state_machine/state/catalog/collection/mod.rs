@@ -1,0 +1,90 @@
+//! Collections. They are created in one step, changed by the commands of [`CollectionChange`], and dropped in bounded
+//! steps. A collection that is being dropped can be found only by id, and is hidden from clients.
+
+mod add_field;
+mod add_function;
+mod add_struct;
+mod alter_field;
+pub(crate) mod alterable;
+mod change;
+pub mod closing;
+mod conditional;
+mod create;
+mod creator;
+pub(crate) mod dialect;
+mod drop;
+mod drop_field;
+mod edit;
+mod expiry;
+pub(crate) mod field_ids;
+mod functions;
+mod rename;
+pub mod reopen;
+pub(crate) mod revision;
+mod settings;
+pub mod undrop;
+
+use std::io;
+
+use roost_machine::kv::Read;
+
+use super::{alias, database};
+use crate::error::Rejection;
+use crate::pb::store;
+use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::engine::tables::{COLLECTION_NAMES, COLLECTIONS};
+
+pub use add_field::{
+    AddField, EnableDynamicField, FieldLimits, check_added_field, check_unique_name, user_field_count,
+};
+pub(crate) use add_function::ADD_FUNCTION_SINCE;
+pub use add_function::{AddFunctionField, backfilled_fields, can_backfill, function_inputs, hidden_outputs};
+pub use add_struct::AddStructField;
+pub use alter_field::{AlterField, ParamLimits};
+pub use change::CollectionChange;
+pub use conditional::{ConditionalChange, ConditionalCommand};
+pub use create::CreateCollection;
+pub use drop::{DropCollection, EraseCollection};
+pub use drop_field::{DropField, SchemaPart};
+pub use expiry::check_ttl;
+pub use functions::{ChangeFunction, FunctionChange};
+pub use rename::RenameCollection;
+pub use settings::{AlterSettings, TruncateCollection};
+
+/// Finds a collection by name.
+pub(crate) fn lookup(read: &dyn Read, database_id: i64, name: &str) -> io::Result<Option<store::Collection>> {
+    let Some(reference) = COLLECTION_NAMES.get(read, &(database_id, name.to_owned()))? else { return Ok(None) };
+    match COLLECTIONS.get(read, &reference.id)? {
+        Some(row) => Ok(Some(row)),
+        None => Err(COLLECTIONS.missing(&reference.id)),
+    }
+}
+
+/// Finds a collection by name or alias. No name is both.
+pub(crate) fn resolve(read: &dyn Read, database_id: i64, name: &str) -> io::Result<Option<store::Collection>> {
+    if let Some(row) = lookup(read, database_id, name)? {
+        return Ok(Some(row));
+    }
+    let Some(id) = alias::resolve(read, database_id, name)? else { return Ok(None) };
+    match COLLECTIONS.get(read, &id)? {
+        Some(row) => Ok(Some(row)),
+        None => Err(COLLECTIONS.missing(&id)),
+    }
+}
+
+/// Returns the collection with this id, which must exist and not be in state Dropping.
+pub(crate) fn find_by_id(read: &dyn Read, id: i64) -> Result<store::Collection, ApplyError> {
+    match COLLECTIONS.get(read, &id)? {
+        Some(row) if row.state == i32::from(store::CollectionState::Created) => Ok(row),
+        _ => Err(Rejection::CollectionIdNotFound { id }.into()),
+    }
+}
+
+/// Like [`resolve`], but takes the database's name and rejects a missing database or collection.
+pub(crate) fn find(ctx: &CommandContext<'_, '_>, database: &str, name: &str) -> Result<store::Collection, ApplyError> {
+    let database = database::find(ctx, database)?;
+    resolve(ctx.txn, database.id, name)?.ok_or_else(|| {
+        let collection = ctx.name_for_error(name);
+        ApplyError::from(Rejection::CollectionNotFound { database: database.name, collection })
+    })
+}

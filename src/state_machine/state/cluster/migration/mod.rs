@@ -1,0 +1,126 @@
+//! Migration: imports a Milvus cluster's metadata into an empty cluster. `roostctl` converts Milvus' etcd keys into
+//! records and sends them in numbered batches. Each kind of record has a submodule that writes its rows.
+//!
+//! ```text
+//! Begin ──> RECEIVING ── Verify ──> VERIFYING ── Finish ──> DONE
+//!           (Add..)                     └─────── Fail ────> FAILED
+//! any open phase ── Abort ──> ABORTING (Clear..) ──> NONE
+//! ```
+//!
+//! While a migration is in progress, `apply` rejects almost all other commands. Records emit no events: subscribers
+//! reload everything when a migration starts and when it ends.
+
+mod access;
+mod begin;
+mod catalog;
+mod clear;
+mod command;
+mod data;
+mod digest;
+mod end;
+mod records;
+mod serving;
+mod stash;
+mod streaming;
+
+use std::io;
+
+use roost_machine::kv::Read;
+
+use crate::error::Rejection;
+use crate::pb::migration::{Import, Phase};
+use crate::state::engine::context::ApplyError;
+use crate::state::engine::tables::{DATABASES, MIGRATION};
+use crate::state::{Command, DEFAULT_DATABASE_ID};
+
+pub use begin::BeginMigration;
+pub use command::MigrationCommand;
+pub use digest::MigrationDigest;
+pub use records::{AddBatch, MAX_BATCH_BYTES};
+
+/// The first apply version in which an imported user can keep the password that it had in Roost.
+pub const KEPT_PASSWORD_SINCE: u32 = 13;
+
+const EXPORTED_MESSAGE: &str = "the cluster serves nothing, because its metadata was exported to Milvus";
+
+/// Returns the cluster's migration state. Its phase is `None` if there is no migration.
+pub fn current(read: &dyn Read) -> io::Result<Import> {
+    MIGRATION.get_or_default(read, &())
+}
+
+/// Whether a migration from Milvus has completed.
+pub fn is_imported(read: &dyn Read) -> io::Result<bool> {
+    Ok(current(read)?.phase() == Phase::Done)
+}
+
+/// Returns when this cluster was created, or 0 before its first entry. This is normally the creation time of the
+/// default database, but a migration replaces that row and saves the time in `former`.
+pub fn cluster_created_ms(read: &dyn Read) -> io::Result<u64> {
+    match current(read)?.former {
+        Some(former) => Ok(former.founded_ms),
+        None => Ok(DATABASES.get(read, &DEFAULT_DATABASE_ID)?.map_or(0, |row| row.created_utc_ms())),
+    }
+}
+
+/// Whether a command may be applied while a migration is in progress.
+pub(crate) fn allows(command: &Command) -> bool {
+    match command {
+        // `ExtendTso` must not be rejected: the TSO relies on the extension without seeing a reply.
+        Command::Migration(_) | Command::ExtendTso(_) | Command::Disarm(_) | Command::Operator(_) => true,
+        // Settings may be needed to recover from full disks, but Milvus settings are keys that the migration writes.
+        Command::Settings(change) => change.milvus.is_empty(),
+        _ => false,
+    }
+}
+
+impl Import {
+    /// Whether a migration has started but not ended, so that the state is incomplete.
+    pub fn is_in_progress(&self) -> bool {
+        !matches!(self.phase(), Phase::None | Phase::Done)
+    }
+
+    /// Whether the cluster rejects requests, which it does during a migration and after an export.
+    pub fn blocks_serving(&self) -> bool {
+        self.is_in_progress() || self.is_exported()
+    }
+
+    pub fn is_exported(&self) -> bool {
+        self.closed_index != 0
+    }
+
+    /// Explains to operators and callers why the cluster is not serving. Returns `None` if it is serving.
+    pub fn status_message(&self) -> Option<String> {
+        let status = match self.phase() {
+            Phase::None | Phase::Done => return self.is_exported().then(|| EXPORTED_MESSAGE.to_owned()),
+            Phase::Receiving => format!("{} of {} batches have arrived", self.applied, self.batches),
+            Phase::Verifying => "the leader verifies it".to_owned(),
+            Phase::Failed => "its verification has failed, so it must be aborted".to_owned(),
+            Phase::Aborting => "it is being aborted".to_owned(),
+        };
+        Some(format!("the cluster serves nothing while an import from Milvus is open: {status}"))
+    }
+
+    /// Returns the rejection for a command or call that the migration blocks.
+    pub fn not_ready(&self) -> Rejection {
+        Rejection::NotReady { detail: self.status_message().unwrap_or_default() }
+    }
+
+    /// Whether the batch with this number belongs to this migration, even if it is already applied.
+    pub fn accepts_batch(&self, digest: MigrationDigest, number: u64) -> bool {
+        self.has_digest(digest) && self.phase() != Phase::Aborting && number < self.batches
+    }
+
+    /// Whether a migration, running or finished, exists and has this digest.
+    pub fn has_digest(&self, digest: MigrationDigest) -> bool {
+        self.phase() != Phase::None && self.digest == digest.0
+    }
+}
+
+/// Returns the migration with this digest. Fails if it has not started or was aborted.
+fn find(read: &dyn Read, digest: MigrationDigest) -> Result<Import, ApplyError> {
+    let import = current(read)?;
+    if !import.has_digest(digest) || import.phase() == Phase::Aborting {
+        return Err(Rejection::invalid(format!("the import {digest} has not begun, or was aborted")).into());
+    }
+    Ok(import)
+}

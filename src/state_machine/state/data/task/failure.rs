@@ -1,0 +1,127 @@
+//! Records failed task attempts, so that every node can report why a segment is not sorted, indexed or merged. Failures
+//! are counted per segment, because a failed compaction is retried as a new task.
+
+use std::fmt;
+use std::io;
+
+use roost_machine::kv::{Read, Txn};
+use serde::{Deserialize, Serialize};
+
+use super::command::TaskReply;
+use super::outcome;
+use super::queue::{self, inputs, kind_key};
+use crate::pb::store::{self, TaskKind};
+use crate::state::cluster::journal;
+use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::engine::tables::{TASK_FAILURES, TASKS};
+
+/// Maximum length of a stored reason. Nodes may return long ones.
+const MAX_REASON_CHARS: usize = 512;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailAttempt {
+    pub id: i64,
+    pub attempt: i64,
+    pub reason: String,
+    /// The node reports the failure as not retryable. Sorts are retried regardless.
+    pub is_final: bool,
+}
+
+impl FailAttempt {
+    /// Counts the failure, and ends the task or returns it to the queue.
+    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<TaskReply, ApplyError> {
+        let is_current = |task: &store::Task| task.attempt == self.attempt && task.node != 0;
+        let Some(task) = TASKS.get(ctx.txn, &self.id)?.filter(is_current) else { return Ok(TaskReply::Gone) };
+        if queue::live_inputs(ctx.txn, &task)?.is_none() {
+            return outcome::fail(ctx, self.id, self.attempt, &self.reason);
+        }
+        record_failure(ctx, &task, &self.reason)?;
+        if self.is_final && task.kind() != TaskKind::Sort {
+            return outcome::fail(ctx, self.id, self.attempt, &self.reason);
+        }
+        queue::requeue(ctx, &task, task.attempt);
+        // Journal only at powers of two, so that a task that keeps failing does not displace all other events.
+        if let Some(failure) = for_task(ctx.txn, &task)?.filter(|failure| failure.count.is_power_of_two()) {
+            event(&task, "retrying", Some(&failure)).write(ctx)?;
+        }
+        Ok(TaskReply::Done)
+    }
+}
+
+impl fmt::Display for store::TaskFailure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.count {
+            1 => write!(f, "failed once, on data node {}: {}", self.node, self.reason),
+            count => write!(f, "failed {count} times, last on data node {}: {}", self.node, self.reason),
+        }
+    }
+}
+
+/// Returns a node's reason as one line of limited length.
+pub(crate) fn truncate_reason(reason: &str) -> String {
+    reason.chars().take(MAX_REASON_CHARS).map(|ch| if ch.is_control() { ' ' } else { ch }).collect()
+}
+
+fn key(task: &store::Task, segment_id: i64) -> (i64, i64, (i64, u8)) {
+    (task.collection_id, task.index_id, (segment_id, kind_key(task.kind())))
+}
+
+fn record_failure(ctx: &mut CommandContext<'_, '_>, task: &store::Task, reason: &str) -> io::Result<()> {
+    for segment_id in inputs(task) {
+        let key = key(task, *segment_id);
+        let failure = store::TaskFailure {
+            collection_id: task.collection_id,
+            segment_id: *segment_id,
+            kind: task.kind,
+            index_id: task.index_id,
+            count: TASK_FAILURES.get_or_default(ctx.txn, &key)?.count.saturating_add(1),
+            task_id: task.id,
+            node: task.node,
+            reason: truncate_reason(reason),
+            at_ms: ctx.now_ms,
+        };
+        TASK_FAILURES.put(ctx.txn, &key, &failure);
+    }
+    Ok(())
+}
+
+/// Returns the failure record of the input that has failed most often. The record may be from an earlier task.
+pub(super) fn for_task(read: &dyn Read, task: &store::Task) -> io::Result<Option<store::TaskFailure>> {
+    let mut failures = Vec::new();
+    for segment_id in inputs(task) {
+        failures.extend(TASK_FAILURES.get(read, &key(task, *segment_id))?);
+    }
+    Ok(failures.into_iter().max_by_key(|failure| failure.count))
+}
+
+/// Deletes the failures of a task's inputs.
+pub(super) fn clear(txn: &mut Txn<'_>, task: &store::Task) -> io::Result<()> {
+    inputs(task).iter().try_for_each(|segment_id| TASK_FAILURES.delete_if_exists(txn, &key(task, *segment_id)))
+}
+
+/// Deletes the failures of a dropped segment. Index build failures are deleted with their tasks instead.
+pub(crate) fn on_segment_dropped(txn: &mut Txn<'_>, segment: &store::Segment) -> io::Result<()> {
+    for (key, _) in TASK_FAILURES.page(txn, &(segment.collection_id, 0_i64, segment.id), None, usize::MAX)? {
+        TASK_FAILURES.delete(txn, &key);
+    }
+    Ok(())
+}
+
+/// Builds the journal event for a task, including its failures, if any.
+pub(super) fn event(task: &store::Task, action: &str, failure: Option<&store::TaskFailure>) -> journal::EventBuilder {
+    let for_segment = |label: &str| (journal::SEGMENT, task.segment_id, label.to_owned());
+    let (kind, subject, detail) = match task.kind() {
+        TaskKind::Index => (journal::INDEX, task.index_id, format!("for segment {}", task.segment_id)),
+        TaskKind::L0Compaction | TaskKind::Merge | TaskKind::Cluster => {
+            (journal::COMPACTION, task.id, journal::format_ids("of segments", &task.inputs))
+        }
+        TaskKind::Sort => for_segment("its sort"),
+        TaskKind::Text => for_segment("its text index"),
+        TaskKind::Json | TaskKind::Unspecified => for_segment("its JSON statistics"),
+    };
+    let detail = match failure {
+        Some(failure) => format!("{detail}: {failure}"),
+        None => detail,
+    };
+    journal::event(kind, action, subject).detail(detail).collection(task.collection_id)
+}

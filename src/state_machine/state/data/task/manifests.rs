@@ -1,0 +1,54 @@
+//! Moves the manifest pointers of Storage V3 segments. Nodes read deletes and statistics only from a manifest, so a
+//! task's result counts only together with manifests that add it to the current ones.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use serde::{Deserialize, Serialize};
+
+use super::outcome::TaskOutput;
+use crate::pb::common::SegmentState;
+use crate::pb::store;
+use crate::state::data::segment::{self, STORAGE_V3_SINCE};
+use crate::state::engine::context::CommandContext;
+use crate::state::engine::tables::SEGMENTS;
+
+/// A compare-and-swap of a segment's manifest path.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ManifestUpdate {
+    pub segment_id: i64,
+    pub base: String,
+    pub new: String,
+}
+
+/// Updates each live V3 segment that `output` changes. Returns false, and changes nothing, if one of them has no
+/// update that is based on its current manifest.
+pub(super) fn swap_all(
+    ctx: &mut CommandContext<'_, '_>,
+    task: &store::Task,
+    output: &TaskOutput,
+    updates: &[ManifestUpdate],
+) -> io::Result<bool> {
+    if ctx.apply_version < STORAGE_V3_SINCE {
+        return Ok(true);
+    }
+    let updates: BTreeMap<i64, &ManifestUpdate> = updates.iter().map(|update| (update.segment_id, update)).collect();
+    let mut rows = Vec::new();
+    for id in changed_segments(task, output) {
+        let is_live_v3 = |row: &store::Segment| row.is_v3() && row.state() == SegmentState::Flushed;
+        let Some(row) = SEGMENTS.get(ctx.txn, &id)?.filter(is_live_v3) else { continue };
+        let Some(update) = updates.get(&id).filter(|update| update.base == row.manifest_path) else { return Ok(false) };
+        rows.push(store::Segment { manifest_path: update.new.clone(), ..row });
+    }
+    rows.iter().try_for_each(|row| segment::write(ctx.txn, row))?;
+    Ok(true)
+}
+
+/// Returns the existing segments to which the output adds files.
+fn changed_segments(task: &store::Task, output: &TaskOutput) -> Vec<i64> {
+    match output {
+        TaskOutput::Deletes(written) => written.iter().map(|deletes| deletes.segment_id).collect(),
+        TaskOutput::Statistics(_) => vec![task.segment_id],
+        TaskOutput::Sorted(_) | TaskOutput::Index(_) | TaskOutput::Compacted(_) => Vec::new(),
+    }
+}

@@ -1,0 +1,84 @@
+//! Decides whether a segment has enough values to build an index. Without an index, searches use brute force.
+
+use crate::pb::data::{Binlog, FieldBinlog};
+use crate::pb::schema::{CollectionSchema, DataType, FieldSchema};
+use crate::pb::store;
+use crate::state::catalog::collection::{ADD_FUNCTION_SINCE, backfilled_fields};
+use crate::state::catalog::param_key::{INDEX_TYPE, METRIC_TYPE};
+use crate::state::catalog::vector::{vector_bytes, vector_fields};
+
+/// The first apply version that counts the vectors in a segment's files.
+pub(super) const VECTOR_COUNT_SINCE: u32 = 10;
+/// Index types that have no index files.
+const FLAT_TYPES: [&str; 2] = ["FLAT", "BIN_FLAT"];
+/// The prefix of the metric types that compare whole vector arrays.
+const MAX_SIM: &str = "MAX_SIM";
+/// The size of the length field that each vector array has in memory.
+const LENGTH_BYTES: i64 = 4;
+
+/// A segment and an index that might be built for it.
+pub(super) struct IndexCandidate<'a> {
+    pub segment: &'a store::Segment,
+    pub files: &'a store::SegmentFiles,
+    pub schema: &'a CollectionSchema,
+    pub index: &'a store::Index,
+}
+
+impl IndexCandidate<'_> {
+    pub fn is_worth_building(&self, apply_version: u32, min_rows: i64) -> bool {
+        // The segment is rewritten with the output soon, and the result gets the index.
+        if apply_version >= ADD_FUNCTION_SINCE && self.awaits_backfill() {
+            return false;
+        }
+        let values = if apply_version < VECTOR_COUNT_SINCE { self.rows_without_nulls() } else { self.value_count() };
+        let index_type = self.index.param(INDEX_TYPE).unwrap_or_default();
+        values >= min_rows && !FLAT_TYPES.contains(&index_type)
+    }
+
+    fn awaits_backfill(&self) -> bool {
+        let field_id = self.index.field_id;
+        backfilled_fields(self.schema).contains(&field_id) && self.files.lacks_field(field_id)
+    }
+
+    fn value_count(&self) -> i64 {
+        let Some(field) = vector_fields(self.schema).find(|field| field.field_id == self.index.field_id) else {
+            return self.segment.rows;
+        };
+        let metric = self.index.param(METRIC_TYPE).unwrap_or_default().to_uppercase();
+        match field.data_type() {
+            DataType::ArrayOfVector if metric.starts_with(MAX_SIM) => self.vector_count(field).min(self.segment.rows),
+            DataType::ArrayOfVector => self.vector_count(field),
+            // The segment may predate the field, and then has no binlogs for it.
+            _ if field.nullable => self.sum(|log| log.entries_num.saturating_sub(self.null_count(log))),
+            _ => self.segment.rows,
+        }
+    }
+
+    /// Estimates the number of vectors in an array field from its binlog sizes.
+    fn vector_count(&self, field: &FieldSchema) -> i64 {
+        let per_row = LENGTH_BYTES + i64::from(field.nullable);
+        let bytes = self.sum(|log| log.memory_size.saturating_sub(log.entries_num.saturating_mul(per_row)).max(0));
+        bytes / vector_bytes(field).max(1)
+    }
+
+    /// Sums `amount` over the binlogs that contain the field.
+    fn sum(&self, amount: impl Fn(&Binlog) -> i64) -> i64 {
+        let field_id = self.index.field_id;
+        let has_field = |group: &&FieldBinlog| group.field_id == field_id || group.child_fields.contains(&field_id);
+        let logs = self.files.binlogs.iter().filter(has_field).flat_map(|group| &group.binlogs);
+        logs.map(amount).fold(0, i64::saturating_add)
+    }
+
+    fn null_count(&self, log: &Binlog) -> i64 {
+        log.field_null_counts.get(&self.index.field_id).copied().unwrap_or(0)
+    }
+
+    /// The value count that apply versions before [`VECTOR_COUNT_SINCE`] use.
+    fn rows_without_nulls(&self) -> i64 {
+        if self.index.param(METRIC_TYPE).is_none() {
+            return self.segment.rows;
+        }
+        let logs = self.files.binlogs.iter().flat_map(|group| &group.binlogs);
+        self.segment.rows.saturating_sub(logs.map(|log| self.null_count(log)).fold(0, i64::saturating_add))
+    }
+}

@@ -1,0 +1,206 @@
+//! The properties of collections and databases that control loads: replicas, resource groups and `preload`.
+
+use serde::{Deserialize, Serialize};
+
+use super::{LoadCollection, change_replicas};
+use crate::error::Rejection;
+use crate::pb::schema::{CollectionSchema, FieldSchema};
+use crate::pb::store;
+use crate::state::catalog::property::{Properties, parse_bool};
+use crate::state::catalog::system_field::FIRST_USER_ID;
+use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::engine::limits::{MAX_NAME_BYTES, MAX_REPLICAS};
+use crate::state::engine::tables::{BALANCE, COLLECTIONS, DATABASES, LOADS};
+use crate::state::{DEFAULT_GROUP, LOGICAL_BITS, serving};
+
+/// The first apply version in which properties change loads.
+const SINCE: u32 = 9;
+/// The property keys, first for a collection and then for its database.
+const REPLICA_KEYS: [&str; 2] = ["collection.replica.number", "database.replica.number"];
+const GROUP_KEYS: [&str; 2] = ["collection.resource_groups", "database.resource_groups"];
+const PRELOAD: &str = "preload";
+/// The type parameter that excludes a field from loads unless it is requested explicitly.
+pub const SKIP_LOAD: &str = "field.skipLoad";
+
+/// The requested replicas of a load. A number below 1 or an empty list means unspecified.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LoadSettings {
+    pub replicas: i32,
+    pub groups: Vec<String>,
+}
+
+/// The cluster-level replica settings.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClusterReplicas {
+    pub settings: LoadSettings,
+    /// Whether these settings override requests and properties.
+    pub forced: bool,
+}
+
+impl ClusterReplicas {
+    /// Returns the settings that a leader last applied, which are stored in the balancer's row.
+    pub fn from_row(row: store::Balance) -> Self {
+        let settings = LoadSettings { replicas: row.replicas, groups: row.resource_groups };
+        ClusterReplicas { settings, forced: row.replicas_forced }
+    }
+
+    /// Whether the replica number and the groups are both set and consistent. As in Milvus, only complete settings
+    /// change loaded collections or can be forced.
+    pub fn is_complete(&self) -> bool {
+        self.settings.replicas > 0 && !self.settings.groups.is_empty() && self.settings.resolve(&[]).is_ok()
+    }
+
+    pub fn is_forced(&self) -> bool {
+        self.forced && self.is_complete()
+    }
+
+    /// Returns the effective settings of a load. If the request sets neither a number nor groups, each is taken from
+    /// the collection's properties, then the database's properties, then the cluster settings.
+    pub fn effective(
+        &self,
+        request: LoadSettings,
+        row: &store::Collection,
+        database: &store::Database,
+    ) -> LoadSettings {
+        if self.is_forced() {
+            return self.settings.clone();
+        }
+        if request != LoadSettings::default() {
+            return request;
+        }
+        let props = LoadSettings::from_properties(row, database);
+        LoadSettings {
+            replicas: if props.replicas > 0 { props.replicas } else { self.settings.replicas },
+            groups: if props.groups.is_empty() { self.settings.groups.clone() } else { props.groups },
+        }
+    }
+}
+
+fn property_value<'p>(properties: &'p [store::Property], key: &str) -> Option<&'p str> {
+    properties.iter().find(|property| property.key == key).map(|property| property.value.as_str())
+}
+
+/// Returns a property of a collection, or else the corresponding one of its database.
+pub(crate) fn inherited_property<'p>(
+    row: &'p store::Collection,
+    database: &'p store::Database,
+    [key, database_key]: [&str; 2],
+) -> Option<&'p str> {
+    property_value(&row.properties, key).or_else(|| property_value(&database.properties, database_key))
+}
+
+impl LoadSettings {
+    /// Returns the settings in the properties of a collection, or else in those of its database.
+    pub fn from_properties(row: &store::Collection, database: &store::Database) -> Self {
+        let property = |keys| inherited_property(row, database, keys).unwrap_or_default();
+        let groups = property(GROUP_KEYS).split(',').map(str::trim).filter(|group| !group.is_empty());
+        LoadSettings {
+            replicas: property(REPLICA_KEYS).parse().unwrap_or(0),
+            groups: groups.map(str::to_owned).collect(),
+        }
+    }
+
+    /// Whether the properties set the replica number or the resource groups.
+    pub fn has_any_key(set: &Properties) -> bool {
+        set.iter().any(|(key, _)| REPLICA_KEYS.contains(&key.as_str()) || GROUP_KEYS.contains(&key.as_str()))
+    }
+
+    /// Rejects an overlong group name before [`LoadSettings::resolve`] copies it for each replica.
+    pub fn check_names(&self) -> Result<(), Rejection> {
+        match self.groups.iter().find(|name| name.len() > MAX_NAME_BYTES) {
+            Some(name) => Err(Rejection::ResourceGroupNotFound { group: name.clone() }),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the resource group of each replica. Unspecified settings are taken from the `existing` replicas.
+    pub fn resolve(&self, existing: &[store::Replica]) -> Result<Vec<String>, Rejection> {
+        let count = usize::try_from(self.replicas).ok().filter(|count| *count > 0).unwrap_or(existing.len().max(1));
+        if count > MAX_REPLICAS {
+            let detail = format!("the number of replicas must be in 1..={MAX_REPLICAS}, got {count}");
+            return Err(Rejection::invalid(detail));
+        }
+        if self.groups.len() > 1 && self.groups.len() != count {
+            return Err(Rejection::invalid(format!(
+                "replica=[{count}] resource group=[{}], resource group num can only be 0, 1 or same as replica number",
+                self.groups.join(",")
+            )));
+        }
+        let groups = match (self.groups.as_slice(), existing) {
+            ([], []) => vec![DEFAULT_GROUP.to_owned()],
+            ([], existing) => existing.iter().map(|replica| replica.resource_group.clone()).collect(),
+            (names, _) => names.to_vec(),
+        };
+        Ok(groups.into_iter().cycle().take(count).collect())
+    }
+}
+
+/// Returns the fields to load if a request lists none. System fields are always loaded and are not included.
+pub fn default_load_fields(schema: &CollectionSchema) -> impl Iterator<Item = &FieldSchema> {
+    let is_skipped = |field: &FieldSchema| {
+        field.type_params.iter().any(|param| param.key == SKIP_LOAD && parse_bool(&param.value) == Some(true))
+    };
+    let subfields = schema.struct_array_fields.iter().flat_map(|parent| &parent.fields);
+    schema.fields.iter().chain(subfields).filter(move |field| field.field_id >= FIRST_USER_ID && !is_skipped(field))
+}
+
+/// Updates the replicas of the loaded collections among `collections`. Without `settings`, each uses its own
+/// properties. Returns whether any load changed.
+pub(crate) fn configure(
+    ctx: &mut CommandContext<'_, '_>,
+    collections: &[i64],
+    settings: Option<&LoadSettings>,
+) -> Result<bool, ApplyError> {
+    let all_groups = serving::groups(ctx.txn)?;
+    let mut changed = false;
+    for id in collections {
+        let (Some(load), Some(row)) = (LOADS.get(ctx.txn, id)?, COLLECTIONS.get(ctx.txn, id)?) else { continue };
+        let props = LoadSettings::from_properties(&row, &DATABASES.get_or_default(ctx.txn, &row.database_id)?);
+        match settings.unwrap_or(&props).resolve(&load.replicas).and_then(|groups| check_groups(groups, &all_groups)) {
+            Ok(groups) => changed |= change_replicas(ctx, *id, &groups, ctx.now_ms << LOGICAL_BITS)?,
+            Err(error) if settings.is_some() => return Err(error.into()),
+            // As in Milvus, properties may refer to missing groups. The next load request reports the error.
+            Err(_) => {}
+        }
+    }
+    Ok(changed)
+}
+
+fn check_groups(groups: Vec<String>, all_groups: &serving::GroupMap) -> Result<Vec<String>, Rejection> {
+    match groups.iter().find(|name| !all_groups.contains_key(*name)) {
+        Some(unknown) => Err(Rejection::ResourceGroupNotFound { group: unknown.clone() }),
+        None => Ok(groups),
+    }
+}
+
+/// Applies the properties that were just set on a collection to its load.
+pub(crate) fn on_properties_set(ctx: &mut CommandContext<'_, '_>, id: i64, set: &Properties) -> Result<(), ApplyError> {
+    if ctx.apply_version >= SINCE && LoadSettings::has_any_key(set) {
+        configure(ctx, &[id], None)?;
+    }
+    if set.iter().any(|(key, _)| key == PRELOAD) {
+        preload(ctx, &COLLECTIONS.get_or_default(ctx.txn, &id)?)?;
+    }
+    Ok(())
+}
+
+/// Loads a collection with the property `preload`, if it can be loaded now.
+pub(crate) fn preload(ctx: &mut CommandContext<'_, '_>, row: &store::Collection) -> Result<(), ApplyError> {
+    let is_enabled =
+        ctx.apply_version >= SINCE && property_value(&row.properties, PRELOAD).and_then(parse_bool) == Some(true);
+    if !is_enabled || LOADS.get(ctx.txn, &row.id)?.is_some() {
+        return Ok(());
+    }
+    let cluster = ClusterReplicas::from_row(BALANCE.get_or_default(ctx.txn, &())?);
+    let settings =
+        cluster.effective(LoadSettings::default(), row, &DATABASES.get_or_default(ctx.txn, &row.database_id)?);
+    let all = serving::groups(ctx.txn)?;
+    let Ok(replicas) = settings.resolve(&[]).and_then(|groups| check_groups(groups, &all)) else { return Ok(()) };
+    let fields = default_load_fields(&row.decoded_schema()?).map(|field| field.field_id).collect();
+    let load = LoadCollection { collection_id: row.id, replicas, fields, ts: ctx.now_ms << LOGICAL_BITS };
+    match load.apply(ctx, false) {
+        // A rejection, such as for a missing index, happens before any write, so it is safe to ignore.
+        Ok(_) | Err(ApplyError::Rejected(_)) => Ok(()),
+        Err(error) => Err(error),
+    }
+}
