@@ -4,18 +4,14 @@ import asyncio
 import json
 import re
 import tarfile
-from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
-import aetcd
 import grpc
 import pytest
 from local_cluster import CALL_SECONDS, NODES, LocalCluster
-from pymilvus import MilvusClient
 from pymilvus.grpc_gen import milvus_pb2, milvus_pb2_grpc
+from releases import RELEASED, database, differences, keys, plain, shown
 
-RELEASED = Path(__file__).resolve().parents[1] / "released"
 # Patterns of the folders in which the recorded nodes had their files.
 MADE_IN = ("/tmp/rel", "/var/lib/roost", "/var/tmp/roost", r"/tmp/tmp\.\w+/home")
 LISTS = ("alias", "collection", "db", "quota", "role", "user")
@@ -108,50 +104,3 @@ def segments(uri: str, collection: str) -> list[list[Any]]:
         found = milvus_pb2_grpc.MilvusServiceStub(channel).GetPersistentSegmentInfo(request, timeout=CALL_SECONDS)
     fields = ("segmentID", "partitionID", "num_rows", "state", "level", "is_sorted")
     return sorted([getattr(segment, field) for field in fields] for segment in found.infos)
-
-
-def plain(value: Any) -> Any:
-    """Converts to JSON types: enums become numbers, and repeated fields become lists."""
-    return json.loads(json.dumps(value, default=list))
-
-
-def differences(found: Any, wanted: Any, path: str) -> Iterator[str]:
-    if isinstance(found, dict) and isinstance(wanted, dict):
-        for key in sorted(found.keys() | wanted.keys()):
-            yield from differences(found.get(key), wanted.get(key), f"{path}/{key}")
-    elif found != wanted:
-        yield f"{path}: {found}, was {wanted}"
-
-
-async def keys(uri: str) -> list[list[Any]]:
-    host, port = uri.removeprefix("http://").split(":")
-    async with aetcd.Client(host=host, port=int(port), timeout=CALL_SECONDS) as client:
-        found = await client.get_all()
-    return [
-        [row.key.decode(), row.value.decode(), row.create_revision, row.mod_revision, row.version, row.lease]
-        for row in found
-        if not row.key.startswith(b"by-dev/")  # worker nodes joined after the keys were recorded
-    ]
-
-
-def shown(value: dict[str, Any]) -> str:
-    return str(dict(sorted(plain(value).items())))
-
-
-def database(uri: str, name: str) -> dict[str, Any]:
-    client = MilvusClient(uri=uri, db_name=name, timeout=CALL_SECONDS)
-    try:
-        collections = {collection: described(client, collection) for collection in client.list_collections()}
-        return {"database": client.describe_database(name), "collections": collections}
-    finally:
-        client.close()
-
-
-def described(client: MilvusClient, name: str) -> dict[str, Any]:
-    return {
-        "aliases": client.list_aliases(name)["aliases"],
-        "description": client.describe_collection(name),
-        "indexes": {index: client.describe_index(name, index) for index in client.list_indexes(name)},
-        "load": client.get_load_state(name)["state"],
-        "partitions": sorted(client.list_partitions(name)),
-    }
