@@ -6,7 +6,8 @@ use roost_state_machine::pb::store;
 use roost_state_machine::state::engine::limits::{
     MAX_CHANNEL_PREFIX_BYTES, MAX_PCHANNELS, MAX_PCHANNELS_ADDED, MAX_WORKER_LABELS,
 };
-use roost_state_machine::state::{ChannelNames, PCHANNELS, PChannelCommand};
+use roost_state_machine::state::streaming::pchannel::SetChannels;
+use roost_state_machine::state::{ChannelNames, PCHANNELS};
 use serde::{Deserialize, Serialize};
 
 use super::balance::{Settings, Weights};
@@ -86,11 +87,11 @@ impl Default for StreamingConfig {
 
 impl StreamingConfig {
     /// Returns the command that updates the stored channels to the configured ones, or `None` if they already match.
-    pub fn channel_change(&self, stored: &store::Streaming) -> Option<PChannelCommand> {
+    pub fn channel_change(&self, stored: &store::Streaming) -> Option<SetChannels> {
         let count = self.pchannels.min(PCHANNELS);
         let has_count = !self.topics.is_empty() || count == stored.initial_pchannel_count();
         let is_current = has_count && self.topics == stored.topics;
-        (!is_current).then(|| PChannelCommand::SetChannels { count, topics: self.topics.clone() })
+        (!is_current).then(|| SetChannels { count, topics: self.topics.clone() })
     }
 
     pub(super) fn check(&self, errors: &mut ErrorList) {

@@ -22,7 +22,9 @@ pub(super) fn check(view: &View<'_>, groups: &[String], is_new: bool) -> Result<
     }
     let existing = view.resource_groups()?;
     let mut required = BTreeMap::<&String, u64>::new();
-    groups.iter().for_each(|group| *required.entry(group).or_default() += 1);
+    for group in groups {
+        *required.entry(group).or_default() += 1;
+    }
     for (group, required) in required {
         let not_found = || Rejection::ResourceGroupNotFound { group: group.clone() };
         let nodes = to_u64(existing.get(group).ok_or_else(not_found)?.nodes.len());

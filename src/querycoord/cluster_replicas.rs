@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use roost_cluster::call_error::CallError;
 use roost_cluster::leader::{Leader, LeaderTask};
 use roost_config::LiveConfig;
-use roost_state_machine::error::Rejection;
-use roost_state_machine::state::{ClusterReplicas, Command, ServingCommand, View};
+use roost_state_machine::state::serving::{ConfigureLoads, SetClusterReplicas};
+use roost_state_machine::state::{ClusterReplicas, View};
 
 use super::groups::LOAD_BATCH_SIZE;
 use crate::limits;
@@ -51,22 +51,16 @@ async fn reconcile(leader: &Leader, desired: ClusterReplicas) -> Result<(), Call
     if ClusterReplicas::from_row(leader.view()?.balance()?) == desired {
         return Ok(());
     }
-    let record = Command::Serving(ServingCommand::SetClusterReplicas(desired.clone()));
-    // Older apply versions (cluster-wide feature versions) do not record whether a replica count was explicit.
-    if leader.view()?.apply_version()? < record.min_apply_version() {
-        return Err(Rejection::NotSupported { detail: "some members are not upgraded yet".to_owned() }.into());
-    }
     if desired.is_complete() {
         let forced = desired.forced;
         let ids = leader.read(move |view| affected_collections(view, forced)).await?;
         for batch in ids.chunks(LOAD_BATCH_SIZE) {
             let settings = Some(desired.settings.clone());
-            let command = ServingCommand::ConfigureLoads { collections: batch.to_vec(), settings };
-            leader.propose(Command::Serving(command)).await?;
+            leader.propose(ConfigureLoads { collections: batch.to_vec(), settings }).await?;
         }
         tracing::info!(collections = ids.len(), replicas = desired.settings.replicas, "loads follow query.replicas");
     }
-    leader.propose(record).await.map(drop)
+    leader.propose(SetClusterReplicas { config: desired }).await.map(drop)
 }
 
 /// Returns the loaded collections without an explicit replica count (`numbered`), or all of them if `forced`.

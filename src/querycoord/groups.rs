@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use roost_cluster::call::Call;
 use roost_cluster::call_error::CallError;
-use roost_cluster::metastore::{Metastore, reply};
+use roost_cluster::metastore::Metastore;
 use roost_cluster::rpc::handler::CallContext;
 use roost_milvus::access::names::unless_exists;
 use roost_state_machine::error::Rejection;
@@ -13,10 +13,10 @@ use roost_state_machine::pb::rg::ResourceGroupConfig;
 use roost_state_machine::pb::{milvus, query, store};
 use roost_state_machine::state::catalog::name;
 use roost_state_machine::state::cluster::worker::PatchChange;
-use roost_state_machine::state::{
-    Command, DEFAULT_GROUP, GroupConfig, LoadSettings, Reply, ServingCommand, ServingReply, TransferReplicas,
-    UNBOUNDED, View,
+use roost_state_machine::state::serving::{
+    ConfigureLoads, CreateResourceGroup, DropResourceGroup, TransferNodes, UpdateResourceGroups,
 };
+use roost_state_machine::state::{DEFAULT_GROUP, GroupConfig, LoadSettings, TransferReplicas, UNBOUNDED, View};
 
 use super::QueryCoord;
 
@@ -60,7 +60,8 @@ impl QueryCoord {
             }
             Some(Err(error)) => return Err(error.into()),
         };
-        self.propose_serving(request, ServingCommand::CreateGroup { name: resource_group.clone(), config }).await
+        self.metastore.propose(&request.call, CreateResourceGroup { name: resource_group.clone(), config }).await?;
+        Ok(())
     }
 
     async fn groups<T>(&self, request: &CallContext<T>) -> Result<BTreeMap<String, store::ResourceGroup>, CallError> {
@@ -93,12 +94,14 @@ impl QueryCoord {
             }
             groups.push((name.clone(), parse_config(name, config)?));
         }
-        self.propose_serving(request, ServingCommand::UpdateGroups { groups }).await
+        self.metastore.propose(&request.call, UpdateResourceGroups { groups }).await?;
+        Ok(())
     }
 
     pub async fn drop_group(&self, request: &CallContext<milvus::DropResourceGroupRequest>) -> Result<(), CallError> {
         let name = request.message.resource_group.clone();
-        self.propose_serving(request, ServingCommand::DropGroup { name }).await
+        self.metastore.propose(&request.call, DropResourceGroup { name }).await?;
+        Ok(())
     }
 
     /// Transfers nodes for a direct client, after the name validation that a proxy would do.
@@ -119,7 +122,8 @@ impl QueryCoord {
             &request.message;
         let source = source_resource_group.clone();
         let target = target_resource_group.clone();
-        self.propose_serving(request, ServingCommand::TransferNodes { source, target, count: *num_node }).await
+        self.metastore.propose(&request.call, TransferNodes { source, target, count: *num_node }).await?;
+        Ok(())
     }
 
     /// Returns the names of all groups, the oldest first.
@@ -219,15 +223,12 @@ impl QueryCoord {
             count: message.num_replica,
             ts: self.metastore.timestamp(&request.call).await?,
         };
-        let command = self.read_collection_by_id(request, message.collection_id, |view, row| {
-            let change = transfer.to_change(&view.resource_groups()?, view.load(row.id)?.as_ref(), &row.name)?;
-            Ok(if view.apply_version()? >= TransferReplicas::SINCE {
-                ServingCommand::TransferReplicas(transfer.clone())
-            } else {
-                ServingCommand::ChangeReplicas(change)
-            })
+        let precheck = self.read_collection_by_id(request, message.collection_id, |view, row| {
+            Ok(transfer.replica_groups(&view.resource_groups()?, view.load(row.id)?.as_ref(), &row.name)?)
         });
-        self.propose_serving(request, command.await?).await
+        precheck.await?;
+        self.metastore.propose(&request.call, transfer).await?;
+        Ok(())
     }
 
     /// Changes the replica count or resource groups of loaded collections. Omitted settings are left unchanged.
@@ -238,15 +239,6 @@ impl QueryCoord {
         let query::UpdateLoadConfigRequest { collection_i_ds, replica_number, resource_groups, .. } = &request.message;
         let settings = LoadSettings { replicas: *replica_number, groups: resource_groups.clone() };
         configure_loads(&self.metastore, &request.call, collection_i_ds.clone(), Some(settings)).await
-    }
-
-    pub(super) async fn propose_serving<T>(
-        &self,
-        request: &CallContext<T>,
-        command: ServingCommand,
-    ) -> Result<(), CallError> {
-        let extract = reply!(Reply::Serving(ServingReply::Recorded { .. }) => ());
-        self.metastore.propose(&request.call, Command::Serving(command), extract).await
     }
 }
 
@@ -270,8 +262,7 @@ pub async fn configure_loads(
         Ok(loaded)
     });
     for batch in loaded.await?.chunks(LOAD_BATCH_SIZE) {
-        let command = ServingCommand::ConfigureLoads { collections: batch.to_vec(), settings: settings.clone() };
-        metastore.propose(call, Command::Serving(command), reply!(Reply::Serving(_) => ())).await?;
+        metastore.propose(call, ConfigureLoads { collections: batch.to_vec(), settings: settings.clone() }).await?;
     }
     Ok(())
 }

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 
 use roost_cluster::call::Call;
 use roost_cluster::call_error::CallError;
-use roost_cluster::metastore::reply;
 use roost_cluster::rpc::handler::CallContext;
 use roost_milvus::schema;
 use roost_state_machine::error::Rejection;
@@ -14,15 +13,11 @@ use roost_state_machine::pb::milvus::{LoadCollectionRequest, LoadPartitionsReque
 use roost_state_machine::pb::schema::CollectionSchema;
 use roost_state_machine::pb::{query, store};
 use roost_state_machine::state::catalog::vector::is_vector_field;
-use roost_state_machine::state::{
-    ClusterReplicas, Command, LoadCollection, LoadCommand, LoadPartitions, LoadReply, LoadSettings, Reply, View,
-};
+use roost_state_machine::state::serving::load::{LoadNumberedCollection, LoadNumberedPartitions};
+use roost_state_machine::state::{ClusterReplicas, LoadCollection, LoadPartitions, LoadSettings, View};
 
 use super::progress::{LoadProgress, partition_ids};
 use super::{QueryCoord, capacity, fields};
-
-/// The first apply version (cluster-wide feature version) that records whether a replica count was explicit.
-const EXPLICIT_REPLICAS_SINCE: u32 = 10;
 
 /// A validated load request.
 struct LoadSpec {
@@ -138,18 +133,24 @@ impl QueryCoord {
         self.serving.cache.set_priority(collection_id, priority);
         self.serving.cache.set_abort_reason(collection_id, None);
         let ts = self.metastore.timestamp(call).await?;
-        let command = match partitions {
+        match partitions {
             None => {
                 let load = LoadCollection { collection_id, fields, replicas, ts };
-                if explicit { LoadCommand::NumberedCollection(load) } else { LoadCommand::Collection(load) }
+                if explicit {
+                    self.metastore.propose(call, LoadNumberedCollection { load }).await?;
+                } else {
+                    self.metastore.propose(call, load).await?;
+                }
             }
             Some(partitions) => {
                 let load = LoadPartitions { collection_id, partitions, fields, replicas, ts };
-                if explicit { LoadCommand::NumberedPartitions(load) } else { LoadCommand::Partitions(load) }
+                if explicit {
+                    self.metastore.propose(call, LoadNumberedPartitions { load }).await?;
+                } else {
+                    self.metastore.propose(call, load).await?;
+                }
             }
-        };
-        let extract = reply!(Reply::Load(LoadReply::Loaded { .. }) => ());
-        self.metastore.propose(call, Command::Load(command), extract).await?;
+        }
         if self.metastore.local_view()?.serving(collection_id)?.is_idle() {
             // If the term has ended, the next search wakes it.
             _ = self.wake(collection_id).await;
@@ -211,7 +212,7 @@ fn build_spec(
     let database = view.database_by_id(row.database_id)?.unwrap_or_default();
     let replicas = replica_groups(count, groups, row, &database, cluster)?;
     capacity::check(view, &replicas, progress.is_none() || partitions.is_some())?;
-    let explicit = count > 0 && !cluster.is_forced() && view.apply_version()? >= EXPLICIT_REPLICAS_SINCE;
+    let explicit = count > 0 && !cluster.is_forced();
     Ok(LoadSpec { collection_id: row.id, partitions, fields, replicas, explicit, refresh })
 }
 

@@ -5,7 +5,6 @@ use std::time::Instant;
 
 use roost_cluster::call::Call;
 use roost_cluster::call_error::CallError;
-use roost_cluster::metastore::reply;
 use roost_cluster::rpc::handler::CallContext;
 use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::common;
@@ -17,7 +16,7 @@ use roost_state_machine::pb::query::{
 use roost_state_machine::pb::serving::SetBalanceRequest;
 use roost_state_machine::pb::store::Residency;
 use roost_state_machine::pb::store::Worker;
-use roost_state_machine::state::{Command, Reply, WorkerCommand, WorkerReply};
+use roost_state_machine::state::cluster::worker::DrainWorker;
 
 use super::release::wait_deadline;
 use super::serving::live_nodes;
@@ -134,9 +133,8 @@ impl QueryCoord {
             let detail = format!("node {id} is a streaming node, which is in no resource group");
             return Err(Rejection::invalid(detail).into());
         }
-        let extract = reply!(Reply::Worker(WorkerReply::Altered { .. }) => ());
-        let command = Command::Worker(WorkerCommand::Drain { id, draining });
-        self.metastore.propose(&request.call, command, extract).await
+        self.metastore.propose(&request.call, DrainWorker { id, draining }).await?;
+        Ok(())
     }
 
     /// Returns an empty list. Roost reacts to changes and has no checkers that could be disabled.

@@ -11,7 +11,8 @@ use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::serving::serving_server::Serving;
 use roost_state_machine::pb::serving::*;
 use roost_state_machine::pb::store;
-use roost_state_machine::state::{GroupConfig, ServingCommand, View};
+use roost_state_machine::state::serving::SetBalance;
+use roost_state_machine::state::{GroupConfig, View};
 use tonic::{Request, Response, Status};
 
 use super::serving::live_nodes;
@@ -114,7 +115,8 @@ impl QueryCoord {
         let parsed = name.as_deref().map(parse_policy).transpose()?;
         let policy = parsed.map(|parsed| parsed.map_or("", SegmentPolicy::name).to_owned());
         if policy.is_some() || suspended.is_some() {
-            self.propose_serving(request, ServingCommand::SetBalance { policy, suspended: *suspended }).await?;
+            self.metastore.propose(&request.call, SetBalance { policy, suspended: *suspended })
+                .await?;
         }
         let view = self.metastore.view(&request.call).await?;
         let (policy, suspended) = self.serving.balance_settings(&view)?;

@@ -6,12 +6,11 @@ use std::time::Instant;
 
 use roost_cluster::call::Call;
 use roost_cluster::call_error::CallError;
-use roost_cluster::metastore::reply;
 use roost_cluster::raft_node::RaftNodeError;
 use roost_cluster::rpc::handler::CallContext;
 use roost_state_machine::pb::query::SyncNewCreatedPartitionRequest;
 use roost_state_machine::pb::store::WorkerRole;
-use roost_state_machine::state::{Command, LoadCommand, LoadPartitions, LoadReply, Reply, View};
+use roost_state_machine::state::{LoadPartitions, View};
 
 use super::{LoadProgress, QueryCoord};
 use crate::limits;
@@ -34,8 +33,7 @@ impl QueryCoord {
                 replicas: load.replicas.into_iter().map(|replica| replica.resource_group).collect(),
                 ts: self.metastore.timestamp(&request.call).await?,
             };
-            let extract = reply!(Reply::Load(LoadReply::Loaded { .. }) => ());
-            self.metastore.propose(&request.call, Command::Load(LoadCommand::Partitions(command)), extract).await?;
+            self.metastore.propose(&request.call, command).await?;
         }
         self.wait_for_partition(&request.call, collection_id, partition_id).await
     }

@@ -4,13 +4,12 @@ use std::time::{Duration, Instant};
 
 use roost_cluster::call::Call;
 use roost_cluster::call_error::CallError;
-use roost_cluster::metastore::reply;
 use roost_cluster::rpc::handler::CallContext;
 use roost_milvus::schema;
 use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::milvus::{ReleaseCollectionRequest, ReleasePartitionsRequest};
 use roost_state_machine::pb::query;
-use roost_state_machine::state::{Command, LoadCommand, LoadReply, ReleaseCollection, ReleasePartitions, Reply};
+use roost_state_machine::state::{ReleaseCollection, ReleasePartitions};
 
 use super::QueryCoord;
 use super::progress::partition_ids;
@@ -41,9 +40,7 @@ impl QueryCoord {
     }
 
     async fn release(&self, call: &Call, collection_id: i64) -> Result<(), CallError> {
-        let command = LoadCommand::ReleaseCollection(ReleaseCollection { collection_id });
-        let extract = reply!(Reply::Load(LoadReply::Released { .. }) => ());
-        self.metastore.propose(call, Command::Load(command), extract).await?;
+        self.metastore.propose(call, ReleaseCollection { collection_id }).await?;
         let cache = &self.serving.cache;
         cache.set_error(collection_id, None);
         cache.set_abort_reason(collection_id, None);
@@ -90,8 +87,7 @@ impl QueryCoord {
     async fn release_existing(&self, call: &Call, collection_id: i64, partitions: Vec<i64>) -> Result<(), CallError> {
         let ts = self.metastore.timestamp(call).await?;
         let command = ReleasePartitions { collection_id, partitions: partitions.clone(), ts };
-        let extract = reply!(Reply::Load(LoadReply::Released { .. }) => ());
-        self.metastore.propose(call, Command::Load(LoadCommand::ReleasePartitions(command)), extract).await?;
+        self.metastore.propose(call, command).await?;
         self.wait_for_release(call, collection_id, partitions).await
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use roost_cluster::call::Call;
 use roost_cluster::call_error::CallError;
-use roost_cluster::metastore::{Metastore, reply};
+use roost_cluster::metastore::Metastore;
 use roost_cluster::method_table::{ApiKind, MethodSpec, MethodTable};
 use roost_cluster::retry;
 use roost_state_machine::error::Rejection;
@@ -21,7 +21,8 @@ use roost_state_machine::pb::streaming::{
 };
 use roost_state_machine::state::catalog::name::truncate;
 use roost_state_machine::state::engine::limits::MAX_WORKERS;
-use roost_state_machine::state::{BalancePolicyChange, Command, PChannelCommand, PChannelReply, Reply, View};
+use roost_state_machine::state::streaming::pchannel::PinPChannel;
+use roost_state_machine::state::{BalancePolicyChange, View};
 use tonic::{Request, Response, Status};
 
 use super::balancer::Balancer;
@@ -62,8 +63,7 @@ impl BalancePolicyApi {
             return Err(Rejection::invalid(format!("{count} nodes are named, at most {max} may be")).into());
         }
         if change != BalancePolicyChange::default() {
-            let extract = reply!(Reply::PChannel(PChannelReply::PolicySet { .. }) => ());
-            self.metastore.propose(call, Command::PChannel(PChannelCommand::SetPolicy(change)), extract).await?;
+            self.metastore.propose(call, change).await?;
         }
         let view = self.metastore.view(call).await?;
         let is_frozen = |worker: &store::Worker| worker.frozen && worker.role() == WorkerRole::StreamingNode;
@@ -118,9 +118,7 @@ impl StreamingService {
 
     async fn move_channel(&self, call: &Call, request: MoveChannelRequest) -> Result<MoveChannelResponse, CallError> {
         let node = Some(request.server_id).filter(|id| *id != 0);
-        let command = PChannelCommand::Pin { name: request.channel, node };
-        let extract = reply!(Reply::PChannel(PChannelReply::Pinned { changed }) => changed);
-        let changed = self.metastore.propose(call, Command::PChannel(command), extract).await?;
+        let changed = self.metastore.propose(call, PinPChannel { name: request.channel, node }).await?.changed;
         Ok(MoveChannelResponse { changed })
     }
 }

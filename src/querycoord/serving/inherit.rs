@@ -28,11 +28,15 @@ pub fn apply_to_fields(schema: &mut CollectionSchema) {
         inherit(&mut field.type_params, WARMUP, properties, warmup);
         inherit(&mut field.type_params, MMAP, properties, MMAP);
     };
-    fields.iter_mut().for_each(from_collection);
+    for field in fields {
+        from_collection(field);
+    }
     for parent in struct_array_fields {
         inherit(&mut parent.type_params, MMAP, properties, MMAP);
         for member in &mut parent.fields {
-            [MMAP, WARMUP].into_iter().for_each(|key| inherit(&mut member.type_params, key, &parent.type_params, key));
+            for key in [MMAP, WARMUP] {
+                inherit(&mut member.type_params, key, &parent.type_params, key);
+            }
             from_collection(member);
         }
     }

@@ -199,7 +199,8 @@ impl ReplicaLayout {
             let size = &mut sizes[pos % channels];
             if worker.channel.is_none() && !worker.view.leaving && (*size < quota || (*size == quota && extra > 0)) {
                 extra -= usize::from(*size == quota);
-                (worker.channel, *size) = (Some(pos % channels), *size + 1);
+                worker.channel = Some(pos % channels);
+                *size += 1;
             }
         }
         for worker in self.workers.iter_mut().filter(|worker| worker.channel.is_none() && !worker.view.leaving) {
@@ -253,7 +254,8 @@ impl ReplicaLayout {
             let gain = gap - (gap - combined).abs();
             let cost = combined / 4.0;
             if gain - cost > best_net {
-                (best, best_net) = (Some((pos, to, AssignReason::Balanced { gain, cost })), gain - cost);
+                best = Some((pos, to, AssignReason::Balanced { gain, cost }));
+                best_net = gain - cost;
             }
         }
         best

@@ -32,7 +32,9 @@ pub struct ServingCounts {
 
 pub(super) fn count_by_task_type<'o>(actions: impl Iterator<Item = &'o Action>) -> BTreeMap<&'static str, usize> {
     let mut counts = BTreeMap::from(TASK_TYPES.map(|name| (name, 0)));
-    actions.for_each(|action| *counts.entry(task_type(action)).or_default() += 1);
+    for action in actions {
+        *counts.entry(task_type(action)).or_default() += 1;
+    }
     counts
 }
 

@@ -92,7 +92,9 @@ pub struct TrackedNode {
 
 impl Drop for TrackedNode {
     fn drop(&mut self) {
-        self.exit_watch.iter().for_each(AbortHandle::abort);
+        if let Some(watch) = &self.exit_watch {
+            watch.abort();
+        }
     }
 }
 
@@ -142,12 +144,14 @@ impl TrackedNode {
 
     /// Requests a complete report soon.
     pub fn refresh_soon(&mut self) {
-        (self.poll_due, self.full_due) = (self.poll_due.min(self.cooldown_end), Instant::now());
+        self.poll_due = self.poll_due.min(self.cooldown_end);
+        self.full_due = Instant::now();
     }
 
     /// Checks at once whether the node's process is still there.
     pub fn probe_now(&mut self) {
-        (self.poll_due, self.exit_watch) = (Instant::now(), None);
+        self.poll_due = Instant::now();
+        self.exit_watch = None;
     }
 }
 

@@ -91,9 +91,11 @@ impl RecoveryTracker {
         self.suspect(node, String::new(), now_ms);
         let Some(task) = self.active.get_mut(&node) else { return };
         if !task.is_confirmed {
-            (task.info.segments, task.info.channels) = (summary.segments as u64, summary.channels as u64);
+            task.info.segments = summary.segments as u64;
+            task.info.channels = summary.channels as u64;
         }
-        (task.is_confirmed, task.info.cause) = (true, cause.to_owned());
+        task.is_confirmed = true;
+        task.info.cause = cause.to_owned();
         task.unplanned.extend(summary.collections.keys());
         task.remaining.extend(summary.collections.keys());
     }

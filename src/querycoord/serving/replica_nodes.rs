@@ -150,7 +150,9 @@ fn distribute(all: &[i64], previous: Vec<Vec<i64>>, fits: &dyn Fn(i64, usize) ->
             list.push(moved);
         }
     }
-    lists.iter_mut().for_each(|list| list.sort_unstable());
+    for list in &mut lists {
+        list.sort_unstable();
+    }
     lists
 }
 

@@ -141,7 +141,8 @@ pub fn decode(bytes: &[u8], since: i64, previous: &ReportSummary) -> Result<Opti
     let version_of = |view: &View| versions.get(&view.channel).copied().unwrap_or_default();
     let mut hashes = HashMap::<i64, Wrapping<u64>>::with_capacity(previous.collections.len());
     for segment in &segments {
-        (summary.version, summary.segments) = (summary.version.max(segment.version), summary.segments + 1);
+        summary.version = summary.version.max(segment.version);
+        summary.segments += 1;
         *hashes.entry(segment.collection).or_default() +=
             hash((segment.id, segment.version, hash_all(&segment.indexes), hash_all(&segment.statistics)));
     }

@@ -41,7 +41,9 @@ fn add_paths(info: &mut SegmentInfo, root: &str) {
     info.statslogs = with_paths(root, BinlogKind::Stats, location, &info.statslogs);
     info.deltalogs = with_paths(root, BinlogKind::Deltas, location, &info.deltalogs);
     info.bm25statslogs = with_paths(root, BinlogKind::Bm25, location, &info.bm25statslogs);
-    info.text_stats_logs.values_mut().for_each(|index| add_text_paths(root, location, index));
+    for index in info.text_stats_logs.values_mut() {
+        add_text_paths(root, location, index);
+    }
 }
 
 /// Returns the finished indexes of segments, by segment.

@@ -42,7 +42,9 @@ impl ExitMonitor {
             let task = previous.remove(&key).unwrap_or_else(start);
             self.watched.insert(key, task);
         }
-        previous.values().for_each(AbortHandle::abort);
+        for watch in previous.values() {
+            watch.abort();
+        }
         while self.tasks.try_join_next().is_some() {}
     }
 

@@ -195,7 +195,9 @@ mod tests {
         assert!(health.lagging().is_empty() && health.unresponsive_count() == 0);
         health.evaluate(&health_report(&rows, &[("a", 3)], 1001), &rows, 1000);
         let mut no_metrics = health_report(&rows, &[("a", 3)], 0);
-        no_metrics.result.iter_mut().flat_map(|result| &mut result.wals).for_each(|wal| wal.metrics = None);
+        for wal in no_metrics.result.iter_mut().flat_map(|result| &mut result.wals) {
+            wal.metrics = None;
+        }
         health.evaluate(&no_metrics, &rows, 1000);
         assert!(health.lagging().is_empty(), "the node that has it now reports no metrics");
     }

@@ -66,7 +66,9 @@ impl InterceptorChain {
     }
 
     pub fn after(&self, channel: &str, term: i64, node: i64, outcome: &Outcome, elapsed: Duration) {
-        self.hooks().iter().for_each(|hook| hook.after(channel, term, node, outcome, elapsed));
+        for hook in self.hooks().iter() {
+            hook.after(channel, term, node, outcome, elapsed);
+        }
     }
 }
 

@@ -56,7 +56,7 @@ use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::roost_streaming::PlanResponse;
 use roost_state_machine::pb::store::PChannelState;
 use roost_state_machine::pb::streaming::PChannelInfo;
-use roost_state_machine::state::{Command, PChannelCommand};
+use roost_state_machine::state::streaming::pchannel::MarkUnavailable;
 
 use super::discovery::{AssignmentPublisher, PublishedAssignments};
 use super::policy::PolicyRegistry;
@@ -180,7 +180,7 @@ impl Balancer {
     /// Reports that these channels are not served under these terms, so that they are reassigned. Works on any node.
     pub async fn mark_as_unavailable(&self, call: &Call, channels: &[PChannelInfo]) -> Result<(), CallError> {
         let lost = channels.iter().map(|channel| (channel.name.clone(), channel.term)).collect();
-        self.relay.submit(call, Command::PChannel(PChannelCommand::MarkUnavailable { lost })).await?;
+        self.relay.submit(call, MarkUnavailable { lost }.into()).await?;
         Ok(())
     }
 

@@ -21,7 +21,8 @@ use roost_state_machine::limits;
 use roost_state_machine::pb::store;
 use roost_state_machine::pb::streaming::PChannelInfo;
 use roost_state_machine::state::cluster::worker;
-use roost_state_machine::state::{AssignPChannel, Command, WorkerCommand};
+use roost_state_machine::state::cluster::worker::DeregisterWorker;
+use roost_state_machine::state::AssignPChannel;
 
 use super::departures::ExitDeadlines;
 
@@ -149,7 +150,7 @@ impl AssignOperation {
         }
         self.nodes.status(&self.row.node.clone().unwrap_or_default()).await?;
         tracing::warn!(node = id, "previous owner does not answer; ending its session");
-        Ok(self.leader.propose(Command::Worker(WorkerCommand::Leave { id })).await.is_ok())
+        Ok(self.leader.propose(DeregisterWorker { id }).await.is_ok())
     }
 
     async fn wait_until_dead(&self, node: i64) {

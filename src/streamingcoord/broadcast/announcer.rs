@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use roost_cluster::call_error::CallError;
 use roost_cluster::leader::{Leader, LeaderTask};
-use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::store;
-use roost_state_machine::state::{BroadcastCommand, Command, View};
+use roost_state_machine::state::streaming::broadcast::AnnounceCollections;
+use roost_state_machine::state::View;
 
 use crate::limits;
 
@@ -31,8 +31,6 @@ impl LeaderTask for CollectionAnnouncer {
             match self.announce(leader).await {
                 Ok(true) => return std::future::pending().await,
                 Ok(false) => {}
-                // Members of an older version do not support the command.
-                Err(CallError::Rejected(Rejection::NotSupported { .. })) => {}
                 Err(error) => tracing::warn!(%error, "could not announce collections to the WALs; retrying"),
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -58,9 +56,9 @@ impl CollectionAnnouncer {
             while self.has_backlog(leader)? {
                 tokio::time::sleep(limits::BROADCAST_RETRY_MIN).await;
             }
-            self.propose(leader, ids, false).await?;
+            leader.propose(AnnounceCollections { ids: ids.to_vec(), is_all: false }).await?;
         }
-        self.propose(leader, &[], true).await?;
+        leader.propose(AnnounceCollections { ids: Vec::new(), is_all: true }).await?;
         Ok(true)
     }
 
@@ -68,12 +66,6 @@ impl CollectionAnnouncer {
     fn has_backlog(&self, leader: &Leader) -> std::io::Result<bool> {
         let totals = leader.view()?.broadcasts().totals()?;
         Ok(totals.pending > BATCH_SIZE as u64)
-    }
-
-    async fn propose(&self, leader: &Leader, ids: &[i64], is_last: bool) -> Result<(), CallError> {
-        let command = BroadcastCommand::Announce { ids: ids.to_vec(), is_all: is_last };
-        leader.propose(Command::Broadcast(command)).await?;
-        Ok(())
     }
 }
 
@@ -90,7 +82,7 @@ fn find_unannounced(view: &View<'_>) -> std::io::Result<Vec<i64>> {
             let Some(last) = page.last() else { break };
             after = Some(last.name.clone());
             for row in page.iter().filter(|row| lacks_start(row)) {
-                if !row.is_safe_for_wal(view.as_ref(), view.apply_version()?)? {
+                if !row.is_safe_for_wal(view.as_ref(), view.rules()?)? {
                     tracing::warn!(collection = row.name, "a collection with a Text field needs Storage V3");
                 } else {
                     ids.push(row.id);
@@ -105,7 +97,7 @@ fn find_unannounced(view: &View<'_>) -> std::io::Result<Vec<i64>> {
 mod tests {
     use prost::Message;
     use roost_state_machine::pb::schema::{CollectionSchema, DataType, FieldSchema};
-    use roost_state_machine::state::Reply;
+    use roost_state_machine::state::{Command, Reply};
     use roost_state_machine::state::testing::{World, create_collection};
 
     use super::*;

@@ -194,7 +194,9 @@ impl<'t> LeaderState<'t> {
             self.notice_limiter.record_batch(Instant::now());
         }
         self.notices.drain(..batch.count);
-        batch.remaining.into_iter().rev().for_each(|id| self.notices.push_front(id));
+        for id in batch.remaining.into_iter().rev() {
+            self.notices.push_front(id);
+        }
         self.notice_backoff = Some(batch.backoff);
     }
 
@@ -224,7 +226,9 @@ impl<'t> LeaderState<'t> {
 
     fn on_reassignment(&self) {
         self.ctx.producers.close_stale();
-        self.wakers.values().chain([&self.wake_notices]).for_each(|wake| wake.notify_one());
+        for wake in self.wakers.values().chain([&self.wake_notices]) {
+            wake.notify_one();
+        }
     }
 
     /// Reloads everything after missed changes.

@@ -28,8 +28,6 @@ const THROTTLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How often to check whether the announcer, which backfills CreateCollection messages, has reached a collection.
 const ANNOUNCER_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The first apply version (cluster-wide feature version) that supports the announcer.
-const ANNOUNCED_SINCE: u32 = 9;
 
 pub struct CatalogBarrier {
     raft: Arc<dyn RaftNode>,
@@ -68,7 +66,7 @@ fn partition_broadcast(view: &View<'_>, partition_id: i64) -> io::Result<Option<
 
 /// Whether the collection predates the first channel assignment and has not been announced yet.
 fn awaits_announcer(view: &View<'_>, collection_id: i64) -> io::Result<bool> {
-    if view.streaming()?.announced || view.apply_version()? < ANNOUNCED_SINCE || !has_streaming_node(view)? {
+    if view.streaming()?.announced || !has_streaming_node(view)? {
         return Ok(false);
     }
     let lacks_start = view.collection_by_id(collection_id)?.is_some_and(|row| row.start_positions.is_empty());

@@ -16,8 +16,8 @@ use roost_state_machine::pb::messages::MessageType;
 use roost_state_machine::pb::store;
 use roost_state_machine::pb::streaming::{AckedCheckpoint, ProduceMessageResponseResult};
 use roost_state_machine::state::engine::limits::MAX_CHECKPOINT_BYTES;
+use roost_state_machine::state::streaming::broadcast::{AbandonBroadcast, BeginBroadcasts, FinishBroadcast};
 use roost_state_machine::state::streaming::broadcast::{AckBroadcast, message};
-use roost_state_machine::state::{BroadcastCommand, BroadcastReply, Command, Reply};
 use tokio::sync::{Notify, Semaphore};
 
 use super::metrics::BroadcastMetrics;
@@ -177,7 +177,7 @@ impl BroadcastContext {
             return Err(AttemptError::NotConsumed);
         }
         // Acks committed by older Roost versions do not finish the broadcast.
-        self.propose(BroadcastCommand::Finish { id }).await?;
+        self.leader.propose(FinishBroadcast { id }).await?;
         Ok(())
     }
 
@@ -192,10 +192,8 @@ impl BroadcastContext {
     }
 
     async fn begin(&self, id: i64) -> Result<(), AttemptError> {
-        match self.propose(BroadcastCommand::Begin { ids: vec![id] }).await? {
-            BroadcastReply::Begun { ids } if ids.contains(&id) => Ok(()),
-            _ => Err(AttemptError::Blocked),
-        }
+        let begun = self.leader.propose(BeginBroadcasts { ids: vec![id] }).await?;
+        if begun.ids.contains(&id) { Ok(()) } else { Err(AttemptError::Blocked) }
     }
 
     /// Gives a truncation message a time tick of at least `truncated_ts`, so that later messages get higher ticks. An
@@ -250,7 +248,7 @@ impl BroadcastContext {
         if !task.ack_sync_up {
             for checkpoints in checkpoints.chunks(ACK_BATCH_SIZE) {
                 let acked = AckBroadcast { id: task.id, checkpoints: checkpoints.to_vec(), finish: true };
-                self.propose(BroadcastCommand::Acked(acked)).await?;
+                self.leader.propose(acked).await?;
             }
         }
         first_error.map_or(Ok(()), |error| Err(error.into()))
@@ -266,24 +264,12 @@ impl BroadcastContext {
         if task.begun || task.own || !(out_of_retries || timed_out) {
             return false;
         }
-        let proposal = self.propose(BroadcastCommand::Abandon { id });
-        let proposal = proposal.map_ok(|reply| matches!(reply, BroadcastReply::Abandoned { changed: true }));
+        let proposal = self.leader.propose(AbandonBroadcast { id }).map_ok(|reply| reply.changed);
         let abandoned = self.progress.abandon(id, &error.to_string(), proposal).await.unwrap_or(false);
         if abandoned {
             tracing::warn!(id, attempts, ?waited, reason = %error, "broadcast abandoned before it began");
         }
         abandoned
-    }
-
-    pub(super) async fn propose(&self, command: BroadcastCommand) -> Result<BroadcastReply, CallError> {
-        match self.leader.propose(Command::Broadcast(command)).await? {
-            Reply::Broadcast(reply) => Ok(reply),
-            other => {
-                tracing::error!(?other, "unexpected reply to a broadcast command");
-                let detail = "unexpected reply of the state machine".into();
-                Err(roost_state_machine::error::Rejection::Internal { detail }.into())
-            }
-        }
     }
 }
 

@@ -10,9 +10,9 @@
 //! - `orphans`: drops vchannels that exist only in the WALs after a restore;
 //! - `replication`: the cross-cluster replication configuration.
 //!
-//! The replicated state is in `state/broadcast`. A leader that dies leaves tasks that have begun and are not fully
-//! acknowledged. The next leader appends them to the remaining vchannels, as the same messages under the same broadcast
-//! id.
+//! The replicated state is in `state/streaming/broadcast`. A leader that dies leaves tasks that have begun and are
+//! not fully acknowledged. The next leader appends them to the remaining vchannels, as the same messages under the same
+//! broadcast id.
 
 mod announcer;
 mod broadcaster;

@@ -8,8 +8,8 @@ use futures::future::join_all;
 use roost_platform::process::backoff::Backoff;
 use roost_state_machine::pb::messages::Message;
 use roost_state_machine::pb::store::BroadcastTask;
+use roost_state_machine::state::streaming::broadcast::BeginBroadcasts;
 use roost_state_machine::state::streaming::broadcast::{AckBroadcast, message};
-use roost_state_machine::state::{BroadcastCommand, BroadcastReply};
 use tokio::sync::Notify;
 
 use super::drive::{AttemptError, BroadcastContext, encode_checkpoint, wait_for_retry};
@@ -42,10 +42,9 @@ pub(super) async fn deliver(
     let outcome = send_batch(ctx, ids).await;
     let is_pending = |id: &i64| !ctx.get_pending(*id).is_ok_and(|task| task.is_none());
     let (remaining, finished): (Vec<i64>, Vec<i64>) = ids.iter().copied().partition(is_pending);
-    finished
-        .iter()
-        .filter(|id| ctx.progress.failures(**id).attempts > 0)
-        .for_each(|id| ctx.progress.mark_finished(*id));
+    for id in finished.iter().filter(|id| ctx.progress.failures(**id).attempts > 0) {
+        ctx.progress.mark_finished(*id);
+    }
     if let (Err(error), Some(first)) = (outcome, remaining.first()) {
         tracing::debug!(first, reason = %error, "notices not delivered yet; retrying");
         ctx.progress.record_failure(*first, error.to_string());
@@ -82,9 +81,7 @@ async fn send_batch(ctx: &BroadcastContext, ids: &[i64]) -> Result<(), AttemptEr
     // Connect before committing `Begin`, because a notice that has begun can no longer be replaced by a newer one.
     ctx.producers.get(&control).await?;
     let ids = notices.iter().map(|notice| notice.task.id).collect();
-    let BroadcastReply::Begun { ids: begun } = ctx.propose(BroadcastCommand::Begin { ids }).await? else {
-        return Err(AttemptError::Blocked);
-    };
+    let begun = ctx.leader.propose(BeginBroadcasts { ids }).await?.ids;
     notices.retain(|notice| begun.contains(&notice.task.id));
     let producer = ctx.producers.get_as_leader(&control).await?;
     let mut in_flight = Vec::new();
@@ -111,7 +108,7 @@ async fn commit_ack(
     };
     ctx.metrics.record_append(result.is_ok(), started.elapsed());
     let checkpoints = vec![(vchannel, encode_checkpoint(&result?))];
-    ctx.propose(BroadcastCommand::Acked(AckBroadcast { id, checkpoints, finish: true })).await?;
+    ctx.leader.propose(AckBroadcast { id, checkpoints, finish: true }).await?;
     ctx.metrics.record_finished(batch_start.elapsed());
     Ok(())
 }

@@ -1,9 +1,10 @@
 //! The operator API for listing, describing and abandoning broadcasts (`proto/roost/streaming.proto`).
 
+use futures::TryFutureExt;
 use prost::Message as _;
 use roost_cluster::call::Call;
 use roost_cluster::call_error::CallError;
-use roost_cluster::metastore::{Metastore, reply};
+use roost_cluster::metastore::Metastore;
 use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::messages::{MessageType, ResourceDomain};
 use roost_state_machine::pb::roost_streaming::{
@@ -12,8 +13,9 @@ use roost_state_machine::pb::roost_streaming::{
 };
 use roost_state_machine::pb::store::{self, BroadcastState};
 use roost_state_machine::pb::streaming::AckedCheckpoint;
+use roost_state_machine::state::streaming::broadcast::AbandonBroadcast;
 use roost_state_machine::state::streaming::broadcast::message::to_pchannel;
-use roost_state_machine::state::{BroadcastCommand, BroadcastReply, Command, Reply, View};
+use roost_state_machine::state::View;
 
 use super::progress::{BroadcastProgress, Failures};
 
@@ -87,9 +89,8 @@ pub async fn abandon(
     request: AbandonBroadcastRequest,
 ) -> Result<AbandonBroadcastResponse, CallError> {
     let id = request.id;
-    let command = Command::Broadcast(BroadcastCommand::Abandon { id });
-    let extract = reply!(Reply::Broadcast(BroadcastReply::Abandoned { changed }) => changed);
-    let changed = progress.abandon(id, "an operator requested it", metastore.propose(call, command, extract)).await?;
+    let proposal = metastore.propose(call, AbandonBroadcast { id }).map_ok(|reply| reply.changed);
+    let changed = progress.abandon(id, "an operator requested it", proposal).await?;
     Ok(AbandonBroadcastResponse { changed })
 }
 

@@ -13,7 +13,7 @@ use roost_state_machine::pb::messages::Message;
 use roost_state_machine::pb::store::{PChannelState, StreamingNode};
 use roost_state_machine::pb::streaming::ProduceMessageResponseResult;
 use roost_state_machine::state::streaming::broadcast::message::to_pchannel;
-use roost_state_machine::state::{Command, PChannelCommand};
+use roost_state_machine::state::streaming::pchannel::MarkUnavailable;
 
 use super::producer::{Owner, ProduceError, Producer};
 use crate::limits;
@@ -170,8 +170,7 @@ impl ProducerPool {
     /// Reports to the balancer that a live node does not have the pchannel, so that it is assigned again.
     async fn report_unavailable(&self, owner: &Owner) {
         let lost = vec![(owner.pchannel.clone(), owner.term)];
-        let command = Command::PChannel(PChannelCommand::MarkUnavailable { lost });
-        if let Err(error) = self.leader.propose(command).await {
+        if let Err(error) = self.leader.propose(MarkUnavailable { lost }).await {
             tracing::warn!(pchannel = owner.pchannel, %error, "could not report a missing pchannel");
         }
     }

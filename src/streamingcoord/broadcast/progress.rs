@@ -205,7 +205,9 @@ mod tests {
         assert_eq!(progress.abandon(1, "never", proposal).await, Ok(true));
         progress.record_failure(1, "late".into());
         assert_eq!(progress.status(1, 1), BroadcastStatus::Abandoned("never".into()));
-        (2..=FINISHED_MAX as i64).for_each(|id| progress.mark_finished(id));
+        for id in 2..=FINISHED_MAX as i64 {
+            progress.mark_finished(id);
+        }
         assert_eq!(progress.status(0, 1), BroadcastStatus::Running(None));
         assert_eq!(progress.status(1, 1), BroadcastStatus::Abandoned("never".into()));
         progress.clear();

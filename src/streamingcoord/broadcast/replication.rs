@@ -7,12 +7,11 @@ use std::time::Instant;
 use prost::Message;
 use roost_cluster::call::Call;
 use roost_cluster::call_error::CallError;
-use roost_cluster::metastore::{Metastore, reply};
+use roost_cluster::metastore::Metastore;
 use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::common::{self, ConnectionParam, ReplicateConfiguration};
 use roost_state_machine::pb::milvus::GetReplicateConfigurationResponse;
 use roost_state_machine::state::streaming::broadcast::UpdateReplication;
-use roost_state_machine::state::{BroadcastCommand, BroadcastReply, Command, Reply};
 
 /// How often a secondary cluster checks whether the expected configuration has arrived from its primary.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -43,9 +42,8 @@ impl ReplicationApi {
         }
         let configuration = config.encode_to_vec();
         let cluster_id = self.cluster.clone();
-        let command = BroadcastCommand::Replicate(UpdateReplication { configuration, cluster_id, force_promote });
-        let extract = reply!(Reply::Broadcast(BroadcastReply::Replicated { .. }) => ());
-        self.metastore.propose(call, Command::Broadcast(command), extract).await
+        self.metastore.propose(call, UpdateReplication { configuration, cluster_id, force_promote }).await?;
+        Ok(())
     }
 
     /// Rejects any topology. Success would suggest a working standby, but Milvus' CDC would never be given a task.

@@ -1,5 +1,5 @@
-//! In-memory lock queues that order conflicting broadcasts, by the same rule as `state/broadcast/lock.rs`. They are
-//! updated incrementally, so the cost of finding the next ready task does not grow with the number of waiting tasks.
+//! In-memory lock queues that order conflicting broadcasts, by the same rule as `state/streaming/broadcast/lock.rs`.
+//! They are updated incrementally, so finding the next ready task costs the same however many tasks are waiting.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -139,7 +139,9 @@ mod tests {
         ) {
             let mut locks = ResourceLocks::default();
             let mut rows: Vec<_> = tasks.iter().zip(1..).map(|(keys, id)| row(id, keys)).collect();
-            rows.iter().for_each(|row| locks.insert(row));
+            for row in &rows {
+                locks.insert(row);
+            }
             let mut ready = locks.take_ready();
             for at in removed {
                 if rows.is_empty() {
@@ -158,7 +160,9 @@ mod tests {
                 prop_assert_eq!(&ready, &expected);
                 prop_assert_eq!(locks.len(), rows.len());
             }
-            rows.iter().for_each(|row| locks.remove(row.id));
+            for row in &rows {
+                locks.remove(row.id);
+            }
             prop_assert!(locks.queues.is_empty() && locks.tasks.is_empty());
         }
     }

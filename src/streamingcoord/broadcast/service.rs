@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use prost::Message as _;
 use roost_cluster::call::Call;
 use roost_cluster::call_error::CallError;
-use roost_cluster::metastore::{Metastore, reply};
+use roost_cluster::metastore::Metastore;
 use roost_cluster::method_table::{ApiKind, MethodSpec, MethodTable};
 use roost_cluster::raft_node::{RaftNode, RaftNodeError};
 use roost_cluster::retry;
@@ -21,11 +21,11 @@ use roost_state_machine::pb::streaming::{
     AckedCheckpoint, BroadcastAckRequest, BroadcastAckResponse, BroadcastRequest, BroadcastResponse,
     ProduceMessageResponseResult, StreamingCode,
 };
-use roost_state_machine::state::keyspace::KeyspaceReply;
-use roost_state_machine::state::streaming::broadcast::{ACK_BEGINS_SINCE, AckBroadcast, is_newer_duplicate};
+use roost_state_machine::state::streaming::broadcast::{AckBroadcast, is_newer_duplicate};
 use roost_state_machine::state::streaming::orphan;
 use roost_state_machine::state::streaming::replayed_drop::{self, WalChange};
-use roost_state_machine::state::{BroadcastCommand, BroadcastReply, Command, Reply, View};
+use roost_state_machine::state::{Command, Reply, View};
+use roost_state_machine::state::keyspace::KeyspaceReply;
 use tonic::{Request, Response, Status};
 
 use super::progress::{AppendResults, BroadcastProgress, BroadcastStatus};
@@ -48,9 +48,7 @@ impl BroadcastService {
         let message = request.message.ok_or_else(|| Rejection::invalid("there is no message"))?;
         let submit = request::parse_broadcast(message)?;
         let channels = submit.vchannels.len();
-        let command = Command::Broadcast(BroadcastCommand::Submit(submit));
-        let extract = reply!(Reply::Broadcast(BroadcastReply::Submitted { id }) => id);
-        let id = self.metastore.propose(call, command, extract).await?;
+        let id = self.metastore.propose(call, submit).await?.id;
         let results = self.wait_for_results(id, channels, call.reply_deadline()).await?;
         Ok(BroadcastResponse { results, broadcast_id: id.unsigned_abs() })
     }
@@ -117,45 +115,27 @@ impl BroadcastService {
     }
 
     /// Records an ack, which states what a WAL already contains. The node retries it forever and consumes nothing
-    /// meanwhile, so from apply version 12 the replicated state never rejects an ack.
+    /// meanwhile, so the replicated state never rejects an ack.
     async fn acknowledge(&self, call: &Call, request: BroadcastAckRequest) -> Result<BroadcastAckResponse, CallError> {
         let change = request.message.as_ref().and_then(request::vchannel_change);
         match request::parse_ack(request, &self.cluster)? {
             Acknowledgement::Local(acked) => {
-                let command = {
-                    let view = self.metastore.view(call).await?;
-                    check_can_begin(&view, acked.id)?;
-                    ack_command(&view, change, acked)?
-                };
-                match command {
-                    Some(command @ Command::Keyspace(_)) => {
-                        let extract = reply!(Reply::Keyspace(KeyspaceReply::Done(_)) => ());
-                        self.metastore.propose(call, command, extract).await?;
-                    }
-                    Some(command @ Command::Broadcast(BroadcastCommand::Begin { .. })) => {
-                        let extract = reply!(Reply::Broadcast(BroadcastReply::Begun { .. }) => ());
-                        self.metastore.propose(call, command, extract).await?;
-                        // A call can commit only one such command. The node's next attempt is recorded.
-                        return Err(Rejection::invalid("the broadcast had not begun; try again").into());
-                    }
-                    Some(command) => {
-                        let extract = reply!(Reply::Broadcast(BroadcastReply::Acked { .. }) => ());
-                        self.metastore.propose(call, command, extract).await?;
-                    }
-                    None => {}
+                let command = ack_command(&self.metastore.view(call).await?, change, acked)?;
+                if let Some(command) = command
+                    && let Reply::Keyspace(KeyspaceReply::Refused(error)) = self.metastore.propose(call, command).await?
+                {
+                    return Err(error.into_internal().into());
                 }
             }
             Acknowledgement::Replicated(update) => {
-                let command = Command::Broadcast(BroadcastCommand::Replicated(update));
-                let extract = reply!(Reply::Broadcast(BroadcastReply::Replicated { .. }) => ());
-                match self.metastore.propose(call, command, extract).await {
+                match self.metastore.propose(call, update).await {
                     // The WAL still has this message after a promotion, or after restoring a pre-replication backup.
                     Err(CallError::Rejected(reason) | CallError::Committed(reason))
                         if matches!(reason, Rejection::NotSecondary | Rejection::ParameterInvalid { .. }) =>
                     {
                         tracing::warn!(%reason, "ignoring a configuration of replication in a WAL");
                     }
-                    outcome => outcome?,
+                    outcome => _ = outcome?,
                 }
             }
             Acknowledgement::Foreign(kind) => {
@@ -164,23 +144,6 @@ impl BroadcastService {
         }
         Ok(BroadcastAckResponse {})
     }
-}
-
-/// After a restore, the node acknowledges while it opens the WAL, and the leader waits for that WAL to begin.
-fn must_begin_first(view: &View<'_>, task: &store::BroadcastTask) -> io::Result<bool> {
-    Ok(task.is_pending() && !task.begun && view.apply_version()? < ACK_BEGINS_SINCE)
-}
-
-/// The old cluster may have cancelled the blocking broadcast after the backup, so that no ack will finish it.
-fn check_can_begin(view: &View<'_>, id: i64) -> Result<(), CallError> {
-    let Some(task) = view.broadcasts().task(id)? else { return Ok(()) };
-    if must_begin_first(view, &task)?
-        && let Some(blocker) = view.broadcasts().blocked_by(&task)?
-    {
-        let remedy = "if that lasts, start all nodes and unset raft.apply_version_max";
-        return Err(Rejection::invalid(format!("broadcast {id} waits for broadcast {blocker}; {remedy}")).into());
-    }
-    Ok(())
 }
 
 /// Returns the command to propose for an ack, or `None` if it adds nothing. Nodes acknowledge every broadcast twice,
@@ -192,13 +155,10 @@ fn ack_command(view: &View<'_>, change: Option<VChannelChange>, acked: AckBroadc
     };
     let is_unacked =
         |vchannel: &String| task.channels.iter().any(|channel| channel.vchannel == *vchannel && !channel.acked);
-    if must_begin_first(view, &task)? {
-        return Ok(Some(Command::Broadcast(BroadcastCommand::Begin { ids: vec![task.id] })));
-    }
     // The last acknowledgement finishes the task.
     let advances = task.unacked() == 0 || acked.checkpoints.iter().any(|(vchannel, _)| is_unacked(vchannel));
     let is_new = (task.is_pending() && advances) || is_newer_duplicate(view, &task, &acked.checkpoints)?;
-    Ok(is_new.then_some(Command::Broadcast(BroadcastCommand::Acked(acked))))
+    Ok(is_new.then(|| acked.into()))
 }
 
 /// An unknown broadcast finished long ago, or is newer than the restored backup. In the latter case it may have created
@@ -208,7 +168,7 @@ fn replay_command(view: &View<'_>, change: VChannelChange, vchannel: &str) -> io
     match change {
         VChannelChange::CreateCollection => orphan::record_command(read, vchannel),
         VChannelChange::Existing(change) if replayed_drop::is_undone(read, vchannel, change)? => {
-            replayed_drop::record_command(read, vchannel, change)
+            Ok(replayed_drop::record_command(read, vchannel, change)?.map(Command::from))
         }
         VChannelChange::Existing(WalChange::DropCollection) => orphan::remove_command(read, vchannel),
         VChannelChange::Existing(_) => Ok(None),

@@ -8,7 +8,7 @@ use roost_cluster::leader::{Leader, LeaderTask};
 use roost_config::{self as config, LiveConfig};
 use roost_state_machine::pb::store::BroadcastState;
 use roost_state_machine::state::engine::limits::MAX_BROADCAST_BATCH;
-use roost_state_machine::state::{BroadcastCommand, Command};
+use roost_state_machine::state::streaming::broadcast::SweepBroadcasts;
 
 pub struct BroadcastSweeper {
     pub config: LiveConfig,
@@ -38,8 +38,7 @@ impl BroadcastSweeper {
         loop {
             let (expired, last) = self.find_expired(leader, after)?;
             if !expired.is_empty() {
-                let command = Command::Broadcast(BroadcastCommand::Sweep { ids: expired });
-                leader.propose(command).await?;
+                leader.propose(SweepBroadcasts { ids: expired }).await?;
             }
             if last.is_none() {
                 return Ok(());
@@ -77,19 +76,12 @@ mod tests {
     use roost_cluster::leader::clock::{GuardedClock, SystemClock};
     use roost_cluster::proposer::Proposer;
     use roost_cluster::testing::SoloRaftNode;
+    use roost_state_machine::state::streaming::broadcast::BeginBroadcasts;
     use roost_state_machine::state::streaming::broadcast::{AckBroadcast, SubmitBroadcast};
-    use roost_state_machine::state::{BroadcastReply, Reply};
 
     use super::*;
 
     const VCHANNEL: &str = "by-dev-rootcoord-dml_0_7v0";
-
-    async fn propose(proposer: &Proposer, command: BroadcastCommand) -> BroadcastReply {
-        match proposer.propose_internal(1, Command::Broadcast(command)).await.unwrap() {
-            Reply::Broadcast(reply) => reply,
-            reply => panic!("{reply:?}"),
-        }
-    }
 
     /// Returns a leader with six broadcasts, of which 0 to 4 are finished, and their ids.
     async fn six_broadcasts() -> (Leader, Vec<i64>) {
@@ -108,15 +100,12 @@ mod tests {
                 keys: Vec::new(),
                 ack_sync_up: false,
             };
-            let BroadcastReply::Submitted { id } = propose(&proposer, BroadcastCommand::Submit(submit)).await else {
-                panic!("not submitted");
-            };
-            ids.push(id);
+            ids.push(proposer.propose_internal(1, submit).await.unwrap().id);
         }
         for &id in &ids[..5] {
-            propose(&proposer, BroadcastCommand::Begin { ids: vec![id] }).await;
+            proposer.propose_internal(1, BeginBroadcasts { ids: vec![id] }).await.unwrap();
             let checkpoints = vec![(VCHANNEL.to_owned(), Vec::new())];
-            propose(&proposer, BroadcastCommand::Acked(AckBroadcast { id, checkpoints, finish: true })).await;
+            proposer.propose_internal(1, AckBroadcast { id, checkpoints, finish: true }).await.unwrap();
         }
         (Leader::new(proposer, 1), ids)
     }

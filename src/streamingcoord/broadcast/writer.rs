@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 use roost_cluster::call::Call;
 use roost_cluster::call_error::CallError;
 use roost_cluster::leader::Leader;
-use roost_cluster::metastore::reply;
 use roost_cluster::raft_node::RaftNodeError;
 use roost_milvus::nodes::streaming::StreamingNodeClients;
 use roost_platform::process::backoff::Backoff;
@@ -15,7 +14,6 @@ use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::messages::Message;
 use roost_state_machine::pb::streaming::ProduceMessageResponseResult;
 use roost_state_machine::state::streaming::broadcast::SubmitBroadcast;
-use roost_state_machine::state::{BroadcastCommand, BroadcastReply, Command, Reply};
 
 use super::producer_pool::ProducerPool;
 use super::progress::AppendResults;
@@ -36,9 +34,7 @@ impl WalWriter {
     /// Sends one message to several vchannels and waits for all append results. Must run on the leader.
     pub async fn broadcast(&self, call: &Call, submit: SubmitBroadcast) -> Result<AppendResults, CallError> {
         let channels = submit.vchannels.len();
-        let command = Command::Broadcast(BroadcastCommand::Submit(submit));
-        let extract = reply!(Reply::Broadcast(BroadcastReply::Submitted { id }) => id);
-        let id = self.service.metastore.propose(call, command, extract).await?;
+        let id = self.service.metastore.propose(call, submit).await?.id;
         self.service.wait_for_results(id, channels, call.reply_deadline()).await
     }
 

@@ -76,44 +76,52 @@ pub struct Layout {
     move_weight: f64,
 }
 
+/// Returns the channels that may be placed on the `eligible` nodes, all without a node.
+fn layout_channels(view: &ClusterView, eligible: &[&NodeView], weights: Weights) -> Vec<LayoutChannel> {
+    let index_of = |id: i64| eligible.binary_search_by_key(&id, |node| node.id).ok();
+    let is_frozen = |id: i64| view.nodes.iter().any(|node| node.id == id && node.frozen && !node.draining);
+    let mut items = Vec::with_capacity(view.channels.len());
+    for (index, channel) in view.channels.iter().enumerate() {
+        let owner = channel.owner.and_then(index_of);
+        let pinned = channel.pinned.and_then(index_of);
+        if pinned.is_none() && channel.owner.is_some_and(is_frozen) {
+            continue;
+        }
+        let mobility = match (pinned, owner) {
+            (Some(_), _) => Mobility::Fixed,
+            (None, None) => Mobility::Free,
+            (None, Some(_)) if channel.movable => Mobility::Movable,
+            (None, Some(_)) => Mobility::Fixed,
+        };
+        let vchannels = channel.collections.len() as f64;
+        let former =
+            if weights.former == 0.0 { Vec::new() } else { owner_history(owner, &channel.former, index_of) };
+        items.push(LayoutChannel {
+            index,
+            vchannels,
+            owner,
+            node: None,
+            mobility,
+            similar: Vec::new(),
+            former,
+        });
+    }
+    if weights.affinity != 0.0 {
+        let collections = |item: &LayoutChannel| view.channels[item.index].collections.as_slice();
+        let lists = neighbours(&items.iter().map(collections).collect::<Vec<_>>());
+        for (item, lists) in items.iter_mut().zip(lists) {
+            item.similar = lists;
+        }
+    }
+    items
+}
+
 impl Layout {
     /// Creates the current layout. It leaves out the channels of frozen nodes, and nodes that take no channels.
     pub fn new(view: &ClusterView, settings: &Settings) -> Self {
         let weights = settings.weights;
         let eligible: Vec<&NodeView> = view.nodes.iter().filter(|node| !node.frozen && !node.draining).collect();
-        let index_of = |id: i64| eligible.binary_search_by_key(&id, |node| node.id).ok();
-        let is_frozen = |id: i64| view.nodes.iter().any(|node| node.id == id && node.frozen && !node.draining);
-        let mut items = Vec::with_capacity(view.channels.len());
-        for (index, channel) in view.channels.iter().enumerate() {
-            let owner = channel.owner.and_then(index_of);
-            let pinned = channel.pinned.and_then(index_of);
-            if pinned.is_none() && channel.owner.is_some_and(is_frozen) {
-                continue;
-            }
-            let mobility = match (pinned, owner) {
-                (Some(_), _) => Mobility::Fixed,
-                (None, None) => Mobility::Free,
-                (None, Some(_)) if channel.movable => Mobility::Movable,
-                (None, Some(_)) => Mobility::Fixed,
-            };
-            let vchannels = channel.collections.len() as f64;
-            let move_weight =
-                if weights.former == 0.0 { Vec::new() } else { owner_history(owner, &channel.former, index_of) };
-            items.push(LayoutChannel {
-                index,
-                vchannels,
-                owner,
-                node: None,
-                mobility,
-                similar: Vec::new(),
-                former: move_weight,
-            });
-        }
-        if weights.affinity != 0.0 {
-            let collections = |item: &LayoutChannel| view.channels[item.index].collections.as_slice();
-            let lists = neighbours(&items.iter().map(collections).collect::<Vec<_>>());
-            items.iter_mut().zip(lists).for_each(|(item, lists)| item.similar = lists);
-        }
+        let items = layout_channels(view, &eligible, weights);
         let vchannels: f64 = items.iter().map(|item| item.vchannels).sum();
         let shares = shares(&eligible, weights.load, weights.capacity);
         let build_node = |(node, share): (&&NodeView, f64)| {

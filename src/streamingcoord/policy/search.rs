@@ -50,14 +50,19 @@ pub fn place_unowned(layout: &mut Layout) {
     let mut rng = Lcg(1);
     for _ in 0..attempts {
         rng.shuffle(&mut order);
-        free.iter().for_each(|item| layout.assign(*item, None));
+        for item in &free {
+            layout.assign(*item, None);
+        }
         place_in_order(layout, &order);
         let new_cost = layout.cost();
         if new_cost < cost - EPSILON {
-            (best, cost) = (current_nodes(layout, &free), new_cost);
+            best = current_nodes(layout, &free);
+            cost = new_cost;
         }
     }
-    free.iter().zip(best.drain(..)).for_each(|(item, node)| layout.assign(*item, node));
+    for (item, node) in free.iter().zip(best.drain(..)) {
+        layout.assign(*item, node);
+    }
 }
 
 fn place_in_order(layout: &mut Layout, order: &[usize]) {
@@ -203,7 +208,9 @@ fn best_offload(layout: &Layout, movable: &[bool]) -> Option<Step> {
         |node: usize| layout.items.iter().zip(movable).map(move |(item, movable)| *movable && item.node == Some(node));
     let mut can_offload = vec![false; layout.nodes.len()];
     for (item, _) in layout.items.iter().zip(movable).filter(|(_, movable)| **movable) {
-        item.node.into_iter().for_each(|node| can_offload[node] = true);
+        if let Some(node) = item.node {
+            can_offload[node] = true;
+        }
     }
     let offload_delta = |node: &usize| {
         let slot = &layout.nodes[*node];
@@ -218,7 +225,9 @@ fn best_offload(layout: &Layout, movable: &[bool]) -> Option<Step> {
 /// Undoes the steps unless they gain more than `min_gain`. Returns whether they were kept.
 fn keep_or_undo(layout: &mut Layout, (steps, gain): (Vec<UndoMove>, f64), min_gain: f64) -> bool {
     if gain <= min_gain {
-        steps.into_iter().rev().for_each(|(item, from)| layout.assign(item, from));
+        for (item, from) in steps.into_iter().rev() {
+            layout.assign(item, from);
+        }
     }
     gain > min_gain
 }
@@ -256,7 +265,8 @@ fn best_series(layout: &mut Layout, max_moves: usize, mut budget: usize) -> (Vec
         moves.extend(apply_step(layout, step));
         gain += step.gain;
         if gain > best_gain + EPSILON {
-            (best_length, best_gain) = (moves.len(), gain);
+            best_length = moves.len();
+            best_gain = gain;
         }
     }
     for (item, from) in moves.drain(best_length..).rev() {

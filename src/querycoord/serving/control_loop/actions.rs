@@ -8,7 +8,7 @@ use roost_state_machine::error::code::{INTERNAL, SEGMENT_NOT_FOUND};
 
 use super::super::LATE_LOAD_WINDOW;
 use super::super::action::{Action, MissingPart};
-use super::super::node::{self, QueryNodeError, TrackedNode};
+use super::super::node::{self, QueryNodeError};
 use super::super::request::{self, LoadPriorities, QueryRpc, RpcBuilder, RpcStamp};
 use super::super::target::QueryTarget;
 use super::super::tracker::FAILURE_THRESHOLD;
@@ -30,7 +30,9 @@ impl ControlLoop<'_> {
             let node = self.nodes.get_mut(&action.callee());
             let report_as_of = node.as_ref().and_then(|node| node.report_as_of);
             if let Some(until) = self.switch_fence.blocked_until(id, action, is_slow, report_as_of) {
-                node.filter(|_| until <= Instant::now()).into_iter().for_each(TrackedNode::refresh_soon);
+                if let Some(node) = node.filter(|_| until <= Instant::now()) {
+                    node.refresh_soon();
+                }
                 self.queue.schedule(id, until.max(Instant::now() + limits::FAST_POLL_INTERVAL));
                 continue;
             }
@@ -99,7 +101,9 @@ impl ControlLoop<'_> {
             Vec::new()
         });
         let mut calls = calls.into_iter();
-        actions.into_iter().for_each(|action| self.spawn_call(id, action, calls.next().flatten()));
+        for action in actions {
+            self.spawn_call(id, action, calls.next().flatten());
+        }
     }
 
     /// Builds the RPC for each action, or `None` for an action that became obsolete after it was planned.
@@ -228,7 +232,9 @@ impl ControlLoop<'_> {
     }
 
     fn mark_abandoned(&mut self, collection: i64) {
-        self.state.get_mut(&collection).into_iter().for_each(|state| state.abandoned_at = Some(Instant::now()));
+        if let Some(state) = self.state.get_mut(&collection) {
+            state.abandoned_at = Some(Instant::now());
+        }
     }
 
     pub(super) fn handle_result(&mut self, collection: i64, order: &Action, outcome: Result<(), QueryNodeError>) {
@@ -245,7 +251,11 @@ impl ControlLoop<'_> {
         self.task.cache.set_error(collection, result.clone().err());
         self.tracker.record_result(collection, order, result);
         // A report confirms the change, or shows that a node has died.
-        order.nodes().for_each(|node| self.nodes.get_mut(&node).into_iter().for_each(TrackedNode::refresh_soon));
+        for node in order.nodes() {
+            if let Some(node) = self.nodes.get_mut(&node) {
+                node.refresh_soon();
+            }
+        }
         let Err(error) = outcome else { return self.record_success(collection, order) };
         tracing::warn!(collection, %order, %error, "query node failed an action");
         self.record_failure(collection, order, &error);

@@ -9,7 +9,7 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use roost_state_machine::pb::store;
-use roost_state_machine::state::{Command, ConfirmChanges, MIN_VERSION_SINCE, ServingCommand};
+use roost_state_machine::state::ConfirmChanges;
 
 use super::super::plan::{LoadPlan, MinVersions};
 use super::super::target::QueryTarget;
@@ -93,8 +93,12 @@ impl UnservedChanges {
         let created = new.partitions.iter().filter(is_created).copied().map(Change::Creation);
         let released = before.iter().copied().filter(|id| !new.has_partition(*id)).map(Change::Release);
         let changes: Vec<Change> = created.chain(released).filter(|_| recorded.target_version != 0).collect();
-        changes.iter().for_each(|change| self.renew(*change, new.version));
-        recorded_changes(recorded).for_each(|change| self.add(change, new.version));
+        for change in &changes {
+            self.renew(*change, new.version);
+        }
+        for change in recorded_changes(recorded) {
+            self.add(change, new.version);
+        }
         self.pending.retain(|change, _| !matches!(change, Change::Creation(id) if !new.has_partition(*id)));
         !changes.is_empty()
     }
@@ -169,7 +173,7 @@ impl ControlLoop<'_> {
             self.check_later(id);
         }
         let is_raised = command.min_version > meta.recorded.min_version.max(meta.recorded.target_version);
-        if !command.is_empty() || (is_raised && self.leader.view()?.apply_version()? >= MIN_VERSION_SINCE) {
+        if !command.is_empty() || (is_raised && self.leader.view()?.rules()?.records_unserved_changes()) {
             self.propose_after_proxies(command);
         }
         Ok(())
@@ -198,7 +202,6 @@ impl ControlLoop<'_> {
         let proxies = self.task.proxies.clone();
         self.calls.spawn(async move {
             let lagging = proxies.wait_and_find_lagging(Instant::now() + limits::QUERY_RPC_TIMEOUT).await;
-            let command = Command::Serving(ServingCommand::ConfirmChanges(command));
             if lagging.is_some() || leader.propose(command).await.is_err() {
                 tracing::debug!(collection, lagging, "could not confirm the served changes; retrying");
                 tokio::time::sleep(RECHECK_DELAY).await;

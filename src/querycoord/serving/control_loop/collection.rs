@@ -46,15 +46,11 @@ impl ControlLoop<'_> {
         if !is_recording {
             self.confirm_changes(&meta, &plan)?;
         }
-        self.record_slow_switches(id, meta.recorded.has_slow_switches)?;
+        self.record_slow_switches(id, meta.recorded.has_slow_switches);
         self.update_totals(id, plan.usage());
         self.publish_workers(id, &replica_nodes, &plan);
         self.submit(id, target.version, &plan.actions);
-        let is_for_balance = |action: &Action| matches!(action, Action::Load { cause: LoadCause::Balance, .. });
-        if self.config.query.balance_interval_ms > 0 && plan.actions.iter().any(is_for_balance) {
-            self.balanced_at = Some(started);
-            self.update_balance_blocker();
-        }
+        self.pace_balancing(&plan, started);
         task.cache.set_wait_reason(id, self.wait_reason(id, &plan));
         if is_interim {
             task.cache.set_settled(id, false);
@@ -70,7 +66,9 @@ impl ControlLoop<'_> {
         self.update_health(&meta, &plan, started);
         let Some(state) = self.state.get_mut(&id) else { return Ok(()) };
         state.pins.take_if(|(_, until)| *until < started);
-        state.handoff.deadline().into_iter().for_each(|end| self.queue.schedule(id, end));
+        if let Some(end) = state.handoff.deadline() {
+            self.queue.schedule(id, end);
+        }
         let settled = plan.settled && !state.stale && !is_recording && !self.tracker.has_blocking(id, &target);
         task.cache.set_settled(id, settled);
         // A new replica with a delegator but no workers may look settled. Keep checking so that its load can time out.
@@ -80,6 +78,15 @@ impl ControlLoop<'_> {
         }
         let can_serve = replica_nodes.iter().any(ReplicaNodes::can_serve);
         self.abort_if_stalled(id, &meta, &target, &plan, can_serve)
+    }
+
+    /// Starts the pause between balancing rounds if the plan moves a segment for balance.
+    fn pace_balancing(&mut self, plan: &LoadPlan, started: Instant) {
+        let is_for_balance = |action: &Action| matches!(action, Action::Load { cause: LoadCause::Balance, .. });
+        if self.config.query.balance_interval_ms > 0 && plan.actions.iter().any(is_for_balance) {
+            self.balanced_at = Some(started);
+            self.update_balance_blocker();
+        }
     }
 
     fn update_health(&mut self, meta: &CollectionMeta, plan: &LoadPlan, started: Instant) {
@@ -148,7 +155,9 @@ impl ControlLoop<'_> {
 
     fn invalidate_now(&mut self, id: i64) {
         self.invalidate_target(id);
-        self.state.get_mut(&id).into_iter().for_each(|state| state.cooldown = Duration::ZERO);
+        if let Some(state) = self.state.get_mut(&id) {
+            state.cooldown = Duration::ZERO;
+        }
     }
 
     /// Publishes which workers each replica uses, for operator RPCs.
@@ -183,7 +192,9 @@ impl ControlLoop<'_> {
 
     /// Rereads the target immediately. Returns its version, or `None` if the collection has no target yet.
     pub fn read_target(&mut self, id: i64) -> io::Result<Option<i64>> {
-        self.state.get_mut(&id).into_iter().for_each(CollectionState::demand_newest_target);
+        if let Some(state) = self.state.get_mut(&id) {
+            state.demand_newest_target();
+        }
         self.invalidate_target(id);
         let has_target = self.read_inputs(id)?.is_some();
         let Some(state) = self.state.get_mut(&id).filter(|_| has_target) else { return Ok(None) };
@@ -328,7 +339,9 @@ impl ControlLoop<'_> {
     fn update_totals(&mut self, id: i64, usage: Vec<(i64, DataSize)>) {
         let Some(state) = self.state.get_mut(&id).filter(|state| state.usage != usage) else { return };
         for (list, sign) in [(&state.usage, -1), (&usage, 1)] {
-            list.iter().for_each(|(node, amount)| self.totals.entry(*node).or_default().add(*amount, sign));
+            for (node, amount) in list {
+                self.totals.entry(*node).or_default().add(*amount, sign);
+            }
         }
         state.usage = usage;
     }

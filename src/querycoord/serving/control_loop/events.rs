@@ -78,7 +78,9 @@ impl ControlLoop<'_> {
                 // Delegators should run on the node that owns their WAL, but moving them is not urgent. Nor is the
                 // new idle timeout of a database.
                 Event::AssignmentsChanged { .. } | Event::DatabaseAltered { .. } => {
-                    self.state.values_mut().for_each(|state| state.meta = None);
+                    for state in self.state.values_mut() {
+                        state.meta = None;
+                    }
                     self.next_round_at = self.next_round_at.min(Instant::now() + limits::SERVING_RETRY_MIN);
                 }
                 // The idle timeout may have changed.
@@ -93,5 +95,14 @@ impl ControlLoop<'_> {
                 _ => {}
             }
         }
+    }
+
+    /// Drops the collection's cached metadata and queues a check.
+    pub(super) fn invalidate_meta(&mut self, collection: i64) {
+        if let Some(state) = self.state.get_mut(&collection) {
+            state.meta = None;
+        }
+        self.queue.changed.insert(collection);
+        self.task.cache.notify();
     }
 }

@@ -3,12 +3,11 @@
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::time::{Duration, Instant};
 
 use litemap::LiteMap;
 use roost_raft::injected_bug;
-use roost_state_machine::state::{Command, SLOW_SWITCHES_SINCE, ServingCommand};
+use roost_state_machine::state::serving::SetSlowSwitches;
 
 use super::super::action::{Action, LoadCause};
 use super::super::node::QueryNodeError;
@@ -56,7 +55,8 @@ impl Faults {
         let mut views = Cow::Borrowed(views);
         for node in self.exhausted.keys().filter(|node| self.is_exhausted(**node)) {
             if let Some(view) = views.to_mut().get_mut(node) {
-                (view.avoided, view.exhausted) = (true, true);
+                view.avoided = true;
+                view.exhausted = true;
             }
         }
         views
@@ -117,17 +117,19 @@ impl ControlLoop<'_> {
     }
 
     /// Commits the slow-switch flag, and clears it once the last extended deadline has passed.
-    pub(super) fn record_slow_switches(&mut self, id: i64, recorded: bool) -> io::Result<()> {
+    pub(super) fn record_slow_switches(&mut self, id: i64, recorded: bool) {
         let Some(Faults { slow_at, has_slow_switches, .. }) = self.state.get_mut(&id).map(|s| &mut s.faults) else {
-            return Ok(());
+            return;
         };
         *has_slow_switches = recorded;
         let since = slow_at.or(recorded.then_some(self.started));
         let are_slow = since.is_some_and(|at| at.elapsed() < SLOW_SWITCHES_TTL + SLOW_SWITCH_DEADLINE * 2);
-        if are_slow != recorded && self.leader.view()?.apply_version()? >= SLOW_SWITCHES_SINCE {
-            self.propose(id, Command::Serving(ServingCommand::SetSlowSwitches { collection_id: id, are_slow }));
+        if are_slow != recorded {
+            self.propose(
+                id,
+                SetSlowSwitches { collection_id: id, are_slow },
+            );
         }
-        Ok(())
     }
 
     pub(super) fn switch_deadline(&self, id: i64) -> Duration {

@@ -8,7 +8,8 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use roost_state_machine::pb::store::Residency;
-use roost_state_machine::state::{Command, LOGICAL_BITS, RecordServing, ServedTarget, ServingCommand, View};
+use roost_state_machine::state::serving::{ReleaseIdle, WakeCollection};
+use roost_state_machine::state::{LOGICAL_BITS, RecordServing, ServedTarget, View};
 
 use super::ControlLoop;
 use super::meta::CollectionMeta;
@@ -126,7 +127,10 @@ impl ControlLoop<'_> {
 
     pub(super) fn release_idle(&mut self, collection_id: i64) {
         let Some(load_ts) = self.state.get(&collection_id).map(|state| state.load.updated_ts) else { return };
-        self.propose(collection_id, Command::Serving(ServingCommand::ReleaseIdle { collection_id, load_ts }));
+        self.propose(
+            collection_id,
+            ReleaseIdle { collection_id, load_ts },
+        );
     }
 
     /// Releases the data of an idle collection, and wakes the collection if it is needed.
@@ -147,7 +151,7 @@ impl ControlLoop<'_> {
             self.version = self.version.max(meta.load_started());
             // Versions are in nanoseconds.
             let ts = self.next_version().unsigned_abs().div_ceil(1_000_000) << LOGICAL_BITS;
-            self.propose(id, Command::Serving(ServingCommand::Wake { collection_id: id, ts }));
+            self.propose(id, WakeCollection { collection_id: id, ts });
         }
         Ok(())
     }
@@ -162,7 +166,7 @@ impl ControlLoop<'_> {
             Some(ServedTarget { version: recorded.target_version, channels: recorded.channels.clone(), partitions });
         let record =
             RecordServing { collection_id: load.collection_id, load_ts: load.updated_ts, target, ..Default::default() };
-        self.propose(load.collection_id, Command::Serving(ServingCommand::Record(record)));
+        self.propose(load.collection_id, record);
     }
 
     /// Records that the collection is not idle. Returns whether it was.

@@ -9,7 +9,7 @@ use roost_state_machine::pb::common::SegmentState;
 use roost_state_machine::pb::schema::{DataType, FieldSchema};
 use roost_state_machine::pb::store;
 use roost_state_machine::state::catalog::vector::{vector_bytes, vector_fields};
-use roost_state_machine::state::{IDLE_RELEASE_SINCE, View, idle_timeout, physical_ms};
+use roost_state_machine::state::{View, idle_timeout, physical_ms};
 
 use super::super::node_data::Distribution;
 use super::super::sources;
@@ -43,8 +43,7 @@ impl CollectionMeta {
         let json_fields = schema.fields.iter().filter(is_json).map(|field| field.field_id);
         let json_fields = json_fields.filter(|id| json_shredding && load.fields.contains(id)).collect();
         let database = view.database_by_id(row.database_id)?.unwrap_or_default();
-        let idle_timeout =
-            if view.apply_version()? >= IDLE_RELEASE_SINCE { idle_timeout(row, &database) } else { None };
+        let idle_timeout = idle_timeout(row, &database);
         Ok(CollectionMeta { load, recorded: view.serving(row.id)?, owners, idle_timeout, vector_fields, json_fields })
     }
 

@@ -247,7 +247,8 @@ impl<'t> ControlLoop<'t> {
             tracing::warn!(%error, "could not read the completed imports");
         }
         if self.next_round_at <= now && self.round_started.is_none() {
-            (self.next_round_at, self.round_started) = (now + limits::FULL_CHECK_INTERVAL, Some(now));
+            self.next_round_at = now + limits::FULL_CHECK_INTERVAL;
+            self.round_started = Some(now);
             self.begin_round()?;
         }
         while let Some(id) = self.queue.pop(now) {
@@ -319,7 +320,9 @@ impl<'t> ControlLoop<'t> {
 
     fn invalidate_all(&mut self) {
         self.sessions_changed = true;
-        self.state.values_mut().for_each(CollectionState::invalidate);
+        for state in self.state.values_mut() {
+            state.invalidate();
+        }
         self.next_round_at = Instant::now();
     }
 
@@ -332,17 +335,12 @@ impl<'t> ControlLoop<'t> {
 
     /// Marks the collection's target as stale and queues a check.
     pub fn invalidate_target(&mut self, collection: i64) {
-        self.state.get_mut(&collection).into_iter().for_each(CollectionState::invalidate);
+        if let Some(state) = self.state.get_mut(&collection) {
+            state.invalidate();
+        }
         // Callers that wait for a change must not see the state from before it.
         self.task.cache.set_settled(collection, false);
         self.queue.changed.insert(collection);
-    }
-
-    /// Drops the collection's cached metadata and queues a check.
-    fn invalidate_meta(&mut self, collection: i64) {
-        self.state.get_mut(&collection).into_iter().for_each(|state| state.meta = None);
-        self.queue.changed.insert(collection);
-        self.task.cache.notify();
     }
 
     fn handle_completion(&mut self, completion: Result<Completion, JoinError>) {
@@ -350,9 +348,15 @@ impl<'t> ControlLoop<'t> {
         let Ok(completion) = completion else { return };
         match completion {
             Completion::Report { node, sent_at, response } => self.handle_report(node, sent_at, response),
-            Completion::NodeExited { node } => self.nodes.get_mut(&node).into_iter().for_each(TrackedNode::probe_now),
+            Completion::NodeExited { node } => {
+                if let Some(node) = self.nodes.get_mut(&node) {
+                    node.probe_now();
+                }
+            }
             Completion::SearchQueue { node, count } => {
-                self.nodes.get_mut(&node).into_iter().for_each(|n| n.searches = count)
+                if let Some(node) = self.nodes.get_mut(&node) {
+                    node.searches = count;
+                }
             }
             Completion::Action { collection, action, outcome } => self.handle_result(collection, &action, outcome),
             Completion::Proposed { collection } => {

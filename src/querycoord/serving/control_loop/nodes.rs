@@ -9,7 +9,8 @@ use litemap::LiteMap;
 use roost_config::SegmentPolicy;
 use roost_milvus::nodes::exit::wait_for_exit;
 use roost_state_machine::pb::store::{Worker, WorkerRole};
-use roost_state_machine::state::{Command, Event, ServingCommand, group_label};
+use roost_state_machine::state::serving::PlaceNodes;
+use roost_state_machine::state::{Event, group_label};
 
 use super::super::action::{Action, LoadCause};
 use super::super::node::{QueryNodeError, REPORT_TIMEOUT, TrackedNode, fetch_report, fetch_search_backlog};
@@ -50,7 +51,7 @@ impl ControlLoop<'_> {
         let mut node_groups = LiteMap::new();
         let registered = {
             let view = self.leader.view()?;
-            if task.session_prefix.has_another_coordinator(view.as_ref(), &self.leader.raft().members())? {
+            if task.session_prefix.has_another_coordinator(view.as_ref())? {
                 BTreeMap::new()
             } else {
                 for (name, group) in view.resource_groups()? {
@@ -61,13 +62,14 @@ impl ControlLoop<'_> {
                 node_groups.extend(embedded.filter_map(|worker| Some((worker.id, group_label(worker)?.to_owned()))));
                 // Commit each new node's resource group, so that it stays there. 0 means "no collection".
                 if view.has_unplaced_nodes()? {
-                    self.propose(Event::CLUSTER_WIDE, Command::Serving(ServingCommand::PlaceNodes));
+                    self.propose(Event::CLUSTER_WIDE, PlaceNodes);
                 }
                 let (policy, is_suspended) = task.balance_settings(&view)?;
                 if policy != self.policy {
                     self.next_round_at = Instant::now();
                 }
-                (self.policy, self.is_suspended) = (policy, is_suspended);
+                self.policy = policy;
+                self.is_suspended = is_suspended;
                 nodes
             }
         };
@@ -139,7 +141,9 @@ impl ControlLoop<'_> {
         self.abandon_actions(id);
         self.evacuate(id, cause);
         let summary = self.nodes.get_mut(&id).map(|node| std::mem::take(&mut node.summary)).unwrap_or_default();
-        summary.collections.keys().for_each(|collection| self.task.cache.update(*collection, id, NodeDist::default()));
+        for collection in summary.collections.keys() {
+            self.task.cache.update(*collection, id, NodeDist::default());
+        }
         self.task.cache.notify();
     }
 
@@ -172,9 +176,11 @@ impl ControlLoop<'_> {
             }
             // Start the first report's timeout now, so that it excludes the wait for a poll slot.
             if !node.has_reported && node.failures == 0 {
-                (self.first_poll_at, node.last_seen) = (now, now);
+                self.first_poll_at = now;
+                node.last_seen = now;
             }
-            (node.poll_sent_at, in_flight) = (Some(now), in_flight + 1);
+            node.poll_sent_at = Some(now);
+            in_flight += 1;
             let since = if is_full { 0 } else { node.summary.modified_ts };
             let poll = fetch_report(channel, id, since, node.summary.clone(), self.decode_permit.clone());
             self.calls.spawn(async move { Completion::Report { node: id, sent_at: now, response: poll.await } });
@@ -198,8 +204,11 @@ impl ControlLoop<'_> {
         if was_replaced || !node.has_reported {
             self.next_round_at = now;
         }
-        (node.has_reported, node.is_unresponsive, node.failures, node.refusals, node.last_seen) =
-            (true, false, 0, 0, now);
+        node.has_reported = true;
+        node.is_unresponsive = false;
+        node.failures = 0;
+        node.refusals = 0;
+        node.last_seen = now;
         node.report_as_of = Some(sent_at);
         if node.exit_watch.is_none() {
             let address = node.worker.address.clone();

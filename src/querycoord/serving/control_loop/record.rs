@@ -2,9 +2,8 @@
 //! lacks, so a partition is added after all delegators have switched, and removed before any of them does.
 
 use roost_state_machine::pb::store;
-use roost_state_machine::state::{
-    Command, PartitionProgress, RecordServing, ServedReplica, ServedTarget, ServingCommand,
-};
+use roost_state_machine::state::serving::CompleteReplicas;
+use roost_state_machine::state::{Command, PartitionProgress, RecordServing, ServedReplica, ServedTarget};
 
 use super::super::plan::{LoadPlan, awaits_all_replicas};
 use super::super::replica_nodes::ReplicaNodes;
@@ -14,11 +13,12 @@ use super::{Completion, ControlLoop};
 
 impl ControlLoop<'_> {
     /// Proposes a command in the background, unless the collection already has a proposal in flight.
-    pub(super) fn propose(&mut self, collection: i64, command: Command) {
+    pub(super) fn propose(&mut self, collection: i64, command: impl Into<Command>) {
         if !self.proposing.insert(collection) {
             return;
         }
         let leader = self.leader.clone();
+        let command: Command = command.into();
         self.calls.spawn(async move {
             if let Err(error) = leader.propose(command).await {
                 tracing::debug!(collection, %error, "could not record the serving state; retrying");
@@ -69,7 +69,7 @@ impl ControlLoop<'_> {
             waiting: has_progress.then_some(waiting),
             replicas: replicas_changed.then_some(served),
         };
-        self.propose(id, Command::Serving(ServingCommand::Record(command)));
+        self.propose(id, command);
         true
     }
 
@@ -79,7 +79,10 @@ impl ControlLoop<'_> {
         if is_due {
             let collection_id = meta.load.collection_id;
             let load_ts = meta.load.updated_ts;
-            self.propose(collection_id, Command::Serving(ServingCommand::CompleteReplicas { collection_id, load_ts }));
+            self.propose(
+                collection_id,
+                CompleteReplicas { collection_id, load_ts },
+            );
         }
         is_due
     }

@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use super::super::node::TrackedNode;
 use super::super::plan::{DelegatorRestart, LoadPlan};
 use super::ControlLoop;
 
@@ -19,7 +18,11 @@ impl ControlLoop<'_> {
         for restart in std::mem::take(&mut plan.restarts) {
             let nodes = [restart.worker, restart.action.callee()];
             let since = previous.get(&restart).copied().unwrap_or_else(|| {
-                nodes.iter().for_each(|node| self.nodes.get_mut(node).into_iter().for_each(TrackedNode::refresh_soon));
+                for node in &nodes {
+                    if let Some(node) = self.nodes.get_mut(node) {
+                        node.refresh_soon();
+                    }
+                }
                 Instant::now()
             });
             let has_fresh_report =

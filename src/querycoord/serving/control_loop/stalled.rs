@@ -7,9 +7,7 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use roost_raft::injected_bug;
-use roost_state_machine::state::{
-    AbortLoad, Command, LOAD_ABORT_SINCE, LoadCommand, ReleaseCollection, ReleasePartitions,
-};
+use roost_state_machine::state::{AbortLoad, Command, ReleaseCollection, ReleasePartitions};
 
 use super::super::plan::LoadPlan;
 use super::super::target::QueryTarget;
@@ -63,7 +61,7 @@ impl ControlLoop<'_> {
             && let Some(release) = self.release_by_time(meta, target)?
         {
             cache.set_abort_reason(id, Some(reason));
-            self.propose(id, Command::Load(release));
+            self.propose(id, release);
             return Ok(());
         }
         let partitions = self.partitions_to_abort(id, meta, target);
@@ -76,17 +74,12 @@ impl ControlLoop<'_> {
         }
         tracing::warn!(collection = id, percent = plan.percent, reason, "load made no progress; aborting it");
         cache.set_abort_reason(id, Some(reason.clone()));
-        let command = if meta.recorded.target_version == 0 && self.leader.view()?.apply_version()? < LOAD_ABORT_SINCE {
-            LoadCommand::ReleaseCollection(ReleaseCollection { collection_id: id })
-        } else {
-            LoadCommand::Abort(AbortLoad { collection_id: id, load_ts: meta.load.updated_ts, partitions, reason })
-        };
-        self.propose(id, Command::Load(command));
+        self.propose(id, AbortLoad { collection_id: id, load_ts: meta.load.updated_ts, partitions, reason });
         Ok(())
     }
 
     /// A deliberate bug for mutation tests: treats a partition as requested if it predates the load's last change.
-    fn release_by_time(&self, meta: &CollectionMeta, target: &QueryTarget) -> io::Result<Option<LoadCommand>> {
+    fn release_by_time(&self, meta: &CollectionMeta, target: &QueryTarget) -> io::Result<Option<Command>> {
         let collection_id = meta.load.collection_id;
         let ts = meta.load.updated_ts.saturating_add(1);
         let segments = target.channels.values().flat_map(|channel| channel.sealed.values());
@@ -96,9 +89,9 @@ impl ControlLoop<'_> {
         requested.retain(|partition| waiting.contains(&partition.id) && partition.created_ts < ts);
         let partitions: Vec<i64> = requested.iter().map(|partition| partition.id).collect();
         let command = if meta.recorded.is_whole_awaited {
-            LoadCommand::ReleaseCollection(ReleaseCollection { collection_id })
+            ReleaseCollection { collection_id }.into()
         } else {
-            LoadCommand::ReleasePartitions(ReleasePartitions { collection_id, partitions, ts })
+            ReleasePartitions { collection_id, partitions, ts }.into()
         };
         Ok((meta.recorded.target_version != 0 && !requested.is_empty()).then_some(command))
     }

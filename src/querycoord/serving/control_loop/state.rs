@@ -98,14 +98,16 @@ impl CollectionState {
     }
 
     pub fn invalidate(&mut self) {
-        (self.meta, self.stale) = (None, true);
+        self.meta = None;
+        self.stale = true;
     }
 
     /// Makes the next check read the target, and adopt it without any delay.
     pub fn demand_newest_target(&mut self) {
         self.invalidate();
         self.pacer.supersede();
-        (self.handoff, self.cooldown) = (HandoffDelay::Elapsed, Duration::ZERO);
+        self.handoff = HandoffDelay::Elapsed;
+        self.cooldown = Duration::ZERO;
     }
 
     /// Decides whether to keep the current target for now instead of adopting `new`, which is for the same load.

@@ -40,8 +40,8 @@ impl<'s> Planner<'s> {
             if !candidates.iter().any(|d| self.may_stay(nodes, name, d.node)) {
                 self.watch(shard);
             }
-            (self.steps_total, self.plan.steps_done) =
-                (self.steps_total + 1, self.plan.steps_done + usize::from(!candidates.is_empty()));
+            self.steps_total += 1;
+            self.plan.steps_done += usize::from(!candidates.is_empty());
             let has_routes = self.scan_segments(shard, channel, layout);
             self.switch_target(shard, channel, &candidates, has_routes);
             let best = candidates.first().copied();

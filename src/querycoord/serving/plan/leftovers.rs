@@ -43,7 +43,9 @@ impl Leftovers {
     pub fn plan_without(self, input: &PlanInput<'_>) -> LoadPlan {
         let mut nodes = input.nodes.clone();
         for action in &self.releases {
-            nodes.get_mut(&action.callee()).into_iter().for_each(|view| view.avoided = true);
+            if let Some(view) = nodes.get_mut(&action.callee()) {
+                view.avoided = true;
+            }
         }
         let mut plan = plan_current(&PlanInput { dist: &self.current, nodes: &nodes, may_balance: false, ..*input });
         let is_responsive = |action: &Action| nodes.get(&action.callee()).is_some_and(|view| !view.unresponsive);

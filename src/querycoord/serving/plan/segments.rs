@@ -57,19 +57,22 @@ impl Planner<'_> {
             // The delegator may report a new route before the worker reports its copy.
             let is_lost = |node| if route.is_some() { self.node(node).unresponsive } else { pending != reported };
             let is_broken = retained.is_none() && reported.is_some_and(is_lost);
-            (has_routes, can_serve) = (has_routes && route.is_some(), can_serve && !is_broken);
+            has_routes &= route.is_some();
+            can_serve &= !is_broken;
             let is_initial = input.recorded.partitions.binary_search(&sealed.partition).is_err();
             if is_initial {
                 has_routes &= shard.loader.is_some_and(|loader| !self.may_lose_route(segment, sealed, loader));
             }
             if is_initial || input.recorded.awaited_replicas.contains(&shard.nodes.replica) {
-                (self.steps_total, self.plan.steps_done) =
-                    (self.steps_total + 1, self.plan.steps_done + usize::from(route.is_some()));
+                self.steps_total += 1;
+                self.plan.steps_done += usize::from(route.is_some());
             }
             let (worker, reason) = if let Some(node) = pending {
                 (layout.position(node), AssignReason::Loading)
             } else if retained.is_some() {
-                copy.into_iter().for_each(|copy| self.update_copy(shard, sealed, copy));
+                if let Some(copy) = copy {
+                    self.update_copy(shard, sealed, copy);
+                }
                 (retained, AssignReason::Loaded)
             } else if let Some(holder) = self.reuse_copy(shard, segment, layout, route.is_none() || is_broken) {
                 (Some(holder), AssignReason::Loaded)
@@ -80,15 +83,8 @@ impl Planner<'_> {
             } else {
                 (None, AssignReason::Needed(if route.is_some() { LoadCause::Drain } else { LoadCause::Fresh }))
             };
-            layout.push(Assignment {
-                segment,
-                channel: shard.pos,
-                rows: sealed.rows,
-                bytes: sealed.bytes,
-                route,
-                worker,
-                reason,
-            });
+            let TargetSegment { rows, bytes, .. } = *sealed;
+            layout.push(Assignment { segment, channel: shard.pos, rows, bytes, route, worker, reason });
         }
         self.serving.extend(can_serve.then_some((shard.pos, shard.nodes.replica)));
         has_routes
@@ -194,7 +190,9 @@ impl Planner<'_> {
                 self.load(shard, segment, &layout.workers[worker], cause);
             } else {
                 let stale = routes.iter().filter(|(to, _)| *to == layout.workers[worker].id);
-                stale.for_each(|(worker, delegator)| self.restart_delegator(shard.nodes, delegator, segment, *worker));
+                for (worker, delegator) in stale {
+                    self.restart_delegator(shard.nodes, delegator, segment, *worker);
+                }
             }
             layout.assign(pos, worker, reason);
         }

@@ -12,6 +12,8 @@ use roost_state_machine::pb::milvus::{
 };
 use roost_state_machine::pb::query::{AnalyzerInfo, LoadScope, ShowPartitionsRequest};
 use roost_state_machine::pb::schema::{DataType, FieldSchema};
+use roost_state_machine::state::engine::tables;
+use roost_state_machine::state::serving::CreateResourceGroup;
 use roost_state_machine::state::testing::{TS, create_partition, field, index_command, load_command};
 use roost_state_machine::state::*;
 use tonic::Request;
@@ -215,7 +217,7 @@ async fn a_node_of_another_group_is_counted_while_it_serves_a_replica() {
     let fixture = Fixture::loaded_with(1001).await;
     let name = "empty".to_owned();
     let config = GroupConfig::default();
-    fixture.run(Command::Serving(ServingCommand::CreateGroup { name, config })).await;
+    fixture.run(Command::Serving(ServingCommand::CreateGroup(CreateResourceGroup { name, config }))).await;
     let collection_id = fixture.collection.id;
     let change = ChangeReplicas { collection_id, groups: vec!["empty".into()], ts: TS + 1 };
     fixture.run(Command::Serving(ServingCommand::ChangeReplicas(change))).await;

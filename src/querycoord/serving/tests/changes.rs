@@ -40,7 +40,7 @@ async fn partitions_come_and_go_without_losing_the_progress_of_a_longer_load() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_release_overtakes_the_load_of_another_partition_and_does_not_complete_it() {
     let fixture = Fixture::with_partition().await;
-    fixture.raft.raise_apply_version(MIN_VERSION_SINCE);
+    fixture.raft.raise_apply_version(13);
     fixture.run(create_partition(NAME, "large")).await;
     let mut release = fixture.release_request();
     release.partition_i_ds = vec![fixture.partition("large")];
@@ -63,7 +63,7 @@ async fn a_release_overtakes_the_load_of_another_partition_and_does_not_complete
 #[tokio::test(flavor = "multi_thread")]
 async fn a_partition_is_dropped_only_when_no_published_delegator_searches_it() {
     let fixture = Fixture::with_partition().await;
-    fixture.raft.raise_apply_version(MIN_VERSION_SINCE);
+    fixture.raft.raise_apply_version(13);
     let held = fixture.nodes.syncs.lock().await;
     let collection_id = fixture.collection.id;
     let release = ReleasePartitions { collection_id, partitions: vec![fixture.partition("part")], ts: u64::MAX };

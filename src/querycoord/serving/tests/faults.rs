@@ -136,7 +136,9 @@ async fn a_load_beyond_the_backlog_that_does_not_fit_is_given_up_for_lack_of_mem
     // Each round then plans more loads than the queue takes.
     fixture.configure(|query| query.exhausted_pause_ms = 200);
     fixture.nodes.huge.lock().extend(10_000..12_100);
-    (10_000..12_100).for_each(|id| fixture.flush(id, 1));
+    for id in 10_000..12_100 {
+        fixture.flush(id, 1);
+    }
     fixture.load().await;
     until("it is given up", || fixture.view(|view| view.load(fixture.collection.id).unwrap().is_none())).await;
     assert!(fixture.progress(&[]).await.unwrap_err().contains("memory"));
@@ -158,7 +160,6 @@ async fn nodes_without_memory_are_named_as_the_cause() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_busy_delegator_gets_a_longer_deadline_once_that_is_committed() {
     let fixture = Fixture::loaded_with(1001).await;
-    fixture.raft.raise_apply_version(SLOW_SWITCHES_SINCE);
     *fixture.nodes.latency.lock() = Duration::from_millis(1600);
     fixture.flush(1002, 5);
     until("it is recorded", || fixture.view(|view| view.serving(fixture.collection.id).unwrap().has_slow_switches))

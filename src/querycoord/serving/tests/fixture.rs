@@ -21,8 +21,12 @@ use roost_state_machine::pb::common::{SegmentLevel, SegmentState, WalName};
 use roost_state_machine::pb::etcd::api::PutRequest;
 use roost_state_machine::pb::msg::MsgPosition;
 use roost_state_machine::pb::store::{self, WorkerRole};
+use roost_state_machine::state::cluster::worker::SetWorkerPrefix;
 use roost_state_machine::state::cluster::worker::{SessionValue, role_name};
+use roost_state_machine::state::engine::tables;
 use roost_state_machine::state::keyspace::KeyspaceCommand;
+use roost_state_machine::state::keyspace::{GrantLease, PutKey};
+use roost_state_machine::state::streaming::pchannel::{AddPChannels, AssignPChannels};
 use roost_state_machine::state::testing::{create_collection, index_command, load_command};
 use roost_state_machine::state::*;
 use tokio::task::JoinHandle;
@@ -47,7 +51,9 @@ pub struct Fixture {
 impl Drop for Fixture {
     fn drop(&mut self) {
         self.leader_task.abort();
-        self.running.values().for_each(RunningNode::kill);
+        for node in self.running.values() {
+            node.kill();
+        }
     }
 }
 
@@ -93,7 +99,7 @@ impl Fixture {
         let collection = store::Collection::default();
         let mut fixture =
             Fixture { raft, clock, term: 1, proposer, nodes, running, collection, querycoord, leader_task };
-        fixture.run(Command::Worker(WorkerCommand::SetPrefix { root: ROOT.into() })).await;
+        fixture.run(Command::Worker(WorkerCommand::SetPrefix(SetWorkerPrefix { root: ROOT.into() }))).await;
         let created = fixture.run(Command::CreateCollection(create_collection("", "books"))).await;
         let Reply::CollectionCreated { collection_id, .. } = created else { panic!("{created:?}") };
         fixture.run(Command::Index(IndexCommand::Create(index_command(collection_id, 101, "v")))).await;
@@ -116,8 +122,8 @@ impl Fixture {
         fixture.session(1, WorkerRole::StreamingNode, "127.0.0.1:1", false).await;
         let names = fixture.collection.pchannels.clone();
         let actions = names.iter().map(|name| AssignPChannel { name: name.clone(), term: 1, node: 1 }).collect();
-        fixture.run(Command::PChannel(PChannelCommand::Add { names })).await;
-        fixture.run(Command::PChannel(PChannelCommand::Assign { assignments: actions })).await;
+        fixture.run(Command::PChannel(PChannelCommand::Add(AddPChannels { names }))).await;
+        fixture.run(Command::PChannel(PChannelCommand::Assign(AssignPChannels { assignments: actions }))).await;
         assert!(fixture.view(|view| view.streaming().unwrap().ever_enabled));
         fixture.start(2, false).await;
         fixture.start(3, false).await;
@@ -151,7 +157,7 @@ impl Fixture {
 
     pub async fn session(&self, id: i64, role: WorkerRole, address: &str, is_embedded: bool) {
         let lease = id * 10 + i64::from(i32::from(role));
-        self.run(Command::Keyspace(KeyspaceCommand::GrantLease { id: lease, ttl_s: 60 })).await;
+        self.run(Command::Keyspace(KeyspaceCommand::GrantLease(GrantLease { id: lease, ttl_s: 60 }))).await;
         let labels = is_embedded.then(|| ("STREAMING-EMBEDDED".to_owned(), "1".to_owned()));
         let value = SessionValue {
             server_id: id,
@@ -164,7 +170,7 @@ impl Fixture {
         let key = format!("{ROOT}/meta/session/{}-{id}", role_name(role)).into_bytes();
         let value = serde_json::to_vec(&value).unwrap();
         let put = PutRequest { key, value, lease, ..Default::default() }.encode_to_vec();
-        self.run(Command::Keyspace(KeyspaceCommand::Put(put))).await;
+        self.run(Command::Keyspace(KeyspaceCommand::Put(PutKey { request: put }))).await;
     }
 
     pub async fn start(&mut self, id: i64, is_embedded: bool) {

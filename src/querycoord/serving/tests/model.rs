@@ -109,8 +109,12 @@ impl World {
             patch_target: |_| {},
         };
         world.apply(SimEvent::Replicas(replicas as i64));
-        (0..streamers).for_each(|_| world.apply(SimEvent::AddStreamer));
-        (0..workers).for_each(|_| world.apply(SimEvent::AddWorker));
+        for _ in 0..streamers {
+            world.apply(SimEvent::AddStreamer);
+        }
+        for _ in 0..workers {
+            world.apply(SimEvent::AddWorker);
+        }
         world
     }
 
@@ -180,7 +184,8 @@ impl World {
             }
             SimEvent::Hang(at) => {
                 if let Some(Node { view, .. }) = self.nodes.values_mut().nth(at) {
-                    (view.unresponsive, view.leaving) = (!view.unresponsive, !view.unresponsive);
+                    view.unresponsive = !view.unresponsive;
+                    view.leaving = view.unresponsive;
                 }
             }
             SimEvent::Replicas(count) => {
@@ -238,7 +243,9 @@ impl World {
         self.tick();
         let nodes = self.nodes.iter().map(|(id, node)| (*id, node.view)).collect::<LiteMap<_, _>>();
         let mut dist = Distribution::default();
-        self.nodes.iter().for_each(|(id, node)| dist.replace(*id, node.dist.clone()));
+        for (id, node) in &self.nodes {
+            dist.replace(*id, node.dist.clone());
+        }
         let node_groups = nodes.iter().filter(|(_, view)| view.is_worker && !view.leaving);
         let node_groups = node_groups.map(|(id, _)| (*id, "g".to_owned())).collect();
         let replica_nodes = assign_nodes(&self.load, &self.recorded, &nodes, &node_groups, false);
@@ -349,7 +356,9 @@ impl World {
                 let shard = at.dist.shards.get_mut(channel.as_str()).expect("500: no such delegator");
                 shard.target = target.version;
                 let reads = at.reads.get_mut(channel.as_str()).unwrap();
-                (reads.synced, reads.sealed, reads.retired) = (true, wanted.row_counts(), wanted.retired.clone());
+                reads.synced = true;
+                reads.sealed = wanted.row_counts();
+                reads.retired = wanted.retired.clone();
                 reads.partitions.clone_from(&target.partitions);
                 reads.routed = reads.sealed.keys().filter(|id| shard.routes.contains_key(id)).copied().collect();
                 format!("sync {channel} on {node}")

@@ -6,6 +6,7 @@ use roost_cluster::leader::tso::compose;
 use roost_state_machine::pb::common::{SegmentLevel, SegmentState};
 use roost_state_machine::pb::milvus::{DescribeResourceGroupRequest, GetReplicasRequest};
 use roost_state_machine::pb::query::LoadScope;
+use roost_state_machine::state::serving::CreateResourceGroup;
 use roost_state_machine::state::testing::{TS, load_command};
 use roost_state_machine::state::*;
 
@@ -80,7 +81,8 @@ async fn a_new_leader_does_not_reuse_data_of_a_previous_load() {
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_in_transit_are_counted_only_after_the_reports() {
     let mut fixture = Fixture::loaded_with(1001).await;
-    let create = ServingCommand::CreateGroup { name: "empty".into(), config: GroupConfig::default() };
+    let create =
+        ServingCommand::CreateGroup(CreateResourceGroup { name: "empty".into(), config: GroupConfig::default() });
     fixture.run(Command::Serving(create)).await;
     let collection_id = fixture.collection.id;
     let change = ChangeReplicas { collection_id, groups: vec!["empty".into()], ts: TS + 1 };

@@ -148,7 +148,9 @@ impl MockNodes {
         self.change(delegator, |all| {
             for dist in all.values_mut() {
                 dist.sealed.remove(&segment);
-                dist.shards.values_mut().for_each(|shard| shard.remove_route(segment));
+                for shard in dist.shards.values_mut() {
+                    shard.remove_route(segment);
+                }
             }
         });
     }
@@ -178,7 +180,9 @@ impl MockNodes {
     fn change<T>(&self, id: i64, change: impl FnOnce(&mut BTreeMap<i64, NodeDistribution>) -> T) -> T {
         let mut dist = self.dist.lock();
         let outcome = change(&mut dist);
-        dist.values_mut().for_each(|dist| dist.changed += 1);
+        for dist in dist.values_mut() {
+            dist.changed += 1;
+        }
         assert!(dist.contains_key(&id), "a dead node was asked");
         outcome
     }
@@ -409,7 +413,8 @@ impl QueryNode for Node {
                 } else if action.r#type == i32::from(SyncType::Remove) {
                     shard.routes.remove(&action.segment_id);
                 } else if action.sealed_segment_row_count.len() == action.sealed_in_target.len() {
-                    (shard.target, shard.is_synced) = (action.target_version, true);
+                    shard.target = action.target_version;
+                    shard.is_synced = true;
                     self.nodes.delete_checkpoints.lock().push(action.delete_cp.unwrap().timestamp);
                     shard.partitions = request.load_meta.clone().unwrap_or_default().partition_i_ds;
                     shard.growing.retain(|id| !action.dropped_in_target.contains(id));

@@ -50,7 +50,9 @@ async fn a_search_finds_everything_again_soon_after_a_node_died() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_delegator_keeps_the_deletes_that_a_load_may_lack() {
     let mut fixture = Fixture::new().await;
-    (1001..=1004).for_each(|id| fixture.flush(id, 10));
+    for id in 1001..=1004 {
+        fixture.flush(id, 10);
+    }
     fixture.load().await;
     let nodes = fixture.nodes.clone();
     until("each worker has a part", || fixture.is_loaded() && (nodes.data_count(2), nodes.data_count(3)) == (2, 2))

@@ -43,7 +43,9 @@ fn layout_with(
 /// Moves segments until no move is worth its cost. Returns the number of segments on each worker.
 fn balance(layout: &mut ReplicaLayout) -> Vec<i64> {
     for _ in 0..=layout.assignments.len() * 4 {
-        layout.workers.iter_mut().for_each(|worker| worker.channel = None);
+        for worker in &mut layout.workers {
+            worker.channel = None;
+        }
         layout.divide_workers();
         let Some((at, worker, _)) = layout.best_move() else {
             return layout.workers.iter().map(|worker| worker.own.segments).collect();

@@ -14,7 +14,9 @@ fn load(segment: i64, cause: LoadCause) -> Action {
 #[test]
 fn a_missing_segment_overtakes_the_loads_that_wait() {
     let mut tracker = ActionTracker::default();
-    (0..40).for_each(|segment| assert!(!tracker.add(7, &load(segment, LoadCause::Initial))));
+    for segment in 0..40 {
+        assert!(!tracker.add(7, &load(segment, LoadCause::Initial)));
+    }
     assert_eq!(std::iter::from_fn(|| tracker.pop_ready()).count(), 32);
     tracker.add(7, &load(99, LoadCause::Missing));
     assert_eq!(tracker.pop_ready(), None);
@@ -27,9 +29,13 @@ fn a_missing_segment_overtakes_the_loads_that_wait() {
 #[test]
 fn a_collection_loads_while_another_holds_all_slots() {
     let mut tracker = ActionTracker::default();
-    (0..2000).for_each(|segment| _ = tracker.add(7, &load(segment, LoadCause::Missing)));
+    for segment in 0..2000 {
+        _ = tracker.add(7, &load(segment, LoadCause::Missing));
+    }
     assert_eq!(std::iter::from_fn(|| tracker.pop_ready()).count(), 32);
-    (5000..5002).for_each(|segment| _ = tracker.add(8, &load(segment, LoadCause::Initial)));
+    for segment in 5000..5002 {
+        _ = tracker.add(8, &load(segment, LoadCause::Initial));
+    }
     tracker.add(9, &load(6000, LoadCause::Balance));
     for segment in 5000..5002 {
         assert_eq!((tracker.pop_ready(), tracker.pop_ready()), (Some((8, load(segment, LoadCause::Initial))), None));
@@ -75,7 +81,9 @@ fn collections_are_recovered_in_the_order_of_their_use_and_each_to_its_end() {
     let mut tracker = ActionTracker::default();
     let start = Instant::now();
     let plan = |tracker: &mut ActionTracker| {
-        (0..6).for_each(|segment| _ = tracker.add(7 + segment % 3, &load(segment, LoadCause::Missing)));
+        for segment in 0..6 {
+            _ = tracker.add(7 + segment % 3, &load(segment, LoadCause::Missing));
+        }
     };
     for (seconds, collection) in [(0, 9), (1, 8), (2, 9)] {
         plan(&mut tracker);
@@ -90,7 +98,9 @@ fn the_time_left_follows_the_pace_since_the_first_recovered_collection() {
     let mut recoveries = RecoveryTracker::default();
     let summary = ReportSummary { collections: (0..5).map(|id| (id, 0)).collect(), ..ReportSummary::default() };
     recoveries.confirm(2, "it has died", &summary, 0);
-    (0..5).for_each(|id| recoveries.observe(id, |_| id == 0, None, 60_000));
+    for id in 0..5 {
+        recoveries.observe(id, |_| id == 0, None, 60_000);
+    }
     assert_eq!(recoveries.list(61_000)[0].time_left_ms, None);
     recoveries.observe(1, |_| true, None, 62_000);
     assert_eq!(recoveries.list(62_000)[0].time_left_ms, Some(6000));
@@ -117,7 +127,9 @@ fn a_node_that_refuses_one_of_several_loads_gets_fewer_at_once() {
     let mut tracker = ActionTracker::default();
     let load = |segment| load(segment, LoadCause::Initial);
     let start = |tracker: &mut ActionTracker| std::iter::from_fn(|| tracker.pop_ready()).count();
-    (0..40).for_each(|segment| _ = tracker.add(7, &load(segment)));
+    for segment in 0..40 {
+        _ = tracker.add(7, &load(segment));
+    }
     assert_eq!(start(&mut tracker), 32);
     assert!((2..32).all(|segment| tracker.throttle(7, &load(segment))));
     assert_eq!(start(&mut tracker), 0);

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use roost_state_machine::pb::common::LoadPriority;
 use roost_state_machine::pb::milvus::LoadCollectionRequest;
+use roost_state_machine::state::serving::CreateResourceGroup;
 use roost_state_machine::state::{ClusterReplicas, Command, DEFAULT_GROUP, GroupConfig, ServingCommand};
 
 use super::calls::context;
@@ -29,9 +30,11 @@ async fn set_replicas(fixture: &Fixture, replicas: u16, group: &str, forced: boo
 #[tokio::test(flavor = "multi_thread")]
 async fn loads_follow_the_replicas_of_the_cluster_unless_their_request_named_a_number() {
     let fixture = Fixture::new().await;
-    fixture.raft.raise_apply_version(10);
     fixture
-        .run(Command::Serving(ServingCommand::CreateGroup { name: "g".into(), config: GroupConfig::default() }))
+        .run(Command::Serving(ServingCommand::CreateGroup(CreateResourceGroup {
+            name: "g".into(),
+            config: GroupConfig::default(),
+        })))
         .await;
     fixture.load().await;
     set_replicas(&fixture, 2, "g", false).await;
@@ -64,7 +67,9 @@ async fn wait_for_balance_off(fixture: &Fixture) {
 #[tokio::test(flavor = "multi_thread")]
 async fn segments_move_only_while_the_balance_is_on() {
     let mut fixture = Fixture::new().await;
-    (1001..=1006).for_each(|id| fixture.flush(id, 10));
+    for id in 1001..=1006 {
+        fixture.flush(id, 10);
+    }
     fixture.load().await;
     let nodes = fixture.nodes.clone();
     until("each worker has a part", || fixture.is_loaded() && (nodes.data_count(2), nodes.data_count(3)) == (3, 3))

@@ -8,6 +8,7 @@ use roost_state_machine::pb::milvus::{GetLoadStateRequest, LoadCollectionRequest
 use roost_state_machine::pb::query::{
     GetQueryNodeDistributionRequest, ReleaseCollectionRequest, ReleasePartitionsRequest,
 };
+use roost_state_machine::state::serving::CreateResourceGroup;
 use roost_state_machine::state::testing::{TS, create_partition, load_command};
 use roost_state_machine::state::*;
 
@@ -161,7 +162,8 @@ async fn the_callers_of_a_replica_without_a_query_node_get_the_reason_and_search
     fixture.flush(1001, 10);
     fixture.load().await;
     until("loaded", || fixture.is_loaded()).await;
-    let create = ServingCommand::CreateGroup { name: "empty".into(), config: GroupConfig::default() };
+    let create =
+        ServingCommand::CreateGroup(CreateResourceGroup { name: "empty".into(), config: GroupConfig::default() });
     fixture.run(Command::Serving(create)).await;
     let load = async |groups: &[&str], ts| {
         let replicas = groups.iter().map(ToString::to_string).collect();

@@ -7,6 +7,7 @@ use roost_cluster::call_error::CallError;
 use roost_cluster::testing::eventually;
 use roost_state_machine::pb::milvus::AlterAliasRequest;
 use roost_state_machine::pb::query::GetShardLeadersRequest;
+use roost_state_machine::state::serving::ReleaseIdle;
 use roost_state_machine::state::testing::{alter, alter_alias, create_alias, create_collection, rename_collection};
 use roost_state_machine::state::*;
 
@@ -39,12 +40,10 @@ impl Fixture {
 
     async fn make_idle(&self) {
         until("loaded", || self.is_loaded()).await;
-        // Below this version the timeout is ignored, and the collection would wake without a search.
-        self.raft.raise_apply_version(IDLE_RELEASE_SINCE);
         self.run(alter("books", &[(IDLE_TIMEOUT_KEYS[0], "3600")], &[])).await;
         let collection_id = self.collection.id;
         let load_ts = self.view(|view| view.load(collection_id).unwrap().unwrap().updated_ts);
-        self.run(Command::Serving(ServingCommand::ReleaseIdle { collection_id, load_ts })).await;
+        self.run(Command::Serving(ServingCommand::ReleaseIdle(ReleaseIdle { collection_id, load_ts }))).await;
     }
 
     async fn get_leaders(&self, timeout: Duration) -> Result<(), CallError> {

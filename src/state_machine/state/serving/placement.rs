@@ -3,9 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::group::{DEFAULT_GROUP, unbounded_group};
 use crate::pb::store::{ResourceGroup, Worker, WorkerRole};
 
+/// The group that always exists.
+pub const DEFAULT_GROUP: &str = "__default_resource_group";
+/// The node limit of a group that has none configured, and the capacity of the default group.
+pub const UNBOUNDED: i32 = 1_000_000;
 /// Session labels that mark a query node embedded in a streaming node. Nodes before 2.6.8 use the second label.
 const EMBEDDED_LABELS: [&str; 2] = ["STREAMING-EMBEDDED", "QUERYNODE_STREAMING-EMBEDDED"];
 /// The label of a query node that shares its process with a streaming node, and holds sealed segments too.
@@ -67,7 +70,13 @@ pub fn place_nodes(groups: &mut GroupMap, workers: &[Worker]) {
             group.nodes.push(id);
         }
     }
-    groups.values_mut().for_each(|group| group.nodes.sort_unstable());
+    for group in groups.values_mut() {
+        group.nodes.sort_unstable();
+    }
+}
+
+fn unbounded_group(name: &str) -> ResourceGroup {
+    ResourceGroup { name: name.to_owned(), limits: UNBOUNDED, ..Default::default() }
 }
 
 fn accepts(group: &ResourceGroup, worker: &Worker) -> bool {

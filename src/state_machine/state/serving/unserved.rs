@@ -3,52 +3,10 @@
 
 use std::io;
 
-use serde::{Deserialize, Serialize};
-
-use super::{ServingReply, is_load_current};
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::event::Event;
 use crate::state::engine::tables::{LOADS, SERVINGS};
-
-/// The first apply version that records these changes.
-pub const MIN_VERSION_SINCE: u32 = 13;
-
-/// Proposed by the leader once proxies have forgotten all delegators whose target is older than `min_version`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ConfirmChanges {
-    pub collection_id: i64,
-    /// The load's `updated_ts` as seen by the proposer. If the load has changed since, the command is a no-op.
-    pub load_ts: u64,
-    pub min_version: i64,
-    /// The recorded changes that all targets from `min_version` on include; see `store::Serving`.
-    pub imports: Vec<i64>,
-    pub releases: Vec<i64>,
-    pub truncation: Option<u64>,
-}
-
-impl ConfirmChanges {
-    pub fn is_empty(&self) -> bool {
-        self.imports.is_empty() && self.releases.is_empty() && self.truncation.is_none()
-    }
-
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<ServingReply, ApplyError> {
-        let collection_id = self.collection_id;
-        let old = SERVINGS.get_or_default(ctx.txn, &collection_id)?;
-        let mut row = store::Serving { min_version: old.min_version.max(self.min_version), ..old.clone() };
-        row.unserved_imports.retain(|job| !self.imports.contains(job));
-        row.unserved_releases.retain(|partition| !self.releases.contains(partition));
-        row.unserved_truncation.take_if(|index| Some(*index) == self.truncation);
-        let changed = row != old && is_load_current(ctx.txn, collection_id, self.load_ts)?;
-        if changed {
-            SERVINGS.put(ctx.txn, &collection_id, &store::Serving { collection_id, ..row });
-            // This evicts the delegators again, in case a proxy has cached a response that crossed the first eviction.
-            ctx.events.push(Event::ServingChanged { collection_id });
-        }
-        Ok(ServingReply::Recorded { changed })
-    }
-}
 
 /// A collection that is idle, or that no leader has planned yet, has no delegators that could lack a change.
 fn record(
@@ -56,7 +14,7 @@ fn record(
     collection_id: i64,
     change: impl FnOnce(&mut store::Serving),
 ) -> io::Result<()> {
-    if ctx.apply_version >= MIN_VERSION_SINCE
+    if ctx.rules.records_unserved_changes()
         && let Some(mut row) = SERVINGS.get(ctx.txn, &collection_id)?.filter(|row| !row.is_idle())
     {
         change(&mut row);

@@ -19,13 +19,13 @@ use super::{pchannel, quarantine};
 use crate::pb::etcd::api::{DeleteRangeRequest, PutRequest};
 use crate::pb::store::{self, PChannelState};
 use crate::state::data::segment::{collection_of, precedes};
-use crate::state::keyspace::{self, KeyspaceCommand};
+use crate::state::keyspace;
+use crate::state::keyspace::{DeleteKeys, PutKey};
 use crate::state::undrop::UndropView;
 use crate::state::{Command, View, physical_ms};
 
-/// The first apply version in which undrop takes orphans into account.
-pub(crate) const SINCE: u32 = 12;
-pub(crate) const NOT_REPLAYED: &str =
+/// Why an undrop must wait while [`may_have_unknown`] is true.
+pub const NOT_REPLAYED: &str =
     "the streaming nodes have not replayed all WALs since the restore; try again later";
 /// An orphan's key is this prefix followed by `<collection id>/<vchannel>`.
 const KEY_PREFIX: &str = "roost/orphans/";
@@ -54,14 +54,14 @@ pub fn record_command(read: &dyn Read, vchannel: &str) -> io::Result<Option<Comm
         return Ok(None);
     }
     let put = PutRequest { key: key(vchannel), ..PutRequest::default() };
-    Ok(Some(Command::Keyspace(KeyspaceCommand::Put(put.encode_to_vec()))))
+    Ok(Some(PutKey { request: put.encode_to_vec() }.into()))
 }
 
 /// Returns the command that removes the orphan record, if any, of a vchannel that was dropped in its WAL.
 pub fn remove_command(read: &dyn Read, vchannel: &str) -> io::Result<Option<Command>> {
     let delete = DeleteRangeRequest { key: key(vchannel), ..DeleteRangeRequest::default() };
     Ok(keyspace::get(read, &delete.key)?
-        .map(|_| Command::Keyspace(KeyspaceCommand::DeleteRange(delete.encode_to_vec()))))
+        .map(|_| DeleteKeys { request: delete.encode_to_vec() }.into()))
 }
 
 pub fn all(read: &dyn Read) -> io::Result<Vec<String>> {
@@ -92,32 +92,6 @@ pub fn may_have_unknown(read: &dyn Read) -> io::Result<bool> {
         row.state() != PChannelState::Assigned && (row.node.is_none() || row.last_assigned_ms < ended_ms)
     };
     Ok(quarantine::duration(read)?.is_some() || (ended_ms > 0 && pchannel::all(read)?.iter().any(is_unopened)))
-}
-
-/// Why an undrop could share a WAL with an orphan now. Below version 12 apply ignores orphans, so the leader must ask.
-pub fn why_undrop_must_wait(read: &dyn Read, collection_id: i64) -> io::Result<Option<&'static str>> {
-    if may_have_unknown(read)? {
-        return Ok(Some(NOT_REPLAYED));
-    }
-    if View::new(read).apply_version()? >= SINCE || !quarantine::is_restored(read)? {
-        return Ok(None);
-    }
-    Ok(if !quarantine::expects_replay(read)? {
-        Some(
-            "after a restore that needs apply version 11; pause garbage collection, start all nodes, and unset \
-             raft.apply_version_max",
-        )
-    } else if pchannel::all(read)?.iter().any(|row| row.state() != PChannelState::Assigned) {
-        // If the backup's clock was ahead, these versions cannot tell whether such a WAL was opened since the restore.
-        Some(NOT_REPLAYED)
-    } else if !pchannels(read, collection_id)?.is_empty() {
-        Some(
-            "WALs have it from an undrop after the restored backup; start all nodes and unset raft.apply_version_max, \
-             or pause and then release garbage collection, which drops it there",
-        )
-    } else {
-        None
-    })
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,7 +6,7 @@
 //!
 //! Migrating from Milvus, or undoing an export to it, starts a short quarantine too, as those keys may be stale.
 //!
-//! The quarantine is stored as a key in the etcd key space, so it needs no command and works at every apply version.
+//! The quarantine is stored as a key in the etcd key space, so it needs no command of its own.
 
 use std::io;
 use std::time::Duration;
@@ -17,16 +17,13 @@ use roost_machine::kv::{Read, Txn};
 use super::pchannel;
 use crate::pb::etcd::api::{DeleteRangeRequest, PutRequest};
 use crate::pb::store::WorkerRole;
-use crate::state::Command;
 use crate::state::cluster::worker;
 use crate::state::engine::context::CommandContext;
+use crate::state::keyspace::DeleteKeys;
+use crate::state::engine::view::View;
 use crate::state::keyspace::woodpecker;
-use crate::state::keyspace::{self, KeyspaceCommand};
+use crate::state::keyspace;
 
-/// The first apply version that handles WAL messages that are newer than a restored backup.
-const REPLAY_SINCE: u32 = 11;
-/// The first apply version that begins a quarantine when Roost takes over from Milvus.
-const HANDOVER_SINCE: u32 = 12;
 /// The prefix of Woodpecker's keys. Milvus 2.6 does not put them below its root path.
 pub const WOODPECKER_PREFIX: &str = woodpecker::DEFAULT_PREFIX;
 const WOODPECKER_INFIX: &[u8] = b"/woodpecker/";
@@ -67,7 +64,7 @@ pub fn begin(txn: &mut Txn<'_>) -> io::Result<()> {
 
 /// Begins a zero-length quarantine, during which the leader checks Woodpecker's keys against the WAL files.
 pub(crate) fn begin_after_handover(ctx: &mut CommandContext<'_, '_>) -> io::Result<()> {
-    if ctx.apply_version < HANDOVER_SINCE || duration(ctx.txn)?.is_some() {
+    if !ctx.rules.quarantines_after_handover() || duration(ctx.txn)?.is_some() {
         return Ok(());
     }
     for prefix in woodpecker_prefixes(ctx.txn)? {
@@ -121,7 +118,7 @@ pub fn end_marker(timestamp: u64) -> PutRequest {
 
 /// Whether commands must expect nodes to report replayed WAL messages that are unknown to the restored state.
 pub(crate) fn expects_replay(read: &dyn Read) -> io::Result<bool> {
-    Ok(is_restored(read)? && roost_machine::system::apply_version(read)? >= REPLAY_SINCE)
+    Ok(is_restored(read)? && View::new(read).rules()?.expects_replayed_messages())
 }
 
 /// Whether [`blocks_write`] can be true for this key. This cheap check saves most writes a state lookup.
@@ -144,7 +141,7 @@ fn matches_known_prefix(key: &[u8]) -> bool {
     key == KEY || key.starts_with(WOODPECKER_PREFIX.as_bytes()) || has(WOODPECKER_INFIX) || has(RECOVERY_INFIX)
 }
 
-pub fn end_command() -> Command {
+pub fn end_command() -> DeleteKeys {
     let delete = DeleteRangeRequest { key: KEY.to_vec(), ..DeleteRangeRequest::default() };
-    Command::Keyspace(KeyspaceCommand::DeleteRange(delete.encode_to_vec()))
+    DeleteKeys { request: delete.encode_to_vec() }
 }

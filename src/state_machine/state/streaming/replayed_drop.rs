@@ -18,8 +18,9 @@ use crate::pb::etcd::kv::KeyValue;
 use crate::pb::store::Collection;
 use crate::state::data::segment::collection_of;
 use crate::state::engine::context::CommandContext;
-use crate::state::keyspace::{self, KeyspaceCommand};
-use crate::state::{Command, View};
+use crate::state::keyspace::RunTxn;
+use crate::state::keyspace;
+use crate::state::View;
 
 /// Followed by the name of a vchannel.
 const KEY_PREFIX: &str = "roost/closed/";
@@ -80,7 +81,7 @@ pub fn is_undone(read: &dyn Read, vchannel: &str, change: WalChange) -> io::Resu
 }
 
 /// Returns the command that records an undone change, unless it is recorded already.
-pub fn record_command(read: &dyn Read, vchannel: &str, change: WalChange) -> io::Result<Option<Command>> {
+pub fn record_command(read: &dyn Read, vchannel: &str, change: WalChange) -> io::Result<Option<RunTxn>> {
     let id = collection_of(vchannel).unwrap_or_default();
     let (scope, undone) = match change {
         WalChange::DropCollection => (Some(DropScope::Collection), None),
@@ -101,7 +102,8 @@ pub fn record_command(read: &dyn Read, vchannel: &str, change: WalChange) -> io:
     }
     let success = puts.into_iter().map(|put| RequestOp { request: Some(Request::RequestPut(put)) }).collect();
     let txn = TxnRequest { success, ..TxnRequest::default() };
-    Ok((!txn.success.is_empty()).then(|| Command::Keyspace(KeyspaceCommand::Txn(txn.encode_to_vec()))))
+    Ok((!txn.success.is_empty())
+        .then(|| RunTxn { request: txn.encode_to_vec() }))
 }
 
 pub(crate) fn drop_scope(read: &dyn Read, vchannel: &str) -> io::Result<Option<DropScope>> {

@@ -1,6 +1,8 @@
 //! Tests of the properties that control loads.
 
 use crate::state::engine::tables;
+use crate::state::serving::load::LoadNumberedCollection;
+use crate::state::serving::{ConfigureLoads, SetBalance, SetClusterReplicas};
 use crate::state::testing::*;
 use crate::state::*;
 
@@ -36,7 +38,7 @@ fn one_command_configures_several_loads_or_none() {
     let ids = ["a", "b"].map(|name| preloaded(&mut world, name));
     let configure = |group: &str| {
         let settings = Some(LoadSettings { replicas: 2, groups: vec![group.into()] });
-        Command::Serving(ServingCommand::ConfigureLoads { collections: ids.into(), settings })
+        Command::Serving(ServingCommand::ConfigureLoads(ConfigureLoads { collections: ids.into(), settings }))
     };
     assert_eq!(world.run_rejected(configure("missing")).code(), 300);
     assert_eq!(ids.map(|id| replicas(&world, id)), [1, 1]);
@@ -48,8 +50,8 @@ fn one_command_configures_several_loads_or_none() {
 fn a_preloaded_collection_gets_the_replicas_of_the_cluster() {
     let mut world = World::default();
     let cluster = ClusterReplicas { settings: LoadSettings { replicas: 2, groups: Vec::new() }, forced: false };
-    world.run(Command::Serving(ServingCommand::SetClusterReplicas(cluster)));
-    world.run(Command::Serving(ServingCommand::SetBalance { policy: None, suspended: Some(true) }));
+    world.run(SetClusterReplicas { config: cluster });
+    world.run(SetBalance { policy: None, suspended: Some(true) });
     let id = preloaded(&mut world, "c");
     assert_eq!(replicas(&world, id), 2);
 }
@@ -62,6 +64,6 @@ fn a_load_remembers_whether_its_last_request_named_the_number() {
         world.run(Command::Load(command));
         world.view().load(id).unwrap().unwrap().numbered
     };
-    assert!(is_numbered_after(LoadCommand::NumberedCollection(load_command(id))));
+    assert!(is_numbered_after(LoadCommand::NumberedCollection(LoadNumberedCollection { load: load_command(id) })));
     assert!(!is_numbered_after(LoadCommand::Collection(load_command(id))));
 }

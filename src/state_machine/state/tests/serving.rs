@@ -7,7 +7,12 @@ use proptest::prelude::*;
 use super::golden::check;
 use super::worker::registration;
 use crate::pb::store::{self, Worker, WorkerRole};
+use crate::state::cluster::worker::DeregisterWorker;
 use crate::state::engine::tables;
+use crate::state::serving::{
+    CompleteReplicas, ConfigureLoads, CreateResourceGroup, DropResourceGroup, PlaceNodes, ReleaseIdle, SetBalance,
+    SetClusterReplicas, SetSlowSwitches, TransferNodes, UpdateResourceGroups, WakeCollection,
+};
 use crate::state::testing::*;
 use crate::state::*;
 
@@ -18,19 +23,19 @@ fn config(requests: i32, limits: i32) -> GroupConfig {
 }
 
 fn create(name: &str, config: GroupConfig) -> ServingCommand {
-    ServingCommand::CreateGroup { name: name.into(), config }
+    ServingCommand::CreateGroup(CreateResourceGroup { name: name.into(), config })
 }
 
 fn update(name: &str, config: GroupConfig) -> ServingCommand {
-    ServingCommand::UpdateGroups { groups: vec![(name.into(), config)] }
+    ServingCommand::UpdateGroups(UpdateResourceGroups { groups: vec![(name.into(), config)] })
 }
 
 fn drop_group(name: &str) -> ServingCommand {
-    ServingCommand::DropGroup { name: name.into() }
+    ServingCommand::DropGroup(DropResourceGroup { name: name.into() })
 }
 
 fn transfer(source: &str, target: &str, count: i32) -> ServingCommand {
-    ServingCommand::TransferNodes { source: source.into(), target: target.into(), count }
+    ServingCommand::TransferNodes(TransferNodes { source: source.into(), target: target.into(), count })
 }
 
 fn transfer_replica(collection_id: i64, source: &str, target: &str) -> ServingCommand {
@@ -71,7 +76,7 @@ fn renamed_groups_keep_their_nodes_together() {
         let before = ["a1", "a2"].map(|name| world.nodes_of(name));
         let renamed = [("a1", 0), ("a2", 0), ("b1", 2), ("b2", 2)];
         let groups = renamed.map(|(name, nodes)| (name.to_owned(), config(nodes, nodes))).into();
-        world.serve(ServingCommand::UpdateGroups { groups }).unwrap();
+        world.serve(ServingCommand::UpdateGroups(UpdateResourceGroups { groups })).unwrap();
         assert_eq!(["b1", "b2"].map(|name| world.nodes_of(name)) == before, stay_together, "{apply_version}");
     }
 }
@@ -157,16 +162,16 @@ fn nodes_join_the_groups_that_need_them_and_stay() {
     assert!(!world.view().has_unplaced_nodes().unwrap());
     world.serve(create("rg1", config(0, 0))).unwrap();
     let both = vec![(DEFAULT.to_owned(), config(1, 5)), ("rg1".to_owned(), config(1, 1))];
-    world.serve(ServingCommand::UpdateGroups { groups: both }).unwrap();
+    world.serve(ServingCommand::UpdateGroups(UpdateResourceGroups { groups: both })).unwrap();
     assert_eq!((world.nodes_of("rg1"), world.nodes_of(DEFAULT)), (vec![first], vec![second]));
     // A new node fills the vacancy. A node that is bound to a group creates that group.
     let third = world.query_node(&[]);
     let pinned = world.query_node(&[("RESOURCE_GROUP", "own")]);
     assert_eq!((world.nodes_of(DEFAULT), world.nodes_of("own")), (vec![second, third], vec![pinned]));
     assert!(world.view().has_unplaced_nodes().unwrap());
-    assert_eq!(world.serve(ServingCommand::PlaceNodes), Ok(true));
+    assert_eq!(world.serve(ServingCommand::PlaceNodes(PlaceNodes)), Ok(true));
     assert!(!world.view().has_unplaced_nodes().unwrap());
-    world.run(Command::Worker(WorkerCommand::Leave { id: first }));
+    world.run(Command::Worker(WorkerCommand::Leave(DeregisterWorker { id: first })));
     assert_eq!(world.nodes_of("rg1"), [second], "it wants one, and the default group has more than it wants");
     world.serve(transfer("rg1", DEFAULT, 1)).unwrap();
     assert_eq!((world.nodes_of("rg1"), world.nodes_of(DEFAULT)), (vec![], vec![second, third]));
@@ -179,7 +184,7 @@ fn transfers_of_replicas_build_on_each_other() {
     let Reply::CollectionCreated { collection_id: id, .. } = created else { panic!("{created:?}") };
     world.run(Command::Index(IndexCommand::Create(index_command(id, 101, "v"))));
     let load = LoadCollection { replicas: vec![DEFAULT.into(); 2], ..load_command(id) };
-    world.run(Command::Load(LoadCommand::Collection(load)));
+    world.run(load);
     for group in ["a", "b"] {
         world.serve(create(group, config(0, 0))).unwrap();
         assert_eq!(world.serve(transfer_replica(id, DEFAULT, group)), Ok(true));
@@ -285,16 +290,16 @@ fn commands_keep_their_bytes() {
         ("update groups", update("g", config(1, 2))),
         ("drop group", drop_group("g")),
         ("transfer nodes", transfer("a", "b", 1)),
-        ("place nodes", ServingCommand::PlaceNodes),
+        ("place nodes", ServingCommand::PlaceNodes(PlaceNodes)),
         ("change replicas", ServingCommand::ChangeReplicas(replicas)),
-        ("configure loads", ServingCommand::ConfigureLoads { collections: vec![300], settings }),
-        ("set balance", ServingCommand::SetBalance { policy: Some("p".into()), suspended: Some(true) }),
-        ("set cluster replicas", ServingCommand::SetClusterReplicas(cluster)),
-        ("complete replicas", ServingCommand::CompleteReplicas { collection_id: 300, load_ts: 1 }),
+        ("configure loads", ServingCommand::ConfigureLoads(ConfigureLoads { collections: vec![300], settings })),
+        ("set balance", ServingCommand::SetBalance(SetBalance { policy: Some("p".into()), suspended: Some(true) })),
+        ("set cluster replicas", ServingCommand::SetClusterReplicas(SetClusterReplicas { config: cluster })),
+        ("complete replicas", ServingCommand::CompleteReplicas(CompleteReplicas { collection_id: 300, load_ts: 1 })),
         ("transfer replicas", transfer_replica(300, "a", "b")),
-        ("slow switches", ServingCommand::SetSlowSwitches { collection_id: 300, are_slow: true }),
-        ("release idle", ServingCommand::ReleaseIdle { collection_id: 300, load_ts: 1 }),
-        ("wake", ServingCommand::Wake { collection_id: 300, ts: 1 }),
+        ("slow switches", ServingCommand::SetSlowSwitches(SetSlowSwitches { collection_id: 300, are_slow: true })),
+        ("release idle", ServingCommand::ReleaseIdle(ReleaseIdle { collection_id: 300, load_ts: 1 })),
+        ("wake", ServingCommand::Wake(WakeCollection { collection_id: 300, ts: 1 })),
         (
             "confirm changes",
             ServingCommand::ConfirmChanges(ConfirmChanges {

@@ -1,49 +1,25 @@
 //! Commits the configured pchannel names and count, and creates the channels. Existing channels are never changed.
 
-use std::time::{Duration, Instant};
-
 use roost_cluster::call_error::CallError;
-use roost_state_machine::error::Rejection;
 use roost_state_machine::state::engine::limits::MAX_PCHANNELS_ADDED;
-use roost_state_machine::state::{ChannelNames, PChannelCommand};
+use roost_state_machine::state::streaming::pchannel::{AddPChannels, SetChannelPrefix};
 
 use super::ControlLoop;
 use crate::balancer::snapshot::streaming_nodes;
 
-/// Delay between attempts to commit the channel configuration. A new cluster rejects it during its first second.
-const CONFIGURE_RETRY_DELAY: Duration = Duration::from_secs(1);
-
 impl ControlLoop<'_> {
-    /// Commits the channel configuration and returns whether channels may be created. Older members support only the
-    /// default channels, so a custom configuration must wait until they are upgraded.
-    pub(super) async fn configure_channels(&mut self) -> Result<bool, CallError> {
+    /// Commits the channel configuration, once a term and whenever it has changed.
+    pub(super) async fn configure_channels(&mut self) -> Result<(), CallError> {
         if self.channels_configured {
-            return Ok(true);
+            return Ok(());
         }
-        let prefix = self.balancer.channel_prefix.clone();
-        let is_default = prefix == ChannelNames::default().prefix();
-        self.has_prefix = self.has_prefix || self.try_propose(PChannelCommand::SetPrefix { prefix }).await?;
+        self.leader.propose(SetChannelPrefix { prefix: self.balancer.channel_prefix.clone() }).await?;
         let change = self.config.streaming.channel_change(&self.leader.view()?.streaming()?);
-        let has_channels = match change {
-            Some(command) => self.try_propose(command).await?,
-            None => true,
-        };
-        self.channels_configured = self.has_prefix && has_channels;
-        if self.channels_configured {
-            self.warn_on_config_mismatch()?;
-            return Ok(true);
+        if let Some(change) = change {
+            self.leader.propose(change).await?;
         }
-        self.retry_at = Some(Instant::now() + CONFIGURE_RETRY_DELAY);
-        Ok(self.leader.view()?.streaming()?.pchannels > 0 || (has_channels && is_default))
-    }
-
-    /// Returns false if some member does not support the command yet.
-    async fn try_propose(&self, command: PChannelCommand) -> Result<bool, CallError> {
-        match self.propose(command).await {
-            Ok(_) => Ok(true),
-            Err(CallError::Rejected(Rejection::NotSupported { .. })) => Ok(false),
-            Err(error) => Err(error),
-        }
+        self.channels_configured = true;
+        self.warn_on_config_mismatch()
     }
 
     fn warn_on_config_mismatch(&self) -> Result<(), CallError> {
@@ -85,7 +61,7 @@ impl ControlLoop<'_> {
             (u16::try_from(stored.pchannels).unwrap_or(u16::MAX)..count).map(|number| naming.name(number)).collect()
         };
         for chunk in names.chunks(MAX_PCHANNELS_ADDED) {
-            self.propose(PChannelCommand::Add { names: chunk.to_vec() }).await?;
+            self.leader.propose(AddPChannels { names: chunk.to_vec() }).await?;
         }
         Ok(true)
     }

@@ -20,12 +20,11 @@ use roost_cluster::raft_node::{ChangeFeed, StateChange};
 use roost_config::Config;
 use roost_milvus::nodes::streaming::NodeError;
 use roost_raft::injected_bug;
-use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::roost_streaming::PlanResponse;
 use roost_state_machine::pb::store::{self, PChannelState};
 use roost_state_machine::state::engine::limits::MAX_PCHANNEL_BATCH;
+use roost_state_machine::state::streaming::pchannel::{AssignPChannels, FinishAssignments};
 use roost_state_machine::state::streaming::quarantine;
-use roost_state_machine::state::{Command, PChannelCommand, PChannelReply, Reply};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::{AbortHandle, JoinError, JoinSet};
 use tokio::time::sleep_until;
@@ -85,8 +84,7 @@ pub(super) struct ControlLoop<'b> {
     vchannels_due_at: Option<Instant>,
     /// When the current rebalance started.
     moving_since: Option<Instant>,
-    /// Whether the channel name prefix is committed, and whether the topics and the channel count are as well.
-    has_prefix: bool,
+    /// Whether the channel name prefix, the topics and the channel count are committed.
     channels_configured: bool,
 }
 
@@ -124,7 +122,6 @@ impl<'b> ControlLoop<'b> {
             retry_at: None,
             vchannels_due_at: None,
             moving_since: None,
-            has_prefix: false,
             channels_configured: false,
         };
         state.load_collections().await?;
@@ -176,7 +173,7 @@ impl<'b> ControlLoop<'b> {
         }
         while !self.opened.is_empty() {
             let opened = self.opened.drain(..self.opened.len().min(MAX_PCHANNEL_BATCH)).collect();
-            self.propose(PChannelCommand::AssignDone { accepted: opened }).await?;
+            self.leader.propose(FinishAssignments { accepted: opened }).await?;
         }
         if !self.triggers.is_empty() {
             // Debounce, so that a burst of events yields a single plan.
@@ -193,10 +190,11 @@ impl<'b> ControlLoop<'b> {
             self.retry_at = Some(Instant::now() + QUARANTINE_POLL_INTERVAL);
             return Ok(None);
         }
-        if execute && !(self.configure_channels().await? && self.add_channels().await?) {
-            return Ok(None);
-        }
         if execute {
+            self.configure_channels().await?;
+            if !self.add_channels().await? {
+                return Ok(None);
+            }
             self.start_operations()?;
         }
         let started = Instant::now();
@@ -217,13 +215,13 @@ impl<'b> ControlLoop<'b> {
         }
         let assignments = self.filter_reachable(reviewed.assignments()).await?;
         let assignments = self.release_old_instances(assignments).await?;
-        self.retry_at = self.failures.next_retry_at(now).or(self.retry_at.filter(|_| !self.channels_configured));
+        self.retry_at = self.failures.next_retry_at(now);
         self.balancer.metrics.record_plan(started.elapsed(), reviewed.vetoes.len(), !assignments.is_empty());
         for chunk in assignments.chunks(MAX_PCHANNEL_BATCH) {
             if injected_bug::is_active("assign-before-commit") {
                 assign_before_commit(&self.balancer.nodes, self.leader.raft().as_ref(), chunk).await?;
             }
-            self.propose(PChannelCommand::Assign { assignments: chunk.to_vec() }).await?;
+            self.leader.propose(AssignPChannels { assignments: chunk.to_vec() }).await?;
         }
         if !assignments.is_empty() {
             self.moving_since.get_or_insert(started);
@@ -335,8 +333,9 @@ impl<'b> ControlLoop<'b> {
                 if self.running.is_empty() {
                     // Once all channels are placed, they can be balanced.
                     self.triggers.insert(PlanTrigger::Settled);
-                    let since = self.moving_since.take();
-                    since.into_iter().for_each(|since| self.balancer.metrics.record_rebalance(since.elapsed()));
+                    if let Some(since) = self.moving_since.take() {
+                        self.balancer.metrics.record_rebalance(since.elapsed());
+                    }
                 }
             }
             Outcome::Failed(error) => {
@@ -365,14 +364,6 @@ impl<'b> ControlLoop<'b> {
         // The operator may have stopped waiting.
         let _ = request.reply.send(Ok(reviewed.map(|reviewed| report::to_proto(&reviewed)).unwrap_or_default()));
         Ok(())
-    }
-
-    async fn propose(&self, command: PChannelCommand) -> Result<PChannelReply, CallError> {
-        let command = Command::PChannel(command);
-        match self.leader.propose(command).await? {
-            Reply::PChannel(reply) => Ok(reply),
-            other => Err(Rejection::Internal { detail: format!("another command's reply: {other:?}") }.into()),
-        }
     }
 }
 

@@ -10,8 +10,8 @@ use roost_milvus::quota::load;
 use roost_state_machine::limits;
 use roost_state_machine::pb::session::Resources;
 use roost_state_machine::pb::store::{self, WorkerRole};
-use roost_state_machine::state::PChannelCommand;
 use roost_state_machine::state::engine::limits::MAX_PCHANNEL_BATCH;
+use roost_state_machine::state::streaming::pchannel::MarkUnavailable;
 use tokio::time::timeout;
 
 use super::ControlLoop;
@@ -67,7 +67,7 @@ impl ControlLoop<'_> {
         }
         for lost in mismatches.lost.chunks(MAX_PCHANNEL_BATCH) {
             tracing::warn!(node = node.server_id, channels = lost.len(), "node does not have its assigned channels");
-            self.propose(PChannelCommand::MarkUnavailable { lost: lost.to_vec() }).await?;
+            self.leader.propose(MarkUnavailable { lost: lost.to_vec() }).await?;
         }
         Ok(())
     }

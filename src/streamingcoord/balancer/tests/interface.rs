@@ -15,6 +15,8 @@ use roost_milvus::nodes::streaming::StreamingNodeClients;
 use roost_platform::process::metrics::Metrics;
 use roost_state_machine::pb::streaming::PChannelInfo;
 use roost_state_machine::state::cluster::worker::RegisterWorker;
+use roost_state_machine::state::cluster::worker::SetWorkerPrefix;
+use roost_state_machine::state::streaming::pchannel::{AddPChannels, AssignPChannels, FinishAssignments};
 use roost_state_machine::state::{
     AssignPChannel, Command, PChannelCommand, Reply, WorkerCommand, WorkerReply, pchannel_name,
 };
@@ -60,7 +62,7 @@ impl Fixture {
             policies: PolicyRegistry::default(),
         });
         let leader = Fixture { raft, proposer, assignments, balancer };
-        leader.propose(Command::Worker(WorkerCommand::SetPrefix { root: "by-dev".into() })).await;
+        leader.propose(Command::Worker(WorkerCommand::SetPrefix(SetWorkerPrefix { root: "by-dev".into() }))).await;
         leader
     }
 
@@ -88,10 +90,11 @@ impl Fixture {
     /// Assigns the first channel to a node, which takes it under term 2.
     async fn assign(&self, node: i64) {
         let name = pchannel_name(0);
-        self.propose(Command::PChannel(PChannelCommand::Add { names: vec![name.clone()] })).await;
+        self.propose(Command::PChannel(PChannelCommand::Add(AddPChannels { names: vec![name.clone()] }))).await;
         let assignments = vec![AssignPChannel { name: name.clone(), term: 1, node }];
-        self.propose(Command::PChannel(PChannelCommand::Assign { assignments })).await;
-        self.propose(Command::PChannel(PChannelCommand::AssignDone { accepted: vec![(name, 2)] })).await;
+        self.propose(Command::PChannel(PChannelCommand::Assign(AssignPChannels { assignments }))).await;
+        self.propose(Command::PChannel(PChannelCommand::AssignDone(FinishAssignments { accepted: vec![(name, 2)] })))
+            .await;
         self.assignments.refresh().unwrap();
     }
 
@@ -173,11 +176,11 @@ async fn the_balancer_runs_while_it_leads_until_it_is_closed() {
 async fn a_request_waits_while_the_balancer_restarts() {
     let leader = Fixture::new().await;
     leader.join().await;
-    // The balancer fails when it cannot create the channels.
+    // The balancer fails when it cannot commit the channel configuration.
     leader.raft.outdated.store(true, Ordering::SeqCst);
     let tasks: Vec<Arc<dyn LeaderTask>> = vec![leader.balancer.clone()];
     let running = tokio::spawn(roost_cluster::leader::run(leader.proposer.clone(), tasks));
-    wait_until(|| leader.raft.rejected_count.load(Ordering::SeqCst) > 4).await;
+    wait_until(|| leader.raft.rejected_count.load(Ordering::SeqCst) > 2).await;
     leader.raft.outdated.store(false, Ordering::SeqCst);
     leader.balancer.plan(&call(), true).await.unwrap();
     running.abort();

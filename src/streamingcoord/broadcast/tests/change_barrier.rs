@@ -5,9 +5,9 @@ use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use roost_cluster::call_error::CallError;
-use roost_cluster::metastore::reply;
 use roost_state_machine::error::Rejection;
 use roost_state_machine::state::CreateCollection;
+use roost_state_machine::state::streaming::broadcast::AnnounceCollections;
 use roost_state_machine::state::testing::{alter, create_alias, create_collection, create_partition};
 
 use super::*;
@@ -23,8 +23,7 @@ async fn creations_return_once_all_wals_have_them() {
     let metastore = fixture.service.metastore.clone();
     metastore.set_barrier(barrier);
     let create = CreateCollection { shards: 2, ..create_collection("", "c") };
-    let created = reply!(Reply::CollectionCreated { collection_id, .. } => collection_id);
-    let id = metastore.propose(&fixture.call(), Command::CreateCollection(create), created).await.unwrap();
+    let id = metastore.propose(&fixture.call(), create).await.unwrap().collection_id;
     let row = {
         let view = fixture.raft.view().unwrap();
         view.collection_by_id(id).unwrap().unwrap()
@@ -38,7 +37,7 @@ async fn creations_return_once_all_wals_have_them() {
     // If the node ignores appends, the caller times out at its deadline and the change stays committed.
     node.faults.drops_messages.store(true, Ordering::Relaxed);
     let call = Call { deadline: Instant::now() + Duration::from_millis(600), ..fixture.call() };
-    let error = metastore.propose(&call, create_partition("c", "p"), Ok).await.unwrap_err();
+    let error = metastore.propose(&call, create_partition("c", "p")).await.unwrap_err();
     assert!(is_unfinished(&error), "{error:?}");
     assert!(fixture.raft.view().unwrap().partition(id, "p").unwrap().is_some());
 }
@@ -51,7 +50,6 @@ impl Fixture {
     /// Returns a leader whose replies wait for the WALs, with a collection `c`, and its streaming node.
     async fn with_collection() -> (Fixture, StreamingNode) {
         let fixture = Fixture::new(config::BroadcastConfig::default()).await;
-        fixture.raft.raise_apply_version(11);
         let node = fixture.node().await;
         fixture.assign(&node, &(0..16).collect::<Vec<u16>>()).await;
         let barrier = CatalogBarrier::new(fixture.raft.clone(), fixture.service.progress.clone(), Arc::default());
@@ -63,7 +61,7 @@ impl Fixture {
     fn spawn_change(&self, command: Command) -> JoinHandle<Result<Reply, CallError>> {
         let metastore = self.service.metastore.clone();
         let call = self.call();
-        tokio::spawn(async move { metastore.propose(&call, command, Ok).await })
+        tokio::spawn(async move { metastore.propose(&call, command).await })
     }
 }
 
@@ -96,12 +94,12 @@ async fn a_deposed_leader_does_not_confirm_a_change_missing_from_the_wals() {
         wait_until("it is committed", || fixture.totals().pending == 1).await;
         fixture.raft.follow(1, None);
     };
-    let (answer, ()) = tokio::join!(metastore.propose(&call, alter("c", &[("k", "v")], &[]), Ok), deposing);
+    let (answer, ()) = tokio::join!(metastore.propose(&call, alter("c", &[("k", "v")], &[])), deposing);
     assert!(matches!(answer, Err(CallError::Retry(_))), "{answer:?}");
     // On the next leader, the pre-proposal check fails because the first attempt was committed.
     fixture.lead(2);
     let call = Call { deadline: Instant::now() + Duration::from_millis(400), ..call };
-    let error = metastore.reject(&call, Rejection::invalid("it exists"), Ok).await.unwrap_err();
+    let error = metastore.reject::<Reply>(&call, Rejection::invalid("it exists")).await.unwrap_err();
     assert!(is_unfinished(&error), "{error:?}");
 }
 
@@ -151,7 +149,6 @@ async fn callers_wait_behind_a_long_queue_of_notices() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_creation_waits_for_a_first_streaming_node_that_has_no_channel_yet() {
     let fixture = Fixture::new(config::BroadcastConfig::default()).await;
-    fixture.raft.raise_apply_version(9);
     let node = fixture.node().await;
     let barrier = CatalogBarrier::new(fixture.raft.clone(), fixture.service.progress.clone(), Arc::default());
     let metastore = fixture.service.metastore.clone();
@@ -161,16 +158,14 @@ async fn a_creation_waits_for_a_first_streaming_node_that_has_no_channel_yet() {
         view.collection(view.database("default").unwrap()?.id, "c").unwrap()
     };
     let creating = async {
-        let created = reply!(Reply::CollectionCreated { collection_id, .. } => collection_id);
-        let create = Command::CreateCollection(create_collection("", "c"));
-        metastore.propose(&fixture.call(), create, created).await.unwrap();
+        metastore.propose(&fixture.call(), create_collection("", "c")).await.unwrap();
         let row = row().unwrap();
         assert_eq!(row.start_positions.len(), row.vchannels.len());
     };
     let announcing = async {
         wait_until("the collection is committed", || row().is_some()).await;
         fixture.assign(&node, &(0..16).collect::<Vec<u16>>()).await;
-        let announce = BroadcastCommand::Announce { ids: vec![row().unwrap().id], is_all: true };
+        let announce = BroadcastCommand::Announce(AnnounceCollections { ids: vec![row().unwrap().id], is_all: true });
         fixture.propose(Command::Broadcast(announce)).await;
     };
     tokio::join!(creating, announcing);

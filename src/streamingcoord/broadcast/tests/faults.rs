@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use roost_milvus::nodes::streaming_error::streaming_code;
 use roost_state_machine::pb::store::PChannelState;
 use roost_state_machine::pb::streaming::StreamingCode;
+use roost_state_machine::state::streaming::broadcast::AbandonBroadcast;
 
 use super::*;
 
@@ -40,37 +41,15 @@ async fn nothing_begins_until_every_vchannel_can_be_reached() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[allow(deprecated, reason = "the shortest acknowledgement")]
-async fn a_replayed_ack_begins_its_broadcast_at_an_older_apply_version() {
+async fn a_replayed_ack_is_recorded_although_its_broadcast_is_blocked() {
     let fixture = Fixture::new(config::BroadcastConfig::default()).await;
-    fixture.raft.apply_version_max.store(11, Ordering::Relaxed);
-    fixture.raft.raise_apply_version(11);
-    fixture.assign(&fixture.node().await, &[0]).await;
-    let _pending = fixture.spawn_broadcast(message(&[0, 1], "c"));
-    wait_until("it is submitted", || !fixture.tasks().is_empty()).await;
-    let id = fixture.tasks()[0].id;
-    let ack = BroadcastAckRequest { broadcast_id: id.unsigned_abs(), vchannel: vchannel(1), message: None };
-    fixture.acknowledge(ack.clone()).await.unwrap_err();
-    fixture.acknowledge(ack).await.unwrap();
-    assert!(fixture.task(id).unwrap().channels.iter().any(|channel| channel.acked && channel.vchannel == vchannel(1)));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[allow(deprecated, reason = "the shortest acknowledgement")]
-async fn a_replayed_ack_of_a_blocked_broadcast_names_the_remedy_at_an_older_apply_version() {
-    let fixture = Fixture::new(config::BroadcastConfig::default()).await;
-    fixture.raft.apply_version_max.store(11, Ordering::Relaxed);
-    fixture.raft.raise_apply_version(11);
     fixture.assign(&fixture.node().await, &[0]).await;
     let _pending = [(); 2].map(|()| fixture.spawn_broadcast(message(&[0, 1], "c")));
     wait_until("both are submitted", || fixture.tasks().len() == 2).await;
-    let blocker = fixture.tasks()[0].id;
     let id = fixture.tasks()[1].id;
     let ack = BroadcastAckRequest { broadcast_id: id.unsigned_abs(), vchannel: vchannel(1), message: None };
-    let refusal = format!("{:?}", fixture.acknowledge(ack.clone()).await.unwrap_err());
-    assert!(refusal.contains(&format!("waits for broadcast {blocker}; if that lasts")), "{refusal}");
-    fixture.raft.apply_version_max.store(12, Ordering::Relaxed);
-    fixture.raft.raise_apply_version(12);
     fixture.acknowledge(ack).await.unwrap();
+    assert!(fixture.task(id).unwrap().channels.iter().any(|channel| channel.acked && channel.vchannel == vchannel(1)));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -179,7 +158,7 @@ async fn a_caller_that_finds_its_broadcast_deleted_waits_for_the_reason() {
         pending.abort();
         let mut waiting = std::pin::pin!(fixture.service.wait_for_results(id, 1, call().deadline));
         let proposal = async {
-            fixture.propose(Command::Broadcast(BroadcastCommand::Abandon { id })).await;
+            fixture.propose(Command::Broadcast(BroadcastCommand::Abandon(AbandonBroadcast { id }))).await;
             assert!(futures::poll!(&mut waiting).is_pending());
             is_answered.then_some(true).ok_or("no reply")
         };

@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 
 use roost_state_machine::pb::common::ImmutableMessage;
 use roost_state_machine::pb::store::BroadcastState;
+use roost_state_machine::state::streaming::broadcast::SweepBroadcasts;
 
 use super::*;
 
@@ -91,7 +92,7 @@ async fn deleted_broadcasts_are_not_reported_as_abandoned() {
     let call = fixture.call();
     let id = fixture.broadcast_as(call.clone(), message(&[0], "c")).await.unwrap().broadcast_id as i64;
     wait_until("it is over", || fixture.totals().tombstones == 1).await;
-    fixture.propose(Command::Broadcast(BroadcastCommand::Sweep { ids: vec![id] })).await;
+    fixture.propose(Command::Broadcast(BroadcastCommand::Sweep(SweepBroadcasts { ids: vec![id] }))).await;
     fixture.service.progress.clear();
     let unknown = fixture.broadcast_as(call, message(&[0], "c")).await.unwrap_err();
     assert!(unknown.message().contains("has been deleted"), "{unknown:?}");

@@ -27,7 +27,9 @@ use roost_state_machine::pb::store::{self, WorkerRole};
 use roost_state_machine::pb::streaming::streaming_coord_broadcast_service_server::StreamingCoordBroadcastService;
 use roost_state_machine::pb::streaming::{BroadcastAckRequest, BroadcastRequest, BroadcastResponse};
 use roost_state_machine::state::cluster::worker::RegisterWorker;
+use roost_state_machine::state::cluster::worker::SetWorkerPrefix;
 use roost_state_machine::state::streaming::broadcast::message;
+use roost_state_machine::state::streaming::pchannel::{AddPChannels, AssignPChannels, FinishAssignments};
 use roost_state_machine::state::{
     AssignPChannel, BroadcastCommand, Command, PChannelCommand, PChannelReply, Reply, WorkerCommand, WorkerReply,
 };
@@ -73,7 +75,7 @@ impl Fixture {
             open_requests: Mutex::default(),
         };
         fixture.lead(1);
-        fixture.propose(Command::Worker(WorkerCommand::SetPrefix { root: "by-dev".into() })).await;
+        fixture.propose(Command::Worker(WorkerCommand::SetPrefix(SetWorkerPrefix { root: "by-dev".into() }))).await;
         fixture
     }
 
@@ -121,14 +123,14 @@ impl Fixture {
     /// Assigns these pchannels to the node, as the balancer does, and returns their term.
     async fn assign(&self, node: &StreamingNode, numbers: &[u16]) -> i64 {
         let names: Vec<String> = numbers.iter().map(|number| pchannel(*number)).collect();
-        self.propose(Command::PChannel(PChannelCommand::Add { names: names.clone() })).await;
+        self.propose(Command::PChannel(PChannelCommand::Add(AddPChannels { names: names.clone() }))).await;
         let term = |name: &str| {
             let view = self.raft.view().unwrap();
             view.pchannel(name).unwrap().unwrap().term
         };
         let order = |name: &String| AssignPChannel { name: name.clone(), term: term(name), node: node.server_id };
         let assignments = names.iter().map(order).collect();
-        let reply = self.propose(Command::PChannel(PChannelCommand::Assign { assignments })).await;
+        let reply = self.propose(Command::PChannel(PChannelCommand::Assign(AssignPChannels { assignments }))).await;
         let Reply::PChannel(PChannelReply::Assigning { terms }) = reply else { panic!("{reply:?}") };
         let taken: Vec<(String, i64)> =
             names.into_iter().zip(terms).map(|(name, term)| (name, term.unwrap())).collect();
@@ -136,7 +138,7 @@ impl Fixture {
             self.wals.fence(name, *term);
         }
         let term = taken[0].1;
-        self.propose(Command::PChannel(PChannelCommand::AssignDone { accepted: taken })).await;
+        self.propose(Command::PChannel(PChannelCommand::AssignDone(FinishAssignments { accepted: taken }))).await;
         term
     }
 

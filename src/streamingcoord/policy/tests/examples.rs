@@ -113,7 +113,9 @@ fn nothing_is_moved_if_balancing_is_off_or_too_soon() {
     assert!(VChannelFair.plan(&view, &off).moves.is_empty());
     let none = Settings { max_step: 0, ..Settings::default() };
     assert!(VChannelFair.plan(&view, &none).moves.is_empty());
-    view.channels.iter_mut().for_each(|channel| channel.movable = false);
+    for channel in &mut view.channels {
+        channel.movable = false;
+    }
     assert!(plan(&view).moves.is_empty());
     // A dead node's channels are still moved.
     orphan(&mut view, 2);
@@ -124,7 +126,9 @@ fn nothing_is_moved_if_balancing_is_off_or_too_soon() {
 fn a_node_that_drains_gives_everything_away() {
     let mut view = cluster_with_counts(&[5, 5, 5]);
     view.nodes[0].draining = true;
-    view.channels.iter_mut().for_each(|channel| channel.movable = false);
+    for channel in &mut view.channels {
+        channel.movable = false;
+    }
     let plan = plan(&view);
     assert_eq!(plan.moves.len(), 5);
     assert!(plan.moves.iter().all(|step| step.from == Some(1) && step.reason.starts_with("node 1 is draining")));

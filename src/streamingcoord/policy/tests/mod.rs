@@ -51,7 +51,9 @@ fn cluster_with_counts(counts: &[usize]) -> ClusterView {
 
 /// Removes the owner of the node's channels, as if the node had died.
 fn orphan(view: &mut ClusterView, node: i64) {
-    view.channels.iter_mut().filter(|channel| channel.owner == Some(node)).for_each(|channel| channel.owner = None);
+    for channel in view.channels.iter_mut().filter(|channel| channel.owner == Some(node)) {
+        channel.owner = None;
+    }
 }
 
 /// Returns how many channels each node has.

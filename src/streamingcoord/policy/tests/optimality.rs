@@ -114,7 +114,9 @@ fn the_change_of_cost_is_the_difference_of_costs() {
     let mut view =
         cluster((1..=3).map(node), (0..9).map(|number| channel(number, &of(number), Some(1 + number as i64 % 3))));
     view.nodes[1].labels = label_settings().preferred_labels;
-    view.channels.iter_mut().for_each(|channel| channel.former = vec![3, 1]);
+    for channel in &mut view.channels {
+        channel.former = vec![3, 1];
+    }
     let mut layout = Layout::new(&view, &label_settings());
     let mut near = Vec::new();
     for item in 0..9 {

@@ -33,8 +33,12 @@ fn any_channel() -> impl Strategy<Value = ChannelView> {
 pub fn any_cluster() -> impl Strategy<Value = ClusterView> {
     let nodes = proptest::collection::vec(any_node(), 0..7);
     (nodes, proptest::collection::vec(any_channel(), 0..24)).prop_map(|(mut nodes, mut channels)| {
-        nodes.iter_mut().enumerate().for_each(|(index, node)| node.id = index as i64);
-        channels.iter_mut().enumerate().for_each(|(index, channel)| channel.name = name(index));
+        for (index, node) in nodes.iter_mut().enumerate() {
+            node.id = index as i64;
+        }
+        for (index, channel) in channels.iter_mut().enumerate() {
+            channel.name = name(index);
+        }
         cluster(nodes, channels)
     })
 }
@@ -134,7 +138,9 @@ proptest! {
     #[test]
     fn plans_settle_and_each_lowers_the_cost(view in any_cluster(), settings in any_settings()) {
         let mut view = view;
-        view.channels.iter_mut().for_each(|channel| channel.movable = true);
+        for channel in &mut view.channels {
+            channel.movable = true;
+        }
         for policy in policies() {
             let mut view = view.clone();
             let mut settled = false;
@@ -155,7 +161,9 @@ proptest! {
     #[test]
     fn newly_placed_channels_are_not_moved_again(view in any_cluster()) {
         let mut view = view;
-        view.channels.iter_mut().for_each(|channel| channel.owner = None);
+        for channel in &mut view.channels {
+            channel.owner = None;
+        }
         for policy in policies() {
             let first = policy.plan(&view, &Settings::default());
             let second = policy.plan(&apply_plan(&view, &first), &Settings::default());

@@ -182,7 +182,9 @@ proptest! {
         // The same cluster with other labels, former owners, capacities and loads.
         let mut variant = view.clone();
         for (node, other) in variant.nodes.iter_mut().zip(&other.nodes) {
-            (node.labels, node.weight, node.load) = (other.labels.clone(), other.weight, other.load);
+            node.labels = other.labels.clone();
+            node.weight = other.weight;
+            node.load = other.load;
         }
         for (channel, other) in variant.channels.iter_mut().zip(&other.channels) {
             channel.former = other.former.clone();

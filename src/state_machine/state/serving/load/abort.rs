@@ -1,19 +1,18 @@
 //! Aborts a stalled load. Only partitions that a load request added, and that are not served yet, can be aborted.
 //! Partitions loaded implicitly, on creation or by migration from Milvus, stay: no caller would see their failure.
 
-use std::io;
+use std::fmt;
 
-use roost_machine::kv::Txn;
 use serde::{Deserialize, Serialize};
 
-use super::{LoadReply, ReleaseCollection, ReleasePartitions};
 use crate::pb::store;
 use crate::state::cluster::journal;
 use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::tables::{LOADS, PARTITIONS, SERVINGS};
-
-/// The first apply version that records the partitions which a request adds.
-pub const LOAD_ABORT_SINCE: u32 = 12;
+use super::Released;
+use super::release_collection::ReleaseCollection;
+use super::release_partitions::ReleasePartitions;
 
 /// Proposed by the leader when a load stalls. A collection never served (`target_version` 0) is released entirely.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,10 +25,17 @@ pub struct AbortLoad {
     pub reason: String,
 }
 
-impl AbortLoad {
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<LoadReply, ApplyError> {
+impl Apply for AbortLoad {
+    const NAME: &'static str = "give_up_load";
+    type Reply = Released;
+
+    fn flags(&self) -> Flags {
+        Flags::CATALOG | Flags::FREES_SPACE | Flags::LONG_RUNNING
+    }
+
+    fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<Released, ApplyError> {
         let collection_id = self.collection_id;
-        let unchanged = LoadReply::Released { changed: false };
+        let unchanged = Released { changed: false };
         let Some(load) = LOADS.get(ctx.txn, &collection_id)?.filter(|load| load.updated_ts == self.load_ts) else {
             return Ok(unchanged);
         };
@@ -46,7 +52,7 @@ impl AbortLoad {
         if serving.target_version == 0 {
             return ReleaseCollection { collection_id }.apply(ctx);
         }
-        let reply = ReleasePartitions { collection_id, partitions, ts: self.load_ts.saturating_add(1) }.apply(ctx)?;
+        let reply = ReleasePartitions { collection_id, partitions, ts: self.load_ts.saturating_add(1) }.release(ctx)?;
         // Record the failure, or callers waiting for the whole collection would see the remainder as a success.
         if let Some(row) = SERVINGS.get(ctx.txn, &collection_id)?.filter(|row| row.is_whole_awaited) {
             SERVINGS.put(ctx.txn, &collection_id, &store::Serving { failure: self.reason.clone(), ..row });
@@ -55,31 +61,8 @@ impl AbortLoad {
     }
 }
 
-impl store::Serving {
-    /// Returns the partitions that were requested but are not served yet.
-    pub fn pending_partitions(&self) -> impl Iterator<Item = i64> {
-        self.requested_partitions.iter().copied().filter(|id| self.partitions.binary_search(id).is_err())
+impl fmt::Display for AbortLoad {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "give up load collection={} partitions={:?}", self.collection_id, self.partitions)
     }
-}
-
-/// Records the partitions that a request adds to a collection that is already being served.
-pub(super) fn record_requested(txn: &mut Txn<'_>, old: &store::Load, new: &store::Load, total: u32) -> io::Result<()> {
-    let collection_id = new.collection_id;
-    let Some(mut row) = SERVINGS.get(txn, &collection_id)?.filter(|row| row.target_version != 0) else {
-        return Ok(());
-    };
-    let ids = PARTITIONS.page(txn, &collection_id, None, total as usize)?.into_iter().map(|((_, id), _)| id);
-    row.requested_partitions.extend(ids.filter(|id| new.includes(*id) && !old.includes(*id)));
-    row.requested_partitions.sort_unstable();
-    row.requested_partitions.dedup();
-    SERVINGS.put(txn, &collection_id, &row);
-    Ok(())
-}
-
-/// Clears the recorded failure, because a new load or release request supersedes the failed request.
-pub(super) fn clear_failure(txn: &mut Txn<'_>, collection_id: i64) -> io::Result<()> {
-    if let Some(row) = SERVINGS.get(txn, &collection_id)?.filter(|row| !row.failure.is_empty()) {
-        SERVINGS.put(txn, &collection_id, &store::Serving { failure: String::new(), ..row });
-    }
-    Ok(())
 }

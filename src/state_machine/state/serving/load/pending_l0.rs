@@ -10,9 +10,6 @@ use crate::state::data::collection_snapshot::SnapshotView;
 use crate::state::data::import::ImportView;
 use crate::state::engine::context::{ApplyError, CommandContext};
 
-/// The first apply version that rejects a first load during an L0 import.
-const L0_IMPORT_CHECK_SINCE: u32 = 11;
-
 pub(super) fn check_no_pending_l0(
     ctx: &CommandContext<'_, '_>,
     collection: &store::Collection,
@@ -21,7 +18,7 @@ pub(super) fn check_no_pending_l0(
     let name = &collection.name;
     let detail = if SnapshotView::new(ctx.txn).is_restoring(collection.id)? {
         format!("collection {name} is being restored: load it when its job has completed")
-    } else if is_first_load && ctx.apply_version >= L0_IMPORT_CHECK_SINCE && has_l0_import(ctx.txn, collection.id)? {
+    } else if is_first_load && ctx.rules.first_load_waits_for_l0_import() && has_l0_import(ctx.txn, collection.id)? {
         format!("deletes are being imported into {name}: load it when that job has ended")
     } else {
         return Ok(());

@@ -1,10 +1,28 @@
 //! Assigns the replicas of a load to resource groups, reusing existing replica ids where possible.
 
+use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::cluster::id;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::event::Event;
+use crate::state::engine::limits::MAX_REPLICAS;
 use crate::state::engine::tables::LOADS;
+use crate::state::serving::group;
+use crate::state::serving::placement::GroupMap;
+
+pub(super) fn check_count(count: usize) -> Result<(), Rejection> {
+    if (1..=MAX_REPLICAS).contains(&count) {
+        return Ok(());
+    }
+    Err(Rejection::invalid(format!("the number of replicas must be in 1..={MAX_REPLICAS}, got {count}")))
+}
+
+pub(super) fn check_groups(groups: &[String], all_groups: &GroupMap) -> Result<(), Rejection> {
+    match groups.iter().find(|name| !all_groups.contains_key(*name)) {
+        Some(unknown) => Err(Rejection::ResourceGroupNotFound { group: unknown.clone() }),
+        None => Ok(()),
+    }
+}
 
 /// Returns a replica for each of `groups`. Reuses an existing replica of that group, or else allocates a new id.
 pub(super) fn assign(
@@ -24,7 +42,7 @@ pub(super) fn assign(
 
 /// Sets one replica for each of `groups`. Surplus replicas move to groups without one, and the rest are removed.
 /// Returns false if nothing changed or the collection is not loaded.
-pub(crate) fn change_replicas(
+pub(super) fn change(
     ctx: &mut CommandContext<'_, '_>,
     collection_id: i64,
     groups: &[String],
@@ -60,4 +78,16 @@ pub(crate) fn change_replicas(
     LOADS.put(ctx.txn, &collection_id, &row);
     ctx.events.push(Event::LoadChanged { collection_id });
     Ok(true)
+}
+
+/// Like [`change`], for groups that are not validated yet.
+pub(crate) fn check_and_change(
+    ctx: &mut CommandContext<'_, '_>,
+    collection_id: i64,
+    groups: &[String],
+    ts: u64,
+) -> Result<bool, ApplyError> {
+    check_groups(groups, &group::all(ctx.txn)?)?;
+    check_count(groups.len())?;
+    change(ctx, collection_id, groups, ts)
 }

@@ -2,19 +2,21 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{LoadCollection, change_replicas};
+use super::load_collection::LoadCollection;
+use super::replicas;
 use crate::error::Rejection;
 use crate::pb::schema::{CollectionSchema, FieldSchema};
 use crate::pb::store;
 use crate::state::catalog::property::{Properties, parse_bool};
 use crate::state::catalog::system_field::FIRST_USER_ID;
 use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::limits::{MAX_NAME_BYTES, MAX_REPLICAS};
+use crate::state::engine::limits::MAX_NAME_BYTES;
+use crate::state::engine::definition::Apply;
 use crate::state::engine::tables::{BALANCE, COLLECTIONS, DATABASES, LOADS};
-use crate::state::{DEFAULT_GROUP, LOGICAL_BITS, serving};
+use crate::state::engine::clock::LOGICAL_BITS;
+use crate::state::serving::group;
+use crate::state::serving::placement::{DEFAULT_GROUP, GroupMap};
 
-/// The first apply version in which properties change loads.
-const SINCE: u32 = 9;
 /// The property keys, first for a collection and then for its database.
 const REPLICA_KEYS: [&str; 2] = ["collection.replica.number", "database.replica.number"];
 const GROUP_KEYS: [&str; 2] = ["collection.resource_groups", "database.resource_groups"];
@@ -116,10 +118,7 @@ impl LoadSettings {
     /// Returns the resource group of each replica. Unspecified settings are taken from the `existing` replicas.
     pub fn resolve(&self, existing: &[store::Replica]) -> Result<Vec<String>, Rejection> {
         let count = usize::try_from(self.replicas).ok().filter(|count| *count > 0).unwrap_or(existing.len().max(1));
-        if count > MAX_REPLICAS {
-            let detail = format!("the number of replicas must be in 1..={MAX_REPLICAS}, got {count}");
-            return Err(Rejection::invalid(detail));
-        }
+        replicas::check_count(count)?;
         if self.groups.len() > 1 && self.groups.len() != count {
             return Err(Rejection::invalid(format!(
                 "replica=[{count}] resource group=[{}], resource group num can only be 0, 1 or same as replica number",
@@ -132,6 +131,13 @@ impl LoadSettings {
             (names, _) => names.to_vec(),
         };
         Ok(groups.into_iter().cycle().take(count).collect())
+    }
+
+    /// Like [`Self::resolve`], but also requires the groups to exist.
+    fn resolve_among(&self, existing: &[store::Replica], all_groups: &GroupMap) -> Result<Vec<String>, Rejection> {
+        let groups = self.resolve(existing)?;
+        replicas::check_groups(&groups, all_groups)?;
+        Ok(groups)
     }
 }
 
@@ -151,13 +157,13 @@ pub(crate) fn configure(
     collections: &[i64],
     settings: Option<&LoadSettings>,
 ) -> Result<bool, ApplyError> {
-    let all_groups = serving::groups(ctx.txn)?;
+    let all_groups = group::all(ctx.txn)?;
     let mut changed = false;
     for id in collections {
         let (Some(load), Some(row)) = (LOADS.get(ctx.txn, id)?, COLLECTIONS.get(ctx.txn, id)?) else { continue };
         let props = LoadSettings::from_properties(&row, &DATABASES.get_or_default(ctx.txn, &row.database_id)?);
-        match settings.unwrap_or(&props).resolve(&load.replicas).and_then(|groups| check_groups(groups, &all_groups)) {
-            Ok(groups) => changed |= change_replicas(ctx, *id, &groups, ctx.now_ms << LOGICAL_BITS)?,
+        match settings.unwrap_or(&props).resolve_among(&load.replicas, &all_groups) {
+            Ok(groups) => changed |= replicas::change(ctx, *id, &groups, ctx.now_ms << LOGICAL_BITS)?,
             Err(error) if settings.is_some() => return Err(error.into()),
             // As in Milvus, properties may refer to missing groups. The next load request reports the error.
             Err(_) => {}
@@ -166,16 +172,9 @@ pub(crate) fn configure(
     Ok(changed)
 }
 
-fn check_groups(groups: Vec<String>, all_groups: &serving::GroupMap) -> Result<Vec<String>, Rejection> {
-    match groups.iter().find(|name| !all_groups.contains_key(*name)) {
-        Some(unknown) => Err(Rejection::ResourceGroupNotFound { group: unknown.clone() }),
-        None => Ok(groups),
-    }
-}
-
 /// Applies the properties that were just set on a collection to its load.
 pub(crate) fn on_properties_set(ctx: &mut CommandContext<'_, '_>, id: i64, set: &Properties) -> Result<(), ApplyError> {
-    if ctx.apply_version >= SINCE && LoadSettings::has_any_key(set) {
+    if ctx.rules.properties_change_loads() && LoadSettings::has_any_key(set) {
         configure(ctx, &[id], None)?;
     }
     if set.iter().any(|(key, _)| key == PRELOAD) {
@@ -187,18 +186,18 @@ pub(crate) fn on_properties_set(ctx: &mut CommandContext<'_, '_>, id: i64, set: 
 /// Loads a collection with the property `preload`, if it can be loaded now.
 pub(crate) fn preload(ctx: &mut CommandContext<'_, '_>, row: &store::Collection) -> Result<(), ApplyError> {
     let is_enabled =
-        ctx.apply_version >= SINCE && property_value(&row.properties, PRELOAD).and_then(parse_bool) == Some(true);
+        ctx.rules.properties_change_loads() && property_value(&row.properties, PRELOAD).and_then(parse_bool) == Some(true);
     if !is_enabled || LOADS.get(ctx.txn, &row.id)?.is_some() {
         return Ok(());
     }
     let cluster = ClusterReplicas::from_row(BALANCE.get_or_default(ctx.txn, &())?);
     let settings =
         cluster.effective(LoadSettings::default(), row, &DATABASES.get_or_default(ctx.txn, &row.database_id)?);
-    let all = serving::groups(ctx.txn)?;
-    let Ok(replicas) = settings.resolve(&[]).and_then(|groups| check_groups(groups, &all)) else { return Ok(()) };
+    let all = group::all(ctx.txn)?;
+    let Ok(replicas) = settings.resolve_among(&[], &all) else { return Ok(()) };
     let fields = default_load_fields(&row.decoded_schema()?).map(|field| field.field_id).collect();
     let load = LoadCollection { collection_id: row.id, replicas, fields, ts: ctx.now_ms << LOGICAL_BITS };
-    match load.apply(ctx, false) {
+    match load.apply(ctx) {
         // A rejection, such as for a missing index, happens before any write, so it is safe to ignore.
         Ok(_) | Err(ApplyError::Rejected(_)) => Ok(()),
         Err(error) => Err(error),

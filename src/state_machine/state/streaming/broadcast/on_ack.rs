@@ -16,12 +16,6 @@ use crate::state::engine::event::Event;
 use crate::state::engine::tables::COLLECTIONS;
 use crate::state::{View, closing};
 
-/// The first apply version that records the positions returned by the WALs.
-const WAL_POSITIONS_SINCE: u32 = 9;
-/// The first apply version that emits an event once every WAL has a CreatePartition message.
-pub const PARTITION_ANNOUNCED_SINCE: u32 = 11;
-/// The first apply version in which every duplicate AlterCollection message advances the collection's timestamp.
-const DUPLICATE_ACKS_SINCE: u32 = 11;
 /// A vchannel and its encoded `AckedCheckpoint`.
 type ChannelAck = (String, Vec<u8>);
 
@@ -31,7 +25,7 @@ pub(super) fn record(
     task: &store::BroadcastTask,
     acks: &[ChannelAck],
 ) -> Result<(), ApplyError> {
-    if ctx.apply_version < WAL_POSITIONS_SINCE || !task.own || acks.is_empty() {
+    if !ctx.rules.records_wal_positions() || !task.own || acks.is_empty() {
         return Ok(());
     }
     let kind = task.kind();
@@ -52,7 +46,7 @@ pub(super) fn record(
     if kind == MessageType::CommitImport && task.unacked() == 0 {
         return complete_import(ctx, task);
     }
-    if kind == MessageType::CreatePartition && task.unacked() == 0 && ctx.apply_version >= PARTITION_ANNOUNCED_SINCE {
+    if kind == MessageType::CreatePartition && task.unacked() == 0 && ctx.rules.reports_announced_partitions() {
         let CreatePartitionMessageHeader { collection_id, partition_id } = message::read_header(ctx.txn, task.id)?;
         ctx.events.push(Event::PartitionAnnounced { collection_id, partition_id });
     }
@@ -69,7 +63,7 @@ pub(super) fn record_duplicates(
     task: &store::BroadcastTask,
     acks: &[ChannelAck],
 ) -> Result<(), ApplyError> {
-    if ctx.apply_version < DUPLICATE_ACKS_SINCE || !task.own || task.kind() != MessageType::AlterCollection {
+    if !ctx.rules.duplicate_acks_advance_timestamp() || !task.own || task.kind() != MessageType::AlterCollection {
         return Ok(());
     }
     update_collection(ctx, task, acks)
@@ -77,7 +71,7 @@ pub(super) fn record_duplicates(
 
 /// Whether these duplicate acks of a schema change would advance the collection's timestamp.
 pub fn is_newer_duplicate(view: &View<'_>, task: &store::BroadcastTask, acks: &[ChannelAck]) -> io::Result<bool> {
-    if !task.own || task.kind() != MessageType::AlterCollection || view.apply_version()? < DUPLICATE_ACKS_SINCE {
+    if !task.own || task.kind() != MessageType::AlterCollection {
         return Ok(false);
     }
     let latest = decode_acks(acks).map(|(_, checkpoint)| checkpoint.time_tick).max().unwrap_or(0);

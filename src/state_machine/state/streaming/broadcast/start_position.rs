@@ -22,8 +22,6 @@ use crate::state::data::segment;
 use crate::state::engine::context::CommandContext;
 use crate::state::streaming::pchannel;
 
-/// The first apply version in which a start position may precede the CreateCollection message.
-pub(super) const EARLY_START_SINCE: u32 = 11;
 const MESSAGE_ID_RADIX: u32 = 36;
 
 /// Records the collection's start position on this vchannel. The first ack wins. Returns whether `row` changed.
@@ -40,9 +38,9 @@ pub(super) fn record(
     }
     let created = checkpoint.message_id.as_ref().and_then(|id| msg_position(vchannel, id, checkpoint.time_tick));
     let is_valid_start =
-        |position: &MsgPosition| segment::is_valid_start(&position.msg_id, position.wal_name, ctx.apply_version);
+        |position: &MsgPosition| segment::is_valid_start(&position.msg_id, position.wal_name, ctx.rules);
     let Some(mut start) = created.filter(is_valid_start) else { return Ok(false) };
-    if ctx.apply_version >= EARLY_START_SINCE && may_have_earlier_rows(ctx.txn, task, vchannel)? {
+    if ctx.rules.start_may_precede_creation() && may_have_earlier_rows(ctx.txn, task, vchannel)? {
         let oldest_row_ts = row.created_ts.min(task.created_ms << LOGICAL_BITS);
         start = safe_start(ctx.txn, &start, oldest_row_ts)?.unwrap_or(start);
     }

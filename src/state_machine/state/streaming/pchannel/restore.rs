@@ -10,8 +10,6 @@ use crate::state::engine::context::CommandContext;
 use crate::state::engine::tables::{PCHANNEL_ROWS, PCHANNEL_TERMS, PCHANNELS_ASSIGNING, STREAMING};
 use crate::state::streaming::quarantine;
 
-/// The first apply version that derives a pchannel's first term after a restore from the clock.
-const CLOCK_TERMS_SINCE: u32 = 12;
 /// Far above any real assignment rate, so clock-derived terms soon exceed even the margin added by `skip_terms`.
 const TERMS_PER_MS: i64 = 1 << 10;
 /// Reached in the year 2109. Whatever the clock says, terms stay below 2^53, where JSON's numbers are exact.
@@ -19,7 +17,7 @@ const MAX_CLOCK_TERM: i64 = 1 << 52;
 
 /// Whether the pchannel is about to get its first node in a restored cluster.
 pub(super) fn is_first_assignment(ctx: &CommandContext<'_, '_>, row: &PChannel) -> io::Result<bool> {
-    Ok(ctx.apply_version >= CLOCK_TERMS_SINCE && row.node.is_none() && quarantine::is_restored(ctx.txn)?)
+    Ok(ctx.rules.restored_terms_follow_clock() && row.node.is_none() && quarantine::is_restored(ctx.txn)?)
 }
 
 /// Returns the lowest term for a pchannel's first assignment in a restored cluster. It is derived from the clock,
@@ -31,7 +29,7 @@ pub(super) fn min_first_term(now_ms: u64) -> i64 {
 /// During a quarantine, forgets when the pchannels were last opened. That time is from the replicated clock, which may
 /// be ahead of the quarantine's end and would then make their WALs look replayed.
 pub(super) fn reset_last_assigned(ctx: &mut CommandContext<'_, '_>, channels: &[(String, i64)]) -> io::Result<()> {
-    if ctx.apply_version < CLOCK_TERMS_SINCE || quarantine::duration(ctx.txn)?.is_none() {
+    if !ctx.rules.restored_terms_follow_clock() || quarantine::duration(ctx.txn)?.is_none() {
         return Ok(());
     }
     for (name, _) in channels {

@@ -6,7 +6,9 @@ use super::*;
 use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::messages::MessageType;
 use crate::pb::store;
-use crate::state::closing::{CLOSING, CloseCollection};
+use crate::state::catalog::collection::CloseCollection;
+use crate::state::closing::CLOSING;
+use crate::state::data::segment::DropChannel;
 use crate::state::data::segment::{AllocSegment, FilesChange, SaveSegment, WalPosition};
 use crate::state::engine::codec;
 use crate::state::engine::tables::PCHANNEL_ROWS;
@@ -135,7 +137,7 @@ fn a_drop_keeps_the_writes_before_and_after_its_flush() {
     fixture.save(1003, SegmentLevel::L1, true);
     fixture.save(1004, SegmentLevel::L0, true);
     let vchannel = fixture.row.vchannels[0].clone();
-    fixture.world.run(Command::Segment(SegmentCommand::DropChannel { vchannel }));
+    fixture.world.run(Command::Segment(SegmentCommand::DropChannel(DropChannel { vchannel })));
     assert_eq!((fixture.has_ended(), fixture.dropped().rows), (false, ROWS), "the flushed rows are shown meanwhile");
     fixture.deliver(MessageType::DropCollection);
 
@@ -214,7 +216,7 @@ fn a_truncation_that_the_drop_cancels_still_excludes_its_rows() {
 #[test]
 fn before_its_apply_version_a_drop_is_sent_at_once() {
     let mut fixture = Fixture::new();
-    fixture.world.apply_version = crate::state::closing::SINCE - 1;
+    fixture.world.apply_version = 12;
     fixture.drop_collection();
     assert!(fixture.can_begin_drop() && !fixture.dropped().is_complete);
 }

@@ -6,6 +6,7 @@ use crate::pb::store::BroadcastState;
 use crate::state::engine::limits::{MAX_BROADCAST_BYTES, MAX_PENDING_BROADCASTS, MAX_TOMBSTONES};
 use crate::state::engine::tables::BROADCAST_TOTALS;
 use crate::state::streaming::broadcast::message;
+use crate::state::streaming::broadcast::{AbandonBroadcast, BeginBroadcasts, FinishBroadcast, SweepBroadcasts};
 
 #[test]
 fn a_task_lives_from_its_submission_to_its_sweep() {
@@ -17,16 +18,28 @@ fn a_task_lives_from_its_submission_to_its_sweep() {
     assert_eq!(world.count(0xC1), 3);
     assert_eq!(world.begin_tasks(&[id]), [id]);
     assert_eq!(world.broadcast(acked(id, &["b"], true)), BroadcastReply::Acked { left: Some(1) });
-    assert_eq!(world.broadcast(BroadcastCommand::Finish { id }), BroadcastReply::Finished { changed: false });
-    assert_eq!(world.broadcast(BroadcastCommand::Sweep { ids: vec![id] }), BroadcastReply::Swept { count: 0 });
+    assert_eq!(
+        world.broadcast(BroadcastCommand::Finish(FinishBroadcast { id })),
+        BroadcastReply::Finished { changed: false }
+    );
+    assert_eq!(
+        world.broadcast(BroadcastCommand::Sweep(SweepBroadcasts { ids: vec![id] })),
+        BroadcastReply::Swept { count: 0 }
+    );
     assert_eq!(world.broadcast(acked(id, &["a", "b"], false)), BroadcastReply::Acked { left: Some(0) });
     assert!(world.view().broadcasts().task(id).unwrap().unwrap().is_pending());
-    assert_eq!(world.broadcast(BroadcastCommand::Finish { id }), BroadcastReply::Finished { changed: true });
+    assert_eq!(
+        world.broadcast(BroadcastCommand::Finish(FinishBroadcast { id })),
+        BroadcastReply::Finished { changed: true }
+    );
     let row = world.view().broadcasts().task(id).unwrap().unwrap();
     assert_eq!((row.state(), row.tombstone_ms), (BroadcastState::Tombstone, START_MS));
     assert_eq!((world.count(0xC1), world.count(0xC3)), (0, 0), "a tombstone carries and holds nothing");
     assert_eq!(world.broadcast(acked(id, &["a"], true)), BroadcastReply::Acked { left: Some(0) });
-    assert_eq!(world.broadcast(BroadcastCommand::Sweep { ids: vec![id] }), BroadcastReply::Swept { count: 1 });
+    assert_eq!(
+        world.broadcast(BroadcastCommand::Sweep(SweepBroadcasts { ids: vec![id] })),
+        BroadcastReply::Swept { count: 1 }
+    );
     assert_eq!(world.broadcast(acked(id, &["a"], true)), BroadcastReply::Acked { left: None });
     assert_eq!([0xC0, 0xC1, 0xC2, 0xC3, 0xC4].map(|tag| world.count(tag)), [0; 5]);
     assert_eq!(world.view().broadcasts().totals().unwrap(), Default::default());
@@ -80,9 +93,15 @@ fn only_tasks_that_have_not_begun_can_be_cancelled() {
     let first = world.submit_task(submit(&["a"], &collection("c")));
     let second = world.submit_task(submit(&["a"], &collection("c")));
     world.begin_tasks(&[first]);
-    assert_eq!(world.broadcast(BroadcastCommand::Abandon { id: first }), BroadcastReply::Abandoned { changed: false });
+    assert_eq!(
+        world.broadcast(BroadcastCommand::Abandon(AbandonBroadcast { id: first })),
+        BroadcastReply::Abandoned { changed: false }
+    );
     let before = world.count(0xC1);
-    assert_eq!(world.broadcast(BroadcastCommand::Abandon { id: second }), BroadcastReply::Abandoned { changed: true });
+    assert_eq!(
+        world.broadcast(BroadcastCommand::Abandon(AbandonBroadcast { id: second })),
+        BroadcastReply::Abandoned { changed: true }
+    );
     assert_eq!(world.count(0xC1), before - 3);
     assert!(world.view().broadcasts().task(second).unwrap().is_none());
     assert_eq!(world.view().broadcasts().totals().unwrap().pending, 1);
@@ -117,7 +136,7 @@ fn bad_submissions_leave_nothing() {
     let id = world.submit_task(submit(&["a"], &[]));
     world.begin_tasks(&[id]);
     world.run_rejected(command(acked(id, &["b"], true)));
-    world.run_rejected(command(BroadcastCommand::Begin { ids: vec![1; 257] }));
+    world.run_rejected(command(BroadcastCommand::Begin(BeginBroadcasts { ids: vec![1; 257] })));
     assert!(!world.view().broadcasts().task(id).unwrap().unwrap().channels[0].acked);
 }
 

@@ -5,6 +5,9 @@ use prost::Message;
 use super::*;
 use crate::pb::store;
 use crate::state::engine::tables;
+use crate::state::streaming::broadcast::{
+    AbandonBroadcast, AnnounceCollections, BeginBroadcasts, FinishBroadcast, SweepBroadcasts,
+};
 use crate::state::streaming::broadcast::{LockName, ReplicatedUpdate, UpdateReplication};
 use crate::state::tests::golden::check;
 
@@ -15,14 +18,14 @@ fn entries() {
             "submit",
             BroadcastCommand::Submit(SubmitBroadcast { vchannels: vec!["a".into()], ..submit(&[], &collection("c")) }),
         ),
-        ("begin", BroadcastCommand::Begin { ids: vec![300] }),
+        ("begin", BroadcastCommand::Begin(BeginBroadcasts { ids: vec![300] })),
         (
             "acked",
             BroadcastCommand::Acked(AckBroadcast { id: 300, checkpoints: vec![("a".into(), vec![7])], finish: true }),
         ),
-        ("finish", BroadcastCommand::Finish { id: 300 }),
-        ("abandon", BroadcastCommand::Abandon { id: 300 }),
-        ("sweep", BroadcastCommand::Sweep { ids: vec![300] }),
+        ("finish", BroadcastCommand::Finish(FinishBroadcast { id: 300 })),
+        ("abandon", BroadcastCommand::Abandon(AbandonBroadcast { id: 300 })),
+        ("sweep", BroadcastCommand::Sweep(SweepBroadcasts { ids: vec![300] })),
         (
             "replicate",
             BroadcastCommand::Replicate(UpdateReplication {
@@ -41,7 +44,7 @@ fn entries() {
                 cluster_id: "c".into(),
             }),
         ),
-        ("announce", BroadcastCommand::Announce { ids: vec![300], is_all: true }),
+        ("announce", BroadcastCommand::Announce(AnnounceCollections { ids: vec![300], is_all: true })),
     ]
     .into_iter()
     .map(|(name, asked)| (name, entry(1, None, command(asked)).encode().unwrap()))

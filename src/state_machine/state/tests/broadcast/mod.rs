@@ -9,6 +9,7 @@ pub mod outbox;
 mod positions;
 mod replicate;
 
+use crate::state::streaming::broadcast::BeginBroadcasts;
 use crate::state::streaming::broadcast::{AckBroadcast, ResourceKey, SubmitBroadcast};
 use crate::state::testing::*;
 use crate::state::*;
@@ -61,7 +62,7 @@ impl World {
     }
 
     fn begin_tasks(&mut self, ids: &[i64]) -> Vec<i64> {
-        match self.broadcast(BroadcastCommand::Begin { ids: ids.to_vec() }) {
+        match self.broadcast(BroadcastCommand::Begin(BeginBroadcasts { ids: ids.to_vec() })) {
             BroadcastReply::Begun { ids } => ids,
             reply => panic!("{reply:?}"),
         }

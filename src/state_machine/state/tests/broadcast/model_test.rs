@@ -9,6 +9,7 @@ use proptest::sample::{Index, subsequence};
 use super::*;
 use crate::pb::messages::ResourceDomain;
 use crate::pb::store::BroadcastState;
+use crate::state::streaming::broadcast::{AbandonBroadcast, FinishBroadcast, SweepBroadcasts};
 
 #[derive(Clone, Debug)]
 enum Op {
@@ -149,7 +150,7 @@ impl Harness {
                 if changed {
                     task.stage = Stage::Tombstone;
                 }
-                let reply = self.world.broadcast(BroadcastCommand::Finish { id: task.id });
+                let reply = self.world.broadcast(BroadcastCommand::Finish(FinishBroadcast { id: task.id }));
                 assert_eq!(reply, BroadcastReply::Finished { changed });
             }
             Op::Abandon(at) => {
@@ -158,7 +159,7 @@ impl Harness {
                 if changed {
                     task.stage = Stage::Gone;
                 }
-                let reply = self.world.broadcast(BroadcastCommand::Abandon { id: task.id });
+                let reply = self.world.broadcast(BroadcastCommand::Abandon(AbandonBroadcast { id: task.id }));
                 assert_eq!(reply, BroadcastReply::Abandoned { changed });
             }
             Op::Sweep(list) => {
@@ -172,7 +173,7 @@ impl Harness {
                     }
                 }
                 assert_eq!(
-                    self.world.broadcast(BroadcastCommand::Sweep { ids }),
+                    self.world.broadcast(BroadcastCommand::Sweep(SweepBroadcasts { ids })),
                     BroadcastReply::Swept { count: swept }
                 );
             }

@@ -14,6 +14,7 @@ use crate::state::access::*;
 use crate::state::engine::limits::MAX_PENDING_BROADCASTS;
 use crate::state::engine::tables;
 use crate::state::engine::tables::{BROADCAST_TOTALS, STREAMING};
+use crate::state::streaming::broadcast::AnnounceCollections;
 use crate::state::streaming::broadcast::message;
 use crate::state::testing::imports::enable_streaming;
 use crate::state::tests::access::{bind, change_group, create_group, create_role, grant, key, root};
@@ -170,7 +171,7 @@ fn no_message_overtakes_the_creation_of_a_collection_that_is_older_than_the_node
         let id = world.create_named("c");
         assign_first_channel(&mut world);
         world.run(later);
-        world.run(command(BroadcastCommand::Announce { ids: vec![id], is_all: true }));
+        world.run(command(BroadcastCommand::Announce(AnnounceCollections { ids: vec![id], is_all: true })));
         assert_eq!(world.kinds(), [MessageType::CreateCollection, kind]);
     }
 }
@@ -251,9 +252,9 @@ fn every_kind_of_change_is_announced() {
     world.run(Command::Index(IndexCommand::Create(index_command(id, 101, "i"))));
     assert_eq!(world.kinds(), [M::CreateIndex]);
     world.deliver();
-    world.run(Command::Load(LoadCommand::Collection(load_command(id))));
+    world.run(load_command(id));
     assert_eq!(world.kinds(), [M::AlterLoadConfig]);
-    world.run(Command::Load(LoadCommand::ReleaseCollection(ReleaseCollection { collection_id: id })));
+    world.run(ReleaseCollection { collection_id: id });
     assert_eq!(world.kinds(), [M::DropLoadConfig], "unbegun messages are cancelled");
     world.run(drop_collection("", "c"));
     assert_eq!(world.kinds(), [M::DropCollection]);
@@ -377,19 +378,6 @@ fn changes_of_access_are_announced_one_after_the_other() {
     let meta = RestoreRbacMessageBody::decode(told.last().unwrap().1.payload.as_slice()).unwrap().rbac_meta.unwrap();
     assert_eq!((meta.users.len(), meta.roles.len(), meta.grants.len(), meta.privilege_groups.len()), (1, 1, 1, 1));
     assert_eq!((meta.users[0].password.as_str(), meta.users[0].roles[0].name.as_str()), ("h", "s"));
-}
-
-#[test]
-fn older_versions_do_not_announce_indexes_and_access() {
-    let mut world = streaming();
-    world.apply_version = 6;
-    let id = world.create_named("c");
-    world.deliver();
-    world.run(Command::Index(IndexCommand::Create(index_command(id, 101, "i"))));
-    world.access(root());
-    world.access(create_role("r"));
-    world.access(bind(ROOT, "r", true));
-    assert!(world.pending().is_empty());
 }
 
 #[test]

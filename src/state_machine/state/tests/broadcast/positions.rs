@@ -9,9 +9,12 @@ use crate::pb::etcd::api::PutRequest;
 use crate::pb::messages::MessageType;
 use crate::pb::store;
 use crate::pb::streaming::AckedCheckpoint;
+use crate::state::cluster::worker::SetWorkerPrefix;
 use crate::state::data::segment::{SaveCheckpoints, SegmentCommand, WalPosition};
 use crate::state::engine::tables::{CHECKPOINTS, PCHANNEL_ROWS};
 use crate::state::keyspace::KeyspaceCommand;
+use crate::state::keyspace::PutKey;
+use crate::state::streaming::broadcast::AnnounceCollections;
 use crate::state::streaming::pchannel::RecoveryCheckpoint;
 
 /// Returns the checkpoint that a node returns for an append to RocksMQ.
@@ -129,7 +132,7 @@ fn collections_older_than_the_first_node_are_announced_once() {
     world.run(alloc(1));
     world.run(Command::CreateCollection(create_collection("", "c")));
     let id = world.row("c").id;
-    let announce = |is_all| BroadcastCommand::Announce { ids: vec![id, 99_999], is_all };
+    let announce = |is_all| BroadcastCommand::Announce(AnnounceCollections { ids: vec![id, 99_999], is_all });
     assert_eq!(world.broadcast(announce(true)), BroadcastReply::Announced { count: 0 }, "no streaming node yet");
     assert!(!world.view().streaming().unwrap().announced);
     assign_first_channel(&mut world);
@@ -156,10 +159,10 @@ fn a_collection_that_a_node_knew_before_its_creation_begins_before_all_rows() {
             let message_id = Some(MessageId { id: "f".into(), wal_name: 1 });
             let value = RecoveryCheckpoint { message_id, time_tick: 7 }.encode_to_vec();
             let put = PutRequest { key, value, ..PutRequest::default() };
-            world.run(Command::Keyspace(KeyspaceCommand::Put(put.encode_to_vec())));
+            world.run(Command::Keyspace(KeyspaceCommand::Put(PutKey { request: put.encode_to_vec() })));
         }
-        world.run(Command::Worker(WorkerCommand::SetPrefix { root: "by-dev".into() }));
-        world.broadcast(BroadcastCommand::Announce { ids: vec![row.id], is_all: true });
+        world.run(Command::Worker(WorkerCommand::SetPrefix(SetWorkerPrefix { root: "by-dev".into() })));
+        world.broadcast(BroadcastCommand::Announce(AnnounceCollections { ids: vec![row.id], is_all: true }));
         let task = world.begin_pending(MessageType::CreateCollection);
         world.ack_with_checkpoints(task.id, vec![(row.vchannels[0].clone(), checkpoint("z", created_tick))]);
         let saved = CHECKPOINTS.get(&world.tables, &row.vchannels[0]).unwrap().unwrap().position.unwrap();

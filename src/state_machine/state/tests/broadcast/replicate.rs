@@ -7,6 +7,7 @@ use crate::error::Rejection;
 use crate::pb::common::{ConnectionParam, CrossClusterTopology, MilvusCluster, ReplicateConfiguration};
 use crate::pb::messages::{AlterReplicateConfigMessageHeader, MessageType};
 use crate::state::streaming::broadcast::{ReplicatedUpdate, UpdateReplication, message};
+use crate::state::streaming::pchannel::AddPChannels;
 use crate::state::tests::access::{create_role, root};
 
 fn cluster(id: &str, channels: usize) -> MilvusCluster {
@@ -159,7 +160,7 @@ fn pchannels_may_be_added_under_a_configuration() {
     let mut world = World::default();
     super::outbox::enable(&mut world);
     world.run(update(&configuration(FROM_OWN), false));
-    world.run(Command::PChannel(PChannelCommand::Add { names: (0..18).map(pchannel_name).collect() }));
+    world.run(AddPChannels { names: (0..18).map(pchannel_name).collect() });
     assert!(world.run_rejected(update(&configuration(&[]), false)).reason().contains("current pchannels do not match"));
     let grown = ReplicateConfiguration {
         clusters: vec![cluster("own", 18), cluster("b", 18), cluster("c", 18)],

@@ -2,6 +2,9 @@
 
 use super::*;
 use crate::state::engine::tables::PCHANNEL_ROWS;
+use crate::state::streaming::pchannel::{
+    AddPChannels, AssignPChannels, FinishAssignments, MarkUnavailable, PinPChannel,
+};
 use crate::state::streaming::{orphan, pchannel, quarantine};
 
 #[test]
@@ -91,7 +94,7 @@ fn the_version_rises_with_every_published_change() {
     rose(&world, "a channel is taken");
     mark_unavailable(&mut world, 0, 2);
     rose(&world, "and lost");
-    run(&mut world, PChannelCommand::Pin { name: pchannel_name(0), node: Some(node) });
+    run(&mut world, PChannelCommand::Pin(PinPChannel { name: pchannel_name(0), node: Some(node) }));
     rose(&world, "an operator's order");
     leave(&mut world, node);
     rose(&world, "the node is gone");
@@ -113,11 +116,14 @@ fn events_say_whether_a_channel_may_need_a_node() {
     let event = |revision, unsettled| [Event::AssignmentsChanged { revision, needs_balance: unsettled }];
     let name = pchannel_name(0);
     let both = |term| vec![(pchannel_name(0), term)];
-    assert_eq!(seen(PChannelCommand::Assign { assignments: vec![assignment(0, 1, node)] }), event(2, false));
-    assert_eq!(seen(PChannelCommand::AssignDone { accepted: both(2) }), event(3, false));
-    assert_eq!(seen(PChannelCommand::MarkUnavailable { lost: both(1) }), []);
-    assert_eq!(seen(PChannelCommand::MarkUnavailable { lost: both(2) }), event(4, true));
-    assert_eq!(seen(PChannelCommand::Pin { name, node: Some(node) }), event(5, true));
+    assert_eq!(
+        seen(PChannelCommand::Assign(AssignPChannels { assignments: vec![assignment(0, 1, node)] })),
+        event(2, false)
+    );
+    assert_eq!(seen(PChannelCommand::AssignDone(FinishAssignments { accepted: both(2) })), event(3, false));
+    assert_eq!(seen(PChannelCommand::MarkUnavailable(MarkUnavailable { lost: both(1) })), []);
+    assert_eq!(seen(PChannelCommand::MarkUnavailable(MarkUnavailable { lost: both(2) })), event(4, true));
+    assert_eq!(seen(PChannelCommand::Pin(PinPChannel { name, node: Some(node) })), event(5, true));
 }
 
 #[test]
@@ -128,7 +134,7 @@ fn channels_are_added_once_and_carry_collections_then() {
     assert_eq!(world.view().streaming().unwrap().control_channel, pchannel_name(0));
     assert_eq!(world.view().pchannels().unwrap().len(), 20);
     for bad in ["", "x", "by-dev-rootcoord-dml_", "by-dev-rootcoord-dml_01", "by-dev-rootcoord-dml_60000"] {
-        world.run_rejected(Command::PChannel(PChannelCommand::Add { names: vec![bad.into()] }));
+        world.run_rejected(AddPChannels { names: vec![bad.into()] });
     }
     for number in 0..20 {
         let reply = world.run(Command::CreateCollection(create_collection("", &format!("c{number}"))));
@@ -141,7 +147,7 @@ fn channels_are_added_once_and_carry_collections_then() {
 #[test]
 fn operators_pin_freeze_and_turn_rebalancing_off() {
     let mut world = world(1);
-    let pin = |number, node| PChannelCommand::Pin { name: pchannel_name(number), node };
+    let pin = |number, node| PChannelCommand::Pin(PinPChannel { name: pchannel_name(number), node });
     world.run_rejected(Command::PChannel(pin(0, Some(1))));
     let node = join(&mut world, WorkerRole::StreamingNode);
     world.run_rejected(Command::PChannel(pin(3, Some(node))));
@@ -188,10 +194,10 @@ fn kept_terms_and_commands_are_bounded() {
     assert_eq!((terms.len(), terms[0].term, terms[63].term), (64, 38, 101));
     assert_eq!(holders(&world, 0).len(), 2);
     let many = vec![assignment(0, 1, 1); 257];
-    world.run_rejected(Command::PChannel(PChannelCommand::Assign { assignments: many }));
+    world.run_rejected(AssignPChannels { assignments: many });
     let many = vec![(pchannel_name(0), 1); 257];
-    world.run_rejected(Command::PChannel(PChannelCommand::AssignDone { accepted: many.clone() }));
-    world.run_rejected(Command::PChannel(PChannelCommand::MarkUnavailable { lost: many }));
+    world.run_rejected(FinishAssignments { accepted: many.clone() });
+    world.run_rejected(MarkUnavailable { lost: many });
 }
 
 #[test]
@@ -231,7 +237,7 @@ fn a_later_restore_assigns_higher_terms() {
             world.run_at(
                 START_MS + minutes * 60_000,
                 None,
-                Command::PChannel(PChannelCommand::Assign { assignments: orders }),
+                Command::PChannel(PChannelCommand::Assign(AssignPChannels { assignments: orders })),
             );
             row(&world, 0).term
         });

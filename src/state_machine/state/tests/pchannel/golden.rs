@@ -4,19 +4,24 @@ use prost::Message;
 
 use super::*;
 use crate::state::engine::tables;
+use crate::state::streaming::pchannel::{
+    AddPChannels, AssignPChannels, FinishAssignments, MarkUnavailable, PinPChannel, SetChannelPrefix, SetChannels,
+};
 use crate::state::tests::golden::check;
 
 #[test]
 fn entries() {
     let both = vec![("a".to_owned(), 2)];
     let found: Vec<_> = [
-        ("add", PChannelCommand::Add { names: vec!["a".into()] }),
+        ("add", PChannelCommand::Add(AddPChannels { names: vec!["a".into()] })),
         (
             "assign",
-            PChannelCommand::Assign { assignments: vec![AssignPChannel { name: "a".into(), term: 2, node: 300 }] },
+            PChannelCommand::Assign(AssignPChannels {
+                assignments: vec![AssignPChannel { name: "a".into(), term: 2, node: 300 }],
+            }),
         ),
-        ("assign done", PChannelCommand::AssignDone { accepted: both.clone() }),
-        ("mark unavailable", PChannelCommand::MarkUnavailable { lost: both }),
+        ("assign done", PChannelCommand::AssignDone(FinishAssignments { accepted: both.clone() })),
+        ("mark unavailable", PChannelCommand::MarkUnavailable(MarkUnavailable { lost: both })),
         (
             "set policy",
             PChannelCommand::SetPolicy(BalancePolicyChange {
@@ -25,10 +30,10 @@ fn entries() {
                 defreeze: vec![2],
             }),
         ),
-        ("pin", PChannelCommand::Pin { name: "a".into(), node: Some(300) }),
-        ("unpin", PChannelCommand::Pin { name: "a".into(), node: None }),
-        ("found", PChannelCommand::SetPrefix { prefix: "a".into() }),
-        ("set channels", PChannelCommand::SetChannels { count: 4, topics: vec!["a".into()] }),
+        ("pin", PChannelCommand::Pin(PinPChannel { name: "a".into(), node: Some(300) })),
+        ("unpin", PChannelCommand::Pin(PinPChannel { name: "a".into(), node: None })),
+        ("found", PChannelCommand::SetPrefix(SetChannelPrefix { prefix: "a".into() })),
+        ("set channels", PChannelCommand::SetChannels(SetChannels { count: 4, topics: vec!["a".into()] })),
     ]
     .into_iter()
     .map(|(name, command)| (name, entry(1, None, Command::PChannel(command)).encode().unwrap()))

@@ -5,7 +5,9 @@ mod golden;
 mod model_test;
 
 use crate::pb::store::{self, PChannelState, WorkerRole};
+use crate::state::cluster::worker::{DeregisterWorker, SetWorkerPrefix};
 use crate::state::cluster::worker::{RegisterWorker, WorkerCommand, WorkerReply};
+use crate::state::streaming::pchannel::{AddPChannels, AssignPChannels, FinishAssignments, MarkUnavailable};
 use crate::state::testing::*;
 use crate::state::*;
 
@@ -19,7 +21,7 @@ fn run(world: &mut World, command: PChannelCommand) -> PChannelReply {
 /// Returns a world with a session prefix and the given number of pchannels.
 fn world(channels: u16) -> World {
     let mut world = World::default();
-    world.run(Command::Worker(WorkerCommand::SetPrefix { root: "by-dev".into() }));
+    world.run(Command::Worker(WorkerCommand::SetPrefix(SetWorkerPrefix { root: "by-dev".into() })));
     if channels > 0 {
         add(&mut world, channels);
     }
@@ -27,7 +29,7 @@ fn world(channels: u16) -> World {
 }
 
 fn add(world: &mut World, channels: u16) -> PChannelReply {
-    run(world, PChannelCommand::Add { names: (0..channels).map(pchannel_name).collect() })
+    run(world, PChannelCommand::Add(AddPChannels { names: (0..channels).map(pchannel_name).collect() }))
 }
 
 /// Registers a new node with this role and returns its id.
@@ -50,7 +52,7 @@ fn join(world: &mut World, role: WorkerRole) -> i64 {
 }
 
 fn leave(world: &mut World, id: i64) {
-    world.run(Command::Worker(WorkerCommand::Leave { id }));
+    world.run(Command::Worker(WorkerCommand::Leave(DeregisterWorker { id })));
 }
 
 fn assignment(number: u16, term: i64, node: i64) -> AssignPChannel {
@@ -59,19 +61,19 @@ fn assignment(number: u16, term: i64, node: i64) -> AssignPChannel {
 
 /// Returns the new term, or `None` if the assignment was skipped.
 fn assign(world: &mut World, number: u16, term: i64, node: i64) -> Option<i64> {
-    match run(world, PChannelCommand::Assign { assignments: vec![assignment(number, term, node)] }) {
+    match run(world, PChannelCommand::Assign(AssignPChannels { assignments: vec![assignment(number, term, node)] })) {
         PChannelReply::Assigning { terms } => terms[0],
         other => panic!("{other:?}"),
     }
 }
 
 fn mark_assigned(world: &mut World, number: u16, term: i64) -> bool {
-    run(world, PChannelCommand::AssignDone { accepted: vec![(pchannel_name(number), term)] })
+    run(world, PChannelCommand::AssignDone(FinishAssignments { accepted: vec![(pchannel_name(number), term)] }))
         == PChannelReply::Marked { count: 1 }
 }
 
 fn mark_unavailable(world: &mut World, number: u16, term: i64) -> bool {
-    run(world, PChannelCommand::MarkUnavailable { lost: vec![(pchannel_name(number), term)] })
+    run(world, PChannelCommand::MarkUnavailable(MarkUnavailable { lost: vec![(pchannel_name(number), term)] }))
         == PChannelReply::Marked { count: 1 }
 }
 

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{FULL_OUTBOX_SINCE, Outgoing, cancel_unstarted, control_channel};
+use super::{Outgoing, cancel_unstarted, control_channel};
 use crate::pb::internal::CredentialInfo;
 use crate::pb::messages::{
     AlterPrivilegeGroupMessageBody, AlterPrivilegeGroupMessageHeader, AlterPrivilegeMessageBody,
@@ -48,14 +48,6 @@ fn subject(kind: &str, names: &[&str]) -> i64 {
     !i64::try_from(hash >> 1).unwrap_or(i64::MAX)
 }
 
-/// Returns the control channel, or `None` if this cluster does not broadcast RBAC changes yet.
-fn target_channel(ctx: &CommandContext<'_, '_>) -> Result<Option<String>, ApplyError> {
-    if ctx.apply_version < FULL_OUTBOX_SINCE {
-        return Ok(None);
-    }
-    Ok(control_channel(ctx.txn)?)
-}
-
 fn send(
     ctx: &mut CommandContext<'_, '_>,
     control: String,
@@ -77,7 +69,7 @@ fn role_entity(name: &str, description: &str) -> RoleEntity {
 
 /// Announces a new user, or a new password or description.
 pub(crate) fn user_set(ctx: &mut CommandContext<'_, '_>, name: &str, is_new: bool) -> Result<(), ApplyError> {
-    let (Some(control), Some(row)) = (target_channel(ctx)?, USERS.get(ctx.txn, &name.to_owned())?) else {
+    let (Some(control), Some(row)) = (control_channel(ctx.txn)?, USERS.get(ctx.txn, &name.to_owned())?) else {
         return Ok(());
     };
     let id = subject(USER, &[name]);
@@ -99,7 +91,7 @@ pub(crate) fn user_set(ctx: &mut CommandContext<'_, '_>, name: &str, is_new: boo
 
 /// Announces a dropped user. `roles` are the roles that the user had.
 pub(crate) fn user_dropped(ctx: &mut CommandContext<'_, '_>, name: &str, roles: &[String]) -> Result<(), ApplyError> {
-    let Some(control) = target_channel(ctx)? else { return Ok(()) };
+    let Some(control) = control_channel(ctx.txn)? else { return Ok(()) };
     for role in roles {
         cancel_binding(ctx, name, role)?;
     }
@@ -118,7 +110,7 @@ pub(crate) fn user_dropped(ctx: &mut CommandContext<'_, '_>, name: &str, roles: 
 
 /// Announces a new role or a new description.
 pub(crate) fn role_set(ctx: &mut CommandContext<'_, '_>, name: &str, is_new: bool) -> Result<(), ApplyError> {
-    let (Some(control), Some(row)) = (target_channel(ctx)?, ROLES.get(ctx.txn, &name.to_owned())?) else {
+    let (Some(control), Some(row)) = (control_channel(ctx.txn)?, ROLES.get(ctx.txn, &name.to_owned())?) else {
         return Ok(());
     };
     let id = subject(ROLE, &[name]);
@@ -143,7 +135,7 @@ pub(crate) fn role_dropped(
     users: Option<&[String]>,
     grants: Option<&[GrantKey]>,
 ) -> Result<(), ApplyError> {
-    let Some(control) = target_channel(ctx)? else { return Ok(()) };
+    let Some(control) = control_channel(ctx.txn)? else { return Ok(()) };
     for user in users.into_iter().flatten() {
         cancel_binding(ctx, user, name)?;
     }
@@ -181,14 +173,14 @@ fn cancel_binding(ctx: &mut CommandContext<'_, '_>, user: &str, role: &str) -> R
 }
 
 pub(crate) fn role_bound(ctx: &mut CommandContext<'_, '_>, user: &str, role: &str) -> Result<(), ApplyError> {
-    let Some(control) = target_channel(ctx)? else { return Ok(()) };
+    let Some(control) = control_channel(ctx.txn)? else { return Ok(()) };
     let header = AlterUserRoleMessageHeader { role_binding: binding(user, role) };
     let outgoing = Outgoing::new(MessageType::AlterUserRole, &header, &AlterUserRoleMessageBody {});
     send(ctx, control, subject(BINDING, &[user, role]), Outgoing { is_create: true, ..outgoing })
 }
 
 pub(crate) fn role_unbound(ctx: &mut CommandContext<'_, '_>, user: &str, role: &str) -> Result<(), ApplyError> {
-    let Some(control) = target_channel(ctx)? else { return Ok(()) };
+    let Some(control) = control_channel(ctx.txn)? else { return Ok(()) };
     if cancel_binding(ctx, user, role)? {
         return Ok(());
     }
@@ -228,7 +220,7 @@ fn cancel_grant(ctx: &mut CommandContext<'_, '_>, key: &GrantKey) -> Result<bool
 }
 
 pub(crate) fn granted(ctx: &mut CommandContext<'_, '_>, grant: &Grant) -> Result<(), ApplyError> {
-    let Some(control) = target_channel(ctx)? else { return Ok(()) };
+    let Some(control) = control_channel(ctx.txn)? else { return Ok(()) };
     let entity = grant_entity(&grant.key, &grant.grantor, grant.of_group);
     let header = AlterPrivilegeMessageHeader { entity: Some(entity) };
     let outgoing = Outgoing::new(MessageType::AlterPrivilege, &header, &AlterPrivilegeMessageBody {});
@@ -236,7 +228,7 @@ pub(crate) fn granted(ctx: &mut CommandContext<'_, '_>, grant: &Grant) -> Result
 }
 
 pub(crate) fn revoked(ctx: &mut CommandContext<'_, '_>, grant: &Grant) -> Result<(), ApplyError> {
-    let Some(control) = target_channel(ctx)? else { return Ok(()) };
+    let Some(control) = control_channel(ctx.txn)? else { return Ok(()) };
     if cancel_grant(ctx, &grant.key)? {
         return Ok(());
     }
@@ -253,7 +245,7 @@ fn group_info(name: &str, privileges: impl IntoIterator<Item = String>) -> Privi
 
 /// Announces a new group, without members, as in Milvus.
 pub(crate) fn group_created(ctx: &mut CommandContext<'_, '_>, name: &str) -> Result<(), ApplyError> {
-    let Some(control) = target_channel(ctx)? else { return Ok(()) };
+    let Some(control) = control_channel(ctx.txn)? else { return Ok(()) };
     let outgoing = alter_group_message(name, BTreeSet::new());
     send(ctx, control, subject(GROUP, &[name]), Outgoing { is_create: true, ..outgoing })
 }
@@ -297,7 +289,7 @@ pub(crate) fn group_changed(
     members: &[String],
     added: bool,
 ) -> Result<(), ApplyError> {
-    let Some(control) = target_channel(ctx)? else { return Ok(()) };
+    let Some(control) = control_channel(ctx.txn)? else { return Ok(()) };
     let Some(row) = PRIVILEGE_GROUPS.get(ctx.txn, &name.to_owned())? else { return Ok(()) };
     // Merge only short removal lists: unlike the list of current members, they could grow without bound.
     let is_mergeable = |count: usize| (1..MAX_GROUP_PRIVILEGES).contains(&count);
@@ -315,7 +307,7 @@ pub(crate) fn group_changed(
 }
 
 pub(crate) fn group_dropped(ctx: &mut CommandContext<'_, '_>, name: &str) -> Result<(), ApplyError> {
-    let Some(control) = target_channel(ctx)? else { return Ok(()) };
+    let Some(control) = control_channel(ctx.txn)? else { return Ok(()) };
     cancel_members(ctx, name, MessageType::DropPrivilegeGroup, |count| count > 0)?;
     let (_, never_sent) = cancel_members(ctx, name, MessageType::AlterPrivilegeGroup, |_| true)?;
     if never_sent {
@@ -327,7 +319,7 @@ pub(crate) fn group_dropped(ctx: &mut CommandContext<'_, '_>, name: &str) -> Res
 
 /// Announces a whole RestoreRBAC with one message.
 pub(crate) fn rbac_restored(ctx: &mut CommandContext<'_, '_>, restore: &RestoreRbac) -> Result<(), ApplyError> {
-    let Some(control) = target_channel(ctx)? else { return Ok(()) };
+    let Some(control) = control_channel(ctx.txn)? else { return Ok(()) };
     let users = restore.users.iter().map(|user| UserInfo {
         user: user.name.clone(),
         password: user.password_hash.clone(),

@@ -7,7 +7,7 @@ use std::io;
 use prost_types::FieldMask;
 use roost_machine::kv::Read;
 
-use super::{FULL_OUTBOX_SINCE, Outgoing, cancel_create, control_channel, database_name, supersede};
+use super::{Outgoing, cancel_create, control_channel, database_name, supersede};
 use crate::error::Rejection;
 use crate::pb::common::{ConsistencyLevel, KeyValuePair, MsgBase, MsgType};
 use crate::pb::messages::cache_expiration::Cache;
@@ -23,9 +23,9 @@ use crate::state::catalog::collection::{dialect, field_ids};
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::tables::{COLLECTIONS, PARTITIONS};
 use crate::state::streaming::broadcast::lock::ResourceKey;
-use crate::state::streaming::broadcast::start_position;
 use crate::state::streaming::replayed_drop;
 use crate::state::to_pairs;
+use crate::state::upgrade::{OLDEST_SERVED_VERSION, Rules};
 
 /// Paths in the update mask of Milvus' AlterCollection message.
 const MASK_DATABASE: &str = "db";
@@ -34,22 +34,13 @@ const MASK_DESCRIPTION: &str = "description";
 const MASK_CONSISTENCY: &str = "consistency_level";
 const MASK_PROPERTIES: &str = "properties";
 const MASK_SCHEMA: &str = "schema";
-
-/// The first apply version that sends every schema field that nodes read, and the update masks and cache expirations
-/// that secondary clusters expect.
-pub(super) const FULL_SCHEMA_SINCE: u32 = 9;
-/// The first apply version that sends no copy to the control channel. Nodes ignore the copy, but lock that channel for
-/// a WAL sync. On Woodpecker that would limit the whole cluster to five changes per second.
-const ONLY_SHARDS_SINCE: u32 = 10;
-/// The first apply version in which a rename locks its two names instead of whole databases, and is never cancelled.
-pub(super) const NAME_LOCKS_SINCE: u32 = 11;
 /// The update mask path that other Milvus clusters expect for a rename.
 const MASK_COLLECTION_NAME: &str = "collection_name";
 
 /// Returns the schema to send to nodes. They read the time zone, mmap and other settings from the schema's properties.
-fn full_schema(apply_version: u32, row: &store::Collection, database: &str) -> io::Result<CollectionSchema> {
+fn full_schema(rules: Rules, row: &store::Collection, database: &str) -> io::Result<CollectionSchema> {
     let mut schema = row.decoded_schema()?;
-    if apply_version >= FULL_SCHEMA_SINCE {
+    if rules.sends_full_schemas() {
         schema.db_name = database.to_owned();
         schema.properties = to_pairs(&row.properties);
     }
@@ -65,7 +56,9 @@ pub(super) fn to_shards(
     row: &store::Collection,
 ) -> Outgoing {
     outgoing.vchannels.clone_from(&row.vchannels);
-    if ctx.apply_version < ONLY_SHARDS_SINCE {
+    // Nodes ignore a copy in the control channel, but lock that channel for a WAL sync. On Woodpecker that limits the
+    // whole cluster to five changes per second.
+    if !ctx.rules.sends_only_to_shards() {
         outgoing.vchannels.push(control.to_owned());
     }
     outgoing.keys = vec![ResourceKey::database(database, true), ResourceKey::collection(database, &row.name)];
@@ -80,7 +73,7 @@ pub(super) fn msg_base(kind: MsgType) -> Option<MsgBase> {
 pub(super) fn created(ctx: &mut CommandContext<'_, '_>, control: &str, id: i64) -> Result<(), ApplyError> {
     let Some(row) = COLLECTIONS.get(ctx.txn, &id)? else { return Ok(()) };
     let database = database_name(ctx.txn, row.database_id)?;
-    let outgoing = build_create(ctx.txn, ctx.apply_version, &row, &database)?;
+    let outgoing = build_create(ctx.txn, ctx.rules, &row, &database)?;
     to_shards(ctx, outgoing, control, &database, &row).send(ctx)
 }
 
@@ -91,8 +84,8 @@ pub(super) fn backfill_create(
     row: &store::Collection,
 ) -> Result<(), ApplyError> {
     let database = database_name(ctx.txn, row.database_id)?;
-    let outgoing = build_create(ctx.txn, ctx.apply_version, row, &database)?;
-    let is_backfill = ctx.apply_version >= start_position::EARLY_START_SINCE;
+    let outgoing = build_create(ctx.txn, ctx.rules, row, &database)?;
+    let is_backfill = ctx.rules.start_may_precede_creation();
     Outgoing { is_backfill, ..to_shards(ctx, outgoing, control, &database, row) }.send(ctx)
 }
 
@@ -101,12 +94,12 @@ pub(in crate::state::streaming::broadcast) fn create_collection_message(
     row: &store::Collection,
 ) -> io::Result<store::BroadcastMessage> {
     let database = database_name(read, row.database_id)?;
-    let Outgoing { payload, properties, .. } = build_create(read, FULL_SCHEMA_SINCE, row, &database)?;
+    let Outgoing { payload, properties, .. } = build_create(read, Rules::at(OLDEST_SERVED_VERSION), row, &database)?;
     let properties = properties.into_iter().map(|(key, value)| store::Property { key, value }).collect();
     Ok(store::BroadcastMessage { payload, properties })
 }
 
-fn build_create(read: &dyn Read, apply_version: u32, row: &store::Collection, database: &str) -> io::Result<Outgoing> {
+fn build_create(read: &dyn Read, rules: Rules, row: &store::Collection, database: &str) -> io::Result<Outgoing> {
     let id = row.id;
     let partitions = PARTITIONS.page(read, &id, None, row.partitions as usize)?;
     let partition_ids: Vec<i64> = partitions.iter().map(|(_, partition)| partition.id).collect();
@@ -115,8 +108,8 @@ fn build_create(read: &dyn Read, apply_version: u32, row: &store::Collection, da
         partition_ids: partition_ids.clone(),
         db_id: row.database_id,
     };
-    let mut schema = full_schema(apply_version, row, database)?;
-    if apply_version >= FULL_SCHEMA_SINCE {
+    let mut schema = full_schema(rules, row, database)?;
+    if rules.sends_full_schemas() {
         // A secondary cluster reads the consistency level only from the schema's properties.
         schema.properties.push(KeyValuePair { key: MASK_CONSISTENCY.to_owned(), value: row.consistency.to_string() });
     }
@@ -173,13 +166,13 @@ pub(super) fn renamed(
     id: i64,
 ) -> Result<(), ApplyError> {
     let Some(row) = COLLECTIONS.get(ctx.txn, &id)? else { return Ok(()) };
-    let name = if ctx.apply_version >= FULL_SCHEMA_SINCE { MASK_COLLECTION_NAME } else { MASK_NAME };
+    let name = if ctx.rules.alter_messages_suit_secondaries() { MASK_COLLECTION_NAME } else { MASK_NAME };
     let mut paths = vec![name.to_owned()];
     if old_database_id != row.database_id {
         paths.push(MASK_DATABASE.to_owned());
     }
     let old_database = database_name(ctx.txn, old_database_id)?;
-    let locks = if ctx.apply_version >= NAME_LOCKS_SINCE {
+    let locks = if ctx.rules.renames_lock_names() {
         vec![ResourceKey::database(&old_database, true), ResourceKey::collection(&old_database, old_name)]
     } else {
         let database = database_name(ctx.txn, row.database_id)?;
@@ -230,12 +223,12 @@ fn send_alter(
     paths.sort_unstable();
     paths.dedup();
     let database = database_name(ctx.txn, row.database_id)?;
-    let schema = full_schema(ctx.apply_version, row, &database)?;
+    let schema = full_schema(ctx.rules, row, &database)?;
     let header = AlterCollectionMessageHeader {
         db_id: row.database_id,
         collection_id: row.id,
         update_mask: Some(FieldMask { paths }),
-        cache_expirations: (ctx.apply_version >= FULL_SCHEMA_SINCE).then(|| cache_expirations(row, &database)),
+        cache_expirations: ctx.rules.alter_messages_suit_secondaries().then(|| cache_expirations(row, &database)),
         dropped_field_ids: dropped_fields.into_iter().collect(),
         ..AlterCollectionMessageHeader::default()
     };
@@ -265,8 +258,7 @@ pub(super) fn truncated(ctx: &mut CommandContext<'_, '_>, control: &str, id: i64
     let header = TruncateCollectionMessageHeader { db_id: row.database_id, collection_id: id, segment_ids: Vec::new() };
     let outgoing = Outgoing::new(MessageType::TruncateCollection, &header, &TruncateCollectionMessageBody {});
     // As in Milvus, the task ends when nodes have consumed the message, not when it is appended to the WALs.
-    let ack_sync_up = ctx.apply_version >= FULL_OUTBOX_SINCE;
-    Outgoing { ack_sync_up, ..to_shards(ctx, outgoing, control, &database, &row) }.send(ctx)
+    Outgoing { ack_sync_up: true, ..to_shards(ctx, outgoing, control, &database, &row) }.send(ctx)
 }
 
 pub(super) fn partition_created(

@@ -2,17 +2,15 @@
 
 use std::io;
 
-use super::collection::{FULL_SCHEMA_SINCE, NAME_LOCKS_SINCE, is_rename, msg_base, to_shards};
+use super::collection::{is_rename, msg_base, to_shards};
 use super::{
-    FULL_OUTBOX_SINCE, Outgoing, PendingTasks, control_channel, database_name, has_pending_create, has_type,
+    Outgoing, PendingTasks, control_channel, database_name, has_pending_create, has_type,
     pending_tasks,
 };
 use crate::pb::common::MsgType;
 use crate::pb::messages::{DropCollectionMessageHeader, MessageType};
 use crate::pb::msg::DropCollectionRequest;
 use crate::pb::store;
-use crate::state::catalog::file_resource;
-use crate::state::closing;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::tables::{BROADCASTS, CHECKPOINTS};
 use crate::state::streaming::broadcast::{message, task};
@@ -48,10 +46,10 @@ pub(crate) fn collection_dropped(
     };
     let outgoing = Outgoing::new(MessageType::DropCollection, &header, &body);
     let outgoing = Outgoing { is_drop: true, ..to_shards(ctx, outgoing, &control, &database, row) };
-    if ctx.apply_version < closing::SINCE || !can_flush(ctx, row)? {
+    if !ctx.rules.closes_dropped_collections() || !can_flush(ctx, row)? {
         // The collection's file resources must be kept until the nodes have consumed its WALs to the end.
         let ack_sync_up =
-            ctx.apply_version >= file_resource::SINCE && !row.decoded_schema()?.file_resource_ids.is_empty();
+            ctx.rules.drop_keeps_file_resources() && !row.decoded_schema()?.file_resource_ids.is_empty();
         Outgoing { ack_sync_up, ..outgoing }.send(ctx)?;
         return Ok(DropMessage::Queued);
     }
@@ -86,7 +84,7 @@ pub(crate) fn cancel_for_drop(
     let created_ms = rows.iter().find(|task| is_create(task)).map(|task| task.created_ms);
     let never_seen = match created_ms.filter(|_| is_complete && queued_drop.is_none()) {
         // Nodes also receive the list of collections when they open a WAL.
-        Some(since_ms) if ctx.apply_version >= FULL_SCHEMA_SINCE => {
+        Some(since_ms) if ctx.rules.drop_reaches_fetched_collections() => {
             !pchannel::may_have_fetched_collections(ctx.txn, &row.pchannels, since_ms)?
         }
         since_ms => since_ms.is_some(),
@@ -96,7 +94,7 @@ pub(crate) fn cancel_for_drop(
         // Keep renames, which order the drop after the messages that locked the old name.
         let is_needed =
             is_create(&task) || has_type(&task, &[MessageType::DropAlias]) || is_uncancellable_rename(ctx, &task)?;
-        if never_seen || !is_needed || ctx.apply_version < FULL_OUTBOX_SINCE {
+        if never_seen || !is_needed {
             task::remove(ctx, &task)?;
         }
     }
@@ -104,6 +102,6 @@ pub(crate) fn cancel_for_drop(
 }
 
 fn is_uncancellable_rename(ctx: &CommandContext<'_, '_>, task: &store::BroadcastTask) -> io::Result<bool> {
-    let is_alter = ctx.apply_version >= NAME_LOCKS_SINCE && has_type(task, &[MessageType::AlterCollection]);
+    let is_alter = ctx.rules.renames_lock_names() && has_type(task, &[MessageType::AlterCollection]);
     Ok(is_alter && is_rename(&message::read_header(ctx.txn, task.id)?))
 }

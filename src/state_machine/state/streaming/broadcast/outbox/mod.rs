@@ -6,6 +6,7 @@
 //! dropped. So even during a long node outage, the backlog grows with the catalog's size, not with its history.
 
 mod access;
+mod announce;
 mod collection;
 mod control;
 mod drop;
@@ -16,9 +17,9 @@ use std::io;
 
 use roost_machine::kv::Read;
 
-use super::command::{BroadcastReply, SubmitBroadcast};
 use super::lock::ResourceKey;
 use super::message;
+use super::submit::SubmitBroadcast;
 use super::task::{self, TaskOrigin};
 use crate::pb::messages::MessageType;
 use crate::pb::store;
@@ -31,16 +32,12 @@ pub(crate) use access::{
     granted, group_changed, group_created, group_dropped, rbac_restored, revoked, role_bound, role_dropped, role_set,
     role_unbound, user_dropped, user_set,
 };
+pub use announce::AnnounceCollections;
 pub(crate) use collection::altered as collection_altered;
 pub use collection::changes_schema;
 pub(super) use collection::create_collection_message;
 pub(crate) use drop::{DropMessage, cancel_for_drop, collection_dropped};
 pub(crate) use import::{import_committed, import_submitted};
-
-/// The first apply version that announces index and RBAC changes, and detects a truncated scan of pending tasks.
-const FULL_OUTBOX_SINCE: u32 = 7;
-/// The first apply version in which no message overtakes a backfilled CreateCollection.
-const CREATION_FIRST_SINCE: u32 = 11;
 
 /// Enqueues the messages for a successful command, whose events start at index `first_event`.
 pub(crate) fn enqueue_events(ctx: &mut CommandContext<'_, '_>, first_event: usize) -> Result<(), ApplyError> {
@@ -80,7 +77,6 @@ pub(crate) fn enqueue_events(ctx: &mut CommandContext<'_, '_>, first_event: usiz
             }
             Event::LoadChanged { collection_id } => control::load_changed(ctx, &control, *collection_id)?,
             Event::LoadEnded { collection_id } => control::load_ended(ctx, &control, *collection_id)?,
-            _ if ctx.apply_version < FULL_OUTBOX_SINCE => {}
             Event::IndexCreated { collection_id, index_id } => {
                 index::created(ctx, &control, *collection_id, *index_id)?;
             }
@@ -113,39 +109,16 @@ pub(crate) fn cancel_shard_messages(ctx: &mut CommandContext<'_, '_>, id: i64) -
     Ok(())
 }
 
-/// Sends CreateCollection for collections that predate the first streaming node, unless it is already pending.
-pub(super) fn backfill(
-    ctx: &mut CommandContext<'_, '_>,
-    ids: &[i64],
-    is_last: bool,
-) -> Result<BroadcastReply, ApplyError> {
-    task::check_batch_size(ids)?;
-    let mut count = 0;
-    let Some(control) = control_channel(ctx.txn)? else { return Ok(BroadcastReply::Announced { count }) };
-    for &id in ids {
-        let Some(row) = COLLECTIONS.get(ctx.txn, &id)? else { continue };
-        if needs_backfill(ctx, &row)? {
-            collection::backfill_create(ctx, &control, &row)?;
-            count += 1;
-        }
-    }
-    if is_last {
-        let streaming = STREAMING.get_or_default(ctx.txn, &())?;
-        STREAMING.put(ctx.txn, &(), &store::Streaming { announced: true, ..streaming });
-    }
-    Ok(BroadcastReply::Announced { count })
-}
-
 /// Backfills CreateCollection ahead of another message, if the leader has not done so yet. A node rejects a schema
 /// change or truncation of an unknown collection, and the create would be blocked behind that message forever.
 fn ensure_backfilled(ctx: &mut CommandContext<'_, '_>, collection_id: i64) -> Result<(), ApplyError> {
-    if ctx.apply_version < CREATION_FIRST_SINCE || STREAMING.get_or_default(ctx.txn, &())?.announced {
+    if !ctx.rules.backfills_creation_first() || STREAMING.get_or_default(ctx.txn, &())?.announced {
         return Ok(());
     }
     let (Some(control), Some(row)) = (control_channel(ctx.txn)?, COLLECTIONS.get(ctx.txn, &collection_id)?) else {
         return Ok(());
     };
-    if needs_backfill(ctx, &row)? && row.is_safe_for_wal(ctx.txn, ctx.apply_version)? {
+    if needs_backfill(ctx, &row)? && row.is_safe_for_wal(ctx.txn, ctx.rules)? {
         collection::backfill_create(ctx, &control, &row)?;
     }
     Ok(())
@@ -260,7 +233,7 @@ fn unstarted_tasks(ctx: &CommandContext<'_, '_>, subject_id: i64) -> io::Result<
 
 fn pending_tasks(ctx: &CommandContext<'_, '_>, subject_id: i64, include_begun: bool) -> io::Result<PendingTasks> {
     let page = SUBJECT_BROADCASTS.page(ctx.txn, &subject_id, None, test_scaled(MAX_SCANNED_BROADCASTS))?;
-    let is_complete = page.len() < test_scaled(MAX_SCANNED_BROADCASTS) || ctx.apply_version < FULL_OUTBOX_SINCE;
+    let is_complete = page.len() < test_scaled(MAX_SCANNED_BROADCASTS);
     let mut rows = Vec::new();
     for ((_, id), _) in page {
         let row = BROADCASTS.get(ctx.txn, &id)?.ok_or_else(|| BROADCASTS.missing(&id))?;

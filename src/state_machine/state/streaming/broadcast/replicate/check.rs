@@ -136,11 +136,10 @@ fn check_topology(
     }
 }
 
-/// Checks that the clusters in both configurations are unchanged. `may_grow` allows additional pchannels.
+/// Checks that the clusters in both configurations are unchanged, apart from additional pchannels.
 pub(super) fn check_unchanged(
     old: &ReplicateConfiguration,
     new: &ReplicateConfiguration,
-    may_grow: bool,
 ) -> Result<(), Rejection> {
     let old_clusters: BTreeMap<&str, &MilvusCluster> =
         old.clusters.iter().map(|cluster| (cluster.cluster_id.as_str(), cluster)).collect();
@@ -148,8 +147,7 @@ pub(super) fn check_unchanged(
         let id = cluster.cluster_id.as_str();
         let Some(previous) = old_clusters.get(id) else { continue };
         let pchannels: BTreeSet<&String> = cluster.pchannels.iter().collect();
-        let has_grown = may_grow && previous.pchannels.iter().all(|name| pchannels.contains(name));
-        if previous.pchannels != cluster.pchannels && !has_grown {
+        if !previous.pchannels.iter().all(|name| pchannels.contains(name)) {
             return Err(Rejection::invalid(format!(
                 "cluster '{id}' pchannels cannot be changed: current=[{}], incoming=[{}]",
                 previous.pchannels.join(" "),

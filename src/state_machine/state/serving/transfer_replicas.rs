@@ -1,14 +1,18 @@
 //! Moves replicas of a loaded collection to another resource group. Rules, error codes and messages match Milvus.
 
+use std::fmt;
+
 use serde::{Deserialize, Serialize};
 
-use super::placement::GroupMap;
-use super::{ChangeReplicas, ServingReply, group};
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::catalog::collection;
 use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::tables::LOADS;
+use super::{Recorded, group};
+use super::load::replicas;
+use super::placement::GroupMap;
 
 /// The replicas are chosen when the command is applied, so that concurrent changes do not undo each other.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,23 +25,38 @@ pub struct TransferReplicas {
     pub ts: u64,
 }
 
-impl TransferReplicas {
-    /// The first apply version with this command.
-    pub const SINCE: u32 = 11;
+impl Apply for TransferReplicas {
+    const NAME: &'static str = "transfer_replicas";
+    type Reply = Recorded;
 
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<ServingReply, ApplyError> {
-        let row = collection::find_by_id(ctx.txn, self.collection_id)?;
-        let load = LOADS.get(ctx.txn, &row.id)?;
-        self.to_change(&group::all(ctx.txn)?, load.as_ref(), &row.name)?.apply(ctx)
+    fn flags(&self) -> Flags {
+        Flags::LONG_RUNNING
     }
 
-    /// Converts this transfer into a replica change for `load`. `collection` is the name to use in errors.
-    pub fn to_change(
+    fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<Recorded, ApplyError> {
+        let row = collection::find_by_id(ctx.txn, self.collection_id)?;
+        let load = LOADS.get(ctx.txn, &row.id)?;
+        let groups = self.replica_groups(&group::all(ctx.txn)?, load.as_ref(), &row.name)?;
+        let changed = replicas::check_and_change(ctx, self.collection_id, &groups, self.ts)?;
+        Ok(Recorded { changed })
+    }
+}
+
+impl fmt::Display for TransferReplicas {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let TransferReplicas { collection_id, source, target, count, .. } = self;
+        write!(f, "transfer {count} replicas of collection {collection_id} from {source} to {target}")
+    }
+}
+
+impl TransferReplicas {
+    /// Returns the group of each replica of `load` after the transfer. `collection` is the name to use in errors.
+    pub fn replica_groups(
         &self,
         groups: &GroupMap,
         load: Option<&store::Load>,
         collection: &str,
-    ) -> Result<ChangeReplicas, Rejection> {
+    ) -> Result<Vec<String>, Rejection> {
         self.check(groups)?;
         let TransferReplicas { source, target, count, .. } = self;
         let Some(load) = load else {
@@ -56,8 +75,10 @@ impl TransferReplicas {
             let expected = "NumReplica not greater than the number of replica in source resource group";
             return Err(unexpected(expected, actual, ""));
         }
-        in_source.into_iter().take(count).for_each(|group| target.clone_into(group));
-        Ok(ChangeReplicas { collection_id: self.collection_id, groups: assigned, ts: self.ts })
+        for group in in_source.into_iter().take(count) {
+            target.clone_into(group);
+        }
+        Ok(assigned)
     }
 
     fn check(&self, groups: &GroupMap) -> Result<(), Rejection> {

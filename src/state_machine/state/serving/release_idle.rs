@@ -1,0 +1,51 @@
+//! Takes a collection that nobody searches off the query nodes.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::pb::store::Residency;
+use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::engine::definition::{Apply, Flags};
+use crate::state::engine::event::Event;
+use crate::state::engine::tables::SERVINGS;
+use super::Recorded;
+use super::load::row::is_load_current;
+
+/// Makes a collection idle, unless a load request is pending. `load_ts` is as in `RecordServing`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReleaseIdle {
+    pub collection_id: i64,
+    pub load_ts: u64,
+}
+
+impl Apply for ReleaseIdle {
+    const NAME: &'static str = "release_idle";
+    type Reply = Recorded;
+
+    fn flags(&self) -> Flags {
+        Flags::empty()
+    }
+
+    fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<Recorded, ApplyError> {
+        let ReleaseIdle { collection_id, load_ts } = *self;
+        let mut row = SERVINGS.get_or_default(ctx.txn, &collection_id)?;
+        let changed = !row.is_idle() && !row.has_pending_load() && is_load_current(ctx.txn, collection_id, load_ts)?;
+        if changed {
+            row.set_residency(Residency::Idle);
+            for replica in &mut row.replicas {
+                replica.delegators.clear();
+            }
+            row.clear_unserved();
+            SERVINGS.put(ctx.txn, &collection_id, &row);
+            ctx.events.push(Event::ServingChanged { collection_id });
+        }
+        Ok(Recorded { changed })
+    }
+}
+
+impl fmt::Display for ReleaseIdle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "release idle collection={}", self.collection_id)
+    }
+}
