@@ -25,7 +25,7 @@ use roost_raft::kv::Txn;
 pub use roost_raft::restore::{RestoredCluster, is_in_use};
 use roost_raft::types::{Member, NodeId};
 use roost_state_machine::pb::store::{AccessRemoval, Clock, IdCounter};
-use roost_state_machine::state::cluster::id::{BACKUP_TIME_SINCE, RESTORE_MARGIN};
+use roost_state_machine::state::cluster::id::RESTORE_MARGIN;
 use roost_state_machine::state::cluster::{backup, journal, worker};
 use roost_state_machine::state::data::garbage;
 use roost_state_machine::state::engine::tables::{CLOCK, ID_COUNTER, RETIRED_REPLIES, SESSIONS};
@@ -82,9 +82,9 @@ pub(super) fn rewrite_state(txn: &mut Txn<'_>) -> io::Result<()> {
 fn skip_ids(txn: &mut Txn<'_>) -> io::Result<()> {
     let next = View::new(txn).next_id()?.checked_add(RESTORE_MARGIN);
     let next = next.ok_or_else(|| io::Error::other("the id space is used up"))?;
-    // Below this cluster-wide feature version, omit the time: every release must restore a backup to the same state.
-    let backup_ms =
-        if roost_raft::system::apply_version(txn)? >= BACKUP_TIME_SINCE { View::new(txn).clock_ms()? } else { 0 };
+    // Every release must restore a backup to the same state, so the backup's own rules apply.
+    let view = View::new(txn);
+    let backup_ms = if view.rules()?.ids_skip_time_since_backup() { view.clock_ms()? } else { 0 };
     ID_COUNTER.put(txn, &(), &IdCounter { next, backup_ms });
     Ok(())
 }
@@ -116,7 +116,9 @@ mod tests {
     use roost_state_machine::pb::etcd::api::{PutRequest, RangeRequest};
     use roost_state_machine::pb::store::WorkerRole;
     use roost_state_machine::state::cluster::worker::RegisterWorker;
+    use roost_state_machine::state::cluster::worker::SetWorkerPrefix;
     use roost_state_machine::state::engine::tables::{REPLIES, REPLY_PAGES};
+    use roost_state_machine::state::keyspace::{GrantLease, PutKey, ReclaimHistory};
     use roost_state_machine::state::keyspace::{KeyspaceCommand, KeyspaceError, MvccError};
     use roost_state_machine::state::testing::{World, create_database};
     use roost_state_machine::state::{AllocId, Command, Entry, Reply, RequestId, Roost, WorkerCommand, WorkerReply};
@@ -165,7 +167,7 @@ mod tests {
 
     fn run(tables: &mut MemTables, index: u64, request: Option<RequestId>, command: Command) -> Reply {
         let entry = Entry { at_ms: 5000, request, principal: String::new(), source: String::new(), command };
-        let context = ApplyContext { index, term: 1, leader: 1, apply_version: 1 };
+        let context = ApplyContext { index, term: 1, leader: 1, apply_version: 8 };
         let mut txn = Txn::new(tables);
         let reply = Roost.apply(&context, &entry.encode().unwrap(), &mut txn, &mut Vec::new()).unwrap();
         let rows = txn.into_rows();
@@ -227,9 +229,9 @@ mod tests {
         let mut tables = MemTables::default();
         let put = |index: u64, tables: &mut MemTables| {
             let put = PutRequest { key: b"k".to_vec(), value: vec![1], lease: 7, ..PutRequest::default() };
-            execute(tables, index, Command::Keyspace(KeyspaceCommand::Put(put.encode_to_vec())))
+            execute(tables, index, Command::Keyspace(KeyspaceCommand::Put(PutKey { request: put.encode_to_vec() })))
         };
-        execute(&mut tables, 1, Command::Keyspace(KeyspaceCommand::GrantLease { id: 7, ttl_s: 60 }));
+        execute(&mut tables, 1, Command::Keyspace(KeyspaceCommand::GrantLease(GrantLease { id: 7, ttl_s: 60 })));
         put(2, &mut tables);
         let mut txn = Txn::new(&tables);
         rewrite_state(&mut txn).unwrap();
@@ -244,7 +246,7 @@ mod tests {
         assert_eq!(keyspace::lease_keys(&tables, 7, None, 9).unwrap(), [b"k"]);
         let read = keyspace::range(&tables, &RangeRequest { key: b"k".to_vec(), ..Default::default() }).unwrap();
         assert_eq!((read.kvs[0].mod_revision, read.header.unwrap().revision), (2, revision));
-        execute(&mut tables, 3, Command::Keyspace(KeyspaceCommand::ReclaimHistory));
+        execute(&mut tables, 3, Command::Keyspace(KeyspaceCommand::ReclaimHistory(ReclaimHistory)));
         put(4, &mut tables);
         assert_eq!(keyspace::revisions(&tables).unwrap().current, revision + 1);
         let mut seen = Vec::new();
@@ -258,7 +260,7 @@ mod tests {
     fn nodes_of_the_old_cluster_are_not_registered() {
         let mut tables = MemTables::default();
         let command = |command| Command::Worker(command);
-        execute(&mut tables, 1, command(WorkerCommand::SetPrefix { root: "by-dev".into() }));
+        execute(&mut tables, 1, command(WorkerCommand::SetPrefix(SetWorkerPrefix { root: "by-dev".into() })));
         for (index, role) in [WorkerRole::StreamingNode, WorkerRole::QueryNode].into_iter().enumerate() {
             let register = RegisterWorker {
                 request: vec![index as u8],

@@ -129,18 +129,6 @@ async fn old_streaming_nodes_have_ended_before_their_keys_change_or_a_channel_is
     assert_ne!(etcd.get_prefix(LOG_IDS).await.unwrap()[0].value, b"16", "the ids of later logs are skipped");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_wal_is_replayed_below_apply_version_12() {
-    let held = vec![("ROOST_RAFT_APPLY_VERSION_MAX", "11".to_owned())];
-    let mut cluster = Cluster::start_with(1, [enabled(), held].concat()).await;
-    let _sim = start_streaming_nodes(&cluster, TTL_S).await;
-    let file = cluster.home().join("backup.roost").display().to_string();
-    cluster.ctl(&["snapshot", "save", &file]).await.ok();
-    restore_in_place(&mut cluster, &file).await;
-    cluster.start_all();
-    wait_for_report(&cluster, "raft.apply_version_max allow").await;
-}
-
 /// Returns a cluster whose WAL is not Woodpecker, its streaming nodes, and a snapshot of it.
 async fn start_with_snapshot(store: &Path) -> (Cluster, Sim, String) {
     let cluster = Cluster::start_with(1, on_store(store)).await;

@@ -84,7 +84,9 @@ mod tests {
         with_every_store(async |bucket| {
             let names: Vec<String> = (10..30).map(|log| format!("folder{}/{log}", log % 2)).collect();
             let mut files = ReferencedFiles::new(std::env::temp_dir()).unwrap();
-            names.iter().for_each(|name| files.add(name).unwrap());
+            for name in &names {
+                files.add(name).unwrap();
+            }
             bucket.add(&names[..8]);
             let missing = files.find_missing(&StorageClient::connect(&bucket.settings).await.unwrap()).await;
             assert_eq!(missing, Ok((12, names[8..18].to_vec())), "{:?}", bucket.quirk);

@@ -1,4 +1,4 @@
-//! The files with the removals of users, roles, grants, passwords and operators (`state/backup/removals.rs`).
+//! The files of the removals of users, roles, grants, passwords and operators (`state/cluster/backup/removals.rs`).
 
 use prost::Message;
 use roost_state_machine::pb::store::{AccessRemoval, AccessRemovalPage, Backup};

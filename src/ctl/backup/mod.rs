@@ -107,7 +107,9 @@ pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
         Command::List { files } => {
             let (backups, unreadable) =
                 open_store(&files.load(None, None)?).await?.backups().await.map_err(to_error)?;
-            unreadable.iter().for_each(|reason| warn(reason));
+            for reason in &unreadable {
+                warn(reason);
+            }
             ctx.output.print(&BackupList { backups: backups.into_iter().map(BackupView::from).collect() })
         }
         Command::Verify { name, files } if !files.is_set() => {

@@ -41,14 +41,10 @@ impl<'a> MigrationApi<'a> {
     }
 
     pub async fn call(&self, call: MigrationRpc) -> Result<Import, CtlError> {
-        let resp = self.retry(|channel| self.send(channel, call.clone())).await?;
-        resp.ok_or_else(|| {
-            CtlError::Failed("this cluster's version of Roost cannot import or export Milvus".to_owned())
-        })
+        self.retry(|channel| self.send(channel, call.clone())).await
     }
 
-    /// Returns `None` if the cluster's version does not implement this RPC.
-    pub async fn check_settings(&self, files: &[String]) -> Result<Option<CheckSettingsResponse>, CtlError> {
+    pub async fn check_settings(&self, files: &[String]) -> Result<CheckSettingsResponse, CtlError> {
         self.retry(|channel| async move {
             let request = self.request(CheckSettingsRequest { files: files.to_vec() });
             Ok(MigrationClient::new(channel).check_settings(request).await?.into_inner())
@@ -56,8 +52,8 @@ impl<'a> MigrationApi<'a> {
         .await
     }
 
-    /// Retries a call until no call has succeeded for `--timeout`. Returns `None` if the RPC is unimplemented.
-    async fn retry<T, F>(&self, send: impl Fn(AuthChannel) -> F) -> Result<Option<T>, CtlError>
+    /// Retries a call until no call has succeeded for `--timeout`.
+    async fn retry<T, F>(&self, send: impl Fn(AuthChannel) -> F) -> Result<T, CtlError>
     where
         F: Future<Output = Result<T, Status>>,
     {
@@ -67,9 +63,8 @@ impl<'a> MigrationApi<'a> {
             let status = match resp.unwrap_or_else(|_| Err(Status::deadline_exceeded(""))) {
                 Ok(resp) => {
                     self.failing_since.set(None);
-                    return Ok(Some(resp));
+                    return Ok(resp);
                 }
-                Err(status) if status.code() == Code::Unimplemented => return Ok(None),
                 Err(status) => status,
             };
             let since = self.failing_since.get().unwrap_or_else(Instant::now);

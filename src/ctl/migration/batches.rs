@@ -109,7 +109,9 @@ mod tests {
         let sizes = [10, BATCH_BYTES / 2, BATCH_BYTES / 2, 2 * BATCH_BYTES, 0, 20];
         let records = sizes.map(|bytes| Subject::Key(Key { key: vec![1], value: vec![2; bytes] }));
         let mut writer = BatchWriter::new().unwrap();
-        records.iter().for_each(|record| writer.add(record.clone()).unwrap());
+        for record in &records {
+            writer.add(record.clone()).unwrap();
+        }
         assert!(writer.max_batch_bytes > 2 * BATCH_BYTES);
         let batches = writer.finish().unwrap();
         let encoded: Vec<_> = (0..batches.count()).map(|number| batches.get(number).unwrap()).collect();

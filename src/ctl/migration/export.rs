@@ -58,7 +58,7 @@ pub async fn run(ctx: &Context, args: ExportMilvusArgs) -> Result<(), CtlError> 
     if matches!(content, EtcdContent::Keys(_)) && summary.error().is_none() && etcd.has_export(&keys).await? {
         // An earlier run completed the export, but `export undo` may have reopened the cluster since, so close it.
         if !args.dry_run {
-            close_cluster(&MigrationApi::new(&ctx.dialer)).await?;
+            MigrationApi::new(&ctx.dialer).call(MigrationRpc::PrepareExport).await?;
             check_unchanged(ctx, &etcd).await.inspect_err(|_| note(UNFINISHED_HINT))?;
         }
         return summary.print(ctx, MigrationResult::DoneBefore);
@@ -76,7 +76,7 @@ pub async fn run(ctx: &Context, args: ExportMilvusArgs) -> Result<(), CtlError> 
     drop(keys);
     confirm_discarded(ctx, &summary.report)?;
     let api = MigrationApi::new(&ctx.dialer);
-    let closed_index = close_cluster(&api).await?;
+    let closed_index = api.call(MigrationRpc::PrepareExport).await?.closed_index;
     let result = write(ctx, &api, &mut etcd, &content, closed_index).await;
     result.inspect_err(|_| note(UNFINISHED_HINT))?.print(ctx, MigrationResult::Done)
 }
@@ -85,7 +85,9 @@ fn confirm_discarded(ctx: &Context, report: &MigrationReport) -> Result<(), CtlE
     if report.discarded.is_empty() {
         return Ok(());
     }
-    report.discarded.lines.iter().for_each(|line| warn(&one_line(line)));
+    for line in &report.discarded.lines {
+        warn(&one_line(line));
+    }
     confirm(ctx.yes, "Give up these snapshots and dropped collections?")
 }
 
@@ -96,15 +98,6 @@ async fn check_unchanged(ctx: &Context, etcd: &ExportTarget<'_>) -> Result<(), C
     } else {
         Err(CtlError::Failed("the cluster has just changed: export it to an empty etcd".to_owned()))
     }
-}
-
-/// Stops the cluster from serving. Returns the Raft log index of that change, or 0 if the cluster is too old for it.
-async fn close_cluster(api: &MigrationApi<'_>) -> Result<u64, CtlError> {
-    let closed_index = api.call(MigrationRpc::PrepareExport).await?.closed_index;
-    if closed_index == 0 {
-        warn("the cluster's apply version is too old to close it: stop Roost before Milvus starts");
-    }
-    Ok(closed_index)
 }
 
 pub async fn undo(ctx: &Context) -> Result<(), CtlError> {

@@ -238,7 +238,9 @@ impl Importer<'_> {
         let Preflight { obstacles, warnings, .. } = &summary.preflight;
         let unfenced = self.source.is_snapshot().then(|| UNFENCED.to_owned());
         let risks: Vec<&String> = obstacles.iter().chain(warnings).chain(&session_warning).chain(&unfenced).collect();
-        risks.iter().for_each(|risk| warn(&one_line(risk)));
+        for risk in &risks {
+            warn(&one_line(risk));
+        }
         if risks.is_empty() { Ok(()) } else { confirm(ctx.yes, "Import it despite these warnings?") }
     }
 
@@ -277,7 +279,9 @@ impl Importer<'_> {
                 Phase::Done => return Ok(import),
                 Phase::Verifying => note("the leader verifies the import"),
                 Phase::Failed => {
-                    import.problems.iter().for_each(|problem| note(&one_line(problem)));
+                    for problem in &import.problems {
+                        note(&one_line(problem));
+                    }
                     let advice = "empty the cluster with `roostctl import milvus --abort`, then use --abandon";
                     return Err(CtlError::Failed(format!("the verification has found these problems: {advice}")));
                 }

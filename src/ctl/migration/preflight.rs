@@ -6,14 +6,13 @@ use std::time::Duration;
 use roost_migration::ImportRequirements;
 use roost_platform::objects::sample::LOCAL_LOCATION_PREFIX;
 use roost_state_machine::pb::migration::CheckSettingsResponse;
-use roost_state_machine::state::cluster::migration::KEPT_PASSWORD_SINCE;
+use roost_state_machine::state::upgrade::Rules;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
 use super::api::MigrationApi;
 use crate::exit::{CtlError, one_line};
 use crate::limits::CTL_RETRY_DELAY;
-use crate::output::warn;
 
 /// A new cluster raises its apply version a moment after its first election.
 const VERSION_WAIT: Duration = Duration::from_secs(5);
@@ -56,10 +55,7 @@ impl Preflight {
         is_running: bool,
     ) -> Result<(), CtlError> {
         let files = needs.files.files();
-        let Some(response) = check_in_chunks(api, &files).await? else {
-            warn("this cluster's version of Roost cannot check its object store and its names: upgrade it first");
-            return Ok(());
-        };
+        let response = check_in_chunks(api, &files).await?;
         self.obstacles.extend(channel_mismatch(needs, &response));
         self.obstacles.extend(wal_mismatch(needs, &response.wal));
         self.obstacles.extend(doubled_root_error(needs, &response));
@@ -101,23 +97,23 @@ impl Preflight {
 
 async fn can_keep_password(api: &MigrationApi<'_>, mut apply_version: u32) -> Result<bool, CtlError> {
     let deadline = Instant::now() + VERSION_WAIT;
-    while apply_version < KEPT_PASSWORD_SINCE && Instant::now() < deadline {
+    while !Rules::at(apply_version).migration_keeps_passwords() && Instant::now() < deadline {
         sleep(CTL_RETRY_DELAY).await;
-        apply_version = api.check_settings(&[]).await?.map_or(apply_version, |response| response.apply_version);
+        apply_version = api.check_settings(&[]).await?.apply_version;
     }
-    Ok(apply_version >= KEPT_PASSWORD_SINCE)
+    Ok(Rules::at(apply_version).migration_keeps_passwords())
 }
 
 /// Checks the files in several calls and merges the responses. Stops at the first object store error.
-async fn check_in_chunks(api: &MigrationApi<'_>, files: &[String]) -> Result<Option<CheckSettingsResponse>, CtlError> {
+async fn check_in_chunks(api: &MigrationApi<'_>, files: &[String]) -> Result<CheckSettingsResponse, CtlError> {
     let mut chunks = files.chunks(FILES_PER_CALL);
-    let Some(mut merged) = api.check_settings(chunks.next().unwrap_or_default()).await? else { return Ok(None) };
+    let mut merged = api.check_settings(chunks.next().unwrap_or_default()).await?;
     while let Some(chunk) = chunks.next().filter(|_| merged.store_error.is_empty()) {
-        let Some(response) = api.check_settings(chunk).await? else { return Ok(None) };
+        let response = api.check_settings(chunk).await?;
         merged.missing_files.extend(response.missing_files);
         merged.store_error = response.store_error;
     }
-    Ok(Some(merged))
+    Ok(merged)
 }
 
 /// One matching channel name is enough, because Milvus also keeps the channels from its earlier settings.

@@ -65,7 +65,9 @@ impl MigrationSummary {
 
     /// Turns the preflight obstacles into reasons to reject the import.
     pub fn obstacles_to_errors(&mut self) {
-        self.preflight.obstacles.drain(..).for_each(|line| self.report.refusals.add(line));
+        for line in self.preflight.obstacles.drain(..) {
+            self.report.refusals.add(line);
+        }
     }
 
     /// Downgrades the preflight obstacles to warnings, because the operator has chosen to proceed.

@@ -111,7 +111,9 @@ async fn restore(ctx: &Context, args: &RestoreArgs) -> Result<(), CtlError> {
         let risks = one_line(&risks.join("; "));
         return Err(CtlError::Failed(format!("{}: {risks}. Use --force to restore it anyway", file.display())));
     }
-    risks.iter().for_each(|risk| warn(&one_line(risk)));
+    for risk in &risks {
+        warn(&one_line(risk));
+    }
     if removals.is_none() {
         note("root gets the password that it had in the snapshot");
     }

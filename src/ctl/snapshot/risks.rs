@@ -11,7 +11,7 @@ use roost_state_machine::pb::common::SegmentState;
 use roost_state_machine::pb::store::{AccessRemoval, Backup};
 use roost_state_machine::state::View;
 use roost_state_machine::state::access::operator;
-use roost_state_machine::state::cluster::backup::{self, CUTS_SINCE, parse_name};
+use roost_state_machine::state::cluster::backup::{self, parse_name};
 use roost_state_machine::state::engine::tables::SEGMENTS;
 
 use super::expiry;
@@ -70,7 +70,7 @@ impl Content {
         })?;
         Ok(Content {
             has_accounts: view.access().users(None, 2)?.len() > 1 || !operator::all(read)?.is_empty(),
-            records_removals: view.apply_version()? >= CUTS_SINCE,
+            records_removals: view.rules()?.records_access_removals(),
             unflushed_segments,
             files: StateFiles::collect(read, spill_dir)?,
         })

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use prost::Message;
+use roost_state_machine::state::engine::reply::CollectionCreated;
 use roost_cluster::call::Call;
 use roost_cluster::call_error::CallError;
-use roost_cluster::metastore::reply;
 use roost_cluster::rpc::handler::CallContext;
 use roost_config::StoreLocation;
 use roost_platform::objects::StorageClient;
@@ -20,11 +20,9 @@ use roost_state_machine::pb::{data, milvus};
 use roost_state_machine::state::catalog::file_resource;
 use roost_state_machine::state::catalog::name::check_collection;
 use roost_state_machine::state::cluster::worker::{Feature, check_available};
-use roost_state_machine::state::data::collection_snapshot::{
-    BundleAddress, ExportSnapshot, RestoreBundle, RestoreSnapshot, SnapshotCommand, SnapshotReply, SnapshotView,
-};
+use roost_state_machine::state::data::collection_snapshot::{BundleAddress, ExportSnapshot, RestoreBundle, RestoreSnapshot, SnapshotView};
 use roost_state_machine::state::data::segment::is_v3_available;
-use roost_state_machine::state::{Command, DdlLimits, Reply, dialect};
+use roost_state_machine::state::{DdlLimits, dialect};
 
 use super::calls::RESPONSE_MARGIN;
 use super::{current_names, definition, location, metadata_uri};
@@ -79,9 +77,8 @@ impl DataCoord {
         let uri = format!("{}/exports/{}", target.trim_end_matches('/'), random_uuid());
         location::of_root(&config, &uri, spec)?;
         let address = BundleAddress { uri, spec: spec.to_owned() };
-        let command = SnapshotCommand::Export(ExportSnapshot { collection_id, name: name.to_owned(), address });
-        let extract_id = reply!(Reply::CollectionSnapshot(SnapshotReply::Created { id }) => id);
-        self.metastore.propose(call, Command::CollectionSnapshot(command), extract_id).await
+        let command = ExportSnapshot { collection_id, name: name.to_owned(), address };
+        Ok(self.metastore.propose(call, command).await?.id)
     }
 
     pub async fn export_state_for_client(
@@ -159,7 +156,6 @@ impl DataCoord {
             return Err(Rejection::missing("target collection name is required").into());
         }
         check_collection(target.1)?;
-        let extract_id = reply!(Reply::CollectionCreated { collection_id, .. } => collection_id);
         if let Some(files) = location::of_snapshot(uri) {
             let view = self.metastore.view(call).await?;
             let is_own = uri == self.snapshot_location(files.collection_id, files.id);
@@ -167,18 +163,22 @@ impl DataCoord {
             drop(view);
             return match row {
                 Some(row) => self.begin_restore(call, (row.collection_id, &row.name), target).await,
-                None => self.metastore.reject(call, Rejection::invalid(NO_SUCH_LOCATION), extract_id).await,
+                None => self.reject_restore(call, Rejection::invalid(NO_SUCH_LOCATION)).await,
             };
         }
         match Box::pin(self.prepare_bundle_restore(call, uri, spec, target)).await {
             Ok(command) => {
-                let result = self.metastore.propose(call, Command::CollectionSnapshot(command), extract_id).await;
+                let result = self.metastore.propose(call, command).await.map(|created| created.collection_id);
                 result.map_err(|error| error.map(|reason| reason.with_alias_database(target.0)))
             }
-            // An earlier leader may have accepted this request.
-            Err(CallError::Rejected(reason)) => self.metastore.reject(call, reason, extract_id).await,
+            Err(CallError::Rejected(reason)) => self.reject_restore(call, reason).await,
             Err(error) => Err(error),
         }
+    }
+
+    /// Returns the job's id instead if an earlier leader has accepted this request.
+    async fn reject_restore(&self, call: &Call, reason: Rejection) -> Result<i64, CallError> {
+        Ok(self.metastore.reject::<CollectionCreated>(call, reason).await?.collection_id)
     }
 
     /// Returns the location that DescribeSnapshot reports. No file is there, but this cluster restores it.
@@ -193,7 +193,7 @@ impl DataCoord {
         uri: &str,
         spec: &str,
         (database, new_name): (&str, &str),
-    ) -> Result<SnapshotCommand, CallError> {
+    ) -> Result<Box<RestoreBundle>, CallError> {
         check_available(self.metastore.view(call).await?.as_ref(), Feature::Snapshots)?;
         let config = self.config.get();
         let (settings, files) = location::of_metadata(&config, uri, spec)?;
@@ -213,7 +213,7 @@ impl DataCoord {
             analyzers.check(call, &fields).await?;
         }
         self.sync_file_resources_for(call, &collection).await?;
-        Ok(SnapshotCommand::RestoreBundle(Box::new(RestoreBundle {
+        Ok(Box::new(RestoreBundle {
             address: BundleAddress { uri: uri.to_owned(), spec: spec.to_owned() },
             files_dir: reader.files_dir.to_owned(),
             definition: reader.definition.encode_to_vec(),
@@ -225,7 +225,7 @@ impl DataCoord {
                 ts: self.metastore.timestamp(call).await?,
                 limits: DdlLimits::from(&config.limits),
             },
-        })))
+        }))
     }
 
     /// QueryCoord has the check, and depends on this crate.

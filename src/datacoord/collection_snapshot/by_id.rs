@@ -3,15 +3,9 @@
 use roost_cluster::call_error::CallError;
 use roost_cluster::rpc::handler::CallContext;
 use roost_state_machine::error::{Rejection, ok_status};
-use roost_state_machine::pb::data::{
-    CollectionDescription, CreateSnapshotRequest, DescribeSnapshotRequest, DescribeSnapshotResponse,
-    DropSnapshotRequest, GetRestoreSnapshotStateRequest, GetRestoreSnapshotStateResponse,
-    ListRestoreSnapshotJobsRequest, ListRestoreSnapshotJobsResponse, ListSnapshotsRequest, ListSnapshotsResponse,
-    PinSnapshotDataRequest, PinSnapshotDataResponse, RestoreSnapshotInfo, RestoreSnapshotRequest,
-    RestoreSnapshotResponse, SnapshotInfo, SnapshotState, UnpinSnapshotDataRequest,
-};
+use roost_state_machine::pb::data::{CollectionDescription, CreateSnapshotRequest, DescribeSnapshotRequest, DescribeSnapshotResponse, DropSnapshotRequest, GetRestoreSnapshotStateRequest, GetRestoreSnapshotStateResponse, ListRestoreSnapshotJobsRequest, ListRestoreSnapshotJobsResponse, ListSnapshotsRequest, ListSnapshotsResponse, PinSnapshotDataRequest, PinSnapshotDataResponse, RestoreSnapshotInfo, RestoreSnapshotRequest, RestoreSnapshotResponse, SnapshotInfo, SnapshotState, UnpinSnapshotDataRequest};
 use roost_state_machine::pb::store;
-use roost_state_machine::state::data::collection_snapshot::{CreateSnapshot, SnapshotCommand, SnapshotView};
+use roost_state_machine::state::data::collection_snapshot::{CreateSnapshot, DropSnapshot, SnapshotView, UnpinSnapshot};
 use roost_state_machine::state::to_pairs;
 
 use super::calls::{self, RestoreProgress};
@@ -33,7 +27,7 @@ impl DataCoord {
         request: &CallContext<DropSnapshotRequest>,
     ) -> Result<(), CallError> {
         let DropSnapshotRequest { name, collection_id, .. } = request.message.clone();
-        self.drop_or_unpin(&request.call, SnapshotCommand::Drop { collection_id, name }).await.map(drop)
+        self.drop_or_unpin(&request.call, DropSnapshot { collection_id, name }).await.map(drop)
     }
 
     pub(crate) async fn list_snapshots_by_id(
@@ -124,7 +118,9 @@ impl DataCoord {
         &self,
         request: &CallContext<UnpinSnapshotDataRequest>,
     ) -> Result<(), CallError> {
-        self.drop_or_unpin(&request.call, SnapshotCommand::Unpin { pin: request.message.pin_id }).await.map(drop)
+        self.drop_or_unpin(&request.call, UnpinSnapshot { pin: request.message.pin_id })
+            .await
+            .map(drop)
     }
 }
 

@@ -7,17 +7,11 @@ use roost_cluster::lookup::{require_collection, require_database};
 use roost_cluster::rpc::handler::CallContext;
 use roost_milvus::access::names;
 use roost_state_machine::error::{Rejection, ok_status};
-use roost_state_machine::pb::milvus::{
-    CreateSnapshotRequest, DescribeSnapshotRequest, DescribeSnapshotResponse, DropSnapshotRequest,
-    GetRestoreSnapshotStateRequest, GetRestoreSnapshotStateResponse, ListRestoreSnapshotJobsRequest,
-    ListRestoreSnapshotJobsResponse, ListSnapshotsRequest, ListSnapshotsResponse, PinSnapshotDataRequest,
-    PinSnapshotDataResponse, RestoreSnapshotInfo, RestoreSnapshotRequest, RestoreSnapshotResponse,
-    UnpinSnapshotDataRequest,
-};
+use roost_state_machine::pb::milvus::{CreateSnapshotRequest, DescribeSnapshotRequest, DescribeSnapshotResponse, DropSnapshotRequest, GetRestoreSnapshotStateRequest, GetRestoreSnapshotStateResponse, ListRestoreSnapshotJobsRequest, ListRestoreSnapshotJobsResponse, ListSnapshotsRequest, ListSnapshotsResponse, PinSnapshotDataRequest, PinSnapshotDataResponse, RestoreSnapshotInfo, RestoreSnapshotRequest, RestoreSnapshotResponse, UnpinSnapshotDataRequest};
 use roost_state_machine::pb::store;
 use roost_state_machine::state::View;
 use roost_state_machine::state::catalog::name::check_collection as check_collection_name;
-use roost_state_machine::state::data::collection_snapshot::{CreateSnapshot, SnapshotCommand, SnapshotView};
+use roost_state_machine::state::data::collection_snapshot::{CreateSnapshot, DropSnapshot, SnapshotView, UnpinSnapshot};
 
 use super::calls::{self, RestoreProgress};
 use crate::DataCoord;
@@ -48,7 +42,7 @@ impl DataCoord {
         self.check_snapshot_name(request.database(&db_name), &collection_name, &name)?;
         require_non_empty(&collection_name, "collection_name", "drop snapshot")?;
         let collection_id = self.collection(request, &db_name, &collection_name).await?.id;
-        self.drop_or_unpin(&request.call, SnapshotCommand::Drop { collection_id, name }).await.map(drop)
+        self.drop_or_unpin(&request.call, DropSnapshot { collection_id, name }).await.map(drop)
     }
 
     pub async fn list_snapshots_by_name(
@@ -152,7 +146,7 @@ impl DataCoord {
     ) -> Result<(), CallError> {
         match request.message.pin_id {
             0 => Err(Rejection::missing("pin_id is required for unpin snapshot data").into()),
-            pin => self.drop_or_unpin(&request.call, SnapshotCommand::Unpin { pin }).await.map(drop),
+            pin => self.drop_or_unpin(&request.call, UnpinSnapshot { pin }).await.map(drop),
         }
     }
 }

@@ -5,16 +5,13 @@ use std::time::{Duration, Instant};
 use roost_cluster::call::Call;
 use roost_cluster::call_error::CallError;
 use roost_cluster::leader::Leader;
-use roost_cluster::metastore::reply;
 use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::milvus::RestoreSnapshotState;
 use roost_state_machine::pb::store::{self, RestoreStage};
 use roost_state_machine::state::catalog::name::for_error;
 use roost_state_machine::state::cluster::worker::{Feature, check_available};
-use roost_state_machine::state::data::collection_snapshot::{
-    CUT_SINCE, CreateSnapshot, RestoreSnapshot, SnapshotCommand, SnapshotReply, SnapshotView,
-};
-use roost_state_machine::state::{Command, DdlLimits, Reply, View};
+use roost_state_machine::state::data::collection_snapshot::{BeginSnapshot, CreateSnapshot, Created, PinSnapshot, RestoreSnapshot, SnapshotOutcome, SnapshotView};
+use roost_state_machine::state::{Apply, Command, DdlLimits, View};
 
 use crate::{DataCoord, FlushError};
 
@@ -126,13 +123,12 @@ impl DataCoord {
     /// Creates a snapshot and waits until it is ready.
     pub(crate) async fn take_snapshot(&self, call: &Call, command: CreateSnapshot) -> Result<(), CallError> {
         let deadline = call.deadline.checked_sub(RESPONSE_MARGIN).unwrap_or(call.deadline);
-        let extract_id = reply!(Reply::CollectionSnapshot(SnapshotReply::Created { id }) => id);
-        let id = if self.metastore.local_view()?.apply_version()? >= CUT_SINCE {
-            self.propose_if_enabled(call, SnapshotCommand::Begin(command), extract_id).await?
+        let Created { id } = if self.metastore.local_view()?.rules()?.snapshots_are_cuts() {
+            self.propose_if_enabled(call, BeginSnapshot { snapshot: command }).await?
         } else if let Err(reason) = self.flush_without_cut(command.collection_id, deadline).await? {
-            self.metastore.reject(call, reason, extract_id).await?
+            self.metastore.reject(call, reason).await?
         } else {
-            self.propose_if_enabled(call, SnapshotCommand::Create(command), extract_id).await?
+            self.propose_if_enabled(call, command).await?
         };
         loop {
             let row = SnapshotView::new(self.metastore.local_view()?.as_ref()).get(id)?;
@@ -149,7 +145,7 @@ impl DataCoord {
         }
     }
 
-    /// Prepares a snapshot below [`CUT_SINCE`], which has all earlier writes but may have a part of later ones.
+    /// Prepares a snapshot that is no cut: it has all earlier writes but may have a part of later ones.
     async fn flush_without_cut(
         &self,
         collection_id: i64,
@@ -193,34 +189,29 @@ impl DataCoord {
             ts: self.metastore.timestamp(call).await?,
             limits: DdlLimits::from(&self.config.get().limits),
         };
-        let extract_id = reply!(Reply::CollectionCreated { collection_id, .. } => collection_id);
-        let result = self.propose_if_enabled(call, SnapshotCommand::Restore(command), extract_id).await;
+        let result = self.propose_if_enabled(call, command).await.map(|created| created.collection_id);
         result.map_err(|error| error.map(|reason| reason.with_alias_database(database)))
     }
 
     /// Returns the id of the new pin.
     pub(super) async fn pin(&self, call: &Call, collection_id: i64, name: &str, ttl_ms: u64) -> Result<i64, CallError> {
-        let command = SnapshotCommand::Pin { collection_id, name: name.to_owned(), for_ms: ttl_ms };
-        let extract_id = reply!(Reply::CollectionSnapshot(SnapshotReply::Created { id }) => id);
-        self.metastore.propose(call, Command::CollectionSnapshot(command), extract_id).await
+        let command = PinSnapshot { collection_id, name: name.to_owned(), for_ms: ttl_ms };
+        Ok(self.metastore.propose(call, command).await?.id)
     }
 
     /// Drops a snapshot or removes a pin, bypassing the feature gate. Returns whether the snapshot or pin existed.
-    pub(crate) async fn drop_or_unpin(&self, call: &Call, command: SnapshotCommand) -> Result<bool, CallError> {
-        let changed = reply!(Reply::CollectionSnapshot(reply) => reply != SnapshotReply::Gone);
-        self.metastore.propose(call, Command::CollectionSnapshot(command), changed).await
+    pub(crate) async fn drop_or_unpin<C>(&self, call: &Call, command: C) -> Result<bool, CallError>
+    where
+        C: Apply<Reply = SnapshotOutcome> + Into<Command>,
+    {
+        Ok(self.metastore.propose(call, command).await? == SnapshotOutcome::Done)
     }
 
-    async fn propose_if_enabled(
-        &self,
-        call: &Call,
-        command: SnapshotCommand,
-        extract: impl FnOnce(Reply) -> Result<i64, Reply>,
-    ) -> Result<i64, CallError> {
+    async fn propose_if_enabled<C: Apply + Into<Command>>(&self, call: &Call, command: C) -> Result<C::Reply, CallError> {
         let feature_gate = check_available(self.metastore.view(call).await?.as_ref(), Feature::Snapshots);
         match feature_gate {
-            Ok(()) => self.metastore.propose(call, Command::CollectionSnapshot(command), extract).await,
-            Err(reason) => self.metastore.reject(call, reason, extract).await,
+            Ok(()) => self.metastore.propose(call, command).await,
+            Err(reason) => self.metastore.reject(call, reason).await,
         }
     }
 }

@@ -8,14 +8,14 @@ use futures::{StreamExt, stream};
 use roost_platform::objects::copier::CopyError;
 use roost_platform::process::backoff::Backoff;
 use roost_state_machine::pb::store::{self, RestoreStage, TaskKind};
-use roost_state_machine::state::data::collection_snapshot::{AssignCopy, SnapshotCommand, SnapshotReply, SnapshotView};
+use roost_state_machine::state::data::collection_snapshot::{AssignCopy, FailSnapshotJob, FinishCopy, SnapshotOutcome, SnapshotView};
 use roost_state_machine::state::data::task::kind_rank;
 use tokio::sync::Semaphore;
 
 use super::request::{CopySpec, SLOTS};
-use super::{leader_copy, propose};
+use super::leader_copy;
 use crate::context::TermContext;
-use crate::data_nodes::node::{DataNode, TaskKey};
+use crate::data_nodes::node::{DataNode, NodeSession, TaskKey};
 use crate::data_nodes::poll::{AttemptError, TaskPoller};
 use crate::data_nodes::{DataNodes, QueueTicket};
 use crate::task::time_limit::TimeLimit;
@@ -52,7 +52,7 @@ struct AttemptGuard<'n> {
 
 impl Drop for AttemptGuard<'_> {
     fn drop(&mut self) {
-        self.nodes.abandon(self.node.id, self.node.revision, self.key);
+        self.nodes.abandon(self.node.session(), self.key);
     }
 }
 
@@ -73,8 +73,8 @@ impl CopyTask<'_> {
     }
 
     async fn fail(&self, reason: AttemptError) -> Result<(), AttemptError> {
-        let command = SnapshotCommand::Fail { job: self.job, reason: reason.to_string() };
-        propose(self.ctx, command).await.map(drop).map_err(|_| reason)
+        let command = FailSnapshotJob { job: self.job, reason: reason.to_string() };
+        self.ctx.leader.propose(command).await.map(drop).map_err(|_| reason)
     }
 
     /// Returns `None` if nothing is left to do.
@@ -91,10 +91,10 @@ impl CopyTask<'_> {
 
     async fn resume(&self) -> Result<(), AttemptError> {
         let Some(spec) = self.read_spec()? else { return Ok(()) };
-        if spec.task.node == 0 {
+        let Some(session) = NodeSession::assigned(spec.task.node, spec.task.node_revision) else {
             return self.attempt().await;
-        }
-        let node = self.ctx.nodes.find(spec.task.node, spec.task.node_revision)?.ok_or(AttemptError::NodeGone)?;
+        };
+        let node = self.ctx.nodes.find(session)?.ok_or(AttemptError::NodeGone)?;
         self.wait_for_copy(&spec, &AttemptGuard { nodes: &self.ctx.nodes, node: &node, key: spec.key() }).await
     }
 
@@ -104,11 +104,11 @@ impl CopyTask<'_> {
             priority: kind_rank(TaskKind::Index),
             collection_id: self.job,
             task_id: task.id,
-            failed_on: task.node,
+            failed_on: NodeSession::assigned(task.node, task.node_revision).map(|session| session.id),
         };
         let node = self.ctx.nodes.acquire(ticket, SLOTS).await;
         let assign = AssignCopy { job: self.job, task: self.number, node: node.id, node_revision: node.revision };
-        propose(self.ctx, SnapshotCommand::Assign(assign)).await?;
+        self.ctx.leader.propose(assign).await?;
         let Some(spec) = self.read_spec()? else { return Ok(()) };
         // A data node would fail a task that has no segments.
         if spec.sources.is_empty() {
@@ -138,11 +138,11 @@ impl CopyTask<'_> {
     }
 
     async fn finish(&self, task: &store::RestoreTask) -> Result<(), AttemptError> {
-        let command = SnapshotCommand::Finish { job: self.job, task: self.number, attempt: task.attempt };
-        match propose(self.ctx, command).await? {
+        let command = FinishCopy { job: self.job, task: self.number, attempt: task.attempt };
+        match self.ctx.leader.propose(command).await? {
             // An assignment whose outcome was unknown may have replaced this attempt.
-            SnapshotReply::Gone => Err(AttemptError::Retry("the attempt was superseded".to_owned())),
-            _ => Ok(()),
+            SnapshotOutcome::Gone => Err(AttemptError::Retry("the attempt was superseded".to_owned())),
+            SnapshotOutcome::Done => Ok(()),
         }
     }
 }

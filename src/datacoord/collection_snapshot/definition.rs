@@ -26,7 +26,9 @@ pub(super) fn check(
     let stored = schema::decode_schema(&row.schema, limits.dialect)?;
     let mut declared = CollectionSchema { name: new_name.to_owned(), ..schema::client_schema(&stored) };
     // The output of a function that was added later may be nullable.
-    declared.fields.iter_mut().for_each(|field| field.nullable &= !field.is_function_output);
+    for field in &mut declared.fields {
+        field.nullable &= !field.is_function_output;
+    }
     let has_key = stored.fields.iter().any(|field| field.is_partition_key);
     let request = CreateCollectionRequest {
         collection_name: new_name.to_owned(),

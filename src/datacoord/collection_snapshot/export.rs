@@ -8,15 +8,13 @@ use std::time::{Duration, Instant};
 use futures::TryStreamExt;
 use futures::future::try_join_all;
 use roost_platform::objects::StorageClient;
-use roost_platform::objects::bundle::{
-    FILES_DIR, FORMAT_VERSION, FileSizes, SnapshotFiles, encode_metadata, encode_segment,
-};
+use roost_platform::objects::bundle::{FILES_DIR, FORMAT_VERSION, FileSizes, SnapshotFiles, encode_metadata, encode_segment};
 use roost_platform::objects::copier::{CopyError, FileCopier};
 use roost_platform::objects::files::{SegmentPath, join_root};
 use roost_platform::objects::manifest::ManifestFile;
 use roost_state_machine::pb::data::{SnapshotLayout, SnapshotMetadata, StorageV2SegmentManifest};
 use roost_state_machine::pb::store;
-use roost_state_machine::state::data::collection_snapshot::{ExportProgress, SnapshotCommand, SnapshotView};
+use roost_state_machine::state::data::collection_snapshot::{ExportProgress, SnapshotView};
 use roost_state_machine::state::data::segment::ManifestPath;
 
 use super::by_id::{describe_collection, snapshot_info};
@@ -73,13 +71,13 @@ pub(super) async fn run(ctx: &TermContext, job: i64, _slot: JobSlot<'_>) -> Resu
         progress.copied_files += 1;
         progress.copied_bytes = progress.copied_bytes.saturating_add(bytes);
         if reported.elapsed() >= REPORT_INTERVAL {
-            commit(ctx, SnapshotCommand::ReportExport(progress)).await?;
+            commit(ctx, progress).await?;
             reported = Instant::now();
         }
     }
     let described_bytes = export.describe(&copier.target, target.root(), &files).await?;
     let copied_bytes = progress.copied_bytes.saturating_add(described_bytes);
-    commit(ctx, SnapshotCommand::ReportExport(ExportProgress { copied_bytes, is_complete: true, ..progress })).await
+    commit(ctx, ExportProgress { copied_bytes, is_complete: true, ..progress }).await
 }
 
 impl Export {

@@ -11,7 +11,7 @@ use roost_platform::objects::copier::CopyError;
 use roost_platform::objects::files::index_prefix;
 use roost_state_machine::pb::common::SegmentLevel;
 use roost_state_machine::pb::store::{self, SnapshotBatch, SnapshotSegment};
-use roost_state_machine::state::data::collection_snapshot::{IngestBatch, SnapshotCommand, SnapshotView};
+use roost_state_machine::state::data::collection_snapshot::{IngestBatch, SnapshotView};
 use roost_state_machine::state::engine::limits::MAX_ENTRY_BYTES;
 use roost_state_machine::state::physical_ms;
 
@@ -37,7 +37,7 @@ pub(super) async fn run(ctx: &TermContext, id: i64, slot: JobSlot<'_>) -> Result
     };
     let reader = SnapshotReader::open(StorageClient::connect_for_copies(&settings).await?, files).await?;
     let send = |batch: SnapshotBatch, is_last| {
-        commit(ctx, SnapshotCommand::Ingest(IngestBatch { id, batch: batch.encode_to_vec(), is_last }))
+        commit(ctx, IngestBatch { id, batch: batch.encode_to_vec(), is_last })
     };
     let mut batch = SnapshotBatch { definition: Some(reader.definition.clone()), segments: Vec::new() };
     let mut ids = BTreeSet::new();

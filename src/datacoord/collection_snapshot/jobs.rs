@@ -7,16 +7,17 @@ use std::time::Duration;
 use futures::future::{AbortHandle, abortable};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
+use roost_state_machine::state::{Apply, Command};
 use roost_cluster::call_error::CallError;
 use roost_platform::objects::copier::CopyError;
 use roost_platform::process::backoff::Backoff;
 use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::store::RestoreStage;
-use roost_state_machine::state::data::collection_snapshot::{SnapshotCommand, SnapshotView};
+use roost_state_machine::state::data::collection_snapshot::{FailSnapshotJob, SnapshotView};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
-use super::{copy_task, export, ingest, propose, wait_for_change};
+use super::{copy_task, export, ingest, wait_for_change};
 use crate::context::TermContext;
 use crate::limits;
 
@@ -64,7 +65,9 @@ pub(super) async fn run(ctx: &TermContext) {
                     continue;
                 }
             };
-            handles.extract_if(.., |work, _| !wanted.contains(work)).for_each(|(_, handle)| handle.abort());
+            for (_, handle) in handles.extract_if(.., |work, _| !wanted.contains(work)) {
+                handle.abort();
+            }
             for work in wanted {
                 handles.entry(work).or_insert_with(|| {
                     let (future, handle) = abortable(execute(ctx, work, &slots).boxed());
@@ -124,7 +127,7 @@ where
             Ok(value) => return Some(value),
             Err(error) => error.to_string(),
         };
-        if propose(ctx, SnapshotCommand::Fail { job, reason }).await.is_ok() {
+        if ctx.leader.propose(FailSnapshotJob { job, reason }).await.is_ok() {
             return None;
         }
         tokio::time::sleep(BACKOFF_MAX).await;
@@ -180,8 +183,8 @@ where
 }
 
 /// Proposes a step of a job. A rejection of its content is permanent, unlike one by a full disk.
-pub(super) async fn commit(ctx: &TermContext, command: SnapshotCommand) -> Result<(), CopyError> {
-    match propose(ctx, command).await {
+pub(super) async fn commit(ctx: &TermContext, command: impl Apply + Into<Command>) -> Result<(), CopyError> {
+    match ctx.leader.propose(command).await {
         Err(CallError::Rejected(reason @ (Rejection::ParameterInvalid { .. } | Rejection::Unimplemented { .. }))) => {
             Err(refused(reason))
         }

@@ -14,7 +14,7 @@ use roost_platform::objects::files::{SegmentPath, join_root};
 use roost_platform::objects::manifest::ManifestFile;
 use roost_state_machine::pb::store::{self, RestoreStage, SnapshotSegment};
 use roost_state_machine::state::View;
-use roost_state_machine::state::data::collection_snapshot::{BUNDLES_SINCE, SnapshotCommand, SnapshotView};
+use roost_state_machine::state::data::collection_snapshot::{ClaimCopy, FinishCopy, SnapshotView};
 use tokio::sync::Semaphore;
 
 use super::jobs::{CONCURRENT_FILES, JobSlot, commit, refused, retry_file, retry_or_fail};
@@ -153,7 +153,7 @@ async fn attempt(ctx: &TermContext, job: i64, task: u64, _slot: JobSlot<'_>) -> 
     if load_task(ctx, job, task).await?.is_none() {
         return Ok(false);
     }
-    commit(ctx, SnapshotCommand::Claim { job, task }).await?;
+    commit(ctx, ClaimCopy { job, task }).await?;
     let Some(CopyWork { attempt, bundle, pairs, .. }) = load_task(ctx, job, task).await? else { return Ok(true) };
     let config = ctx.config.get();
     let mut source = config.object_storage.clone();
@@ -172,7 +172,7 @@ async fn attempt(ctx: &TermContext, job: i64, task: u64, _slot: JobSlot<'_>) -> 
         retry_file(|| sizes.check(store, &name, size)).await
     };
     plan.copy(&copier, "").try_for_each_concurrent(CONCURRENT_FILES, check).await?;
-    commit(ctx, SnapshotCommand::Finish { job, task, attempt }).await.map(|()| true)
+    commit(ctx, FinishCopy { job, task, attempt }).await.map(|()| true)
 }
 
 /// Returns `None` if the task is done.
@@ -183,8 +183,7 @@ fn read_task(view: &View<'_>, job: i64, number: u64, kind: StorageKind) -> io::R
     let Some((job, task)) = job.zip(task) else { return Ok(None) };
     let bundle = snapshots.get(job.snapshot_id)?.and_then(|snapshot| snapshot.bundle);
     // A data node drops the leading slash of a target, writes below its working directory, and reports success.
-    let is_local = kind == StorageKind::Local && view.apply_version()? >= BUNDLES_SINCE;
-    let mut is_for_leader = bundle.is_some() || is_local;
+    let mut is_for_leader = bundle.is_some() || kind == StorageKind::Local;
     let mut pairs = Vec::new();
     for id in &task.sources {
         let source = snapshots.source(&job, &task, *id)?;

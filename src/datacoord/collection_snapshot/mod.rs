@@ -1,4 +1,4 @@
-//! Collection snapshots and restores. The state transitions are in `state/collection_snapshot`.
+//! Collection snapshots and restores. The state transitions are in `state/data/collection_snapshot`.
 //!
 //! - `calls`: logic shared by all RPCs; `by_id`: proxy RPCs; `by_name`: client RPCs;
 //! - `bundle_calls`: the RPCs about bundles; `location`: where these may be; `definition`: checks their collections;
@@ -19,18 +19,17 @@ mod leader_copy;
 mod location;
 mod request;
 
-pub(crate) use location::root_dirs;
 use std::time::Duration;
 
 use roost_cluster::call_error::CallError;
 use roost_cluster::raft_node::ChangeFeed;
-use roost_state_machine::error::Rejection;
-use roost_state_machine::state::data::collection_snapshot::{SnapshotCommand, SnapshotReply, SnapshotView};
-use roost_state_machine::state::{Command, Event, Reply};
+use roost_state_machine::state::data::collection_snapshot::{AdvanceSnapshot, SnapshotView};
+use roost_state_machine::state::Event;
 
 pub use bundle_calls::AnalyzerCheck;
 pub(crate) use by_name::current_names;
 pub(crate) use export::metadata_uri;
+pub(crate) use location::root_dirs;
 
 use crate::context::TermContext;
 use crate::limits;
@@ -65,7 +64,7 @@ async fn advance_due(ctx: &TermContext) -> Result<usize, CallError> {
     let due = SnapshotView::new(ctx.leader.view()?.as_ref()).due(ctx.leader.now_ms(), PAGE_SIZE)?;
     let mut outcome = Ok(due.len());
     for id in due {
-        if let Err(error) = propose(ctx, SnapshotCommand::Advance { id }).await {
+        if let Err(error) = ctx.leader.propose(AdvanceSnapshot { id }).await {
             outcome = Err(error);
         }
     }
@@ -74,14 +73,4 @@ async fn advance_due(ctx: &TermContext) -> Result<usize, CallError> {
 
 async fn wait_for_change(changes: &mut ChangeFeed) {
     while !changes.next().await.may_include(|event| matches!(event, Event::CollectionSnapshotsChanged { .. })) {}
-}
-
-async fn propose(ctx: &TermContext, command: SnapshotCommand) -> Result<SnapshotReply, CallError> {
-    match ctx.leader.propose(Command::CollectionSnapshot(command)).await? {
-        Reply::CollectionSnapshot(reply) => Ok(reply),
-        other => {
-            tracing::error!(?other, "unexpected reply to a command about a snapshot");
-            Err(Rejection::Internal { detail: "unexpected reply of the state machine".into() }.into())
-        }
-    }
 }

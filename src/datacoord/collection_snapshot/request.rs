@@ -93,7 +93,9 @@ fn to_copy_source(root: &str, entry: store::SnapshotSegment) -> CopySegmentSourc
         segment_id: segment.id,
     };
     let expand_paths = |names: &mut Vec<String>, prefix: String| {
-        names.iter_mut().for_each(|name| *name = join_root(root, &format!("{prefix}/{name}")));
+        for name in names {
+            *name = join_root(root, &format!("{prefix}/{name}"));
+        }
     };
     for (field_id, text) in &mut files.text_stats {
         let dir = text_dir(location, *field_id, text);

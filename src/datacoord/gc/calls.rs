@@ -4,14 +4,13 @@ use std::time::{Duration, Instant};
 
 use roost_cluster::call::Call;
 use roost_cluster::call_error::CallError;
-use roost_cluster::metastore::reply;
 use roost_cluster::rpc::handler::CallContext;
 use roost_platform::objects::StorageClient;
 use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::common;
 use roost_state_machine::pb::data::{GcCommand, GcConfirmRequest, GcConfirmResponse, GcControlRequest};
+use roost_state_machine::state::data::garbage::{AdoptFiles, Done, PauseGc, ReleaseGc, ResumeGc};
 use roost_state_machine::state::streaming::quarantine;
-use roost_state_machine::state::{Command, GarbageCommand, GarbageReply, Reply};
 
 use super::marker::{ForeignMarkers, Markers};
 use crate::DataCoord;
@@ -50,13 +49,14 @@ impl DataCoord {
                 let duration = param("duration");
                 let duration = duration.ok_or_else(|| Rejection::invalid("pause duration param not found"))?;
                 let seconds = u64::try_from(parse_int("pause duration", duration)?).unwrap_or(0);
-                let pause = GarbageCommand::Pause { collection_id, ticket, for_ms: seconds.saturating_mul(1000) };
-                self.metastore.proposer().propose(&request.call, Command::Garbage(pause)).await?;
+                let pause =
+                    PauseGc { collection_id, ticket, for_ms: seconds.saturating_mul(1000) };
+                self.metastore.proposer().propose(&request.call, pause).await?;
                 self.wait_for_gc_step(&request.call).await
             }
             Ok(GcCommand::Resume) => {
-                let resume = GarbageCommand::Resume { collection_id, ticket };
-                self.metastore.proposer().propose(&request.call, Command::Garbage(resume)).await?;
+                let resume = ResumeGc { collection_id, ticket };
+                self.metastore.proposer().propose(&request.call, resume).await?;
                 Ok(())
             }
             _ => Err(Rejection::invalid(format!("unknown gc command: {command}")).into()),
@@ -66,7 +66,6 @@ impl DataCoord {
     /// Lifts the safety hold that suspends GC. With `adopt`, other clusters' files from the last dry run become
     /// garbage.
     pub(crate) async fn gc_release(&self, call: &Call, adopt: bool) -> Result<(), CallError> {
-        let done = reply!(Reply::Garbage(GarbageReply::Done) => ());
         let is_quarantined;
         let may_succeed = {
             let view = self.metastore.view(call).await?;
@@ -77,10 +76,14 @@ impl DataCoord {
         };
         // Keep other clusters' marker files if the release is going to be rejected.
         if may_succeed && let Err(reason) = self.delete_stale_markers(is_quarantined).await {
-            return self.metastore.reject(call, Rejection::invalid(reason), done).await;
+            return self.metastore.reject::<Done>(call, Rejection::invalid(reason)).await.map(drop);
         }
-        let command = if adopt { GarbageCommand::Adopt } else { GarbageCommand::Release };
-        self.metastore.propose(call, Command::Garbage(command), done).await
+        if adopt {
+            self.metastore.propose(call, AdoptFiles).await?;
+        } else {
+            self.metastore.propose(call, ReleaseGc).await?;
+        }
+        Ok(())
     }
 
     /// Deletes the marker (heartbeat) files that other clusters left in the object store. Fails if any is still fresh.

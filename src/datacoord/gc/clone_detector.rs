@@ -7,12 +7,10 @@ use std::time::{Duration, Instant};
 
 use roost_cluster::call_error::CallError;
 use roost_cluster::leader::Leader;
-use roost_state_machine::state::cluster::backup::{self, BackupCommand};
-use roost_state_machine::state::data::garbage::HOLD_CLONED;
-use roost_state_machine::state::{Command, GarbageCommand};
+use roost_state_machine::state::cluster::backup::{self, RequestBackup};
+use roost_state_machine::state::data::garbage::{HOLD_CLONED, HoldGc};
 use serde::{Deserialize, Serialize};
 
-use super::collector::propose;
 use super::marker::MarkerHeartbeat;
 
 /// How long a read barrier may wait for a quorum.
@@ -98,10 +96,10 @@ async fn hold_gc(leader: &Leader) -> Result<(), CallError> {
     tracing::warn!(reason = HOLD_CLONED, "garbage collection is held back");
     let has_series = || Ok::<_, CallError>(!backup::registry(leader.view()?.as_ref())?.series.is_empty());
     let had_series = has_series()?;
-    propose(leader, GarbageCommand::Hold { reason: HOLD_CLONED.to_owned() }).await?;
+    leader.propose(HoldGc { reason: HOLD_CLONED.to_owned() }).await?;
     // The clone may delete the existing backups, so start a new backup series, which has its own marker.
     if had_series && !has_series()? {
-        leader.propose(Command::Backup(BackupCommand::Request)).await?;
+        leader.propose(RequestBackup).await?;
     }
     Ok(())
 }

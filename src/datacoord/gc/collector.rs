@@ -13,11 +13,9 @@ use roost_cluster::leader::Leader;
 use roost_config::ObjectStoreConfig;
 use roost_platform::objects::StorageClient;
 use roost_raft::kv::Read;
-use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::store;
 use roost_state_machine::state::data::collection_snapshot::SnapshotView;
-use roost_state_machine::state::data::garbage::{GcProgress, GcStep};
-use roost_state_machine::state::{Command, GarbageCommand, GarbageReply, Reply};
+use roost_state_machine::state::data::garbage::{EndGc, GcProgress, GcStep, StepPermission};
 
 use super::usage::UsageSource;
 
@@ -67,16 +65,6 @@ pub(super) struct Collector {
     pub store_now_ms: Option<u64>,
 }
 
-pub(super) async fn propose(leader: &Leader, command: GarbageCommand) -> Result<GarbageReply, CallError> {
-    match leader.propose(Command::Garbage(command)).await? {
-        Reply::Garbage(reply) => Ok(reply),
-        other => {
-            tracing::error!(?other, "unexpected reply to a command of garbage collection");
-            Err(Rejection::Internal { detail: "unexpected reply of the state machine".into() }.into())
-        }
-    }
-}
-
 impl Collector {
     /// Executes the run and records its end. An error means that the run is not over.
     pub(super) async fn execute(mut self) -> Result<(), CallError> {
@@ -88,7 +76,7 @@ impl Collector {
         let run = self.run.id;
         let progress = std::mem::take(&mut self.progress);
         tracing::info!(run, dry = self.run.dry, %progress, errors = ?progress.errors, "garbage collection has run");
-        self.propose(GarbageCommand::End { run, progress }).await?;
+        self.leader.propose(EndGc { run, progress }).await?;
         Ok(())
     }
 
@@ -109,10 +97,6 @@ impl Collector {
         Ok(())
     }
 
-    pub(super) async fn propose(&self, command: GarbageCommand) -> Result<GarbageReply, CallError> {
-        propose(&self.leader, command).await
-    }
-
     /// Reads the state on a thread that may block, because there can be many records.
     pub(super) async fn read<T: Send + 'static>(
         &self,
@@ -125,7 +109,9 @@ impl Collector {
     pub(super) async fn delete(&mut self, files: &[GarbageFile]) -> Result<BTreeSet<Path>, GcError> {
         if self.run.dry {
             self.count_deleted(files.iter());
-            files.iter().for_each(|file| self.progress.add_example(file.path.as_ref()));
+            for file in files {
+                self.progress.add_example(file.path.as_ref());
+            }
             return Ok(BTreeSet::new());
         }
         let mut undeleted = BTreeSet::new();
@@ -140,9 +126,9 @@ impl Collector {
         let collections: BTreeSet<i64> = files.iter().map(|file| file.collection_id).collect();
         let all_paths = || files.iter().map(|file| file.path.clone());
         match self.report(collections.into_iter().collect()).await? {
-            GarbageReply::Proceed => {}
-            GarbageReply::Paused => return Ok(all_paths().collect()),
-            _ => return Err(GcError::Failed("the run was stopped".to_owned())),
+            StepPermission::Proceed => {}
+            StepPermission::Paused => return Ok(all_paths().collect()),
+            StepPermission::Stop => return Err(GcError::Failed("the run was stopped".to_owned())),
         }
         let started = Instant::now();
         let paths = all_paths().collect::<Vec<_>>();
@@ -150,7 +136,9 @@ impl Collector {
             Ok(undeleted) => undeleted,
             Err(_) => paths.into_iter().map(|path| (path, "the object store is too slow".to_owned())).collect(),
         };
-        undeleted.iter().for_each(|(path, error)| self.progress.add_error(format!("{path}: {error}")));
+        for (path, error) in &undeleted {
+            self.progress.add_error(format!("{path}: {error}"));
+        }
         self.progress.failed_files = self.progress.failed_files.saturating_add(undeleted.len() as u64);
         let undeleted: BTreeSet<Path> = undeleted.into_iter().map(|(path, _)| path).collect();
         self.count_deleted(files.iter().filter(|file| !undeleted.contains(&file.path)));
@@ -165,10 +153,10 @@ impl Collector {
     }
 
     /// Commits the progress and requests permission to delete files of `collections`.
-    async fn report(&mut self, collections: Vec<i64>) -> Result<GarbageReply, CallError> {
+    async fn report(&mut self, collections: Vec<i64>) -> Result<StepPermission, CallError> {
         let run = self.run.id;
         let progress = std::mem::take(&mut self.progress);
-        self.propose(GarbageCommand::Step(GcStep { run, progress, collections })).await
+        self.leader.propose(GcStep { run, progress, collections }).await
     }
 
     fn count_deleted<'f>(&mut self, files: impl Iterator<Item = &'f GarbageFile>) {

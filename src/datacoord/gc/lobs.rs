@@ -78,12 +78,12 @@ impl LobPartition {
         for row in segments.iter().filter(|row| row.state() != SegmentState::Dropped) {
             // A sort runs soon after the flush, so the first row's time bounds it too.
             if row.state() != SegmentState::Flushed || view.tasks().has_task(row.id, TaskKind::Sort)? {
-                since_ms = since_ms.min(physical_ms(view.segments().min_row_ts(row, view.apply_version()?)?));
+                since_ms = since_ms.min(physical_ms(view.segments().min_row_ts(row)?));
             }
         }
         for vchannel in segments.iter().map(|row| &row.vchannel).collect::<BTreeSet<_>>() {
             let tasks = view.tasks().channel_compactions(vchannel)?;
-            since_ms = tasks.iter().filter(|task| task.node != 0).map(|task| task.given_ms).fold(since_ms, u64::min);
+            since_ms = tasks.iter().filter(|task| task.node != 0).map(|task| task.assigned_ms).fold(since_ms, u64::min);
         }
         Ok(since_ms)
     }

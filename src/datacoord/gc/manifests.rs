@@ -9,9 +9,8 @@ use roost_raft::kv::Read;
 use roost_state_machine::pb::common::SegmentState;
 use roost_state_machine::pb::store;
 use roost_state_machine::state::data::collection_snapshot::SnapshotView;
-use roost_state_machine::state::data::garbage::ScanFindings;
-use roost_state_machine::state::data::segment::STORAGE_V3_SINCE;
-use roost_state_machine::state::{GarbageCommand, View};
+use roost_state_machine::state::data::garbage::{RecordDamagedManifests, ScanFindings};
+use roost_state_machine::state::View;
 
 use super::collector::{Collector, GcError};
 use super::referenced::{add_missing, for_each_segment};
@@ -29,9 +28,6 @@ struct NeededManifest {
 impl Collector {
     /// Adds missing files to `findings`, and commits which manifests are damaged.
     pub(super) async fn check_manifests(&self, findings: &mut ScanFindings) -> Result<(), GcError> {
-        if self.leader.view()?.apply_version()? < STORAGE_V3_SINCE {
-            return Ok(());
-        }
         let check = |NeededManifest { owner, segment_id, file }| async move {
             (owner, segment_id, async { file?.missing_files(&self.store).await }.await)
         };
@@ -52,7 +48,10 @@ impl Collector {
             add_missing(self.leader.view()?.as_ref(), owner, files, findings)?;
         }
         if damaged != self.leader.view()?.garbage().status()?.damaged_manifests {
-            self.propose(GarbageCommand::DamagedManifests(damaged.into_iter().collect())).await?;
+            self.leader.propose(RecordDamagedManifests {
+                segments: damaged.into_iter().collect(),
+            })
+            .await?;
         }
         Ok(())
     }

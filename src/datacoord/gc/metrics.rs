@@ -32,7 +32,9 @@ struct ResetGuard<'m>(&'m GcMetrics);
 
 impl Drop for ResetGuard<'_> {
     fn drop(&mut self) {
-        self.0.gauges().into_iter().for_each(|(_, _, gauge)| set(gauge, 0));
+        for (_, _, gauge) in self.0.gauges() {
+            set(gauge, 0);
+        }
     }
 }
 
@@ -54,7 +56,9 @@ impl GcMetrics {
 
     pub(super) fn register(&self, registry: &mut Registry) {
         let registry = registry.sub_registry_with_prefix("gc");
-        self.gauges().into_iter().for_each(|(name, help, gauge)| registry.register(name, help, gauge.clone()));
+        for (name, help, gauge) in self.gauges() {
+            registry.register(name, help, gauge.clone());
+        }
     }
 
     pub(super) fn set_unreachable(&self, is_unreachable: bool) {
@@ -82,7 +86,7 @@ impl GcMetrics {
         let real_runs = runs.iter().filter(|run| !run.dry && run.ended_ms > 0);
         let is_complete = |run: &&GarbageRun| run.state() == GarbageRunState::Completed;
         let failed = real_runs.clone().take_while(|run| !is_complete(run)).count();
-        // `completed_ms` is unset until the whole cluster is upgraded, so also consult the recent runs.
+        // `completed_ms` lacks the runs of apply version 9, so also consult the recent ones.
         let completed_ms = real_runs.filter(is_complete).map(|run| run.ended_ms).fold(status.completed_ms, u64::max);
         set(&self.held, (is_applicable && !status.held.is_empty()).into());
         set(&self.failed_runs, if is_applicable { failed as u64 } else { 0 });

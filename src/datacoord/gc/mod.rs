@@ -1,5 +1,5 @@
 //! Garbage collection (GC): deletes the files and metadata records of dropped segments and indexes, and orphan files.
-//! Runs, their results and pauses are replicated (`state/garbage`). A hold stops GC until an operator releases it.
+//! Runs, their results and pauses are replicated (`state/data/garbage`). A hold stops GC until it is released.
 //!
 //! - `collector`: executes one run; `records`: deletes dropped segments and indexes; `scan`: deletes orphan files;
 //! - `unused`: finds records that can be discarded; `matcher`: decides whether a file is an orphan;
@@ -41,12 +41,10 @@ use roost_cluster::raft_node::RaftNode;
 use roost_config::ObjectStoreConfig;
 use roost_milvus::nodes::proxy::SessionPrefix;
 use roost_platform::objects::StorageClient;
-use roost_state_machine::error::Rejection;
 use roost_state_machine::state::cluster::worker::session_prefix;
-use roost_state_machine::state::data::garbage::{GcProgress, GcSchedule};
-use roost_state_machine::state::{GarbageCommand, GarbageReply};
+use roost_state_machine::state::data::garbage::{EndGc, GcProgress, GcSchedule};
 
-use self::collector::{Collector, propose};
+use self::collector::Collector;
 use self::usage::QueryNodes;
 use crate::context::TermContext;
 
@@ -70,8 +68,6 @@ pub(super) async fn run(ctx: &Arc<TermContext>) {
     loop {
         match run_next(ctx).await {
             Ok(()) => tokio::time::sleep(POLL_INTERVAL).await,
-            // The cluster is new or being upgraded, and does not accept GC commands yet.
-            Err(CallError::Rejected(Rejection::NotSupported { .. })) => tokio::time::sleep(POLL_INTERVAL).await,
             Err(error) => {
                 tracing::warn!(%error, "garbage collection was interrupted");
                 tokio::time::sleep(RETRY_DELAY).await;
@@ -87,16 +83,14 @@ async fn run_next(ctx: &Arc<TermContext>) -> Result<(), CallError> {
     if !is_due(ctx, schedule)? {
         return Ok(());
     }
-    let GarbageReply::Begun { run: Some(id) } = propose(&ctx.leader, GarbageCommand::Begin(schedule)).await? else {
-        return Ok(());
-    };
+    let Some(id) = ctx.leader.propose(schedule).await?.run else { return Ok(()) };
     let store = match StorageClient::connect(&settings).await {
         Ok(store) => store.with_list_retries(),
         Err(reason) => {
             tracing::warn!(reason, "garbage collection cannot use the object store");
             let mut progress = GcProgress::default();
             progress.add_error(reason);
-            propose(&ctx.leader, GarbageCommand::End { run: id, progress }).await?;
+            ctx.leader.propose(EndGc { run: id, progress }).await?;
             return Ok(());
         }
     };
@@ -127,7 +121,7 @@ fn has_another_coordinator(raft: &dyn RaftNode) -> io::Result<bool> {
     let view = raft.view()?;
     let prefix = view.worker_meta()?.session_prefix;
     let sessions = SessionPrefix::new(prefix.strip_suffix(&session_prefix("")).unwrap_or_default());
-    sessions.has_another_coordinator(view.as_ref(), &raft.members())
+    sessions.has_another_coordinator(view.as_ref())
 }
 
 fn schedule(settings: &ObjectStoreConfig) -> GcSchedule {

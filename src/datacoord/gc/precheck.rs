@@ -8,9 +8,7 @@ use futures::{StreamExt, TryStreamExt};
 use roost_cluster::call_error::CallError;
 use roost_platform::objects::InvalidKeys;
 use roost_raft::kv::Read;
-use roost_state_machine::error::Rejection;
-use roost_state_machine::state::GarbageCommand;
-use roost_state_machine::state::data::garbage::{GarbageView, ScanFindings};
+use roost_state_machine::state::data::garbage::{GarbageView, HoldGc, RecordSkippedKeys, ScanFindings};
 
 use super::collector::{Collector, FILES_PER_STEP, GcError};
 use super::marker::{self, Markers};
@@ -26,16 +24,7 @@ impl Collector {
         if findings.missing_files > 0 || findings.foreign_files > 0 {
             tracing::warn!(?findings, "the records and the object store differ");
         }
-        match self.propose(GarbageCommand::RecordFindings(findings.clone())).await {
-            Ok(_) => {}
-            // Findings cannot be stored during an upgrade. If files are missing, fail the run so the hold stays.
-            Err(CallError::Rejected(Rejection::NotSupported { .. })) => {
-                if let Some(loss) = findings.describe_missing() {
-                    return Err(self.hold(loss).await);
-                }
-            }
-            Err(error) => return Err(error.into()),
-        }
+        self.leader.propose(findings).await?;
         let hold_reason = self.read(|read| Ok(GarbageView::new(read).status()?.held)).await?;
         if hold_reason.is_empty() || self.run.dry { Ok(()) } else { Err(GcError::Failed(hold_reason)) }
     }
@@ -84,11 +73,8 @@ impl Collector {
             return Ok(());
         }
         tracing::warn!(keys, ?examples, "skipping object keys that are not valid file names");
-        match self.propose(GarbageCommand::Skipped { run: self.run.id, keys, examples }).await {
-            // During an upgrade, the keys are only logged.
-            Ok(_) | Err(CallError::Rejected(Rejection::NotSupported { .. })) => Ok(()),
-            Err(error) => Err(error),
-        }
+        self.leader.propose(RecordSkippedKeys { run: self.run.id, keys, examples }).await?;
+        Ok(())
     }
 
     /// Aborts the run and puts GC on hold if another cluster has a marker.
@@ -102,7 +88,7 @@ impl Collector {
     }
 
     async fn hold(&self, reason: String) -> GcError {
-        match self.propose(GarbageCommand::Hold { reason: reason.clone() }).await {
+        match self.leader.propose(HoldGc { reason: reason.clone() }).await {
             Ok(_) => GcError::Failed(reason),
             Err(error) => error.into(),
         }

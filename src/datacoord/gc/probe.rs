@@ -11,11 +11,11 @@ use roost_cluster::leader::{Leader, LeaderTask};
 use roost_config::{LiveConfig, ObjectStoreConfig};
 use roost_platform::objects::StorageClient;
 use roost_state_machine::pb::store::{GarbageRun, GarbageRunState};
-use roost_state_machine::state::{DEFAULT_DATABASE_ID, GarbageCommand};
+use roost_state_machine::state::data::garbage::HoldGc;
+use roost_state_machine::state::DEFAULT_DATABASE_ID;
 use tokio::sync::watch;
 
 use super::clone_detector::CloneDetector;
-use super::collector::propose;
 use super::has_another_coordinator;
 use super::marker::{Markers, marker_ttl_ms};
 use super::metrics::GcMetrics;
@@ -186,7 +186,7 @@ impl StoreProbe {
         if let Some(reason) = hold_reason.filter(|_| !is_held) {
             tracing::warn!(reason, "garbage collection is held back");
             // The next probe retries, and every GC step checks the markers itself.
-            if let Err(error) = propose(leader, GarbageCommand::Hold { reason }).await {
+            if let Err(error) = leader.propose(HoldGc { reason }).await {
                 tracing::debug!(%error, "could not hold garbage collection back");
             }
         }

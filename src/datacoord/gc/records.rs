@@ -12,10 +12,8 @@ use roost_platform::objects::manifest::{ManifestError, ManifestFile};
 use roost_state_machine::pb::store;
 use roost_state_machine::state::cluster::backup::BackupPins;
 use roost_state_machine::state::data::collection_snapshot::SnapshotView;
-use roost_state_machine::state::data::garbage::{
-    DiscardRecords, GarbageView, INDEX_BATCH_SIZE, PurgeRecords, SEGMENT_BATCH_SIZE,
-};
-use roost_state_machine::state::{GarbageCommand, View};
+use roost_state_machine::state::data::garbage::{DiscardRecords, GarbageView, INDEX_BATCH_SIZE, PurgeRecords, SEGMENT_BATCH_SIZE};
+use roost_state_machine::state::View;
 
 use super::collector::{Collector, GarbageFile, GcError};
 use super::marker;
@@ -79,12 +77,12 @@ impl Collector {
         for rows in unused.segments.chunks(SEGMENT_BATCH_SIZE) {
             let segments = rows.iter().map(|row| row.id).collect();
             let discard = DiscardRecords { segments, indexes: Vec::new(), drop_tolerance_ms };
-            self.propose(GarbageCommand::Discard(discard)).await?;
+            self.leader.propose(discard).await?;
         }
         for rows in unused.indexes.chunks(INDEX_BATCH_SIZE) {
             let indexes = rows.iter().map(|row| (row.segment_id, row.index_id)).collect();
             let discard = DiscardRecords { segments: Vec::new(), indexes, drop_tolerance_ms };
-            self.propose(GarbageCommand::Discard(discard)).await?;
+            self.leader.propose(discard).await?;
         }
         Ok(())
     }
@@ -211,7 +209,7 @@ impl Collector {
 
     async fn purge_records(&self, command: PurgeRecords) -> Result<(), GcError> {
         if !self.run.dry && command != PurgeRecords::default() {
-            self.propose(GarbageCommand::Purge(command)).await?;
+            self.leader.propose(command).await?;
         }
         Ok(())
     }

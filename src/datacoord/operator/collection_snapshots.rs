@@ -10,7 +10,7 @@ use roost_cluster::method_table::{ApiKind, MethodSpec, MethodTable};
 use roost_cluster::rpc::handler::CallContext;
 use roost_state_machine::pb::store;
 use roost_state_machine::state::catalog::name::{check_collection, database_or_default};
-use roost_state_machine::state::data::collection_snapshot::{CreateSnapshot, SnapshotCommand, SnapshotView};
+use roost_state_machine::state::data::collection_snapshot::{CreateSnapshot, DropSnapshot, SnapshotView, UnpinSnapshot};
 use roost_state_machine::state::{View, physical_ms};
 use tonic::Request;
 
@@ -69,7 +69,7 @@ impl SnapshotService {
 
     async fn remove(&self, call: &Call, snapshot: SnapshotName) -> Result<SnapshotChanged, CallError> {
         let collection_id = self.collection_id(call, &snapshot).await?;
-        let command = SnapshotCommand::Drop { collection_id, name: snapshot.name };
+        let command = DropSnapshot { collection_id, name: snapshot.name };
         Ok(SnapshotChanged { changed: self.0.drop_or_unpin(call, command).await? })
     }
 
@@ -120,7 +120,7 @@ impl CollectionSnapshots for SnapshotService {
         request: Request<UnpinCollectionSnapshotRequest>,
     ) -> RpcResult<SnapshotChanged> {
         let CallContext { call, message, .. } = CallContext::from_request(request)?;
-        let changed = self.0.drop_or_unpin(&call, SnapshotCommand::Unpin { pin: message.pin_id }).await;
+        let changed = self.0.drop_or_unpin(&call, UnpinSnapshot { pin: message.pin_id }).await;
         to_grpc(changed.map(|changed| SnapshotChanged { changed }))
     }
 
@@ -181,12 +181,14 @@ fn describe(view: &View<'_>, request: &SnapshotName) -> Result<DescribeCollectio
 }
 
 fn to_proto(view: &View<'_>, row: store::CollectionSnapshot) -> io::Result<CollectionSnapshot> {
-    let state = match (row.is_ready(), view.collection_by_id(row.collection_id)?) {
-        (false, _) if row.is_reading() => "reading",
-        (false, _) if row.is_flushing() => "flushing",
-        (false, _) => "taking",
-        (true, Some(_)) => "ready",
-        (true, None) => "orphaned",
+    let state = if row.is_ready() {
+        if view.collection_by_id(row.collection_id)?.is_some() { "ready" } else { "orphaned" }
+    } else if row.is_reading() {
+        "reading"
+    } else if row.is_flushing() {
+        "flushing"
+    } else {
+        "taking"
     };
     // The snapshot contains all inserts and deletes from before this time.
     let complete_until_ms = physical_ms(row.complete_until_ts());

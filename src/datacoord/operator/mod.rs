@@ -25,7 +25,6 @@ use roost_cluster::call::Call;
 use roost_cluster::call_error::{CallError, to_grpc};
 use roost_cluster::client::data::data_server::Data;
 use roost_cluster::client::data::*;
-use roost_cluster::metastore::reply;
 use roost_cluster::method_table::{ApiKind, MethodSpec, MethodTable};
 use roost_cluster::rpc::handler::CallContext;
 use roost_raft::kv::Read;
@@ -34,7 +33,7 @@ use roost_state_machine::pb::common::KeyValuePair;
 use roost_state_machine::pb::data::GcControlRequest;
 use roost_state_machine::pb::internal::GetImportProgressRequest;
 use roost_state_machine::pb::milvus::CreateIndexRequest;
-use roost_state_machine::state::{Command, GarbageCommand, GarbageReply, Reply};
+use roost_state_machine::state::data::garbage::RequestGc;
 use tonic::{Request, Response, Status};
 
 use super::DataCoord;
@@ -101,15 +100,6 @@ impl OperatorService {
             request(view.as_ref(), &ctx.message)?
         };
         self.0.gc_control(&ctx.with_message(request)).await
-    }
-
-    async fn propose<T>(
-        &self,
-        call: &Call,
-        command: GarbageCommand,
-        expected: impl FnOnce(Reply) -> Result<T, Reply>,
-    ) -> RpcResult<T> {
-        to_grpc(self.0.metastore.propose(call, Command::Garbage(command), expected).await)
     }
 }
 
@@ -260,9 +250,9 @@ impl Data for OperatorService {
     }
 
     async fn start_garbage_run(&self, request: Request<StartGarbageRunRequest>) -> RpcResult<StartGarbageRunResponse> {
-        let command = GarbageCommand::Request { dry: request.get_ref().dry };
-        let expected = reply!(Reply::Garbage(GarbageReply::Requested { run }) => StartGarbageRunResponse { id: run });
-        self.propose(&Call::from_request(&request)?, command, expected).await
+        let command = RequestGc { dry: request.get_ref().dry };
+        let requested = self.0.metastore.propose(&Call::from_request(&request)?, command).await;
+        to_grpc(requested.map(|requested| StartGarbageRunResponse { id: requested.run }))
     }
 
     async fn pause_garbage_collection(

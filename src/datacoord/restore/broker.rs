@@ -31,8 +31,10 @@ mod tests {
     use roost_state_machine::pb::common::{MessageId, WalName};
     use roost_state_machine::pb::etcd::api::PutRequest;
     use roost_state_machine::pb::store::PChannel;
+    use roost_state_machine::state::cluster::worker::SetWorkerPrefix;
     use roost_state_machine::state::engine::tables::PCHANNEL_ROWS;
     use roost_state_machine::state::keyspace::KeyspaceCommand;
+    use roost_state_machine::state::keyspace::PutKey;
     use roost_state_machine::state::streaming::pchannel::RecoveryCheckpoint;
     use roost_state_machine::state::testing::World;
     use roost_state_machine::state::{Command, WorkerCommand};
@@ -41,12 +43,12 @@ mod tests {
 
     fn loss(kind: WalName, age_hours: u64) -> Option<String> {
         let mut world = World::default();
-        world.run(Command::Worker(WorkerCommand::SetPrefix { root: "by-dev".into() }));
+        world.run(Command::Worker(WorkerCommand::SetPrefix(SetWorkerPrefix { root: "by-dev".into() })));
         let message_id = Some(MessageId { wal_name: kind.into(), ..MessageId::default() });
         let value = RecoveryCheckpoint { message_id, time_tick: 1 }.encode_to_vec();
         let key = b"by-dev/meta/streamingnode-meta/wal/a/consume-checkpoint".to_vec();
         let put = PutRequest { key, value, ..PutRequest::default() };
-        world.run(Command::Keyspace(KeyspaceCommand::Put(put.encode_to_vec())));
+        world.run(Command::Keyspace(KeyspaceCommand::Put(PutKey { request: put.encode_to_vec() })));
         let mut txn = Txn::new(&world.tables);
         PCHANNEL_ROWS.put(&mut txn, &"a".to_owned(), &PChannel { name: "a".into(), ..PChannel::default() });
         possible_loss(&txn, age_hours * HOUR_MS).unwrap()

@@ -4,7 +4,7 @@
 //! - `woodpecker`: reconciles Woodpecker's metadata with its files; `old_cluster`: continues its timestamps;
 //! - `broker`: the retention of Kafka and Pulsar;
 //! - `replayed_drops`: drops made after the backup; `reopen`: undoes them in the WALs;
-//! - this file: the leader task that ends the quarantine (`roost_state_machine::state::streaming::quarantine`). It never skips part of a
+//! - this file: the leader task that ends the quarantine (`state/streaming/quarantine.rs`). It never skips part of a
 //!   WAL unless an operator accepts the loss.
 
 mod broker;
@@ -32,10 +32,11 @@ use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::etcd::api::request_op::Request;
 use roost_state_machine::pb::etcd::api::{PutRequest, RequestOp, TxnRequest};
 use roost_state_machine::state::engine::limits::MAX_PCHANNEL_BATCH;
-use roost_state_machine::state::keyspace::{KeyspaceCommand, KeyspaceReply};
+use roost_state_machine::state::keyspace::{KeyspaceError, RunTxn};
+use roost_state_machine::state::streaming::pchannel::MarkUnavailable;
 use roost_state_machine::state::streaming::quarantine;
 use roost_state_machine::state::undrop::UndropView;
-use roost_state_machine::state::{Command, LOGICAL_BITS, PChannelCommand, Reply};
+use roost_state_machine::state::LOGICAL_BITS;
 
 use self::old_cluster::skip_timestamps;
 pub use self::reopen::ClosedCollection;
@@ -48,8 +49,6 @@ use crate::gc::{ForeignMarkers, MarkerHeartbeat, MarkerWatch, Markers, has_store
 const PUTS_PER_TXN: usize = 100;
 /// Delay between two file listings while the operator restores the missing files or decides to accept the loss.
 const LOSS_RETRY_DELAY: Duration = Duration::from_secs(2);
-/// Below this apply version, several pending changes of one collection can keep a replayed WAL from opening.
-const SAFE_REPLAY_SINCE: u32 = 12;
 
 /// Waits until the old cluster's streaming nodes have exited, then prepares Milvus' WALs for the new nodes.
 pub(crate) struct QuarantineTask {
@@ -69,8 +68,15 @@ pub(crate) struct QuarantineTask {
 
 impl QuarantineTask {
     pub(crate) fn new(storage: Arc<ObjectStoreConfig>, oracle: Arc<TsoAllocator>) -> Arc<Self> {
-        let (watch, taken_over_term, waited_term, blocker, attempt_lock) = Default::default();
-        Arc::new(QuarantineTask { storage, oracle, watch, taken_over_term, waited_term, blocker, attempt_lock })
+        Arc::new(QuarantineTask {
+            storage,
+            oracle,
+            watch: Mutex::default(),
+            taken_over_term: Mutex::default(),
+            waited_term: Mutex::default(),
+            blocker: Mutex::default(),
+            attempt_lock: tokio::sync::Mutex::default(),
+        })
     }
 
     /// Ends the quarantine unless that loses writes. Returns a description of the loss (empty if none), which an
@@ -100,7 +106,7 @@ impl QuarantineTask {
             mark_pchannels_unavailable(leader).await?;
         }
         self.put_all(leader, puts).await?;
-        self.propose(leader, quarantine::end_command()).await?;
+        leader.propose(quarantine::end_command()).await?.map_err(KeyspaceError::into_internal)?;
         *self.blocker.lock() = None;
         tracing::info!("the metadata matches the WAL; channels can now be assigned to streaming nodes");
         Ok(loss)
@@ -129,12 +135,6 @@ impl QuarantineTask {
                 return Ok(Some((puts, String::new())));
             }
             puts.push(quarantine::restore_marker());
-        }
-        if leader.view()?.apply_version()? < SAFE_REPLAY_SINCE {
-            return Err(unavailable(format!(
-                "its apply version is below {SAFE_REPLAY_SINCE}: start or replace all nodes, and let \
-                 raft.apply_version_max allow that version"
-            )));
         }
         let Some(ended_ms) = self.outlast_old_cluster(leader).await? else { return Ok(None) };
         let now_ms = leader.view()?.clock_ms()?;
@@ -207,16 +207,9 @@ impl QuarantineTask {
         for batch in puts.chunks(PUTS_PER_TXN) {
             let success = batch.iter().map(|put| RequestOp { request: Some(Request::RequestPut(put.clone())) });
             let txn = TxnRequest { success: success.collect(), ..TxnRequest::default() };
-            self.propose(leader, Command::Keyspace(KeyspaceCommand::Txn(txn.encode_to_vec()))).await?;
+            leader.propose(RunTxn { request: txn.encode_to_vec() }).await?.map_err(KeyspaceError::into_internal)?;
         }
         Ok(())
-    }
-
-    async fn propose(&self, leader: &Leader, command: Command) -> Result<(), CallError> {
-        match leader.propose(command).await? {
-            Reply::Keyspace(KeyspaceReply::Done(_)) => Ok(()),
-            other => Err(Rejection::Internal { detail: format!("keys were not written: {other:?}") }.into()),
-        }
     }
 }
 
@@ -226,7 +219,9 @@ async fn mark_pchannels_unavailable(leader: &Leader) -> Result<(), CallError> {
     let assigned = rows.into_iter().filter(|row| row.node.is_some());
     let lost: Vec<_> = assigned.map(|row| (row.name, row.term)).collect();
     for batch in lost.chunks(MAX_PCHANNEL_BATCH) {
-        leader.propose(Command::PChannel(PChannelCommand::MarkUnavailable { lost: batch.to_vec() })).await?;
+        leader
+            .propose(MarkUnavailable { lost: batch.to_vec() })
+            .await?;
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! The leader task that makes restored collections writable again. The rules are in `state/collection/reopen.rs`.
+//! The leader task that makes restored collections writable again. See `state/catalog/collection/reopen.rs`.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -8,10 +8,10 @@ use roost_cluster::call_error::CallError;
 use roost_cluster::leader::Leader;
 use roost_cluster::leader::cleanup::CleanupTask;
 use roost_state_machine::pb::store;
-use roost_state_machine::state::cluster::backup::{BackupCommand, CUTS_SINCE};
+use roost_state_machine::state::cluster::backup::RequestBackup;
 use roost_state_machine::state::reopen::{self, ReopenCollection, Repair};
 use roost_state_machine::state::streaming::replayed_drop;
-use roost_state_machine::state::{Command, View};
+use roost_state_machine::state::View;
 
 use crate::{DataCoord, FlushError, Flusher};
 
@@ -46,7 +46,7 @@ pub(super) fn closed_collections(view: &View<'_>) -> io::Result<Vec<ClosedCollec
 }
 
 fn plan_all(view: &View<'_>) -> io::Result<Vec<(store::Collection, Repair)>> {
-    let is_supported = view.apply_version()? >= CUTS_SINCE;
+    let is_supported = view.rules()?.backups_record_cuts();
     let plan = |row: store::Collection| match reopen::plan(view.as_ref(), &row)? {
         Repair::Announce | Repair::NewChannels if !is_supported => {
             Ok((row, Repair::Wait("the upgrade of Roost is not finished")))
@@ -75,7 +75,7 @@ impl CleanupTask for ReopenTask {
         let repaired: Vec<Option<Repair>> = repairs.buffer_unordered(CONCURRENT_REPAIRS).collect().await;
         // An older backup lacks the new vchannels, so its restore would not replay them.
         if repaired.contains(&Some(Repair::NewChannels)) && self.0.config.get().backup.schedule.is_some() {
-            leader.propose(Command::Backup(BackupCommand::Request)).await?;
+            leader.propose(RequestBackup).await?;
         }
         Ok(())
     }
@@ -97,8 +97,8 @@ impl ReopenTask {
                 flusher.flush(&row, deadline).await?;
             }
             let ts = self.0.oracle.allocate(1, deadline).await.map_err(CallError::from)?;
-            let command = BackupCommand::Reopen(ReopenCollection { collection_id: row.id, ts });
-            Ok::<_, FlushError>(leader.propose(Command::Backup(command)).await?)
+            let command = ReopenCollection { collection_id: row.id, ts };
+            Ok::<_, FlushError>(leader.propose(command).await?)
         };
         match reopen.await {
             Ok(_) => {

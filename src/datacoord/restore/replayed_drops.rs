@@ -11,6 +11,7 @@ use roost_cluster::leader::Leader;
 use roost_state_machine::pb::common::SegmentState;
 use roost_state_machine::pb::data::{SaveBinlogPathsRequest, SegmentLevel};
 use roost_state_machine::state::View;
+use roost_state_machine::state::keyspace::KeyspaceError;
 use roost_state_machine::state::streaming::replayed_drop::{self, WalChange};
 
 use crate::DataCoord;
@@ -47,7 +48,8 @@ impl DataCoord {
         tracing::warn!(vchannel, "the WAL has a drop from after the backup; the collection keeps its rows");
         if let Some(command) = command {
             // The call has no request id, but a repeated put is harmless.
-            self.quarantine.propose(&Leader::current(self.metastore.proposer())?, command).await?;
+            let leader = Leader::current(self.metastore.proposer())?;
+            leader.propose(command).await?.map_err(KeyspaceError::into_internal)?;
         }
         Ok(true)
     }

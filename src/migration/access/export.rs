@@ -131,7 +131,9 @@ fn flatten(name: &str, groups: &GroupMembers) -> FlatGroup {
             }
         }
     }
-    flat.members.clone().into_iter().flat_map(scope::implied).for_each(|privilege| flat.add(privilege));
+    for privilege in flat.members.clone().into_iter().flat_map(scope::implied) {
+        flat.add(privilege);
+    }
     flat
 }
 

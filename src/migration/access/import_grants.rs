@@ -32,9 +32,13 @@ fn policy_error<'g>(
     groups: &GroupMembers,
 ) -> Option<String> {
     let mut policy = ProxyPolicy::default();
-    grants.for_each(|key| policy.add_grant(key, groups));
+    for key in grants {
+        policy.add_grant(key, groups);
+    }
     for (user, roles) in users {
-        roles.iter().for_each(|role| policy.add_user_role(user, role));
+        for role in roles {
+            policy.add_user_role(user, role);
+        }
     }
     let bytes = policy.bytes();
     (bytes > POLICY_BYTES_MAX)

@@ -4,6 +4,7 @@ use prost::Message;
 use roost_state_machine::pb::common::{MessageId, WalName};
 use roost_state_machine::pb::etcd::api::PutRequest;
 use roost_state_machine::state::cluster::settings::ChangeSettings;
+use roost_state_machine::state::keyspace::PutKey;
 use roost_state_machine::state::keyspace::{self, KeyspaceCommand};
 use roost_state_machine::state::streaming::pchannel::RecoveryCheckpoint;
 use roost_state_machine::state::testing::World;
@@ -166,7 +167,7 @@ fn a_wal_switch_is_refused() {
 fn an_export_names_the_settings_and_keys_that_stay() {
     let (mut world, _) = run_import(&recorded());
     let foreign = PutRequest { key: b"app/key".to_vec(), ..PutRequest::default() };
-    world.run(Command::Keyspace(KeyspaceCommand::Put(foreign.encode_to_vec())));
+    world.run(Command::Keyspace(KeyspaceCommand::Put(PutKey { request: foreign.encode_to_vec() })));
     let revision = roost_state_machine::state::cluster::settings::read(world.view().as_ref(), ROOT).unwrap().revision;
     let own = vec![("query.replicas".to_owned(), Some("2".to_owned()))];
     world.run(Command::Settings(ChangeSettings { revision, root: ROOT.to_owned(), own, milvus: Vec::new() }));

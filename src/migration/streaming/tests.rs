@@ -9,6 +9,7 @@ use roost_state_machine::pb::store::PChannelState;
 use roost_state_machine::pb::streaming::{
     CChannelMeta, PChannelInfo, PChannelMeta, PChannelMetaState, ReplicateConfigurationMeta, StreamingVersion,
 };
+use roost_state_machine::state::streaming::pchannel::{SetChannelPrefix, SetChannels};
 use roost_state_machine::state::testing::{self, World, create_collection};
 use roost_state_machine::state::{Command, PChannelCommand, pchannel_name};
 
@@ -67,8 +68,8 @@ fn new_collections_use_the_imported_names() {
     for names in [["p_0", "p_1"], ["p_0", "p_2"], ["one", "two"]] {
         let (mut world, _) = run_import(&cluster_with(&names));
         // Every leader proposes the pchannel prefix from its configuration.
-        world.run(Command::PChannel(PChannelCommand::SetPrefix { prefix: "other".to_owned() }));
-        world.run(Command::PChannel(PChannelCommand::SetChannels { count: 16, topics: Vec::new() }));
+        world.run(Command::PChannel(PChannelCommand::SetPrefix(SetChannelPrefix { prefix: "other".to_owned() })));
+        world.run(Command::PChannel(PChannelCommand::SetChannels(SetChannels { count: 16, topics: Vec::new() })));
         let mut create = create_collection("", "new");
         create.shards = 2;
         world.run(Command::CreateCollection(create));

@@ -51,12 +51,16 @@ pub(crate) fn run(meta: &MetaKv<'_>, wals: &cluster::Wals, report: &mut Migratio
             Some(Action::Read) => {}
             Some(Action::Refuse(reason)) => refusals.add(reason.to_owned(), &key),
             Some(Action::Decode(name)) => {
-                layouts.unknown_fields(name, &value)?.into_iter().for_each(|field| fields.add(field, &key));
+                for field in layouts.unknown_fields(name, &value)? {
+                    fields.add(field, &key);
+                }
             }
         }
     }
     // Unknown fields are few, so put them first, where the line limit cannot drop them.
     report.unknown.prepend(fields.lines());
-    refusals.lines().for_each(|line| report.refusals.add(line));
+    for line in refusals.lines() {
+        report.refusals.add(line);
+    }
     Ok(())
 }

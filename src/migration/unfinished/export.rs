@@ -118,7 +118,9 @@ impl Exporter<'_, '_, '_> {
         // A collection recovered by undrop may have a drop pending on its old vchannels. Milvus would drop it again.
         let has_drop = changes.iter().any(|task| kind(task) == MessageType::DropCollection);
         if unopened.is_empty() && !has_drop && changes.len() <= 1 {
-            creations.iter().for_each(|_| self.report.skip("pending messages on which no node acts"));
+            for _ in &creations {
+                self.report.skip("pending messages on which no node acts");
+            }
             return changes.into_iter().try_for_each(|task| self.export_task(task, &locks, &subject));
         }
         // If no message can have reached a node (`begun`), one CreateCollection with the current state replaces all.
@@ -127,10 +129,12 @@ impl Exporter<'_, '_, '_> {
             && !self.is_known_to_nodes(row)?;
         if has_drop || !(changes.is_empty() || is_untouched) {
             self.report.refusals.add(format!("several messages about {subject} have not reached its WALs: {ADVICE}"));
-        } else if !row.is_safe_for_wal(self.view.as_ref(), self.view.apply_version()?)? {
+        } else if !row.is_safe_for_wal(self.view.as_ref(), self.view.rules()?)? {
             self.report.refusals.add(format!("{subject} has a Text field, which stops streaming nodes: drop it"));
         } else {
-            changes.iter().for_each(|_| self.report.skip("pending messages that a collection's creation contains"));
+            for _ in &changes {
+                self.report.skip("pending messages that a collection's creation contains");
+            }
             let task = self.create_task(row.id, unopened, creations);
             self.put_task(task, &self.view.broadcasts().create_collection_message(row)?, &locks, &subject)?;
         }
@@ -180,7 +184,9 @@ impl Exporter<'_, '_, '_> {
     /// Exports only the drop. It takes no lock on the name, which a new collection may have reused.
     fn export_dropped(&mut self, id: i64, mut tasks: Vec<store::BroadcastTask>) -> Result<()> {
         let drops: Vec<_> = tasks.extract_if(.., |task| kind(task) == MessageType::DropCollection).collect();
-        tasks.iter().for_each(|_| self.report.skip("pending messages about dropped collections"));
+        for _ in &tasks {
+            self.report.skip("pending messages about dropped collections");
+        }
         drops.into_iter().try_for_each(|task| self.export_task(task, &[], &format!("the dropped collection {id}")))
     }
 

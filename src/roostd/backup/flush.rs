@@ -9,7 +9,7 @@ use roost_cluster::delivery::has_streaming_node;
 use roost_cluster::leader::Leader;
 use roost_datacoord::{Cut, FlushError, Flusher};
 use roost_state_machine::pb::store;
-use roost_state_machine::state::cluster::backup::{BackupCommand, CUTS_SINCE, cuts};
+use roost_state_machine::state::cluster::backup::{RecordCuts, cuts};
 use roost_state_machine::state::streaming::quarantine;
 use roost_state_machine::state::streaming::replayed_drop::{self, DropScope};
 use roost_state_machine::state::{View, closing};
@@ -69,9 +69,9 @@ impl BackupContext {
                 Err(failure) => failures.push(failure),
             }
         }
-        if self.read(|read| View::new(read).apply_version())? >= CUTS_SINCE {
+        if self.read(|read| View::new(read).rules())?.backups_record_cuts() {
             for batch in time_ticks.chunks(cuts::BATCH_SIZE) {
-                self.propose(leader, BackupCommand::RecordCuts(batch.to_vec())).await?;
+                self.propose(leader, RecordCuts { cuts: batch.to_vec() }).await?;
             }
         }
         let describe =

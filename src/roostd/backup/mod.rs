@@ -1,5 +1,5 @@
-//! Metadata backups, which the leader writes to `backup.url`. The state machine records each backup (`state/backup`),
-//! so that garbage collection keeps the data files that the backup references.
+//! Metadata backups, which the leader writes to `backup.url`. The state machine records each backup, so that
+//! garbage collection keeps the data files that the backup references.
 //!
 //! - `task` decides when a backup is due, `flush` saves the buffered writes for it, and `write` creates it.
 //! - `removals` records the rights that end after a backup.
@@ -77,7 +77,6 @@ struct LeaderStatus {
     cleanup_error: Option<String>,
     /// Why the latest removals of access are not at the URL.
     removals_error: Option<String>,
-    waits_for_upgrade: bool,
 }
 
 impl BackupService {

@@ -1,4 +1,4 @@
-//! Copies the removals of access (`state/backup/removals.rs`) to `backup.url`, where a restore finds them.
+//! Copies the removals of access (`state/cluster/backup/removals.rs`) to `backup.url`, where a restore finds them.
 
 use std::time::Duration;
 

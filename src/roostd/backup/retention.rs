@@ -15,7 +15,7 @@ use roost_raft::kv::Read;
 use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::store::{Backup, BackupBook};
 use roost_state_machine::state::View;
-use roost_state_machine::state::cluster::backup::{self, BackupCommand, CUTS_SINCE, parse_name};
+use roost_state_machine::state::cluster::backup::{self, KeepBackup, RemoveBackup, parse_name};
 use roost_state_machine::state::data::garbage::GarbageView;
 
 use super::BackupContext;
@@ -128,8 +128,8 @@ impl BackupContext {
         // Adopt the oldest first: after a failover, the next leader would skip backups older than an adopted one.
         for backup in stored.into_iter().rev() {
             if let Some(row) = catalog.record_to_adopt(backup) {
-                match self.propose(leader, BackupCommand::Keep(row.encode_to_vec())).await {
-                    // Below cluster feature version 11, the state machine rejects backups of an unknown series.
+                match self.propose(leader, KeepBackup { backup: row.encode_to_vec() }).await {
+                    // A manifest that is no valid record must not block this cluster's own backups.
                     Ok(_) | Err(BackupError::Raft(CallError::Rejected(Rejection::ParameterInvalid { .. }))) => {}
                     Err(error) => return Err(error),
                 }
@@ -143,8 +143,8 @@ impl BackupContext {
         let has_predecessor = has_live_predecessor(store, &self.read(backup::registry)?, &self.epoch_name()).await?;
         let mut catalog = BackupCatalog { has_predecessor, ..self.read(BackupCatalog::read)? };
         let keep = self.config.backup.keep as usize;
-        // Below this version only the manifest says that a backup is incomplete.
-        if self.read(|read| View::new(read).apply_version())? < CUTS_SINCE && !catalog.excess(keep).is_empty() {
+        // Without that rule, only the manifest says that a backup is incomplete.
+        if !self.read(|read| View::new(read).rules())?.backups_record_cuts() && !catalog.excess(keep).is_empty() {
             for row in &mut catalog.retained {
                 if let Ok(manifest) = store.backup(&row.name).await {
                     row.unflushed = manifest.unflushed;
@@ -160,7 +160,7 @@ impl BackupContext {
         for name in excess {
             // Delete the manifest first, so that nobody restores a backup whose data files GC may delete.
             store.delete(&manifest_file(name)).await?;
-            self.propose(leader, BackupCommand::Remove { name: name.to_owned() }).await?;
+            self.propose(leader, RemoveBackup { name: name.to_owned() }).await?;
             tracing::info!(name, "a backup is removed");
         }
         Ok(())

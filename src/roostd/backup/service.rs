@@ -6,8 +6,7 @@ use roost_cluster::call_error::{CallError, to_grpc};
 use roost_cluster::method_table::{ApiKind, MethodSpec, MethodTable};
 use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::backup::*;
-use roost_state_machine::state::cluster::backup::{BackupCommand, BackupReply};
-use roost_state_machine::state::{Command, Reply};
+use roost_state_machine::state::cluster::backup::{RemoveBackup, RequestBackup};
 use tonic::{Request, Response, Status};
 
 use super::BackupService;
@@ -24,11 +23,7 @@ pub(super) type VerificationJob = (u64, Option<Result<Verification, String>>);
 impl BackupService {
     async fn start(&self, call: &Call) -> Result<StartBackupResponse, CallError> {
         self.ctx.config.backup.url().ok_or_else(|| Rejection::invalid(NO_URL))?;
-        let number = |reply| match reply {
-            Reply::Backup(BackupReply::Requested { number }) => Ok(StartBackupResponse { number }),
-            other => Err(other),
-        };
-        self.metastore.propose(call, Command::Backup(BackupCommand::Request), number).await
+        Ok(StartBackupResponse { number: self.metastore.propose(call, RequestBackup).await?.number })
     }
 
     async fn list(&self, call: &Call) -> Result<ListBackupsResponse, CallError> {
@@ -97,10 +92,6 @@ impl backups_server::Backups for BackupService {
     async fn remove_backup(&self, request: Request<RemoveBackupRequest>) -> RpcResult<RemoveBackupResponse> {
         let call = Call::from_request(&request)?;
         let name = request.into_inner().name;
-        let done = |reply| match reply {
-            Reply::Backup(BackupReply::Done) => Ok(RemoveBackupResponse {}),
-            other => Err(other),
-        };
-        to_grpc(self.metastore.propose(&call, Command::Backup(BackupCommand::Remove { name }), done).await)
+        to_grpc(self.metastore.propose(&call, RemoveBackup { name }).await.map(|_| RemoveBackupResponse {}))
     }
 }

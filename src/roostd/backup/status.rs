@@ -34,8 +34,6 @@ pub enum BackupProblem {
     Failed(String),
     #[error("a backup is overdue by {minutes} minutes")]
     Overdue { minutes: u64 },
-    #[error("backups begin when all nodes run this version")]
-    WaitsForUpgrade,
     #[error("old backups cannot be removed: {0}")]
     NotRemoved(String),
     #[error(
@@ -78,9 +76,6 @@ impl BackupService {
         }
         if let Some(minutes) = ctx.schedule.as_ref().and_then(|schedule| overdue_minutes(state, schedule, now_ms)) {
             problems.push(BackupProblem::Overdue { minutes });
-        }
-        if status.waits_for_upgrade && ctx.schedule.is_some() {
-            problems.push(BackupProblem::WaitsForUpgrade);
         }
         problems.extend(status.cleanup_error.iter().cloned().map(BackupProblem::NotRemoved));
         // Skip inherited backups, which the old cluster may have removed, and backups at a previous URL.

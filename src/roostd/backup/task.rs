@@ -11,9 +11,9 @@ use roost_config::{BackupLocation, BackupSchedule, ObjectStoreConfig};
 use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::migration::{Import, Phase};
 use roost_state_machine::pb::store::{BackupBook, PChannel, PChannelState};
-use roost_state_machine::state::cluster::backup::{self, BackupCommand, BackupReply};
+use roost_state_machine::state::cluster::backup::{self, ConfigureBackups};
 use roost_state_machine::state::cluster::migration;
-use roost_state_machine::state::{Command, Reply, View};
+use roost_state_machine::state::{Apply, Command, View};
 
 use super::{BackupContext, LeaderStatus, retention};
 
@@ -32,7 +32,7 @@ const ATTEMPTS_MAX: u32 = 3;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum BackupError {
-    /// This node may not lead any more, or the cluster is being upgraded.
+    /// This node may not lead any more.
     #[error(transparent)]
     Raft(#[from] CallError),
     #[error("{0}")]
@@ -47,10 +47,14 @@ impl From<String> for BackupError {
 
 /// A backup is due if an operator requested one (`wanted`), one was interrupted (`writing`), or the schedule says so.
 pub(super) fn is_due(state: &BackupBook, schedule: Option<&BackupSchedule>, now_ms: u64) -> bool {
-    let due_ms = |schedule: &BackupSchedule| match state.failure.is_empty() {
-        true if state.success_ms == 0 => 0,
-        true => schedule.next_ms(state.success_ms),
-        false => schedule.next_ms(state.failed_ms).min(state.failed_ms.saturating_add(retry_ms(state))),
+    let due_ms = |schedule: &BackupSchedule| {
+        if !state.failure.is_empty() {
+            schedule.next_ms(state.failed_ms).min(state.failed_ms.saturating_add(retry_ms(state)))
+        } else if state.success_ms == 0 {
+            0
+        } else {
+            schedule.next_ms(state.success_ms)
+        }
     };
     state.wanted != 0 || !state.writing.is_empty() || schedule.is_some_and(|schedule| now_ms >= due_ms(schedule))
 }
@@ -113,16 +117,12 @@ impl BackupContext {
     async fn run_leader_loop(&self, leader: &Leader) {
         let mut last_sweep = LastSweep::default();
         loop {
-            let outcome = self.tick(leader, &mut last_sweep).await;
-            let needs_upgrade =
-                matches!(outcome, Err(BackupError::Raft(CallError::Rejected(Rejection::NotSupported { .. }))));
-            self.status.lock().waits_for_upgrade = needs_upgrade;
-            match outcome {
-                Err(halt) if !needs_upgrade => {
+            match self.tick(leader, &mut last_sweep).await {
+                Ok(()) => tokio::time::sleep(POLL_INTERVAL).await,
+                Err(halt) => {
                     tracing::warn!(%halt, "backups were interrupted");
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
-                _ => tokio::time::sleep(POLL_INTERVAL).await,
             }
         }
     }
@@ -136,7 +136,7 @@ impl BackupContext {
         let (state, now_ms) = self.read(|read| Ok((backup::registry(read)?, View::new(read).clock_ms()?)))?;
         let drop_tolerance_ms = self.live_config.get().object_storage.gc_drop_tolerance_ms;
         if drop_tolerance_ms != state.drop_tolerance_ms.unwrap_or(ObjectStoreConfig::default().gc_drop_tolerance_ms) {
-            self.propose(leader, BackupCommand::Configure { drop_tolerance_ms }).await?;
+            self.propose(leader, ConfigureBackups { drop_tolerance_ms }).await?;
         }
         // The replicated clock advances only when an entry is applied.
         let now_ms = now_ms.max(leader.now_ms());
@@ -210,15 +210,15 @@ impl BackupContext {
         }
     }
 
-    pub(super) async fn propose(&self, leader: &Leader, command: BackupCommand) -> Result<BackupReply, BackupError> {
-        match leader.propose(Command::Backup(command)).await {
-            Ok(Reply::Backup(reply)) => Ok(reply),
-            Ok(other) => Err(BackupError::Failed(format!("unexpected reply of the state machine: {other:?}"))),
-            Err(CallError::Rejected(full @ Rejection::QuotaExceeded { .. })) => {
-                Err(BackupError::Failed(full.to_string()))
-            }
-            Err(error) => Err(error.into()),
-        }
+    /// Too many kept backups are a failure that operators must see, so that rejection is not retried silently.
+    pub(super) async fn propose<C>(&self, leader: &Leader, command: C) -> Result<C::Reply, BackupError>
+    where
+        C: Apply + Into<Command>,
+    {
+        leader.propose(command).await.map_err(|error| match error {
+            CallError::Rejected(full @ Rejection::QuotaExceeded { .. }) => BackupError::Failed(full.to_string()),
+            error => error.into(),
+        })
     }
 
     pub(super) fn read<T>(

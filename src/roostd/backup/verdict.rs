@@ -7,8 +7,7 @@ use roost_cluster::call::Call;
 use roost_cluster::call_error::CallError;
 use roost_state_machine::limits;
 use roost_state_machine::pb::backup::Verification;
-use roost_state_machine::state::Command;
-use roost_state_machine::state::cluster::backup::{self, BACKUPS, BackupCommand};
+use roost_state_machine::state::cluster::backup::{self, BACKUPS, RecordVerification};
 
 use super::BackupService;
 
@@ -37,9 +36,9 @@ impl BackupService {
 
     async fn record(&self, call: &Call, name: String, fault: String) -> Result<(), CallError> {
         let is_news = self.ctx.read(|read| BACKUPS.get(read, &name))?.is_some_and(|row| row.fault != fault);
-        let command = Command::Backup(BackupCommand::Verified { name, fault });
-        if is_news && self.metastore.local_view()?.apply_version()? >= command.min_apply_version() {
-            self.metastore.propose(call, command, Ok).await?;
+        let command = RecordVerification { name, fault };
+        if is_news && self.metastore.local_view()?.rules()?.records_backup_verifications() {
+            self.metastore.propose(call, command).await?;
         }
         Ok(())
     }

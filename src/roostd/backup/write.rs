@@ -8,7 +8,7 @@ use roost_cluster::backup_store::{BackupStore, part_file, run_blocking, with_res
 use roost_cluster::leader::Leader;
 use roost_state_machine::pb::store::Backup;
 use roost_state_machine::state::View;
-use roost_state_machine::state::cluster::backup::{self, BACKUPS, BackupCommand, BackupReply};
+use roost_state_machine::state::cluster::backup::{self, BACKUPS, BeginBackup, FailBackup, KeepBackup};
 use tokio::sync::mpsc;
 
 use super::BackupContext;
@@ -22,7 +22,7 @@ impl BackupContext {
     pub(super) async fn back_up(&self, leader: &Leader) -> Result<(), BackupError> {
         match self.write(leader).await {
             Ok(backup) => {
-                self.propose(leader, BackupCommand::Keep(backup.encode_to_vec())).await?;
+                self.propose(leader, KeepBackup { backup: backup.encode_to_vec() }).await?;
                 tracing::info!(name = backup.name, bytes = backup.bytes, index = backup.index, "a backup is kept");
                 Ok(())
             }
@@ -33,7 +33,7 @@ impl BackupContext {
 
     pub(super) async fn record_failure(&self, leader: &Leader, reason: String) -> Result<(), BackupError> {
         tracing::warn!(reason, "a backup has failed");
-        self.propose(leader, BackupCommand::Fail { reason }).await.map(drop)
+        self.propose(leader, FailBackup { reason }).await.map(drop)
     }
 
     async fn write(&self, leader: &Leader) -> Result<Backup, BackupError> {
@@ -76,10 +76,8 @@ impl BackupContext {
     }
 
     async fn begin(&self, leader: &Leader) -> Result<Backup, BackupError> {
-        let row = match self.propose(leader, BackupCommand::Begin { series: rand::random() }).await? {
-            BackupReply::Begun { name } => self.read(|read| BACKUPS.get(read, &name))?,
-            _ => None,
-        };
+        let name = self.propose(leader, BeginBackup { series: rand::random() }).await?.name;
+        let row = self.read(|read| BACKUPS.get(read, &name))?;
         Ok(row.ok_or_else(|| "the backup was aborted right after it started".to_owned())?)
     }
 }

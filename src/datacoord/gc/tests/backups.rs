@@ -1,7 +1,8 @@
 //! Garbage collection keeps the files of backups.
 
 use prost::Message;
-use roost_state_machine::state::cluster::backup::{BACKUPS, BackupCommand, BackupReply};
+use roost_state_machine::state::cluster::backup::{BACKUPS, BeginBackup, KeepBackup, RemoveBackup};
+use roost_state_machine::state::data::garbage::RequestGc;
 use roost_state_machine::state::engine::tables::INDEXES;
 
 use super::*;
@@ -11,14 +12,13 @@ const NEW_SEGMENT: i64 = OLD_SEGMENT + 1;
 
 impl Fixture {
     pub(super) async fn begin_backup(&self) -> rows::Backup {
-        let reply = self.run(Command::Backup(BackupCommand::Begin { series: 1 })).await;
-        let Reply::Backup(BackupReply::Begun { name }) = reply else { panic!("{reply:?}") };
+        let name = self.leader().propose(BeginBackup { series: 1 }).await.unwrap().name;
         BACKUPS.get(self.raft.view().unwrap().as_ref(), &name).unwrap().unwrap()
     }
 
     async fn keep_backup(&self, row: rows::Backup) {
         let row = rows::Backup { ended_ms: row.begun_ms, lists_open_ids: true, ..row };
-        self.run(Command::Backup(BackupCommand::Keep(row.encode_to_vec()))).await;
+        self.run(KeepBackup { backup: row.encode_to_vec() }).await;
     }
 
     pub(super) async fn files_after_a_run(&self) -> BTreeSet<String> {
@@ -45,12 +45,12 @@ async fn only_the_files_that_a_backup_names_outlast_their_records() {
     env.put(&replaced).await;
     env.put(&unknown).await;
     named.insert(replaced);
-    env.run(Command::Garbage(GarbageCommand::Request { dry: true })).await;
+    env.run(RequestGc { dry: true }).await;
     let shown = env.collect().await.unwrap().examples;
     assert!(!shown.is_empty() && named.iter().all(|file| !shown.contains(&format!("files/{file}"))), "{shown:?}");
     assert_eq!(env.files_after_a_run().await, named);
 
-    env.run(Command::Backup(BackupCommand::Remove { name })).await;
+    env.run(RemoveBackup { name }).await;
     assert_eq!(env.files_after_a_run().await, BTreeSet::new());
 }
 
@@ -65,6 +65,6 @@ async fn a_dropped_index_stays_for_a_backup() {
     env.keep_backup(rows::Backup { next_id: built.build_id + 1, ..row.clone() }).await;
     env.write(|txn| INDEXES.delete(txn, &(env.collection.id, built.index_id)));
     assert!(env.files_after_a_run().await.contains(&file));
-    env.run(Command::Backup(BackupCommand::Remove { name: row.name })).await;
+    env.run(RemoveBackup { name: row.name }).await;
     assert!(!env.files_after_a_run().await.contains(&file));
 }

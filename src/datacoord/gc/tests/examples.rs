@@ -3,8 +3,9 @@
 use roost_state_machine::pb::common::IndexState;
 use roost_state_machine::pb::store::{GarbageRunState, TaskKind};
 use roost_state_machine::state::TaskCommand;
+use roost_state_machine::state::data::garbage::{PauseGc, RequestGc, ResumeGc};
 use roost_state_machine::state::data::task::{AssignTask, BuiltIndex, FinishTask, TaskOutput};
-use roost_state_machine::state::engine::tables::{INDEXES, SEGMENT_INDEXES, SEGMENT_TASKS, TASK_QUEUE, TASKS};
+use roost_state_machine::state::engine::tables::{INDEXES, SEGMENT_INDEXES, SEGMENT_TASKS, TASKS, TASK_QUEUE};
 
 use super::*;
 
@@ -104,9 +105,7 @@ async fn the_files_of_a_second_attempt_stay_and_those_of_the_first_go() {
     env.collect().await.unwrap();
     assert!(env.all_files().await.contains(&files[1]), "a node is building it");
 
-    let (disk_bytes, memory_bytes, engine_version, scalar_engine_version) = Default::default();
-    let index =
-        BuiltIndex { files: vec!["part_0".into()], disk_bytes, memory_bytes, engine_version, scalar_engine_version };
+    let index = BuiltIndex { files: vec!["part_0".into()], disk_bytes: 0, memory_bytes: 0, engine_version: 0, scalar_engine_version: 0 };
     env.run(Command::Task(TaskCommand::Finish(FinishTask { id, attempt: 2, output: TaskOutput::Index(index) }))).await;
     env.collect().await.unwrap();
     let all = env.all_files().await;
@@ -121,7 +120,7 @@ async fn a_dry_run_deletes_nothing() {
     let orphan = "stats_log/1/2/3/100/4";
     env.drop_segment(OLD);
     env.put(orphan).await;
-    env.run(Command::Garbage(GarbageCommand::Request { dry: true })).await;
+    env.run(RequestGc { dry: true }).await;
     let run = env.collect().await.unwrap();
     assert_eq!((run.state(), run.segments), (GarbageRunState::Completed, 1));
     assert_eq!(run.files, names.len() as u64 + 1);
@@ -144,14 +143,14 @@ async fn nothing_is_deleted_without_the_query_nodes_or_during_a_pause() {
     *env.loaded.0.lock() = Ok(BTreeSet::new());
     let collection_id = env.collection.id;
     let ticket = "backup".to_owned();
-    let pause = GarbageCommand::Pause { collection_id, ticket: ticket.clone(), for_ms: 3_600_000 };
-    env.run(Command::Garbage(pause)).await;
+    let pause = PauseGc { collection_id, ticket: ticket.clone(), for_ms: 3_600_000 };
+    env.run(pause).await;
     let orphan = format!("insert_log/{collection_id}/7/{NEW}/0/1");
     env.put(&orphan).await;
     env.collect().await.unwrap();
     assert!(env.has(OLD, &names).await && env.all_files().await.contains(&orphan));
 
-    env.run(Command::Garbage(GarbageCommand::Resume { collection_id, ticket })).await;
+    env.run(ResumeGc { collection_id, ticket }).await;
     env.collect().await.unwrap();
     assert_eq!(env.all_files().await, BTreeSet::new());
 }

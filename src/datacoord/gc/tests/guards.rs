@@ -1,10 +1,9 @@
 //! Tests of the GC safeguards against shared object stores and missing files.
 
-use std::sync::atomic::Ordering;
 
 use roost_state_machine::pb::store::GarbageRunState;
 use roost_state_machine::state::AllocId;
-use roost_state_machine::state::data::garbage::{HOLD_RESTORED, ScanFindings, hold_after_restore};
+use roost_state_machine::state::data::garbage::{AdoptFiles, HOLD_RESTORED, ReleaseGc, RequestGc, ScanFindings, hold_after_restore};
 use roost_state_machine::state::engine::tables::ID_COUNTER;
 
 use super::*;
@@ -57,12 +56,12 @@ impl Fixture {
     }
 
     pub(super) async fn dry_run(&self) -> rows::GarbageFindings {
-        self.run(Command::Garbage(GarbageCommand::Request { dry: true })).await;
+        self.run(RequestGc { dry: true }).await;
         self.collect().await.unwrap().findings.unwrap()
     }
 
-    pub(super) async fn release(&self) -> Result<GarbageReply, String> {
-        propose(&self.leader(), GarbageCommand::Release).await.map_err(|error| error.to_string())
+    pub(super) async fn release(&self) -> Result<(), String> {
+        self.leader().propose(ReleaseGc).await.map(drop).map_err(|error| error.to_string())
     }
 
     /// Executes a run that must end with a hold and without a deletion.
@@ -153,7 +152,7 @@ async fn a_restored_cluster_keeps_the_later_files_of_its_original_until_it_adopt
     assert_eq!((env.collect().await.unwrap().files, env.all_files().await), (1, all));
 
     env.dry_run().await;
-    env.run(Command::Garbage(GarbageCommand::Adopt)).await;
+    env.run(AdoptFiles).await;
     assert_eq!((env.collect().await.unwrap().files, env.all_files().await), (2, recorded));
 }
 
@@ -187,17 +186,6 @@ async fn files_that_come_or_go_during_the_listing_are_not_missing() {
     let mut findings = ScanFindings::default();
     expected.report(env.raft.view().unwrap().as_ref(), &mut findings).unwrap();
     assert_eq!(findings.missing_files, env.names(lost).len() as u64);
-}
-
-#[tokio::test]
-async fn missing_files_fail_a_dry_run_while_a_member_has_an_older_version() {
-    let env = Fixture::bootstrapped().await;
-    env.remove(&env.names(env.add_own_segment(&[]).await)[0]).await;
-    env.raft.apply_version_max.store(9, Ordering::Relaxed);
-    env.expect_hold("missing").await;
-    env.run(Command::Garbage(GarbageCommand::Request { dry: true })).await;
-    assert_eq!(env.collect().await.unwrap().state(), GarbageRunState::PartiallyFailed);
-    assert!(env.release().await.unwrap_err().contains("missing"));
 }
 
 #[tokio::test]

@@ -101,8 +101,8 @@ impl Fixture {
         Leader::current(&self.proposer).unwrap()
     }
 
-    async fn run(&self, command: Command) -> Reply {
-        self.leader().propose(command).await.unwrap()
+    async fn run(&self, command: impl Into<Command>) -> Reply {
+        self.leader().propose::<Command>(command.into()).await.unwrap()
     }
 
     fn view<T>(&self, read: impl FnOnce(&View<'_>) -> T) -> T {
@@ -119,8 +119,7 @@ impl Fixture {
     /// Begins the next run and executes it. Returns `None` if it was interrupted, or if none is due.
     async fn collect(&self) -> Option<GarbageRun> {
         let at_once = GcSchedule { interval_ms: 0, scan_interval_ms: 0 };
-        let begin = GarbageCommand::Begin(at_once);
-        let GarbageReply::Begun { run } = propose(&self.leader(), begin).await.unwrap() else { panic!() };
+        let run = self.leader().propose(at_once).await.unwrap().run;
         let files: Arc<dyn ObjectStore> = self.files.clone();
         self.execute(run?, StorageClient::new(Box::new(files), "files").unwrap()).await
     }

@@ -2,14 +2,15 @@
 
 use roost_platform::objects::testing::{MockBucket, StoreQuirk, with_every_store};
 use roost_state_machine::pb::data::Binlog;
+use roost_state_machine::state::data::garbage::RequestGc;
 
 use super::*;
 
 impl Fixture {
     async fn collect_in(&self, bucket: &MockBucket, dry: bool) -> GarbageRun {
-        self.run(Command::Garbage(GarbageCommand::Request { dry })).await;
-        let begin = GarbageCommand::Begin(GcSchedule { interval_ms: 0, scan_interval_ms: 0 });
-        let GarbageReply::Begun { run } = propose(&self.leader(), begin).await.unwrap() else { panic!() };
+        self.run(RequestGc { dry }).await;
+        let begin = GcSchedule { interval_ms: 0, scan_interval_ms: 0 };
+        let run = self.leader().propose(begin).await.unwrap().run;
         self.execute(run.unwrap(), StorageClient::connect(&bucket.settings).await.unwrap().with_list_retries())
             .await
             .unwrap()

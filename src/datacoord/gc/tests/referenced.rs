@@ -1,9 +1,9 @@
 //! Tests which referenced files a scan reports as missing.
 
 use roost_state_machine::state::SegmentCommand;
-use roost_state_machine::state::data::collection_snapshot::{CreateSnapshot, SnapshotCommand};
+use roost_state_machine::state::data::collection_snapshot::{CreateSnapshot, DropSnapshot};
 use roost_state_machine::state::data::garbage::ScanFindings;
-use roost_state_machine::state::data::segment::SetSegmentState;
+use roost_state_machine::state::data::segment::{DropChannel, SetSegmentState};
 use roost_state_machine::state::testing::imports::register_milvus3_node;
 use roost_state_machine::state::testing::{World, drop_collection};
 
@@ -45,12 +45,15 @@ fn a_snapshot_needs_the_files_of_a_dropped_segment() {
     let (files, _) = scan(&world);
     let create =
         CreateSnapshot { collection_id: collection.id, name: "s".into(), description: String::new(), protection_ms: 0 };
-    world.run(Command::CollectionSnapshot(SnapshotCommand::Create(create)));
+    world.run(create);
     assert_eq!(scan(&world), (files, "default.c, default.c (snapshot s)".to_owned()));
     let dropped = SetSegmentState { segments: vec![SEGMENT], state: SegmentState::Dropped.into() };
     world.run(Command::Segment(SegmentCommand::SetState(dropped)));
     assert_eq!(scan(&world), (files, "default.c (snapshot s)".to_owned()));
-    world.run(Command::CollectionSnapshot(SnapshotCommand::Drop { collection_id: collection.id, name: "s".into() }));
+    world.run(DropSnapshot {
+        collection_id: collection.id,
+        name: "s".into(),
+    });
     assert_eq!(scan(&world), (0, String::new()));
 }
 
@@ -59,6 +62,6 @@ fn missing_files_of_a_dropped_collection_are_reported_without_a_hold() {
     let (mut world, collection) = with_segment();
     let (files, _) = scan(&world);
     world.run(drop_collection("", "c"));
-    world.run(Command::Segment(SegmentCommand::DropChannel { vchannel: collection.vchannels[0].clone() }));
+    world.run(Command::Segment(SegmentCommand::DropChannel(DropChannel { vchannel: collection.vchannels[0].clone() })));
     assert_eq!(scan(&world), (0, format!("default.c (dropped; {files} files needed for an undrop are missing)")));
 }

@@ -3,7 +3,7 @@
 use roost_platform::objects::files::SegmentPath;
 use roost_platform::objects::manifest::ManifestFile;
 use roost_platform::objects::manifest::testing::manifest_bytes;
-use roost_state_machine::state::data::garbage::{HOLD_RESTORED, hold_after_restore};
+use roost_state_machine::state::data::garbage::{AdoptFiles, HOLD_RESTORED, hold_after_restore};
 use roost_state_machine::state::data::segment::ManifestPath;
 use roost_state_machine::state::engine::tables::V3_SEGMENTS;
 use serde_json::json;
@@ -150,6 +150,6 @@ async fn a_restored_cluster_keeps_what_its_original_added_to_their_directories()
     assert_eq!(env.files_after_a_run().await, of_original);
 
     env.dry_run().await;
-    env.run(Command::Garbage(GarbageCommand::Adopt)).await;
+    env.run(AdoptFiles).await;
     assert_eq!(env.files_after_a_run().await, BTreeSet::new());
 }

@@ -5,6 +5,7 @@ use std::time::SystemTime;
 
 use roost_config::{Secret, StorageKind};
 use roost_state_machine::pb::store::GarbageRunState;
+use roost_state_machine::state::data::garbage::{AdoptFiles, RequestGc};
 
 use super::*;
 
@@ -66,9 +67,9 @@ async fn files_of_another_cluster_are_deleted_only_after_an_operator_has_adopted
     let root_path = folder.path().to_str().unwrap().to_owned();
     let settings = ObjectStoreConfig { kind: StorageKind::Local, root_path, ..ObjectStoreConfig::default() };
     let run = async || {
-        let begin = GarbageCommand::Begin(GcSchedule { interval_ms: 0, scan_interval_ms: 0 });
-        match propose(&env.leader(), begin).await.unwrap() {
-            GarbageReply::Begun { run: Some(run) } => {
+        let begin = GcSchedule { interval_ms: 0, scan_interval_ms: 0 };
+        match env.leader().propose(begin).await.unwrap().run {
+            Some(run) => {
                 env.execute(run, StorageClient::connect(&settings).await.unwrap()).await
             }
             _ => None,
@@ -78,10 +79,10 @@ async fn files_of_another_cluster_are_deleted_only_after_an_operator_has_adopted
     assert_eq!((found.state(), found.files), (GarbageRunState::PartiallyFailed, 0));
     assert!(new.exists() && old.exists() && run().await.is_none(), "deletions are held back");
 
-    env.run(Command::Garbage(GarbageCommand::Request { dry: true })).await;
+    env.run(RequestGc { dry: true }).await;
     let dry = run().await.unwrap();
     assert_eq!([dry.examples, dry.findings.unwrap().foreign_examples], names.map(|name| [name]));
-    env.run(Command::Garbage(GarbageCommand::Adopt)).await;
+    env.run(AdoptFiles).await;
     assert_eq!(run().await.unwrap().files, 2);
     assert!(!new.exists() && !old.exists());
 }
@@ -100,8 +101,8 @@ async fn a_scan_removes_the_old_empty_directories_of_a_local_store() {
     }
     let root_path = folder.path().to_str().unwrap().to_owned();
     let settings = ObjectStoreConfig { kind: StorageKind::Local, root_path, ..ObjectStoreConfig::default() };
-    let begin = GarbageCommand::Begin(GcSchedule { interval_ms: 0, scan_interval_ms: 0 });
-    let GarbageReply::Begun { run: Some(run) } = propose(&env.leader(), begin).await.unwrap() else { unreachable!() };
+    let begin = GcSchedule { interval_ms: 0, scan_interval_ms: 0 };
+    let run = env.leader().propose(begin).await.unwrap().run.unwrap();
     env.execute(run, StorageClient::connect(&settings).await.unwrap()).await;
     assert!(!folder.path().join("insert_log/1").exists() && new.exists() && other.exists());
 }

@@ -9,6 +9,7 @@ use roost_milvus::access::built_in::{BuiltInGroup, legacy_group};
 use roost_milvus::access::policy::{GroupMembers, Permission, RolePolicy};
 use roost_milvus::access::privilege::{Privilege, PrivilegeSet};
 use roost_state_machine::pb::milvus::{PrivilegeEntity, PrivilegeGroupInfo};
+use roost_state_machine::state::access::LimitCollections;
 use roost_state_machine::state::access::{
     ANY, AccessCommand, AlterPrivilegeGroup, CreatePrivilegeGroup, Grant, GrantKey, GroupMember, ObjectType,
     PrivilegeLevel, Revoke, SetCondition,
@@ -290,7 +291,7 @@ fn the_export_names_what_milvus_cannot_hold() {
     let (mut world, _) = run_import(&recorded());
     let conditional = key("reader Collection default articles PrivilegeSearch");
     run(&mut world, AccessCommand::SetCondition(SetCondition { key: conditional, condition: "false".into() }));
-    run(&mut world, AccessCommand::LimitCollections { user: "alice".into(), limit: Some(3) });
+    run(&mut world, AccessCommand::LimitCollections(LimitCollections { user: "alice".into(), limit: Some(3) }));
     run(&mut world, AccessCommand::Revoke(Revoke { key: key("public Global * * PrivilegeListAliases") }));
     grant(&mut world, "reader Collection * * PrivilegeGroupReadOnly");
     grant(&mut world, "reader Global shop c *");

@@ -4,6 +4,7 @@ use roost_state_machine::pb::messages::AlterCollectionMessageHeader;
 use roost_state_machine::pb::msg::CreateCollectionRequest;
 use roost_state_machine::pb::schema::{DataType, FieldSchema};
 use roost_state_machine::state::CollectionChange;
+use roost_state_machine::state::streaming::broadcast::BeginBroadcasts;
 use roost_state_machine::state::testing::imports::register_milvus3_node;
 use roost_state_machine::state::testing::{
     add_field, alter, change, create_collection, create_database, create_partition, create_with_text, drop_collection,
@@ -122,7 +123,7 @@ fn messages_whose_order_matters_are_refused() {
     assert!(refusals(&world)[0].contains("default.articles have not reached its WALs: start the streaming nodes"));
     let mut world = world_after([create("new")]);
     let id = world.view().broadcasts().pending_ids_for(collection(&world, 1, "new").id, 1).unwrap()[0];
-    world.run(Command::Broadcast(BroadcastCommand::Begin { ids: vec![id] }));
+    world.run(Command::Broadcast(BroadcastCommand::Begin(BeginBroadcasts { ids: vec![id] })));
     assert!(refusals(&world).is_empty());
     world.run(create_partition("new", "a"));
     assert_eq!(refusals(&world).len(), 1, "a node may have the creation without the partition");

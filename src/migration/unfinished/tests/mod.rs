@@ -12,6 +12,7 @@ use roost_state_machine::pb::common::{MessageId, WalName};
 use roost_state_machine::pb::messages::{self, BroadcastHeader};
 use roost_state_machine::pb::store;
 use roost_state_machine::pb::streaming::AckedCheckpoint;
+use roost_state_machine::state::streaming::broadcast::BeginBroadcasts;
 use roost_state_machine::state::streaming::broadcast::{AckBroadcast, message};
 use roost_state_machine::state::testing::World;
 use roost_state_machine::state::{BroadcastCommand, Command};
@@ -67,7 +68,7 @@ fn collection(world: &World, database_id: i64, name: &str) -> store::Collection 
 }
 
 fn ack(world: &mut World, id: i64, vchannel: &str, time_tick: u64) {
-    world.run(Command::Broadcast(BroadcastCommand::Begin { ids: vec![id] }));
+    world.run(Command::Broadcast(BroadcastCommand::Begin(BeginBroadcasts { ids: vec![id] })));
     let checkpoints = vec![(vchannel.to_owned(), checkpoint(time_tick).encode_to_vec())];
     world.run(Command::Broadcast(BroadcastCommand::Acked(AckBroadcast { id, checkpoints, finish: true })));
 }

@@ -203,9 +203,6 @@ pub(super) fn backup(finding: &BackupProblem) -> ProblemDraft {
             "No backup is written, so a restore would lose more than planned",
             "Make sure that each node can write to backup.url. Then write one with `roostctl backup now`.",
         ),
-        BackupProblem::WaitsForUpgrade => {
-            ("new backups", "No backup is written during an upgrade", "Upgrade the remaining Roost nodes.")
-        }
         BackupProblem::NoUrl { .. } => (
             "backup.url",
             "Old backups keep files in the object store for ever",

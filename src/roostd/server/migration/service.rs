@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use roost_cluster::call::Call;
 use roost_cluster::call_error::{CallError, to_grpc};
-use roost_cluster::metastore::{Metastore, reply};
+use roost_cluster::metastore::Metastore;
 use roost_cluster::method_table::{ApiKind, MethodSpec, MethodTable};
 use roost_cluster::rpc::component::{Component, limited};
 use roost_config::{Config, LiveConfig};
@@ -15,14 +15,9 @@ use roost_milvus::services::NodeServices;
 use roost_platform::objects::sample;
 use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::migration::migration_server::{Migration, MigrationServer};
-use roost_state_machine::pb::migration::{
-    AbortImportRequest, AddBatchRequest, BeginImportRequest, CheckSettingsRequest, CheckSettingsResponse,
-    FinishImportRequest, GetImportRequest, Import, Phase, PrepareExportRequest, PrepareExportResponse, ReopenRequest,
-};
-use roost_state_machine::state::cluster::migration::{
-    self, AddBatch, BeginMigration, MAX_BATCH_BYTES, MigrationDigest,
-};
-use roost_state_machine::state::{Command, MigrationCommand, Reply, View};
+use roost_state_machine::pb::migration::{AbortImportRequest, AddBatchRequest, BeginImportRequest, CheckSettingsRequest, CheckSettingsResponse, FinishImportRequest, GetImportRequest, Import, Phase, PrepareExportRequest, PrepareExportResponse, ReopenRequest};
+use roost_state_machine::state::cluster::migration::{self, AbortMigration, AddBatch, BeginMigration, CloseForExport, MAX_BATCH_BYTES, MigrationDigest, PrepareExport, ReopenAfterExport, VerifyMigration};
+use roost_state_machine::state::View;
 use tokio::sync::watch;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
@@ -81,10 +76,6 @@ impl MigrationService {
         self.local_import()
     }
 
-    async fn propose(&self, call: &Call, command: MigrationCommand) -> Result<(), CallError> {
-        self.metastore.propose(call, Command::Migration(command), reply!(Reply::MigrationAck => ())).await
-    }
-
     /// Waits while `is_pending` holds, for at most `timeout` or half of the call's remaining time.
     async fn wait_while(
         &self,
@@ -133,7 +124,7 @@ impl MigrationService {
         if check_only {
             return self.metastore.list(call, move |view| dry_run(view, &begin)).await;
         }
-        self.propose(call, MigrationCommand::Begin(begin)).await?;
+        self.metastore.propose(call, begin).await?;
         self.local_import()
     }
 
@@ -150,7 +141,7 @@ impl MigrationService {
         self.metastore.read_barrier(call).await?;
         let mut import = self.wait_while(call, Duration::MAX, is_early).await?;
         if !is_expected(&import) || import.applied == number {
-            self.propose(call, MigrationCommand::Add(AddBatch { digest, number, batch })).await?;
+            self.metastore.propose(call, AddBatch { digest, number, batch }).await?;
             self.batch_added.send_replace(());
             import = self.local_import()?;
         }
@@ -162,30 +153,27 @@ impl MigrationService {
     }
 
     async fn finish(&self, call: &Call, digest: &[u8]) -> Result<Import, CallError> {
-        self.propose(call, MigrationCommand::Verify { digest: MigrationDigest::try_from(digest)? }).await?;
+        self.metastore.propose(call, VerifyMigration { digest: MigrationDigest::try_from(digest)? })
+            .await?;
         self.wait_while(call, TASK_TIMEOUT, |import| import.phase() == Phase::Verifying).await
     }
 
     async fn abort(&self, call: &Call) -> Result<Import, CallError> {
-        self.propose(call, MigrationCommand::Abort).await?;
+        self.metastore.propose(call, AbortMigration).await?;
         self.wait_while(call, TASK_TIMEOUT, |import| import.phase() == Phase::Aborting).await
     }
 
     /// Stops garbage collection and then stops serving, because Milvus is about to own the files and the WAL.
     async fn hand_over_files(&self, call: &Call) -> Result<PrepareExportResponse, CallError> {
-        self.propose(call, MigrationCommand::PrepareExport).await?;
+        self.metastore.propose(call, PrepareExport).await?;
         self.datacoord.wait_for_gc_step(call).await?;
-        match self.propose(call, MigrationCommand::CloseForExport).await {
-            // Members of an older version do not support `CloseForExport`.
-            Ok(()) | Err(CallError::Rejected(Rejection::NotSupported { .. })) => {}
-            Err(error) => return Err(error),
-        }
+        self.metastore.propose(call, CloseForExport).await?;
         Ok(PrepareExportResponse { root_path: self.root.clone(), closed_index: self.local_import()?.closed_index })
     }
 
     async fn reopen_after_export(&self, call: &Call) -> Result<Import, CallError> {
         if self.get(call).await?.is_exported() {
-            self.propose(call, MigrationCommand::Reopen).await?;
+            self.metastore.propose(call, ReopenAfterExport).await?;
         }
         self.local_import()
     }

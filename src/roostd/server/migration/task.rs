@@ -4,13 +4,13 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use roost_state_machine::state::engine::reply::MigrationAck;
 use roost_cluster::call_error::CallError;
 use roost_cluster::leader::Leader;
 use roost_cluster::leader::cleanup::CleanupTask;
 use roost_state_machine::pb::migration::{Import, Phase};
 use roost_state_machine::state::check::{self, CheckFinding};
-use roost_state_machine::state::cluster::migration::{self, MigrationDigest};
-use roost_state_machine::state::{Command, MigrationCommand};
+use roost_state_machine::state::cluster::migration::{self, ClearMigration, FailMigration, FinishMigration, MigrationDigest};
 
 /// Short, because the cluster accepts no writes during an import. The task runs only while an import is open.
 const INTERVAL: Duration = Duration::from_millis(50);
@@ -30,18 +30,17 @@ impl CleanupTask for ImportTask {
     async fn clean(&self, leader: &Leader) -> Result<(), CallError> {
         loop {
             let import = migration::current(leader.view()?.as_ref())?;
-            let command = match import.phase() {
+            match import.phase() {
                 Phase::Verifying => verify(leader, &import).await?,
-                Phase::Aborting => MigrationCommand::Clear,
+                Phase::Aborting => leader.propose(ClearMigration).await?,
                 Phase::None | Phase::Receiving | Phase::Failed | Phase::Done => return Ok(()),
             };
-            leader.propose(Command::Migration(command)).await?;
         }
     }
 }
 
-/// Checks all tables, and returns the command that finishes or fails the import.
-async fn verify(leader: &Leader, import: &Import) -> Result<MigrationCommand, CallError> {
+/// Checks all tables, and finishes or fails the import.
+async fn verify(leader: &Leader, import: &Import) -> Result<MigrationAck, CallError> {
     let digest = MigrationDigest::try_from(import.digest.as_slice())?;
     let started = Instant::now();
     // The checks stop when this future is dropped, at the end of the term.
@@ -52,10 +51,10 @@ async fn verify(leader: &Leader, import: &Import) -> Result<MigrationCommand, Ca
     let took_ms = started.elapsed().as_millis();
     if report.findings.is_empty() {
         tracing::info!(%digest, records = import.records, took_ms, "the import from Milvus is verified");
-        return Ok(MigrationCommand::Finish { digest });
+        return leader.propose(FinishMigration { digest }).await;
     }
     let line = |CheckFinding { table, key, problem }| format!("row {key} of table {table}: {problem}");
     let problems: Vec<String> = report.findings.into_iter().map(line).collect();
     tracing::error!(%digest, ?problems, "the tables of the import from Milvus disagree");
-    Ok(MigrationCommand::Fail { digest, problems })
+    leader.propose(FailMigration { digest, problems }).await
 }

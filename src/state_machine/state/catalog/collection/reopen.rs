@@ -5,6 +5,7 @@
 //!   these are announced again, and the collection serves meanwhile.
 //! - It never reads a dropped vchannel again. So the segments move to new vchannels, as in an undrop.
 
+use std::fmt;
 use std::io;
 
 use prost::Message;
@@ -16,9 +17,8 @@ use crate::error::Rejection;
 use crate::pb::common::SegmentState;
 use crate::pb::messages::MessageType;
 use crate::pb::store;
-use crate::state::View;
 use crate::state::catalog::channel;
-use crate::state::cluster::backup::cuts;
+use crate::state::cluster::backup::{self, Done, cuts};
 use crate::state::data::collection_snapshot::SnapshotView;
 use crate::state::data::{segment, task};
 use crate::state::engine::context::{ApplyError, CommandContext};
@@ -28,6 +28,7 @@ use crate::state::serving::load;
 use crate::state::streaming::broadcast::outbox;
 use crate::state::streaming::orphan;
 use crate::state::streaming::replayed_drop::{self, DropScope};
+use crate::state::{Apply, Flags, View};
 
 /// Proposed by the leader, when the collection's open vchannels are flushed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -89,16 +90,34 @@ fn why_segments_must_stay(view: &View<'_>, row: &store::Collection) -> io::Resul
     Ok(is_copying.then_some(Repair::Wait("a snapshot of it is being created or restored")))
 }
 
-impl ReopenCollection {
-    pub(crate) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<(), ApplyError> {
-        let row = find_by_id(ctx.txn, self.collection_id)?;
-        match plan(ctx.txn, &row)? {
-            Repair::Announce => self.announce(ctx, row),
-            Repair::NewChannels => self.renew_channels(ctx, row),
-            Repair::Wait(reason) | Repair::Manual(reason) => Err(Rejection::invalid(reason).into()),
-        }
+impl Apply for ReopenCollection {
+    const NAME: &'static str = "reopen_collection";
+    type Reply = Done;
+
+    fn flags(&self) -> Flags {
+        Flags::LONG_RUNNING | Flags::SINCE_13
     }
 
+    fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<Done, ApplyError> {
+        let registry = backup::registry(ctx.txn)?;
+        let row = find_by_id(ctx.txn, self.collection_id)?;
+        match plan(ctx.txn, &row)? {
+            Repair::Announce => self.announce(ctx, row)?,
+            Repair::NewChannels => self.renew_channels(ctx, row)?,
+            Repair::Wait(reason) | Repair::Manual(reason) => return Err(Rejection::invalid(reason).into()),
+        }
+        backup::save_registry(ctx.txn, registry);
+        Ok(Done)
+    }
+}
+
+impl fmt::Display for ReopenCollection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "reopen collection id={}", self.collection_id)
+    }
+}
+
+impl ReopenCollection {
     fn announce(&self, ctx: &mut CommandContext<'_, '_>, mut row: store::Collection) -> Result<(), ApplyError> {
         let partitions = replayed_drop::undone_partitions(ctx.txn, row.id)?;
         let undone_version = replayed_drop::undone_schema_version(ctx.txn, row.id)?;

@@ -2,16 +2,20 @@
 //! to the cut hold exactly the writes before it. Later segments may hold any part of the writes since, which is
 //! harmless as long as a streaming node replays the rest.
 
+use std::fmt;
 use std::io;
 use std::ops::RangeInclusive;
 
 use roost_machine::kv::{Read, Txn};
+use serde::{Deserialize, Serialize};
 
+use super::rows::registry;
+use super::{Done, rows};
 use crate::error::Rejection;
 use crate::pb::store;
-use crate::state::engine::context::ApplyError;
+use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::table::Table;
-use crate::state::{LOGICAL_BITS, View};
+use crate::state::{Apply, Flags, LOGICAL_BITS, View};
 
 /// Keyed by vchannel.
 pub(crate) const CUTS: Table<String, store::BackupCut> = Table::new(0x18, "backup's cut");
@@ -19,23 +23,42 @@ pub(crate) const CUTS: Table<String, store::BackupCut> = Table::new(0x18, "backu
 /// Maximum number of vchannels in one command.
 pub const BATCH_SIZE: usize = 1024;
 
-pub(super) fn record(
-    txn: &mut Txn<'_>,
-    registry: &store::BackupBook,
-    time_ticks: &[(String, u64)],
-) -> Result<(), ApplyError> {
-    if registry.writing.is_empty() || time_ticks.len() > BATCH_SIZE {
-        let detail = format!("only a backup in progress has cuts, at most {BATCH_SIZE} at once");
-        return Err(Rejection::invalid(detail).into());
+/// Records the time ticks at which the backup in progress has flushed these vchannels.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordCuts {
+    pub cuts: Vec<(String, u64)>,
+}
+
+impl Apply for RecordCuts {
+    const NAME: &'static str = "record_backup_cuts";
+    type Reply = Done;
+
+    fn flags(&self) -> Flags {
+        Flags::FREES_SPACE | Flags::LONG_RUNNING | Flags::SINCE_13
     }
-    for (vchannel, time_tick) in time_ticks {
-        // The collection may have been dropped since its flush.
-        if checkpoint_ts(txn, vchannel)?.is_some() {
-            let row = store::BackupCut { number: registry.number, time_tick: *time_tick, ..Default::default() };
-            CUTS.put(txn, vchannel, &row);
+
+    fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<Done, ApplyError> {
+        let registry = registry(ctx.txn)?;
+        if registry.writing.is_empty() || self.cuts.len() > BATCH_SIZE {
+            let detail = format!("only a backup in progress has cuts, at most {BATCH_SIZE} at once");
+            return Err(Rejection::invalid(detail).into());
         }
+        for (vchannel, time_tick) in &self.cuts {
+            // The collection may have been dropped since its flush.
+            if checkpoint_ts(ctx.txn, vchannel)?.is_some() {
+                let row = store::BackupCut { number: registry.number, time_tick: *time_tick, ..Default::default() };
+                CUTS.put(ctx.txn, vchannel, &row);
+            }
+        }
+        rows::save_registry(ctx.txn, registry);
+        Ok(Done)
     }
-    Ok(())
+}
+
+impl fmt::Display for RecordCuts {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "record cuts of {} vchannels", self.cuts.len())
+    }
 }
 
 /// Keeps only the cuts of the restored backup. The state has segments that are newer than the others, and complete.

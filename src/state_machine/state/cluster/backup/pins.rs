@@ -54,10 +54,12 @@ impl BackupPins {
                 backup.ended_ms == 0 || written_ms <= backup.ended_ms.saturating_add(MAX_CLOCK_SKEW_MS);
             // Copying an object store resets its modification times, so check the ids in the path too.
             let existed = predates_backup || ids().max().is_some_and(|id| id < backup.next_id);
-            match (backup.later, backup.lists_open_ids) {
-                (true, _) => existed,
-                (false, true) => is_replaceable && ids().any(|id| backup.open_ids.binary_search(&id).is_ok()),
-                (false, false) => is_replaceable && existed,
+            if backup.later {
+                existed
+            } else if backup.lists_open_ids {
+                is_replaceable && ids().any(|id| backup.open_ids.binary_search(&id).is_ok())
+            } else {
+                is_replaceable && existed
             }
         })
     }

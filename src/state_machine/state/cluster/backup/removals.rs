@@ -5,7 +5,7 @@ use std::io;
 
 use roost_machine::kv::{Read, Txn};
 
-use super::{BACKUP_REGISTRY, BACKUPS, CUTS_SINCE, registry};
+use super::{BACKUP_REGISTRY, BACKUPS, registry};
 use crate::pb::store::{self, AccessRemoval};
 use crate::state::access::operator::AccountChange;
 use crate::state::access::{AlterPrivilegeGroup, GrantKey, GroupMember, ObjectType, Revoke};
@@ -14,7 +14,7 @@ use crate::state::engine::codec;
 use crate::state::engine::context::CommandContext;
 use crate::state::engine::table::Table;
 use crate::state::engine::tables::STREAMING;
-use crate::state::{AccessCommand, Command, View};
+use crate::state::{AccessCommand, Apply, Command, View};
 
 /// Keyed by consecutive numbers.
 pub const REMOVALS: Table<u64, AccessRemoval> = Table::new(0x19, "access removal");
@@ -24,7 +24,7 @@ const EXPIRE_BATCH: usize = 1 << 14;
 
 /// Records a successful command if it may have taken something away.
 pub(crate) fn record(ctx: &mut CommandContext<'_, '_>, command: &Command) -> io::Result<()> {
-    if ctx.apply_version < CUTS_SINCE || !is_removal(command) {
+    if !ctx.rules.records_access_removals() || !is_removal(command) {
         return Ok(());
     }
     let registry = registry(ctx.txn)?;
@@ -50,7 +50,7 @@ pub fn is_removal(command: &Command) -> bool {
         Command::Access(UpdateUser(update)) => update.password_hash.is_some(),
         Command::Access(BindRole(binding)) => !binding.bind,
         Command::Access(ChangeGroup(change)) => !change.add,
-        Command::Access(LimitCollections { limit, .. }) => limit.is_some(),
+        Command::Access(LimitCollections(limited)) => limited.limit.is_some(),
         _ => false,
     }
 }
@@ -71,7 +71,9 @@ pub(super) fn expire(txn: &mut Txn<'_>) -> io::Result<()> {
     let mut oldest_ms = u64::MAX;
     BACKUPS.for_each(txn, &(), |_, row| oldest_ms = oldest_ms.min(row.begun_ms))?;
     let page = REMOVALS.page(txn, &(), None, EXPIRE_BATCH)?;
-    page.iter().take_while(|(_, row)| row.at_ms < oldest_ms).for_each(|(number, _)| REMOVALS.delete(txn, number));
+    for (number, _) in page.iter().take_while(|(_, row)| row.at_ms < oldest_ms) {
+        REMOVALS.delete(txn, number);
+    }
     Ok(())
 }
 
@@ -84,7 +86,7 @@ pub fn replay(txn: &mut Txn<'_>, removals: &[AccessRemoval]) -> io::Result<()> {
     let mut ctx = CommandContext {
         now_ms,
         index: removals.first().map_or(0, |removal| removal.index),
-        apply_version: roost_machine::system::apply_version(txn)?,
+        rules: View::new(txn).rules()?,
         principal: "",
         source: "",
         events: &mut Vec::new(),
@@ -97,7 +99,9 @@ pub fn replay(txn: &mut Txn<'_>, removals: &[AccessRemoval]) -> io::Result<()> {
             ctx.finish(savepoint, result)?;
         }
     }
-    streaming.inspect(|row| STREAMING.put(ctx.txn, &(), row));
+    if let Some(row) = streaming {
+        STREAMING.put(ctx.txn, &(), &row);
+    }
     Ok(())
 }
 

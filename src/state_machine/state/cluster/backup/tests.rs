@@ -1,11 +1,13 @@
 //! Tests of the backup commands, their encoding, and the files that backups pin.
 
-use roost_machine::kv::MemTables;
+use prost::Message;
+use roost_machine::kv::{MemTables, Txn};
 use roost_machine::machine::{ApplyContext, Machine};
 
 use super::*;
+use crate::state::cluster::id;
 use crate::state::engine::codec;
-use crate::state::{Command, Entry, RewindClock, Roost};
+use crate::state::{Command, Entry, Reply, RewindClock, Roost};
 
 #[derive(Default)]
 struct Fixture {
@@ -35,14 +37,15 @@ impl Fixture {
     }
 
     fn begin(&mut self, at_ms: u64) -> store::Backup {
-        let reply = self.run(at_ms, BackupCommand::Begin { series: at_ms as u32 });
+        let reply = self.run(at_ms, BackupCommand::Begin(BeginBackup { series: at_ms as u32 }));
         let Reply::Backup(BackupReply::Begun { name }) = reply else { panic!("{reply:?}") };
         BACKUPS.get(&self.tables, &name).unwrap().unwrap()
     }
 
     fn retain(&mut self, row: store::Backup) -> bool {
         let row = store::Backup { ended_ms: row.begun_ms + 1, ..row };
-        self.run(row.ended_ms, BackupCommand::Keep(row.encode_to_vec())) == Reply::Backup(BackupReply::Done)
+        self.run(row.ended_ms, BackupCommand::Keep(KeepBackup { backup: row.encode_to_vec() }))
+            == Reply::Backup(BackupReply::Done)
     }
 
     fn registry(&self) -> store::BackupBook {
@@ -59,14 +62,14 @@ fn a_backup_from_the_future_protects_what_is_discarded_after_the_clock_went_back
     let mut fixture = Fixture::default();
     let first = fixture.begin(1000);
     fixture.retain(first);
-    fixture.apply(900_000, 11, Command::Backup(BackupCommand::Request));
+    fixture.apply(900_000, 11, Command::Backup(BackupCommand::Request(RequestBackup)));
     let early = fixture.begin(900_000);
     let rewind = |to_ms| Command::RewindClock(RewindClock { to_ms });
     assert!(matches!(fixture.apply(999, 11, rewind(999)), Reply::Rejected(_)), "before the leap");
     assert_eq!(fixture.apply(5000, 11, rewind(5000)), Reply::ClockRewound { now_ms: 5000 });
     // The backup was in progress during the rewind, so its writer still has the wrong time.
     let row = store::Backup { next_id: 50, ended_ms: 900_001, ..early.clone() };
-    fixture.apply(5001, 11, Command::Backup(BackupCommand::Keep(row.encode_to_vec())));
+    fixture.apply(5001, 11, Command::Backup(BackupCommand::Keep(KeepBackup { backup: row.encode_to_vec() })));
     assert!(fixture.pins().pins_record(49, 6000));
     assert_eq!(fixture.registry().success_ms, 5000);
 
@@ -89,7 +92,7 @@ fn a_backup_keeps_the_records_that_existed_at_its_snapshot() {
     let pins = fixture.pins();
     assert!(pins.pins_record(49, 1000) && pins.pins_record(49, u64::MAX));
     assert!(!pins.pins_record(50, 2000) && !pins.pins_record(49, 999));
-    fixture.run(3000, BackupCommand::Remove { name: row.name });
+    fixture.run(3000, BackupCommand::Remove(RemoveBackup { name: row.name }));
     assert!(!fixture.pins().pins_record(49, 1000));
 }
 
@@ -118,21 +121,27 @@ fn a_later_backup_keeps_what_its_ids_cover_whatever_the_times_say() {
 #[test]
 fn an_interrupted_backup_is_given_up_and_its_request_stays() {
     let mut fixture = Fixture::default();
-    assert_eq!(fixture.run(10, BackupCommand::Request), Reply::Backup(BackupReply::Requested { number: 1 }));
+    assert_eq!(
+        fixture.run(10, BackupCommand::Request(RequestBackup)),
+        Reply::Backup(BackupReply::Requested { number: 1 })
+    );
     let first = fixture.begin(1000);
     let second = fixture.begin(2000);
     assert!(!fixture.retain(first), "a deposed leader's backup does not count");
     assert_eq!((fixture.registry().wanted, fixture.registry().attempts), (1, 2));
-    assert!(matches!(fixture.run(2000, BackupCommand::Remove { name: second.name.clone() }), Reply::Rejected(_)));
+    assert!(matches!(
+        fixture.run(2000, BackupCommand::Remove(RemoveBackup { name: second.name.clone() })),
+        Reply::Rejected(_)
+    ));
     // This request came after the snapshot.
-    fixture.run(2000, BackupCommand::Request);
+    fixture.run(2000, BackupCommand::Request(RequestBackup));
     assert!(fixture.retain(second));
     assert_eq!((fixture.registry().wanted, fixture.registry().success_ms), (3, 2000));
     fixture.begin(3000);
-    fixture.run(3001, BackupCommand::Fail { reason: "full".into() });
+    fixture.run(3001, BackupCommand::Fail(FailBackup { reason: "full".into() }));
     let registry = fixture.registry();
     assert_eq!((registry.wanted, registry.failed_number, registry.failures, registry.count), (0, 3, 1, 1));
-    assert!(matches!(fixture.run(3002, BackupCommand::Keep(vec![0xff])), Reply::Rejected(_)));
+    assert!(matches!(fixture.run(3002, BackupCommand::Keep(KeepBackup { backup: vec![0xff] })), Reply::Rejected(_)));
 }
 
 #[test]
@@ -153,7 +162,7 @@ fn a_restored_cluster_inherits_backups_and_begins_its_own_series() {
     assert!(!fixture.retain(store::Backup { name, begun_ms: 3000, ..store::Backup::default() }), "another cluster's");
     let own = fixture.begin(4096);
     assert_eq!((parse_name(&own.name), own.family.as_str()), (Some(("00001000", 3)), "000003e8"));
-    fixture.run(5000, BackupCommand::Remove { name: restored.name });
+    fixture.run(5000, BackupCommand::Remove(RemoveBackup { name: restored.name }));
     assert_eq!(fixture.registry().ancestors["000003e8"], 2);
 }
 
@@ -169,14 +178,14 @@ fn a_name_cannot_be_a_path() {
 fn stored_bytes_are_pinned() {
     let hex = |bytes: Vec<u8>| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     for (command, golden) in [
-        (BackupCommand::Request, "011a00"),
-        (BackupCommand::Begin { series: 7 }, "011a0107"),
-        (BackupCommand::Keep(vec![8, 9]), "011a02020809"),
-        (BackupCommand::Fail { reason: "r".into() }, "011a030172"),
-        (BackupCommand::Remove { name: "n".into() }, "011a04016e"),
-        (BackupCommand::Configure { drop_tolerance_ms: 5 }, "011a0505"),
-        (BackupCommand::Verified { name: "n".into(), fault: "f".into() }, "011a06016e0166"),
-        (BackupCommand::RecordCuts(vec![("v".into(), 3)]), "011a0701017603"),
+        (BackupCommand::Request(RequestBackup), "011a00"),
+        (BackupCommand::Begin(BeginBackup { series: 7 }), "011a0107"),
+        (BackupCommand::Keep(KeepBackup { backup: vec![8, 9] }), "011a02020809"),
+        (BackupCommand::Fail(FailBackup { reason: "r".into() }), "011a030172"),
+        (BackupCommand::Remove(RemoveBackup { name: "n".into() }), "011a04016e"),
+        (BackupCommand::Configure(ConfigureBackups { drop_tolerance_ms: 5 }), "011a0505"),
+        (BackupCommand::Verified(RecordVerification { name: "n".into(), fault: "f".into() }), "011a06016e0166"),
+        (BackupCommand::RecordCuts(RecordCuts { cuts: vec![("v".into(), 3)] }), "011a0701017603"),
         (BackupCommand::Reopen(ReopenCollection { collection_id: 1, ts: 3 }), "011a080203"),
     ] {
         assert_eq!(hex(codec::encode(&Command::Backup(command)).unwrap()), golden);
@@ -197,7 +206,11 @@ fn a_row_has_no_field_that_an_older_member_would_drop() {
     for (apply_version, expected) in [(12, ""), (13, "late")] {
         let mut fixture = Fixture::default();
         let row = store::Backup { ended_ms: 1001, unflushed: "late".into(), ..fixture.begin(1000) };
-        fixture.apply(1001, apply_version, Command::Backup(BackupCommand::Keep(row.encode_to_vec())));
+        fixture.apply(
+            1001,
+            apply_version,
+            Command::Backup(BackupCommand::Keep(KeepBackup { backup: row.encode_to_vec() })),
+        );
         assert_eq!(list_retained(&fixture.tables).unwrap()[0].unflushed, expected);
         assert_eq!(fixture.registry().is_incomplete, !expected.is_empty());
     }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{KEPT_PASSWORD_SINCE, stash};
+use super::stash;
 use crate::error::Rejection;
 use crate::pb::migration::access_record::Kind;
 use crate::pb::migration::{self, AccessRecord, Membership};
@@ -31,7 +31,7 @@ fn put_user(ctx: &mut CommandContext<'_, '_>, record: &migration::User) -> Resul
     if AccessView::new(ctx.txn).user(&record.name)?.is_some() {
         return Err(duplicate(&format!("user {}", record.name)));
     }
-    if !record.keeps_password || ctx.apply_version < KEPT_PASSWORD_SINCE {
+    if !record.keeps_password || !ctx.rules.migration_keeps_passwords() {
         return user::insert(ctx, &record.name, &record.password_hash, &record.description);
     }
     let missing =

@@ -1,30 +1,30 @@
 //! Starts a migration from Milvus (an `Import`): checks that the cluster has no user data, and clears its other state.
 
+use std::fmt;
 use std::io;
 use std::ops::ControlFlow;
 
 use roost_machine::kv::{Read, Space};
 use serde::{Deserialize, Serialize};
 
-use super::records::format_key;
-use super::{MigrationDigest, clear, stash};
+use super::keys::{ROOST_PREFIX, format_key};
+use super::{MigrationDigest, stash, wipe};
 use crate::error::Rejection;
 use crate::pb::migration::{Former, Import, Phase};
 use crate::state::access::{ROOT, is_built_in};
 use crate::state::cluster::{journal, worker};
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::limits::{MAX_DESCRIPTION_BYTES, MAX_NAME_BYTES};
+use crate::state::engine::reply::MigrationAck;
 use crate::state::engine::tables::{
     COLLECTIONS, DATABASES, MIGRATION, PRIVILEGE_GROUPS, RESOURCE_GROUPS, ROLES, STREAMING, USERS,
 };
 use crate::state::streaming::quarantine::WOODPECKER_PREFIX;
 use crate::state::undrop::DROPPED;
-use crate::state::{DEFAULT_DATABASE_ID, DEFAULT_GROUP, Event, keyspace};
+use crate::state::{Apply, DEFAULT_DATABASE_ID, DEFAULT_GROUP, Event, Flags, keyspace};
 
 /// Maximum number of leftover rows that an empty cluster may have from earlier use. One command deletes them all.
 const MAX_LEFTOVER_ROWS: usize = 1 << 18;
-/// The prefix of the keys that Roost writes outside Milvus' root path.
-pub(super) const ROOST_PREFIX: &str = "roost/";
 
 /// Starts a migration, identified by the digest of all its batches. Does nothing if it is in progress or done.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,8 +36,15 @@ pub struct BeginMigration {
     pub description: String,
 }
 
-impl BeginMigration {
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<(), ApplyError> {
+impl Apply for BeginMigration {
+    const NAME: &'static str = "begin_migration";
+    type Reply = MigrationAck;
+
+    fn flags(&self) -> Flags {
+        Flags::IDEMPOTENT | Flags::LONG_RUNNING
+    }
+
+    fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<MigrationAck, ApplyError> {
         let current = super::current(ctx.txn)?;
         if current.is_in_progress() && (current.phase() == Phase::Aborting || !current.has_digest(self.digest)) {
             return Err(conflict(&current).into());
@@ -46,7 +53,7 @@ impl BeginMigration {
             return Err(Rejection::invalid("the cluster was exported: use `roostctl export undo` first").into());
         }
         if current.has_digest(self.digest) {
-            return Ok(());
+            return Ok(MigrationAck);
         }
         self.validate(ctx.txn)?;
         let mut import = Import {
@@ -62,14 +69,23 @@ impl BeginMigration {
             ..Import::default()
         };
         stash::save(ctx.txn)?;
-        if !clear::step(ctx, &mut import, MAX_LEFTOVER_ROWS)? {
+        if !wipe::step(ctx, &mut import, MAX_LEFTOVER_ROWS)? {
             return Err(not_empty(&format!("more than {MAX_LEFTOVER_ROWS} rows from earlier use")).into());
         }
         MIGRATION.put(ctx.txn, &(), &import);
         ctx.events.push(Event::MigrationChanged);
-        Ok(journal::event(journal::MIGRATION, "began", self.digest).detail(self.description.clone()).write(ctx)?)
+        journal::event(journal::MIGRATION, "began", self.digest).detail(self.description.clone()).write(ctx)?;
+        Ok(MigrationAck)
     }
+}
 
+impl fmt::Display for BeginMigration {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "begin migration {} batches={}", self.digest, self.batches)
+    }
+}
+
+impl BeginMigration {
     /// Returns the rejection that this command would get, if any, without applying it.
     pub fn precheck(&self, read: &dyn Read) -> io::Result<Option<Rejection>> {
         match self.validate(read) {

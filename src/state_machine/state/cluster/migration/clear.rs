@@ -1,92 +1,58 @@
-//! Empties the cluster before a migration from Milvus (an `Import`), and after an abort. Every table not listed here is
-//! cleared, so a new table needs an entry only if it must be preserved. A table's tag is the first byte of its keys.
+//! Deletes what an aborted migration from Milvus has written, and puts back what it had set aside.
 
-use std::io;
-use std::ops::{Bound, ControlFlow};
+use std::fmt;
 
-use prost::Message;
-use roost_machine::kv::{KeyRange, Read, Space};
+use serde::{Deserialize, Serialize};
 
-use super::records::{PreservedKeys, write_keys};
-use crate::pb::migration::Import;
-use crate::pb::store::KeyRow;
-use crate::state::access;
-use crate::state::data::garbage::{GARBAGE, OWNERSHIP, PAUSES, RUNS};
-use crate::state::engine::clock;
+use super::{MigrationDigest, stash, wipe};
+use crate::pb::migration::{Import, Phase};
+use crate::state::cluster::{id, journal};
+use crate::state::data::garbage;
 use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::tables::{
-    ACCESS_TOTALS, BALANCE, DATABASES, KEY_SPACE, LEASE_KEYS, LEASES, TASK_RULES, TOTALS, WORKER_CHANGES, WORKER_META,
-};
+use crate::state::engine::limits::test_scaled;
+use crate::state::engine::reply::MigrationAck;
+use crate::state::engine::tables::MIGRATION;
+use crate::state::{Apply, Flags};
 
-/// Tables with lower tags are preserved: the cluster's clock, counters, events, settings, backups and stored replies.
-const FIRST_TAG: u8 = DATABASES.tag();
-/// The other tables to preserve. They hold operator settings, or revisions that must never decrease.
-const PRESERVED_TAGS: [u8; 12] = [
-    ACCESS_TOTALS.tag(),
-    KEY_SPACE.tag(),
-    LEASES.tag(),
-    LEASE_KEYS.tag(),
-    WORKER_META.tag(),
-    WORKER_CHANGES.tag(),
-    BALANCE.tag(),
-    TASK_RULES.tag(),
-    GARBAGE.tag(),
-    RUNS.tag(),
-    PAUSES.tag(),
-    OWNERSHIP.tag(),
-];
+/// Number of rows that one step of an abort deletes.
+const CLEAR_BATCH: usize = 1 << 14;
 
-/// Deletes up to `limit` rows and `limit` etcd keys. Once none are left, writes the initial rows and returns true.
-/// `cleared_until` is the cursor (space byte, last key), so that a step does not rescan earlier deletions.
-pub(super) fn step(ctx: &mut CommandContext<'_, '_>, import: &mut Import, limit: usize) -> Result<bool, ApplyError> {
-    let cursor = std::mem::take(&mut import.cleared_until);
-    let (space, after) = cursor.split_first().map_or((Space::STATE, &[][..]), |(space, key)| (Space(*space), key));
-    let rows = if space == Space::STATE { next_rows(ctx.txn, after, limit)? } else { Vec::new() };
-    rows.iter().for_each(|key| ctx.txn.delete(Space::STATE, key.as_slice()));
-    if let Some(last) = rows.get(limit - 1) {
-        import.cleared_until = [&[Space::STATE.0], last.as_slice()].concat();
-        return Ok(false);
+/// The leader deletes a batch of the aborted migration's rows. The cluster resumes serving after the last batch.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClearMigration;
+
+impl Apply for ClearMigration {
+    const NAME: &'static str = "clear_migration";
+    type Reply = MigrationAck;
+
+    fn flags(&self) -> Flags {
+        Flags::IDEMPOTENT | Flags::FREES_SPACE | Flags::LONG_RUNNING
     }
-    let keys = next_keys(ctx.txn, import, if space == Space::KEYS { after } else { &[] }, limit)?;
-    if let Some(last) = keys.get(limit - 1) {
-        import.cleared_until = [&[Space::KEYS.0], last.as_slice()].concat();
-    }
-    write_keys(ctx, keys.into_iter().map(|key| (key, None)).collect())?;
-    if !import.cleared_until.is_empty() {
-        return Ok(false);
-    }
-    TOTALS.delete_if_exists(ctx.txn, &())?;
-    clock::write_initial_rows(ctx.txn, import.former.unwrap_or_default().founded_ms);
-    access::reseed(ctx)?;
-    Ok(true)
-}
 
-fn stop_at_limit(keys: &[Vec<u8>], limit: usize) -> ControlFlow<()> {
-    if keys.len() < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-}
-
-/// Returns the keys of the next rows to delete.
-fn next_rows(read: &dyn Read, after: &[u8], limit: usize) -> io::Result<Vec<Vec<u8>>> {
-    let mut keys = Vec::new();
-    let from = if after.is_empty() { Bound::Included(&[FIRST_TAG][..]) } else { Bound::Excluded(after) };
-    read.scan(Space::STATE, KeyRange { from, to: Bound::Unbounded }, false, &mut |key, _| {
-        if key.first().is_some_and(|tag| !PRESERVED_TAGS.contains(tag)) {
-            keys.push(key.to_vec());
+    fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<MigrationAck, ApplyError> {
+        let mut import = super::current(ctx.txn)?;
+        if import.phase() != Phase::Aborting {
+            return Ok(MigrationAck);
         }
-        Ok(stop_at_limit(&keys, limit))
-    })?;
-    Ok(keys)
+        if !wipe::step(ctx, &mut import, test_scaled(CLEAR_BATCH))? {
+            MIGRATION.put(ctx.txn, &(), &import);
+            return Ok(MigrationAck);
+        }
+        stash::restore(ctx.txn)?;
+        if import.counters.is_some() {
+            // The id counter has jumped past the old cluster's ids, whose files must not count as this cluster's.
+            let first_id = id::next(ctx.txn)?;
+            garbage::set_first_id(ctx.txn, first_id)?;
+        }
+        super::resume_serving(ctx, &Import { ended_ms: ctx.now_ms, former: import.former, ..Import::default() })?;
+        let digest = MigrationDigest::try_from(import.digest.as_slice())?;
+        journal::event(journal::MIGRATION, "aborted", digest).detail(import.description).write(ctx)?;
+        Ok(MigrationAck)
+    }
 }
 
-/// Returns the next etcd keys to delete.
-fn next_keys(read: &dyn Read, import: &Import, after: &[u8], limit: usize) -> io::Result<Vec<Vec<u8>>> {
-    let preserved = PreservedKeys::new(import);
-    let mut keys = Vec::new();
-    read.scan(Space::KEYS, KeyRange { from: Bound::Excluded(after), to: Bound::Unbounded }, false, &mut |key, row| {
-        if key != preserved.counter && !preserved.is_setting(key, &KeyRow::decode(row)?) {
-            keys.push(key.to_vec());
-        }
-        Ok(stop_at_limit(&keys, limit))
-    })?;
-    Ok(keys)
+impl fmt::Display for ClearMigration {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "clear aborted migration")
+    }
 }

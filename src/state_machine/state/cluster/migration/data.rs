@@ -11,7 +11,7 @@ use crate::pb::migration::{self, BulkImport, DataRecord, Segments};
 use crate::pb::schema::CollectionSchema;
 use crate::pb::store::{self, ImportStage};
 use crate::state::LOGICAL_BITS;
-use crate::state::catalog::collection::dialect::{DERIVED_FEATURES_SINCE, predates_function};
+use crate::state::catalog::collection::dialect::predates_function;
 use crate::state::catalog::index;
 use crate::state::cluster::worker::{Feature, record_use};
 use crate::state::data::import::tables::{IMPORT_INPUTS, IMPORT_JOBS, IMPORT_TASKS, OPEN_IMPORTS};
@@ -93,7 +93,7 @@ fn put_segment(
         row.dropped_at_ms = ctx.now_ms;
     }
     let row = segment::save_files(ctx, row, &files)?;
-    if !is_dropped && ctx.apply_version >= DERIVED_FEATURES_SINCE && predates_function(&collection.schema, &files) {
+    if !is_dropped && ctx.rules.derives_used_features() && predates_function(&collection.schema, &files) {
         record_use(ctx, Feature::AddFunction)?;
     }
     let mut indexed = 0;

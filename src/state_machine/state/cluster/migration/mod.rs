@@ -10,18 +10,24 @@
 //! While a migration is in progress, `apply` rejects almost all other commands. Records emit no events: subscribers
 //! reload everything when a migration starts and when it ends.
 
+mod abort;
 mod access;
+mod add_batch;
 mod begin;
 mod catalog;
 mod clear;
-mod command;
+mod close;
 mod data;
 mod digest;
-mod end;
-mod records;
+mod fail;
+mod finish;
+mod keys;
+mod prepare_export;
 mod serving;
 mod stash;
 mod streaming;
+mod verify;
+mod wipe;
 
 use std::io;
 
@@ -29,17 +35,36 @@ use roost_machine::kv::Read;
 
 use crate::error::Rejection;
 use crate::pb::migration::{Import, Phase};
-use crate::state::engine::context::ApplyError;
-use crate::state::engine::tables::{DATABASES, MIGRATION};
-use crate::state::{Command, DEFAULT_DATABASE_ID};
+use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::engine::registry::commands;
+use crate::state::engine::tables::{DATABASES, MIGRATION, STREAMING};
+use crate::state::{Command, DEFAULT_DATABASE_ID, Event};
 
+pub use abort::AbortMigration;
+pub use add_batch::{AddBatch, MAX_BATCH_BYTES};
 pub use begin::BeginMigration;
-pub use command::MigrationCommand;
+pub use clear::ClearMigration;
+pub use close::{CloseForExport, ReopenAfterExport};
 pub use digest::MigrationDigest;
-pub use records::{AddBatch, MAX_BATCH_BYTES};
+pub use fail::FailMigration;
+pub use finish::FinishMigration;
+pub use prepare_export::PrepareExport;
+pub use verify::VerifyMigration;
 
-/// The first apply version in which an imported user can keep the password that it had in Roost.
-pub const KEPT_PASSWORD_SINCE: u32 = 13;
+commands! {
+    pub enum MigrationCommand in Command {
+        0 => Begin(BeginMigration),
+        1 => Add(AddBatch),
+        2 => Verify(VerifyMigration),
+        3 => Finish(FinishMigration),
+        4 => Fail(FailMigration),
+        5 => Abort(AbortMigration),
+        6 => Clear(ClearMigration),
+        7 => PrepareExport(PrepareExport),
+        8 => CloseForExport(CloseForExport),
+        9 => Reopen(ReopenAfterExport),
+    }
+}
 
 const EXPORTED_MESSAGE: &str = "the cluster serves nothing, because its metadata was exported to Milvus";
 
@@ -123,4 +148,23 @@ fn find(read: &dyn Read, digest: MigrationDigest) -> Result<Import, ApplyError> 
         return Err(Rejection::invalid(format!("the import {digest} has not begun, or was aborted")).into());
     }
     Ok(import)
+}
+
+fn find_verifying(read: &dyn Read, digest: MigrationDigest) -> Result<Import, ApplyError> {
+    let import = find(read, digest)?;
+    match import.phase() {
+        Phase::Verifying => Ok(import),
+        _ => Err(Rejection::invalid(format!("the import {digest} is not being verified")).into()),
+    }
+}
+
+fn resume_serving(ctx: &mut CommandContext<'_, '_>, import: &Import) -> io::Result<()> {
+    // Bump the revision, because nodes publish the pchannel assignments only for a revision they have not seen.
+    let old_revision = import.former.unwrap_or_default().streaming_revision;
+    let mut streaming = STREAMING.get_or_default(ctx.txn, &())?;
+    streaming.revision = streaming.revision.max(old_revision).saturating_add(1);
+    STREAMING.put(ctx.txn, &(), &streaming);
+    MIGRATION.put(ctx.txn, &(), import);
+    ctx.events.push(Event::MigrationChanged);
+    Ok(())
 }

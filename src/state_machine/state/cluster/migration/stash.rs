@@ -20,7 +20,9 @@ pub(super) fn save(txn: &mut Txn<'_>) -> io::Result<()> {
             Ok(ControlFlow::Continue(()))
         })?;
     }
-    rows.iter().for_each(|(key, row)| REPLACED_ROWS.put(txn, key, row));
+    for (key, row) in &rows {
+        REPLACED_ROWS.put(txn, key, row);
+    }
     Ok(())
 }
 
@@ -43,7 +45,8 @@ pub(super) fn restore(txn: &mut Txn<'_>) -> io::Result<()> {
 }
 
 pub(super) fn discard(txn: &mut Txn<'_>) -> io::Result<()> {
-    let copies = REPLACED_ROWS.page(txn, &(), None, usize::MAX)?;
-    copies.iter().for_each(|(key, _)| REPLACED_ROWS.delete(txn, key));
+    for (key, _) in REPLACED_ROWS.page(txn, &(), None, usize::MAX)? {
+        REPLACED_ROWS.delete(txn, &key);
+    }
     Ok(())
 }

@@ -1,46 +1,30 @@
-//! Snapshots that the leader reads from files, in batches. That of a bundle is hidden, and lives only for its restore.
-//! One that Milvus took before a migration becomes an ordinary snapshot.
-//!
-//! The files are untrusted, so everything that a later step relies on is checked here.
+//! The leader reads a snapshot's segments from untrusted files, in batches: those of a bundle, or of a snapshot that
+//! Milvus took before a migration, which then becomes an ordinary snapshot.
 
 use std::collections::BTreeSet;
+use std::fmt;
 
-use prost::Message;
 use roost_machine::kv::Read;
 use serde::{Deserialize, Serialize};
 
-use super::create::{self, MAX_SNAPSHOTS};
+use super::create::MAX_SNAPSHOTS;
 use super::lifecycle::MAX_PINS;
+use super::rows::{save, save_job};
+use super::validate::{are_distinct, decode, define, require};
 use super::{
-    BundleAddress, DATA_GROUP, DEFINITIONS, JOBS, L0_GROUP, NAMES, PINS, RestoreSnapshot, SNAPSHOT_SEGMENTS, SNAPSHOTS,
-    SnapshotReply, SnapshotResult, save, save_job,
+    DATA_GROUP, DEFINITIONS, JOBS, L0_GROUP, NAMES, PINS, SNAPSHOTS, SNAPSHOT_SEGMENTS, SnapshotOutcome, capture,
 };
 use crate::error::Rejection;
 use crate::pb::common::SegmentLevel;
-use crate::pb::schema::CollectionSchema;
 use crate::pb::store::{self, CollectionSnapshotState, RestoreStage};
-use crate::state::catalog::collection::dialect::{self, DERIVED_FEATURES_SINCE};
-use crate::state::catalog::collection::field_ids::has_dropped_field;
-use crate::state::catalog::{index_kind, memory, schema};
+use crate::state::catalog::collection::dialect;
 use crate::state::cluster::id;
 use crate::state::cluster::worker::{Feature, use_feature};
 use crate::state::data::task::TaskView;
-use crate::state::engine::context::{ApplyError, CommandContext, CommandResult};
-use crate::state::engine::limits::{MAX_INDEXES, MAX_NAME_BYTES};
+use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::engine::limits::MAX_NAME_BYTES;
 use crate::state::engine::tables::{COLLECTIONS, SEGMENTS};
-
-/// Creates a collection from a bundle's definition. The job then waits for the bundle's segments.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RestoreBundle {
-    /// The bundle's metadata file.
-    pub address: BundleAddress,
-    pub files_dir: String,
-    /// An encoded `SnapshotDefinition`.
-    #[serde(with = "serde_bytes")]
-    pub definition: Vec<u8>,
-    /// Its collection id and name are those in the bundle.
-    pub restore: RestoreSnapshot,
-}
+use crate::state::{Apply, Flags};
 
 /// Adds segments to a snapshot that is being read. Known ones are skipped, so a new leader can begin again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,78 +36,17 @@ pub struct IngestBatch {
     pub is_last: bool,
 }
 
-fn require(condition: bool, problem: &str) -> Result<(), Rejection> {
-    if condition { Ok(()) } else { Err(Rejection::invalid(format!("invalid snapshot: {problem}"))) }
-}
+impl Apply for IngestBatch {
+    const NAME: &'static str = "ingest_collection_snapshot";
+    type Reply = SnapshotOutcome;
 
-fn decode<M: Message + Default>(bytes: &[u8]) -> Result<M, Rejection> {
-    M::decode(bytes).map_err(|error| Rejection::invalid(format!("invalid snapshot: {error}")))
-}
-
-fn are_distinct<T: Ord>(items: impl IntoIterator<Item = T>) -> bool {
-    let mut seen = BTreeSet::new();
-    items.into_iter().all(|item| seen.insert(item))
-}
-
-impl RestoreBundle {
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
-        use_feature(ctx, Feature::Snapshots)?;
-        require(self.restore.name.len() <= MAX_NAME_BYTES, "its name is too long")?;
-        let definition: store::SnapshotDefinition = decode(&self.definition)?;
-        let BundleAddress { uri, spec } = self.address.clone();
-        let mut row = store::CollectionSnapshot {
-            id: id::alloc(ctx, 1)?,
-            name: self.restore.name.clone(),
-            state: CollectionSnapshotState::Reading.into(),
-            created_ms: ctx.now_ms,
-            bundle: Some(store::BundleSource { uri, spec, files_dir: self.files_dir.clone() }),
-            ..store::CollectionSnapshot::default()
-        };
-        let schema = define(ctx, &mut row, &definition)?;
-        let is_gapped = definition.collection.as_ref().is_some_and(|old| has_dropped_field(&schema, &old.properties));
-        if is_gapped && ctx.apply_version >= DERIVED_FEATURES_SINCE {
-            use_feature(ctx, Feature::DropField)?;
-        }
-        for index in &definition.indexes {
-            if let Some(field) = schema::find_field(&schema, index.field_id) {
-                index_kind::check_and_record_use(ctx, field, index)?;
-            }
-        }
-        self.restore.begin(ctx, row, definition)
+    fn flags(&self) -> Flags {
+        Flags::LONG_RUNNING
     }
-}
 
-/// Checks and writes a definition, and returns its schema. The rest is checked when a collection is created from it.
-fn define(
-    ctx: &mut CommandContext<'_, '_>,
-    row: &mut store::CollectionSnapshot,
-    definition: &store::SnapshotDefinition,
-) -> Result<CollectionSchema, Rejection> {
-    let store::SnapshotDefinition { collection, partitions, indexes } = definition;
-    let collection = collection.clone().unwrap_or_default();
-    let schema = schema::check(&collection.schema, &collection.name)?;
-    let has_channels = collection.vchannels.len() == collection.shards as usize && are_distinct(&collection.vchannels);
-    require(has_channels, "it does not have one channel for each shard")?;
-    row.partitions = partitions.iter().map(|partition| partition.id).collect();
-    row.indexes = indexes.iter().map(|index| index.id).collect();
-    let are_ids = |ids: &[i64]| [0].iter().chain(ids).is_sorted_by(|first, second| first < second);
-    require(are_ids(&row.partitions) && are_ids(&row.indexes), "a partition or an index has no id of its own")?;
-    require(indexes.len() <= MAX_INDEXES, "it has too many indexes")?;
-    memory::INDEXES.check(indexes.iter().map(memory::index_size).sum())?;
-    for index in indexes {
-        require((1..=MAX_NAME_BYTES).contains(&index.name.len()), "the name of an index is empty or too long")?;
-        require(schema::find_field(&schema, index.field_id).is_some(), "an index has no field")?;
-    }
-    require(are_distinct(indexes.iter().map(|index| &index.name)), "two indexes have the same name")?;
-    require(are_distinct(indexes.iter().map(|index| (index.field_id, index.json_path()))), "a field has two indexes")?;
-    DEFINITIONS.put(ctx.txn, &row.id, definition);
-    Ok(schema)
-}
-
-impl IngestBatch {
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> SnapshotResult {
+    fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<SnapshotOutcome, ApplyError> {
         let row = SNAPSHOTS.get(ctx.txn, &self.id)?.filter(store::CollectionSnapshot::is_reading);
-        let Some(mut row) = row else { return Ok(SnapshotReply::Gone) };
+        let Some(mut row) = row else { return Ok(SnapshotOutcome::Gone) };
         let batch: store::SnapshotBatch = decode(&self.batch)?;
         let mut definition = DEFINITIONS.get_or_default(ctx.txn, &row.id)?;
         if definition.collection.is_none() {
@@ -143,12 +66,12 @@ impl IngestBatch {
             } else if segment.has_manifest() {
                 use_feature(ctx, Feature::StorageV3)?;
             }
-            if row.bundle.is_some() && ctx.apply_version >= DERIVED_FEATURES_SINCE {
+            if row.bundle.is_some() && ctx.rules.derives_used_features() {
                 dialect::use_features(ctx, &dialect::segment_features(&schema, &member))?;
             }
             let known = |group| SNAPSHOT_SEGMENTS.get(ctx.txn, &(row.id, group, segment.id));
             if known(L0_GROUP)?.is_none() && known(DATA_GROUP)?.is_none() {
-                create::add_member(ctx.txn, &row, &member, &mut size);
+                capture::add_member(ctx.txn, &row, &member, &mut size);
             }
         }
         row.size = Some(size);
@@ -160,7 +83,13 @@ impl IngestBatch {
             save_job(ctx, &store::RestoreJob { stage: RestoreStage::Planning.into(), segments: size.segments, ..job })?;
         }
         save(ctx, &row)?;
-        Ok(SnapshotReply::Done)
+        Ok(SnapshotOutcome::Done)
+    }
+}
+
+impl fmt::Display for IngestBatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "ingest snapshot id={} last={}", self.id, self.is_last)
     }
 }
 

@@ -5,15 +5,11 @@ use std::io;
 
 use roost_machine::kv::Read;
 
-use super::create::{self, MAX_SNAPSHOTS};
-use super::{
-    BATCH_SIZE, DEFINITIONS, FLUSHING, HOLDS, IN_PROGRESS, NAMES, PINS, SNAPSHOT_SEGMENTS, SNAPSHOTS, SnapshotReply,
-    SnapshotResult, SnapshotView, cut, emit_changed, remove, restore, save,
-};
+use super::rows::{emit_changed, remove, save};
+use super::{BATCH_SIZE, DEFINITIONS, FLUSHING, HOLDS, IN_PROGRESS, SNAPSHOT_SEGMENTS, SnapshotView};
 use crate::error::Rejection;
 use crate::pb::store::{self, CollectionSnapshotState, CollectionState};
-use crate::state::catalog::collection;
-use crate::state::cluster::{id, journal};
+use crate::state::cluster::journal;
 use crate::state::data::garbage;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::limits::test_scaled;
@@ -32,31 +28,6 @@ pub(super) fn find_ready(
         .ok_or_else(|| Rejection::SnapshotNotFound { snapshot: ctx.name_for_error(name), collection: collection_id })?)
 }
 
-pub(super) fn drop_by_name(ctx: &mut CommandContext<'_, '_>, collection_id: i64, name: &str) -> SnapshotResult {
-    let Some(mut row) = SnapshotView::new(ctx.txn).get_by_name(collection_id, name)? else {
-        return Ok(SnapshotReply::Gone);
-    };
-    clear_expired(&mut row, ctx.now_ms);
-    if !row.pins.is_empty() {
-        return Err(Rejection::SnapshotPinned { snapshot: row.name }.into());
-    }
-    begin_drop(ctx, row, "")?;
-    Ok(SnapshotReply::Done)
-}
-
-pub(super) fn pin(ctx: &mut CommandContext<'_, '_>, collection_id: i64, name: &str, ttl_ms: u64) -> SnapshotResult {
-    collection::find_by_id(ctx.txn, collection_id)?;
-    let row = find_ready(ctx, collection_id, name)?;
-    let id = id::alloc(ctx, 1)?;
-    let expires_ms = if ttl_ms == 0 { 0 } else { ctx.now_ms.saturating_add(ttl_ms) };
-    add_pin(ctx, row, store::SnapshotPin { id, expires_ms, of_restore: false })?;
-    journal::event(journal::COLLECTION_SNAPSHOT, "pinned", name)
-        .collection(collection_id)
-        .detail(format!("pin {id}"))
-        .write(ctx)?;
-    Ok(SnapshotReply::Created { id })
-}
-
 pub(super) fn add_pin(
     ctx: &mut CommandContext<'_, '_>,
     mut row: store::CollectionSnapshot,
@@ -69,15 +40,6 @@ pub(super) fn add_pin(
     Ok(save(ctx, &row)?)
 }
 
-pub(super) fn unpin(ctx: &mut CommandContext<'_, '_>, pin: i64) -> SnapshotResult {
-    let Some(store::Reference { id }) = PINS.get(ctx.txn, &pin)? else { return Ok(SnapshotReply::Gone) };
-    let row = SNAPSHOTS.get(ctx.txn, &id)?.ok_or_else(|| SNAPSHOTS.missing(&id))?;
-    let event = journal::event(journal::COLLECTION_SNAPSHOT, "unpinned", &row.name).collection(row.collection_id);
-    event.detail(format!("pin {pin}")).write(ctx)?;
-    remove_pin(ctx, row, pin)?;
-    Ok(SnapshotReply::Done)
-}
-
 pub(super) fn remove_pin(
     ctx: &mut CommandContext<'_, '_>,
     mut row: store::CollectionSnapshot,
@@ -87,29 +49,8 @@ pub(super) fn remove_pin(
     save_or_drop(ctx, row)
 }
 
-/// Drops a dropped collection's unpinned snapshots, and fails any restore into that collection.
-pub(crate) fn on_collection_dropped(ctx: &mut CommandContext<'_, '_>, collection_id: i64) -> io::Result<()> {
-    for (_, store::Reference { id }) in NAMES.page(ctx.txn, &collection_id, None, test_scaled(MAX_SNAPSHOTS))? {
-        let row = SNAPSHOTS.get(ctx.txn, &id)?.ok_or_else(|| SNAPSHOTS.missing(&id))?;
-        // The leader removes expired pins later, with `SnapshotCommand::Advance`.
-        if row.pins.is_empty() {
-            begin_drop(ctx, row, "with its collection")?;
-        }
-    }
-    restore::on_target_dropped(ctx, collection_id)
-}
-
-pub(super) fn advance(ctx: &mut CommandContext<'_, '_>, row: store::CollectionSnapshot) -> io::Result<()> {
-    match row.state() {
-        CollectionSnapshotState::Flushing => cut::expire(ctx, row),
-        CollectionSnapshotState::Taking => create::copy_batch(ctx, row),
-        CollectionSnapshotState::Reading | CollectionSnapshotState::Ready => save_or_drop(ctx, row),
-        CollectionSnapshotState::Dropping | CollectionSnapshotState::Unspecified => purge_batch(ctx, &row),
-    }
-}
-
 /// Clears expired pins and protection, then saves the snapshot, or drops it if it has no pin and no collection.
-fn save_or_drop(ctx: &mut CommandContext<'_, '_>, mut row: store::CollectionSnapshot) -> io::Result<()> {
+pub(super) fn save_or_drop(ctx: &mut CommandContext<'_, '_>, mut row: store::CollectionSnapshot) -> io::Result<()> {
     clear_expired(&mut row, ctx.now_ms);
     if row.pins.is_empty() && (row.bundle.is_some() || !has_collection(ctx.txn, row.collection_id)?) {
         return begin_drop(ctx, row, "with its last pin, after its collection");
@@ -121,7 +62,7 @@ fn has_collection(read: &dyn Read, id: i64) -> io::Result<bool> {
     Ok(COLLECTIONS.get(read, &id)?.is_some_and(|row| row.state() == CollectionState::Created))
 }
 
-fn clear_expired(row: &mut store::CollectionSnapshot, now_ms: u64) {
+pub(super) fn clear_expired(row: &mut store::CollectionSnapshot, now_ms: u64) {
     row.pins.retain(|pin| pin.expires_ms == 0 || pin.expires_ms > now_ms);
     if row.protected_until_ms <= now_ms {
         row.protected_until_ms = 0;
@@ -152,12 +93,14 @@ pub(super) fn begin_drop(
 }
 
 /// Releases the files of a batch of segments to garbage collection, and deletes the snapshot after the last batch.
-fn purge_batch(ctx: &mut CommandContext<'_, '_>, row: &store::CollectionSnapshot) -> io::Result<()> {
+pub(super) fn purge_batch(ctx: &mut CommandContext<'_, '_>, row: &store::CollectionSnapshot) -> io::Result<()> {
     let page = SNAPSHOT_SEGMENTS.page(ctx.txn, &row.id, None, test_scaled(BATCH_SIZE))?;
     for (key, segment) in &page {
         SNAPSHOT_SEGMENTS.delete(ctx.txn, key);
         if row.bundle.is_none() {
-            segment.held_ids().for_each(|id| HOLDS.delete(ctx.txn, &(id, row.id)));
+            for id in segment.held_ids() {
+                HOLDS.delete(ctx.txn, &(id, row.id));
+            }
             garbage::reset_discard_time(ctx, key.2, &segment.indexes)?;
         }
     }

@@ -9,75 +9,17 @@ use std::io;
 use std::ops::Range;
 
 use roost_machine::kv::{Read, Txn};
-use serde::{Deserialize, Serialize};
 
-use super::run::{self, push_bounded};
-use super::{GARBAGE, GarbageReply, OWNERSHIP, RUNS};
+use super::{GARBAGE, OWNERSHIP};
 use crate::error::Rejection;
-use crate::pb::store::{self, GarbageRunState};
+use crate::pb::store;
 use crate::state::DEFAULT_DATABASE_ID;
 use crate::state::cluster::id;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::tables::DATABASES;
 
-/// Maximum number of collection names, and of foreign file names, listed in the findings.
-const MAX_NAMES: usize = 20;
 /// The tolerated skew between the object store's clock and the cluster's.
 const CLOCK_SKEW_MS: u64 = 10 * 60 * 1000;
-const HOLD_FOREIGN_FILES: &str = "the object store has files that another cluster has written";
-
-/// The result of a comparison of the records with the object store. `store::GarbageFindings` describes the fields.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ScanFindings {
-    pub run: i64,
-    pub missing_files: u64,
-    pub incomplete_collections: Vec<String>,
-    pub foreign_files: u64,
-    pub foreign_bytes: u64,
-    pub foreign_examples: Vec<String>,
-    pub foreign_written_ms: u64,
-    pub foreign_active: bool,
-    pub listed_until_ms: u64,
-}
-
-impl ScanFindings {
-    pub fn add_missing(&mut self, collection: &str, files: u64) {
-        self.missing_files = self.missing_files.saturating_add(files);
-        push_bounded(&mut self.incomplete_collections, MAX_NAMES, collection);
-    }
-
-    pub fn add_foreign(&mut self, file: &str, bytes: u64, written_ms: u64) {
-        self.foreign_files = self.foreign_files.saturating_add(1);
-        self.foreign_bytes = self.foreign_bytes.saturating_add(bytes);
-        self.foreign_written_ms = self.foreign_written_ms.max(written_ms);
-        push_bounded(&mut self.foreign_examples, MAX_NAMES, file);
-    }
-
-    pub fn describe_missing(&self) -> Option<String> {
-        format_missing(&self.to_proto())
-    }
-
-    fn to_proto(&self) -> store::GarbageFindings {
-        let truncate = |texts: &[String]| texts.iter().take(MAX_NAMES).map(|text| run::truncate(text)).collect();
-        store::GarbageFindings {
-            run: self.run,
-            missing_files: self.missing_files,
-            incomplete_collections: truncate(&self.incomplete_collections),
-            foreign_files: self.foreign_files,
-            foreign_bytes: self.foreign_bytes,
-            foreign_examples: truncate(&self.foreign_examples),
-            foreign_written_ms: self.foreign_written_ms,
-            foreign_active: self.foreign_active,
-            listed_until_ms: self.listed_until_ms,
-        }
-    }
-}
-
-fn format_missing(findings: &store::GarbageFindings) -> Option<String> {
-    let files = findings.missing_files;
-    let collections = findings.incomplete_collections.join(", ");
-    (files > 0).then(|| format!("{files} recorded files are missing in the object store, of {collections}"))
-}
 
 /// Which cluster wrote a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -127,10 +69,12 @@ impl FileOwnership {
         let is_from_milvus = highest_id < self.imported_below_id && written_ms > self.imported_until_ms;
         let is_foreign =
             is_older || (id::is_time_based(highest_id) && (is_from_milvus || !self.ids.contains(&highest_id)));
-        match is_foreign {
-            false => FileOrigin::Own,
-            true if self.adopted_until_ms > 0 && written_ms <= self.adopted_until_ms => FileOrigin::Adopted,
-            true => FileOrigin::Foreign,
+        if !is_foreign {
+            FileOrigin::Own
+        } else if self.adopted_until_ms > 0 && written_ms <= self.adopted_until_ms {
+            FileOrigin::Adopted
+        } else {
+            FileOrigin::Foreign
         }
     }
 
@@ -144,16 +88,6 @@ impl FileOwnership {
     pub fn is_unallocated(&self, highest_id: i64) -> bool {
         id::is_time_based(highest_id) && highest_id >= self.ids.end
     }
-}
-
-pub(super) fn record_damaged_manifests(
-    ctx: &mut CommandContext<'_, '_>,
-    segments: &[(i64, String)],
-) -> Result<GarbageReply, ApplyError> {
-    let damaged_manifests = segments.iter().map(|(id, reason)| (*id, run::truncate(reason))).collect();
-    let row = store::Garbage { damaged_manifests, ..run::load(ctx)? };
-    run::save(ctx, &row);
-    Ok(GarbageReply::Done)
 }
 
 /// Records the first id of a new or restored cluster.
@@ -182,28 +116,10 @@ pub(super) fn claim(txn: &mut Txn<'_>, imported_below_id: i64, imported_until_ms
     OWNERSHIP.put(txn, &(), &row);
 }
 
-pub(super) fn record_findings(
-    ctx: &mut CommandContext<'_, '_>,
-    findings: &ScanFindings,
-) -> Result<GarbageReply, ApplyError> {
-    let is_running = |run: &store::GarbageRun| run.state() == GarbageRunState::Running;
-    let Some(mut run) = RUNS.get(ctx.txn, &findings.run)?.filter(is_running) else { return Ok(GarbageReply::Stop) };
-    let mut row = run::load(ctx)?;
-    let mut ownership = OWNERSHIP.get_or_default(ctx.txn, &())?;
-    let is_new = findings.foreign_files > 0 && findings.foreign_written_ms > ownership.seen_until_ms;
-    let reason = findings.describe_missing().or_else(|| is_new.then(|| HOLD_FOREIGN_FILES.to_owned()));
-    if let Some(reason) = reason.filter(|_| row.held.is_empty()) {
-        // Date the hold from the run's start, so that a dry run that triggers the hold also counts as its review.
-        run::set_hold(&mut row, &reason, run.started_ms);
-    }
-    // The operator cannot have reviewed these findings until the run ends.
-    row.reviewed = false;
-    run.findings = Some(findings.to_proto());
-    ownership.findings = Some(findings.to_proto());
-    RUNS.put(ctx.txn, &run.id, &run);
-    OWNERSHIP.put(ctx.txn, &(), &ownership);
-    run::save(ctx, &row);
-    Ok(if row.held.is_empty() { GarbageReply::Proceed } else { GarbageReply::Stop })
+pub(super) fn format_missing(findings: &store::GarbageFindings) -> Option<String> {
+    let files = findings.missing_files;
+    let collections = findings.incomplete_collections.join(", ");
+    (files > 0).then(|| format!("{files} recorded files are missing in the object store, of {collections}"))
 }
 
 /// Returns why the hold cannot be released, if anything prevents it, with advice for the operator.
@@ -228,19 +144,4 @@ pub(super) fn acknowledge(ctx: &mut CommandContext<'_, '_>) -> Result<(), ApplyE
     row.seen_until_ms = row.seen_until_ms.max(row.findings.as_ref().map_or(0, |scan| scan.listed_until_ms));
     OWNERSHIP.put(ctx.txn, &(), &row);
     Ok(())
-}
-
-pub(super) fn adopt(ctx: &mut CommandContext<'_, '_>) -> Result<GarbageReply, ApplyError> {
-    let findings = OWNERSHIP.get_or_default(ctx.txn, &())?.findings.unwrap_or_default();
-    let run = RUNS.get_or_default(ctx.txn, &findings.run)?;
-    if !run.dry || run.state() != GarbageRunState::Completed {
-        return Err(Rejection::invalid("look at a dry run before you adopt the files of another cluster").into());
-    }
-    run::release(ctx)?;
-    // `release` skips this if there was no hold.
-    acknowledge(ctx)?;
-    let mut row = OWNERSHIP.get_or_default(ctx.txn, &())?;
-    row.adopted_until_ms = row.adopted_until_ms.max(findings.listed_until_ms);
-    OWNERSHIP.put(ctx.txn, &(), &row);
-    Ok(GarbageReply::Done)
 }

@@ -1,60 +1,102 @@
 //! Garbage collection pauses, which protect files while they are being copied. As in Milvus, the caller names its pause
 //! with a ticket. A collection with several pauses stays paused until the last of them expires.
 
+use std::fmt;
 use std::io;
 
 use roost_machine::kv::Read;
+use serde::{Deserialize, Serialize};
 
-use super::{GarbageReply, PAUSES};
+use super::{Done, PAUSES};
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::data::collection_snapshot::SnapshotView;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::event::Event;
 use crate::state::engine::limits::{MAX_NAME_BYTES, test_scaled};
+use crate::state::{Apply, Flags};
 
 /// Maximum number of pauses, as in Milvus.
 const MAX_PAUSES: usize = 64;
 
-pub(super) fn pause(
-    ctx: &mut CommandContext<'_, '_>,
-    collection_id: i64,
-    ticket: &str,
-    duration_ms: u64,
-) -> Result<GarbageReply, ApplyError> {
-    if ticket.len() > MAX_NAME_BYTES {
-        let detail = format!("a ticket has at most {MAX_NAME_BYTES} bytes, got {}", ticket.len());
-        return Err(Rejection::invalid(detail).into());
-    }
-    let key = (collection_id, ticket.to_owned());
-    let mut others = 0;
-    let mut until_ms = ctx.now_ms.saturating_add(duration_ms);
-    for (other, row) in PAUSES.page(ctx.txn, &(), None, usize::MAX)? {
-        if other == key {
-            until_ms = until_ms.max(row.until_ms);
-        } else if row.until_ms <= ctx.now_ms {
-            PAUSES.delete(ctx.txn, &other);
-        } else {
-            others += 1;
-        }
-    }
-    if others >= test_scaled(MAX_PAUSES) {
-        let detail = format!("garbage collection has {MAX_PAUSES} pauses, more are not possible");
-        return Err(Rejection::QuotaExceeded { detail }.into());
-    }
-    PAUSES.put(ctx.txn, &key, &store::GarbagePause { until_ms });
-    ctx.events.push(Event::GarbageChanged);
-    Ok(GarbageReply::Done)
+/// Pauses file deletion for a collection. `ticket` names the pause, as in Milvus; each ticket is independent.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PauseGc {
+    /// 0 means all collections.
+    pub collection_id: i64,
+    pub ticket: String,
+    pub for_ms: u64,
 }
 
-pub(super) fn resume(
-    ctx: &mut CommandContext<'_, '_>,
-    collection_id: i64,
-    ticket: &str,
-) -> Result<GarbageReply, ApplyError> {
-    PAUSES.delete_if_exists(ctx.txn, &(collection_id, ticket.to_owned()))?;
-    ctx.events.push(Event::GarbageChanged);
-    Ok(GarbageReply::Done)
+impl Apply for PauseGc {
+    const NAME: &'static str = "pause_garbage_collection";
+    type Reply = Done;
+
+    fn flags(&self) -> Flags {
+        Flags::FREES_SPACE
+    }
+
+    fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<Done, ApplyError> {
+        if self.ticket.len() > MAX_NAME_BYTES {
+            let detail = format!("a ticket has at most {MAX_NAME_BYTES} bytes, got {}", self.ticket.len());
+            return Err(Rejection::invalid(detail).into());
+        }
+        let key = (self.collection_id, self.ticket.clone());
+        let mut others = 0;
+        let mut until_ms = ctx.now_ms.saturating_add(self.for_ms);
+        for (other, row) in PAUSES.page(ctx.txn, &(), None, usize::MAX)? {
+            if other == key {
+                until_ms = until_ms.max(row.until_ms);
+            } else if row.until_ms <= ctx.now_ms {
+                PAUSES.delete(ctx.txn, &other);
+            } else {
+                others += 1;
+            }
+        }
+        if others >= test_scaled(MAX_PAUSES) {
+            let detail = format!("garbage collection has {MAX_PAUSES} pauses, more are not possible");
+            return Err(Rejection::QuotaExceeded { detail }.into());
+        }
+        PAUSES.put(ctx.txn, &key, &store::GarbagePause { until_ms });
+        ctx.events.push(Event::GarbageChanged);
+        Ok(Done)
+    }
+}
+
+impl fmt::Display for PauseGc {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let PauseGc { collection_id, ticket, for_ms } = self;
+        write!(f, "pause garbage collection collection={collection_id} ticket={} ms={for_ms}", ticket.escape_debug())
+    }
+}
+
+/// Ends a pause. Ending a missing pause succeeds.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ResumeGc {
+    /// 0 means all collections.
+    pub collection_id: i64,
+    pub ticket: String,
+}
+
+impl Apply for ResumeGc {
+    const NAME: &'static str = "resume_garbage_collection";
+    type Reply = Done;
+
+    fn flags(&self) -> Flags {
+        Flags::FREES_SPACE
+    }
+
+    fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<Done, ApplyError> {
+        PAUSES.delete_if_exists(ctx.txn, &(self.collection_id, self.ticket.clone()))?;
+        ctx.events.push(Event::GarbageChanged);
+        Ok(Done)
+    }
+}
+
+impl fmt::Display for ResumeGc {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "resume garbage collection collection={} ticket={}", self.collection_id, self.ticket.escape_debug())
+    }
 }
 
 /// Shifts the expiry of active pauses when the clock is rewound, so that they keep their remaining duration.

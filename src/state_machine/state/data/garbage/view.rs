@@ -6,10 +6,11 @@ use std::io;
 
 use roost_machine::kv::Read;
 
-use super::discard::{is_channel_unused, is_index_unused, is_purged, is_segment_unused};
+use super::status::HOLD_CLONED;
+use super::unused::{is_channel_unused, is_index_unused, is_purged, is_segment_unused};
 use super::{
     COLLECTION_DISCARDED, DISCARDED_INDEXES, DISCARDED_SEGMENTS, FileOwnership, GARBAGE, GcSchedule, OWNERSHIP, RUNS,
-    ownership, pause, run,
+    begin, ownership, pause,
 };
 use crate::pb::common::SegmentState;
 use crate::pb::store;
@@ -39,7 +40,7 @@ impl<'a> GarbageView<'a> {
 
     /// Whether a clone of this cluster was detected since the hold was last released.
     pub fn has_clone(&self) -> io::Result<bool> {
-        Ok(self.status()?.held == run::HOLD_CLONED)
+        Ok(self.status()?.held == HOLD_CLONED)
     }
 
     pub fn ownership(&self) -> io::Result<FileOwnership> {
@@ -106,7 +107,7 @@ impl<'a> GarbageView<'a> {
     }
 
     pub fn is_due(&self, schedule: GcSchedule) -> io::Result<bool> {
-        run::is_due(self.read, schedule, clock::now_ms(self.read)?)
+        begin::is_due(self.read, schedule, clock::now_ms(self.read)?)
     }
 
     /// Whether the collection or partition has no segment records left, including discarded records.

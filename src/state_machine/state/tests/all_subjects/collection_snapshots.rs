@@ -9,6 +9,7 @@ use crate::state::cluster::worker::has_milvus3;
 use crate::state::data::collection_snapshot::*;
 use crate::state::engine::tables::{CHECKPOINTS, COLLECTIONS, SEGMENTS};
 use crate::state::tests::worker::registration;
+use crate::state::upgrade::Rules;
 use crate::state::{Command, DdlLimits, RegisterWorker, WorkerCommand};
 
 pub fn any(picker: &mut Picker<'_>) -> Option<Command> {
@@ -16,7 +17,7 @@ pub fn any(picker: &mut Picker<'_>) -> Option<Command> {
         let node = RegisterWorker { version: "3.0.0".into(), ..registration("copier", WorkerRole::DataNode) };
         return Some(Command::Worker(WorkerCommand::Register(node)));
     }
-    if picker.world.apply_version >= BUNDLES_SINCE && picker.one_in(4) {
+    if picker.world.apply_version >= 12 && picker.one_in(4) {
         return bundle_command(picker).map(Command::CollectionSnapshot);
     }
     if let Some(((collection_id, id), _)) = picker.row(&FLUSHING).filter(|_| picker.one_in(4)) {
@@ -27,19 +28,19 @@ pub fn any(picker: &mut Picker<'_>) -> Option<Command> {
         };
         let cut =
             COLLECTIONS.get(tables, &collection_id).unwrap()?.vchannels.into_iter().filter_map(checkpoint).collect();
-        return Some(Command::CollectionSnapshot(SnapshotCommand::Cut { id, cut }));
+        return Some(Command::CollectionSnapshot(SnapshotCommand::Cut(CutSnapshot { id, cut })));
     }
     // A restore has many steps, and its collection is soon dropped.
-    if picker.world.apply_version >= CUT_SINCE && picker.row(&TASKS).is_some() && picker.one_in(2) {
+    if Rules::at(picker.world.apply_version).snapshots_are_cuts() && picker.row(&TASKS).is_some() && picker.one_in(2) {
         return task_command(picker).map(Command::CollectionSnapshot);
     }
     Some(Command::CollectionSnapshot(match picker.below(32) {
         0..=6 => return create_snapshot(picker),
         7..=11 => snapshot_command(picker)?,
-        12 => SnapshotCommand::Unpin { pin: picker.row(&PINS)?.0 },
+        12 => SnapshotCommand::Unpin(UnpinSnapshot { pin: picker.row(&PINS)?.0 }),
         13..=21 => {
             let due = SnapshotView::new(&picker.world.tables).due(picker.world.view().clock_ms().unwrap(), 9).unwrap();
-            SnapshotCommand::Advance { id: picker.pick(&due)? }
+            SnapshotCommand::Advance(AdvanceSnapshot { id: picker.pick(&due)? })
         }
         _ => task_command(picker)?,
     }))
@@ -55,21 +56,21 @@ fn create_snapshot(picker: &mut Picker<'_>) -> Option<Command> {
             return data::checkpoint(picker, vchannel).map(Command::Segment);
         }
     }
-    let has_cuts = picker.world.apply_version >= CUT_SINCE;
-    let command = if has_cuts && picker.one_in(3) { SnapshotCommand::Begin } else { SnapshotCommand::Create };
-    Some(Command::CollectionSnapshot(command(CreateSnapshot {
+    let is_cut = Rules::at(picker.world.apply_version).snapshots_are_cuts() && picker.one_in(3);
+    let snapshot = CreateSnapshot {
         collection_id: collection.id,
         name: picker.name(&["s", "t", "u", "v"]),
         description: String::new(),
         protection_ms: picker.pick(&[0, 0, 20_000])?,
-    })))
+    };
+    Some(if is_cut { BeginSnapshot { snapshot }.into() } else { snapshot.into() })
 }
 
 fn snapshot_command(picker: &mut Picker<'_>) -> Option<SnapshotCommand> {
     let ((collection_id, name), _) = picker.row(&NAMES)?;
     Some(match picker.below(7) {
-        0 | 1 => SnapshotCommand::Drop { collection_id, name },
-        2 => SnapshotCommand::Pin { collection_id, name, for_ms: picker.pick(&[0, 20_000])? },
+        0 | 1 => SnapshotCommand::Drop(DropSnapshot { collection_id, name }),
+        2 => SnapshotCommand::Pin(PinSnapshot { collection_id, name, for_ms: picker.pick(&[0, 20_000])? }),
         _ => {
             let database = String::new();
             let new_name = picker.name(&["a", "b", "c", "restored"]);
@@ -83,8 +84,10 @@ fn snapshot_command(picker: &mut Picker<'_>) -> Option<SnapshotCommand> {
 fn task_command(picker: &mut Picker<'_>) -> Option<SnapshotCommand> {
     let ((job, task), row) = picker.row(&TASKS)?;
     Some(match picker.below(12) {
-        0 => SnapshotCommand::Fail { job, reason: "r".into() },
-        1..=8 if row.node != 0 => SnapshotCommand::Finish { job, task, attempt: picker.attempt(row.attempt) },
+        0 => SnapshotCommand::Fail(FailSnapshotJob { job, reason: "r".into() }),
+        1..=8 if row.node != 0 => {
+            SnapshotCommand::Finish(FinishCopy { job, task, attempt: picker.attempt(row.attempt) })
+        }
         _ => SnapshotCommand::Assign(AssignCopy { job, task, node: 7, node_revision: 1 }),
     })
 }
@@ -97,7 +100,7 @@ fn bundle_command(picker: &mut Picker<'_>) -> Option<SnapshotCommand> {
             let ((collection_id, name), _) = picker.row(&NAMES)?;
             SnapshotCommand::Export(ExportSnapshot { collection_id, name, address })
         }
-        1 => SnapshotCommand::Fail { job: picker.row(&EXPORTS)?.0, reason: "r".into() },
+        1 => SnapshotCommand::Fail(FailSnapshotJob { job: picker.row(&EXPORTS)?.0, reason: "r".into() }),
         2 | 3 => {
             let job = picker.row(&EXPORTS)?.0;
             let is_complete = picker.one_in(2);
@@ -118,6 +121,6 @@ fn bundle_command(picker: &mut Picker<'_>) -> Option<SnapshotCommand> {
                 is_last: picker.one_in(2),
             })
         }
-        _ => picker.row(&TASKS).map(|((job, task), _)| SnapshotCommand::Claim { job, task })?,
+        _ => picker.row(&TASKS).map(|((job, task), _)| SnapshotCommand::Claim(ClaimCopy { job, task }))?,
     })
 }

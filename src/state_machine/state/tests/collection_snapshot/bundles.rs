@@ -8,6 +8,7 @@ use crate::pb::schema::{CollectionSchema, DataType, FunctionSchema, FunctionType
 use crate::pb::store::RestoreStage;
 use crate::state::catalog::param_key;
 use crate::state::cluster::worker;
+use crate::state::data::collection_snapshot::{ClaimCopy, FinishCopy};
 
 const HOUR_MS: u64 = 3_600_000;
 const FOREIGN_LOG: i64 = 1 << 59;
@@ -52,9 +53,9 @@ impl Fixture {
     /// Lets two leaders claim the only task, and returns the restored segment.
     fn copy_as_leader(&mut self, job: i64) -> store::Segment {
         self.run_due_steps(START_MS);
-        self.run(SnapshotCommand::Claim { job, task: 0 });
-        self.run(SnapshotCommand::Claim { job, task: 0 });
-        self.run(SnapshotCommand::Finish { job, task: 0, attempt: 1 });
+        self.run(SnapshotCommand::Claim(ClaimCopy { job, task: 0 }));
+        self.run(SnapshotCommand::Claim(ClaimCopy { job, task: 0 }));
+        self.run(SnapshotCommand::Finish(FinishCopy { job, task: 0, attempt: 1 }));
         self.run_due_steps(START_MS);
         assert_eq!((self.job(job).stage(), self.job(job).segments), (RestoreStage::Completed, 1));
         self.segments_in(job, SegmentState::Flushed).remove(0)

@@ -2,7 +2,9 @@
 
 use super::*;
 use crate::pb::common::SegmentLevel;
+use crate::state::data::collection_snapshot::{BeginSnapshot, CutSnapshot, FailSnapshotJob};
 use crate::state::data::task::CompactionSpec;
+use crate::state::data::task::PlanCompactions;
 use crate::state::engine::codec;
 use crate::state::tests::golden;
 
@@ -12,13 +14,15 @@ const CUT_TS: u64 = TS + 50;
 impl Fixture {
     fn begin_snapshot(&mut self, name: &str) -> i64 {
         let SnapshotCommand::Create(create) = self.create_command(name, 0) else { panic!("no creation") };
-        let SnapshotReply::Created { id } = self.run(SnapshotCommand::Begin(create)) else { panic!("not begun") };
+        let SnapshotReply::Created { id } = self.run(SnapshotCommand::Begin(BeginSnapshot { snapshot: create })) else {
+            panic!("not begun")
+        };
         id
     }
 
     fn cut(&mut self, id: i64, ts: u64) -> SnapshotReply {
         let cut = self.books.vchannels.iter().map(|vchannel| (vchannel.clone(), ts)).collect();
-        let reply = self.run(SnapshotCommand::Cut { id, cut });
+        let reply = self.run(SnapshotCommand::Cut(CutSnapshot { id, cut }));
         self.run_due_steps(START_MS);
         reply
     }
@@ -28,7 +32,7 @@ impl Fixture {
         let kind = store::TaskKind::Merge.into();
         let inputs = vec![input];
         let spec = CompactionSpec { kind, collection_id, partition_id, vchannel, inputs, max_bytes: 1, request: 0 };
-        let reply = self.world.run(Command::Task(TaskCommand::Compact(vec![spec])));
+        let reply = self.world.run(Command::Task(TaskCommand::Compact(PlanCompactions { plans: vec![spec] })));
         let Reply::Task(TaskReply::Planned { tasks }) = reply else { panic!("{reply:?}") };
         self.world.view().tasks().task(tasks[0]).unwrap().unwrap()
     }
@@ -48,7 +52,7 @@ fn a_snapshot_has_the_rows_and_deletes_before_its_cut_and_no_later_ones() {
         fixture.put(store::Segment { start_position, level: SegmentLevel::L0.into(), ..fixture.sorted(segment + 1) });
     }
     let unflushed = fixture.books.vchannels.iter().map(|vchannel| (vchannel.clone(), CHECKPOINT_TS + 1)).collect();
-    assert_eq!(fixture.error_code(SnapshotCommand::Cut { id, cut: unflushed }), 1100);
+    assert_eq!(fixture.error_code(SnapshotCommand::Cut(CutSnapshot { id, cut: unflushed })), 1100);
     assert_eq!(fixture.cut(id, CUT_TS), SnapshotReply::Done);
     assert_eq!(fixture.retained_segments(), [1, 2]);
     assert_eq!(fixture.snapshots().get(id).unwrap().unwrap().complete_until_ts(), CUT_TS);
@@ -85,7 +89,7 @@ fn a_snapshot_without_a_flush_ends_and_leaves_nothing() {
     let mut fixture = Fixture::new();
     let refused = fixture.begin_snapshot("refused");
     fixture.begin_snapshot("late");
-    fixture.run(SnapshotCommand::Fail { job: refused, reason: "r".into() });
+    fixture.run(SnapshotCommand::Fail(FailSnapshotJob { job: refused, reason: "r".into() }));
     fixture.run_due_steps(START_MS + 60_000);
     assert_eq!(fixture.snapshots().flushing(None).unwrap().len(), 1);
     fixture.run_due_steps(START_MS + 600_000);
@@ -97,8 +101,8 @@ fn stored_bytes() {
     let of = |command| codec::encode(&Command::CollectionSnapshot(command)).unwrap();
     let create = CreateSnapshot { collection_id: 1, name: "s".into(), description: "d".into(), protection_ms: 5 };
     let found = [
-        ("begin", of(SnapshotCommand::Begin(create))),
-        ("cut", of(SnapshotCommand::Cut { id: 1, cut: [("v".into(), 5)].into() })),
+        ("begin", of(SnapshotCommand::Begin(BeginSnapshot { snapshot: create }))),
+        ("cut", of(SnapshotCommand::Cut(CutSnapshot { id: 1, cut: [("v".into(), 5)].into() }))),
         ("flushing", FLUSHING.key(&(1, 3))),
     ];
     let pinned = [

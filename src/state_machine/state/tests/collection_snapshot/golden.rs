@@ -1,6 +1,9 @@
 //! The stored bytes of commands, replies and keys.
 
 use super::*;
+use crate::state::data::collection_snapshot::{
+    AdvanceSnapshot, ClaimCopy, DropSnapshot, FailSnapshotJob, FinishCopy, PinSnapshot, UnpinSnapshot,
+};
 use crate::state::engine::codec;
 use crate::state::tests::golden;
 
@@ -19,14 +22,14 @@ fn stored_bytes() {
     restore.truncate(11);
     let found = [
         ("create", of(SnapshotCommand::Create(create))),
-        ("drop", of(SnapshotCommand::Drop { collection_id: 1, name: "s".into() })),
-        ("pin", of(SnapshotCommand::Pin { collection_id: 1, name: "s".into(), for_ms: 5 })),
-        ("unpin", of(SnapshotCommand::Unpin { pin: 1 })),
+        ("drop", of(SnapshotCommand::Drop(DropSnapshot { collection_id: 1, name: "s".into() }))),
+        ("pin", of(SnapshotCommand::Pin(PinSnapshot { collection_id: 1, name: "s".into(), for_ms: 5 }))),
+        ("unpin", of(SnapshotCommand::Unpin(UnpinSnapshot { pin: 1 }))),
         ("restore", restore),
-        ("tend", of(SnapshotCommand::Advance { id: 1 })),
+        ("tend", of(SnapshotCommand::Advance(AdvanceSnapshot { id: 1 }))),
         ("assign", of(SnapshotCommand::Assign(AssignCopy { job: 1, task: 3, node: 2, node_revision: 4 }))),
-        ("finish", of(SnapshotCommand::Finish { job: 1, task: 3, attempt: 2 })),
-        ("fail", of(SnapshotCommand::Fail { job: 1, reason: "r".into() })),
+        ("finish", of(SnapshotCommand::Finish(FinishCopy { job: 1, task: 3, attempt: 2 }))),
+        ("fail", of(SnapshotCommand::Fail(FailSnapshotJob { job: 1, reason: "r".into() }))),
         ("done", reply(SnapshotReply::Done)),
         ("gone", reply(SnapshotReply::Gone)),
         ("created", reply(SnapshotReply::Created { id: 1 })),
@@ -70,7 +73,7 @@ fn stored_bytes_of_bundles() {
     let restore = RestoreBundle { address: address.clone(), files_dir: "f".into(), definition: vec![7], restore };
     let progress = ExportProgress { job: 1, files: 3, copied_files: 4, copied_bytes: 5, is_complete: true };
     let found = [
-        ("claim", of(SnapshotCommand::Claim { job: 1, task: 3 })),
+        ("claim", of(SnapshotCommand::Claim(ClaimCopy { job: 1, task: 3 }))),
         ("restore", of(SnapshotCommand::RestoreBundle(Box::new(restore)))[..19].to_vec()),
         ("ingest", of(SnapshotCommand::Ingest(IngestBatch { id: 1, batch: vec![7], is_last: true }))),
         ("export", of(SnapshotCommand::Export(ExportSnapshot { collection_id: 1, name: "s".into(), address }))),

@@ -3,9 +3,11 @@
 use super::*;
 use crate::pb::common::SegmentState;
 use crate::pb::store::TaskKind;
+use crate::state::data::collection_snapshot::{PinSnapshot, UnpinSnapshot};
 use crate::state::data::garbage::{DISCARDED_INDEXES, DISCARDED_SEGMENTS, DiscardRecords, PurgeRecords};
 use crate::state::data::segment::SetSegmentState;
 use crate::state::data::task::CompactionSpec;
+use crate::state::data::task::PlanCompactions;
 
 impl Fixture {
     fn drop_segments(&mut self, segments: &[i64]) {
@@ -14,7 +16,7 @@ impl Fixture {
     }
 
     fn pin(&mut self, for_ms: u64) -> i64 {
-        match self.run(SnapshotCommand::Pin { collection_id: self.books.id, name: "s".into(), for_ms }) {
+        match self.run(SnapshotCommand::Pin(PinSnapshot { collection_id: self.books.id, name: "s".into(), for_ms })) {
             SnapshotReply::Created { id } => id,
             reply => panic!("{reply:?}"),
         }
@@ -31,7 +33,7 @@ impl Fixture {
             max_bytes: 1 << 30,
             request: 0,
         };
-        self.world.run(Command::Task(TaskCommand::Compact(vec![order])))
+        self.world.run(Command::Task(TaskCommand::Compact(PlanCompactions { plans: vec![order] })))
             != Reply::Task(TaskReply::Planned { tasks: vec![0] })
     }
 }
@@ -107,7 +109,7 @@ fn a_pinned_snapshot_outlives_its_collection() {
     fixture.pin(1000);
     assert_eq!(fixture.error_code(fixture.drop_command("s")), 2601);
     fixture.drop_collection("books");
-    assert_eq!(fixture.run(SnapshotCommand::Unpin { pin: lasting }), SnapshotReply::Done);
+    assert_eq!(fixture.run(SnapshotCommand::Unpin(UnpinSnapshot { pin: lasting })), SnapshotReply::Done);
     fixture.run_due_steps(START_MS + 999);
     assert_eq!((fixture.snapshots().ids(None).unwrap().len(), fixture.retained_segments().len()), (1, 5));
     fixture.run_due_steps(START_MS + 1000);

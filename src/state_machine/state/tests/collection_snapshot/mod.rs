@@ -13,6 +13,7 @@ use crate::pb::common::IndexState;
 use crate::pb::msg::MsgPosition;
 use crate::pb::store::{self, WorkerRole};
 use crate::state::data::collection_snapshot::*;
+use crate::state::data::collection_snapshot::{AdvanceSnapshot, DropSnapshot};
 use crate::state::data::{segment, task};
 use crate::state::engine::limits::LIMIT_OVERRIDE;
 use crate::state::testing::segments::flushed;
@@ -129,13 +130,14 @@ impl Fixture {
     }
 
     fn drop_command(&self, name: &str) -> SnapshotCommand {
-        SnapshotCommand::Drop { collection_id: self.books.id, name: name.into() }
+        SnapshotCommand::Drop(DropSnapshot { collection_id: self.books.id, name: name.into() })
     }
 
     /// Executes the leader's steps until none is due.
     fn run_due_steps(&mut self, at_ms: u64) {
         while let [id] = self.snapshots().due(at_ms, 1).unwrap()[..] {
-            let reply = self.run_at(at_ms, Command::CollectionSnapshot(SnapshotCommand::Advance { id }));
+            let reply =
+                self.run_at(at_ms, Command::CollectionSnapshot(SnapshotCommand::Advance(AdvanceSnapshot { id })));
             assert_eq!(reply, Reply::CollectionSnapshot(SnapshotReply::Done));
         }
     }

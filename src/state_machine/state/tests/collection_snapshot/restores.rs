@@ -3,6 +3,7 @@
 use super::*;
 use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::store::{RestoreStage, TaskKind};
+use crate::state::data::collection_snapshot::{AdvanceSnapshot, FailSnapshotJob, FinishCopy};
 use crate::state::engine::tables;
 
 const DAY_MS: u64 = 24 * 3_600_000;
@@ -35,7 +36,7 @@ impl Fixture {
     fn copy_all(&mut self, job: i64) {
         for task in 0..self.job(job).tasks {
             let attempt = self.assign(job, task).attempt;
-            assert_eq!(self.run(SnapshotCommand::Finish { job, task, attempt }), SnapshotReply::Done);
+            assert_eq!(self.run(SnapshotCommand::Finish(FinishCopy { job, task, attempt })), SnapshotReply::Done);
         }
     }
 
@@ -66,7 +67,7 @@ fn nothing_shows_before_all_is_copied_and_then_deletes_come_first() {
     fixture.copy_all(job);
     assert_eq!(fixture.segments_in(job, SegmentState::Importing).len(), 7);
 
-    fixture.run(SnapshotCommand::Advance { id: job });
+    fixture.run(SnapshotCommand::Advance(AdvanceSnapshot { id: job }));
     let first: Vec<_> = fixture.segments_in(job, SegmentState::Flushed).iter().map(|row| row.level()).collect();
     assert_eq!(first, [SegmentLevel::L0]);
     fixture.run_due_steps(START_MS);
@@ -109,7 +110,10 @@ fn a_new_attempt_has_its_own_files_and_the_old_one_no_longer_counts() {
     assert_ne!(old.copies[0].builds[&(1 + BUILD_ID_OFFSET)], new.copies[0].builds[&(1 + BUILD_ID_OFFSET)]);
     let dropped = fixture.segments_in(job, SegmentState::Dropped);
     assert_eq!(dropped.iter().map(|row| (row.id, row.importing)).collect::<Vec<_>>(), [(old.copies[0].target, false)]);
-    assert_eq!(fixture.run(SnapshotCommand::Finish { job, task: 0, attempt: old.attempt }), SnapshotReply::Gone);
+    assert_eq!(
+        fixture.run(SnapshotCommand::Finish(FinishCopy { job, task: 0, attempt: old.attempt })),
+        SnapshotReply::Gone
+    );
 }
 
 #[test]
@@ -129,7 +133,9 @@ fn a_restore_survives_the_drop_of_its_source_collection() {
 fn a_failed_restore_leaves_only_garbage() {
     type End = fn(&mut Fixture, i64);
     let ends: [(&str, End); 3] = [
-        ("no space", |fixture, job| _ = fixture.run(SnapshotCommand::Fail { job, reason: "no space".into() })),
+        ("no space", |fixture, job| {
+            _ = fixture.run(SnapshotCommand::Fail(FailSnapshotJob { job, reason: "no space".into() }))
+        }),
         ("timeout", |fixture, _| fixture.run_due_steps(START_MS + DAY_MS)),
         ("dropped", |fixture, _| fixture.drop_collection("copy")),
     ];
@@ -156,7 +162,7 @@ fn a_failed_restore_keeps_a_collection_with_client_rows() {
     let job = fixture.begin_restore();
     let copy = fixture.world.view().collection_by_id(job).unwrap().unwrap();
     fixture.put(flushed(50, &copy, ROWS).0);
-    fixture.run(SnapshotCommand::Fail { job, reason: "no space".into() });
+    fixture.run(SnapshotCommand::Fail(FailSnapshotJob { job, reason: "no space".into() }));
     fixture.run_due_steps(START_MS);
     assert_eq!(fixture.job(job).stage(), RestoreStage::Failed);
     assert_eq!(fixture.segments_in(job, SegmentState::Flushed).len(), 1);
@@ -193,7 +199,7 @@ fn a_partial_restore_is_not_undropped() {
     fixture.put_sorted(1..6);
     let job = fixture.begin_restore();
     fixture.copy_all(job);
-    fixture.run(SnapshotCommand::Advance { id: job });
+    fixture.run(SnapshotCommand::Advance(AdvanceSnapshot { id: job }));
     fixture.drop_collection("copy");
     fixture.run_due_steps(START_MS);
     let dropped = undrop::UndropView::new(&fixture.world.tables).get(job).unwrap().unwrap();

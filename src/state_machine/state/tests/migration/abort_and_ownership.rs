@@ -2,6 +2,8 @@
 
 use super::*;
 use crate::state::access::{Grant, GrantKey, ObjectType};
+use crate::state::cluster::migration::{AbortMigration, ClearMigration, FailMigration, FinishMigration, PrepareExport};
+use crate::state::data::garbage::{EndGc, HoldGc, ReleaseGc, RequestGc};
 use crate::state::data::garbage::{FileOrigin, GarbageView, GcSchedule};
 use crate::state::engine::limits::LIMIT_OVERRIDE;
 use crate::state::streaming::quarantine;
@@ -18,16 +20,16 @@ fn gc_hold_reason(world: &World) -> String {
 /// Completes a dry run, after which an operator may release garbage collection.
 fn review(world: &mut World) {
     let Reply::Garbage(GarbageReply::Requested { run }) =
-        world.run(Command::Garbage(GarbageCommand::Request { dry: true }))
+        world.run(Command::Garbage(GarbageCommand::Request(RequestGc { dry: true })))
     else {
         panic!("not asked");
     };
     world.run(Command::Garbage(GarbageCommand::Begin(GcSchedule { interval_ms: 1, scan_interval_ms: 1 })));
-    world.run(Command::Garbage(GarbageCommand::End { run, progress: Default::default() }));
+    world.run(Command::Garbage(GarbageCommand::End(EndGc { run, progress: Default::default() })));
 }
 
 fn release(world: &mut World) -> Result<Reply, Rejection> {
-    world.run(Command::Garbage(GarbageCommand::Release)).into_result()
+    world.run(Command::Garbage(GarbageCommand::Release(ReleaseGc))).into_result()
 }
 
 #[test]
@@ -35,14 +37,14 @@ fn an_abort_at_any_step_leaves_an_empty_cluster_that_takes_another_import() {
     LIMIT_OVERRIDE.set(Some(4));
     for steps in 1..=5 {
         let (mut world, prepared) = after(steps);
-        run(&mut world, MigrationCommand::Abort).unwrap();
+        run(&mut world, MigrationCommand::Abort(AbortMigration)).unwrap();
         assert_rejected(&mut world, MigrationCommand::Begin(prepared.begin.clone()), "it is being aborted");
         assert_rejected(&mut world, MigrationCommand::Add(prepared.batches[0].clone()), "was aborted");
         let mut clearings = 0;
         while row(&world).is_in_progress() {
             assert!(matches!(world.run_rejected(alloc(1)), Rejection::NotReady { .. }));
-            run(&mut world, MigrationCommand::Abort).unwrap();
-            run(&mut world, MigrationCommand::Clear).unwrap();
+            run(&mut world, MigrationCommand::Abort(AbortMigration)).unwrap();
+            run(&mut world, MigrationCommand::Clear(ClearMigration)).unwrap();
             clearings += 1;
         }
         assert!(steps < 3 || clearings > 8, "{clearings} steps");
@@ -80,8 +82,8 @@ fn an_abort_puts_back_what_operators_had_changed() {
     let before = changed(&world);
     PreparedImport::new(ROOT, records()).commands().into_iter().for_each(|command| run(&mut world, command).unwrap());
     assert!(changed(&world).1.is_empty() && !before.1.is_empty());
-    run(&mut world, MigrationCommand::Abort).unwrap();
-    run(&mut world, MigrationCommand::Clear).unwrap();
+    run(&mut world, MigrationCommand::Abort(AbortMigration)).unwrap();
+    run(&mut world, MigrationCommand::Clear(ClearMigration)).unwrap();
     assert_eq!(changed(&world), before);
     assert_consistent(&world);
 }
@@ -104,12 +106,12 @@ fn files_that_milvus_writes_after_its_keys_were_read_are_foreign() {
 fn a_failed_verification_allows_only_an_abort() {
     let (mut world, prepared) = after(5);
     let digest = prepared.begin.digest;
-    run(&mut world, MigrationCommand::Fail { digest, problems: vec!["wrong".into()] }).unwrap();
+    run(&mut world, MigrationCommand::Fail(FailMigration { digest, problems: vec!["wrong".into()] })).unwrap();
     prepared.commands().into_iter().for_each(|again| run(&mut world, again).unwrap());
     assert_eq!((row(&world).phase(), row(&world).problems), (Phase::Failed, vec!["wrong".to_owned()]));
-    assert_rejected(&mut world, MigrationCommand::Finish { digest }, "is not being verified");
-    run(&mut world, MigrationCommand::Abort).unwrap();
-    run(&mut world, MigrationCommand::Clear).unwrap();
+    assert_rejected(&mut world, MigrationCommand::Finish(FinishMigration { digest }), "is not being verified");
+    run(&mut world, MigrationCommand::Abort(AbortMigration)).unwrap();
+    run(&mut world, MigrationCommand::Clear(ClearMigration)).unwrap();
     assert_eq!(row(&world).phase(), Phase::None);
 }
 
@@ -117,13 +119,13 @@ fn a_failed_verification_allows_only_an_abort() {
 fn nothing_but_an_aborted_import_is_cleared() {
     let mut unimported = empty();
     unimported.run(create_database("d"));
-    run(&mut unimported, MigrationCommand::Abort).unwrap();
+    run(&mut unimported, MigrationCommand::Abort(AbortMigration)).unwrap();
     let mut imported = empty();
     import(&mut imported, ROOT, records()).unwrap();
-    assert_rejected(&mut imported, MigrationCommand::Abort, "cannot be aborted");
+    assert_rejected(&mut imported, MigrationCommand::Abort(AbortMigration), "cannot be aborted");
     for mut world in [unimported, imported, after(3).0] {
         let before = world.data_rows();
-        run(&mut world, MigrationCommand::Clear).unwrap();
+        run(&mut world, MigrationCommand::Clear(ClearMigration)).unwrap();
         assert!(world.data_rows() == before);
     }
 }
@@ -148,13 +150,13 @@ fn the_imported_files_are_the_clusters_own_and_wait_for_an_operator() {
 #[test]
 fn an_export_holds_garbage_collection_back_until_a_later_dry_run() {
     let mut world = empty();
-    world.run(Command::Garbage(GarbageCommand::Hold { reason: "earlier".into() }));
+    world.run(Command::Garbage(GarbageCommand::Hold(HoldGc { reason: "earlier".into() })));
     review(&mut world);
-    run(&mut world, MigrationCommand::PrepareExport).unwrap();
+    run(&mut world, MigrationCommand::PrepareExport(PrepareExport)).unwrap();
     assert!(gc_hold_reason(&world).contains("exported"));
     assert!(release(&mut world).is_err());
     world.register(registration("r", WorkerRole::QueryNode));
-    assert_rejected(&mut world, MigrationCommand::PrepareExport, "processes of Milvus are registered");
+    assert_rejected(&mut world, MigrationCommand::PrepareExport(PrepareExport), "processes of Milvus are registered");
 }
 
 #[test]

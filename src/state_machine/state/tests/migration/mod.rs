@@ -11,17 +11,15 @@ use super::worker::{ROOT, registration};
 use crate::error::Rejection;
 use crate::pb::etcd::api::PutRequest;
 use crate::pb::migration::record::Subject;
-use crate::pb::migration::{
-    AccessRecord, CatalogueRecord, Counters, Import, Key, Phase, User, access_record, catalogue_record,
-};
+use crate::pb::migration::{AccessRecord, CatalogueRecord, Counters, Import, Key, Phase, User, access_record, catalogue_record};
 use crate::pb::store::{self, WorkerRole};
 use crate::state::access::{AccessCommand, CreateRoot};
-use crate::state::cluster::migration::{AddBatch, BeginMigration, MigrationDigest};
+use crate::state::cluster::migration::{AbortMigration, AddBatch, BeginMigration, ClearMigration, FailMigration, FinishMigration, MigrationDigest, PrepareExport, VerifyMigration};
 use crate::state::cluster::{journal, migration};
 use crate::state::engine::{codec, tables};
 use crate::state::testing::migration::{PreparedImport, import, run};
 use crate::state::testing::*;
-use crate::state::{Command, Event, MigrationCommand, Reply, check, keyspace};
+use crate::state::{Apply, Command, Event, MigrationCommand, Reply, check, keyspace};
 
 const NEXT_ID: i64 = 1 << 58;
 const BOUND_MS: u64 = 1_900_000_000_000;
@@ -172,7 +170,7 @@ fn any_command_may_be_repeated_or_come_early() {
         assert!(plain.data_rows() == repeating.data_rows(), "after {command}");
         assert_consistent(&plain);
     }
-    run(&mut plain, MigrationCommand::Finish { digest: prepared.begin.digest }).unwrap();
+    run(&mut plain, MigrationCommand::Finish(FinishMigration { digest: prepared.begin.digest })).unwrap();
     plain.run(create_database("later"));
     let done = plain.data_rows();
     commands.into_iter().for_each(|again| run(&mut plain, again).unwrap());
@@ -185,9 +183,9 @@ fn a_replay_gives_the_same_rows() {
     let (mut single, prepared) = after(0);
     let mut replaying = single.clone();
     let mut commands = prepared.commands();
-    commands.extend([MigrationCommand::Abort, MigrationCommand::Clear]);
+    commands.extend([MigrationCommand::Abort(AbortMigration), MigrationCommand::Clear(ClearMigration)]);
     commands.extend(prepared.commands());
-    commands.push(MigrationCommand::Finish { digest: prepared.begin.digest });
+    commands.push(MigrationCommand::Finish(FinishMigration { digest: prepared.begin.digest }));
     let entries: Vec<_> = commands.into_iter().map(|one| entry(START_MS, None, Command::Migration(one))).collect();
     let results: Vec<_> = entries.iter().map(|entry| single.apply(entry)).collect();
     assert_eq!(replaying.apply_batch(&entries), results);
@@ -238,12 +236,12 @@ fn stored_bytes() {
     let commands = [
         MigrationCommand::Begin(BeginMigration { digest, batches: 2, root: "r".into(), description: "d".into() }),
         MigrationCommand::Add(AddBatch { digest, number: 1, batch: b"secret".to_vec() }),
-        MigrationCommand::Verify { digest },
-        MigrationCommand::Finish { digest },
-        MigrationCommand::Fail { digest, problems: vec!["p".into()] },
-        MigrationCommand::Abort,
-        MigrationCommand::Clear,
-        MigrationCommand::PrepareExport,
+        MigrationCommand::Verify(VerifyMigration { digest }),
+        MigrationCommand::Finish(FinishMigration { digest }),
+        MigrationCommand::Fail(FailMigration { digest, problems: vec!["p".into()] }),
+        MigrationCommand::Abort(AbortMigration),
+        MigrationCommand::Clear(ClearMigration),
+        MigrationCommand::PrepareExport(PrepareExport),
     ];
     assert_eq!(commands[1].to_string(), "add to migration 070707070707 batch=1 bytes=6");
     let encoded = |one: &MigrationCommand| (one.name(), codec::encode(&Command::Migration(one.clone())).unwrap());

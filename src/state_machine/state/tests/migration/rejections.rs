@@ -4,6 +4,8 @@ use prost::Message;
 
 use super::*;
 use crate::pb::migration::{Batch, Record};
+use crate::state::cluster::migration::{FailMigration, FinishMigration, PrepareExport, VerifyMigration};
+use crate::state::serving::CreateResourceGroup;
 use crate::state::{GroupConfig, ServingCommand};
 
 fn begin() -> BeginMigration {
@@ -12,7 +14,7 @@ fn begin() -> BeginMigration {
 
 #[test]
 fn only_an_empty_cluster_begins() {
-    let group = ServingCommand::CreateGroup { name: "g".into(), config: GroupConfig::default() };
+    let group = ServingCommand::CreateGroup(CreateResourceGroup { name: "g".into(), config: GroupConfig::default() });
     let contents = [
         (Command::CreateCollection(create_collection("", "c")), "the collection c"),
         (create_database("d"), "the database d"),
@@ -71,11 +73,11 @@ fn commands_must_name_the_open_import_and_come_in_its_phase() {
         ),
         (MigrationCommand::Add(AddBatch { digest: other, ..first.clone() }), "has not begun"),
         (MigrationCommand::Add(AddBatch { number: 3, ..first }), "none with the number 3"),
-        (MigrationCommand::Verify { digest: other }, "has not begun"),
-        (MigrationCommand::Verify { digest }, "batch 1 of 3 is missing"),
-        (MigrationCommand::Finish { digest }, "is not being verified"),
-        (MigrationCommand::Fail { digest, problems: Vec::new() }, "is not being verified"),
-        (MigrationCommand::PrepareExport, "an import is open"),
+        (MigrationCommand::Verify(VerifyMigration { digest: other }), "has not begun"),
+        (MigrationCommand::Verify(VerifyMigration { digest }), "batch 1 of 3 is missing"),
+        (MigrationCommand::Finish(FinishMigration { digest }), "is not being verified"),
+        (MigrationCommand::Fail(FailMigration { digest, problems: Vec::new() }), "is not being verified"),
+        (MigrationCommand::PrepareExport(PrepareExport), "an import is open"),
     ];
     for (command, text) in wrong {
         assert_rejected(&mut world, command, text);
@@ -87,7 +89,7 @@ fn batches_of_other_keys_and_imports_without_counters_are_not_verified() {
     let (mut world, prepared) = after(3);
     let digest = prepared.begin.digest;
     run(&mut world, MigrationCommand::Add(AddBatch { digest, number: 2, batch: Vec::new() })).unwrap();
-    assert_rejected(&mut world, MigrationCommand::Verify { digest }, "are not those of the import");
+    assert_rejected(&mut world, MigrationCommand::Verify(VerifyMigration { digest }), "are not those of the import");
 
     let mut world = empty();
     let mut commands = PreparedImport::new(ROOT, vec![user("root")]).commands();

@@ -37,7 +37,7 @@ impl World {
     }
 
     fn request_run(&mut self, dry: bool) -> i64 {
-        let GarbageReply::Requested { run } = self.apply_gc(GarbageCommand::Request { dry }) else {
+        let GarbageReply::Requested { run } = self.apply_gc(GarbageCommand::Request(RequestGc { dry })) else {
             panic!("not asked")
         };
         run
@@ -68,11 +68,11 @@ fn world() -> (World, store::Collection) {
 }
 
 fn pause(collection_id: i64, ticket: &str, for_ms: u64) -> GarbageCommand {
-    GarbageCommand::Pause { collection_id, ticket: ticket.into(), for_ms }
+    GarbageCommand::Pause(PauseGc { collection_id, ticket: ticket.into(), for_ms })
 }
 
 fn resume(collection_id: i64, ticket: &str) -> GarbageCommand {
-    GarbageCommand::Resume { collection_id, ticket: ticket.into() }
+    GarbageCommand::Resume(ResumeGc { collection_id, ticket: ticket.into() })
 }
 
 fn step(run: i64, collections: &[i64]) -> GarbageCommand {
@@ -80,5 +80,5 @@ fn step(run: i64, collections: &[i64]) -> GarbageCommand {
 }
 
 fn end(run: i64) -> GarbageCommand {
-    GarbageCommand::End { run, progress: GcProgress::default() }
+    GarbageCommand::End(EndGc { run, progress: GcProgress::default() })
 }

@@ -32,20 +32,22 @@ fn an_operator_releases_deletions_after_a_dry_run() {
     assert_eq!(world.begin_run_at(START_MS + HOUR_MS), None);
     assert_ne!(world.garbage().status().unwrap().held, "");
     assert_eq!(world.begin_run_at(START_MS + 9 * HOUR_MS), None);
-    world.run_rejected(Command::Garbage(GarbageCommand::Request { dry: false }));
-    world.run_rejected(Command::Garbage(GarbageCommand::Release));
+    world.run_rejected(Command::Garbage(GarbageCommand::Request(RequestGc { dry: false })));
+    world.run_rejected(Command::Garbage(GarbageCommand::Release(ReleaseGc)));
     let dry_run = |world: &mut World, progress| {
-        let GarbageReply::Requested { run } = world.apply_gc(GarbageCommand::Request { dry: true }) else { panic!() };
+        let GarbageReply::Requested { run } = world.apply_gc(GarbageCommand::Request(RequestGc { dry: true })) else {
+            panic!()
+        };
         assert_eq!(world.begin_run_at(START_MS), Some(run));
         assert_eq!(world.apply_gc(step(run, &[1])), GarbageReply::Stop, "a dry run never deletes files");
-        world.apply_gc(GarbageCommand::End { run, progress });
+        world.apply_gc(GarbageCommand::End(EndGc { run, progress }));
     };
     let mut failed = GcProgress::default();
     failed.add_error("the store is down");
     dry_run(&mut world, failed);
-    world.run_rejected(Command::Garbage(GarbageCommand::Release));
+    world.run_rejected(Command::Garbage(GarbageCommand::Release(ReleaseGc)));
     dry_run(&mut world, GcProgress::default());
-    world.apply_gc(GarbageCommand::Release);
+    world.apply_gc(GarbageCommand::Release(ReleaseGc));
     assert_eq!(world.garbage().status().unwrap().held, "");
     assert!(world.begin_run_at(START_MS + 10 * HOUR_MS).is_some());
 
@@ -53,21 +55,21 @@ fn an_operator_releases_deletions_after_a_dry_run() {
     world.write(|txn| hold_after_restore(txn, HOLD_RESTORED).unwrap());
     let run = world.begin_run_at(START_MS).unwrap();
     assert_eq!(world.apply_gc(step(run, &[1])), GarbageReply::Stop);
-    world.run_rejected(Command::Garbage(GarbageCommand::Release));
+    world.run_rejected(Command::Garbage(GarbageCommand::Release(ReleaseGc)));
 }
 
 #[test]
 fn a_clone_hold_overrides_other_holds() {
     let (mut world, _) = world_with_timed_ids();
-    let hold = |reason: &str| GarbageCommand::Hold { reason: reason.to_owned() };
+    let hold = |reason: &str| GarbageCommand::Hold(HoldGc { reason: reason.to_owned() });
     world.apply_gc(hold("a neighbour"));
     world.review(ScanFindings::default());
     world.apply_gc(hold(HOLD_CLONED));
     world.apply_gc(hold("a neighbour"));
     assert!(world.garbage().has_clone().unwrap());
-    world.run_rejected(Command::Garbage(GarbageCommand::Release));
+    world.run_rejected(Command::Garbage(GarbageCommand::Release(ReleaseGc)));
     world.review(ScanFindings::default());
-    world.apply_gc(GarbageCommand::Release);
+    world.apply_gc(GarbageCommand::Release(ReleaseGc));
     assert!(!world.garbage().has_clone().unwrap());
 }
 
@@ -77,18 +79,18 @@ fn missing_files_forbid_a_release() {
     let mut findings = ScanFindings::default();
     findings.add_missing("default.c", 6);
     world.review(findings);
-    for command in [GarbageCommand::Release, GarbageCommand::Adopt] {
+    for command in [GarbageCommand::Release(ReleaseGc), GarbageCommand::Adopt(AdoptFiles)] {
         let reason = world.run_rejected(Command::Garbage(command)).reason();
         assert!(reason.contains("6 recorded files are missing") && reason.contains("default.c"), "{reason}");
     }
     world.review(ScanFindings::default());
-    world.apply_gc(GarbageCommand::Release);
+    world.apply_gc(GarbageCommand::Release(ReleaseGc));
     let run = world.begin_run_at(TODAY_MS + HOUR_MS).unwrap();
     assert!(world.garbage().run(run).unwrap().unwrap().scan, "files may have vanished since the dry run");
 
     let mut failed = GcProgress::default();
     failed.add_error("the store is down");
-    world.apply_gc(GarbageCommand::End { run, progress: failed });
+    world.apply_gc(GarbageCommand::End(EndGc { run, progress: failed }));
     let run = world.begin_run_at(TODAY_MS + 2 * HOUR_MS).unwrap();
     assert!(world.garbage().run(run).unwrap().unwrap().scan, "the comparison is still owed");
 }
@@ -102,15 +104,17 @@ fn a_release_covers_only_the_foreign_files_of_its_dry_run() {
         findings
     };
     let origin = |world: &World, written_ms| world.garbage().ownership().unwrap().origin(first_id - 1, written_ms);
-    world.run_rejected(Command::Garbage(GarbageCommand::Adopt));
+    world.run_rejected(Command::Garbage(GarbageCommand::Adopt(AdoptFiles)));
     world.review(ScanFindings { foreign_active: true, ..foreign(TODAY_MS) });
-    assert!(world.run_rejected(Command::Garbage(GarbageCommand::Release)).reason().contains("was writing files"));
+    assert!(
+        world.run_rejected(Command::Garbage(GarbageCommand::Release(ReleaseGc))).reason().contains("was writing files")
+    );
     world.review(foreign(TODAY_MS));
-    world.apply_gc(GarbageCommand::Release);
+    world.apply_gc(GarbageCommand::Release(ReleaseGc));
     world.review(foreign(TODAY_MS));
     assert_eq!((world.is_held(), origin(&world, TODAY_MS)), (false, FileOrigin::Foreign));
 
-    world.apply_gc(GarbageCommand::Adopt);
+    world.apply_gc(GarbageCommand::Adopt(AdoptFiles));
     assert_eq!([TODAY_MS, TODAY_MS + 1].map(|ms| origin(&world, ms)), [FileOrigin::Adopted, FileOrigin::Foreign]);
     world.review(foreign(TODAY_MS + 1));
     assert!(world.is_held());

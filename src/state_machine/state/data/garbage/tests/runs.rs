@@ -37,7 +37,9 @@ fn runs_follow_the_schedule_and_continue_under_a_new_leader() {
     assert!(world.garbage().run(scan).unwrap().unwrap().scan);
     world.apply_gc(end(scan));
     for _ in 0..120 {
-        let GarbageReply::Requested { run } = world.apply_gc(GarbageCommand::Request { dry: true }) else { panic!() };
+        let GarbageReply::Requested { run } = world.apply_gc(GarbageCommand::Request(RequestGc { dry: true })) else {
+            panic!()
+        };
         assert_eq!(world.begin_run_at(START_MS), Some(run));
         world.apply_gc(end(run));
     }

@@ -1,33 +1,31 @@
-//! Applies one batch of a migration from Milvus. Counters and etcd keys are written here, the rest in other modules.
+//! Applies one batch of a migration from Milvus. Counters are written here, the other records in their own modules.
+
+use std::fmt;
 
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
-use super::begin::ROOST_PREFIX;
-use super::{MigrationDigest, access, catalog, data, serving, streaming};
+use super::keys::PreservedKeys;
+use super::{MigrationDigest, access, catalog, data, keys, serving, streaming};
 use crate::error::Rejection;
 use crate::pb::migration::record::Subject;
-use crate::pb::migration::{Batch, Counters, Import, Key, Phase};
-use crate::pb::store::{IdCounter, KeyRow};
-use crate::state::Event;
+use crate::pb::migration::{Batch, Counters, Import, Phase};
+use crate::pb::store::IdCounter;
 use crate::state::catalog::file_resource;
 use crate::state::cluster::worker::Feature;
-use crate::state::cluster::{id, settings, worker};
+use crate::state::cluster::{id, worker};
 use crate::state::data::collection_snapshot;
 use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::limits::{MAX_ENTRY_BYTES, MAX_NAME_BYTES, MAX_TSO_BOUND_MS};
+use crate::state::engine::limits::{MAX_ENTRY_BYTES, MAX_TSO_BOUND_MS};
+use crate::state::engine::reply::MigrationAck;
 use crate::state::engine::tables::{ID_COUNTER, MIGRATION};
-use crate::state::keyspace::{self, MvccError};
+use crate::state::{Apply, Flags};
 
 /// Maximum size of an encoded batch. It leaves space in the Raft log entry for the caller's identity.
 pub const MAX_BATCH_BYTES: usize = MAX_ENTRY_BYTES - (64 << 10);
 /// A counter beyond half of its range must be corrupt, and would leave the cluster too little headroom.
 const MAX_NEXT_ID: i64 = i64::MAX / 2;
 const MAX_BOUND_MS: u64 = MAX_TSO_BOUND_MS / 2;
-/// Maximum number of preserved settings that the migration reports.
-const MAX_REPORTED_SETTINGS: usize = 100;
-/// The setting for Milvus' WAL type. It is not preserved: a leader writes it, and the old cluster's value must win.
-const WAL_KIND: &str = "mqtype";
 
 /// Applies a batch if it is the next one. Otherwise nothing changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,15 +37,22 @@ pub struct AddBatch {
     pub batch: Vec<u8>,
 }
 
-impl AddBatch {
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<(), ApplyError> {
+impl Apply for AddBatch {
+    const NAME: &'static str = "add_migration_batch";
+    type Reply = MigrationAck;
+
+    fn flags(&self) -> Flags {
+        Flags::IDEMPOTENT | Flags::LONG_RUNNING
+    }
+
+    fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<MigrationAck, ApplyError> {
         let mut import = super::find(ctx.txn, self.digest)?;
         if self.number >= import.batches {
             let detail = format!("the import has {} batches, and none with the number {}", import.batches, self.number);
             return Err(Rejection::invalid(detail).into());
         }
         if self.number != import.applied || import.phase() != Phase::Receiving {
-            return Ok(());
+            return Ok(MigrationAck);
         }
         let malformed = |error| Rejection::invalid(format!("batch {} does not decode: {error}", self.number));
         let batch = Batch::decode(self.batch.as_slice()).map_err(malformed)?;
@@ -56,7 +61,7 @@ impl AddBatch {
         let start = ctx.events.len();
         for (index, record) in batch.records.into_iter().enumerate() {
             put(ctx, &mut import, &preserved, record.subject).map_err(|error| self.add_location(index, error))?;
-            settings.extend(ctx.events.drain(start..).filter(is_setting_event));
+            settings.extend(ctx.events.drain(start..).filter(keys::is_setting_event));
             import.records = import.records.saturating_add(1);
         }
         ctx.events.extend(settings);
@@ -64,9 +69,18 @@ impl AddBatch {
         import.applied_digest =
             MigrationDigest::try_from(import.applied_digest.as_slice())?.chain(&self.batch).to_vec();
         MIGRATION.put(ctx.txn, &(), &import);
-        Ok(())
+        Ok(MigrationAck)
     }
+}
 
+/// Omits the records, because they contain password hashes.
+impl fmt::Display for AddBatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "add to migration {} batch={} bytes={}", self.digest, self.number, self.batch.len())
+    }
+}
+
+impl AddBatch {
     fn add_location(&self, index: usize, error: ApplyError) -> ApplyError {
         let ApplyError::Rejected(reason) = error else { return error };
         Rejection::invalid(format!("record {index} of batch {} is refused: {reason}", self.number)).into()
@@ -81,7 +95,7 @@ fn put(
 ) -> Result<(), ApplyError> {
     match subject {
         Some(Subject::Counters(counters)) => put_counters(ctx, import, counters),
-        Some(Subject::Key(key)) => put_key(ctx, import, preserved, key),
+        Some(Subject::Key(key)) => keys::put(ctx, import, preserved, key),
         Some(Subject::Streaming(record)) => streaming::put(ctx, record),
         Some(Subject::Catalogue(record)) => catalog::put(ctx, record),
         Some(Subject::Access(record)) => access::put(ctx, record),
@@ -89,7 +103,7 @@ fn put(
         Some(Subject::Serving(record)) => serving::put(ctx, record),
         Some(Subject::FileResource(resource)) => file_resource::insert(ctx, &resource),
         Some(Subject::FirstUse(name)) => put_first_use(ctx, &name),
-        Some(Subject::Snapshot(row)) if ctx.apply_version >= collection_snapshot::BUNDLES_SINCE => {
+        Some(Subject::Snapshot(row)) if ctx.rules.migrates_snapshots() => {
             collection_snapshot::insert_migrated(ctx, row)
         }
         Some(Subject::Snapshot(_)) | None => {
@@ -123,83 +137,4 @@ fn put_counters(ctx: &mut CommandContext<'_, '_>, import: &mut Import, counters:
     import.counters = Some(counters);
     import.first_id = next;
     Ok(())
-}
-
-fn put_key(
-    ctx: &mut CommandContext<'_, '_>,
-    import: &mut Import,
-    preserved: &PreservedKeys,
-    record: Key,
-) -> Result<(), ApplyError> {
-    let Key { key, value } = record;
-    let existing = keyspace::current_row(ctx.txn, &key)?;
-    let reject = |reason: &str| Err(Rejection::invalid(format!("the key {} {reason}", format_key(&key))).into());
-    if key == preserved.counter {
-        let Some(imported) = worker::parse_counter(&value) else { return reject("holds no number") };
-        if existing.and_then(|row| worker::parse_counter(&row.value)).is_some_and(|current| current >= imported) {
-            return Ok(());
-        }
-    } else if key.starts_with(preserved.sessions.as_bytes()) {
-        return reject("is the session of a process");
-    } else if key.starts_with(ROOST_PREFIX.as_bytes()) && !key.starts_with(preserved.root_prefix.as_bytes()) {
-        return reject("is one of Roost's own");
-    } else if let Some(row) = existing {
-        if !preserved.is_setting(&key, &row) {
-            return reject("exists already");
-        }
-        if row.value != value && import.kept_settings.len() < MAX_REPORTED_SETTINGS {
-            import.kept_settings.push(String::from_utf8_lossy(&key).into_owned());
-        }
-        return Ok(());
-    }
-    write_keys(ctx, vec![(key, Some(value))])
-}
-
-pub(super) fn format_key(key: &[u8]) -> String {
-    key.get(..MAX_NAME_BYTES).unwrap_or(key).escape_ascii().to_string()
-}
-
-/// Puts the keys that have a value and deletes the others. Watchers read these changes from the history.
-pub(super) fn write_keys(
-    ctx: &mut CommandContext<'_, '_>,
-    changes: Vec<(Vec<u8>, Option<Vec<u8>>)>,
-) -> Result<(), ApplyError> {
-    let mut events = Vec::new();
-    keyspace::write_all(ctx.txn, &mut events, ctx.now_ms, changes).map_err(|error| match error {
-        MvccError::Rejected(error) => ApplyError::Rejected(Rejection::invalid(error.to_string())),
-        MvccError::Storage(error) => ApplyError::Storage(error),
-    })?;
-    ctx.events.extend(events.into_iter().filter(is_setting_event));
-    Ok(())
-}
-
-/// Only setting events are kept, because settings take effect immediately and appear in the operators' journal.
-fn is_setting_event(event: &Event) -> bool {
-    matches!(event, Event::SettingChanged { .. })
-}
-
-/// The etcd keys that survive both a migration and its abort.
-pub(super) struct PreservedKeys {
-    /// The key of the server id counter, which must never decrease.
-    pub counter: Vec<u8>,
-    sessions: String,
-    root: String,
-    /// The root path with a trailing slash.
-    root_prefix: String,
-    revision: i64,
-}
-
-impl PreservedKeys {
-    pub fn new(import: &Import) -> Self {
-        let sessions = worker::session_prefix(&import.root_path);
-        let counter = worker::counter_key(&sessions);
-        let root_prefix = format!("{}/", import.root_path);
-        PreservedKeys { counter, sessions, root: import.root_path.clone(), root_prefix, revision: import.revision }
-    }
-
-    /// Whether the key is a setting that an operator created before the migration.
-    pub fn is_setting(&self, key: &[u8], row: &KeyRow) -> bool {
-        row.create_revision <= self.revision
-            && settings::setting_name(&self.root, key).is_some_and(|name| name != WAL_KIND)
-    }
 }
