@@ -17,12 +17,3 @@ pub fn apply_version(read: &dyn Read) -> io::Result<u32> {
         None => Ok(FIRST_APPLY_VERSION),
     }
 }
-
-/// Whether the cluster was created with this apply version or a later one, rather than upgraded to it. A cluster that
-/// has not raised its version yet is still being created, and so counts too.
-pub fn is_created_since(read: &dyn Read, version: u32) -> io::Result<bool> {
-    match read.get(Space::SYSTEM, INITIAL_VERSION_KEY)? {
-        Some(bytes) => Ok(codec::decode::<u32>(&bytes)? >= version),
-        None => Ok(apply_version(read)? == FIRST_APPLY_VERSION),
-    }
-}

@@ -17,7 +17,6 @@ impl Config {
     /// All effective settings by name. Lists are JSON, secrets are hidden, and missing values are empty.
     pub fn list_settings(&self) -> BTreeMap<String, String> {
         let mut settings = self.settings();
-        settings.insert("quota.enabled".to_owned(), self.quota.is_enabled().to_string());
         let mut listing = settings.clone();
         settings.insert("milvus.cluster_name".to_owned(), self.names().cluster);
         for key in milvus_keys::all().filter(|key| !key.name.ends_with('*')) {

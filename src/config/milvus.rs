@@ -54,8 +54,8 @@ pub struct MilvusSettings {
     pub proxy_client_port: u16,
     /// `proxy.http.port`, if the REST API has a separate port, which it needs with TLS.
     pub proxy_http_port: Option<u16>,
-    /// Whether Milvus nodes of unsupported versions get no work. Default: true, unless Roost <= 0.2 made the cluster.
-    pub refuse_unsupported_versions: Option<bool>,
+    /// Whether Milvus nodes of unsupported versions get no work.
+    pub refuse_unsupported_versions: bool,
     /// The newest minor version that counts as supported, such as `v3.0`.
     pub newest_version: String,
     /// Whether the leader turns on `function.enableWriteBeforeMaterialization` once all nodes support it.
@@ -76,7 +76,7 @@ impl Default for MilvusSettings {
             ignored_metadata: Vec::new(),
             proxy_http_port: None,
             proxy_client_port: 19530,
-            refuse_unsupported_versions: None,
+            refuse_unsupported_versions: true,
             newest_version: NEWEST_TESTED.to_owned(),
             write_before_materialization: true,
         }

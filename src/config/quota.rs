@@ -4,10 +4,6 @@
 
 mod protections;
 
-use std::borrow::Cow;
-use std::io;
-
-use roost_state_machine::state::View;
 use serde::{Deserialize, Serialize};
 
 pub use protections::{BufferProtection, WriteProtections};
@@ -59,13 +55,8 @@ impl Default for QuotaRate {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct QuotaConfig {
-    /// Master switch; if false, the other settings have no effect (enabled). Unset means on, but a cluster created by
-    /// Roost 0.2 or older then applies only the protections and the force-deny properties.
-    pub enabled: Option<bool>,
-    /// Set by [`QuotaConfig::effective`] to apply only the protections: the rate properties of databases and
-    /// collections are ignored, and proxies keep their configured rates.
-    #[serde(skip)]
-    pub only_protects: bool,
+    /// Master switch; if false, the other settings have no effect (enabled).
+    pub enabled: bool,
     /// Interval between updates of the proxies' rates (quotaCenterCollectInterval).
     pub collect_interval_ms: u64,
     /// Denies all DDL calls (forceDenyAllDDL).
@@ -97,8 +88,7 @@ pub struct QuotaConfig {
 impl Default for QuotaConfig {
     fn default() -> Self {
         Self {
-            enabled: None,
-            only_protects: false,
+            enabled: true,
             collect_interval_ms: 3000,
             force_deny_ddl: false,
             force_deny_writing: false,
@@ -117,34 +107,9 @@ impl Default for QuotaConfig {
 }
 
 impl QuotaConfig {
-    pub fn is_enabled(&self) -> bool {
-        self.enabled != Some(false)
-    }
-
     /// Whether the load of nodes or the size of segments can lower any rate.
     pub fn can_throttle(&self) -> bool {
-        self.is_enabled() && self.protections.is_any_enabled()
-    }
-
-    /// Whether limits are sent to proxies. Unless `enabled` is set, they are withheld while a Roost 0.2 node may still
-    /// become leader, because that version would never tell the proxies to stop denying requests.
-    pub fn applies_to_proxies(&self, view: &View<'_>) -> io::Result<bool> {
-        self.enabled.map_or_else(|| view.may_run_old_nodes().map(|has_old| !has_old), Ok)
-    }
-
-    /// Returns the settings in effect. By default, a cluster created by Roost <= 0.2 gets only the protections.
-    pub fn effective(&self, view: &View<'_>) -> io::Result<Cow<'_, QuotaConfig>> {
-        if self.enabled.is_some() || !view.has_old_defaults()? {
-            return Ok(Cow::Borrowed(self));
-        }
-        Ok(Cow::Owned(QuotaConfig {
-            only_protects: true,
-            collect_interval_ms: self.collect_interval_ms,
-            flush: FlushRates { enabled: false, ..FlushRates::default() },
-            protections: self.protections.clone(),
-            factor_change_threshold: self.factor_change_threshold,
-            ..QuotaConfig::default()
-        }))
+        self.enabled && self.protections.is_any_enabled()
     }
 }
 

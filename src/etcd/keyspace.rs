@@ -10,10 +10,11 @@ use roost_cluster::relay::Relay;
 use roost_raft::kv::Read;
 use roost_state_machine::pb::etcd::api;
 use roost_state_machine::pb::etcd::api::request_op::Request as Op;
-use roost_state_machine::state::keyspace::woodpecker;
-use roost_state_machine::state::keyspace::{self, KeyspaceCommand, KeyspaceError, KeyspaceReply, MvccError};
+use roost_state_machine::state::keyspace::{
+    self, CompactHistory, Compacted, DeleteKeys, KeyspaceError, MvccError, PutKey, Refusable, RunTxn, Written, woodpecker,
+};
 use roost_state_machine::state::streaming::quarantine;
-use roost_state_machine::state::{Command, Reply};
+use roost_state_machine::state::{Apply, Command, StoredReply};
 use tokio::sync::Semaphore;
 use tonic::Status;
 
@@ -109,7 +110,7 @@ impl EtcdKeyspace {
     pub async fn put(&self, call: &Call, request: api::PutRequest) -> Result<api::PutResponse, Status> {
         validate::put(&request)?;
         self.check_quarantine(&request.key)?;
-        let mut response: api::PutResponse = self.write(call, KeyspaceCommand::Put, &request).await?;
+        let mut response: api::PutResponse = self.write(call, PutKey { request: encode(&request)? }).await?;
         self.fill_header(&mut response.header);
         Ok(response)
     }
@@ -121,7 +122,7 @@ impl EtcdKeyspace {
     ) -> Result<api::DeleteRangeResponse, Status> {
         validate::delete_range(&request)?;
         self.check_quarantine(&request.key)?;
-        let mut response: api::DeleteRangeResponse = self.write(call, KeyspaceCommand::DeleteRange, &request).await?;
+        let mut response: api::DeleteRangeResponse = self.write(call, DeleteKeys { request: encode(&request)? }).await?;
         self.fill_header(&mut response.header);
         Ok(response)
     }
@@ -136,7 +137,7 @@ impl EtcdKeyspace {
             let cost = ReadCost::scan_if(has_scan(&request));
             self.read_rows(call, barrier, cost, request, keyspace::read_txn_bounded).await?
         } else {
-            self.write(call, KeyspaceCommand::Txn, &request).await?
+            self.write(call, RunTxn { request: encode(&request)? }).await?
         };
         self.fill_header(&mut response.header);
         Ok(response)
@@ -148,21 +149,15 @@ impl EtcdKeyspace {
         call: &Call,
         request: api::CompactionRequest,
     ) -> Result<api::CompactionResponse, Status> {
-        let command = KeyspaceCommand::Compact { revision: request.revision };
-        let KeyspaceReply::Compacted { revision } = self.submit(call, command).await? else {
-            return Err(unexpected_reply());
-        };
+        let Compacted { revision } = self.submit(call, CompactHistory { revision: request.revision }).await?;
         if request.physical {
-            self.delete_compacted(call).await?;
+            self.wait_swept(call).await?;
         }
         Ok(api::CompactionResponse { header: Some(self.headers.build(revision)) })
     }
 
-    /// Depending on the cluster's feature version, Raft commands or a local sweeper delete the rows, so wait for both.
-    async fn delete_compacted(&self, call: &Call) -> Result<(), Status> {
-        while let KeyspaceReply::HistoryReclaimed { more: true } =
-            self.submit(call, KeyspaceCommand::ReclaimHistory).await?
-        {}
+    /// Waits until this node's sweeper has deleted the compacted rows.
+    async fn wait_swept(&self, call: &Call) -> Result<(), Status> {
         let applied = self.raft.read_barrier(call.deadline).await.map_err(|err| error::status(err.into()))?;
         tokio::time::timeout_at(call.deadline.into(), self.raft.wait_compacted(applied))
             .await
@@ -249,36 +244,32 @@ impl EtcdKeyspace {
         })
     }
 
-    async fn write<M, R>(&self, call: &Call, command: fn(Vec<u8>) -> KeyspaceCommand, request: &M) -> Result<R, Status>
+    async fn write<R: Message + Default>(
+        &self,
+        call: &Call,
+        command: impl Apply<Reply = Refusable<Written>> + Into<Command> + Send,
+    ) -> Result<R, Status> {
+        // A duplicate whose response was not stored looks like a timeout to the caller.
+        let response = self.submit(call, command).await?.response.ok_or_else(|| TIMEOUT.status())?;
+        R::decode(response.as_slice()).map_err(|_| unexpected_reply())
+    }
+
+    /// Proposes `command` through Raft. A refusal becomes an error.
+    pub(super) async fn submit<R: StoredReply>(
+        &self,
+        call: &Call,
+        command: impl Apply<Reply = Refusable<R>> + Into<Command> + Send,
+    ) -> Result<R, Status> {
+        self.submit_raw(call, command).await?.map_err(keyspace_status)
+    }
+
+    /// Proposes `command` through Raft and returns the reply, even if it is a refusal.
+    pub(super) async fn submit_raw<C>(&self, call: &Call, command: C) -> Result<C::Reply, Status>
     where
-        M: Message,
-        R: Message + Default,
+        C: Apply + Into<Command> + Send,
     {
-        if request.encoded_len() + ETCD_REQUEST_ENVELOPE_BYTES > limits::ETCD_REQUEST_BYTES_MAX {
-            return Err(REQUEST_TOO_LARGE.status());
-        }
-        match self.submit(call, command(request.encode_to_vec())).await? {
-            KeyspaceReply::Done(reply) => R::decode(reply.as_slice()).map_err(|_| unexpected_reply()),
-            // The command was already applied but its reply is lost, which looks like a timeout to the caller.
-            KeyspaceReply::DoneBefore => Err(TIMEOUT.status()),
-            _ => Err(unexpected_reply()),
-        }
-    }
-
-    /// Proposes `command` through Raft. A rejection becomes an error.
-    pub(super) async fn submit(&self, call: &Call, command: KeyspaceCommand) -> Result<KeyspaceReply, Status> {
-        match self.submit_raw(call, command).await? {
-            KeyspaceReply::Refused(reason) => Err(keyspace_status(reason)),
-            reply => Ok(reply),
-        }
-    }
-
-    /// Proposes `command` through Raft and returns the reply, even if it is a rejection.
-    pub(super) async fn submit_raw(&self, call: &Call, command: KeyspaceCommand) -> Result<KeyspaceReply, Status> {
-        match self.relay.submit(call, Command::Keyspace(command)).await.map_err(error::status)? {
-            Reply::Keyspace(reply) => Ok(reply),
-            _ => Err(unexpected_reply()),
-        }
+        let reply = self.relay.submit(call, command.into()).await.map_err(error::status)?;
+        C::Reply::from_stored(reply).map_err(|_| unexpected_reply())
     }
 
     /// Completes a header. The state machine sets the revision, and this node sets the rest.
@@ -287,8 +278,16 @@ impl EtcdKeyspace {
     }
 }
 
+/// Encodes a request for its command, unless etcd would refuse its size.
+fn encode(request: &impl Message) -> Result<Vec<u8>, Status> {
+    if request.encoded_len() + ETCD_REQUEST_ENVELOPE_BYTES > limits::ETCD_REQUEST_BYTES_MAX {
+        return Err(REQUEST_TOO_LARGE.status());
+    }
+    Ok(request.encode_to_vec())
+}
+
 /// Returns the error for a reply that does not match its command.
-pub(super) fn unexpected_reply() -> Status {
+fn unexpected_reply() -> Status {
     Status::internal("etcdserver: the state machine's reply does not match the request")
 }
 

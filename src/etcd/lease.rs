@@ -14,11 +14,11 @@ use roost_raft::kv::Read;
 use roost_state_machine::limits;
 use roost_state_machine::pb::etcd::api::lease_server::Lease as LeaseApi;
 use roost_state_machine::pb::etcd::api::*;
-use roost_state_machine::state::keyspace::{self, KeyspaceCommand, KeyspaceError, KeyspaceReply, MvccError};
+use roost_state_machine::state::keyspace::{self, GrantLease, KeyspaceError, LeaseGranted, LeaseRevoked, MvccError, RevokeLease};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::error::{self, LEASE_TTL_TOO_LARGE, keyspace_status};
-use super::keyspace::{EtcdKeyspace, ReadCost, unexpected_reply};
+use super::keyspace::{EtcdKeyspace, ReadCost};
 
 /// Maximum number of renewals that one keep-alive stream sends to the leader at once. Further ones wait.
 const LEASE_RENEWALS_PER_STREAM: usize = 256;
@@ -88,14 +88,13 @@ impl LeaseApi for LeaseService {
         let ttl = ttl.max(TTL_MIN_S);
         loop {
             let id = if requested_id == 0 { random_id() } else { requested_id };
-            match self.keyspace.submit_raw(&call, KeyspaceCommand::GrantLease { id, ttl_s: ttl }).await? {
-                KeyspaceReply::LeaseGranted { revision } => {
+            match self.keyspace.submit_raw(&call, GrantLease { id, ttl_s: ttl }).await? {
+                Ok(LeaseGranted { revision }) => {
                     let header = Some(self.keyspace.headers().build(revision));
                     return Ok(Response::new(LeaseGrantResponse { header, id, ttl, error: String::new() }));
                 }
-                KeyspaceReply::Refused(KeyspaceError::LeaseExists) if requested_id == 0 => {}
-                KeyspaceReply::Refused(error) => return Err(keyspace_status(error)),
-                _ => return Err(unexpected_reply()),
+                Err(KeyspaceError::LeaseExists) if requested_id == 0 => {}
+                Err(error) => return Err(keyspace_status(error)),
             }
         }
     }
@@ -103,13 +102,8 @@ impl LeaseApi for LeaseService {
     async fn lease_revoke(&self, request: Request<LeaseRevokeRequest>) -> RpcResult<LeaseRevokeResponse> {
         let call = Call::from_request(&request)?;
         let id = request.into_inner().id;
-        match self.keyspace.submit(&call, KeyspaceCommand::RevokeLease { id }).await? {
-            KeyspaceReply::LeaseRevoked { revision } => {
-                let header = Some(self.keyspace.headers().build(revision));
-                Ok(Response::new(LeaseRevokeResponse { header }))
-            }
-            _ => Err(unexpected_reply()),
-        }
+        let LeaseRevoked { revision } = self.keyspace.submit(&call, RevokeLease { id }).await?;
+        Ok(Response::new(LeaseRevokeResponse { header: Some(self.keyspace.headers().build(revision)) }))
     }
 
     type LeaseKeepAliveStream = BoxStream<'static, Result<LeaseKeepAliveResponse, Status>>;

@@ -16,7 +16,7 @@ use roost_state_machine::pb::etcd::api::{
 };
 use roost_state_machine::pb::etcd::kv;
 use roost_state_machine::pb::etcd::kv::event::EventType;
-use roost_state_machine::state::keyspace::KeyspaceCommand;
+use roost_state_machine::state::keyspace::GrantLease;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tonic::{Code, Status};
 
@@ -73,7 +73,9 @@ impl LockQueue {
             return Ok(lease);
         }
         let id = rand::random_range(1..=i64::MAX);
-        self.keyspace.submit(&sub_call(call), KeyspaceCommand::GrantLease { id, ttl_s: SESSION_TTL_S }).await?;
+        self.keyspace
+            .submit(&sub_call(call), GrantLease { id, ttl_s: SESSION_TTL_S })
+            .await?;
         Ok(id)
     }
 

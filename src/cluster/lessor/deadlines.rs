@@ -129,7 +129,9 @@ impl LeaseDeadlines {
 
     pub fn retain(&mut self, ids: &HashSet<i64>) {
         let stale: Vec<i64> = self.leases.keys().filter(|id| !ids.contains(id)).copied().collect();
-        stale.into_iter().for_each(|id| self.remove(id));
+        for id in stale {
+            self.remove(id);
+        }
     }
 
     /// Renews a stored lease, and starts tracking it if necessary.
@@ -211,7 +213,9 @@ mod tests {
 
     fn deadlines(leases: &[Lease]) -> LeaseDeadlines {
         let mut deadlines = LeaseDeadlines::default();
-        leases.iter().for_each(|lease| deadlines.insert(0, lease));
+        for lease in leases {
+            deadlines.insert(0, lease);
+        }
         deadlines
     }
 

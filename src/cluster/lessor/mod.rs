@@ -20,8 +20,8 @@ use roost_raft::injected_bug;
 use roost_raft::kv::Read;
 use roost_state_machine::limits;
 use roost_state_machine::state::engine::limits::{MAX_DELETED_KEY_BYTES, MAX_EXPIRED_KEYS};
-use roost_state_machine::state::keyspace::{self, KeyspaceCommand, KeyspaceReply, Lease};
-use roost_state_machine::state::{Command, Event, Reply};
+use roost_state_machine::state::keyspace::{self, CheckpointLeases, ExpireLeases, Lease, LeasesExpired};
+use roost_state_machine::state::Event;
 use tokio::sync::{Notify, watch};
 
 use crate::call_error::CallError;
@@ -266,9 +266,9 @@ impl Lessor {
 
     /// Proposes checkpoints, and returns whether they were applied. A lost one is retried or superseded by the next.
     async fn checkpoint(&self, leader: &Leader, checkpoints: &[LeaseCheckpoint]) -> bool {
-        let command = KeyspaceCommand::CheckpointLeases { leases: checkpoints.to_vec() };
-        match leader.propose(Command::Keyspace(command)).await {
-            Ok(Reply::Keyspace(KeyspaceReply::LeasesCheckpointed)) => true,
+        let command = CheckpointLeases { leases: checkpoints.to_vec() };
+        match leader.propose(command).await {
+            Ok(Ok(_)) => true,
             other => {
                 tracing::warn!(term = leader.term(), ?other, "could not checkpoint lease deadlines");
                 tokio::time::sleep(RETRY_DELAY).await;
@@ -287,7 +287,9 @@ impl Lessor {
         }
         tracing::debug!(count = leases.len(), "leases expired");
         let _ = self.with_deadlines(leader.term(), |deadlines, _| {
-            leases.iter().for_each(|(id, generation)| deadlines.remove_generation(*id, *generation));
+            for (id, generation) in leases {
+                deadlines.remove_generation(*id, *generation);
+            }
         });
     }
 
@@ -305,10 +307,10 @@ impl Lessor {
 
     async fn expire_batch(&self, leader: &Leader, leases: &[LeaseRef]) {
         loop {
-            let command = KeyspaceCommand::ExpireLeases { leases: leases.to_vec() };
-            match leader.propose(Command::Keyspace(command)).await {
-                Ok(Reply::Keyspace(KeyspaceReply::LeasesExpired { remaining: 0 })) => break,
-                Ok(Reply::Keyspace(KeyspaceReply::LeasesExpired { .. })) => {}
+            let command = ExpireLeases { leases: leases.to_vec() };
+            match leader.propose(command).await {
+                Ok(Ok(LeasesExpired { remaining: 0 })) => break,
+                Ok(Ok(_)) => {}
                 other => {
                     tracing::warn!(term = leader.term(), ?other, "could not expire leases; retrying");
                     tokio::time::sleep(RETRY_DELAY).await;

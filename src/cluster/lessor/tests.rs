@@ -6,6 +6,7 @@ use prost::Message;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use roost_state_machine::pb::etcd::api::PutRequest;
+use roost_state_machine::state::keyspace::{GrantLease, PutKey, RevokeLease};
 
 use super::*;
 use crate::leader::clock::fake::FakeClock;
@@ -51,15 +52,8 @@ impl Fixture {
         wait_until(async || self.lessor.state.lock().as_ref().is_some_and(|state| state.term == term)).await;
     }
 
-    async fn execute(&self, command: KeyspaceCommand) -> KeyspaceReply {
-        let reply = self.proposer.propose_internal(self.term(), Command::Keyspace(command)).await.unwrap();
-        let Reply::Keyspace(reply) = reply else { panic!("{reply:?}") };
-        reply
-    }
-
     async fn grant(&self, id: i64, ttl_s: i64) {
-        let granted = self.execute(KeyspaceCommand::GrantLease { id, ttl_s }).await;
-        assert!(matches!(granted, KeyspaceReply::LeaseGranted { .. }), "{granted:?}");
+        self.proposer.propose_internal(self.term(), GrantLease { id, ttl_s }).await.unwrap().unwrap();
     }
 
     /// Waits until the lessor tracks this many leases, which is when their TTLs start to run.
@@ -70,8 +64,7 @@ impl Fixture {
 
     async fn put(&self, key: &str, lease: i64) {
         let request = PutRequest { key: key.into(), lease, ..PutRequest::default() };
-        let done = self.execute(KeyspaceCommand::Put(request.encode_to_vec())).await;
-        assert!(matches!(done, KeyspaceReply::Done(_)), "{done:?}");
+        self.proposer.propose_internal(self.term(), PutKey { request: request.encode_to_vec() }).await.unwrap().unwrap();
     }
 
     fn term(&self) -> u64 {
@@ -138,7 +131,7 @@ async fn a_revoked_lease_is_not_renewed() {
     let fixture = Fixture::new_leader(1).await;
     fixture.grant(7, 10).await;
     assert_eq!(fixture.lessor.renew(7).await, renewed(10));
-    fixture.execute(KeyspaceCommand::RevokeLease { id: 7 }).await;
+    fixture.proposer.propose_internal(fixture.term(), RevokeLease { id: 7 }).await.unwrap().unwrap();
     assert_eq!(fixture.lessor.renew(7).await, Ok(None), "at once");
     fixture.grant(7, 20).await;
     assert_eq!(fixture.lessor.renew(7).await, renewed(20), "another one of that id");

@@ -118,12 +118,12 @@ impl<T: Message + 'static> Batcher<T> {
 #[cfg(test)]
 mod tests {
     use futures::{FutureExt, StreamExt};
-    use roost_state_machine::pb::relay::{Answer, answer};
+    use roost_state_machine::pb::relay::{Response, response};
 
     use super::*;
 
-    fn sized_answer(id: u64, bytes: usize) -> (u64, Answer) {
-        (id, Answer { id, is: Some(answer::Is::Reply(vec![0; bytes].into())), commit_us: 0 })
+    fn sized_response(id: u64, bytes: usize) -> (u64, Response) {
+        (id, Response { id, kind: Some(response::Kind::Reply(vec![0; bytes].into())), commit_us: 0 })
     }
 
     #[tokio::test]
@@ -131,22 +131,22 @@ mod tests {
         let batcher = Batcher::new();
         let mut messages = Box::pin(batcher.messages());
         assert!(messages.next().now_or_never().is_none());
-        batcher.push([sized_answer(1, 10)]);
+        batcher.push([sized_response(1, 10)]);
         assert_eq!(messages.next().await.unwrap().len(), 1);
-        batcher.push((2..10).map(|id| sized_answer(id, 10)));
+        batcher.push((2..10).map(|id| sized_response(id, 10)));
         assert!(batcher.remove(5) && !batcher.remove(1));
-        let ids: Vec<u64> = messages.next().await.unwrap().iter().map(|answer| answer.id).collect();
+        let ids: Vec<u64> = messages.next().await.unwrap().iter().map(|response| response.id).collect();
         assert_eq!(ids, [2, 3, 4, 6, 7, 8, 9]);
         assert_eq!(batcher.backlog(), (0, 0));
-        batcher.push((0..3).map(|id| sized_answer(id, RELAY_BATCH_BYTES * 2 / 3)));
+        batcher.push((0..3).map(|id| sized_response(id, RELAY_BATCH_BYTES * 2 / 3)));
         assert_eq!(messages.next().await.unwrap().len(), 2, "the second one reaches the limit");
         assert_eq!(messages.next().await.unwrap().len(), 1);
         let many = RELAY_BATCH_MAX as u64 + 1;
-        batcher.push((0..many).map(|id| sized_answer(id, 0)));
+        batcher.push((0..many).map(|id| sized_response(id, 0)));
         assert_eq!(messages.next().await.unwrap().len(), RELAY_BATCH_MAX);
         batcher.close();
         assert!(messages.next().await.is_none());
-        batcher.push([sized_answer(1, 10)]);
+        batcher.push([sized_response(1, 10)]);
         assert_eq!(batcher.backlog(), (0, 0));
     }
 }

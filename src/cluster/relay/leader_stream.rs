@@ -10,10 +10,10 @@ use parking_lot::Mutex;
 use roost_platform::trace::{self, CallPhase};
 use roost_state_machine::limits;
 use roost_state_machine::pb::relay::relay_client::RelayClient;
-use roost_state_machine::pb::relay::{Answer, AnswerBatch, Question, SubmitBatch, answer};
+use roost_state_machine::pb::relay::{Response, ResponseBatch, Request, RequestBatch, response};
 use tokio::sync::oneshot;
 use tonic::metadata::AsciiMetadataValue;
-use tonic::{Request, Status};
+use tonic::Status;
 
 use super::batcher::Batcher;
 use crate::peers::{CLUSTER_KEY, Peers};
@@ -21,13 +21,13 @@ use crate::raft_node::RaftNode;
 use crate::retry::{self, AttemptOutcome};
 
 /// The leader's response to one request, or else whether the request may have been executed.
-type RelayResult = Result<Answer, AttemptOutcome>;
+type RelayResult = Result<Response, AttemptOutcome>;
 
 pub(super) struct LeaderStream {
     /// The node that led when the stream was opened.
     pub leader: u64,
-    /// The unsent requests. In the relay's protobuf, a request is a `Question` and a response an `Answer`.
-    queue: Arc<Batcher<Question>>,
+    /// The unsent requests.
+    queue: Arc<Batcher<Request>>,
     state: Mutex<StreamState>,
 }
 
@@ -52,7 +52,7 @@ impl LeaderStream {
     }
 
     /// Assigns an id to the request and queues it. Dropping the returned handle cancels the request.
-    pub fn send(self: &Arc<Self>, mut request: Question) -> Result<PendingRequest, AttemptOutcome> {
+    pub fn send(self: &Arc<Self>, mut request: Request) -> Result<PendingRequest, AttemptOutcome> {
         let (tx, rx) = oneshot::channel();
         let mut state = self.state.lock();
         if state.closed_at.is_some() {
@@ -74,9 +74,9 @@ impl LeaderStream {
         (state.waiters.len(), self.queue.backlog().0)
     }
 
-    fn dispatch(&self, batch: AnswerBatch) {
+    fn dispatch(&self, batch: ResponseBatch) {
         let mut state = self.state.lock();
-        for response in batch.answers {
+        for response in batch.responses {
             let Some(waiter) = state.waiters.remove(&response.id) else { continue };
             let _ = waiter.send(Ok(response));
         }
@@ -103,14 +103,14 @@ pub(super) struct PendingRequest {
 }
 
 impl PendingRequest {
-    pub async fn wait(mut self, deadline: Instant) -> Result<answer::Is, AttemptOutcome> {
+    pub async fn wait(mut self, deadline: Instant) -> Result<response::Kind, AttemptOutcome> {
         match tokio::time::timeout_at(deadline.into(), &mut self.rx).await {
             Ok(result) => {
                 self.done = true;
                 let response = result.unwrap_or(Err(AttemptOutcome::Unknown))?;
                 trace::with_timeline(|timeline| timeline.add_leader_time(CallPhase::Commit, response.commit_us));
                 // A response of a kind that this version does not support means that the outcome is unknown.
-                response.is.ok_or(AttemptOutcome::Unknown)
+                response.kind.ok_or(AttemptOutcome::Unknown)
             }
             Err(_) if self.stream.queue.remove(self.id) => Err(AttemptOutcome::NotExecuted),
             Err(_) => Err(AttemptOutcome::Unknown),
@@ -171,7 +171,7 @@ async fn drive_stream(
     let mut client = RelayClient::new(peers.authenticated(channel))
         .max_decoding_message_size(limits::RELAY_MESSAGE_BYTES_MAX)
         .max_encoding_message_size(limits::RELAY_MESSAGE_BYTES_MAX);
-    let mut request = Request::new(stream.queue.messages().map(|questions| SubmitBatch { questions }));
+    let mut request = tonic::Request::new(stream.queue.messages().map(|requests| RequestBatch { requests }));
     let cluster = AsciiMetadataValue::try_from(raft.cluster_id());
     let cluster = cluster.map_err(|_| Status::internal("the cluster's id does not fit a header"))?;
     request.metadata_mut().insert(CLUSTER_KEY, cluster);

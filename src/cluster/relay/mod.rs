@@ -34,7 +34,7 @@ use roost_platform::process::metrics::Metrics;
 use roost_platform::trace::{self, CallPhase};
 use roost_state_machine::error::Rejection;
 use roost_state_machine::limits;
-use roost_state_machine::pb::relay::{KeepAlive, question};
+use roost_state_machine::pb::relay::{KeepAlive, request};
 use roost_state_machine::state::engine::codec;
 use roost_state_machine::state::engine::codec::CodecError;
 use roost_state_machine::state::{Command, Reply};
@@ -58,7 +58,7 @@ pub struct Relay {
     byte_permits: Semaphore,
 }
 
-/// A request before it is encoded as the protobuf oneof `question::Ask`.
+/// A request before it is encoded as the protobuf oneof `request::Kind`.
 #[allow(clippy::large_enum_variant, reason = "it lives in one call's future; a box would be one more allocation a put")]
 enum RelayRequest<'a> {
     /// A command and, once it has been encoded, its bytes with the permit that accounts for them.
@@ -194,11 +194,11 @@ impl Relay {
         }
     }
 
-    fn to_proto<'a>(&'a self, call: &Call, request: &mut RelayRequest<'a>) -> Result<question::Ask, CallError> {
+    fn to_proto<'a>(&'a self, call: &Call, request: &mut RelayRequest<'a>) -> Result<request::Kind, CallError> {
         let (command, encoded) = match request {
-            RelayRequest::Renew(lease) => return Ok(question::Ask::Renew(*lease)),
-            RelayRequest::TimeToLive(lease) => return Ok(question::Ask::TimeToLive(*lease)),
-            RelayRequest::KeepAlive(keep_alive) => return Ok(question::Ask::KeepAlive(*keep_alive)),
+            RelayRequest::Renew(lease) => return Ok(request::Kind::Renew(*lease)),
+            RelayRequest::TimeToLive(lease) => return Ok(request::Kind::TimeToLive(*lease)),
+            RelayRequest::KeepAlive(keep_alive) => return Ok(request::Kind::KeepAlive(*keep_alive)),
             RelayRequest::Propose(command, encoded) => (command, encoded),
         };
         if let Some((bytes, _)) = encoded {

@@ -8,10 +8,10 @@ use futures::stream::{BoxStream, FuturesUnordered};
 use futures::{FutureExt, StreamExt};
 use roost_state_machine::limits;
 use roost_state_machine::pb::relay::relay_server::Relay as RelayApi;
-use roost_state_machine::pb::relay::{Answer, AnswerBatch, KeepAlive, Question, SubmitBatch, question};
+use roost_state_machine::pb::relay::{Response, ResponseBatch, KeepAlive, Request, RequestBatch, request};
 use roost_state_machine::state::Command;
 use roost_state_machine::state::cluster::worker;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Status, Streaming};
 
 use super::batcher::Batcher;
 use super::wire::{self, RelayResponse};
@@ -65,23 +65,22 @@ impl LeaderHandler {
         Ok(RelayResponse::Lease(time))
     }
 
-    /// Executes one request (`Question` in the protobuf). `ask` and `is` are the request and response payloads.
-    async fn handle(&self, Question { id, time_left_ms, ask }: Question) -> Answer {
+    async fn handle(&self, Request { id, time_left_ms, kind }: Request) -> Response {
         let deadline = wire::deadline(time_left_ms);
-        let proposed_at = matches!(ask, Some(question::Ask::Propose(_))).then(Instant::now);
-        let response = match ask {
-            Some(question::Ask::Propose(proposal)) => match wire::decode_proposal(proposal, deadline) {
+        let proposed_at = matches!(kind, Some(request::Kind::Propose(_))).then(Instant::now);
+        let response = match kind {
+            Some(request::Kind::Propose(proposal)) => match wire::decode_proposal(proposal, deadline) {
                 Ok((call, command)) => self.propose(&call, command).await,
                 Err(error) => Err(error),
             },
-            Some(question::Ask::Renew(lease)) => with_deadline(deadline, self.renew(lease)).await,
-            Some(question::Ask::TimeToLive(lease)) => with_deadline(deadline, self.time_to_live(lease)).await,
-            Some(question::Ask::KeepAlive(request)) => with_deadline(deadline, self.keep_alive(request)).await,
+            Some(request::Kind::Renew(lease)) => with_deadline(deadline, self.renew(lease)).await,
+            Some(request::Kind::TimeToLive(lease)) => with_deadline(deadline, self.time_to_live(lease)).await,
+            Some(request::Kind::KeepAlive(request)) => with_deadline(deadline, self.keep_alive(request)).await,
             // The request comes from a newer version, which another leader may support.
             None => Err(CallError::Retry(RaftNodeError::NotLeader)),
         };
         let commit_us = proposed_at.map_or(0, |at| u32::try_from(at.elapsed().as_micros()).unwrap_or(u32::MAX));
-        Answer { id, is: Some(wire::encode_response(response)), commit_us }
+        Response { id, kind: Some(wire::encode_response(response)), commit_us }
     }
 }
 
@@ -107,17 +106,17 @@ impl RelayService {
 
 #[tonic::async_trait]
 impl RelayApi for RelayService {
-    type SubmitStream = BoxStream<'static, Result<AnswerBatch, Status>>;
+    type SubmitStream = BoxStream<'static, Result<ResponseBatch, Status>>;
 
-    async fn submit(&self, request: Request<Streaming<SubmitBatch>>) -> Result<Response<Self::SubmitStream>, Status> {
+    async fn submit(&self, request: tonic::Request<Streaming<RequestBatch>>) -> Result<tonic::Response<Self::SubmitStream>, Status> {
         let cluster_id = request.metadata().get(CLUSTER_KEY).map_or(&[][..], |value| value.as_bytes());
         if cluster_id != self.handler.raft.cluster_id().as_bytes() {
             return Err(retry::to_status(&RaftNodeError::NotLeader));
         }
-        let answers = Batcher::new();
-        let messages = answers.messages().map(|answers| Ok(AnswerBatch { answers }));
-        tokio::spawn(serve(self.handler.clone(), request.into_inner(), CloseOnDrop(answers)));
-        Ok(Response::new(messages.boxed()))
+        let responses = Batcher::new();
+        let messages = responses.messages().map(|responses| Ok(ResponseBatch { responses }));
+        tokio::spawn(serve(self.handler.clone(), request.into_inner(), CloseOnDrop(responses)));
+        Ok(tonic::Response::new(messages.boxed()))
     }
 }
 
@@ -128,7 +127,7 @@ impl RelayService {
 }
 
 /// Closes the response stream when the serving task ends, for whatever reason.
-struct CloseOnDrop(Arc<Batcher<Answer>>);
+struct CloseOnDrop(Arc<Batcher<Response>>);
 
 impl Drop for CloseOnDrop {
     fn drop(&mut self) {
@@ -136,7 +135,7 @@ impl Drop for CloseOnDrop {
     }
 }
 
-async fn serve(handler: LeaderHandler, mut requests: Streaming<SubmitBatch>, responses: CloseOnDrop) {
+async fn serve(handler: LeaderHandler, mut requests: Streaming<RequestBatch>, responses: CloseOnDrop) {
     let responses = &responses.0;
     let mut running = FuturesUnordered::new();
     loop {
@@ -148,10 +147,10 @@ async fn serve(handler: LeaderHandler, mut requests: Streaming<SubmitBatch>, res
                 while let Some(Some(more)) = running.next().now_or_never() {
                     ready.push(more);
                 }
-                responses.push(ready.into_iter().map(|response: Answer| (response.id, response)));
+                responses.push(ready.into_iter().map(|response: Response| (response.id, response)));
             }
             batch = requests.message(), if has_capacity => match batch {
-                Ok(Some(batch)) => running.extend(batch.questions.into_iter().map(|request| handler.handle(request))),
+                Ok(Some(batch)) => running.extend(batch.requests.into_iter().map(|request| handler.handle(request))),
                 // The sender has disconnected. Commands that have reached the Raft log are still applied.
                 Ok(None) | Err(_) => return,
             },

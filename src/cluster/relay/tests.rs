@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::join_all;
-use roost_state_machine::pb::relay::SubmitBatch;
+use roost_state_machine::pb::relay::RequestBatch;
 use roost_state_machine::pb::relay::relay_client::RelayClient;
 use roost_state_machine::pb::relay::relay_server::RelayServer;
 use roost_state_machine::state::AllocId;
@@ -284,7 +284,7 @@ async fn unknown_peers_are_rejected() {
     let open = async |secret: Option<&str>, cluster: Option<&'static str>| {
         let peers = Peers::new(secret);
         let channel = peers.channel(&nodes[0].address.to_string()).unwrap();
-        let mut request = tonic::Request::new(futures::stream::pending::<SubmitBatch>());
+        let mut request = tonic::Request::new(futures::stream::pending::<RequestBatch>());
         if let Some(cluster) = cluster {
             request.metadata_mut().insert(CLUSTER_KEY, cluster.parse().unwrap());
         }
@@ -302,21 +302,21 @@ async fn unknown_peers_are_rejected() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn undecodable_requests_are_answered_and_not_executed() {
-    use roost_state_machine::pb::relay::{Propose, Question, answer};
+    use roost_state_machine::pb::relay::{self, Propose, response};
     let nodes = cluster().await;
-    let asked = |ask| Question { id: 7, time_left_ms: 1000, ask };
+    let to_request = |kind| relay::Request { id: 7, time_left_ms: 1000, kind };
     let garbage = Propose { command: vec![9; 20].into(), ..Propose::default() };
-    let asks = [None, Some(question::Ask::Propose(Propose::default())), Some(question::Ask::Propose(garbage))];
-    let questions = asks.into_iter().map(asked).collect();
+    let kinds = [None, Some(request::Kind::Propose(Propose::default())), Some(request::Kind::Propose(garbage))];
+    let requests = kinds.into_iter().map(to_request).collect();
     let peers = Peers::new(Some(SECRET));
     let channel = peers.channel(&nodes[0].address.to_string()).unwrap();
-    let batch = futures::stream::iter([SubmitBatch { questions }]);
+    let batch = futures::stream::iter([RequestBatch { requests }]);
     let mut request = tonic::Request::new(futures::StreamExt::chain(batch, futures::stream::pending()));
     request.metadata_mut().insert(CLUSTER_KEY, "solo".parse().unwrap());
-    let mut answers = RelayClient::new(peers.authenticated(channel)).submit(request).await.unwrap().into_inner();
+    let mut responses = RelayClient::new(peers.authenticated(channel)).submit(request).await.unwrap().into_inner();
     // All have the same id, so one answer may replace another.
-    for answer in answers.message().await.unwrap().unwrap().answers {
-        assert!(matches!(answer.is.unwrap(), answer::Is::Again(_) | answer::Is::Refused(_)));
+    for response in responses.message().await.unwrap().unwrap().responses {
+        assert!(matches!(response.kind.unwrap(), response::Kind::Retry(_) | response::Kind::Rejected(_)));
     }
     assert_eq!(nodes[0].applied_count().await, 0);
 }

@@ -2,7 +2,6 @@
 
 use super::{Format, KeyLookup, KeySpec};
 use crate::validate::COLLECT_INTERVAL_MS;
-use crate::value;
 
 const NO_MINIMUM: &str = "Milvus lowers only the rates of a collection's inserts and deletes, and never reads it";
 
@@ -13,7 +12,7 @@ const SEARCH: Format = Format::Custom(|value, lookup| scope_rate(value, lookup, 
 const QUERY: Format = Format::Custom(|value, lookup| scope_rate(value, lookup, "dql.queryRate"));
 
 pub(super) const KEYS: &[KeySpec] = &[
-    KeySpec::mapped("quotaAndLimits.enabled", "true", "quota.enabled", Format::Custom(quota_enabled)),
+    KeySpec::mapped("quotaAndLimits.enabled", "true", "quota.enabled", Format::AsIs),
     KeySpec::mapped(
         "quotaAndLimits.quotaCenterCollectInterval",
         "3",
@@ -117,12 +116,6 @@ pub(super) fn parse_fraction(text: &str, default: f64) -> Result<f64, String> {
 
 pub(super) fn ratio(text: &str, default: f64) -> Result<Option<String>, String> {
     Ok(Some(parse_fraction(text, default)?.to_string()))
-}
-
-/// Maps `true` to "unset". Every shipped milvus.yaml says `true`, and that must not impose new limits on an upgraded
-/// cluster.
-fn quota_enabled(text: &str, _: &KeyLookup<'_>) -> Result<Option<String>, String> {
-    Ok(Some(if value::parse_bool(text)? { "" } else { "false" }.to_owned()))
 }
 
 /// Milvus accepts only whole seconds.

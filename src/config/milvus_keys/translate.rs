@@ -55,10 +55,6 @@ impl MilvusConfig {
         }
         let mut translated = config.translate(self, Some(CLUSTER_SOURCE));
         translated.values.retain(|raw| !self.is_unaffected(raw));
-        // `true` means "unset" only in a file. Here an operator has enabled quotas explicitly.
-        for raw in translated.values.iter_mut().filter(|raw| raw.key == "quota.enabled" && raw.text.is_empty()) {
-            raw.text = true.to_string();
-        }
         translated
     }
 

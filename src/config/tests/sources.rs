@@ -68,17 +68,11 @@ fn another_bucket_than_the_default_of_milvus_warns() {
 }
 
 #[test]
-fn cluster_override_keeps_quotas_enabled() {
-    let sources = with_milvus("minio: { port: 9000 }\n", &format!("{MINIMAL}quota: {{ enabled: true }}\n"), &[]);
+fn cluster_override_enables_quotas() {
+    let sources = with_milvus("minio: { port: 9000 }\n", &format!("{MINIMAL}quota: {{ enabled: false }}\n"), &[]);
     let overrides =
         ConfigOverrides { milvus: environment(&[("quotaAndLimits.enabled", "true")]), ..ConfigOverrides::default() };
-    assert_eq!(sources.resolve(&overrides).unwrap().config.quota.enabled, Some(true));
-}
-
-#[test]
-fn milvus_default_leaves_quota_enabled_unset() {
-    let sources = with_milvus("quotaAndLimits: { enabled: true }\n", MINIMAL, &[]);
-    assert_eq!(sources.resolve(&ConfigOverrides::default()).unwrap().config.quota.enabled, None);
+    assert!(sources.resolve(&overrides).unwrap().config.quota.enabled);
 }
 
 #[test]

@@ -162,7 +162,8 @@ fn encode_bodies(
         let events = item.change.events();
         let mut add_event = |index: usize| {
             let is_delete = events.get(index).is_some_and(|event| event.r#type == EventType::Delete as i32);
-            if if is_delete { filter.deletes } else { filter.puts } {
+            let is_wanted = if is_delete { filter.deletes } else { filter.puts };
+            if is_wanted {
                 let part = item.change.encoded(index, filter.prev_kv);
                 bytes += part.len();
                 count += 1;
@@ -170,8 +171,16 @@ fn encode_bodies(
             }
         };
         match &item.hits {
-            EventMatches::All => (0..events.len()).for_each(&mut add_event),
-            EventMatches::Some(indexes) => indexes.iter().copied().for_each(&mut add_event),
+            EventMatches::All => {
+ for index in 0..events.len() {
+ add_event(index);
+ }
+ }
+            EventMatches::Some(indexes) => {
+ for index in indexes.iter() {
+ add_event(*index);
+ }
+ }
         }
     }
     flush(headers, &mut parts, current.unwrap_or(revision), filter.fragment, &mut out);
@@ -199,7 +208,9 @@ fn flush(headers: &HeaderBuilder, parts: &mut Vec<Bytes>, revision: i64, fragmen
     for (index, (bytes, chunk)) in fragments.into_iter().enumerate() {
         let mut buffer = BytesMut::with_capacity(bytes + encoding::message::encoded_len(HEADER_FIELD, &header));
         encode_header(&header, &mut buffer);
-        chunk.into_iter().for_each(|part| buffer.put(part));
+        for part in chunk {
+            buffer.put(part);
+        }
         out.push((index + 1 < count, buffer.freeze()));
     }
 }

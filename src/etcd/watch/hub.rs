@@ -100,7 +100,7 @@ pub struct WatchRegistration {
 }
 
 impl WatchHub {
-    /// Creates a hub, which is idle until [`WatchHub::run`]. Its queues are sized by the [budget](roost_cluster::budget).
+    /// Creates a hub, which is idle until [`WatchHub::run`]. The [budget](roost_cluster::budget) sizes its queues.
     pub fn new(raft: Arc<dyn RaftNode>, budget_bytes: usize) -> Arc<Self> {
         let all_queues_bytes = WATCH_QUEUES_BYTES_MAX.min(budget_bytes / 8);
         Self::with_limits(raft, WatchLimits { all_queues_bytes, ..WatchLimits::default() })
@@ -146,7 +146,9 @@ impl WatchHub {
         }
         let mut queues = self.queues.lock();
         queues.closed = true;
-        queues.open.drain().for_each(|(_, queue)| queue.close());
+        for (_, queue) in queues.open.drain() {
+            queue.close();
+        }
     }
 
     async fn dispatch_loop(&self) -> io::Result<()> {
@@ -228,12 +230,16 @@ impl WatchHub {
         if is_live && count > 0 {
             self.position.send_modify(|position| *position += count);
         }
-        to_wake.into_iter().for_each(|queue| queue.wake());
+        for queue in to_wake {
+            queue.wake();
+        }
         count
     }
 
     fn mark_all_lost(&self, revision: i64) {
-        self.queues.lock().open.values().for_each(|queue| queue.mark_all_lost(revision));
+        for queue in self.queues.lock().open.values() {
+            queue.mark_all_lost(revision);
+        }
     }
 
     #[cfg(test)]
@@ -311,7 +317,9 @@ impl Drop for WatchRegistration {
     fn drop(&mut self) {
         self.hub.queues.lock().open.remove(&self.queue_id);
         let mut index = self.hub.index.lock();
-        self.interests.iter().for_each(|(interest, selector)| index.remove(selector, &self.queue, *interest));
+        for (interest, selector) in &self.interests {
+            index.remove(selector, &self.queue, *interest);
+        }
     }
 }
 

@@ -60,9 +60,15 @@ impl WatchIndex {
 
     pub fn visit(&self, key: &[u8], mut visit: impl FnMut(&WatchTarget)) {
         if let Some(targets) = self.keys.get(key) {
-            targets.iter().for_each(&mut visit);
+            for target in targets {
+                visit(target);
+            }
         }
-        self.ranges.visit(key, &mut |targets: &Vec<WatchTarget>| targets.iter().for_each(&mut visit));
+        self.ranges.visit(key, &mut |targets: &Vec<WatchTarget>| {
+            for target in targets {
+                visit(target);
+            }
+        });
     }
 
     pub fn is_empty(&self) -> bool {

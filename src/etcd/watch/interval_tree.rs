@@ -164,10 +164,11 @@ mod tests {
                     (true, None) => ranges.insert(start.clone(), end.clone(), number),
                     (false, _) => ranges.remove(&start, &end),
                 }
-                match add {
-                    true => model.insert((start, end), number),
-                    false => model.remove(&(start, end)),
-                };
+                if add {
+                    model.insert((start, end), number);
+                } else {
+                    model.remove(&(start, end));
+                }
                 for key in 0..90u8 {
                     let mut found = Vec::new();
                     ranges.visit(&[key], &mut |value| found.push(*value));

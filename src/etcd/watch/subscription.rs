@@ -57,7 +57,11 @@ impl KeySubscription {
                 continue;
             }
             match self.registration.queue.take() {
-                Dequeued::Items(items) => items.iter().for_each(|item| self.buffer(item)),
+                Dequeued::Items(items) => {
+                for item in items.iter() {
+                    self.buffer(item);
+                }
+                }
                 Dequeued::Lost(gap) => {
                     let lost = gap.interests.into_values().chain(gap.all).min();
                     self.next_rev = self.next_rev.max(lost.unwrap_or(0));

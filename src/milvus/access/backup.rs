@@ -9,7 +9,7 @@ use roost_state_machine::pb::common;
 use roost_state_machine::pb::milvus::{
     BackupRbacMetaRequest, BackupRbacMetaResponse, RbacMeta, RestoreRbacMetaRequest, RoleEntity, UserInfo,
 };
-use roost_state_machine::state::access::{AccessCommand, AccessView, ROOT, RestoreRbac, RestoredUser, is_built_in};
+use roost_state_machine::state::access::{AccessView, ROOT, RestoreRbac, RestoredUser, is_built_in};
 
 use super::groups::{self, custom_groups, to_member};
 use super::roles::all_roles;
@@ -74,7 +74,7 @@ impl RbacManager {
                 roles: roles.iter().map(|role| role.name.clone()).collect(),
             });
         }
-        self.propose(&request.call, AccessCommand::Restore(restore)).await
+        self.propose(&request.call, restore).await
     }
 }
 

@@ -94,7 +94,7 @@ fn find_imported_grant(
             return Ok(Some(key));
         }
     }
-    // Migrations from Milvus before apply version 11 (the cluster-wide feature version) lost rewritten grants' keys.
+    // A grant that an older release migrated from Milvus has no origins, by which it could be found.
     let global_key = GrantKey { object_type: ObjectType::Global, object: ANY.to_owned(), ..exact_key.clone() };
     if !is_v2 && exact_key.privilege == ANY && view.has_grant(&global_key)? {
         return Err(Rejection::invalid(format!(

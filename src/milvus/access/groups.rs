@@ -12,10 +12,7 @@ use roost_state_machine::pb::milvus::{
     CreatePrivilegeGroupRequest, DropPrivilegeGroupRequest, ListPrivilegeGroupsRequest, ListPrivilegeGroupsResponse,
     OperatePrivilegeGroupRequest, OperatePrivilegeGroupType, PrivilegeEntity, PrivilegeGroupInfo,
 };
-use roost_state_machine::state::access::{
-    AccessCommand, AccessView, AlterPrivilegeGroup, CreatePrivilegeGroup, DropPrivilegeGroup, GroupMember,
-    PrivilegeLevel,
-};
+use roost_state_machine::state::access::{AccessView, AlterPrivilegeGroup, CreatePrivilegeGroup, DropPrivilegeGroup, GroupMember, PrivilegeLevel};
 
 use super::built_in::{BUILT_IN_GROUPS, BuiltInGroup};
 use super::policy::GroupMembers;
@@ -42,7 +39,7 @@ impl RbacManager {
             ));
             return Err(error.context(context.prefix).with_legacy_code(context.code).into());
         }
-        let command = AccessCommand::CreateGroup(CreatePrivilegeGroup { name: name.clone() });
+        let command = CreatePrivilegeGroup { name: name.clone() };
         self.propose_with_context(&request.call, command, context, |_| false).await
     }
 
@@ -53,7 +50,7 @@ impl RbacManager {
     ) -> Result<(), CallError> {
         let name = &request.message.group_name;
         self.name_validator().check_group(name)?;
-        let command = AccessCommand::DropGroup(DropPrivilegeGroup { name: name.clone() });
+        let command = DropPrivilegeGroup { name: name.clone() };
         let context = ErrorContext {
             code: ErrorCode::DropPrivilegeGroupFailure,
             prefix: "failed to check if privilege group dropable",
@@ -89,7 +86,7 @@ impl RbacManager {
                 .into());
         }
         let members = privileges.into_iter().map(to_member).collect();
-        let command = AccessCommand::ChangeGroup(AlterPrivilegeGroup { name, members, add: is_add });
+        let command = AlterPrivilegeGroup { name, members, add: is_add };
         self.propose_with_context(&request.call, command, context, |_| false).await
     }
 

@@ -60,12 +60,12 @@ use std::sync::Arc;
 
 use roost_cluster::call::Call;
 use roost_cluster::call_error::CallError;
-use roost_cluster::metastore::{Metastore, reply};
+use roost_cluster::metastore::Metastore;
 use roost_config::SecurityConfig;
 use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::common::ErrorCode;
 use roost_state_machine::state::access::{AccessCommand, AccessView, ROOT};
-use roost_state_machine::state::{Command, Reply};
+use roost_state_machine::state::engine::reply::AccessChanged;
 
 pub use credential::Credential;
 pub use grant_operation::GrantOperation;
@@ -107,9 +107,9 @@ impl RbacManager {
         Arc::new(RbacManager { metastore, hasher, security, policy })
     }
 
-    async fn propose(&self, call: &Call, command: AccessCommand) -> Result<(), CallError> {
-        let extract = reply!(Reply::AccessChanged => ());
-        self.metastore.propose(call, Command::Access(command), extract).await
+    async fn propose(&self, call: &Call, command: impl Into<AccessCommand> + Send) -> Result<(), CallError> {
+        self.metastore.propose(call, command.into()).await?;
+        Ok(())
     }
 
     /// Like [`RbacManager::propose`], but reports errors as Milvus' RootCoord does: with a legacy error code, and
@@ -117,7 +117,7 @@ impl RbacManager {
     async fn propose_with_context(
         &self,
         call: &Call,
-        command: AccessCommand,
+        command: impl Into<AccessCommand> + Send,
         ErrorContext { code, prefix }: ErrorContext,
         omit_context: impl Fn(&Rejection) -> bool,
     ) -> Result<(), CallError> {
@@ -127,7 +127,7 @@ impl RbacManager {
 
     /// Rejects the call without proposing, unless it is a retry of a call that was already applied.
     async fn reject(&self, call: &Call, reason: Rejection) -> Result<(), CallError> {
-        self.metastore.reject(call, reason, reply!(Reply::AccessChanged => ())).await
+        self.metastore.reject(call, reason).await.map(|AccessChanged| ())
     }
 
     /// Waits for a read barrier, then runs a large read on a blocking thread.

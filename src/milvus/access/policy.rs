@@ -278,7 +278,9 @@ impl UserPolicy {
         }
         predicate(self.merged.write().get_or_insert_with(|| {
             let mut merged = PermissionTable::default();
-            self.roles.iter().for_each(|role| merged.extend(&role.compiled.read().permissions));
+            for role in self.roles.iter() {
+                merged.extend(&role.compiled.read().permissions);
+            }
             merged
         }))
     }

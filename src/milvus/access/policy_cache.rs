@@ -134,7 +134,11 @@ impl PolicyCache {
         let mut changes = PendingChanges { reload_all: feed.stale, ..PendingChanges::default() };
         while let Some(change) = feed.changes.try_next() {
             match change {
-                StateChange::Events(events) => events.iter().for_each(|event| changes.record(event)),
+                StateChange::Events(events) => {
+                for event in events.iter() {
+                    changes.record(event);
+                }
+                }
                 StateChange::Reset => changes.reload_all = true,
             }
         }
@@ -252,7 +256,9 @@ impl PolicyUpdate<'_> {
             let grant = compile_condition(&key, &row);
             self.set_grant(&Arc::new(key), grant);
         }
-        gone.iter().for_each(|key| self.set_grant(key, None));
+        for key in &gone {
+            self.set_grant(key, None);
+        }
         if name != PUBLIC && self.view.role(name)?.is_none() {
             Arc::make_mut(&mut self.policy.roles).remove(name);
         }
@@ -268,7 +274,9 @@ impl PolicyUpdate<'_> {
         let Some(role) = self.policy.roles.get(key.role.as_str()) else { return };
         let groups = &self.policy.groups;
         let previous = role.set_grant(key, grant.as_ref(), groups);
-        self.many_roles.iter().for_each(|user| user.set_merged_grant(key, grant.as_ref(), groups));
+        for user in self.many_roles.iter() {
+            user.set_merged_grant(key, grant.as_ref(), groups);
+        }
         if grant.is_some_and(|condition| condition.is_none()) {
             self.for_proxies.add_grant(key, groups);
         }
@@ -284,13 +292,17 @@ impl PolicyUpdate<'_> {
                 let names = self.view.user_roles(name)?;
                 let roles =
                     Vec::from_iter(names.iter().filter_map(|role| self.policy.roles.get(role.as_str()).cloned()));
-                roles.iter().for_each(|role| self.for_proxies.add_user_role(name, &role.name));
+                for role in &roles {
+                    self.for_proxies.add_user_role(name, &role.name);
+                }
                 users.insert(name.into(), Arc::new(UserPolicy::new(row.password_hash.into(), row.generation, roles)))
             }
             None => users.remove(name),
         };
         let old_roles = previous.iter().flat_map(|user| &user.roles);
-        old_roles.for_each(|role| self.for_proxies.remove_user_role(name, &role.name));
+        for role in old_roles {
+            self.for_proxies.remove_user_role(name, &role.name);
+        }
         Ok(())
     }
 }

@@ -120,8 +120,8 @@ impl Addition {
             | AccessCommand::Revoke(_)
             | AccessCommand::CreateGroup(_)
             | AccessCommand::DropGroup(_)
-            | AccessCommand::Sweep
-            | AccessCommand::LimitCollections { .. } => None,
+            | AccessCommand::Sweep(_)
+            | AccessCommand::LimitCollections(_) => None,
         }
     }
 
@@ -153,14 +153,20 @@ fn add_group_members(added: &mut ProxyPolicy, policy: &AccessPolicy, change: &Al
     let groups = with_members(policy.groups(), [(&change.name, &change.members)]);
     let has_grown = |key: &GrantKey| groups.expand(&key.privilege) != policy.groups().expand(&key.privilege);
     let grants = policy.roles().flat_map(|role| role.grants_where(has_grown));
-    grants.filter(|(_, condition)| condition.is_none()).for_each(|(key, _)| added.add_grant(&key, &groups));
+    for (key, _) in grants.filter(|(_, condition)| condition.is_none()) {
+        added.add_grant(&key, &groups);
+    }
 }
 
 fn add_restored(added: &mut ProxyPolicy, policy: &AccessPolicy, restore: &RestoreRbac) {
     let groups = with_members(policy.groups(), restore.groups.iter().map(|(name, members)| (name, members)));
-    restore.grants.iter().for_each(|grant| added.add_grant(&grant.key, &groups));
+    for grant in &restore.grants {
+        added.add_grant(&grant.key, &groups);
+    }
     for user in &restore.users {
-        user.roles.iter().for_each(|role| added.add_user_role(&user.name, role));
+        for role in &user.roles {
+            added.add_user_role(&user.name, role);
+        }
     }
 }
 

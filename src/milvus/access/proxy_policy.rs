@@ -135,12 +135,16 @@ impl ProxyPolicy {
     }
 
     pub fn add_grant(&mut self, key: &GrantKey, groups: &GroupMembers) {
-        lines(key, groups).into_iter().for_each(|line| self.add(line));
+        for line in lines(key, groups) {
+            self.add(line);
+        }
     }
 
     /// `groups` must be those with which the grant was added.
     pub(super) fn remove_grant(&mut self, key: &GrantKey, groups: &GroupMembers) {
-        lines(key, groups).into_iter().for_each(|line| self.remove(line));
+        for line in lines(key, groups) {
+            self.remove(line);
+        }
     }
 
     pub fn add_user_role(&mut self, user: &str, role: &str) {

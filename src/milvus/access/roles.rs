@@ -10,9 +10,7 @@ use roost_state_machine::pb::milvus::{
     RoleResult, SelectRoleRequest, SelectRoleResponse, UserEntity,
 };
 use roost_state_machine::pb::{common, store};
-use roost_state_machine::state::access::{
-    AccessCommand, AccessView, AlterRole, BindRole, CreateRole, DropRole, is_built_in, role_not_found,
-};
+use roost_state_machine::state::access::{AccessView, AlterRole, BindRole, CreateRole, DropRole, is_built_in, role_not_found};
 
 use super::{ErrorContext, RbacManager, names};
 
@@ -25,7 +23,7 @@ impl RbacManager {
         crate::schema::check_name_len("role", &name, &config.limits)?;
         names::validate_role_description(&description)?;
         let max_roles = config.limits.max_roles;
-        let command = AccessCommand::CreateRole(CreateRole { name, description, max_roles });
+        let command = CreateRole { name, description, max_roles };
         let context = ErrorContext { code: ErrorCode::CreateRoleFailure, prefix: "failed to check if create role" };
         // Only the role limit error gets the context; the other errors report an existing role.
         let omit_context = |error: &Rejection| !matches!(error, Rejection::QuotaExceeded { .. });
@@ -38,7 +36,7 @@ impl RbacManager {
         self.name_validator().check_role(&role_name)?;
         names::validate_role_description(&description)?;
         reject_built_in(&role_name, "altered")?;
-        let command = AccessCommand::AlterRole(AlterRole { name: role_name, description });
+        let command = AlterRole { name: role_name, description };
         // The wording of old Raft entries is fixed, so Milvus' text is put in here.
         let reword = |error| if error == role_not_found() { Rejection::invalid("role not exists") } else { error };
         let add_context = |error: Rejection| reword(error).context("failed to check if alter role");
@@ -50,7 +48,7 @@ impl RbacManager {
         let DropRoleRequest { role_name, force_drop, .. } = request.message.clone();
         self.name_validator().check_role(&role_name)?;
         reject_built_in(&role_name, "dropped")?;
-        let command = AccessCommand::DropRole(DropRole { name: role_name, force: force_drop });
+        let command = DropRole { name: role_name, force: force_drop };
         let context = ErrorContext { code: ErrorCode::DropRoleFailure, prefix: "failed to check if drop role" };
         self.propose_with_context(&request.call, command, context, |error| *error == role_not_found()).await
     }
@@ -66,7 +64,7 @@ impl RbacManager {
             Ok(OperateUserRoleType::RemoveUserFromRole) => false,
             Err(_) => return Err(Rejection::invalid("invalid operate user role type").with_legacy_code(code).into()),
         };
-        let command = AccessCommand::BindRole(BindRole { user: username, role: role_name, bind });
+        let command = BindRole { user: username, role: role_name, bind };
         let context = ErrorContext { code, prefix: "failed to check if operate user role" };
         self.propose_with_context(&request.call, command, context, |error| *error == role_not_found()).await
     }

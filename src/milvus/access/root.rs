@@ -6,10 +6,7 @@ use std::time::Duration;
 use roost_cluster::call_error::CallError;
 use roost_cluster::leader::{Leader, LeaderTask};
 use roost_config::{PUBLISHED_ROOT_PASSWORD, SecurityConfig};
-use roost_state_machine::state::Command;
-use roost_state_machine::state::access::{
-    ANY, AccessCommand, CreateRoot, Grant, GrantKey, ObjectType, PUBLIC, ROOT, UpdateUser,
-};
+use roost_state_machine::state::access::{ANY, CreateRoot, Grant, GrantKey, ObjectType, PUBLIC, ROOT, UpdateUser};
 use tokio::sync::OnceCell;
 
 use super::{Credential, PasswordHasher};
@@ -41,7 +38,7 @@ impl RootUserTask {
         }
         let password_hash = self.first_password_hash().await?;
         let grants = if self.security.public_privileges_enabled { public_grants() } else { Vec::new() };
-        let command = Command::Access(AccessCommand::CreateRoot(CreateRoot { password_hash, grants }));
+        let command = CreateRoot { password_hash, grants };
         leader.propose(command).await?;
         Ok(())
     }
@@ -74,7 +71,7 @@ impl RootUserTask {
             description: None,
             verified_generation: Some(root.generation),
         };
-        leader.propose(Command::Access(AccessCommand::UpdateUser(update))).await?;
+        leader.propose(update).await?;
         tracing::warn!("the password of root was replaced: {PUBLISHED_PASSWORD_REFUSED}");
         Ok(())
     }

@@ -15,7 +15,8 @@ use roost_state_machine::pb::access::{
     ListGrantsRequest, ListGrantsResponse, RelevantGrant, SetConditionRequest, SetConditionResponse,
 };
 use roost_state_machine::state::DEFAULT_DATABASE;
-use roost_state_machine::state::access::{ANY, AccessCommand, AccessView, GrantKey, ObjectType, SetCondition};
+use roost_state_machine::state::access::LimitCollections;
+use roost_state_machine::state::access::{ANY, AccessView, GrantKey, ObjectType, SetCondition};
 use tonic::{Request, Response, Status};
 
 use super::condition::{Condition, ConditionContext};
@@ -49,7 +50,9 @@ impl GrantService {
         request: LimitCollectionsRequest,
     ) -> Result<CollectionUse, CallError> {
         let LimitCollectionsRequest { user, limit } = request;
-        self.rbac.propose(call, AccessCommand::LimitCollections { user: user.clone(), limit }).await?;
+        self.rbac
+            .propose(call, LimitCollections { user: user.clone(), limit })
+            .await?;
         self.collection_usage(call, user).await
     }
 
@@ -80,7 +83,7 @@ impl GrantService {
             let invalid = |error| Rejection::invalid(format!("the condition is refused: {error}"));
             Condition::compile_strict(&condition).map_err(invalid)?;
         }
-        self.rbac.propose(call, AccessCommand::SetCondition(SetCondition { key, condition })).await?;
+        self.rbac.propose(call, SetCondition { key, condition }).await?;
         Ok(SetConditionResponse {})
     }
 

@@ -4,8 +4,7 @@
 use roost_cluster::call_error::CallError;
 use roost_cluster::leader::Leader;
 use roost_cluster::leader::cleanup::CleanupTask;
-use roost_state_machine::state::Command;
-use roost_state_machine::state::access::AccessCommand;
+use roost_state_machine::state::access::SweepGrants;
 
 /// Deletes and rewrites grants that large drops and renames left behind.
 pub struct GrantSweeper;
@@ -18,7 +17,7 @@ impl CleanupTask for GrantSweeper {
 
     async fn clean(&self, leader: &Leader) -> Result<(), CallError> {
         while leader.view()?.access().totals()?.sweeps > 0 {
-            leader.propose(Command::Access(AccessCommand::Sweep)).await?;
+            leader.propose(SweepGrants).await?;
         }
         Ok(())
     }
@@ -31,14 +30,15 @@ mod tests {
 
     use roost_cluster::proposer::Proposer;
     use roost_cluster::raft_node::RaftNode;
+    use roost_state_machine::state::Command;
     use roost_state_machine::state::access::{CreateRole, DropRole, Grant, GrantKey, ObjectType, ROOT};
     use roost_state_machine::state::engine::limits::GRANT_BATCH;
 
     use super::*;
     use crate::access::tests::{auth_enabled, fixture};
 
-    async fn propose(proposer: &Proposer, command: AccessCommand) {
-        proposer.propose_internal(1, Command::Access(command)).await.unwrap();
+    async fn propose(proposer: &Proposer, command: impl Into<Command>) {
+        proposer.propose_internal(1, command.into()).await.unwrap();
     }
 
     #[tokio::test]
@@ -46,7 +46,7 @@ mod tests {
         let fixture = fixture(auth_enabled()).await;
         let proposer = fixture.proposer.clone();
         let role = || CreateRole { name: "r".into(), description: String::new(), max_roles: 10 };
-        propose(&proposer, AccessCommand::CreateRole(role())).await;
+        propose(&proposer, role()).await;
         let before = fixture.raft.view().unwrap().access().totals().unwrap().grants;
         for number in 0..3 * GRANT_BATCH {
             let key = GrantKey {
@@ -56,10 +56,10 @@ mod tests {
                 object: format!("c{number}"),
                 privilege: "PrivilegeLoad".into(),
             };
-            propose(&proposer, AccessCommand::Grant(Grant { key, grantor: ROOT.into(), of_group: false })).await;
+            propose(&proposer, Grant { key, grantor: ROOT.into(), of_group: false }).await;
         }
-        propose(&proposer, AccessCommand::DropRole(DropRole { name: "r".into(), force: true })).await;
-        propose(&proposer, AccessCommand::CreateRole(role())).await;
+        propose(&proposer, DropRole { name: "r".into(), force: true }).await;
+        propose(&proposer, role()).await;
         let grants = |raft: &dyn RaftNode| {
             let view = raft.view().unwrap();
             let view = view.access();

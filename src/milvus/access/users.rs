@@ -12,7 +12,7 @@ use roost_state_machine::pb::milvus::{
 };
 use roost_state_machine::pb::rootcoord::{GetCredentialRequest, GetCredentialResponse};
 use roost_state_machine::pb::{common, store};
-use roost_state_machine::state::access::{AccessCommand, AccessView, CreateUser, DropUser, ROOT, UpdateUser};
+use roost_state_machine::state::access::{AccessView, CreateUser, DropUser, ROOT, UpdateUser};
 
 use super::{ErrorContext, RbacManager, names, password, root, with_legacy_code};
 
@@ -53,7 +53,7 @@ impl RbacManager {
             ErrorContext { code: ErrorCode::CreateCredentialFailure, prefix: "failed to check if add credential" };
         // Only the user limit error gets the context; the other errors report an existing user.
         let omit_context = |error: &Rejection| !matches!(error, Rejection::QuotaExceeded { .. });
-        self.propose_with_context(&request.call, AccessCommand::CreateUser(command), context, omit_context).await
+        self.propose_with_context(&request.call, command, context, omit_context).await
     }
 
     /// Must run on the leader. Callers must send the old password unless they are super users.
@@ -117,7 +117,7 @@ impl RbacManager {
             return Err(update_error(Rejection::invalid(root::PUBLISHED_PASSWORD_REFUSED).into()));
         }
         let command = UpdateUser { name: name.to_owned(), password_hash, description, verified_generation: generation };
-        self.propose(&request.call, AccessCommand::UpdateUser(command)).await.map_err(update_error)
+        self.propose(&request.call, command).await.map_err(update_error)
     }
 
     /// Without authorization, names are not verified and there are no super users.
@@ -151,7 +151,7 @@ impl RbacManager {
                 Err(error.with_legacy_code(ErrorCode::DeleteCredentialFailure).into())
             }
             1..=limits::MAX_NAME_BYTES => {
-                self.propose(&request.call, AccessCommand::DropUser(DropUser { name: name.to_owned() })).await
+                self.propose(&request.call, DropUser { name: name.to_owned() }).await
             }
             _ => Ok(()),
         }

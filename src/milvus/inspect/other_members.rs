@@ -35,7 +35,7 @@ fn topology_node(member: &ClusterMember, reply: Result<Value, String>) -> Value 
     json!({ "identifier": MEMBER_ID_BASE.saturating_sub_unsigned(member.id), "connected": [], "infos": infos })
 }
 
-/// Fetches a member's system info object. An older version returns its whole topology, but also lists itself first.
+/// Fetches a member's system info object.
 async fn fetch_infos(peers: &Peers, member: &ClusterMember) -> Result<Value, String> {
     let request = json!({ "metric_type": SYSTEM_INFO, "in": LOCAL_SCOPE }).to_string();
     let request = GetMetricsRequest { request, ..Default::default() };

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 use roost_cluster::peers::{MemberAddress, Peers};
-use roost_cluster::raft_node::RaftNode;
+use roost_cluster::raft_node::{NO_SERVED_VERSION, RaftNode};
 use roost_config::LiveConfig;
 use roost_raft::host::LowDiskMode;
 use roost_state_machine::pb::common::{self, StateCode};
@@ -175,6 +175,8 @@ impl NodeHealth {
             reasons.push(format!("node {} is short of disk space: {effect}", self.raft.node_id()));
         } else if self.raft.leadership().borrow().leader.is_none() {
             reasons.push("no leader is known".to_owned());
+        } else if !self.raft.has_served_version() {
+            reasons.push(NO_SERVED_VERSION.to_owned());
         } else if self.is_quorum_lost() {
             reasons.push("no leader confirms reads: there is no quorum, or this node is cut off".to_owned());
         } else if self.first_probe_pending.load(Ordering::Acquire) {
@@ -230,11 +232,7 @@ impl NodeHealth {
 
     /// Returns the kinds of requests that are denied in the whole cluster. Only the leader knows all of them.
     pub fn denials(&self) -> Vec<quota::Denial> {
-        let config = self.config.get();
-        // Read errors can be ignored here, because a node that cannot read its tables shuts down.
-        let effective = self.raft.view().and_then(|view| config.quota.effective(&view));
-        let mut denials =
-            quota::cluster_denials(effective.as_deref().unwrap_or(&config.quota), self.raft.is_disk_full());
+        let mut denials = quota::cluster_denials(&self.config.get().quota, self.raft.is_disk_full());
         denials.extend(self.loads.denials());
         denials
     }

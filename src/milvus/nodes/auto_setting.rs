@@ -11,8 +11,8 @@ use roost_raft::kv::Read;
 use roost_state_machine::pb::etcd::api::PutRequest;
 use roost_state_machine::pb::store::WorkerRole;
 use roost_state_machine::state::cluster::worker::{self, PatchChange};
-use roost_state_machine::state::keyspace::{self, KeyspaceCommand};
-use roost_state_machine::state::{Command, View, parse_bool};
+use roost_state_machine::state::keyspace::{self, RunTxn};
+use roost_state_machine::state::{View, parse_bool};
 use tokio::time::Instant;
 
 use super::publish::put_if_unchanged;
@@ -30,7 +30,7 @@ pub(super) struct MaterializationGate {
 
 impl MaterializationGate {
     /// Returns the command that enables the setting once it is due. A stored value other than `auto` is left alone.
-    pub fn poll(&mut self, read: &dyn Read, root: &str, now: Instant) -> io::Result<Option<Command>> {
+    pub fn poll(&mut self, read: &dyn Read, root: &str, now: Instant) -> io::Result<Option<RunTxn>> {
         let key = config_key(root);
         let row = keyspace::get(read, &key)?;
         let is_auto = row.as_ref().is_none_or(|row| row.value == b"auto");
@@ -42,7 +42,7 @@ impl MaterializationGate {
             return Ok(None);
         }
         let txn = put_if_unchanged(PutRequest { key, value: b"true".to_vec(), ..PutRequest::default() }, row.as_ref());
-        Ok(Some(Command::Keyspace(KeyspaceCommand::Txn(txn.encode_to_vec()))))
+        Ok(Some(RunTxn { request: txn.encode_to_vec() }))
     }
 }
 

@@ -3,7 +3,6 @@
 
 use std::io;
 
-use roost_cluster::raft_node::ClusterMember;
 use roost_raft::kv::Read;
 use roost_state_machine::limits;
 use roost_state_machine::pb::etcd::api::RangeRequest;
@@ -57,11 +56,11 @@ impl SessionPrefix {
 
     /// Returns whether a coordinator other than Roost is registered. The other sessions then belong to it,
     /// because a stock Milvus may use this cluster as its etcd.
-    pub fn has_another_coordinator(&self, read: &dyn Read, members: &[ClusterMember]) -> io::Result<bool> {
+    pub fn has_another_coordinator(&self, read: &dyn Read) -> io::Result<bool> {
         for coordinator in ["rootcoord", "mixcoord"] {
             let key = format!("{}{coordinator}", self.prefix).into_bytes();
             let rows = range(read, RangeRequest { key, limit: 1, ..RangeRequest::default() })?;
-            if rows.iter().any(|row| parse(row).is_some() && !is_roost_session(&parse_session(row), members)) {
+            if rows.iter().any(|row| parse(row).is_some() && !is_roost_session(&parse_session(row))) {
                 return Ok(true);
             }
         }
@@ -69,8 +68,8 @@ impl SessionPrefix {
     }
 
     /// Returns the registered proxies in the order of their keys, or none if they belong to another coordinator.
-    pub fn sessions(&self, read: &dyn Read, members: &[ClusterMember]) -> io::Result<Vec<ProxySession>> {
-        if self.has_another_coordinator(read, members)? {
+    pub fn sessions(&self, read: &dyn Read) -> io::Result<Vec<ProxySession>> {
+        if self.has_another_coordinator(read)? {
             return Ok(Vec::new());
         }
         let key = self.proxy_prefix();

@@ -11,7 +11,6 @@ use roost_cluster::call_error::CallError;
 use roost_cluster::keyring::Keyring;
 use roost_cluster::leader::Leader;
 use roost_cluster::lessor::Lessor;
-use roost_cluster::raft_node::ClusterMember;
 use roost_state_machine::pb::etcd::api::compare::{CompareResult, CompareTarget, TargetUnion};
 use roost_state_machine::pb::etcd::api::request_op::Request as Op;
 use roost_state_machine::pb::etcd::api::{Compare, PutRequest, RequestOp, TxnRequest, TxnResponse};
@@ -19,8 +18,7 @@ use roost_state_machine::pb::etcd::kv::KeyValue;
 use roost_state_machine::state::cluster::worker::{
     SessionValue, counter_key, parse_counter, parse_version, session_prefix,
 };
-use roost_state_machine::state::keyspace::{self, KeyspaceCommand, KeyspaceReply};
-use roost_state_machine::state::{Command, Reply};
+use roost_state_machine::state::keyspace::{self, GrantLease, RevokeLease, RunTxn, Written};
 
 use crate::MILVUS_VERSION;
 
@@ -30,7 +28,7 @@ const PUBLISHED_TTL_S: i64 = 30;
 /// The roles that Milvus' processes look up. Milvus 2.6 looks up `mixcoord`.
 const COORDINATORS: [&str; 5] = ["rootcoord", "datacoord", "querycoord", "mixcoord", "streamingcoord"];
 
-/// The label that marks a session as published by Roost, even if no member has its address any more.
+/// The label that marks a session as published by Roost.
 const ROOST_LABEL: &str = "ROOST_CLUSTER";
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -113,7 +111,7 @@ impl Publisher {
     /// these keys.
     async fn unpublish(&self, leader: &Leader, lease: &mut Option<i64>) {
         let Some(id) = lease.take() else { return };
-        if let Err(error) = self.propose(leader, KeyspaceCommand::RevokeLease { id }).await {
+        if let Err(error) = leader.propose(RevokeLease { id }).await {
             tracing::warn!(term = leader.term(), %error, "cannot delete the coordinator's sessions; they will expire");
         }
     }
@@ -193,7 +191,6 @@ impl Publisher {
 
     /// Writes all sessions in one transaction, which does nothing if any of them changed since it was read.
     async fn publish(&self, leader: &Leader) -> Result<i64, PublishError> {
-        let members = leader.raft().members();
         let address = self.local_address(leader)?;
         let mut compare = Vec::new();
         let mut existing_id = None;
@@ -204,7 +201,7 @@ impl Publisher {
                 let row = keyspace::get(view.as_ref(), &self.key(role))?;
                 if let Some(row) = &row {
                     let published = parse_session(row);
-                    if !is_roost_session(&published, &members) {
+                    if !is_roost_session(&published) {
                         return Err(PublishError::ForeignCoordinator(role, published.address));
                     }
                     existing_id = Some(published.server_id).filter(|id| *id > 0);
@@ -219,8 +216,7 @@ impl Publisher {
             }
         };
         let lease = rand::random_range(1..=i64::MAX);
-        let grant = KeyspaceCommand::GrantLease { id: lease, ttl_s: PUBLISHED_TTL_S };
-        self.propose(leader, grant).await?;
+        leader.propose(GrantLease { id: lease, ttl_s: PUBLISHED_TTL_S }).await?.map_err(|_| PublishError::Conflict)?;
         let mut success = Vec::new();
         let server_id = self.secret_id().or(existing_id).unwrap_or(next);
         if existing_id.is_none() {
@@ -232,8 +228,8 @@ impl Publisher {
             success.push(put(PutRequest { key: self.key(role), value, lease, ..PutRequest::default() }));
         }
         let txn = TxnRequest { compare, success, failure: Vec::new() };
-        match self.propose(leader, KeyspaceCommand::Txn(txn.encode_to_vec())).await? {
-            KeyspaceReply::Done(bytes) if TxnResponse::decode(bytes.as_slice()).is_ok_and(|txn| txn.succeeded) => {
+        match leader.propose(RunTxn { request: txn.encode_to_vec() }).await? {
+            Ok(Written { response: Some(bytes) }) if TxnResponse::decode(&*bytes).is_ok_and(|txn| txn.succeeded) => {
                 Ok(lease)
             }
             // The lease expires by itself.
@@ -255,14 +251,6 @@ impl Publisher {
             ..SessionValue::default()
         }
     }
-
-    async fn propose(&self, leader: &Leader, command: KeyspaceCommand) -> Result<KeyspaceReply, PublishError> {
-        match leader.propose(Command::Keyspace(command)).await? {
-            Reply::Keyspace(KeyspaceReply::Refused(_)) => Err(PublishError::Conflict),
-            Reply::Keyspace(reply) => Ok(reply),
-            _ => Err(PublishError::Conflict),
-        }
-    }
 }
 
 /// Parses a session value. An invalid one yields a session with an empty address.
@@ -270,10 +258,9 @@ pub(super) fn parse_session(row: &KeyValue) -> SessionValue {
     serde_json::from_slice(&row.value).unwrap_or_default()
 }
 
-/// Returns whether Roost published this session. Roost 0.2 sets no label, so a member's address also counts.
-pub(super) fn is_roost_session(session: &SessionValue, members: &[ClusterMember]) -> bool {
-    let is_member = !session.address.is_empty() && members.iter().any(|member| member.internal == session.address);
-    is_member || session.server_labels.contains_key(ROOST_LABEL)
+/// Returns whether Roost published this session.
+pub(super) fn is_roost_session(session: &SessionValue) -> bool {
+    session.server_labels.contains_key(ROOST_LABEL)
 }
 
 /// Returns whether nodes of this version would wait for Roost. A node that reports no version counts too.

@@ -9,7 +9,7 @@ use futures::stream::BoxStream;
 use roost_cluster::call::Call;
 use roost_cluster::call_error::{self, CallError};
 use roost_cluster::loads::WorkerLoads;
-use roost_cluster::metastore::{Metastore, reply};
+use roost_cluster::metastore::Metastore;
 use roost_cluster::method_table::{ApiKind, MethodSpec, MethodTable};
 use roost_cluster::relay::{LeaseRenewal, Relay};
 use roost_platform::process::shutdown::Shutdown;
@@ -17,8 +17,8 @@ use roost_state_machine::pb::relay::KeepAlive;
 use roost_state_machine::pb::session::session_server::Session;
 use roost_state_machine::pb::session::*;
 use roost_state_machine::pb::store;
-use roost_state_machine::state::cluster::worker::NodeCapacity;
-use roost_state_machine::state::{Command, RegisterWorker, Reply, View, WorkerCommand, WorkerReply};
+use roost_state_machine::state::cluster::worker::{DeregisterWorker, DrainWorker, FreezeWorkers, NodeCapacity, Registered};
+use roost_state_machine::state::{RegisterWorker, View};
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -88,29 +88,12 @@ impl SessionService {
             ttl_s: ttl_s.into(),
         };
         command.check()?;
-        let extract = reply!(Reply::Worker(WorkerReply::Registered { server_id, lease, ttl_s, revision, existed }) => {
-            let ttl_s = u32::try_from(ttl_s).unwrap_or(u32::MAX);
-            (RegisterResponse { server_id, lease_id: lease, ttl_s, revision }, existed)
-        });
-        let command = Command::Worker(WorkerCommand::Register(command));
-        let (registered, existed) = self.metastore.propose(call, command, extract).await?;
+        let Registered { server_id, lease, ttl_s, revision, existed } = self.metastore.propose(call, command).await?;
         if !existed {
             self.metrics.registered.inc();
-            tracing::info!(server = registered.server_id, source = call.source, "worker node registered");
+            tracing::info!(server = server_id, source = call.source, "worker node registered");
         }
-        Ok(registered)
-    }
-
-    /// Must run on the leader.
-    async fn alter(&self, call: &Call, command: WorkerCommand) -> Result<(), CallError> {
-        let extract = reply!(Reply::Worker(WorkerReply::Altered { .. }) => ());
-        self.metastore.propose(call, Command::Worker(command), extract).await
-    }
-
-    /// Must run on the leader.
-    async fn leave(&self, call: &Call, id: i64) -> Result<LeaveResponse, CallError> {
-        let extract = reply!(Reply::Worker(WorkerReply::Left { .. }) => LeaveResponse {});
-        self.metastore.propose(call, Command::Worker(WorkerCommand::Leave { id }), extract).await
+        Ok(RegisterResponse { server_id, lease_id: lease, ttl_s: u32::try_from(ttl_s).unwrap_or(u32::MAX), revision })
     }
 
     /// Returns a function that reads the requested workers. Their loads are available only on the leader.
@@ -195,21 +178,23 @@ impl Session for SessionService {
     }
 
     async fn leave(&self, request: Request<LeaveRequest>) -> RpcResult<LeaveResponse> {
-        call_error::to_grpc(self.leave(&Call::from_request(&request)?, request.into_inner().server_id).await)
+        let call = Call::from_request(&request)?;
+        let result = self.metastore.propose(&call, DeregisterWorker { id: request.into_inner().server_id }).await;
+        call_error::to_grpc(result.map(|_| LeaveResponse {}))
     }
 
     async fn drain(&self, request: Request<DrainRequest>) -> RpcResult<DrainResponse> {
         let call = Call::from_request(&request)?;
         let DrainRequest { server_id: id, draining } = request.into_inner();
-        let result = self.alter(&call, WorkerCommand::Drain { id, draining }).await;
-        call_error::to_grpc(result.map(|()| DrainResponse {}))
+        let result = self.metastore.propose(&call, DrainWorker { id, draining }).await;
+        call_error::to_grpc(result.map(|_| DrainResponse {}))
     }
 
     async fn freeze(&self, request: Request<FreezeRequest>) -> RpcResult<FreezeResponse> {
         let call = Call::from_request(&request)?;
         let FreezeRequest { server_ids: ids, frozen } = request.into_inner();
-        let result = self.alter(&call, WorkerCommand::Freeze { ids, frozen }).await;
-        call_error::to_grpc(result.map(|()| FreezeResponse {}))
+        let result = self.metastore.propose(&call, FreezeWorkers { ids, frozen }).await;
+        call_error::to_grpc(result.map(|_| FreezeResponse {}))
     }
 
     async fn list(&self, request: Request<ListRequest>) -> RpcResult<ListResponse> {

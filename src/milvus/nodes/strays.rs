@@ -71,9 +71,13 @@ mod tests {
         let strays = StrayCallers::default();
         let lookup =
             |root: &str, is_found| strays.record_read(format!("{root}/meta/session/mixcoord").as_bytes(), is_found);
-        ["once", "lost", "early"].iter().for_each(|root| lookup(root, false));
+        for root in ["once", "lost", "early"] {
+            lookup(root, false);
+        }
         tokio::time::advance(REPORT_AFTER).await;
-        ["lost", "early"].iter().for_each(|root| lookup(root, false));
+        for root in ["lost", "early"] {
+            lookup(root, false);
+        }
         lookup("early", true);
         assert_eq!(strays.session_prefixes.recurring(), ["lost/meta/session/"]);
         tokio::time::advance(EXPIRE_AFTER).await;

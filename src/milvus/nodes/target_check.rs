@@ -133,6 +133,7 @@ mod tests {
     use roost_state_machine::pb::etcd::api::PutRequest;
     use roost_state_machine::state::Command;
     use roost_state_machine::state::keyspace::KeyspaceCommand;
+    use roost_state_machine::state::keyspace::PutKey;
 
     use super::*;
 
@@ -155,7 +156,7 @@ mod tests {
         assert!(other.contains("milvus.cluster_name"));
         let value = br#"{"ServerID":7,"ServerName":"mixcoord","Address":"a:1"}"#.to_vec();
         let put = PutRequest { key: b"by-dev/meta/session/mixcoord".to_vec(), value, ..PutRequest::default() };
-        let command = Command::Keyspace(KeyspaceCommand::Put(put.encode_to_vec()));
+        let command = Command::Keyspace(KeyspaceCommand::Put(PutKey { request: put.encode_to_vec() }));
         proposer.propose_internal(1, command).await.unwrap();
         assert_eq!(mismatch(&[("cluster", "by-dev"), ("serverid", "7")]), None);
         let stale = mismatch(&[("serverid", "10")]).unwrap();

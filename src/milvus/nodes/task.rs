@@ -14,8 +14,8 @@ use roost_cluster::lessor::Lessor;
 use roost_cluster::loads::WorkerLoads;
 use roost_cluster::raft_node::StateChange;
 use roost_config::{LiveConfig, WRITE_BEFORE_KEY};
-use roost_state_machine::state::cluster::worker;
-use roost_state_machine::state::{Command, Event, WorkerCommand};
+use roost_state_machine::state::cluster::worker::{self, ConfigureWorkers, SetWorkerPrefix};
+use roost_state_machine::state::Event;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::auto_setting::MaterializationGate;
@@ -60,21 +60,13 @@ impl SessionTask {
 
     /// Commits the session prefix and the allowed Milvus versions, unless the tables already hold them.
     async fn configure(&self, leader: &Leader) -> Result<(), CallError> {
-        let (registry, allowed, is_legacy) = {
-            let view = leader.view()?;
-            (view.worker_meta()?, self.versions.allowed_versions(&view)?, view.has_old_defaults()?)
-        };
+        let registry = leader.view()?.worker_meta()?;
+        let served = self.versions.allowed_versions(&leader.view()?)?;
         let root = self.root.clone();
-        if registry.supported() != allowed {
-            let command = Command::Worker(WorkerCommand::Configure { root: root.clone(), served: allowed });
-            match leader.propose(command).await {
-                // A cluster created by Roost 0.2 may still have members without this command. Use `SetPrefix` then.
-                Err(_) if is_legacy => {}
-                outcome => return outcome.map(drop),
-            }
-        }
-        if registry.session_prefix != worker::session_prefix(&root) {
-            leader.propose(Command::Worker(WorkerCommand::SetPrefix { root })).await?;
+        if registry.supported() != served {
+            leader.propose(ConfigureWorkers { root, served }).await?;
+        } else if registry.session_prefix != worker::session_prefix(&root) {
+            leader.propose(SetWorkerPrefix { root }).await?;
         }
         Ok(())
     }
@@ -83,7 +75,8 @@ impl SessionTask {
     async fn pin_wal_kind(&self, leader: &Leader) -> Result<(), CallError> {
         let command = wal_kind::pin_command(leader.view()?.as_ref(), &self.root)?;
         if let Some(command) = command {
-            leader.propose(command).await?;
+            // If the key is not written, the next round finds that out.
+            let _ = leader.propose(command).await?;
         }
         Ok(())
     }
@@ -92,7 +85,8 @@ impl SessionTask {
     async fn enable_materialization(&self, leader: &Leader, gate: &mut MaterializationGate) -> Result<(), CallError> {
         let command = gate.poll(leader.view()?.as_ref(), &self.root, Instant::now())?;
         if let Some(command) = command {
-            leader.propose(command).await?;
+            // If the key is not written, the next round finds that out.
+            let _ = leader.propose(command).await?;
             tracing::info!("all nodes of Milvus have {WRITE_BEFORE_KEY}, which is now on");
             self.configure(leader).await?;
         }
@@ -102,7 +96,7 @@ impl SessionTask {
     /// Logs each node of an unsupported or untested version once. `logged` holds the live nodes already reported.
     fn log_unsupported(&self, leader: &Leader, logged: &mut BTreeSet<i64>) -> io::Result<()> {
         let view = leader.view()?;
-        if SessionPrefix::new(&self.root).has_another_coordinator(view.as_ref(), &leader.raft().members())? {
+        if SessionPrefix::new(&self.root).has_another_coordinator(view.as_ref())? {
             return Ok(());
         }
         let versions = self.versions.for_view(&view)?;
@@ -168,7 +162,6 @@ impl LeaderTask for SessionTask {
         self.loads.clear();
         let mut changes = leader.changes();
         while let Err(error) = self.configure(leader).await {
-            // A cluster that is being upgraded rejects the command until its last member is replaced.
             tracing::debug!(term = leader.term(), %error, "session prefix not committed yet; retrying");
             tokio::time::sleep(SESSION_RETRY_DELAY).await;
         }
@@ -181,7 +174,9 @@ impl LeaderTask for SessionTask {
             tokio::select! {
                 change = changes.next() => match change {
                     StateChange::Events(events) => {
-                        events.iter().for_each(|event| self.handle_event(leader, event));
+                        for event in events.iter() {
+                            self.handle_event(leader, event);
+                        }
                         // A worker change may be a new node that is waiting for a coordinator, so publish right away.
                         let changed = events.iter().any(|event| matches!(event, Event::WorkerChanged { .. }));
                         if let Some(publisher) = self.publisher.as_ref().filter(|_| changed && lease.is_none()) {

@@ -23,8 +23,11 @@ use roost_state_machine::pb::etcd::kv::KeyValue;
 use roost_state_machine::pb::relay::KeepAlive;
 use roost_state_machine::pb::session::LoadReport;
 use roost_state_machine::pb::store::WorkerRole;
+use roost_state_machine::state::cluster::worker::{ConfigureWorkers, DrainWorker};
 use roost_state_machine::state::cluster::worker::{NodeCapacity, SessionValue};
 use roost_state_machine::state::keyspace::{self, KeyspaceCommand};
+use roost_state_machine::state::keyspace::{DeleteKeys, PutKey, RevokeLease};
+use roost_state_machine::state::streaming::pchannel::AddPChannels;
 use roost_state_machine::state::{Command, PChannelCommand, RegisterWorker, Reply, View, WorkerCommand, WorkerReply};
 
 use super::*;
@@ -113,7 +116,7 @@ impl Fixture {
 
     async fn put(&self, key: &str, value: &str) {
         let put = PutRequest { key: key.into(), value: value.into(), ..PutRequest::default() };
-        self.keyspace(KeyspaceCommand::Put(put.encode_to_vec())).await;
+        self.keyspace(KeyspaceCommand::Put(PutKey { request: put.encode_to_vec() })).await;
     }
 
     fn key(&self, key: &str) -> Option<KeyValue> {
@@ -169,7 +172,7 @@ async fn a_node_whose_key_was_deleted_is_dead_though_its_lease_is_not() {
     let (id, lease) = fixture.register("a", 60).await;
     let key = "by-dev/meta/session/streamingnode-1".into();
     let delete = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
-    fixture.keyspace(KeyspaceCommand::DeleteRange(delete.encode_to_vec())).await;
+    fixture.keyspace(KeyspaceCommand::DeleteRange(DeleteKeys { request: delete.encode_to_vec() })).await;
     assert!(keyspace::lease(fixture.raft.view().unwrap().as_ref(), lease).unwrap().is_some());
     assert_eq!(fixture.keep_alive(id, lease, load(0.5)).await, LeaseRenewal::NotFound);
     assert_eq!(fixture.loads.last_report(id), None);
@@ -259,15 +262,15 @@ async fn the_auto_setting_is_switched_a_minute_after_the_last_older_node() {
     assert!(due(0).is_none());
     let (_, lease) = fixture.register_version("old", 60, "2.6.22").await;
     assert!(due(60).is_none());
-    fixture.keyspace(KeyspaceCommand::RevokeLease { id: lease }).await;
+    fixture.keyspace(KeyspaceCommand::RevokeLease(RevokeLease { id: lease })).await;
     assert!(due(70).is_none() && due(129).is_none());
     let overtaken = due(130).unwrap();
     fixture.put(KEY, "false").await;
-    fixture.submit(overtaken).await;
+    fixture.submit(overtaken.into()).await;
     assert!(due(140).is_none() && fixture.key(KEY).unwrap().value == b"false", "an operator's decision stays");
     fixture.put(KEY, "auto").await;
     assert!(due(150).is_none());
-    fixture.submit(due(210).unwrap()).await;
+    fixture.submit(due(210).unwrap().into()).await;
     assert_eq!(fixture.key(KEY).unwrap().value, b"true");
 }
 
@@ -331,15 +334,15 @@ async fn another_coordinators_sessions_are_left_alone() {
     publisher.publish_or_renew(&leader, &mut lease).await;
     assert_eq!((lease, fixture.applied_index().await), (None, before), "nothing is written");
     assert_eq!(fixture.session("mixcoord"), None);
-    // An unreadable session is not ours just because a member has no address.
+    // An unreadable session is not ours.
     fixture.put("by-dev/meta/session/rootcoord", "x").await;
-    fixture.raft.members.lock().push(ClusterMember { id: 3, ..ClusterMember::default() });
     publisher.publish_or_renew(&leader, &mut lease).await;
     assert_eq!(
         (lease, fixture.key("by-dev/meta/session/rootcoord").unwrap().value.as_slice()),
         (None, b"x".as_slice())
     );
-    fixture.put("by-dev/meta/session/rootcoord", "{\"ServerID\":9,\"Address\":\"10.0.0.8:22125\"}").await;
+    let own = r#"{"ServerID":9,"Address":"10.0.0.8:22125","ServerLabels":{"ROOST_CLUSTER":"c"}}"#;
+    fixture.put("by-dev/meta/session/rootcoord", own).await;
     publisher.publish_or_renew(&leader, &mut lease).await;
     let session = fixture.session("mixcoord").unwrap();
     assert_eq!((Some(session.lease_id), session.server_id), (lease, 9), "that was one of our own nodes");
@@ -366,9 +369,8 @@ async fn the_published_address_follows_a_leader_that_has_moved() {
     fixture.wait_until("the sessions are published", |_| fixture.session("mixcoord").is_some()).await;
     let before = fixture.session("mixcoord").unwrap();
     fixture.raft.members.lock()[0].internal = "10.0.0.7:22125".into();
-    let members = fixture.raft.members();
     let folder = proxy::SessionPrefix::new("by-dev");
-    assert!(!folder.has_another_coordinator(fixture.raft.view().unwrap().as_ref(), &members).unwrap());
+    assert!(!folder.has_another_coordinator(fixture.raft.view().unwrap().as_ref()).unwrap());
     fixture
         .wait_until("they name the new address", |_| fixture.session("mixcoord").unwrap().address == "10.0.0.7:22125")
         .await;
@@ -376,27 +378,21 @@ async fn the_published_address_follows_a_leader_that_has_moved() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_of_unsupported_versions_are_named_and_drained_unless_the_cluster_was_upgraded() {
+async fn nodes_of_unsupported_versions_are_named_and_drained() {
     const VERSIONS: [&str; 4] = ["2.6.10", "2.6.20", "3.0.0", "3.1.0"];
-    for (yaml, is_upgraded, named, drained) in [
-        ("{}", false, [true, false, false, true], true),
-        ("{newest_version: v2.6}", false, [true, false, true, true], true),
-        ("{newest_version: v3.1}", false, [true, false, false, false], true),
-        ("{refuse_unsupported_versions: false}", false, [true, false, false, true], false),
-        ("{}", true, [true, false, false, true], false),
-        ("{refuse_unsupported_versions: true}", true, [true, false, false, true], true),
+    for (yaml, named, drained) in [
+        ("{}", [true, false, false, true], true),
+        ("{newest_version: v2.6}", [true, false, true, true], true),
+        ("{newest_version: v3.1}", [true, false, false, false], true),
+        ("{refuse_unsupported_versions: false}", [true, false, false, true], false),
     ] {
-        let raft = SoloRaftNode::new();
-        if is_upgraded {
-            raft.upgrade_from(9);
-        }
         let settings: MilvusSettings = serde_yaml_ng::from_str(yaml).unwrap();
         let gate = VersionGate::from_config(&settings);
-        let fixture = fixture_on(raft, PublishMode::Never, settings).await;
+        let fixture = fixture_on(SoloRaftNode::new(), PublishMode::Never, settings).await;
         for (version, is_named) in VERSIONS.into_iter().zip(named) {
             let (id, _) = fixture.register_version(version, 60, version).await;
             // An operator cannot undo the drain by mistake.
-            fixture.submit(Command::Worker(WorkerCommand::Drain { id, draining: false })).await;
+            fixture.submit(Command::Worker(WorkerCommand::Drain(DrainWorker { id, draining: false }))).await;
             let worker = fixture.raft.view().unwrap().worker(id).unwrap().unwrap();
             assert_eq!(worker.draining, is_named && drained, "{yaml}, {version}");
             let complaint = gate.warning(&worker);
@@ -412,7 +408,9 @@ async fn the_served_versions_apply_to_nodes_that_are_already_there() {
     let (id, _) = fixture.register_version("new", 60, "3.1.0").await;
     let is_draining = |view: &View<'_>| view.worker(id).unwrap().unwrap().draining;
     let mut changes = fixture.raft.changes();
-    fixture.submit(Command::Worker(WorkerCommand::Configure { root: "by-dev".into(), served: None })).await;
+    fixture
+        .submit(Command::Worker(WorkerCommand::Configure(ConfigureWorkers { root: "by-dev".into(), served: None })))
+        .await;
     let StateChange::Events(events) = changes.next().await else { panic!("events were missed") };
     assert!(events.contains(&roost_state_machine::state::Event::WorkerChanged { id }));
     fixture.wait_until("the leader's settings count again", is_draining).await;
@@ -423,13 +421,17 @@ async fn the_wal_kind_of_the_first_streaming_nodes_is_pinned() {
     let fixture = fixture(PublishMode::Always).await;
     let first = "by-dev-rootcoord-dml_0";
     let second = "by-dev-rootcoord-dml_1";
-    fixture.submit(Command::PChannel(PChannelCommand::Add { names: vec![first.into(), second.into()] })).await;
+    fixture
+        .submit(Command::PChannel(PChannelCommand::Add(AddPChannels { names: vec![first.into(), second.into()] })))
+        .await;
     let open = async |pchannel: &str, kind: WalName| {
         let mut value = Vec::new();
         prost::encoding::message::encode(1, &MessageId { id: "1".into(), wal_name: kind.into() }, &mut value);
         let key = format!("by-dev/meta/streamingnode-meta/wal/{pchannel}/consume-checkpoint").into_bytes();
         fixture
-            .keyspace(KeyspaceCommand::Put(PutRequest { key, value, ..PutRequest::default() }.encode_to_vec()))
+            .keyspace(KeyspaceCommand::Put(PutKey {
+                request: PutRequest { key, value, ..PutRequest::default() }.encode_to_vec(),
+            }))
             .await;
         wal_kind::find_mismatch(fixture.raft.view().unwrap().as_ref(), "by-dev").unwrap()
     };

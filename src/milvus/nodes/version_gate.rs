@@ -1,5 +1,5 @@
 //! Identifies nodes that run an unsupported Milvus version. Their sessions are still stored, because they would
-//! otherwise restart in a loop. The state machine drains them (`state/worker`), so no coordinator gives them work.
+//! otherwise restart in a loop. The state machine drains them, so no coordinator gives them work.
 
 use std::io;
 
@@ -15,8 +15,8 @@ use crate::MILVUS_VERSION;
 #[derive(Clone, Copy, Debug)]
 pub struct VersionGate {
     supported: VersionRange,
-    /// `milvus.refuse_unsupported_versions`. If unset, it is on, except in clusters created by Roost 0.2 or older.
-    enforce: Option<bool>,
+    /// `milvus.refuse_unsupported_versions`.
+    enforce: bool,
     /// Why older versions are no longer supported, as the end of a sentence.
     since: &'static str,
 }
@@ -41,13 +41,13 @@ impl VersionGate {
     fn requiring(self, oldest: [u32; 3], since: &'static str) -> Self {
         let [major, minor, _] = oldest;
         let supported = VersionRange { oldest, newest_minor: self.supported.newest_minor.max([major, minor]) };
-        VersionGate { supported, enforce: self.enforce.or(Some(true)), since }
+        VersionGate { supported, since, ..self }
     }
 
     /// Returns the versions that a node must run to get work, or `None` if other versions only cause a warning.
     pub(super) fn allowed_versions(&self, view: &View<'_>) -> io::Result<Option<VersionRange>> {
         let VersionGate { supported, enforce, .. } = self.for_view(view)?;
-        Ok(enforce.unwrap_or(!view.has_old_defaults()?).then_some(supported))
+        Ok(enforce.then_some(supported))
     }
 
     /// Returns the Milvus version reported to clients: the lowest among the supported nodes, because only its features

@@ -15,9 +15,9 @@ use roost_state_machine::pb::common::WalName;
 use roost_state_machine::pb::etcd::api::PutRequest;
 use roost_state_machine::pb::store::WorkerRole;
 use roost_state_machine::state::engine::tables::CHECKPOINTS;
-use roost_state_machine::state::keyspace::{self, KeyspaceCommand};
+use roost_state_machine::state::keyspace::{self, RunTxn};
 use roost_state_machine::state::streaming::pchannel::recovery_checkpoint;
-use roost_state_machine::state::{Command, View};
+use roost_state_machine::state::View;
 
 use super::publish::put_if_missing;
 
@@ -89,7 +89,7 @@ pub fn kinds_in_use(read: &dyn Read, root: &str) -> io::Result<BTreeMap<String, 
 }
 
 /// Returns the command that stores `mq.type`, if it is missing and all streaming nodes agree.
-pub(super) fn pin_command(read: &dyn Read, root: &str) -> io::Result<Option<Command>> {
+pub(super) fn pin_command(read: &dyn Read, root: &str) -> io::Result<Option<RunTxn>> {
     let key = setting_key(root);
     if keyspace::get(read, &key)?.is_some() {
         return Ok(None);
@@ -97,7 +97,7 @@ pub(super) fn pin_command(read: &dyn Read, root: &str) -> io::Result<Option<Comm
     let kinds: Vec<String> = kinds_in_use(read, root)?.into_keys().collect();
     let [kind] = kinds.as_slice() else { return Ok(None) };
     let txn = put_if_missing(PutRequest { key, value: kind.clone().into_bytes(), ..PutRequest::default() });
-    Ok(Some(Command::Keyspace(KeyspaceCommand::Txn(txn.encode_to_vec()))))
+    Ok(Some(RunTxn { request: txn.encode_to_vec() }))
 }
 
 /// Returns a warning for operators if the pchannels use different WAL kinds.

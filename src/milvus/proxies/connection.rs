@@ -128,7 +128,9 @@ impl ProxyConnection {
 
     pub fn invalidate(&self, items: &[Invalidation], urgency: Urgency) {
         let mut pending = self.pending.lock();
-        items.iter().for_each(|item| pending.add(item.clone()));
+        for item in items.iter() {
+            pending.add(item.clone());
+        }
         let seq = self.latest_seq.fetch_add(1, Ordering::Relaxed) + 1;
         let mut state = self.state.lock();
         state.unresponsive_since.get_or_insert_with(Instant::now);
@@ -291,7 +293,9 @@ impl ProxyConnection {
         let requeue = |items: &[Invalidation], error| {
             let mut pending = self.pending.lock();
             // `Everything` has been expanded, and its parts are retried separately.
-            items.iter().for_each(|item| pending.add(item.clone()));
+            for item in items {
+                pending.add(item.clone());
+            }
             Err(error)
         };
         if drained.contains(&Invalidation::Everything) {

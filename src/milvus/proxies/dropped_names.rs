@@ -45,7 +45,11 @@ impl DroppedNames {
                     change = changes.next() => change,
                 };
                 match change {
-                    StateChange::Events(events) => events.iter().for_each(|event| self.record(raft.as_ref(), event)),
+                    StateChange::Events(events) => {
+                    for event in events.iter() {
+                        self.record(raft.as_ref(), event);
+                    }
+                    }
                     StateChange::Reset => self.resync(raft.as_ref()),
                 }
             }
@@ -106,7 +110,9 @@ impl NameHistory {
 
     fn replace(&mut self, existing: BTreeSet<String>) {
         let dropped: Vec<String> = self.existing.difference(&existing).cloned().collect();
-        dropped.iter().for_each(|name| self.remove(name));
+        for name in &dropped {
+            self.remove(name);
+        }
         self.existing = existing;
     }
 }
@@ -179,7 +185,9 @@ mod tests {
     async fn names_dropped_in_a_gap_of_the_events_are_known() {
         let lagged = |raft: &SoloRaftNode| {
             set(raft, "old", false);
-            (0..1000).for_each(|_| raft.write(|_| vec![Event::ReplicationChanged]));
+            for _ in 0..1000 {
+                raft.write(|_| vec![Event::ReplicationChanged]);
+            }
         };
         let replaced = |raft: &SoloRaftNode| {
             raft.write(|txn| {

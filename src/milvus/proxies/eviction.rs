@@ -6,8 +6,8 @@ use std::time::Duration;
 use roost_cluster::call_error::CallError;
 use roost_cluster::leader::Leader;
 use roost_state_machine::limits;
-use roost_state_machine::state::keyspace::{self, KeyspaceCommand};
-use roost_state_machine::state::{Command, Event};
+use roost_state_machine::state::keyspace::{self, RevokeLease};
+use roost_state_machine::state::Event;
 
 use super::calls::ProxyError;
 use crate::nodes::proxy::ProxySession;
@@ -41,7 +41,8 @@ pub(super) fn is_due(error: &ProxyError, unconfirmed_for: Duration, unresponsive
 /// Returns when the proxy has had the time to notice, so that it no longer serves its direct clients either.
 pub(super) async fn evict(leader: &Leader, session: &ProxySession) -> Result<(), CallError> {
     let Some(lease) = keyspace::lease(leader.view()?.as_ref(), session.lease)? else { return Ok(()) };
-    leader.propose(Command::Keyspace(KeyspaceCommand::RevokeLease { id: lease.id })).await?;
+    // This is refused if the lease has ended meanwhile.
+    let _ = leader.propose(RevokeLease { id: lease.id }).await?;
     let keep_alive_interval = Duration::from_secs(lease.granted_ttl_s.unsigned_abs()) / KEEP_ALIVES_PER_TTL;
     tokio::time::sleep((keep_alive_interval + EXIT_MARGIN).min(limits::PROXY_ACK_TIMEOUT)).await;
     Ok(())

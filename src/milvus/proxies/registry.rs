@@ -69,14 +69,18 @@ impl ProxyRegistry {
         let collection = collection_name;
         let partition = partition_name;
         let item = Invalidation::Meta(StaleMeta { msg_type, database, collection, collection_id, partition });
-        self.connections.lock().iter().for_each(|conn| conn.invalidate(std::slice::from_ref(&item), Urgency::Routine));
+        for conn in self.connections.lock().iter() {
+            conn.invalidate(std::slice::from_ref(&item), Urgency::Routine);
+        }
         Ok(())
     }
 
     /// Makes every proxy call GetShardLeaders before its next search of the collection. Does not wait.
     pub fn invalidate_shard_leaders(&self, collection_id: i64) {
         let items = [Invalidation::ShardLeaders(collection_id)];
-        self.connections.lock().iter().for_each(|conn| conn.invalidate(&items, Urgency::Routine));
+        for conn in self.connections.lock().iter() {
+            conn.invalidate(&items, Urgency::Routine);
+        }
     }
 
     /// Waits until each proxy has processed the invalidations of all changes that were applied before this call.

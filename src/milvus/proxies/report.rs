@@ -119,7 +119,7 @@ impl QuotaReporter {
         let limits = state::DdlLimits::from(&config.limits);
         let max_users = config.limits.max_users;
         let max_roles = config.limits.max_roles;
-        let mut report = self.base_report(&*config.quota.effective(&self.metastore.local_view()?)?);
+        let mut report = self.base_report(&config.quota);
         let full_databases =
             self.loads.latest().map(|latest| latest.factors.full.databases.clone()).unwrap_or_default();
         let scan = self.metastore.list(&request.call, move |view| {
@@ -176,7 +176,7 @@ impl QuotaReporter {
             code: factor.code.as_str_name().to_owned(),
         };
         QuotaReport {
-            enabled: quota.is_enabled(),
+            enabled: quota.enabled,
             collect_interval_ms: quota.collect_interval_ms,
             nodes,
             denials: denials.iter().map(|denial| DenialInfo::new(denial, "")).collect(),

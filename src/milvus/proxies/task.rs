@@ -144,7 +144,7 @@ impl<'t> LeaderState<'t> {
         }
         let raft = self.leader.raft();
         let view = raft.view()?;
-        let sessions = self.task.session_prefix.sessions(view.as_ref(), &raft.members())?;
+        let sessions = self.task.session_prefix.sessions(view.as_ref())?;
         let sessions: BTreeMap<i64, ProxySession> = sessions.into_iter().map(|session| (session.id, session)).collect();
         self.connections.retain(|id, (conn, task)| {
             let is_current = sessions.get(id) == Some(&conn.session) || conn.is_evicting();
@@ -158,7 +158,9 @@ impl<'t> LeaderState<'t> {
         let new = sessions.into_values().filter(|session| !self.connections.contains_key(&session.id));
         let new: Vec<_> = new.map(ProxyConnection::new).collect();
         if std::mem::take(&mut self.is_new_term) && self.task.ctx.dropped_names.has_recent_removal() {
-            new.iter().for_each(|conn| conn.invalidate(&[Invalidation::Everything], Urgency::Removal));
+            for conn in &new {
+                conn.invalidate(&[Invalidation::Everything], Urgency::Removal);
+            }
         }
         let mut all: Vec<_> = self.connections.values().map(|(conn, _)| conn).chain(&new).cloned().collect();
         all.sort_by_key(|conn| conn.session.id);
@@ -234,31 +236,32 @@ impl<'t> LeaderState<'t> {
     }
 
     fn invalidate(&self, items: &[Invalidation], urgency: Urgency) {
-        self.connections.values().for_each(|(conn, _)| conn.invalidate(items, urgency));
+        for (conn, _) in self.connections.values() {
+            conn.invalidate(items, urgency);
+        }
     }
 
     async fn update_rates(&mut self) {
         let config = self.task.config.get();
-        if !config.quota.is_enabled() {
+        if !config.quota.enabled {
             // This leader or an earlier one may have sent a denial, which a proxy would keep forever.
-            self.connections.values().for_each(|(conn, _)| conn.lift_limits());
+            for (conn, _) in self.connections.values() {
+                conn.lift_limits();
+            }
             return;
         }
         if config.quota.can_throttle() && self.task.loads.latest().is_none() {
             // The new leader has no load reports yet, and sending rates now could lift denials for a moment.
             return;
         }
-        if self.should_send_rates(&config).is_ok_and(|sends| !sends) {
-            return;
-        }
         match self.build_rates(config).await {
-            Ok(rates) => self.connections.values().for_each(|(conn, _)| conn.set_rates(rates.clone())),
+            Ok(rates) => {
+            for (conn, _) in self.connections.values() {
+                conn.set_rates(rates.clone());
+            }
+            }
             Err(error) => tracing::error!(%error, "cannot read the limits"),
         }
-    }
-
-    fn should_send_rates(&self, config: &Config) -> io::Result<bool> {
-        config.quota.applies_to_proxies(&self.leader.view()?)
     }
 
     /// Computes each proxy's share of the rates.
@@ -269,15 +272,15 @@ impl<'t> LeaderState<'t> {
         let loads = self.task.loads.latest();
         let task = tokio::task::spawn_blocking(move || {
             let view = raft.view()?;
-            let quota = config.quota.effective(&view)?;
+            let quota = &config.quota;
             let catalog = match cached {
                 Some(cached) => cached,
-                None => Arc::new(tree::read(&view, &quota)?),
+                None => Arc::new(tree::read(&view, quota)?),
             };
             let snapshot = loads.unwrap_or_default();
             let disk_full = raft.is_disk_full();
             let factors = &snapshot.factors;
-            let input = LimiterTreeInput { quota: &quota, disk_full, proxies, factors };
+            let input = LimiterTreeInput { quota, disk_full, proxies, factors };
             let root_limiter = Some(tree::build(input, &catalog));
             Ok::<_, io::Error>((catalog, SetRatesRequest { root_limiter, ..SetRatesRequest::default() }))
         });

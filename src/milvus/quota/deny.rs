@@ -103,7 +103,7 @@ pub fn configured_denials(quota: &QuotaConfig) -> Vec<Denial> {
         (quota.force_deny_reading, DeniedOps::Reading),
         (quota.force_deny_ddl, DeniedOps::Ddl),
     ];
-    let enabled = switches.into_iter().filter(|(enabled, _)| *enabled && quota.is_enabled());
+    let enabled = switches.into_iter().filter(|(enabled, _)| *enabled && quota.enabled);
     enabled.map(|(_, ops)| Denial::forced(ops)).collect()
 }
 

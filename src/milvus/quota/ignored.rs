@@ -1,5 +1,4 @@
-//! Warns about quota settings and properties that have no effect. If `quota.enabled` is false, none apply. If it is
-//! unset in a cluster created by Roost 0.2 or older, the write protections apply but rates do not (`only_protects`).
+//! Warns about quota settings and properties, which have no effect while `quota.enabled` is false.
 
 use std::io;
 
@@ -17,30 +16,22 @@ pub struct IgnoredQuotaWarner {
 impl IgnoredQuotaWarner {
     /// Warns about the settings once, and then about properties as they change. Never returns.
     async fn watch(leader: &Leader, quota: &QuotaConfig) {
-        let mut changes = leader.changes();
-        // Ignore errors: a node that cannot read its state stops anyway, and at worst a warning is lost.
-        let _ = Self::check_settings(leader, quota);
-        let has_old_defaults = leader.view().and_then(|view| view.has_old_defaults());
-        if quota.enabled.unwrap_or_else(|| has_old_defaults.is_ok_and(|old| !old)) {
-            drop(changes);
+        if quota.enabled {
             return std::future::pending().await;
+        }
+        let mut changes = leader.changes();
+        if has_ignored_settings(quota) {
+            tracing::warn!(section = "quota", "{WARNING}");
         }
         loop {
             if let StateChange::Events(events) = changes.next().await {
-                _ = events.iter().try_for_each(|event| Self::check_properties(leader, quota, event));
+                // Ignore errors: a node that cannot read its state stops anyway, and at worst a warning is lost.
+                _ = events.iter().try_for_each(|event| Self::check_properties(leader, event));
             }
         }
     }
 
-    fn check_settings(leader: &Leader, quota: &QuotaConfig) -> io::Result<()> {
-        let effective = quota.effective(&leader.view()?)?;
-        if has_ignored_settings(quota, &effective) {
-            tracing::warn!(section = "quota", "{WARNING}");
-        }
-        Ok(())
-    }
-
-    fn check_properties(leader: &Leader, quota: &QuotaConfig, event: &Event) -> io::Result<()> {
+    fn check_properties(leader: &Leader, event: &Event) -> io::Result<()> {
         let (name, properties) = match event {
             Event::DatabaseCreated { database_id, name } | Event::DatabaseAltered { database_id, name } => {
                 let row = leader.view()?.database_by_id(*database_id)?;
@@ -53,8 +44,7 @@ impl IgnoredQuotaWarner {
             }
             _ => return Ok(()),
         };
-        let effective = quota.effective(&leader.view()?)?;
-        for property in properties.iter().flatten().filter(|property| is_ignored(&property.key, &effective)) {
+        for property in properties.iter().flatten().filter(|property| is_quota_property(&property.key)) {
             tracing::warn!(of = name, property = property.key, "{WARNING}");
         }
         Ok(())
@@ -79,60 +69,29 @@ impl LeaderTask for IgnoredQuotaWarner {
     }
 }
 
-/// Whether the configuration differs from the defaults in a part that does not apply.
-fn has_ignored_settings(configured: &QuotaConfig, effective: &QuotaConfig) -> bool {
-    let mut defaults = QuotaConfig { enabled: configured.enabled, ..QuotaConfig::default() };
-    if effective.is_enabled() {
-        if !effective.only_protects {
-            return false;
-        }
-        defaults.protections = configured.protections.clone();
-        defaults.collect_interval_ms = configured.collect_interval_ms;
-        defaults.factor_change_threshold = configured.factor_change_threshold;
-    }
-    serde_json::to_value(configured).ok() != serde_json::to_value(defaults).ok()
+/// Whether a configuration that is switched off differs from the defaults in anything else.
+fn has_ignored_settings(quota: &QuotaConfig) -> bool {
+    let defaults = QuotaConfig { enabled: false, ..QuotaConfig::default() };
+    serde_json::to_value(quota).ok() != serde_json::to_value(defaults).ok()
 }
 
-fn is_ignored(key: &str, effective: &QuotaConfig) -> bool {
+fn is_quota_property(key: &str) -> bool {
     let is_rate = key.starts_with("collection.") && key.contains("Rate.");
-    if effective.is_enabled() {
-        return is_rate && effective.only_protects;
-    }
     is_rate || key.starts_with("database.force.deny.") || key.contains(".diskQuota.")
 }
 
 #[cfg(test)]
 mod tests {
-    use roost_cluster::raft_node::RaftNode;
-    use roost_cluster::testing::SoloRaftNode;
-
     use super::*;
 
     #[test]
     fn only_what_has_no_effect_is_reported() {
-        const KEYS: [&str; 4] = [
-            "collection.insertRate.max.mb",
-            "database.force.deny.writing",
-            "collection.diskProtection.diskQuota.mb",
-            "collection.ttl.seconds",
-        ];
-        for (yaml, is_upgraded, settings, keys) in [
-            ("{dml: {enabled: true}}", false, false, 0),
-            ("{dml: {enabled: true}}", true, true, 1),
-            ("{protections: {disk: {cluster: 5}}}", true, false, 1),
-            ("{enabled: true, dml: {enabled: true}}", true, false, 0),
-            ("{enabled: false}", false, false, 3),
-            ("{enabled: false, protections: {disk: {cluster: 5}}}", false, true, 3),
-        ] {
-            let raft = SoloRaftNode::new();
-            if is_upgraded {
-                raft.upgrade_from(9);
-            }
-            let configured: QuotaConfig = serde_yaml_ng::from_str(yaml).unwrap();
-            let effective = configured.effective(&raft.view().unwrap()).unwrap();
-            assert_eq!(has_ignored_settings(&configured, &effective), settings, "{yaml}");
-            let ignored: Vec<&str> = KEYS.into_iter().filter(|key| is_ignored(key, &effective)).collect();
-            assert_eq!(ignored, KEYS[..keys], "{yaml}");
-        }
+        let is_reported = |yaml| has_ignored_settings(&serde_yaml_ng::from_str(yaml).unwrap());
+        assert!(!is_reported("{enabled: false}"));
+        assert!(is_reported("{enabled: false, protections: {disk: {cluster: 5}}}"));
+        let quotas =
+            ["collection.insertRate.max.mb", "database.force.deny.writing", "collection.diskProtection.diskQuota.mb"];
+        assert!(quotas.into_iter().all(is_quota_property));
+        assert!(!is_quota_property("collection.ttl.seconds"));
     }
 }

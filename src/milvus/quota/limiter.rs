@@ -100,7 +100,7 @@ impl RateLimiter {
     }
 
     fn is_enabled(&self) -> bool {
-        self.config.get().quota.is_enabled()
+        self.config.get().quota.enabled
     }
 
     /// Blocks until this node has applied everything that was acknowledged before the call. Changed denials then apply
@@ -139,22 +139,22 @@ impl RateLimiter {
     fn check(&self, method: &RateLimitedMethod, message: &[u8], headers: &HeaderMap) -> Result<(), Rejection> {
         let kind = method.kind;
         let config = self.config.get();
-        if !config.quota.is_enabled() {
+        if !config.quota.enabled {
             return Ok(());
         }
         let view = self.raft.view().map_err(read_error)?;
-        let quota = config.quota.effective(&view).map_err(read_error)?;
-        if let Some(denial) = deny::configured_denials(&quota).into_iter().find(|denial| denial.ops.covers(kind)) {
+        let quota = &config.quota;
+        if let Some(denial) = deny::configured_denials(quota).into_iter().find(|denial| denial.ops.covers(kind)) {
             return Err(denial.rejection());
         }
-        let scopes = Self::scopes(&view, &quota, method, message, headers).map_err(read_error)?;
+        let scopes = Self::scopes(&view, quota, method, message, headers).map_err(read_error)?;
         if let Some(denial) = scopes.denial {
             return Err(denial.rejection());
         }
         let nodes = self.raft.members().len();
         let mut rates = Vec::new();
         for (level, id) in scopes.ids {
-            let Some(rate) = rate_limit(&quota, kind, level) else { continue };
+            let Some(rate) = rate_limit(quota, kind, level) else { continue };
             if rate == 0.0 {
                 return Err(Rejection::Denied { reason: format!("rate type: {}", kind.as_str_name()) });
             }

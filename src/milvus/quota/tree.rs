@@ -101,7 +101,7 @@ pub(super) fn read_up_to(most: usize, view: &View<'_>, quota: &QuotaConfig) -> i
                         break;
                     }
                     let partitions = partitions.into_iter().map(|partition| partition.id).collect();
-                    let rates = if quota.only_protects { BTreeMap::new() } else { overrides(&row.properties) };
+                    let rates = overrides(&row.properties);
                     let min_rates = min_rates(&row.properties);
                     limits.collections.insert(*id, CollectionLimits { rates, min_rates, partitions });
                 }
@@ -229,11 +229,7 @@ fn build_node(
         let r = if denied { 0.0 } else { configured.map_or(UNLIMITED, share) };
         Rate { rt: kind.into(), r }
     };
-    let mut rates: Vec<Rate> = RATE_TYPES.into_iter().filter(|kind| has_rate(*kind, level)).map(rate).collect();
-    if input.quota.only_protects {
-        // A cluster from Roost <= 0.2 has no rate limits by default. Omit them, so that proxies keep their own.
-        rates.retain(|rate| rate.r < UNLIMITED);
-    }
+    let rates: Vec<Rate> = RATE_TYPES.into_iter().filter(|kind| has_rate(*kind, level)).map(rate).collect();
     // Each state is listed once, with its first reason. A single denied kind of DDL has a rate of 0 but no state.
     let mut states: Vec<Denial> = Vec::new();
     for denial in denials.iter().filter(|denial| !matches!(denial.ops, DeniedOps::DdlType(_))) {

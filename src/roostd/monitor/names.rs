@@ -62,7 +62,7 @@ impl Monitor {
     pub(super) fn is_coordinator(&self) -> bool {
         let sessions = SessionPrefix::new(&self.root);
         let has_another =
-            self.raft.view().and_then(|view| sessions.has_another_coordinator(view.as_ref(), &self.raft.members()));
+            self.raft.view().and_then(|view| sessions.has_another_coordinator(view.as_ref()));
         self.metastore.config().etcd.publish_coordinators != Some(false) && has_another.is_ok_and(|has| !has)
     }
 

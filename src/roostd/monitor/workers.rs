@@ -98,7 +98,7 @@ impl Monitor {
     fn version_error(&self, worker: &Worker) -> Option<String> {
         let view = self.raft.view().ok()?;
         let reason = self.versions.for_view(&view).ok()?.warning(worker)?;
-        let foreign = SessionPrefix::new(&self.root).has_another_coordinator(view.as_ref(), &self.raft.members());
+        let foreign = SessionPrefix::new(&self.root).has_another_coordinator(view.as_ref());
         (!foreign.ok()?).then_some(reason)
     }
 }

@@ -2,7 +2,7 @@
 
 use roost_cluster::call::Call;
 use roost_cluster::call_error::to_grpc;
-use roost_cluster::metastore::{Metastore, reply};
+use roost_cluster::metastore::Metastore;
 use roost_cluster::method_table::{ApiKind, MethodSpec, MethodTable};
 use roost_milvus::access::validate_bcrypt_hash;
 use roost_state_machine::pb::access::operators_server::Operators;
@@ -10,7 +10,6 @@ use roost_state_machine::pb::access::{
     ListOperatorsRequest, ListOperatorsResponse, ListedOperator, OperatorChange, OperatorChanged,
 };
 use roost_state_machine::state::access::operator::{self, AccountChange, ChangeOperator};
-use roost_state_machine::state::{Command, Reply};
 use tonic::{Request, Response, Status};
 
 type RpcResult<T> = Result<Response<T>, Status>;
@@ -33,12 +32,8 @@ impl OperatorService {
     };
 
     async fn change(&self, request: &Request<OperatorChange>, change: AccountChange) -> RpcResult<OperatorChanged> {
-        let command = Command::Operator(ChangeOperator { name: request.get_ref().name.clone(), change });
-        to_grpc(
-            self.0
-                .propose(&Call::from_request(request)?, command, reply!(Reply::OperatorChanged => OperatorChanged {}))
-                .await,
-        )
+        let command = ChangeOperator { name: request.get_ref().name.clone(), change };
+        to_grpc(self.0.propose(&Call::from_request(request)?, command).await.map(|_| OperatorChanged {}))
     }
 }
 

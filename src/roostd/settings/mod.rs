@@ -22,7 +22,7 @@ use futures::future::BoxFuture;
 use members::MemberRequest;
 use roost_cluster::call::Call;
 use roost_cluster::call_error::{CallError, to_grpc};
-use roost_cluster::metastore::{Metastore, reply};
+use roost_cluster::metastore::Metastore;
 use roost_cluster::method_table::{ApiKind, MethodSpec, MethodTable};
 use roost_cluster::peers::Peers;
 use roost_cluster::rpc::component::{Component, limited};
@@ -37,7 +37,7 @@ use roost_state_machine::pb::settings::{
     SetLogLevelRequest, SetLogLevelResponse, ShowSettingsRequest, ShowSettingsResponse,
 };
 use roost_state_machine::state::cluster::settings::MAX_CHANGES;
-use roost_state_machine::state::{Command, Reply};
+use roost_state_machine::state::engine::reply::SettingsChanged;
 use tokio::sync::Mutex;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
@@ -124,11 +124,11 @@ impl SettingsService {
             Ok(plan) => plan,
             Err(reason) => {
                 // This succeeds instead of rejecting if the call is a retry whose earlier attempt was committed.
-                self.metastore.reject(call, Rejection::invalid(reason), reply!(Reply::SettingsChanged => ())).await?;
+                self.metastore.reject::<SettingsChanged>(call, Rejection::invalid(reason)).await?;
                 return Ok(report::change_response(self.show(call, true).await?, &Default::default(), Vec::new()));
             }
         };
-        self.metastore.propose(call, Command::Settings(plan.command), reply!(Reply::SettingsChanged => ())).await?;
+        self.metastore.propose(call, plan.command).await?;
         drop(guard);
         Ok(report::change_response(self.show(call, true).await?, &plan.keys, plan.warnings))
     }

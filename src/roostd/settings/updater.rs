@@ -68,12 +68,7 @@ pub fn check_wal_kind(raft: &dyn RaftNode, config: &Config) -> Result<(), Config
 }
 
 fn read_stored(raft: &dyn RaftNode, config: &Config) -> io::Result<StoredSettings> {
-    let view = raft.view()?;
-    // Older versions ignore stored settings, so apply none until all members are upgraded and can agree.
-    if view.apply_version()? < settings::SINCE {
-        return Ok(StoredSettings::default());
-    }
-    settings::read(view.as_ref(), &config.etcd.root_path)
+    settings::read(raft.view()?.as_ref(), &config.etcd.root_path)
 }
 
 impl SettingsUpdater {
@@ -191,7 +186,9 @@ impl SettingsUpdater {
     pub fn reload(&self, sources: ConfigSources) -> Result<(), ConfigError> {
         let mut state = self.state.lock();
         let base = BaseConfig { sources, extensions: state.base.extensions.clone() };
-        base.resolve(&ConfigOverrides::default())?.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        for warning in base.resolve(&ConfigOverrides::default())?.warnings {
+            tracing::warn!("{warning}");
+        }
         let merged = base.merge(&state.stored.values)?;
         check_wal_kind(self.raft.as_ref(), &merged.config)?;
         state.base = base;

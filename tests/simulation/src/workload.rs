@@ -10,7 +10,7 @@ use prost::Message;
 use rand::RngExt;
 use roost::pb::etcd::api::{DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, TxnResponse};
 use roost::pb::schema::{CollectionSchema, DataType, FieldSchema};
-use roost::state::keyspace::{KeyspaceCommand, KeyspaceReply};
+use roost::state::keyspace::{CompactHistory, DeleteKeys, KeyspaceCommand, KeyspaceReply, PutKey, RunTxn};
 use roost::state::{
     AllocId, AlterCollectionProperties, Command, CreateCollection, DEFAULT_PARTITION, DdlLimits, DropCollection, Reply,
 };
@@ -169,13 +169,15 @@ async fn key_call(client: &mut Client, key: &str, input: &key::Input) -> Option<
         key::Input::Put(new) => {
             let request =
                 PutRequest { key: key.into(), value: encode_value(*new), prev_kv: true, ..PutRequest::default() };
-            KeyspaceCommand::Put(request.encode_to_vec())
+            KeyspaceCommand::Put(PutKey { request: request.encode_to_vec() })
         }
         key::Input::Delete => {
             let request = DeleteRangeRequest { key: key.into(), prev_kv: true, ..DeleteRangeRequest::default() };
-            KeyspaceCommand::DeleteRange(request.encode_to_vec())
+            KeyspaceCommand::DeleteRange(DeleteKeys { request: request.encode_to_vec() })
         }
-        key::Input::Swap { expected, new } => KeyspaceCommand::Txn(swap_txn(key, *expected, *new).encode_to_vec()),
+        key::Input::Swap { expected, new } => {
+            KeyspaceCommand::Txn(RunTxn { request: swap_txn(key, *expected, *new).encode_to_vec() })
+        }
     };
     let Reply::Keyspace(KeyspaceReply::Done(reply)) = client.propose(Command::Keyspace(command)).await? else {
         return None;
@@ -332,11 +334,11 @@ async fn run_bulk_writes(mut client: Client) {
             sleep(BULK_INTERVAL).await;
         }
         let command = if count % WRITES_PER_COMPACTION == WRITES_PER_COMPACTION - 1 && revision > KEPT_REVISIONS {
-            KeyspaceCommand::Compact { revision: revision - KEPT_REVISIONS }
+            KeyspaceCommand::Compact(CompactHistory { revision: revision - KEPT_REVISIONS })
         } else {
             let key = format!("bulk{}", count % 4).into_bytes();
             let value = vec![b'x'; BULK_BYTES];
-            KeyspaceCommand::Put(PutRequest { key, value, ..PutRequest::default() }.encode_to_vec())
+            KeyspaceCommand::Put(PutKey { request: PutRequest { key, value, ..PutRequest::default() }.encode_to_vec() })
         };
         if let Some(Reply::Keyspace(KeyspaceReply::Done(reply))) = client.propose(Command::Keyspace(command)).await {
             let header = PutResponse::decode(reply.as_slice()).ok().and_then(|reply| reply.header);
@@ -352,8 +354,10 @@ async fn run_probes(mut client: Client) {
         let probe_id = client.ctx.probes_requested.load(Ordering::Relaxed);
         if client.ctx.probes_passed.load(Ordering::Relaxed) < probe_id {
             let put = PutRequest { key: b"alive".to_vec(), value: encode_value(probe_id), ..PutRequest::default() };
-            let mut alive =
-                client.propose(Command::Keyspace(KeyspaceCommand::Put(put.encode_to_vec()))).await.is_some();
+            let mut alive = client
+                .propose(Command::Keyspace(KeyspaceCommand::Put(PutKey { request: put.encode_to_vec() })))
+                .await
+                .is_some();
             for node in 0..client.ctx.nodes.len() {
                 let request = Request::Get { key: b"alive".to_vec() };
                 let response = client.call(node, &request).await;

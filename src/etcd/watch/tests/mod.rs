@@ -19,6 +19,7 @@ use roost_state_machine::pb::etcd::api::request_op::Request as Op;
 use roost_state_machine::pb::etcd::api::watch_request::RequestUnion;
 use roost_state_machine::pb::etcd::api::*;
 use roost_state_machine::pb::etcd::kv;
+use roost_state_machine::state::keyspace::{CompactHistory, RunTxn};
 use roost_state_machine::state::keyspace::{KeyspaceCommand, KeyspaceReply};
 use roost_state_machine::state::{Command, Entry, Reply};
 use tokio::sync::mpsc;
@@ -109,7 +110,7 @@ impl Node {
         }
         let success = success.into_iter().map(|request| RequestOp { request: Some(request) }).collect();
         let request = TxnRequest { success, ..Default::default() };
-        let reply = self.submit(KeyspaceCommand::Txn(request.encode_to_vec())).await;
+        let reply = self.submit(KeyspaceCommand::Txn(RunTxn { request: request.encode_to_vec() })).await;
         assert!(matches!(reply, KeyspaceReply::Done(_)), "{reply:?}");
         if !events.is_empty() {
             self.revision = revision;
@@ -119,7 +120,7 @@ impl Node {
     }
 
     async fn compact(&self, revision: i64) {
-        let reply = self.submit(KeyspaceCommand::Compact { revision }).await;
+        let reply = self.submit(KeyspaceCommand::Compact(CompactHistory { revision })).await;
         assert!(matches!(reply, KeyspaceReply::Compacted { .. }), "{reply:?}");
         self.raft.wait_compacted(u64::MAX).await;
     }

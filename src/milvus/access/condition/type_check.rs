@@ -58,7 +58,8 @@ fn check_branches(call: &CallExpr, sample: &Context<'_, '_>) -> Result<(), Condi
 
 /// Rejects comparing a variable with a constant of the wrong type or format.
 fn check_comparison(call: &CallExpr, sample: &Context<'_, '_>) -> Result<(), ConditionError> {
-    let (operator, [left, right]) = (call.func_name.as_str(), call.args.as_slice()) else { return Ok(()) };
+    let [left, right] = call.args.as_slice() else { return Ok(()) };
+    let operator = call.func_name.as_str();
     let is_equality = EQUALITY_OPERATORS.contains(&operator);
     if !is_equality && !ORDERING_OPERATORS.contains(&operator) {
         return Ok(());

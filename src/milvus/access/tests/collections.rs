@@ -5,7 +5,7 @@ use roost_state_machine::pb::internal::{ImportFile, ImportRequestInternal};
 use roost_state_machine::state::testing::create_collection;
 
 use super::*;
-use crate::access::binlog_import::{ImportSource, TOKEN, TOKENS_SINCE};
+use crate::access::binlog_import::{ImportSource, TOKEN};
 
 /// Alice may write `default.mine`. Returns the id of `sales.salaries`, on which she has no grant.
 async fn with_tenants() -> (Fixture, i64) {
@@ -78,7 +78,7 @@ fn import(collection: &str, path: &str, option: &str) -> ImportRequestInternal {
 #[tokio::test]
 async fn a_proxys_binlog_import_needs_a_token_unless_every_importer_has_the_privilege() {
     let (fixture, _) = with_tenants().await;
-    fixture.raft.raise_apply_version(TOKENS_SINCE);
+    fixture.raft.raise_apply_version(13);
     let passes = async |request: &ImportRequestInternal| fixture.rbac.check_import(&call(""), request).await.is_ok();
     assert!(passes(&import("mine", "staging/insert_logs.json", "other")).await);
     let binlogs = [

@@ -3,6 +3,7 @@
 use http::{HeaderMap, HeaderValue};
 use prost::Message;
 use roost_state_machine::state::access::{AccessCommand, GrantKey, ObjectType, SetCondition};
+use roost_state_machine::state::catalog::alias::{AlterAlias, CreateAlias, DropAlias};
 use roost_state_machine::state::{CreateCollection, Reply as StateReply};
 use tonic::Code;
 
@@ -49,8 +50,7 @@ impl Fixture {
     }
 
     pub(super) async fn run(&self, command: Command) -> StateReply {
-        let done = |reply: StateReply| Ok::<_, StateReply>(reply);
-        self.rbac.metastore.propose(&context(()).call, command, done).await.unwrap()
+        self.rbac.metastore.propose(&context(()).call, command).await.unwrap()
     }
 
     pub(super) async fn is_allowed(&self, user: &str, method: &str, message: impl Message) -> bool {
@@ -528,7 +528,7 @@ async fn an_alias_is_authorized_as_its_collection() {
     fixture.grant("writer", "Insert", "default.books").await;
     assert!(!fixture.is_allowed("alice", "Insert", insert("latest")).await);
     let collection = "books".to_owned();
-    let create = AliasCommand::Create { database: database.clone(), alias: alias.clone(), collection };
+    let create = AliasCommand::Create(CreateAlias { database: database.clone(), alias: alias.clone(), collection });
     run(Command::Alias(create)).await;
     assert!(fixture.is_allowed("alice", "Insert", insert("latest")).await);
     // The request may name only the alias.
@@ -558,10 +558,11 @@ async fn an_alias_is_authorized_as_its_collection() {
     assert!(fixture.is_allowed("alice", "Insert", insert("tomes")).await);
     assert!(fixture.is_allowed("alice", "Insert", insert("latest")).await);
     assert!(!fixture.is_allowed("alice", "Insert", insert("books")).await);
-    let alter = AliasCommand::Alter { database: database.clone(), alias: alias.clone(), collection: "maps".into() };
+    let alter =
+        AliasCommand::Alter(AlterAlias { database: database.clone(), alias: alias.clone(), collection: "maps".into() });
     run(Command::Alias(alter)).await;
     assert!(!fixture.is_allowed("alice", "Insert", insert("latest")).await);
-    run(Command::Alias(AliasCommand::Drop { database, alias })).await;
+    run(Command::Alias(AliasCommand::Drop(DropAlias { database, alias }))).await;
     assert!(!fixture.is_allowed("alice", "Insert", insert("latest")).await);
 }
 

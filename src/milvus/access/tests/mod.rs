@@ -23,6 +23,7 @@ use roost_cluster::testing::SoloRaftNode;
 use roost_config::SecurityConfig;
 use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::milvus::*;
+use roost_state_machine::state::{Command, Reply};
 use tonic::Request;
 
 use super::guard::AccessGuard;

@@ -3,6 +3,7 @@
 use roost_state_machine::pb::internal::ListPolicyRequest;
 use roost_state_machine::pb::store::WorkerRole;
 use roost_state_machine::state::access::{CreateRole, CreateUser, Grant, GrantKey, ObjectType};
+use roost_state_machine::state::cluster::worker::SetWorkerPrefix;
 use roost_state_machine::state::cluster::worker::{NodeCapacity, RegisterWorker};
 use roost_state_machine::state::{WorkerCommand, access};
 
@@ -85,7 +86,7 @@ async fn import_binlog_can_always_be_granted_and_joins_cluster_admin_as_in_milvu
             let policy = fixture.rbac.list_policy(&context(ListPolicyRequest::default())).await.unwrap();
             policy.policy_infos.iter().filter(|line| line.contains("PrivilegeImportBinlog")).count()
         };
-        fixture.store(Command::Worker(WorkerCommand::SetPrefix { root: "by-dev".into() })).await;
+        fixture.store(Command::Worker(WorkerCommand::SetPrefix(SetWorkerPrefix { root: "by-dev".into() }))).await;
         fixture.create_role("restorer", &[]).await;
         fixture.create_role("boss", &[]).await;
         fixture.grant("boss", "ClusterAdmin", "*.*").await;

@@ -130,7 +130,7 @@ fn fill(policy: &mut ProxyPolicy, bytes: usize) -> Vec<GrantKey> {
 #[tokio::test]
 async fn no_change_grows_a_full_policy_and_each_may_shrink_it() {
     let fixture = fixture(auth_enabled()).await;
-    let run = async |command| fixture.rbac.metastore.propose(&context(()).call, command, |_| Ok(())).await;
+    let run = async |command: Command| fixture.rbac.metastore.propose(&context(()).call, command).await.map(drop);
     let rename = |from, to| Command::Collection(CollectionChange::Rename(rename_collection(from, to)));
     let search = |object| key("r", object, "PrivilegeSearch");
     let grant = |object| Grant { key: search(object), grantor: "root".into(), of_group: false };

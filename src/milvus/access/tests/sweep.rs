@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use roost_state_machine::state::CollectionChange;
+use roost_state_machine::state::access::SweepGrants;
 use roost_state_machine::state::access::{
     AccessCommand, BindRole, CreateRole, CreateUser, DropRole, Grant, GrantKey, ObjectType, Revoke,
 };
@@ -85,7 +86,7 @@ fn commands(op: &Op) -> Vec<Command> {
         Op::Rename(from, to) => {
             vec![Command::Collection(CollectionChange::Rename(rename_collection(from, to)))]
         }
-        Op::Sweep => vec![Command::Access(AccessCommand::Sweep)],
+        Op::Sweep => vec![Command::Access(AccessCommand::Sweep(SweepGrants))],
     }
 }
 

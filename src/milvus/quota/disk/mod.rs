@@ -89,7 +89,7 @@ pub fn remaining_disk_quota(
 ) -> io::Result<Option<u64>> {
     let protections = &quota.protections;
     let view = View::new(read);
-    if !quota.is_enabled() || !protections.disk.enabled {
+    if !quota.enabled || !protections.disk.enabled {
         return Ok(None);
     }
     let Some(collection) = view.collection_by_id(collection_id)? else { return Ok(None) };

@@ -50,7 +50,11 @@ impl DiskUsageTracker {
                 output = &mut future => return output,
             };
             match change {
-                StateChange::Events(events) => events.iter().for_each(|event| self.stale.record(event)),
+                StateChange::Events(events) => {
+                for event in events.iter() {
+                    self.stale.record(event);
+                }
+                }
                 StateChange::Reset => self.stale.all = true,
             }
         }

@@ -85,7 +85,9 @@ impl DiskQuotaUsage {
         loop {
             let page = view.databases(after.as_deref(), LIST_PAGE_SIZE)?;
             after = page.last().map(|database| database.name.clone());
-            page.iter().for_each(|row| usage.set_database(row.id, Some(row), protections));
+            for row in &page {
+                usage.set_database(row.id, Some(row), protections);
+            }
             if page.len() < LIST_PAGE_SIZE {
                 break;
             }

@@ -156,7 +156,7 @@ impl LoadCollector {
     fn sync_nodes(&self, leader: &Leader, nodes: &mut Nodes) -> io::Result<()> {
         let view = leader.view()?;
         let mut registered = BTreeMap::new();
-        if !self.session_prefix.has_another_coordinator(view.as_ref(), &leader.raft().members())? {
+        if !self.session_prefix.has_another_coordinator(view.as_ref())? {
             let workers = view.workers()?.into_iter();
             registered.extend(workers.map(|worker| ((worker.role(), worker.id), worker)));
             // A streaming node may also be registered as a query node at another address, which then reports for both.

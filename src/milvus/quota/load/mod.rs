@@ -80,7 +80,9 @@ impl WriteLimits {
     pub fn new(throttled: RateFactors, full: ExhaustedScopes) -> Self {
         let mut affected = throttled.clone();
         let denied = RateFactor { value: 0.0, code: DISK_QUOTA_DENIAL.code };
-        full.collections.iter().for_each(|id| lower(&mut affected, *id, denied));
+        for id in &full.collections {
+            lower(&mut affected, *id, denied);
+        }
         WriteLimits { throttled, full, affected }
     }
 
@@ -115,7 +117,9 @@ pub fn compute_factors<'n>(
     let mut deletes = BTreeMap::<i64, BufferedDeletes>::new();
     for (role, node) in nodes {
         if let Some(lowest) = node_factor(role, node, settings, now_ms) {
-            node.collections.iter().for_each(|id| lower(&mut factors, *id, lowest));
+            for id in &node.collections {
+                lower(&mut factors, *id, lowest);
+            }
         }
         for (id, buffered) in &node.buffered_deletes {
             let sum = deletes.entry(*id).or_default();
@@ -128,7 +132,9 @@ pub fn compute_factors<'n>(
             buffer_factor(deletes.rows, &settings.deleted_rows),
             buffer_factor(deletes.bytes, &settings.deleted_bytes),
         ];
-        candidates.into_iter().flatten().for_each(|factor| lower(&mut factors, id, factor));
+        for factor in candidates.into_iter().flatten() {
+            lower(&mut factors, id, factor);
+        }
     }
     factors
 }
@@ -136,7 +142,9 @@ pub fn compute_factors<'n>(
 /// Lowers the rates of collections with many deletes that are not applied to their segments yet.
 fn lower_for_deletes(factors: &mut RateFactors, usage: &DiskQuotaUsage, settings: &WriteProtections) {
     for (id, rows) in usage.deleted_rows() {
-        buffer_factor(*rows, &settings.level0_rows).into_iter().for_each(|factor| lower(factors, *id, factor));
+        if let Some(factor) = buffer_factor(*rows, &settings.level0_rows) {
+            lower(factors, *id, factor);
+        }
     }
 }
 

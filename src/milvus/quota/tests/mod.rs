@@ -92,7 +92,7 @@ fn denials_cover_their_kinds() {
     let quota = settings("{enabled: true, force_deny_writing: true}");
     let codes: Vec<_> = deny::cluster_denials(&quota, true).iter().map(|denial| (denial.ops, denial.code)).collect();
     assert_eq!(codes, [(DeniedOps::Writing, ErrorCode::ForceDeny), (DeniedOps::Ddl, ErrorCode::DiskQuotaExhausted)]);
-    let off = QuotaConfig { enabled: Some(false), ..quota };
+    let off = QuotaConfig { enabled: false, ..quota };
     assert!(deny::cluster_denials(&off, false).is_empty());
 }
 
@@ -243,42 +243,22 @@ async fn a_compaction_by_id_is_denied_by_the_database_of_its_collection() {
 }
 
 #[tokio::test]
-async fn an_upgraded_cluster_gets_the_denials_but_no_rate_until_its_operator_switches() {
-    for (yaml, is_upgraded, second_flush) in [("{}", false, 8), ("{}", true, 0), ("{enabled: true}", true, 8)] {
-        let fixture = Fixture::new(yaml).await;
-        if is_upgraded {
-            fixture.raft.upgrade_from(9);
-        }
-        fixture.create("a").await;
-        let flush = FlushRequest { collection_names: vec!["a".into()], ..Default::default() };
-        assert_eq!((fixture.call("Flush", &flush).0, fixture.call("Flush", &flush).0), (0, second_flush), "{yaml}");
-        fixture.deny("flush", "true").await;
-        assert_eq!(fixture.call("Flush", &FlushRequest { db_name: "shelf".into(), ..flush }).0, 9, "{yaml}");
+async fn rates_and_denials_apply_by_default() {
+    let fixture = Fixture::new("{}").await;
+    fixture.create("a").await;
+    let flush = FlushRequest { collection_names: vec!["a".into()], ..Default::default() };
+    assert_eq!((fixture.call("Flush", &flush).0, fixture.call("Flush", &flush).0), (0, 8));
+    fixture.deny("flush", "true").await;
+    assert_eq!(fixture.call("Flush", &FlushRequest { db_name: "shelf".into(), ..flush }).0, 9);
 
-        fixture
-            .propose(roost_state_machine::state::testing::alter("a", &[("collection.insertRate.max.mb", "1")], &[]))
-            .await;
-        let view = fixture.raft.view().unwrap();
-        let set = settings(yaml);
-        let quota = &set.effective(&view).unwrap();
-        let catalog = tree::read(&view, quota).unwrap();
-        let input = tree::LimiterTreeInput { quota, disk_full: false, proxies: 1, factors: &Default::default() };
-        let overridden = tree::build(input, &catalog).limiter.unwrap().rates;
-        assert_eq!(overridden.is_empty(), second_flush == 0, "{yaml}: proxies keep their own rates");
-        let mut collections = catalog.values().flat_map(|database| database.collections.values());
-        assert_eq!(collections.any(|collection| !collection.rates.is_empty()), second_flush == 8, "{yaml}");
-    }
-}
-
-#[test]
-fn by_default_proxies_get_limits_only_when_no_older_node_can_lead() {
-    let raft = SoloRaftNode::new();
-    let reaches = |yaml: &str| settings(yaml).applies_to_proxies(&raft.view().unwrap()).unwrap();
-    assert!(reaches("{}") && !reaches("{enabled: false}"));
-    raft.raise_apply_version(9);
-    assert!(!reaches("{}") && reaches("{enabled: true}"));
-    raft.raise_apply_version(10);
-    assert!(reaches("{}"));
+    let rate = [("collection.insertRate.max.mb", "1")];
+    fixture.propose(roost_state_machine::state::testing::alter("a", &rate, &[])).await;
+    let quota = &settings("{}");
+    let catalog = tree::read(&fixture.raft.view().unwrap(), quota).unwrap();
+    let input = tree::LimiterTreeInput { quota, disk_full: false, proxies: 1, factors: &Default::default() };
+    assert!(!tree::build(input, &catalog).limiter.unwrap().rates.is_empty());
+    let mut collections = catalog.values().flat_map(|database| database.collections.values());
+    assert!(collections.any(|collection| !collection.rates.is_empty()));
 }
 
 #[tokio::test]

@@ -236,7 +236,7 @@ impl ProxyPool {
     fn refresh(&self) -> io::Result<()> {
         let mut addresses = self.addresses.fixed.clone();
         let sessions = match &self.session_prefix {
-            Some(session_prefix) => session_prefix.sessions(self.raft.view()?.as_ref(), &self.raft.members())?,
+            Some(session_prefix) => session_prefix.sessions(self.raft.view()?.as_ref())?,
             None => Vec::new(),
         };
         let supported = self.raft.view()?.worker_meta()?.supported();
@@ -255,7 +255,9 @@ impl ProxyPool {
                 proxies.push(proxy);
             }
         }
-        proxies.iter().for_each(|proxy| proxy.record_sessions(&sessions, supported));
+        for proxy in proxies.iter() {
+            proxy.record_sessions(&sessions, supported);
+        }
         Ok(())
     }
 

@@ -197,7 +197,7 @@ impl StatsSampler {
                 node_id: raft.node_id(),
                 databases: view.totals()?.databases + 1,
                 access: view.access().totals()?,
-                proxies: sessions.sessions(view.as_ref(), &raft.members())?.len(),
+                proxies: sessions.sessions(view.as_ref())?.len(),
                 query_nodes: count(WorkerRole::QueryNode),
                 data_nodes: count(WorkerRole::DataNode),
                 quotas: milvus::quotas(view, loads)?,

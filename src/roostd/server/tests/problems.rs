@@ -60,7 +60,6 @@ async fn an_oracle_that_cannot_open_is_a_problem() {
 
 fn deny(nodes: &[TestNode]) {
     reconfigure(nodes, |config| {
-        config.quota.enabled = Some(true);
         config.quota.force_deny_ddl = true;
     });
 }

@@ -98,7 +98,7 @@ async fn changed_quotas_apply_to_the_next_call() {
     let nodes = cluster_from_yaml("{enabled: false, force_deny_ddl: true}").await;
     let mut client = nodes[1].milvus().await;
     for (enabled, code, states) in [(false, 0, 0), (true, 9, 1), (false, 0, 0)] {
-        reconfigure(&nodes, |config| config.quota.enabled = Some(enabled));
+        reconfigure(&nodes, |config| config.quota.enabled = enabled);
         assert_eq!(client.create_collection(new_collection("c")).await.unwrap().into_inner().code, code);
         let health = client.check_health(CheckHealthRequest::default()).await.unwrap().into_inner();
         assert_eq!(health.quota_states.len(), states);

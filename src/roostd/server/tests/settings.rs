@@ -13,13 +13,6 @@ use serde_json::{Value, json};
 
 use super::*;
 
-/// Replicated settings take effect only once all members support them.
-async fn upgraded_cluster() -> Vec<TestNode> {
-    let nodes = cluster().await;
-    nodes[0].raft.raise_apply_version(roost_state_machine::state::cluster::settings::SINCE);
-    nodes
-}
-
 async fn set(node: &TestNode, pairs: &[(&str, &str)]) -> Result<ChangeSettingsResponse, tonic::Status> {
     let change = |(key, value): &(&str, &str)| Change { key: (*key).into(), value: Some((*value).into()) };
     let request = ChangeSettingsRequest { changes: pairs.iter().map(change).collect(), milvus_names: false };
@@ -41,7 +34,7 @@ async fn manage(node: &TestNode, method: &str, route: &str, body: &Value) -> (u1
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_change_is_in_force_on_all_nodes_when_the_call_returns() {
-    let nodes = upgraded_cluster().await;
+    let nodes = cluster().await;
     let answer = set(&nodes[2], &[("rootCoord.maxPartitionNum", "77"), ("tso.window_ms", "2s")]).await.unwrap();
     assert_eq!(answer.confirmed, [1, 2, 3], "{answer:?}");
     let window = answer.settings.iter().find(|setting| setting.key == "tso.window_ms").unwrap();
@@ -57,7 +50,7 @@ async fn a_change_is_in_force_on_all_nodes_when_the_call_returns() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_changes_at_once_do_not_make_an_invalid_configuration() {
-    let nodes = upgraded_cluster().await;
+    let nodes = cluster().await;
     let raised = set(&nodes[1], &[("tso.window_ms", "40s")]);
     let lowered = set(&nodes[2], &[("tso.max_clock_ahead_ms", "20s")]);
     let (raised, lowered) = tokio::join!(raised, lowered);
@@ -66,7 +59,7 @@ async fn two_changes_at_once_do_not_make_an_invalid_configuration() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_of_the_etcd_api_take_effect_or_are_named() {
-    let nodes = upgraded_cluster().await;
+    let nodes = cluster().await;
     let mut changes = nodes[2].config.subscribe();
     let mut keys = KvClient::new(dial(&nodes[1].client).await);
     for (name, value) in [("minio/bucketName", "other"), ("rootCoord/maxPartitionNum", "55")] {
@@ -86,7 +79,7 @@ async fn keys_of_the_etcd_api_take_effect_or_are_named() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn milvus_routes_alter_and_get_settings() {
-    let nodes = upgraded_cluster().await;
+    let nodes = cluster().await;
     let configs = json!([{ "key": "proxy.maxShardNum", "value": "4" }, { "key": "kafka.saslPassword", "value": "p" }]);
     let (status, body) = manage(&nodes[1], "POST", "alter", &json!({ "configs": configs })).await;
     assert_eq!((status, &body["msg"]), (200, &json!("OK")), "{body}");
@@ -103,27 +96,21 @@ async fn milvus_routes_alter_and_get_settings() {
     assert_eq!(nodes[2].config.get().limits.max_shards, 16);
 }
 
-/// Older members ignore such keys, and all nodes must have the same settings.
 #[tokio::test(flavor = "multi_thread")]
-async fn keys_of_the_etcd_api_wait_until_all_members_know_settings() {
+async fn keys_of_the_etcd_api_are_settings() {
     let nodes = cluster().await;
     let key = "by-dev/config/rootCoord/maxPartitionNum".into();
     let put = PutRequest { key, value: "55".into(), ..Default::default() };
     KvClient::new(dial(&nodes[1].client).await).put(put).await.unwrap();
     // A node reads its tables before it shows its settings.
-    let in_force = async || {
-        let mut settings = SettingsClient::new(dial(&nodes[2].internal).await);
-        settings.show_settings(ShowSettingsRequest::default()).await.unwrap();
-        nodes[2].config.get().limits.max_partitions
-    };
-    assert_eq!(in_force().await, Config::default().limits.max_partitions);
-    nodes[0].raft.raise_apply_version(roost_state_machine::state::cluster::settings::SINCE);
-    assert_eq!(in_force().await, 55);
+    let mut settings = SettingsClient::new(dial(&nodes[2].internal).await);
+    settings.show_settings(ShowSettingsRequest::default()).await.unwrap();
+    assert_eq!(nodes[2].config.get().limits.max_partitions, 55);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_first_collection_fixes_a_lowered_number_of_channels() {
-    let nodes = upgraded_cluster().await;
+    let nodes = cluster().await;
     let mut client = nodes[1].milvus().await;
     let mut channel_of_new = async |name: &str| {
         assert_eq!(client.create_collection(new_collection(name)).await.unwrap().into_inner().code, 0);

@@ -6,33 +6,16 @@ use std::io;
 
 use roost_machine::kv::Read;
 
-use super::command::AccessEvent;
-use super::grant::{self, GrantKey, ObjectType};
-use super::shift::{self, GrantStatus, ObjectName, SHIFTS_SINCE, ShiftCache, USERS_CUT_SINCE};
-use super::{AccessView, origin, role};
-use crate::error::Rejection;
+use super::event::AccessEvent;
+use super::grant_key::{GrantKey, ObjectType};
+use super::shift::{self, GrantStatus, ObjectName, ShiftCache, sweep_pending_error};
+use super::{grant_rows, origin, role, totals};
 use crate::pb::store;
 use crate::state::Event;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::limits::{BINDING_BATCH, GRANT_BATCH, MAX_GRANT_SHIFTS, MAX_GRANT_SOURCES, test_scaled};
 use crate::state::engine::table::KeyName;
 use crate::state::engine::tables::{GRANTS, OBJECT_GRANTS, ROLE_USERS, ROLES};
-
-/// The first apply version that writes a renamed grant under its new key before deleting the old row. A row stored at
-/// the new key may itself be pending a move to the old key, and would be written there if that key were free.
-const WRITE_BEFORE_DELETE_SINCE: u32 = 9;
-
-/// The first apply version in which a dropped database takes its grants along.
-const DATABASE_GRANTS_SINCE: u32 = 13;
-
-/// Returns the retriable rejection for requests that must wait for the grant sweep to make progress.
-pub(super) fn sweep_pending_error() -> Rejection {
-    Rejection::Unavailable { detail: "grants of what was dropped or renamed are being swept".to_owned() }
-}
-
-fn max_grants_per_command(ctx: &CommandContext<'_, '_>) -> usize {
-    if ctx.apply_version < SHIFTS_SINCE { usize::MAX } else { test_scaled(GRANT_BATCH) }
-}
 
 /// Whether a role has visible grants. `stored_count` includes grants that are deleted but not yet swept.
 pub(super) fn has_grants(ctx: &CommandContext<'_, '_>, role: &str, stored_count: u64) -> Result<bool, ApplyError> {
@@ -53,8 +36,8 @@ pub(super) fn has_grants(ctx: &CommandContext<'_, '_>, role: &str, stored_count:
 /// Deletes every grant of a dropped role. Returns the grants that were visible, or `None` if there are so many that
 /// their deletion is left to the sweep.
 pub(super) fn delete_role_grants(ctx: &mut CommandContext<'_, '_>, role: &str) -> io::Result<Option<Vec<GrantKey>>> {
-    let limit = max_grants_per_command(ctx);
-    let page = GRANTS.page(ctx.txn, &KeyName::from(role.to_owned()), None, limit.saturating_add(1))?;
+    let limit = test_scaled(GRANT_BATCH);
+    let page = GRANTS.page(ctx.txn, &KeyName::from(role.to_owned()), None, limit + 1)?;
     if page.len() > limit {
         shift::cut_grants(ctx, role)?;
         return Ok(None);
@@ -63,7 +46,7 @@ pub(super) fn delete_role_grants(ctx: &mut CommandContext<'_, '_>, role: &str) -
     let mut visible = Vec::new();
     for (key, row) in page {
         let status = shifts.status(ctx.txn, &key, &row)?;
-        grant::remove(ctx, &key, &row, &status)?;
+        grant_rows::remove(ctx, &key, &row, &status)?;
         match status {
             GrantStatus::Current => visible.push(key),
             GrantStatus::Moved { to, .. } => visible.push(key.with_object(&to)),
@@ -75,8 +58,8 @@ pub(super) fn delete_role_grants(ctx: &mut CommandContext<'_, '_>, role: &str) -
 
 /// Removes a dropped role from all users. Returns the users, or `None` if the unbinding is left to the sweep.
 pub(super) fn unbind_users(ctx: &mut CommandContext<'_, '_>, role: &str) -> io::Result<Option<Vec<String>>> {
-    let limit = if ctx.apply_version < USERS_CUT_SINCE { usize::MAX } else { test_scaled(BINDING_BATCH) };
-    let page = ROLE_USERS.page(ctx.txn, &KeyName::from(role.to_owned()), None, limit.saturating_add(1))?;
+    let limit = test_scaled(BINDING_BATCH);
+    let page = ROLE_USERS.page(ctx.txn, &KeyName::from(role.to_owned()), None, limit + 1)?;
     if page.len() > limit {
         shift::cut_users(ctx, role)?;
         return Ok(None);
@@ -99,8 +82,8 @@ fn stored_grants(
     shifts: &mut ShiftCache,
     object: &ObjectName,
 ) -> io::Result<Option<Vec<GrantWithStatus>>> {
-    let limit = max_grants_per_command(ctx);
-    let page = OBJECT_GRANTS.page(ctx.txn, &object.key_prefix(), None, limit.saturating_add(1))?;
+    let limit = test_scaled(GRANT_BATCH);
+    let page = OBJECT_GRANTS.page(ctx.txn, &object.key_prefix(), None, limit + 1)?;
     if page.len() > limit {
         return Ok(None);
     }
@@ -130,8 +113,8 @@ pub(crate) fn delete_object_grants(
         Some(grants) => {
             for (key, row, status) in grants {
                 if !matches!(status, GrantStatus::Moved { .. }) {
-                    grant::remove(ctx, &key, &row, &status)?;
-                    grant::emit_changed(ctx, &key);
+                    grant_rows::remove(ctx, &key, &row, &status)?;
+                    grant_rows::emit_changed(ctx, &key);
                 }
             }
         }
@@ -141,10 +124,10 @@ pub(crate) fn delete_object_grants(
 
 /// Deletes every grant in a dropped database, so that none applies to the next database of that name.
 pub(crate) fn delete_database_grants(ctx: &mut CommandContext<'_, '_>, database: &str) -> io::Result<()> {
-    if ctx.apply_version < DATABASE_GRANTS_SINCE {
+    if !ctx.rules.drops_grants_with_database() {
         return Ok(());
     }
-    let limit = max_grants_per_command(ctx);
+    let limit = test_scaled(GRANT_BATCH);
     let page = database_grants(ctx.txn, database, None, limit + 1)?;
     if page.len() > limit {
         return shift::record(ctx, &ObjectName::whole_database(database), None);
@@ -153,8 +136,8 @@ pub(crate) fn delete_database_grants(ctx: &mut CommandContext<'_, '_>, database:
     for (key, row) in page {
         let status = shifts.status(ctx.txn, &key, &row)?;
         if !matches!(status, GrantStatus::Moved { .. }) {
-            grant::remove(ctx, &key, &row, &status)?;
-            grant::emit_changed(ctx, &key);
+            grant_rows::remove(ctx, &key, &row, &status)?;
+            grant_rows::emit_changed(ctx, &key);
         }
     }
     Ok(())
@@ -194,7 +177,7 @@ pub(crate) fn rename_object(
     let mut shifts = ShiftCache::read(ctx.txn)?;
     match stored_grants(ctx, &mut shifts, &from)? {
         None => {
-            let sweeps = AccessView::new(ctx.txn).totals()?.sweeps;
+            let sweeps = totals::get(ctx.txn)?.sweeps;
             let too_many_sources = shift::sources(ctx.txn, &from)?.len() >= test_scaled(MAX_GRANT_SOURCES);
             if too_many_sources || sweeps >= test_scaled(MAX_GRANT_SHIFTS) {
                 return Err(sweep_pending_error().into());
@@ -207,18 +190,20 @@ pub(crate) fn rename_object(
                 if matches!(status, GrantStatus::Moved { .. }) {
                     continue;
                 }
-                let delete_first = ctx.apply_version < WRITE_BEFORE_DELETE_SINCE;
+                // A row stored at the new key may itself be pending a move to the old key, and would be written there
+                // if that key were free.
+                let delete_first = !ctx.rules.writes_renamed_grant_first();
                 if delete_first {
-                    grant::remove(ctx, &key, &row, &status)?;
+                    grant_rows::remove(ctx, &key, &row, &status)?;
                 }
                 if status == GrantStatus::Current {
-                    grant::put_ranked(ctx, &mut shifts, &key.with_object(&to), row.clone(), 0)?;
+                    grant_rows::put_ranked(ctx, &mut shifts, &key.with_object(&to), row.clone(), 0)?;
                 }
                 if !delete_first {
-                    grant::remove(ctx, &key, &row, &status)?;
+                    grant_rows::remove(ctx, &key, &row, &status)?;
                 }
-                grant::emit_changed(ctx, &key);
-                grant::emit_changed(ctx, &key.with_object(&to));
+                grant_rows::emit_changed(ctx, &key);
+                grant_rows::emit_changed(ctx, &key.with_object(&to));
             }
             shift::redirect(ctx, &from, Some(&to))?;
         }

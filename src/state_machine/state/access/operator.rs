@@ -9,14 +9,13 @@ use serde::{Deserialize, Serialize};
 use crate::error::Rejection;
 use crate::pb::store::Operator;
 pub use crate::pb::store::OperatorRole as Role;
-use crate::state::Reply;
 use crate::state::cluster::journal;
-use crate::state::engine::context::{CommandContext, CommandResult};
+use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::limits::MAX_HASH_BYTES;
+use crate::state::engine::reply::OperatorChanged;
 use crate::state::engine::tables::OPERATORS;
+use crate::state::{Apply, Flags};
 
-/// The first apply version at which a cluster has operators.
-pub(crate) const SINCE: u32 = 10;
 /// Bounded because all operators are read in a single page.
 const MAX_OPERATORS: usize = 1024;
 const MAX_NAME_BYTES: usize = 64;
@@ -53,8 +52,16 @@ pub fn all(read: &dyn Read) -> io::Result<Vec<(String, Operator)>> {
     OPERATORS.page(read, &(), None, MAX_OPERATORS)
 }
 
-impl ChangeOperator {
-    pub(crate) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
+impl Apply for ChangeOperator {
+    const NAME: &'static str = "change_operator";
+    type Reply = OperatorChanged;
+
+    fn flags(&self) -> Flags {
+        // Full disks must not prevent granting or revoking an operator's access.
+        Flags::FREES_SPACE | Flags::LONG_RUNNING
+    }
+
+    fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<OperatorChanged, ApplyError> {
         let name = &self.name;
         check_name(name)?;
         let reject = |detail: String| Err(Rejection::invalid(detail).into());
@@ -76,7 +83,7 @@ impl ChangeOperator {
             None => OPERATORS.delete(ctx.txn, name),
         }
         journal::event(journal::OPERATOR, action, name).detail(self.change.detail()).write(ctx)?;
-        Ok(Reply::OperatorChanged)
+        Ok(OperatorChanged)
     }
 }
 

@@ -5,15 +5,14 @@ use std::io;
 
 use roost_machine::kv::Read;
 
+use super::grant_key::{GrantKey, ObjectType};
+use super::grant_rows;
+use super::names::ANY;
 use super::shift::{GrantStatus, ShiftCache, StoredGrant};
-use super::{ANY, GrantKey, ObjectType, grant};
 use crate::pb::store::GrantOrigin;
 use crate::state::cluster::migration;
 use crate::state::engine::context::CommandContext;
 use crate::state::engine::tables::{GRANTS, ROLES};
-
-/// The first apply version that stores origins.
-const ORIGINS_SINCE: u32 = 11;
 
 impl GrantKey {
     pub fn origin(&self) -> GrantOrigin {
@@ -23,7 +22,7 @@ impl GrantKey {
 
 /// Records the origins of a grant that the migration has just written.
 pub(crate) fn record(ctx: &mut CommandContext<'_, '_>, key: &GrantKey, origins: Vec<GrantOrigin>) -> io::Result<()> {
-    if ctx.apply_version >= ORIGINS_SINCE && !origins.is_empty() {
+    if ctx.rules.stores_grant_origins() && !origins.is_empty() {
         let mut row = GRANTS.get(ctx.txn, key)?.ok_or_else(|| GRANTS.missing(key))?;
         row.origins = origins;
         GRANTS.put(ctx.txn, key, &row);
@@ -77,7 +76,7 @@ pub(super) fn on_collection_change(
     (database, name): (&str, &str),
     new_name: Option<&str>,
 ) -> io::Result<()> {
-    if ctx.apply_version < ORIGINS_SINCE || !migration::is_imported(ctx.txn)? {
+    if !ctx.rules.stores_grant_origins() || !migration::is_imported(ctx.txn)? {
         return Ok(());
     }
     let origin = |name: &str| GrantOrigin { object_type: ObjectType::Collection as i32, object: name.to_owned() };
@@ -94,8 +93,8 @@ pub(super) fn on_collection_change(
         grant.row.origins.retain(|origin| *origin != old && Some(origin) != new.as_ref());
         grant.row.origins.extend(new);
         if grant.row.origins.is_empty() {
-            grant::remove(ctx, &grant.key, &grant.row, &GrantStatus::Current)?;
-            grant::emit_changed(ctx, &key);
+            grant_rows::remove(ctx, &grant.key, &grant.row, &GrantStatus::Current)?;
+            grant_rows::emit_changed(ctx, &key);
         } else {
             GRANTS.put(ctx.txn, &grant.key, &grant.row);
         }

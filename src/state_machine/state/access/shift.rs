@@ -10,7 +10,7 @@
 //!
 //! Shifts and cuts take sequence numbers from one counter (`totals.shifts`). Each grant stores the counter's value in
 //! `written`, and is covered by markers with a higher number (for a cut, `before`). The leader rewrites the covered
-//! rows in batches (sweep.rs), and then deletes the marker.
+//! rows in batches (sweep_grants.rs), and then deletes the marker.
 //!
 //! At most one shift moves a grant: if a shift's target is renamed or dropped, the shift itself is redirected. If two
 //! grants end up with the same key, the grant that reached the object first wins: the row stored under that key, or
@@ -22,21 +22,17 @@ use std::io;
 
 use roost_machine::kv::Read;
 
-use super::command::AccessEvent;
-use super::grant::{GrantKey, ObjectType};
-use super::{ANY, update_totals};
+use super::event::AccessEvent;
+use super::grant_key::{GrantKey, ObjectType};
+use super::names::ANY;
+use super::totals;
+use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::Event;
 use crate::state::engine::context::CommandContext;
 use crate::state::engine::limits::{MAX_GRANT_SOURCES, test_scaled};
 use crate::state::engine::table::KeyName;
-use crate::state::engine::tables::{ACCESS_TOTALS, GRANT_SHIFTS, GRANT_SOURCES, GRANTS, ROLE_CUTS};
-
-/// The first apply version in which drops and renames leave grants in place if there are many.
-pub(super) const SHIFTS_SINCE: u32 = 7;
-
-/// The first apply version in which a dropped role leaves its users' rows in place if there are many.
-pub(super) const USERS_CUT_SINCE: u32 = 8;
+use crate::state::engine::tables::{GRANT_SHIFTS, GRANT_SOURCES, GRANTS, ROLE_CUTS};
 
 /// The rank of a grant that has not been moved. A moved grant's rank is its shift's sequence number. Higher wins.
 const UNMOVED_RANK: u64 = u64::MAX;
@@ -120,7 +116,7 @@ pub(super) struct ShiftCache {
 
 impl ShiftCache {
     pub(super) fn read(read: &dyn Read) -> io::Result<Self> {
-        let has_markers = ACCESS_TOTALS.get_or_default(read, &())?.sweeps > 0;
+        let has_markers = totals::get(read)?.sweeps > 0;
         Ok(ShiftCache { has_markers, cuts: BTreeMap::new(), shifts: BTreeMap::new() })
     }
 
@@ -223,6 +219,11 @@ impl ShiftCache {
     }
 }
 
+/// Returns the retriable rejection for requests that must wait for the grant sweep to make progress.
+pub(super) fn sweep_pending_error() -> Rejection {
+    Rejection::Unavailable { detail: "grants of what was dropped or renamed are being swept".to_owned() }
+}
+
 /// Whether the grant is on a collection. Grants on users have the same key fields, but are not renamed with a
 /// collection.
 pub(super) fn is_on_collection(key: &GrantKey) -> bool {
@@ -238,7 +239,7 @@ pub(super) fn sources(read: &dyn Read, object: &ObjectName) -> io::Result<Vec<(u
 /// Allocates a sequence number for a shift or cut. If `is_new`, also counts one more pending sweep.
 fn next_seq(ctx: &mut CommandContext<'_, '_>, is_new: bool) -> io::Result<u64> {
     let mut seq = 0;
-    update_totals(ctx.txn, |totals| {
+    totals::update(ctx.txn, |totals| {
         totals.shifts = totals.shifts.checked_add(1)?;
         totals.sweeps = totals.sweeps.checked_add(is_new.into())?;
         seq = totals.shifts;

@@ -11,6 +11,7 @@ use super::tables::{
     DATABASE_USAGE, DATABASES, DROPPING, LOADS, PARTITIONS, SERVINGS, TOTALS, TSO_BOUND,
 };
 use super::{clock, dedup};
+use crate::state::upgrade::Rules;
 use crate::pb::store::{self, WorkerRole};
 use crate::state::access::AccessView;
 use crate::state::catalog::{alias, channel, collection, database, index, partition};
@@ -23,9 +24,6 @@ use crate::state::data::task::TaskView;
 use crate::state::streaming::broadcast::BroadcastView;
 use crate::state::streaming::pchannel;
 use crate::state::{ChannelNames, RequestId, serving};
-
-/// The first apply version (Roost 0.3) whose new clusters get stricter default settings.
-const STRICT_DEFAULTS_SINCE: u32 = 10;
 
 /// Queries over `kv::Read`. An `Err` is a storage failure, never "not found".
 pub struct View<'a> {
@@ -328,19 +326,14 @@ impl<'a> View<'a> {
         request.map_or(Ok(None), |request| dedup::stored_reply(self.as_ref(), request))
     }
 
-    /// Whether the cluster was created by Roost 0.2 or older. Stricter defaults must not lock its users out.
-    pub fn has_old_defaults(&self) -> io::Result<bool> {
-        Ok(!roost_machine::system::is_created_since(self.as_ref(), STRICT_DEFAULTS_SINCE)?)
+    /// Returns how commands behave at the cluster's apply version.
+    pub fn rules(&self) -> io::Result<Rules> {
+        self.apply_version().map(Rules::at)
     }
 
     /// Returns the apply version: the cluster-wide feature version, which all members support.
     pub fn apply_version(&self) -> io::Result<u32> {
         roost_machine::system::apply_version(self.as_ref())
-    }
-
-    /// Whether the cluster may still have a node of Roost 0.2 or older, or be downgraded to such a version.
-    pub fn may_run_old_nodes(&self) -> io::Result<bool> {
-        Ok(self.has_old_defaults()? && roost_machine::system::apply_version(self.as_ref())? < STRICT_DEFAULTS_SINCE)
     }
 
     /// Returns 0 until the first leader has set the bound.

@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::error::Rejection;
+
 /// Variants are stored by index: only append them, never reorder, change or remove them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum KeyspaceError {
@@ -22,4 +24,11 @@ pub enum KeyspaceError {
     /// The message does not decode, or breaks a rule that the proposer should have enforced.
     #[error("malformed request")]
     Malformed,
+}
+
+impl KeyspaceError {
+    /// Returns the error for a refused write of Roost's own, which is always well-formed.
+    pub fn into_internal(self) -> Rejection {
+        Rejection::Internal { detail: format!("keys were not written: {self}") }
+    }
 }

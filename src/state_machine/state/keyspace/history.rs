@@ -1,49 +1,19 @@
-//! The MVCC history of the etcd key space: reading past changes for watchers, and compaction.
-//!
-//! Compaction takes effect at once, and each node deletes the compacted rows later (sweep.rs). Before apply version 10,
-//! `ReclaimHistory` commands delete them. Their cursor is replicated state, so all nodes must have the same history.
-//!
-//! Each such command processes changes in order, up to the compaction revision, and deletes the version that each
-//! change supersedes. Tombstones are deleted too, except at the compaction revision itself, which watchers may still
-//! request. In the end, only the newest version of each live key remains up to the compaction revision.
+//! The MVCC history of the etcd key space: reading past changes, for watchers and for the sweeper.
 
 use std::io;
 use std::ops::{Bound, ControlFlow};
 
 use roost_machine::kv::{KeyRange, Read, Space, Txn};
 
-use super::command::KeyspaceReply;
 use super::error::KeyspaceError;
 use super::query::{MvccError, Revisions};
 use super::rows::{
-    KeySpan, Revision, corrupt, decode_change, delete_history, key_space, read_change, version_before, version_prefix,
+    KeySpan, Revision, corrupt, decode_change, key_space, read_change, version_before, version_prefix,
 };
 use crate::pb::etcd::kv;
 use crate::pb::etcd::kv::event::EventType;
-use crate::state::Event;
-use crate::state::engine::limits::{RECLAIM_BYTES, RECLAIM_ROWS, test_scaled};
+use crate::state::engine::limits::RECLAIM_BYTES;
 use crate::state::engine::tables::KEY_SPACE;
-
-/// The first apply version at which each node deletes compacted history by itself.
-pub(super) const SWEEPER_SINCE: u32 = 10;
-
-pub(super) fn compact(txn: &mut Txn<'_>, events: &mut Vec<Event>, revision: i64) -> Result<KeyspaceReply, MvccError> {
-    let mut space = key_space(txn)?;
-    if revision == 0 && space.compacted == 0 {
-        // There is nothing below revision 0. etcd accepts this request as well.
-        return Ok(KeyspaceReply::Compacted { revision: space.revision });
-    }
-    if revision <= space.compacted {
-        return Err(KeyspaceError::Compacted.into());
-    }
-    if revision > space.revision {
-        return Err(KeyspaceError::FutureRevision.into());
-    }
-    space.compacted = revision;
-    KEY_SPACE.put(txn, &(), &space);
-    events.push(Event::HistoryCompacted { revision });
-    Ok(KeyspaceReply::Compacted { revision: space.revision })
-}
 
 /// After a restore from backup, advances the revision by `margin` and compacts all history.
 pub fn skip_revisions(txn: &mut Txn<'_>, margin: i64) -> io::Result<()> {
@@ -55,55 +25,24 @@ pub fn skip_revisions(txn: &mut Txn<'_>, margin: i64) -> io::Result<()> {
     Ok(())
 }
 
-/// Executes one step of deleting compacted history.
-pub(super) fn reclaim(txn: &mut Txn<'_>, apply_version: u32) -> io::Result<KeyspaceReply> {
-    let mut space = key_space(txn)?;
-    if apply_version >= SWEEPER_SINCE || space.reclaimed >= space.compacted {
-        return Ok(KeyspaceReply::HistoryReclaimed { more: false });
-    }
-    let from = Revision::new(space.reclaim_main, space.reclaim_sub);
-    let page = read_page(txn, from, space.compacted, test_scaled(RECLAIM_ROWS))?;
-    for (rev, change) in &page.changes {
-        if !is_creation(change)
-            && let Some((prev, _)) = version_before(txn, &change.key, *rev)?
-        {
-            delete_history(txn, &change.key, prev);
-        }
-        if is_tombstone(change) && rev.main < space.compacted {
-            delete_history(txn, &change.key, *rev);
-        }
-    }
-    let next = match page.next {
-        Some(next) => next,
-        None => {
-            space.reclaimed = space.compacted;
-            // Tombstones at this revision are left for the next compaction.
-            Revision::new(space.compacted, 0)
-        }
-    };
-    (space.reclaim_main, space.reclaim_sub) = (next.main, next.sub);
-    KEY_SPACE.put(txn, &(), &space);
-    Ok(KeyspaceReply::HistoryReclaimed { more: page.next.is_some() })
-}
-
-pub(super) fn is_tombstone(change: &kv::KeyValue) -> bool {
+pub(crate) fn is_tombstone(change: &kv::KeyValue) -> bool {
     // A put increments the version, so the version is at least 1.
     change.version == 0
 }
 
 /// Whether the key did not exist before the change.
-pub(super) fn is_creation(change: &kv::KeyValue) -> bool {
+pub(crate) fn is_creation(change: &kv::KeyValue) -> bool {
     change.version == 1
 }
 
-pub(super) struct ChangePage {
+pub(crate) struct ChangePage {
     pub changes: Vec<(Revision, kv::KeyValue)>,
     /// The first change after the page, or `None` if the page reaches its last revision.
     pub next: Option<Revision>,
 }
 
 /// Returns the changes from `from` to revision `last` without their values, as many as one step may read.
-pub(super) fn read_page(read: &dyn Read, from: Revision, last: i64, max_rows: usize) -> io::Result<ChangePage> {
+pub(crate) fn read_page(read: &dyn Read, from: Revision, last: i64, max_rows: usize) -> io::Result<ChangePage> {
     let from = from.key();
     let to = Revision::new(last.saturating_add(1), 0).key();
     let mut page = ChangePage { changes: Vec::new(), next: None };

@@ -4,7 +4,6 @@ use std::io;
 
 use roost_machine::kv::{Read, Txn};
 
-use super::command::KeyspaceReply;
 use super::error::KeyspaceError;
 use super::query::{Lease, MvccError};
 use super::rows::key_space;
@@ -12,19 +11,20 @@ use super::write::Writer;
 use crate::pb::store;
 use crate::state::Event;
 use crate::state::engine::limits::{
-    MAX_CHANGED_KEYS, MAX_DELETED_KEY_BYTES, MAX_EXPIRED_KEYS, MAX_LEASE_BATCH, MAX_LEASE_TTL_S, test_scaled,
+    MAX_CHANGED_KEYS, MAX_DELETED_KEY_BYTES, MAX_LEASE_BATCH, MAX_LEASE_TTL_S,
 };
 use crate::state::engine::tables::{KEY_SPACE, LEASE_KEYS, LEASES};
 
 /// Number of a lease's keys that are read at once: 96 MiB if all have the maximum length.
 const KEYS_PAGE: usize = 64;
 
+/// Returns the current revision.
 pub(super) fn grant(
     txn: &mut Txn<'_>,
     events: &mut Vec<Event>,
     id: i64,
     ttl_s: i64,
-) -> Result<KeyspaceReply, MvccError> {
+) -> Result<i64, MvccError> {
     if id == 0 || !(1..=MAX_LEASE_TTL_S).contains(&ttl_s) {
         return Err(KeyspaceError::Malformed.into());
     }
@@ -38,15 +38,16 @@ pub(super) fn grant(
     let lease = store::Lease { generation, granted_ttl_s: ttl_s, remaining_ttl_s: 0, ending: false };
     LEASES.put(txn, &id, &lease);
     events.push(Event::LeaseGranted { id, generation, ttl_s });
-    Ok(KeyspaceReply::LeaseGranted { revision: space.revision })
+    Ok(space.revision)
 }
 
+/// Returns the current revision.
 pub(super) fn revoke(
     txn: &mut Txn<'_>,
     events: &mut Vec<Event>,
     now_ms: u64,
     id: i64,
-) -> Result<KeyspaceReply, MvccError> {
+) -> Result<i64, MvccError> {
     LEASES.get(txn, &id)?.ok_or(KeyspaceError::LeaseNotFound)?;
     let batch = next_key_batch(txn, id, MAX_CHANGED_KEYS)?;
     if !batch.is_last {
@@ -54,60 +55,22 @@ pub(super) fn revoke(
     }
     let revision = delete_keys(txn, events, now_ms, batch.keys)?;
     remove(txn, events, id);
-    Ok(KeyspaceReply::LeaseRevoked { revision })
+    Ok(revision)
 }
 
-/// Expires the given leases if their generation still matches. If a lease has too many keys, deletes only some, and
-/// marks the lease as ending so that it accepts no new keys.
-pub(super) fn expire(
-    txn: &mut Txn<'_>,
-    events: &mut Vec<Event>,
-    now_ms: u64,
-    leases: &[(i64, u64)],
-) -> Result<KeyspaceReply, MvccError> {
-    check_batch_size(leases)?;
-    let mut budget = test_scaled(MAX_EXPIRED_KEYS);
-    let mut remaining = 0;
-    for &(id, generation) in leases {
-        let Some(lease) = LEASES.get(txn, &id)?.filter(|lease| lease.generation == generation) else { continue };
-        let batch = next_key_batch(txn, id, budget)?;
-        budget -= batch.keys.len();
-        delete_keys(txn, events, now_ms, batch.keys)?;
-        if batch.is_last {
-            remove(txn, events, id);
-        } else {
-            remaining += 1;
-            LEASES.put(txn, &id, &store::Lease { ending: true, ..lease });
-        }
-    }
-    Ok(KeyspaceReply::LeasesExpired { remaining })
-}
-
-pub(super) fn checkpoint(txn: &mut Txn<'_>, leases: &[(i64, u64, i64)]) -> Result<KeyspaceReply, MvccError> {
-    check_batch_size(leases)?;
-    for &(id, generation, remaining_ttl_s) in leases {
-        let Some(lease) = LEASES.get(txn, &id)?.filter(|lease| lease.generation == generation) else { continue };
-        let remaining_ttl_s = remaining_ttl_s.clamp(0, lease.granted_ttl_s);
-        if remaining_ttl_s != lease.remaining_ttl_s {
-            LEASES.put(txn, &id, &store::Lease { remaining_ttl_s, ..lease });
-        }
-    }
-    Ok(KeyspaceReply::LeasesCheckpointed)
-}
-
-fn check_batch_size<T>(leases: &[T]) -> Result<(), MvccError> {
+pub(super) fn check_batch_size<T>(leases: &[T]) -> Result<(), MvccError> {
     if leases.len() > MAX_LEASE_BATCH { Err(KeyspaceError::Malformed.into()) } else { Ok(()) }
 }
 
 /// The keys of a lease that are deleted at once.
-struct KeyBatch {
-    keys: Vec<Vec<u8>>,
+pub(super) struct KeyBatch {
+    pub keys: Vec<Vec<u8>>,
     /// Whether the lease has no other keys.
-    is_last: bool,
+    pub is_last: bool,
 }
 
 /// Returns up to `limit` keys of a lease, or fewer if their total size would exceed `MAX_DELETED_KEY_BYTES`.
-fn next_key_batch(read: &dyn Read, id: i64, limit: usize) -> io::Result<KeyBatch> {
+pub(super) fn next_key_batch(read: &dyn Read, id: i64, limit: usize) -> io::Result<KeyBatch> {
     let mut batch = KeyBatch { keys: Vec::new(), is_last: false };
     let mut bytes = 0;
     loop {
@@ -127,7 +90,7 @@ fn next_key_batch(read: &dyn Read, id: i64, limit: usize) -> io::Result<KeyBatch
 }
 
 /// Deletes keys in one revision, in their order. Returns the current revision.
-fn delete_keys(txn: &mut Txn<'_>, events: &mut Vec<Event>, now_ms: u64, keys: Vec<Vec<u8>>) -> Result<i64, MvccError> {
+pub(super) fn delete_keys(txn: &mut Txn<'_>, events: &mut Vec<Event>, now_ms: u64, keys: Vec<Vec<u8>>) -> Result<i64, MvccError> {
     let mut writer = Writer::new(txn)?;
     for key in keys {
         writer.delete_key(key)?;
@@ -135,7 +98,7 @@ fn delete_keys(txn: &mut Txn<'_>, events: &mut Vec<Event>, now_ms: u64, keys: Ve
     Ok(writer.finish(events, now_ms)?)
 }
 
-fn remove(txn: &mut Txn<'_>, events: &mut Vec<Event>, id: i64) {
+pub(super) fn remove(txn: &mut Txn<'_>, events: &mut Vec<Event>, id: i64) {
     LEASES.delete(txn, &id);
     events.push(Event::LeaseEnded { id });
 }

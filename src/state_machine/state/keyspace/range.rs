@@ -170,7 +170,9 @@ impl Collector<'_> {
         let more = self.kvs.len() > self.plan.limit;
         self.truncate(self.plan.limit);
         if self.request.keys_only {
-            self.kvs.iter_mut().for_each(|kv| kv.value = Vec::new());
+            for kv in &mut self.kvs {
+                kv.value = Vec::new();
+            }
         }
         (self.kvs, more)
     }

@@ -20,7 +20,7 @@ pub(super) const SEEK_THRESHOLD: usize = 32;
 
 /// The position of one change: the main revision, and its index among the changes of that revision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Revision {
+pub(crate) struct Revision {
     pub main: i64,
     pub sub: i64,
 }
@@ -101,7 +101,7 @@ fn unescape(escaped: &[u8]) -> io::Result<Vec<u8>> {
 }
 
 /// Returns the row with the revisions of the key space.
-pub(super) fn key_space(read: &dyn Read) -> io::Result<store::KeySpace> {
+pub(crate) fn key_space(read: &dyn Read) -> io::Result<store::KeySpace> {
     let initial = || store::KeySpace { revision: 1, ..store::KeySpace::default() };
     Ok(KEY_SPACE.get(read, &())?.unwrap_or_else(initial))
 }
@@ -131,7 +131,7 @@ pub(super) fn read_change(read: &dyn Read, rev: Revision) -> io::Result<kv::KeyV
 }
 
 /// Returns the newest version of a key below `end`, and whether it is a deletion.
-pub(super) fn version_before(read: &dyn Read, key: &[u8], end: Revision) -> io::Result<Option<(Revision, bool)>> {
+pub(crate) fn version_before(read: &dyn Read, key: &[u8], end: Revision) -> io::Result<Option<(Revision, bool)>> {
     newest_version(read, &version_prefix(key), end)
 }
 
@@ -312,7 +312,7 @@ impl Revisions {
 }
 
 /// Deletes one change from both history spaces.
-pub(super) fn delete_history(txn: &mut Txn<'_>, key: &[u8], rev: Revision) {
+pub(crate) fn delete_history(txn: &mut Txn<'_>, key: &[u8], rev: Revision) {
     txn.delete(Space::REVISIONS, rev.key());
     txn.delete(Space::VERSIONS, version_key(key, rev));
 }

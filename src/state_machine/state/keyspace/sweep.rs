@@ -22,9 +22,10 @@ use std::ops::{Bound, ControlFlow, Range};
 use roost_machine::kv::{Batch, KeyRange, Read, Space};
 use roost_machine::machine::RowSweeper;
 
-use super::history::{SWEEPER_SINCE, is_creation, is_tombstone, read_page};
+use super::history::{is_creation, is_tombstone, read_page};
 use super::rows::{Revision, SEEK_THRESHOLD, key_space, split_version, version_key, version_prefix};
 use crate::pb::etcd::kv;
+use crate::state::upgrade::Rules;
 
 /// A page's estimated memory use per change, and per key in addition to the key's bytes.
 const CHANGE_OVERHEAD: usize = 24;
@@ -70,7 +71,9 @@ impl HistorySweeper {
     fn read_changes(&mut self, view: &dyn Read) -> io::Result<()> {
         let compacted = self.sweeping;
         let chunk = read_page(view, self.from, compacted, self.sizes.step_rows)?;
-        chunk.changes.into_iter().for_each(|(rev, change)| self.page.add(rev, change));
+        for (rev, change) in chunk.changes {
+            self.page.add(rev, change);
+        }
         match chunk.next {
             Some(next) => self.from = next,
             None => {
@@ -87,8 +90,9 @@ impl HistorySweeper {
 }
 
 impl RowSweeper for HistorySweeper {
-    fn step(&mut self, view: &dyn Read, apply_version: u32) -> io::Result<Option<Batch>> {
-        if apply_version < SWEEPER_SINCE {
+    fn step(&mut self, view: &dyn Read, version: u32) -> io::Result<Option<Batch>> {
+        // While `ReclaimHistory` commands read the dead rows, all nodes must have the same.
+        if !Rules::at(version).sweeps_history_locally() {
             return Ok(None);
         }
         if self.dead.deleted_runs < self.dead.runs.len() {
@@ -200,12 +204,15 @@ impl DeadRows {
         let rows = rows.iter().map(|row| split_version(row)).collect::<io::Result<Vec<_>>>()?;
         let mut batch = Batch::default();
         for versions in rows.chunk_by(|(prev, _), (next, _)| prev == next) {
-            let (Some(&(escaped, first)), Some(&(_, last))) = (versions.first(), versions.last()) else { continue };
+            let Some(&(escaped, first)) = versions.first() else { continue };
+            let last = versions.last().map_or(first, |(_, rev)| *rev);
             let row = |rev: Revision| [escaped, &rev.key()].concat();
             if versions.len() >= sizes.min_run_rows {
                 batch.delete_range(Space::VERSIONS, row(first), row(last.next()));
             } else {
-                versions.iter().for_each(|(_, rev)| batch.delete(Space::VERSIONS, row(*rev)));
+                for (_, rev) in versions {
+                    batch.delete(Space::VERSIONS, row(*rev));
+                }
             }
         }
         for (_, rev) in rows.iter().filter(|(_, rev)| !self.is_in_run(*rev)) {

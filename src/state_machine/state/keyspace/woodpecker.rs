@@ -12,8 +12,6 @@ use crate::pb::etcd::api::{PutRequest, TxnRequest};
 use crate::state::keyspace;
 use crate::state::streaming::pchannel;
 
-/// The first apply version that detects WALs under a non-default prefix.
-pub(crate) const ANY_PREFIX_SINCE: u32 = 11;
 /// The fixed prefix of Milvus 2.6, and the default prefix of 3.0.
 pub const DEFAULT_PREFIX: &str = "woodpecker/";
 /// The key of the log id counter, which Woodpecker creates before any WAL.

@@ -282,7 +282,7 @@ async fn changed_quotas_apply_to_sizes_that_have_not_changed() {
     apply(&raft, &size(10, 100, 6));
     let changed = |disk: &str, enabled: bool| {
         let mut config = config(disk);
-        config.quota.enabled = Some(enabled);
+        config.quota.enabled = enabled;
         // Only the change itself can start a round.
         config.quota.collect_interval_ms = 600_000;
         config

@@ -193,7 +193,7 @@ async fn assert_ok(status: impl Future<Output = Result<Response<common::Status>,
 
 /// Starts nodes that send proxies no rates between the invalidations.
 async fn without_quotas() -> Vec<TestNode> {
-    let off = QuotaConfig { enabled: Some(false), ..QuotaConfig::default() };
+    let off = QuotaConfig { enabled: false, ..QuotaConfig::default() };
     cluster_with_quota(Some(EtcdGuard::open()), SecurityConfig { bcrypt_cost: 4, ..SecurityConfig::default() }, off)
         .await
 }
@@ -435,7 +435,8 @@ async fn only_leased_sessions_of_our_own_proxies_count() {
     wait_for_proxies(&nodes[0], &[41]).await;
     recorder.wait_for("policy 7").await;
     // This cluster's own coordinator may be registered too. The proxies of another coordinator are ignored.
-    put(&nodes[0], "rootcoord", &session("rootcoord", 1, &nodes[1].internal), 41).await;
+    let own = r#"{"ServerID":1,"Address":"here:22125","ServerLabels":{"ROOST_CLUSTER":"c"}}"#;
+    put(&nodes[0], "rootcoord", own, 41).await;
     wait_for_proxies(&nodes[0], &[41]).await;
     put(&nodes[0], "mixcoord", &session("mixcoord", 2, "elsewhere:53100"), 41).await;
     wait_for_proxies(&nodes[0], &[]).await;

@@ -12,8 +12,6 @@ use crate::state::cluster::journal;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::tables::{FIRST_USES, WORKERS};
 
-/// The first apply version that knows these features.
-const SINCE: u32 = 10;
 /// The first Milvus version with these features.
 pub const MILVUS_3: [u32; 3] = [3, 0, 0];
 
@@ -134,13 +132,6 @@ pub fn was_used(read: &dyn Read, feature: Feature) -> io::Result<bool> {
 
 /// Returns why a feature is unavailable, or `None` if it is available.
 pub fn blocker(read: &dyn Read, feature: Feature) -> io::Result<Option<String>> {
-    if roost_machine::system::apply_version(read)? < SINCE {
-        return Ok(Some("not all nodes of Roost are upgraded".to_owned()));
-    }
-    milvus_blocker(read, feature)
-}
-
-fn milvus_blocker(read: &dyn Read, feature: Feature) -> io::Result<Option<String>> {
     let workers = all(read)?;
     let is_too_old = |worker: &&store::Worker| feature.needs_role(worker.role()) && !is_milvus3(&worker.version);
     let no_rollback = is_rollback_blocked(read)?;
@@ -166,12 +157,12 @@ pub fn check_available(read: &dyn Read, feature: Feature) -> Result<(), Rejectio
     blocker(read, feature).map_err(read_error)?.map_or(Ok(()), |blocker| Err(unavailable(feature, &blocker)))
 }
 
-/// Rejects the command if the feature is unavailable, else records its first use. A no-op in older apply versions.
+/// Rejects the command if the feature is unavailable, else records its first use.
 pub(crate) fn use_feature(ctx: &mut CommandContext<'_, '_>, feature: Feature) -> Result<(), ApplyError> {
-    if ctx.apply_version < SINCE {
+    if !ctx.rules.gates_milvus3_features() {
         return Ok(());
     }
-    if let Some(reason) = milvus_blocker(ctx.txn, feature)? {
+    if let Some(reason) = blocker(ctx.txn, feature)? {
         return Err(unavailable(feature, &reason).into());
     }
     Ok(record_use(ctx, feature)?)
@@ -180,7 +171,7 @@ pub(crate) fn use_feature(ctx: &mut CommandContext<'_, '_>, feature: Feature) ->
 /// Records a first use without checking node versions, for a use caused by a node's settings or predating a migration.
 pub(crate) fn record_use(ctx: &mut CommandContext<'_, '_>, feature: Feature) -> io::Result<()> {
     let name = feature.name().to_owned();
-    if ctx.apply_version < SINCE || !feature.blocks_rollback() || FIRST_USES.get(ctx.txn, &name)?.is_some() {
+    if !ctx.rules.gates_milvus3_features() || !feature.blocks_rollback() || FIRST_USES.get(ctx.txn, &name)?.is_some() {
         return Ok(());
     }
     FIRST_USES.put(ctx.txn, &name, &store::FirstUse { time_ms: ctx.now_ms, user: ctx.principal.to_owned() });

@@ -6,12 +6,17 @@
 //!
 //! One process may have several roles under one server id, each with its own session.
 
-mod command;
+mod alter;
+mod configure;
+mod deregister;
+mod drain;
 mod feature;
+mod freeze;
 mod patch;
 mod register;
 mod rows;
 mod session;
+mod set_prefix;
 mod version;
 
 use std::collections::BTreeSet;
@@ -21,21 +26,56 @@ use roost_machine::kv::Read;
 
 use crate::pb::store::{self, WorkerRole};
 use crate::state::engine::limits::{MAX_WORKERS, test_scaled};
+use crate::state::engine::registry::{commands, replies};
 use crate::state::engine::tables::{WORKER_CHANGES, WORKER_META, WORKERS};
 
-pub use command::{WorkerCommand, WorkerReply};
+pub use configure::ConfigureWorkers;
+pub use deregister::DeregisterWorker;
+pub use drain::DrainWorker;
 pub use feature::{
     Feature, MILVUS_3, blocker, check_available, first_uses, has_milvus3, is_milvus3, is_rollback_blocked,
     runs_milvus3, was_used,
 };
 pub(crate) use feature::{record_use, use_feature};
+pub use freeze::FreezeWorkers;
 pub use patch::{PatchChange, exact_version, last_tested_before};
 pub use register::{NodeCapacity, RegisterWorker, counter_key, parse_counter};
 pub(crate) use rows::sync_sessions;
 pub use rows::{revoke_all, skip_revisions};
 pub use session::{SessionValue, parse_role, role_name, session_prefix};
 pub(crate) use session::{is_under_session_prefix, may_be_session};
+pub use set_prefix::SetWorkerPrefix;
 pub use version::{VersionRange, parse_version};
+
+commands! {
+    pub enum WorkerCommand in Command {
+        0 => SetPrefix(SetWorkerPrefix),
+        1 => Register(RegisterWorker),
+        2 => Drain(DrainWorker),
+        3 => Freeze(FreezeWorkers),
+        4 => Leave(DeregisterWorker),
+        5 => Configure(ConfigureWorkers),
+    }
+}
+
+replies! {
+    pub enum WorkerReply in Reply::Worker {
+        0 => Founded {
+            /// Whether the root path changed.
+            changed: bool,
+        },
+        1 => Registered {
+            server_id: i64,
+            lease: i64,
+            ttl_s: i64,
+            revision: u64,
+            /// Whether an earlier request with the same id registered the worker.
+            existed: bool,
+        },
+        2 => Altered { revision: u64, changed: bool },
+        3 => Left { existed: bool },
+    }
+}
 
 /// The changes of workers since a revision.
 #[derive(Clone, Debug, Default, PartialEq)]

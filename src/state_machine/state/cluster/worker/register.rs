@@ -1,23 +1,23 @@
 //! Registers a node through Roost's own API: allocates a server id from Milvus' counter, a lease, and a session key.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::io;
 
 use serde::{Deserialize, Serialize};
 
-use super::command::WorkerReply;
 use super::session::{SessionValue, key, role_name};
-use super::{by_server_id, find, role_key};
+use super::{Registered, by_server_id, find, role_key};
 use crate::error::Rejection;
 use crate::pb::etcd::api::PutRequest;
 use crate::pb::store::{self, WorkerRole};
-use crate::state::Reply;
-use crate::state::engine::context::{ApplyError, CommandContext, CommandResult};
+use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::limits::{
     MAX_SESSION_BYTES, MAX_WORKER_REQUEST_BYTES, MAX_WORKER_TTL_S, MAX_WORKERS, MIN_WORKER_TTL_S, test_scaled,
 };
 use crate::state::engine::tables::{LEASES, WORKER_META, WORKER_REQUESTS, WORKERS};
 use crate::state::keyspace::{self, MvccError};
+use crate::state::{Apply, Flags};
 
 /// The name of Milvus' server id counter, under the session prefix.
 const COUNTER_NAME: &str = "id";
@@ -101,8 +101,17 @@ impl RegisterWorker {
             ..SessionValue::default()
         }
     }
+}
 
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
+impl Apply for RegisterWorker {
+    const NAME: &'static str = "register_worker";
+    type Reply = Registered;
+
+    fn flags(&self) -> Flags {
+        Flags::empty()
+    }
+
+    fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<Registered, ApplyError> {
         let role = self.check()?;
         let Some(meta) = WORKER_META.get(ctx.txn, &())? else {
             return Err(Rejection::NotReady { detail: "the leader has yet to say where sessions are".into() }.into());
@@ -133,13 +142,20 @@ impl RegisterWorker {
         WORKERS.put(ctx.txn, &(id, role_key(role)), &worker);
         Ok(registered_reply(&worker, self.ttl_s, false))
     }
+
+    fn is_registration(&self) -> bool {
+        true
+    }
 }
 
-fn registered_reply(worker: &store::Worker, ttl_s: i64, existed: bool) -> Reply {
-    let server_id = worker.id;
-    let lease = worker.lease;
-    let revision = worker.revision;
-    Reply::Worker(WorkerReply::Registered { server_id, lease, ttl_s, revision, existed })
+impl fmt::Display for RegisterWorker {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "register worker role={} address={}", self.role, self.address.escape_debug())
+    }
+}
+
+fn registered_reply(worker: &store::Worker, ttl_s: i64, existed: bool) -> Registered {
+    Registered { server_id: worker.id, lease: worker.lease, ttl_s, revision: worker.revision, existed }
 }
 
 /// Returns the key of the server id counter under a session prefix.

@@ -1,6 +1,7 @@
 //! Tests that a dropped database takes its grants along, however many they are.
 
 use super::*;
+use crate::state::access::SweepGrants;
 use crate::state::engine::limits::GRANT_BATCH;
 
 const ROLES: [&str; 3] = ["b", "aa", "c"];
@@ -45,7 +46,7 @@ fn the_next_database_of_a_name_inherits_no_grant() {
         let renewed = in_shop("c", ANY, ObjectType::Global);
         add(&mut world, &renewed);
         while world.view().access().totals().unwrap().sweeps > 0 {
-            world.access(AccessCommand::Sweep);
+            world.access(AccessCommand::Sweep(SweepGrants));
         }
         assert_eq!(visible(&world), [elsewhere, renewed]);
         assert_eq!(world.view().access().totals().unwrap().grants, 2);

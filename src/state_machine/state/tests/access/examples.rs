@@ -102,11 +102,8 @@ fn roles_are_granted_and_revoked() {
     world.access(create_user("a"));
     world.access(create_role("r"));
     assert_eq!(world.access_error(bind("a", "none", true)).0, 1100);
-    for (apply_version, behind) in [(7, ": failed to check user existence"), (8, "")] {
-        world.apply_version = apply_version;
-        let text = format!("user \"nobody\" not found{behind}: invalid parameter");
-        assert_eq!(world.access_error(bind("nobody", "r", true)), (1100, text));
-    }
+    let text = "user \"nobody\" not found: invalid parameter".to_owned();
+    assert_eq!(world.access_error(bind("nobody", "r", true)), (1100, text));
     world.access(bind("nobody", "r", false));
     world.access(bind("a", "r", true));
     world.access(bind("a", "r", true));
@@ -225,51 +222,37 @@ fn groups_have_one_level_and_stay_while_they_are_granted() {
     world.access(change_group("outer", &[("CreateDatabase", Some(PrivilegeLevel::Cluster))], true));
 }
 
-/// Replies are part of the state, so older apply versions keep their error messages.
 #[test]
-fn rejections_about_roles_have_the_texts_of_their_version() {
+fn rejections_about_roles_have_the_texts_of_milvus() {
+    let mut world = world();
+    world.access(create_role("r"));
+    let said = |(code, text): (i32, String), begin: &str| assert!(code == 1100 && text.starts_with(begin), "{text}");
+    said(world.access_error(create_role("r")), r#"role [name:"r"] already"#);
     let described = CreateRole { name: "r".into(), description: "of \"r\"".into(), max_roles: 10 };
-    for (apply_version, exists, with_description, missing) in [
-        (7, "role [r] already", "role [r] already", "not found the role, maybe the role isn't existed"),
-        (
-            8,
-            r#"role [name:"r"] already"#,
-            r#"role [name:"r" description:"of \"r\""] already"#,
-            r#"the role "none" does not exist"#,
-        ),
-    ] {
-        let mut world = World { apply_version, ..world() };
-        world.access(create_role("r"));
-        let said =
-            |(code, text): (i32, String), begin: &str| assert!(code == 1100 && text.starts_with(begin), "{text}");
-        said(world.access_error(create_role("r")), exists);
-        said(world.access_error(AccessCommand::CreateRole(described.clone())), with_description);
-        let key = key("none", "books", "PrivilegeLoad");
-        said(world.access_error(AccessCommand::Grant(grant(key.clone(), false))), missing);
-        said(world.access_error(AccessCommand::Revoke(Revoke { key })), missing);
-        let drop = AccessCommand::DropRole(DropRole { name: "none".into(), force: true });
-        said(world.access_error(drop), "not found the role, maybe the role isn't existed");
-    }
+    said(world.access_error(described.into()), r#"role [name:"r" description:"of \"r\""] already"#);
+    let key = key("none", "books", "PrivilegeLoad");
+    let missing = r#"the role "none" does not exist"#;
+    said(world.access_error(grant(key.clone(), false).into()), missing);
+    said(world.access_error(Revoke { key }.into()), missing);
+    let drop = DropRole { name: "none".into(), force: true };
+    said(world.access_error(drop.into()), "not found the role, maybe the role isn't existed");
 }
 
 /// Otherwise a new group with the old name would be a member again.
 #[test]
 fn a_dropped_group_is_removed_from_other_groups() {
-    for (apply_version, left) in [(5, 1), (Roost::APPLY_VERSION, 0)] {
-        let mut world = World { apply_version, ..world() };
-        for group in ["inner", "outer", "mixed"] {
-            world.access(create_group(group));
-        }
-        world.access(change_group("inner", &[("Query", COLLECTION)], true));
-        world.access(change_group("outer", &[("inner", None)], true));
-        world.access(change_group("mixed", &[("inner", None), ("Load", COLLECTION)], true));
-        world.access(AccessCommand::DropGroup(DropPrivilegeGroup { name: "inner".into() }));
-        let group = |name: &str| world.view().access().group(name).unwrap().unwrap();
-        assert_eq!(group("outer").privileges.len(), left);
-        assert_eq!(group("outer").level == 0, left == 0);
-        assert_eq!(group("mixed").privileges.len(), 1 + left);
-        assert_eq!(group("mixed").level, PrivilegeLevel::Collection as u32);
+    let mut world = world();
+    for group in ["inner", "outer", "mixed"] {
+        world.access(create_group(group));
     }
+    world.access(change_group("inner", &[("Query", COLLECTION)], true));
+    world.access(change_group("outer", &[("inner", None)], true));
+    world.access(change_group("mixed", &[("inner", None), ("Load", COLLECTION)], true));
+    world.access(DropPrivilegeGroup { name: "inner".into() }.into());
+    let group = |name: &str| world.view().access().group(name).unwrap().unwrap();
+    assert_eq!(group("outer"), Default::default());
+    assert_eq!(group("mixed").privileges, ["Load"]);
+    assert_eq!(group("mixed").level, PrivilegeLevel::Collection as u32);
 }
 
 fn backup() -> RestoreRbac {

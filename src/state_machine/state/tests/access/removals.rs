@@ -8,6 +8,7 @@ use crate::state::access::operator::{self, AccountChange, ChangeOperator, Role};
 use crate::state::access::*;
 use crate::state::cluster::backup::removals::{self, REMOVALS};
 use crate::state::cluster::backup::{BACKUPS, BackupCommand};
+use crate::state::cluster::backup::{BeginBackup, KeepBackup, RemoveBackup};
 use crate::state::testing::*;
 use crate::state::{CollectionChange, Command, Roost, check};
 
@@ -28,7 +29,7 @@ fn backed_up() -> World {
     }
     world.access(AccessCommand::Grant(grant(key("reader", "books", "g"), true)));
     world.run(change_operator("ann", AccountChange::Add { role: Role::Admin.into(), password_hash: "h".into() }));
-    world.run(Command::Backup(BackupCommand::Begin { series: 1 }));
+    world.run(Command::Backup(BackupCommand::Begin(BeginBackup { series: 1 })));
     world
 }
 
@@ -96,10 +97,10 @@ fn removals_are_kept_only_as_long_as_an_older_backup() {
     let mut world = backed_up();
     let (name, row) = BACKUPS.page(&world.tables, &(), None, 1).unwrap().remove(0);
     let row = crate::pb::store::Backup { ended_ms: 1, ..row };
-    world.run(Command::Backup(BackupCommand::Keep(prost::Message::encode_to_vec(&row))));
+    world.run(Command::Backup(BackupCommand::Keep(KeepBackup { backup: prost::Message::encode_to_vec(&row) })));
     world.access(AccessCommand::DropUser(DropUser { name: "eve".into() }));
     assert_eq!(world.count(REMOVALS.tag()), 1);
-    world.run(Command::Backup(BackupCommand::Remove { name }));
+    world.run(Command::Backup(BackupCommand::Remove(RemoveBackup { name })));
     world.access(AccessCommand::DropUser(DropUser { name: "bob".into() }));
     assert_eq!(world.count(REMOVALS.tag()), 0);
 }

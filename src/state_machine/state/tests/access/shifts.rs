@@ -7,6 +7,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::*;
+use crate::state::access::SweepGrants;
 use crate::state::engine::limits::{BINDING_BATCH, GRANT_BATCH};
 
 /// More grants than one command may change.
@@ -81,7 +82,7 @@ fn commands(op: &Op) -> Vec<Command> {
         Op::Create(name) => vec![Command::CreateCollection(create_collection("", name))],
         Op::Drop(name) => vec![drop_collection("", name)],
         Op::Rename(from, to) => vec![change(CollectionChange::Rename(rename_collection(from, to)))],
-        Op::Sweep(steps) => vec![access(AccessCommand::Sweep); *steps],
+        Op::Sweep(steps) => vec![access(AccessCommand::Sweep(SweepGrants)); *steps],
     }
 }
 
@@ -227,7 +228,7 @@ fn sweep(world: &mut World) {
         if world.view().access().totals().unwrap().sweeps == 0 {
             return;
         }
-        world.access(AccessCommand::Sweep);
+        world.access(AccessCommand::Sweep(SweepGrants));
     }
     panic!("it is never swept");
 }
@@ -335,44 +336,6 @@ fn dropping_a_role_with_many_users_is_a_small_apply() {
     compare_rows(&world, &model_of(&world));
 }
 
-/// Rows written by an older apply version lack the sequence number of a deferred change, so they count as the oldest.
-#[test]
-fn before_version_8_all_users_lose_a_role_at_once() {
-    let (mut world, mut model) = world();
-    world.apply_version = 7;
-    run(&mut world, &mut model, &Op::Bind("r".into(), USERS));
-    run(&mut world, &mut model, &Op::Bind("s".into(), USERS));
-    run(&mut world, &mut model, &Op::GrantMany("r".into(), "a".into(), MANY));
-    run(&mut world, &mut model, &Op::DropRole("r".into()));
-    assert_eq!(world.count(0x73), USERS);
-    // The pending deletion of the role's grants does not apply to its users.
-    run(&mut world, &mut model, &Op::CreateRole("r".into()));
-    run(&mut world, &mut model, &Op::Bind("r".into(), 3));
-    world.apply_version = 8;
-    run(&mut world, &mut model, &Op::Bind("r".into(), 4));
-    run(&mut world, &mut model, &Op::DropRole("s".into()));
-    assert_eq!(world.count(0x73), USERS + 4);
-    sweep(&mut world);
-    compare_rows(&world, &model);
-}
-
-/// Rows written by an older version keep their meaning.
-#[test]
-fn before_version_7_all_grants_are_changed_at_once() {
-    let (mut world, mut model) = world();
-    world.apply_version = 6;
-    run(&mut world, &mut model, &Op::GrantMany("r".into(), "a".into(), MANY));
-    run(&mut world, &mut model, &Op::GrantMany("s".into(), "b".into(), MANY));
-    run(&mut world, &mut model, &Op::Rename("a".into(), "c".into()));
-    compare_rows(&world, &model);
-    world.apply_version = 7;
-    run(&mut world, &mut model, &Op::Rename("c".into(), "a".into()));
-    assert_eq!(world.count(0x79), 1);
-    run(&mut world, &mut model, &Op::Drop("b".into()));
-    sweep(&mut world);
-    compare_rows(&world, &model);
-}
-
 #[test]
 fn only_visible_grants_count_as_uses() {
     let (mut world, _) = world();
@@ -385,7 +348,7 @@ fn only_visible_grants_count_as_uses() {
     let drop = || AccessCommand::DropRole(DropRole { name: "r".into(), force: false });
     let (code, text) = world.access_error(drop());
     assert_eq!(code, 2, "not known before more of them are swept: {text}");
-    world.access(AccessCommand::Sweep);
+    world.access(AccessCommand::Sweep(SweepGrants));
     world.access(drop());
     sweep(&mut world);
     compare_rows(&world, &model_of(&world));

@@ -7,6 +7,7 @@ use roost_machine::kv::{KeyRange, Read, Space};
 use super::support::*;
 use crate::pb::etcd::api;
 use crate::state::keyspace::*;
+use crate::state::keyspace::{CompactHistory, ExpireLeases, GrantLease, RevokeLease};
 use crate::state::testing::*;
 
 #[test]
@@ -65,7 +66,7 @@ fn a_transaction_has_one_revision_and_reads_its_own_writes() {
 #[test]
 fn keys_are_deleted_with_their_lease() {
     let mut world = World::default();
-    let grant = |id| KeyspaceCommand::GrantLease { id, ttl_s: 10 };
+    let grant = |id| KeyspaceCommand::GrantLease(GrantLease { id, ttl_s: 10 });
     assert_eq!(world.keyspace(grant(7)).0, Ok(KeyspaceReply::LeaseGranted { revision: 1 }));
     assert_eq!(world.keyspace(grant(7)).0, Err(KeyspaceError::LeaseExists));
     let put = |key: &str, lease| api::PutRequest { key: key.into(), lease, ..Default::default() };
@@ -76,12 +77,15 @@ fn keys_are_deleted_with_their_lease() {
     }
     assert_eq!(lease_keys(&world.tables, 7, None, 9).unwrap(), [b"b"]);
     assert_eq!(lease_keys(&world.tables, 8, None, 9).unwrap(), [b"a", b"d"]);
-    let (reply, events) = world.keyspace(KeyspaceCommand::RevokeLease { id: 8 });
+    let (reply, events) = world.keyspace(KeyspaceCommand::RevokeLease(RevokeLease { id: 8 }));
     assert_eq!(reply, Ok(KeyspaceReply::LeaseRevoked { revision: 8 }));
     assert_eq!(events.len(), 2);
-    assert_eq!(world.keyspace(KeyspaceCommand::RevokeLease { id: 8 }).0, Err(KeyspaceError::LeaseNotFound));
+    assert_eq!(
+        world.keyspace(KeyspaceCommand::RevokeLease(RevokeLease { id: 8 })).0,
+        Err(KeyspaceError::LeaseNotFound)
+    );
     // An outdated generation expires nothing.
-    let expire = |generation| KeyspaceCommand::ExpireLeases { leases: vec![(7, generation), (9, 1)] };
+    let expire = |generation| KeyspaceCommand::ExpireLeases(ExpireLeases { leases: vec![(7, generation), (9, 1)] });
     assert_eq!(world.keyspace(expire(9)).0, Ok(KeyspaceReply::LeasesExpired { remaining: 0 }));
     assert_eq!(leases(&world.tables, None, 9).unwrap().len(), 1);
     assert_eq!(world.keyspace(expire(1)).0, Ok(KeyspaceReply::LeasesExpired { remaining: 0 }));
@@ -99,7 +103,7 @@ fn compaction_leaves_the_newest_version_of_each_key() {
     world.delete("c", "");
     world.delete("b", "");
     world.put("a", "3");
-    let compact = |revision| KeyspaceCommand::Compact { revision };
+    let compact = |revision| KeyspaceCommand::Compact(CompactHistory { revision });
     assert_eq!(world.keyspace(compact(9)).0, Err(KeyspaceError::FutureRevision));
     assert_eq!(world.keyspace(compact(7)).0, Ok(KeyspaceReply::Compacted { revision: 8 }));
     assert_eq!(world.keyspace(compact(7)).0, Err(KeyspaceError::Compacted));

@@ -3,6 +3,7 @@
 use super::support::*;
 use crate::pb::etcd::api;
 use crate::state::keyspace::*;
+use crate::state::keyspace::{CompactHistory, GrantLease, RevokeLease};
 use crate::state::testing::*;
 
 fn hashes(world: &World, revisions: std::ops::RangeInclusive<i64>) -> Vec<Result<u32, KeyspaceError>> {
@@ -10,7 +11,7 @@ fn hashes(world: &World, revisions: std::ops::RangeInclusive<i64>) -> Vec<Result
 }
 
 fn compact(world: &mut World, revision: i64) {
-    world.keyspace(KeyspaceCommand::Compact { revision }).0.unwrap();
+    world.keyspace(KeyspaceCommand::Compact(CompactHistory { revision })).0.unwrap();
 }
 
 #[test]
@@ -54,7 +55,7 @@ fn hashes_are_those_of_a_real_etcd() {
     assert_eq!(hashes(&world, 0..=0), [Ok(2036232985)]);
     world.put("n", "2");
     assert_eq!(hashes(&world, 0..=0), [Ok(1666988156)]);
-    world.keyspace(KeyspaceCommand::GrantLease { id: -5, ttl_s: 100 }).0.unwrap();
+    world.keyspace(KeyspaceCommand::GrantLease(GrantLease { id: -5, ttl_s: 100 })).0.unwrap();
     let put = |value: &str, lease, ignore_lease| {
         let key = b"l".to_vec();
         let value = value.as_bytes().to_vec();
@@ -63,6 +64,6 @@ fn hashes_are_those_of_a_real_etcd() {
     for request in [put("1", -5, false), put("2", 0, true), put("3", 0, false)] {
         world.put_request(request).unwrap();
     }
-    world.keyspace(KeyspaceCommand::RevokeLease { id: -5 }).0.unwrap();
+    world.keyspace(KeyspaceCommand::RevokeLease(RevokeLease { id: -5 })).0.unwrap();
     assert_eq!(hashes(&world, 0..=0), [Ok(948363805)]);
 }

@@ -4,11 +4,12 @@ use super::support::*;
 use crate::pb::etcd::api;
 use crate::state::engine::limits::{MAX_CHANGED_KEYS, MAX_EXPIRED_KEYS, MAX_LEASE_BATCH, MAX_LEASE_TTL_S};
 use crate::state::keyspace::*;
+use crate::state::keyspace::{CheckpointLeases, ExpireLeases, GrantLease, RevokeLease};
 use crate::state::testing::*;
 use crate::state::*;
 
 fn grant(world: &mut World, id: i64) {
-    world.keyspace(KeyspaceCommand::GrantLease { id, ttl_s: 10 }).0.unwrap();
+    world.keyspace(KeyspaceCommand::GrantLease(GrantLease { id, ttl_s: 10 })).0.unwrap();
 }
 
 fn attach(world: &mut World, key: &str, lease: i64) -> Result<api::PutResponse, KeyspaceError> {
@@ -25,7 +26,7 @@ fn fill(world: &mut World, lease: i64, keys: usize) {
 }
 
 fn expire(world: &mut World, leases: &[(i64, u64)]) -> (u64, Vec<Event>) {
-    let (reply, events) = world.keyspace(KeyspaceCommand::ExpireLeases { leases: leases.to_vec() });
+    let (reply, events) = world.keyspace(KeyspaceCommand::ExpireLeases(ExpireLeases { leases: leases.to_vec() }));
     match reply.unwrap() {
         KeyspaceReply::LeasesExpired { remaining } => (remaining, events),
         reply => panic!("{reply:?}"),
@@ -51,7 +52,7 @@ fn a_lease_with_many_keys_expires_in_steps_and_accepts_no_new_keys() {
     assert_eq!(lease_keys(&world.tables, 2, None, 99).unwrap().len(), 10);
     assert_eq!(attach(&mut world, "x", 2), Err(KeyspaceError::LeaseNotFound));
     assert_eq!(attach(&mut world, "x", 3), Err(KeyspaceError::LeaseNotFound));
-    let again = KeyspaceCommand::GrantLease { id: 2, ttl_s: 10 };
+    let again = KeyspaceCommand::GrantLease(GrantLease { id: 2, ttl_s: 10 });
     assert_eq!(world.keyspace(again).0, Err(KeyspaceError::LeaseExists));
     // A key may still be detached from the lease.
     attach(&mut world, "2/0004095", 0).unwrap();
@@ -69,11 +70,12 @@ fn all_keys() -> api::RangeRequest {
 fn an_outdated_generation_expires_nothing() {
     let mut world = World::default();
     grant(&mut world, 7);
-    world.keyspace(KeyspaceCommand::RevokeLease { id: 7 }).0.unwrap();
+    world.keyspace(KeyspaceCommand::RevokeLease(RevokeLease { id: 7 })).0.unwrap();
     grant(&mut world, 7);
     attach(&mut world, "k", 7).unwrap();
     assert_eq!(expire(&mut world, &[(7, 1)]), (0, vec![]));
-    let note = |generation, left| KeyspaceCommand::CheckpointLeases { leases: vec![(7, generation, left)] };
+    let note =
+        |generation, left| KeyspaceCommand::CheckpointLeases(CheckpointLeases { leases: vec![(7, generation, left)] });
     let left = |world: &World| lease(&world.tables, 7).unwrap().unwrap().remaining_ttl_s;
     world.keyspace(note(1, 5)).0.unwrap();
     assert_eq!(left(&world), 0);
@@ -89,7 +91,7 @@ fn a_revocation_is_all_or_nothing() {
     let mut world = World::default();
     grant(&mut world, 1);
     fill(&mut world, 1, MAX_CHANGED_KEYS + 1);
-    let revoke = KeyspaceCommand::RevokeLease { id: 1 };
+    let revoke = KeyspaceCommand::RevokeLease(RevokeLease { id: 1 });
     let before = revisions(&world.tables).unwrap();
     assert_eq!(world.keyspace(revoke.clone()), (Err(KeyspaceError::TooManyKeys), vec![]));
     assert_eq!(revisions(&world.tables).unwrap(), before);
@@ -104,11 +106,14 @@ fn a_revocation_is_all_or_nothing() {
 fn invalid_numbers_are_rejected() {
     let mut world = World::default();
     for (id, ttl_s) in [(0, 10), (1, 0), (1, -1), (1, MAX_LEASE_TTL_S + 1)] {
-        let grant = KeyspaceCommand::GrantLease { id, ttl_s };
+        let grant = KeyspaceCommand::GrantLease(GrantLease { id, ttl_s });
         assert_eq!(world.keyspace(grant).0, Err(KeyspaceError::Malformed));
     }
     let leases = vec![(1, 1); MAX_LEASE_BATCH + 1];
-    assert_eq!(world.keyspace(KeyspaceCommand::ExpireLeases { leases }).0, Err(KeyspaceError::Malformed));
+    assert_eq!(world.keyspace(KeyspaceCommand::ExpireLeases(ExpireLeases { leases })).0, Err(KeyspaceError::Malformed));
     let leases = vec![(1, 1, 1); MAX_LEASE_BATCH + 1];
-    assert_eq!(world.keyspace(KeyspaceCommand::CheckpointLeases { leases }).0, Err(KeyspaceError::Malformed));
+    assert_eq!(
+        world.keyspace(KeyspaceCommand::CheckpointLeases(CheckpointLeases { leases })).0,
+        Err(KeyspaceError::Malformed)
+    );
 }

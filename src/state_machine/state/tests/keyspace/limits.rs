@@ -14,6 +14,15 @@ use crate::state::keyspace::*;
 use crate::state::testing::*;
 use crate::state::*;
 
+/// Returns each command that holds an encoded request.
+fn writes(request: &[u8]) -> [KeyspaceCommand; 3] {
+    [
+        PutKey { request: request.to_vec() }.into(),
+        DeleteKeys { request: request.to_vec() }.into(),
+        RunTxn { request: request.to_vec() }.into(),
+    ]
+}
+
 fn large_put(key: &str, bytes: usize) -> api::PutRequest {
     api::PutRequest { key: key.into(), value: vec![7; bytes], prev_kv: true, ..Default::default() }
 }
@@ -119,8 +128,8 @@ fn invalid_requests_are_rejected() {
     };
     refused(put_command(&api::PutRequest::default()));
     refused(delete_command(&api::DeleteRangeRequest { range_end: vec![0], ..Default::default() }));
-    for command in [KeyspaceCommand::Put, KeyspaceCommand::DeleteRange, KeyspaceCommand::Txn] {
-        refused(command(vec![0xff]));
+    for command in writes(&[0xff]) {
+        refused(command);
     }
     let txn = |op| txn_command(&api::TxnRequest { success: vec![op], ..Default::default() });
     refused(txn(api::RequestOp::default()));
@@ -155,8 +164,8 @@ proptest! {
         let at = cut.index(flipped.len());
         flipped[at] ^= bytes.first().copied().unwrap_or(1);
         for bytes in [bytes, flipped] {
-            for command in [KeyspaceCommand::Put, KeyspaceCommand::DeleteRange, KeyspaceCommand::Txn] {
-                let _ = world.keyspace(command(bytes.clone()));
+            for command in writes(&bytes) {
+                let _ = world.keyspace(command);
             }
         }
     }
@@ -184,10 +193,10 @@ fn version_9_deletes_history_in_steps_of_equal_size() {
         (at(&world, 2), at(&world, 100), at(&world, current)),
         ("0".into(), "98".into(), (rows - 1).to_string())
     );
-    world.keyspace(KeyspaceCommand::Compact { revision: current }).0.unwrap();
+    world.keyspace(KeyspaceCommand::Compact(CompactHistory { revision: current })).0.unwrap();
     let mut left = Vec::new();
     loop {
-        let reply = world.keyspace(KeyspaceCommand::ReclaimHistory).0.unwrap();
+        let reply = world.keyspace(KeyspaceCommand::ReclaimHistory(ReclaimHistory)).0.unwrap();
         left.push(world.tables.len(Space::REVISIONS));
         assert_eq!(world.tables.len(Space::VERSIONS), world.tables.len(Space::REVISIONS));
         assert_eq!(at(&world, current), (rows - 1).to_string());

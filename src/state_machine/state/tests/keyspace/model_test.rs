@@ -15,6 +15,7 @@ use crate::pb::etcd::api::*;
 use crate::pb::etcd::kv::Event as KeyEvent;
 use crate::state::Event;
 use crate::state::keyspace::*;
+use crate::state::keyspace::{CheckpointLeases, CompactHistory, ExpireLeases, GrantLease, ReclaimHistory, RevokeLease};
 use crate::state::testing::*;
 
 #[derive(Clone, Debug)]
@@ -146,12 +147,14 @@ pub fn command(op: &Op, model: &KvModel) -> KeyspaceCommand {
         Op::Put(request) => put_command(request),
         Op::Delete(request) => delete_command(request),
         Op::Txn(request) => txn_command(request),
-        Op::Compact(revision) => KeyspaceCommand::Compact { revision: *revision },
-        Op::Grant(id) => KeyspaceCommand::GrantLease { id: *id, ttl_s: 5 },
-        Op::Revoke(id) => KeyspaceCommand::RevokeLease { id: *id },
-        Op::Checkpoint(id, left) => KeyspaceCommand::CheckpointLeases { leases: vec![(*id, generation(id), *left)] },
-        Op::Expire(id) => KeyspaceCommand::ExpireLeases { leases: vec![(*id, generation(id))] },
-        Op::Reclaim => KeyspaceCommand::ReclaimHistory,
+        Op::Compact(revision) => KeyspaceCommand::Compact(CompactHistory { revision: *revision }),
+        Op::Grant(id) => KeyspaceCommand::GrantLease(GrantLease { id: *id, ttl_s: 5 }),
+        Op::Revoke(id) => KeyspaceCommand::RevokeLease(RevokeLease { id: *id }),
+        Op::Checkpoint(id, left) => {
+            KeyspaceCommand::CheckpointLeases(CheckpointLeases { leases: vec![(*id, generation(id), *left)] })
+        }
+        Op::Expire(id) => KeyspaceCommand::ExpireLeases(ExpireLeases { leases: vec![(*id, generation(id))] }),
+        Op::Reclaim => KeyspaceCommand::ReclaimHistory(ReclaimHistory),
     }
 }
 
@@ -295,7 +298,7 @@ proptest! {
                 prop_assert_eq!(history(&world), model.history());
             }
         }
-        world.keyspace(KeyspaceCommand::ReclaimHistory).0.unwrap();
+        world.keyspace(KeyspaceCommand::ReclaimHistory(ReclaimHistory)).0.unwrap();
         prop_assert_eq!(history(&world), model.history());
         compare_all(&world, &model, &all());
     }

@@ -4,6 +4,7 @@ use prost::Message;
 
 use crate::pb::etcd::{api, kv};
 use crate::state::keyspace::*;
+use crate::state::keyspace::{DeleteKeys, PutKey, RunTxn};
 use crate::state::testing::*;
 use crate::state::*;
 
@@ -97,13 +98,13 @@ pub fn to_delete_op(delete: api::DeleteRangeRequest) -> api::RequestOp {
 }
 
 pub fn put_command(request: &api::PutRequest) -> KeyspaceCommand {
-    KeyspaceCommand::Put(request.encode_to_vec())
+    KeyspaceCommand::Put(PutKey { request: request.encode_to_vec() })
 }
 
 pub fn delete_command(request: &api::DeleteRangeRequest) -> KeyspaceCommand {
-    KeyspaceCommand::DeleteRange(request.encode_to_vec())
+    KeyspaceCommand::DeleteRange(DeleteKeys { request: request.encode_to_vec() })
 }
 
 pub fn txn_command(request: &api::TxnRequest) -> KeyspaceCommand {
-    KeyspaceCommand::Txn(request.encode_to_vec())
+    KeyspaceCommand::Txn(RunTxn { request: request.encode_to_vec() })
 }

@@ -11,6 +11,7 @@ use super::support::*;
 use crate::pb::etcd::api::PutRequest;
 use crate::pb::etcd::kv::Event;
 use crate::state::keyspace::*;
+use crate::state::keyspace::{CompactHistory, ReclaimHistory};
 use crate::state::testing::*;
 use crate::state::{Command, check};
 
@@ -38,7 +39,7 @@ impl World {
 
     fn compact_all(&mut self) {
         let revision = revisions(&self.tables).unwrap().current;
-        self.keyspace(KeyspaceCommand::Compact { revision }).0.unwrap();
+        self.keyspace(KeyspaceCommand::Compact(CompactHistory { revision })).0.unwrap();
     }
 
     fn history_rows(&self) -> [usize; 2] {
@@ -99,7 +100,7 @@ fn the_log_deletes_history_before_version_10_and_the_sweeper_from_then_on() {
         swept.compact_all();
         let mut commanded = swept.clone();
         swept.sweep();
-        commanded.keyspace(KeyspaceCommand::ReclaimHistory).0.unwrap();
+        commanded.keyspace(KeyspaceCommand::ReclaimHistory(ReclaimHistory)).0.unwrap();
         assert_eq!((swept.history_rows(), commanded.history_rows()), ([after_sweep; 2], [after_command; 2]));
     }
 }
@@ -108,7 +109,7 @@ fn the_log_deletes_history_before_version_10_and_the_sweeper_from_then_on() {
 fn the_check_misses_only_the_revisions_of_live_versions() {
     let mut world = World::default();
     world.put_keys([1; 3].into_iter());
-    world.keyspace(KeyspaceCommand::Compact { revision: 3 }).0.unwrap();
+    world.keyspace(KeyspaceCommand::Compact(CompactHistory { revision: 3 })).0.unwrap();
     let findings = [2_i64, 3, 4].map(|main| {
         let mut tables = world.tables.clone();
         tables.delete_range(Space::REVISIONS, &main.to_be_bytes(), &(main + 1).to_be_bytes());
@@ -198,7 +199,8 @@ proptest! {
                     continue;
                 }
                 Step::Upgrade => {
-                    (swept.apply_version, unswept.apply_version) = (10, 10);
+                    swept.apply_version = 10;
+                    unswept.apply_version = 10;
                     continue;
                 }
             };

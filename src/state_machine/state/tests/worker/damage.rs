@@ -5,6 +5,7 @@ use roost_machine::kv::{Read, Space, Txn};
 use roost_machine::machine::{ApplyContext, Machine};
 
 use super::*;
+use crate::state::cluster::worker::{DeregisterWorker, DrainWorker, FreezeWorkers, SetWorkerPrefix};
 use crate::state::tests::keyspace::support::*;
 
 fn world() -> World {
@@ -12,7 +13,7 @@ fn world() -> World {
     for request in ["a", "b"] {
         world.register(registration(request, WorkerRole::StreamingNode));
     }
-    world.alter_worker(WorkerCommand::Freeze { ids: vec![1], frozen: true });
+    world.alter_worker(WorkerCommand::Freeze(FreezeWorkers { ids: vec![1], frozen: true }));
     world
 }
 
@@ -22,10 +23,10 @@ fn commands() -> Vec<Command> {
     vec![
         Command::Worker(WorkerCommand::Register(registration("a", WorkerRole::StreamingNode))),
         Command::Worker(WorkerCommand::Register(registration("c", WorkerRole::QueryNode))),
-        Command::Worker(WorkerCommand::Drain { id: 1, draining: true }),
-        Command::Worker(WorkerCommand::Freeze { ids: vec![1, 2], frozen: false }),
-        Command::Worker(WorkerCommand::Leave { id: 1 }),
-        Command::Worker(WorkerCommand::SetPrefix { root: "other".into() }),
+        Command::Worker(WorkerCommand::Drain(DrainWorker { id: 1, draining: true })),
+        Command::Worker(WorkerCommand::Freeze(FreezeWorkers { ids: vec![1, 2], frozen: false })),
+        Command::Worker(WorkerCommand::Leave(DeregisterWorker { id: 1 })),
+        Command::Worker(WorkerCommand::SetPrefix(SetWorkerPrefix { root: "other".into() })),
         Command::Keyspace(put_command(&put)),
         Command::Keyspace(delete_command(&api::DeleteRangeRequest { key: key.into(), ..Default::default() })),
     ]

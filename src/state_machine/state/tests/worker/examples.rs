@@ -9,7 +9,9 @@ use roost_machine::machine::{ApplyContext, Machine};
 use super::*;
 use crate::error::Rejection;
 use crate::state::cluster::worker;
+use crate::state::cluster::worker::{DeregisterWorker, DrainWorker, FreezeWorkers};
 use crate::state::engine::limits::MAX_WORKERS;
+use crate::state::keyspace::ExpireLeases;
 use crate::state::tests::keyspace::support::*;
 
 fn ids(workers: &[store::Worker]) -> Vec<i64> {
@@ -60,7 +62,7 @@ fn registration_is_idempotent_while_the_worker_lives() {
         reply => panic!("{reply:?}"),
     }
     assert_eq!(world.register(registration("b", WorkerRole::DataNode)).0, 2);
-    let leave = |id| Command::Worker(WorkerCommand::Leave { id });
+    let leave = |id| Command::Worker(WorkerCommand::Leave(DeregisterWorker { id }));
     let left = |existed| Reply::Worker(WorkerReply::Left { existed });
     assert_eq!(world.run(leave(1)), left(true));
     assert_eq!(world.run(leave(1)), left(false));
@@ -101,7 +103,7 @@ fn a_key_by_the_etcd_api_is_a_worker_as_long_as_it_is_a_session() {
         assert_eq!(world.count(0xa0), 0, "{name}");
     }
     world.put_with_lease(&key, &good, 7);
-    let (_, events) = world.keyspace(KeyspaceCommand::ExpireLeases { leases: vec![(7, 1)] });
+    let (_, events) = world.keyspace(KeyspaceCommand::ExpireLeases(ExpireLeases { leases: vec![(7, 1)] }));
     assert!(events.contains(&Event::WorkerChanged { id: 5 }), "{events:?}");
     assert_eq!((row(&world), world.view().worker_meta().unwrap().workers), (None, 0));
 }
@@ -115,7 +117,7 @@ fn one_server_id_may_have_several_roles() {
     }
     assert_eq!(world.worker(5).unwrap().role(), WorkerRole::StreamingNode);
     let role = |world: &World, role| world.view().worker_with_role(5, role).unwrap();
-    assert!(world.alter_worker(WorkerCommand::Drain { id: 5, draining: true }));
+    assert!(world.alter_worker(WorkerCommand::Drain(DrainWorker { id: 5, draining: true })));
     assert!(role(&world, WorkerRole::QueryNode).unwrap().draining && world.worker(5).unwrap().draining);
     world.delete(&session_key("streamingnode", 5), "");
     assert_eq!(world.worker(5).unwrap().role(), WorkerRole::QueryNode);
@@ -126,23 +128,23 @@ fn one_server_id_may_have_several_roles() {
 fn operator_flags_survive_a_key_update_but_not_a_new_session() {
     let mut world = World::with_workers();
     let (id, ..) = world.register(registration("a", WorkerRole::StreamingNode));
-    assert!(world.alter_worker(WorkerCommand::Freeze { ids: vec![id], frozen: true }));
-    assert!(!world.alter_worker(WorkerCommand::Freeze { ids: vec![id, id], frozen: true }));
-    assert!(world.alter_worker(WorkerCommand::Drain { id, draining: true }));
+    assert!(world.alter_worker(WorkerCommand::Freeze(FreezeWorkers { ids: vec![id], frozen: true })));
+    assert!(!world.alter_worker(WorkerCommand::Freeze(FreezeWorkers { ids: vec![id, id], frozen: true })));
+    assert!(world.alter_worker(WorkerCommand::Drain(DrainWorker { id, draining: true })));
     let lease = world.worker(id).unwrap().lease;
     let stopping = milvus_session(id, "streamingnode", "h:2", ",\"Stopping\":true");
     world.put_with_lease(&session_key("streamingnode", id), &stopping, lease);
     let worker = world.worker(id).unwrap();
     assert_eq!((worker.frozen, worker.draining, worker.address.as_str()), (true, true, "h:2"));
     assert_eq!(worker.request, b"a", "it is the same registration");
-    assert!(world.alter_worker(WorkerCommand::Drain { id, draining: false }));
+    assert!(world.alter_worker(WorkerCommand::Drain(DrainWorker { id, draining: false })));
     assert!(world.worker(id).unwrap().draining, "it stops by itself");
     world.grant(9);
     world.put_with_lease(&session_key("streamingnode", id), &milvus_session(id, "streamingnode", "h:2", ""), 9);
     let worker = world.worker(id).unwrap();
     assert_eq!((worker.frozen, worker.draining, worker.request.len()), (false, false, 0), "under another lease");
     assert_eq!(world.count(0xa3), 0);
-    let missing = WorkerCommand::Freeze { ids: vec![id, 99], frozen: true };
+    let missing = WorkerCommand::Freeze(FreezeWorkers { ids: vec![id, 99], frozen: true });
     assert_eq!(world.run_rejected(Command::Worker(missing)), Rejection::NodeNotFound { node: 99 });
     assert!(!world.worker(id).unwrap().frozen, "all or none");
 }
@@ -177,9 +179,9 @@ fn changes_can_be_read_from_a_revision() {
     let from = all.revision;
     let none = world.view().worker_changes(from).unwrap();
     assert_eq!((none.reset, none.changed.len(), none.removed.len()), (false, 0, 0));
-    world.run(Command::Worker(WorkerCommand::Leave { id: first }));
+    world.run(Command::Worker(WorkerCommand::Leave(DeregisterWorker { id: first })));
     for frozen in [true, false, true] {
-        world.alter_worker(WorkerCommand::Freeze { ids: vec![second], frozen });
+        world.alter_worker(WorkerCommand::Freeze(FreezeWorkers { ids: vec![second], frozen }));
     }
     let (third, ..) = world.register(registration("c", WorkerRole::DataNode));
     let changes = world.view().worker_changes(from).unwrap();
@@ -189,7 +191,7 @@ fn changes_can_be_read_from_a_revision() {
     // A later revision must come from another cluster.
     assert!(world.view().worker_changes(changes.revision + 1).unwrap().reset);
     for turn in 0..MAX_WORKERS as u64 {
-        world.alter_worker(WorkerCommand::Freeze { ids: vec![second], frozen: turn % 2 == 1 });
+        world.alter_worker(WorkerCommand::Freeze(FreezeWorkers { ids: vec![second], frozen: turn % 2 == 1 }));
     }
     let now = world.view().worker_meta().unwrap();
     assert_eq!(world.count(0xa2), MAX_WORKERS);

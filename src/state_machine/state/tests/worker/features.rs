@@ -4,8 +4,10 @@ use roost_machine::kv::Txn;
 
 use super::*;
 use crate::state::cluster::journal;
+use crate::state::cluster::worker::DeregisterWorker;
 use crate::state::cluster::worker::{self, Feature};
 use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::streaming::pchannel::FinishAssignments;
 
 const OLD: &str = "2.6.20";
 const NEW: &str = "3.0.0";
@@ -27,7 +29,7 @@ fn begin(world: &mut World, feature: Feature) -> Result<(), String> {
         txn: &mut txn,
         now_ms: START_MS + world.index,
         index: world.index,
-        apply_version: world.apply_version,
+        rules: Rules::at(world.apply_version),
         principal: "olga",
         source: "",
         events: &mut events,
@@ -55,7 +57,7 @@ fn a_feature_waits_only_for_the_nodes_that_it_needs() {
         let error = begin(&mut world, feature).unwrap_err();
         assert!(error.contains("needs Milvus 3.0, but querynode 2 runs 2.6.20"), "{error}");
     }
-    world.run(Command::Worker(WorkerCommand::Leave { id: 2 }));
+    world.run(Command::Worker(WorkerCommand::Leave(DeregisterWorker { id: 2 })));
     assert!(worker::runs_milvus3(&world.tables).unwrap());
     assert_eq!(begin(&mut world, Feature::FileResources), Ok(()));
     assert!(!worker::is_rollback_blocked(&world.tables).unwrap());
@@ -75,7 +77,7 @@ fn the_first_use_is_recorded_once_and_outlives_the_nodes() {
     begin(&mut world, Feature::DropField).unwrap();
     let first = worker::first_uses(&world.tables).unwrap();
     assert_eq!((first[0].0.as_str(), first[0].1.user.as_str()), ("dropping a field", "olga"));
-    world.run(Command::Worker(WorkerCommand::Leave { id: 1 }));
+    world.run(Command::Worker(WorkerCommand::Leave(DeregisterWorker { id: 1 })));
     begin(&mut world, Feature::DropField).unwrap();
     assert_eq!(worker::first_uses(&world.tables).unwrap(), first);
     assert_eq!(journaled_features(&world), ["dropping a field"]);
@@ -97,7 +99,7 @@ fn a_wal_under_the_root_path_blocks_rollback() {
         let mut world = cluster(&[(WorkerRole::StreamingNode, NEW)]);
         let put = api::PutRequest { key: key.into(), ..Default::default() };
         world.run(Command::Keyspace(crate::state::tests::keyspace::support::put_command(&put)));
-        world.run(Command::PChannel(PChannelCommand::AssignDone { accepted: Vec::new() }));
+        world.run(Command::PChannel(PChannelCommand::AssignDone(FinishAssignments { accepted: Vec::new() })));
         assert_eq!(worker::is_rollback_blocked(&world.tables).unwrap(), has_ended, "{key}");
     }
 }

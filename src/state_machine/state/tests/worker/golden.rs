@@ -3,6 +3,7 @@
 use prost::Message;
 
 use super::*;
+use crate::state::cluster::worker::{ConfigureWorkers, DeregisterWorker, DrainWorker, FreezeWorkers, SetWorkerPrefix};
 use crate::state::engine::tables;
 use crate::state::tests::golden::check;
 
@@ -10,12 +11,12 @@ use crate::state::tests::golden::check;
 fn entries() {
     let served = crate::state::cluster::worker::VersionRange { oldest: [1, 2, 3], newest_minor: [4, 5] };
     let found: Vec<_> = [
-        ("found", WorkerCommand::SetPrefix { root: "r".into() }),
+        ("found", WorkerCommand::SetPrefix(SetWorkerPrefix { root: "r".into() })),
         ("register", WorkerCommand::Register(registration("a", WorkerRole::QueryNode))),
-        ("drain", WorkerCommand::Drain { id: 300, draining: true }),
-        ("freeze", WorkerCommand::Freeze { ids: vec![300], frozen: true }),
-        ("leave", WorkerCommand::Leave { id: 300 }),
-        ("configure", WorkerCommand::Configure { root: "r".into(), served: Some(served) }),
+        ("drain", WorkerCommand::Drain(DrainWorker { id: 300, draining: true })),
+        ("freeze", WorkerCommand::Freeze(FreezeWorkers { ids: vec![300], frozen: true })),
+        ("leave", WorkerCommand::Leave(DeregisterWorker { id: 300 })),
+        ("configure", WorkerCommand::Configure(ConfigureWorkers { root: "r".into(), served: Some(served) })),
     ]
     .into_iter()
     .map(|(name, command)| (name, entry(1, None, Command::Worker(command)).encode().unwrap()))

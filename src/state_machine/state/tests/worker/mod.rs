@@ -9,6 +9,8 @@ mod model_test;
 use crate::pb::etcd::api;
 use crate::pb::store::{self, WorkerRole};
 use crate::state::cluster::worker::NodeCapacity;
+use crate::state::cluster::worker::SetWorkerPrefix;
+use crate::state::keyspace::GrantLease;
 use crate::state::keyspace::KeyspaceCommand;
 use crate::state::testing::*;
 use crate::state::*;
@@ -16,7 +18,7 @@ use crate::state::*;
 pub const ROOT: &str = "by-dev";
 
 pub fn set_root(root: &str) -> Command {
-    Command::Worker(WorkerCommand::SetPrefix { root: root.into() })
+    Command::Worker(WorkerCommand::SetPrefix(SetWorkerPrefix { root: root.into() }))
 }
 
 pub fn registration(request: &str, role: WorkerRole) -> RegisterWorker {
@@ -72,7 +74,7 @@ impl World {
     }
 
     pub fn grant(&mut self, id: i64) {
-        self.keyspace(KeyspaceCommand::GrantLease { id, ttl_s: 10 }).0.unwrap();
+        self.keyspace(KeyspaceCommand::GrantLease(GrantLease { id, ttl_s: 10 })).0.unwrap();
     }
 
     pub fn worker(&self, id: i64) -> Option<store::Worker> {

@@ -11,6 +11,8 @@ use roost_machine::kv::{Read, Space};
 
 use super::*;
 use crate::state::cluster::worker;
+use crate::state::cluster::worker::{DeregisterWorker, DrainWorker, FreezeWorkers, SetWorkerPrefix};
+use crate::state::keyspace::{ExpireLeases, GrantLease};
 use crate::state::tests::keyspace::support::*;
 
 #[derive(Clone, Debug)]
@@ -55,7 +57,7 @@ fn session(role: &str, id: i64, stopping: bool, is_valid: bool) -> String {
 /// Returns every lease with its generation. Leases 7 and 8 are granted again after they end.
 fn leases(world: &mut World) -> Vec<(i64, u64)> {
     for id in [7, 8] {
-        let _ = world.keyspace(KeyspaceCommand::GrantLease { id, ttl_s: 10 });
+        let _ = world.keyspace(KeyspaceCommand::GrantLease(GrantLease { id, ttl_s: 10 }));
     }
     let leases = crate::state::keyspace::leases(&world.tables, None, 99).unwrap();
     leases.into_iter().map(|lease| (lease.id, lease.generation)).collect()
@@ -90,13 +92,13 @@ fn run(world: &mut World, op: &Op) -> Option<Reply> {
         }
         Op::Expire(which) => {
             let lease = leases[usize::try_from(*which).unwrap() % leases.len()];
-            world.keyspace(KeyspaceCommand::ExpireLeases { leases: vec![lease] }).0.unwrap();
+            world.keyspace(KeyspaceCommand::ExpireLeases(ExpireLeases { leases: vec![lease] })).0.unwrap();
             return None;
         }
-        Op::Drain(id, draining) => WorkerCommand::Drain { id: *id, draining: *draining },
-        Op::Freeze(id, frozen) => WorkerCommand::Freeze { ids: vec![*id], frozen: *frozen },
-        Op::Leave(id) => WorkerCommand::Leave { id: *id },
-        Op::SetPrefix(root) => WorkerCommand::SetPrefix { root: (*root).to_owned() },
+        Op::Drain(id, draining) => WorkerCommand::Drain(DrainWorker { id: *id, draining: *draining }),
+        Op::Freeze(id, frozen) => WorkerCommand::Freeze(FreezeWorkers { ids: vec![*id], frozen: *frozen }),
+        Op::Leave(id) => WorkerCommand::Leave(DeregisterWorker { id: *id }),
+        Op::SetPrefix(root) => WorkerCommand::SetPrefix(SetWorkerPrefix { root: (*root).to_owned() }),
     };
     Some(world.run(Command::Worker(command)))
 }

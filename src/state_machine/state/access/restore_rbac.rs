@@ -1,17 +1,22 @@
 //! RestoreRBAC: atomically restores an RBAC backup. Fails if any part already exists, so nothing is merged.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::command::AccessEvent;
-use super::grant::{self, Grant};
-use super::group::{self, AlterPrivilegeGroup, GroupMember};
-use super::{AccessView, ROOT, role, user};
+use super::alter_privilege_group::AlterPrivilegeGroup;
+use super::event::AccessEvent;
+use super::grant::Grant;
+use super::group::GroupMember;
+use super::names::ROOT;
+use super::view::AccessView;
+use super::{grant, group, role, totals, user};
 use crate::error::Rejection;
-use crate::state::engine::context::{ApplyError, CommandContext, CommandResult};
+use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::engine::reply::AccessChanged;
 use crate::state::streaming::broadcast::outbox;
-use crate::state::{Event, Reply};
+use crate::state::{Apply, Event, Flags};
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoredUser {
@@ -21,8 +26,8 @@ pub struct RestoredUser {
 }
 
 /// Omits the hash, because commands are printed.
-impl std::fmt::Debug for RestoredUser {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+impl fmt::Debug for RestoredUser {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("RestoredUser").field("name", &self.name).field("roles", &self.roles).finish_non_exhaustive()
     }
 }
@@ -38,8 +43,16 @@ pub struct RestoreRbac {
     pub max_roles: u64,
 }
 
-impl RestoreRbac {
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
+impl Apply for RestoreRbac {
+    const NAME: &'static str = "restore_access";
+    type Reply = AccessChanged;
+
+    fn flags(&self) -> Flags {
+        Flags::CATALOG | Flags::LONG_RUNNING
+    }
+
+    fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<AccessChanged, ApplyError> {
+        role::seed_built_in_roles(ctx)?;
         for (name, description) in &self.roles {
             if AccessView::new(ctx.txn).role(name)?.is_some() {
                 return Err(Rejection::invalid(format!("role [{name}] already exists")).into());
@@ -72,14 +85,27 @@ impl RestoreRbac {
                 role::bind(ctx, &restored.name, name)?;
             }
         }
-        let totals = AccessView::new(ctx.txn).totals()?;
+        let totals = totals::get(ctx.txn)?;
         if totals.users > self.max_users || totals.roles > self.max_roles {
             let detail = "unable to restore: the number of users or roles would pass the limit".to_owned();
             return Err(Rejection::QuotaExceeded { detail }.into());
         }
         outbox::rbac_restored(ctx, self)?;
         ctx.events.push(Event::Access(AccessEvent::Everything));
-        Ok(Reply::AccessChanged)
+        Ok(AccessChanged)
+    }
+}
+
+impl fmt::Display for RestoreRbac {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "restore {} users, {} roles, {} grants, {} privilege groups",
+            self.users.len(),
+            self.roles.len(),
+            self.grants.len(),
+            self.groups.len()
+        )
     }
 }
 

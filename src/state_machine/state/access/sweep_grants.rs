@@ -2,27 +2,51 @@
 //! role (see shift.rs). A marker covers the rows whose `written` is below its sequence number (a cut's `before`). Each
 //! step deletes or moves one batch of them. The visible grants do not change, so no event is emitted.
 
+use std::fmt;
 use std::io;
 
-use super::grant::{self, GrantKey};
-use super::shift::{GrantStatus, ObjectName, ShiftCache};
-use super::{ANY, cascade, role, update_totals};
-use crate::pb::store;
-use crate::state::Reply;
-use crate::state::engine::context::{CommandContext, CommandResult};
-use crate::state::engine::limits::{BINDING_BATCH, GRANT_BATCH, test_scaled};
-use crate::state::engine::table::{Key, KeyName};
-use crate::state::engine::tables::{GRANT_SHIFTS, GRANT_SOURCES, GRANTS, OBJECT_GRANTS, ROLE_CUTS, ROLE_USERS};
+use serde::{Deserialize, Serialize};
 
-/// Sweeps one batch of the first pending cut or shift.
-pub(super) fn apply(ctx: &mut CommandContext<'_, '_>) -> CommandResult {
-    if let Some((role, cut)) = ROLE_CUTS.page(ctx.txn, &(), None, 1)?.pop() {
-        sweep_role(ctx, &role, cut)?;
-    } else if let Some(((object, seq), shift)) = GRANT_SHIFTS.page(ctx.txn, &(), None, 1)?.pop() {
-        let object = ObjectName { database: object.0.into(), object: object.1.into() };
-        sweep_object(ctx, &object, seq, shift)?;
+use super::grant_key::GrantKey;
+use super::names::ANY;
+use super::shift::{GrantStatus, ObjectName, ShiftCache};
+use super::{cascade, grant_rows, role, totals};
+use crate::pb::store;
+use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::engine::limits::{BINDING_BATCH, GRANT_BATCH, test_scaled};
+use crate::state::engine::reply::AccessChanged;
+use crate::state::engine::table::{Key, KeyName};
+use crate::state::engine::tables::{GRANTS, GRANT_SHIFTS, GRANT_SOURCES, OBJECT_GRANTS, ROLE_CUTS, ROLE_USERS};
+use crate::state::{Apply, Flags};
+
+/// Proposed by the leader: sweeps one batch of the first pending cut or shift.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SweepGrants;
+
+impl Apply for SweepGrants {
+    const NAME: &'static str = "sweep_grants";
+    type Reply = AccessChanged;
+
+    fn flags(&self) -> Flags {
+        Flags::FREES_SPACE | Flags::LONG_RUNNING
     }
-    Ok(Reply::AccessChanged)
+
+    fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<AccessChanged, ApplyError> {
+        role::seed_built_in_roles(ctx)?;
+        if let Some((role, cut)) = ROLE_CUTS.page(ctx.txn, &(), None, 1)?.pop() {
+            sweep_role(ctx, &role, cut)?;
+        } else if let Some(((object, seq), shift)) = GRANT_SHIFTS.page(ctx.txn, &(), None, 1)?.pop() {
+            let object = ObjectName { database: object.0.into(), object: object.1.into() };
+            sweep_object(ctx, &object, seq, shift)?;
+        }
+        Ok(AccessChanged)
+    }
+}
+
+impl fmt::Display for SweepGrants {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("sweep grants")
+    }
 }
 
 /// Sweeps the grants of a role, then its users.
@@ -50,7 +74,7 @@ fn sweep_grants(
     let page = GRANTS.page(ctx.txn, &KeyName::from(role.to_owned()), after.as_ref(), test_scaled(GRANT_BATCH))?;
     for (key, row) in &page {
         if row.written < cut.before {
-            grant::remove(ctx, key, row, &GrantStatus::RoleDropped)?;
+            grant_rows::remove(ctx, key, row, &GrantStatus::RoleDropped)?;
         }
     }
     Ok(match page.last() {
@@ -105,11 +129,11 @@ fn sweep_object(
         let row = GRANTS.get(ctx.txn, &key)?.ok_or_else(|| GRANTS.missing(&key))?;
         match shifts.status(ctx.txn, &key, &row)? {
             status @ (GrantStatus::Deleted { .. } | GrantStatus::RoleDropped) => {
-                grant::remove(ctx, &key, &row, &status)?
+                grant_rows::remove(ctx, &key, &row, &status)?
             }
             GrantStatus::Moved { to, seq: moved_by } if moved_by == seq => {
-                grant::remove(ctx, &key, &row, &GrantStatus::Current)?;
-                rows_written += grant::put_ranked(ctx, &mut shifts, &key.with_object(&to), row, moved_by)?;
+                grant_rows::remove(ctx, &key, &row, &GrantStatus::Current)?;
+                rows_written += grant_rows::put_ranked(ctx, &mut shifts, &key.with_object(&to), row, moved_by)?;
             }
             GrantStatus::Moved { .. } | GrantStatus::Current => {}
         }
@@ -145,7 +169,7 @@ fn next_keys(ctx: &CommandContext<'_, '_>, object: &ObjectName, after: Option<Gr
 }
 
 fn finish_sweep(ctx: &mut CommandContext<'_, '_>) -> io::Result<()> {
-    update_totals(ctx.txn, |totals| {
+    totals::update(ctx.txn, |totals| {
         totals.sweeps = totals.sweeps.checked_sub(1)?;
         Some(())
     })
