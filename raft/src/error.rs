@@ -1,6 +1,5 @@
 //! Errors that the host returns. Fatal errors are not among them: they stop the node (`Host::failure`).
 
-use crate::host::DiskFault;
 use crate::log::LogOpenError;
 use crate::storage::damage::is_damage;
 use crate::storage::marker::DiskError;
@@ -91,4 +90,13 @@ impl HostStartError {
             Self::Config(_) | Self::Raft(_) => None,
         }
     }
+}
+
+/// Why a node cannot run on its disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DiskFault {
+    /// The disk has lost or corrupted data. The node may discard it as long as a majority is running.
+    Damaged,
+    /// The disk belongs to another node, cluster, history or version. An operator must investigate.
+    Foreign,
 }

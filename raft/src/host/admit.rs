@@ -7,49 +7,43 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::start::{Host, HostCore};
+use super::contacts::Contacts;
+use super::membership::Members;
+use super::node::RaftNode;
+use super::propose::Proposer;
+use super::read::Reader;
 use crate::join::admission::{MemberRegistry, NO_QUORUM};
 use crate::join::rpc::JoinHandler;
-use crate::join::{Applicant, Founders, JoinService, JoinState, MemberIdentity, disk};
+use crate::join::{Applicant, Founders, JoinState, MemberIdentity, disk};
 use crate::machine::Machine;
-use crate::network::proto::join_server::JoinServer;
-use crate::system::{self, ENROLMENT_SINCE, SystemCommand, SystemReply};
+use crate::system::{self, SystemCommand};
 use crate::types::{Member, NodeId};
 
 /// How long a node waits for a quorum to confirm the leader.
 pub(super) const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 
-impl<M: Machine> Host<M> {
-    /// Returns the service that empty nodes call, for the peer listener.
-    pub fn join_service(&self) -> JoinServer<JoinService> {
-        JoinService::server(self.core(), self.secret().clone())
-    }
-
-    /// Admits the empty node at this peer address, even if it was removed before.
-    pub async fn invite(&self, peer: &str) -> Result<(), String> {
-        match self.join_client.describe(peer).await? {
-            JoinState::Empty(applicant) => self.core().admit_detached(applicant, true).await.map(drop),
-            JoinState::Member { identity, .. }
-                if Some(identity.cluster) == self.cluster_id() && self.member(identity.node).is_some() =>
-            {
-                Ok(())
-            }
-            JoinState::Member { .. } => Err("its data directory is not empty".to_owned()),
-        }
-    }
+/// Admits nodes as learners and, in `promotion`, makes them voters.
+pub(super) struct Admission<M: Machine> {
+    pub node: Arc<RaftNode<M>>,
+    reader: Reader<M>,
+    pub proposer: Proposer<M>,
+    pub members: Arc<Members<M>>,
+    pub contacts: Contacts<M>,
+    /// Serializes admissions and promotions. It must be acquired before the lock of [`Members`].
+    pub lock: tokio::sync::Mutex<()>,
 }
 
 #[tonic::async_trait]
-impl<M: Machine> JoinHandler for HostCore<M> {
+impl<M: Machine> JoinHandler for Admission<M> {
     fn join_state(&self) -> Result<JoinState, String> {
-        let cluster = self.cluster_id().ok_or("it has a node.id, and waits to be added to a cluster")?;
-        let founders = disk::founders(self.shared.engine.as_ref()).map_err(|error| error.to_string())?;
-        let leader = self.leadership.borrow().leader;
-        let leader = leader.and_then(|leader| self.member(leader)).map(|member| member.peer);
+        let cluster = self.node.cluster_id().ok_or("it has a node.id, and waits to be added to a cluster")?;
+        let founders = disk::founders(self.node.shared.engine.as_ref()).map_err(|error| error.to_string())?;
+        let leader = self.node.leadership.borrow().leader;
+        let leader = leader.and_then(|leader| self.node.member(leader)).map(|member| member.peer);
         // A joining node keeps a ticket on its disk until it is first ready to serve.
-        let can_serve = self.has_join_ticket().is_ok_and(|has_ticket| !has_ticket);
+        let can_serve = self.node.has_join_ticket().is_ok_and(|has_ticket| !has_ticket);
         Ok(JoinState::Member {
-            identity: MemberIdentity { cluster, node: self.node_id(), founders },
+            identity: MemberIdentity { cluster, node: self.node.node_id(), founders },
             leader,
             can_serve,
         })
@@ -64,7 +58,31 @@ impl<M: Machine> JoinHandler for HostCore<M> {
     }
 }
 
-impl<M: Machine> HostCore<M> {
+impl<M: Machine> Admission<M> {
+    pub fn new(node: &Arc<RaftNode<M>>, reader: &Reader<M>, proposer: &Proposer<M>, members: &Arc<Members<M>>) -> Self {
+        Admission {
+            node: node.clone(),
+            reader: reader.clone(),
+            proposer: proposer.clone(),
+            members: members.clone(),
+            contacts: Contacts::new(node),
+            lock: tokio::sync::Mutex::new(()),
+        }
+    }
+
+    /// Admits the empty node at this peer address, even if it was removed before.
+    pub async fn invite(self: &Arc<Self>, peer: &str) -> Result<(), String> {
+        match self.node.join_client.describe(peer).await? {
+            JoinState::Empty(applicant) => self.clone().admit_detached(applicant, true).await.map(drop),
+            JoinState::Member { identity, .. }
+                if Some(identity.cluster) == self.node.cluster_id() && self.node.member(identity.node).is_some() =>
+            {
+                Ok(())
+            }
+            JoinState::Member { .. } => Err("its data directory is not empty".to_owned()),
+        }
+    }
+
     /// Keeps running if the caller disconnects, so that the next admission sees all entries that this one writes.
     async fn admit_detached(self: Arc<Self>, applicant: Applicant, is_invited: bool) -> Result<MemberIdentity, String> {
         let task = tokio::spawn(async move { self.admit_as_learner(&applicant, is_invited).await });
@@ -73,11 +91,11 @@ impl<M: Machine> HostCore<M> {
 
     async fn admit_as_learner(&self, applicant: &Applicant, is_invited: bool) -> Result<MemberIdentity, String> {
         let _guard =
-            tokio::time::timeout(QUORUM_TIMEOUT * 2, self.admission_lock.lock()).await.map_err(|_| NO_QUORUM)?;
+            tokio::time::timeout(QUORUM_TIMEOUT * 2, self.lock.lock()).await.map_err(|_| NO_QUORUM)?;
         let registry = self.committed_registry().await?;
         let node = registry.id_for(applicant.disk).ok_or("the highest node id is taken")?;
         let identity =
-            MemberIdentity { cluster: self.cluster_id().ok_or(NO_QUORUM)?, node, founders: Founders::default() };
+            MemberIdentity { cluster: self.node.cluster_id().ok_or(NO_QUORUM)?, node, founders: Founders::default() };
         let member = &applicant.profile.member;
         if registry.members.contains_key(&node) {
             return self.readmit(&registry, node, member).await.map(|()| identity);
@@ -85,18 +103,18 @@ impl<M: Machine> HostCore<M> {
         self.check_applicant(applicant).await?;
         let enrolment = registry.plan_enrolment(&applicant.profile, is_invited)?;
         for old_id in &enrolment.replaces {
-            self.check_replaceable(*old_id).await?;
+            self.contacts.check_replaceable(*old_id).await?;
         }
-        self.commit_system(&announce_command(node, applicant)).await?;
-        self.commit_system(&SystemCommand::Enrol { node, enrolment: enrolment.clone() }).await?;
-        self.add_learner(node, member.clone()).await.map_err(|error| error.to_string())?;
+        self.proposer.commit_system(&announce_command(node, applicant)).await?;
+        self.proposer.commit_system(&SystemCommand::Enrol { node, enrolment: enrolment.clone() }).await?;
+        self.members.add_learner(node, member.clone()).await.map_err(|error| error.to_string())?;
         tracing::info!(node, name = enrolment.name, replaces = ?enrolment.replaces, "admitted a node as a learner");
         Ok(identity)
     }
 
     /// Handles a repeated request: the node missed the response, or receives no entries, e.g. after an address change.
     async fn readmit(&self, registry: &MemberRegistry, node: NodeId, member: &Member) -> Result<(), String> {
-        let is_running = self.query_can_serve(node, member).await.is_some();
+        let is_running = self.node.query_can_serve(node, member).await.is_some();
         // A stale copy of a voter's disk would lack the votes that it has cast.
         if !is_running && registry.voters.contains(&node) {
             return Err(format!(
@@ -105,34 +123,23 @@ impl<M: Machine> HostCore<M> {
             ));
         }
         if is_running && registry.members.get(&node) != Some(member) {
-            self.update_member(node, member.clone()).await.map_err(|error| error.to_string())?;
+            self.members.update_member(node, member.clone()).await.map_err(|error| error.to_string())?;
         }
         Ok(())
     }
 
-    /// Returns whether `node` is ready to serve, or `None` if that member does not respond at the given address.
-    pub(super) async fn query_can_serve(&self, node: NodeId, member: &Member) -> Option<bool> {
-        let Ok(JoinState::Member { identity, can_serve, .. }) = self.join_client.describe(&member.peer).await else {
-            return None;
-        };
-        (identity.node == node && Some(identity.cluster) == self.cluster_id()).then_some(can_serve)
-    }
-
     async fn check_applicant(&self, applicant: &Applicant) -> Result<(), String> {
-        let version = self.shared.system().apply_version;
-        if version < ENROLMENT_SINCE {
-            return Err(format!(
-                "the cluster runs apply version {version}, and admits nodes by address from {ENROLMENT_SINCE} on: \
-                 finish its upgrade, or give this node a node.id"
-            ));
+        let version = self.node.shared.system().apply_version;
+        if !self.node.has_served_version() {
+            return Err(format!("the cluster admits no node until its apply version has risen from {version}"));
         }
         if applicant.apply_version < version {
             return Err(format!("the cluster runs apply version {version}: upgrade this node"));
         }
         let peer = &applicant.profile.member.peer;
-        let reason = match self.join_client.describe(peer).await {
+        let reason = match self.node.join_client.describe(peer).await {
             Ok(JoinState::Empty(remote)) if remote.disk == applicant.disk => return Ok(()),
-            Ok(JoinState::Member { identity, .. }) if self.member(identity.node).is_none() => {
+            Ok(JoinState::Member { identity, .. }) if self.node.member(identity.node).is_none() => {
                 return Err(format!("node {} at {peer} is no longer a member; empty its node.data_dir", identity.node));
             }
             Ok(_) => "another node answers there".to_owned(),
@@ -143,28 +150,21 @@ impl<M: Machine> HostCore<M> {
 
     /// Returns the member registry including all committed changes. Fails unless this node is the leader.
     pub(super) async fn committed_registry(&self) -> Result<MemberRegistry, String> {
-        self.read_barrier(Instant::now() + QUORUM_TIMEOUT).await.map_err(|_| NO_QUORUM)?;
-        if !self.leadership.borrow().is_self {
+        self.reader.read_barrier(Instant::now() + QUORUM_TIMEOUT).await.map_err(|_| NO_QUORUM)?;
+        if !self.node.leadership.borrow().is_self {
             return Err(NO_QUORUM.to_owned());
         }
         self.registry().map_err(|error| error.to_string())
     }
 
     pub(super) fn registry(&self) -> io::Result<MemberRegistry> {
-        let view = self.view()?;
+        let view = self.node.view()?;
         Ok(MemberRegistry {
-            members: self.members().into_iter().collect(),
-            voters: self.voters(),
+            members: self.node.members().into_iter().collect(),
+            voters: self.node.voters(),
             records: system::member_records(&view)?,
             enrolments: system::enrolments(&view)?,
         })
-    }
-
-    pub(super) async fn commit_system(&self, command: &SystemCommand) -> Result<(), String> {
-        match self.propose_system(command).await.map_err(|error| error.to_string())? {
-            SystemReply::Done => Ok(()),
-            SystemReply::Refused(reason) => Err(reason),
-        }
     }
 }
 

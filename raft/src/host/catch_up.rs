@@ -9,35 +9,47 @@ use futures::future::join_all;
 use tokio::time::Instant;
 
 use super::admit::QUORUM_TIMEOUT;
-use super::start::HostCore;
+use super::node::RaftNode;
+use super::propose::Proposer;
+use super::read::Reader;
 use crate::join::{Applicant, JoinState, NodeProfile, disk};
 use crate::machine::Machine;
 use crate::offload::blocking;
-use crate::system::{self, ENROLMENT_SINCE, Enrolment, SystemCommand};
+use crate::system::{self, Enrolment, SystemCommand};
 
 const RETRY_DELAY: Duration = Duration::from_millis(300);
 /// How often the join request is resent. It is longer than an election.
 const REJOIN_INTERVAL: Duration = Duration::from_secs(3);
 
-pub(super) async fn run<M: Machine>(core: Arc<HostCore<M>>) {
-    let Some(profile) = &core.config.profile else { return };
-    while core.removal().borrow().is_none() {
-        if core.is_address_recorded() && core.record_name(profile).await {
+/// This node's side of its admission.
+pub(super) struct Joiner<M: Machine> {
+    node: Arc<RaftNode<M>>,
+    reader: Reader<M>,
+    proposer: Proposer<M>,
+}
+
+pub(super) async fn run<M: Machine>(joiner: Arc<Joiner<M>>) {
+    let Some(profile) = &joiner.node.config.profile else { return };
+    while joiner.node.removal().borrow().is_none() {
+        if joiner.is_address_recorded() && joiner.record_name(profile).await {
             return;
         }
         tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
-impl<M: Machine> HostCore<M> {
-    /// Whether this node joined by address with an empty disk, and has yet to catch up or be promoted to voter.
-    pub fn is_joining(&self) -> io::Result<bool> {
-        Ok(self.has_join_ticket()? || (self.enrolment()?.awaits_vote && !self.voters().contains(&self.node_id())))
+impl<M: Machine> Joiner<M> {
+    pub fn new(node: &Arc<RaftNode<M>>, reader: &Reader<M>, proposer: &Proposer<M>) -> Self {
+        Joiner {
+            node: node.clone(),
+            reader: reader.clone(),
+            proposer: proposer.clone(),
+        }
     }
 
-    /// The join ticket is a record that stays on a joining node's disk until the node is first ready to serve.
-    pub(super) fn has_join_ticket(&self) -> io::Result<bool> {
-        disk::has_ticket(self.shared.engine.as_ref())
+    /// Whether this node joined by address with an empty disk, and has yet to catch up or be promoted to voter.
+    pub fn is_joining(&self) -> io::Result<bool> {
+        Ok(self.node.has_join_ticket()? || (self.enrolment()?.awaits_vote && !self.node.voters().contains(&self.node.node_id())))
     }
 
     /// Waits until this node has applied all committed entries. `on_wait` is called with the reason for the delay.
@@ -50,64 +62,64 @@ impl<M: Machine> HostCore<M> {
                 on_wait(self.resend_join().await.err().as_deref().unwrap_or(NEEDS_STATE));
                 last_request = Instant::now();
             }
-            tokio::time::sleep(self.retry_delay).await;
+            tokio::time::sleep(self.node.retry_delay).await;
         }
     }
 
     /// Resends the join request, so that the leader has this node's current address. An error says what blocks it.
     async fn resend_join(&self) -> Result<(), String> {
-        let Some(profile) = self.config.profile.clone() else { return Ok(()) };
-        let replies = join_all(profile.list.iter().map(|address| self.join_client.describe(address))).await;
+        let Some(profile) = self.node.config.profile.clone() else { return Ok(()) };
+        let replies = join_all(profile.list.iter().map(|address| self.node.join_client.describe(address))).await;
         let leaders = replies.into_iter().filter_map(|reply| match reply {
             Ok(JoinState::Member { leader, .. }) => leader,
             _ => None,
         });
         let leaders: BTreeSet<String> = leaders.collect();
-        let is_founder = disk::founders(self.shared.engine.as_ref()).is_ok_and(|founders| !founders.0.is_empty());
+        let is_founder = disk::founders(self.node.shared.engine.as_ref()).is_ok_and(|founders| !founders.0.is_empty());
         if is_founder && leaders.is_empty() {
             return Err("the founders of the cluster have not elected a leader yet".to_owned());
         }
-        let apply_version = self.config.offered_version::<M>();
-        let applicant = Applicant { profile, disk: self.identity.incarnation, apply_version, promised: None };
-        self.join_client.request_admission(&applicant, &leaders).await.map(drop)
+        let apply_version = self.node.config.offered_version::<M>();
+        let applicant = Applicant { profile, disk: self.node.identity.incarnation, apply_version, promised: None };
+        self.node.join_client.request_admission(&applicant, &leaders).await.map(drop)
     }
 
     /// Lets the leader promote this node to voter, and waits until it has. Call this once the node is ready to serve.
     pub async fn wait_for_promotion(&self, on_wait: impl Fn(&str)) -> io::Result<()> {
-        let engine = self.shared.engine.clone();
+        let engine = self.node.shared.engine.clone();
         blocking(move || disk::delete_ticket(engine.as_ref())).await?;
         while self.enrolment()?.awaits_vote {
             on_wait(
                 "this node has caught up; the leader promotes it to voter unless a member with the same name is alive",
             );
-            tokio::time::sleep(self.retry_delay).await;
+            tokio::time::sleep(self.node.retry_delay).await;
         }
         Ok(())
     }
 
     /// Returns this node's replicated join record: its name, and whether it awaits promotion (`awaits_vote`).
     fn enrolment(&self) -> io::Result<Enrolment> {
-        Ok(system::enrolments(self.shared.engine.as_ref())?.remove(&self.node_id()).unwrap_or_default())
+        Ok(system::enrolments(self.node.shared.engine.as_ref())?.remove(&self.node.node_id()).unwrap_or_default())
     }
 
     async fn is_caught_up(&self) -> bool {
-        self.read_barrier(Instant::now() + QUORUM_TIMEOUT).await.is_ok()
+        self.reader.read_barrier(Instant::now() + QUORUM_TIMEOUT).await.is_ok()
     }
 
     /// Whether the membership lists this node at its configured peer address.
     fn is_address_recorded(&self) -> bool {
-        self.member(self.node_id()).is_some_and(|stored| stored.peer == self.local_address())
+        self.node.member(self.node.node_id()).is_some_and(|stored| stored.peer == self.node.local_address())
     }
 
     /// Records this node's name in the replicated state. Returns `false` if the caller must retry.
     async fn record_name(&self, profile: &NodeProfile) -> bool {
-        if self.shared.system().apply_version < ENROLMENT_SINCE || !self.is_caught_up().await {
+        if !self.node.has_served_version() || !self.is_caught_up().await {
             return false;
         }
-        let node = self.node_id();
+        let node = self.node.node_id();
         let Ok(stored) = self.enrolment() else { return false };
         let enrolment = Enrolment { name: profile.name.clone(), peer: profile.member.peer.clone(), ..stored.clone() };
         // Until the node is promoted, only the leader writes its enrolment.
-        enrolment == stored || (!stored.awaits_vote && self.try_submit(&SystemCommand::Enrol { node, enrolment }).await)
+        enrolment == stored || (!stored.awaits_vote && self.proposer.try_submit(&SystemCommand::Enrol { node, enrolment }).await)
     }
 }

@@ -7,7 +7,6 @@ use std::time::Duration;
 use openraft::StepDownPolicy;
 use openraft::{Config, SnapshotPolicy};
 
-use super::batch::BatchLimits;
 use crate::apply_version;
 use crate::error::HostStartError;
 use crate::join::NodeProfile;
@@ -19,6 +18,21 @@ use crate::types::{Member, NodeId};
 
 /// Maximum number of log entries that are kept for followers, whatever their size.
 pub(super) const KEEP_LOG_ENTRIES: u64 = 1_000_000;
+
+/// The operator's settings for batches.
+#[derive(Clone, Copy, Debug)]
+pub struct BatchLimits {
+    /// Maximum number of commands in one entry.
+    pub commands_max: usize,
+    /// How long an entry may wait for more proposals. With zero, it is sent immediately.
+    pub wait_max: Duration,
+}
+
+impl Default for BatchLimits {
+    fn default() -> Self {
+        BatchLimits { commands_max: 256, wait_max: Duration::from_millis(10) }
+    }
+}
 
 /// Settings of one node. Times in milliseconds, sizes in bytes.
 #[derive(Clone, Debug)]
@@ -94,7 +108,7 @@ impl HostConfig {
         self.apply_version_max.map_or(supported, |max| supported.min(max))
     }
 
-    pub(super) fn snapshot_dir(&self) -> PathBuf {
+    pub(crate) fn snapshot_dir(&self) -> PathBuf {
         self.data_dir.join("snapshots")
     }
 

@@ -6,7 +6,7 @@
 
 use std::io;
 
-use super::start::HostCore;
+use super::node::RaftNode;
 use crate::machine::Machine;
 use crate::network::proto::HelloReply;
 use crate::types::{LogId, Vote};
@@ -23,7 +23,7 @@ fn are_rival_leaders(left: &Vote, right: &Vote) -> bool {
     left.committed && right.committed && left_id.term == right_id.term && left_id.voted_for != right_id.voted_for
 }
 
-impl<M: Machine> HostCore<M> {
+impl<M: Machine> RaftNode<M> {
     pub(crate) fn applied_index_or_zero(&self) -> u64 {
         self.shared.applied.borrow().map_or(0, |applied| applied.index())
     }

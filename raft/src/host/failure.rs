@@ -6,21 +6,13 @@ use std::sync::atomic::Ordering;
 use openraft::async_runtime::WatchReceiver;
 use tokio::sync::watch;
 
-use super::start::HostCore;
+use super::node::RaftNode;
+use crate::error::DiskFault;
 use crate::machine::Machine;
 use crate::storage::fence;
 use crate::storage::marker::{self, DiskError};
 
-/// Why a node cannot run on its disk.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DiskFault {
-    /// The disk has lost or corrupted data. The node may discard it as long as a majority is running.
-    Damaged,
-    /// The disk belongs to another node, cluster, history or version. An operator must investigate.
-    Foreign,
-}
-
-impl<M: Machine> HostCore<M> {
+impl<M: Machine> RaftNode<M> {
     /// Marks this node as failed. The process should exit with this message.
     pub(crate) fn fail(&self, reason: &str) {
         self.failure.send_if_modified(|failure| {
@@ -79,21 +71,21 @@ impl<M: Machine> HostCore<M> {
 }
 
 /// Fails the node when the Raft task exits: a server must not continue without its state machine.
-pub(super) async fn watch_failure<M: Machine>(core: Arc<HostCore<M>>) {
-    let mut metrics = core.raft.metrics();
+pub(super) async fn watch_failure<M: Machine>(node: Arc<RaftNode<M>>) {
+    let mut metrics = node.raft.metrics();
     loop {
         let state = metrics.borrow_watched().running_state.clone();
-        if core.stopping.load(Ordering::Relaxed) {
+        if node.stopping.load(Ordering::Relaxed) {
             return;
         }
         if let Err(fatal) = state {
-            core.check_damage();
-            core.fail(&format!("consensus stopped: {fatal}"));
+            node.check_damage();
+            node.fail(&format!("consensus stopped: {fatal}"));
             return;
         }
         if metrics.changed().await.is_err() {
-            if !core.stopping.load(Ordering::Relaxed) {
-                core.fail("consensus ended without an error; see the log above for a panic");
+            if !node.stopping.load(Ordering::Relaxed) {
+                node.fail("consensus ended without an error; see the log above for a panic");
             }
             return;
         }

@@ -6,12 +6,15 @@
 //! A node whose state machine finds inconsistent rows compares immediately: if no other node has those rows, it has
 //! rejected a command that the others executed.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
 use tokio::time::Instant;
 
-use super::start::HostCore;
+use super::membership::Members;
+use super::node::RaftNode;
+use super::propose::Proposer;
 use crate::apply::StateHash;
 use crate::codec;
 use crate::machine::Machine;
@@ -25,19 +28,6 @@ const NO_NODE: NodeId = 0;
 const UNDECIDED_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a node keeps comparing after it has found inconsistent rows. Further reports wait until this window ends.
 const SUSPECT_WINDOW: Duration = Duration::from_secs(5);
-
-/// State that the housekeeping task keeps between comparisons.
-pub(super) struct HashComparison {
-    last_run: Instant,
-    undecided_since: Option<Instant>,
-    suspect_until: Instant,
-}
-
-impl HashComparison {
-    pub fn new() -> Self {
-        HashComparison { last_run: Instant::now(), undecided_since: None, suspect_until: Instant::now() }
-    }
-}
 
 /// The result of comparing this node's hash with those of the voters.
 #[derive(Debug, PartialEq, Eq)]
@@ -59,79 +49,100 @@ fn compare_with_majority(local: StateHash, votes: &[StateHash], voters: usize) -
     }
 }
 
-impl<M: Machine> HostCore<M> {
-    pub(super) async fn compare_states(&self, state: &mut HashComparison) {
-        let mut index = self.shared.mismatch_index();
-        if state.last_run.elapsed() >= self.config.compare_interval {
-            state.last_run = Instant::now();
-            if self.leadership.borrow().is_self {
+/// State that the housekeeping task keeps between comparisons.
+pub(super) struct HashCheck<M: Machine> {
+    node: Arc<RaftNode<M>>,
+    proposer: Proposer<M>,
+    members: Arc<Members<M>>,
+    last_run: Instant,
+    undecided_since: Option<Instant>,
+    suspect_until: Instant,
+}
+
+impl<M: Machine> HashCheck<M> {
+    pub fn new(node: &Arc<RaftNode<M>>, proposer: &Proposer<M>, members: &Arc<Members<M>>) -> Self {
+        HashCheck {
+            node: node.clone(),
+            proposer: proposer.clone(),
+            members: members.clone(),
+            last_run: Instant::now(),
+            undecided_since: None,
+            suspect_until: Instant::now(),
+        }
+    }
+
+    pub(super) async fn compare_states(&mut self) {
+        let mut index = self.node.shared.mismatch_index();
+        if self.last_run.elapsed() >= self.node.config.compare_interval {
+            self.last_run = Instant::now();
+            if self.node.leadership.borrow().is_self {
                 // A freshly started node has no checkpoint yet, but this entry creates one.
-                let (at, hash) = self.shared.last_checkpoint().unwrap_or_default();
-                self.try_submit(&SystemCommand::CompareHash { at, hash }).await;
+                let (at, hash) = self.node.shared.last_checkpoint().unwrap_or_default();
+                self.proposer.try_submit(&SystemCommand::CompareHash { at, hash }).await;
                 // The leader never differs from its own hash, so it always requests those of the voters.
                 index = index.or(Some(at));
             }
         }
-        let suspect_index = self.suspect_checkpoint(state).await;
+        let suspect_index = self.suspect_checkpoint().await;
         let Some(at) = index.or(suspect_index) else { return };
-        let Some(local) = self.shared.checkpoint_hash(at) else {
-            state.undecided_since = None;
-            return self.shared.clear_mismatch();
+        let Some(local) = self.node.shared.checkpoint_hash(at) else {
+            self.undecided_since = None;
+            return self.node.shared.clear_mismatch();
         };
-        let voters = self.voters();
+        let voters = self.node.voters();
         let votes = join_all(voters.iter().map(|voter| self.fetch_hash(*voter, at))).await;
         let votes: Vec<StateHash> = votes.into_iter().flatten().collect();
         match compare_with_majority(local, &votes, voters.len()) {
             HashOutcome::Match => {
-                state.undecided_since = None;
-                self.shared.clear_mismatch();
+                self.undecided_since = None;
+                self.node.shared.clear_mismatch();
             }
             HashOutcome::Mismatch => self.stop_as_corrupt(at).await,
             // All voters that answered have the same hash.
             HashOutcome::Undecided
-                if self.shared.mismatch_index().is_none() && votes.iter().all(|vote| *vote == local) => {}
+                if self.node.shared.mismatch_index().is_none() && votes.iter().all(|vote| *vote == local) => {}
             HashOutcome::Undecided => {
-                let since = *state.undecided_since.get_or_insert_with(Instant::now);
+                let since = *self.undecided_since.get_or_insert_with(Instant::now);
                 let alarm = Alarm { kind: AlarmKind::Corrupt, node: NO_NODE };
-                if since.elapsed() > UNDECIDED_TIMEOUT && !self.shared.system().alarms.contains(&alarm) {
+                if since.elapsed() > UNDECIDED_TIMEOUT && !self.node.shared.system().alarms.contains(&alarm) {
                     tracing::error!(at, "the members' states differ, and no majority of the voters agrees on one");
-                    self.try_submit(&SystemCommand::RaiseAlarm(alarm)).await;
+                    self.proposer.try_submit(&SystemCommand::RaiseAlarm(alarm)).await;
                 }
             }
         }
     }
 
     /// Returns the index to compare while this node's rows are suspect.
-    async fn suspect_checkpoint(&self, state: &mut HashComparison) -> Option<u64> {
-        if Instant::now() >= state.suspect_until {
-            if !self.shared.take_suspect() {
+    async fn suspect_checkpoint(&mut self) -> Option<u64> {
+        if Instant::now() >= self.suspect_until {
+            if !self.node.shared.take_suspect() {
                 return None;
             }
             // This entry creates a checkpoint on every node after the command that found the inconsistency.
-            let (at, hash) = self.shared.last_checkpoint().unwrap_or_default();
-            self.try_submit(&SystemCommand::CompareHash { at, hash }).await;
-            state.suspect_until = Instant::now() + SUSPECT_WINDOW;
+            let (at, hash) = self.node.shared.last_checkpoint().unwrap_or_default();
+            self.proposer.try_submit(&SystemCommand::CompareHash { at, hash }).await;
+            self.suspect_until = Instant::now() + SUSPECT_WINDOW;
         }
-        self.shared.last_checkpoint().map(|(at, _)| at)
+        self.node.shared.last_checkpoint().map(|(at, _)| at)
     }
 
     /// Stops this node: its replies are unreliable, and its snapshots would damage others.
     async fn stop_as_corrupt(&self, at: u64) {
-        let alarm = Alarm { kind: AlarmKind::Corrupt, node: self.identity.node_id };
-        self.try_submit(&SystemCommand::RaiseAlarm(alarm)).await;
-        if self.leadership.borrow().is_self {
+        let alarm = Alarm { kind: AlarmKind::Corrupt, node: self.node.identity.node_id };
+        self.proposer.try_submit(&SystemCommand::RaiseAlarm(alarm)).await;
+        if self.node.leadership.borrow().is_self {
             // If no voter is ready to take over, there is an election.
-            let _ = self.start_transfer(None).await;
+            let _ = self.members.start_transfer(None).await;
         }
-        self.mark_disk_unusable(&format!("this node's state differed from that of most voters at index {at}"));
+        self.node.mark_disk_unusable(&format!("this node's state differed from that of most voters at index {at}"));
     }
 
     /// Returns a voter's hash at a checkpoint, if the voter still has it.
     async fn fetch_hash(&self, voter: NodeId, at: u64) -> Option<StateHash> {
-        if voter == self.identity.node_id {
-            return self.shared.checkpoint_hash(at);
+        if voter == self.node.identity.node_id {
+            return self.node.shared.checkpoint_hash(at);
         }
-        let client = self.transport.client(voter, &self.member(voter)?);
+        let client = self.node.transport.client(voter, &self.node.member(voter)?);
         let reply = client.rpc().ok()?.state_hash(client.sign_with_timeout(StateHashRequest { at })).await.ok()?;
         codec::decode(&reply.into_inner().record).ok()
     }

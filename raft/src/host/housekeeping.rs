@@ -1,48 +1,59 @@
-//! Periodic checks of a node: free space, Raft log size and disk speed. The leader also raises the apply version (the
-//! cluster-wide feature version), and records the lineage, which tells the cluster from restored copies of it.
+//! Periodic checks of a node: free space, Raft log size, disk speed and the state hash.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
+use tokio::time::Instant;
 
 use super::config::KEEP_LOG_ENTRIES;
-use super::hash_check::HashComparison;
-use super::start::HostCore;
+use super::disk_pressure::DiskMonitor;
+use super::hash_check::HashCheck;
+use super::membership::Members;
+use super::node::RaftNode;
+use super::propose::Proposer;
 use super::warnings::WarningLimiter;
 use crate::machine::Machine;
 use crate::offload::blocking;
-use crate::system::SystemCommand;
+use crate::system::{Alarm, AlarmKind, SystemCommand};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The log is purged in steps of at least this many entries or bytes, because an entry holds one command or many.
 const PURGE_STEP: u64 = 1_000;
 const PURGE_STEP_BYTES: u64 = 1 << 20;
+/// How often a paused node re-raises its alarm, since it cannot see whether the alarm is active.
+const ALARM_INTERVAL: Duration = Duration::from_secs(60);
 
-const SUBMIT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The task that runs the periodic checks.
+pub(super) struct Housekeeping<M: Machine> {
+    node: Arc<RaftNode<M>>,
+    disk: DiskMonitor<M>,
+    proposer: Proposer<M>,
+    members: Arc<Members<M>>,
+    /// Set while the space of a purged log is being reclaimed.
+    reclaiming: Arc<AtomicBool>,
+}
 
-pub(super) async fn run<M: Machine>(core: Arc<HostCore<M>>) {
-    let mut failure = core.failure();
-    let mut comparison = HashComparison::new();
+pub(super) async fn run<M: Machine>(task: Housekeeping<M>) {
+    let mut failure = task.node.failure();
+    let mut hash_check = HashCheck::new(&task.node, &task.proposer, &task.members);
     let mut members = BTreeSet::new();
     let mut warnings = WarningLimiter::default();
     let mut alarm_raised_at = None;
-    let mut founder_wait_start = None;
     while failure.borrow().is_none() {
         // Check for corruption first, because the other checks read from the disk.
-        core.check_damage();
-        core.check_environment(&mut warnings);
-        core.update_space_alarm(&mut alarm_raised_at).await;
+        task.node.check_damage();
+        task.check_environment(&mut warnings);
+        task.update_space_alarm(&mut alarm_raised_at).await;
         // A failing check must not prevent the others.
         for result in [
-            core.check_ballast(),
-            core.resign_if_low_on_disk().await,
-            core.compact_log().await,
-            core.check_removals(&mut members),
-            core.raise_apply_version(&mut founder_wait_start).await,
-            core.record_lineage().await,
+            task.check_ballast(),
+            task.resign_if_low_on_disk().await,
+            task.compact_log().await,
+            task.node.check_removals(&mut members),
         ] {
             if let Err(error) = result
                 && let Some(times) = warnings.record("housekeeping")
@@ -50,21 +61,31 @@ pub(super) async fn run<M: Machine>(core: Arc<HostCore<M>>) {
                 tracing::warn!(%error, times, "housekeeping");
             }
         }
-        core.compare_states(&mut comparison).await;
+        hash_check.compare_states().await;
         let _ = tokio::time::timeout(CHECK_INTERVAL, failure.changed()).await;
     }
 }
 
-impl<M: Machine> HostCore<M> {
+impl<M: Machine> Housekeeping<M> {
+    pub fn new(node: &Arc<RaftNode<M>>, disk: &DiskMonitor<M>, proposer: &Proposer<M>, members: &Arc<Members<M>>) -> Self {
+        Housekeeping {
+            node: node.clone(),
+            disk: disk.clone(),
+            proposer: proposer.clone(),
+            members: members.clone(),
+            reclaiming: Arc::default(),
+        }
+    }
+
     fn check_environment(&self, warnings: &mut WarningLimiter) {
-        self.transport.update_members(&self.members());
-        let p99 = self.wal.sync_p99();
-        if p99 > Duration::from_millis(self.config.election_min_ms) / 10
+        self.node.transport.update_members(&self.node.members());
+        let p99 = self.node.wal.sync_p99();
+        if p99 > Duration::from_millis(self.node.config.election_min_ms) / 10
             && let Some(times) = warnings.record("slow syncs")
         {
             tracing::warn!(?p99, times, "syncing the write-ahead log takes more than a tenth of the election timeout");
         }
-        if self.shared.engine.is_stalled()
+        if self.node.shared.engine.is_stalled()
             && let Some(times) = warnings.record("stalled writes")
         {
             tracing::warn!(times, "RocksDB delays writes: compaction is behind");
@@ -72,30 +93,25 @@ impl<M: Machine> HostCore<M> {
     }
 
     /// The ballast is a reserve file that is deleted to free space when the disk is nearly full.
-    fn check_ballast(&self) -> std::io::Result<()> {
-        let needs_space = self.disk.state()?.free < self.config.min_free_bytes / 4;
-        if needs_space { self.disk.drop_ballast() } else { self.disk.ensure_ballast() }
+    fn check_ballast(&self) -> io::Result<()> {
+        let needs_space = self.disk.guard().state()?.free < self.node.config.min_free_bytes / 4;
+        if needs_space { self.disk.guard().drop_ballast() } else { self.disk.guard().ensure_ballast() }
     }
 
-    /// Submits a command, and returns whether it was accepted in time. If not, a later round submits it again.
-    pub(super) async fn try_submit(&self, command: &SystemCommand) -> bool {
-        matches!(tokio::time::timeout(SUBMIT_TIMEOUT, self.submit_system(command)).await, Ok(Ok(_)))
-    }
-
-    async fn compact_log(&self) -> std::io::Result<()> {
+    async fn compact_log(&self) -> io::Result<()> {
         let (snapshot, purged) = {
-            let metrics = self.raft.metrics();
+            let metrics = self.node.raft.metrics();
             let metrics = metrics.borrow_watched();
             (metrics.snapshot.map_or(0, |id| id.index()), metrics.purged.map_or(0, |id| id.index()))
         };
-        if self.log.bytes_after(snapshot) > self.config.snapshot_log_bytes {
-            self.raft.trigger().snapshot().await.map_err(std::io::Error::other)?;
+        if self.node.log.bytes_after(snapshot) > self.node.config.snapshot_log_bytes {
+            self.node.raft.trigger().snapshot().await.map_err(io::Error::other)?;
         }
-        let upto = self.log.purge_point(self.config.keep_log_bytes, KEEP_LOG_ENTRIES).unwrap_or(0).min(snapshot);
-        let bytes = self.log.bytes_after(purged).saturating_sub(self.log.bytes_after(upto));
+        let upto = self.node.log.purge_point(self.node.config.keep_log_bytes, KEEP_LOG_ENTRIES).unwrap_or(0).min(snapshot);
+        let bytes = self.node.log.bytes_after(purged).saturating_sub(self.node.log.bytes_after(upto));
         if upto >= purged + PURGE_STEP || (upto > purged && bytes >= PURGE_STEP_BYTES) {
-            self.raft.trigger().purge_log(upto).await.map_err(std::io::Error::other)?;
-            let log = self.log.clone();
+            self.node.raft.trigger().purge_log(upto).await.map_err(io::Error::other)?;
+            let log = self.node.log.clone();
             let busy = self.reclaiming.clone();
             if !busy.swap(true, Ordering::AcqRel) {
                 tokio::spawn(blocking(move || {
@@ -106,6 +122,35 @@ impl<M: Machine> HostCore<M> {
                 }));
             }
         }
+        Ok(())
+    }
+
+    /// Raises or clears this node's alarm. `raised_at` is when the cluster last accepted it.
+    async fn update_space_alarm(&self, raised_at: &mut Option<Instant>) {
+        let alarm = Alarm { kind: AlarmKind::NoSpace, node: self.node.node_id() };
+        let is_raised = self.node.shared.system().alarms.contains(&alarm);
+        if !self.disk.is_low_on_disk() {
+            *raised_at = None;
+            if is_raised {
+                self.proposer.try_submit(&SystemCommand::ClearAlarm(alarm)).await;
+            }
+            return;
+        }
+        let is_due =
+            if self.disk.is_paused() { raised_at.is_none_or(|at| at.elapsed() > ALARM_INTERVAL) } else { !is_raised };
+        if is_due && self.proposer.try_submit(&SystemCommand::RaiseAlarm(alarm)).await {
+            *raised_at = Some(Instant::now());
+        }
+    }
+
+    /// Transfers the leadership if this node is short of space and another voter is not.
+    async fn resign_if_low_on_disk(&self) -> io::Result<()> {
+        if !self.disk.is_low_on_disk() || !self.node.leadership.borrow().is_self || self.disk.voters_with_space().is_empty() {
+            return Ok(());
+        }
+        let to_error = |error| io::Error::other(format!("this node is short of disk space, but still leads: {error}"));
+        let target = self.members.start_transfer(None).await.map_err(to_error)?;
+        tracing::warn!(target_node = target, "this node is short of disk space; transferring leadership");
         Ok(())
     }
 }

@@ -5,14 +5,13 @@ use std::time::Duration;
 use openraft::async_runtime::WatchReceiver;
 use openraft::entry::RaftEntry;
 
-use super::start::HostCore;
+use super::node::RaftNode;
 use crate::apply::StateHash;
 use crate::codec;
 use crate::error::MembershipError;
 use crate::kv::Space;
 use crate::machine::Machine;
 use crate::snapshot::{SnapshotData, SnapshotHeader};
-use crate::storage::disk::DiskGuard;
 use crate::system::SystemCommand;
 use crate::types::{CommandKind, Payload};
 
@@ -28,7 +27,7 @@ pub struct LogLine {
     pub text: String,
 }
 
-impl<M: Machine> HostCore<M> {
+impl<M: Machine> RaftNode<M> {
     /// Pins the current state, after syncing it, to be written as a snapshot file.
     pub async fn pin_snapshot(&self) -> std::io::Result<(SnapshotHeader, SnapshotData)> {
         let snapshot = self.shared.snapshot().await?;
@@ -42,10 +41,6 @@ impl<M: Machine> HostCore<M> {
     /// Returns the approximate size, on disk and in memory, of everything that a snapshot would contain.
     pub fn stored_bytes(&self) -> u64 {
         Space::REPLICATED.into_iter().map(|space| self.shared.engine.size(space)).sum()
-    }
-
-    pub fn disk(&self) -> &DiskGuard {
-        &self.disk
     }
 
     /// Builds a snapshot, so that the log may be purged up to it. Returns its last index.

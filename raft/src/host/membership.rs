@@ -1,6 +1,7 @@
 //! Membership changes and leadership transfer. Each operation is a single step and is safe to retry.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
@@ -9,7 +10,10 @@ use openraft::{ChangeMembers, Instant as _};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
-use super::start::HostCore;
+use super::disk_pressure::DiskMonitor;
+use super::node::RaftNode;
+use super::propose::Proposer;
+use super::read::Reader;
 use crate::error::MembershipError;
 use crate::machine::Machine;
 use crate::storage::marker::ClusterId;
@@ -26,22 +30,42 @@ const TRANSFER_LAG_MAX: u64 = 256;
 type Change = ChangeMembers<NodeId, Member>;
 type Metrics = openraft::RaftMetrics<TypeConfig>;
 
-impl<M: Machine> HostCore<M> {
+/// Changes the membership and transfers the leadership.
+pub(super) struct Members<M: Machine> {
+    node: Arc<RaftNode<M>>,
+    disk: DiskMonitor<M>,
+    reader: Reader<M>,
+    proposer: Proposer<M>,
+    /// Allows one membership change at a time from this node.
+    change_lock: tokio::sync::Mutex<()>,
+}
+
+impl<M: Machine> Members<M> {
+    pub fn new(node: &Arc<RaftNode<M>>, disk: &DiskMonitor<M>, reader: &Reader<M>, proposer: &Proposer<M>) -> Self {
+        Members {
+            node: node.clone(),
+            disk: disk.clone(),
+            reader: reader.clone(),
+            proposer: proposer.clone(),
+            change_lock: tokio::sync::Mutex::new(()),
+        }
+    }
+
     /// Gives a node its first membership. All voters in it must be running and empty.
     pub async fn initialize(&self, members: BTreeMap<NodeId, Member>) -> Result<ClusterId, MembershipError> {
-        if !members.contains_key(&self.identity.node_id) {
+        if !members.contains_key(&self.node.identity.node_id) {
             return Err(MembershipError::Invalid(format!(
                 "the members must include this node, {}",
-                self.identity.node_id
+                self.node.identity.node_id
             )));
         }
-        if self.raft.is_initialized().await.map_err(|_| MembershipError::Stopped)? {
-            let cluster = self.identity.cluster_id().map_or("(unknown)".into(), |id| id.to_string());
+        if self.node.raft.is_initialized().await.map_err(|_| MembershipError::Stopped)? {
+            let cluster = self.node.identity.cluster_id().map_or("(unknown)".into(), |id| id.to_string());
             return Err(MembershipError::Invalid(format!("this node already belongs to cluster {cluster}")));
         }
-        let cluster_id = self.identity.cluster_id().unwrap_or_else(ClusterId::random);
-        self.identity.join(cluster_id).map_err(|error| MembershipError::Invalid(error.to_string()))?;
-        match self.raft.initialize(members).await {
+        let cluster_id = self.node.identity.cluster_id().unwrap_or_else(ClusterId::random);
+        self.node.identity.join(cluster_id).map_err(|error| MembershipError::Invalid(error.to_string()))?;
+        match self.node.raft.initialize(members).await {
             Ok(()) => Ok(cluster_id),
             Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {
                 Err(MembershipError::Invalid(format!("this node already belongs to cluster {cluster_id}")))
@@ -53,37 +77,37 @@ impl<M: Machine> HostCore<M> {
 
     /// Adds a node that receives the log but does not vote. Returns the entry's index. Repeated calls change nothing.
     pub async fn add_learner(&self, id: NodeId, member: Member) -> Result<u64, MembershipError> {
-        let _guard = self.membership_lock.lock().await;
+        let _guard = self.change_lock.lock().await;
         // A new leader may not have applied the removal of an id yet.
         let deadline = Instant::now() + CHANGE_TIMEOUT;
-        self.read_barrier(deadline).await.map_err(|error| MembershipError::TimedOut(error.to_string()))?;
-        let record = system::member_record(self.shared.engine.as_ref(), id).map_err(|_| MembershipError::Stopped)?;
+        self.reader.read_barrier(deadline).await.map_err(|error| MembershipError::TimedOut(error.to_string()))?;
+        let record = system::member_record(self.node.shared.engine.as_ref(), id).map_err(|_| MembershipError::Stopped)?;
         if id == 0 || record.is_some_and(|record| record.retired) {
             return Err(MembershipError::Invalid(format!(
                 "invalid node id {id}: it is 0 or was used before, and ids are never reused"
             )));
         }
-        for (other, existing) in self.members() {
+        for (other, existing) in self.node.members() {
             if other == id && existing != member {
                 return Err(MembershipError::Invalid(format!("node {id} is already a member, at {existing}")));
             }
         }
-        to_log_index(self.raft.add_learner(id, member, false).await)
+        to_log_index(self.node.raft.add_learner(id, member, false).await)
     }
 
     /// Records the new addresses of a member. Every peer proves its node id and its disk, so a wrong address only makes
     /// the member unreachable.
     pub async fn update_member(&self, id: NodeId, member: Member) -> Result<u64, MembershipError> {
         self.require_member(id)?;
-        let _guard = self.membership_lock.lock().await;
+        let _guard = self.change_lock.lock().await;
         let nodes = BTreeMap::from([(id, member.clone())]);
-        let result = to_log_index(self.raft.change_membership(Change::SetNodes(nodes), true).await);
+        let result = to_log_index(self.node.raft.change_membership(Change::SetNodes(nodes), true).await);
         // The metrics may still contain the old address.
-        let mut members = self.members();
+        let mut members = self.node.members();
         if result.is_ok() {
             members.iter_mut().filter(|(other, _)| *other == id).for_each(|(_, existing)| *existing = member.clone());
         }
-        self.transport.update_members(&members);
+        self.node.transport.update_members(&members);
         result
     }
 
@@ -91,51 +115,51 @@ impl<M: Machine> HostCore<M> {
     /// voters responds.
     pub async fn promote(&self, id: NodeId, force: bool) -> Result<u64, MembershipError> {
         self.require_member(id)?;
-        let _guard = self.membership_lock.lock().await;
-        let mut voters = self.voters();
+        let _guard = self.change_lock.lock().await;
+        let mut voters = self.node.voters();
         voters.insert(id);
         self.check_quorum(&voters, force).await?;
-        to_log_index(self.raft.change_membership(Change::AddVoterIds(BTreeSet::from([id])), true).await)
+        to_log_index(self.node.raft.change_membership(Change::AddVoterIds(BTreeSet::from([id])), true).await)
     }
 
     /// Makes the learner `new` a voter and the voter `old` a learner, in one change.
     pub async fn swap(&self, old: NodeId, new: NodeId, force: bool) -> Result<u64, MembershipError> {
         self.require_member(new)?;
-        let _guard = self.membership_lock.lock().await;
-        let mut voters = self.voters();
+        let _guard = self.change_lock.lock().await;
+        let mut voters = self.node.voters();
         if !voters.remove(&old) {
             return Err(MembershipError::Invalid(format!("node {old} is not a voter")));
         }
         voters.insert(new);
         self.check_quorum(&voters, force).await?;
-        to_log_index(self.raft.change_membership(Change::ReplaceAllVoters(voters), true).await)
+        to_log_index(self.node.raft.change_membership(Change::ReplaceAllVoters(voters), true).await)
     }
 
     /// Promotes the learner `new` and removes the voters in `old`, in one change.
     pub(super) async fn replace_voters(&self, old: &BTreeSet<NodeId>, new: NodeId) -> Result<u64, MembershipError> {
-        let _guard = self.membership_lock.lock().await;
-        let mut voters = &self.voters() - old;
+        let _guard = self.change_lock.lock().await;
+        let mut voters = &self.node.voters() - old;
         voters.insert(new);
         self.check_quorum(&voters, false).await?;
-        to_log_index(self.raft.change_membership(Change::ReplaceAllVoters(voters), false).await)
+        to_log_index(self.node.raft.change_membership(Change::ReplaceAllVoters(voters), false).await)
     }
 
     /// Completes a voter change that a previous leader left in joint consensus. Returns whether there was one.
     pub(super) async fn leave_joint_membership(&self) -> Result<bool, MembershipError> {
-        let _guard = self.membership_lock.lock().await;
-        let stored = self.raft.metrics().borrow_watched().membership_config.clone();
+        let _guard = self.change_lock.lock().await;
+        let stored = self.node.raft.metrics().borrow_watched().membership_config.clone();
         let [_, target] = stored.membership().get_joint_config().as_slice() else { return Ok(false) };
-        to_log_index(self.raft.change_membership(Change::ReplaceAllVoters(target.clone()), false).await).map(|_| true)
+        to_log_index(self.node.raft.change_membership(Change::ReplaceAllVoters(target.clone()), false).await).map(|_| true)
     }
 
     /// Removes a node. Applying the membership entry retires its id. The leader must transfer its leadership first.
     pub async fn remove(&self, id: NodeId, force: bool) -> Result<u64, MembershipError> {
         self.require_member(id)?;
-        if id == self.identity.node_id {
+        if id == self.node.identity.node_id {
             return Err(MembershipError::Invalid(format!("node {id} is the leader; transfer leadership first")));
         }
-        let _guard = self.membership_lock.lock().await;
-        let mut voters = self.voters();
+        let _guard = self.change_lock.lock().await;
+        let mut voters = self.node.voters();
         let change = if voters.remove(&id) {
             if voters.is_empty() {
                 return Err(MembershipError::Invalid("the last voter cannot be removed".into()));
@@ -145,24 +169,24 @@ impl<M: Machine> HostCore<M> {
         } else {
             Change::RemoveNodes(BTreeSet::from([id]))
         };
-        let index = to_log_index(self.raft.change_membership(change, false).await)?;
+        let index = to_log_index(self.node.raft.change_membership(change, false).await)?;
         // Best effort: the record only lets the removed node report when it was removed.
-        let _ = self.record_removal(id);
+        let _ = self.node.record_removal(id);
         Ok(index)
     }
 
-    /// Starts a leadership transfer to `to`, or to the most up-to-date voter. Watch [`HostCore::leadership`] to see
+    /// Starts a leadership transfer to `to`, or to the most up-to-date voter. Watch [`RaftNode::leadership`] to see
     /// when it has succeeded.
     pub async fn start_transfer(&self, to: Option<NodeId>) -> Result<NodeId, MembershipError> {
         self.require_leader()?;
-        let voters = self.voters();
-        if to == Some(self.identity.node_id) {
-            return Ok(self.identity.node_id);
+        let voters = self.node.voters();
+        if to == Some(self.node.identity.node_id) {
+            return Ok(self.node.identity.node_id);
         }
         if let Some(target) = to.filter(|target| !voters.contains(target)) {
             return Err(MembershipError::Invalid(format!("node {target} is not a voter")));
         }
-        if let Some(target) = to.filter(|target| self.low_disk_nodes().contains(target)) {
+        if let Some(target) = to.filter(|target| self.disk.low_disk_nodes().contains(target)) {
             return Err(MembershipError::Invalid(format!("node {target} is short of disk space")));
         }
         if voters.len() < 2 {
@@ -174,13 +198,13 @@ impl<M: Machine> HostCore<M> {
                 if let Some(successor) = self.wait_for_successor(to).await {
                     return successor;
                 }
-                tokio::time::sleep(self.retry_delay).await;
+                tokio::time::sleep(self.node.retry_delay).await;
             }
         };
         let lagging = |_| MembershipError::Lagging("no other voter answers and has caught up".into());
         let (target, permit) = tokio::time::timeout(RESPONSE_TIMEOUT, search).await.map_err(lagging)?;
-        let raft = self.raft.clone();
-        let transfer = self.leader_checks.prepare_transfer();
+        let raft = self.node.raft.clone();
+        let transfer = self.node.leader_checks.prepare_transfer();
         let begin = async move {
             let _permit = permit;
             raft.trigger().transfer_leader(target).await?;
@@ -196,7 +220,7 @@ impl<M: Machine> HostCore<M> {
     /// Clears an alarm. It is raised again if its cause persists.
     pub async fn clear_alarm(&self, alarm: Alarm) -> Result<(), MembershipError> {
         self.require_leader()?;
-        let result = self.propose_system(&SystemCommand::ClearAlarm(alarm)).await;
+        let result = self.proposer.propose_system(&SystemCommand::ClearAlarm(alarm)).await;
         result.map(drop).map_err(|error| MembershipError::TimedOut(error.to_string()))
     }
 
@@ -204,19 +228,19 @@ impl<M: Machine> HostCore<M> {
     /// caught up.
     async fn wait_for_successor(&self, eligible: Option<NodeId>) -> Option<(NodeId, Option<OwnedSemaphorePermit>)> {
         let candidates = self.candidates(eligible);
-        let mut metrics = self.raft.metrics();
+        let mut metrics = self.node.raft.metrics();
         let last = |metrics: &Metrics| metrics.last_log_index.unwrap_or(0);
         let close: BTreeSet<NodeId> = {
             let current = metrics.borrow_watched();
             let index = last(&current).saturating_sub(TRANSFER_LAG_MAX);
             candidates.iter().filter_map(|id| self.pick_successor(&current, &BTreeSet::from([*id]), index)).collect()
         };
-        let eligible = &(&close - &self.query_blocked(close.iter().copied()).await);
+        let eligible = &(&close - &self.node.query_blocked(close.iter().copied()).await);
         if eligible.is_empty() {
             return None;
         }
         // A timeout is harmless here: a slow entry blocks further proposals anyway.
-        let permit = tokio::time::timeout(self.config.lease() / 5, self.batcher.pause()).await.ok().flatten();
+        let permit = tokio::time::timeout(self.node.config.lease() / 5, self.proposer.batcher().pause()).await.ok().flatten();
         let last = last(&metrics.borrow_watched());
         let ready = async {
             loop {
@@ -227,21 +251,21 @@ impl<M: Machine> HostCore<M> {
             }
         };
         // A voter that needs longer receives the rest while proposals continue.
-        let target = tokio::time::timeout(self.config.lease() / 5, ready).await.ok()??;
+        let target = tokio::time::timeout(self.node.config.lease() / 5, ready).await.ok()??;
         Some((target, permit))
     }
 
     /// Returns the voters that may take over: `target` if given, else the voters with disk space, else all voters.
     fn candidates(&self, target: Option<NodeId>) -> BTreeSet<NodeId> {
-        let candidates = target.map_or_else(|| self.voters_with_space(), |target| BTreeSet::from([target]));
-        if candidates.is_empty() { self.voters() } else { candidates }
+        let candidates = target.map_or_else(|| self.disk.voters_with_space(), |target| BTreeSet::from([target]));
+        if candidates.is_empty() { self.node.voters() } else { candidates }
     }
 
     /// Returns the most up-to-date eligible voter that has responded within the lease and has the log up to `index`.
     fn pick_successor(&self, metrics: &Metrics, eligible: &BTreeSet<NodeId>, index: u64) -> Option<NodeId> {
         let is_responsive = |id: &NodeId| {
             let acked = metrics.heartbeat.as_ref()?.get(id)?.as_ref()?;
-            Some(acked.elapsed() < self.config.lease())
+            Some(acked.elapsed() < self.node.config.lease())
         };
         let voters: BTreeSet<NodeId> = metrics.membership_config.voter_ids().collect();
         let may_lead = |id: &NodeId| voters.contains(id) && *id != metrics.id && eligible.contains(id);
@@ -258,7 +282,7 @@ impl<M: Machine> HostCore<M> {
             return Ok(());
         }
         let started = Instant::now();
-        let last = self.raft.metrics().borrow_watched().last_log_index.unwrap_or(0);
+        let last = self.node.raft.metrics().borrow_watched().last_log_index.unwrap_or(0);
         let with_space = voters - &self.query_low_disk_nodes(voters).await;
         loop {
             let responsive = self.caught_up_nodes(started, last, &with_space);
@@ -269,23 +293,23 @@ impl<M: Machine> HostCore<M> {
             if started.elapsed() >= RESPONSE_TIMEOUT {
                 return Err(MembershipError::NoQuorum { voters: voters.iter().copied().collect(), responsive });
             }
-            tokio::time::sleep(self.retry_delay).await;
+            tokio::time::sleep(self.node.retry_delay).await;
         }
     }
 
     /// Returns the nodes that are low on disk space, or none if the quorum already depends on low-disk nodes.
     async fn query_low_disk_nodes(&self, nodes: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
-        if self.is_out_of_space() {
+        if self.disk.is_out_of_space() {
             return BTreeSet::new();
         }
-        let replies = self.query_members(nodes.iter().copied()).await;
+        let replies = self.node.query_members(nodes.iter().copied()).await;
         let reported = replies.into_iter().filter(|(_, reply)| reply.short_of_space).map(|(node, _)| node);
-        reported.chain(self.low_disk_nodes()).collect()
+        reported.chain(self.disk.low_disk_nodes()).collect()
     }
 
     /// Returns the nodes, including this one, that have acknowledged a message sent after `started` and have `index`.
     fn caught_up_nodes(&self, started: Instant, index: u64, nodes: &BTreeSet<NodeId>) -> Vec<NodeId> {
-        let metrics = self.raft.metrics();
+        let metrics = self.node.raft.metrics();
         let metrics = metrics.borrow_watched();
         let elapsed = started.elapsed();
         let is_caught_up = |id: &NodeId| {
@@ -298,14 +322,14 @@ impl<M: Machine> HostCore<M> {
 
     fn require_member(&self, id: NodeId) -> Result<(), MembershipError> {
         self.require_leader()?;
-        match self.member(id) {
+        match self.node.member(id) {
             Some(_) => Ok(()),
             None => Err(MembershipError::Invalid(format!("node {id} is not a member"))),
         }
     }
 
     fn require_leader(&self) -> Result<(), MembershipError> {
-        let leadership = *self.leadership.borrow();
+        let leadership = *self.node.leadership.borrow();
         if leadership.is_self { Ok(()) } else { Err(MembershipError::NotLeader { leader: leadership.leader }) }
     }
 }

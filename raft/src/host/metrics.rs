@@ -9,33 +9,36 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::{Registry, Unit};
 
-use super::start::{Host, HostCore};
+use super::disk_pressure::DiskMonitor;
+use super::node::RaftNode;
+use super::start::Host;
 use crate::machine::Machine;
 
 impl<M: Machine> Host<M> {
     /// Adds this node's metrics to a registry. Raft keeps reporting its last leader after the quorum is lost, so
     /// `has_quorum` must say whether reads are still being confirmed.
     pub fn register_metrics(&self, registry: &mut Registry, has_quorum: impl Fn() -> bool + Send + Sync + 'static) {
-        let core = self.core();
-        core.batcher.register_metrics(registry);
+        let node = self.node.clone();
+        self.proposer.batcher().register_metrics(registry);
         let help = "Leader changes seen by this node";
-        registry.register("raft_leader_changes", help, core.leader_changes.total.clone());
+        registry.register("raft_leader_changes", help, node.leader_changes.total.clone());
         let help = "Time of a sync of the write-ahead log";
-        registry.register_with_unit("wal_sync", help, Unit::Seconds, core.wal.seconds.clone());
+        registry.register_with_unit("wal_sync", help, Unit::Seconds, node.wal.seconds.clone());
         let help = "Time for executing and writing a batch of committed entries";
-        registry.register_with_unit("apply", help, Unit::Seconds, core.shared.apply_seconds.clone());
-        registry.register_collector(Box::new(RaftCollector { core, has_quorum: Box::new(has_quorum) }));
+        registry.register_with_unit("apply", help, Unit::Seconds, node.shared.apply_seconds.clone());
+        registry.register_collector(Box::new(RaftCollector { node, disk: self.disk.clone(), has_quorum: Box::new(has_quorum) }));
     }
 }
 
 struct RaftCollector<M: Machine> {
-    core: Arc<HostCore<M>>,
+    node: Arc<RaftNode<M>>,
+    disk: DiskMonitor<M>,
     has_quorum: Box<dyn Fn() -> bool + Send + Sync>,
 }
 
 impl<M: Machine> std::fmt::Debug for RaftCollector<M> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "RaftCollector(node {})", self.core.node_id())
+        write!(f, "RaftCollector(node {})", self.node.node_id())
     }
 }
 
@@ -43,7 +46,7 @@ impl<M: Machine> Collector for RaftCollector<M> {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
         self.encode_log(&mut encoder)?;
         self.encode_disk(&mut encoder)?;
-        let alarms = self.core.alarms();
+        let alarms = self.node.alarms();
         let labels = alarms.iter().map(|alarm| [("kind", alarm.kind.to_string()), ("node", alarm.node.to_string())]);
         encode_family(&mut encoder, "alarm", "1 for each raised alarm", labels.map(|labels| (labels, 1)))
     }
@@ -65,8 +68,8 @@ fn encode_family<L: EncodeLabelSet>(
 
 impl<M: Machine> RaftCollector<M> {
     fn encode_log(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
-        let core = &self.core;
-        let metrics = core.raft.metrics().borrow_watched().clone();
+        let node = &self.node;
+        let metrics = node.raft.metrics().borrow_watched().clone();
         let index = |id: Option<crate::types::LogId>| id.map_or(0, |id| id.index());
         let snapshot = index(metrics.snapshot);
         let last = metrics.last_log_index.unwrap_or(0);
@@ -89,13 +92,13 @@ impl<M: Machine> RaftCollector<M> {
                 "Entries the slowest member lacks; leader only",
                 slowest.map_or(0, |at| last - at.min(last)),
             ),
-            ("raft_alarms", "Alarms raised in the cluster", core.alarms().len() as u64),
+            ("raft_alarms", "Alarms raised in the cluster", node.alarms().len() as u64),
             (
                 "raft_diverged",
                 "1 once this node's state was found to differ from the leader's",
-                u64::from(core.shared.mismatch_index().is_some()),
+                u64::from(node.shared.mismatch_index().is_some()),
             ),
-            ("storage_stalled", "1 while RocksDB delays writes", u64::from(core.shared.engine.is_stalled())),
+            ("storage_stalled", "1 while RocksDB delays writes", u64::from(node.shared.engine.is_stalled())),
         ];
         for (name, help, value) in gauges {
             gauge(value).encode(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)?;
@@ -106,21 +109,21 @@ impl<M: Machine> RaftCollector<M> {
     }
 
     fn encode_disk(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
-        let core = &self.core;
-        let snapshot = core.raft.metrics().borrow_watched().snapshot.map_or(0, |id| id.index());
+        let node = &self.node;
+        let snapshot = node.raft.metrics().borrow_watched().snapshot.map_or(0, |id| id.index());
         let bytes = [
-            ("raft_log_since_snapshot", "Raft log since the newest snapshot", core.log.bytes_after(snapshot)),
-            ("storage_size", "Approximate size of the replicated tables", core.stored_bytes()),
+            ("raft_log_since_snapshot", "Raft log since the newest snapshot", node.log.bytes_after(snapshot)),
+            ("storage_size", "Approximate size of the replicated tables", node.stored_bytes()),
             (
                 "storage_free",
                 "Free space of the data directory's disk",
-                core.disk.state().map_or(0, |state| state.free),
+                self.disk.guard().state().map_or(0, |state| state.free),
             ),
         ];
         for (name, help, value) in bytes {
             gauge(value).encode(encoder.encode_descriptor(name, help, Some(&Unit::Bytes), MetricType::Gauge)?)?;
         }
-        let p99 = ConstGauge::new(core.wal.sync_p99().as_secs_f64());
+        let p99 = ConstGauge::new(node.wal.sync_p99().as_secs_f64());
         let help = "99th percentile of the latest syncs of the write-ahead log";
         p99.encode(encoder.encode_descriptor("wal_sync_p99", help, Some(&Unit::Seconds), p99.metric_type())?)
     }

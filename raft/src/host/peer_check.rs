@@ -6,21 +6,16 @@
 //! A single member's reply stops a node only if it is proof: a cluster restored from this one has elected a leader, or
 //! this node lacks entries that it has acknowledged. Any other claim needs a majority.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures::future::join_all;
-
-use super::start::HostCore;
+use super::elections::Elections;
+use super::node::RaftNode;
 use crate::codec;
-use crate::lineage::{self, Ancestor, LINEAGE_SINCE, Lineage};
+use crate::lineage::{self, Ancestor, Lineage};
 use crate::machine::Machine;
 use crate::network::proto::{HelloReply, HelloRequest};
-use crate::random;
-use crate::system::SystemCommand;
 use crate::types::NodeId;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -122,97 +117,64 @@ fn find_stop_reason(local: &LocalInfo, reports: &[PeerReport], voters: usize) ->
     reports.iter().find(|report| report.shows_lost_entries(local)).map(|leader| StopReason::RolledBack(leader.node))
 }
 
-pub(super) async fn run<M: Machine>(core: Arc<HostCore<M>>) {
+/// The task that compares this node with what its peers know of it.
+pub(super) struct PeerCheck<M: Machine> {
+    node: Arc<RaftNode<M>>,
+    elections: Arc<Elections<M>>,
+}
+
+pub(super) async fn run<M: Machine>(check: PeerCheck<M>) {
     // Wait for a round trip to Raft, which publishes the membership before it responds.
-    let _ = core.raft.is_initialized().await;
+    let _ = check.node.raft.is_initialized().await;
     // The compared index lags by one round, because a newly reachable leader may append its entries to a forked log.
-    let mut compared_index = core.applied_index_or_zero();
-    while core.failure().borrow().is_none() {
-        let applied_index = core.applied_index_or_zero();
-        match core.check_peers(compared_index).await {
+    let mut compared_index = check.node.applied_index_or_zero();
+    while check.node.failure().borrow().is_none() {
+        let applied_index = check.node.applied_index_or_zero();
+        match check.check_peers(compared_index).await {
             Ok(LogComparison::Agreed) => compared_index = applied_index,
             Ok(LogComparison::Disputed) => {}
             Err(error) => tracing::debug!(%error, "could not judge the answers of the members"),
         }
-        if !core.peers_checked.swap(true, Ordering::AcqRel) {
-            core.update_electability();
-        }
+        check.elections.mark_peers_checked();
         tokio::time::sleep(CHECK_INTERVAL).await;
     }
 }
 
-impl<M: Machine> HostCore<M> {
-    /// Returns the identity of the cluster, once it has one.
-    pub fn lineage(&self) -> io::Result<Option<Lineage>> {
-        Lineage::read(&self.view()?)
-    }
-
-    /// Whether this disk was restored, and its cluster will have a lineage soon.
-    pub fn awaits_lineage(&self) -> io::Result<bool> {
-        let is_restored = lineage::pending_ancestors(self.shared.engine.as_ref())?.is_some();
-        Ok(is_restored && self.config.offered_version::<M>() >= LINEAGE_SINCE && self.lineage()?.is_none())
-    }
-
-    /// Records the cluster's lineage, if this node is the leader and none is recorded yet.
-    pub(super) async fn record_lineage(&self) -> io::Result<()> {
-        let may_record = self.leadership.borrow().is_self && self.shared.system().apply_version >= LINEAGE_SINCE;
-        if may_record && self.lineage()?.is_none() {
-            let inherited = lineage::pending_ancestors(self.shared.engine.as_ref())?;
-            let epoch = random::next_u64();
-            let is_restored = inherited.is_some();
-            let ancestors = inherited.unwrap_or_default();
-            self.try_submit(&SystemCommand::RecordLineage(Lineage { epoch, is_restored, ancestors })).await;
+impl<M: Machine> PeerCheck<M> {
+    pub fn new(node: &Arc<RaftNode<M>>, elections: &Arc<Elections<M>>) -> Self {
+        PeerCheck {
+            node: node.clone(),
+            elections: elections.clone(),
         }
-        Ok(())
-    }
-
-    /// Queries the members concurrently. A reply may come from a different node that now has the member's address.
-    pub(super) async fn query_members(&self, nodes: impl Iterator<Item = NodeId>) -> BTreeMap<NodeId, HelloReply> {
-        self.send_hello(nodes, HelloRequest::default()).await
-    }
-
-    async fn send_hello(
-        &self,
-        nodes: impl Iterator<Item = NodeId>,
-        request: HelloRequest,
-    ) -> BTreeMap<NodeId, HelloReply> {
-        let query = async |node| {
-            let client = self.transport.client(node, &self.member(node)?);
-            let mut rpc = client.rpc().ok()?;
-            let call = tokio::time::timeout(self.config.lease(), rpc.hello(client.sign(request.clone())));
-            let result = call.await.inspect_err(|_| client.reconnect()).ok()?;
-            Some((node, result.ok()?.into_inner()))
-        };
-        join_all(nodes.filter(|node| *node != self.node_id()).map(query)).await.into_iter().flatten().collect()
     }
 
     async fn check_peers(&self, applied_index: u64) -> io::Result<LogComparison> {
-        let members = self.members().into_iter().map(|(node, _)| node);
-        let replies = self.send_hello(members, HelloRequest { applied_index, address: self.local_address() }).await;
-        self.find_moved_members(&replies).await;
+        let members = self.node.members().into_iter().map(|(node, _)| node);
+        let replies = self.node.send_hello(members, HelloRequest { applied_index, address: self.node.local_address() }).await;
+        self.node.find_moved_members(&replies).await;
         let Some(local) = self.local_info()? else { return Ok(LogComparison::Agreed) };
-        let voters = self.voters();
+        let voters = self.node.voters();
         let report = |(node, reply)| {
-            let has_conflict = self.conflicts_with(&reply)?;
+            let has_conflict = self.node.conflicts_with(&reply)?;
             Ok(PeerReport { node, is_voter: voters.contains(&node), has_conflict, reply })
         };
         let reports = replies.into_iter().map(report).collect::<io::Result<Vec<_>>>()?;
         match find_stop_reason(&local, &reports, voters.len()) {
             None => {}
-            Some(StopReason::Descendant(node)) => self.fence(&format!(
+            Some(StopReason::Descendant(node)) => self.node.fence(&format!(
                 "a cluster that was restored or recovered from this one runs at the address of node {node}"
             )),
-            Some(StopReason::Sibling) => self.fence("most voters belong to another restore of the same backup"),
-            Some(StopReason::Forked) => self.fence(
+            Some(StopReason::Sibling) => self.node.fence("most voters belong to another restore of the same backup"),
+            Some(StopReason::Forked) => self.node.fence(
                 "most voters have executed other entries than this node. One of them has returned from an earlier copy \
                  of its disk, and only this one may have some acknowledged writes",
             ),
             Some(StopReason::OtherDisk) => {
-                self.mark_disk_unusable(
+                self.node.mark_disk_unusable(
                     "most voters have another disk on record for this node: it was wiped or swapped",
                 );
             }
-            Some(StopReason::RolledBack(node)) => self.mark_disk_unusable(&format!(
+            Some(StopReason::RolledBack(node)) => self.node.mark_disk_unusable(&format!(
                 "it lacks entries that this node has acknowledged to node {node}, so it is an earlier copy"
             )),
         }
@@ -221,15 +183,15 @@ impl<M: Machine> HostCore<M> {
     }
 
     fn local_info(&self) -> io::Result<Option<LocalInfo>> {
-        let Some(cluster) = self.cluster_id() else { return Ok(None) };
-        let epoch = self.lineage()?.map(|local| local.epoch);
-        let last = self.log.last().max(*self.shared.applied.borrow());
+        let Some(cluster) = self.node.cluster_id() else { return Ok(None) };
+        let epoch = self.node.lineage()?.map(|local| local.epoch);
+        let last = self.node.log.last().max(*self.node.shared.applied.borrow());
         // Read the term after the log, because a vote is stored before its leader truncates the log.
-        let term = self.log.term();
+        let term = self.node.log.term();
         let entries = last.map_or(0, |last| last.index() + 1);
         let cluster = Ancestor { cluster, epoch };
-        let awaits_lineage = self.awaits_lineage()?;
-        Ok(Some(LocalInfo { cluster, awaits_lineage, incarnation: self.identity.incarnation, term, log_len: entries }))
+        let awaits_lineage = self.node.awaits_lineage()?;
+        Ok(Some(LocalInfo { cluster, awaits_lineage, incarnation: self.node.identity.incarnation, term, log_len: entries }))
     }
 }
 

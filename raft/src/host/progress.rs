@@ -9,7 +9,7 @@ use openraft::type_config::alias::WatchReceiverOf;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::start::HostCore;
+use super::node::RaftNode;
 use crate::join::rpc::JoinRpcClient;
 use crate::machine::Machine;
 use crate::storage::wal::SyncStart;
@@ -27,6 +27,15 @@ pub struct HostProgress {
 }
 
 impl HostProgress {
+    pub(super) fn new<M: Machine>(node: &RaftNode<M>, blocked: watch::Sender<bool>) -> Self {
+        HostProgress {
+            blocked,
+            peers: node.join_client.clone(),
+            sync_start: node.wal.sync_start.clone(),
+            metrics: node.raft.metrics(),
+        }
+    }
+
     /// Returns when the sync in flight began, if there is one.
     pub fn sync_in_flight(&self) -> Option<Instant> {
         *self.sync_start.lock()
@@ -55,16 +64,5 @@ impl HostProgress {
         let replies = join_all(others.map(|member| self.peers.hello(&member.peer, HELLO_TIMEOUT))).await;
         let working = replies.iter().flatten().filter(|reply| !reply.blocked).count();
         replies.is_empty() || working > membership.voter_ids().count() / 2
-    }
-}
-
-impl<M: Machine> HostCore<M> {
-    pub fn progress(&self) -> HostProgress {
-        HostProgress {
-            blocked: self.blocked.clone(),
-            peers: self.join_client.clone(),
-            sync_start: self.wal.sync_start.clone(),
-            metrics: self.raft.metrics(),
-        }
     }
 }

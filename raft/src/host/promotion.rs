@@ -5,12 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::Instant as _;
-use openraft::async_runtime::WatchReceiver;
-use tokio::time::Instant;
-
-use super::admit::announce_command;
-use super::start::HostCore;
+use super::admit::{Admission, announce_command};
 use crate::join::Founders;
 use crate::join::admission::MemberRegistry;
 use crate::machine::Machine;
@@ -21,28 +16,21 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A learner within this lag receives the remaining entries before its vote is needed.
 const LAG_ENTRIES_MAX: u64 = 1000;
 
-/// When the leader of `term` last heard from each member. A new leader counts from the start of its leadership.
-#[derive(Default)]
-pub(super) struct LastContact {
-    term: u64,
-    times: BTreeMap<NodeId, Instant>,
-}
-
-pub(super) async fn run<M: Machine>(core: Arc<HostCore<M>>, founders: Founders) {
-    let mut leadership = core.leadership();
+pub(super) async fn run<M: Machine>(admission: Arc<Admission<M>>, founders: Founders) {
+    let mut leadership = admission.node.leadership();
     let mut reasons = BTreeMap::new();
     while leadership.wait_for(|leadership| leadership.is_self).await.is_ok() {
-        core.record_heartbeats();
-        let registry = core.registry().unwrap_or_default();
+        admission.contacts.record_heartbeats();
+        let registry = admission.registry().unwrap_or_default();
         // Register the initial voters' disks and versions, or one that dies before doing so would block upgrades
         // forever.
         for (node, founder) in founders.with_ids().filter(|(node, _)| !registry.records.contains_key(node)) {
-            if core.committed_registry().await.is_ok_and(|registry| !registry.records.contains_key(&node)) {
-                core.try_submit(&announce_command(node, founder)).await;
+            if admission.committed_registry().await.is_ok_and(|registry| !registry.records.contains_key(&node)) {
+                admission.proposer.try_submit(&announce_command(node, founder)).await;
             }
         }
         for node in registry.members.keys().copied().filter(|node| pending_enrolment(&registry, *node).is_some()) {
-            if let Err(reason) = core.try_promote(node).await
+            if let Err(reason) = admission.try_promote(node).await
                 && reasons.insert(node, reason.clone()).as_ref() != Some(&reason)
             {
                 tracing::info!(node, reason, "a new member does not vote yet");
@@ -59,11 +47,11 @@ fn pending_enrolment(registry: &MemberRegistry, node: NodeId) -> Option<&Enrolme
     (enrolment.awaits_vote || enrolment.replaces.iter().any(is_member)).then_some(enrolment)
 }
 
-impl<M: Machine> HostCore<M> {
+impl<M: Machine> Admission<M> {
     async fn try_promote(&self, node: NodeId) -> Result<(), String> {
-        let _guard = self.admission_lock.lock().await;
+        let _guard = self.lock.lock().await;
         let registry = self.committed_registry().await?;
-        if self.leave_joint_membership().await.map_err(|error| error.to_string())? {
+        if self.members.leave_joint_membership().await.map_err(|error| error.to_string())? {
             return Ok(());
         }
         let Some(enrolment) = pending_enrolment(&registry, node) else { return Ok(()) };
@@ -73,77 +61,36 @@ impl<M: Machine> HostCore<M> {
             // If an operator promoted the node, removing the old members is left to the operator too.
             let enrolment =
                 Enrolment { awaits_vote: false, replaces: &enrolment.replaces - &replaced, ..enrolment.clone() };
-            return self.commit_system(&SystemCommand::Enrol { node, enrolment }).await;
+            return self.proposer.commit_system(&SystemCommand::Enrol { node, enrolment }).await;
         }
-        let is_back = |id: &NodeId| self.time_since_contact(*id) < self.config.lease() || *id == self.node_id();
-        if replaced.iter().any(is_back) && self.check_replaceable(node).await.is_ok() {
+        let is_back = |id: &NodeId| self.contacts.time_since_contact(*id) < self.node.config.lease() || *id == self.node.node_id();
+        if replaced.iter().any(is_back) && self.contacts.check_replaceable(node).await.is_ok() {
             tracing::info!(node, "removing a silent learner, because the member that it was to replace is back");
-            return self.remove(node, false).await.map(drop).map_err(|error| error.to_string());
+            return self.members.remove(node, false).await.map(drop).map_err(|error| error.to_string());
         }
         self.check_caught_up(node).await?;
         for id in &replaced {
-            self.check_replaceable(*id).await?;
+            self.contacts.check_replaceable(*id).await?;
         }
         for learner in replaced.difference(&registry.voters) {
-            self.remove(*learner, false).await.map_err(|error| error.to_string())?;
+            self.members.remove(*learner, false).await.map_err(|error| error.to_string())?;
         }
         if enrolment.awaits_vote {
-            self.replace_voters(&replaced, node).await.map_err(|error| error.to_string())?;
+            self.members.replace_voters(&replaced, node).await.map_err(|error| error.to_string())?;
             tracing::info!(node, name = enrolment.name, replaced = ?replaced, "a new member votes");
             let enrolment = Enrolment { awaits_vote: false, ..enrolment.clone() };
-            self.commit_system(&SystemCommand::Enrol { node, enrolment }).await?;
+            self.proposer.commit_system(&SystemCommand::Enrol { node, enrolment }).await?;
         }
         Ok(())
     }
 
     async fn check_caught_up(&self, node: NodeId) -> Result<(), String> {
-        let member = self.member(node).ok_or("it was removed")?;
-        let can_serve = self.query_can_serve(node, &member).await == Some(true);
-        let status = self.status().map_err(|error| error.to_string())?;
+        let member = self.node.member(node).ok_or("it was removed")?;
+        let can_serve = self.node.query_can_serve(node, &member).await == Some(true);
+        let status = self.node.status().map_err(|error| error.to_string())?;
         let lag = status.members.iter().find(|member| member.id == node).and_then(|member| member.lag_entries);
         let is_close =
-            lag.is_some_and(|lag| lag <= LAG_ENTRIES_MAX) && self.time_since_contact(node) < self.config.lease();
+            lag.is_some_and(|lag| lag <= LAG_ENTRIES_MAX) && self.contacts.time_since_contact(node) < self.node.config.lease();
         if can_serve && is_close { Ok(()) } else { Err("it has not caught up".to_owned()) }
-    }
-
-    /// Fails unless the member has been unresponsive for long enough to be replaced.
-    pub(super) async fn check_replaceable(&self, node: NodeId) -> Result<(), String> {
-        let Some(member) = self.member(node) else { return Ok(()) };
-        // Query the member directly: it may be alive without accepting entries, e.g. with a full disk.
-        let is_alive = self.query_can_serve(node, &member).await.is_some();
-        if is_alive || node == self.node_id() {
-            self.last_contact.lock().times.insert(node, Instant::now());
-            return Err(format!(
-                "node {node} at {member} has the same name and is alive; each needs its own node.name"
-            ));
-        }
-        let wait = self.config.replace_after;
-        if self.time_since_contact(node) < wait {
-            return Err(format!(
-                "it replaces node {node} once that has been silent for {wait:?} (cluster.replace_after_ms)"
-            ));
-        }
-        Ok(())
-    }
-
-    fn time_since_contact(&self, node: NodeId) -> Duration {
-        self.record_heartbeats();
-        self.last_contact.lock().times.get(&node).map_or(Duration::ZERO, Instant::elapsed)
-    }
-
-    fn record_heartbeats(&self) {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        let mut contact = self.last_contact.lock();
-        if contact.term != metrics.current_term || !metrics.state.is_leader() {
-            *contact = LastContact { term: metrics.current_term, times: BTreeMap::new() };
-        }
-        let now = Instant::now();
-        for (node, acked) in metrics.heartbeat.iter().flatten() {
-            let at = contact.times.entry(*node).or_insert(now);
-            if let Some(acked) = acked.as_ref().and_then(|acked| now.checked_sub(acked.elapsed())) {
-                *at = acked.max(*at);
-            }
-        }
     }
 }

@@ -1,21 +1,28 @@
 //! Writes commands to the log. Proposals are bounded and fenced by term, and an unknown outcome has its own error.
 
-use bytes::Bytes;
-use openraft::errors::ClientWriteError;
-use openraft::impls::ProgressResponder;
-use openraft::raft::ClientWriteResult;
+use std::sync::Arc;
+use std::time::Duration;
 
-use super::start::HostCore;
+use bytes::Bytes;
+use openraft::impls::ProgressResponder;
+use tokio::sync::Semaphore;
+
+use super::batch::ProposalBatcher;
+use super::disk_pressure::DiskMonitor;
+use super::entry::{AppliedCommand, AppliedEntry, PendingWrite};
+use super::node::RaftNode;
 use crate::codec;
 use crate::error::ProposeError;
 use crate::machine::Machine;
+use crate::network::proto::Record;
 use crate::system::{SystemCommand, SystemReply};
-use crate::types::{CommandKind, CommittedLeaderId, EntryOutcome, LogCommand, TypeConfig};
+use crate::types::{CommandKind, EntryOutcome};
 
 /// The largest proposal, in bytes. It is smaller than a peer message and large enough for any schema.
 pub const PROPOSAL_BYTES_MAX: usize = 16 << 20;
 /// Every proposal counts as at least this many bytes toward the in-flight limit.
 const PROPOSAL_BYTES_MIN: usize = 1024;
+const SUBMIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// One command to be written to the log.
 #[derive(Clone, Debug)]
@@ -30,29 +37,45 @@ pub struct Proposal {
     pub term: Option<u64>,
 }
 
-/// The result of an executed command.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AppliedCommand {
-    pub index: u64,
-    pub term: u64,
-    pub reply: Vec<u8>,
+/// Proposes the commands of the application and of the host. Clones share the limit and the queue.
+pub(crate) struct Proposer<M: Machine> {
+    node: Arc<RaftNode<M>>,
+    disk: DiskMonitor<M>,
+    /// A permit for each byte of the proposals that have no outcome yet.
+    in_flight: Arc<Semaphore>,
+    batcher: Arc<ProposalBatcher>,
 }
 
-impl<M: Machine> HostCore<M> {
+impl<M: Machine> Clone for Proposer<M> {
+    fn clone(&self) -> Self {
+        Proposer {
+            node: self.node.clone(),
+            disk: self.disk.clone(),
+            in_flight: self.in_flight.clone(),
+            batcher: self.batcher.clone(),
+        }
+    }
+}
+
+impl<M: Machine> Proposer<M> {
+    pub(super) fn new(node: &Arc<RaftNode<M>>, disk: &DiskMonitor<M>) -> Self {
+        Proposer {
+            node: node.clone(),
+            disk: disk.clone(),
+            in_flight: Arc::new(Semaphore::new(node.config.max_proposal_bytes_in_flight)),
+            batcher: Arc::new(ProposalBatcher::new(node.config.batches)),
+        }
+    }
+
+    pub(super) fn batcher(&self) -> &Arc<ProposalBatcher> {
+        &self.batcher
+    }
+
     /// Proposes a command of the application and waits until this node has executed it.
     pub async fn propose(&self, proposal: Proposal) -> Result<AppliedCommand, ProposeError> {
-        match self.check_proposal(&proposal) {
-            Err(ProposeError::Unsupported { .. }) => {
-                self.wait_for_bootstrap().await;
-                self.check_proposal(&proposal)?;
-            }
-            result => result?,
-        }
+        self.check_proposal(&proposal)?;
         let cost = u32::try_from(proposal.command.len().max(PROPOSAL_BYTES_MIN)).unwrap_or(u32::MAX);
         let permit = self.in_flight.clone().try_acquire_many_owned(cost).map_err(|_| ProposeError::Busy)?;
-        if self.shared.system().apply_version < M::BATCHES_SINCE {
-            return self.write(CommandKind::App, proposal.command, proposal.term, permit).await;
-        }
         match self.batcher.try_acquire_slot() {
             Some(slot) => self.write(CommandKind::App, proposal.command, proposal.term, (permit, slot)).await,
             None => self.batcher.propose(proposal.command, proposal.term, permit).await,
@@ -65,7 +88,7 @@ impl<M: Machine> HostCore<M> {
     pub async fn commit(&self, proposal: Proposal) -> Result<(), ProposeError> {
         self.check_proposal(&proposal)?;
         let (responder, committed, response) = ProgressResponder::new();
-        let term = self.submit(CommandKind::App, proposal.command, proposal.term, responder).await?;
+        let term = self.node.submit(CommandKind::App, proposal.command, proposal.term, responder).await?;
         let task = tokio::spawn(PendingWrite { term, response }.outcome());
         match committed.await {
             Ok(_) => Ok(()),
@@ -79,13 +102,16 @@ impl<M: Machine> HostCore<M> {
         if bytes > PROPOSAL_BYTES_MAX {
             return Err(ProposeError::TooLarge { bytes, limit: PROPOSAL_BYTES_MAX });
         }
-        let system = self.shared.system();
+        if !self.node.has_served_version() {
+            // The version is about to rise, so callers should retry, as during an election.
+            return Err(ProposeError::NotLeader { leader: None });
+        }
         let needed = proposal.min_apply_version;
-        let current = system.apply_version;
+        let current = self.node.shared.system().apply_version;
         if needed > current {
             return Err(ProposeError::Unsupported { needed, current });
         }
-        if !proposal.urgent && self.is_out_of_space() {
+        if !proposal.urgent && self.disk.is_out_of_space() {
             return Err(ProposeError::NoSpace);
         }
         Ok(())
@@ -105,8 +131,8 @@ impl<M: Machine> HostCore<M> {
         term: Option<u64>,
         permit: impl Send + 'static,
     ) -> Result<AppliedCommand, ProposeError> {
-        self.leader_checks.wait_for_quorum_ack().await;
-        let entry = self.start_write(kind, data, term).await?;
+        self.node.leader_checks.wait_for_quorum_ack().await;
+        let entry = self.node.start_write(kind, data, term).await?;
         let task = tokio::spawn(async move {
             let _permit = permit;
             entry.outcome().await
@@ -115,72 +141,35 @@ impl<M: Machine> HostCore<M> {
             AppliedEntry { index, term, outcome: EntryOutcome::Reply(reply) } => {
                 Ok(AppliedCommand { index, term, reply })
             }
-            _ => Err(ProposeError::NotLeader { leader: self.leadership.borrow().leader }),
+            _ => Err(ProposeError::NotLeader { leader: self.node.leadership.borrow().leader }),
         }
     }
 
-    /// Passes an entry to Raft, if this node is the leader (of `term`, if given).
-    pub(super) async fn start_write(
-        &self,
-        kind: CommandKind,
-        data: Bytes,
-        term: Option<u64>,
-    ) -> Result<PendingWrite, ProposeError> {
-        let (responder, response) = ProgressResponder::complete_only();
-        let term = self.submit(kind, data, term, responder).await?;
-        Ok(PendingWrite { term, response })
-    }
-
-    /// Like [`Self::start_write`], but with the caller's responder. Returns the term in which the entry is valid.
-    async fn submit(
-        &self,
-        kind: CommandKind,
-        data: Bytes,
-        term: Option<u64>,
-        responder: ProgressResponder<TypeConfig, ClientWriteResult<TypeConfig>>,
-    ) -> Result<u64, ProposeError> {
-        let leadership = *self.leadership.borrow();
-        if !leadership.is_self || term.is_some_and(|term| term != leadership.term) {
-            return Err(ProposeError::NotLeader { leader: leadership.leader });
+    /// Proposes a system command through the current leader.
+    pub(super) async fn submit_system(&self, command: &SystemCommand) -> Result<SystemReply, ProposeError> {
+        let leadership = *self.node.leadership.borrow();
+        let no_leader = ProposeError::NotLeader { leader: leadership.leader };
+        if leadership.is_self {
+            return self.propose_system(command).await;
         }
-        let term = leadership.term;
-        let command = LogCommand { kind, term, proposer: self.identity.node_id, data };
-        let write = self.raft.write(command).with_leader(CommittedLeaderId::new(term)).responder(responder);
-        write.await.map_err(|_| ProposeError::Stopped)?;
-        Ok(term)
+        let leader = leadership.leader.ok_or(no_leader.clone())?;
+        let member = self.node.member(leader).ok_or(no_leader.clone())?;
+        let client = self.node.transport.client(leader, &member);
+        let mut rpc = client.rpc().map_err(|_| no_leader.clone())?;
+        let record = codec::encode(command).map_err(|_| ProposeError::Stopped)?.into();
+        let reply = rpc.propose_system(client.sign_with_timeout(Record { record })).await.map_err(|_| no_leader)?;
+        codec::decode(&reply.into_inner().record).map_err(|_| ProposeError::Unknown)
     }
-}
 
-/// An entry that was executed, or skipped because it was appended in another term than it was proposed in.
-#[derive(Clone, Debug)]
-pub(super) struct AppliedEntry {
-    pub index: u64,
-    pub term: u64,
-    pub outcome: EntryOutcome,
-}
+    /// Submits a command, and returns whether it was accepted in time. If not, a later round submits it again.
+    pub(super) async fn try_submit(&self, command: &SystemCommand) -> bool {
+        matches!(tokio::time::timeout(SUBMIT_TIMEOUT, self.submit_system(command)).await, Ok(Ok(_)))
+    }
 
-type Response = openraft::type_config::alias::OneshotReceiverOf<TypeConfig, ClientWriteResult<TypeConfig>>;
-
-/// An entry in flight.
-pub(super) struct PendingWrite {
-    term: u64,
-    response: Response,
-}
-
-impl PendingWrite {
-    pub async fn outcome(self) -> Result<AppliedEntry, ProposeError> {
-        // A dropped responder means that the core stopped while the entry was in flight.
-        match self.response.await.map_err(|_| ProposeError::Unknown)? {
-            Ok(response) => {
-                Ok(AppliedEntry { index: response.log_id.index(), term: self.term, outcome: response.data })
-            }
-            Err(ClientWriteError::ForwardToLeader(forward)) => {
-                Err(ProposeError::NotLeader { leader: forward.leader_id })
-            }
-            Err(ClientWriteError::LogEntryDiscarded(_)) => Err(ProposeError::Unknown),
-            Err(ClientWriteError::ChangeMembershipError(_) | ClientWriteError::PreconditionFailed(_)) => {
-                Err(ProposeError::NotLeader { leader: None })
-            }
+    pub(super) async fn commit_system(&self, command: &SystemCommand) -> Result<(), String> {
+        match self.propose_system(command).await.map_err(|error| error.to_string())? {
+            SystemReply::Done => Ok(()),
+            SystemReply::Refused(reason) => Err(reason),
         }
     }
 }

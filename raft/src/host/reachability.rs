@@ -1,16 +1,16 @@
 //! Probes the peers, and logs one line when a peer or the quorum is lost and one when it returns.
 
 use std::collections::BTreeMap;
-use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use parking_lot::Mutex;
 use tokio::time::Instant;
-use tonic::Status;
 
-use super::start::HostCore;
+use super::node::RaftNode;
 use crate::machine::Machine;
+use crate::network::root_cause;
 use crate::types::{Member, NodeId};
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -81,17 +81,30 @@ impl PeerHealth {
     }
 }
 
-impl<M: Machine> HostCore<M> {
+/// Knows which peers answer this node.
+pub(super) struct Reachability<M: Machine> {
+    node: Arc<RaftNode<M>>,
+    reachable: Mutex<Vec<NodeId>>,
+}
+
+impl<M: Machine> Reachability<M> {
+    pub fn new(node: &Arc<RaftNode<M>>) -> Self {
+        Reachability {
+            node: node.clone(),
+            reachable: Mutex::default(),
+        }
+    }
+
     /// Probes the other members periodically and logs changes, until this node is removed. Raft's own RPCs are not
     /// enough, because followers do not send any.
     pub(super) async fn probe_peers(self: Arc<Self>) {
         let mut health = BTreeMap::<NodeId, PeerHealth>::new();
         let mut had_quorum = true;
-        while self.removal().borrow().is_none() {
-            let mut peers = self.members();
-            peers.retain(|(id, _)| *id != self.node_id());
+        while self.node.removal().borrow().is_none() {
+            let mut peers = self.node.members();
+            peers.retain(|(id, _)| *id != self.node.node_id());
             health.retain(|peer_id, _| peers.iter().any(|(id, _)| id == peer_id));
-            let clients: Vec<_> = peers.iter().map(|(id, member)| self.transport.client(*id, member)).collect();
+            let clients: Vec<_> = peers.iter().map(|(id, member)| self.node.transport.client(*id, member)).collect();
             let results = join_all(clients.iter().map(|client| client.probe())).await;
             for ((id, member), result) in peers.iter().zip(results) {
                 health.entry(*id).or_default().log(*id, member, result.as_ref().err().map(root_cause));
@@ -110,19 +123,19 @@ impl<M: Machine> HostCore<M> {
     fn awaits_first_contact(&self, health: &BTreeMap<NodeId, PeerHealth>) -> bool {
         let is_pending =
             |id: &NodeId| health.get(id).is_none_or(|state| !state.was_reached && state.last_warning.is_none());
-        self.members().iter().any(|(id, _)| *id != self.node_id() && is_pending(id))
+        self.node.members().iter().any(|(id, _)| *id != self.node.node_id() && is_pending(id))
     }
 
     /// Returns the members that have never responded to this node, or not for several seconds.
     pub fn unreachable_peers(&self) -> Vec<NodeId> {
-        let members = self.members();
+        let members = self.node.members();
         let reached = self.reachable.lock();
-        members.iter().map(|(id, _)| *id).filter(|id| *id != self.node_id() && !reached.contains(id)).collect()
+        members.iter().map(|(id, _)| *id).filter(|id| *id != self.node.node_id() && !reached.contains(id)).collect()
     }
 
     /// Logs the loss or return of the quorum, and returns whether this node reaches a majority.
     fn log_quorum(&self, health: &BTreeMap<NodeId, PeerHealth>, had_quorum: bool) -> bool {
-        let ids = self.voters();
+        let ids = self.node.voters();
         let is_reached = |id: &&NodeId| health.get(id).is_none_or(|state| state.last_warning.is_none());
         let reached = ids.iter().filter(is_reached).count();
         let voters = ids.len();
@@ -134,12 +147,6 @@ impl<M: Machine> HostCore<M> {
         }
         has_quorum
     }
-}
-
-/// Returns why a call has failed. The outer causes of a broken connection only say "transport error".
-pub fn root_cause(status: &Status) -> String {
-    let causes = std::iter::successors(status.source(), |&cause| cause.source());
-    causes.last().map_or_else(|| status.message().to_owned(), ToString::to_string)
 }
 
 #[cfg(test)]

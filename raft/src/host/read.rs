@@ -1,11 +1,13 @@
 //! Linearizable reads on any node: request the read index from the leader, then wait until it is applied.
 
+use std::sync::Arc;
+
 use tokio::time::{Instant, timeout_at};
 use tonic::Code;
 
 use super::barrier::ReadIndex;
-use super::start::HostCore;
-use crate::apply::StateView;
+use super::disk_pressure::DiskMonitor;
+use super::node::RaftNode;
 use crate::error::ReadError;
 use crate::injected_bug;
 use crate::machine::Machine;
@@ -14,19 +16,44 @@ use crate::network::proto::ReadIndexRequest;
 /// Held while a follower's read-index request is in flight. All callers that wait for the request share its result.
 pub(super) type RequestLock = tokio::sync::Mutex<()>;
 
-impl<M: Machine> HostCore<M> {
-    /// Returns the applied index once [`HostCore::view`] shows everything that was acknowledged before this call.
+/// Confirms reads. Clones share their requests to the leader.
+pub(crate) struct Reader<M: Machine> {
+    node: Arc<RaftNode<M>>,
+    disk: DiskMonitor<M>,
+    batcher: Arc<ReadIndexBatcher>,
+}
+
+impl<M: Machine> Clone for Reader<M> {
+    fn clone(&self) -> Self {
+        Reader {
+            node: self.node.clone(),
+            disk: self.disk.clone(),
+            batcher: self.batcher.clone(),
+        }
+    }
+}
+
+impl<M: Machine> Reader<M> {
+    pub(super) fn new(node: &Arc<RaftNode<M>>, disk: &DiskMonitor<M>) -> Self {
+        Reader {
+            node: node.clone(),
+            disk: disk.clone(),
+            batcher: Arc::default(),
+        }
+    }
+
+    /// Returns the applied index once [`RaftNode::view`] shows everything that was acknowledged before this call.
     pub async fn read_barrier(&self, deadline: Instant) -> Result<u64, ReadError> {
         if injected_bug::is_active("read-without-barrier") {
-            return Ok(self.shared.applied.borrow().map_or(0, |id| id.index()));
+            return Ok(self.node.shared.applied.borrow().map_or(0, |id| id.index()));
         }
-        if self.is_paused() {
+        if self.disk.is_paused() {
             return Err(ReadError::Paused);
         }
         let index = timeout_at(deadline, self.read_index()).await.map_err(|_| ReadError::NoQuorum)??;
         // An earlier reader may have seen rows whose events have not reached the caches yet.
-        let index = index.max(self.shared.visible_index());
-        let mut applied = self.shared.applied.subscribe();
+        let index = index.max(self.node.shared.visible_index());
+        let mut applied = self.node.shared.applied.subscribe();
         let wait = applied.wait_for(|applied| applied.is_some_and(|id| id.index() >= index));
         let wait = timeout_at(deadline, wait).await.map_err(|_| ReadError::Behind)?;
         wait.map(|applied| applied.map_or(0, |id| id.index())).map_err(|_| ReadError::Stopped)
@@ -39,24 +66,19 @@ impl<M: Machine> HostCore<M> {
 
     /// Confirms that this node was still the leader of `term` at some moment after this call began.
     pub async fn confirm_leader(&self, term: u64) -> Result<(), ReadError> {
-        if self.leader_checks.holds_lease(term) {
+        if self.node.leader_checks.holds_lease(term) {
             return Ok(());
         }
-        let read = self.leader_checks.confirm().await?;
+        let read = self.node.leader_checks.confirm().await?;
         if read.term == term { Ok(()) } else { Err(ReadError::NotLeader) }
-    }
-
-    /// Returns a consistent view of everything applied so far.
-    pub fn view(&self) -> std::io::Result<StateView> {
-        Ok(self.shared.view())
     }
 
     /// Returns the read index, which covers everything acknowledged before this call. Must run on the leader.
     pub(crate) async fn confirm_read(&self) -> Result<ReadIndex, ReadError> {
-        let term = self.leadership.borrow().term;
+        let term = self.node.leadership.borrow().term;
         match self.index_by_lease(term) {
             Some(index) => Ok(ReadIndex { term, index }),
-            None => self.leader_checks.confirm().await,
+            None => self.node.leader_checks.confirm().await,
         }
     }
 
@@ -64,39 +86,39 @@ impl<M: Machine> HostCore<M> {
     /// have seen rows that are written but not yet marked as applied, so later reads on peers must see them too.
     pub(crate) async fn confirm_peer_read(&self) -> Result<ReadIndex, ReadError> {
         let read = self.confirm_read().await?;
-        let index = read.index.max(self.shared.visible_index());
-        self.transport.commits().expedite(index);
+        let index = read.index.max(self.node.shared.visible_index());
+        self.node.transport.commits().expedite(index);
         Ok(ReadIndex { index, ..read })
     }
 
-    /// Like [`HostCore::confirm_read`], but uses the lease to skip the round trip to the Raft task. This is safe
+    /// Like [`Self::confirm_read`], but uses the lease to skip the round trip to the Raft task. This is safe
     /// because the leader applies its writes before acknowledging them, peers only apply up to the commit index that
     /// they were sent, and writes of earlier leaders precede this term's first entry. The lease proves that no other
     /// leader existed until after this check.
     fn index_by_lease(&self, term: u64) -> Option<u64> {
-        let applied = (*self.shared.applied.borrow())?;
+        let applied = (*self.node.shared.applied.borrow())?;
         if **applied.committed_leader_id() != term {
             return None;
         }
-        let index = applied.index().max(self.transport.commits().announced());
-        self.leader_checks.holds_lease(term).then_some(index)
+        let index = applied.index().max(self.node.transport.commits().announced());
+        self.node.leader_checks.holds_lease(term).then_some(index)
     }
 
     async fn read_index(&self) -> Result<u64, ReadError> {
-        let mut changes = self.leadership.clone();
+        let mut changes = self.node.leadership.clone();
         loop {
             // Mark the value as seen, or the wait for the next change would end at once.
             let leadership = *changes.borrow_and_update();
             let attempt = match leadership.leader {
                 None => Err(ReadError::NoLeader),
                 Some(_) if leadership.is_self => self.confirm_read().await.map(|read| read.index),
-                Some(leader) => self.read_batcher.read_index(|| self.request_read_index(leader)).await,
+                Some(leader) => self.batcher.read_index(|| self.request_read_index(leader)).await,
             };
             match attempt {
                 Err(ReadError::NotLeader | ReadError::NoLeader | ReadError::NoQuorum) => {
                     // Leadership is changing, or the lease has expired: wait for a change or a short pause. The
                     // caller's deadline bounds this loop.
-                    if let Ok(Err(_)) = tokio::time::timeout(self.retry_delay, changes.changed()).await {
+                    if let Ok(Err(_)) = tokio::time::timeout(self.node.retry_delay, changes.changed()).await {
                         // No further change of leadership will be published, and waiting for one would end at once.
                         return Err(ReadError::Stopped);
                     }
@@ -107,8 +129,8 @@ impl<M: Machine> HostCore<M> {
     }
 
     async fn request_read_index(&self, leader: u64) -> Result<u64, ReadError> {
-        let member = self.member(leader).ok_or(ReadError::NoLeader)?;
-        let client = self.transport.client(leader, &member);
+        let member = self.node.member(leader).ok_or(ReadError::NoLeader)?;
+        let client = self.node.transport.client(leader, &member);
         let mut rpc = client.rpc().map_err(|_| ReadError::NoLeader)?;
         match rpc.read_index(client.sign_with_timeout(ReadIndexRequest {})).await {
             Ok(reply) => Ok(reply.into_inner().index),

@@ -5,25 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
 
-use super::start::HostCore;
+use super::node::RaftNode;
 use crate::codec;
 use crate::lineage::{self, Lineage};
 use crate::machine::Machine;
 use crate::network::proto::HelloReply;
 use crate::types::NodeId;
 
-impl<M: Machine> HostCore<M> {
-    /// Returns this node's configured peer address, or an empty string.
-    pub(super) fn local_address(&self) -> String {
-        let from_profile = || Some(self.config.profile.as_ref()?.member.peer.clone());
-        self.config.address.clone().or_else(from_profile).unwrap_or_default()
-    }
-
-    /// Returns the address at which a member is reached, which may differ from the one in the membership.
-    pub fn peer_address(&self, node: NodeId) -> Option<String> {
-        self.transport.addresses.current(node)
-    }
-
+impl<M: Machine> RaftNode<M> {
     /// Searches for the members that are missing from `replies`, the latest replies from their current addresses.
     pub(super) async fn find_moved_members(&self, replies: &BTreeMap<NodeId, HelloReply>) {
         let addresses = &self.transport.addresses;

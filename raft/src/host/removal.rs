@@ -1,16 +1,13 @@
 //! Notifies a removed node of its removal. Raft log entries carry no timestamp, so each member records the time on its
 //! own disk. It includes that time when rejecting the removed node's vote request, and the node stops campaigning.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::time::{Duration, SystemTime};
 
 use tokio::sync::watch;
 
-use super::start::HostCore;
 use crate::codec;
 use crate::kv::{Batch, Read, Space};
-use crate::machine::Machine;
 use crate::storage::engine::Engine;
 use crate::types::NodeId;
 
@@ -26,7 +23,7 @@ fn key(node: NodeId) -> Vec<u8> {
 }
 
 /// Records the current time as a member's removal time, unless one is already recorded.
-fn record_time(engine: &dyn Engine, node: NodeId) -> io::Result<()> {
+pub(super) fn record_time(engine: &dyn Engine, node: NodeId) -> io::Result<()> {
     if removed_ms(engine, node)?.is_some() {
         return Ok(());
     }
@@ -39,25 +36,6 @@ fn record_time(engine: &dyn Engine, node: NodeId) -> io::Result<()> {
 /// Returns when a member was removed, in milliseconds since the epoch, if this node has recorded it.
 pub(crate) fn removed_ms(read: &dyn Read, node: NodeId) -> io::Result<Option<u64>> {
     read.get(Space::META, &key(node))?.map(|bytes| codec::decode(&bytes)).transpose()
-}
-
-impl<M: Machine> HostCore<M> {
-    /// Returns a watch that is set once a member has reported this node's removal.
-    pub fn removal(&self) -> watch::Receiver<Option<NodeRemoval>> {
-        self.transport.removal().subscribe()
-    }
-
-    pub(super) fn record_removal(&self, node: NodeId) -> io::Result<()> {
-        record_time(self.shared.engine.as_ref(), node)
-    }
-
-    /// Records the removal of each node in `members` that has since left, and updates `members`.
-    pub(super) fn check_removals(&self, members: &mut BTreeSet<NodeId>) -> io::Result<()> {
-        let current: BTreeSet<NodeId> = self.members().into_iter().map(|(id, _)| id).collect();
-        members.difference(&current).try_for_each(|id| self.record_removal(*id))?;
-        *members = current;
-        Ok(())
-    }
 }
 
 /// Records this node's removal, which a peer reported when it rejected a call.

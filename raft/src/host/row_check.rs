@@ -6,12 +6,12 @@
 use std::io;
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::start::HostCore;
+use super::node::RaftNode;
 use crate::apply::{StateHash, StateView};
 use crate::codec::log_key;
 use crate::kv::{KeyRange, Read, Space};
@@ -122,12 +122,18 @@ impl RowCheck {
     }
 }
 
-pub(super) async fn run<M: Machine>(core: Arc<HostCore<M>>, first: RowCheck) {
+/// Runs the checks, and stops the node if one finds damage.
+pub(super) struct Scrubber<M: Machine> {
+    node: Arc<RaftNode<M>>,
+    rows_checked: AtomicBool,
+}
+
+pub(super) async fn run<M: Machine>(scrubber: Arc<Scrubber<M>>, first: RowCheck) {
     let mut first = Some(first);
-    while core.failure().borrow().is_none() {
-        let check = first.take().unwrap_or_else(|| RowCheck::new(core.shared.view(), &core.log));
+    while scrubber.node.failure().borrow().is_none() {
+        let check = first.take().unwrap_or_else(|| RowCheck::new(scrubber.node.shared.view(), &scrubber.node.log));
         // If the error means corruption, housekeeping stops the node.
-        let result = core.run_row_check(check, SLEEP_FACTOR).await;
+        let result = scrubber.run_row_check(check, SLEEP_FACTOR).await;
         if let Err(error) = &result {
             tracing::warn!(%error, "could not check the rows of the disk");
         }
@@ -135,15 +141,22 @@ pub(super) async fn run<M: Machine>(core: Arc<HostCore<M>>, first: RowCheck) {
     }
 }
 
-impl<M: Machine> HostCore<M> {
+impl<M: Machine> Scrubber<M> {
+    pub fn new(node: &Arc<RaftNode<M>>) -> Self {
+        Scrubber {
+            node: node.clone(),
+            rows_checked: AtomicBool::new(false),
+        }
+    }
+
     /// Whether the rows have matched the state hash since startup. Until then, an absent row may mean data loss.
     pub fn has_checked_rows(&self) -> bool {
-        self.rows_checked.load(Ordering::Acquire) && self.failure.borrow().is_none()
+        self.rows_checked.load(Ordering::Acquire) && self.node.failure.borrow().is_none()
     }
 
     /// Checks all rows now, without throttling. If they are damaged, stops the node and returns the reason.
     pub async fn check_rows(&self) -> io::Result<Option<String>> {
-        self.run_row_check(RowCheck::new(self.shared.view(), &self.log), 0).await
+        self.run_row_check(RowCheck::new(self.node.shared.view(), &self.node.log), 0).await
     }
 
     async fn run_row_check(&self, mut check: RowCheck, sleep_factor: u32) -> io::Result<Option<String>> {
@@ -152,7 +165,7 @@ impl<M: Machine> HostCore<M> {
                 CheckStatus::Running => {}
                 CheckStatus::HashVerified | CheckStatus::Finished => self.rows_checked.store(true, Ordering::Release),
                 CheckStatus::Damaged(reason) => {
-                    self.mark_disk_unusable(reason);
+                    self.node.mark_disk_unusable(reason);
                     return Ok(Some(reason.clone()));
                 }
             }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 
-use super::start::HostCore;
+use super::node::RaftNode;
 use crate::apply::StateHash;
 use crate::apply_version;
 use crate::machine::Machine;
@@ -68,12 +68,7 @@ pub struct HostStatus {
     pub log_bytes_since_snapshot: u64,
 }
 
-impl<M: Machine> HostCore<M> {
-    /// Whether this node is receiving or installing a snapshot.
-    pub fn is_receiving_snapshot(&self) -> bool {
-        self.snapshot_slot.available_permits() == 0
-    }
-
+impl<M: Machine> RaftNode<M> {
     /// Returns the status of this node. Errors are storage errors.
     pub fn status(&self) -> std::io::Result<HostStatus> {
         let view = self.view()?;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-use super::start::HostCore;
+use super::node::RaftNode;
 use crate::apply::SharedState;
 use crate::kv::{Batch, Space};
 use crate::machine::{Machine, RowSweeper};
@@ -25,37 +25,45 @@ const RETRY_DELAY: Duration = Duration::from_secs(60);
 const STEPS_PER_ROUND: usize = 8;
 
 /// State shared between the sweep task and its waiters.
-#[derive(Default)]
-pub(super) struct SweepProgress {
+pub(super) struct Sweeps<M: Machine> {
+    node: Arc<RaftNode<M>>,
     wakeup: Notify,
     /// All rows that became dead up to this index have been deleted.
     swept_index: watch::Sender<u64>,
 }
 
-impl<M: Machine> HostCore<M> {
+impl<M: Machine> Sweeps<M> {
+    pub fn new(node: &Arc<RaftNode<M>>) -> Self {
+        Sweeps {
+            node: node.clone(),
+            wakeup: Notify::new(),
+            swept_index: watch::Sender::default(),
+        }
+    }
+
     /// Waits until this node has deleted the rows that the entries up to `index` have made dead.
     pub async fn wait_for_sweep(&self, index: u64) {
-        self.sweeps.wakeup.notify_one();
+        self.wakeup.notify_one();
         // This cannot fail, because `self` owns the sender.
-        let _ = self.sweeps.swept_index.subscribe().wait_for(|swept| *swept >= index).await;
+        let _ = self.swept_index.subscribe().wait_for(|swept| *swept >= index).await;
     }
 }
 
-pub(super) async fn run<M: Machine>(core: Arc<HostCore<M>>) {
-    while let Some(sweeper) = core.shared.machine.sweeper() {
-        if let Err(error) = sweep(&core, sweeper).await {
+pub(super) async fn run<M: Machine>(sweeps: Arc<Sweeps<M>>) {
+    while let Some(sweeper) = sweeps.node.shared.machine.sweeper() {
+        if let Err(error) = sweep(&sweeps, sweeper).await {
             tracing::warn!(%error, "could not delete dead rows");
             tokio::time::sleep(RETRY_DELAY).await;
         }
     }
-    core.sweeps.swept_index.send_replace(u64::MAX);
+    sweeps.swept_index.send_replace(u64::MAX);
 }
 
 /// Sweeps until a snapshot is installed, which may contain dead rows in ranges that this sweeper has already passed.
-async fn sweep<M: Machine>(core: &HostCore<M>, sweeper: Box<dyn RowSweeper>) -> io::Result<()> {
-    let mut sweep = Sweep { sweeper, generation: core.shared.generation(), unflushed: Vec::new() };
+async fn sweep<M: Machine>(sweeps: &Sweeps<M>, sweeper: Box<dyn RowSweeper>) -> io::Result<()> {
+    let mut sweep = Sweep { sweeper, generation: sweeps.node.shared.generation(), unflushed: Vec::new() };
     loop {
-        let shared = core.shared.clone();
+        let shared = sweeps.node.shared.clone();
         let started = Instant::now();
         let applied = shared.applied.borrow().map_or(0, |id| id.index());
         let work = move || sweep.run_round(&shared).map(|outcome| (sweep, outcome));
@@ -65,8 +73,8 @@ async fn sweep<M: Machine>(core: &HostCore<M>, sweeper: Box<dyn RowSweeper>) -> 
             // Sleep as long as the round took, to use at most half a core.
             RoundOutcome::More => tokio::time::sleep(started.elapsed()).await,
             RoundOutcome::Done => {
-                core.sweeps.swept_index.send_replace(applied);
-                let _ = tokio::time::timeout(IDLE_DELAY, core.sweeps.wakeup.notified()).await;
+                sweeps.swept_index.send_replace(applied);
+                let _ = tokio::time::timeout(IDLE_DELAY, sweeps.wakeup.notified()).await;
             }
             RoundOutcome::SnapshotInstalled => {
                 tokio::time::sleep(IDLE_DELAY).await;

@@ -12,12 +12,11 @@ use tonic::{Request, Response, Status};
 use super::admission::NO_QUORUM;
 use super::{Applicant, Founders, JoinState, MemberIdentity};
 use crate::codec;
-use crate::host::root_cause;
 use crate::network::proto::join_client::JoinClient;
 use crate::network::proto::join_server::{Join, JoinServer};
 use crate::network::proto::peer_client::PeerClient;
 use crate::network::proto::{HelloReply, HelloRequest, Record};
-use crate::network::{ChannelKind, ChannelPool, Dialer, SECRET_KEY, SharedSecret};
+use crate::network::{ChannelKind, ChannelPool, Dialer, SECRET_KEY, SharedSecret, root_cause};
 
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout for calls that write to disk.
@@ -147,7 +146,7 @@ impl JoinRpcClient {
 async fn await_reply<T: DeserializeOwned>(timeout: Duration, call: impl Future<Output = Reply>) -> Result<T, String> {
     let reply = tokio::time::timeout(timeout, call).await.map_err(|_| "no answer in time")?;
     let reply = reply.map_err(|status| match status.code() {
-        tonic::Code::Unimplemented => "this is no peer port, or that of an older version of Roost".to_owned(),
+        tonic::Code::Unimplemented => "this is no peer port".to_owned(),
         _ => root_cause(&status),
     })?;
     codec::decode(&reply.into_inner().record).map_err(|error| error.to_string())

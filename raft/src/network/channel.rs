@@ -1,6 +1,7 @@
 //! Connections to peers: few and long-lived. They detect a dead peer quickly and reconnect quickly.
 
 use std::collections::BTreeMap;
+use std::error::Error;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,6 +12,7 @@ use parking_lot::Mutex;
 use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
+use tonic::Status;
 use tonic::transport::{Channel, Endpoint, Uri};
 
 use super::resolver::SYSTEM_RESOLVER;
@@ -118,6 +120,12 @@ pub fn enable_keepalive(stream: &TcpStream) -> io::Result<()> {
     sockopt::set_tcp_keepidle(stream, PROBE_INTERVAL)?;
     sockopt::set_tcp_keepintvl(stream, PROBE_INTERVAL)?;
     Ok(sockopt::set_socket_keepalive(stream, true)?)
+}
+
+/// Returns why a call has failed. The outer causes of a broken connection only say "transport error".
+pub fn root_cause(status: &Status) -> String {
+    let causes = std::iter::successors(status.source(), |&cause| cause.source());
+    causes.last().map_or_else(|| status.message().to_owned(), ToString::to_string)
 }
 
 #[cfg(test)]

@@ -24,7 +24,7 @@ pub mod proto {
 
 pub(crate) use append::append_service;
 pub use append::{AppendService, decode_request as decode_append, put_request as put_append};
-pub use channel::{BoxedIo, Dialer, Duplex, connect_tcp, dial_tcp, enable_keepalive};
+pub use channel::{BoxedIo, Dialer, Duplex, connect_tcp, dial_tcp, enable_keepalive, root_cause};
 pub(crate) use channel::{ChannelKind, ChannelPool};
 pub use client::{PeerClient, PeerTransport};
 pub use demux::{PeerConnection, demux};

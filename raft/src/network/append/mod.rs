@@ -17,7 +17,8 @@ use crate::record::StableFormat;
 use crate::types::{TypeConfig, Vote};
 
 pub use client::{AppendConnection, AppendStream, ConnectFuture};
-pub use service::{AppendService, append_service};
+pub use service::AppendService;
+pub(crate) use service::append_service;
 
 type Request = AppendEntriesRequest<TypeConfig>;
 /// A peer's reply: Raft's result, or the reason why there is none.

@@ -13,7 +13,7 @@ use tokio::task::unconstrained;
 
 use super::{AppendReply, Request, decode_request};
 use crate::codec;
-use crate::host::HostCore;
+use crate::host::{DiskMonitor, RaftNode};
 use crate::machine::Machine;
 use crate::network::demux::PeerConnection;
 use crate::network::frames::FramedIo;
@@ -32,12 +32,13 @@ const REPLY_BYTES_MAX: usize = 64 << 10;
 /// Serves one append connection until it ends.
 pub type AppendService = Arc<dyn Fn(PeerConnection) -> BoxFuture<'static, ()> + Send + Sync>;
 
-/// Returns the service for leaders that append to `host`.
-pub fn append_service<M: Machine>(host: Arc<HostCore<M>>) -> AppendService {
+/// Returns the service for leaders that append to `node`.
+pub(crate) fn append_service<M: Machine>(node: Arc<RaftNode<M>>, disk: DiskMonitor<M>) -> AppendService {
     Arc::new(move |conn| {
-        let host = host.clone();
+        let node = node.clone();
+        let disk = disk.clone();
         Box::pin(async move {
-            match serve(host, conn).await {
+            match serve(&node, &disk, conn).await {
                 Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                     tracing::warn!(%error, "invalid data from a peer; closing its connection");
                 }
@@ -48,28 +49,28 @@ pub fn append_service<M: Machine>(host: Arc<HostCore<M>>) -> AppendService {
     })
 }
 
-async fn serve<M: Machine>(host: Arc<HostCore<M>>, mut conn: PeerConnection) -> io::Result<()> {
+async fn serve<M: Machine>(node: &RaftNode<M>, disk: &DiskMonitor<M>, mut conn: PeerConnection) -> io::Result<()> {
     let on_authenticated = conn.on_authenticated.take();
     let mut frames = conn.into_frames(HANDSHAKE_BYTES_MAX);
-    let handshake = accept_handshake(&mut frames, |claims| authenticate(&host, claims, true).map(|_| ()));
+    let handshake = accept_handshake(&mut frames, |claims| authenticate(node, claims, true).map(|_| ()));
     if tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await?? {
         if let Some(notify) = on_authenticated {
             notify();
         }
-        serve_requests(frames, |request| append(host.clone(), request)).await?;
+        serve_requests(frames, |request| append(node, disk, request)).await?;
     }
     Ok(())
 }
 
-async fn append<M: Machine>(host: Arc<HostCore<M>>, request: Request) -> AppendReply {
+async fn append<M: Machine>(node: &RaftNode<M>, disk: &DiskMonitor<M>, request: Request) -> AppendReply {
     // Heartbeats have no entries, so a node paused for low disk space still knows its leader and grants the lease.
-    if !request.entries.is_empty() && host.is_paused() {
+    if !request.entries.is_empty() && disk.is_paused() {
         tokio::time::sleep(REJECT_DELAY).await;
         return Err("this node is short of disk space and appends no entries".to_owned());
     }
     let prev = request.prev_log_id;
-    host.check_history(&request.vote, prev.into_iter().chain(request.entries.iter().map(|entry| entry.log_id)))?;
-    let result = host.raft.append_entries(request).await.map_err(|fatal| fatal.to_string())?;
+    node.check_history(&request.vote, prev.into_iter().chain(request.entries.iter().map(|entry| entry.log_id)))?;
+    let result = node.raft.append_entries(request).await.map_err(|fatal| fatal.to_string())?;
     // The wire format has no field for the conflict hint.
     Ok(result.map_err(Into::into))
 }
