@@ -2,7 +2,6 @@
 
 use roost_cluster::call_error::CallError;
 use roost_cluster::lookup::require_database;
-use roost_cluster::metastore::reply;
 use roost_cluster::rpc::handler::CallContext;
 use roost_milvus::schema;
 use roost_state_machine::error::Rejection;
@@ -12,7 +11,8 @@ use roost_state_machine::pb::milvus::{
     AlterAliasRequest, CreateAliasRequest, DescribeAliasRequest, DescribeAliasResponse, DropAliasRequest,
     ListAliasesRequest, ListAliasesResponse,
 };
-use roost_state_machine::state::{AliasCommand, Command, Reply, View};
+use roost_state_machine::state::catalog::alias::{AlterAlias, CreateAlias, DropAlias};
+use roost_state_machine::state::View;
 
 use super::catalog::Catalog;
 
@@ -24,9 +24,9 @@ impl Catalog {
         let collection = collection_name.trim().to_owned();
         schema::check_alias(&alias)?;
         self.check_new_name("alias", &alias)?;
-        let command = AliasCommand::Create { database: request.database(db_name).to_owned(), alias, collection };
-        let extract = reply!(Reply::AliasSet { .. } => ());
-        self.metastore.propose(&request.call, Command::Alias(command), extract).await
+        let command =
+            CreateAlias { database: request.database(db_name).to_owned(), alias, collection };
+        self.metastore.propose(&request.call, command).await.map(drop)
     }
 
     /// Must run on the leader. The alias must exist.
@@ -35,10 +35,10 @@ impl Catalog {
         let alias = alias.trim().to_owned();
         let collection = collection_name.trim().to_owned();
         schema::check_alias(&alias)?;
-        let command = AliasCommand::Alter { database: request.database(db_name).to_owned(), alias, collection };
-        let extract = reply!(Reply::AliasSet { .. } => ());
-        let result = self.metastore.propose(&request.call, Command::Alias(command), extract).await;
-        result.map_err(|error| error.map(strip_database))
+        let command =
+            AlterAlias { database: request.database(db_name).to_owned(), alias, collection };
+        let result = self.metastore.propose(&request.call, command).await;
+        result.map(drop).map_err(|error| error.map(strip_database))
     }
 
     /// Must run on the leader. Dropping a missing alias is a success, but the database must exist.
@@ -49,9 +49,8 @@ impl Catalog {
         if schema::check_alias(alias).is_err() {
             return self.require_database(&request.call, database).await;
         }
-        let command = AliasCommand::Drop { database: database.to_owned(), alias: alias.to_owned() };
-        let extract = reply!(Reply::AliasDropped { .. } => ());
-        self.metastore.propose(&request.call, Command::Alias(command), extract).await
+        let command = DropAlias { database: database.to_owned(), alias: alias.to_owned() };
+        self.metastore.propose(&request.call, command).await.map(drop)
     }
 
     pub async fn describe_alias(

@@ -7,7 +7,7 @@ use prometheus_client::metrics::counter::Counter;
 use roost_cluster::call::Call;
 use roost_cluster::call_error::CallError;
 use roost_cluster::lookup::{require_collection, require_database};
-use roost_cluster::metastore::{Metastore, reply};
+use roost_cluster::metastore::Metastore;
 use roost_cluster::rpc::handler::CallContext;
 use roost_milvus::nodes::VersionGate;
 use roost_milvus::nodes::milvus_channel::MilvusCluster;
@@ -17,7 +17,7 @@ use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::rootcoord::{AllocIdRequest, AllocIdResponse};
 use roost_state_machine::pb::schema::FieldSchema;
 use roost_state_machine::pb::{common, store};
-use roost_state_machine::state::{AllocId, Command, Reply};
+use roost_state_machine::state::{AllocId, Reply};
 
 use super::cache::MetadataCache;
 
@@ -50,8 +50,7 @@ impl Catalog {
             let max = IDS_PER_REQUEST_MAX;
             return Err(Rejection::invalid(format!("cannot allocate {count} ids, 1 to {max} are possible")).into());
         }
-        let first = reply!(Reply::IdsAllocated { first, .. } => first);
-        let id = self.metastore.propose(&request.call, Command::AllocId(AllocId { count }), first).await?;
+        let id = self.metastore.propose(&request.call, AllocId { count }).await?.first;
         self.allocated_ids.inc_by(count.into());
         Ok(AllocIdResponse { status: Some(common::Status::default()), id, count })
     }
@@ -71,7 +70,7 @@ impl Catalog {
     /// log. That attempt may be what made the check fail, so its reply is returned instead.
     pub async fn unless_committed(&self, call: &Call, check: Result<(), CallError>) -> Result<(), CallError> {
         match check {
-            Err(CallError::Rejected(reason)) => self.metastore.reject(call, reason, |_| Ok(())).await,
+            Err(CallError::Rejected(reason)) => self.metastore.reject::<Reply>(call, reason).await.map(drop),
             other => other,
         }
     }

@@ -4,7 +4,6 @@ use roost_cluster::call::Call;
 use roost_cluster::call_error::CallError;
 use roost_cluster::change_barrier::BarrierScope;
 use roost_cluster::lookup::{all_databases, require_database};
-use roost_cluster::metastore::reply;
 use roost_cluster::rpc::handler::CallContext;
 use roost_milvus::schema;
 use roost_querycoord::configure_loads;
@@ -15,7 +14,7 @@ use roost_state_machine::pb::milvus::{
     CreateDatabaseRequest, DropDatabaseRequest, ListDatabasesRequest, ListDatabasesResponse,
 };
 use roost_state_machine::pb::store;
-use roost_state_machine::state::{self, AlterDatabase, Command, CreateDatabase, DropDatabase, LoadSettings, Reply};
+use roost_state_machine::state::{self, AlterDatabase, CreateDatabase, DropDatabase, LoadSettings,};
 
 use super::catalog::Catalog;
 
@@ -31,19 +30,16 @@ impl Catalog {
             ts: self.metastore.timestamp(&request.call).await?,
             limits: state::DdlLimits::from(&self.metastore.config().limits),
         };
-        let extract = reply!(Reply::DatabaseCreated { .. } => ());
-        self.metastore.propose(&request.call, Command::CreateDatabase(command), extract).await
+        self.metastore.propose(&request.call, command).await.map(drop)
     }
 
     /// Must run on the leader. The database must be empty. Dropping a missing database is a success.
     pub async fn drop_database(&self, request: &CallContext<DropDatabaseRequest>) -> Result<(), CallError> {
         let name = &request.message.db_name;
         schema::check_database(name)?;
-        let done = reply!(Reply::DatabaseDropped { .. } => ());
-        let command = Command::DropDatabase(DropDatabase { name: name.clone() });
-        match self.metastore.propose(&request.call, command, done).await {
+        match self.metastore.propose(&request.call, DropDatabase { name: name.clone() }).await {
             Err(CallError::Committed(Rejection::DatabaseNotFound { .. })) => Ok(()),
-            done => done,
+            result => result.map(drop),
         }
     }
 
@@ -60,19 +56,15 @@ impl Catalog {
         }
         let set = schema::altered_database_properties(set, delete, self.dialect()?)?;
         let affects_loads = LoadSettings::has_any_key(&set);
-        let command = Command::AlterDatabase(AlterDatabase { name: name.to_owned(), set, delete: delete.to_vec() });
-        let result = self
-            .metastore
-            .commit(call, command, reply!(Reply::DatabaseAltered { database_id, .. } => database_id))
-            .await;
-        let database_id = result.map_err(|error| {
+        let command = AlterDatabase { name: name.to_owned(), set, delete: delete.to_vec() };
+        let altered = self.metastore.commit(call, command).await.map_err(|error| {
             error.map(|error| match error {
                 Rejection::DatabaseNotFound { .. } => error.context("failed to get database by name"),
                 other => other,
             })
         })?;
         if affects_loads {
-            self.reconfigure_loads(call, database_id).await?;
+            self.reconfigure_loads(call, altered.database_id).await?;
         }
         self.metastore.wait_until_usable(call, &BarrierScope::ProxyCaches).await
     }
@@ -80,11 +72,7 @@ impl Catalog {
     async fn reconfigure_loads(&self, call: &Call, database_id: i64) -> Result<(), CallError> {
         let ids =
             self.metastore.list(call, move |view| Ok(view.collection_ids(database_id, None, usize::MAX)?)).await?;
-        match configure_loads(&self.metastore, call, ids, None).await {
-            // During a rolling upgrade of Roost, the properties apply only to later loads.
-            Err(CallError::Rejected(Rejection::NotSupported { .. })) => Ok(()),
-            result => result,
-        }
+        configure_loads(&self.metastore, call, ids, None).await
     }
 
     /// Returns all databases, ordered by name.

@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 
 use roost_cluster::call_error::CallError;
 use roost_cluster::lookup::require_collection;
-use roost_cluster::metastore::reply;
 use roost_cluster::rpc::handler::CallContext;
 use roost_datacoord::statistics::row_count;
 use roost_milvus::schema;
@@ -16,7 +15,7 @@ use roost_state_machine::pb::milvus::{
     HasPartitionRequest, ShowPartitionsRequest, ShowPartitionsResponse, ShowType,
 };
 use roost_state_machine::pb::{common, store};
-use roost_state_machine::state::{self, Command, CreatePartition, DEFAULT_PARTITION, DropPartition, Reply, View};
+use roost_state_machine::state::{self, CreatePartition, DEFAULT_PARTITION, DropPartition, View};
 
 use super::catalog::Catalog;
 use super::visibility::{Reader, hidden_partitions};
@@ -39,8 +38,7 @@ impl Catalog {
             ts: self.metastore.timestamp(&request.call).await?,
             limits: state::DdlLimits::from(&self.metastore.config().limits),
         };
-        let extract = reply!(Reply::PartitionCreated { partition_id, .. } => partition_id);
-        self.metastore.propose(&request.call, Command::CreatePartition(command), extract).await
+        Ok(self.metastore.propose(&request.call, command).await?.partition_id)
     }
 
     /// Must run on the leader. Dropping a missing partition is a success.
@@ -57,8 +55,7 @@ impl Catalog {
             name: partition_name.clone(),
             collection: collection_name.clone(),
         };
-        let extract = reply!(Reply::PartitionDropped { .. } => ());
-        self.metastore.propose(&request.call, Command::DropPartition(command), extract).await
+        self.metastore.propose(&request.call, command).await.map(drop)
     }
 
     /// Gives a release the time to reach the delegators. The drop of a partition that they still search is refused.
@@ -128,10 +125,9 @@ impl Catalog {
                 list_loaded(view, &mut list, row.id, &names)?;
             } else {
                 let hidden = if reader == Reader::Proxy { hidden_partitions(view, row.id)? } else { BTreeMap::new() };
-                view.partitions_of(&row)?
-                    .into_iter()
-                    .filter(|partition| !hidden.contains_key(&partition.id))
-                    .for_each(|partition| describe::push_partition(&mut list, partition));
+                for partition in view.partitions_of(&row)?.into_iter().filter(|row| !hidden.contains_key(&row.id)) {
+                    describe::push_partition(&mut list, partition);
+                }
             }
             Ok((row.id, list))
         };

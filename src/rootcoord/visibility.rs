@@ -16,7 +16,7 @@ use roost_state_machine::pb::messages::MessageType;
 use roost_state_machine::pb::milvus::{ShowPartitionsRequest, ShowPartitionsResponse};
 use roost_state_machine::pb::store::BroadcastTask;
 use roost_state_machine::state::cluster::worker;
-use roost_state_machine::state::{PARTITION_ANNOUNCED_SINCE, View};
+use roost_state_machine::state::View;
 
 use crate::LookupScope;
 use crate::catalog::Catalog;
@@ -83,19 +83,14 @@ impl Catalog {
         Ok(value)
     }
 
-    /// Returns the partitions that a proxy may see. If the apply version (the cluster-wide feature version) is too old
-    /// for [`hidden_partitions`], waits for the WALs instead.
+    /// Returns the partitions that a proxy may see.
     pub(crate) async fn visible_partitions(
         &self,
         request: &CallContext<ShowPartitionsRequest>,
         lookup: LookupScope,
     ) -> Result<ShowPartitionsResponse, CallError> {
-        let read = || self.list_partitions(request, lookup, Reader::Proxy);
-        if self.metastore.local_view()?.apply_version()? < PARTITION_ANNOUNCED_SINCE {
-            return self.read_after_wal(&request.call, Reader::Proxy, read).await;
-        }
         // Do not wait: the proxy merges this reply with an earlier description, and the name could be reused meanwhile.
-        Ok(read().await?.1)
+        Ok(self.list_partitions(request, lookup, Reader::Proxy).await?.1)
     }
 
     /// Waits, with a timeout, until proxies can see these partitions: a client may write to any partition it sees.
@@ -157,12 +152,10 @@ fn blocking_broadcasts(view: &View<'_>, collection_id: i64) -> io::Result<Vec<Br
     let mut blocking = Vec::new();
     // A proxy describes a collection for most DDL, which must work without streaming nodes.
     let awaits_creations = !tasks.is_empty() && has_streaming_node(view)?;
-    let awaits_partitions = awaits_creations && view.apply_version()? < PARTITION_ANNOUNCED_SINCE;
     for task in tasks {
         let is_blocking = match task.kind() {
             MessageType::TruncateCollection => true,
             MessageType::CreateCollection => awaits_creations,
-            MessageType::CreatePartition => awaits_partitions,
             _ => view.broadcasts().changes_schema(&task)?,
         };
         blocking.extend(is_blocking.then_some(task));
@@ -175,7 +168,7 @@ fn blocking_broadcasts(view: &View<'_>, collection_id: i64) -> io::Result<Vec<Br
 pub(crate) fn hidden_partitions(view: &View<'_>, collection_id: i64) -> io::Result<BTreeMap<i64, BroadcastTask>> {
     let mut tasks = view.broadcasts().undelivered(collection_id)?;
     tasks.retain(|task| task.kind() == MessageType::CreatePartition && task.unacked() > 0);
-    if tasks.is_empty() || !has_streaming_node(view)? || view.apply_version()? < PARTITION_ANNOUNCED_SINCE {
+    if tasks.is_empty() || !has_streaming_node(view)? {
         return Ok(BTreeMap::new());
     }
     let mut hidden = BTreeMap::new();

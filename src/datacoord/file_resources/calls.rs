@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 use roost_cluster::call::Call;
 use roost_cluster::call_error::CallError;
 use roost_cluster::client::data::{FileResource, ListResourcesResponse};
-use roost_cluster::metastore::reply;
 use roost_cluster::rpc::handler::CallContext;
 use roost_milvus::nodes::file_resources::{sync_nodes, sync_streaming_nodes, target_nodes};
 use roost_raft::kv::Read;
@@ -17,9 +16,10 @@ use roost_state_machine::pb::milvus::{
 };
 use roost_state_machine::pb::{common, store};
 use roost_state_machine::state::catalog::file_resource;
+use roost_state_machine::state::catalog::file_resource::{AddFileResource, RemoveFileResource};
 use roost_state_machine::state::catalog::name::QualifiedName;
 use roost_state_machine::state::cluster::worker::{Feature, check_available, has_milvus3};
-use roost_state_machine::state::{Command, FileResourceCommand, Reply, View};
+use roost_state_machine::state::View;
 
 use super::path;
 use crate::DataCoord;
@@ -52,8 +52,8 @@ impl DataCoord {
         check_available(self.metastore.view(call).await?.as_ref(), Feature::FileResources)?;
         file_resource::validate(name, path)?;
         path::check(&self.storage, path).await?;
-        let command = FileResourceCommand::Add { name: name.to_owned(), path: path.to_owned() };
-        let changed = self.change_resources(call, command).await?;
+        let command = AddFileResource { name: name.to_owned(), path: path.to_owned() };
+        let changed = self.metastore.propose(call, command).await?.changed;
         self.sync_resources(call, "add").await?;
         Ok(changed)
     }
@@ -65,7 +65,7 @@ impl DataCoord {
             return Ok(false);
         }
         self.wait_for_drops(call).await?;
-        let changed = self.change_resources(call, FileResourceCommand::Remove { name: name.to_owned() }).await?;
+        let changed = self.metastore.propose(call, RemoveFileResource { name: name.to_owned() }).await?.changed;
         if changed {
             self.sync_resources(call, "remove").await?;
         }
@@ -94,11 +94,6 @@ impl DataCoord {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
-    }
-
-    async fn change_resources(&self, call: &Call, command: FileResourceCommand) -> Result<bool, CallError> {
-        let changed = reply!(Reply::FileResourceSet { changed } => changed);
-        self.metastore.propose(call, Command::FileResource(command), changed).await
     }
 
     /// Sends the list to all nodes and waits for them. The leader's sync task retries the nodes that fail here.

@@ -14,10 +14,11 @@ use roost_cluster::raft_node::StateChange;
 use roost_milvus::proxies::ProxyRegistry;
 use roost_platform::process::backoff::Backoff;
 use roost_state_machine::pb::store::{self, PChannelState};
-use roost_state_machine::state::closing::{self, CloseCollection};
-use roost_state_machine::state::data::collection_snapshot::{SnapshotCommand, SnapshotView};
+use roost_state_machine::state::catalog::collection::{CloseCollection, closing};
+use roost_state_machine::state::data::collection_snapshot::{CutSnapshot, FailSnapshotJob};
+use roost_state_machine::state::data::collection_snapshot::SnapshotView;
 use roost_state_machine::state::streaming::replayed_drop;
-use roost_state_machine::state::{CollectionChange, Command, Event};
+use roost_state_machine::state::Event;
 
 use super::{FlushError, Flusher};
 use crate::{DataCoord, limits};
@@ -142,23 +143,22 @@ impl Term<'_> {
         *unsaved += u32::from(matches!(result, Err(FlushError::NotSaved(_))));
         let is_hopeless = matches!(result, Err(FlushError::Refused(_)))
             || replayed_drop::has_closed_vchannel(self.leader.view()?.as_ref(), collection)?;
-        let close = |is_flushed| CollectionChange::Close(CloseCollection { collection_id: collection.id, is_flushed });
-        let command = match (work, result) {
-            (Work::Drop { .. }, Ok(_)) => Command::Collection(close(true)),
+        let close = |is_flushed| CloseCollection { collection_id: collection.id, is_flushed };
+        match (work, result) {
+            (Work::Drop { .. }, Ok(_)) => self.leader.propose(close(true)).await.map(drop),
             (Work::Drop { collection_id }, Err(error)) if is_hopeless || *unsaved >= DROP_ATTEMPTS => {
                 tracing::warn!(collection_id, %error, "a dropped collection is closed without its last writes");
-                Command::Collection(close(false))
+                self.leader.propose(close(false)).await.map(drop)
             }
-            (Work::Snapshot { id, .. }, Ok(cut)) => Command::CollectionSnapshot(SnapshotCommand::Cut { id, cut }),
+            (Work::Snapshot { id, .. }, Ok(cut)) => self.leader.propose(CutSnapshot { id, cut }).await.map(drop),
             (Work::Snapshot { id, .. }, Err(error)) if is_hopeless => {
-                Command::CollectionSnapshot(SnapshotCommand::Fail { job: id, reason: error.to_string() })
+                self.leader.propose(FailSnapshotJob { job: id, reason: error.to_string() }).await.map(drop)
             }
             (_, Err(error)) => {
                 tracing::info!(?work, %error, "a flush has not ended; retrying");
-                return Ok(());
+                Ok(())
             }
-        };
-        self.leader.propose(command).await.map(drop)
+        }
     }
 
     /// Thousands of drops may wait for the next streaming node, and should not all poll for it in short intervals.

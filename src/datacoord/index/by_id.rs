@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use roost_cluster::call_error::CallError;
-use roost_cluster::metastore::reply;
 use roost_cluster::rpc::handler::CallContext;
 use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::common::{self, IndexState, KeyValuePair};
@@ -19,7 +18,7 @@ use roost_state_machine::pb::store;
 use roost_state_machine::state::catalog::param_key::INDEX_TYPE;
 use roost_state_machine::state::engine::limits::MAX_INDEX_DEFINITION_BYTES;
 use roost_state_machine::state::{
-    AlterIndex, Command, CreateIndex, DropIndex, IndexCommand, IndexReply, JSON_PATH, Properties, Reply, View, to_pairs,
+    AlterIndex, CreateIndex, DropIndex, JSON_PATH, Properties, View, to_pairs,
 };
 
 use super::progress::{CountMode, IndexProgress};
@@ -98,8 +97,7 @@ impl DataCoord {
             ts: self.metastore.timestamp(&ctx.call).await?,
         };
         check_size(&command, field)?;
-        let done = reply!(Reply::Index(IndexReply::Created { .. }) => ());
-        self.metastore.propose(&ctx.call, Command::Index(IndexCommand::Create(command)), done).await
+        self.metastore.propose(&ctx.call, command).await.map(drop)
     }
 
     /// Sets or deletes parameters that may change while the collection is not loaded. Must run on the leader.
@@ -125,8 +123,7 @@ impl DataCoord {
             delete: delete_keys.clone(),
             ts: self.metastore.timestamp(&request.call).await?,
         };
-        let done = reply!(Reply::Index(IndexReply::Altered { .. }) => ());
-        self.metastore.propose(&request.call, Command::Index(IndexCommand::Alter(command)), done).await
+        self.metastore.propose(&request.call, command).await.map(drop)
     }
 
     /// Deletes an index. Must run on the leader. A missing index is a success. Without a name the collection's only
@@ -138,8 +135,7 @@ impl DataCoord {
             return Ok(());
         }
         let command = DropIndex { collection_id: *collection_id, name: index_name.clone() };
-        let done = reply!(Reply::Index(IndexReply::Dropped { .. }) => ());
-        self.metastore.propose(&request.call, Command::Index(IndexCommand::Drop(command)), done).await
+        self.metastore.propose(&request.call, command).await.map(drop)
     }
 
     /// Describes one index, or all if the name is empty. Only unindexed rows written by `timestamp` (0: the index's

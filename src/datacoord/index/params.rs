@@ -67,19 +67,7 @@ pub(crate) fn build_spec(
     if is_v3 && data_type == DataType::Text {
         return Err(Rejection::invalid("TEXT field does not support user-created scalar index"));
     }
-    if let Some(index_type) = params.get(INDEX_TYPE).filter(|index_type| !index_type.is_empty()) {
-        check_mmap(index_type, &params)
-            .map_err(|reason| Rejection::invalid(format!("invalid mmap type params: {reason}")))?;
-        let is_known =
-            vector_types::find_available(index_type, settings, is_v3).is_some() || scalar::is_known(index_type);
-        if *index_type != vector_types::AUTOINDEX && !is_known {
-            return Err(Rejection::ParameterUnexpected {
-                expected: "valid index".to_owned(),
-                actual: format!("invalid index type: {index_type}"),
-                detail: String::new(),
-            });
-        }
-    }
+    check_index_type(settings, &params, is_v3)?;
     check_warmup(&params, is_v3)?;
     let mut spec = IndexSpec {
         type_params: Vec::new(),
@@ -108,6 +96,22 @@ pub(crate) fn build_spec(
     spec.type_params = field.type_params.iter().filter(keep).map(pair).collect();
     spec.index_params = params.into_iter().collect();
     Ok(spec)
+}
+
+/// Checks that a requested index type exists, and that it supports the requested mmap setting.
+fn check_index_type(settings: &IndexConfig, params: &ParamMap, is_v3: bool) -> Result<(), Rejection> {
+    let Some(index_type) = params.get(INDEX_TYPE).filter(|index_type| !index_type.is_empty()) else { return Ok(()) };
+    check_mmap(index_type, params)
+        .map_err(|reason| Rejection::invalid(format!("invalid mmap type params: {reason}")))?;
+    let is_known = vector_types::find_available(index_type, settings, is_v3).is_some() || scalar::is_known(index_type);
+    if *index_type != vector_types::AUTOINDEX && !is_known {
+        return Err(Rejection::ParameterUnexpected {
+            expected: "valid index".to_owned(),
+            actual: format!("invalid index type: {index_type}"),
+            detail: String::new(),
+        });
+    }
+    Ok(())
 }
 
 /// Merges the top-level parameters and those nested under [`PARAMS`] into one map.

@@ -1,4 +1,4 @@
-//! Lists dropped collections and recovers them ("undrop"). The rules are in `state/collection/undrop`.
+//! Lists dropped collections and recovers them ("undrop"). The rules are in `state/catalog/collection/undrop`.
 //!
 //! - `files`: checks that a collection's files exist; `task`: the leader task; this file: the operator RPCs.
 
@@ -16,7 +16,6 @@ use roost_cluster::client::data::{
     DroppedCollection, ListDroppedCollectionsRequest, ListDroppedCollectionsResponse, UndropCollectionRequest,
     UndropCollectionResponse,
 };
-use roost_cluster::metastore::reply;
 use roost_cluster::rpc::handler::CallContext;
 use roost_config::ObjectStoreConfig;
 use roost_raft::kv::Read;
@@ -25,7 +24,7 @@ use roost_state_machine::pb::store::{self, DroppedState};
 use roost_state_machine::state::catalog::name::database_or_default;
 use roost_state_machine::state::streaming::orphan;
 use roost_state_machine::state::undrop::{UndropCollection, UndropView};
-use roost_state_machine::state::{CollectionChange, Command, DdlLimits, Reply, View, closing, physical_ms};
+use roost_state_machine::state::{ DdlLimits, View, closing, physical_ms};
 pub(crate) use task::DroppedCollectionTask;
 
 use crate::DataCoord;
@@ -143,17 +142,16 @@ impl DataCoord {
         &self,
         request: &CallContext<UndropCollectionRequest>,
     ) -> Result<UndropCollectionResponse, CallError> {
-        let expected = reply!(Reply::CollectionCreated { collection_id, .. } => collection_id);
-        let id = match self.prepare_undrop(request).await {
-            Ok(command) => self.metastore.propose(&request.call, command, expected).await?,
+        let created = match self.prepare_undrop(request).await {
+            Ok(command) => self.metastore.propose(&request.call, command).await?,
             // An earlier attempt of this call may have succeeded, in which case `reject` returns that attempt's reply.
-            Err(CallError::Rejected(reason)) => self.metastore.reject(&request.call, reason, expected).await?,
+            Err(CallError::Rejected(reason)) => self.metastore.reject(&request.call, reason).await?,
             Err(other) => return Err(other),
         };
-        self.wait_for_undrop(&request.call, id).await
+        self.wait_for_undrop(&request.call, created.collection_id).await
     }
 
-    async fn prepare_undrop(&self, request: &CallContext<UndropCollectionRequest>) -> Result<Command, CallError> {
+    async fn prepare_undrop(&self, request: &CallContext<UndropCollectionRequest>) -> Result<UndropCollection, CallError> {
         let CallContext { call, message, .. } = request;
         self.metastore.read_barrier(call).await?;
         let query = message.clone();
@@ -168,8 +166,9 @@ impl DataCoord {
             return Err(Rejection::invalid(detail).into());
         }
         // Apply refuses an expired collection for good, so advice to wait would mislead.
-        if row.state() != DroppedState::Expired {
-            self.check_orphans(row.id)?;
+        if row.state() != DroppedState::Expired && self.has_unopened_wal()? {
+            let detail = format!("collection {} cannot get new channels: {}", row.id, orphan::NOT_REPLAYED);
+            return Err(Rejection::invalid(detail).into());
         }
         if !message.skip_file_check && row.state() == DroppedState::Kept {
             self.check_files(row.id).await?;
@@ -179,13 +178,12 @@ impl DataCoord {
         }
         let definition = UndropView::new(self.metastore.local_view()?.as_ref()).definition(row.id)?;
         self.sync_file_resources_for(call, &definition.unwrap_or_default()).await?;
-        let command = UndropCollection {
+        Ok(UndropCollection {
             collection_id: row.id,
             name: if message.new_name.is_empty() { row.name } else { message.new_name.clone() },
             ts: self.metastore.timestamp(call).await?,
             limits: DdlLimits::from(&self.config.get().limits),
-        };
-        Ok(Command::Collection(CollectionChange::Undrop(command)))
+        })
     }
 
     fn why_drop_pending(&self, row: &store::DroppedCollection) -> Result<Option<&'static str>, CallError> {
@@ -196,15 +194,6 @@ impl DataCoord {
     /// Whether a WAL has not been opened since a restore. It may hold unknown vchannels, which an undrop must avoid.
     fn has_unopened_wal(&self) -> Result<bool, CallError> {
         Ok(orphan::may_have_unknown(self.metastore.local_view()?.as_ref())?)
-    }
-
-    fn check_orphans(&self, id: i64) -> Result<(), CallError> {
-        match orphan::why_undrop_must_wait(self.metastore.local_view()?.as_ref(), id)? {
-            Some(reason) => {
-                Err(Rejection::invalid(format!("collection {id} cannot get new channels: {reason}")).into())
-            }
-            None => Ok(()),
-        }
     }
 
     /// Waits until the leader task finishes the undrop, or the call's deadline is near.

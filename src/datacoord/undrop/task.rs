@@ -6,7 +6,7 @@ use roost_cluster::leader::cleanup::CleanupTask;
 use roost_config::LiveConfig;
 use roost_state_machine::pb::store::DroppedState;
 use roost_state_machine::state::undrop::{AdvanceDropped, UndropView};
-use roost_state_machine::state::{CollectionChange, Command, DdlLimits, Reply};
+use roost_state_machine::state::DdlLimits;
 
 /// Maximum number of collections per round.
 const PAGE_SIZE: usize = 64;
@@ -57,7 +57,6 @@ impl DroppedCollectionTask {
         let config = self.config.get();
         let drop_tolerance_ms = config.object_storage.gc_drop_tolerance_ms;
         let step = AdvanceDropped { collection_id, drop_tolerance_ms, limits: DdlLimits::from(&config.limits) };
-        let command = Command::Collection(CollectionChange::AdvanceDropped(step));
-        Ok(leader.propose(command).await? == Reply::CollectionErased { more: true })
+        Ok(leader.propose(step).await?.more)
     }
 }

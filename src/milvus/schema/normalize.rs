@@ -75,7 +75,9 @@ pub fn client_schema(stored: &CollectionSchema) -> CollectionSchema {
     let mut schema = CollectionSchema { version: 0, ..stored.clone() };
     schema.fields.retain(|field| is_user_field(field) && !field.is_dynamic);
     let zone = times::zone_or_utc(&schema.properties);
-    schema.fields.iter_mut().for_each(|field| defaults::format_time(field, zone));
+    for field in &mut schema.fields {
+        defaults::format_time(field, zone);
+    }
     structs::unqualify_names(&mut schema);
     schema
 }

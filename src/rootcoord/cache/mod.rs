@@ -194,7 +194,9 @@ impl MetadataCache {
         while let Some(change) = state.changes.try_next() {
             match change {
                 StateChange::Events(events) => {
-                    events.iter().for_each(|event| self.evict(state, &Invalidation::from_event(event)))
+                    for event in events.iter() {
+                        self.evict(state, &Invalidation::from_event(event));
+                    }
                 }
                 StateChange::Reset => self.evict_all(state),
             }
@@ -220,7 +222,9 @@ impl MetadataCache {
         self.metrics.invalidations.inc();
         // `invalidate_all` compares timestamps and could also evict entries that are added right after it.
         let ids: Vec<i64> = self.collections.iter().map(|(id, _)| *id).collect();
-        ids.iter().for_each(|id| self.collections.invalidate(id));
+        for id in &ids {
+            self.collections.invalidate(id);
+        }
     }
 
     /// Fills the cache, then applies events until the node stops.

@@ -19,7 +19,7 @@ use roost_state_machine::pb::schema::FunctionSchema;
 use roost_state_machine::state::cluster::worker::PatchChange;
 use roost_state_machine::state::cluster::worker::{self, Feature};
 use roost_state_machine::state::{
-    self, AddFunctionField, AddStructField, CollectionChange, CreateIndex, DropField, FieldLimits,
+    self, AddFunctionField, AddStructField, CreateIndex, DropField, FieldLimits,
 };
 
 use crate::catalog::Catalog;
@@ -48,7 +48,7 @@ impl Catalog {
             Ok(SchemaAction::Drop(part)) => {
                 let ts = self.metastore.timestamp(call).await?;
                 let command = DropField { database: database.to_owned(), collection: collection.clone(), part, ts };
-                self.change_collection(call, CollectionChange::DropField(command)).await?;
+                self.metastore.propose(call, command).await?;
             }
             Err(error) => {
                 // Milvus looks up the collection first.
@@ -62,7 +62,7 @@ impl Catalog {
     /// If no segment needs a backfill, also waits until proxies see the field.
     async fn add_function_field(&self, call: &Call, command: Box<AddFunctionField>) -> Result<(), CallError> {
         let id = command.index.collection_id;
-        self.change_collection(call, CollectionChange::AddFunctionField(command)).await?;
+        self.metastore.propose(call, command).await?;
         let deadline = call.reply_deadline().min(Instant::now() + REVEAL_TIMEOUT);
         while Instant::now() < deadline {
             match self.metastore.list(call, move |view| Ok(BackfillStage::read(view, id)?)).await {
@@ -129,7 +129,7 @@ impl Catalog {
             ts: self.metastore.timestamp(call).await?,
             limits: FieldLimits::from(&limits),
         };
-        self.change_collection(call, CollectionChange::AddStructField(command)).await
+        self.metastore.propose(call, command).await.map(drop)
     }
 
     /// Must run on the leader. Returns the Milvus version (2.6 or 3.0) whose validation rules apply.

@@ -5,7 +5,6 @@ use prost::Message;
 use roost_cluster::call::Call;
 use roost_cluster::call_error::CallError;
 use roost_cluster::lookup::require_collection;
-use roost_cluster::metastore::reply;
 use roost_cluster::rpc::handler::CallContext;
 use roost_config::StreamingConfig;
 use roost_milvus::schema::{self, AlterTarget, Alteration, RequestOrigin};
@@ -18,8 +17,8 @@ use roost_state_machine::pb::store;
 use roost_state_machine::state::catalog::param_key::BACKFILLING_FIELDS;
 use roost_state_machine::state::catalog::vector::is_vector;
 use roost_state_machine::state::{
-    self, AlterCollectionProperties, AlterSettings, CollectionChange, Command, ConditionalChange, ConditionalCommand,
-    CreateCollection, DropCollection, EnableDynamicField, RenameCollection, Reply, to_pairs,
+    self, AlterCollectionProperties, AlterSettings, Command, ConditionalChange, ConditionalCommand,
+    CreateCollection, DropCollection, EnableDynamicField, RenameCollection, to_pairs,
 };
 
 use crate::catalog::Catalog;
@@ -76,9 +75,8 @@ impl Catalog {
             ts: self.metastore.timestamp(&request.call).await?,
             limits: state::DdlLimits::from(limits),
         };
-        let extract = reply!(Reply::CollectionCreated { .. } => ());
         let command = to_command(revision, ConditionalChange::Create(command));
-        let result = self.metastore.propose(&request.call, command, extract).await;
+        let result = self.metastore.propose(&request.call, command).await.map(drop);
         result.map_err(|error| error.map(|reason| reason.with_alias_database(database)))
     }
 
@@ -88,7 +86,7 @@ impl Catalog {
         if self.metastore.local_view()?.channels_are_fixed()? {
             return Ok(());
         }
-        self.metastore.propose(call, Command::PChannel(command), reply!(Reply::PChannel(_) => ())).await
+        self.metastore.propose(call, command).await.map(drop)
     }
 
     /// Must run on the leader. Dropping a missing collection is a success.
@@ -115,8 +113,7 @@ impl Catalog {
             return self.require_database(&request.call, database).await;
         }
         let command = DropCollection { database: database.to_owned(), name: collection_name.clone() };
-        let extract = reply!(Reply::CollectionDropped { .. } => ());
-        self.metastore.propose(&request.call, to_command(revision, ConditionalChange::Drop(command)), extract).await
+        self.metastore.propose(&request.call, to_command(revision, ConditionalChange::Drop(command))).await.map(drop)
     }
 
     /// Must run on the leader. Sets or deletes properties, changes the description and the consistency level, and turns
@@ -169,8 +166,7 @@ impl Catalog {
                 ConditionalChange::Properties(AlterCollectionProperties { database, collection, set, delete, ts })
             }
         };
-        let extract = reply!(Reply::CollectionAltered { .. } => ());
-        self.metastore.propose(&request.call, to_command(revision, change), extract).await
+        self.metastore.propose(&request.call, to_command(revision, change)).await.map(drop)
     }
 
     /// Validates an AlterCollection request against the current collection, as Milvus' proxy does.
@@ -211,16 +207,14 @@ impl Catalog {
         let message = &request.message;
         let old_database = request.database(&message.db_name);
         let new_database = if message.new_db_name.is_empty() { old_database } else { &message.new_db_name };
-        let detail = match () {
-            () if message.new_name.is_empty() => "new collection name should not be empty",
-            () if message.old_name.is_empty() => "old collection name should not be empty",
-            () if message.old_name == message.new_name && old_database == new_database => {
-                "collection name or database name should be different"
-            }
-            () => "",
-        };
-        if !detail.is_empty() {
-            return Err(Rejection::invalid(detail).into());
+        if message.new_name.is_empty() {
+            return Err(Rejection::invalid("new collection name should not be empty").into());
+        }
+        if message.old_name.is_empty() {
+            return Err(Rejection::invalid("old collection name should not be empty").into());
+        }
+        if message.old_name == message.new_name && old_database == new_database {
+            return Err(Rejection::invalid("collection name or database name should be different").into());
         }
         schema::check_collection(&message.new_name)?;
         self.check_new_name("collection", &message.new_name)?;
@@ -232,7 +226,7 @@ impl Catalog {
             ts: self.metastore.timestamp(&request.call).await?,
             limits: state::DdlLimits::from(&self.metastore.config().limits),
         };
-        let result = self.change_collection(&request.call, CollectionChange::Rename(command)).await;
+        let result = self.metastore.propose(&request.call, command).await.map(drop);
         result.map_err(|error| {
             error.map(|error| match &error {
                 Rejection::DatabaseNotFound { .. } if old_database == new_database => error,
@@ -246,12 +240,6 @@ impl Catalog {
                 _ => error,
             })
         })
-    }
-
-    /// Must run on the leader.
-    pub(super) async fn change_collection(&self, call: &Call, change: CollectionChange) -> Result<(), CallError> {
-        let extract = reply!(Reply::CollectionAltered { .. } => ());
-        self.metastore.propose(call, Command::Collection(change), extract).await
     }
 }
 

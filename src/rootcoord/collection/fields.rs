@@ -16,7 +16,7 @@ use roost_state_machine::pb::milvus::{
 };
 use roost_state_machine::pb::schema::{DataType, FunctionSchema};
 use roost_state_machine::state::{
-    AddField, AlterField, ChangeFunction, CollectionChange, FieldLimits, FunctionChange, ParamLimits, View,
+    AddField, AlterField, ChangeFunction, FieldLimits, FunctionChange, ParamLimits, View,
     check_next_id_unused,
 };
 
@@ -78,7 +78,7 @@ impl Catalog {
             ts: self.metastore.timestamp(call).await?,
             limits: FieldLimits::from(limits),
         };
-        self.change_collection(call, CollectionChange::AddField(command)).await
+        self.metastore.propose(call, command).await.map(drop)
     }
 
     /// Checks that no segment has a column with the next field id, as can happen after a restore. A missing collection
@@ -113,7 +113,7 @@ impl Catalog {
         if command.changes_analyzer() {
             self.unless_committed(&request.call, self.check_altered_analyzer(&request.call, &command).await).await?;
         }
-        self.change_collection(&request.call, CollectionChange::AlterField(command)).await
+        self.metastore.propose(&request.call, command).await.map(drop)
     }
 
     /// Validates the field's new analyzer. Skipped with Milvus 2.6 nodes, where the command itself is rejected.
@@ -209,7 +209,7 @@ impl Catalog {
         let collection = collection.to_owned();
         let ts = self.metastore.timestamp(call).await?;
         let command = ChangeFunction { database, collection, expected_id, change, ts };
-        self.change_collection(call, CollectionChange::Function(command)).await
+        self.metastore.propose(call, command).await.map(drop)
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use roost_cluster::call_error::CallError;
 use roost_cluster::leader::Leader;
 use roost_cluster::leader::cleanup::CleanupTask;
-use roost_state_machine::state::{CollectionChange, Command, EraseCollection, Reply, closing};
+use roost_state_machine::state::{ EraseCollection, closing};
 
 /// How often to check for dropped collections. Callers never wait for this, since a drop frees the name immediately.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -40,7 +40,7 @@ impl CleanupTask for DroppedCollectionGc {
             let mut more = false;
             for (_, collection_id) in page {
                 if !closing::is_closing(leader.view()?.as_ref(), collection_id)? {
-                    more |= self.erase_batch(leader, collection_id).await?;
+                    more |= leader.propose(EraseCollection { collection_id }).await?.more;
                 }
             }
             if more {
@@ -57,13 +57,6 @@ impl DroppedCollectionGc {
 
     fn with_interval(interval: Duration) -> Arc<Self> {
         Arc::new(DroppedCollectionGc { interval })
-    }
-
-    /// Deletes one batch of rows. Returns whether any remain.
-    async fn erase_batch(&self, leader: &Leader, collection_id: i64) -> Result<bool, CallError> {
-        let step = CollectionChange::Erase(EraseCollection { collection_id });
-        let reply = leader.propose(Command::Collection(step)).await?;
-        Ok(reply == Reply::CollectionErased { more: true })
     }
 }
 
@@ -108,9 +101,9 @@ mod tests {
                 ts: 1,
                 limits: DdlLimits { max_partitions: 5000, ..DdlLimits::default() },
             };
-            proposer.propose_internal(1, Command::CreateCollection(create)).await.unwrap();
+            proposer.propose_internal(1, create).await.unwrap();
             let drop = DropCollection { database: String::new(), name: name.into() };
-            proposer.propose_internal(1, Command::DropCollection(drop)).await.unwrap();
+            proposer.propose_internal(1, drop).await.unwrap();
         }
         (raft, proposer, clock)
     }
@@ -148,7 +141,7 @@ mod tests {
         let gc = DroppedCollectionGc::with_interval(SHORT_INTERVAL);
         let previous = Leader::new(proposer.clone(), 1);
         let (_, collection_id) = previous.view().unwrap().dropping(None, 1).unwrap()[0];
-        assert!(gc.erase_batch(&previous, collection_id).await.unwrap());
+        assert!(previous.propose(EraseCollection { collection_id }).await.unwrap().more);
         clock.mark_verified(2);
         raft.lead(2);
         // Commands of the previous leader are rejected.

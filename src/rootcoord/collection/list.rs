@@ -101,7 +101,9 @@ impl Catalog {
                 for_each_collection(view, &database, |row| {
                     let percent =
                         if existed_at(row.created_ts, time_stamp) { collection_percent(view, row.id)? } else { None };
-                    percent.into_iter().for_each(|percent| describe::push_loaded(&mut list, row.clone(), percent));
+                    if let Some(percent) = percent {
+ describe::push_loaded(&mut list, row.clone(), percent);
+}
                     Ok(())
                 })?;
             }

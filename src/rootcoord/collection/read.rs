@@ -75,7 +75,10 @@ impl Catalog {
         let entry = self.read_after_wal(call, Reader::Client, read).await?;
         let mut reply = entry.client().clone();
         // A Milvus 2.6 proxy omits the schema version and the database id.
-        if let (true, Some(public), Some(stored)) = (is_v3, &mut reply.schema, &entry.internal().schema) {
+        if is_v3
+            && let Some(public) = &mut reply.schema
+            && let Some(stored) = &entry.internal().schema
+        {
             public.version = stored.version;
             reply.db_id = entry.internal().db_id;
         }

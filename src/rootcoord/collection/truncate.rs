@@ -5,13 +5,12 @@ use std::time::{Duration, Instant};
 
 use roost_cluster::call::Call;
 use roost_cluster::call_error::CallError;
-use roost_cluster::metastore::reply;
 use roost_cluster::rpc::handler::CallContext;
 use roost_querycoord::QueryCoord;
 use roost_state_machine::pb::messages::MessageType;
 use roost_state_machine::pb::milvus::{TruncateCollectionRequest, TruncateCollectionResponse};
 use roost_state_machine::pb::{common, store};
-use roost_state_machine::state::{CollectionChange, Command, Reply, TruncateCollection, View};
+use roost_state_machine::state::{ TruncateCollection, View};
 
 use crate::catalog::Catalog;
 
@@ -41,9 +40,7 @@ impl Catalog {
         let collection = collection_name.clone();
         let ts = self.metastore.timestamp(&request.call).await?;
         let command = TruncateCollection { database, collection, ts };
-        let extract = reply!(Reply::CollectionAltered { collection_id, .. } => collection_id);
-        let command = Command::Collection(CollectionChange::Truncate(command));
-        let collection_id = self.metastore.propose(&request.call, command, extract).await?;
+        let collection_id = self.metastore.propose(&request.call, command).await?.collection_id;
         self.wait_until_truncated(&request.call, collection_id).await
     }
 

@@ -136,7 +136,9 @@ fn check_milvus3_rules(schema: &CollectionSchema, field: &FieldSchema, limits: &
     // Milvus 3.0 has its own message for a second clustering key, so hide the existing key from the shared check.
     let is_second_key = field.is_clustering_key && schema.fields.iter().any(|other| other.is_clustering_key);
     let mut unclustered = schema.clone();
-    unclustered.fields.iter_mut().for_each(|other| other.is_clustering_key = false);
+    for other in &mut unclustered.fields {
+        other.is_clustering_key = false;
+    }
     check_added_field(&unclustered, &FieldSchema { nullable: true, ..field.clone() }, &FieldLimits::from(limits))?;
     if is_second_key {
         return Err(Rejection::invalid(format!("already has another clustering key field, field name: {name}")));

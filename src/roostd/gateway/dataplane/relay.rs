@@ -140,19 +140,11 @@ impl DataPlane {
         let write = (!idempotent).then(|| WriteGuard::admit(account, bytes_max).ok_or_else(over_budget)).transpose()?;
         let mut headers = forwarded_headers(protocol, &parts.headers);
         import_key::copy_to_options(&mut call, &mut headers)?;
-        let path = parts.uri.path_and_query().map_or("/", |path| path.as_str());
         let mut tried = Vec::new();
         let mut last_error = None;
         while let Some(proxy) = self.proxies.choose(require_auth, &tried) {
             let address = &proxy.0.address;
-            let uri = Uri::builder().scheme("http").authority(address.as_str()).path_and_query(path).build();
-            let uri = uri.map_err(|error| Rejection::Internal { detail: format!("proxy at {address}: {error}") })?;
-            let mut request = Request::new(match call.tail.take() {
-                Some(tail) => chain_body(call.prefix.clone(), tail),
-                None => Body::new(Full::new(call.prefix.clone())),
-            });
-            (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) =
-                (parts.method.clone(), uri, headers.clone());
+            let request = proxy_request(&mut call, address, headers.clone())?;
             let (unsent, reason) = tokio::select! {
                 result = client.request(request) => match result {
                     Ok(reply) => {
@@ -180,6 +172,21 @@ impl DataPlane {
         let reason = last_error.unwrap_or_else(|| "none answers".to_owned());
         Err(Rejection::Unavailable { detail: format!("no proxy of Milvus took the request ({reason})") })
     }
+}
+
+/// Builds the request for one attempt. Takes the rest of a streamed body.
+fn proxy_request(call: &mut ForwardedRequest<'_>, address: &str, headers: HeaderMap) -> Result<Request<Body>, Rejection> {
+    let path = call.parts.uri.path_and_query().map_or("/", |path| path.as_str());
+    let uri = Uri::builder().scheme("http").authority(address).path_and_query(path).build();
+    let uri = uri.map_err(|error| Rejection::Internal { detail: format!("proxy at {address}: {error}") })?;
+    let mut request = Request::new(match call.tail.take() {
+        Some(tail) => chain_body(call.prefix.clone(), tail),
+        None => Body::new(Full::new(call.prefix.clone())),
+    });
+    *request.method_mut() = call.parts.method.clone();
+    *request.uri_mut() = uri;
+    *request.headers_mut() = headers;
+    Ok(request)
 }
 
 pub(super) fn grpc_client(tls: &Connector) -> Client {
@@ -247,7 +254,9 @@ async fn call_for_status(client: &Client, request: Request<Body>) -> Result<toni
 
 fn forwarded_headers(protocol: ProxyProtocol, headers: &HeaderMap) -> HeaderMap {
     let mut headers = headers.clone();
-    HOP_BY_HOP_HEADERS.iter().for_each(|name| drop(headers.remove(name)));
+    for name in HOP_BY_HOP_HEADERS {
+        headers.remove(name);
+    }
     if protocol == ProxyProtocol::Grpc {
         headers.insert(header::TE, HeaderValue::from_static("trailers"));
     }
@@ -273,7 +282,9 @@ where
     B::Error: Into<tonic::codegen::StdError>,
 {
     let (mut parts, body) = response.into_parts();
-    HOP_BY_HOP_HEADERS.iter().for_each(|name| drop(parts.headers.remove(name)));
+    for name in HOP_BY_HOP_HEADERS {
+        parts.headers.remove(name);
+    }
     let length = body.size_hint().upper();
     let body = body.map_frame(move |frame| {
         if let Some(prefix) = frame.data_ref().filter(|_| read_ahead.bytes() == 0) {

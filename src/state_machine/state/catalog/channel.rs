@@ -13,10 +13,6 @@ use crate::state::streaming::{orphan, pchannel, quarantine};
 
 /// The default number of pchannels; a cluster may start with fewer or add more. Also the maximum shards per collection.
 pub const PCHANNELS: u16 = 16;
-/// The first apply version that indexes pchannels by usage. Earlier versions read every count.
-const USAGE_INDEX_SINCE: u32 = 7;
-/// The first apply version that breaks ties between equally used pchannels by name, as in Milvus: "10" precedes "2".
-const BY_NAME_SINCE: u32 = 9;
 /// How many of the least used pchannels are sorted by name. Few clusters have more; the rest are ordered by number.
 const MAX_CANDIDATES: usize = 64;
 /// The default prefix of physical channel names, followed by `_` and a number.
@@ -107,18 +103,13 @@ pub(crate) struct Allocation {
 /// the number of pchannels.
 pub(crate) fn allocate(ctx: &mut CommandContext<'_, '_>, collection_id: i64, shards: u32) -> io::Result<Allocation> {
     let limit = usize::try_from(shards).unwrap_or(usize::MAX);
-    let candidates = match ctx.apply_version {
-        ..USAGE_INDEX_SINCE => scan_by_usage(ctx.txn)?,
-        USAGE_INDEX_SINCE..BY_NAME_SINCE => numbers(least_used(ctx.txn, limit)?),
-        _ => {
-            let mut entries = least_used(ctx.txn, limit.max(MAX_CANDIDATES))?;
-            entries.sort_by_cached_key(|(vchannels, number)| (*vchannels, number.to_string()));
-            numbers(entries)
-        }
-    };
+    let mut candidates = least_used(ctx.txn, limit.max(MAX_CANDIDATES))?;
+    if ctx.rules.orders_pchannels_by_name() {
+        candidates.sort_by_cached_key(|(vchannels, number)| (*vchannels, number.to_string()));
+    }
     let names = ChannelNames::read(ctx.txn)?;
     let mut allocation = Allocation { pchannels: Vec::new(), vchannels: Vec::new() };
-    for (shard, number) in (0..shards).zip(candidates) {
+    for (shard, number) in (0..shards).zip(numbers(candidates)) {
         update_count(ctx.txn, number, |vchannels| vchannels.checked_add(1))?;
         let pchannel = names.name(number);
         allocation.vchannels.push(format!("{pchannel}_{collection_id}v{shard}"));
@@ -134,7 +125,7 @@ pub(crate) fn allocate(ctx: &mut CommandContext<'_, '_>, collection_id: i64, sha
 /// excluded, so the result may have too few channels.
 pub(crate) fn choose_for_undrop(ctx: &mut CommandContext<'_, '_>, old: &store::Collection) -> io::Result<Allocation> {
     let first = undrop_first_suffix(ctx, old)?;
-    let excluded = if ctx.apply_version >= orphan::SINCE { orphan::pchannels(ctx.txn, old.id)? } else { Vec::new() };
+    let excluded = if ctx.rules.undrop_avoids_orphans() { orphan::pchannels(ctx.txn, old.id)? } else { Vec::new() };
     let txn = &mut *ctx.txn;
     let names = ChannelNames::read(txn)?;
     let mut candidates = numbers(least_used(txn, MAX_CANDIDATES)?);
@@ -155,16 +146,6 @@ fn undrop_first_suffix(ctx: &CommandContext<'_, '_>, old: &store::Collection) ->
     // The suffix modulo the shard count must still equal the shard index.
     let now_s = (ctx.now_ms / 1000).min(i32::MAX.unsigned_abs().into());
     Ok(next.max(now_s.next_multiple_of(old.vchannels.len().max(1) as u64)))
-}
-
-/// Returns all pchannels, those with the fewest vchannels first.
-fn scan_by_usage(read: &dyn Read) -> io::Result<Vec<u16>> {
-    let mut channels = Vec::new();
-    for number in 0..pchannel::count(read)? {
-        channels.push((usage(read, number)?, number));
-    }
-    channels.sort_unstable();
-    Ok(numbers(channels))
 }
 
 fn numbers(entries: Vec<(u64, u16)>) -> Vec<u16> {

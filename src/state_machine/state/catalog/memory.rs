@@ -9,6 +9,7 @@ use crate::error::Rejection;
 use crate::pb::milvus::DescribeCollectionResponse;
 use crate::pb::schema::{CollectionSchema, FieldSchema, FunctionSchema, StructArrayFieldSchema};
 use crate::pb::store;
+use crate::state::upgrade::Rules;
 
 #[derive(Clone, Copy)]
 pub struct MemoryLimit {
@@ -21,8 +22,6 @@ pub const SCHEMA: MemoryLimit = MemoryLimit { name: "the schema", max_bytes: 3 <
 pub(crate) const INDEXES: MemoryLimit = MemoryLimit { name: "the indexes of the collection", max_bytes: 4 << 20 };
 pub(crate) const GROUPS: MemoryLimit = MemoryLimit { name: "the resource groups", max_bytes: 4 << 20 };
 
-/// The first apply version that enforces these limits.
-const LIMITED_SINCE: u32 = 11;
 /// The size of one key-value parameter, including its string allocations.
 const PAIR_BYTES: usize = 112;
 /// The size of a field or function. Not `size_of`, because all builds must apply an entry identically.
@@ -70,7 +69,7 @@ impl MemoryLimit {
     }
 
     /// Checks the limit only on growth, so that oversized definitions from earlier versions can still shrink.
-    pub(crate) fn check_growth(self, apply_version: u32, before: usize, after: usize) -> Result<(), Rejection> {
-        if apply_version >= LIMITED_SINCE && after > before { self.check(after) } else { Ok(()) }
+    pub(crate) fn check_growth(self, rules: Rules, before: usize, after: usize) -> Result<(), Rejection> {
+        if rules.limits_decoded_sizes() && after > before { self.check(after) } else { Ok(()) }
     }
 }

@@ -12,9 +12,9 @@ use crate::pb::common::KeyValuePair;
 use crate::pb::schema::{CollectionSchema, DataType, FieldSchema};
 use crate::pb::store;
 use crate::state::cluster::worker::{self, Feature};
-use crate::state::data::segment::STORAGE_V3_SINCE;
 use crate::state::engine::limits::MAX_SCHEMA_BYTES;
 use crate::state::engine::tables::COLLECTIONS;
+use crate::state::upgrade::Rules;
 
 /// Decodes a proposed schema and checks it.
 pub(crate) fn check(bytes: &[u8], collection: &str) -> Result<CollectionSchema, Rejection> {
@@ -74,13 +74,9 @@ fn check_unique_names<'a>(names: impl Iterator<Item = &'a String>) -> Result<(),
     Ok(())
 }
 
-/// Whether two schemas have the same declaration. Ignores ids and versions, which the server assigns.
+/// Whether two schemas have the same declaration. Ignores the order of parameters, and the ids and versions, which the
+/// server assigns.
 pub(crate) fn is_same(a: &CollectionSchema, b: &CollectionSchema) -> bool {
-    normalize(a) == normalize(b)
-}
-
-/// Like [`is_same`], but ignores the order of parameters.
-pub(crate) fn is_same_unordered(a: &CollectionSchema, b: &CollectionSchema) -> bool {
     with_sorted_params(normalize(a)) == with_sorted_params(normalize(b))
 }
 
@@ -114,17 +110,18 @@ pub(crate) fn find_field(schema: &CollectionSchema, id: i64) -> Option<&FieldSch
     schema.fields.iter().chain(members).find(|field| field.field_id == id)
 }
 
-/// Like [`is_same_unordered`], but ignores the dynamic field's nullability, default value and description.
+/// Like [`is_same`], but ignores the dynamic field's nullability, default value and description.
 pub(crate) fn is_same_except_dynamic(a: &CollectionSchema, b: &CollectionSchema) -> bool {
     let mask_dynamic = |schema: &CollectionSchema| {
         let mut schema = schema.clone();
         for field in schema.fields.iter_mut().filter(|field| field.is_dynamic) {
-            (field.nullable, field.default_value) = (false, None);
+            field.nullable = false;
+            field.default_value = None;
             field.description.clear();
         }
         schema
     };
-    is_same_unordered(&mask_dynamic(a), &mask_dynamic(b))
+    is_same(&mask_dynamic(a), &mask_dynamic(b))
 }
 
 fn with_sorted_params(mut schema: CollectionSchema) -> CollectionSchema {
@@ -165,11 +162,11 @@ impl store::Collection {
 
     /// Whether streaming nodes may read the schema. Older Roost versions accepted Text fields without Storage V3, and
     /// these crash every streaming node of Milvus 2.6.20.
-    pub fn is_safe_for_wal(&self, read: &dyn Read, apply_version: u32) -> io::Result<bool> {
+    pub fn is_safe_for_wal(&self, read: &dyn Read, rules: Rules) -> io::Result<bool> {
         if !has_text_field(&self.decoded_schema()?) {
             return Ok(true);
         }
-        Ok(apply_version >= STORAGE_V3_SINCE && worker::was_used(read, Feature::StorageV3)?)
+        Ok(rules.supports_storage_v3() && worker::was_used(read, Feature::StorageV3)?)
     }
 
     /// Returns the creation time in milliseconds since the Unix epoch.

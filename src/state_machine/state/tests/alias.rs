@@ -15,10 +15,10 @@ use crate::state::*;
 fn world() -> World {
     let mut world = World::default();
     for name in ["books", "maps"] {
-        world.run(Command::CreateCollection(create_collection("", name)));
+        world.run(create_collection("", name));
     }
     world.run(create_database("shelf"));
-    world.run(Command::CreateCollection(create_collection("shelf", "books")));
+    world.run(create_collection("shelf", "books"));
     world
 }
 
@@ -96,13 +96,13 @@ fn collections_and_aliases_share_one_name_space() {
     let error = world.run_rejected(create_alias("", "a", "maps"));
     let text = "a is alias to another collection: books: alias already exist[database=default][alias=a]";
     assert_eq!((error.code(), error.reason().as_str()), (1602, text));
-    let error = world.run_rejected(Command::CreateCollection(create_collection("", "a")));
+    let error = world.run_rejected(create_collection("", "a"));
     assert_eq!(error.code(), 65535);
     assert!(error.reason().contains("collection name [a] conflicts with an existing alias"));
     assert_eq!(world.data_rows(), before);
     // The names are free in other databases.
     assert_eq!(world.run(create_alias("shelf", "maps", "books")), alias_set(105, true));
-    world.run(Command::CreateCollection(create_collection("shelf", "a")));
+    world.run(create_collection("shelf", "a"));
 }
 
 #[test]

@@ -26,7 +26,7 @@ fn create_is_not_idempotent_and_drop_needs_it_empty() {
     assert_eq!(world.run_rejected(create_database("a")).reason(), "database already exist: a: invalid parameter");
     assert_eq!(world.run_rejected(drop_database("b")).code(), 800);
 
-    world.run(Command::CreateCollection(create_collection("a", "books")));
+    world.run(create_collection("a", "books"));
     let error = world.run_rejected(drop_database("a"));
     assert!(error.reason().starts_with("database:a not empty, must drop all collections before drop database"));
     world.run(drop_collection("a", "books"));
@@ -64,11 +64,11 @@ fn a_property_limits_the_number_of_collections() {
         Command::CreateDatabase(CreateDatabase { name, properties, ts: TS, limits })
     };
     world.run(create("a", "1"));
-    world.run(Command::CreateCollection(create_collection("a", "one")));
-    let error = world.run_rejected(Command::CreateCollection(create_collection("a", "two")));
+    world.run(create_collection("a", "one"));
+    let error = world.run_rejected(create_collection("a", "two"));
     assert_eq!(error.reason(), "exceeded the limit number of collections[dbName=a][limit=1]");
     world.run(create("b", "many"));
-    let error = world.run_rejected(Command::CreateCollection(create_collection("b", "one")));
+    let error = world.run_rejected(create_collection("b", "one"));
     assert_eq!(error.code(), 5);
     assert_eq!(world.view().collection_count(100).unwrap(), 1);
 }
@@ -125,10 +125,10 @@ fn properties_are_set_or_deleted() {
 fn a_changed_limit_of_collections_holds_at_once() {
     let mut world = World::default();
     world.run(create_database("a"));
-    world.run(Command::CreateCollection(create_collection("a", "one")));
+    world.run(create_collection("a", "one"));
     world.run(alter_database("a", &[("database.max.collections", "1")], &[]));
-    assert_eq!(world.run_rejected(Command::CreateCollection(create_collection("a", "two"))).code(), 102);
+    assert_eq!(world.run_rejected(create_collection("a", "two")).code(), 102);
     world.run(alter_database("a", &[], &["database.max.collections"]));
-    world.run(Command::CreateCollection(create_collection("a", "two")));
+    world.run(create_collection("a", "two"));
     assert_eq!(world.view().collection_count(100).unwrap(), 2);
 }

@@ -9,21 +9,23 @@ use crate::pb::common::KeyValuePair;
 use crate::pb::schema::{DataType, FieldSchema};
 use crate::pb::store;
 use crate::state::catalog::file_resource;
+use crate::state::catalog::file_resource::{AddFileResource, RemoveFileResource};
 use crate::state::catalog::file_resource::{FILE_RESOURCE_META, FILE_RESOURCE_USERS, FILE_RESOURCES};
 use crate::state::cluster::worker;
 use crate::state::engine::codec;
 use crate::state::streaming::broadcast::AckBroadcast;
+use crate::state::streaming::broadcast::BeginBroadcasts;
 use crate::state::testing::imports::{enable_streaming, register_milvus3_node};
 use crate::state::testing::*;
 use crate::state::undrop::UndropCollection;
 use crate::state::*;
 
 pub fn add(name: &str, path: &str) -> Command {
-    Command::FileResource(FileResourceCommand::Add { name: name.into(), path: path.into() })
+    Command::FileResource(FileResourceCommand::Add(AddFileResource { name: name.into(), path: path.into() }))
 }
 
 pub fn remove(name: &str) -> Command {
-    Command::FileResource(FileResourceCommand::Remove { name: name.into() })
+    Command::FileResource(FileResourceCommand::Remove(RemoveFileResource { name: name.into() }))
 }
 
 /// Returns a text field whose analyzer reads a resource.
@@ -63,7 +65,7 @@ fn deliver(world: &mut World, collection_id: i64) -> store::BroadcastTask {
     let id = world.view().broadcasts().pending_ids_for(collection_id, 1).unwrap()[0];
     let task = world.view().broadcasts().task(id).unwrap().unwrap();
     let checkpoints = task.channels.iter().map(|channel| (channel.vchannel.clone(), Vec::new())).collect();
-    world.run(Command::Broadcast(BroadcastCommand::Begin { ids: vec![id] }));
+    world.run(Command::Broadcast(BroadcastCommand::Begin(BeginBroadcasts { ids: vec![id] })));
     world.run(Command::Broadcast(BroadcastCommand::Acked(AckBroadcast { id, checkpoints, finish: true })));
     task
 }
@@ -93,8 +95,8 @@ fn a_resource_stays_while_a_collection_uses_it() {
     assert!(world.run_rejected(create_using("a", "other")).reason().starts_with("file resource other not found"));
     world.run(create_using("a", "words"));
     assert!(matches!(world.run(create_using("a", "words")), Reply::CollectionCreated { existed: true, .. }));
-    world.run(Command::CreateCollection(create_collection("", "b")));
-    world.run(change(CollectionChange::AddField(add_field("b", field_using("words").encode_to_vec()))));
+    world.run(create_collection("", "b"));
+    world.run(add_field("b", field_using("words").encode_to_vec()));
     assert_eq!([used_by(&world, "a"), used_by(&world, "b")], [ids(&world), ids(&world)]);
     assert!(worker::is_rollback_blocked(&world.tables).unwrap());
     for (name, uses) in [("a", 2), ("b", 1)] {

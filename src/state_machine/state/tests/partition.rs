@@ -8,7 +8,7 @@ use crate::state::*;
 
 fn world() -> World {
     let mut world = World::default();
-    world.run(Command::CreateCollection(create_collection("", "books")));
+    world.run(create_collection("", "books"));
     world
 }
 
@@ -50,12 +50,8 @@ fn invalid_commands_are_rejected() {
         Command::CreatePartition(CreatePartition { database, collection, name, ts: TS, limits })
     };
     let few = DdlLimits { max_partitions: 1, ..DdlLimits::default() };
-    for (apply_version, counted) in [(7, 2), (Roost::APPLY_VERSION, 1)] {
-        world.apply_version = apply_version;
-        let text =
-            format!("partition number ({counted}) exceeds max configuration (1), collection: books: invalid parameter");
-        assert_eq!(world.run_rejected(limited(few)).reason(), text);
-    }
+    let text = "partition number (1) exceeds max configuration (1), collection: books: invalid parameter";
+    assert_eq!(world.run_rejected(limited(few)).reason(), text);
     let small = DdlLimits { max_general_capacity: 1, ..DdlLimits::default() };
     assert_eq!(world.run_rejected(limited(small)).code(), 250);
     assert_eq!(world.rows(), before);
@@ -67,7 +63,7 @@ fn users_cannot_manage_the_partitions_of_a_partition_key() {
     let mut declared = schema("books");
     declared.fields[0] = FieldSchema { is_partition_key: true, ..declared.fields[0].clone() };
     let command = CreateCollection { schema: declared.encode_to_vec(), ..create_collection("", "books") };
-    world.run(Command::CreateCollection(command));
+    world.run(command);
     let error = world.run_rejected(create_partition("books", "p"));
     assert_eq!(error.reason(), "disable create partition if partition key mode is used: invalid parameter");
     let error = world.run_rejected(drop_partition("books", "p"));
@@ -77,7 +73,7 @@ fn users_cannot_manage_the_partitions_of_a_partition_key() {
 #[test]
 fn partitions_are_deleted_with_their_collection() {
     let mut world = world();
-    world.run(Command::CreateCollection(create_collection("", "kept")));
+    world.run(create_collection("", "kept"));
     world.run(create_partition("books", "p"));
     world.run(drop_collection("", "books"));
     assert_eq!((world.count(0x40), world.count(0x41)), (1, 1));

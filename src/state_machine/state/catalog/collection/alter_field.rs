@@ -4,19 +4,20 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::edit::{self, EditTarget};
-use super::{alterable, dialect};
 use crate::error::{Rejection, trim_for_error};
 use crate::limits::MilvusDialect;
 use crate::pb::common::KeyValuePair;
 use crate::pb::schema::{CollectionSchema, DataType, FieldSchema, FunctionType};
 use crate::state::catalog::name;
-use crate::state::catalog::param_key::{
-    ANALYZER_PARAMS, ENABLE_ANALYZER, ENABLE_MATCH, MAX_CAPACITY, MAX_LENGTH, MMAP, WARMUP, WARMUPS,
-};
-use crate::state::catalog::property::{Properties, parse_bool};
-use crate::state::engine::context::{CommandContext, CommandResult};
+use crate::state::catalog::param_key::{ANALYZER_PARAMS, ENABLE_ANALYZER, ENABLE_MATCH, MAX_CAPACITY, MAX_LENGTH, MMAP, WARMUP, WARMUPS};
+use crate::state::catalog::property::{Properties, parse_bool, self};
+use crate::state::engine::context::{CommandContext, ApplyError};
+use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::limits::MAX_PROPERTY_BYTES;
+use crate::state::engine::reply::CollectionAltered;
+use crate::state::upgrade;
+use super::edit::{self, EditTarget};
+use super::{alterable, dialect};
 
 /// The key that some clients use instead of `MMAP`.
 const MMAP_LEGACY: &str = "mmap_enabled";
@@ -26,11 +27,6 @@ const SETTABLE_KEYS: [&str; 5] = [MAX_LENGTH, MMAP, MAX_CAPACITY, DESCRIPTION, W
 const DELETABLE_KEYS: [&str; 2] = [MMAP, WARMUP];
 /// Milvus 3.0 also allows setting and deleting these, unless text match or a function depends on the analyzer.
 const ANALYZER_KEYS: [&str; 2] = [ENABLE_ANALYZER, ANALYZER_PARAMS];
-/// The first apply version that is as lenient as Milvus: an invalid boolean counts as false, and `max_length` may be
-/// negative. Errors quote the collection name from the request.
-const LENIENT_SINCE: u32 = 9;
-/// The first apply version that alters struct fields and their members.
-const STRUCTS_SINCE: u32 = 11;
 
 /// Maximum values of parameters, as configured on the proposing node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,25 +55,29 @@ pub struct AlterField {
     pub limits: ParamLimits,
 }
 
-impl AlterField {
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
-        let database = &self.database;
-        let collection = &self.collection;
-        let ts = self.ts;
-        let target = EditTarget { database, collection, expected_id: 0, ts };
+impl Apply for AlterField {
+    const NAME: &'static str = "alter_collection_field";
+    type Reply = CollectionAltered;
+
+    fn flags(&self) -> Flags {
+        Flags::CATALOG
+    }
+
+    fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<CollectionAltered, ApplyError> {
+        let target = EditTarget { database: &self.database, collection: &self.collection, expected_id: None, ts: self.ts };
         let row = edit::find_target(ctx, &target)?;
         let loaded = alterable::is_loaded(ctx, &row)?;
-        let lenient = ctx.apply_version >= LENIENT_SINCE;
+        let lenient = ctx.rules.checks_field_params_as_milvus();
         let quoted = ctx.name_for_error(&self.field);
         let quoted = if lenient { trim_for_error(&quoted) } else { quoted.as_str() };
-        let error_name = if lenient { collection } else { &row.name };
+        let error_name = if lenient { &self.collection } else { &row.name };
         let reject_loaded = |action| {
             let collection = error_name.clone();
             let detail = format!("can not {action} if collection loaded");
             Err(Rejection::CollectionLoaded { collection, detail })
         };
         let dialect = dialect::for_command(ctx)?;
-        let alters_structs = ctx.apply_version >= STRUCTS_SINCE;
+        let alters_structs = ctx.rules.alters_struct_fields();
         // A field accepts the collection-level warmup keys, although they have no effect there.
         let is_exempt =
             |key: &str| (lenient && WARMUPS.contains(&key)) || (dialect.is_v3() && ANALYZER_KEYS.contains(&key));
@@ -110,7 +110,9 @@ impl AlterField {
             Ok(self.update_attributes(attributes))
         })
     }
+}
 
+impl AlterField {
     /// Sets and deletes the parameters, without any check.
     pub fn apply_to(&self, field: &mut FieldSchema) {
         self.update_attributes(FieldAttributes::from_field(field));
@@ -212,28 +214,23 @@ fn check_set(
         let detail = format!("{key} of {} bytes, at most {MAX_PROPERTY_BYTES}", value.len());
         return Err(Rejection::ParameterTooLarge { detail });
     }
+    // As in Milvus, an invalid boolean counts as false.
     match key {
-        MAX_LENGTH => check_length(value, field, limits.max_varchar_length, lenient, dialect),
-        MAX_CAPACITY => check_capacity(value, field, limits.max_array_capacity),
-        MMAP if !lenient && parse_bool(value).is_none() => {
-            Err(Rejection::invalid(format!("invalid collection property: [key={key}] [value={value}]")))
-        }
+        MAX_LENGTH => check_length(value, field, limits.max_varchar_length, dialect)?,
+        MAX_CAPACITY => check_capacity(value, field, limits.max_array_capacity)?,
         // Milvus wraps this error in one of the same kind.
         WARMUP if lenient => {
-            dialect::check_warmup_policy(value, value, dialect).map_err(|error| Rejection::invalid(error.reason()))
+            dialect::check_warmup_policy(value, value, dialect).map_err(|error| Rejection::invalid(error.reason()))?
         }
-        WARMUP if !matches!(value, "sync" | "disable") => {
-            Err(Rejection::invalid(format!("invalid warmup policy: {value}, must be 'sync' or 'disable'")))
-        }
-        _ => Ok(()),
+        _ => {}
     }
+    if lenient { Ok(()) } else { upgrade::catalog::check_field_param(key, value, field, limits.max_varchar_length) }
 }
 
 fn check_length(
     value: &str,
     field: Option<&FieldSchema>,
     max: i64,
-    lenient: bool,
     dialect: MilvusDialect,
 ) -> Result<(), Rejection> {
     let Some(field) = field.filter(|field| is_string_field(field)) else {
@@ -245,15 +242,10 @@ fn check_length(
     if length > max {
         return Err(Rejection::invalid(format!("{value} exceeds the maximum allowed value {max}")));
     }
+    // Milvus 2.6 accepts a negative length.
     if length < 1 && dialect.is_v3() {
         let detail = format!("{MAX_LENGTH} of field {:?} must be a positive integer, got {length}", field.name);
         return Err(Rejection::invalid(detail));
-    }
-    if length < 1 && !lenient {
-        return Err(Rejection::invalid(format!(
-            "the maximum length specified for the field({}) should be in (0, {max}], but got {length} instead",
-            field.name
-        )));
     }
     Ok(())
 }
@@ -285,12 +277,6 @@ impl fmt::Display for AlterField {
         let collection = self.collection.escape_debug();
         let field = self.field.escape_debug();
         write!(f, "alter field {}.{collection}.{field}", database.escape_debug())?;
-        for (key, _) in &self.set {
-            write!(f, " set={}", key.escape_debug())?;
-        }
-        for key in &self.delete {
-            write!(f, " delete={}", key.escape_debug())?;
-        }
-        Ok(())
+        property::fmt_keys(&self.set, &self.delete, f)
     }
 }

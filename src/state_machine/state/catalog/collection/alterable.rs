@@ -3,7 +3,6 @@
 
 use std::io;
 
-use super::{check_ttl, dialect, field_ids};
 use crate::error::Rejection;
 use crate::pb::common::KeyValuePair;
 use crate::pb::store;
@@ -13,9 +12,7 @@ use crate::state::catalog::vector::is_vector_field;
 use crate::state::catalog::{index, schema};
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::tables::LOADS;
-
-/// The first apply version that checks for loads and vector indexes.
-const ALTER_CHECKS_SINCE: u32 = 5;
+use super::{check_ttl, dialect, field_ids};
 
 pub(crate) fn check(
     ctx: &mut CommandContext<'_, '_>,
@@ -39,7 +36,7 @@ pub(crate) fn check(
         return Err(Rejection::CollectionLoaded { collection: row.name.clone(), detail }.into());
     }
     check_v3_properties(ctx, row, set, delete)?;
-    if ctx.apply_version < ALTER_CHECKS_SINCE { Ok(()) } else { check_isolation(ctx, row, set, delete) }
+    check_isolation(ctx, row, set, delete)
 }
 
 /// Checks the properties that only Milvus 3.0 interprets, and records the use of 3.0 features.
@@ -59,9 +56,9 @@ fn check_v3_properties(
     Ok(())
 }
 
-/// Whether any part of the collection is loaded. Always false for apply versions without this check.
+/// Whether any part of the collection is loaded.
 pub(super) fn is_loaded(ctx: &CommandContext<'_, '_>, row: &store::Collection) -> io::Result<bool> {
-    Ok(ctx.apply_version >= ALTER_CHECKS_SINCE && LOADS.get(ctx.txn, &row.id)?.is_some())
+    Ok(LOADS.get(ctx.txn, &row.id)?.is_some())
 }
 
 /// Rejects a change of partition key isolation if a vector index exists, as isolation determines its layout.

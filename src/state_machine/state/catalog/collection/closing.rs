@@ -1,72 +1,29 @@
 //! Closes the vchannels of a dropped collection without losing a write, so that an undrop has them all.
 //!
 //! 1. The drop hides the collection, and queues its message for the WALs, which is held back.
-//! 2. The leader flushes the collection, and then releases the message with [`CloseCollection`].
+//! 2. The leader flushes the collection, and then releases the message with [`super::CloseCollection`].
 //! 3. A proxy may have written more since the flush. A node saves that when it reads the drop, and only then
 //!    acknowledges it. A node that finds the drop while it opens the WAL saves nothing, so the terms are compared.
 //! 4. The last acknowledgement begins to erase the collection. Until then its vchannels are live for the nodes.
 
 use std::collections::BTreeSet;
-use std::{fmt, io};
+use std::io;
 
 use roost_machine::kv::Read;
-use serde::{Deserialize, Serialize};
 
-use super::{drop, undrop};
 use crate::pb::store::{self, CollectionState};
 use crate::state::catalog::channel;
-use crate::state::engine::context::{ApplyError, CommandContext, CommandResult};
-use crate::state::engine::event::Event;
-use crate::state::engine::reply::Reply;
+use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::table::Table;
 use crate::state::engine::tables::{BROADCASTS, COLLECTIONS};
 use crate::state::streaming::broadcast::message::to_pchannel;
-use crate::state::streaming::broadcast::{BroadcastView, outbox};
 use crate::state::streaming::pchannel;
-
-/// The first apply version in which a drop flushes its collection.
-pub const SINCE: u32 = 13;
+use super::{erase, undrop};
 
 /// Keyed by collection.
 pub(crate) const CLOSING: Table<i64, store::ClosingCollection> = Table::new(0x3d, "closing collection");
 
-/// Proposed by the leader: releases the message of a drop. Does nothing if it is not held back.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CloseCollection {
-    pub collection_id: i64,
-    /// False if the leader has given the flush up.
-    pub is_flushed: bool,
-}
-
-impl CloseCollection {
-    pub(super) fn apply(self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
-        let id = self.collection_id;
-        let Some(mut task) = held_drop(ctx.txn, id)? else { return Ok(Reply::CollectionErased { more: false }) };
-        let collection = COLLECTIONS.get(ctx.txn, &id)?.ok_or_else(|| COLLECTIONS.missing(&id))?;
-        if !self.is_flushed {
-            outbox::cancel_for_drop(ctx, &collection, Some(task.id))?;
-        }
-        // The drop locks no name, so nothing else keeps it behind the collection's other messages.
-        if !BroadcastView::new(ctx.txn).undelivered(id)?.is_empty() {
-            return Ok(Reply::CollectionErased { more: true });
-        }
-        task.awaits_flush = false;
-        BROADCASTS.put(ctx.txn, &task.id, &task);
-        ctx.events.push(Event::BroadcastChanged { id: task.id });
-        if self.is_flushed {
-            let mut row = store::ClosingCollection { broadcast_id: task.id, ..Default::default() };
-            for name in &collection.pchannels {
-                row.terms.extend(term(ctx.txn, name)?.map(|term| (name.clone(), term)));
-            }
-            CLOSING.put(ctx.txn, &id, &row);
-        } else {
-            end(ctx, collection, false)?;
-        }
-        Ok(Reply::CollectionErased { more: false })
-    }
-}
-
-fn term(read: &dyn Read, pchannel: &str) -> io::Result<Option<i64>> {
+pub(super) fn term(read: &dyn Read, pchannel: &str) -> io::Result<Option<i64>> {
     Ok(pchannel::find(read, pchannel)?.map(|row| row.term))
 }
 
@@ -91,12 +48,12 @@ pub(crate) fn on_acked<'v>(
     Ok(end(ctx, collection, !row.was_interrupted)?)
 }
 
-fn end(ctx: &mut CommandContext<'_, '_>, collection: store::Collection, is_complete: bool) -> io::Result<()> {
+pub(super) fn end(ctx: &mut CommandContext<'_, '_>, collection: store::Collection, is_complete: bool) -> io::Result<()> {
     CLOSING.delete(ctx.txn, &collection.id);
     undrop::record_last_writes(ctx.txn, &collection, is_complete)?;
     // The drop has released them, and the last batch releases them again.
     channel::acquire(ctx.txn, &collection.pchannels)?;
-    drop::erase_next(ctx, collection).map(|_| ())
+    erase::erase_next(ctx, collection).map(|_| ())
 }
 
 /// Returns the broadcast of the collection's drop while it waits for the flush.
@@ -123,10 +80,4 @@ pub fn busy_pchannels(read: &dyn Read) -> io::Result<BTreeSet<String>> {
     let mut names = BTreeSet::new();
     CLOSING.for_each(read, &(), |_, row| names.extend(row.terms.into_keys()))?;
     Ok(names)
-}
-
-impl fmt::Display for CloseCollection {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "close dropped collection id={} flushed={}", self.collection_id, self.is_flushed)
-    }
 }

@@ -4,11 +4,14 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{AlterSettings, CreateCollection, DropCollection, EnableDynamicField, resolve};
 use crate::error::Rejection;
+use crate::state::Command;
 use crate::state::catalog::database;
-use crate::state::engine::command::{AlterCollectionProperties, CollectionChange, Command};
-use crate::state::engine::context::{CommandContext, CommandResult};
+use crate::state::catalog::property::AlterCollectionProperties;
+use crate::state::engine::context::{CommandContext, ApplyError};
+use crate::state::engine::definition::{Apply, Flags};
+use crate::state::engine::reply::Reply;
+use super::{AlterSettings, CreateCollection, DropCollection, EnableDynamicField, resolve};
 
 /// Executes the change if the named collection is at this revision. An alias resolves to its collection.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,8 +32,17 @@ pub enum ConditionalChange {
     EnableDynamicField(EnableDynamicField),
 }
 
-impl ConditionalCommand {
-    pub(crate) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
+impl Apply for ConditionalCommand {
+    const NAME: &'static str = "conditional";
+    /// The reply of the change.
+    type Reply = Reply;
+
+    fn flags(&self) -> Flags {
+        let flags = Flags::CATALOG | Flags::LONG_RUNNING;
+        if matches!(self.change, ConditionalChange::Drop(_)) { flags | Flags::FREES_SPACE } else { flags }
+    }
+
+    fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<Reply, ApplyError> {
         let (database, collection) = self.change.target();
         let database = database::find(ctx, database)?;
         let actual = resolve(ctx.txn, database.id, collection)?.map_or(0, |row| row.revision());
@@ -40,11 +52,21 @@ impl ConditionalCommand {
             return Err(Rejection::RevisionDiffers { collection, expected, actual }.into());
         }
         match &self.change {
-            ConditionalChange::Create(command) => command.apply(ctx),
-            ConditionalChange::Drop(command) => command.apply(ctx),
-            ConditionalChange::Properties(command) => command.apply(ctx),
-            ConditionalChange::Settings(command) => command.apply(ctx),
-            ConditionalChange::EnableDynamicField(command) => command.apply(ctx),
+            ConditionalChange::Create(command) => command.apply(ctx).map(Reply::from),
+            ConditionalChange::Drop(command) => command.apply(ctx).map(Reply::from),
+            ConditionalChange::Properties(command) => command.apply(ctx).map(Reply::from),
+            ConditionalChange::Settings(command) => command.apply(ctx).map(Reply::from),
+            ConditionalChange::EnableDynamicField(command) => command.apply(ctx).map(Reply::from),
+        }
+    }
+
+    fn name(&self) -> &'static str {
+        match self.change {
+            ConditionalChange::Create(_) => "create_collection_if",
+            ConditionalChange::Drop(_) => "drop_collection_if",
+            ConditionalChange::Properties(_) => "alter_collection_properties_if",
+            ConditionalChange::Settings(_) => "alter_collection_settings_if",
+            ConditionalChange::EnableDynamicField(_) => "alter_dynamic_field_if",
         }
     }
 }
@@ -61,26 +83,14 @@ impl ConditionalChange {
         }
     }
 
-    pub fn name(&self) -> &'static str {
-        match self {
-            ConditionalChange::Create(_) => "create_collection_if",
-            ConditionalChange::Drop(_) => "drop_collection_if",
-            ConditionalChange::Properties(_) => "alter_collection_properties_if",
-            ConditionalChange::Settings(_) => "alter_collection_settings_if",
-            ConditionalChange::EnableDynamicField(_) => "alter_dynamic_field_if",
-        }
-    }
-
     /// Returns the same change without the condition.
     pub fn into_command(self) -> Command {
         match self {
-            ConditionalChange::Create(command) => Command::CreateCollection(command),
-            ConditionalChange::Drop(command) => Command::DropCollection(command),
-            ConditionalChange::Properties(command) => Command::AlterCollectionProperties(command),
-            ConditionalChange::Settings(command) => Command::Collection(CollectionChange::Settings(command)),
-            ConditionalChange::EnableDynamicField(command) => {
-                Command::Collection(CollectionChange::EnableDynamicField(command))
-            }
+            ConditionalChange::Create(command) => command.into(),
+            ConditionalChange::Drop(command) => command.into(),
+            ConditionalChange::Properties(command) => command.into(),
+            ConditionalChange::Settings(command) => command.into(),
+            ConditionalChange::EnableDynamicField(command) => command.into(),
         }
     }
 }

@@ -5,8 +5,6 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::field_ids::FieldIdAllocator;
-use super::{creator, dialect, edit, lookup, revision};
 use crate::error::Rejection;
 use crate::pb::common::ConsistencyLevel;
 use crate::pb::schema::CollectionSchema;
@@ -17,12 +15,16 @@ use crate::state::catalog::param_key::{MAX_FIELD_ID, NAMESPACE_SHARDING};
 use crate::state::catalog::property::{self, Properties, to_pairs};
 use crate::state::catalog::{alias, database, file_resource, name, partition, schema, totals};
 use crate::state::cluster::id;
-use crate::state::engine::context::{ApplyError, CommandContext, CommandResult};
+use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::event::Event;
 use crate::state::engine::limits::DdlLimits;
-use crate::state::engine::reply::Reply;
+use crate::state::engine::reply::CollectionCreated;
 use crate::state::engine::tables::{COLLECTION_NAMES, DATABASE_COLLECTIONS};
 use crate::state::streaming::pchannel;
+use crate::state::upgrade::Rules;
+use super::field_ids::FieldIdAllocator;
+use super::{creator, dialect, edit, lookup, revision};
 
 /// Idempotent: creating an identical collection succeeds, creating a different one with the same name does not.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,27 +45,24 @@ pub struct CreateCollection {
     pub limits: DdlLimits,
 }
 
-/// The first apply version in which every collection has a time zone: its own, its database's, or the default one.
-const TIME_ZONE_SINCE: u32 = 4;
+/// For a collection that neither sets a time zone nor inherits its database's.
 const DEFAULT_TIME_ZONE: &str = "UTC";
-/// The first apply version that ignores parameter order when it compares a repeated create with the existing schema.
-const ANY_ORDER_SINCE: u32 = 4;
-/// The first apply version in which a repeated create ignores the dynamic field's nullability, which differs in older
-/// collections.
-const IGNORE_DYNAMIC_SINCE: u32 = 9;
-/// The first apply version in which a repeated create ignores partitions that were added later.
-const MORE_PARTITIONS_SINCE: u32 = 5;
-/// The first apply version that checks the limits before it looks up the name, as Milvus does. So in a full database
-/// even an identical repeated create fails.
-const LIMITS_FIRST_SINCE: u32 = 9;
 
-impl CreateCollection {
-    pub(crate) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
-        let (mut schema, mut properties) = self.validate(ctx.apply_version)?;
+impl Apply for CreateCollection {
+    const NAME: &'static str = "create_collection";
+    type Reply = CollectionCreated;
+
+    fn flags(&self) -> Flags {
+        Flags::CATALOG | Flags::long_running_if_many(self.partitions.len())
+    }
+
+    fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<CollectionCreated, ApplyError> {
+        let (mut schema, mut properties) = self.validate(ctx.rules)?;
         self.check_channels(ctx)?;
         let database = database::find(ctx, &self.database)?;
         let partitions = self.partitions.len() as u64;
-        if ctx.apply_version >= LIMITS_FIRST_SINCE {
+        // As in Milvus, even an identical repeated create fails in a full database.
+        if ctx.rules.checks_limits_before_name() {
             database::check_collection_limit(ctx, &database, &self.limits)?;
             totals::check_collection_limit(ctx.txn, &database.name, &self.limits)?;
             totals::check_capacity(ctx.txn, partitions, self.shards, &self.limits)?;
@@ -71,9 +70,7 @@ impl CreateCollection {
         if alias::resolve(ctx.txn, database.id, &self.name)?.is_some() {
             return Err(Rejection::CollectionNameIsAlias { collection: self.name.clone() }.into());
         }
-        if ctx.apply_version >= TIME_ZONE_SINCE {
-            inherit_time_zone(&mut properties, &database.properties);
-        }
+        inherit_time_zone(&mut properties, &database.properties);
         if let Some(row) = lookup(ctx.txn, database.id, &self.name)? {
             return self.compare_existing(ctx, &row, &schema, &properties);
         }
@@ -115,11 +112,13 @@ impl CreateCollection {
         COLLECTION_NAMES.put(ctx.txn, &(database.id, row.name.clone()), &store::Reference { id });
         DATABASE_COLLECTIONS.put(ctx.txn, &(database.id, id), &store::Present {});
         ctx.events.push(Event::CollectionCreated { database_id: database.id, collection_id: id, name: row.name });
-        Ok(Reply::CollectionCreated { collection_id: id, existed: false })
+        Ok(CollectionCreated { collection_id: id, existed: false })
     }
+}
 
+impl CreateCollection {
     /// Runs the checks that need no stored state. Returns the decoded schema and the properties to store.
-    fn validate(&self, apply_version: u32) -> Result<(CollectionSchema, Vec<store::Property>), Rejection> {
+    fn validate(&self, rules: Rules) -> Result<(CollectionSchema, Vec<store::Property>), Rejection> {
         name::check_collection(&self.name)?;
         let shards = u64::from(self.shards);
         let max_shards = self.limits.max_shards;
@@ -137,7 +136,7 @@ impl CreateCollection {
         }
         self.check_partitions()?;
         let schema = schema::check(&self.schema, &self.name)?;
-        Ok((schema, property::to_stored(&self.properties, apply_version)?))
+        Ok((schema, property::to_stored(&self.properties, rules)?))
     }
 
     /// Each shard needs its own pchannel.
@@ -174,16 +173,12 @@ impl CreateCollection {
         row: &store::Collection,
         schema: &CollectionSchema,
         properties: &[store::Property],
-    ) -> CommandResult {
-        let version = ctx.apply_version;
-        let same_schema = match version {
-            ..ANY_ORDER_SINCE => schema::is_same,
-            ANY_ORDER_SINCE..IGNORE_DYNAMIC_SINCE => schema::is_same_unordered,
-            _ => schema::is_same_except_dynamic,
-        };
+    ) -> Result<CollectionCreated, ApplyError> {
+        // Older collections differ in the dynamic field's nullability.
+        let same_schema = if ctx.rules.repeated_create_ignores_dynamic_field() { schema::is_same_except_dynamic } else { schema::is_same };
         let user_properties = |properties: &[store::Property]| -> Vec<store::Property> {
             let is_system =
-                |key: &str| version >= dialect::MILVUS3_SINCE && [MAX_FIELD_ID, NAMESPACE_SHARDING].contains(&key);
+                |key: &str| ctx.rules.has_milvus3_dialect() && [MAX_FIELD_ID, NAMESPACE_SHARDING].contains(&key);
             properties.iter().filter(|property| !is_system(&property.key)).cloned().collect()
         };
         let same = row.shards == self.shards
@@ -194,7 +189,7 @@ impl CreateCollection {
         if !same {
             return Err(Rejection::CollectionDiffers { collection: self.name.clone() }.into());
         }
-        Ok(Reply::CollectionCreated { collection_id: row.id, existed: true })
+        Ok(CollectionCreated { collection_id: row.id, existed: true })
     }
 
     /// Compares the requested partitions with the existing ones. With a partition key, partitions never change.
@@ -205,7 +200,7 @@ impl CreateCollection {
         row: &store::Collection,
         schema: &CollectionSchema,
     ) -> Result<bool, ApplyError> {
-        if ctx.apply_version < MORE_PARTITIONS_SINCE || schema::has_partition_key(schema) {
+        if schema::has_partition_key(schema) {
             return Ok(row.partitions as usize == self.partitions.len());
         }
         for name in &self.partitions {
@@ -244,7 +239,7 @@ fn inherit_time_zone(properties: &mut Vec<store::Property>, database: &[store::P
     properties.insert(index, store::Property { key: TIME_ZONE.to_owned(), value });
 }
 
-/// Compares properties. Collections created before [`TIME_ZONE_SINCE`] may lack the time zone.
+/// Compares properties. The oldest collections may lack the time zone.
 fn same_properties(stored: &[store::Property], new: &[store::Property]) -> bool {
     let not_tz = |property: &&store::Property| property.key != TIME_ZONE;
     stored == new

@@ -8,12 +8,9 @@ use crate::error::Rejection;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::tables::{USER_USAGE, USERS};
 
-/// The first apply version that records creators.
-const CREATORS_SINCE: u32 = 9;
-
 /// Counts a new collection against the caller's limit. Returns the creator's name to store.
 pub(super) fn charge_caller(ctx: &mut CommandContext<'_, '_>, database: &str) -> Result<String, ApplyError> {
-    if ctx.apply_version < CREATORS_SINCE || ctx.principal.is_empty() {
+    if !ctx.rules.records_creators() || ctx.principal.is_empty() {
         return Ok(String::new());
     }
     let user = ctx.principal.to_owned();

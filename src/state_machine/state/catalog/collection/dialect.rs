@@ -4,7 +4,6 @@ use std::io;
 
 use roost_machine::kv::Read;
 
-use super::backfilled_fields;
 use crate::error::Rejection;
 use crate::limits::MilvusDialect;
 use crate::pb::common::KeyValuePair;
@@ -14,29 +13,20 @@ use crate::state::catalog::index_kind::has_new_version;
 use crate::state::catalog::param_key::{TTL_FIELD, WARMUP, WARMUPS};
 use crate::state::catalog::schema::has_text_field;
 use crate::state::cluster::worker::{self, Feature};
-use crate::state::data::segment::STORAGE_V3_SINCE;
 use crate::state::engine::context::{ApplyError, CommandContext};
+use super::backfilled_fields;
 
-/// The first apply version that knows the rules of Milvus 3.0.
-pub(crate) const MILVUS3_SINCE: u32 = 10;
-/// The first apply version that derives used features from the collections and segments that come from elsewhere.
-pub(crate) const DERIVED_FEATURES_SINCE: u32 = 13;
 /// The warmup policy that loads data in the background.
 const WARMUP_ASYNC: &str = "async";
 
 /// Returns the cluster's current dialect.
 pub fn dialect(read: &dyn Read) -> io::Result<MilvusDialect> {
-    for_version(read, roost_machine::system::apply_version(read)?)
+    Ok(if worker::runs_milvus3(read)? { MilvusDialect::Milvus3 } else { MilvusDialect::Milvus2 })
 }
 
 /// Returns the dialect for the command that is being applied.
 pub(crate) fn for_command(ctx: &CommandContext<'_, '_>) -> io::Result<MilvusDialect> {
-    for_version(ctx.txn, ctx.apply_version)
-}
-
-fn for_version(read: &dyn Read, apply_version: u32) -> io::Result<MilvusDialect> {
-    let is_v3 = apply_version >= MILVUS3_SINCE && worker::runs_milvus3(read)?;
-    Ok(if is_v3 { MilvusDialect::Milvus3 } else { MilvusDialect::Milvus2 })
+    if ctx.rules.has_milvus3_dialect() { dialect(ctx.txn) } else { Ok(MilvusDialect::Milvus2) }
 }
 
 /// Whether a node runs Milvus 3.0, or a downgrade to 2.6 is ruled out. Until then, 3.0 features get 2.6's errors.
@@ -92,7 +82,7 @@ pub(crate) fn use_features(ctx: &mut CommandContext<'_, '_>, features: &[Feature
 
 /// Rules out a rollback if the schema has a TEXT field. Even without rows, it would crash a streaming node of 2.6.
 pub(super) fn record_text_use(ctx: &mut CommandContext<'_, '_>, schema: &CollectionSchema) -> io::Result<()> {
-    if ctx.apply_version >= STORAGE_V3_SINCE && has_text_field(schema) && for_command(ctx)?.is_v3() {
+    if ctx.rules.supports_storage_v3() && has_text_field(schema) && for_command(ctx)?.is_v3() {
         worker::record_use(ctx, Feature::StorageV3)?;
     }
     Ok(())

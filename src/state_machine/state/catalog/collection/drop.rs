@@ -3,24 +3,24 @@
 //! further batches, and the row stays in state Dropping until the last.
 
 use std::fmt;
-use std::io;
 
 use serde::{Deserialize, Serialize};
 
-use super::closing::{self, CLOSING};
-use super::{creator, lookup, undrop};
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::access;
-use crate::state::catalog::{alias, channel, database, file_resource, index, name, partition, totals};
-use crate::state::data::{collection_snapshot, segment};
-use crate::state::engine::context::{ApplyError, CommandContext, CommandResult};
+use crate::state::catalog::{alias, channel, database, file_resource, name, totals};
+use crate::state::data::collection_snapshot;
+use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::event::Event;
-use crate::state::engine::limits::{ERASE_BATCH, test_scaled};
-use crate::state::engine::reply::Reply;
+use crate::state::engine::reply::CollectionDropped;
 use crate::state::engine::tables::{COLLECTION_NAMES, COLLECTIONS, DATABASE_COLLECTIONS, DROPPING};
 use crate::state::serving::load;
 use crate::state::streaming::broadcast::outbox::{self, DropMessage};
+use super::closing::CLOSING;
+use super::erase::erase_batch;
+use super::{creator, lookup, undrop};
 
 /// Idempotent: dropping a missing collection succeeds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,18 +30,16 @@ pub struct DropCollection {
     pub name: String,
 }
 
-/// Deletes the next batch of a dropped collection's metadata. Succeeds if the collection is already deleted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EraseCollection {
-    pub collection_id: i64,
-}
+impl Apply for DropCollection {
+    const NAME: &'static str = "drop_collection";
+    type Reply = CollectionDropped;
 
-/// The first apply version in which a drop may take several entries.
-const BATCHED_DROP_SINCE: u32 = 4;
+    fn flags(&self) -> Flags {
+        Flags::CATALOG | Flags::FREES_SPACE | Flags::LONG_RUNNING
+    }
 
-impl DropCollection {
-    pub(crate) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
-        let noop = Reply::CollectionDropped { collection_id: None };
+    fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<CollectionDropped, ApplyError> {
+        let noop = CollectionDropped { collection_id: None };
         let Some(database) = database::lookup(ctx.txn, &self.database)? else { return Ok(noop) };
         if alias::resolve(ctx.txn, database.id, &self.name)?.is_some() {
             return Err(Rejection::DropViaAlias { alias: self.name.clone() }.into());
@@ -61,20 +59,19 @@ impl DropCollection {
         COLLECTION_NAMES.delete(ctx.txn, &(database_id, row.name.clone()));
         DATABASE_COLLECTIONS.delete(ctx.txn, &(database_id, id));
         row.state = store::CollectionState::Dropping.into();
-        let limit = if ctx.apply_version < BATCHED_DROP_SINCE { usize::MAX } else { test_scaled(ERASE_BATCH) };
         if is_closing {
             load::remove(ctx.txn, id)?;
             // As in Milvus, the next collection may take its pchannels.
             channel::release(ctx.txn, &row.pchannels)?;
             COLLECTIONS.put(ctx.txn, &id, &row);
         }
-        if is_closing || erase(ctx, &mut row, limit)? {
+        if is_closing || erase_batch(ctx, &mut row)? {
             DROPPING.put(ctx.txn, &(database_id, id), &store::Present {});
         }
         collection_snapshot::on_collection_dropped(ctx, id)?;
         access::delete_object_grants(ctx, name::database_or_default(&self.database), &row.name)?;
         ctx.events.push(Event::CollectionDropped { database_id, collection_id: id, name: row.name });
-        Ok(Reply::CollectionDropped { collection_id: Some(id) })
+        Ok(CollectionDropped { collection_id: Some(id) })
     }
 }
 
@@ -84,7 +81,7 @@ fn announce_and_retain(
     database: &str,
     row: &store::Collection,
 ) -> Result<bool, ApplyError> {
-    if ctx.apply_version < closing::SINCE {
+    if !ctx.rules.closes_dropped_collections() {
         outbox::collection_dropped(ctx, row)?;
         undrop::retain_collection(ctx, database, row)?;
         return Ok(false);
@@ -100,60 +97,10 @@ fn announce_and_retain(
     Ok(true)
 }
 
-impl EraseCollection {
-    pub(super) fn apply(self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
-        let dropping = i32::from(store::CollectionState::Dropping);
-        let row = COLLECTIONS.get(ctx.txn, &self.collection_id)?.filter(|row| row.state == dropping);
-        let more = match row {
-            Some(row) if !closing::is_closing(ctx.txn, row.id)? => erase_next(ctx, row)?,
-            _ => false,
-        };
-        Ok(Reply::CollectionErased { more })
-    }
-}
-
-/// Erases one batch of a collection in state Dropping. Returns true if more remain.
-pub(super) fn erase_next(ctx: &mut CommandContext<'_, '_>, mut row: store::Collection) -> io::Result<bool> {
-    let more = erase(ctx, &mut row, test_scaled(ERASE_BATCH))?;
-    if !more {
-        DROPPING.delete(ctx.txn, &(row.database_id, row.id));
-    }
-    Ok(more)
-}
-
-/// Deletes up to `limit` each of segments, partitions and indexes, and finally the collection. Returns true if more
-/// remain. Segments are only marked as dropped: their records stay until their files are deleted.
-fn erase(ctx: &mut CommandContext<'_, '_>, row: &mut store::Collection, limit: usize) -> io::Result<bool> {
-    load::remove(ctx.txn, row.id)?;
-    let mut segments_left = false;
-    if ctx.apply_version >= segment::SINCE {
-        for vchannel in &row.vchannels {
-            segments_left |= segment::drop_batch(ctx, vchannel, limit)?;
-        }
-    }
-    partition::remove_batch(ctx.txn, row, limit)?;
-    if segments_left || row.partitions > 0 || index::remove_batch(ctx.txn, row.id, limit)? {
-        COLLECTIONS.put(ctx.txn, &row.id, row);
-        return Ok(true);
-    }
-    if ctx.apply_version >= segment::SINCE {
-        row.vchannels.iter().try_for_each(|vchannel| segment::delete_channel(ctx.txn, vchannel))?;
-    }
-    channel::release(ctx.txn, &row.pchannels)?;
-    COLLECTIONS.delete(ctx.txn, &row.id);
-    Ok(false)
-}
-
 impl fmt::Display for DropCollection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let database = name::database_or_default(&self.database).escape_debug();
         let name = self.name.escape_debug();
         write!(f, "drop collection {database}.{name}")
-    }
-}
-
-impl fmt::Display for EraseCollection {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "erase dropped collection id={}", self.collection_id)
     }
 }

@@ -1,26 +1,22 @@
 //! Drops a field, a struct field, or a function with its output. No segment is rewritten: nodes skip the columns that
 //! the schema lacks, and the next compaction omits them. Error messages match Milvus' proxy.
 
-use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::edit::{self, EditTarget};
-use super::field_ids;
 use crate::error::{Rejection, trim_for_error};
 use crate::pb::schema::{CollectionSchema, FieldSchema};
-use crate::pb::store;
+use crate::state::catalog::name;
 use crate::state::catalog::param_key::{MULTI_ANALYZER_PARAMS, TTL_FIELD};
 use crate::state::catalog::system_field::FIRST_USER_ID;
 use crate::state::catalog::vector::vector_fields;
-use crate::state::catalog::{index, name};
-use crate::state::cluster::journal;
 use crate::state::cluster::worker::{self, Feature};
-use crate::state::engine::context::{ApplyError, CommandContext, CommandResult};
-use crate::state::engine::event::Event;
-use crate::state::engine::tables::LOADS;
+use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::engine::definition::{Apply, Flags};
+use crate::state::engine::reply::CollectionAltered;
+use super::edit::{self, EditTarget};
 
 /// Not idempotent, as in Milvus: a missing field or function is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,9 +42,17 @@ pub enum SchemaPart {
     },
 }
 
-impl DropField {
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
-        let target = EditTarget { database: &self.database, collection: &self.collection, expected_id: 0, ts: self.ts };
+impl Apply for DropField {
+    const NAME: &'static str = "drop_collection_field";
+    type Reply = CollectionAltered;
+
+    fn flags(&self) -> Flags {
+        // The field's indexes are dropped too.
+        Flags::CATALOG | Flags::LONG_RUNNING
+    }
+
+    fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<CollectionAltered, ApplyError> {
+        let target = EditTarget { database: &self.database, collection: &self.collection, expected_id: None, ts: self.ts };
         let row = edit::find_target(ctx, &target)?;
         worker::use_feature(ctx, Feature::DropField)?;
         edit::update(ctx, &target, |schema| {
@@ -169,33 +173,6 @@ fn ensure_vector_remains(schema: &CollectionSchema, kind: &str, name: &str) -> R
     if vector_fields(schema).next().is_none() {
         let detail = format!("cannot drop {kind} {name}: it would leave no vector field in the collection");
         return Err(Rejection::invalid(detail));
-    }
-    Ok(())
-}
-
-/// Drops the indexes of the fields that `new` lacks, and removes these fields from the collection's load config.
-pub(super) fn cascade(
-    ctx: &mut CommandContext<'_, '_>,
-    row: &store::Collection,
-    old: &CollectionSchema,
-    new: &CollectionSchema,
-) -> Result<(), ApplyError> {
-    let dropped: BTreeSet<i64> = &field_ids::all(old) - &field_ids::all(new);
-    if dropped.is_empty() {
-        return Ok(());
-    }
-    let fields = old.fields.iter().map(|field| (field.field_id, &field.name));
-    let parents = old.struct_array_fields.iter().map(|parent| (parent.field_id, &parent.name));
-    for (id, name) in fields.chain(parents).filter(|(id, _)| dropped.contains(id)) {
-        let event = journal::event(journal::COLLECTION, "field dropped", &row.name).collection(row.id);
-        event.detail(format!("{name} with id {id}")).write(ctx)?;
-    }
-    index::drop_for_fields(ctx, row.id, &dropped)?;
-    if let Some(mut load) = LOADS.get(ctx.txn, &row.id)? {
-        load.fields.retain(|id| !dropped.contains(id));
-        LOADS.put(ctx.txn, &row.id, &load);
-        // Query nodes must no longer be asked to load the statistics of these fields.
-        ctx.events.push(Event::SegmentsChanged { collection_id: row.id });
     }
     Ok(())
 }

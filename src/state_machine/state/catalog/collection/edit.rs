@@ -1,27 +1,32 @@
 //! The common part of all schema changes: read the row, edit the schema, check it as a whole, increment its version,
 //! and write the row.
 
+use std::collections::BTreeSet;
+use std::num::NonZeroI64;
+
 use prost::Message;
 
-use super::field_ids::FieldIdAllocator;
-use super::{dialect, drop_field, find, revision};
 use crate::error::Rejection;
 use crate::pb::schema::CollectionSchema;
 use crate::pb::store;
-use crate::state::catalog::{file_resource, memory};
-use crate::state::engine::context::{ApplyError, CommandContext, CommandResult};
+use crate::state::catalog::{file_resource, memory, index};
+use crate::state::cluster::journal;
+use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::event::Event;
 use crate::state::engine::limits::MAX_SCHEMA_BYTES;
-use crate::state::engine::reply::Reply;
+use crate::state::engine::reply::CollectionAltered;
+use crate::state::engine::tables::LOADS;
 use crate::state::has_text_field;
 use crate::state::streaming::broadcast::outbox;
+use super::field_ids::FieldIdAllocator;
+use super::{dialect, find, revision, field_ids};
 
 pub(super) struct EditTarget<'a> {
     pub database: &'a str,
     pub collection: &'a str,
-    /// The id of the collection against which the proposer validated the change, or 0 for none. A different collection
-    /// with the same name is rejected, because the validated one was dropped during the call.
-    pub expected_id: i64,
+    /// The id of the collection against which the proposer validated the change. A different collection with the same
+    /// name is rejected, because the validated one was dropped during the call.
+    pub expected_id: Option<NonZeroI64>,
     /// Hybrid timestamp of the change.
     pub ts: u64,
 }
@@ -31,7 +36,7 @@ pub(super) fn update(
     ctx: &mut CommandContext<'_, '_>,
     target: &EditTarget<'_>,
     edit: impl FnOnce(&mut CollectionSchema) -> Result<bool, Rejection>,
-) -> CommandResult {
+) -> Result<CollectionAltered, ApplyError> {
     update_with_ids(ctx, target, |schema, _| edit(schema))
 }
 
@@ -40,7 +45,7 @@ pub(super) fn update_with_ids(
     ctx: &mut CommandContext<'_, '_>,
     target: &EditTarget<'_>,
     edit: impl FnOnce(&mut CollectionSchema, &mut FieldIdAllocator) -> Result<bool, Rejection>,
-) -> CommandResult {
+) -> Result<CollectionAltered, ApplyError> {
     let mut row = find_target(ctx, target)?;
     let old = row.decoded_schema()?;
     let mut schema = old.clone();
@@ -48,13 +53,13 @@ pub(super) fn update_with_ids(
     let records_ids = dialect::for_command(ctx)?.is_v3();
     let mut ids = FieldIdAllocator::new(&old, if records_ids { &row.properties } else { &[] });
     if !edit(&mut schema, &mut ids)? {
-        return Ok(Reply::CollectionAltered { collection_id: row.id, changed: false });
+        return Ok(CollectionAltered { collection_id: row.id, changed: false });
     }
     file_resource::bind(ctx, row.id, &mut schema)?;
     row.schema_version = row.schema_version.saturating_add(1);
     schema.version = row.schema_version;
     row.schema = encode_schema(&schema)?;
-    memory::SCHEMA.check_growth(ctx.apply_version, memory::schema_size(&old), memory::schema_size(&schema))?;
+    memory::SCHEMA.check_growth(ctx.rules, memory::schema_size(&old), memory::schema_size(&schema))?;
     if records_ids {
         ids.record(&mut row.properties);
     }
@@ -65,8 +70,35 @@ pub(super) fn update_with_ids(
     if !has_text_field(&old) {
         dialect::record_text_use(ctx, &schema)?;
     }
-    drop_field::cascade(ctx, &row, &old, &schema)?;
+    cascade(ctx, &row, &old, &schema)?;
     write(ctx, row, target.ts)
+}
+
+/// Drops the indexes of the fields that `new` lacks, and removes these fields from the collection's load config.
+fn cascade(
+    ctx: &mut CommandContext<'_, '_>,
+    row: &store::Collection,
+    old: &CollectionSchema,
+    new: &CollectionSchema,
+) -> Result<(), ApplyError> {
+    let dropped: BTreeSet<i64> = &field_ids::all(old) - &field_ids::all(new);
+    if dropped.is_empty() {
+        return Ok(());
+    }
+    let fields = old.fields.iter().map(|field| (field.field_id, &field.name));
+    let parents = old.struct_array_fields.iter().map(|parent| (parent.field_id, &parent.name));
+    for (id, name) in fields.chain(parents).filter(|(id, _)| dropped.contains(id)) {
+        let event = journal::event(journal::COLLECTION, "field dropped", &row.name).collection(row.id);
+        event.detail(format!("{name} with id {id}")).write(ctx)?;
+    }
+    index::drop_for_fields(ctx, row.id, &dropped)?;
+    if let Some(mut load) = LOADS.get(ctx.txn, &row.id)? {
+        load.fields.retain(|id| !dropped.contains(id));
+        LOADS.put(ctx.txn, &row.id, &load);
+        // Query nodes must no longer be asked to load the statistics of these fields.
+        ctx.events.push(Event::SegmentsChanged { collection_id: row.id });
+    }
+    Ok(())
 }
 
 pub(super) fn find_target(
@@ -74,8 +106,8 @@ pub(super) fn find_target(
     target: &EditTarget<'_>,
 ) -> Result<store::Collection, ApplyError> {
     let row = find(ctx, target.database, target.collection)?;
-    if target.expected_id != 0 && target.expected_id != row.id {
-        return Err(Rejection::CollectionIdNotFound { id: target.expected_id }.into());
+    if let Some(expected) = target.expected_id.filter(|id| id.get() != row.id) {
+        return Err(Rejection::CollectionIdNotFound { id: expected.get() }.into());
     }
     Ok(row)
 }
@@ -91,12 +123,12 @@ pub(super) fn encode_schema(schema: &CollectionSchema) -> Result<Vec<u8>, Reject
 }
 
 /// Writes a changed row and emits the event.
-pub(super) fn write(ctx: &mut CommandContext<'_, '_>, mut row: store::Collection, ts: u64) -> CommandResult {
+pub(super) fn write(ctx: &mut CommandContext<'_, '_>, mut row: store::Collection, ts: u64) -> Result<CollectionAltered, ApplyError> {
     row.updated_ts = row.updated_ts.max(ts);
     outbox::collection_altered(ctx, &row)?;
     revision::save(ctx, &mut row);
     let database_id = row.database_id;
     let collection_id = row.id;
     ctx.events.push(Event::CollectionAltered { database_id, collection_id, name: row.name });
-    Ok(Reply::CollectionAltered { collection_id, changed: true })
+    Ok(CollectionAltered { collection_id, changed: true })
 }

@@ -1,64 +1,11 @@
-//! Adds, alters and drops the functions of a collection. The services have validated the inputs and outputs. Apply
-//! rechecks only what may have changed since: that the name and the output fields are still unused.
-
-use std::fmt;
+//! Edits the functions of a schema, and marks the fields that are their outputs.
 
 use prost::Message;
-use serde::{Deserialize, Serialize};
 
-use super::edit::{self, EditTarget};
 use crate::error::Rejection;
 use crate::pb::schema::{CollectionSchema, FunctionSchema, FunctionType};
-use crate::state::catalog::name;
-use crate::state::engine::context::{CommandContext, CommandResult};
 
 const FIRST_FUNCTION_ID: i64 = 100;
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ChangeFunction {
-    /// Empty means the default database.
-    pub database: String,
-    pub collection: String,
-    /// The id of the collection against which the proposer validated the function, or 0 for none.
-    pub expected_id: i64,
-    pub change: FunctionChange,
-    /// Hybrid timestamp of the change.
-    pub ts: u64,
-}
-
-/// The Raft log stores variants by index: only append variants, never reorder, change or remove them.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum FunctionChange {
-    /// An encoded `FunctionSchema`. Apply assigns its ids. Not idempotent: an existing function name is rejected.
-    Add(Vec<u8>),
-    /// An encoded `FunctionSchema` that replaces the function with the same name.
-    Alter(Vec<u8>),
-    /// The name of a function. Idempotent: dropping a missing function succeeds. Its output fields become ordinary
-    /// fields.
-    Drop(String),
-}
-
-impl ChangeFunction {
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
-        let target = EditTarget {
-            database: &self.database,
-            collection: &self.collection,
-            expected_id: self.expected_id,
-            ts: self.ts,
-        };
-        match &self.change {
-            FunctionChange::Add(bytes) => {
-                let function = decode_function(bytes)?;
-                edit::update(ctx, &target, |schema| add(schema, function))
-            }
-            FunctionChange::Alter(bytes) => {
-                let function = decode_function(bytes)?;
-                edit::update(ctx, &target, |schema| alter(schema, function))
-            }
-            FunctionChange::Drop(name) => edit::update(ctx, &target, |schema| remove(schema, name)),
-        }
-    }
-}
 
 pub(super) fn decode_function(bytes: &[u8]) -> Result<FunctionSchema, Rejection> {
     FunctionSchema::decode(bytes)
@@ -76,7 +23,7 @@ pub(super) fn add(schema: &mut CollectionSchema, mut function: FunctionSchema) -
     Ok(true)
 }
 
-fn alter(schema: &mut CollectionSchema, mut function: FunctionSchema) -> Result<bool, Rejection> {
+pub(super) fn alter(schema: &mut CollectionSchema, mut function: FunctionSchema) -> Result<bool, Rejection> {
     let Some(index) = schema.functions.iter().position(|f| f.name == function.name) else {
         return Err(Rejection::invalid(format!("function {} not exists", function.name)));
     };
@@ -90,7 +37,7 @@ fn alter(schema: &mut CollectionSchema, mut function: FunctionSchema) -> Result<
     Ok(changed)
 }
 
-fn remove(schema: &mut CollectionSchema, name: &str) -> Result<bool, Rejection> {
+pub(super) fn remove(schema: &mut CollectionSchema, name: &str) -> Result<bool, Rejection> {
     let Some(index) = schema.functions.iter().position(|f| f.name == name) else { return Ok(false) };
     let old = schema.functions.remove(index);
     reject_bm25(&old, "droping")?;
@@ -133,20 +80,5 @@ fn bind_fields(schema: &mut CollectionSchema, function: &mut FunctionSchema) -> 
 fn unbind_fields(schema: &mut CollectionSchema, function: &FunctionSchema) {
     for field in schema.fields.iter_mut().filter(|field| function.output_field_names.contains(&field.name)) {
         field.is_function_output = false;
-    }
-}
-
-impl fmt::Display for ChangeFunction {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let database = name::database_or_default(&self.database);
-        let collection = self.collection.escape_debug();
-        let database = database.escape_debug();
-        match &self.change {
-            FunctionChange::Add(_) => write!(f, "add function to collection {database}.{collection}"),
-            FunctionChange::Alter(_) => write!(f, "alter function of collection {database}.{collection}"),
-            FunctionChange::Drop(name) => {
-                write!(f, "drop function {} of collection {database}.{collection}", name.escape_debug())
-            }
-        }
     }
 }

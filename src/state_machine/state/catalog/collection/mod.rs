@@ -2,11 +2,14 @@
 //! steps. A collection that is being dropped can be found only by id, and is hidden from clients.
 
 mod add_field;
-mod add_function;
-mod add_struct;
+mod add_function_field;
+mod add_struct_field;
 mod alter_field;
+mod alter_settings;
 pub(crate) mod alterable;
-mod change;
+mod backfill;
+mod change_function;
+mod close;
 pub mod closing;
 mod conditional;
 mod create;
@@ -15,41 +18,67 @@ pub(crate) mod dialect;
 mod drop;
 mod drop_field;
 mod edit;
+mod enable_dynamic_field;
+mod erase;
 mod expiry;
 pub(crate) mod field_ids;
 mod functions;
+mod new_field;
 mod rename;
 pub mod reopen;
 pub(crate) mod revision;
-mod settings;
+mod truncate;
 pub mod undrop;
 
 use std::io;
 
 use roost_machine::kv::Read;
 
-use super::{alias, database};
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::engine::registry::commands;
 use crate::state::engine::tables::{COLLECTION_NAMES, COLLECTIONS};
+use super::{alias, database};
 
-pub use add_field::{
-    AddField, EnableDynamicField, FieldLimits, check_added_field, check_unique_name, user_field_count,
-};
-pub(crate) use add_function::ADD_FUNCTION_SINCE;
-pub use add_function::{AddFunctionField, backfilled_fields, can_backfill, function_inputs, hidden_outputs};
-pub use add_struct::AddStructField;
+pub use add_field::AddField;
+pub use add_function_field::AddFunctionField;
+pub use add_struct_field::AddStructField;
 pub use alter_field::{AlterField, ParamLimits};
-pub use change::CollectionChange;
+pub use alter_settings::AlterSettings;
+pub use backfill::{backfilled_fields, can_backfill, function_inputs, hidden_outputs};
+pub use change_function::{ChangeFunction, FunctionChange};
+pub use close::CloseCollection;
 pub use conditional::{ConditionalChange, ConditionalCommand};
 pub use create::CreateCollection;
-pub use drop::{DropCollection, EraseCollection};
+pub use drop::DropCollection;
 pub use drop_field::{DropField, SchemaPart};
+pub use enable_dynamic_field::EnableDynamicField;
+pub use erase::EraseCollection;
 pub use expiry::check_ttl;
-pub use functions::{ChangeFunction, FunctionChange};
+pub use new_field::{FieldLimits, check_added_field, check_unique_name, user_field_count};
 pub use rename::RenameCollection;
-pub use settings::{AlterSettings, TruncateCollection};
+pub use truncate::TruncateCollection;
+pub use undrop::{AdvanceDropped, UndropCollection};
+
+commands! {
+    pub enum CollectionChange in Command {
+        0 => Rename(RenameCollection),
+        1 => Erase(EraseCollection),
+        2 => AddField(AddField),
+        3 => EnableDynamicField(EnableDynamicField),
+        4 => AlterField(AlterField),
+        5 => Function(ChangeFunction),
+        6 => Settings(AlterSettings),
+        7 => Truncate(TruncateCollection),
+        8 => Undrop(UndropCollection),
+        9 => AdvanceDropped(AdvanceDropped),
+        10 => DropField(DropField),
+        11 => AddStructField(AddStructField),
+        12 => AddFunctionField(Box<AddFunctionField>),
+        13 => Close(CloseCollection),
+    }
+}
 
 /// Finds a collection by name.
 pub(crate) fn lookup(read: &dyn Read, database_id: i64, name: &str) -> io::Result<Option<store::Collection>> {

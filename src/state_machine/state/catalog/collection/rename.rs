@@ -6,16 +6,17 @@ use std::fmt;
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
-use super::{find, lookup, revision};
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::access;
 use crate::state::catalog::{alias, database, name};
-use crate::state::engine::context::{CommandContext, CommandResult};
+use crate::state::engine::context::{CommandContext, ApplyError};
+use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::event::Event;
 use crate::state::engine::limits::DdlLimits;
-use crate::state::engine::reply::Reply;
+use crate::state::engine::reply::CollectionAltered;
 use crate::state::engine::tables::{COLLECTION_NAMES, DATABASE_COLLECTIONS};
+use super::{find, lookup, revision};
 
 /// Marks an encrypted database. Its collections cannot move elsewhere, because the key belongs to the database.
 const CIPHER_ENABLED: &str = "cipher.enabled";
@@ -34,8 +35,15 @@ pub struct RenameCollection {
     pub limits: DdlLimits,
 }
 
-impl RenameCollection {
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
+impl Apply for RenameCollection {
+    const NAME: &'static str = "rename_collection";
+    type Reply = CollectionAltered;
+
+    fn flags(&self) -> Flags {
+        Flags::CATALOG | Flags::LONG_RUNNING
+    }
+
+    fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<CollectionAltered, ApplyError> {
         name::check_collection(&self.new_name)?;
         let from = database::find(ctx, &self.database)?;
         let to = match self.new_database.as_str() {
@@ -81,13 +89,15 @@ impl RenameCollection {
         access::rename_object(ctx, (&from.name, &self.name), (&to.name, &self.new_name))?;
         self.move_rows(ctx, row, &to)
     }
+}
 
+impl RenameCollection {
     fn move_rows(
         &self,
         ctx: &mut CommandContext<'_, '_>,
         mut row: store::Collection,
         to: &store::Database,
-    ) -> CommandResult {
+    ) -> Result<CollectionAltered, ApplyError> {
         let mut schema = row.decoded_schema()?;
         schema.name.clone_from(&self.new_name);
         let id = row.id;
@@ -108,7 +118,7 @@ impl RenameCollection {
             name: row.name,
             collection_id: id,
         });
-        Ok(Reply::CollectionAltered { collection_id: id, changed: true })
+        Ok(CollectionAltered { collection_id: id, changed: true })
     }
 }
 

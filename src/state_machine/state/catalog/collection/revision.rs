@@ -6,17 +6,13 @@ use crate::pb::store;
 use crate::state::engine::context::CommandContext;
 use crate::state::engine::tables::COLLECTIONS;
 
-/// The first apply version that records revisions.
-const REVISIONS_SINCE: u32 = 6;
 /// The revision of collections that have none recorded. No command has this index, because the Raft log starts with the
 /// membership.
 const LEGACY_REVISION: u64 = 1;
 
 /// Sets the revision of a new or changed row and writes it.
 pub(crate) fn save(ctx: &mut CommandContext<'_, '_>, row: &mut store::Collection) {
-    if ctx.apply_version >= REVISIONS_SINCE {
-        row.revision = ctx.index;
-    }
+    row.revision = ctx.index;
     COLLECTIONS.put(ctx.txn, &row.id, row);
 }
 

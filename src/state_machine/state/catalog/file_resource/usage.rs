@@ -8,7 +8,6 @@ use prost::Message;
 use roost_machine::kv::Read;
 use serde_json::Value;
 
-use super::{FILE_RESOURCE_USERS, FILE_RESOURCES, SINCE};
 use crate::error::Rejection;
 use crate::pb::messages::MessageType;
 use crate::pb::schema::{CollectionSchema, FieldSchema};
@@ -20,6 +19,7 @@ use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::limits::{MAX_SCANNED_BROADCASTS, test_scaled};
 use crate::state::parse_bool;
 use crate::state::streaming::broadcast::BroadcastView;
+use super::{FILE_RESOURCE_USERS, FILE_RESOURCES};
 
 /// The parameters of a field that hold analyzers, as JSON.
 const ANALYZER_KEYS: [&str; 2] = ["analyzer_params", "multi_analyzer_params"];
@@ -59,7 +59,7 @@ fn has_analyzer(field: &FieldSchema) -> bool {
 pub(crate) fn resolve(ctx: &CommandContext<'_, '_>, schema: &CollectionSchema) -> Result<Vec<i64>, ApplyError> {
     let mut ids = Vec::new();
     // If no resource was ever added, the nodes either run Milvus 2.6 or have already rejected the analyzer.
-    if ctx.apply_version < SINCE || super::version(ctx.txn)? == 0 {
+    if !ctx.rules.binds_file_resources() || super::version(ctx.txn)? == 0 {
         return Ok(ids);
     }
     for name in names_in_schema(schema) {
@@ -76,7 +76,7 @@ pub(crate) fn bind(
     collection_id: i64,
     schema: &mut CollectionSchema,
 ) -> Result<bool, ApplyError> {
-    if ctx.apply_version < SINCE {
+    if !ctx.rules.binds_file_resources() {
         return Ok(false);
     }
     let ids = resolve(ctx, schema)?;

@@ -1,4 +1,4 @@
-//! Tests that new collections get the pchannels with the fewest vchannels, with and without the usage index.
+//! Tests that new collections get the pchannels with the fewest vchannels.
 
 use std::collections::BTreeMap;
 
@@ -7,23 +7,24 @@ use roost_machine::kv::Txn;
 
 use super::*;
 use crate::state::engine::tables;
+use crate::state::streaming::pchannel::{AddPChannels, SetChannels};
 
 fn add(world: &mut World, from: u16, to: u16) {
     let names = (from..to).map(pchannel_name).collect();
-    let reply = world.run(Command::PChannel(PChannelCommand::Add { names }));
+    let reply = world.run(Command::PChannel(PChannelCommand::Add(AddPChannels { names })));
     assert!(matches!(reply, Reply::PChannel(PChannelReply::Added { .. })), "{reply:?}");
 }
 
 fn create_sharded(world: &mut World, name: &str, shards: u32) -> Vec<String> {
     let command = CreateCollection { shards, ..create_collection("", name) };
-    let reply = world.run(Command::CreateCollection(command));
+    let reply = world.run(command);
     assert!(matches!(reply, Reply::CollectionCreated { existed: false, .. }), "{reply:?}");
     world.view().collection(1, name).unwrap().unwrap().pchannels
 }
 
 fn set_channels(world: &mut World, count: u16, topics: &[&str]) -> bool {
     let topics = topics.iter().map(ToString::to_string).collect();
-    let reply = world.run(Command::PChannel(PChannelCommand::SetChannels { count, topics }));
+    let reply = world.run(Command::PChannel(PChannelCommand::SetChannels(SetChannels { count, topics })));
     let Reply::PChannel(PChannelReply::Founded { changed }) = reply else { panic!("{reply:?}") };
     changed
 }
@@ -36,7 +37,7 @@ fn a_new_cluster_may_have_fewer_channels_and_then_fewer_shards() {
         assert_eq!(create_sharded(&mut world, name, 2), [pchannel_name(0), pchannel_name(1)]);
     }
     let three = CreateCollection { shards: 3, ..create_collection("", "c") };
-    let refused = world.run_rejected(Command::CreateCollection(three)).reason();
+    let refused = world.run_rejected(three).reason();
     assert!(refused.starts_with("shard num (3) exceeds max configuration (2)"), "{refused}");
     assert!(!set_channels(&mut world, 1, &[]) && !set_channels(&mut world, 2, &["t"]), "the channels are in use");
     add(&mut world, 0, 3);
@@ -47,13 +48,18 @@ fn a_new_cluster_may_have_fewer_channels_and_then_fewer_shards() {
 fn channels_have_the_names_of_topics_that_were_made_in_advance() {
     let mut world = World::default();
     for (count, topic) in [(0, "a"), (17, "a"), (16, "a_v"), (16, "a b")] {
-        world.run_rejected(Command::PChannel(PChannelCommand::SetChannels { count, topics: vec![topic.into()] }));
+        world.run_rejected(Command::PChannel(PChannelCommand::SetChannels(SetChannels {
+            count,
+            topics: vec![topic.into()],
+        })));
     }
     assert!(set_channels(&mut world, 16, &["red", "green_1", "red"]));
     assert_eq!(create_sharded(&mut world, "a", 2), ["red", "green_1"]);
-    world.run_rejected(Command::PChannel(PChannelCommand::Add { names: vec![pchannel_name(0)] }));
+    world.run_rejected(Command::PChannel(PChannelCommand::Add(AddPChannels { names: vec![pchannel_name(0)] })));
     assert!(set_channels(&mut world, 16, &["blue", "red"]));
-    world.run(Command::PChannel(PChannelCommand::Add { names: ["red", "green_1", "blue"].map(Into::into).into() }));
+    world.run(Command::PChannel(PChannelCommand::Add(AddPChannels {
+        names: ["red", "green_1", "blue"].map(Into::into).into(),
+    })));
     assert_eq!(create_sharded(&mut world, "b", 3), ["blue", "red", "green_1"]);
     assert_eq!(world.view().streaming().unwrap().control_channel, "red");
 }
@@ -88,7 +94,7 @@ enum Op {
     Drop(prop::sample::Index),
     /// Adds this many pchannels.
     Add(u16),
-    /// Raises the apply version to the first one with an index, then to the current one.
+    /// Raises the apply version to the current one.
     Upgrade,
 }
 
@@ -106,7 +112,7 @@ proptest! {
 
     #[test]
     fn the_least_used_are_taken_before_and_after_an_upgrade(steps in prop::collection::vec(op(), 1..60)) {
-        let mut world = World { apply_version: 6, ..World::default() };
+        let mut world = World { apply_version: 8, ..World::default() };
         world.run(extend(START_MS));
         let mut channels = PCHANNELS;
         let mut live = BTreeMap::new();
@@ -119,9 +125,7 @@ proptest! {
                     let got = create_sharded(&mut world, &format!("c{next}"), shards);
                     prop_assert_eq!(&got, &expected);
                     live.insert(next, got);
-                    if world.apply_version >= 7 {
-                        prop_assert_eq!(order(&world), order_by_count(&world, channels));
-                    }
+                    prop_assert_eq!(order(&world), order_by_count(&world, channels));
                 }
                 Op::Drop(at) => {
                     let Some(number) = live.keys().nth(at.index(live.len().max(1))).copied() else { continue };
@@ -132,10 +136,9 @@ proptest! {
                     add(&mut world, 0, channels + more);
                     channels += more;
                 }
-                Op::Upgrade => world.apply_version = if world.apply_version < 7 { 7 } else { Roost::APPLY_VERSION },
+                Op::Upgrade => world.apply_version = Roost::APPLY_VERSION,
             }
             let order = order(&world);
-            prop_assert!(order.is_empty() || world.apply_version >= 7, "older members have no such rows");
             let known = order.len() as u16;
             prop_assert_eq!(order, order_by_count(&world, known), "every count is where it belongs");
         }

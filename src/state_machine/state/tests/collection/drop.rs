@@ -12,7 +12,7 @@ fn world(partitions: usize) -> World {
     let partitions = (0..partitions).map(|number| format!("p{number}")).collect();
     let limits = DdlLimits { max_partitions: 5000, ..DdlLimits::default() };
     let create = CreateCollection { partitions, limits, shards: 2, ..create_collection("", "wide") };
-    assert!(matches!(world.run(Command::CreateCollection(create)), Reply::CollectionCreated { .. }));
+    assert!(matches!(world.run(create), Reply::CollectionCreated { .. }));
     world
 }
 
@@ -91,19 +91,11 @@ fn a_database_can_be_dropped_before_its_last_collection_is_deleted() {
     world.run(create_database("shelf"));
     let partitions = (0..=ERASE_BATCH).map(|number| format!("p{number}")).collect();
     let create = CreateCollection { partitions, ..create_collection("shelf", "wide") };
-    let Reply::CollectionCreated { collection_id, .. } = world.run(Command::CreateCollection(create)) else {
+    let Reply::CollectionCreated { collection_id, .. } = world.run(create) else {
         panic!("not created")
     };
     world.run(drop_collection("shelf", "wide"));
     assert!(matches!(world.run(drop_database("shelf")), Reply::DatabaseDropped { .. }));
     assert_eq!(world.run(erase_collection(collection_id)), Reply::CollectionErased { more: false });
     assert_eq!([0x30, 0x35, 0x40].map(|tag| world.count(tag)), [0; 3]);
-}
-
-#[test]
-fn members_of_apply_version_3_drop_in_one_step() {
-    let mut world = world(3 * ERASE_BATCH);
-    world.apply_version = 3;
-    world.run(drop_collection("", "wide"));
-    assert_eq!([0x30, 0x35, 0x40, 0x41].map(|tag| world.count(tag)), [0; 4]);
 }

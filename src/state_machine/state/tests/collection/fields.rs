@@ -36,7 +36,7 @@ fn world() -> World {
     let mut declared = schema("books");
     declared.fields.extend([title, tags]);
     let create = CreateCollection { schema: declared.encode_to_vec(), ..create_collection("", "books") };
-    world.run(Command::CreateCollection(create));
+    world.run(create);
     world
 }
 
@@ -212,7 +212,7 @@ fn a_struct_and_its_members_are_altered_since_version_11() {
         StructArrayFieldSchema { field_id: 102, name: "pages".into(), fields: vec![member], ..Default::default() };
     let declared = CollectionSchema { struct_array_fields: vec![pages], ..schema("books") };
     let create = CreateCollection { schema: declared.encode_to_vec(), ..create_collection("", "books") };
-    world.run(Command::CreateCollection(create));
+    world.run(create);
     world.run(alter_command("pages", &[("mmap_enabled", "true")], &[]));
     world.run(alter_command("pages[text]", &[("mmap.enabled", "false"), ("field.description", "words")], &[]));
     let pages = current_schema(&world).struct_array_fields.remove(0);

@@ -41,7 +41,7 @@ fn world() -> World {
     let bm25 = FunctionSchema { id: 100, r#type: FunctionType::Bm25.into(), ..function("bm25", "sparse") };
     declared.functions.push(bm25);
     let create = CreateCollection { schema: declared.encode_to_vec(), ..create_collection("", "books") };
-    world.run(Command::CreateCollection(create));
+    world.run(create);
     world
 }
 

@@ -16,7 +16,7 @@ use crate::state::*;
 fn world(version: &str) -> World {
     let mut world = World::with_workers();
     world.register(RegisterWorker { version: version.into(), ..registration("a", WorkerRole::DataNode) });
-    world.run(Command::CreateCollection(create_collection("", "books")));
+    world.run(create_collection("", "books"));
     world.run(add("year", DataType::Int64));
     world.run(add("until", DataType::Timestamptz));
     enable(&mut world);
@@ -51,7 +51,7 @@ fn a_dropped_field_leaves_its_indexes_and_its_load_and_keeps_its_id() {
     let mut world = world("3.0.0");
     let id = books(&world).id;
     for (field_id, name) in [(101, "vector"), (103, "until")] {
-        world.run(Command::Index(IndexCommand::Create(index_command(id, field_id, name))));
+        world.run(index_command(id, field_id, name));
     }
     let load = LoadCollection { fields: vec![100, 101, 102, 103], ..load_command(id) };
     world.run(Command::Load(LoadCommand::Collection(load)));
@@ -116,8 +116,8 @@ fn a_collection_from_before_the_upgrade_can_be_created_again() {
     let create = || Command::CreateCollection(create_collection("", "books"));
     world.run(create());
     world.register(RegisterWorker { version: "3.0.0".into(), ..registration("a", WorkerRole::DataNode) });
-    world.run(change(CollectionChange::AlterField(alter_field("books", "id", &[("field.description", "d")], &[]))));
-    world.run(change(CollectionChange::AlterField(alter_field("books", "id", &[("field.description", "")], &[]))));
+    world.run(alter_field("books", "id", &[("field.description", "d")], &[]));
+    world.run(alter_field("books", "id", &[("field.description", "")], &[]));
     assert!(books(&world).properties.iter().any(|property| property.key == "max_field_id"));
     assert!(matches!(world.run(create()), Reply::CollectionCreated { existed: true, .. }));
 }
@@ -127,7 +127,7 @@ fn a_function_arrives_with_its_field_and_index_or_not_at_all() {
     let mut world = world("3.0.0");
     let command = |add| change(CollectionChange::AddFunctionField(Box::new(add)));
     let before = books(&world);
-    world.run(Command::Index(IndexCommand::Create(index_command(before.id, 101, "taken"))));
+    world.run(index_command(before.id, 101, "taken"));
     assert_eq!(world.run_rejected(command(add_function_field(&before, "taken"))).code(), 1100);
     assert_eq!(books(&world), before);
 

@@ -61,7 +61,7 @@ fn create_is_idempotent_only_for_the_same_declaration() {
     declared.version = 3;
     again.schema = declared.encode_to_vec();
     again.ts = TS + 5;
-    assert_eq!(world.run(Command::CreateCollection(again)), existed);
+    assert_eq!(world.run(again), existed);
 
     let differ: [fn(&mut CreateCollection); 5] = [
         |command| command.shards = 2,
@@ -77,7 +77,7 @@ fn create_is_idempotent_only_for_the_same_declaration() {
     for change in differ {
         let mut other = create_collection("", "books");
         change(&mut other);
-        let error = world.run_rejected(Command::CreateCollection(other));
+        let error = world.run_rejected(other);
         let text = "create duplicate collection with different parameters, collection: books: invalid parameter";
         assert_eq!(error.reason(), text);
     }
@@ -88,7 +88,7 @@ fn create_is_idempotent_only_for_the_same_declaration() {
 fn later_partitions_do_not_change_the_declaration() {
     let again = |world: &mut World, partitions: &[&str]| {
         let partitions = partitions.iter().map(ToString::to_string).collect();
-        world.run(Command::CreateCollection(CreateCollection { partitions, ..create_collection("", "books") }))
+        world.run(CreateCollection { partitions, ..create_collection("", "books") })
     };
     let existed = Reply::CollectionCreated { collection_id: 100, existed: true };
     let mut world = World::default();
@@ -99,11 +99,6 @@ fn later_partitions_do_not_change_the_declaration() {
     assert!(matches!(again(&mut world, &["_default", "q"]), Reply::Rejected(_)));
     world.run(drop_partition("books", "p"));
     assert!(matches!(again(&mut world, &["_default", "p"]), Reply::Rejected(_)));
-
-    let mut old = World { apply_version: 4, ..World::default() };
-    old.run(create("books"));
-    old.run(create_partition("books", "p"));
-    assert!(matches!(again(&mut old, &["_default"]), Reply::Rejected(_)), "as members of that version have it");
 }
 
 #[test]
@@ -136,7 +131,7 @@ fn drop_frees_everything_at_once_and_is_idempotent() {
         assert_eq!(world.run(missing), Reply::CollectionDropped { collection_id: None });
     }
     let forget = undrop::AdvanceDropped { collection_id: 100, drop_tolerance_ms: 0, limits: DdlLimits::default() };
-    world.run(change(CollectionChange::AdvanceDropped(forget)));
+    world.run(forget);
     // Only zero counts, the order of channels and the id counter remain.
     let mut rows = world.data_rows();
     rows.retain(|key, value| !(matches!(key[0], 0x04 | 0x22 | 0x50) && value.is_empty()));
@@ -150,10 +145,10 @@ fn shards_go_to_the_least_used_channels() {
     let mut world = World::default();
     let mut wide = create_collection("", "wide");
     wide.shards = 15;
-    world.run(Command::CreateCollection(wide));
+    world.run(wide);
     let mut next = create_collection("", "next");
     next.shards = 2;
-    world.run(Command::CreateCollection(next));
+    world.run(next);
     let row = world.view().collection(1, "next").unwrap().unwrap();
     assert_eq!(row.pchannels, ["by-dev-rootcoord-dml_9", "by-dev-rootcoord-dml_0"]);
     world.run(drop_collection("", "wide"));
@@ -206,7 +201,7 @@ fn malformed_commands_are_refused() {
         let mut world = World::default();
         let mut command = create_collection("", "books");
         spoil(&mut command);
-        assert_eq!(world.run_rejected(Command::CreateCollection(command)).code(), code, "case {number}");
+        assert_eq!(world.run_rejected(command).code(), code, "case {number}");
         assert_eq!(world.view().next_id().unwrap(), 100, "case {number}");
     }
 }
@@ -226,7 +221,7 @@ fn schemas_have_one_key_and_no_duplicates() {
         let mut declared = schema("books");
         spoil(&mut declared);
         let command = CreateCollection { schema: declared.encode_to_vec(), ..create_collection("", "books") };
-        assert_eq!(World::default().run_rejected(Command::CreateCollection(command)).reason(), text);
+        assert_eq!(World::default().run_rejected(command).reason(), text);
     }
 }
 

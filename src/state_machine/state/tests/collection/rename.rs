@@ -11,7 +11,7 @@ fn world() -> World {
     let mut world = World::default();
     world.run(create_database("shelf"));
     for (database, name) in [("", "books"), ("", "maps"), ("shelf", "maps")] {
-        world.run(Command::CreateCollection(create_collection(database, name)));
+        world.run(create_collection(database, name));
     }
     world
 }
@@ -69,7 +69,7 @@ fn refusals_have_milvus_texts_and_change_nothing() {
         ts: TS,
         limits: DdlLimits::default(),
     };
-    world.run(Command::CreateDatabase(encrypted));
+    world.run(encrypted);
     let before = world.data_rows();
     let to = |database: &str, command: RenameCollection| RenameCollection { new_database: database.into(), ..command };
     let few = DdlLimits { max_collections_per_database: 1, ..DdlLimits::default() };

@@ -1,7 +1,8 @@
 //! Tests of revisions and of conditional changes.
 
-use roost_machine::machine::Machine;
+use roost_machine::kv::Txn;
 
+use crate::state::engine::tables::COLLECTIONS;
 use crate::state::testing::*;
 use crate::state::*;
 
@@ -42,7 +43,7 @@ fn with_books() -> World {
 fn every_visible_change_is_a_new_revision() {
     let mut world = World::default();
     world.run(create().into_command());
-    world.run(Command::CreateCollection(create_collection("", "maps")));
+    world.run(create_collection("", "maps"));
     for command in [
         alter("books", &[("a", "b")], &[]),
         change(CollectionChange::Settings(alter_settings("books", "about"))),
@@ -163,13 +164,16 @@ fn a_duplicate_gets_the_first_reply() {
 
 #[test]
 fn a_collection_of_an_older_version_has_a_revision() {
-    let mut world = World { apply_version: 5, ..World::default() };
+    let mut world = World::default();
     world.run(create().into_command());
     world.run(alter("books", &[("a", "b")], &[]));
-    assert_eq!(world.view().collection(1, "books").unwrap().unwrap().revision, 0, "as members of that version have it");
-    world.apply_version = Roost::APPLY_VERSION;
+    let mut row = world.view().collection(1, "books").unwrap().unwrap();
+    row.revision = 0;
+    let mut txn = Txn::new(&world.tables);
+    COLLECTIONS.put(&mut txn, &row.id, &row);
+    let rows = txn.into_rows();
+    world.tables.commit(rows);
     assert_eq!(revision(&world), 1);
     world.run(at_revision(1, set("a", "c")));
     assert_eq!(revision(&world), 3);
-    assert_eq!(at_revision(1, create()).min_apply_version(), 6);
 }

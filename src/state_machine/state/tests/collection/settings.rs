@@ -1,9 +1,10 @@
 //! Tests of description, consistency level and truncation, and of the allowed differences between equal declarations.
 
 use prost::Message;
-use roost_machine::machine::Machine;
+use roost_machine::kv::Txn;
 
 use crate::pb::common::KeyValuePair;
+use crate::state::engine::tables::COLLECTIONS;
 use crate::state::testing::*;
 use crate::state::*;
 
@@ -23,7 +24,7 @@ fn truncate(ts: u64) -> Command {
 
 fn world() -> World {
     let mut world = World::default();
-    world.run(Command::CreateCollection(create_collection("", "books")));
+    world.run(create_collection("", "books"));
     world
 }
 
@@ -69,10 +70,6 @@ fn the_order_of_parameters_does_not_matter() {
     world.run(declared([0, 1]));
     let existed = Reply::CollectionCreated { collection_id: 100, existed: true };
     assert_eq!(world.run(declared([1, 0])), existed);
-    let mut old = World { apply_version: 3, ..World::default() };
-    old.run(declared([0, 1]));
-    assert_eq!(old.run(declared([0, 1])), existed);
-    assert_eq!(old.run_rejected(declared([1, 0])).code(), 1100, "as members of that version have it");
 }
 
 #[test]
@@ -98,25 +95,28 @@ fn a_collection_takes_its_time_zone_from_its_database() {
         ts: TS,
         limits: DdlLimits::default(),
     };
-    let Reply::DatabaseCreated { database_id } = world.run(Command::CreateDatabase(shelf)) else { panic!("refused") };
+    let Reply::DatabaseCreated { database_id } = world.run(shelf) else { panic!("refused") };
     let create = create_collection("shelf", "books");
-    world.run(Command::CreateCollection(create.clone()));
+    world.run(create.clone());
     assert_eq!(zone(&world, database_id), [pair("Asia/Shanghai")]);
     // The same declaration is the same collection, even if it names the inherited values.
     let named = CreateCollection { properties: vec![pair("Asia/Shanghai")], ..create.clone() };
     for again in [create.clone(), named] {
-        assert!(matches!(world.run(Command::CreateCollection(again)), Reply::CollectionCreated { existed: true, .. }));
+        assert!(matches!(world.run(again), Reply::CollectionCreated { existed: true, .. }));
     }
     let other = CreateCollection { properties: vec![pair("UTC")], ..create };
-    assert_eq!(world.run_rejected(Command::CreateCollection(other)).code(), 1100);
+    assert_eq!(world.run_rejected(other).code(), 1100);
 }
 
 #[test]
 fn an_older_collection_without_a_time_zone_equals_its_declaration() {
-    let mut world = World { apply_version: 3, ..World::default() };
-    world.run(Command::CreateCollection(create_collection("", "books")));
-    assert_eq!(world.view().collection(1, "books").unwrap().unwrap().properties, []);
-    world.apply_version = Roost::APPLY_VERSION;
-    let again = world.run(Command::CreateCollection(create_collection("", "books")));
+    let mut world = world();
+    let mut row = world.view().collection(1, "books").unwrap().unwrap();
+    row.properties.clear();
+    let mut txn = Txn::new(&world.tables);
+    COLLECTIONS.put(&mut txn, &row.id, &row);
+    let rows = txn.into_rows();
+    world.tables.commit(rows);
+    let again = world.run(create_collection("", "books"));
     assert_eq!(again, Reply::CollectionCreated { collection_id: 100, existed: true });
 }

@@ -70,13 +70,3 @@ fn isolation_can_change_only_without_a_vector_index() {
     world.run(create(index_command(books, 100, "k")));
     assert!(matches!(world.run(isolated("true")), Reply::CollectionAltered { changed: true, .. }));
 }
-
-#[test]
-fn apply_version_4_allows_these_changes() {
-    let (mut world, books) = loaded();
-    world.apply_version = 4;
-    let changed = Reply::CollectionAltered { collection_id: books, changed: true };
-    assert_eq!(world.run(alter("books", &[("mmap.enabled", "true")], &[])), changed);
-    assert_eq!(world.run(field_params(&[("warmup", "sync")], &[])), changed);
-    assert_eq!(world.run(alter("books", &[("partitionkey.isolation", "true")], &[])), changed);
-}

@@ -4,15 +4,16 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{DEFINITIONS, DROPPED, UndropView, publish, step, transition};
 use crate::error::Rejection;
 use crate::pb::store::{self, DroppedState};
 use crate::state::catalog::{channel, name};
-use crate::state::engine::context::{ApplyError, CommandContext, CommandResult};
+use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::limits::DdlLimits;
-use crate::state::engine::reply::Reply;
+use crate::state::engine::reply::CollectionCreated;
 use crate::state::engine::wording;
 use crate::state::streaming::orphan;
+use super::{DEFINITIONS, DROPPED, UndropView, publish, advance, transition};
 
 /// Starts to undrop a collection. A collection with few segments is restored by this command alone.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,8 +25,15 @@ pub struct UndropCollection {
     pub limits: DdlLimits,
 }
 
-impl UndropCollection {
-    pub(crate) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
+impl Apply for UndropCollection {
+    const NAME: &'static str = "undrop_collection";
+    type Reply = CollectionCreated;
+
+    fn flags(&self) -> Flags {
+        Flags::CATALOG | Flags::LONG_RUNNING
+    }
+
+    fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<CollectionCreated, ApplyError> {
         name::check_collection(&self.name)?;
         let id = self.collection_id;
         let mut row = find_restorable(ctx, id)?;
@@ -40,7 +48,7 @@ impl UndropCollection {
         ctx.txn.rollback(dry_run);
 
         let channels = channel::choose_for_undrop(ctx, &collection)?;
-        if ctx.apply_version >= orphan::SINCE {
+        if ctx.rules.undrop_avoids_orphans() {
             check_orphans(ctx, &collection, &channels)?;
         }
         collection.vchannels = channels.vchannels;
@@ -48,8 +56,8 @@ impl UndropCollection {
         collection.start_positions.clear();
         DEFINITIONS.put(ctx.txn, &id, &collection);
         transition(ctx.txn, &mut row, DroppedState::Returning);
-        step::restore_batch(ctx, row, &self.limits)?;
-        Ok(Reply::CollectionCreated { collection_id: id, existed: false })
+        advance::restore_batch(ctx, row, &self.limits)?;
+        Ok(CollectionCreated { collection_id: id, existed: false })
     }
 }
 

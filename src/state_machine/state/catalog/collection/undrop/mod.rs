@@ -2,13 +2,13 @@
 //! paths contain them. The collection gets new vchannels, because Milvus nodes never reopen a dropped vchannel.
 //!
 //! - `retain`: saves metadata during a drop, until garbage collection expires it;
-//! - `begin`: the operator's command; `step`: the leader's batches; `publish`: makes the collection visible;
+//! - `begin`: the operator's command; `advance`: the leader's batches; `publish`: makes the collection visible;
 //! - `view`: queries for the leader and for operators.
 
+mod advance;
 mod begin;
 mod publish;
 mod retain;
-mod step;
 #[cfg(test)]
 mod tests;
 mod view;
@@ -21,16 +21,13 @@ use crate::pb::store::{self, DroppedState};
 use crate::state::engine::table::Table;
 use crate::state::engine::wording;
 
+pub use advance::AdvanceDropped;
 pub use begin::UndropCollection;
 pub(crate) use retain::{
     expire, is_index_retained, on_late_save, record_last_writes, release_to_gc, retain_collection, retain_index,
     retain_partition, retain_segment,
 };
-pub use step::AdvanceDropped;
 pub use view::UndropView;
-
-/// The first apply version in which a drop retains its collection for undrop.
-pub(crate) const UNDROP_SINCE: u32 = 10;
 
 /// Keyed by collection. A row starts as `Kept`. An undrop makes it `Returning`, then `Returned`, or `Leaving` while a
 /// failed undrop is rolled back. An `Expired` collection can no longer be undropped.

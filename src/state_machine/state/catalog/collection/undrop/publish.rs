@@ -12,7 +12,7 @@ use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::event::Event;
 use crate::state::engine::limits::{DdlLimits, MAX_INDEXES, test_scaled};
 use crate::state::engine::tables::{COLLECTION_NAMES, DATABASE_COLLECTIONS, INDEXES, PARTITION_NAMES, PARTITIONS};
-use crate::state::streaming::{broadcast, orphan, quarantine};
+use crate::state::streaming::{broadcast, quarantine};
 
 /// Checks that the name is unused, and counts the collection against all limits. Returns its database id.
 pub(super) fn reserve(
@@ -64,7 +64,7 @@ pub(super) fn publish(
     collection.updated_ts = collection.updated_ts.max(row.returned_ts);
     channel::acquire(ctx.txn, &collection.pchannels)?;
     // The quarantine follows a restore, when the WALs may already have inserts for these vchannels.
-    if ctx.apply_version >= orphan::SINCE && quarantine::duration(ctx.txn)?.is_some() {
+    if ctx.rules.undrop_avoids_orphans() && quarantine::duration(ctx.txn)?.is_some() {
         for vchannel in &collection.vchannels {
             broadcast::start_position::start_at_recovery_checkpoint(ctx.txn, vchannel, row.returned_ts)?;
         }

@@ -5,20 +5,16 @@ use std::io;
 
 use roost_machine::kv::{Read, Txn};
 
-use super::{DEFINITIONS, DROPPED, KEPT_INDEXES, KEPT_PARTITIONS, KEPT_SEGMENTS, UNDROP_SINCE, remove, transition};
 use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::messages::MessageType;
 use crate::pb::store::{self, DroppedState};
-use crate::state::closing;
 use crate::state::data::segment::is_dropped;
 use crate::state::engine::context::CommandContext;
 use crate::state::engine::tables::{CHECKPOINTS, SEGMENT_SWEEPS, TRUNCATIONS};
 use crate::state::streaming::broadcast::BroadcastView;
 use crate::state::streaming::replayed_drop;
+use super::{DEFINITIONS, DROPPED, KEPT_INDEXES, KEPT_PARTITIONS, KEPT_SEGMENTS, remove, transition};
 
-/// From this apply version on, only a truncation still pending at the drop excludes segments from an undrop. Earlier
-/// versions also excluded segments with timestamps before a finished truncation.
-const FINISHED_TRUNCATION_SINCE: u32 = 11;
 const TS_BEFORE_ALL_ROWS: u64 = 1;
 
 /// Saves the definition of a collection that is about to be dropped.
@@ -27,7 +23,7 @@ pub(crate) fn retain_collection(
     database: &str,
     collection: &store::Collection,
 ) -> io::Result<()> {
-    if ctx.apply_version < UNDROP_SINCE {
+    if !ctx.rules.retains_dropped_collections() {
         return Ok(());
     }
     if let Some(mut previous) = DROPPED.get(ctx.txn, &collection.id)? {
@@ -78,7 +74,7 @@ pub(crate) fn on_late_save(txn: &mut Txn<'_>, segment: &store::Segment) -> io::R
 /// delivered truncation yields `TS_BEFORE_ALL_ROWS`, so that `is_truncated` relies on each vchannel's row in
 /// `TRUNCATIONS`. The real timestamp would wrongly exclude later imports, whose rows may have older timestamps.
 fn pending_truncation_ts(ctx: &CommandContext<'_, '_>, collection: &store::Collection) -> io::Result<u64> {
-    if ctx.apply_version < FINISHED_TRUNCATION_SINCE || collection.truncated_ts == 0 {
+    if !ctx.rules.undrop_ignores_finished_truncations() || collection.truncated_ts == 0 {
         return Ok(collection.truncated_ts);
     }
     let undelivered = BroadcastView::new(ctx.txn).undelivered(collection.id)?;
@@ -112,7 +108,7 @@ pub(crate) fn retain_segment(ctx: &mut CommandContext<'_, '_>, segment: &store::
     let Some(mut row) = get_if_retaining(txn, segment.collection_id)? else { return Ok(()) };
     let partition_gone = SEGMENT_SWEEPS.get(txn, &(segment.collection_id, segment.partition_id))?.is_some();
     // A node seals no segment when it reads a drop, which after a restore may be one from after the backup.
-    let has_stopped_growing = (ctx.apply_version >= closing::SINCE && segment.state() != SegmentState::Importing)
+    let has_stopped_growing = (ctx.rules.closes_dropped_collections() && segment.state() != SegmentState::Importing)
         || replayed_drop::is_closed(txn, &segment.vchannel)?;
     let is_final = segment.state() == SegmentState::Flushed || (segment.rows > 0 && has_stopped_growing);
     if !is_final || segment.importing || partition_gone || is_truncated(txn, segment, row.truncated_ts)? {

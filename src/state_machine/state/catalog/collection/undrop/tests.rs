@@ -8,12 +8,14 @@ use crate::pb::msg::MsgPosition;
 use crate::pb::store::{PChannel, TaskKind};
 use crate::state::cluster::journal;
 use crate::state::data::garbage::DiscardRecords;
+use crate::state::data::segment::DropChannel;
 use crate::state::data::segment::{AllocSegment, FilesChange, SaveSegment};
 use crate::state::data::task::put_index;
 use crate::state::data::{garbage, segment};
 use crate::state::engine::codec;
 use crate::state::engine::limits::ERASE_BATCH;
 use crate::state::engine::tables::{INDEX_TOTALS, PCHANNEL_ROWS, SEGMENT_SWEEPS, STREAMING};
+use crate::state::keyspace::PutKey;
 use crate::state::streaming::{orphan, pchannel, quarantine};
 use crate::state::testing::segments::{flushed, write};
 use crate::state::testing::*;
@@ -37,10 +39,10 @@ impl Fixture {
         let partitions = vec![DEFAULT_PARTITION.into(), "p".into()];
         let properties = vec![("k".into(), "v".into())];
         let create = CreateCollection { shards: 2, partitions, properties, ..create_collection("shelf", "books") };
-        let Reply::CollectionCreated { collection_id: id, .. } = world.run(Command::CreateCollection(create)) else {
+        let Reply::CollectionCreated { collection_id: id, .. } = world.run(create) else {
             panic!("not created")
         };
-        let reply = world.run(Command::Index(IndexCommand::Create(index_command(id, 101, "v"))));
+        let reply = world.run(index_command(id, 101, "v"));
         let Reply::Index(IndexReply::Created { index_id: index, .. }) = reply else { panic!("{reply:?}") };
         let old = world.view().collection_by_id(id).unwrap().unwrap();
         let partition = world.view().partitions(id).unwrap()[0].id;
@@ -100,23 +102,16 @@ impl Fixture {
     }
 
     fn undrop(&mut self, name: &str) {
-        let reply = self.world.run(change(CollectionChange::Undrop(self.undrop_command(name))));
+        let reply = self.world.run(self.undrop_command(name));
         assert_eq!(reply, Reply::CollectionCreated { collection_id: self.old.id, existed: false });
     }
 
     #[track_caller]
     fn assert_rejected(&mut self, command: UndropCollection, expected: &str) {
         let before = self.world.data_rows();
-        let text = self.world.run_rejected(change(CollectionChange::Undrop(command))).to_string();
+        let text = self.world.run_rejected(command).to_string();
         assert!(text.contains(expected), "{text}");
         assert_eq!(self.world.data_rows(), before);
-    }
-
-    fn why_undrop_must_wait(&mut self, apply_version: u32) -> Option<&'static str> {
-        self.world.store_apply_version(apply_version);
-        let reason = orphan::why_undrop_must_wait(&self.world.tables, self.old.id).unwrap();
-        self.world.store_apply_version(self.world.apply_version);
-        reason
     }
 
     /// Executes the leader's steps until none is due.
@@ -200,7 +195,7 @@ fn a_collection_returns_with_its_ids_on_new_channels_again_and_again() {
 fn only_saved_rows_that_belonged_to_the_collection_return() {
     let mut fixture = Fixture::new();
     let truncate = TruncateCollection { database: "shelf".into(), ..truncate_collection("books", TS) };
-    fixture.world.run(change(CollectionChange::Truncate(truncate)));
+    fixture.world.run(truncate);
     let early = Some(MsgPosition { timestamp: TS - 1, ..MsgPosition::default() });
     fixture.put_indexed(1..2);
     fixture.put(store::Segment { level: SegmentLevel::L0.into(), partition_id: -1, ..fixture.sorted_segment(2) });
@@ -223,7 +218,7 @@ fn only_saved_rows_that_belonged_to_the_collection_return() {
 fn a_truncation_overtaken_by_the_drop_still_excludes_its_rows() {
     let mut fixture = Fixture::new();
     let truncate = TruncateCollection { database: "shelf".into(), ..truncate_collection("books", TS) };
-    fixture.world.run(change(CollectionChange::Truncate(truncate)));
+    fixture.world.run(truncate);
     let at = |timestamp| Some(MsgPosition { timestamp, ..MsgPosition::default() });
     for (id, ts) in [(1, TS - 1), (2, TS + 1)] {
         fixture.put(store::Segment { start_position: at(ts), dml_position: at(ts), ..fixture.sorted_segment(id) });
@@ -267,7 +262,7 @@ fn late_calls_about_a_retired_vchannel_change_nothing_live() {
     let owned = store::PChannel { name: name.clone(), node: Some(node), ..Default::default() };
     fixture.edit(|txn| PCHANNEL_ROWS.put(txn, &name, &owned));
     let before = fixture.world.data_rows();
-    fixture.world.run(Command::Segment(SegmentCommand::DropChannel { vchannel: vchannel.clone() }));
+    fixture.world.run(Command::Segment(SegmentCommand::DropChannel(DropChannel { vchannel: vchannel.clone() })));
     let none = store::SegmentFiles::default();
     let save = SaveSegment {
         segment_id: 5000,
@@ -329,14 +324,14 @@ fn a_large_collection_returns_in_steps_or_not_at_all() {
     fixture.assert_rejected(fixture.undrop_command("books"), "still being dropped");
     // A streaming node may be faster than the leader's steps.
     let vchannel = fixture.old.vchannels[0].clone();
-    fixture.world.run(Command::Segment(SegmentCommand::DropChannel { vchannel }));
+    fixture.world.run(Command::Segment(SegmentCommand::DropChannel(DropChannel { vchannel })));
     fixture.drop_as("books");
 
     fixture.undrop("books");
     assert_eq!((fixture.collection(), fixture.indexed()), (None, i64::try_from(ERASE_BATCH).unwrap()));
     assert_eq!(fixture.discard(&[4999 + count], &[]), (0, 0), "garbage collection waits");
     fixture.assert_rejected(fixture.undrop_command("tomes"), "is running");
-    fixture.world.run(Command::CreateCollection(create_collection("shelf", "books")));
+    fixture.world.run(create_collection("shelf", "books"));
     fixture.run_due_steps(START_MS);
     let row = UndropView::new(&fixture.world.tables).get(fixture.old.id).unwrap().unwrap();
     assert_eq!((row.state(), row.segments, row.rows), (DroppedState::Kept, count, 2000 * count));
@@ -362,7 +357,7 @@ fn rejections_change_nothing() {
     fixture.world.run(drop_database("shelf"));
     fixture.assert_rejected(fixture.undrop_command("books"), "create it again");
     fixture.world.run(create_database("shelf"));
-    fixture.world.run(Command::CreateCollection(create_collection("shelf", "books")));
+    fixture.world.run(create_collection("shelf", "books"));
     fixture.world.run(create_alias("shelf", "tomes", "books"));
     fixture.assert_rejected(fixture.undrop_command("books"), "choose a new name");
     fixture.assert_rejected(fixture.undrop_command("tomes"), "choose a new name");
@@ -384,7 +379,7 @@ fn a_drop_must_reach_the_wals_first() {
 fn older_apply_versions_retain_nothing() {
     let mut fixture = Fixture::new();
     fixture.put_indexed(5000..5002);
-    fixture.world.apply_version = UNDROP_SINCE - 1;
+    fixture.world.apply_version = 9;
     fixture.drop_as("books");
     assert_eq!(fixture.retained_counts(), [0; 6]);
 }
@@ -404,7 +399,6 @@ fn stored_bytes() {
     let run_due_steps =
         CollectionChange::AdvanceDropped(AdvanceDropped { collection_id: -1, drop_tolerance_ms: 2, limits });
     for (command, golden) in [(undrop, "010a0801016e02030405060708"), (run_due_steps, "010a090102030405060708")] {
-        assert_eq!(change(command.clone()).min_apply_version(), UNDROP_SINCE);
         assert_eq!(hex(codec::encode(&change(command)).unwrap()), golden);
     }
     let one = "8000000000000001";
@@ -422,6 +416,7 @@ fn an_undrop_waits_for_the_replay_and_takes_no_pchannel_of_an_orphan() {
     use prost::Message;
 
     let mut fixture = Fixture::new();
+    fixture.world.store_apply_version(fixture.world.apply_version);
     fixture.drop_as("books");
     fixture.edit(|txn| {
         let log = crate::pb::etcd::api::PutRequest { key: b"woodpecker/logs/a".to_vec(), ..Default::default() };
@@ -430,8 +425,9 @@ fn an_undrop_waits_for_the_replay_and_takes_no_pchannel_of_an_orphan() {
         garbage::hold_after_restore(txn, garbage::HOLD_RESTORED).unwrap();
     });
     fixture.assert_rejected(fixture.undrop_command("books"), "have not replayed");
-    assert!(fixture.why_undrop_must_wait(11).unwrap().contains("have not replayed"));
-    fixture.world.run(Command::Keyspace(KeyspaceCommand::Put(quarantine::end_marker(TS).encode_to_vec())));
+    fixture
+        .world
+        .run(Command::Keyspace(KeyspaceCommand::Put(PutKey { request: quarantine::end_marker(TS).encode_to_vec() })));
     fixture.world.run(quarantine::end_command());
     fixture.edit(|txn| {
         let ahead = PChannel { name: "ahead".into(), last_assigned_ms: u64::MAX, ..Default::default() };
@@ -440,11 +436,10 @@ fn an_undrop_waits_for_the_replay_and_takes_no_pchannel_of_an_orphan() {
         let assigning = PChannel { node: Some(store::StreamingNode::default()), ..ahead };
         PCHANNEL_ROWS.put(txn, &assigning.name, &assigning);
     });
-    assert!(fixture.why_undrop_must_wait(11).unwrap().contains("have not replayed"));
+    assert!(orphan::may_have_unknown(&fixture.world.tables).unwrap());
     fixture.edit(|txn| PCHANNEL_ROWS.delete(txn, &"ahead".to_owned()));
-    assert!(fixture.why_undrop_must_wait(10).unwrap().contains("needs apply version 11"));
+    assert!(!orphan::may_have_unknown(&fixture.world.tables).unwrap());
 
-    assert_eq!(fixture.why_undrop_must_wait(11), None);
     assert_eq!(orphan::record_command(&fixture.world.tables, &fixture.old.vchannels[0]).unwrap(), None);
     let orphans: Vec<_> =
         (0..PCHANNELS).map(|number| format!("{}_{}v2", pchannel_name(number), fixture.old.id)).collect();
@@ -456,8 +451,6 @@ fn an_undrop_waits_for_the_replay_and_takes_no_pchannel_of_an_orphan() {
     for vchannel in &orphans[7..9] {
         fixture.world.run(orphan::remove_command(&fixture.world.tables, vchannel).unwrap().unwrap());
     }
-    assert!(fixture.why_undrop_must_wait(11).unwrap().contains("WALs have it"));
-    assert_eq!(fixture.why_undrop_must_wait(12), None);
     fixture.undrop("books");
     assert_eq!(fixture.collection().unwrap().pchannels, [pchannel_name(7), pchannel_name(8)]);
     assert_eq!(orphan::decide_action(&fixture.world.tables, &orphans[7]).unwrap(), OrphanAction::Untrack);

@@ -1,26 +1,24 @@
 //! Advances undrops and expires dropped collections in bounded batches. Progress is stored, so a new leader resumes.
 
-use std::fmt;
-use std::io;
+use std::{fmt, io};
 
 use prost::Message;
 use roost_machine::kv::Txn;
 use serde::{Deserialize, Serialize};
 
-use super::retain::data_rows;
-use super::{
-    DEFINITIONS, DROPPED, KEPT_INDEXES, KEPT_PARTITIONS, KEPT_SEGMENTS, publish, remove, transition, unschedule,
-};
 use crate::error::Rejection;
 use crate::pb::store::{self, DroppedState};
 use crate::state::closing;
 use crate::state::data::{segment, task};
-use crate::state::engine::context::{ApplyError, CommandContext, CommandResult};
+use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::limits::{DdlLimits, ERASE_BATCH, MAX_INDEXES, test_scaled};
-use crate::state::engine::reply::Reply;
+use crate::state::engine::reply::CollectionErased;
 use crate::state::engine::table::Table;
 use crate::state::engine::tables::{COLLECTION_SEGMENTS, INDEX_TOTALS, SEGMENTS};
 use crate::state::engine::wording;
+use super::retain::data_rows;
+use super::{DEFINITIONS, DROPPED, KEPT_INDEXES, KEPT_PARTITIONS, KEPT_SEGMENTS, publish, remove, transition, unschedule};
 
 /// Proposed by the leader: runs the next step for a dropped collection in any state. Succeeds if there is none.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,8 +29,15 @@ pub struct AdvanceDropped {
     pub limits: DdlLimits,
 }
 
-impl AdvanceDropped {
-    pub(crate) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
+impl Apply for AdvanceDropped {
+    const NAME: &'static str = "tend_dropped_collection";
+    type Reply = CollectionErased;
+
+    fn flags(&self) -> Flags {
+        Flags::FREES_SPACE | Flags::LONG_RUNNING
+    }
+
+    fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<CollectionErased, ApplyError> {
         if let Some(row) = DROPPED.get(ctx.txn, &self.collection_id)? {
             match row.state() {
                 DroppedState::Kept => self.expire(ctx, row)?,
@@ -43,9 +48,11 @@ impl AdvanceDropped {
             }
         }
         let row = DROPPED.get(ctx.txn, &self.collection_id)?;
-        Ok(Reply::CollectionErased { more: row.is_some_and(|row| row.state() != DroppedState::Kept) })
+        Ok(CollectionErased { more: row.is_some_and(|row| row.state() != DroppedState::Kept) })
     }
+}
 
+impl AdvanceDropped {
     fn expire(&self, ctx: &mut CommandContext<'_, '_>, mut row: store::DroppedCollection) -> io::Result<()> {
         if ctx.now_ms.saturating_sub(row.dropped_ms) < self.drop_tolerance_ms {
             return Ok(());
@@ -76,7 +83,9 @@ fn purge(txn: &mut Txn<'_>, mut row: store::DroppedCollection) -> io::Result<()>
 /// Deletes one batch of the collection's rows. Returns true if more may remain.
 fn delete_batch<V: Message + Default>(txn: &mut Txn<'_>, table: &Table<(i64, i64), V>, id: i64) -> io::Result<bool> {
     let page = table.page(txn, &id, None, test_scaled(ERASE_BATCH))?;
-    page.iter().for_each(|(key, _)| table.delete(txn, key));
+    for (key, _) in &page {
+        table.delete(txn, key);
+    }
     Ok(page.len() == test_scaled(ERASE_BATCH))
 }
 
@@ -103,7 +112,8 @@ pub(super) fn restore_batch(
     match publish::reserve(ctx, &row, &collection, limits) {
         Ok(database_id) => {
             publish::publish(ctx, &row, collection, database_id)?;
-            (row.after_partition, row.after_segment) = (i64::MIN, i64::MIN);
+            row.after_partition = i64::MIN;
+            row.after_segment = i64::MIN;
             transition(ctx.txn, &mut row, DroppedState::Returned);
             enqueue_tasks(ctx, row)
         }
@@ -120,7 +130,7 @@ pub(super) fn restore_batch(
 
 /// Stores the error code in the row, and the message outside the state hash. [`super::UndropView`] joins them.
 fn record_failure(ctx: &mut CommandContext<'_, '_>, row: &mut store::DroppedCollection, reason: &Rejection) {
-    if ctx.apply_version < wording::SINCE {
+    if !ctx.rules.stores_wording_apart() {
         row.failure = reason.to_string();
         return;
     }
@@ -165,7 +175,8 @@ fn enqueue_tasks(ctx: &mut CommandContext<'_, '_>, mut row: store::DroppedCollec
     for ((_, partition_id, id), _) in &page {
         let segment = SEGMENTS.get(ctx.txn, id)?.ok_or_else(|| SEGMENTS.missing(id))?;
         task::enqueue_next(ctx, &segment)?;
-        (row.after_partition, row.after_segment) = (*partition_id, *id);
+        row.after_partition = *partition_id;
+        row.after_segment = *id;
     }
     if page.len() == test_scaled(ERASE_BATCH) {
         DROPPED.put(ctx.txn, &row.id, &row)

@@ -1,0 +1,63 @@
+//! Lets the drop of a collection reach the WALs, after its flush. `closing` has the whole protocol.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::pb::store;
+use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::engine::definition::{Apply, Flags};
+use crate::state::engine::event::Event;
+use crate::state::engine::reply::CollectionErased;
+use crate::state::engine::tables::{BROADCASTS, COLLECTIONS};
+use crate::state::streaming::broadcast::{BroadcastView, outbox};
+use super::closing::{CLOSING, end, held_drop, term};
+
+/// Proposed by the leader: releases the message of a drop. Does nothing if it is not held back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CloseCollection {
+    pub collection_id: i64,
+    /// False if the leader has given the flush up.
+    pub is_flushed: bool,
+}
+
+impl Apply for CloseCollection {
+    const NAME: &'static str = "close_collection";
+    type Reply = CollectionErased;
+
+    fn flags(&self) -> Flags {
+        Flags::FREES_SPACE | Flags::LONG_RUNNING | Flags::SINCE_13
+    }
+
+    fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<CollectionErased, ApplyError> {
+        let id = self.collection_id;
+        let Some(mut task) = held_drop(ctx.txn, id)? else { return Ok(CollectionErased { more: false }) };
+        let collection = COLLECTIONS.get(ctx.txn, &id)?.ok_or_else(|| COLLECTIONS.missing(&id))?;
+        if !self.is_flushed {
+            outbox::cancel_for_drop(ctx, &collection, Some(task.id))?;
+        }
+        // The drop locks no name, so nothing else keeps it behind the collection's other messages.
+        if !BroadcastView::new(ctx.txn).undelivered(id)?.is_empty() {
+            return Ok(CollectionErased { more: true });
+        }
+        task.awaits_flush = false;
+        BROADCASTS.put(ctx.txn, &task.id, &task);
+        ctx.events.push(Event::BroadcastChanged { id: task.id });
+        if self.is_flushed {
+            let mut row = store::ClosingCollection { broadcast_id: task.id, ..Default::default() };
+            for name in &collection.pchannels {
+                row.terms.extend(term(ctx.txn, name)?.map(|term| (name.clone(), term)));
+            }
+            CLOSING.put(ctx.txn, &id, &row);
+        } else {
+            end(ctx, collection, false)?;
+        }
+        Ok(CollectionErased { more: false })
+    }
+}
+
+impl fmt::Display for CloseCollection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "close dropped collection id={} flushed={}", self.collection_id, self.is_flushed)
+    }
+}

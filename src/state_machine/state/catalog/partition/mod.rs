@@ -1,0 +1,16 @@
+//! Partitions. The collection row stores their count.
+
+mod create;
+mod drop;
+mod rows;
+
+use super::name;
+
+pub use create::CreatePartition;
+pub use drop::DropPartition;
+pub(crate) use rows::{check_count, insert, lookup, put, remove_batch};
+
+fn full_name(database: &str, collection: &str, partition: &str) -> String {
+    let database = name::database_or_default(database).escape_debug();
+    format!("{database}.{}.{}", collection.escape_debug(), partition.escape_debug())
+}
