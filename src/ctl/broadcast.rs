@@ -35,7 +35,7 @@ pub enum Command {
     #[command(after_help = SHOW_JSON)]
     Show { id: i64 },
     /// Cancel a caller's broadcast that has not begun
-    #[command(after_help = CANCEL_JSON, alias = "abandon")]
+    #[command(after_help = CANCEL_JSON)]
     Cancel { id: i64 },
 }
 

@@ -39,10 +39,10 @@ pub enum Command {
         force: bool,
     },
     /// Grant a role to a user
-    #[command(after_help = DONE_JSON, alias = "give")]
+    #[command(after_help = DONE_JSON)]
     Grant { role: String, user: String },
     /// Revoke a role from a user
-    #[command(after_help = DONE_JSON, alias = "take")]
+    #[command(after_help = DONE_JSON)]
     Revoke { role: String, user: String },
 }
 

@@ -100,8 +100,6 @@ fn every_documented_verb_parses() {
         "role drop r --force -y",
         "role grant r alice",
         "role revoke r alice",
-        "role give r alice",
-        "role take r alice",
         "segment list",
         // L0 segments have partition id -1.
         "segment list --after -1.471394010447596686",
@@ -133,7 +131,6 @@ fn every_documented_verb_parses() {
         "broadcast list --finished --after 7",
         "broadcast show 7",
         "broadcast cancel 7",
-        "broadcast abandon 7",
         "quota list",
         "quota describe -o json",
         "grant list --role r",

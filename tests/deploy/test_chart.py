@@ -73,7 +73,6 @@ def test_cleartext_is_named_only_where_no_value_gives_a_mode(chart: Path, value:
         ("config.backup.external=true", []),
         ("extraEnv[0].name=ROOST_BACKUP_URL,extraEnv[0].value=/mine", ["/mine"]),
         ("defaultBackups=false", []),
-        ("image.tag=0.3.0", []),
     ],
 )
 def test_default_backups_give_way_and_do_not_reach_old_pods(chart: Path, value: str, variables: list[str]) -> None:

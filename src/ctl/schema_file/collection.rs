@@ -11,7 +11,7 @@ use roost_state_machine::state::catalog::param_key::{
 };
 use serde_json::json;
 
-use super::entry::{Diagnostics, KeyAliases, SchemaEntry, find_key, required, text_or_empty};
+use super::entry::{KeyAliases, SchemaEntry, find_key, required, text_or_empty};
 use super::{CollectionSpec, field};
 use crate::property;
 
@@ -79,23 +79,21 @@ const FUNCTION_IDS: [KeyAliases; 3] = ["id", "input_field_ids", "output_field_id
 const INDEX_KEYS: [KeyAliases; 5] = ["fieldName", "indexName", "indexType", "metricType", "params"];
 
 /// Reads a whole file for a collection called `name`.
-pub fn read(file: &SchemaEntry, name: &str, diag: &mut Diagnostics) -> Result<CollectionSpec, String> {
-    let mut reader = Reader { diag, entries: BTreeMap::new(), spec: CollectionSpec::default() };
+pub fn read(file: &SchemaEntry, name: &str, warnings: &mut Vec<String>) -> Result<CollectionSpec, String> {
+    let mut reader = Reader { warnings, entries: BTreeMap::new(), spec: CollectionSpec::default() };
     reader.collect_entries(file)?;
     name.clone_into(&mut reader.spec.schema.name);
     reader.check_response_code()?;
     reader.read_fields()?;
     for (key, entry) in reader.entries.clone() {
-        if let Err(reason) = reader.apply_key(key, &entry) {
-            reader.diag.reject(reason)?;
-        }
+        reader.apply_key(key, &entry)?;
     }
     reader.check_outputs()?;
     Ok(reader.spec)
 }
 
 struct Reader<'a> {
-    diag: &'a mut Diagnostics,
+    warnings: &'a mut Vec<String>,
     /// The unprocessed entries from all nesting levels, by canonical key.
     entries: BTreeMap<&'static str, SchemaEntry>,
     spec: CollectionSpec,
@@ -104,18 +102,16 @@ struct Reader<'a> {
 impl Reader<'_> {
     fn collect_entries(&mut self, object: &SchemaEntry) -> Result<(), String> {
         let hidden = [&RARE_KEYS[..], &PROPERTIES[..], &QUICK_SETUP_KEYS[..], &READ_ONLY_KEYS[..]].concat();
-        let mut entries = object.object(&KEYS, &hidden, self.diag)?;
+        let mut entries = object.object(&KEYS, &hidden)?;
         let inner = ["data", "schema", "params"].map(|key| entries.remove(key));
         for (key, entry) in entries {
             let existing = self.entries.entry(key).or_insert_with(|| entry.clone());
             if existing.value != entry.value {
-                self.diag.reject(entry.message(&format!("contradicts {}", existing.path)))?;
+                return Err(entry.message(&format!("contradicts {}", existing.path)));
             }
         }
         for entry in inner.iter().flatten() {
-            if let Err(reason) = self.collect_entries(entry) {
-                self.diag.reject(reason)?;
-            }
+            self.collect_entries(entry)?;
         }
         Ok(())
     }
@@ -127,7 +123,7 @@ impl Reader<'_> {
     fn check_response_code(&mut self) -> Result<(), String> {
         match self.entries.remove("code") {
             Some(code) if !matches!(code.integer(), Ok(0 | 200)) => {
-                self.diag.reject(code.message(&format!("{} means that Milvus answered with an error", code.value)))
+                Err(code.message(&format!("{} means that Milvus answered with an error", code.value)))
             }
             _ => Ok(()),
         }
@@ -139,11 +135,11 @@ impl Reader<'_> {
             None => self.quick_setup()?,
         };
         for entry in fields.items("field")? {
-            field::add(&mut self.spec.schema, entry, self.diag)?;
+            field::add(&mut self.spec.schema, entry, self.warnings)?;
         }
         if let Some(functions) = self.entries.remove("functions") {
             for entry in functions.items("function")? {
-                self.spec.schema.functions.push(read_function(&entry, self.diag)?);
+                self.spec.schema.functions.push(read_function(&entry)?);
             }
         }
         Ok(())
@@ -185,12 +181,12 @@ impl Reader<'_> {
             }
             "struct_fields" => {
                 for item in entry.items("field")? {
-                    field::add(&mut spec.schema, item, self.diag)?;
+                    field::add(&mut spec.schema, item, self.warnings)?;
                 }
             }
             "structs" => {
                 for item in entry.items("struct")? {
-                    field::update_struct(&mut spec.schema, &item, self.diag)?;
+                    field::update_struct(&mut spec.schema, &item, self.warnings)?;
                 }
             }
             "shards" => spec.shards = Some(entry.integer()?.try_into().map_err(|_| entry.message("too many"))?),
@@ -207,11 +203,11 @@ impl Reader<'_> {
             "indexParams" => self.read_indexes(entry)?,
             "database" if !from_describe => spec.database = Some(entry.text()?).filter(|name| !name.is_empty()),
             "name" if !from_describe && entry.text()? != spec.schema.name => {
-                self.diag.warnings.push(entry.message("has no effect: the command names the collection"));
+                self.warnings.push(entry.message("has no effect: the command names the collection"));
             }
             "enable_namespace" if entry.boolean()? => return Err(entry.message("Roost does not support namespaces")),
             "aliases" | "indexes" if entry.value != json!([]) => {
-                self.diag.warnings.push(entry.message("they are not created with the collection"));
+                self.warnings.push(entry.message("they are not created with the collection"));
             }
             _ if find_key(key, &PROPERTIES).is_some() => _ = spec.properties.insert(key.to_owned(), entry.scalar()?),
             _ if find_key(key, &QUICK_SETUP_KEYS).is_some() => return Err(entry.message("has no effect beside fields")),
@@ -225,7 +221,7 @@ impl Reader<'_> {
 
     fn read_indexes(&mut self, list: &SchemaEntry) -> Result<(), String> {
         for entry in list.items("the index of")? {
-            let entries = entry.object(&INDEX_KEYS, &[], self.diag)?;
+            let entries = entry.object(&INDEX_KEYS, &[])?;
             let mut params = entries.get("params").map(SchemaEntry::pairs).transpose()?.unwrap_or_default();
             for (key, param) in [("indexType", INDEX_TYPE), ("metricType", METRIC_TYPE)] {
                 let text = text_or_empty(&entries, key)?;
@@ -244,11 +240,11 @@ impl Reader<'_> {
     }
 
     /// Rejects a field marked as a function output that no function produces. The server would ignore the mark.
-    fn check_outputs(&mut self) -> Result<(), String> {
+    fn check_outputs(&self) -> Result<(), String> {
         let schema = &self.spec.schema;
         for field in schema.fields.iter().filter(|field| field.is_function_output) {
             if !schema.functions.iter().any(|function| function.output_field_names.contains(&field.name)) {
-                self.diag.reject(format!("field {}: no function has it as its output", field.name))?;
+                return Err(format!("field {}: no function has it as its output", field.name));
             }
         }
         Ok(())
@@ -263,8 +259,8 @@ fn function_name(number: i32) -> Option<&'static str> {
     FunctionType::try_from(number).ok().filter(|kind| *kind != FunctionType::Unknown).map(|kind| kind.as_str_name())
 }
 
-fn read_function(entry: &SchemaEntry, diag: &mut Diagnostics) -> Result<FunctionSchema, String> {
-    let entries = entry.object(&FUNCTION_KEYS, &FUNCTION_IDS, diag)?;
+fn read_function(entry: &SchemaEntry) -> Result<FunctionSchema, String> {
+    let entries = entry.object(&FUNCTION_KEYS, &FUNCTION_IDS)?;
     Ok(FunctionSchema {
         name: required(&entries, "name", entry)?.text()?,
         description: text_or_empty(&entries, "description")?,

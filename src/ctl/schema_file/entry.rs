@@ -8,25 +8,6 @@ use serde_json::Value;
 
 use super::syntax;
 
-/// Collects the warnings about a schema file.
-#[derive(Debug, Default)]
-pub struct Diagnostics {
-    /// Whether the file is in the format of Roost 0.2, which ignored unknown keys. Such a file must keep working.
-    pub is_lenient: bool,
-    pub warnings: Vec<String>,
-}
-
-impl Diagnostics {
-    /// Rejects input that cannot take effect. In lenient mode, only records a warning.
-    pub fn reject(&mut self, reason: String) -> Result<(), String> {
-        if !self.is_lenient {
-            return Err(reason);
-        }
-        self.warnings.push(reason);
-        Ok(())
-    }
-}
-
 #[derive(Clone, Debug)]
 pub struct SchemaEntry {
     /// The location for messages, such as `field title: params`. Empty for the whole file.
@@ -72,19 +53,17 @@ impl SchemaEntry {
         &self,
         keys: &[KeyAliases],
         hidden_keys: &[KeyAliases],
-        diag: &mut Diagnostics,
     ) -> Result<BTreeMap<&'static str, SchemaEntry>, String> {
         let object = self.value.as_object().ok_or_else(|| self.message("expected an object in { }"))?;
         let mut entries: BTreeMap<&'static str, SchemaEntry> = BTreeMap::new();
         for (key, value) in object.iter().filter(|(_, value)| !value.is_null()) {
             let Some(name) = find_key(key, keys).or_else(|| find_key(key, hidden_keys)) else {
-                diag.reject(self.message(&format!("unknown key {key}; known are {}", join_keys(keys))))?;
-                continue;
+                return Err(self.message(&format!("unknown key {key}; known are {}", join_keys(keys))));
             };
             let entry = SchemaEntry { path: self.message(key), value: value.clone() };
             let existing = entries.entry(name).or_insert_with(|| entry.clone());
             if existing.value != entry.value {
-                diag.reject(entry.message(&format!("contradicts {}", existing.path)))?;
+                return Err(entry.message(&format!("contradicts {}", existing.path)));
             }
         }
         Ok(entries)
@@ -141,8 +120,8 @@ impl SchemaEntry {
         match &self.value {
             // Python's `json.dumps(default=str)` writes the lists in describe output as strings.
             Value::String(text) if text.starts_with('[') => {
-                let list = syntax::parse(text).map_err(|_| self.message("expected a list in [ ]"))?;
-                SchemaEntry { path: self.path.clone(), value: list.value }.names()
+                let list = syntax::parse_stringified(text).ok_or_else(|| self.message("expected a list in [ ]"))?;
+                SchemaEntry { path: self.path.clone(), value: list }.names()
             }
             Value::String(name) => Ok(vec![name.clone()]),
             _ => self.items(&self.path)?.iter().map(SchemaEntry::text).collect(),
@@ -159,7 +138,7 @@ impl SchemaEntry {
         let mut pairs = BTreeMap::new();
         for pair in list {
             let entry = SchemaEntry { path: self.path.clone(), value: pair.clone() };
-            let parts = entry.object(&["key", "value"], &[], &mut Diagnostics::default())?;
+            let parts = entry.object(&["key", "value"], &[])?;
             let key = required(&parts, "key", self)?.text()?;
             // Milvus leaves an empty value out.
             let value = parts.get("value").map(|entry| as_text(&entry.value)).unwrap_or_default();

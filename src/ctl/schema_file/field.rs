@@ -14,7 +14,7 @@ use roost_state_machine::state::catalog::system_field::{
 use roost_state_machine::state::catalog::vector::is_vector;
 use serde_json::Value;
 
-use super::entry::{Diagnostics, KeyAliases, SchemaEntry, as_text, find_key, join_keys, required, text_or_empty};
+use super::entry::{KeyAliases, SchemaEntry, as_text, find_key, join_keys, required, text_or_empty};
 use super::syntax;
 use crate::property;
 
@@ -65,8 +65,8 @@ struct Field {
 }
 
 /// Adds a field or a struct field to the schema. Skips the system and dynamic fields, which the server adds.
-pub fn add(schema: &mut CollectionSchema, entry: SchemaEntry, diag: &mut Diagnostics) -> Result<(), String> {
-    let mut field = Field::read(entry, diag)?;
+pub fn add(schema: &mut CollectionSchema, entry: SchemaEntry, warnings: &mut Vec<String>) -> Result<(), String> {
+    let mut field = Field::read(entry, warnings)?;
     if matches!(
         (field.schema.name.as_str(), field.id),
         (ROW_ID_FIELD, Some(ROW_ID)) | (TIMESTAMP_FIELD, Some(TIMESTAMP))
@@ -78,10 +78,10 @@ pub fn add(schema: &mut CollectionSchema, entry: SchemaEntry, diag: &mut Diagnos
         return Ok(());
     }
     if field.id.is_some_and(|id| id < FIRST_USER_ID) {
-        diag.warnings.push(field.entry.message("its id has no effect: the server assigns ids"));
+        warnings.push(field.entry.message("its id has no effect: the server assigns ids"));
     }
     if let Some(members) = field.members.take() {
-        schema.struct_array_fields.push(field.into_struct(&members, diag)?);
+        schema.struct_array_fields.push(field.into_struct(&members, warnings)?);
     } else if let Some((parent, member)) = field.schema.name.clone().split_once('.') {
         member.clone_into(&mut field.schema.name);
         add_member(&mut schema.struct_array_fields, parent, field.into_member()?);
@@ -92,13 +92,13 @@ pub fn add(schema: &mut CollectionSchema, entry: SchemaEntry, diag: &mut Diagnos
 }
 
 /// Sets a struct field's description and parameters. Describe output lists them apart from the struct's members.
-pub fn update_struct(schema: &mut CollectionSchema, entry: &SchemaEntry, diag: &mut Diagnostics) -> Result<(), String> {
-    let entries = entry.object(&["name", "description", "params"], &[], diag)?;
+pub fn update_struct(schema: &mut CollectionSchema, entry: &SchemaEntry, warnings: &mut Vec<String>) -> Result<(), String> {
+    let entries = entry.object(&["name", "description", "params"], &[])?;
     let name = required(&entries, "name", entry)?.text()?;
     let parent = schema.struct_array_fields.iter_mut().find(|item| item.name == name);
     let parent = parent.ok_or_else(|| entry.message("no field is a member of it"))?;
     parent.description = text_or_empty(&entries, "description")?;
-    parent.type_params = property::to_pairs(read_params(entry, &entries, diag)?);
+    parent.type_params = property::to_pairs(read_params(entry, &entries, warnings)?);
     Ok(())
 }
 
@@ -119,8 +119,8 @@ fn add_member(structs: &mut Vec<StructArrayFieldSchema>, parent: &str, member: F
 }
 
 impl Field {
-    fn read(entry: SchemaEntry, diag: &mut Diagnostics) -> Result<Field, String> {
-        let mut entries = entry.object(&[&KEYS[..], &ATTRIBUTES[..]].concat(), &PARAMS, diag)?;
+    fn read(entry: SchemaEntry, warnings: &mut Vec<String>) -> Result<Field, String> {
+        let mut entries = entry.object(&[&KEYS[..], &ATTRIBUTES[..]].concat(), &PARAMS)?;
         let members = entries.remove("fields");
         let data_type = match entries.get("type") {
             None if members.is_some() => DataType::ArrayOfStruct,
@@ -147,14 +147,14 @@ impl Field {
             return Err(entry.message("a struct field has no default, and no attribute but nullable"));
         }
         if schema.element_type() != DataType::None && !is_list(data_type) {
-            diag.reject(entry.message("element_type has no effect: the type is not Array"))?;
+            return Err(entry.message("element_type has no effect: the type is not Array"));
         }
         let id = entries.get("id").map(SchemaEntry::integer).transpose()?;
-        let params = read_params(&entry, &entries, diag)?;
+        let params = read_params(&entry, &entries, warnings)?;
         Ok(Field { entry, id, schema, params, members })
     }
 
-    fn into_struct(mut self, members: &SchemaEntry, diag: &mut Diagnostics) -> Result<StructArrayFieldSchema, String> {
+    fn into_struct(mut self, members: &SchemaEntry, warnings: &mut Vec<String>) -> Result<StructArrayFieldSchema, String> {
         use DataType::{Array, ArrayOfStruct, Struct};
         if !matches!((self.schema.data_type(), self.schema.element_type()), (Array, Struct) | (ArrayOfStruct, _)) {
             return Err(self.entry.message("only an Array of Struct has fields"));
@@ -163,7 +163,7 @@ impl Field {
         let capacity = self.params.remove(MAX_CAPACITY);
         let mut fields = Vec::new();
         for entry in members.items(&self.entry.message("field"))? {
-            let mut member = Field::read(entry, diag)?;
+            let mut member = Field::read(entry, warnings)?;
             if let Some(capacity) = &capacity
                 && member.params.entry(MAX_CAPACITY.to_owned()).or_insert_with(|| capacity.clone()).as_str() != capacity
             {
@@ -252,7 +252,7 @@ fn read_attributes(entries: &BTreeMap<&'static str, SchemaEntry>) -> Result<Vec<
 fn read_params(
     field: &SchemaEntry,
     entries: &BTreeMap<&'static str, SchemaEntry>,
-    diag: &mut Diagnostics,
+    warnings: &mut Vec<String>,
 ) -> Result<BTreeMap<String, String>, String> {
     let mut pairs = Vec::from_iter(entries.get("params").map(SchemaEntry::pairs).transpose()?.unwrap_or_default());
     let inline = entries.iter().filter(|(key, _)| find_key(key, &PARAMS).is_some());
@@ -261,7 +261,7 @@ fn read_params(
     for (key, text) in pairs {
         let Some(key) = find_key(&key, &PARAMS) else {
             let warning = format!("the parameter {key} is only stored; known are {}", join_keys(&PARAMS));
-            diag.warnings.push(field.message(&warning));
+            warnings.push(field.message(&warning));
             params.insert(key, text);
             continue;
         };
@@ -272,12 +272,9 @@ fn read_params(
             ENABLE_ANALYZER | ENABLE_MATCH | MMAP | SKIP_LOAD => property::to_bool(&text),
             _ => Ok(text.clone()),
         };
-        if let Err(reason) = &normalized {
-            diag.reject(field.message(&format!("{key}: {reason}")))?;
-        }
-        let normalized = normalized.unwrap_or(text);
+        let normalized = normalized.map_err(|reason| field.message(&format!("{key}: {reason}")))?;
         if params.insert(key.to_owned(), normalized.clone()).is_some_and(|old| old != normalized) {
-            diag.reject(field.message(&format!("{key} has two values")))?;
+            return Err(field.message(&format!("{key} has two values")));
         }
     }
     Ok(params)
@@ -303,8 +300,8 @@ pub fn default_value(data_type: DataType, raw: &SchemaEntry) -> Result<Data, Str
     })
 }
 
-/// Extracts a default value from its protobuf wrapper: REST's `{"Data": {"LongData": 5}}`, pymilvus' `long_data: 5`, or
-/// the latter as a string with a trailing newline.
+/// Extracts a default value from its protobuf wrapper: REST's `{"Data": {"LongData": 5}}`, or pymilvus' string
+/// `"long_data: 5\n"`.
 fn unwrap_default(value: &Value) -> Value {
     let inner = match value {
         Value::Object(object) if object.len() == 1 => {
@@ -313,7 +310,7 @@ fn unwrap_default(value: &Value) -> Value {
         Value::String(text)
             if text.ends_with('\n') && text.split(':').next().is_some_and(|key| key.ends_with("_data")) =>
         {
-            syntax::parse(text).ok().map(|document| document.value).filter(Value::is_object)
+            syntax::parse_stringified(&format!("{{{text}}}"))
         }
         _ => None,
     };

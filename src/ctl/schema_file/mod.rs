@@ -6,7 +6,6 @@
 mod collection;
 mod entry;
 mod field;
-mod legacy_format;
 mod syntax;
 #[cfg(test)]
 mod tests;
@@ -14,7 +13,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use entry::{Diagnostics, SchemaEntry};
+use entry::SchemaEntry;
 use roost_cluster::client::data::CreateFieldIndexRequest;
 use roost_state_machine::pb::common::ConsistencyLevel;
 use roost_state_machine::pb::schema::CollectionSchema;
@@ -60,9 +59,8 @@ pub fn read(path: &Path, name: &str) -> Result<CollectionSpec, CtlError> {
 }
 
 fn parse(text: &str, name: &str) -> Result<(CollectionSpec, Vec<String>), String> {
-    let document = syntax::parse(text)?;
-    let mut diag = Diagnostics { is_lenient: legacy_format::matches(text), warnings: Vec::new() };
-    document.duplicates.into_iter().try_for_each(|reason| diag.reject(reason))?;
-    let spec = collection::read(&SchemaEntry { path: String::new(), value: document.value }, name, &mut diag)?;
-    Ok((spec, diag.warnings))
+    let file = SchemaEntry { path: String::new(), value: syntax::parse(text)? };
+    let mut warnings = Vec::new();
+    let spec = collection::read(&file, name, &mut warnings)?;
+    Ok((spec, warnings))
 }

@@ -23,19 +23,17 @@ const ROOST_FORMAT: &str = r#"{
     "functions": [{"name": "bm25", "id": 100, "type": "BM25", "inputs": ["title"], "outputs": ["sparse"]}]
 }"#;
 
-/// `print(schema.to_dict())`
-const PYMILVUS_SCHEMA: &str = "{'auto_id': True, 'description': 'all books', 'fields': [
-    {'name': 'id', 'description': '', 'type': <DataType.INT64: 5>, 'is_primary': True, 'auto_id': True},
-    {'name': 'title', 'description': '', 'type': <DataType.VARCHAR: 21>,
-        'params': {'max_length': 64, 'enable_analyzer': True}},
-    {'name': 'year', 'description': '', 'type': <DataType.INT16: 3>, 'default_value': int_data: 1900
-, 'nullable': True},
-    {'name': 'sparse', 'description': '', 'type': <DataType.SPARSE_FLOAT_VECTOR: 104>, 'is_function_output': True}],
-    'enable_dynamic_field': True, 'enable_namespace': False,
-    'functions': [{'name': 'bm25', 'description': '', 'type': <FunctionType.BM25: 1>,
-        'input_field_names': ['title'], 'output_field_names': ['sparse'], 'params': {}}],
-    'struct_fields': [{'name': 'pages', 'description': '', 'max_capacity': 4, 'fields': [
-        {'name': 'v', 'description': '', 'type': <DataType.FLOAT_VECTOR: 101>, 'params': {'dim': 8}}]}]}";
+/// `json.dumps(schema.to_dict(), default=str)`
+const PYMILVUS_SCHEMA: &str = r#"{"auto_id": true, "description": "all books", "fields": [
+    {"name": "id", "description": "", "type": 5, "is_primary": true, "auto_id": true},
+    {"name": "title", "description": "", "type": 21, "params": {"max_length": 64, "enable_analyzer": true}},
+    {"name": "year", "description": "", "type": 3, "default_value": "int_data: 1900\n", "nullable": true},
+    {"name": "sparse", "description": "", "type": 104, "is_function_output": true}],
+    "enable_dynamic_field": true, "enable_namespace": false,
+    "functions": [{"name": "bm25", "description": "", "type": 1,
+        "input_field_names": ["title"], "output_field_names": ["sparse"], "params": {}}],
+    "struct_fields": [{"name": "pages", "description": "", "max_capacity": 4, "fields": [
+        {"name": "v", "description": "", "type": 101, "params": {"dim": 8}}]}]}"#;
 
 /// `json.dumps(client.describe_collection(name), default=str)`
 const PYMILVUS_DESCRIPTION: &str = r#"{
@@ -195,7 +193,6 @@ fn types_and_numbers_have_several_spellings() {
         ("\"varchar\"", DataType::VarChar),
         ("\"json\"", DataType::Json),
         ("\"DataType.FLOAT_VECTOR\"", DataType::FloatVector),
-        ("DataType.BOOL", DataType::Bool),
         ("5", DataType::Int64),
     ] {
         let params = r#"{"dim": 8.0, "maxLength": "6.4e1", "mmap_enabled": "yes", "warmup": null}"#;
@@ -208,35 +205,54 @@ fn types_and_numbers_have_several_spellings() {
 }
 
 #[test]
-fn comments_fences_and_pasted_blanks_are_read() {
-    for text in [
-        format!("// the books\n# of the shelf\n/* all\nof them */{ROOST_FORMAT} // end"),
-        format!("Here is the schema:\n```json\n{ROOST_FORMAT}\n```\nEnjoy!"),
-        ROOST_FORMAT.replace("\": ", "\":\u{a0}").replace('\n', "\r\n"),
-        ROOST_FORMAT.replace("]}]\n}", "],},],\n}"),
+fn files_are_read_as_people_save_them() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let with_mark = format!("\u{feff}{ROOST_FORMAT}");
+    for bytes in [
+        with_mark.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        with_mark.into_bytes(),
+        format!("// the books\n/* all\nof them */{ROOST_FORMAT} // end").into_bytes(),
+        ROOST_FORMAT.replace("\": ", "\":\u{a0}").replace('\n', "\r\n").into_bytes(),
+        ROOST_FORMAT.replace("]}]\n}", "],},],\n}").into_bytes(),
     ] {
-        assert_ne!(text, ROOST_FORMAT);
-        assert_eq!(parse_ok(&text), parse_ok(ROOST_FORMAT), "{text}");
+        assert_ne!(bytes, ROOST_FORMAT.as_bytes());
+        std::fs::write(&file, bytes).unwrap();
+        assert_eq!(read(file.path(), "books").unwrap(), parse_ok(ROOST_FORMAT));
     }
-    let quoted = r#"{'fields': [], 'description': 'it\'s "a" // b\xa0#'}"#;
-    assert_eq!(parse_ok(quoted).schema.description, "it's \"a\" // b\u{a0}#");
 }
 
 #[test]
-fn a_syntax_error_has_a_position_and_quotes_nothing() {
-    for (text, reason) in [
-        ("", "line 1, column 1: the file ends where a JSON value is expected"),
-        ("```\n{\n  “fields”: []}\n```", "line 3, column 3: a typographic quote; use \""),
-        ("```json\n{}", "line 1: a Markdown fence without its partner; remove it"),
-        ("{\"a\": 1 \"b\": 2}", "line 1, column 9: expected a comma or }"),
-        ("{\"api_key\": sk-123}", "line 1, column 13: expected a JSON value"),
-        ("{\"api_key\": \"sk-123}", "line 1, column 13: the text does not end on its line"),
-        ("{} {}", "line 1, column 4: more text follows the schema"),
-        ("{} /* a", "line 1, column 4: the comment does not end"),
+fn a_default_that_python_has_turned_into_a_string_is_unwrapped() {
+    for (data_type, text, expected) in [
+        (DataType::Bool, "bool_data: true\n", Data::BoolData(true)),
+        (DataType::Double, "double_data: -1e-05\n", Data::DoubleData(-1e-5)),
+        (DataType::VarChar, "string_data: \"it\\'s // b\"\n", Data::StringData("it's // b".into())),
+        (DataType::VarChar, "my_data: none\n", Data::StringData("my_data: none\n".into())),
     ] {
-        assert_eq!(parse_err(text), reason);
+        let entry = SchemaEntry { path: String::new(), value: text.into() };
+        assert_eq!(field::default_value(data_type, &entry), Ok(expected), "{text}");
     }
-    assert!(parse_err(&"[".repeat(100_000)).contains("nested too deeply"));
+}
+
+#[test]
+fn a_syntax_error_has_a_position_and_advice_and_quotes_no_value() {
+    for (text, reason) in [
+        ("{'auto_id': True}", "Single-quoted strings are not allowed on line 1 column 2"),
+        ("{\"type\": <DataType.INT64: 5>}", "on line 1 column 10"),
+        ("```json\n{}\n```", "on line 1 column 1"),
+        ("{\n  “fields”: []}", "on line 2 column 3"),
+        ("{\"a\": 1 \"b\": 2}", "Expected comma on line 1 column 8"),
+        ("{\"a\": 1,\n\"a\": 2}", "duplicate entry with key \"a\" on line 2 column 1"),
+        ("{\"api_key\": sk-123}", "on line 1 column 13"),
+        ("{\"api_key\": \"sk-123}", "Unterminated string"),
+        ("{} {}", "more than one JSON value on line 1 column 4"),
+        ("{} /* a", "Unterminated comment"),
+    ] {
+        let error = parse_err(text);
+        assert!(error.contains(reason) && error.contains("json.dump(") && !error.contains("sk-"), "{error}");
+    }
+    assert!(parse_err(&"[".repeat(100_000)).contains("nesting depth"));
+    assert_eq!(parse_err(""), "expected an object in { }");
 }
 
 #[test]
@@ -252,7 +268,7 @@ fn errors_name_the_field_the_key_and_the_cause() {
         (r#""type": "Int8", "nullable": "maybe""#, "field a: nullable: \"maybe\" is not true or false"),
         (r#""type": "Int8", "fields": []"#, "field a: only an Array of Struct has fields"),
         (r#""type": null"#, "field a: the key type is missing"),
-        (r#""type": "Int8", "type": "Bool""#, "line 1, column 49: the key type is given twice"),
+        (r#""type": "Int8", "element_type": "Bool""#, "field a: element_type has no effect"),
     ] {
         let refused = parse_err(&with_field(&format!("{{\"name\": \"a\", {field}}}")));
         assert!(refused.starts_with(reason), "{refused}");
@@ -262,7 +278,7 @@ fn errors_name_the_field_the_key_and_the_cause() {
 }
 
 #[test]
-fn an_ignored_key_only_warns_in_a_legacy_file() {
+fn a_key_that_cannot_take_effect_is_refused() {
     for (key, reason) in [
         (r#""dynamic": true"#, "unknown key dynamic; known are fields, "),
         (r#""shards": "many""#, "shards: \"many\" is not a whole number"),
@@ -272,11 +288,8 @@ fn an_ignored_key_only_warns_in_a_legacy_file() {
         (r#""enable_namespace": true"#, "enable_namespace: Roost does not support namespaces"),
         (r#""params": {"ttl": 1}"#, "params: unknown key ttl"),
     ] {
-        let file = |data_type: &str| format!(r#"{{{key}, "fields": [{{"name": "a", "type": {data_type}}}]}}"#);
-        let (declared, warnings) = parse(&file("\"Int64\""), "books").unwrap();
-        assert!(warnings.len() == 1 && warnings[0].starts_with(reason), "{warnings:?}");
-        assert_eq!(declared.schema.fields.len(), 1);
-        assert_eq!(parse_err(&file("5")), warnings[0]);
+        let refused = parse_err(&format!(r#"{{{key}, "fields": [{{"name": "a", "type": "Int64"}}]}}"#));
+        assert!(refused.starts_with(reason), "{refused}");
     }
 }
 

@@ -67,7 +67,7 @@ With Milvus' settings, `allow` offers their certificate if they have one. Older 
 {{- range .Values.extraEnv }}
 {{- if hasPrefix "ROOST_BACKUP_" .name }}{{ $given = trimPrefix "ROOST_BACKUP_" .name | lower | append $given }}{{ end }}
 {{- end }}
-{{- if and .Values.defaultBackups (not (or (has "url" $given) (has "external" $given) (include "roost.hasOldImage" .))) }}
+{{- if and .Values.defaultBackups (not (or (has "url" $given) (has "external" $given))) }}
 - { name: ROOST_BACKUP_URL, value: store }
 {{- if not (has "schedule" $given) }}
 - { name: ROOST_BACKUP_SCHEDULE, value: 6h }

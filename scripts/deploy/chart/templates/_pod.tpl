@@ -20,14 +20,9 @@ securityContext:
   capabilities: { drop: [ALL] }
 {{- end }}
 
-{{/* Before 0.4.0, the programs have neither the rollout controller nor backups into the cluster's bucket. */}}
-{{- define "roost.hasOldImage" -}}
-{{ if regexMatch `^v?0\.[1-3]\.` (toString .Values.image.tag) }}yes{{ end }}
-{{- end }}
-
 {{/* With --reuse-values, Helm leaves out the defaults that the installed chart lacks. So these values may be missing. */}}
 {{- define "roost.hasRollout" -}}
-{{ if and (dig "rollout" "enabled" true .Values.AsMap) (not (include "roost.hasOldImage" .)) }}yes{{ end }}
+{{ if dig "rollout" "enabled" true .Values.AsMap }}yes{{ end }}
 {{- end }}
 
 {{- define "roost.milvusConfigMap" -}}

@@ -101,10 +101,8 @@ spec:
           env:
             - { name: ROOST_NODE_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
             - { name: ROOST_ADVERTISE_HOST, value: "$(ROOST_NODE_NAME).{{ include "roost.domain" . }}" }
-            {{- if not (include "roost.hasOldImage" .) }}
             # Milvus cannot connect to a name while DNS is slow.
             - { name: ROOST_ADVERTISE_COORDINATOR_IP, valueFrom: { fieldRef: { fieldPath: status.podIP } } }
-            {{- end }}
             # For roostctl under `kubectl exec`.
             - { name: ROOST_CLUSTER_SECRET_FILE, value: /etc/roost-secrets/secret }
             {{- if and .Values.tls.existingSecret (eq (include "roost.scheme" (list . "internal")) "https") }}
