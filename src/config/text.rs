@@ -1,5 +1,5 @@
-//! Decodes configuration text as editors and shells produce it: UTF-8 or UTF-16 files with a byte order mark, and
-//! environment variables that still have their quotes. Errors give the position and the cause.
+//! Reads configuration text as editors and shells produce it: files in UTF-8 or with a byte order mark, and variables
+//! that still have their quotes. Also names the pasted characters for which a YAML parser gives no useful error.
 
 use std::io;
 use std::path::Path;
@@ -20,57 +20,13 @@ pub fn read_text(path: &Path) -> io::Result<String> {
 }
 
 pub(super) fn decode(bytes: &[u8]) -> Result<String, String> {
-    match bytes {
-        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => {
-            Err("the file is saved as UTF-32; save it as UTF-8".to_owned())
-        }
-        [0xff, 0xfe, text @ ..] => decode_utf16(text, u16::from_le_bytes),
-        [0xfe, 0xff, text @ ..] => decode_utf16(text, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, text @ ..] | text => decode_utf8(text),
+    let (text, _, is_malformed) = encoding_rs::UTF_8.decode(bytes);
+    // UTF-16 without a byte order mark is well-formed UTF-8, and would give a password with a zero after each letter.
+    if is_malformed || text.contains('\0') {
+        let sound_lines = text.lines().take_while(|line| !line.contains(['\0', char::REPLACEMENT_CHARACTER])).count();
+        return Err(format!("line {} is not text in UTF-8; save the file as UTF-8", sound_lines + 1));
     }
-}
-
-fn decode_utf16(bytes: &[u8], to_u16: fn([u8; 2]) -> u16) -> Result<String, String> {
-    let units = bytes.chunks(2).map(|pair| match pair {
-        [first, second] => to_u16([*first, *second]),
-        // Map a trailing odd byte to a lone low surrogate, so that decoding fails at that position.
-        _ => 0xdc00,
-    });
-    let mut text = String::with_capacity(bytes.len() / 2);
-    for ch in char::decode_utf16(units) {
-        match ch {
-            Ok(ch) => text.push(ch),
-            Err(_) => return Err(format!("{}: the file is damaged: this is not UTF-16", end_position(&text))),
-        }
-    }
-    Ok(text)
-}
-
-fn decode_utf8(bytes: &[u8]) -> Result<String, String> {
-    if bytes.contains(&0) {
-        return Err(
-            "the file is not text, or is saved as UTF-16 without a byte order mark; save it as UTF-8".to_owned()
-        );
-    }
-    match std::str::from_utf8(bytes) {
-        Ok(text) => Ok(text.to_owned()),
-        Err(error) => {
-            let (before, rest) = bytes.split_at(error.valid_up_to());
-            let byte = rest.first().copied().unwrap_or_default();
-            Err(format!(
-                "{}: the byte {byte:#04x} is not UTF-8: the file is saved in another code page, such as Windows-1252; \
-                 save it as UTF-8",
-                end_position(&String::from_utf8_lossy(before))
-            ))
-        }
-    }
-}
-
-/// Returns the position of the character after `text`.
-fn end_position(text: &str) -> String {
-    let lines = text.matches('\n').count();
-    let last = text.rsplit('\n').next().unwrap_or_default();
-    format!("line {}, column {}", lines + 1, last.chars().count() + 1)
+    Ok(text.into_owned())
 }
 
 /// Finds the first copy-and-paste artifact, such as a no-break space, that breaks YAML which looks valid.
@@ -147,21 +103,28 @@ mod tests {
         let utf16 = |bom: [u8; 2], to_bytes: fn(u16) -> [u8; 2]| {
             bom.into_iter().chain(text.encode_utf16().flat_map(to_bytes)).collect::<Vec<u8>>()
         };
-        let little = utf16([0xff, 0xfe], u16::to_le_bytes);
         for bytes in [
             text.as_bytes().to_vec(),
             [b"\xef\xbb\xbf", text.as_bytes()].concat(),
-            little.clone(),
+            utf16([0xff, 0xfe], u16::to_le_bytes),
             utf16([0xfe, 0xff], u16::to_be_bytes),
         ] {
             assert_eq!(decode(&bytes).as_deref(), Ok(text));
         }
-        let error = |bytes: &[u8]| decode(bytes).unwrap_err();
-        assert!(error(&little[..little.len() - 1]).starts_with("line 1, column 24"), "half a character");
-        assert!(error(&little[2..]).contains("UTF-16 without a byte order mark"));
-        assert!(error(b"\xff\xfe\0\0").contains("UTF-32"));
-        let latin = error(b"a: 1\nb: gr\xf6\xdfe\n");
-        assert!(latin.starts_with("line 2, column 6: the byte 0xf6 is not UTF-8") && latin.contains("code page"));
+    }
+
+    #[test]
+    fn another_encoding_is_refused_with_its_line() {
+        let refusals: [(&str, &[u8], usize); 4] = [
+            ("Windows-1252", b"a: 1\nb: gr\xf6\xdfe\n", 2),
+            ("UTF-16 that ends in half a character", b"\xff\xfea\0\n\0b", 2),
+            ("UTF-16 without a byte order mark", b"a\0\n\0", 1),
+            ("UTF-32", b"\xff\xfe\0\0a\0\0\0", 1),
+        ];
+        for (encoding, bytes, line) in refusals {
+            let expected = format!("line {line} is not text in UTF-8; save the file as UTF-8");
+            assert_eq!(decode(bytes), Err(expected), "{encoding}");
+        }
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! `roostctl tso now|decode`. A 64-bit hybrid timestamp is Unix milliseconds followed by an 18-bit logical counter.
 
+use std::time::{Duration, UNIX_EPOCH};
+
 use clap::Subcommand;
 use roost_cluster::leader::tso::LOGICAL_BITS;
 use roost_state_machine::pb::admin::TsoNowRequest;
@@ -79,30 +81,7 @@ pub fn format_ts(timestamp: u64) -> String {
 
 /// Formats milliseconds since 1970 as ISO 8601.
 fn format_utc(unix_ms: u64) -> String {
-    let days = unix_ms / 86_400_000;
-    let ms_of_day = unix_ms % 86_400_000;
-    let (year, month, day) = civil_from_days(days);
-    let hour = ms_of_day / 3_600_000;
-    let minute = ms_of_day / 60_000 % 60;
-    let second = ms_of_day / 1000 % 60;
-    let ms = ms_of_day % 1000;
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z")
-}
-
-/// Converts a number of days since 1970-01-01 to year, month and day of the Gregorian calendar.
-///
-/// Years are counted from March: the leap day is then the last day of a year, and the months have a regular pattern.
-fn civil_from_days(days: u64) -> (u64, u64, u64) {
-    let days = days + 719_468; // 0000-03-01 to 1970-01-01
-    let era = days / 146_097;
-    let day_of_era = days % 146_097; // an era is 400 years
-    let year_of_era = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let month_from_march = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
-    let month = if month_from_march < 10 { month_from_march + 3 } else { month_from_march - 9 };
-    let year = era * 400 + year_of_era + u64::from(month <= 2);
-    (year, month, day)
+    humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(unix_ms)).to_string()
 }
 
 #[cfg(test)]

@@ -57,8 +57,8 @@ fn a_file_is_read_however_it_was_saved() {
     let refusals: [(&[u8], &str); 4] = [
         (b"node:\n\tid: 2\n", "line 2, column 1: a tab in the indentation"),
         ("node:\n \u{a0}id: 2\n".as_bytes(), "line 2, column 2: a no-break space in the indentation"),
-        (b"node:\n  data_dir: /gr\xf6\xdfe\n", "line 2, column 16: the byte 0xf6 is not UTF-8"),
-        (&utf16[2..], "UTF-16 without a byte order mark"),
+        (b"node:\n  data_dir: /gr\xf6\xdfe\n", "line 2 is not text in UTF-8"),
+        (&utf16[2..], "save the file as UTF-8"),
     ];
     for (bytes, cause) in refusals {
         assert_contains(&resolve(bytes).unwrap_err(), &[cause, "roost.yaml"]);

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::super::exit::CtlError;
 use crate::snapshot::file::sync_parent;
+use crate::view::hex;
 
 const FORMAT_VERSION: u32 = 1;
 
@@ -96,7 +97,7 @@ impl CopyProgress {
     }
 
     pub fn set_last_key(&mut self, key: &[u8]) {
-        self.last_key = Some(key.iter().map(|byte| format!("{byte:02x}")).collect());
+        self.last_key = Some(hex(key));
     }
 }
 

@@ -21,19 +21,23 @@ pub(super) async fn discover(settings: &ObjectStoreConfig, transport: &StoreTran
     let header_region = head.headers.get("x-amz-bucket-region").and_then(|value| value.to_str().ok());
     let body = body.bytes().await.ok()?;
     let body = String::from_utf8_lossy(&body);
-    let region = header_region.or_else(|| parse_region(&body))?;
+    let region = header_region.map(str::to_owned).or_else(|| parse_region(&body))?;
     // Validate the region, because it becomes part of a host name and a header.
     let is_valid = !region.is_empty() && region.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c));
-    is_valid.then(|| region.to_owned())
+    is_valid.then_some(region)
 }
 
 /// Finds the region in a GetBucketLocation response, or in a wrong-region error.
-fn parse_region(xml: &str) -> Option<&str> {
-    match element(xml, "LocationConstraint").map(str::trim) {
-        Some("") => Some(DEFAULT_REGION),
-        Some("EU") => Some("eu-west-1"),
-        location => location.or_else(|| element(xml, "Region").map(str::trim)),
-    }
+fn parse_region(xml: &str) -> Option<String> {
+    let Some(location) = element(xml, "LocationConstraint") else {
+        return element(xml, "Region").map(|region| region.trim().to_owned());
+    };
+    let region = match location.trim() {
+        "" => DEFAULT_REGION,
+        "EU" => "eu-west-1",
+        region => region,
+    };
+    Some(region.to_owned())
 }
 
 #[cfg(test)]
@@ -49,7 +53,7 @@ mod tests {
             ("<Error><Code>AuthorizationHeaderMalformed</Code><Region>home</Region></Error>", Some("home")),
             ("<Error><Code>AccessDenied</Code></Error>", None),
         ] {
-            assert_eq!(parse_region(xml), region, "{xml}");
+            assert_eq!(parse_region(xml).as_deref(), region, "{xml}");
         }
     }
 }

@@ -6,11 +6,13 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use roost_config::{PemFile, read_text};
+use roost_config::PemFile;
 use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 const NOT_PEM: &str = "is not valid PEM; it may be incomplete, or have lost its line ends";
+const MISPLACED_BEGIN: &str =
+    "has a -----BEGIN that does not start its line; remove the spaces or byte order mark before it, or add a line end";
 const NO_CERTIFICATE: &str =
     "holds no certificate in PEM format; convert DER or PKCS#12 with `openssl x509 -in OLD -out NEW`";
 const NO_KEY: &str = "holds no private key in PEM format; convert DER or PKCS#12 with `openssl pkey -in OLD -out NEW`";
@@ -90,9 +92,9 @@ pub(super) struct Pem {
 
 impl Pem {
     fn read(file: &PemFile) -> Self {
-        // Some tools write non-UTF-8 names outside the PEM blocks.
-        let lossy = |_| std::fs::read(&file.path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
-        Pem { file: file.clone(), text: read_text(&file.path).or_else(lossy).map_err(|error| error.to_string()) }
+        // Malformed text is no error, because some tools write names in a code page outside the PEM blocks.
+        let text = std::fs::read(&file.path).map(|bytes| encoding_rs::UTF_8.decode(&bytes).0.into_owned());
+        Pem { file: file.clone(), text: text.map_err(|error| error.to_string()) }
     }
 
     pub fn path(&self) -> &Path {
@@ -107,15 +109,18 @@ impl Pem {
         TlsError::File { file: self.file.clone(), why: reason.to_string() }
     }
 
-    /// Repairs damage from YAML pasting and file concatenation: indentation, byte order marks and a missing newline.
-    fn normalized_text(&self) -> Result<String, TlsError> {
+    /// Refuses a block that the parser would skip in silence, as after `cat` of files without a final newline.
+    fn checked_text(&self) -> Result<&str, TlsError> {
         let text = self.text.as_ref().map_err(|reason| self.error(reason))?;
-        let text = text.replace('\u{feff}', "").replace("----------BEGIN", "-----\n-----BEGIN");
-        Ok(text.lines().flat_map(|line| [line.trim(), "\n"]).collect())
+        let is_misplaced = |line: &str| !line.starts_with('#') && line.rfind("-----BEGIN ").is_some_and(|at| at > 0);
+        if text.split(['\r', '\n']).any(is_misplaced) {
+            return Err(self.error(MISPLACED_BEGIN));
+        }
+        Ok(text)
     }
 
     pub fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-        match CertificateDer::pem_slice_iter(self.normalized_text()?.as_bytes()).collect::<Result<Vec<_>, _>>() {
+        match CertificateDer::pem_slice_iter(self.checked_text()?.as_bytes()).collect::<Result<Vec<_>, _>>() {
             Ok(chain) if chain.is_empty() => Err(self.error(NO_CERTIFICATE)),
             Ok(chain) => Ok(chain),
             Err(_) => Err(self.error(NOT_PEM)),
@@ -124,7 +129,7 @@ impl Pem {
 
     /// Discards the parser's error messages, because they may quote a line of the key.
     pub fn private_key(&self) -> Result<Vec<u8>, TlsError> {
-        let text = self.normalized_text()?;
+        let text = self.checked_text()?;
         let markers = ["BEGIN ENCRYPTED PRIVATE KEY", "Proc-Type: 4,ENCRYPTED"];
         let is_encrypted = markers.iter().any(|marker| text.contains(marker));
         PrivateKeyDer::from_pem_slice(text.as_bytes()).map(|key| key.secret_der().to_vec()).map_err(|error| {

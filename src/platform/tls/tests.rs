@@ -214,10 +214,11 @@ fn files_are_read_as_people_save_them() {
     let pem = issuer.pem();
     let other = new_ca("b").pem();
     for bytes in [
-        format!("\u{feff}{other}\u{feff}{}", pem.replace('\n', "\r\n")).into_bytes(),
+        format!("\u{feff}{}", pem.replace('\n', "\r\n")).into_bytes(),
         format!("\u{feff}{pem}").encode_utf16().flat_map(u16::to_le_bytes).collect(),
-        format!("{}{}", other.trim(), pem.trim()).into_bytes(),
-        format!("  {}", pem.replace('\n', " \n\n  ")).into_bytes(),
+        format!("{other}{}", pem.trim()).into_bytes(),
+        pem.replace('\n', " \n\n").into_bytes(),
+        format!("# {}\n{pem}", other.replace('\n', "\n# ")).into_bytes(),
         [b"subject=M\xfcller\n", pem.as_bytes()].concat(),
     ] {
         dir.write("ca", bytes);
@@ -229,6 +230,8 @@ fn files_are_read_as_people_save_them() {
 fn a_file_that_cannot_be_used_is_refused_with_the_cause() {
     let pem = |label: &str, body: &str| format!("-----BEGIN {label}-----\n{body}\n-----END {label}-----\n");
     let traditional = "Proc-Type: 4,ENCRYPTED\nDEK-Info: AES-128-CBC,00\n\nAAAA";
+    let ca = new_ca("b").pem();
+    let misplaced = "ca (tls.authority): has a -----BEGIN that does not start its line";
     for (name, text, cause) in [
         ("key", pem("ENCRYPTED PRIVATE KEY", "AAAA"), "(tls.key): is encrypted"),
         ("key", pem("RSA PRIVATE KEY", traditional), "(tls.key): is encrypted"),
@@ -237,6 +240,9 @@ fn a_file_that_cannot_be_used_is_refused_with_the_cause() {
         ("key", KeyPair::generate().unwrap().serialize_pem(), "(tls.key): is not the key of"),
         ("crt", "no certificate\n".to_owned(), "crt (tls.certificate): holds no certificate"),
         ("ca", pem("CERTIFICATE", "AAAA"), "ca (tls.authority): "),
+        ("ca", format!("{}{ca}", ca.trim()), misplaced),
+        ("ca", format!("{ca}\u{feff}{ca}"), misplaced),
+        ("ca", format!("  {}", ca.replace('\n', "\n  ")), misplaced),
     ] {
         let dir = CertDir::new(&new_ca("a"), HOST);
         dir.write(name, text);

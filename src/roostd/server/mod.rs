@@ -50,7 +50,7 @@ use roost_config::ListenConfig;
 use roost_platform::process::metrics::Metrics;
 use roost_platform::process::series::on_scrape;
 use roost_platform::process::shutdown::{self, Shutdown};
-use roost_platform::process::supervisor;
+use roost_platform::process::supervisor::{self, NotifyState};
 use roost_platform::tls::TlsLinks;
 use roost_raft::network::AppendService;
 use tokio::runtime::Handle;
@@ -193,7 +193,7 @@ pub async fn run(
         () = stop_requested(shutdown) => Ok(()),
         reason = raft.wait_failed() => Err(ServerError::Fatal(reason)),
     };
-    supervisor::notify("STOPPING=1");
+    supervisor::notify(NotifyState::Stopping);
     node.services.health.set_stopping();
     if outcome.is_ok() {
         // Leadership is transferred first, so that remaining callers are sent to the next leader.

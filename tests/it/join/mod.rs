@@ -75,7 +75,7 @@ async fn a_cluster_is_founded_only_by_all_listed_nodes() {
         wait_until_blocked(&cluster, node, "a new one needs all").await;
     }
     cluster.stop(3).await;
-    for expected in ["READY=1", "STOPPING=1"] {
+    for expected in ["READY=1\n", "STOPPING=1\n"] {
         let mut state = Vec::with_capacity(64);
         soon(expected, async || supervisor.try_recv_buf(&mut state).ok()).await;
         assert_eq!(state, expected.as_bytes());

@@ -15,7 +15,7 @@ use std::time::Duration;
 use client::TokenClient;
 use object_store::gcp::GcpCredential;
 use object_store::{CredentialProvider, Error};
-use roost_config::{ObjectStoreConfig, Secret};
+use roost_config::{ObjectStoreConfig, Secret, read_text};
 use serde_json::Value;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -115,7 +115,7 @@ pub(super) fn base_url(credential: &Secret) -> Option<String> {
 
 async fn read(file: &Path) -> Result<String, String> {
     let path = file.to_owned();
-    let text = CONFIG_FILES.run(FILE_TIMEOUT, || std::fs::read_to_string(path)).await;
+    let text = CONFIG_FILES.run(FILE_TIMEOUT, move || read_text(&path)).await;
     text.flatten().map_err(|error| format!("cannot read {}: {error}", file.display()))
 }
 

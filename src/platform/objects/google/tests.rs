@@ -165,7 +165,8 @@ async fn the_default_file_is_followed_and_may_be_half_written() {
         GoogleTokenProvider::new(&settings, Some(file.path().into()), StoreTransport::new(&settings).await.unwrap())
             .unwrap();
     let user = |name: &str| cloud.account(json!({ "type": "authorized_user", "refresh_token": name })).to_string();
-    for (content, expected) in [(user("old"), "old"), ("{".to_owned(), "old"), (user("new"), "new")] {
+    let saved_on_windows = format!("\u{feff}{}\r\n", user("new"));
+    for (content, expected) in [(user("old"), "old"), ("{".to_owned(), "old"), (saved_on_windows, "new")] {
         std::fs::write(&file, content).unwrap();
         assert_eq!(tokens.bearer().await.unwrap().expose(), expected);
     }
