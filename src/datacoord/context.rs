@@ -2,12 +2,9 @@
 
 use std::sync::Arc;
 
-use roost_cluster::call_error::CallError;
 use roost_cluster::leader::Leader;
 use roost_config::LiveConfig;
 use roost_milvus::nodes::milvus_channel::MilvusCluster;
-use roost_state_machine::error::Rejection;
-use roost_state_machine::state::{Command, Reply, TaskCommand, TaskReply};
 
 use crate::data_nodes::DataNodes;
 use crate::task::ManifestWriter;
@@ -20,16 +17,4 @@ pub(crate) struct TermContext {
     pub(crate) manifests: ManifestWriter,
     /// No compaction starts while a backup holds this lock.
     pub(crate) compaction_gate: Arc<tokio::sync::Mutex<()>>,
-}
-
-impl TermContext {
-    pub(crate) async fn propose(&self, command: TaskCommand) -> Result<TaskReply, CallError> {
-        match self.leader.propose(Command::Task(command)).await? {
-            Reply::Task(reply) => Ok(reply),
-            other => {
-                tracing::error!(?other, "unexpected reply to a task command");
-                Err(Rejection::Internal { detail: "unexpected reply of the state machine".into() }.into())
-            }
-        }
-    }
 }

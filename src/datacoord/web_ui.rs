@@ -1,5 +1,5 @@
 //! The JSON that DataCoord returns from GetMetrics for Milvus' web UI. In a task record, node 0 means unassigned,
-//! `given_ms` is the assignment time, and `writes` tells an import task that writes segments from one that scans files.
+//! `writes` tells an import task that writes segments from one that scans files.
 
 use std::collections::BTreeMap;
 
@@ -127,7 +127,7 @@ fn compaction_json(task: store::Task) -> Option<Value> {
         "collection_id": task.collection_id.to_string(),
         "type": kind,
         "state": if task.node == 0 { "pipelining" } else { "executing" },
-        "start_time": format_time(task.given_ms),
+        "start_time": format_time(task.assigned_ms),
         "input_segments": format_ids(&inputs),
         "node_id": task.node.to_string(),
     }))
@@ -142,7 +142,7 @@ fn index_build_json(task: store::Task) -> Option<Value> {
             "build_id": task.id.to_string(),
             "index_state": if task.node == 0 { "Unissued" } else { "InProgress" },
             "index_version": task.attempt.to_string(),
-            "create_time": format_time(task.given_ms),
+            "create_time": format_time(task.assigned_ms),
             "node_id": task.node.to_string(),
         })
     })

@@ -7,22 +7,19 @@ use std::time::{Duration, Instant};
 use roost_cluster::call::Call;
 use roost_cluster::call_error::CallError;
 use roost_cluster::leader::Leader;
-use roost_cluster::metastore::reply;
-use roost_cluster::proposer::decode_reply;
+use roost_cluster::proposer::{decode_reply, own_reply};
 use roost_cluster::rpc::handler::CallContext;
 use roost_config::Config;
 use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::common::{self, CompactionState};
-use roost_state_machine::pb::milvus::{
-    GetCompactionStateRequest, GetCompactionStateResponse, ManualCompactionRequest, ManualCompactionResponse,
-};
+use roost_state_machine::pb::milvus::{GetCompactionStateRequest, GetCompactionStateResponse, ManualCompactionRequest, ManualCompactionResponse};
 use roost_state_machine::pb::store::{self, CompactionPlanState, TaskKind};
-use roost_state_machine::state::data::task::{CompactionSpec, DeferCompaction, QUEUED_L0_SINCE, QUEUED_MERGES_SINCE};
-use roost_state_machine::state::{Command, Reply, TaskCommand, TaskReply, View};
+use roost_state_machine::state::View;
+use roost_state_machine::state::data::task::{BeginCompaction, Begun, CompactionSpec, DeferCompaction, PlanCompactions};
 
-use super::policy::manual::{ManualKind, ManualPlan, ManualRequest, plan_manual};
-use super::{clustering, deferred, into_batches, read};
 use crate::DataCoord;
+use super::{clustering, deferred, into_batches, read};
+use super::policy::manual::{ManualKind, ManualPlan, ManualRequest, plan_manual};
 
 /// Milvus' compaction id if there is nothing to compact, and its target segment id for an unfinished compaction.
 pub(super) const NO_ID: i64 = -1;
@@ -93,23 +90,11 @@ impl DataCoord {
         manual: &ManualRequest,
     ) -> Result<i64, CallError> {
         let deadline = call.deadline.min(Instant::now() + CONFLICT_TIMEOUT);
-        let extract_id = reply!(Reply::Task(TaskReply::Begun { id, .. }) => id);
         let specs = loop {
             match self.next_step(call, collection_id, manual).await? {
-                NextStep::Duplicate(reply) => match decode_reply(&reply)? {
-                    Reply::Task(TaskReply::Begun { id, .. }) => return Ok(id),
-                    other => {
-                        tracing::error!(?other, "unexpected reply to a compaction");
-                        return Err(
-                            Rejection::Internal { detail: "unexpected reply from the state machine".into() }.into()
-                        );
-                    }
-                },
+                NextStep::Duplicate(reply) => return Ok(own_reply::<Begun>(decode_reply(&reply)?)?.id),
                 NextStep::Running(id) => return Ok(id),
-                NextStep::Deferred(command) => {
-                    let command = Command::Task(TaskCommand::DeferCompaction(command));
-                    return self.metastore.propose(call, command, extract_id).await;
-                }
+                NextStep::Deferred(command) => return Ok(self.metastore.propose(call, command).await?.id),
                 NextStep::Planned(ManualPlan { should_wait: true, .. })
                     if Instant::now() + POLL_INTERVAL < deadline => {}
                 NextStep::Planned(ManualPlan { specs, .. }) => break specs,
@@ -120,8 +105,7 @@ impl DataCoord {
         if specs.is_empty() && !self.metastore.local_view()?.tasks().has_earlier_compaction(collection_id, i64::MAX)? {
             return Ok(NO_ID);
         }
-        let command = Command::Task(TaskCommand::BeginCompaction { collection_id, plans: specs });
-        self.metastore.propose(call, command, extract_id).await
+        Ok(self.metastore.propose(call, BeginCompaction { collection_id, plans: specs }).await?.id)
     }
 
     /// Reads the collection and plans the compactions for a new request.
@@ -181,13 +165,7 @@ fn plan_request(
     config: &Config,
 ) -> Result<ManualPlan, CallError> {
     let settings = &config.compaction;
-    let version = view.apply_version()?;
-    let manual = ManualRequest {
-        can_queue_merges: version >= QUEUED_MERGES_SINCE,
-        can_queue_l0: version >= QUEUED_L0_SINCE,
-        now_ms: view.clock_ms()?,
-        ..manual.clone()
-    };
+    let manual = ManualRequest { now_ms: view.clock_ms()?, ..manual.clone() };
     let collection = read::collection(view, collection_id, settings, read::RewriteGoal::read(view, config)?)?;
     Ok(collection.map(|collection| plan_manual(&collection, &manual, settings)).transpose()?.unwrap_or_default())
 }
@@ -209,9 +187,8 @@ pub(super) async fn propose_remaining(
         for batch in
             into_batches(specs.into_iter().map(|spec| CompactionSpec { request: request_id, ..spec }).collect())
         {
-            let reply = leader.propose(Command::Task(TaskCommand::Compact(batch))).await?;
-            has_progress |=
-                matches!(reply, Reply::Task(TaskReply::Planned { tasks }) if tasks.iter().any(|id| *id != 0));
+            let planned = leader.propose(PlanCompactions { plans: batch }).await?;
+            has_progress |= planned.tasks.iter().any(|id| *id != 0);
         }
         if !has_progress {
             return Ok(());

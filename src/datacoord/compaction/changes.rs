@@ -45,7 +45,9 @@ impl ChangeTracker {
             match feed.next().await {
                 StateChange::Events(events) => {
                     let mut changed = self.0.lock();
-                    events.iter().for_each(|event| changed.record(event));
+                    for event in events.iter() {
+                        changed.record(event);
+                    }
                 }
                 StateChange::Reset => self.0.lock().reload_all = true,
             }

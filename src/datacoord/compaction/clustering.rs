@@ -1,15 +1,15 @@
 //! Finalizes clustering compactions. A data node writes unsorted segments and a partition stats file with their key
 //! ranges. Sorting gives the segments new ids, so the leader updates that file before delegators read it.
 
-use std::collections::BTreeMap;
 use std::io;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use roost_platform::objects::StorageClient;
-use roost_state_machine::pb::common::{IndexState, SegmentState};
 use roost_state_machine::pb::store;
+use roost_state_machine::pb::common::{IndexState, SegmentState};
+use roost_state_machine::state::View;
 use roost_state_machine::state::data::task::EndClustering;
-use roost_state_machine::state::{TaskCommand, View};
 
 use crate::context::TermContext;
 
@@ -70,7 +70,7 @@ async fn finalize(
         None => tracing::warn!(name, "a clustering has left no statistics, so searches skip none of its segments"),
     }
     let end = EndClustering { vchannel, partition_id, version, has_statistics: text.is_some() };
-    ctx.propose(TaskCommand::EndClustering(end)).await.map(drop).map_err(|error| error.to_string())
+    ctx.leader.propose(end).await.map(drop).map_err(|error| error.to_string())
 }
 
 /// Whether all output segments of a clustering are sorted and have no pending index build.

@@ -1,8 +1,8 @@
 //! Defers manual compactions whose segments are still being sorted or indexed and would otherwise be skipped. The
 //! request is recorded, and the leader proposes its tasks once the segments are ready.
 
-use std::collections::BTreeSet;
 use std::io;
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use roost_cluster::call_error::CallError;
@@ -10,13 +10,13 @@ use roost_config::CompactionConfig;
 use roost_state_machine::pb::common::{SegmentLevel, SegmentState};
 use roost_state_machine::pb::milvus::ManualCompactionRequest;
 use roost_state_machine::pb::store::{self, TaskKind};
-use roost_state_machine::state::data::task::{DEFERRED_SINCE, DeferCompaction};
-use roost_state_machine::state::{TaskCommand, View};
+use roost_state_machine::state::View;
+use roost_state_machine::state::data::task::{DeferCompaction, EndDeferral};
 
-use super::calls::propose_remaining;
-use super::policy::manual::{ManualKind, ManualRequest, NodeCapacity};
 use crate::context::TermContext;
 use crate::limits::TASK_FAILURES_MIN;
+use super::calls::propose_remaining;
+use super::policy::manual::{ManualKind, ManualRequest, NodeCapacity};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The delay between polls is at least this multiple of the last poll's read time.
@@ -29,8 +29,7 @@ pub(super) fn build_command(
     manual: &ManualRequest,
     settings: &CompactionConfig,
 ) -> io::Result<Option<DeferCompaction>> {
-    let may_wait =
-        manual.kind != ManualKind::L0 && manual.segments.is_empty() && view.apply_version()? >= DEFERRED_SINCE;
+    let may_wait = manual.kind != ManualKind::L0 && manual.segments.is_empty();
     if !may_wait || !has_pending_segments(view, collection_id, manual, settings, None)? {
         return Ok(None);
     }
@@ -182,7 +181,7 @@ impl DeferredQueue {
                 }
                 outcome => outcome?,
             }
-            ctx.propose(TaskCommand::EndDeferral { id }).await?;
+            ctx.leader.propose(EndDeferral { id }).await?;
             self.ids.remove(&id);
         }
         Ok(read_time)

@@ -1,22 +1,22 @@
 //! The compaction planner, which runs on the leader. It caches a summary of every collection, and reloads and replans a
 //! collection when it changes. Infrequent rounds over the whole cache find the compactions that become due with time.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::{self, Duration};
 
 use roost_cluster::call_error::CallError;
 use roost_config::CompactionConfig;
-use roost_state_machine::state::data::task::CompactionSpec;
-use roost_state_machine::state::{Command, TaskCommand, View};
+use roost_state_machine::state::View;
+use roost_state_machine::state::data::task::{CompactionSpec, PlanCompactions};
 use tokio::time::Instant;
 
-use super::changes::{ChangeSet, ChangeTracker};
-use super::read::RewriteGoal;
-use super::summary::Collection;
-use super::{Backlog, RoundMetrics, into_batches, policy, read};
 use crate::context::TermContext;
+use super::{Backlog, RoundMetrics, into_batches, policy};
+use super::changes::{ChangeSet, ChangeTracker};
+use super::read::{self, RewriteGoal};
+use super::summary::Collection;
 
 /// Changes within one interval are handled together.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
@@ -144,7 +144,9 @@ impl Planner {
         self.settings = config.compaction;
         self.goal = goal;
         self.needs_full_reload = true;
-        self.cache.values_mut().for_each(|cached| cached.is_stale = true);
+        for cached in self.cache.values_mut() {
+            cached.is_stale = true;
+        }
         let after = |interval_ms| Instant::now() + Duration::from_millis(interval_ms);
         self.next_round = self.next_round.min(after(self.settings.interval_ms));
         self.next_l0_round = self.next_l0_round.min(after(self.settings.level0_interval_ms));
@@ -250,8 +252,7 @@ impl Planner {
             let until = Instant::now() + SEGMENT_COOLDOWN;
             let inputs = batch.iter().flat_map(|spec| spec.inputs.iter().map(|id| (*id, spec.collection_id)));
             let inputs: Vec<(i64, i64)> = inputs.collect();
-            let command = Command::Task(TaskCommand::Compact(batch));
-            self.ctx.leader.propose(command).await?;
+            self.ctx.leader.propose(PlanCompactions { plans: batch }).await?;
             // The cooldown also applies to rejected compactions.
             self.cooldowns.extend(inputs.into_iter().map(|(id, collection_id)| (id, (until, collection_id))));
         }

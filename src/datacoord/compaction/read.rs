@@ -1,7 +1,7 @@
 //! Builds a collection's summary for the compaction policies from the replicated state.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::collections::{BTreeMap, BTreeSet};
 
 use roost_config::{CompactionConfig, Config};
 use roost_state_machine::pb::common::{SegmentLevel, SegmentState};
@@ -9,17 +9,16 @@ use roost_state_machine::pb::data::{Binlog, FieldBinlog};
 use roost_state_machine::pb::msg::MsgPosition;
 use roost_state_machine::pb::schema::{CollectionSchema, DataType, FieldSchema};
 use roost_state_machine::pb::store::{self, TaskKind};
+use roost_state_machine::state::{View, parse_bool, physical_ms};
 use roost_state_machine::state::catalog::param_key::{AUTO_COMPACTION, INDEX_TYPE};
 use roost_state_machine::state::catalog::vector::{is_vector, vector_fields};
 use roost_state_machine::state::data::collection_snapshot::{CompactionProtection, SnapshotView};
-use roost_state_machine::state::data::segment::STORAGE_V3_SINCE;
-use roost_state_machine::state::data::task::{IndexCoverage, TURNS_SINCE};
-use roost_state_machine::state::{View, parse_bool, physical_ms};
+use roost_state_machine::state::data::task::IndexCoverage;
 
-use super::summary::{Channel, ClusteringKey, Collection, Group, L0Segment, NEVER, Segment};
 use crate::backfill::Backfill;
 use crate::storage_version::{storage_version, writes_storage_v3};
 use crate::task::versions::RebuildPolicy;
+use super::summary::{Channel, ClusteringKey, Collection, Group, L0Segment, NEVER, Segment};
 
 const TRUNCATING_PROPERTY: &str = "collection.on.truncating";
 const DISK_INDEXES: [&str; 2] = ["DISKANN", "AISAQ"];
@@ -58,7 +57,6 @@ pub(super) fn collection(
     let is_vector_index = |index: &store::Index| vector_fields(&schema).any(|field| field.field_id == index.field_id);
     let reader = SummaryReader {
         view,
-        apply_version: view.apply_version()?,
         settings,
         coverage: view.tasks().coverage(id)?,
         protection: SnapshotView::new(view.as_ref()).protection(id)?,
@@ -75,7 +73,7 @@ pub(super) fn collection(
             && !is_on(TRUNCATING_PROPERTY).unwrap_or(false),
         indexed: vector_fields(&schema).all(|field| indexes.iter().any(|index| index.field_id == field.field_id)),
         has_backfill: !reader.to_backfill.is_empty(),
-        can_queue_merges: reader.apply_version >= TURNS_SINCE,
+        can_queue_merges: view.rules()?.compactions_take_turns(),
         clustering_key: clustering_key(&schema),
         max_bytes: max_segment_bytes(&schema, &indexes, settings),
         channels: row.vchannels.iter().map(|vchannel| reader.channel(vchannel)).collect::<io::Result<_>>()?,
@@ -112,7 +110,6 @@ pub(crate) fn max_segment_bytes(
 
 struct SummaryReader<'v> {
     view: &'v View<'v>,
-    apply_version: u32,
     settings: &'v CompactionConfig,
     coverage: IndexCoverage<'v>,
     protection: CompactionProtection<'v>,
@@ -155,8 +152,7 @@ impl SummaryReader<'_> {
             if row.level() == SegmentLevel::L2 {
                 group.clustered_ms = group.clustered_ms.max(physical_ms(row.last_expire_ts));
             }
-            // Until all Roost nodes can compact Storage V3, such segments hold back deletes just like unflushed rows.
-            if row.importing || (row.is_v3() && self.apply_version < STORAGE_V3_SINCE) {
+            if row.importing {
                 self.record_unflushed(group, &row)?;
             } else if row.level() == SegmentLevel::L0 {
                 group.l0.push(self.l0_segment(&row)?);
@@ -165,7 +161,9 @@ impl SummaryReader<'_> {
             }
         }
         let mut groups: Vec<Group> = groups.into_values().collect();
-        groups.iter_mut().for_each(|group| group.segments.shrink_to_fit());
+        for group in &mut groups {
+            group.segments.shrink_to_fit();
+        }
         let truncating = segments.is_truncating(vchannel)?;
         Ok(Channel { name: vchannel.to_owned(), truncating, has_buffered_writes, groups })
     }
@@ -173,7 +171,7 @@ impl SummaryReader<'_> {
     /// Lowers the group's `unflushed_ts` to the segment's oldest row, which keeps later deletes out of L0 compaction.
     fn record_unflushed(&self, group: &mut Group, row: &store::Segment) -> io::Result<()> {
         if row.level() != SegmentLevel::L0 {
-            group.unflushed_ts = group.unflushed_ts.min(self.view.segments().min_row_ts(row, self.apply_version)?);
+            group.unflushed_ts = group.unflushed_ts.min(self.view.segments().min_row_ts(row)?);
         }
         Ok(())
     }

@@ -16,7 +16,6 @@ use roost_state_machine::pb::milvus::ManualCompactionRequest;
 use roost_state_machine::pb::msg::MsgPosition;
 use roost_state_machine::pb::schema::{DataType, FunctionSchema, FunctionType};
 use roost_state_machine::pb::store::{self, TaskKind};
-use roost_state_machine::state::data::task::DEFERRED_SINCE;
 use roost_state_machine::state::engine::tables::{CHECKPOINTS, TASK_FAILURES};
 use roost_state_machine::state::testing::segments::{flushed, write};
 use roost_state_machine::state::testing::{TS, TS_MS, alter, create_collection, field, index_command, schema};
@@ -307,7 +306,6 @@ async fn only_finished_segments_can_be_compacted() {
 #[tokio::test]
 async fn a_request_waits_for_a_sort_unless_the_sort_itself_keeps_failing() {
     let fixture = fixture().await;
-    fixture.raft.raise_apply_version(DEFERRED_SINCE);
     fixture.write(5001, |segment, _| (segment.sorted, segment.invisible) = (false, true));
     let wanted = ManualRequest::from_proto(&ManualCompactionRequest::default());
     for (kind, waits) in [(TaskKind::Merge, true), (TaskKind::Sort, false)] {
@@ -323,14 +321,11 @@ async fn a_request_waits_for_a_sort_unless_the_sort_itself_keeps_failing() {
 }
 
 #[tokio::test]
-async fn deletes_stay_until_all_nodes_can_compact_storage_v3() {
+async fn deletes_are_applied_to_segments_of_storage_v3() {
     let fixture = fixture().await;
     fixture.write_l0(6001);
     fixture.write(5001, |segment, _| segment.storage_version = 3);
-    for (apply_version, expected) in [(11, 0), (12, 1)] {
-        fixture.raft.raise_apply_version(apply_version);
-        assert_eq!(policy::plan(&fixture.read(), fixture.settings, u64::MAX).len(), expected);
-    }
+    assert_eq!(policy::plan(&fixture.read(), fixture.settings, u64::MAX).len(), 1);
 }
 
 #[tokio::test]

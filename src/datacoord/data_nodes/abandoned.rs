@@ -9,12 +9,9 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::DataNodes;
-use super::node::{DataNode, TaskKey};
+use super::node::{DataNode, NodeSession, TaskKey};
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-
-/// A node's id, and the etcd revision at which it registered.
-type NodeSession = (i64, i64);
 
 /// The attempts that have yet to be dropped.
 #[derive(Default)]
@@ -27,16 +24,14 @@ impl DataNodes {
     /// Drops an attempt on its node, and retries in the background if the node does not respond.
     pub(crate) async fn drop_task(&self, node: &DataNode, task: TaskKey) {
         if !node.drop_task(&task).await {
-            self.abandon(node.id, node.revision, task);
+            self.abandon(node.session(), task);
         }
     }
 
-    /// Drops an attempt in the background. Does nothing if `node` is 0 (unassigned).
-    pub(crate) fn abandon(&self, node: i64, revision: i64, task: TaskKey) {
-        if node != 0 {
-            self.abandoned.by_node.lock().entry((node, revision)).or_default().insert(task);
-            self.abandoned.added.notify_one();
-        }
+    /// Drops an attempt in the background.
+    pub(crate) fn abandon(&self, session: NodeSession, task: TaskKey) {
+        self.abandoned.by_node.lock().entry(session).or_default().insert(task);
+        self.abandoned.added.notify_one();
     }
 
     /// Runs while this node leads.
@@ -52,8 +47,8 @@ impl DataNodes {
     }
 
     /// Returns false if some attempts are left for the next round.
-    async fn drop_on_node(&self, (id, revision): NodeSession, mut tasks: BTreeSet<TaskKey>) -> bool {
-        match self.find(id, revision) {
+    async fn drop_on_node(&self, session: NodeSession, mut tasks: BTreeSet<TaskKey>) -> bool {
+        match self.find(session) {
             Ok(None) => return true,
             Ok(Some(node)) => {
                 while let Some(task) = tasks.first().copied()
@@ -64,7 +59,9 @@ impl DataNodes {
             }
             Err(error) => tracing::error!(%error, "could not read the data nodes"),
         }
-        tasks.iter().for_each(|task| self.abandon(id, revision, *task));
+        for task in &tasks {
+            self.abandon(session, *task);
+        }
         tasks.is_empty()
     }
 }

@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 
 use abandoned::AbandonedTasks;
 use futures::future::join_all;
-use node::{DataNode, DataNodeError};
+use node::{DataNode, DataNodeError, NodeSession};
 use parking_lot::Mutex;
 use roost_cluster::raft_node::RaftNode;
 use roost_milvus::nodes::milvus_channel::{MilvusCluster, dial_for_term};
@@ -60,8 +60,8 @@ pub(crate) struct QueueTicket {
     pub(crate) priority: u8,
     pub(crate) collection_id: i64,
     pub(crate) task_id: i64,
-    /// The node on which the task's last attempt failed, or 0.
-    pub(crate) failed_on: i64,
+    /// The node on which the task's last attempt failed.
+    pub(crate) failed_on: Option<i64>,
 }
 
 /// (priority, round, task id). Within a priority, each collection has at most one task per round.
@@ -78,15 +78,25 @@ struct Waiter {
 
 impl DataNodes {
     pub(crate) fn new(raft: Arc<dyn RaftNode>, cluster: MilvusCluster) -> Arc<Self> {
-        let (clients, queue, assigned, failed_at, abandoned) = Default::default();
-        Arc::new(DataNodes { raft, cluster, clients, queue, assigned, failed_at, enqueued: Notify::new(), abandoned })
+        Arc::new(DataNodes {
+            raft,
+            cluster,
+            clients: Mutex::default(),
+            queue: Mutex::default(),
+            assigned: AtomicU64::new(0),
+            failed_at: Mutex::default(),
+            enqueued: Notify::new(),
+            abandoned: AbandonedTasks::default(),
+        })
     }
 
     /// Waits for a node with free slots.
     pub(crate) async fn acquire(&self, ticket: QueueTicket, slots: i64) -> DataNode {
         let collection_id = ticket.collection_id;
-        let is_retry = ticket.failed_on != 0;
-        self.failed_at.lock().extend(is_retry.then(|| (ticket.failed_on, Instant::now())));
+        let is_retry = ticket.failed_on.is_some();
+        if let Some(node) = ticket.failed_on {
+            self.failed_at.lock().insert(node, Instant::now());
+        }
         loop {
             let (tx, rx) = oneshot::channel();
             let key = self.enqueue(ticket, Waiter { collection_id, is_retry, since: Instant::now(), slots, tx });
@@ -110,10 +120,10 @@ impl DataNodes {
         key
     }
 
-    /// Returns the node with this id, provided that it still has the session registered at etcd revision `revision`.
-    pub(crate) fn find(&self, id: i64, revision: i64) -> io::Result<Option<DataNode>> {
-        let worker = self.raft.view()?.worker_with_role(id, WorkerRole::DataNode)?;
-        Ok(worker.filter(|worker| worker.created_revision == revision).and_then(|worker| self.connect(&worker)))
+    /// Returns the node, provided that it still has this session.
+    pub(crate) fn find(&self, session: NodeSession) -> io::Result<Option<DataNode>> {
+        let worker = self.raft.view()?.worker_with_role(session.id, WorkerRole::DataNode)?;
+        Ok(worker.filter(|worker| worker.created_revision == session.revision).and_then(|worker| self.connect(&worker)))
     }
 
     /// Assigns nodes to waiting tasks, and deletes abandoned attempts, while this node leads.

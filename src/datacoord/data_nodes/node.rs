@@ -39,6 +39,21 @@ pub(crate) struct DataNode {
     pub(crate) channel: NodeChannel,
 }
 
+/// One registration of a data node. A node that registers again has lost its tasks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct NodeSession {
+    pub(crate) id: i64,
+    /// The etcd revision at which the node registered.
+    pub(crate) revision: i64,
+}
+
+impl NodeSession {
+    /// Reads the node of a task's row, which stores the id 0 while the task is unassigned.
+    pub(crate) fn assigned(id: i64, revision: i64) -> Option<Self> {
+        (id != 0).then_some(NodeSession { id, revision })
+    }
+}
+
 /// Identifies a task on its data node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct TaskKey {
@@ -54,6 +69,10 @@ pub(crate) struct TaskRequest {
 }
 
 impl DataNode {
+    pub(crate) fn session(&self) -> NodeSession {
+        NodeSession { id: self.id, revision: self.revision }
+    }
+
     fn task_client(&self) -> IndexNodeClient<NodeChannel> {
         IndexNodeClient::new(self.channel.clone()).max_decoding_message_size(limits::MESSAGE_BYTES_MAX)
     }

@@ -76,7 +76,7 @@ impl<'n> TaskPoller<'n> {
     pub(crate) async fn next(&mut self) -> Result<QueryTaskResponse, AttemptError> {
         loop {
             if let Some(backoff) = &mut self.backoff {
-                if self.nodes.find(self.node.id, self.node.revision)?.is_none() {
+                if self.nodes.find(self.node.session())?.is_none() {
                     return Err(AttemptError::NodeGone);
                 }
                 tokio::time::sleep(backoff.next_delay()).await;

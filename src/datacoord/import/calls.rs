@@ -3,23 +3,19 @@
 use prost::Message as _;
 use roost_cluster::call::Call;
 use roost_cluster::call_error::CallError;
-use roost_cluster::metastore::reply;
 use roost_cluster::rpc::handler::CallContext;
 use roost_state_machine::error::Rejection;
 use roost_state_machine::limits::LIST_PAGE_SIZE;
 use roost_state_machine::pb::common;
-use roost_state_machine::pb::internal::{
-    GetImportProgressRequest, GetImportProgressResponse, ImportRequestInternal, ImportResponse,
-    ListImportsRequestInternal, ListImportsResponse,
-};
+use roost_state_machine::pb::internal::{GetImportProgressRequest, GetImportProgressResponse, ImportRequestInternal, ImportResponse, ListImportsRequestInternal, ListImportsResponse};
 use roost_state_machine::pb::store::{self, ImportStage};
+use roost_state_machine::state::Event;
 use roost_state_machine::state::cluster::worker;
-use roost_state_machine::state::data::import::{ImportView, SubmitImport};
-use roost_state_machine::state::{Command, Event, ImportCommand, ImportReply, Reply};
+use roost_state_machine::state::data::import::{FailImport, ImportOutcome, ImportView, SubmitImport};
 
-use super::allowed_dirs::AllowedDirs;
-use super::{backup, deletes, options, progress, retries};
 use crate::DataCoord;
+use super::{backup, deletes, options, progress, retries};
+use super::allowed_dirs::AllowedDirs;
 
 impl DataCoord {
     /// Starts an import for a proxy. Returns once the import is in the WALs, so that later deletes affect its rows.
@@ -52,9 +48,7 @@ impl DataCoord {
             is_l0: options::is_l0(&request.options),
             timeout_ms: options::timeout_ms(&request.options)?,
         };
-        let command = Command::Import(retries::command(submit, is_two_phase, key));
-        let extract_job = reply!(Reply::Import(ImportReply::Submitted { job }) => job);
-        let job = self.metastore.propose(&ctx.call, command, extract_job).await?;
+        let job = self.submit_import(&ctx.call, submit, is_two_phase, key).await?.job;
         self.announced_import(&ctx.call, job).await
     }
 
@@ -132,10 +126,8 @@ impl DataCoord {
     /// Aborts an import for an operator, before any of its rows become visible. Returns false if it is too late.
     pub async fn abort_import(&self, call: &Call, id: i64) -> Result<bool, CallError> {
         self.require_import(call, id).await?;
-        let command = ImportCommand::Fail { job: id, reason: "aborted by an operator".to_owned() };
-        let extract = reply!(Reply::Import(reply) => reply);
-        let reply = self.metastore.propose(call, Command::Import(command), extract).await?;
-        Ok(reply == ImportReply::Done)
+        let command = FailImport { job: id, reason: "aborted by an operator".to_owned() };
+        Ok(self.metastore.propose(call, command).await? == ImportOutcome::Done)
     }
 
     /// Performs a linearizable read on a blocking thread, because a job may have many segments.

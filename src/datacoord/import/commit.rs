@@ -2,17 +2,17 @@
 
 use roost_cluster::call::Call;
 use roost_cluster::call_error::CallError;
-use roost_cluster::metastore::reply;
 use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::store::{ImportJob, ImportStage};
-use roost_state_machine::state::{Command, Event, ImportCommand, Reply};
+use roost_state_machine::state::Event;
+use roost_state_machine::state::data::import::{AbortImport, CommitImport};
 
 use crate::DataCoord;
 
 impl DataCoord {
     /// Must run on the leader. Returns once the job is completed, so that searches and later deletes find its rows.
     pub(crate) async fn commit_import(&self, call: &Call, job: i64) -> Result<(), CallError> {
-        self.propose_import(call, ImportCommand::Commit { job }).await?;
+        self.metastore.propose(call, CommitImport { job }).await?;
         let detail = format!("import job {job} waits for streaming nodes, and is completed when they have its commit");
         match self.wait_for_import(call, job, ImportStage::Committing, detail).await? {
             Some(row) if row.stage() == ImportStage::Failed => {
@@ -41,16 +41,13 @@ impl DataCoord {
 
     /// Aborts a two-phase import at the user's request. Must run on the leader.
     pub(crate) async fn roll_back_import(&self, call: &Call, job: i64) -> Result<(), CallError> {
-        self.propose_import(call, ImportCommand::Abort { job }).await
+        self.metastore.propose(call, AbortImport { job }).await?;
+        Ok(())
     }
 
     /// A no-op that streaming nodes call after reading a commit message; they stop flushing that WAL until it succeeds.
     /// Roost takes the commit timestamp from the WAL's ack, and retains later deletes until the rows are visible.
     pub(crate) async fn ack_import_commit(&self) -> Result<(), CallError> {
         Ok(())
-    }
-
-    async fn propose_import(&self, call: &Call, command: ImportCommand) -> Result<(), CallError> {
-        self.metastore.propose(call, Command::Import(command), reply!(Reply::Import(_) => ())).await
     }
 }

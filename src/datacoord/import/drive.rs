@@ -5,20 +5,19 @@ use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use futures::StreamExt;
+use futures::{StreamExt, stream};
 use futures::future::join_all;
-use futures::stream;
 use roost_cluster::call_error::CallError;
 use roost_milvus::quota::DISK_QUOTA_DENIAL;
 use roost_platform::process::backoff::Backoff;
-use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::store::{self, ImportStage};
-use roost_state_machine::state::{ImportCommand, ImportReply};
+use roost_state_machine::state::data::import::{BatchOutcome, CompleteImport, CompleteOutcome, DropImport, FailImport, SizeImport};
 use tokio::sync::Notify;
 
-use super::task::{TaskRunner, propose};
-use super::{request, space};
 use crate::context::TermContext;
+use crate::data_nodes::node::NodeSession;
+use super::{request, space};
+use super::task::TaskRunner;
 
 /// Maximum number of queued or running tasks per job.
 const CONCURRENT_TASKS_MAX: usize = 64;
@@ -60,7 +59,7 @@ impl JobDriver {
     async fn step(&self) -> Result<bool, CallError> {
         let Some((row, failure)) = self.read()? else { return Ok(false) };
         if let Some(reason) = failure {
-            propose(&self.ctx, ImportCommand::Fail { job: self.id, reason }).await?;
+            self.ctx.leader.propose(FailImport { job: self.id, reason }).await?;
             return Ok(true);
         }
         match row.stage() {
@@ -69,7 +68,7 @@ impl JobDriver {
             ImportStage::Committing => self.changed.notified().await,
             ImportStage::Writing if space::exceeds_quota(&self.ctx, &row)? => {
                 let reason = DISK_QUOTA_DENIAL.reason().to_owned();
-                propose(&self.ctx, ImportCommand::Fail { job: self.id, reason }).await?;
+                self.ctx.leader.propose(FailImport { job: self.id, reason }).await?;
             }
             ImportStage::Scanning | ImportStage::Writing => {
                 self.set_segment_size(&row).await?;
@@ -80,7 +79,7 @@ impl JobDriver {
             ImportStage::Building => self.try_complete().await?,
             ImportStage::Failed => {
                 self.drop_tasks(|_| true).await?;
-                while propose(&self.ctx, ImportCommand::Drop { job: self.id }).await? == ImportReply::More {}
+                while self.ctx.leader.propose(DropImport { job: self.id }).await? == BatchOutcome::More {}
                 return Ok(false);
             }
             ImportStage::Completed | ImportStage::Unspecified => return Ok(false),
@@ -94,11 +93,8 @@ impl JobDriver {
             return Ok(());
         }
         let segment_bytes = space::segment_bytes(&self.ctx, row)?;
-        match propose(&self.ctx, ImportCommand::Size { job: self.id, segment_bytes }).await {
-            // While the cluster is being upgraded, the size is Milvus' default.
-            Ok(_) | Err(CallError::Rejected(Rejection::NotSupported { .. })) => Ok(()),
-            Err(error) => Err(error),
-        }
+        self.ctx.leader.propose(SizeImport { job: self.id, segment_bytes }).await?;
+        Ok(())
     }
 
     /// Returns the job, and the reason to fail it, if any.
@@ -163,8 +159,8 @@ impl JobDriver {
             status.lost_data || status.is_ready()
         };
         if is_ready {
-            let reply = propose(&self.ctx, ImportCommand::Complete { job: self.id }).await?;
-            if reply != ImportReply::NotReady {
+            let reply = self.ctx.leader.propose(CompleteImport { job: self.id }).await?;
+            if reply != CompleteOutcome::NotReady {
                 return Ok(());
             }
         }
@@ -185,8 +181,9 @@ impl JobDriver {
     async fn drop_tasks(&self, filter: impl Fn(&store::ImportTask) -> bool) -> io::Result<()> {
         let tasks = self.ctx.leader.view()?.imports().tasks(self.id)?;
         let mut drops = Vec::new();
-        for task in tasks.iter().filter(|task| task.node != 0 && filter(task)) {
-            if let Some(node) = self.ctx.nodes.find(task.node, task.node_revision)? {
+        for task in tasks.iter().filter(|task| filter(task)) {
+            let Some(session) = NodeSession::assigned(task.node, task.node_revision) else { continue };
+            if let Some(node) = self.ctx.nodes.find(session)? {
                 drops.push(async move { self.ctx.nodes.drop_task(&node, request::drop_key(task)).await });
             }
         }

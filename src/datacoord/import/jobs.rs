@@ -1,21 +1,22 @@
 //! The leader task that drives all unfinished import jobs and purges the records of old ones. State machine events wake
 //! the jobs, so a small import does not wait for a timer.
 
-use std::collections::BTreeMap;
 use std::io;
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use roost_cluster::call_error::CallError;
 use roost_cluster::raft_node::StateChange;
 use roost_state_machine::pb::store::ImportJob;
-use roost_state_machine::state::{Event, ImportCommand};
+use roost_state_machine::state::Event;
+use roost_state_machine::state::data::import::PurgeImport;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
-use super::drive::{JobDriver, drive};
-use crate::context::TermContext;
 use crate::limits;
+use crate::context::TermContext;
+use super::drive::{JobDriver, drive};
 
 const PURGE_INTERVAL: Duration = Duration::from_secs(60);
 const PAGE_SIZE: usize = 1024;
@@ -61,7 +62,8 @@ pub(crate) async fn run(ctx: &Arc<TermContext>) {
                 // The error does not identify the job that panicked, so restart all jobs.
                 Err(error) => {
                     tracing::error!(%error, "import panicked");
-                    (running, needs_reload) = (RunningJobs::default(), true);
+                    running = RunningJobs::default();
+                    needs_reload = true;
                 }
             },
             _ = purge_timer.tick() => if let Err(error) = purge_old_jobs(ctx).await {
@@ -136,7 +138,7 @@ async fn purge_old_jobs(ctx: &TermContext) -> Result<(), CallError> {
         let Some((last, _)) = page.last() else { return Ok(()) };
         after = Some(*last);
         for (job, _) in page.into_iter().filter(|(_, is_old)| *is_old) {
-            super::task::propose(ctx, ImportCommand::Purge { job }).await?;
+            ctx.leader.propose(PurgeImport { job }).await?;
         }
     }
 }

@@ -81,11 +81,14 @@ fn file_progress(
 ) -> Vec<ImportTaskProgress> {
     let total = task.scanned_rows();
     let progress = if task.done { PERCENT_DONE } else { prorate(PERCENT_DONE, task.rows, total) };
-    let (state, reason) = match (task.done, job.stage()) {
-        (true, _) => ("Completed", ""),
-        (false, ImportStage::Failed) => ("Failed", job.reason.as_str()),
-        (false, _) if task.node == 0 => ("Pending", ""),
-        (false, _) => ("InProgress", ""),
+    let (state, reason) = if task.done {
+        ("Completed", "")
+    } else if job.stage() == ImportStage::Failed {
+        ("Failed", job.reason.as_str())
+    } else if task.node == 0 {
+        ("Pending", "")
+    } else {
+        ("InProgress", "")
     };
     let entry = |file: &store::ImportedFile| ImportTaskProgress {
         // Formatted like a Go slice.

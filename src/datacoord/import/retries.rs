@@ -1,12 +1,12 @@
 //! Recognizes a repeated import by its idempotency key. The state machine decides; see its `import::keys`.
 
+use roost_cluster::call::Call;
 use roost_cluster::call_error::CallError;
 use roost_cluster::rpc::handler::CallContext;
 use roost_cluster::rpc::idempotency::IMPORT_OPTION;
 use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::internal::ImportRequestInternal;
-use roost_state_machine::state::ImportCommand;
-use roost_state_machine::state::data::import::{IdempotencyKey, SubmitImport, SubmitImportOnce};
+use roost_state_machine::state::data::import::{IdempotencyKey, SubmitImport, SubmitImportInTwoPhases, SubmitImportOnce, Submitted};
 
 use crate::DataCoord;
 
@@ -19,16 +19,25 @@ pub(super) fn key_of(ctx: &CallContext<ImportRequestInternal>) -> Result<Option<
     key.map(|key| IdempotencyKey::new(key, paths, &request.partition_i_ds)).transpose()
 }
 
-pub(super) fn command(mut submit: SubmitImport, has_two_phases: bool, key: Option<IdempotencyKey>) -> ImportCommand {
-    submit.options.retain(|(name, _)| name != IMPORT_OPTION);
-    match key {
-        Some(key) => ImportCommand::SubmitOnce(Box::new(SubmitImportOnce { submit, has_two_phases, key })),
-        None if has_two_phases => ImportCommand::SubmitInTwoPhases(Box::new(submit)),
-        None => ImportCommand::Submit(Box::new(submit)),
-    }
-}
-
 impl DataCoord {
+    /// Starts a job, unless the key already has one.
+    pub(super) async fn submit_import(
+        &self,
+        call: &Call,
+        mut submit: SubmitImport,
+        has_two_phases: bool,
+        key: Option<IdempotencyKey>,
+    ) -> Result<Submitted, CallError> {
+        submit.options.retain(|(name, _)| name != IMPORT_OPTION);
+        match key {
+            Some(key) => self.metastore.propose(call, Box::new(SubmitImportOnce { submit, has_two_phases, key })).await,
+            None if has_two_phases => {
+                self.metastore.propose(call, SubmitImportInTwoPhases { import: Box::new(submit) }).await
+            }
+            None => self.metastore.propose(call, Box::new(submit)).await,
+        }
+    }
+
     /// Returns the job of an earlier attempt. A retry must find it even if the import would not be accepted anymore,
     /// for example because the files of a backup are gone.
     pub(super) async fn earlier_import(

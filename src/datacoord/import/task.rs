@@ -4,22 +4,19 @@
 use std::io;
 use std::time::{Duration, Instant};
 
-use roost_cluster::call_error::CallError;
 use roost_platform::process::backoff::Backoff;
-use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::store::{self, TaskKind};
-use roost_state_machine::state::data::import::{AssignImport, IMPORT_SEGMENT_BATCH, WriteImport, WrittenSegment};
+use roost_state_machine::state::data::import::{AdvanceImport, AssignImport, AssignOutcome, BatchOutcome, FailImport, IMPORT_SEGMENT_BATCH, ReleaseImportTask, RetryImport, ScanImport, WriteImport, WrittenSegment};
 use roost_state_machine::state::data::task::kind_rank;
-use roost_state_machine::state::{Command, ImportCommand, ImportReply, Reply};
 
-use super::request;
-use super::response::{TaskStatus, parse_status};
+use crate::writes_storage_v3;
 use crate::context::TermContext;
 use crate::data_nodes::QueueTicket;
-use crate::data_nodes::node::DataNode;
+use crate::data_nodes::node::{DataNode, NodeSession};
 use crate::data_nodes::poll::{AttemptError, TaskPoller};
 use crate::task::time_limit::TimeLimit;
-use crate::writes_storage_v3;
+use super::request;
+use super::response::{TaskStatus, parse_status};
 
 /// How often a task's row count is committed, so that users can see the progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
@@ -42,16 +39,6 @@ pub(super) struct ImportSpec {
     pub(super) task: store::ImportTask,
 }
 
-pub(super) async fn propose(ctx: &TermContext, command: ImportCommand) -> Result<ImportReply, CallError> {
-    match ctx.leader.propose(Command::Import(command)).await? {
-        Reply::Import(reply) => Ok(reply),
-        other => {
-            tracing::error!(?other, "unexpected reply to an import command");
-            Err(Rejection::Internal { detail: "unexpected reply of the state machine".into() }.into())
-        }
-    }
-}
-
 impl TaskRunner<'_> {
     /// Returns when the task is finished, or its job has ended.
     pub(super) async fn execute(&self) {
@@ -62,7 +49,8 @@ impl TaskRunner<'_> {
             let pause = backoff.next_delay();
             tracing::info!(job = self.job, id = self.id, %reason, ?pause, "retrying a task of an import");
             is_assigned = matches!(reason, AttemptError::Raft(_));
-            if let Err(error) = self.propose(ImportCommand::Retry { job: self.job, reason: reason.to_string() }).await {
+            let retry = RetryImport { job: self.job, reason: reason.to_string() };
+            if let Err(error) = self.ctx.leader.propose(retry).await {
                 tracing::debug!(job = self.job, %error, "could not record the failure of an import's task");
             }
             tokio::time::sleep(pause).await;
@@ -82,10 +70,9 @@ impl TaskRunner<'_> {
         if spec.task.done {
             return self.release_segments(&spec.task).await;
         }
-        if is_assigned && spec.task.node != 0 {
-            let id = spec.task.node;
-            let revision = spec.task.node_revision;
-            let node = self.ctx.nodes.find(id, revision)?.ok_or(AttemptError::NodeGone)?;
+        let previous = NodeSession::assigned(spec.task.node, spec.task.node_revision);
+        if is_assigned && let Some(session) = previous {
+            let node = self.ctx.nodes.find(session)?.ok_or(AttemptError::NodeGone)?;
             return self.wait_for_result(&spec, &node).await;
         }
         let slots = request::slots(&spec, &self.ctx.config.get().tasks);
@@ -93,20 +80,17 @@ impl TaskRunner<'_> {
             priority: kind_rank(TaskKind::Index),
             collection_id: spec.job.collection_id,
             task_id: self.id,
-            failed_on: spec.task.node,
+            failed_on: previous.map(|session| session.id),
         };
         let node = self.ctx.nodes.acquire(ticket, slots).await;
         let assign = AssignImport { job: self.job, task: self.id, node: node.id, node_revision: node.revision };
-        if !matches!(self.propose(ImportCommand::Assign(assign)).await?, ImportReply::Assigned { .. }) {
+        if self.ctx.leader.propose(assign).await? == AssignOutcome::Gone {
             return Ok(());
         }
-        let previous = spec.task;
-        let Some(spec) = self.read_spec()? else { return Ok(()) };
-        // During an upgrade, attempts share one id, so dropping the old attempt on the same node would drop the new
-        // one.
-        if (previous.node, previous.task_id()) != (node.id, spec.task.task_id()) {
-            self.ctx.nodes.abandon(previous.node, previous.node_revision, request::drop_key(&previous));
+        if let Some(session) = previous {
+            self.ctx.nodes.abandon(session, request::drop_key(&spec.task));
         }
+        let Some(spec) = self.read_spec()? else { return Ok(()) };
         let config = self.ctx.config.get();
         let writes_v3 = writes_storage_v3(&self.ctx.leader.view()?, &config.tasks)?;
         let request = request::build(&spec, slots, &self.ctx.cluster.name, &config, writes_v3);
@@ -116,6 +100,7 @@ impl TaskRunner<'_> {
 
     /// Polls a node until it has finished the task.
     async fn wait_for_result(&self, spec: &ImportSpec, node: &DataNode) -> Result<(), AttemptError> {
+        let store::ImportTask { job_id: job, id: task, attempt, .. } = spec.task;
         let key = request::task_key(&spec.task);
         let drop_key = request::drop_key(&spec.task);
         let mut poller = TaskPoller::new(&self.ctx.nodes, node, key);
@@ -124,7 +109,7 @@ impl TaskRunner<'_> {
         let started = Instant::now();
         loop {
             let response = poller.next().await?;
-            let limit = TimeLimit::new(&self.ctx.config.get().compaction, spec.task.attempt, started.elapsed());
+            let limit = TimeLimit::new(&self.ctx.config.get().compaction, attempt, started.elapsed());
             match parse_status(spec, response) {
                 TaskStatus::Running { .. } if limit.is_exceeded() => {
                     node.drop_task(&drop_key).await;
@@ -132,18 +117,13 @@ impl TaskRunner<'_> {
                 }
                 TaskStatus::Running { rows } => {
                     if rows > reported && reported_at.elapsed() >= PROGRESS_INTERVAL {
-                        let job = self.job;
-                        let task = self.id;
-                        let attempt = spec.task.attempt;
-                        self.propose(ImportCommand::Advance { job, task, attempt, rows }).await?;
-                        (reported, reported_at) = (rows, Instant::now());
+                        self.ctx.leader.propose(AdvanceImport { job, task, attempt, rows }).await?;
+                        reported = rows;
+                        reported_at = Instant::now();
                     }
                 }
                 TaskStatus::Scanned(files) => {
-                    let job = self.job;
-                    let task = self.id;
-                    let attempt = spec.task.attempt;
-                    self.propose(ImportCommand::Scan { job, task, attempt, files }).await?;
+                    self.ctx.leader.propose(ScanImport { job, task, attempt, files }).await?;
                     node.drop_task(&drop_key).await;
                     return Ok(());
                 }
@@ -154,7 +134,7 @@ impl TaskRunner<'_> {
                 }
                 TaskStatus::Failed(reason) => {
                     tracing::warn!(job = self.job, id = self.id, node = node.id, reason, "data node failed an import");
-                    self.propose(ImportCommand::Fail { job: self.job, reason }).await?;
+                    self.ctx.leader.propose(FailImport { job: self.job, reason }).await?;
                     node.drop_task(&drop_key).await;
                     return Ok(());
                 }
@@ -174,14 +154,12 @@ impl TaskRunner<'_> {
     ) -> Result<(), AttemptError> {
         let mut batches = into_batches(segments).into_iter().peekable();
         while let Some(segments) = batches.next() {
-            let job = self.job;
-            let attempt = task.attempt;
             let is_last = batches.peek().is_none();
-            let batch = WriteImport { job, task: self.id, attempt, segments, is_last };
-            match self.propose(ImportCommand::Write(batch)).await? {
-                ImportReply::More => return self.release_segments(task).await,
-                ImportReply::Done => {}
-                _ => return Ok(()),
+            let batch = WriteImport { job: self.job, task: self.id, attempt: task.attempt, segments, is_last };
+            match self.ctx.leader.propose(batch).await? {
+                BatchOutcome::More => return self.release_segments(task).await,
+                BatchOutcome::Done => {}
+                BatchOutcome::Gone => return Ok(()),
             }
         }
         Ok(())
@@ -189,13 +167,9 @@ impl TaskRunner<'_> {
 
     /// Releases the remaining segments of a finished task for sorting and indexing.
     async fn release_segments(&self, task: &store::ImportTask) -> Result<(), AttemptError> {
-        let release = ImportCommand::Release { job: self.job, task: self.id };
-        while task.writes && self.propose(release.clone()).await? == ImportReply::More {}
+        let release = ReleaseImportTask { job: self.job, task: self.id };
+        while task.writes && self.ctx.leader.propose(release.clone()).await? == BatchOutcome::More {}
         Ok(())
-    }
-
-    async fn propose(&self, command: ImportCommand) -> Result<ImportReply, CallError> {
-        propose(self.ctx, command).await
     }
 }
 

@@ -220,12 +220,12 @@ impl<'a> Explainer<'a> {
     fn why_dropped(&self, segment: &store::Segment, collection: Option<&store::Collection>) -> io::Result<String> {
         if segment.compacted {
             let outputs = segment.compacted_to.iter().map(i64::to_string).collect::<Vec<_>>().join(", ");
-            return Ok(match outputs.is_empty() {
-                false => format!("it was dropped, because its rows are now in: {outputs}"),
-                true if segment.level() == SegmentLevel::L0 => {
-                    "it was dropped, because its deletes are now in the files of other segments".to_owned()
-                }
-                true => "it was dropped, because all of its rows were deleted".to_owned(),
+            return Ok(if !outputs.is_empty() {
+                format!("it was dropped, because its rows are now in: {outputs}")
+            } else if segment.level() == SegmentLevel::L0 {
+                "it was dropped, because its deletes are now in the files of other segments".to_owned()
+            } else {
+                "it was dropped, because all of its rows were deleted".to_owned()
             });
         }
         let partition = (segment.collection_id, segment.partition_id);

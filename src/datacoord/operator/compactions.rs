@@ -85,10 +85,12 @@ pub(super) fn describe(read: &dyn Read, id: i64) -> Result<DescribeCompactionRes
         };
         let parts = manual.row.plans.iter().map(part).collect::<io::Result<_>>()?;
         let has_earlier = view.tasks().has_earlier_compaction(manual.row.collection_id, id)?;
-        let waits_for = match has_earlier {
-            _ if manual.row.deferred.is_some() => "the sorts and indexes of its segments (see `roostctl task list`)",
-            true => "earlier compactions of the collection",
-            false => "",
+        let waits_for = if manual.row.deferred.is_some() {
+            "the sorts and indexes of its segments (see `roostctl task list`)"
+        } else if has_earlier {
+            "earlier compactions of the collection"
+        } else {
+            ""
         };
         let waits_for = waits_for.to_owned();
         return Ok(DescribeCompactionResponse { compaction: Some(manual_to_proto(&manual)), parts, waits_for });
@@ -113,22 +115,13 @@ pub(super) fn to_manual_request(
         "" => 0,
         name => page::partition_id(&view, collection_id, name)?,
     };
-    let (l0_compaction, major_compaction) = match request.kind.as_str() {
-        "" => (false, false),
-        "deletes" => (true, false),
-        "cluster" => (false, true),
-        other => {
-            let name = truncate(other).escape_debug();
-            return Err(Rejection::invalid(format!("unknown compaction kind {name}")).into());
-        }
-    };
-    Ok(ManualCompactionRequest {
-        collection_id,
-        partition_id,
-        l0_compaction,
-        major_compaction,
-        ..ManualCompactionRequest::default()
-    })
+    let compaction = ManualCompactionRequest { collection_id, partition_id, ..ManualCompactionRequest::default() };
+    match request.kind.as_str() {
+        "" => Ok(compaction),
+        "deletes" => Ok(ManualCompactionRequest { l0_compaction: true, ..compaction }),
+        "cluster" => Ok(ManualCompactionRequest { major_compaction: true, ..compaction }),
+        other => Err(Rejection::invalid(format!("unknown compaction kind {}", truncate(other).escape_debug())).into()),
+    }
 }
 
 fn is_compaction(task: &store::Task) -> bool {
@@ -148,7 +141,7 @@ fn task_to_proto(task: &store::Task) -> Compaction {
         request: task.request,
         sources: task.inputs.clone(),
         targets: Vec::new(),
-        started_ms: task.given_ms,
+        started_ms: task.assigned_ms,
     }
 }
 

@@ -55,7 +55,8 @@ pub(super) fn read<T>(
         let is_end = batch.len() < batch_size;
         for key in batch {
             rows.extend(load(key)?);
-            (last, budget) = (Some(key), budget.saturating_sub(1));
+            last = Some(key);
+            budget = budget.saturating_sub(1);
             if rows.len() == limit {
                 return Ok(Page { rows, last });
             }

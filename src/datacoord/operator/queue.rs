@@ -3,17 +3,16 @@
 use roost_cluster::call::Call;
 use roost_cluster::call_error::CallError;
 use roost_cluster::client::data::{Filter, ListTasksResponse, ListedTask};
-use roost_cluster::metastore::reply;
 use roost_raft::kv::Read;
 use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::store;
-use roost_state_machine::state::data::task::{FailAttempt, is_compaction};
-use roost_state_machine::state::{Command, Reply, TaskCommand, TaskReply, View};
+use roost_state_machine::state::View;
+use roost_state_machine::state::data::task::{FailAttempt, TaskOutcome, is_compaction};
 
+use crate::DataCoord;
 use super::compactions::{RUNNING, TASK_STATES, WAITING, queue_cursors};
 use super::page::{self, Cursor};
 use super::tasks::{self, DataNodeList};
-use crate::DataCoord;
 
 const CANCELLED: &str = "cancelled by an operator";
 
@@ -44,7 +43,7 @@ pub(super) fn list(
             error: failure.reason,
             task: Some(tasks::to_proto(&task)),
             collection_id: task.collection_id,
-            started_ms: if task.node == 0 { 0 } else { task.given_ms },
+            started_ms: if task.node == 0 { 0 } else { task.assigned_ms },
             waits_for: nodes.wait_reason(&view, &task)?,
             segments: if is_compaction(task.kind()) { task.inputs } else { vec![task.segment_id] },
         }))
@@ -54,12 +53,12 @@ pub(super) fn list(
 }
 
 /// Builds the command that fails a task's current attempt. This ends a compaction; other kinds of task are retried.
-pub(crate) fn cancel_command(view: &View<'_>, id: i64) -> Result<Command, CallError> {
+pub(crate) fn cancel_command(view: &View<'_>, id: i64) -> Result<FailAttempt, CallError> {
     let not_found = || Rejection::invalid(format!("task {id} does not exist or has ended"));
     let task = view.tasks().task(id)?.ok_or_else(not_found)?;
     let attempt = task.attempt;
     let is_final = is_compaction(task.kind());
-    Ok(Command::Task(TaskCommand::FailAttempt(FailAttempt { id, attempt, reason: CANCELLED.to_owned(), is_final })))
+    Ok(FailAttempt { id, attempt, reason: CANCELLED.to_owned(), is_final })
 }
 
 impl DataCoord {
@@ -69,7 +68,6 @@ impl DataCoord {
             let view = self.metastore.view(call).await?;
             cancel_command(&view, id)?
         };
-        let reply = self.metastore.propose(call, command, reply!(Reply::Task(reply) => reply)).await?;
-        Ok(reply == TaskReply::Done)
+        Ok(self.metastore.propose(call, command).await? == TaskOutcome::Done)
     }
 }

@@ -10,6 +10,9 @@ use roost_raft::kv::Txn;
 use roost_state_machine::pb::common::{SegmentLevel, SegmentState};
 use roost_state_machine::pb::store::{self, TaskKind, WorkerRole};
 use roost_state_machine::state::cluster::worker::RegisterWorker;
+use roost_state_machine::state::cluster::worker::SetWorkerPrefix;
+use roost_state_machine::state::data::garbage::{PauseGc, RequestGc};
+use roost_state_machine::state::data::task::BeginCompaction;
 use roost_state_machine::state::data::task::{AssignTask, CompactionSpec, FinishTask, SortedSegment, TaskOutput};
 use roost_state_machine::state::testing::segments::{flushed, write};
 use roost_state_machine::state::testing::{TS, TS_MS, World, alter, create_collection};
@@ -47,7 +50,7 @@ impl Fixture {
     }
 
     fn data_node(&mut self) -> store::Worker {
-        self.world.run(Command::Worker(WorkerCommand::SetPrefix { root: "by-dev".into() }));
+        self.world.run(Command::Worker(WorkerCommand::SetPrefix(SetWorkerPrefix { root: "by-dev".into() })));
         let register = RegisterWorker {
             request: vec![1],
             role: WorkerRole::DataNode.into(),
@@ -286,7 +289,7 @@ fn a_requested_compaction_is_listed_with_its_parts() {
         max_bytes: 1 << 30,
         request: 0,
     };
-    let begin = TaskCommand::BeginCompaction { collection_id: site.collection.id, plans: vec![order] };
+    let begin = TaskCommand::BeginCompaction(BeginCompaction { collection_id: site.collection.id, plans: vec![order] });
     let reply = site.run_task(begin);
     let TaskReply::Begun { id, tasks } = &reply else { panic!("{reply:?}") };
     let list = |filter: Filter, requested| {
@@ -329,11 +332,11 @@ fn a_requested_compaction_is_listed_with_its_parts() {
 #[test]
 fn a_dry_run_and_a_pause_are_listed() {
     let mut site = Fixture::new();
-    let reply = site.world.run(Command::Garbage(GarbageCommand::Request { dry: true }));
+    let reply = site.world.run(Command::Garbage(GarbageCommand::Request(RequestGc { dry: true })));
     let Reply::Garbage(GarbageReply::Requested { run }) = reply else { panic!("{reply:?}") };
     let collection_id = site.collection.id;
     let ticket = "backup".to_owned();
-    let pause = GarbageCommand::Pause { collection_id, ticket: ticket.clone(), for_ms: 90_000 };
+    let pause = GarbageCommand::Pause(PauseGc { collection_id, ticket: ticket.clone(), for_ms: 90_000 });
     site.world.run(Command::Garbage(pause));
     let found = garbage::list(&site.world.tables).unwrap();
     assert_eq!((found.runs[0].id, found.runs[0].dry, found.runs[0].state.as_str()), (run, true, "pending"));

@@ -16,6 +16,7 @@ use roost_state_machine::pb::msg::MsgPosition;
 use roost_state_machine::pb::schema::{DataType, FieldSchema};
 use roost_state_machine::pb::store::{self, TaskKind};
 use roost_state_machine::state::data::task::{AssignTask, CompactionSpec, FinishTask};
+use roost_state_machine::state::data::task::{FailTask, PlanCompactions};
 use roost_state_machine::state::testing::segments::write;
 use roost_state_machine::state::testing::*;
 use roost_state_machine::state::{CollectionChange, Command, IndexCommand, Reply, TaskCommand, TaskReply};
@@ -257,7 +258,7 @@ impl Cluster {
             max_bytes: 1 << 30,
             request: 0,
         };
-        self.run_task(TaskCommand::Compact(vec![compact]));
+        self.run_task(TaskCommand::Compact(PlanCompactions { plans: vec![compact] }));
     }
 
     fn tasks(&self) -> Vec<i64> {
@@ -306,7 +307,7 @@ impl Cluster {
                     let id = task.id;
                     let attempt = task.attempt;
                     let reason = "no such file".to_owned();
-                    self.run_task(TaskCommand::Fail { id, attempt, reason });
+                    self.run_task(TaskCommand::Fail(FailTask { id, attempt, reason }));
                 }
             }
             Op::DropPartition(number) => {

@@ -7,14 +7,11 @@ use roost_cluster::call_error::CallError;
 use roost_cluster::rpc::handler::CallContext;
 use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::common;
-use roost_state_machine::pb::data::{
-    DropVirtualChannelRequest, DropVirtualChannelResponse, UpdateChannelCheckpointRequest,
-};
-use roost_state_machine::state::data::segment::{SaveCheckpoints, WalPosition, is_seekable};
+use roost_state_machine::pb::data::{DropVirtualChannelRequest, DropVirtualChannelResponse, UpdateChannelCheckpointRequest};
+use roost_state_machine::state::View;
+use roost_state_machine::state::data::segment::{BatchOutcome, DropChannel, SaveCheckpoints, WalPosition, is_seekable};
 use roost_state_machine::state::streaming::broadcast::message::to_pchannel;
-use roost_state_machine::state::{SegmentCommand, SegmentReply, View};
 
-use super::ensure_done;
 use crate::DataCoord;
 
 /// How long a node retries one report of checkpoints (Milvus: dataNode.channel.updateChannelCheckpointRPCTimeout).
@@ -53,7 +50,8 @@ impl DataCoord {
         let node = request.base.as_ref().map_or(0, |base| base.source_id);
         let report = SaveCheckpoints { node, positions };
         self.check_wal_instance(&report, ctx.call.deadline)?;
-        ensure_done(&self.submit(ctx, SegmentCommand::Checkpoints(report)).await?)
+        self.metastore.propose(&ctx.call, report).await?;
+        Ok(())
     }
 
     /// Rejects the report of a closed WAL instance, which may pass the rows of its rejected saves. A node retries it
@@ -76,10 +74,10 @@ impl DataCoord {
         request: &CallContext<DropVirtualChannelRequest>,
     ) -> Result<DropVirtualChannelResponse, CallError> {
         let vchannel = &request.message.channel_name;
-        let command = || SegmentCommand::DropChannel { vchannel: vchannel.clone() };
+        let command = || DropChannel { vchannel: vchannel.clone() };
         // After a restore, the WAL may replay a drop from after the backup. The restored collection must keep its data.
         if !self.is_replayed_drop(&request.call, vchannel, None).await? {
-            while self.submit(request, command()).await? == SegmentReply::More {}
+            while self.metastore.propose(&request.call, command()).await? == BatchOutcome::More {}
         }
         Ok(DropVirtualChannelResponse { status: Some(common::Status::default()) })
     }

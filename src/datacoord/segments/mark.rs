@@ -4,10 +4,8 @@ use roost_cluster::call_error::CallError;
 use roost_cluster::rpc::handler::CallContext;
 use roost_state_machine::pb::common::{self, SegmentState};
 use roost_state_machine::pb::data::{MarkSegmentsDroppedRequest, SetSegmentStateRequest, SetSegmentStateResponse};
-use roost_state_machine::state::SegmentCommand;
 use roost_state_machine::state::data::segment::{MAX_SEGMENTS_PER_COMMAND, SetSegmentState};
 
-use super::ensure_done;
 use crate::DataCoord;
 
 impl DataCoord {
@@ -29,8 +27,7 @@ impl DataCoord {
 
     async fn set_state<T>(&self, request: &CallContext<T>, segments: Vec<i64>, state: i32) -> Result<(), CallError> {
         for segments in segments.chunks(MAX_SEGMENTS_PER_COMMAND) {
-            let command = SetSegmentState { segments: segments.to_vec(), state };
-            ensure_done(&self.submit(request, SegmentCommand::SetState(command)).await?)?;
+            self.metastore.propose(&request.call, SetSegmentState { segments: segments.to_vec(), state }).await?;
         }
         Ok(())
     }

@@ -21,15 +21,9 @@ pub use rejected::RejectedSave;
 pub(crate) use rejected::RejectedSaves;
 pub use sweep::SegmentSweeper;
 
-use roost_cluster::call_error::CallError;
-use roost_cluster::raft_node::RaftNodeError;
 use roost_state_machine::pb::data;
 use roost_state_machine::state::data::segment::to_info;
-use roost_state_machine::state::{SegmentReply, View};
-
-/// Maximum number of attempts for a command that conflicts with concurrent changes. Each conflict means that another
-/// command has succeeded.
-const MAX_ATTEMPTS: u32 = 16;
+use roost_state_machine::state::View;
 
 /// Returns complete segments with their files. Unknown ids are left out.
 pub fn segment_infos(view: &View<'_>, ids: &[i64]) -> io::Result<Vec<data::SegmentInfo>> {
@@ -41,15 +35,4 @@ pub fn segment_infos(view: &View<'_>, ids: &[i64]) -> io::Result<Vec<data::Segme
         }
     }
     Ok(infos)
-}
-
-fn ensure_done(reply: &SegmentReply) -> Result<(), CallError> {
-    match reply {
-        SegmentReply::Done => Ok(()),
-        SegmentReply::Conflict | SegmentReply::More => Err(conflict_error()),
-    }
-}
-
-fn conflict_error() -> CallError {
-    CallError::Retry(RaftNodeError::Unknown("too many concurrent changes".into()))
 }

@@ -2,21 +2,21 @@
 //! save succeeds, so success is returned only once the paths are committed to the Raft log.
 
 use roost_cluster::call_error::CallError;
-use roost_cluster::metastore::reply;
+use roost_cluster::raft_node::RaftNodeError;
 use roost_cluster::rpc::handler::CallContext;
 use roost_platform::objects::files::{self, SegmentPath};
 use roost_state_machine::error::Rejection;
-use roost_state_machine::pb::data::{
-    AllocSegmentRequest, AllocSegmentResponse, CheckPoint, FieldBinlog, SaveBinlogPathsRequest,
-};
 use roost_state_machine::pb::{common, store};
-use roost_state_machine::state::data::segment::{
-    AllocDetails, AllocSegment, FilesChange, ManifestPath, SaveSegment, V3, WalPosition, summarize_v3,
-};
-use roost_state_machine::state::{Command, Reply, SegmentCommand, SegmentReply};
+use roost_state_machine::pb::data::{AllocSegmentRequest, AllocSegmentResponse, CheckPoint, FieldBinlog, SaveBinlogPathsRequest};
+use roost_state_machine::state::SegmentCommand;
+use roost_state_machine::state::data::segment::{AllocDetails, AllocSegment, AllocSegmentWithDetails, FilesChange, ManifestPath, SaveOutcome, SaveSegment, V3, WalPosition, summarize_v3};
 
-use super::{MAX_ATTEMPTS, conflict_error, ensure_done, to_info};
 use crate::DataCoord;
+use super::to_info;
+
+/// Maximum number of attempts for a command that conflicts with concurrent changes. Each conflict means that another
+/// command has succeeded.
+const MAX_ATTEMPTS: u32 = 16;
 
 impl DataCoord {
     /// Creates a segment with the id that the node has chosen. The node repeats the call whenever it replays the WAL.
@@ -33,8 +33,7 @@ impl DataCoord {
             storage_version: request.storage_version,
             created_by_streaming: request.is_created_by_streaming,
         };
-        let command = self.alloc_command(command, request.schema_version)?;
-        ensure_done(&self.submit(ctx, command).await?)?;
+        self.metastore.propose(&ctx.call, self.alloc_command(command, request.schema_version)).await?;
         let view = self.metastore.local_view()?;
         let segments = view.segments();
         let row = segments.get(request.segment_id)?;
@@ -43,8 +42,8 @@ impl DataCoord {
         Ok(AllocSegmentResponse { segment_info: Some(segment), status: Some(common::Status::default()) })
     }
 
-    /// Adds the details that Milvus 3.0 nodes need if the apply version (the cluster-wide feature version) allows it.
-    fn alloc_command(&self, alloc: AllocSegment, schema_version: i32) -> Result<SegmentCommand, CallError> {
+    /// Adds the details that Milvus 3.0 nodes need.
+    fn alloc_command(&self, alloc: AllocSegment, schema_version: i32) -> SegmentCommand {
         let mut details = AllocDetails { schema_version, manifest_path: String::new() };
         if alloc.storage_version >= V3 {
             let AllocSegment { collection_id, partition_id, segment_id, .. } = alloc;
@@ -53,12 +52,9 @@ impl DataCoord {
             details.manifest_path = ManifestPath { version: 0, base_path }.to_json();
         }
         if details == AllocDetails::default() {
-            return Ok(SegmentCommand::Alloc(alloc));
+            return alloc.into();
         }
-        let detailed = SegmentCommand::AllocWithDetails(alloc.clone(), details);
-        let is_supported =
-            self.metastore.local_view()?.apply_version()? >= Command::Segment(detailed.clone()).min_apply_version();
-        Ok(if is_supported { detailed } else { SegmentCommand::Alloc(alloc) })
+        AllocSegmentWithDetails { segment: alloc, details }.into()
     }
 
     /// Saves a segment's binlog paths. The request lists all files, but only new ones are written to the Raft log.
@@ -82,23 +78,13 @@ impl DataCoord {
             // After a restore, the WAL may replay a drop from after the backup. Keep the segment, and mark it as
             // flushed because it will receive no more rows.
             let save = if is_replayed { SaveSegment { dropped: false, flushed: true, ..save } } else { save };
-            let command = SegmentCommand::Save(Box::new(save));
-            let result = self.submit(ctx, command).await;
+            let result = self.metastore.propose(&ctx.call, Box::new(save)).await;
             match result.inspect_err(|error| self.record_rejected_save(request, error))? {
-                SegmentReply::Conflict => self.metastore.read_barrier(&ctx.call).await?,
-                reply => return ensure_done(&reply),
+                SaveOutcome::Conflict => self.metastore.read_barrier(&ctx.call).await?,
+                SaveOutcome::Done => return Ok(()),
             }
         }
-        Err(conflict_error())
-    }
-
-    pub(super) async fn submit<T>(
-        &self,
-        request: &CallContext<T>,
-        command: SegmentCommand,
-    ) -> Result<SegmentReply, CallError> {
-        let expected = reply!(Reply::Segment(reply) => reply);
-        self.metastore.propose(&request.call, Command::Segment(command), expected).await
+        Err(CallError::Retry(RaftNodeError::Unknown("too many concurrent changes".into())))
     }
 }
 

@@ -4,7 +4,8 @@
 use roost_cluster::call_error::CallError;
 use roost_cluster::leader::Leader;
 use roost_cluster::leader::cleanup::CleanupTask;
-use roost_state_machine::state::{Command, SegmentCommand};
+use roost_state_machine::state::SegmentCommand;
+use roost_state_machine::state::data::segment::{SweepChannel, SweepPartition};
 
 /// Maximum number of partitions, and of vchannels, per round.
 const PAGE_SIZE: usize = 64;
@@ -24,7 +25,7 @@ impl CleanupTask for SegmentSweeper {
                 return Ok(());
             }
             for command in commands {
-                leader.propose(Command::Segment(command)).await?;
+                leader.propose(command).await?;
             }
         }
     }
@@ -34,9 +35,8 @@ impl SegmentSweeper {
     fn commands(&self, leader: &Leader) -> Result<Vec<SegmentCommand>, CallError> {
         let view = leader.view()?;
         let segments = view.segments();
-        let sweep_partition =
-            |(collection_id, partition_id)| SegmentCommand::SweepPartition { collection_id, partition_id };
-        let sweep_channel = |vchannel| SegmentCommand::SweepChannel { vchannel };
+        let sweep_partition = |(collection_id, partition_id)| SegmentCommand::from(SweepPartition { collection_id, partition_id });
+        let sweep_channel = |vchannel| SegmentCommand::from(SweepChannel { vchannel });
         let partitions = segments.partitions_to_sweep(PAGE_SIZE)?.into_iter().map(sweep_partition);
         Ok(partitions.chain(segments.channels_to_sweep(PAGE_SIZE)?.into_iter().map(sweep_channel)).collect())
     }

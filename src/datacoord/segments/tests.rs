@@ -24,9 +24,14 @@ use roost_state_machine::pb::msg::MsgPosition;
 use roost_state_machine::pb::store::{self, WorkerRole};
 use roost_state_machine::pb::streaming::AckedCheckpoint;
 use roost_state_machine::state::CollectionChange;
-use roost_state_machine::state::closing::CloseCollection;
+use roost_state_machine::state::catalog::collection::CloseCollection;
 use roost_state_machine::state::cluster::worker::RegisterWorker;
+use roost_state_machine::state::cluster::worker::SetWorkerPrefix;
+use roost_state_machine::state::streaming::broadcast::BeginBroadcasts;
 use roost_state_machine::state::streaming::broadcast::{AckBroadcast, BroadcastCommand};
+use roost_state_machine::state::streaming::pchannel::{
+    AddPChannels, AssignPChannels, FinishAssignments, MarkUnavailable,
+};
 use roost_state_machine::state::testing::{change, create_collection, drop_collection};
 use roost_state_machine::state::{
     AssignPChannel, Command, CreateCollection, PChannelCommand, Reply, WorkerCommand, WorkerReply, pchannel_name,
@@ -69,7 +74,7 @@ impl Cluster {
         let logs = WalWriter { service, nodes };
         let datacoord = DataCoord::new(&services, &config, logs);
         let propose = async |command| proposer.propose_internal(1, command).await.unwrap();
-        propose(Command::Worker(WorkerCommand::SetPrefix { root: "by-dev".into() })).await;
+        propose(Command::Worker(WorkerCommand::SetPrefix(SetWorkerPrefix { root: "by-dev".into() }))).await;
         let register = RegisterWorker {
             request: vec![1],
             role: WorkerRole::StreamingNode.into(),
@@ -84,10 +89,13 @@ impl Cluster {
             Reply::Worker(WorkerReply::Registered { server_id, .. }) => server_id,
             other => panic!("{other:?}"),
         };
-        propose(Command::PChannel(PChannelCommand::Add { names: vec![pchannel_name(0)] })).await;
+        propose(Command::PChannel(PChannelCommand::Add(AddPChannels { names: vec![pchannel_name(0)] }))).await;
         let order = AssignPChannel { name: pchannel_name(0), term: 1, node };
-        propose(Command::PChannel(PChannelCommand::Assign { assignments: vec![order] })).await;
-        propose(Command::PChannel(PChannelCommand::AssignDone { accepted: vec![(pchannel_name(0), 2)] })).await;
+        propose(Command::PChannel(PChannelCommand::Assign(AssignPChannels { assignments: vec![order] }))).await;
+        propose(Command::PChannel(PChannelCommand::AssignDone(FinishAssignments {
+            accepted: vec![(pchannel_name(0), 2)],
+        })))
+        .await;
         propose(Command::CreateCollection(CreateCollection { shards: 1, ..create_collection("", "c") })).await;
         let (collection, partition) = {
             let view = raft.view().unwrap();
@@ -193,7 +201,7 @@ impl Cluster {
         let checkpoint = prost::Message::encode_to_vec(&AckedCheckpoint { time_tick: 1, ..Default::default() });
         let checkpoints = task.channels.into_iter().map(|channel| (channel.vchannel, checkpoint.clone())).collect();
         let ack = AckBroadcast { id: task.id, checkpoints, finish: true };
-        for command in [BroadcastCommand::Begin { ids: vec![task.id] }, BroadcastCommand::Acked(ack)] {
+        for command in [BroadcastCommand::Begin(BeginBroadcasts { ids: vec![task.id] }), BroadcastCommand::Acked(ack)] {
             self.proposer.propose_internal(1, Command::Broadcast(command)).await.unwrap();
         }
     }
@@ -374,9 +382,9 @@ async fn a_checkpoint_that_was_first_sent_before_its_wal_returned_is_rejected() 
     assert_eq!(report(10).await, 0, "the node had no earlier instance");
     let order = AssignPChannel { name: pchannel_name(0), term: 2, node: cluster.node };
     for command in [
-        PChannelCommand::MarkUnavailable { lost: vec![(pchannel_name(0), 2)] },
-        PChannelCommand::Assign { assignments: vec![order] },
-        PChannelCommand::AssignDone { accepted: vec![(pchannel_name(0), 3)] },
+        PChannelCommand::MarkUnavailable(MarkUnavailable { lost: vec![(pchannel_name(0), 2)] }),
+        PChannelCommand::Assign(AssignPChannels { assignments: vec![order] }),
+        PChannelCommand::AssignDone(FinishAssignments { accepted: vec![(pchannel_name(0), 3)] }),
     ] {
         cluster.proposer.propose_internal(1, Command::PChannel(command)).await.unwrap();
     }

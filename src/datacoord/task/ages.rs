@@ -34,8 +34,8 @@ impl TaskAges {
         let seen_ms = samples
             .get(samples.partition_point(|sample| sample.next_id <= task.id))
             .map_or(now_ms, |sample| sample.at_ms);
-        // The task may predate this process, in which case its assignment time (`given_ms`) is the better estimate.
-        if task.given_ms == 0 { seen_ms } else { seen_ms.min(task.given_ms) }
+        // The task may predate this process, in which case its assignment time is the better estimate.
+        if task.assigned_ms == 0 { seen_ms } else { seen_ms.min(task.assigned_ms) }
     }
 
     pub async fn run(self: Arc<Self>, raft: Arc<dyn RaftNode>, clock: Arc<GuardedClock>, shutdown: Shutdown) {
@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     fn created_ms(ages: &TaskAges, id: i64, assigned_ms: u64) -> u64 {
-        ages.created_ms(&store::Task { id, given_ms: assigned_ms, ..Default::default() }, 99_999)
+        ages.created_ms(&store::Task { id, assigned_ms, ..Default::default() }, 99_999)
     }
 
     #[test]

@@ -75,7 +75,9 @@ fn index_params(settings: &IndexConfig, index: &store::Index, non_encoding: bool
     let override_type = index.param(OVERRIDE).or(defaults.get(OVERRIDE).copied());
     if let Some(override_type) = override_type.filter(|other| settings.use_engine_params && !other.is_empty()) {
         index_type = override_type;
-        settings.engine_defaults(index_type).into_iter().for_each(|(key, value)| set_param(&mut params, key, value));
+        for (key, value) in settings.engine_defaults(index_type) {
+            set_param(&mut params, key, value);
+        }
         set_param(&mut params, INDEX_TYPE, index_type);
     }
     if index_type == "DISKANN" {

@@ -13,7 +13,7 @@ const NO_ANALYSIS_PATH: &str = "analyze_stats/0/0";
 pub(super) fn plan(input: &TaskInput, task: &store::Task, slots: i64, storage: &ObjectStoreConfig) -> CompactionPlan {
     let base = CompactionPlan {
         segment_binlogs: input.inputs().map(|(segment, files)| sort::segment_binlogs(segment, files)).collect(),
-        start_time: i64::try_from(task.given_ms / 1000).unwrap_or(i64::MAX),
+        start_time: i64::try_from(task.assigned_ms / 1000).unwrap_or(i64::MAX),
         total_rows: input.inputs().map(|(segment, _)| segment.rows).fold(0, i64::saturating_add),
         pre_allocated_segment_i_ds: Some(IdRange {
             begin: task.first_segment,
@@ -38,7 +38,9 @@ fn l0_plan(input: &TaskInput, base: CompactionPlan) -> CompactionPlan {
     };
     let mut segments = base.segment_binlogs;
     segments.extend(input.targets.iter().map(target));
-    segments.iter_mut().for_each(|segment| segment.storage_version = 0);
+    for segment in &mut segments {
+        segment.storage_version = 0;
+    }
     CompactionPlan {
         r#type: CompactionType::Level0DeleteCompaction.into(),
         segment_binlogs: segments,

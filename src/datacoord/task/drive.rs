@@ -5,21 +5,19 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use roost_cluster::call_error::CallError;
-use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::store::{self, TaskKind};
 use roost_state_machine::state::cluster::worker::{Feature, was_used};
-use roost_state_machine::state::data::task::{AssignTask, FailAttempt, is_compaction};
-use roost_state_machine::state::{TaskCommand, TaskReply};
+use roost_state_machine::state::data::task::{AbandonTask, AssignOutcome, AssignTask, FailAttempt, FailTask, FinishOutcome, UseNewIndexVersion, is_compaction};
 
+use crate::context::TermContext;
+use crate::data_nodes::QueueTicket;
+use crate::data_nodes::node::{DataNode, DataNodeError, NodeSession, TaskKey};
+use crate::data_nodes::poll::{AttemptError, NOT_READY, TaskPoller};
 use super::guard;
 use super::input::TaskInput;
 use super::queue::{Outcome, Ticket};
 use super::response::{TaskStatus, parse_response};
 use super::time_limit::TimeLimit;
-use crate::context::TermContext;
-use crate::data_nodes::QueueTicket;
-use crate::data_nodes::node::{DataNode, DataNodeError, TaskKey};
-use crate::data_nodes::poll::{AttemptError, NOT_READY, TaskPoller};
 
 /// A compaction is abandoned after this many attempts, which frees its segments for another compaction.
 const COMPACTION_ATTEMPTS: u32 = 3;
@@ -46,8 +44,8 @@ impl TermContext {
     async fn run_attempt(&self, ticket: Ticket) -> Result<(), AttemptError> {
         let id = ticket.id;
         let Some(task) = self.task(id)? else { return Ok(()) };
-        if ticket.is_assigned && task.node != 0 {
-            let node = self.nodes.find(task.node, task.node_revision)?.ok_or(AttemptError::NodeGone)?;
+        if ticket.is_assigned && let Some(session) = NodeSession::assigned(task.node, task.node_revision) {
+            let node = self.nodes.find(session)?.ok_or(AttemptError::NodeGone)?;
             // The previous leader may have died before sending the task. Nodes report unknown compactions as failed.
             return self.poll_task(&task, &node, is_compaction(task.kind())).await;
         }
@@ -60,15 +58,15 @@ impl TermContext {
             return Ok(());
         };
         let slots = input.slots(&task);
-        let failed_on = self.leader.view()?.tasks().task_failure(&task)?.map_or(0, |failure| failure.node);
+        let failed_on = self.leader.view()?.tasks().task_failure(&task)?.map(|failure| failure.node);
         let waiter =
             QueueTicket { priority: ticket.priority(), collection_id: task.collection_id, task_id: id, failed_on };
         let node = self.nodes.acquire(waiter, slots).await;
         let assign =
             AssignTask { id, node: node.id, node_revision: node.revision, log_id_count: input.log_id_count(&task) };
-        let reply = self.propose(TaskCommand::Assign(assign)).await?;
+        let reply = self.leader.propose(assign).await?;
         self.drop_attempt(&task);
-        let TaskReply::Assigned { attempt } = reply else { return Ok(()) };
+        let AssignOutcome::Assigned { attempt } = reply else { return Ok(()) };
         // Reread the task, because the segment may have changed while the task waited for a node. A higher attempt
         // number belongs to the next leader.
         let Some(task) = self.task(id)?.filter(|task| task.attempt == attempt) else { return Ok(()) };
@@ -78,7 +76,7 @@ impl TermContext {
         }
         // Record the first index that Milvus 2.6 cannot read, because it rules out a rollback.
         if guard::uses_new_version(&input, task.kind()) && !self.is_new_version_recorded()? {
-            self.propose(TaskCommand::UseNewIndexVersion).await?;
+            self.leader.propose(UseNewIndexVersion).await?;
         }
         let request = input.build_request(&task, slots, &self.cluster.name, &input.config.object_storage);
         node.create_task(&request, &task_key(&task)).await?;
@@ -88,7 +86,7 @@ impl TermContext {
     /// Polls a node until the task ends. With `may_be_unknown` (the node may never have got it), a failure is retried.
     async fn poll_task(&self, task: &store::Task, node: &DataNode, may_be_unknown: bool) -> Result<(), AttemptError> {
         let mut poll = TaskPoller::new(&self.nodes, node, task_key(task));
-        let elapsed = Duration::from_millis(self.leader.view()?.clock_ms()?.saturating_sub(task.given_ms));
+        let elapsed = Duration::from_millis(self.leader.view()?.clock_ms()?.saturating_sub(task.assigned_ms));
         let started = Instant::now();
         loop {
             let response = poll.next().await?;
@@ -105,7 +103,7 @@ impl TermContext {
                 TaskStatus::Running => {}
                 TaskStatus::Finished(output, written) => {
                     let reply = self.finish_task(task, output, &written).await;
-                    if matches!(reply, Ok(TaskReply::Outdated)) {
+                    if matches!(reply, Ok(FinishOutcome::Outdated)) {
                         tracing::info!(id = task.id, "segments have changed during a data node's task");
                     }
                     // After a failed proposal, the next leader may still need the result.
@@ -141,7 +139,9 @@ impl TermContext {
 
     /// Drops the attempt from its node. The attempt's end must be committed first, or another leader may still need it.
     fn drop_attempt(&self, task: &store::Task) {
-        self.nodes.abandon(task.node, task.node_revision, task_key(task));
+        if let Some(session) = NodeSession::assigned(task.node, task.node_revision) {
+            self.nodes.abandon(session, task_key(task));
+        }
     }
 
     fn task(&self, id: i64) -> io::Result<Option<store::Task>> {
@@ -172,23 +172,12 @@ impl TermContext {
         let attempt = task.attempt;
         let reason = cause.to_string();
         let is_final = matches!(cause, AttemptError::Failed(_));
-        let command = FailAttempt { id, attempt, reason: reason.clone(), is_final };
-        match self.propose(TaskCommand::FailAttempt(command)).await {
-            // `FailAttempt` is unavailable until an upgrade ends. These older commands do not count the failure.
-            Err(CallError::Rejected(Rejection::NotSupported { .. })) if ticket.kind == TaskKind::Sort => {
-                self.propose(TaskCommand::Abandon { id, attempt }).await?;
-            }
-            Err(CallError::Rejected(Rejection::NotSupported { .. })) if is_final => {
-                self.propose(TaskCommand::Fail { id, attempt, reason }).await?;
-            }
-            Ok(_) | Err(CallError::Rejected(Rejection::NotSupported { .. })) => {}
-            Err(error) => return Err(error),
-        }
+        self.leader.propose(FailAttempt { id, attempt, reason, is_final }).await?;
         if cause.may_still_be_running() {
             self.drop_attempt(&task);
         }
         if is_compaction(ticket.kind) && ticket.failures.saturating_add(1) >= COMPACTION_ATTEMPTS {
-            self.propose(TaskCommand::Abandon { id, attempt }).await?;
+            self.leader.propose(AbandonTask { id, attempt }).await?;
         }
         Ok(())
     }
@@ -197,7 +186,7 @@ impl TermContext {
         let id = task.id;
         let attempt = task.attempt;
         let reason = reason.to_owned();
-        self.propose(TaskCommand::Fail { id, attempt, reason }).await?;
+        self.leader.propose(FailTask { id, attempt, reason }).await?;
         Ok(())
     }
 }

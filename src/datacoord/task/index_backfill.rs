@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use roost_cluster::call_error::CallError;
-use roost_state_machine::state::{TaskCommand, TaskReply};
+use roost_state_machine::state::data::task::StartIndex;
 
-use super::wait_for_change;
-use crate::context::TermContext;
 use crate::limits;
+use crate::context::TermContext;
+use super::wait_for_change;
 
 pub(super) async fn run(ctx: &Arc<TermContext>) {
     let mut changes = ctx.leader.changes();
@@ -28,10 +28,7 @@ async fn backfill(ctx: &TermContext) -> Result<(), CallError> {
             return Ok(());
         }
         for (collection_id, index_id) in pending {
-            match ctx.propose(TaskCommand::Start { collection_id, index_id }).await? {
-                TaskReply::Started { .. } => {}
-                other => tracing::error!(?other, "unexpected reply to the start of an index"),
-            }
+            ctx.leader.propose(StartIndex { collection_id, index_id }).await?;
         }
     }
 }

@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use roost_cluster::call_error::CallError;
-use roost_state_machine::state::data::task::STATISTICS_BATCH_SIZE;
-use roost_state_machine::state::{Command, TaskCommand, View};
+use roost_state_machine::state::View;
+use roost_state_machine::state::data::task::{QueueStatistics, STATISTICS_BATCH_SIZE};
 use tokio::time::Instant;
 
-use super::backlog::StatsBacklog;
 use crate::compaction::changes::ChangeTracker;
 use crate::context::TermContext;
+use super::backlog::StatsBacklog;
 
 /// The delay between rounds is this multiple of the last round's duration, clamped to the bounds below.
 const DELAY_FACTOR: u32 = 10;
@@ -53,18 +53,12 @@ impl Inspector<'_> {
     }
 
     async fn run_round(&mut self, changes: &ChangeTracker) -> Result<(), CallError> {
-        let min_version = Command::Task(TaskCommand::Statistics { segments: Vec::new() }).min_apply_version();
-        if self.ctx.leader.view()?.apply_version()? < min_version {
-            // Not all members can apply the command yet. Discard the changes: the first scan reads all collections.
-            changes.take();
-            return Ok(());
-        }
         if self.pending.is_empty() {
             self.scan(changes).await?;
         }
         while let Some(segments) = self.pending.chunks(STATISTICS_BATCH_SIZE).next().map(<[i64]>::to_vec) {
             let count = segments.len();
-            self.ctx.propose(TaskCommand::Statistics { segments }).await?;
+            self.ctx.leader.propose(QueueStatistics { segments }).await?;
             self.pending.drain(..count);
         }
         Ok(())

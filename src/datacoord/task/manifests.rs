@@ -9,11 +9,10 @@ use prost::Message;
 use roost_platform::objects::StorageClient;
 use roost_platform::objects::files::SegmentPath;
 use roost_platform::objects::manifest::{CONCURRENT_MANIFESTS, Manifest, ManifestError, ManifestFile};
+use roost_state_machine::pb::store;
 use roost_state_machine::pb::common::SegmentState;
 use roost_state_machine::pb::data::Binlog;
-use roost_state_machine::pb::store;
-use roost_state_machine::state::data::task::{FinishTask, ManifestUpdate, TaskOutput};
-use roost_state_machine::state::{TaskCommand, TaskReply};
+use roost_state_machine::state::data::task::{FinishOutcome, FinishTask, FinishTaskWithManifests, ManifestUpdate, TaskOutput};
 use tokio::sync::{Mutex, OnceCell};
 
 use crate::context::TermContext;
@@ -46,10 +45,10 @@ impl TermContext {
         task: &store::Task,
         output: TaskOutput,
         written: &NodeManifest,
-    ) -> Result<TaskReply, AttemptError> {
+    ) -> Result<FinishOutcome, AttemptError> {
         let finish = FinishTask { id: task.id, attempt: task.attempt, output };
         if self.additions(task, &finish.output, written)?.is_empty() {
-            return Ok(self.propose(TaskCommand::Finish(finish)).await?);
+            return Ok(self.leader.propose(finish).await?);
         }
         let config = self.config.get();
         let connect = || StorageClient::connect(&config.object_storage);
@@ -60,7 +59,8 @@ impl TermContext {
         let writes = additions.map(|(segment, addition)| write(store, segment, addition));
         let updates: Result<Vec<_>, _> = writes.buffered(CONCURRENT_MANIFESTS).try_collect().await;
         let updates = updates.map_err(|error| AttemptError::Retry(error.to_string()))?;
-        Ok(self.propose(TaskCommand::FinishWithManifests(finish, updates)).await?)
+        Ok(self.leader.propose(FinishTaskWithManifests { task: finish, manifests: updates })
+            .await?)
     }
 
     /// Returns what the output adds to each live V3 segment.

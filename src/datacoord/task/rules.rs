@@ -6,13 +6,12 @@ use std::time::Duration;
 use roost_cluster::call_error::CallError;
 use roost_config::Config;
 use roost_state_machine::state::cluster::worker::{Feature, was_used};
-use roost_state_machine::state::data::task::TaskRules;
-use roost_state_machine::state::{Command, TaskCommand};
+use roost_state_machine::state::data::task::{TaskRules, UseStorageV3};
 
-use crate::context::TermContext;
 use crate::writes_storage_v3;
+use crate::context::TermContext;
 
-/// The command needs a minimum apply version (cluster-wide feature version). No event signals a raise, so poll for it.
+/// Storage V3 also waits for the versions of Milvus' nodes, and a failed proposal is retried.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) async fn run(ctx: &TermContext) {
@@ -27,16 +26,12 @@ pub(super) async fn run(ctx: &TermContext) {
 
 async fn commit(ctx: &TermContext) -> Result<(), CallError> {
     let desired = rules(&ctx.config.get());
-    let command = TaskCommand::Configure(desired);
-    let is_due = {
-        let view = ctx.leader.view()?;
-        view.tasks().rules()? != desired && view.apply_version()? >= Command::Task(command.clone()).min_apply_version()
-    };
+    let is_due = ctx.leader.view()?.tasks().rules()? != desired;
     if is_due {
-        ctx.propose(command).await?;
+        ctx.leader.propose(desired).await?;
     }
     if is_storage_v3_new(ctx)? {
-        ctx.propose(TaskCommand::UseStorageV3).await?;
+        ctx.leader.propose(UseStorageV3).await?;
     }
     Ok(())
 }

@@ -73,7 +73,9 @@ impl Scheduler {
             self.last_read = task.id;
         }
         let flushing = BTreeSet::from_iter(SnapshotView::new(view.as_ref()).flushing(None)?);
-        self.flushing.difference(&flushing).for_each(|(collection_id, _)| self.queue.unblock(*collection_id));
+        for (collection_id, _) in self.flushing.difference(&flushing) {
+            self.queue.unblock(*collection_id);
+        }
         self.flushing = flushing;
         let now = Instant::now();
         while let Some(ticket) = self.queue.next(now) {

@@ -64,7 +64,7 @@ fn estimate_bytes(view: &View<'_>, segments: &[i64]) -> io::Result<u64> {
 }
 
 impl DataCoord {
-    /// Scans all tasks and unfinished imports. A task is running if it has a node; `given_ms` is when it was assigned.
+    /// Scans all tasks and unfinished imports. A task is running if it has a node.
     pub fn backlogs(&self, view: &View<'_>, now_ms: u64) -> io::Result<TaskBacklogs> {
         let mut backlogs: TaskBacklogs =
             KINDS.map(kind_name).into_iter().chain([IMPORT]).map(|kind| (kind, TaskBacklog::default())).collect();
@@ -72,7 +72,7 @@ impl DataCoord {
         TASKS.for_each(view.as_ref(), &(), |_, task| {
             let sorted = (task.kind() == TaskKind::Sort).then_some(&task.segment_id);
             inputs.entry(kind_name(task.kind())).or_default().extend(task.inputs.iter().chain(sorted));
-            let started_ms = (task.node != 0).then_some(task.given_ms);
+            let started_ms = (task.node != 0).then_some(task.assigned_ms);
             backlogs
                 .entry(kind_name(task.kind()))
                 .or_default()

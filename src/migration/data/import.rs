@@ -31,7 +31,9 @@ pub(crate) fn import(
     }
     jobs::import(meta, catalog, &mut lineage, records, report)?;
     lineage.resolve(report);
-    compactions.iter().for_each(|task| tasks::report_compaction(task, &lineage, report));
+    for task in &compactions {
+        tasks::report_compaction(task, &lineage, report);
+    }
     tasks::report_stats_tasks(meta, report)?;
     import_checkpoints(meta, catalog, records, report)?;
     segments::import(meta, catalog, &lineage, records, report)?;
@@ -107,7 +109,9 @@ fn import_partition_stats(
         add(records, Kind::PartitionStats(migration::PartitionStats { vchannel, partition_id, row }))?;
         report.count(PARTITION_STATS);
     }
-    (0..unused).for_each(|_| report.skip(UNUSED_STATS));
+    for _ in 0..unused {
+        report.skip(UNUSED_STATS);
+    }
     Ok(())
 }
 

@@ -46,16 +46,20 @@ pub(super) fn import(
         if !job.has_ended() {
             resolve(&mut job, &old, is_visible(&old, &job_tasks, lineage), catalog, report);
         }
-        match job.stage() {
-            ImportStage::Completed => segment_ids(&job_tasks).for_each(|id| lineage.make_visible(id)),
-            _ => segment_ids(&job_tasks).for_each(|id| lineage.drop_segment(id)),
+        for id in segment_ids(&job_tasks) {
+            match job.stage() {
+                ImportStage::Completed => lineage.make_visible(id),
+                _ => lineage.drop_segment(id),
+            }
         }
         unfinished += usize::from(!job.has_ended());
         let tasks = if job.stage() == ImportStage::Completed { to_tasks(&old, &job_tasks, report) } else { Vec::new() };
         add(records, Kind::BulkImport(BulkImport { job: Some(job), input: Some(to_input(old)), tasks }))?;
         report.count(BULK_IMPORTS);
     }
-    tasks.values().flatten().for_each(|_| report.skip("tasks of bulk imports without a job"));
+    for _ in tasks.values().flatten() {
+        report.skip("tasks of bulk imports without a job");
+    }
     if unfinished > MAX_IMPORTS {
         let line =
             format!("{unfinished} bulk imports are unfinished, and Roost holds {MAX_IMPORTS}: let Milvus end some.");
@@ -89,7 +93,9 @@ fn read_tasks(meta: &MetaKv<'_>) -> Result<BTreeMap<i64, Vec<ImportTaskV2>>> {
     for entry in meta.scan(path::IMPORT_TASKS) {
         let mut task: ImportTaskV2 = entry?.decode()?;
         // Drop the hashed stats to save memory: they grow with the number of partitions.
-        task.file_stats.iter_mut().for_each(|stats| stats.hashed_stats.clear());
+        for stats in &mut task.file_stats {
+            stats.hashed_stats.clear();
+        }
         tasks.entry(task.job_id).or_default().push(task);
     }
     Ok(tasks)

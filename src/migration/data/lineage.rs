@@ -132,7 +132,9 @@ impl Lineage {
         for result in results.iter().rev() {
             if self.has_live_rows(*result) {
                 let inputs: Vec<i64> = self.inputs(*result).collect();
-                inputs.into_iter().for_each(|input| self.update(input, |flags| flags.has_live_rows = true));
+                for input in inputs {
+                    self.update(input, |flags| flags.has_live_rows = true);
+                }
             }
         }
         for result in &results {
@@ -168,7 +170,9 @@ impl Lineage {
         }
         if self.inputs(result).any(|input| !self.is_live(input) && !self.is_compacted_elsewhere(input, result)) {
             let count = live.len();
-            live.into_iter().for_each(|input| self.mark_compacted(input));
+            for input in live {
+                self.mark_compacted(input);
+            }
             let line =
                 format!("The compaction into segment {result} is finished: its last inputs ({count}) are dropped.");
             report.unfinished.add(line);
@@ -196,7 +200,9 @@ impl Lineage {
         if segment.has_live_rows {
             report.unfinished.add(format!("The compaction into segment {result} is undone: its inputs stay."));
         }
-        next.into_iter().for_each(|sorted| self.drop_segment(sorted));
+        for sorted in next {
+            self.drop_segment(sorted);
+        }
         self.update(result, |segment| {
             segment.is_live = false;
             segment.is_undone = true;

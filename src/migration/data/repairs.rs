@@ -90,7 +90,9 @@ fn recount_rows(row: &mut store::Segment, files: &mut store::SegmentFiles) -> Op
     let has_gap = |group: &FieldBinlog| group.binlogs.iter().any(|log| log.entries_num == 0);
     if binlog_rows < row.rows && files.binlogs.iter().all(has_gap) {
         // Roost would mistake the partial sum for the total. Query nodes recount all binlogs if any lacks a count.
-        files.binlogs.iter_mut().flat_map(|group| &mut group.binlogs).for_each(|log| log.entries_num = 0);
+        for log in files.binlogs.iter_mut().flat_map(|group| &mut group.binlogs) {
+            log.entries_num = 0;
+        }
         return Some(UNCOUNTED);
     }
     row.rows = binlog_rows;

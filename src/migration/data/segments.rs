@@ -107,7 +107,9 @@ impl<'a> ChildCursor<'a> {
         if list.is_empty() {
             *list = entries.iter().map(KvEntry::decode).collect::<Result<_>>()?;
         } else {
-            entries.iter().for_each(|_| report.skip("lists of files that their segment's own list overrides"));
+            for _ in &entries {
+                report.skip("lists of files that their segment's own list overrides");
+            }
         }
         Ok(())
     }

@@ -29,7 +29,9 @@ pub(super) fn repair(meta: &MetaKv<'_>, task: &CompactionTask, lineage: &mut Lin
     match task.r#type() {
         // Revive the L0 inputs in any case, because applying their deletes twice is harmless.
         CompactionType::Level0DeleteCompaction if may_be_torn => {
-            task.input_segments.iter().for_each(|input| lineage.revive(*input));
+            for input in &task.input_segments {
+                lineage.revive(*input);
+            }
         }
         CompactionType::SortCompaction if may_be_torn => {
             for input in &task.input_segments {
@@ -68,9 +70,13 @@ fn has_deletes(meta: &MetaKv<'_>, ids: &str) -> Result<bool> {
 /// intermediate unsorted segments that link inputs to results may already be deleted.
 fn repair_clustering(task: &CompactionTask, lineage: &mut Lineage) {
     if task.state() == State::Completed {
-        task.input_segments.iter().for_each(|input| lineage.mark_compacted(*input));
+        for input in &task.input_segments {
+            lineage.mark_compacted(*input);
+        }
     } else if is_abandoned(task, lineage) {
-        task.result_segments.iter().for_each(|result| lineage.drop_segment(*result));
+        for result in &task.result_segments {
+            lineage.drop_segment(*result);
+        }
     }
 }
 

@@ -29,8 +29,6 @@ pub const TOKEN: &str = "import_binlog_token";
 
 /// The directories with rows, also in backups and exported snapshots. Storage V3 has plain Parquet files there.
 const BINLOG_DIRS: [&str; 2] = ["insert_log", "delta_log"];
-/// The first apply version at which all nodes add tokens and accept them.
-pub const TOKENS_SINCE: u32 = 13;
 /// Proxies log the options. This is enough for an import that waits in a proxy's queue.
 const TOKEN_LIFETIME_MS: u64 = 600_000;
 const KDF_CONTEXT: &str = "roost 2027 token of a binlog import v1";
@@ -68,7 +66,7 @@ impl<'a> ImportSource<'a> {
 
     /// Returns the option that allows these paths, or `None` while some node would refuse it as unknown.
     pub(super) fn token(&self, view: &View<'_>) -> io::Result<Option<KeyValuePair>> {
-        if view.apply_version()? < TOKENS_SINCE {
+        if !view.rules()?.binlog_imports_have_tokens() {
             return Ok(None);
         }
         let expiry_ms = view.clock_ms()? + TOKEN_LIFETIME_MS;
@@ -107,7 +105,7 @@ impl RbacManager {
             return Ok(());
         }
         let view = self.metastore.view(call).await?;
-        if view.apply_version()? < TOKENS_SINCE || source.has_valid_token(&view)? {
+        if !view.rules()?.binlog_imports_have_tokens() || source.has_valid_token(&view)? {
             return Ok(());
         }
         let stored_name = view.collection_by_id(request.collection_id)?.map(|row| row.name);

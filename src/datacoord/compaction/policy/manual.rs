@@ -9,7 +9,7 @@ use roost_state_machine::pb::store::TaskKind;
 use roost_state_machine::state::data::task::CompactionSpec;
 
 use super::due::{stays_alone, why_due};
-use super::{cluster, has_l0_task, has_merge_task, level0, merge, pack};
+use super::{cluster, level0, merge, pack};
 use crate::compaction::summary::{Channel, ClusteringKey, Collection, Group, Segment};
 
 const MIB: u64 = 1 << 20;
@@ -29,10 +29,6 @@ pub(in crate::compaction) struct ManualRequest {
     /// Only segments with lower ids are selected, so that a request never compacts its own output.
     pub id_limit: i64,
     pub capacity: NodeCapacity,
-    /// Whether a merge can queue behind an L0 compaction. Until all members support that, the merge is discarded.
-    pub can_queue_merges: bool,
-    /// Whether an L0 compaction can queue behind a merge.
-    pub can_queue_l0: bool,
     /// The time by which rows count as expired.
     pub now_ms: u64,
 }
@@ -78,8 +74,6 @@ impl ManualRequest {
             segments: request.segment_ids.iter().copied().collect(),
             id_limit: i64::MAX,
             capacity: NodeCapacity { segment_bytes: u64::MAX, query_nodes: 1 },
-            can_queue_merges: true,
-            can_queue_l0: true,
             now_ms: 0,
         }
     }
@@ -132,16 +126,7 @@ pub(in crate::compaction) fn plan_manual(
                 .retain(|segment| request.selects_segment(segment.id) && request.takes(collection, segment, settings));
             group.l0.retain(|l0| request.selects_segment(l0.id));
             let target = balanced_size(collection, &group, target, request.capacity.query_nodes);
-            let specs = plan_group(collection, channel, &group, request.kind, target, settings);
-            let is_blocked = match request.kind {
-                ManualKind::L0 => !request.can_queue_l0 && has_merge_task(channel, group.partition_id),
-                _ => !request.can_queue_merges && has_l0_task(channel, group.partition_id),
-            };
-            if is_blocked {
-                plan.should_wait |= !specs.is_empty();
-            } else {
-                plan.specs.extend(specs);
-            }
+            plan.specs.extend(plan_group(collection, channel, &group, request.kind, target, settings));
             // The output of running merges would be left out of this request.
             plan.should_wait |=
                 matches!(request.kind, ManualKind::Merge(_) | ManualKind::Cluster) && group.merge_tasks > 0;

@@ -1,6 +1,7 @@
 //! L0 imports and two-phase imports are mutually exclusive.
 
 use roost_state_machine::pb::common::KeyValuePair;
+use roost_state_machine::state::data::import::{AbortImport, SubmitImportInTwoPhases};
 use roost_state_machine::state::engine::tables::COLLECTIONS;
 
 use super::super::deletes::check;
@@ -21,7 +22,6 @@ impl Fixture {
 #[tokio::test]
 async fn l0_import_is_rejected_unless_the_two_phase_job_failed() {
     let solo = fixture().await;
-    solo.raft.raise_apply_version(10);
     let register = RegisterWorker {
         request: vec![1],
         role: WorkerRole::DataNode.into(),
@@ -35,10 +35,11 @@ async fn l0_import_is_rejected_unless_the_two_phase_job_failed() {
     solo.run(Command::Worker(WorkerCommand::Register(register))).await;
     assert!(solo.accepts(&[L0_IMPORT]) && !solo.accepts(&[L0_IMPORT, TWO_PHASE]));
     let rows = Box::new(submit(&solo.collection, &[solo.partition]));
-    let submitted = solo.run(Command::Import(ImportCommand::SubmitInTwoPhases(rows))).await;
+    let submitted =
+        solo.run(Command::Import(ImportCommand::SubmitInTwoPhases(SubmitImportInTwoPhases { import: rows }))).await;
     let Reply::Import(ImportReply::Submitted { job }) = submitted else { panic!("{submitted:?}") };
     assert!(!solo.accepts(&[L0_IMPORT]) && solo.accepts(&[BACKUP, TWO_PHASE]));
-    solo.run(Command::Import(ImportCommand::Abort { job })).await;
+    solo.run(Command::Import(ImportCommand::Abort(AbortImport { job }))).await;
     assert!(solo.accepts(&[L0_IMPORT]));
 }
 

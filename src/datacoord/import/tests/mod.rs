@@ -19,6 +19,7 @@ use roost_config::{CompactionConfig, Config, LiveConfig, ObjectStoreConfig, Quot
 use roost_state_machine::pb::common::SegmentState;
 use roost_state_machine::pb::internal::ImportJobState;
 use roost_state_machine::pb::store::{self, ImportStage, TaskKind, WorkerRole};
+use roost_state_machine::state::cluster::worker::{DeregisterWorker, SetWorkerPrefix};
 use roost_state_machine::state::data::import::SubmitImport;
 use roost_state_machine::state::data::task::{AssignTask, FinishTask, SortedSegment, TaskOutput};
 use roost_state_machine::state::testing::imports::{acks, enable_streaming, submit};
@@ -68,7 +69,7 @@ async fn fixture() -> Fixture {
         quota: QuotaConfig::default(),
         settings: CompactionConfig::default(),
     };
-    fixture.run(Command::Worker(WorkerCommand::SetPrefix { root: "by-dev".into() })).await;
+    fixture.run(Command::Worker(WorkerCommand::SetPrefix(SetWorkerPrefix { root: "by-dev".into() }))).await;
     let create = CreateCollection { shards: 2, ..create_collection("", "c") };
     let Reply::CollectionCreated { collection_id, .. } = fixture.run(Command::CreateCollection(create)).await else {
         panic!("not created");
@@ -239,7 +240,7 @@ async fn lost_tasks_are_assigned_to_another_node() {
     fixture.wait_until("the node has them again", |_| one.task_count() == 2).await;
     assert!(progress::failure_reason(&fixture.job(job)).contains("after 2 failures, last: the node answered 2101"));
     let (_, other) = fixture.add_node().await;
-    fixture.run(Command::Worker(WorkerCommand::Leave { id })).await;
+    fixture.run(Command::Worker(WorkerCommand::Leave(DeregisterWorker { id }))).await;
     fixture.finish(job).await;
     assert_eq!((other.count("PreImport"), other.count("Import")), (2, 1));
     assert_eq!(fixture.job(job).failure, "");

@@ -4,6 +4,7 @@ use roost_state_machine::pb::common::{CompactionState, IndexState, KeyValuePair,
 use roost_state_machine::pb::internal::ImportRequestInternal;
 use roost_state_machine::pb::milvus::{GetCompactionStateRequest, GetFlushAllStateRequest, ManualCompactionRequest};
 use roost_state_machine::state::data::task::CompactionSpec;
+use roost_state_machine::state::data::task::PlanCompactions;
 use roost_state_machine::state::engine::tables;
 use roost_state_machine::state::testing::index_command;
 use roost_state_machine::state::testing::segments::{flushed, write};
@@ -32,7 +33,7 @@ impl Cluster {
             max_bytes: 1 << 30,
             request: 0,
         };
-        self.propose(Command::Task(TaskCommand::Compact(vec![order]))).await;
+        self.propose(Command::Task(TaskCommand::Compact(PlanCompactions { plans: vec![order] }))).await;
     }
 
     async fn compaction(&self, compaction_id: i64) -> CompactionState {
@@ -52,7 +53,6 @@ impl Cluster {
 async fn a_manual_l0_compaction_is_queued_behind_a_merge() {
     use store::TaskKind::{L0Compaction, Merge, Sort};
     let cluster = Cluster::indexed().await;
-    cluster.raft.raise_apply_version(11);
     cluster.merge().await;
     cluster.write(6000, 0, |segment| segment.set_level(SegmentLevel::L0));
     let request =

@@ -97,7 +97,7 @@ async fn a_merge_does_not_reduce_index_progress() {
     let cluster = Cluster::indexed().await;
     assert_eq!(cluster.describe_index(0).await, (IndexState::Finished, 12_000, 0));
     cluster.compact(false).await;
-    let began_ts = cluster.finish_next().await.given_ms << roost_state_machine::state::LOGICAL_BITS;
+    let began_ts = cluster.finish_next().await.assigned_ms << roost_state_machine::state::LOGICAL_BITS;
     assert_eq!(cluster.describe_index(0).await, (IndexState::Finished, 12_000, 12_000));
     assert_eq!(cluster.describe_index(began_ts - 1).await, (IndexState::Finished, 12_000, 12_000));
     assert_eq!(cluster.describe_index(began_ts).await, (IndexState::InProgress, 12_000, 12_000));
@@ -193,7 +193,6 @@ async fn a_segment_of_storage_v3_without_binlogs_has_the_rows_of_its_checkpoint(
 #[tokio::test]
 async fn a_growing_segment_keeps_what_a_node_of_3_0_needs_to_take_it_over() {
     let cluster = Cluster::new().await;
-    cluster.raft.raise_apply_version(10);
     let request = data::AllocSegmentRequest {
         collection_id: cluster.collection.id,
         partition_id: cluster.partition,

@@ -6,6 +6,7 @@ use roost_state_machine::pb::msg::MsgPosition;
 use roost_state_machine::pb::schema::{CollectionSchema, FieldSchema};
 use roost_state_machine::pb::store::TaskKind;
 use roost_state_machine::state::data::task::CompactionSpec;
+use roost_state_machine::state::data::task::PlanCompactions;
 
 use super::super::compact;
 use super::super::input::{SegmentWithFiles, TaskInput};
@@ -77,7 +78,7 @@ fn task(kind: TaskKind) -> store::Task {
         segments: 10_000,
         first_log: 471221559478003903,
         logs: 100_000,
-        given_ms: 1_797_567_654_100,
+        assigned_ms: 1_797_567_654_100,
         max_bytes: 1_073_741_824,
         ..store::Task::default()
     }
@@ -143,7 +144,7 @@ impl Fixture {
             max_bytes: 1 << 30,
             request: 0,
         };
-        match self.run(Command::Task(TaskCommand::Compact(vec![order]))).await {
+        match self.run(Command::Task(TaskCommand::Compact(PlanCompactions { plans: vec![order] }))).await {
             Reply::Task(TaskReply::Planned { tasks }) => tasks[0],
             reply => panic!("{reply:?}"),
         }

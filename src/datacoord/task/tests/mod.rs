@@ -9,7 +9,6 @@ mod stuck;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use roost_cluster::leader;
 use roost_cluster::leader::clock::{GuardedClock, SystemClock};
@@ -20,6 +19,7 @@ use roost_config::{CompactionConfig, Config, LiveConfig, ObjectStoreConfig, Stor
 use roost_state_machine::pb::common::{IndexState, SegmentState};
 use roost_state_machine::pb::store::{self, WorkerRole};
 use roost_state_machine::state::View;
+use roost_state_machine::state::cluster::worker::{DeregisterWorker, SetWorkerPrefix};
 use roost_state_machine::state::data::task::AssignTask;
 use roost_state_machine::state::testing::create_collection;
 use roost_state_machine::state::testing::segments::{flushed, write};
@@ -53,7 +53,7 @@ async fn setup() -> Fixture {
     clock.mark_verified(1);
     raft.lead(1);
     let mut fixture = Fixture { raft: raft.clone(), clock, proposer, collection: store::Collection::default() };
-    fixture.run(Command::Worker(WorkerCommand::SetPrefix { root: "by-dev".into() })).await;
+    fixture.run(Command::Worker(WorkerCommand::SetPrefix(SetWorkerPrefix { root: "by-dev".into() }))).await;
     let create = create_collection("", "c");
     let Reply::CollectionCreated { collection_id, .. } = fixture.run(Command::CreateCollection(create)).await else {
         panic!("not created");
@@ -135,7 +135,7 @@ impl Fixture {
     }
 
     async fn leave(&self, node: &FakeNode) {
-        self.run(Command::Worker(WorkerCommand::Leave { id: node.id.load(Ordering::Relaxed) })).await;
+        self.run(Command::Worker(WorkerCommand::Leave(DeregisterWorker { id: node.id.load(Ordering::Relaxed) }))).await;
     }
 
     fn flush(&self, id: i64, rows: i64) {
@@ -218,7 +218,6 @@ async fn flushed_segments_are_sorted_and_indexed_by_nodes_with_free_slots() {
 #[tokio::test]
 async fn the_minimum_indexed_size_changes_at_runtime() {
     let fixture = setup().await;
-    fixture.raft.raise_apply_version(10);
     let live = LiveConfig::new(config());
     let handle = fixture.spawn_with_config(live.clone());
     let node = fixture.add_node().await;

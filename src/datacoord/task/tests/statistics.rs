@@ -1,24 +1,17 @@
 //! Text indexes and JSON statistics of segments that are older than their field.
 
 use prost::Message;
-use roost_raft::system::{self, SystemCommand};
 use roost_state_machine::pb::common::KeyValuePair;
 use roost_state_machine::pb::schema::{DataType, FieldSchema};
 use roost_state_machine::pb::store::TaskKind;
 use roost_state_machine::state::data::task::FailAttempt;
+use roost_state_machine::state::data::task::QueueStatistics;
 use roost_state_machine::state::{AddField, CollectionChange, FieldLimits};
 
 use super::super::backlog::StatsBacklog;
 use super::*;
 
 impl Fixture {
-    fn raise_version(&self, version: u32) {
-        self.raft.write(|txn| {
-            system::apply(&SystemCommand::RaiseApplyVersion { version }, txn).unwrap();
-            Vec::new()
-        });
-    }
-
     /// Notifies the backlog of a collection change, checks the next two segments, and returns those that need a task.
     fn check_next(&self, backlog: &mut StatsBacklog) -> Vec<i64> {
         self.view(|view| backlog.add_collection(view, self.collection.id));
@@ -51,12 +44,7 @@ async fn existing_segments_get_the_statistics_of_added_fields() {
     fixture.add_sorted(&fixture.collection, 5000..5001);
     // No leader sees this field when it is added.
     fixture.add_field(DataType::Json).await;
-    fixture.raise_version(9);
     let handle = fixture.spawn_leader();
-    // The clock is paused, so several rounds pass instantly.
-    tokio::time::sleep(Duration::from_secs(10)).await;
-    assert_eq!(fixture.kinds(), [TaskKind::Index], "older members do not know the command");
-    fixture.raise_version(10);
     fixture.wait_until("JSON", |fixture| fixture.kinds() == [TaskKind::Index, TaskKind::Json]).await;
     fixture.add_field(DataType::VarChar).await;
     fixture.wait_until("texts", |fixture| fixture.kinds() == [TaskKind::Index, TaskKind::Json, TaskKind::Text]).await;
@@ -73,7 +61,6 @@ async fn json_statistics_can_be_turned_off() {
     let live = LiveConfig::new(Config { compaction, ..config() });
     let handle = fixture.spawn_with_config(live.clone());
     fixture.wait_until("the task has ended without a node", |fixture| fixture.kinds() == [TaskKind::Index]).await;
-    fixture.raise_version(10);
     live.replace(config());
     fixture.wait_until("it is queued again", |fixture| fixture.kinds() == [TaskKind::Index, TaskKind::Json]).await;
     handle.abort();
@@ -99,7 +86,7 @@ async fn only_failed_segments_are_checked_again() {
     fixture.add_field(DataType::Json).await;
     let mut backlog = StatsBacklog::new(true);
     assert_eq!(fixture.check_next(&mut backlog), [5000, 5001]);
-    fixture.run(Command::Task(TaskCommand::Statistics { segments: vec![5001] })).await;
+    fixture.run(Command::Task(TaskCommand::Statistics(QueueStatistics { segments: vec![5001] }))).await;
     let id = fixture.view(|view| view.tasks().tasks(0, 100)).pop().unwrap().id;
     let _node = fixture.add_node().await;
     let attempt = fixture.assign_without_call(id).await;

@@ -13,7 +13,7 @@ impl Fixture {
     }
 
     async fn cancel(&self, id: i64) -> Reply {
-        self.run(self.view(|view| Ok(cancel_command(view, id).unwrap()))).await
+        self.run(self.view(|view| Ok(Command::from(cancel_command(view, id).unwrap())))).await
     }
 }
 

@@ -3,6 +3,7 @@
 use roost_state_machine::pb::data::{ImportFileStats, ImportJob, ImportTaskV2};
 use roost_state_machine::pb::internal::{ImportFile, ImportJobState};
 use roost_state_machine::pb::store::ImportStage;
+use roost_state_machine::state::data::import::ScanImport;
 use roost_state_machine::state::data::import::{AssignImport, WriteImport, WrittenSegment};
 use roost_state_machine::state::testing::schema;
 use roost_state_machine::state::{Command, ImportCommand, ImportReply, Reply};
@@ -118,7 +119,7 @@ fn a_job_continues_under_roost_and_exports_at_each_step() {
     let places = vec![store::ImportPlace { vchannel: 0, partition: 0, bytes: 9 }];
     let file = store::ImportedFile { position: 0, rows: ROWS, disk_bytes: 7, memory_bytes: 9, places };
     let files = store::ImportedFiles { files: vec![file] }.encode_to_vec();
-    run(&mut world, ImportCommand::Scan { job: JOB, task: scan.id, attempt: scan.attempt, files });
+    run(&mut world, ImportCommand::Scan(ScanImport { job: JOB, task: scan.id, attempt: scan.attempt, files }));
     let task = assign(&mut world);
     let files = store::SegmentFiles { binlogs: vec![field_binlog(100, 5)], ..Default::default() }.encode_to_vec();
     let segments = vec![WrittenSegment { id: task.first_segment, rows: ROWS, manifest_path: String::new(), files }];

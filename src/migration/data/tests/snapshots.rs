@@ -1,6 +1,7 @@
 //! Tests exporting a cluster that has collection snapshots.
 
 use roost_state_machine::pb::store::WorkerRole;
+use roost_state_machine::state::cluster::worker::SetWorkerPrefix;
 use roost_state_machine::state::data::collection_snapshot::{CreateSnapshot, RestoreSnapshot, SnapshotCommand};
 use roost_state_machine::state::testing::TS;
 use roost_state_machine::state::{Command, DdlLimits, RegisterWorker, WorkerCommand};
@@ -24,7 +25,7 @@ fn an_export_names_each_snapshot_and_waits_for_restores() {
     let name = "monday".to_owned();
     let create = CreateSnapshot { collection_id, name: name.clone(), description: String::new(), protection_ms: 0 };
     for command in [
-        Command::Worker(WorkerCommand::SetPrefix { root: ROOT.into() }),
+        Command::Worker(WorkerCommand::SetPrefix(SetWorkerPrefix { root: ROOT.into() })),
         Command::Worker(WorkerCommand::Register(node)),
         Command::CollectionSnapshot(SnapshotCommand::Create(create)),
     ] {

@@ -6,10 +6,10 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use roost_cluster::raft_node::RaftNode;
 use roost_cluster::rpc::fields;
-use roost_milvus::access::binlog_import::TOKENS_SINCE;
 use roost_milvus::access::rest_routes::REST_ROUTES;
 use roost_state_machine::pb::data::data_coord_client::DataCoordClient;
 use roost_state_machine::pb::internal::{ImportFile, ImportRequestInternal};
+use roost_state_machine::state::access::LimitCollections;
 use roost_state_machine::state::access::{AccessCommand, GrantKey, ObjectType, SetCondition};
 use roost_state_machine::state::testing::imports;
 use roost_state_machine::state::{Command, ImportCommand, ImportReply, Reply};
@@ -49,7 +49,7 @@ impl Site {
         let nodes =
             with_root(cluster_with_proxies(ProxyAddresses { fixed: vec![address], port: 1 }, authorization()).await)
                 .await;
-        nodes[0].raft.raise_apply_version(TOKENS_SINCE);
+        nodes[0].raft.raise_apply_version(13);
         create_alice(&nodes[0]).await;
         let mut client = nodes[0].milvus().await;
         for name in ["mine", "salaries"] {
@@ -297,7 +297,7 @@ async fn rest_evades_no_limit_of_collections_and_no_bound_of_a_database() {
     let site = Site::start().await;
     site.grant("DatabaseAdmin", "*").await;
     for (limit, expected) in [(Some(1), 403), (None, 200)] {
-        site.change_access(AccessCommand::LimitCollections { user: "alice".into(), limit }).await;
+        site.change_access(AccessCommand::LimitCollections(LimitCollections { user: "alice".into(), limit })).await;
         for target in ["POST /v1/vector/collections/create", "POST /v2/vectordb/collections/create"] {
             assert_eq!(site.http(target, ALICE, r#"{"collectionName": "new"}"#).await, expected, "{target}");
         }

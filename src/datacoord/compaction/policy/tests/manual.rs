@@ -101,16 +101,10 @@ fn a_request_waits_for_conflicting_compactions() {
     all.channels[0].groups[1].l0_tasks = 1;
     let rewrite = plan_request(&all, ManualCompactionRequest::default()).unwrap();
     assert_eq!((rewrite.specs.len(), rewrite.should_wait), (4, false), "merges wait in the queue");
-    let upgrading =
-        ManualRequest { can_queue_merges: false, ..ManualRequest::from_proto(&ManualCompactionRequest::default()) };
-    let rewrite = plan_with_defaults(&all, &upgrading).unwrap();
-    assert_eq!((rewrite.specs.len(), rewrite.should_wait), (3, true), "the log would discard the merge");
     all.channels[0].groups[1].merge_tasks = 1;
     let deletes = ManualRequest::from_proto(&ManualCompactionRequest { l0_compaction: true, ..Default::default() });
     let queued = plan_with_defaults(&all, &deletes).unwrap();
     assert_eq!((queued.specs.len(), queued.should_wait), (1, false), "deletes wait in the queue too");
-    let upgrading = ManualRequest { can_queue_l0: false, ..deletes };
-    assert_eq!(plan_with_defaults(&all, &upgrading).unwrap(), ManualPlan { specs: vec![], should_wait: true });
     let to_size = ManualCompactionRequest { target_size: 4096, ..Default::default() };
     assert!(plan_request(&all, to_size).unwrap().should_wait, "it is to take the result of the running merge");
     // Nothing else in this partition needs a compaction.

@@ -1,108 +1,59 @@
-//! Commit and abort of a two-phase import. The commit is a message in the collection's WALs. Its timestamp becomes the
-//! timestamp of the imported rows, so only later deletes affect them, and their TTL starts then.
+//! Commits a two-phase import. The commit is a message in the collection's WALs. Its timestamp becomes the timestamp of
+//! the imported rows, so only later deletes affect them, and their TTL starts then.
 
+use std::fmt;
 use std::collections::BTreeMap;
 
-use super::command::ImportReply;
-use super::end;
-use super::segments::ImportSegments;
-use super::tables::IMPORT_JOBS;
-use crate::error::Rejection;
+use serde::{Deserialize, Serialize};
+
 use crate::pb::common::SegmentLevel;
-use crate::pb::internal::ImportJobState;
 use crate::pb::store::{self, ImportStage};
 use crate::state::catalog::collection;
-use crate::state::cluster::journal;
-use crate::state::data::segment;
+use crate::state::data::{collection_snapshot, segment};
 use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::event::Event;
 use crate::state::streaming::broadcast::outbox;
-
-type ImportResult = Result<ImportReply, ApplyError>;
-
-/// Milvus' reason for a job that its user has aborted.
-const ABORTED: &str = "aborted by user";
-
-impl store::ImportJob {
-    /// Returns the state that Milvus' coordinator would store.
-    fn state(&self) -> ImportJobState {
-        match self.stage() {
-            ImportStage::Unspecified | ImportStage::Announced => ImportJobState::Pending,
-            ImportStage::Scanning => ImportJobState::PreImporting,
-            ImportStage::Writing => ImportJobState::Importing,
-            ImportStage::Building => ImportJobState::IndexBuilding,
-            ImportStage::Uncommitted => ImportJobState::Uncommitted,
-            ImportStage::Committing => ImportJobState::Committing,
-            ImportStage::Completed => ImportJobState::Completed,
-            ImportStage::Failed => ImportJobState::Failed,
-        }
-    }
-}
-
-/// Moves a job whose segments are ready to the stage in which it waits for the user's commit.
-pub(super) fn set_uncommitted(ctx: &mut CommandContext<'_, '_>, job: store::ImportJob) -> Result<(), ApplyError> {
-    enter_stage(ctx, job, ImportStage::Uncommitted, "ready")
-}
-
-fn enter_stage(
-    ctx: &mut CommandContext<'_, '_>,
-    mut job: store::ImportJob,
-    stage: ImportStage,
-    action: &str,
-) -> Result<(), ApplyError> {
-    job.set_stage(stage);
-    IMPORT_JOBS.put(ctx.txn, &job.id, &job);
-    ctx.events.push(Event::ImportsChanged { job: job.id });
-    record_event(ctx, &job, action)
-}
-
-fn record_event(ctx: &mut CommandContext<'_, '_>, job: &store::ImportJob, action: &str) -> Result<(), ApplyError> {
-    let detail = format!("into {}", job.collection_name);
-    Ok(journal::event(journal::IMPORT, action, job.id).collection(job.collection_id).detail(detail).write(ctx)?)
-}
-
-fn find(ctx: &CommandContext<'_, '_>, id: i64) -> Result<store::ImportJob, ApplyError> {
-    Ok(IMPORT_JOBS.get(ctx.txn, &id)?.ok_or(Rejection::ImportJobMissing { job: id })?)
-}
-
-fn invalid_state(job: &store::ImportJob, reason: &str) -> ApplyError {
-    Rejection::ImportInvalid { detail: format!("job {} is {reason}", job.id) }.into()
-}
-
-fn check_two_phase(job: &store::ImportJob) -> Result<(), ApplyError> {
-    if job.has_two_phases { Ok(()) } else { Err(invalid_state(job, "auto-commit, manual commit/abort not allowed")) }
-}
+use super::{ImportOutcome, end};
+use super::segments::ImportSegments;
+use super::tables::IMPORT_JOBS;
+use super::two_phase::{enter_stage, find, invalid_state};
 
 /// Broadcasts the commit message. Succeeds if the commit has already started.
-pub(super) fn begin(ctx: &mut CommandContext<'_, '_>, id: i64) -> ImportResult {
-    let job = find(ctx, id)?;
-    match job.stage() {
-        ImportStage::Committing | ImportStage::Completed => return Ok(ImportReply::Done),
-        ImportStage::Uncommitted => {}
-        _ => return Err(invalid_state(&job, &format!("in state {}, expected Uncommitted", job.state().as_str_name()))),
-    }
-    if end::fail_if_dropped(ctx, &job)? {
-        return Ok(ImportReply::Gone);
-    }
-    let collection = collection::find_by_id(ctx.txn, job.collection_id)?;
-    outbox::import_committed(ctx, &collection, id)?;
-    enter_stage(ctx, job, ImportStage::Committing, "committed")?;
-    Ok(ImportReply::Done)
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CommitImport {
+    pub job: i64,
 }
 
-/// Fails a job whose commit has not started. No WAL message is written, because only secondary clusters would need it.
-pub(super) fn abort(ctx: &mut CommandContext<'_, '_>, id: i64) -> ImportResult {
-    let job = find(ctx, id)?;
-    if matches!(job.stage(), ImportStage::Committing | ImportStage::Completed) {
-        let state = job.state().as_str_name();
-        return Err(invalid_state(&job, &format!("in terminal/committed state {state}, abort not allowed")));
+impl Apply for CommitImport {
+    const NAME: &'static str = "import_commit";
+    type Reply = ImportOutcome;
+
+    fn flags(&self) -> Flags {
+        Flags::LONG_RUNNING
     }
-    check_two_phase(&job)?;
-    if !job.has_ended() {
-        record_event(ctx, &job, "aborted")?;
-        end::set_failed(ctx, job, ABORTED)?;
+
+    fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<ImportOutcome, ApplyError> {
+        let job = find(ctx, self.job)?;
+        match job.stage() {
+            ImportStage::Committing | ImportStage::Completed => return Ok(ImportOutcome::Done),
+            ImportStage::Uncommitted => {}
+            _ => return Err(invalid_state(&job, &format!("in state {}, expected Uncommitted", job.state().as_str_name()))),
+        }
+        if end::fail_if_dropped(ctx, &job)? {
+            return Ok(ImportOutcome::Gone);
+        }
+        let collection = collection::find_by_id(ctx.txn, job.collection_id)?;
+        outbox::import_committed(ctx, &collection, self.job)?;
+        enter_stage(ctx, job, ImportStage::Committing, "committed")?;
+        Ok(ImportOutcome::Done)
     }
-    Ok(ImportReply::Done)
+}
+
+impl fmt::Display for CommitImport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "import commit {}", self.job)
+    }
 }
 
 /// Makes the rows visible once every WAL has the commit message. `timestamps` holds its timestamp per vchannel.
@@ -132,7 +83,7 @@ pub(crate) fn on_commit_acked(
     for row in segments.replaced {
         segment::write(ctx.txn, &store::Segment { importing: false, awaits_commit: false, ..row })?;
     }
-    crate::state::data::collection_snapshot::on_rows_changed(
+    collection_snapshot::on_rows_changed(
         ctx.txn,
         job.collection_id,
         timestamps.values().max().copied(),

@@ -1,21 +1,16 @@
 //! Idempotency keys: a client that repeats an import under its key gets the first job again. As in Milvus, a key
 //! belongs to one collection id. It is deleted with its job, so a retry never names a job that cannot be described.
 
-use std::collections::BTreeSet;
 use std::io;
+use std::collections::BTreeSet;
 
 use roost_machine::kv::Read;
 use serde::{Deserialize, Serialize};
 
-use super::command::ImportReply;
-use super::submit::SubmitImport;
-use super::tables::{IMPORT_JOBS, IMPORT_KEYS};
 use crate::error::Rejection;
 use crate::pb::store;
-use crate::state::engine::context::{ApplyError, CommandContext};
+use super::tables::IMPORT_KEYS;
 
-/// The apply version that introduced idempotency keys.
-pub const IMPORT_KEYS_SINCE: u32 = 13;
 /// How long a job with a key is kept at least, after it has ended. Milvus promises about as much.
 const KEY_RETENTION_MS: u64 = 24 * 60 * 60 * 1000;
 /// Milvus: streaming.idempotency.maxKeyLength.
@@ -58,32 +53,6 @@ impl IdempotencyKey {
             ))),
             row => Ok(row.map(|row| row.job_id)),
         })
-    }
-}
-
-/// Begins an import, unless its key already has a job. The reply contains the id of the job in both cases.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SubmitImportOnce {
-    pub submit: SubmitImport,
-    pub has_two_phases: bool,
-    pub key: IdempotencyKey,
-}
-
-impl SubmitImportOnce {
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<ImportReply, ApplyError> {
-        let collection_id = self.submit.collection_id;
-        if let Some(job) = self.key.find_job(ctx.txn, collection_id)?? {
-            return Ok(ImportReply::Submitted { job });
-        }
-        let reply = self.submit.apply(ctx, self.has_two_phases)?;
-        if let ImportReply::Submitted { job: job_id } = reply {
-            let IdempotencyKey { key, digest } = self.key.clone();
-            let job =
-                store::ImportJob { idempotency_key: key.clone(), ..IMPORT_JOBS.get_or_default(ctx.txn, &job_id)? };
-            IMPORT_JOBS.put(ctx.txn, &job_id, &job);
-            IMPORT_KEYS.put(ctx.txn, &(collection_id, key), &store::ImportKey { job_id, digest });
-        }
-        Ok(reply)
     }
 }
 

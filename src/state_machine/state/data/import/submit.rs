@@ -1,12 +1,11 @@
 //! Starts an import job: validates it, broadcasts it to the WALs, and creates the scan tasks (Milvus' pre-import).
 
+use std::fmt;
+
 use prost::Message;
 use roost_machine::kv::Read;
 use serde::{Deserialize, Serialize};
 
-use super::command::ImportReply;
-use super::tables::{IMPORT_INPUTS, IMPORT_JOBS, IMPORT_TASKS, OPEN_IMPORTS};
-use super::{MAX_IMPORT_FILES, MAX_IMPORTS};
 use crate::error::Rejection;
 use crate::pb::common::{MsgBase, MsgType, ReplicateConfiguration};
 use crate::pb::internal::ImportFile;
@@ -16,10 +15,13 @@ use crate::state::cluster::id;
 use crate::state::cluster::worker::{self, Feature};
 use crate::state::data::task::TaskRules;
 use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::event::Event;
 use crate::state::engine::limits::{MAX_BROADCAST_BYTES, MAX_PROPERTIES, test_scaled};
 use crate::state::engine::tables::{BROADCAST_MESSAGES, COLLECTIONS, PARTITIONS, REPLICATION};
 use crate::state::streaming::broadcast::outbox;
+use super::{MAX_IMPORTS, MAX_IMPORT_FILES, Submitted, end};
+use super::tables::{IMPORT_INPUTS, IMPORT_JOBS, IMPORT_TASKS, OPEN_IMPORTS};
 
 /// The prefix of Milvus' error messages when an import cannot start right now.
 const ERROR_CONTEXT: &str = "failed to broadcast import: failed to validate import request";
@@ -43,12 +45,52 @@ pub struct SubmitImport {
     pub timeout_ms: u64,
 }
 
+/// Starts a two-phase job, whose rows become visible only after `Commit`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SubmitImportInTwoPhases {
+    pub import: Box<SubmitImport>,
+}
+
+impl Apply for SubmitImport {
+    const NAME: &'static str = "import_submit";
+    type Reply = Submitted;
+
+    fn flags(&self) -> Flags {
+        Flags::LONG_RUNNING
+    }
+
+    fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<Submitted, ApplyError> {
+        self.start(ctx, false)
+    }
+}
+
+impl fmt::Display for SubmitImport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "import submit collection={} files={}", self.collection_id, self.files.len())
+    }
+}
+
+impl Apply for SubmitImportInTwoPhases {
+    const NAME: &'static str = "import_submit_in_two_phases";
+    type Reply = Submitted;
+
+    fn flags(&self) -> Flags {
+        Flags::LONG_RUNNING
+    }
+
+    fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<Submitted, ApplyError> {
+        self.import.start(ctx, true)
+    }
+}
+
+impl fmt::Display for SubmitImportInTwoPhases {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(&self.import, f)
+    }
+}
+
 impl SubmitImport {
-    pub(super) fn apply(
-        &self,
-        ctx: &mut CommandContext<'_, '_>,
-        has_two_phases: bool,
-    ) -> Result<ImportReply, ApplyError> {
+    pub(super) fn start(&self, ctx: &mut CommandContext<'_, '_>, has_two_phases: bool) -> Result<Submitted, ApplyError> {
         self.validate()?;
         if has_two_phases {
             worker::use_feature(ctx, Feature::TwoPhaseImport)?;
@@ -102,7 +144,7 @@ impl SubmitImport {
         IMPORT_JOBS.put(ctx.txn, &job_id, &job);
         OPEN_IMPORTS.put(ctx.txn, &job_id, &store::Present {});
         ctx.events.push(Event::ImportsChanged { job: job_id });
-        Ok(ImportReply::Submitted { job: job_id })
+        Ok(Submitted { job: job_id })
     }
 
     /// Runs the checks that need no state.
@@ -159,8 +201,7 @@ pub(crate) fn on_submit_acked(
     let is_new = |job: &store::ImportJob| job.stage() == ImportStage::Announced;
     let Some(job) = IMPORT_JOBS.get(ctx.txn, &job_id)?.filter(is_new) else { return Ok(()) };
     if data_ts == 0 {
-        super::end::fail(ctx, job_id, "the logs returned no time for the import")?;
-        return Ok(());
+        return end::set_failed(ctx, job, "the logs returned no time for the import");
     }
     create_scan_tasks(ctx, job, data_ts)
 }

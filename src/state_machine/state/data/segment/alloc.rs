@@ -1,15 +1,17 @@
 //! Records a growing segment that a streaming node has created in its WAL.
 
+use std::fmt;
+
 use serde::{Deserialize, Serialize};
 
-use super::channel::has_live_parents;
-use super::{SegmentReply, format, rows};
 use crate::error::Rejection;
-use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::store;
+use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::limits::MAX_NAME_BYTES;
+use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::tables::SEGMENTS;
+use super::{Done, format, rows};
+use super::channel::{check_vchannel_name, has_live_parents};
 
 /// Idempotent: an existing segment stays as it is, whatever its state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,15 +32,55 @@ pub struct AllocDetails {
     pub manifest_path: String,
 }
 
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AllocSegmentWithDetails {
+    pub segment: AllocSegment,
+    pub details: AllocDetails,
+}
+
+impl Apply for AllocSegment {
+    const NAME: &'static str = "alloc_segment";
+    type Reply = Done;
+
+    fn flags(&self) -> Flags {
+        Flags::IDEMPOTENT
+    }
+
+    fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<Done, ApplyError> {
+        self.alloc(ctx, &AllocDetails::default())
+    }
+}
+
+impl fmt::Display for AllocSegment {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "alloc segment id={} vchannel={}", self.segment_id, self.vchannel.escape_debug())
+    }
+}
+
+impl Apply for AllocSegmentWithDetails {
+    const NAME: &'static str = AllocSegment::NAME;
+    type Reply = Done;
+
+    fn flags(&self) -> Flags {
+        self.segment.flags()
+    }
+
+    fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<Done, ApplyError> {
+        self.segment.alloc(ctx, &self.details)
+    }
+}
+
+impl fmt::Display for AllocSegmentWithDetails {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(&self.segment, f)
+    }
+}
+
 impl AllocSegment {
-    pub(super) fn apply(
-        &self,
-        ctx: &mut CommandContext<'_, '_>,
-        details: &AllocDetails,
-    ) -> Result<SegmentReply, ApplyError> {
+    fn alloc(&self, ctx: &mut CommandContext<'_, '_>, details: &AllocDetails) -> Result<Done, ApplyError> {
         self.check()?;
         if SEGMENTS.get(ctx.txn, &self.segment_id)?.is_some() {
-            return Ok(SegmentReply::Done);
+            return Ok(Done);
         }
         let mut row = store::Segment {
             id: self.segment_id,
@@ -60,7 +102,7 @@ impl AllocSegment {
         format::track_v3(ctx, &row)?;
         rows::emit_changed(ctx, &row);
         rows::journal_state(ctx, &row)?;
-        Ok(SegmentReply::Done)
+        Ok(Done)
     }
 
     fn check(&self) -> Result<(), Rejection> {
@@ -70,13 +112,4 @@ impl AllocSegment {
         }
         check_vchannel_name(vchannel)
     }
-}
-
-/// Bounds the length of a vchannel name, because it becomes part of table keys.
-pub(super) fn check_vchannel_name(vchannel: &str) -> Result<(), Rejection> {
-    if vchannel.len() > MAX_NAME_BYTES {
-        let detail = format!("a vchannel's name has at most {MAX_NAME_BYTES} bytes, got {}", vchannel.len());
-        return Err(Rejection::invalid(detail));
-    }
-    Ok(())
 }

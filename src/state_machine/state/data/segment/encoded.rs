@@ -7,7 +7,7 @@ use crate::pb::store;
 
 /// Wire-compatible with `store::SegmentFiles`.
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct EncodedFiles {
+pub(crate) struct EncodedFiles {
     #[prost(message, repeated, tag = "1")]
     pub binlogs: Vec<EncodedGroup>,
     #[prost(message, repeated, tag = "2")]
@@ -26,7 +26,7 @@ pub(super) struct EncodedFiles {
 
 /// Wire-compatible with `data::FieldBinlog`.
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct EncodedGroup {
+pub(crate) struct EncodedGroup {
     #[prost(int64, tag = "1")]
     pub field_id: i64,
     #[prost(bytes = "vec", repeated, tag = "2")]
@@ -63,14 +63,7 @@ impl EncodedFiles {
         Self::decode(files.encode_to_vec().as_slice())
     }
 
-    /// Clears the fields that are unknown before apply version 10, because all members must store identical rows.
-    pub fn clear_newer_fields(&mut self) {
-        self.expiry_quantiles.clear();
-        let lists = [&mut self.binlogs, &mut self.statslogs, &mut self.deltalogs, &mut self.bm25_logs];
-        lists.into_iter().flatten().for_each(|group| group.format.clear());
-    }
-
-    pub fn totals(&self) -> Result<FileTotals, DecodeError> {
+    pub(super) fn totals(&self) -> Result<FileTotals, DecodeError> {
         let mut totals = FileTotals::default();
         for group in &self.binlogs {
             let rows = totals.add_bytes(group)?;

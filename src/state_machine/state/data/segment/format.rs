@@ -6,16 +6,13 @@ use std::io;
 use roost_machine::kv::{Read, Txn};
 use serde::{Deserialize, Serialize};
 
-use crate::pb::common::SegmentState;
 use crate::pb::store;
+use crate::pb::common::SegmentState;
 use crate::state::cluster::worker::{self, Feature};
+use crate::state::engine::view::View;
 use crate::state::engine::context::CommandContext;
 use crate::state::engine::tables::V3_SEGMENTS;
 
-/// The first apply version that tracks V3 segments.
-pub(super) const SINCE: u32 = 10;
-/// The first apply version that can move the pointer to a manifest, and thus compact V3 segments.
-pub const STORAGE_V3_SINCE: u32 = 12;
 pub const V2: i64 = 2;
 pub const V3: i64 = 3;
 
@@ -46,11 +43,8 @@ pub fn may_list_files(manifest_path: &str) -> bool {
     !manifest_path.is_empty() && !is_initial
 }
 
-/// Whether all nodes, of Roost and of Milvus, can work with V3 segments.
+/// Whether all of Milvus' nodes can work with V3 segments.
 pub fn is_v3_available(read: &dyn Read) -> io::Result<bool> {
-    if roost_machine::system::apply_version(read)? < STORAGE_V3_SINCE {
-        return Ok(false);
-    }
     Ok(worker::was_used(read, Feature::StorageV3)? || worker::blocker(read, Feature::StorageV3)?.is_none())
 }
 
@@ -68,12 +62,14 @@ impl store::Segment {
 
 /// Records a reported segment if it is in format V3. Using that format rules out a rollback to Milvus 2.6.
 pub(super) fn track_v3(ctx: &mut CommandContext<'_, '_>, row: &store::Segment) -> io::Result<()> {
-    if ctx.apply_version < SINCE || !row.is_v3() || row.state() == SegmentState::Dropped {
+    if !ctx.rules.tracks_v3_segments() || !row.is_v3() || row.state() == SegmentState::Dropped {
         return Ok(());
     }
     V3_SEGMENTS.put(ctx.txn, &row.id, &store::Present {});
     // Recording the use stops all work for 2.6 nodes, so one node's setting must not trigger it during an upgrade.
-    if worker::blocker(ctx.txn, Feature::StorageV3)?.is_none() {
+    // This reads the stored version, as the releases did: their recorded logs are replayed without one.
+    let is_gated = View::new(ctx.txn).rules()?.gates_milvus3_features();
+    if is_gated && worker::blocker(ctx.txn, Feature::StorageV3)?.is_none() {
         worker::record_use(ctx, Feature::StorageV3)?;
     }
     Ok(())

@@ -1,10 +1,45 @@
-//! Decides whether a message id or position refers to a real location in a WAL.
+//! Positions in a WAL, and whether a message id or position refers to a real location.
+
+use serde::{Deserialize, Serialize};
 
 use crate::pb::common::WalName;
 use crate::pb::msg::MsgPosition;
+use crate::state::upgrade::Rules;
+use super::channel::is_dropped;
 
-/// The first apply version in which the start position of a collection or segment may have an empty message id.
-const EMPTY_ID_SINCE: u32 = 10;
+/// A `MsgPosition` without the channel name.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WalPosition {
+    /// The message id, in the encoding of the WAL backend.
+    #[serde(with = "serde_bytes")]
+    pub message_id: Vec<u8>,
+    pub group: String,
+    /// A hybrid timestamp.
+    pub timestamp: u64,
+    /// A `common.WALName`.
+    pub wal: i32,
+}
+
+impl WalPosition {
+    pub fn from_proto(position: &MsgPosition) -> Self {
+        WalPosition {
+            message_id: position.msg_id.clone(),
+            group: position.msg_group.clone(),
+            timestamp: position.timestamp,
+            wal: position.wal_name,
+        }
+    }
+
+    pub(super) fn to_proto(&self, vchannel: &str) -> MsgPosition {
+        MsgPosition {
+            channel_name: vchannel.to_owned(),
+            msg_id: self.message_id.clone(),
+            msg_group: self.group.clone(),
+            timestamp: self.timestamp,
+            wal_name: self.wal,
+        }
+    }
+}
 
 /// Whether this encoded id identifies a message. Woodpecker encodes the id of its first message as an empty byte
 /// string.
@@ -13,13 +48,13 @@ pub(crate) fn is_message_id(id: &[u8], wal: i32) -> bool {
 }
 
 /// Whether this id may be recorded as the start position of a collection or segment.
-pub(crate) fn is_valid_start(id: &[u8], wal: i32, apply_version: u32) -> bool {
-    is_message_id(id, wal) && (apply_version >= EMPTY_ID_SINCE || !id.is_empty())
+pub(crate) fn is_valid_start(id: &[u8], wal: i32, rules: Rules) -> bool {
+    is_message_id(id, wal) && (rules.starts_may_have_empty_ids() || !id.is_empty())
 }
 
 /// Whether a node can seek its WAL to this position. Milvus nodes crash on a position that is not seekable.
 pub fn is_seekable(position: &MsgPosition) -> bool {
-    is_message_id(&position.msg_id, position.wal_name) && !super::is_dropped(position)
+    is_message_id(&position.msg_id, position.wal_name) && !is_dropped(position)
 }
 
 #[cfg(test)]
@@ -35,9 +70,9 @@ mod tests {
         assert!(!is_seekable(&MsgPosition { timestamp: u64::MAX, ..pos(&[], WalName::WoodPecker) }));
         let woodpecker = WalName::WoodPecker.into();
         assert!(
-            is_valid_start(&[], woodpecker, 10)
-                && is_valid_start(&[1], woodpecker, 9)
-                && !is_valid_start(&[], woodpecker, 9)
+            is_valid_start(&[], woodpecker, Rules::at(10))
+                && is_valid_start(&[1], woodpecker, Rules::at(9))
+                && !is_valid_start(&[], woodpecker, Rules::at(9))
         );
     }
 }

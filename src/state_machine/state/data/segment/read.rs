@@ -6,21 +6,16 @@ use prost::Message;
 use roost_machine::injected_bug;
 use roost_machine::kv::Read;
 
-use super::channel::{is_dropped, is_initial};
-use super::summary::SegmentSummary;
-use super::{rows, state_key};
+use crate::pb::store;
 use crate::pb::common::SegmentState;
 use crate::pb::msg::MsgPosition;
-use crate::pb::store;
 use crate::state::engine::table::{Key, KeyName};
-use crate::state::engine::tables::{
-    CHANNEL_SEGMENTS, CHECKPOINTS, COLLECTION_SEGMENTS, SEGMENT_SWEEPS, SEGMENT_TOTALS, SEGMENTS, TRUNCATIONS,
-    V3_SEGMENTS,
-};
+use crate::state::engine::tables::{CHANNEL_SEGMENTS, CHECKPOINTS, COLLECTION_SEGMENTS, SEGMENTS, SEGMENT_SWEEPS, SEGMENT_TOTALS, TRUNCATIONS, V3_SEGMENTS};
+use super::{rows, state_key};
+use super::channel::{is_dropped, is_initial};
+use super::summary::SegmentSummary;
 
 const PAGE_SIZE: usize = 1024;
-/// The first apply version that uses the checkpoint as the earliest row timestamp of a segment without positions.
-const CHECKPOINT_BOUNDS_SINCE: u32 = 12;
 
 #[derive(Clone, Copy)]
 pub struct SegmentView<'a> {
@@ -94,11 +89,11 @@ impl<'a> SegmentView<'a> {
 
     /// Returns a lower bound on the segment's row timestamps. A streaming node reports the start position only with the
     /// first binlogs. Until then all rows are newer than the checkpoint, which never passes an unflushed row.
-    pub fn min_row_ts(&self, row: &store::Segment, apply_version: u32) -> io::Result<u64> {
+    pub fn min_row_ts(&self, row: &store::Segment) -> io::Result<u64> {
         let is_unsaved = row.state() == SegmentState::Growing
             && !row.importing
             && (row.start_position.is_none() && row.dml_position.is_none() && row.rows == 0);
-        if !is_unsaved || apply_version < CHECKPOINT_BOUNDS_SINCE || injected_bug::is_active("growing-from-zero") {
+        if !is_unsaved || injected_bug::is_active("growing-from-zero") {
             return Ok(row.begin_ts());
         }
         Ok(match self.checkpoint(&row.vchannel)? {

@@ -3,13 +3,12 @@
 
 use std::io;
 
-use super::{format, rows};
+use crate::pb::store;
 use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::msg::MsgPosition;
-use crate::pb::store;
-use crate::state::closing;
 use crate::state::engine::context::CommandContext;
 use crate::state::streaming::quarantine;
+use super::{format, rows};
 
 /// Returns the trailing number of a vchannel name. That number modulo the shard count is the shard.
 pub(crate) fn shard_of(vchannel: &str) -> Option<u32> {
@@ -37,7 +36,7 @@ pub(crate) fn revive(ctx: &mut CommandContext<'_, '_>, old: store::Segment, vcha
     };
     // A segment that was still growing stays invisible until it is sorted, like any newly flushed segment.
     let is_unsorted = old.created_by_streaming && !old.sorted && old.level() != SegmentLevel::L0;
-    let may_have_grown = ctx.apply_version >= closing::SINCE || quarantine::expects_replay(ctx.txn)?;
+    let may_have_grown = ctx.rules.closes_dropped_collections() || quarantine::expects_replay(ctx.txn)?;
     let row = store::Segment {
         invisible: old.invisible || (is_unsorted && may_have_grown),
         vchannel: vchannel.to_owned(),

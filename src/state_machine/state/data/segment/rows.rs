@@ -5,16 +5,17 @@ use std::io;
 use prost::DecodeError;
 use roost_machine::kv::{Read, Txn};
 
-use super::encoded::{EncodedFiles, FileTotals};
-use super::{format, state_key};
-use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::store;
+use crate::pb::common::{SegmentLevel, SegmentState};
+use crate::state::upgrade;
 use crate::state::cluster::journal;
 use crate::state::data::{collection_snapshot, task};
 use crate::state::engine::context::CommandContext;
 use crate::state::engine::event::Event;
 use crate::state::engine::table::{KeyName, Table};
-use crate::state::engine::tables::{CHANNEL_SEGMENTS, COLLECTION_SEGMENTS, SEGMENT_FILES, SEGMENT_TOTALS, SEGMENTS};
+use crate::state::engine::tables::{CHANNEL_SEGMENTS, COLLECTION_SEGMENTS, SEGMENTS, SEGMENT_FILES, SEGMENT_TOTALS};
+use super::{format, state_key};
+use super::encoded::{EncodedFiles, FileTotals};
 
 const ENCODED_FILES: Table<i64, EncodedFiles> = SEGMENT_FILES.read_as();
 
@@ -65,8 +66,8 @@ pub(crate) fn save_files(
     files: &store::SegmentFiles,
 ) -> io::Result<store::Segment> {
     let mut files = EncodedFiles::from_files(files).map_err(|error| decode_error(row.id, &error))?;
-    if ctx.apply_version < format::SINCE {
-        files.clear_newer_fields();
+    if !ctx.rules.stores_formats_and_quantiles() {
+        upgrade::segment::clear_newer_fields(&mut files);
     }
     let row = with_totals(row, &files)?;
     save_encoded(ctx, row, &files)

@@ -1,18 +1,24 @@
 //! Records the binlogs that a streaming node has written for a segment (Milvus' SaveBinlogPaths).
 
+use std::fmt;
+
 use serde::{Deserialize, Serialize};
 
-use super::alloc::check_vchannel_name;
-use super::channel::{check_owner, has_live_parents};
-use super::{FilesChange, SegmentReply, WalPosition, format, revival, rows};
 use crate::error::Rejection;
-use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::store;
+use crate::pb::common::{SegmentLevel, SegmentState};
+use crate::state::upgrade;
 use crate::state::catalog::collection::{closing, undrop};
-use crate::state::data::collection_snapshot::SnapshotView;
 use crate::state::data::task;
+use crate::state::data::collection_snapshot::SnapshotView;
 use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::engine::definition::{Apply, Flags};
+use crate::state::engine::registry::outcomes;
 use crate::state::engine::tables::SEGMENTS;
+use super::{SegmentReply, format, revival, rows};
+use super::channel::{check_owner, check_vchannel_name, has_live_parents};
+use super::files::FilesChange;
+use super::position::{WalPosition, is_valid_start};
 
 /// Idempotent. A stale command changes nothing, so it never reverts a segment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,8 +46,23 @@ pub struct SaveSegment {
     pub manifest_path: String,
 }
 
-impl SaveSegment {
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<SegmentReply, ApplyError> {
+outcomes! {
+    pub enum SaveOutcome of SegmentReply {
+        Done,
+        Conflict,
+    }
+}
+
+impl Apply for SaveSegment {
+    const NAME: &'static str = "save_segment";
+    type Reply = SaveOutcome;
+
+    fn flags(&self) -> Flags {
+        // A streaming node exits if it cannot save its segments, and its WAL keeps growing.
+        Flags::IDEMPOTENT | Flags::FREES_SPACE
+    }
+
+    fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<SaveOutcome, ApplyError> {
         check_vchannel_name(&self.vchannel)?;
         check_owner(ctx, &self.vchannel, self.node)?;
         // A node that reads a drop saves its buffers as dropped. An undrop needs them.
@@ -55,20 +76,29 @@ impl SaveSegment {
             None => return Err(Rejection::SegmentNotFound { segment: self.segment_id }.into()),
         };
         // An undrop of the collection may have moved the segment to a new vchannel since the report was sent.
-        let has_moved = ctx.apply_version >= undrop::UNDROP_SINCE && revival::precedes(&self.vchannel, &row.vchannel);
+        let has_moved = ctx.rules.retains_dropped_collections() && revival::precedes(&self.vchannel, &row.vchannel);
         if row.state() == SegmentState::Dropped && !self.dropped && self.is_newer(&row) {
             undrop::on_late_save(ctx.txn, &row)?;
         }
         if !has_moved && !self.is_stale(&row, is_l0) && !SnapshotView::new(ctx.txn).is_hidden(&row)? {
             if row.files_revision != self.files.base {
-                return Ok(SegmentReply::Conflict);
+                return Ok(SaveOutcome::Conflict);
             }
             self.save(ctx, row, is_l0)?;
         }
         self.save_start_positions(ctx)?;
-        Ok(SegmentReply::Done)
+        Ok(SaveOutcome::Done)
     }
+}
 
+impl fmt::Display for SaveSegment {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let SaveSegment { segment_id, node, flushed, dropped, .. } = self;
+        write!(f, "save segment id={segment_id} node={node} flushed={flushed} dropped={dropped}")
+    }
+}
+
+impl SaveSegment {
     fn new_l0_segment(&self, ctx: &CommandContext<'_, '_>) -> Result<store::Segment, ApplyError> {
         let mut row = store::Segment {
             id: self.segment_id,
@@ -104,8 +134,8 @@ impl SaveSegment {
 
     fn save(&self, ctx: &mut CommandContext<'_, '_>, row: store::Segment, is_l0: bool) -> Result<(), ApplyError> {
         let mut files = self.files.apply_to(rows::encoded_files(ctx.txn, row.id)?)?;
-        if ctx.apply_version < format::SINCE {
-            files.clear_newer_fields();
+        if !ctx.rules.stores_formats_and_quantiles() {
+            upgrade::segment::clear_newer_fields(&mut files);
         }
         let mut row = rows::with_totals(row, &files)?;
         let old_state = row.state;
@@ -118,7 +148,7 @@ impl SaveSegment {
         }
         // A manifest may reference rows that no binlog accounts for.
         let may_have_rows =
-            ctx.apply_version >= format::SINCE && row.is_v3() && format::may_list_files(&row.manifest_path);
+            ctx.rules.tracks_v3_segments() && row.is_v3() && format::may_list_files(&row.manifest_path);
         if self.dropped || (self.flushed && !is_l0 && row.rows == 0 && !may_have_rows) {
             rows::mark_dropped(&mut row, ctx.now_ms);
         } else if self.flushed && row.state() != SegmentState::Dropped {
@@ -135,7 +165,7 @@ impl SaveSegment {
     /// Records segment start positions. The earliest one wins, because any later delete may apply to the segment.
     fn save_start_positions(&self, ctx: &mut CommandContext<'_, '_>) -> Result<(), ApplyError> {
         for (segment_id, position) in &self.start_positions {
-            if !super::is_valid_start(&position.message_id, position.wal, ctx.apply_version) {
+            if !is_valid_start(&position.message_id, position.wal, ctx.rules) {
                 continue;
             }
             let Some(mut row) = SEGMENTS.get(ctx.txn, segment_id)? else { continue };

@@ -4,47 +4,15 @@
 use std::io;
 
 use roost_machine::kv::Txn;
-use serde::{Deserialize, Serialize};
 
-use super::command::TaskReply;
 use crate::pb::store;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::event::Event;
+use crate::state::engine::context::CommandContext;
 use crate::state::engine::table::KeyName;
 use crate::state::engine::tables::{CLUSTERINGS, COLLECTIONS, PARTITION_STATS};
 
-/// The first apply version that records clusterings.
-const SINCE: u32 = 10;
-
-/// Completes a clustering compaction whose output segments are sorted and indexed.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EndClustering {
-    pub vchannel: String,
-    pub partition_id: i64,
-    pub version: i64,
-    /// Whether the statistics file exists and refers to the sorted segments.
-    pub has_statistics: bool,
-}
-
-impl EndClustering {
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<TaskReply, ApplyError> {
-        let key = (KeyName::from(self.vchannel.clone()), self.partition_id);
-        let Some(clustering) = CLUSTERINGS.get(ctx.txn, &key)?.filter(|row| row.version == self.version) else {
-            return Ok(TaskReply::Gone);
-        };
-        CLUSTERINGS.delete(ctx.txn, &key);
-        if self.has_statistics {
-            let previous = PARTITION_STATS.get_or_default(ctx.txn, &key)?.version;
-            PARTITION_STATS.put(ctx.txn, &key, &store::PartitionStats { version: self.version, previous });
-            ctx.events.push(Event::SegmentsChanged { collection_id: clustering.collection_id });
-        }
-        Ok(TaskReply::Done)
-    }
-}
-
 /// Records the output of a clustering compaction, replacing any unfinished earlier clustering of the partition.
 pub(super) fn record_output(ctx: &mut CommandContext<'_, '_>, task: &store::Task, segments: &[i64]) {
-    if ctx.apply_version < SINCE {
+    if !ctx.rules.records_clusterings() {
         return;
     }
     let clustering = store::Clustering {

@@ -1,12 +1,10 @@
 //! Queues compactions. The inputs are validated here, because they were chosen from a possibly stale view.
 
-use std::collections::BTreeSet;
 use std::fmt;
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::command::TaskReply;
-use super::{deletes, exclusion, manual, queue};
 use crate::error::Rejection;
 use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::store::{self, CollectionState, TaskKind};
@@ -14,18 +12,12 @@ use crate::state::cluster::id;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::event::Event;
 use crate::state::engine::tables::{COLLECTIONS, SEGMENTS};
+use super::{deletes, exclusion, queue};
 
 /// Maximum number of compactions in one command.
 const MAX_COMPACTIONS: usize = 256;
 /// Maximum number of inputs in one command.
 const MAX_INPUTS: usize = 4096;
-/// Milvus returns this id if there is nothing to compact.
-const NO_COMPACTION_ID: i64 = -1;
-/// The first apply version in which a manual merge is queued behind L0 compactions.
-pub const QUEUED_MERGES_SINCE: u32 = 10;
-/// The first apply version in which a manual L0 compaction is queued behind merges, and a manual compaction completes
-/// only after all earlier compactions.
-pub const QUEUED_L0_SINCE: u32 = 11;
 
 /// A compaction that the leader has planned for segments of one vchannel.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,47 +42,7 @@ impl CompactionSpec {
     }
 }
 
-pub(super) fn enqueue_all(ctx: &mut CommandContext<'_, '_>, specs: &[CompactionSpec]) -> Result<TaskReply, ApplyError> {
-    check(specs)?;
-    let mut tasks = Vec::with_capacity(specs.len());
-    for spec in specs {
-        let task = try_enqueue(ctx, spec, spec.request)?;
-        if let Some(task) = &task {
-            manual::add_plan(ctx.txn, task)?;
-        }
-        tasks.push(task.map_or(0, |task| task.id));
-    }
-    Ok(TaskReply::Planned { tasks })
-}
-
-/// Queues the tasks of a manual compaction and records it. No record is written if there is nothing to wait for.
-pub(super) fn begin_manual(
-    ctx: &mut CommandContext<'_, '_>,
-    collection_id: i64,
-    specs: &[CompactionSpec],
-) -> Result<TaskReply, ApplyError> {
-    check(specs)?;
-    if let Some(foreign) = specs.iter().find(|spec| spec.collection_id != collection_id) {
-        let detail = format!("a compaction of collection {} for {collection_id}", foreign.collection_id);
-        return Err(Rejection::invalid(detail).into());
-    }
-    let id = id::alloc(ctx, 1)?;
-    let mut tasks = Vec::with_capacity(specs.len());
-    let mut plans = Vec::new();
-    for spec in specs {
-        let task = try_enqueue(ctx, spec, id)?;
-        plans.extend(task.as_ref().map(manual::new_plan));
-        tasks.push(task.map_or(0, |task| task.id));
-    }
-    let is_behind = ctx.apply_version >= QUEUED_L0_SINCE && exclusion::has_earlier(ctx.txn, collection_id, id)?;
-    if plans.is_empty() && !is_behind {
-        return Ok(TaskReply::Begun { id: NO_COMPACTION_ID, tasks });
-    }
-    manual::begin(ctx, store::Compaction { id, collection_id, started_ms: ctx.now_ms, plans, deferred: None })?;
-    Ok(TaskReply::Begun { id, tasks })
-}
-
-fn check(specs: &[CompactionSpec]) -> Result<(), Rejection> {
+pub(super) fn check(specs: &[CompactionSpec]) -> Result<(), Rejection> {
     let inputs: usize = specs.iter().map(|spec| spec.inputs.len()).sum();
     if specs.len() > MAX_COMPACTIONS || inputs > MAX_INPUTS {
         let detail = format!("{} compactions of {inputs} segments are too many at once", specs.len());
@@ -103,7 +55,7 @@ fn check(specs: &[CompactionSpec]) -> Result<(), Rejection> {
 }
 
 /// Queues one compaction, or returns `None` if an input is unusable. `request` is the manual compaction id, or 0.
-fn try_enqueue(
+pub(super) fn try_enqueue(
     ctx: &mut CommandContext<'_, '_>,
     spec: &CompactionSpec,
     request: i64,
@@ -129,9 +81,9 @@ fn try_enqueue(
 
 fn can_enqueue(ctx: &CommandContext<'_, '_>, spec: &CompactionSpec, request: i64) -> Result<bool, ApplyError> {
     let is_l0 = spec.kind() == TaskKind::L0Compaction;
-    let queued_since = if is_l0 { QUEUED_L0_SINCE } else { QUEUED_MERGES_SINCE };
-    let takes_turn = !is_l0 && ctx.apply_version >= exclusion::TURNS_SINCE;
-    let may_wait = takes_turn || (request != 0 && ctx.apply_version >= queued_since);
+    let queues_manual = if is_l0 { ctx.rules.queues_manual_l0_compactions() } else { ctx.rules.queues_manual_merges() };
+    let takes_turn = !is_l0 && ctx.rules.compactions_take_turns();
+    let may_wait = takes_turn || (request != 0 && queues_manual);
     let has_duplicates = spec.inputs.iter().collect::<BTreeSet<_>>().len() < spec.inputs.len();
     let is_created = |row: store::Collection| row.state() == CollectionState::Created;
     if spec.inputs.is_empty()

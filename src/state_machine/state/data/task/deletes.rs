@@ -3,17 +3,14 @@
 
 use std::io;
 
-use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::store;
-use crate::state::LOGICAL_BITS;
+use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::state::cluster::migration;
 use crate::state::data::collection_snapshot::SnapshotView;
 use crate::state::data::import::ImportView;
 use crate::state::data::segment::SegmentView;
+use crate::state::engine::clock::LOGICAL_BITS;
 use crate::state::engine::context::CommandContext;
-
-/// The first apply version that does not trust the positions of segments migrated from Milvus.
-const UNTRUSTED_SINCE: u32 = 11;
 
 /// Whether rows deleted by `inputs`, the L0 segments of one partition, may not be flushed yet. The compaction must then
 /// wait, or the deletes would be lost.
@@ -61,7 +58,7 @@ pub(super) fn has_all_targets(
 /// Before Milvus 2.6.10, bulk imports used the channel checkpoint as the position of rows and deletes, so migrated
 /// segments are targets of all deletes. An extra target is harmless, because nodes compare timestamps.
 fn flushed_targets(ctx: &CommandContext<'_, '_>, inputs: &[store::Segment]) -> io::Result<Vec<store::Segment>> {
-    let counters = migration::current(ctx.txn)?.counters.filter(|_| ctx.apply_version >= UNTRUSTED_SINCE);
+    let counters = migration::current(ctx.txn)?.counters.filter(|_| ctx.rules.distrusts_migrated_positions());
     let migrated_ts = counters.map_or(0, |counters| counters.tso_bound_ms << LOGICAL_BITS);
     affected_segments(ctx, inputs, SegmentState::Flushed, migrated_ts)
 }
@@ -80,7 +77,7 @@ fn affected_segments(
     for row in segments.by_channel_state(&first.vchannel, state)? {
         let in_partition = first.partition_id < 0 || row.partition_id == first.partition_id;
         if in_partition && row.level() != SegmentLevel::L0 {
-            let begin_ts = segments.min_row_ts(&row, ctx.apply_version)?;
+            let begin_ts = if ctx.rules.checkpoints_bound_unsaved_rows() { segments.min_row_ts(&row)? } else { row.begin_ts() };
             let is_untrusted = row.commit_ts == 0 && begin_ts < untrusted_ts;
             affected.extend((begin_ts < last_ts || is_untrusted).then_some(row));
         }

@@ -9,14 +9,13 @@ use std::io;
 
 use roost_machine::kv::{Read, Txn};
 
-use super::queue::{RANK_ASSIGNED, kind_key};
 use crate::pb::store::{self, TaskKind};
 use crate::state::data::collection_snapshot::SnapshotView;
 use crate::state::engine::table::KeyName;
-use crate::state::engine::tables::{CHANNEL_COMPACTIONS, COLLECTIONS, SEGMENT_TASKS, TASK_QUEUE, TASKS, TRUNCATIONS};
+use crate::state::engine::tables::{CHANNEL_COMPACTIONS, COLLECTIONS, SEGMENT_TASKS, TASKS, TASK_QUEUE, TRUNCATIONS};
+use crate::state::upgrade::Rules;
+use super::queue::{RANK_ASSIGNED, kind_key};
 
-/// The first apply version in which sorts and automatic merges take turns with L0 compactions.
-pub const TURNS_SINCE: u32 = 13;
 /// The kinds of tasks that replace their segments.
 const REPLACING_KINDS: [TaskKind; 4] = [TaskKind::Sort, TaskKind::L0Compaction, TaskKind::Merge, TaskKind::Cluster];
 const ALL_PARTITIONS: i64 = -1;
@@ -87,11 +86,11 @@ pub(super) fn has_conflict(read: &dyn Read, kind: TaskKind, vchannel: &str, part
 }
 
 /// Whether a queued task must wait. An assigned task is never blocked, so two tasks never wait for each other.
-pub(super) fn is_blocked(read: &dyn Read, task: &store::Task, apply_version: u32) -> io::Result<bool> {
+pub(super) fn is_blocked(read: &dyn Read, task: &store::Task, rules: Rules) -> io::Result<bool> {
     let store::Task { id, partition_id, ref vchannel, .. } = *task;
     let goes_first = |other: i64| {
         io::Result::Ok(
-            apply_version < TURNS_SINCE || other < id || TASK_QUEUE.get(read, &(RANK_ASSIGNED, other))?.is_some(),
+            !rules.compactions_take_turns() || other < id || TASK_QUEUE.get(read, &(RANK_ASSIGNED, other))?.is_some(),
         )
     };
     match task.kind() {
@@ -128,8 +127,8 @@ fn awaited_snapshot(read: &dyn Read, task: &store::Task) -> io::Result<Option<i6
 }
 
 /// Whether the task is a sort for which later L0 compactions do not wait yet.
-pub(super) fn needs_turn(task: &store::Task, apply_version: u32) -> bool {
-    apply_version >= TURNS_SINCE && task.kind() == TaskKind::Sort && !task.has_turn
+pub(super) fn needs_turn(task: &store::Task, rules: Rules) -> bool {
+    rules.compactions_take_turns() && task.kind() == TaskKind::Sort && !task.has_turn
 }
 
 /// Whether a task will replace the segment.

@@ -5,48 +5,15 @@ use std::fmt;
 use std::io;
 
 use roost_machine::kv::{Read, Txn};
-use serde::{Deserialize, Serialize};
 
-use super::command::TaskReply;
-use super::outcome;
-use super::queue::{self, inputs, kind_key};
 use crate::pb::store::{self, TaskKind};
 use crate::state::cluster::journal;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::tables::{TASK_FAILURES, TASKS};
+use crate::state::engine::context::CommandContext;
+use crate::state::engine::tables::TASK_FAILURES;
+use super::queue::{inputs, kind_key};
 
 /// Maximum length of a stored reason. Nodes may return long ones.
 const MAX_REASON_CHARS: usize = 512;
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FailAttempt {
-    pub id: i64,
-    pub attempt: i64,
-    pub reason: String,
-    /// The node reports the failure as not retryable. Sorts are retried regardless.
-    pub is_final: bool,
-}
-
-impl FailAttempt {
-    /// Counts the failure, and ends the task or returns it to the queue.
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<TaskReply, ApplyError> {
-        let is_current = |task: &store::Task| task.attempt == self.attempt && task.node != 0;
-        let Some(task) = TASKS.get(ctx.txn, &self.id)?.filter(is_current) else { return Ok(TaskReply::Gone) };
-        if queue::live_inputs(ctx.txn, &task)?.is_none() {
-            return outcome::fail(ctx, self.id, self.attempt, &self.reason);
-        }
-        record_failure(ctx, &task, &self.reason)?;
-        if self.is_final && task.kind() != TaskKind::Sort {
-            return outcome::fail(ctx, self.id, self.attempt, &self.reason);
-        }
-        queue::requeue(ctx, &task, task.attempt);
-        // Journal only at powers of two, so that a task that keeps failing does not displace all other events.
-        if let Some(failure) = for_task(ctx.txn, &task)?.filter(|failure| failure.count.is_power_of_two()) {
-            event(&task, "retrying", Some(&failure)).write(ctx)?;
-        }
-        Ok(TaskReply::Done)
-    }
-}
 
 impl fmt::Display for store::TaskFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -66,7 +33,7 @@ fn key(task: &store::Task, segment_id: i64) -> (i64, i64, (i64, u8)) {
     (task.collection_id, task.index_id, (segment_id, kind_key(task.kind())))
 }
 
-fn record_failure(ctx: &mut CommandContext<'_, '_>, task: &store::Task, reason: &str) -> io::Result<()> {
+pub(super) fn record(ctx: &mut CommandContext<'_, '_>, task: &store::Task, reason: &str) -> io::Result<()> {
     for segment_id in inputs(task) {
         let key = key(task, *segment_id);
         let failure = store::TaskFailure {

@@ -1,17 +1,17 @@
 //! Moves the manifest pointers of Storage V3 segments. Nodes read deletes and statistics only from a manifest, so a
 //! task's result counts only together with manifests that add it to the current ones.
 
-use std::collections::BTreeMap;
 use std::io;
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::outcome::TaskOutput;
-use crate::pb::common::SegmentState;
 use crate::pb::store;
-use crate::state::data::segment::{self, STORAGE_V3_SINCE};
+use crate::pb::common::SegmentState;
+use crate::state::data::segment;
 use crate::state::engine::context::CommandContext;
 use crate::state::engine::tables::SEGMENTS;
+use super::output::TaskOutput;
 
 /// A compare-and-swap of a segment's manifest path.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,7 +29,7 @@ pub(super) fn swap_all(
     output: &TaskOutput,
     updates: &[ManifestUpdate],
 ) -> io::Result<bool> {
-    if ctx.apply_version < STORAGE_V3_SINCE {
+    if !ctx.rules.supports_storage_v3() {
         return Ok(true);
     }
     let updates: BTreeMap<i64, &ManifestUpdate> = updates.iter().map(|update| (update.segment_id, update)).collect();

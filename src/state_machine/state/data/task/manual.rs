@@ -3,12 +3,9 @@
 use std::io;
 
 use roost_machine::kv::Txn;
-use serde::{Deserialize, Serialize};
 
-use super::command::TaskReply;
 use crate::pb::store::{self, CompactionPlanState};
-use crate::state::cluster::id;
-use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::engine::context::CommandContext;
 use crate::state::engine::limits::test_scaled;
 use crate::state::engine::tables::COMPACTIONS;
 
@@ -16,46 +13,6 @@ use crate::state::engine::tables::COMPACTIONS;
 const RETENTION_MS: u64 = 24 * 60 * 60 * 1000;
 /// How many old records each new compaction checks for expiry. More than one, so that a backlog shrinks.
 const GC_BATCH_SIZE: usize = 8;
-
-/// The first apply version in which a manual compaction waits until its segments are sorted and indexed.
-pub const DEFERRED_SINCE: u32 = 12;
-
-/// Records a manual compaction whose segments are not ready yet; the leader queues its tasks later. `segment_bytes_max`
-/// is the largest segment that nodes can handle, and `query_nodes` their number per shard of a replica.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DeferCompaction {
-    pub collection_id: i64,
-    pub partition_id: i64,
-    pub vchannel: String,
-    pub target_mib: i64,
-    pub is_clustering: bool,
-    pub segment_bytes_max: u64,
-    pub query_nodes: u64,
-}
-
-impl DeferCompaction {
-    pub(super) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<TaskReply, ApplyError> {
-        let DeferCompaction { collection_id, partition_id, target_mib, is_clustering, .. } = *self;
-        let deferred = Some(store::DeferredCompaction {
-            partition_id,
-            vchannel: self.vchannel.clone(),
-            target_mib,
-            is_clustering,
-            segment_bytes_max: self.segment_bytes_max,
-            query_nodes: self.query_nodes,
-        });
-        let id = id::alloc(ctx, 1)?;
-        begin(ctx, store::Compaction { id, collection_id, started_ms: ctx.now_ms, plans: Vec::new(), deferred })?;
-        Ok(TaskReply::Begun { id, tasks: Vec::new() })
-    }
-}
-
-/// Records that all tasks of a deferred compaction have been queued.
-pub(super) fn end_deferral(txn: &mut Txn<'_>, id: i64) -> Result<TaskReply, ApplyError> {
-    let Some(row) = COMPACTIONS.get(txn, &id)?.filter(|row| row.deferred.is_some()) else { return Ok(TaskReply::Gone) };
-    COMPACTIONS.put(txn, &id, &store::Compaction { deferred: None, ..row });
-    Ok(TaskReply::Done)
-}
 
 pub(super) fn new_plan(task: &store::Task) -> store::CompactionPlan {
     store::CompactionPlan {

@@ -5,17 +5,13 @@ use std::io;
 
 use roost_machine::kv::{Read, Txn};
 
-use super::command::{AssignTask, TaskReply};
-use super::{deletes, exclusion, outcome, totals, trigger};
-use crate::error::Rejection;
-use crate::pb::common::{IndexState, SegmentState};
-use crate::pb::store::{self, CollectionState, CompactionPlanState, TaskKind};
+use crate::pb::common::SegmentState;
+use crate::pb::store::{self, CollectionState, TaskKind};
 use crate::state::cluster::id;
-use crate::state::data::garbage;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::event::Event;
-use crate::state::engine::limits::MAX_BINLOG_IDS;
-use crate::state::engine::tables::{COLLECTIONS, INDEXES, SEGMENT_INDEXES, SEGMENT_TASKS, SEGMENTS, TASK_QUEUE, TASKS};
+use crate::state::engine::tables::{COLLECTIONS, INDEXES, SEGMENTS, SEGMENT_TASKS, TASKS, TASK_QUEUE};
+use super::exclusion;
 
 /// The queue rank of tasks that are assigned to a node.
 pub const RANK_ASSIGNED: u8 = 0;
@@ -23,8 +19,6 @@ pub const RANK_ASSIGNED: u8 = 0;
 pub const RANK_URGENT: u8 = 1;
 /// The queue rank of tasks that make searches faster.
 const RANK_INDEXING: u8 = 2;
-/// The number of ids preallocated for the output segments of a compaction.
-const OUTPUT_IDS: u32 = 10_000;
 
 impl store::Task {
     /// Returns the id under which the node knows the current attempt. Node responses carry no attempt number.
@@ -52,7 +46,7 @@ pub fn kind_rank(kind: TaskKind) -> u8 {
     }
 }
 
-fn rank(task: &store::Task) -> u8 {
+pub(super) fn rank(task: &store::Task) -> u8 {
     if task.node == 0 { kind_rank(task.kind()) } else { RANK_ASSIGNED }
 }
 
@@ -146,74 +140,4 @@ pub(super) fn live_inputs(read: &dyn Read, task: &store::Task) -> io::Result<Opt
         }
     }
     Ok(Some(segments))
-}
-
-fn take_turn(txn: &mut Txn<'_>, sort: &store::Task) {
-    exclusion::register(txn, sort);
-    TASKS.put(txn, &sort.id, &store::Task { has_turn: true, ..sort.clone() });
-}
-
-pub(super) fn assign(ctx: &mut CommandContext<'_, '_>, command: &AssignTask) -> Result<TaskReply, ApplyError> {
-    if command.node <= 0 || command.log_id_count > MAX_BINLOG_IDS {
-        let detail = format!("work {} for node {} with {} ids", command.id, command.node, command.log_id_count);
-        return Err(Rejection::invalid(detail).into());
-    }
-    let Some(mut task) = TASKS.get(ctx.txn, &command.id)? else { return Ok(TaskReply::Gone) };
-    let Some(segments) = live_inputs(ctx.txn, &task)? else {
-        outcome::end(ctx, &task, CompactionPlanState::Failed, Vec::new())?;
-        return Ok(TaskReply::Gone);
-    };
-    if exclusion::is_blocked(ctx.txn, &task, ctx.apply_version)? {
-        if exclusion::needs_turn(&task, ctx.apply_version) {
-            take_turn(ctx.txn, &task);
-        }
-        return Ok(TaskReply::Held);
-    }
-    if trigger::skip_index(ctx, &task, &segments)? {
-        outcome::end(ctx, &task, CompactionPlanState::Completed, Vec::new())?;
-        return Ok(TaskReply::Done);
-    }
-    if task.kind() == TaskKind::L0Compaction {
-        match deletes::targets(ctx, &segments)? {
-            Some(targets) if targets.is_empty() => {
-                outcome::drop_inputs(ctx, segments, &[])?;
-                outcome::end(ctx, &task, CompactionPlanState::Completed, Vec::new())?;
-                return Ok(TaskReply::Done);
-            }
-            Some(targets) => task.targets = targets,
-            None => {
-                outcome::end(ctx, &task, CompactionPlanState::Failed, Vec::new())?;
-                return Ok(TaskReply::Gone);
-            }
-        }
-    }
-    TASK_QUEUE.delete(ctx.txn, &(rank(&task), task.id));
-    task.attempt = task.attempt.saturating_add(1);
-    task.node = command.node;
-    task.node_revision = command.node_revision;
-    // Record the Raft index and time of the assignment, and reserve the binlog ids for this attempt.
-    (task.given_index, task.given_ms) = (ctx.index, ctx.now_ms);
-    task.expiry_rule = outcome::expiry_rule(ctx, &task)?;
-    task.schema_version = outcome::schema_version(ctx, &task)?;
-    task.logs = command.log_id_count.into();
-    task.first_log = if command.log_id_count == 0 { 0 } else { id::alloc(ctx, command.log_id_count)? };
-    // After a restore, the original cluster may already have written files under the task's id.
-    let is_inherited = ctx.apply_version >= id::FIRST_ID_SINCE && task.id < garbage::first_id(ctx.txn)?;
-    if is_compaction(task.kind()) || task.kind() == TaskKind::Sort || task.attempt > 1 || is_inherited {
-        task.plan_id = id::alloc(ctx, 1)?;
-    }
-    if matches!(task.kind(), TaskKind::Merge | TaskKind::Cluster) {
-        (task.first_segment, task.segments) = (id::alloc(ctx, OUTPUT_IDS)?, OUTPUT_IDS.into());
-    }
-    if task.kind() == TaskKind::Sort {
-        exclusion::register(ctx.txn, &task);
-    }
-    TASK_QUEUE.put(ctx.txn, &(RANK_ASSIGNED, task.id), &store::Present {});
-    TASKS.put(ctx.txn, &task.id, &task);
-    let key = (task.segment_id, task.index_id);
-    if let Some(mut row) = SEGMENT_INDEXES.get(ctx.txn, &key)?.filter(|row| row.build_id == task.id) {
-        row.state = IndexState::InProgress.into();
-        totals::put(ctx.txn, &row)?;
-    }
-    Ok(TaskReply::Assigned { attempt: task.attempt })
 }

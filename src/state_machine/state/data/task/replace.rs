@@ -1,8 +1,5 @@
 //! Replaces the input segments of a finished sort or merge with its output segments.
 
-use super::clustering;
-use super::outcome::{CompactedSegment, SortedSegment, decode, drop_inputs};
-use super::trigger::enqueue_next;
 use crate::error::Rejection;
 use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::msg::MsgPosition;
@@ -11,6 +8,10 @@ use crate::state::data::segment;
 use crate::state::engine::clock::LOGICAL_BITS;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::tables::SEGMENTS;
+use super::clustering;
+use super::end::drop_inputs;
+use super::output::{CompactedSegment, SortedSegment, decode};
+use super::trigger::enqueue_next;
 
 /// Replaces a segment with its sorted copy.
 pub(super) fn finish_sort(
@@ -56,7 +57,7 @@ pub(super) fn finish_merge(
         created_by_compaction: true,
         compaction_from: task.inputs.clone(),
         schema_version: inputs.iter().map(|row| row.schema_version).min().unwrap_or(0).max(task.schema_version),
-        last_expire_ts: task.given_ms << LOGICAL_BITS,
+        last_expire_ts: task.assigned_ms << LOGICAL_BITS,
         ..store::Segment::default()
     };
     let new_ids: Vec<i64> = outputs.iter().map(|segment| segment.id).collect();

@@ -1,15 +1,17 @@
 //! The settings that commands use to queue tasks. The leader replicates its values to keep apply deterministic.
 
+use std::fmt;
 use std::io;
 
 use roost_machine::kv::Read;
 use serde::{Deserialize, Serialize};
 
-use super::command::TaskReply;
 use crate::pb::store;
 use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::limits::MIN_INDEXED_ROWS;
 use crate::state::engine::tables::TASK_RULES;
+use super::Done;
 
 /// The rules for tasks that are queued from now on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,11 +44,26 @@ impl TaskRules {
             ids_per_value: row.ids_per_value.max(1),
         })
     }
+}
 
-    pub(super) fn apply(self, ctx: &mut CommandContext<'_, '_>) -> Result<TaskReply, ApplyError> {
-        let Self { min_indexed_rows, files_per_scan, import_task_bytes, ids_per_value } = self;
+impl Apply for TaskRules {
+    const NAME: &'static str = "configure_tasks";
+    type Reply = Done;
+
+    fn flags(&self) -> Flags {
+        Flags::empty()
+    }
+
+    fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<Done, ApplyError> {
+        let Self { min_indexed_rows, files_per_scan, import_task_bytes, ids_per_value } = *self;
         let row = store::TaskRules { min_indexed_rows, files_per_scan, import_task_bytes, ids_per_value };
         TASK_RULES.put(ctx.txn, &(), &row);
-        Ok(TaskReply::Done)
+        Ok(Done)
+    }
+}
+
+impl fmt::Display for TaskRules {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "configure tasks {self:?}")
     }
 }

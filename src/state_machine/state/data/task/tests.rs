@@ -11,6 +11,7 @@ use super::{AssignTask, BuiltIndex, FinishTask, SortedSegment, TaskCommand, Task
 use crate::pb::common::{IndexState, SegmentLevel, SegmentState};
 use crate::pb::data::{Binlog, FieldBinlog};
 use crate::pb::store::{self, TaskKind};
+use crate::state::data::task::{FailTask, StartIndex};
 use crate::state::testing::segments::{flushed, write};
 use crate::state::testing::*;
 use crate::state::*;
@@ -152,7 +153,7 @@ fn a_new_index_reaches_existing_segments() {
     let [old] = &world.all_tasks()[..] else { panic!("{:?}", world.all_tasks()) };
     assert_eq!((old.index_id, world.assign_task(old.id)), (early, TaskReply::Gone));
     let index_id = world.new_index(collection.id, "v", "HNSW");
-    let start = TaskCommand::Start { collection_id: collection.id, index_id };
+    let start = TaskCommand::Start(StartIndex { collection_id: collection.id, index_id });
     while !world.view().tasks().backfills(9).unwrap().is_empty() {
         world.task_command(start.clone());
     }
@@ -165,7 +166,7 @@ fn a_new_index_reaches_existing_segments() {
         segments.iter().map(|segment| row(segment).state()).collect()
     };
     assert_eq!(states(&world), [IndexState::Unissued, IndexState::Finished], "small segments are not indexed");
-    let failed = TaskCommand::Fail { id: task.id, attempt: 0, reason: "no such file".into() };
+    let failed = TaskCommand::Fail(FailTask { id: task.id, attempt: 0, reason: "no such file".into() });
     assert_eq!(world.task_command(failed), TaskReply::Done);
     assert_eq!(states(&world), [IndexState::Failed, IndexState::Finished]);
 }
@@ -177,7 +178,7 @@ fn dropped_segments_need_no_task() {
     world.flush_rows(5000, &collection, 2000);
     let sort = world.all_tasks().remove(0);
     world.assign_task(sort.id);
-    let failed = TaskCommand::Fail { id: sort.id, attempt: 1, reason: "rows differ".into() };
+    let failed = TaskCommand::Fail(FailTask { id: sort.id, attempt: 1, reason: "rows differ".into() });
     assert_eq!(world.task_command(failed.clone()), TaskReply::Done);
     assert_eq!(world.all_tasks().len(), 1, "sorting is retried");
     world.run(drop_collection("", "books"));

@@ -1,14 +1,13 @@
 //! Decides whether a segment has enough values to build an index. Without an index, searches use brute force.
 
+use crate::pb::store;
 use crate::pb::data::{Binlog, FieldBinlog};
 use crate::pb::schema::{CollectionSchema, DataType, FieldSchema};
-use crate::pb::store;
-use crate::state::catalog::collection::{ADD_FUNCTION_SINCE, backfilled_fields};
+use crate::state::catalog::collection::backfilled_fields;
 use crate::state::catalog::param_key::{INDEX_TYPE, METRIC_TYPE};
 use crate::state::catalog::vector::{vector_bytes, vector_fields};
+use crate::state::upgrade::{self, Rules};
 
-/// The first apply version that counts the vectors in a segment's files.
-pub(super) const VECTOR_COUNT_SINCE: u32 = 10;
 /// Index types that have no index files.
 const FLAT_TYPES: [&str; 2] = ["FLAT", "BIN_FLAT"];
 /// The prefix of the metric types that compare whole vector arrays.
@@ -17,7 +16,7 @@ const MAX_SIM: &str = "MAX_SIM";
 const LENGTH_BYTES: i64 = 4;
 
 /// A segment and an index that might be built for it.
-pub(super) struct IndexCandidate<'a> {
+pub(crate) struct IndexCandidate<'a> {
     pub segment: &'a store::Segment,
     pub files: &'a store::SegmentFiles,
     pub schema: &'a CollectionSchema,
@@ -25,12 +24,12 @@ pub(super) struct IndexCandidate<'a> {
 }
 
 impl IndexCandidate<'_> {
-    pub fn is_worth_building(&self, apply_version: u32, min_rows: i64) -> bool {
+    pub fn is_worth_building(&self, rules: Rules, min_rows: i64) -> bool {
         // The segment is rewritten with the output soon, and the result gets the index.
-        if apply_version >= ADD_FUNCTION_SINCE && self.awaits_backfill() {
+        if rules.backfills_functions() && self.awaits_backfill() {
             return false;
         }
-        let values = if apply_version < VECTOR_COUNT_SINCE { self.rows_without_nulls() } else { self.value_count() };
+        let values = if rules.counts_vectors() { self.value_count() } else { upgrade::task::rows_without_nulls(self) };
         let index_type = self.index.param(INDEX_TYPE).unwrap_or_default();
         values >= min_rows && !FLAT_TYPES.contains(&index_type)
     }
@@ -69,16 +68,7 @@ impl IndexCandidate<'_> {
         logs.map(amount).fold(0, i64::saturating_add)
     }
 
-    fn null_count(&self, log: &Binlog) -> i64 {
+    pub fn null_count(&self, log: &Binlog) -> i64 {
         log.field_null_counts.get(&self.index.field_id).copied().unwrap_or(0)
-    }
-
-    /// The value count that apply versions before [`VECTOR_COUNT_SINCE`] use.
-    fn rows_without_nulls(&self) -> i64 {
-        if self.index.param(METRIC_TYPE).is_none() {
-            return self.segment.rows;
-        }
-        let logs = self.files.binlogs.iter().flat_map(|group| &group.binlogs);
-        self.segment.rows.saturating_sub(logs.map(|log| self.null_count(log)).fold(0, i64::saturating_add))
     }
 }

@@ -2,12 +2,19 @@
 
 use std::io;
 
-use roost_machine::kv::Txn;
+use roost_machine::kv::{Read, Txn};
 
-use super::view::segment_indexes;
-use crate::pb::common::{IndexState, SegmentLevel, SegmentState};
 use crate::pb::store;
+use crate::pb::common::{IndexState, SegmentLevel, SegmentState};
 use crate::state::engine::tables::{FLUSHED_TOTALS, INDEX_TOTALS, SEGMENT_INDEXES};
+
+/// Maximum number of index rows per segment, including leftovers of dropped indexes.
+const MAX_SEGMENT_INDEXES: usize = 65_536;
+
+pub(super) fn segment_indexes(read: &dyn Read, segment_id: i64) -> io::Result<Vec<store::SegmentIndex>> {
+    let page = SEGMENT_INDEXES.page(read, &segment_id, None, MAX_SEGMENT_INDEXES)?;
+    Ok(page.into_iter().map(|(_, row)| row).collect())
+}
 
 /// Updates the counts after a segment was written. `old` is the previous row.
 pub(crate) fn on_segment_written(

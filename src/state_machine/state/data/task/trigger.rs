@@ -1,31 +1,24 @@
 //! Queues the next tasks of a segment: first a sort, then a build for each index of its collection, and the text and
 //! JSON statistics.
 
-use roost_machine::machine::Machine;
-
-use super::command::TaskReply;
-use super::queue::enqueue;
-use super::rules::TaskRules;
-use super::threshold::{self, IndexCandidate};
-use super::totals;
-use crate::error::Rejection;
 use crate::pb::common::{IndexState, SegmentLevel, SegmentState};
 use crate::pb::schema::{CollectionSchema, DataType, FieldSchema};
 use crate::pb::store::{self, TaskKind};
+use crate::state::parse_bool;
 use crate::state::catalog::index;
 use crate::state::catalog::param_key::{ENABLE_MATCH, INDEX_TYPE};
 use crate::state::cluster::id;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::event::Event;
-use crate::state::engine::tables::{COLLECTIONS, INDEXES, SEGMENT_FILES, SEGMENT_INDEXES, SEGMENTS};
-use crate::state::{Roost, parse_bool};
+use crate::state::engine::tables::{COLLECTIONS, INDEXES, SEGMENT_FILES, SEGMENT_INDEXES};
+use crate::state::upgrade::{OLDEST_SERVED_VERSION, Rules};
+use super::totals;
+use super::queue::enqueue;
+use super::rules::TaskRules;
+use super::threshold::IndexCandidate;
 
 /// The reason that Milvus reports for a skipped index build.
 const SKIP_REASON: &str = "fake finished index success";
-/// The first apply version that reads `enable_match` as data nodes do.
-const MATCH_PARSING_SINCE: u32 = 10;
-/// Maximum number of segments whose statistics one command queues.
-pub const STATISTICS_BATCH_SIZE: usize = 256;
 
 /// Queues the next task of a segment. Must be called whenever a segment is written as flushed, or a flushed one as
 /// sorted. Extra calls do no harm.
@@ -43,33 +36,19 @@ pub(crate) fn enqueue_next(ctx: &mut CommandContext<'_, '_>, segment: &store::Se
     for index in index::list(ctx.txn, segment.collection_id)? {
         ensure_index(ctx, &IndexCandidate { segment, files: &files, schema: &schema, index: &index })?;
     }
-    for kind in missing_statistics_at(ctx.apply_version, &schema, &files) {
+    for kind in missing_statistics_at(ctx.rules, &schema, &files) {
         enqueue(ctx, kind, segment, 0)?;
     }
     Ok(())
 }
 
-/// Queues statistics tasks for segments that predate a field, or whose statistics task has failed.
-pub(super) fn enqueue_statistics(ctx: &mut CommandContext<'_, '_>, segments: &[i64]) -> Result<TaskReply, ApplyError> {
-    if segments.len() > STATISTICS_BATCH_SIZE {
-        let detail = format!("{} segments, at most {STATISTICS_BATCH_SIZE} at once", segments.len());
-        return Err(Rejection::ParameterTooLarge { detail }.into());
-    }
-    for id in segments {
-        if let Some(segment) = SEGMENTS.get(ctx.txn, id)? {
-            enqueue_next(ctx, &segment)?;
-        }
-    }
-    Ok(TaskReply::Done)
-}
-
 /// Returns the kinds of tasks that build the statistics that a segment lacks.
 pub fn missing_statistics(schema: &CollectionSchema, files: &store::SegmentFiles) -> Vec<TaskKind> {
-    missing_statistics_at(Roost::APPLY_VERSION, schema, files)
+    missing_statistics_at(Rules::at(OLDEST_SERVED_VERSION), schema, files)
 }
 
-fn missing_statistics_at(apply_version: u32, schema: &CollectionSchema, files: &store::SegmentFiles) -> Vec<TaskKind> {
-    let mut text_fields = schema.fields.iter().filter(|field| is_match_enabled(field, apply_version));
+fn missing_statistics_at(rules: Rules, schema: &CollectionSchema, files: &store::SegmentFiles) -> Vec<TaskKind> {
+    let mut text_fields = schema.fields.iter().filter(|field| is_match_enabled(field, rules));
     let mut json_fields = schema.fields.iter().filter(|field| field.data_type() == DataType::Json);
     let mut kinds = Vec::new();
     if text_fields.any(|field| !files.text_stats.contains_key(&field.field_id)) {
@@ -95,7 +74,7 @@ pub(super) fn ensure_index(ctx: &mut CommandContext<'_, '_>, candidate: &IndexCa
     }
     let index_type = index.param(INDEX_TYPE).unwrap_or_default().to_owned();
     let min_rows = TaskRules::read(ctx.txn)?.min_indexed_rows;
-    let (build_id, state, fail_reason) = if candidate.is_worth_building(ctx.apply_version, min_rows) {
+    let (build_id, state, fail_reason) = if candidate.is_worth_building(ctx.rules, min_rows) {
         (enqueue(ctx, TaskKind::Index, segment, index.id)?, IndexState::Unissued, String::new())
     } else {
         (id::alloc(ctx, 1)?, IndexState::Finished, SKIP_REASON.to_owned())
@@ -127,7 +106,7 @@ pub(super) fn skip_index(
     task: &store::Task,
     segments: &[store::Segment],
 ) -> Result<bool, ApplyError> {
-    if task.kind() != TaskKind::Index || ctx.apply_version < threshold::VECTOR_COUNT_SINCE {
+    if task.kind() != TaskKind::Index || !ctx.rules.counts_vectors() {
         return Ok(false);
     }
     let Some(segment) = segments.first() else { return Ok(false) };
@@ -136,7 +115,7 @@ pub(super) fn skip_index(
     let schema = COLLECTIONS.get_or_default(ctx.txn, &task.collection_id)?.decoded_schema()?;
     let files = SEGMENT_FILES.get_or_default(ctx.txn, &segment.id)?;
     let candidate = IndexCandidate { segment, files: &files, schema: &schema, index: &index };
-    if candidate.is_worth_building(ctx.apply_version, TaskRules::read(ctx.txn)?.min_indexed_rows) {
+    if candidate.is_worth_building(ctx.rules, TaskRules::read(ctx.txn)?.min_indexed_rows) {
         return Ok(false);
     }
     let row = store::SegmentIndex { state: IndexState::Finished.into(), fail_reason: SKIP_REASON.to_owned(), ..row };
@@ -145,9 +124,9 @@ pub(super) fn skip_index(
     Ok(true)
 }
 
-fn is_match_enabled(field: &FieldSchema, apply_version: u32) -> bool {
+fn is_match_enabled(field: &FieldSchema, rules: Rules) -> bool {
     let mut values = field.type_params.iter().filter(|param| param.key == ENABLE_MATCH).map(|param| &param.value);
-    if apply_version < MATCH_PARSING_SINCE {
+    if !rules.parses_enable_match_as_nodes() {
         return values.any(|value| value.eq_ignore_ascii_case("true"));
     }
     let is_text = matches!(field.data_type(), DataType::String | DataType::VarChar | DataType::Text);

@@ -4,19 +4,15 @@ use std::io;
 
 use roost_machine::kv::Read;
 
+use crate::pb::store::{self, TaskKind};
+use crate::state::engine::table::KeyName;
+use crate::state::engine::tables::{CLUSTERINGS, COMPACTIONS, FLUSHED_TOTALS, INDEX_BACKFILLS, INDEX_TOTALS, PARTITION_STATS, SEGMENT_INDEXES, SEGMENT_TASKS, TASKS, TASK_FAILURES, TASK_QUEUE};
+use crate::state::engine::view::View;
+use super::{exclusion, failure, queue};
 use super::coverage::IndexCoverage;
 use super::function_outputs::FunctionOutputs;
 use super::rules::TaskRules;
-use super::{exclusion, failure, queue};
-use crate::pb::store::{self, TaskKind};
-use crate::state::engine::table::KeyName;
-use crate::state::engine::tables::{
-    CLUSTERINGS, COMPACTIONS, FLUSHED_TOTALS, INDEX_BACKFILLS, INDEX_TOTALS, PARTITION_STATS, SEGMENT_INDEXES,
-    SEGMENT_TASKS, TASK_FAILURES, TASK_QUEUE, TASKS,
-};
-
-/// Maximum number of index rows per segment, including leftovers of dropped indexes.
-const MAX_SEGMENT_INDEXES: usize = 65_536;
+use super::totals::segment_indexes;
 
 #[derive(Clone, Copy)]
 pub struct TaskView<'a> {
@@ -106,12 +102,12 @@ impl<'a> TaskView<'a> {
 
     /// Whether a queued task must wait until another one has ended.
     pub fn is_blocked(&self, task: &store::Task) -> io::Result<bool> {
-        exclusion::is_blocked(self.read, task, roost_machine::system::apply_version(self.read)?)
+        exclusion::is_blocked(self.read, task, View::new(self.read).rules()?)
     }
 
     /// Whether assigning the task now would change nothing. A blocked sort needs one assignment to take its turn.
     pub fn is_waiting(&self, task: &store::Task) -> io::Result<bool> {
-        let needs_turn = exclusion::needs_turn(task, roost_machine::system::apply_version(self.read)?);
+        let needs_turn = exclusion::needs_turn(task, View::new(self.read).rules()?);
         Ok(!needs_turn && self.is_blocked(task)?)
     }
 
@@ -183,9 +179,4 @@ impl<'a> TaskView<'a> {
     pub fn function_outputs(&self, collection: &store::Collection) -> io::Result<FunctionOutputs<'a>> {
         FunctionOutputs::new(self.read, collection)
     }
-}
-
-pub(super) fn segment_indexes(read: &dyn Read, segment_id: i64) -> io::Result<Vec<store::SegmentIndex>> {
-    let page = SEGMENT_INDEXES.page(read, &segment_id, None, MAX_SEGMENT_INDEXES)?;
-    Ok(page.into_iter().map(|(_, row)| row).collect())
 }

@@ -6,6 +6,7 @@ use roost_machine::kv::Txn;
 use super::*;
 use crate::error::Rejection;
 use crate::pb::common::{IndexState, SegmentLevel, SegmentState};
+use crate::state::data::import::{CompleteImport, DropImport, FailImport, PurgeImport, ReleaseImportTask, ScanImport};
 use crate::state::engine::tables::PARTITIONS;
 
 #[test]
@@ -42,7 +43,7 @@ fn all_rows_become_visible_at_once() {
     fixture.finish_tasks();
     assert_eq!(fixture.row().stage(), ImportStage::Building);
     assert_eq!(fixture.rows(), [(true, ALL_ROWS)].into());
-    let complete = ImportCommand::Complete { job: fixture.job };
+    let complete = ImportCommand::Complete(CompleteImport { job: fixture.job });
     assert_eq!(fixture.run(complete.clone()), ImportReply::NotReady);
 
     while let Some(task) = fixture.segment_tasks().first().cloned() {
@@ -66,7 +67,7 @@ fn all_rows_become_visible_at_once() {
         assert!(segment.sorted && !segment.invisible && segment.last_expire_ts == u64::MAX);
         assert_eq!(tasks.indexes(segment.id).unwrap()[0].state(), IndexState::Finished);
     }
-    assert_eq!(fixture.run(ImportCommand::Purge { job: fixture.job }), ImportReply::Done);
+    assert_eq!(fixture.run(ImportCommand::Purge(PurgeImport { job: fixture.job })), ImportReply::Done);
     assert!(fixture.view().tasks(fixture.job).unwrap().is_empty());
 }
 
@@ -98,10 +99,14 @@ fn a_failed_import_leaves_no_rows() {
     // One segment is sorted, and the other one is being sorted.
     let tasks = fixture.segment_tasks();
     fixture.finish_segment_task(&tasks[0]);
-    let fail = ImportCommand::Fail { job: fixture.job, reason: "aborted".into() };
+    let fail = ImportCommand::Fail(FailImport { job: fixture.job, reason: "aborted".into() });
     assert_eq!((fixture.run(fail.clone()), fixture.run(fail)), (ImportReply::Done, ImportReply::Gone));
-    assert_eq!(fixture.run(ImportCommand::Complete { job: fixture.job }), ImportReply::Gone);
-    assert_eq!(fixture.run(ImportCommand::Purge { job: fixture.job }), ImportReply::Gone, "it has segments");
+    assert_eq!(fixture.run(ImportCommand::Complete(CompleteImport { job: fixture.job })), ImportReply::Gone);
+    assert_eq!(
+        fixture.run(ImportCommand::Purge(PurgeImport { job: fixture.job })),
+        ImportReply::Gone,
+        "it has segments"
+    );
     fixture.drop_all();
     fixture.finish_segment_task(&tasks[1]);
     assert!(fixture.rows().is_empty() && fixture.view().open_job_ids().unwrap().is_empty());
@@ -127,7 +132,7 @@ fn an_import_fails_with_its_collection_or_partition() {
             fixture.world.run(drop_collection("", "c"));
             (fixture.collection.id, "collection")
         };
-        assert_eq!(fixture.run(ImportCommand::Complete { job: fixture.job }), ImportReply::Gone);
+        assert_eq!(fixture.run(ImportCommand::Complete(CompleteImport { job: fixture.job })), ImportReply::Gone);
         assert_eq!(fixture.row().reason, format!("{reason} {id} dropped"));
         fixture.drop_all();
         assert!(fixture.rows().is_empty(), "{:?}", fixture.rows());
@@ -156,7 +161,7 @@ fn an_import_does_not_complete_during_a_truncation() {
     while let Some(task) = fixture.segment_tasks().first().cloned() {
         fixture.finish_segment_task(&task);
     }
-    assert_eq!(fixture.run(ImportCommand::Complete { job: fixture.job }), ImportReply::Gone);
+    assert_eq!(fixture.run(ImportCommand::Complete(CompleteImport { job: fixture.job })), ImportReply::Gone);
     assert!(fixture.row().reason.contains("still being truncated"), "{}", fixture.row().reason);
 }
 
@@ -178,7 +183,7 @@ fn deletes_are_imported_into_level_0() {
     let segments = vec![segment(task.first_segment, deletes.encode_to_vec()), segment(task.first_segment + 1, vec![])];
     let write = WriteImport { job, task: task.id, attempt, segments, is_last: true };
     assert_eq!(fixture.run(ImportCommand::Write(write)), ImportReply::Done);
-    assert_eq!(fixture.run(ImportCommand::Complete { job }), ImportReply::Done);
+    assert_eq!(fixture.run(ImportCommand::Complete(CompleteImport { job })), ImportReply::Done);
     let segments = fixture.world.view().segments().by_collection(fixture.collection.id, None).unwrap();
     let [segment] = &segments[..] else { panic!("{segments:?}") };
     assert_eq!((segment.level(), segment.state()), (SegmentLevel::L0, SegmentState::Flushed));
@@ -191,7 +196,7 @@ fn files_without_rows_are_imported_at_once() {
     for task in fixture.open_tasks() {
         let ImportReply::Assigned { attempt } = fixture.assign(task.id) else { panic!("not assigned") };
         let files = store::ImportedFiles { files: task.files.clone() }.encode_to_vec();
-        fixture.run(ImportCommand::Scan { job: fixture.job, task: task.id, attempt, files });
+        fixture.run(ImportCommand::Scan(ScanImport { job: fixture.job, task: task.id, attempt, files }));
     }
     assert_eq!(fixture.row().stage(), ImportStage::Completed);
     assert!(fixture.view().open_job_ids().unwrap().is_empty());
@@ -234,19 +239,19 @@ fn a_result_with_many_segments_is_committed_in_parts() {
         let mut files = task.files.clone();
         files.iter_mut().for_each(|file| (file.rows, file.places) = (1, vec![place(0), place(1)]));
         let files = store::ImportedFiles { files }.encode_to_vec();
-        fixture.run(ImportCommand::Scan { job: fixture.job, task: task.id, attempt, files });
+        fixture.run(ImportCommand::Scan(ScanImport { job: fixture.job, task: task.id, attempt, files }));
     }
     let task = fixture.open_tasks().remove(0);
     assert!(task.places.len() > 4 * IMPORT_SEGMENT_BATCH);
     assert_eq!(fixture.write_parts(&task, 2), ImportReply::Done, "the node is lost after two parts");
     assert_eq!(fixture.write_parts(&task, usize::MAX), ImportReply::More);
     assert_eq!(fixture.row().stage(), ImportStage::Writing);
-    let release = ImportCommand::Release { job: fixture.job, task: task.id };
+    let release = ImportCommand::Release(ReleaseImportTask { job: fixture.job, task: task.id });
     while fixture.run(release.clone()) == ImportReply::More {}
     assert_eq!((fixture.row().stage(), fixture.run(release)), (ImportStage::Building, ImportReply::Gone));
     assert_eq!(fixture.segment_tasks().len(), 100, "each segment is sorted");
-    fixture.run(ImportCommand::Fail { job: fixture.job, reason: String::new() });
-    assert_eq!(fixture.run(ImportCommand::Drop { job: fixture.job }), ImportReply::More);
+    fixture.run(ImportCommand::Fail(FailImport { job: fixture.job, reason: String::new() }));
+    assert_eq!(fixture.run(ImportCommand::Drop(DropImport { job: fixture.job })), ImportReply::More);
     fixture.drop_all();
     assert!(fixture.rows().is_empty());
 }

@@ -1,6 +1,7 @@
 //! Imports with an idempotency key.
 
 use super::*;
+use crate::state::data::import::{DropImport, FailImport, PurgeImport};
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
@@ -37,10 +38,10 @@ fn a_key_starts_one_job_in_each_collection() {
 fn a_key_and_its_job_stay_for_a_day_after_the_end() {
     let mut fixture = ImportFixture::new();
     let job = job_of(&mut fixture, "k", &["a"]);
-    fixture.run(ImportCommand::Fail { job, reason: "r".into() });
-    fixture.run(ImportCommand::Drop { job });
+    fixture.run(ImportCommand::Fail(FailImport { job, reason: "r".into() }));
+    fixture.run(ImportCommand::Drop(DropImport { job }));
     let ended_ms = fixture.view().job(job).unwrap().unwrap().ended_ms;
-    let purge = Command::Import(ImportCommand::Purge { job });
+    let purge = Command::Import(ImportCommand::Purge(PurgeImport { job }));
     fixture.world.run_at(ended_ms + DAY_MS - 1, None, purge.clone());
     assert_eq!(job_of(&mut fixture, "k", &["a"]), job);
     fixture.world.run_at(ended_ms + DAY_MS, None, purge);

@@ -14,6 +14,7 @@ use super::*;
 use crate::pb::common::SegmentState;
 use crate::pb::data::{Binlog, FieldBinlog};
 use crate::pb::store::TaskKind;
+use crate::state::data::import::{DropImport, ScanImport};
 use crate::state::data::task::{AssignTask, BuiltIndex, FinishTask, SortedSegment, TaskOutput};
 use crate::state::testing::imports::{PATHS, acks, enable_streaming, submit};
 use crate::state::testing::*;
@@ -109,7 +110,7 @@ impl ImportFixture {
                 ..file.clone()
             };
             let files = store::ImportedFiles { files: task.files.iter().map(file).collect() }.encode_to_vec();
-            return ImportCommand::Scan { job, task: id, attempt, files };
+            return ImportCommand::Scan(ScanImport { job, task: id, attempt, files });
         }
         let rows = ROWS * task.files.len() as i64;
         let segment = |(id, _): (i64, &store::ImportPlace)| {
@@ -193,7 +194,7 @@ impl ImportFixture {
     }
 
     fn drop_all(&mut self) {
-        while self.run(ImportCommand::Drop { job: self.job }) == ImportReply::More {}
+        while self.run(ImportCommand::Drop(DropImport { job: self.job })) == ImportReply::More {}
     }
 }
 

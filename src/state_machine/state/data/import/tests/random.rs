@@ -1,5 +1,6 @@
 //! A property test in which nodes and leaders act in random order.
 
+use crate::state::data::import::{CompleteImport, DropImport, FailImport};
 use proptest::prelude::*;
 
 use super::*;
@@ -35,11 +36,11 @@ proptest! {
                         importing.finish_segment_task(&which.get(&tasks).clone());
                     }
                 }
-                10 => _ = importing.run(ImportCommand::Complete { job: importing.job }),
+                10 => _ = importing.run(ImportCommand::Complete(CompleteImport { job: importing.job })),
                 11 if which.index(6) == 0 => {
-                    importing.run(ImportCommand::Fail { job: importing.job, reason: "aborted".into() });
+                    importing.run(ImportCommand::Fail(FailImport { job: importing.job, reason: "aborted".into() }));
                 }
-                _ => _ = importing.run(ImportCommand::Drop { job: importing.job }),
+                _ => _ = importing.run(ImportCommand::Drop(DropImport { job: importing.job })),
             }
             let visible = importing.rows().get(&false).copied();
             let expected = (importing.row().stage() == ImportStage::Completed).then_some(ALL_ROWS);
@@ -50,7 +51,7 @@ proptest! {
             importing.finish_tasks();
         }
         importing.finish_segment_tasks();
-        importing.run(ImportCommand::Complete { job: importing.job });
+        importing.run(ImportCommand::Complete(CompleteImport { job: importing.job }));
         importing.drop_all();
         match importing.row().stage() {
             ImportStage::Completed => prop_assert_eq!(importing.rows(), [(false, ALL_ROWS)].into()),

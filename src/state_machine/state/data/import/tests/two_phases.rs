@@ -1,6 +1,7 @@
 //! Tests of two-phase imports, which wait for the user's commit.
 
 use super::*;
+use crate::state::data::import::{AbortImport, CommitImport, CompleteImport, FailImport, SubmitImportInTwoPhases};
 use crate::state::testing::imports::register_milvus3_node;
 
 const COMMIT_TS: u64 = TS + 500;
@@ -9,7 +10,7 @@ impl ImportFixture {
     fn two_phase() -> Self {
         let mut world = World::default();
         register_milvus3_node(&mut world);
-        Self::submitted(world, ImportCommand::SubmitInTwoPhases)
+        Self::submitted(world, |import| SubmitImportInTwoPhases { import }.into())
     }
 
     fn uncommitted() -> Self {
@@ -18,7 +19,7 @@ impl ImportFixture {
         fixture.finish_tasks();
         fixture.finish_tasks();
         fixture.finish_segment_tasks();
-        fixture.run(ImportCommand::Complete { job: fixture.job });
+        fixture.run(ImportCommand::Complete(CompleteImport { job: fixture.job }));
         assert_eq!(fixture.row().stage(), ImportStage::Uncommitted);
         fixture
     }
@@ -39,7 +40,7 @@ fn rows_get_the_commit_timestamp_of_their_vchannel() {
     assert_eq!(fixture.view().l0_retention_ts(&vchannels[0]).unwrap(), None, "deletes need not wait for the user");
     assert!(fixture.live().iter().all(|row| row.begin_ts() == u64::MAX));
     for _ in 0..2 {
-        assert_eq!(fixture.run(ImportCommand::Commit { job: fixture.job }), ImportReply::Done);
+        assert_eq!(fixture.run(ImportCommand::Commit(CommitImport { job: fixture.job })), ImportReply::Done);
     }
     assert_eq!(fixture.world.view().broadcasts().pending_ids_for(fixture.collection.id, 9).unwrap().len(), 1);
     assert_eq!(fixture.rows(), [(true, ALL_ROWS)].into());
@@ -60,11 +61,11 @@ fn rows_get_the_commit_timestamp_of_their_vchannel() {
 fn only_a_drop_cancels_a_commit() {
     let mut fixture = ImportFixture::uncommitted();
     let job = fixture.job;
-    fixture.run(ImportCommand::Commit { job });
-    let fail = ImportCommand::Fail { job, reason: "r".into() };
+    fixture.run(ImportCommand::Commit(CommitImport { job }));
+    let fail = ImportCommand::Fail(FailImport { job, reason: "r".into() });
     assert_eq!(fixture.run(fail.clone()), ImportReply::Gone);
     let expected = format!("job {job} is in terminal/committed state Committing, abort not allowed");
-    assert!(fixture.rejection_message(ImportCommand::Abort { job }).starts_with(&expected));
+    assert!(fixture.rejection_message(ImportCommand::Abort(AbortImport { job })).starts_with(&expected));
     fixture.world.run(drop_collection("", "c"));
     assert_eq!(fixture.run(fail), ImportReply::Done);
 }
@@ -74,29 +75,37 @@ fn an_aborted_job_shows_no_row() {
     let mut fixture = ImportFixture::uncommitted();
     let job = fixture.job;
     for _ in 0..2 {
-        assert_eq!(fixture.run(ImportCommand::Abort { job }), ImportReply::Done);
+        assert_eq!(fixture.run(ImportCommand::Abort(AbortImport { job })), ImportReply::Done);
     }
     fixture.drop_all();
     assert_eq!((fixture.row().reason.as_str(), fixture.rows().len()), ("aborted by user", 0));
     assert!(
-        fixture.rejection_message(ImportCommand::Commit { job }).contains("is in state Failed, expected Uncommitted")
+        fixture
+            .rejection_message(ImportCommand::Commit(CommitImport { job }))
+            .contains("is in state Failed, expected Uncommitted")
     );
 }
 
 #[test]
 fn other_jobs_are_rejected_with_milvus_messages() {
     let mut early = ImportFixture::two_phase();
-    assert!(early.rejection_message(ImportCommand::Commit { job: early.job }).contains("is in state Pending"));
+    assert!(
+        early.rejection_message(ImportCommand::Commit(CommitImport { job: early.job })).contains("is in state Pending")
+    );
     assert_eq!(
-        early.rejection_message(ImportCommand::Commit { job: 7 }),
+        early.rejection_message(ImportCommand::Commit(CommitImport { job: 7 })),
         "job 7 not found: importing data failed on server side"
     );
     let mut plain = ImportFixture::announced();
     assert!(
         plain
-            .rejection_message(ImportCommand::Abort { job: plain.job })
+            .rejection_message(ImportCommand::Abort(AbortImport { job: plain.job }))
             .contains("is auto-commit, manual commit/abort")
     );
     let second = Box::new(submit(&plain.collection, &[plain.partition]));
-    assert!(plain.rejection_message(ImportCommand::SubmitInTwoPhases(second)).contains("needs Milvus 3.0"));
+    assert!(
+        plain
+            .rejection_message(ImportCommand::SubmitInTwoPhases(SubmitImportInTwoPhases { import: second }))
+            .contains("needs Milvus 3.0")
+    );
 }

@@ -6,6 +6,7 @@ use crate::pb::migration::record::Subject;
 use crate::pb::msg::MsgPosition;
 use crate::pb::store::CompactionPlanState;
 use crate::state::data::segment::SetSegmentState;
+use crate::state::data::task::{AbandonTask, BeginCompaction, FailTask, FinishTaskWithManifests, PlanCompactions};
 use crate::state::data::task::{CompactedSegment, CompactionSpec, ManifestUpdate, WrittenDeletes};
 use crate::state::engine::tables;
 use crate::state::engine::tables::TRUNCATIONS;
@@ -58,7 +59,7 @@ impl World {
     }
 
     pub(super) fn enqueue_compactions(&mut self, specs: Vec<CompactionSpec>) -> Vec<i64> {
-        match self.task_command(TaskCommand::Compact(specs)) {
+        match self.task_command(TaskCommand::Compact(PlanCompactions { plans: specs })) {
             TaskReply::Planned { tasks } => tasks,
             reply => panic!("{reply:?}"),
         }
@@ -113,7 +114,7 @@ fn a_merge_replaces_its_inputs_and_is_recorded_for_the_user() {
         world.add_sorted(id, &collection, TS);
     }
     let orders = vec![spec(TaskKind::Merge, &collection, &[5000, 5001]), spec(TaskKind::Merge, &collection, &[9])];
-    let begin = TaskCommand::BeginCompaction { collection_id: collection.id, plans: orders };
+    let begin = TaskCommand::BeginCompaction(BeginCompaction { collection_id: collection.id, plans: orders });
     let TaskReply::Begun { id, tasks } = world.task_command(begin.clone()) else { panic!("not begun") };
     assert!(id > 0 && tasks[0] > 0 && tasks[1] == 0, "{id} {tasks:?}");
     assert_eq!(world.plan_state(id, 0), CompactionPlanState::Executing);
@@ -280,7 +281,7 @@ fn merges_and_deletes_of_a_partition_exclude_each_other() {
     let first = world.enqueue_compactions(vec![merge(5000)])[0];
     let tasks = world.enqueue_compactions(vec![delete(PARTITION, 6000), delete(PARTITION + 1, 6010)]);
     assert!(tasks[0] == 0 && tasks[1] > 0, "{tasks:?}");
-    let failed = TaskCommand::Fail { id: first, attempt: 0, reason: "no such file".into() };
+    let failed = TaskCommand::Fail(FailTask { id: first, attempt: 0, reason: "no such file".into() });
     assert_eq!(world.task_command(failed), TaskReply::Done);
     let latest = std::mem::replace(&mut world.apply_version, 12);
     let tasks = world.enqueue_compactions(vec![delete(PARTITION, 6000), merge(5000), merge(5001)]);
@@ -325,7 +326,7 @@ fn deletes_go_before_a_sort_that_no_node_finishes() {
     world.add_deletes(6000, &collection, -1, TS + 100);
     let task = world.enqueue_compactions(vec![l0_spec(&collection, &[6000])])[0];
     assert_eq!(world.assign_task(task), TaskReply::Held);
-    assert_eq!(world.task_command(TaskCommand::Abandon { id: sort, attempt: 1 }), TaskReply::Done);
+    assert_eq!(world.task_command(TaskCommand::Abandon(AbandonTask { id: sort, attempt: 1 })), TaskReply::Done);
     assert_eq!(world.assign_task(task), TaskReply::Assigned { attempt: 1 });
     assert_eq!(world.assign_task(sort), TaskReply::Held);
 }
@@ -358,7 +359,7 @@ fn steady_deletes_do_not_starve_a_sort() {
     assert_eq!(world.assign_task(sort), TaskReply::Assigned { attempt: 1 });
 
     // A failed attempt ends its turn, and it takes another one.
-    world.task_command(TaskCommand::Abandon { id: sort, attempt: 1 });
+    world.task_command(TaskCommand::Abandon(AbandonTask { id: sort, attempt: 1 }));
     assert_eq!(world.assign_task(later), TaskReply::Assigned { attempt: 1 });
     assert_eq!(world.assign_task(sort), TaskReply::Held);
     let last = queue_deletes(&mut world, 6020);
@@ -428,7 +429,7 @@ fn dropped_segments_end_their_compactions() {
         world.add_sorted(id, &collection, TS);
     }
     let orders = vec![spec(TaskKind::Merge, &collection, &[5000, 5001]), spec(TaskKind::Merge, &collection, &[5002])];
-    let begin = TaskCommand::BeginCompaction { collection_id: collection.id, plans: orders };
+    let begin = TaskCommand::BeginCompaction(BeginCompaction { collection_id: collection.id, plans: orders });
     let TaskReply::Begun { id, tasks } = world.task_command(begin) else { panic!("not begun") };
     tasks.iter().for_each(|task| assert_eq!(world.assign_task(*task), TaskReply::Assigned { attempt: 1 }));
     let drop = SetSegmentState { segments: vec![5000], state: SegmentState::Dropped.into() };
@@ -476,13 +477,15 @@ fn a_failed_compaction_frees_its_segments() {
     let collection = world.new_collection();
     world.add_sorted(5000, &collection, TS);
     let orders = vec![spec(TaskKind::Merge, &collection, &[5000])];
-    let begin = TaskCommand::BeginCompaction { collection_id: collection.id, plans: orders };
+    let begin = TaskCommand::BeginCompaction(BeginCompaction { collection_id: collection.id, plans: orders });
     for state in [CompactionPlanState::Failed, CompactionPlanState::Timeout] {
         let TaskReply::Begun { id, tasks } = world.task_command(begin.clone()) else { panic!("not begun") };
         world.assign_task(tasks[0]);
         let end = match state {
-            CompactionPlanState::Failed => TaskCommand::Fail { id: tasks[0], attempt: 1, reason: "disk".into() },
-            _ => TaskCommand::Abandon { id: tasks[0], attempt: 1 },
+            CompactionPlanState::Failed => {
+                TaskCommand::Fail(FailTask { id: tasks[0], attempt: 1, reason: "disk".into() })
+            }
+            _ => TaskCommand::Abandon(AbandonTask { id: tasks[0], attempt: 1 }),
         };
         assert_eq!(world.task_command(end.clone()), TaskReply::Done);
         assert_eq!((world.task_command(end), world.plan_state(id, 0)), (TaskReply::Gone, state));
@@ -510,8 +513,11 @@ fn unfit_segments_are_not_compacted() {
     ];
     assert_eq!(world.enqueue_compactions(unfit.clone()), vec![0; unfit.len()]);
     let sort = CompactionSpec { kind: TaskKind::Sort.into(), ..merge(&[5000]) };
-    assert_eq!(world.run_rejected(Command::Task(TaskCommand::Compact(vec![sort]))).code(), 1100);
-    let many = TaskCommand::Compact(vec![merge(&[5000]); 257]);
+    assert_eq!(
+        world.run_rejected(Command::Task(TaskCommand::Compact(PlanCompactions { plans: vec![sort] }))).code(),
+        1100
+    );
+    let many = TaskCommand::Compact(PlanCompactions { plans: vec![merge(&[5000]); 257] });
     assert_eq!(world.run_rejected(Command::Task(many)).code(), 1102);
 }
 
@@ -532,7 +538,10 @@ fn deletes_leave_level_0_only_with_manifests_that_are_based_on_the_current_ones(
         let update =
             |(segment_id, base): (i64, &&str)| ManifestUpdate { segment_id, base: base.to_string(), new: "new".into() };
         let updates = (5000..).zip(bases).map(update).collect();
-        let reply = world.task_command(TaskCommand::FinishWithManifests(FinishTask { id, attempt, output }, updates));
+        let reply = world.task_command(TaskCommand::FinishWithManifests(FinishTaskWithManifests {
+            task: FinishTask { id, attempt, output },
+            manifests: updates,
+        }));
         (reply, world.get_segment(5000).manifest_path, world.get_segment(6000).state())
     };
     for bases in [&["current"][..], &["current", "older"]] {

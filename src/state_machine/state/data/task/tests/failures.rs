@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::state::cluster::journal;
+use crate::state::data::segment::DropChannel;
 use crate::state::data::task::FailAttempt;
 
 impl World {
@@ -73,6 +74,6 @@ fn the_failures_of_merges_stay_with_their_segments() {
     assert!(world.all_tasks().is_empty());
     assert_eq!(world.all_failures(), [(5000, TaskKind::Merge, 2), (5001, TaskKind::Merge, 1)]);
     assert_eq!(world.event_details("failed")[1], "of segments 5000 5001: failed 2 times, last on data node 3: no file");
-    world.run(Command::Segment(SegmentCommand::DropChannel { vchannel: collection.vchannels[0].clone() }));
+    world.run(Command::Segment(SegmentCommand::DropChannel(DropChannel { vchannel: collection.vchannels[0].clone() })));
     assert_eq!(world.all_failures(), []);
 }

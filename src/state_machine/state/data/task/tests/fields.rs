@@ -5,6 +5,8 @@ use super::*;
 use crate::pb::common::KeyValuePair;
 use crate::pb::schema::{CollectionSchema, DataType, FieldSchema};
 use crate::state::data::task;
+use crate::state::data::task::StartIndex;
+use crate::state::upgrade::Rules;
 
 const ADDED_FIELD_ID: i64 = 102;
 
@@ -38,7 +40,7 @@ impl World {
         let created =
             world.run(Command::Index(IndexCommand::Create(index_command(collection.id, ADDED_FIELD_ID, "added"))));
         let Reply::Index(IndexReply::Created { index_id, .. }) = created else { panic!("{created:?}") };
-        world.task_command(TaskCommand::Start { collection_id: collection.id, index_id });
+        world.task_command(TaskCommand::Start(StartIndex { collection_id: collection.id, index_id }));
         (world, index_id)
     }
 
@@ -74,7 +76,7 @@ fn is_built(field: FieldSchema, metric: &str, log: Binlog) -> bool {
     let schema = CollectionSchema { fields: vec![field], ..CollectionSchema::default() };
     let index_params = vec![store::Property { key: "metric_type".into(), value: metric.into() }];
     let index = store::Index { field_id: ADDED_FIELD_ID, index_params, ..store::Index::default() };
-    IndexCandidate { segment: &segment, files: &files, schema: &schema, index: &index }.is_worth_building(10, 1024)
+    IndexCandidate { segment: &segment, files: &files, schema: &schema, index: &index }.is_worth_building(Rules::at(10), 1024)
 }
 
 #[test]
