@@ -4,6 +4,7 @@ use std::io;
 
 use crate::NodeId;
 use crate::kv::{Batch, Read, Txn};
+use crate::system::FIRST_APPLY_VERSION;
 
 /// The position of a command in the log, and its proposer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,8 +27,11 @@ pub trait Machine: Send + Sync + 'static {
     /// The highest apply version that this binary can execute. A version is used only once all members support it.
     const APPLY_VERSION: u32;
 
-    /// The first apply version at which every member can read log entries with several commands.
-    const BATCHES_SINCE: u32 = 1;
+    /// The lowest apply version that [`Machine::apply`] is called with. A node stops at a command of a lower one.
+    const OLDEST_REPLAYED_VERSION: u32 = FIRST_APPLY_VERSION;
+
+    /// The lowest apply version at which commands are proposed. A majority suffices to raise the version to it.
+    const OLDEST_SERVED_VERSION: u32 = FIRST_APPLY_VERSION;
 
     /// Executes one command and returns its encoded reply. A rejection is also a reply. An `Err` stops the node,
     /// and a restart executes the same command again. So it may only mean that the storage has failed (see
@@ -39,6 +43,12 @@ pub trait Machine: Send + Sync + 'static {
         txn: &mut Txn<'_>,
         events: &mut Vec<Self::Event>,
     ) -> io::Result<Vec<u8>>;
+
+    /// Returns whether the command has the same result at the first apply version as at the oldest replayed one. The
+    /// leaders of older releases write such commands before they raise a new cluster's version.
+    fn is_founding_command(&self, _command: &[u8]) -> bool {
+        false
+    }
 
     /// Returns how many bytes a reply counts toward a batched entry's limit, which decides how many of its commands are
     /// executed. The result must be the same on every node, even if their replies differ.

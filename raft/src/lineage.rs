@@ -10,8 +10,6 @@ use crate::codec;
 use crate::kv::{Batch, Read, Space, Txn};
 use crate::storage::marker::ClusterId;
 
-/// The first apply version (cluster-wide feature version) in which clusters have a lineage.
-pub const LINEAGE_SINCE: u32 = 11;
 /// How many ancestors are kept. Older clusters are assumed to be long gone.
 const ANCESTORS_MAX: usize = 16;
 

@@ -16,7 +16,7 @@ use crate::kv::{Read, Space, Txn};
 use crate::lineage::Lineage;
 use crate::types::NodeId;
 
-pub use roost_machine::system::{FIRST_APPLY_VERSION, apply_version, is_created_since};
+pub use roost_machine::system::{FIRST_APPLY_VERSION, apply_version};
 
 /// A condition that needs attention until an operator or the node itself clears it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -79,7 +79,7 @@ pub enum SystemCommand {
         incarnation: u64,
         apply_version: u32,
     },
-    /// Every member has announced this version, so commands may rely on it from now on.
+    /// Later entries are executed by this version, unless the current one is higher.
     RaiseApplyVersion {
         version: u32,
     },
@@ -95,12 +95,12 @@ pub enum SystemCommand {
         at: u64,
         hash: StateHash,
     },
-    /// Stores a node's enrolment. Requires apply version [`ENROLMENT_SINCE`].
+    /// Stores a node's enrolment.
     Enrol {
         node: NodeId,
         enrolment: Enrolment,
     },
-    /// Stores, once, what tells this cluster from restored copies of it. See [`crate::lineage::LINEAGE_SINCE`].
+    /// Stores, once, what tells this cluster from restored copies of it.
     RecordLineage(Lineage),
 }
 
@@ -128,10 +128,8 @@ pub enum SystemReply {
     Refused(String),
 }
 
-/// The first apply version at which a new cluster records its initial version.
+/// From this apply version on, a new cluster records the version that it began with. The row is in the state hash.
 const INITIAL_VERSION_SINCE: u32 = 10;
-/// The first apply version in which nodes have names.
-pub const ENROLMENT_SINCE: u32 = 10;
 const NODE_PREFIX: &[u8] = b"node/";
 const ENROLMENT_PREFIX: &[u8] = b"enrolment/";
 const ALARM_PREFIX: &[u8] = b"alarm/";
@@ -274,14 +272,14 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_knows_whether_it_began_with_a_version_or_was_upgraded_to_it() {
-        for (raises, expected) in [(&[][..], true), (&[10], true), (&[10, 11], true), (&[9], false), (&[9, 10], false)]
+    fn a_cluster_records_whether_it_began_with_a_version_or_was_upgraded_to_it() {
+        for (raises, expected) in [(&[][..], false), (&[10], true), (&[10, 11], true), (&[9], false), (&[9, 10], false)]
         {
             let mut tables = MemTables::default();
             for version in raises {
                 run(&mut tables, SystemCommand::RaiseApplyVersion { version: *version });
             }
-            assert_eq!(is_created_since(&tables, 10).unwrap(), expected, "{raises:?}");
+            assert_eq!(tables.get(Space::SYSTEM, INITIAL_VERSION_KEY).unwrap().is_some(), expected, "{raises:?}");
         }
     }
 

@@ -124,7 +124,7 @@ pub fn remove(path: &Path) -> io::Result<()> {
 fn lock_exclusive(dir: &Path) -> io::Result<File> {
     const BUSY: &str = "is in use by a running node or by another restore; stop it first";
     let file = lock(dir, FlockOperation::NonBlockingLockExclusive, BUSY)?;
-    // Older versions do not lock the directory, so check the database's lock too.
+    // The file system may not lock directories, so check the database's lock too.
     if is_in_use(dir)? { Err(busy_error(dir, BUSY)) } else { Ok(file) }
 }
 

@@ -39,6 +39,8 @@ pub struct SoloRaftNode {
     pub rejected_count: AtomicU64,
     /// The apply version (feature version) of the oldest member. Commands that need a newer one are rejected.
     pub apply_version_max: AtomicU32,
+    /// Whether the apply version is one that Roost serves at.
+    pub has_served_version: watch::Sender<bool>,
     /// While set, this node has been deposed without knowing it. The value counts the leadership checks that failed.
     pub deposed: Mutex<Option<u64>>,
     /// Simulates a member that has raised NOSPACE.
@@ -92,6 +94,7 @@ impl SoloRaftNode {
             outdated: AtomicBool::new(false),
             rejected_count: AtomicU64::new(0),
             apply_version_max: AtomicU32::new(Roost::APPLY_VERSION),
+            has_served_version: watch::Sender::new(true),
             deposed: Mutex::default(),
             disk_full: AtomicBool::new(false),
             alarms: Mutex::default(),
@@ -127,12 +130,6 @@ impl SoloRaftNode {
         };
         Arc::make_mut(&mut tables.rows).commit(rows);
         tables.publish(events);
-    }
-
-    /// Simulates a cluster that was created with an older apply version.
-    pub fn upgrade_from(&self, older: u32) {
-        self.raise_apply_version(older);
-        self.raise_apply_version(Roost::APPLY_VERSION);
     }
 
     /// Records the version in the tables. Proposals are still applied with the newest version.
@@ -200,6 +197,14 @@ impl RaftNode for SoloRaftNode {
         while let Some(batch) = sweeper.step(tables.rows.as_ref(), apply_version).unwrap() {
             Arc::make_mut(&mut tables.rows).write(&batch);
         }
+    }
+
+    fn has_served_version(&self) -> bool {
+        *self.has_served_version.borrow()
+    }
+
+    async fn wait_for_served_version(&self) {
+        self.has_served_version.subscribe().wait_for(|has_it| *has_it).await.unwrap();
     }
 
     async fn read_barrier(&self, _deadline: Instant) -> Result<u64, RaftNodeError> {

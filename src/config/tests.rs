@@ -259,6 +259,7 @@ fn sizes_windows_limits_and_levels_are_sane() {
     assert_refused("raft: { snapshot_log_bytes: 5 }", &["raft.snapshot_log_bytes: 5 must be from 65536"]);
     let flight = "raft: { max_proposal_bytes_in_flight: 1000 }";
     assert_refused(flight, &["raft.max_proposal_bytes_in_flight: 1000 must be from 4194304"]);
+    assert_refused("raft: { apply_version_max: 11 }", &["raft.apply_version_max: 11 must be at least 12"]);
     assert_refused("raft: { batch_commands_max: 0 }", &["raft.batch_commands_max: 0 must be from 1 to 4096"]);
     let wait = "raft.batch_wait_max_ms: 300 must be less than raft.election_min_ms (300)";
     assert_refused("raft: { batch_wait_max_ms: 300 }", &[wait]);

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use roost_state_machine::limits::{BCRYPT_BYTES_MAX, BCRYPT_COST_RANGE, MAX_NAME_BYTES};
+use roost_state_machine::state::upgrade::OLDEST_SERVED_VERSION;
 use serde_yaml_ng::Value;
 use tracing_subscriber::EnvFilter;
 
@@ -151,6 +152,11 @@ impl Config {
         errors.check(wait < min, "raft.batch_wait_max_ms", || {
             format!("{wait} must be less than raft.election_min_ms ({min})")
         });
+        if let Some(version) = raft.apply_version_max {
+            errors.check(version >= OLDEST_SERVED_VERSION, "raft.apply_version_max", || {
+                format!("{version} must be at least {OLDEST_SERVED_VERSION}, because Roost serves at no lower version")
+            });
+        }
     }
 
     fn check_sizes(&self, errors: &mut ErrorList) {

@@ -265,9 +265,9 @@ async fn clients_do_not_notice_a_leader_that_stops_gracefully() {
     cluster.hash().await;
 }
 
-/// The old nodes' state was computed by a released build, and the new node's state is computed by the current build.
+/// The log of an older release may have entries that the current build cannot replay.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_empty_node_replays_a_released_log_to_the_same_state() {
+async fn an_empty_node_gets_a_snapshot_instead_of_a_released_log() {
     for released in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../released")).unwrap() {
         let archive = released.unwrap().path().join("data.tar.xz");
         let mut cluster = Cluster::prepare(3, enabled());
@@ -288,7 +288,7 @@ async fn an_empty_node_replays_a_released_log_to_the_same_state() {
         promote(&cluster, 4).await;
         cluster.ready().await;
         let status = ctl::run(&[cluster.addrs(4).internal], &["-o", "json", "snapshot", "status"]).await.json();
-        assert!(status["first_log_index"].as_u64().unwrap() <= 1, "{archive:?} was not replayed: {status}");
+        assert!(status["first_log_index"].as_u64().unwrap() > 1, "{archive:?} was replayed: {status}");
         soon("all members have moved", async || {
             (cluster.ctl(&["state", "hash", "--all"]).await.code == 0).then_some(())
         })

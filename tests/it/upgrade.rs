@@ -1,18 +1,25 @@
-//! Tests rolling upgrades of clusters from older versions, under load.
+//! Tests upgrades: node by node from the last release, and with all nodes stopped from older ones.
 
-use std::path::PathBuf;
+use std::fs::File;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use roost_raft::apply::{AppliedPosition, StateHash};
+use roost_raft::kv::{Batch, Space};
+use roost_raft::snapshot::SnapshotReader;
+use roost_raft::storage::engine::Engine;
+use roost_raft::storage::rocks::{RocksBudget, RocksEngine};
+use roost_state_machine::state::Roost;
 use serde_json::Value;
 
-use crate::support::etcd::{EtcdClient, enabled};
+use crate::support::etcd::enabled;
 use crate::support::writers::Writers;
 use crate::support::{Cluster, soon};
 
-/// The last apply version without workers, pchannels and broadcasts.
-const OLD_VERSION: u64 = 5;
+/// The apply version of the last release.
+const PREVIOUS_VERSION: u64 = 12;
 /// Makes a node announce this version to its cluster, like a binary of that version.
-const OFFER_OLD_VERSION: (&str, &str) = ("ROOST_OFFER_APPLY_VERSION", "5");
+const OFFER_VERSION_VAR: &str = "ROOST_OFFER_APPLY_VERSION";
 
 async fn json(cluster: &Cluster, args: &[&str]) -> Option<Value> {
     let args: Vec<&str> = ["-o", "json"].iter().chain(args).copied().collect();
@@ -29,88 +36,42 @@ async fn versions(cluster: &Cluster) -> Option<(u64, Vec<u64>)> {
     in_force.iter().all(|version| *version == in_force[0]).then(|| (in_force[0], supported))
 }
 
-/// Returns the numbers of workers, pchannels and broadcasts in the tables. Finished broadcasts count too.
-async fn rows(cluster: &Cluster) -> Option<[u64; 3]> {
-    let nodes = json(cluster, &["node", "list"]).await?;
-    let channels = json(cluster, &["channel", "list"]).await?;
-    let broadcasts = json(cluster, &["broadcast", "list"]).await?;
-    let broadcasts = broadcasts["pending"].as_u64()? + broadcasts["tombstones"].as_u64()?;
-    Some([nodes["nodes"].as_array()?.len() as u64, channels["channels"].as_array()?.len() as u64, broadcasts])
+/// Waits until the version in force is the one that all nodes support, and returns it.
+async fn settled_version(cluster: &Cluster) -> u64 {
+    soon("the supported version is in force", async || {
+        let (in_force, supported) = versions(cluster).await?;
+        supported.iter().all(|version| *version == in_force).then_some(in_force)
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn workers_appear_when_the_last_node_is_upgraded_and_nothing_is_lost() {
-    let mut settings = enabled();
-    settings.push((OFFER_OLD_VERSION.0, OFFER_OLD_VERSION.1.to_owned()));
-    settings.push(("ROOST_STREAMING_BALANCER_CHECK_INTERVAL_MS", "300".into()));
-    settings.push(("ROOST_STREAMING_BALANCER_MIN_INTERVAL_MS", "0".into()));
-    let mut cluster = Cluster::start_with(3, settings).await;
-    soon("the old version is in force", async || {
-        (versions(&cluster).await? == (OLD_VERSION, vec![OLD_VERSION; 3])).then_some(())
-    })
-    .await;
-    // Nodes with odd numbers register through Roost's API. Nodes with even numbers register through the etcd API, which
-    // an old cluster has too.
-    let sim = cluster.start_sim(9, &["--nodes=2", "--ttl=5", "--register=both"]);
-    let etcd = EtcdClient::new(&cluster.addrs(1).client);
-    soon("a node has written its session key", async || {
-        let keys = etcd.get_prefix("by-dev/meta/session/streamingnode-").await.ok()?;
-        (keys.len() == 1).then_some(())
-    })
-    .await;
-    cluster.client(1).create("before").await.unwrap();
-
-    let ids = cluster.ids();
-    for (upgraded, id) in ids.iter().enumerate() {
-        assert_eq!(rows(&cluster).await, Some([0; 3]), "{upgraded} of 3 nodes are upgraded");
-        cluster.client(*id).create(&format!("meanwhile{upgraded}")).await.unwrap();
-        cluster.stop(*id).await;
-        cluster.node(*id).settings.retain(|(name, _)| *name != OFFER_OLD_VERSION.0);
-        cluster.node(*id).start();
+async fn the_version_rises_when_the_last_node_is_upgraded_and_nothing_is_lost() {
+    let older = (OFFER_VERSION_VAR, PREVIOUS_VERSION.to_string());
+    let mut cluster = Cluster::start_with(3, vec![older.clone()]).await;
+    for id in cluster.ids() {
+        cluster.client(id).create(&format!("before{id}")).await.unwrap();
+        let (in_force, _) = soon("all nodes report a version", async || versions(&cluster).await).await;
+        assert_eq!(in_force, PREVIOUS_VERSION, "node {id} is not upgraded yet");
+        cluster.stop(id).await;
+        cluster.node(id).settings.retain(|(name, _)| *name != OFFER_VERSION_VAR);
+        cluster.node(id).start();
         cluster.ready().await;
-        let known = soon("the node has announced its version", async || {
-            let (in_force, supported) = versions(&cluster).await?;
-            let newer = supported.iter().filter(|version| **version > OLD_VERSION).count();
-            (newer == upgraded + 1 && (newer == 3 || in_force == OLD_VERSION)).then_some(supported)
-        })
-        .await;
-        assert!(known.iter().all(|version| *version >= OLD_VERSION), "{known:?}");
     }
-    soon("the new version is in force", async || {
-        let (in_force, supported) = versions(&cluster).await?;
-        (in_force > OLD_VERSION && supported.iter().all(|version| *version == in_force)).then_some(())
-    })
-    .await;
-    // A session key written under the old version is adopted, and the waiting node registers.
-    soon("both have channels", async || {
-        let nodes = sim.nodes().await.ok()?;
-        let counts: Vec<usize> = nodes.iter().map(|node| node.channels.len()).collect();
-        let [workers, channels, _] = rows(&cluster).await?;
-        // The node that registered through the etcd API is a query node too.
-        ((workers, channels, counts) == (3, 16, vec![8, 8])).then_some(())
-    })
-    .await;
-    cluster.client(1).create("after").await.unwrap();
-    soon("the new collection is broadcast to the nodes", async || (rows(&cluster).await?[2] == 5).then_some(())).await;
-    for id in ids {
-        let names = cluster.client(id).names().await.unwrap();
-        assert_eq!(names, ["after", "before", "meanwhile0", "meanwhile1", "meanwhile2"]);
+    assert!(settled_version(&cluster).await > PREVIOUS_VERSION);
+    for id in cluster.ids() {
+        assert_eq!(cluster.client(id).names().await.unwrap(), ["before1", "before2", "before3"]);
     }
-    assert_eq!(sim.violations().await.unwrap(), [""; 0]);
-    assert_eq!(sim.wals().await.unwrap().violations, [""; 0]);
     cluster.hash().await;
 
     // A downgrade is impossible, because an old binary cannot apply the new Raft log entries.
     cluster.stop(3).await;
-    cluster.node(3).settings.push((OFFER_OLD_VERSION.0, OFFER_OLD_VERSION.1.to_owned()));
+    cluster.node(3).settings.push(older);
     cluster.node(3).start();
     let ended = cluster.node(3).wait_exit(Duration::from_secs(30));
     assert!(!ended.success(), "{ended:?}");
     assert!(cluster.log_of(3).contains("upgrade this node"), "{}", cluster.log_of(3));
 }
-
-/// The latest apply version of the previous release.
-const PREVIOUS_VERSION: u64 = 10;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_node_can_be_downgraded_while_one_node_holds_the_version() {
@@ -128,14 +89,14 @@ async fn every_node_can_be_downgraded_while_one_node_holds_the_version() {
     for id in cluster.ids() {
         cluster.stop(id).await;
         cluster.node(id).settings.retain(|(name, _)| *name != held.0);
-        cluster.node(id).settings.push((OFFER_OLD_VERSION.0, PREVIOUS_VERSION.to_string()));
+        cluster.node(id).settings.push((OFFER_VERSION_VAR, PREVIOUS_VERSION.to_string()));
         cluster.node(id).start();
         cluster.ready().await;
         assert_eq!(cluster.client(id).names().await.unwrap(), ["kept"]);
     }
     for id in cluster.ids() {
         cluster.stop(id).await;
-        cluster.node(id).settings.retain(|(name, _)| *name != OFFER_OLD_VERSION.0);
+        cluster.node(id).settings.retain(|(name, _)| *name != OFFER_VERSION_VAR);
         cluster.node(id).start();
         cluster.ready().await;
     }
@@ -143,28 +104,104 @@ async fn every_node_can_be_downgraded_while_one_node_holds_the_version() {
     soon("the version rises when no node holds it", risen).await;
 }
 
-/// A directory with the binaries of a released build, which are not in the repository.
-const RELEASED_DIR_VAR: &str = "ROOST_RELEASED_PROGRAMS";
+/// A leader of the last release sends a new node its log from the start, with the entries from before the first raise.
+#[test]
+fn the_whole_log_of_each_release_is_replayed_to_the_same_state() {
+    for released in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../released")).unwrap() {
+        let archive = released.unwrap().path().join("data.tar.xz");
+        let home = tempfile::tempdir().unwrap();
+        let mut tar = std::process::Command::new("tar");
+        assert!(tar.arg("-xf").arg(&archive).arg("-C").arg(home.path()).arg("node1/data").status().unwrap().success());
+        let data_dir = home.path().join("node1/data");
+        let released_hash = hash_after_replay(&data_dir, &home.path().join("tail"));
+        clear_state(&data_dir);
+        assert_eq!(hash_after_replay(&data_dir, &home.path().join("all")), released_hash, "{archive:?}");
+    }
+}
+
+fn hash_after_replay(data_dir: &Path, work_dir: &Path) -> StateHash {
+    let replayed = roost_raft::recover::replay(data_dir, work_dir, None, Roost).unwrap();
+    SnapshotReader::open(File::open(replayed.file).unwrap()).unwrap().header().hash
+}
+
+/// Leaves the disk as if it had applied no entry.
+fn clear_state(data_dir: &Path) {
+    let engine = RocksEngine::open(&data_dir.join("db"), RocksBudget::default()).unwrap();
+    let mut batch = Batch::default();
+    for space in Space::REPLICATED {
+        batch.clear_all(space);
+    }
+    AppliedPosition::default().put(&mut batch).unwrap();
+    engine.write(batch).unwrap();
+    engine.sync().unwrap();
+}
+
+/// Returns a cluster whose nodes have the `roostd` of a released build, which is not in the repository, and the current
+/// program.
+fn prepare_released() -> (Cluster, PathBuf) {
+    let released = std::env::var_os("ROOST_RELEASED_PROGRAMS").expect("a directory with a released roostd");
+    let mut cluster = Cluster::prepare(3, enabled());
+    let current = cluster.node(1).program.clone();
+    for id in cluster.ids() {
+        cluster.node(id).program = Path::new(&released).join("roostd");
+    }
+    (cluster, current)
+}
+
+async fn assert_upgraded(cluster: &Cluster, acknowledged: &[String]) {
+    assert!(settled_version(cluster).await > PREVIOUS_VERSION);
+    for id in cluster.ids() {
+        let names = cluster.client(id).names().await.unwrap();
+        assert!(acknowledged.iter().all(|name| names.contains(name)), "node {id}");
+    }
+    cluster.hash().await;
+}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs released binaries: scripts/test --long builds them"]
-async fn released_nodes_are_upgraded_and_downgraded_under_load() {
-    let released = PathBuf::from(std::env::var_os(RELEASED_DIR_VAR).expect("a directory with a released roostd"));
-    let mut cluster = Cluster::prepare(3, enabled());
-    let ids = cluster.ids();
-    let old = released.join("roostd");
-    let current = cluster.node(1).program.clone();
-    for id in &ids {
-        cluster.node(*id).program = old.clone();
+async fn nodes_of_any_release_are_killed_under_load_and_upgraded_at_once() {
+    let (mut cluster, current) = prepare_released();
+    cluster.start_all();
+    cluster.ready().await;
+    settled_version(&cluster).await;
+    let writers = Writers::start(&cluster, &cluster.ids(), 2);
+    soon("writers make progress", async || (writers.count() > 20).then_some(())).await;
+    cluster.kill_all();
+    let acknowledged = writers.finish().await;
+    for id in cluster.ids() {
+        cluster.node(id).program = current.clone();
     }
     cluster.start_all();
     cluster.ready().await;
-    let before = soon("the released version is in force", async || {
-        let (in_force, supported) = versions(&cluster).await?;
-        supported.iter().all(|version| *version == in_force).then_some(in_force)
-    })
-    .await;
-    let held = ("ROOST_RAFT_APPLY_VERSION_MAX", before.to_string());
+    assert_upgraded(&cluster, &acknowledged).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs released binaries: scripts/test --long builds them"]
+async fn nodes_of_the_last_release_found_a_cluster_with_a_current_one() {
+    let (mut cluster, current) = prepare_released();
+    // These two begin, so that the first leader is of the release.
+    cluster.node(1).start();
+    cluster.node(2).start();
+    cluster.ready().await;
+    cluster.node(3).program = current;
+    cluster.node(3).start();
+    cluster.ready().await;
+    cluster.client(3).create("mixed").await.unwrap();
+    assert_eq!(soon("all nodes report a version", async || versions(&cluster).await).await.0, PREVIOUS_VERSION);
+    cluster.hash().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs released binaries: scripts/test --long builds them"]
+async fn nodes_of_the_last_release_are_upgraded_and_downgraded_under_load() {
+    let (mut cluster, current) = prepare_released();
+    let ids = cluster.ids();
+    let old = cluster.node(1).program.clone();
+    cluster.start_all();
+    cluster.ready().await;
+    assert_eq!(settled_version(&cluster).await, PREVIOUS_VERSION);
+    let held = ("ROOST_RAFT_APPLY_VERSION_MAX", PREVIOUS_VERSION.to_string());
     let writers = Writers::start(&cluster, &ids, 2);
     // Halfway through, all nodes run the new binary. They can still be downgraded, because node 1 pins the apply
     // version until the last step.
@@ -191,15 +228,5 @@ async fn released_nodes_are_upgraded_and_downgraded_under_load() {
         }
         cluster.hash().await;
     }
-    let acknowledged = writers.finish().await;
-    soon("the new version is in force", async || {
-        let (in_force, supported) = versions(&cluster).await?;
-        (in_force > before && supported.iter().all(|version| *version == in_force)).then_some(())
-    })
-    .await;
-    for id in ids {
-        let names = cluster.client(id).names().await.unwrap();
-        assert!(acknowledged.iter().all(|name| names.contains(name)), "node {id}");
-    }
-    cluster.hash().await;
+    assert_upgraded(&cluster, &writers.finish().await).await;
 }

@@ -26,8 +26,10 @@ use crate::offload::run_blocking;
 use crate::snapshot::{self, SnapshotData};
 use crate::storage::engine::Engine;
 use crate::storage::wal::WalSyncer;
-use crate::system::{self, SystemCommand};
-use crate::types::{CommandKind, EntryOutcome, LogEntry, LogId, Payload, SnapshotMeta, StoredMembership, TypeConfig};
+use crate::system::{self, FIRST_APPLY_VERSION, SystemCommand};
+use crate::types::{
+    CommandKind, EntryOutcome, LogCommand, LogEntry, LogId, Payload, SnapshotMeta, StoredMembership, TypeConfig,
+};
 
 /// Maximum number of entries in a batch. It bounds memory and the delay of the first reply.
 const BATCH_ENTRIES_MAX: usize = 1024;
@@ -201,6 +203,22 @@ fn check_apply_version<M: Machine>(rows: &dyn Read) -> io::Result<()> {
     )))
 }
 
+/// Returns the version by which a command that was written at `version` is executed, if this binary can execute it.
+fn replay_version<M: Machine>(machine: &M, index: u64, command: &LogCommand, version: u32) -> io::Result<u32> {
+    let oldest = M::OLDEST_REPLAYED_VERSION;
+    if version >= oldest {
+        return Ok(version);
+    }
+    let is_founding = command.kind == CommandKind::App && machine.is_founding_command(&command.data);
+    if version == FIRST_APPLY_VERSION && is_founding {
+        return Ok(oldest);
+    }
+    Err(corrupt(format!(
+        "Raft log entry {index} has apply version {version}, and this binary replays only from {oldest}. Let the \
+         previous release apply it on this disk, or replace this node once the others are upgraded"
+    )))
+}
+
 /// Returns the number of commands in the entry, and whether any of them may be slow.
 fn estimate_cost<M: Machine>(machine: &M, entry: &LogEntry) -> (usize, bool) {
     let Payload::Normal(command) = &entry.payload else { return (1, false) };
@@ -260,7 +278,7 @@ fn execute<M: Machine>(
                 index: entry.index(),
                 term,
                 leader: command.proposer,
-                apply_version: system::apply_version(txn)?,
+                apply_version: replay_version(&shared.machine, entry.index(), command, system::apply_version(txn)?)?,
             };
             let decode_error =
                 |error| corrupt(format!("Raft log entry {} cannot be executed by this binary: {error}", entry.log_id));

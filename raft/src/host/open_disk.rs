@@ -1,11 +1,13 @@
 //! Opens a node's storage at startup, and refuses a disk that is damaged or incomplete.
 
+use std::io;
 use std::sync::Arc;
 
 use super::config::HostConfig;
 use super::row_check::{CheckStatus, RowCheck};
-use crate::apply::StateStore;
+use crate::apply::{AppliedPosition, StateStore};
 use crate::error::HostStartError;
+use crate::kv::{Batch, Space};
 use crate::log::{LogOpenError, LogStore};
 use crate::machine::Machine;
 use crate::network::remove_partial_snapshots;
@@ -14,6 +16,8 @@ use crate::storage::engine::Engine;
 use crate::storage::fence;
 use crate::storage::marker::{self, DiskError, DiskMarker};
 use crate::storage::wal::{SyncMode, WalSyncer, has_mark};
+
+const INHERITED_PURGED_KEY: &[u8] = b"inherited-purged";
 
 pub(super) struct OpenedDisk<M: Machine> {
     /// The disk's identity: the node and cluster that it belongs to.
@@ -54,8 +58,23 @@ impl<M: Machine> OpenedDisk<M> {
             marker::mark_unusable(engine.as_ref(), reason)?;
             return Err(DiskError::Unusable(reason.clone()).into());
         }
+        purge_inherited_log(engine.as_ref(), &log)?;
         Ok(OpenedDisk { marker, wal, log, store, row_check })
     }
+}
+
+/// Purges the applied entries, once for each disk. An older release may have applied entries that this one cannot
+/// replay, so a node that lacks them must get a snapshot.
+fn purge_inherited_log(engine: &dyn Engine, log: &LogStore) -> io::Result<()> {
+    if engine.get(Space::META, INHERITED_PURGED_KEY)?.is_some() {
+        return Ok(());
+    }
+    if let Some(applied) = AppliedPosition::read(engine)?.applied {
+        log.purge_to(applied)?;
+    }
+    let mut batch = Batch::default();
+    batch.put(Space::META, INHERITED_PURGED_KEY, Vec::new());
+    engine.write(batch)
 }
 
 /// Converts a Raft startup failure. It consults the engine, because Raft's error hides whether the disk is damaged.

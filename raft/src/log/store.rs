@@ -163,6 +163,25 @@ impl LogStore {
         by_bytes.max(by_count)
     }
 
+    /// Leaves the rows in place until whole SST files can be dropped. Tombstones would make compaction rewrite all
+    /// retained entries.
+    pub fn purge_to(&self, log_id: LogId) -> io::Result<()> {
+        let mut batch = Batch::default();
+        if self.state.lock().last.is_none_or(|last| last.index() <= log_id.index()) {
+            // An installed snapshot may belong to another history than the entries, so none of them is kept.
+            batch.clear_all(Space::LOG);
+        }
+        mark_purged(&mut batch, log_id)?;
+        self.engine.write(batch)?;
+        failpoint::point("log.purged");
+        let mut state = self.state.lock();
+        state.cache.purge(log_id.index());
+        state.growth.record_purge(log_id.index());
+        state.purged = Some(log_id);
+        state.last = state.last.max(Some(log_id));
+        Ok(())
+    }
+
     /// Frees the disk space of purged entries.
     pub fn reclaim(&self) -> io::Result<()> {
         let purged = self.state.lock().purged;
@@ -361,22 +380,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         Ok(())
     }
 
-    /// Leaves the rows in place until whole SST files can be dropped. Tombstones would make compaction rewrite all
-    /// retained entries.
     async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
-        let mut batch = Batch::default();
-        if self.state.lock().last.is_none_or(|last| last.index() <= log_id.index()) {
-            // An installed snapshot may belong to another history than the entries, so none of them is kept.
-            batch.clear_all(Space::LOG);
-        }
-        mark_purged(&mut batch, log_id)?;
-        self.engine.write(batch)?;
-        failpoint::point("log.purged");
-        let mut state = self.state.lock();
-        state.cache.purge(log_id.index());
-        state.growth.record_purge(log_id.index());
-        state.purged = Some(log_id);
-        state.last = state.last.max(Some(log_id));
-        Ok(())
+        self.purge_to(log_id)
     }
 }

@@ -167,12 +167,12 @@ impl PeerClient {
     }
 
     /// Fails if the peer is unreachable or rejects this node. Uses `StateHash`, which is read-only and verifies all
-    /// identity claims. Version 0.1.0 lacks that RPC, so `Unimplemented` counts as success.
+    /// identity claims.
     pub(crate) async fn probe(&self) -> Result<(), Status> {
         let mut rpc = self.rpc()?;
         let call = rpc.state_hash(self.sign(StateHashRequest { at: 0 }));
         match tokio::time::timeout(self.transport.stall_timeout, call).await {
-            Ok(Err(status)) if !matches!(status.code(), Code::NotFound | Code::Unimplemented) => Err(status),
+            Ok(Err(status)) if status.code() != Code::NotFound => Err(status),
             Ok(_) => Ok(()),
             Err(_) => Err(Status::unavailable("no answer in time")),
         }

@@ -100,6 +100,7 @@ impl RunningTasks {
         let body = task.clone();
         let handle = self.set.spawn(async move {
             tokio::time::sleep(delay).await;
+            leader.raft().wait_for_served_version().await;
             if !body.starts_at_election() {
                 leader.wait_clock_verified().await;
             }
@@ -211,6 +212,20 @@ mod tests {
         let mut later = [steps.recv().await, steps.recv().await, steps.recv().await];
         later.sort_unstable();
         assert_eq!(later, [(false, "proposed"), (false, "started"), (true, "proposed")].map(Some));
+        running.abort();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn no_task_starts_below_the_served_apply_version() {
+        let raft = SoloRaftNode::new();
+        let (sender, mut steps) = mpsc::unbounded_channel();
+        let task = Arc::new(ProposingTask { is_early: true, steps: sender });
+        raft.has_served_version.send_replace(false);
+        raft.lead(1);
+        let running = tokio::spawn(run(Proposer::new(raft.clone(), unverified_clock()), vec![task]));
+        assert!(tokio::time::timeout(Duration::from_secs(60), steps.recv()).await.is_err());
+        raft.has_served_version.send_replace(true);
+        assert_eq!(steps.recv().await, Some((true, "started")));
         running.abort();
     }
 

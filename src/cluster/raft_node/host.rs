@@ -12,7 +12,7 @@ use roost_raft::types::{Leadership, Member};
 use roost_state_machine::state::{Roost, View};
 use tokio::sync::watch;
 
-use super::{AppliedCommand, ChangeFeed, ClusterMember, Proposal, RaftNode, RaftNodeError, removal_message};
+use super::{AppliedCommand, ChangeFeed, ClusterMember, NO_SERVED_VERSION, Proposal, RaftNode, RaftNodeError, removal_message};
 
 /// The production `RaftNode`.
 #[derive(Clone)]
@@ -42,7 +42,19 @@ impl RaftNode for HostRaftNode {
 
     async fn read_barrier(&self, deadline: Instant) -> Result<u64, RaftNodeError> {
         let _phase = trace::enter(CallPhase::ReadBarrier);
+        if !self.has_served_version() {
+            let waiting = tokio::time::timeout_at(deadline.into(), self.wait_for_served_version());
+            waiting.await.map_err(|_| RaftNodeError::NoQuorum(NO_SERVED_VERSION.to_owned()))?;
+        }
         Ok(self.host.read_barrier(deadline.into()).await?)
+    }
+
+    fn has_served_version(&self) -> bool {
+        self.host.has_served_version()
+    }
+
+    async fn wait_for_served_version(&self) {
+        self.host.wait_for_served_version().await;
     }
 
     async fn can_reach_leader(&self, deadline: Instant) -> bool {

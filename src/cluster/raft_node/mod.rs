@@ -19,6 +19,10 @@ pub use feed::{ChangeFeed, EventBatch, StateChange};
 pub use host::HostRaftNode;
 pub use removal::{log_when_removed, removal_message};
 
+/// Why a node does not serve while [`RaftNode::has_served_version`] is false.
+pub const NO_SERVED_VERSION: &str =
+    "the cluster is new or being upgraded, and waits for a leader and a majority of voters to raise its apply version";
+
 /// Converts the cluster's id to the number that etcd's protocol requires. It is equal on every node, and never 0.
 pub fn numeric_cluster_id(cluster_id: &str) -> u64 {
     let hash = blake3::derive_key("roost 2026 etcd cluster id v1", cluster_id.as_bytes());
@@ -77,6 +81,14 @@ pub trait RaftNode: Send + Sync + 'static {
     async fn commit(&self, proposal: Proposal) -> Result<(), RaftNodeError> {
         self.propose(proposal).await.map(drop)
     }
+
+    /// Returns whether the apply version is one that Roost serves at. Until then there are no proposals, linearizable
+    /// reads or leader tasks. A new cluster and the disks of an older release reach it just after their first election.
+    fn has_served_version(&self) -> bool {
+        true
+    }
+
+    async fn wait_for_served_version(&self) {}
 
     /// Returns the applied index once [`RaftNode::view`] shows everything that was acknowledged before this call.
     async fn read_barrier(&self, deadline: Instant) -> Result<u64, RaftNodeError>;

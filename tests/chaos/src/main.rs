@@ -89,7 +89,7 @@ struct Options {
     /// The server under test. `roostctl` must be beside it.
     #[arg(long, value_name = "FILE", env = "CHAOS_ROOSTD")]
     roostd: PathBuf,
-    /// Directory with the roostd of a released version. The run begins with it and upgrades node by node.
+    /// Directory with the roostd of the last release. The run begins with it and upgrades node by node.
     #[arg(long, value_name = "DIRECTORY", env = "ROOST_RELEASED_PROGRAMS")]
     released: Option<PathBuf>,
     /// Program for simulated worker nodes; without it there are none.

@@ -110,8 +110,8 @@ async fn a_caller_needs_a_trusted_address_a_login_at_some_node_and_the_id_of_the
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_of_an_old_release_is_as_closed_as_a_new_one_until_a_setting_opens_it() {
-    let mut cluster = start(1, [trusted_network(), vec![("ROOST_RAFT_APPLY_VERSION_MAX", "9".into())]].concat()).await;
+async fn a_cluster_is_closed_to_the_neighbours_of_milvus_until_a_setting_opens_it() {
+    let mut cluster = start(1, trusted_network()).await;
     let at = cluster.addrs(1);
     let id = Process::log_in(OUTSIDER, &at.client, SECRET).await.coordinator_id().await;
     assert!(cluster.ctl(&["member", "list"]).await.stderr.contains("secret"));

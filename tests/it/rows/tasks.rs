@@ -62,8 +62,8 @@ impl TestEnv {
     }
 
     /// Flushes rows whose sorts fail, because their files are missing. Returns one of their segments.
-    async fn with_failing_sorts(settings: Settings) -> (Self, i64) {
-        let mut env = TestEnv::start_with(settings, SESSION_S).await;
+    async fn with_failing_sorts() -> (Self, i64) {
+        let mut env = TestEnv::start_with(Settings::new(), SESSION_S).await;
         env.create_index().await;
         env.set_role_power("datanode", Power::Stopped).await;
         env.insert(0..3000, 0).await;
@@ -88,7 +88,7 @@ impl TestEnv {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn operators_and_clients_see_why_a_task_fails() {
-    let (mut env, unsorted) = TestEnv::with_failing_sorts(Settings::new()).await;
+    let (mut env, unsorted) = TestEnv::with_failing_sorts().await;
     env.wait_for_output("health", &["the sort of segment", "times, last on data node", NO_FILE]).await;
     env.cluster.wait_for_problem("tasks_failing").await;
     env.wait_for_output(&format!("segment explain {unsorted}"), &["times, last on data node", NO_FILE]).await;
@@ -113,7 +113,7 @@ async fn operators_and_clients_see_why_a_task_fails() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn operators_list_and_cancel_tasks() {
-    let (mut env, unsorted) = TestEnv::with_failing_sorts(Settings::new()).await;
+    let (mut env, unsorted) = TestEnv::with_failing_sorts().await;
     env.wait_for_output(&format!("task list --collection {NAME}"), &["sort", &unsorted.to_string(), NO_FILE]).await;
     let slow_down = async |env: &TestEnv, slow_ms| {
         env.set_role_knobs("datanode", Knobs { slow_ms, ..Knobs::default() }).await;
@@ -129,20 +129,6 @@ async fn operators_list_and_cancel_tasks() {
     let missing = env.cluster.ctl(&["-y", "task", "cancel", "7"]).await;
     assert!(missing.code != 0 && missing.stderr.contains("task 7 does not exist"), "{}", missing.stderr);
     slow_down(&env, 0).await;
-    env.hide_binlogs(false);
-    env.wait_indexed(3000).await;
-    env.finish().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn failed_tasks_are_repeated_during_an_upgrade() {
-    let settings = vec![("ROOST_RAFT_APPLY_VERSION_MAX", "9".to_owned())];
-    let (mut env, unsorted) = TestEnv::with_failing_sorts(settings).await;
-    eventually("the sort has failed", TIMEOUT, async || {
-        let details = env.ctl(&format!("segment show {unsorted}")).await;
-        (details["tasks"][0]["attempt"].as_i64()? > 2).then_some(())
-    })
-    .await;
     env.hide_binlogs(false);
     env.wait_indexed(3000).await;
     env.finish().await;
@@ -206,7 +192,7 @@ async fn existing_segments_follow_added_fields() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_compaction_does_not_wait_for_sorts_that_keep_failing() {
-    let (mut env, _) = TestEnv::with_failing_sorts(Vec::new()).await;
+    let (mut env, _) = TestEnv::with_failing_sorts().await;
     let request = ManualCompactionRequest { collection_id: env.collection_id, ..Default::default() };
     let id = call!(env, milvus.manual_compaction(request)).compaction_id;
     eventually("the compaction ends", TIMEOUT, async || {

@@ -9,6 +9,7 @@ use futures::StreamExt;
 use parking_lot::Mutex;
 use roost_raft::Host;
 use roost_raft::host::{HostConfig, HostEnvironment};
+use roost_raft::machine::Machine;
 use roost_raft::network::{BoxedIo, Dialer, demux};
 use roost_raft::random;
 use roost_raft::storage::mem::MemEngine;
@@ -32,7 +33,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum number of bytes in flight.
 const IN_FLIGHT_BYTES: usize = 64 << 10;
 
-pub type SimulatedHost = Arc<Host<TestMachine>>;
+pub type SimulatedHost<M = TestMachine> = Arc<Host<M>>;
 
 /// An engine, and its directory for other files.
 #[derive(Clone)]
@@ -146,14 +147,14 @@ impl Network {
 }
 
 /// Running nodes `1..`, and the network between them.
-pub struct SimulatedCluster {
-    pub hosts: BTreeMap<NodeId, SimulatedHost>,
+pub struct SimulatedCluster<M: Machine = TestMachine> {
+    pub hosts: BTreeMap<NodeId, SimulatedHost<M>>,
     pub network: Network,
 }
 
-impl SimulatedCluster {
+impl<M: Machine> SimulatedCluster<M> {
     /// Returns the leader, once a quorum has confirmed it.
-    pub async fn leader(&self) -> SimulatedHost {
+    pub async fn leader(&self) -> SimulatedHost<M> {
         eventually(async || {
             let leading = self.hosts.values().filter(|host| host.leadership().borrow().is_self);
             let newest = leading.max_by_key(|host| host.leadership().borrow().term)?;
@@ -188,12 +189,21 @@ pub fn run<T: Send + 'static>(
     tune: fn(&mut HostConfig),
     test: impl AsyncFnOnce(SimulatedCluster) -> T + Send + 'static,
 ) -> T {
+    run_machine(TestMachine, disks, tune, test)
+}
+
+pub fn run_machine<M: Machine + Copy, T: Send + 'static>(
+    machine: M,
+    disks: Vec<Disk>,
+    tune: fn(&mut HostConfig),
+    test: impl AsyncFnOnce(SimulatedCluster<M>) -> T + Send + 'static,
+) -> T {
     let (sender, done) = mpsc::channel();
     let simulation = std::thread::spawn(move || {
         // The same seed makes elections the same in every run.
         random::seed(1);
         let runtime = Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
-        let result = runtime.block_on(async { test(start(disks, tune).await).await });
+        let result = runtime.block_on(async { test(start(machine, disks, tune).await).await });
         // After a timeout, the receiver is gone.
         let _ = sender.send(result);
     });
@@ -206,7 +216,7 @@ pub fn run<T: Send + 'static>(
     }
 }
 
-async fn start(disks: Vec<Disk>, tune: fn(&mut HostConfig)) -> SimulatedCluster {
+async fn start<M: Machine + Copy>(machine: M, disks: Vec<Disk>, tune: fn(&mut HostConfig)) -> SimulatedCluster<M> {
     let network = Network::default();
     let nodes = || 1..=disks.len() as NodeId;
     let members: BTreeMap<NodeId, Member> =
@@ -216,7 +226,7 @@ async fn start(disks: Vec<Disk>, tune: fn(&mut HostConfig)) -> SimulatedCluster 
         let mut config = HostConfig::new(id, disk.dir.path().into(), members.clone(), "test secret");
         (config.min_free_bytes, config.ballast_bytes) = (0, 0);
         tune(&mut config);
-        let host = Host::start_in(disk.environment(network.dial(id)), config, TestMachine).await.unwrap();
+        let host = Host::start_in(disk.environment(network.dial(id)), config, machine).await.unwrap();
         let accepted = UnboundedReceiverStream::new(network.listen(id)).map(Ok::<_, io::Error>);
         let arrivals = demux(accepted, host.append_service());
         tokio::spawn(Server::builder().add_service(host.peer_service()).serve_with_incoming(arrivals));

@@ -1,5 +1,6 @@
 //! Rejects calls during a metadata import from Milvus, when the state is incomplete, and after an export, when Milvus
-//! owns it. At other times the check is one atomic load. The state machine has its own gate in `apply`.
+//! owns it. The state machine has its own gate for these in `apply`. Calls are also rejected until the apply version is
+//! one that Roost serves at.
 
 use std::io;
 use std::sync::Arc;
@@ -7,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use http::{Request, Response};
-use roost_cluster::raft_node::{RaftNode, StateChange};
+use roost_cluster::raft_node::{NO_SERVED_VERSION, RaftNode, StateChange};
 use roost_cluster::rpc::{Dispatch, HttpService, Middleware, call_local};
 use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::migration::Import;
@@ -18,7 +19,7 @@ use tonic::body::Body;
 use super::dispatch::Ingress;
 use super::rest;
 
-/// Path prefixes that are served during an import. Operators and peers need them, and they expose no imported data.
+/// Path prefixes that pass the closed gate. Operators and peers need them, and they expose no imported data.
 pub(in crate::server) const ALLOWED_PREFIXES: [&str; 11] = [
     "/roost.migration.v1.Migration/",
     "/roost.admin.v1.Admin/",
@@ -86,13 +87,16 @@ impl ImportGate {
     }
 
     fn is_closed(&self) -> bool {
-        self.is_closed.load(Ordering::Acquire)
+        self.is_closed.load(Ordering::Acquire) || !self.raft.has_served_version()
     }
 
-    /// Returns `None` if the import has ended. Catches up first: once a caller has seen the end, every node must serve.
+    /// Returns `None` if the gate has opened. Catches up first: once a caller has seen that, every node must serve.
     async fn rejection(&self) -> Option<Rejection> {
         // Without a leader, this node's own state decides.
         let _ = self.raft.read_barrier(Instant::now() + CATCH_UP_TIMEOUT).await;
+        if !self.raft.has_served_version() {
+            return Some(Rejection::NotReady { detail: NO_SERVED_VERSION.to_owned() });
+        }
         match self.import() {
             Ok(import) => import.blocks_serving().then(|| import.not_ready()),
             Err(error) => Some(Rejection::Internal { detail: format!("cannot read the tables: {error}") }),

@@ -51,6 +51,22 @@ async fn a_large_range_is_read_up_to_a_third_of_the_budget() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn only_operators_are_served_below_the_served_apply_version() {
+    let nodes = cluster().await;
+    let serializable = || RangeRequest { serializable: true, ..get("key") };
+    for node in &nodes {
+        node.raft.has_served_version.send_replace(false);
+        let refused = kv(node).await.range(serializable()).await.unwrap_err();
+        assert!(refused.code() == Code::Unavailable && refused.message().contains("apply version"), "{refused}");
+        assert_eq!(node.health.not_ready_reasons(), [roost_cluster::raft_node::NO_SERVED_VERSION]);
+        let status = roost_state_machine::pb::admin::StatusRequest::default();
+        AdminClient::new(dial(&node.internal).await).status(status).await.unwrap();
+        node.raft.has_served_version.send_replace(true);
+        kv(node).await.range(serializable()).await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn any_node_serves_the_key_space() {
     let nodes = cluster().await;
     let mut revision = 1;

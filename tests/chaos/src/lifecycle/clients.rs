@@ -151,10 +151,6 @@ impl World<'_> {
 
     pub async fn import(&mut self, folder: &str) -> Result<()> {
         let job = self.submit_import(folder).await?;
-        // Before apply version 12 a busy delegator cannot switch to the target that has the imported rows.
-        if self.has_busy_workers && self.has_older_version() {
-            self.heal_workers().await?;
-        }
         self.await_import(job).await
     }
 

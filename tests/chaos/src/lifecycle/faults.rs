@@ -323,7 +323,7 @@ impl World<'_> {
             self.sim.set_knobs(number, Knobs::default()).await?;
         }
         self.configure_streaming_nodes().await?;
-        (self.has_troubled_workers, self.has_busy_workers) = (false, false);
+        self.has_troubled_workers = false;
         self.set_worker_power(Power::Running).await
     }
 

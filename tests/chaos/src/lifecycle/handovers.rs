@@ -60,8 +60,6 @@ impl World<'_> {
             return Ok(());
         }
         let backup = self.usable_backup().await?;
-        // Below apply version 12 a second restore repeats channel terms. Unlike Milvus, simulated WALs refuse them.
-        let skipped = skipped.filter(|_| !(backup.has_older_version && self.was_restored));
         (self.is_version_stuck, self.was_restored) = (backup.has_older_version && skipped.is_some(), true);
         self.set_worker_power(Power::Crashed).await?;
         let last_timestamp = self.timestamp().await?;

@@ -105,7 +105,6 @@ impl World<'_> {
     }
 
     async fn overload(&mut self, numbers: &[u32]) -> Result<()> {
-        self.has_busy_workers = true;
         for number in numbers {
             self.sim.set_knobs(*number, Knobs { slow_ms: OVERLOAD_DELAY_MS, ..Knobs::default() }).await?;
         }

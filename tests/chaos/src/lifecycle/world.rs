@@ -84,8 +84,6 @@ pub struct World<'t> {
     /// The directories that hold earlier copies of the disks, by node.
     pub volume_copies: BTreeMap<usize, PathBuf>,
     pub has_troubled_workers: bool,
-    /// Whether their trouble is that they answer slowly.
-    pub has_busy_workers: bool,
     pub have_clocks_jumped: bool,
     pub runs_milvus_3: bool,
     pub writes_v3: bool,
@@ -115,7 +113,6 @@ impl<'t> World<'t> {
             was_restored: false,
             volume_copies: BTreeMap::new(),
             has_troubled_workers: false,
-            has_busy_workers: false,
             have_clocks_jumped: false,
             runs_milvus_3: false,
             writes_v3: false,

@@ -1,4 +1,4 @@
-//! A rolling upgrade from a released version, one stage at a time. Other faults are injected between the stages.
+//! A rolling upgrade from the last release, one stage at a time. Other faults are injected between the stages.
 
 use std::time::Duration;
 
