@@ -1,4 +1,4 @@
-//! Compiles the third-party protobuf files without protoc. The `core` and `raft` crates compile Roost's own, in roost/.
+//! Compiles the third-party protobuf files without protoc. The state machine and `raft` compile Roost's own, in roost/.
 mod generator;
 
 use std::error::Error;

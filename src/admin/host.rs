@@ -15,8 +15,8 @@ use roost_raft::machine::Machine;
 use roost_raft::system::{self, AlarmKind};
 use roost_raft::types::Member;
 use roost_state_machine::pb::admin;
-use roost_state_machine::state::Command;
-use roost_state_machine::state::engine::invariant::{ALARM, DisarmAlarm};
+use roost_state_machine::state::engine::disarm::DisarmAlarm;
+use roost_state_machine::state::engine::invariant::ALARM;
 
 use super::node::{AdminNode, SnapshotSource};
 use super::vitals::VitalsSource;
@@ -49,7 +49,7 @@ impl<M: Machine> HostNode<M> {
         // A new leader may propose only after it has checked that its wall clock has not jumped ahead.
         let ready = tokio::time::timeout(limits::CLOCK_VERIFY_TIMEOUT, self.proposer.wait_clock_verified(term)).await;
         ready.map_err(|_| AdminError::NotLeader("this node has only just begun to lead".into()))?;
-        let result = self.proposer.propose_internal(term, Command::Disarm(DisarmAlarm { command })).await;
+        let result = self.proposer.propose_internal(term, DisarmAlarm { command }).await;
         result.map(drop).map_err(|error| AdminError::Failed(error.to_string()))
     }
 }

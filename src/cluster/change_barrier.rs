@@ -1,6 +1,6 @@
 //! Delays the response to a catalog change until the change has reached the WAL and the proxies that depend on it.
 
-use roost_state_machine::state::{Command, CreatePartition, DropPartition, Reply};
+use roost_state_machine::state::{Apply, Command, CreatePartition, DropPartition, Flags, Reply};
 
 use crate::call::Call;
 use crate::call_error::CallError;
@@ -36,7 +36,7 @@ impl BarrierScope {
             | Command::DropPartition(DropPartition { database, collection, .. }) => {
                 Some(BarrierScope::Partition { database: database.clone(), collection: collection.clone(), id: None })
             }
-            other => other.is_sent_to_secondaries().then_some(BarrierScope::ProxyCaches),
+            other => other.flags().contains(Flags::CATALOG).then_some(BarrierScope::ProxyCaches),
         }
     }
 

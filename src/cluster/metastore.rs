@@ -10,14 +10,15 @@ use roost_platform::process::backoff::Backoff;
 use roost_state_machine::error::Rejection;
 use roost_state_machine::limits;
 use roost_state_machine::state::cluster::backup::removals;
-use roost_state_machine::state::{Command, Reply, View};
+use roost_state_machine::state::upgrade::OLDEST_SERVED_VERSION;
+use roost_state_machine::state::{Apply, Command, Reply, StoredReply, View};
 use tokio::sync::Semaphore;
 
 use crate::call::Call;
 use crate::call_error::CallError;
 use crate::change_barrier::{BarrierScope, ChangeBarrier};
 use crate::leader::tso::{self, TsoAllocator};
-use crate::proposer::{Proposer, decode_reply};
+use crate::proposer::{Proposer, decode_reply, own_reply};
 use crate::raft_node::RaftNode;
 use crate::removal_record::RemovalRecord;
 
@@ -105,13 +106,12 @@ impl Metastore {
     }
 
     /// Proposes a command, and waits until it is applied and has reached the WAL and proxies that depend on it. Must
-    /// run on the leader. `extract` matches the expected reply variant; any other reply is an internal error.
-    pub async fn propose<T>(
-        &self,
-        call: &Call,
-        command: Command,
-        extract: impl FnOnce(Reply) -> Result<T, Reply>,
-    ) -> Result<T, CallError> {
+    /// run on the leader.
+    pub async fn propose<C: Apply + Into<Command>>(&self, call: &Call, command: C) -> Result<C::Reply, CallError> {
+        own_reply(self.execute_until_usable(call, command.into()).await?)
+    }
+
+    async fn execute_until_usable(&self, call: &Call, command: Command) -> Result<Reply, CallError> {
         let scope = BarrierScope::from_command(&command);
         let is_removal = removals::is_removal(&command);
         let reply = self.execute(call, command).await?;
@@ -121,17 +121,12 @@ impl Metastore {
         if is_removal {
             self.removal_record.wait(self.raft.as_ref(), call).await?;
         }
-        extract_reply(reply, extract)
+        Ok(reply)
     }
 
     /// Like [`Self::propose`], but returns once applied. Call [`Self::wait_until_usable`] after a change's last step.
-    pub async fn commit<T>(
-        &self,
-        call: &Call,
-        command: Command,
-        extract: impl FnOnce(Reply) -> Result<T, Reply>,
-    ) -> Result<T, CallError> {
-        extract_reply(self.execute(call, command).await?, extract)
+    pub async fn commit<C: Apply + Into<Command>>(&self, call: &Call, command: C) -> Result<C::Reply, CallError> {
+        own_reply(self.execute(call, command.into()).await?)
     }
 
     /// Waits until an applied change has reached the WAL and the proxies. Must run on the leader.
@@ -144,12 +139,7 @@ impl Metastore {
 
     /// Rejects a call based on the current state, without proposing. Must run on the leader. If an earlier attempt of
     /// the same call was already applied, returns the reply that the state machine stored for retries instead.
-    pub async fn reject<T>(
-        &self,
-        call: &Call,
-        rejection: Rejection,
-        extract: impl FnOnce(Reply) -> Result<T, Reply>,
-    ) -> Result<T, CallError> {
+    pub async fn reject<R: StoredReply>(&self, call: &Call, rejection: Rejection) -> Result<R, CallError> {
         let reply = self.stored_reply(call, rejection).await?;
         if let Some(scope) = BarrierScope::from_reply(&reply) {
             self.wait_until_usable(call, &scope).await?;
@@ -157,7 +147,7 @@ impl Metastore {
         if matches!(reply, Reply::AccessChanged) {
             self.removal_record.wait(self.raft.as_ref(), call).await?;
         }
-        extract_reply(reply, extract)
+        own_reply(reply)
     }
 
     /// Returns the reply to an earlier attempt of this call, or else `rejection`.
@@ -169,8 +159,6 @@ impl Metastore {
     /// Executes a command, and retries for a while if some members do not support it yet. That is the case shortly
     /// after a cluster is created, and while it is upgraded.
     async fn execute(&self, call: &Call, command: Command) -> Result<Reply, CallError> {
-        // The apply version is the cluster-wide feature version. Every member supports the first one.
-        const BASE_APPLY_VERSION: u32 = 1;
         let _reservation = match &self.limit {
             None => None,
             Some(limit) => match limit.reserve(self, call, &command).await {
@@ -179,7 +167,7 @@ impl Metastore {
                 reserved => Some(reserved?),
             },
         };
-        if command.min_apply_version() == BASE_APPLY_VERSION {
+        if command.flags().min_apply_version() == OLDEST_SERVED_VERSION {
             return self.proposer.propose(call, command).await;
         }
         let retry_until = call.deadline.min(Instant::now() + UPGRADE_TIMEOUT);
@@ -250,23 +238,3 @@ impl Metastore {
         }
     }
 }
-
-fn extract_reply<T>(reply: Reply, extract: impl FnOnce(Reply) -> Result<T, Reply>) -> Result<T, CallError> {
-    extract(reply).map_err(|reply| {
-        tracing::error!(?reply, "unexpected reply type for a command");
-        Rejection::Internal { detail: "unexpected reply of the state machine".into() }.into()
-    })
-}
-
-/// Extracts one reply variant for [`Metastore::propose`]: `reply!(Reply::IdsAllocated { first, .. } => first)`.
-#[macro_export]
-macro_rules! reply {
-    ($pattern:pat => $value:expr) => {
-        |reply| match reply {
-            $pattern => Ok($value),
-            other => Err(other),
-        }
-    };
-}
-
-pub use reply;

@@ -10,7 +10,7 @@ use roost_state_machine::error::Rejection;
 use roost_state_machine::limits;
 use roost_state_machine::state::engine::codec::CodecError;
 use roost_state_machine::state::engine::invariant;
-use roost_state_machine::state::{Command, Entry, Reply, RequestId};
+use roost_state_machine::state::{Apply, Command, Entry, Flags, Reply, RequestId, StoredReply};
 
 use crate::call::Call;
 use crate::call_error::CallError;
@@ -38,7 +38,11 @@ impl Proposer {
     }
 
     /// Executes `command` on behalf of `call`. The call's request id makes retries safe.
-    pub async fn propose(&self, call: &Call, command: Command) -> Result<Reply, CallError> {
+    pub async fn propose<C: Apply + Into<Command>>(&self, call: &Call, command: C) -> Result<C::Reply, CallError> {
+        own_reply(self.propose_any(call, command.into()).await?)
+    }
+
+    async fn propose_any(&self, call: &Call, command: Command) -> Result<Reply, CallError> {
         let reply = decode(&self.execute(call, command).await?)?;
         // The caller must still get the rejection in time.
         let budget = call.deadline.saturating_duration_since(std::time::Instant::now()) / 2;
@@ -58,7 +62,7 @@ impl Proposer {
             source: call.source.clone(),
             command,
         };
-        let is_urgent = entry.command.frees_space() || entry.command.is_registration();
+        let is_urgent = entry.command.flags().contains(Flags::FREES_SPACE) || entry.command.is_registration();
         let proposal = build_proposal(&entry, is_urgent, Some(term))?;
         match tokio::time::timeout_at(call.deadline.into(), self.raft.propose(proposal)).await {
             Ok(applied) => Ok(applied?.reply),
@@ -97,7 +101,15 @@ impl Proposer {
     }
 
     /// Executes an idempotent command, fenced by `term`. The clock must be verified, which `Leader::propose` ensures.
-    pub async fn propose_internal(&self, term: u64, command: Command) -> Result<Reply, CallError> {
+    pub async fn propose_internal<C: Apply + Into<Command>>(
+        &self,
+        term: u64,
+        command: C,
+    ) -> Result<C::Reply, CallError> {
+        own_reply(self.propose_any_internal(term, command.into()).await?)
+    }
+
+    async fn propose_any_internal(&self, term: u64, command: Command) -> Result<Reply, CallError> {
         let applied = with_timeout(self.raft.propose(self.internal_proposal(term, command)?)).await?;
         let reply = decode(&applied.reply)?;
         delay_if_broken(&reply, BROKEN_INVARIANT_DELAY).await;
@@ -120,7 +132,7 @@ impl Proposer {
 
 /// Returns the id by which the state machine deduplicates retries. Without it, a command could be applied twice.
 fn request_id(call: &Call, command: &Command) -> Result<Option<RequestId>, Rejection> {
-    if command.is_idempotent() {
+    if command.flags().contains(Flags::IDEMPOTENT) {
         return Ok(None);
     }
     let detail = || format!("{} came without a request id; nothing was done", command.name());
@@ -145,11 +157,21 @@ fn build_proposal(entry: &Entry, urgent: bool, term: Option<u64>) -> Result<Prop
         CodecError::TooLong { .. } => Rejection::ParameterTooLarge { detail: format!("the command is {error}") },
         error => Rejection::Internal { detail: format!("cannot encode: {error}") },
     })?;
-    Ok(Proposal { command, min_apply_version: entry.command.min_apply_version(), urgent, term })
+    Ok(Proposal { command, min_apply_version: entry.command.flags().min_apply_version(), urgent, term })
 }
 
 pub fn decode_reply(reply: &[u8]) -> Result<Reply, CallError> {
     into_result(decode(reply)?)
+}
+
+/// Returns a reply as its command's own type. Only a request id that two different commands have used can fail this.
+pub fn own_reply<R: StoredReply>(reply: Reply) -> Result<R, CallError> {
+    R::from_stored(reply).map_err(foreign_reply)
+}
+
+fn foreign_reply(reply: Reply) -> CallError {
+    tracing::error!(?reply, "a command got the reply of another");
+    Rejection::Internal { detail: "unexpected reply of the state machine".into() }.into()
 }
 
 fn into_result(reply: Reply) -> Result<Reply, CallError> {
@@ -170,6 +192,7 @@ fn decode(reply: &[u8]) -> Result<Reply, CallError> {
 
 #[cfg(test)]
 mod tests {
+    use roost_state_machine::state::data::segment::SweepChannel;
     use roost_state_machine::state::testing::alloc;
 
     use super::*;
@@ -179,7 +202,7 @@ mod tests {
     fn a_call_without_a_request_id_proposes_only_what_may_be_repeated() {
         let refused = request_id(&call(), &alloc(1)).unwrap_err();
         assert!(refused.to_string().contains("alloc_id came without a request id"), "{refused}");
-        let sweep = Command::Segment(roost_state_machine::state::SegmentCommand::SweepChannel { vchannel: "v".into() });
+        let sweep = Command::from(SweepChannel { vchannel: "v".into() });
         assert_eq!(request_id(&call(), &sweep), Ok(None));
     }
 }

@@ -11,7 +11,8 @@ use roost_raft::kv::Read;
 use roost_state_machine::pb::etcd::api;
 use roost_state_machine::pb::etcd::api::request_op::Request as Op;
 use roost_state_machine::state::keyspace::{
-    self, CompactHistory, Compacted, DeleteKeys, KeyspaceError, MvccError, PutKey, Refusable, RunTxn, Written, woodpecker,
+    self, CompactHistory, Compacted, DeleteKeys, KeyspaceError, MvccError, PutKey, Refusable, RunTxn, Written,
+    woodpecker,
 };
 use roost_state_machine::state::streaming::quarantine;
 use roost_state_machine::state::{Apply, Command, StoredReply};
@@ -122,7 +123,8 @@ impl EtcdKeyspace {
     ) -> Result<api::DeleteRangeResponse, Status> {
         validate::delete_range(&request)?;
         self.check_quarantine(&request.key)?;
-        let mut response: api::DeleteRangeResponse = self.write(call, DeleteKeys { request: encode(&request)? }).await?;
+        let mut response: api::DeleteRangeResponse =
+            self.write(call, DeleteKeys { request: encode(&request)? }).await?;
         self.fill_header(&mut response.header);
         Ok(response)
     }

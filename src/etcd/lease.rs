@@ -14,7 +14,9 @@ use roost_raft::kv::Read;
 use roost_state_machine::limits;
 use roost_state_machine::pb::etcd::api::lease_server::Lease as LeaseApi;
 use roost_state_machine::pb::etcd::api::*;
-use roost_state_machine::state::keyspace::{self, GrantLease, KeyspaceError, LeaseGranted, LeaseRevoked, MvccError, RevokeLease};
+use roost_state_machine::state::keyspace::{
+    self, GrantLease, KeyspaceError, LeaseGranted, LeaseRevoked, MvccError, RevokeLease,
+};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::error::{self, LEASE_TTL_TOO_LARGE, keyspace_status};

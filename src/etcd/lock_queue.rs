@@ -73,9 +73,7 @@ impl LockQueue {
             return Ok(lease);
         }
         let id = rand::random_range(1..=i64::MAX);
-        self.keyspace
-            .submit(&sub_call(call), GrantLease { id, ttl_s: SESSION_TTL_S })
-            .await?;
+        self.keyspace.submit(&sub_call(call), GrantLease { id, ttl_s: SESSION_TTL_S }).await?;
         Ok(id)
     }
 

@@ -115,8 +115,7 @@ impl QueryCoord {
         let parsed = name.as_deref().map(parse_policy).transpose()?;
         let policy = parsed.map(|parsed| parsed.map_or("", SegmentPolicy::name).to_owned());
         if policy.is_some() || suspended.is_some() {
-            self.metastore.propose(&request.call, SetBalance { policy, suspended: *suspended })
-                .await?;
+            self.metastore.propose(&request.call, SetBalance { policy, suspended: *suspended }).await?;
         }
         let view = self.metastore.view(&request.call).await?;
         let (policy, suspended) = self.serving.balance_settings(&view)?;

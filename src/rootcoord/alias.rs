@@ -11,8 +11,8 @@ use roost_state_machine::pb::milvus::{
     AlterAliasRequest, CreateAliasRequest, DescribeAliasRequest, DescribeAliasResponse, DropAliasRequest,
     ListAliasesRequest, ListAliasesResponse,
 };
-use roost_state_machine::state::catalog::alias::{AlterAlias, CreateAlias, DropAlias};
 use roost_state_machine::state::View;
+use roost_state_machine::state::catalog::alias::{AlterAlias, CreateAlias, DropAlias};
 
 use super::catalog::Catalog;
 
@@ -24,8 +24,7 @@ impl Catalog {
         let collection = collection_name.trim().to_owned();
         schema::check_alias(&alias)?;
         self.check_new_name("alias", &alias)?;
-        let command =
-            CreateAlias { database: request.database(db_name).to_owned(), alias, collection };
+        let command = CreateAlias { database: request.database(db_name).to_owned(), alias, collection };
         self.metastore.propose(&request.call, command).await.map(drop)
     }
 
@@ -35,8 +34,7 @@ impl Catalog {
         let alias = alias.trim().to_owned();
         let collection = collection_name.trim().to_owned();
         schema::check_alias(&alias)?;
-        let command =
-            AlterAlias { database: request.database(db_name).to_owned(), alias, collection };
+        let command = AlterAlias { database: request.database(db_name).to_owned(), alias, collection };
         let result = self.metastore.propose(&request.call, command).await;
         result.map(drop).map_err(|error| error.map(strip_database))
     }

@@ -14,7 +14,7 @@ use roost_state_machine::pb::milvus::{
     CreateDatabaseRequest, DropDatabaseRequest, ListDatabasesRequest, ListDatabasesResponse,
 };
 use roost_state_machine::pb::store;
-use roost_state_machine::state::{self, AlterDatabase, CreateDatabase, DropDatabase, LoadSettings,};
+use roost_state_machine::state::{self, AlterDatabase, CreateDatabase, DropDatabase, LoadSettings};
 
 use super::catalog::Catalog;
 

@@ -15,8 +15,8 @@ use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::messages::MessageType;
 use roost_state_machine::pb::milvus::{ShowPartitionsRequest, ShowPartitionsResponse};
 use roost_state_machine::pb::store::BroadcastTask;
-use roost_state_machine::state::cluster::worker;
 use roost_state_machine::state::View;
+use roost_state_machine::state::cluster::worker;
 
 use crate::LookupScope;
 use crate::catalog::Catalog;

@@ -10,8 +10,19 @@ use std::path::{Path, PathBuf};
 const LINE_WIDTH_MAX: usize = 120;
 const FILE_LINES_MAX: usize = 400;
 /// The library crates in `src/`, in the order of their layers.
-const CRATES: [&str; 8] =
-    ["state_machine", "core", "admin", "etcd", "streamingcoord", "datacoord", "querycoord", "rootcoord"];
+const CRATES: [&str; 11] = [
+    "state_machine",
+    "config",
+    "platform",
+    "cluster",
+    "milvus",
+    "admin",
+    "etcd",
+    "streamingcoord",
+    "datacoord",
+    "querycoord",
+    "rootcoord",
+];
 /// Each marker is split in two, because this file would otherwise break its own rule.
 const UNFINISHED_MARKERS: [&str; 5] = [
     concat!("TO", "DO"),
@@ -180,6 +191,37 @@ fn names_are_those_of_the_field() {
         })
     });
     assert_none(found, "a name uses the word that Milvus, etcd or Raft has for the same thing");
+}
+
+#[test]
+fn a_statement_binds_one_value() {
+    let mut found = Vec::new();
+    for source in sources() {
+        let statements: String = source.lines().map(|(_, line)| code(line).trim().to_owned() + " ").collect();
+        let tuples = statements.split("let (").skip(1).filter(|rest| binds_a_tuple(rest));
+        found.extend(tuples.map(|rest| format!("{}: let ({}", source.path, rest.split('=').next().unwrap())));
+    }
+    assert_none(found, "a tuple that only saves a line hides which value belongs to which name: write two statements");
+}
+
+/// Whether the code after `let (` gives plain names the parts of a tuple that is built on the spot.
+fn binds_a_tuple(rest: &str) -> bool {
+    let Some((pattern, value)) = rest.split_once(") = ") else { return false };
+    let are_names = pattern.split([',', ' ']).all(|word| word.chars().all(|c| c.is_lowercase() || c == '_'));
+    let mut depth = 0;
+    let has_parts = value.chars().find(|c| {
+        depth += i32::from("([{".contains(*c)) - i32::from(")]}".contains(*c));
+        depth == 0 || depth == 1 && *c == ','
+    });
+    are_names && (value.starts_with('(') && has_parts == Some(',') || value.starts_with("Default::default();"))
+}
+
+#[test]
+fn a_tuple_that_saves_a_line_is_told_from_a_pattern() {
+    assert!(binds_a_tuple("a, mut b) = (f(x, y), z);"));
+    assert!(binds_a_tuple("a, b) = Default::default();"));
+    assert!(!binds_a_tuple("a, b) = (x.split)(y, z);"));
+    assert!(!binds_a_tuple("Some(a), Some(b)) = (x, y) else { return };"));
 }
 
 #[test]

@@ -90,8 +90,7 @@ impl<M: Machine> Admission<M> {
     }
 
     async fn admit_as_learner(&self, applicant: &Applicant, is_invited: bool) -> Result<MemberIdentity, String> {
-        let _guard =
-            tokio::time::timeout(QUORUM_TIMEOUT * 2, self.lock.lock()).await.map_err(|_| NO_QUORUM)?;
+        let _guard = tokio::time::timeout(QUORUM_TIMEOUT * 2, self.lock.lock()).await.map_err(|_| NO_QUORUM)?;
         let registry = self.committed_registry().await?;
         let node = registry.id_for(applicant.disk).ok_or("the highest node id is taken")?;
         let identity =

@@ -59,11 +59,7 @@ pub(super) async fn run<M: Machine>(monitor: VersionMonitor<M>) {
 
 impl<M: Machine> VersionMonitor<M> {
     pub fn new(node: &Arc<RaftNode<M>>, reader: &Reader<M>, proposer: &Proposer<M>) -> Self {
-        VersionMonitor {
-            node: node.clone(),
-            reader: reader.clone(),
-            proposer: proposer.clone(),
-        }
+        VersionMonitor { node: node.clone(), reader: reader.clone(), proposer: proposer.clone() }
     }
 
     async fn raise_apply_version(&self, led_for: Duration) -> io::Result<()> {
@@ -105,7 +101,8 @@ impl<M: Machine> VersionMonitor<M> {
     async fn offered_versions(&self) -> MemberVersions {
         let members: Vec<NodeId> = self.node.members().into_iter().map(|(node, _)| node).collect();
         let replies = self.node.query_members(members.iter().copied()).await;
-        let version_of = |node| replies.get(&node).filter(|reply| reply.node_id == node).map(|reply| reply.apply_version);
+        let version_of =
+            |node| replies.get(&node).filter(|reply| reply.node_id == node).map(|reply| reply.apply_version);
         let mut versions: MemberVersions = members.into_iter().map(|node| (node, version_of(node))).collect();
         versions.insert(self.node.node_id(), Some(self.node.config.offered_version::<M>()));
         versions

@@ -40,11 +40,7 @@ pub(super) async fn run<M: Machine>(bootstrap: Bootstrap<M>) {
 
 impl<M: Machine> Bootstrap<M> {
     pub fn new(node: &Arc<RaftNode<M>>, disk: &DiskMonitor<M>, proposer: &Proposer<M>) -> Self {
-        Bootstrap {
-            node: node.clone(),
-            disk: disk.clone(),
-            proposer: proposer.clone(),
-        }
+        Bootstrap { node: node.clone(), disk: disk.clone(), proposer: proposer.clone() }
     }
 
     /// Returns an error message if another initial member has recorded a different disk for this node id.

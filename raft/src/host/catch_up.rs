@@ -40,16 +40,13 @@ pub(super) async fn run<M: Machine>(joiner: Arc<Joiner<M>>) {
 
 impl<M: Machine> Joiner<M> {
     pub fn new(node: &Arc<RaftNode<M>>, reader: &Reader<M>, proposer: &Proposer<M>) -> Self {
-        Joiner {
-            node: node.clone(),
-            reader: reader.clone(),
-            proposer: proposer.clone(),
-        }
+        Joiner { node: node.clone(), reader: reader.clone(), proposer: proposer.clone() }
     }
 
     /// Whether this node joined by address with an empty disk, and has yet to catch up or be promoted to voter.
     pub fn is_joining(&self) -> io::Result<bool> {
-        Ok(self.node.has_join_ticket()? || (self.enrolment()?.awaits_vote && !self.node.voters().contains(&self.node.node_id())))
+        Ok(self.node.has_join_ticket()?
+            || (self.enrolment()?.awaits_vote && !self.node.voters().contains(&self.node.node_id())))
     }
 
     /// Waits until this node has applied all committed entries. `on_wait` is called with the reason for the delay.
@@ -120,6 +117,7 @@ impl<M: Machine> Joiner<M> {
         let Ok(stored) = self.enrolment() else { return false };
         let enrolment = Enrolment { name: profile.name.clone(), peer: profile.member.peer.clone(), ..stored.clone() };
         // Until the node is promoted, only the leader writes its enrolment.
-        enrolment == stored || (!stored.awaits_vote && self.proposer.try_submit(&SystemCommand::Enrol { node, enrolment }).await)
+        enrolment == stored
+            || (!stored.awaits_vote && self.proposer.try_submit(&SystemCommand::Enrol { node, enrolment }).await)
     }
 }

@@ -28,10 +28,7 @@ pub(super) struct Contacts<M: Machine> {
 
 impl<M: Machine> Contacts<M> {
     pub fn new(node: &Arc<RaftNode<M>>) -> Self {
-        Contacts {
-            node: node.clone(),
-            last_contact: Mutex::default(),
-        }
+        Contacts { node: node.clone(), last_contact: Mutex::default() }
     }
 
     /// Fails unless the member has been unresponsive for long enough to be replaced.

@@ -55,11 +55,7 @@ pub(crate) struct DiskMonitor<M: Machine> {
 
 impl<M: Machine> Clone for DiskMonitor<M> {
     fn clone(&self) -> Self {
-        DiskMonitor {
-            node: self.node.clone(),
-            guard: self.guard.clone(),
-            pressure: self.pressure.clone(),
-        }
+        DiskMonitor { node: self.node.clone(), guard: self.guard.clone(), pressure: self.pressure.clone() }
     }
 }
 
@@ -110,7 +106,8 @@ impl<M: Machine> DiskMonitor<M> {
         }
         let voters = self.node.voters();
         // A sole voter has no leader to follow, and must campaign after a restart.
-        let is_follower = !self.node.leadership.borrow().is_self && voters.iter().any(|voter| *voter != self.node.node_id());
+        let is_follower =
+            !self.node.leadership.borrow().is_self && voters.iter().any(|voter| *voter != self.node.node_id());
         match level {
             DiskLevel::Exhausted if is_follower => Some(LowDiskMode::Paused),
             _ if self.is_needed_for_quorum() => None,
@@ -148,7 +145,9 @@ impl<M: Machine> DiskMonitor<M> {
     pub(super) fn voters_with_space(&self) -> BTreeSet<NodeId> {
         let low_disk = self.low_disk_nodes();
         let mut voters = self.node.voters();
-        voters.retain(|voter| *voter != self.node.node_id() && !low_disk.contains(voter) && !self.is_unresponsive(*voter));
+        voters.retain(|voter| {
+            *voter != self.node.node_id() && !low_disk.contains(voter) && !self.is_unresponsive(*voter)
+        });
         voters
     }
 

@@ -57,7 +57,12 @@ pub(super) async fn enable_after_lease<M: Machine>(elections: Arc<Elections<M>>)
 
 impl<M: Machine> Elections<M> {
     /// `granted_lease` is the longest lease that the node may have granted before this start.
-    pub(super) fn new(node: &Arc<RaftNode<M>>, disk: &DiskMonitor<M>, is_pristine: bool, granted_lease: Duration) -> Self {
+    pub(super) fn new(
+        node: &Arc<RaftNode<M>>,
+        disk: &DiskMonitor<M>,
+        is_pristine: bool,
+        granted_lease: Duration,
+    ) -> Self {
         Elections {
             node: node.clone(),
             disk: disk.clone(),

@@ -67,7 +67,12 @@ pub(super) async fn run<M: Machine>(task: Housekeeping<M>) {
 }
 
 impl<M: Machine> Housekeeping<M> {
-    pub fn new(node: &Arc<RaftNode<M>>, disk: &DiskMonitor<M>, proposer: &Proposer<M>, members: &Arc<Members<M>>) -> Self {
+    pub fn new(
+        node: &Arc<RaftNode<M>>,
+        disk: &DiskMonitor<M>,
+        proposer: &Proposer<M>,
+        members: &Arc<Members<M>>,
+    ) -> Self {
         Housekeeping {
             node: node.clone(),
             disk: disk.clone(),
@@ -107,7 +112,8 @@ impl<M: Machine> Housekeeping<M> {
         if self.node.log.bytes_after(snapshot) > self.node.config.snapshot_log_bytes {
             self.node.raft.trigger().snapshot().await.map_err(io::Error::other)?;
         }
-        let upto = self.node.log.purge_point(self.node.config.keep_log_bytes, KEEP_LOG_ENTRIES).unwrap_or(0).min(snapshot);
+        let upto =
+            self.node.log.purge_point(self.node.config.keep_log_bytes, KEEP_LOG_ENTRIES).unwrap_or(0).min(snapshot);
         let bytes = self.node.log.bytes_after(purged).saturating_sub(self.node.log.bytes_after(upto));
         if upto >= purged + PURGE_STEP || (upto > purged && bytes >= PURGE_STEP_BYTES) {
             self.node.raft.trigger().purge_log(upto).await.map_err(io::Error::other)?;
@@ -145,7 +151,10 @@ impl<M: Machine> Housekeeping<M> {
 
     /// Transfers the leadership if this node is short of space and another voter is not.
     async fn resign_if_low_on_disk(&self) -> io::Result<()> {
-        if !self.disk.is_low_on_disk() || !self.node.leadership.borrow().is_self || self.disk.voters_with_space().is_empty() {
+        if !self.disk.is_low_on_disk()
+            || !self.node.leadership.borrow().is_self
+            || self.disk.voters_with_space().is_empty()
+        {
             return Ok(());
         }
         let to_error = |error| io::Error::other(format!("this node is short of disk space, but still leads: {error}"));

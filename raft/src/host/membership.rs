@@ -81,7 +81,8 @@ impl<M: Machine> Members<M> {
         // A new leader may not have applied the removal of an id yet.
         let deadline = Instant::now() + CHANGE_TIMEOUT;
         self.reader.read_barrier(deadline).await.map_err(|error| MembershipError::TimedOut(error.to_string()))?;
-        let record = system::member_record(self.node.shared.engine.as_ref(), id).map_err(|_| MembershipError::Stopped)?;
+        let record =
+            system::member_record(self.node.shared.engine.as_ref(), id).map_err(|_| MembershipError::Stopped)?;
         if id == 0 || record.is_some_and(|record| record.retired) {
             return Err(MembershipError::Invalid(format!(
                 "invalid node id {id}: it is 0 or was used before, and ids are never reused"
@@ -149,7 +150,8 @@ impl<M: Machine> Members<M> {
         let _guard = self.change_lock.lock().await;
         let stored = self.node.raft.metrics().borrow_watched().membership_config.clone();
         let [_, target] = stored.membership().get_joint_config().as_slice() else { return Ok(false) };
-        to_log_index(self.node.raft.change_membership(Change::ReplaceAllVoters(target.clone()), false).await).map(|_| true)
+        to_log_index(self.node.raft.change_membership(Change::ReplaceAllVoters(target.clone()), false).await)
+            .map(|_| true)
     }
 
     /// Removes a node. Applying the membership entry retires its id. The leader must transfer its leadership first.
@@ -240,7 +242,8 @@ impl<M: Machine> Members<M> {
             return None;
         }
         // A timeout is harmless here: a slow entry blocks further proposals anyway.
-        let permit = tokio::time::timeout(self.node.config.lease() / 5, self.proposer.batcher().pause()).await.ok().flatten();
+        let permit =
+            tokio::time::timeout(self.node.config.lease() / 5, self.proposer.batcher().pause()).await.ok().flatten();
         let last = last(&metrics.borrow_watched());
         let ready = async {
             loop {

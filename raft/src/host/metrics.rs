@@ -26,7 +26,11 @@ impl<M: Machine> Host<M> {
         registry.register_with_unit("wal_sync", help, Unit::Seconds, node.wal.seconds.clone());
         let help = "Time for executing and writing a batch of committed entries";
         registry.register_with_unit("apply", help, Unit::Seconds, node.shared.apply_seconds.clone());
-        registry.register_collector(Box::new(RaftCollector { node, disk: self.disk.clone(), has_quorum: Box::new(has_quorum) }));
+        registry.register_collector(Box::new(RaftCollector {
+            node,
+            disk: self.disk.clone(),
+            has_quorum: Box::new(has_quorum),
+        }));
     }
 }
 

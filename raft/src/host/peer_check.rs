@@ -142,15 +142,13 @@ pub(super) async fn run<M: Machine>(check: PeerCheck<M>) {
 
 impl<M: Machine> PeerCheck<M> {
     pub fn new(node: &Arc<RaftNode<M>>, elections: &Arc<Elections<M>>) -> Self {
-        PeerCheck {
-            node: node.clone(),
-            elections: elections.clone(),
-        }
+        PeerCheck { node: node.clone(), elections: elections.clone() }
     }
 
     async fn check_peers(&self, applied_index: u64) -> io::Result<LogComparison> {
         let members = self.node.members().into_iter().map(|(node, _)| node);
-        let replies = self.node.send_hello(members, HelloRequest { applied_index, address: self.node.local_address() }).await;
+        let replies =
+            self.node.send_hello(members, HelloRequest { applied_index, address: self.node.local_address() }).await;
         self.node.find_moved_members(&replies).await;
         let Some(local) = self.local_info()? else { return Ok(LogComparison::Agreed) };
         let voters = self.node.voters();
@@ -191,7 +189,13 @@ impl<M: Machine> PeerCheck<M> {
         let entries = last.map_or(0, |last| last.index() + 1);
         let cluster = Ancestor { cluster, epoch };
         let awaits_lineage = self.node.awaits_lineage()?;
-        Ok(Some(LocalInfo { cluster, awaits_lineage, incarnation: self.node.identity.incarnation, term, log_len: entries }))
+        Ok(Some(LocalInfo {
+            cluster,
+            awaits_lineage,
+            incarnation: self.node.identity.incarnation,
+            term,
+            log_len: entries,
+        }))
     }
 }
 

@@ -63,7 +63,9 @@ impl<M: Machine> Admission<M> {
                 Enrolment { awaits_vote: false, replaces: &enrolment.replaces - &replaced, ..enrolment.clone() };
             return self.proposer.commit_system(&SystemCommand::Enrol { node, enrolment }).await;
         }
-        let is_back = |id: &NodeId| self.contacts.time_since_contact(*id) < self.node.config.lease() || *id == self.node.node_id();
+        let is_back = |id: &NodeId| {
+            self.contacts.time_since_contact(*id) < self.node.config.lease() || *id == self.node.node_id()
+        };
         if replaced.iter().any(is_back) && self.contacts.check_replaceable(node).await.is_ok() {
             tracing::info!(node, "removing a silent learner, because the member that it was to replace is back");
             return self.members.remove(node, false).await.map(drop).map_err(|error| error.to_string());
@@ -89,8 +91,8 @@ impl<M: Machine> Admission<M> {
         let can_serve = self.node.query_can_serve(node, &member).await == Some(true);
         let status = self.node.status().map_err(|error| error.to_string())?;
         let lag = status.members.iter().find(|member| member.id == node).and_then(|member| member.lag_entries);
-        let is_close =
-            lag.is_some_and(|lag| lag <= LAG_ENTRIES_MAX) && self.contacts.time_since_contact(node) < self.node.config.lease();
+        let is_close = lag.is_some_and(|lag| lag <= LAG_ENTRIES_MAX)
+            && self.contacts.time_since_contact(node) < self.node.config.lease();
         if can_serve && is_close { Ok(()) } else { Err("it has not caught up".to_owned()) }
     }
 }

@@ -89,10 +89,7 @@ pub(super) struct Reachability<M: Machine> {
 
 impl<M: Machine> Reachability<M> {
     pub fn new(node: &Arc<RaftNode<M>>) -> Self {
-        Reachability {
-            node: node.clone(),
-            reachable: Mutex::default(),
-        }
+        Reachability { node: node.clone(), reachable: Mutex::default() }
     }
 
     /// Probes the other members periodically and logs changes, until this node is removed. Raft's own RPCs are not

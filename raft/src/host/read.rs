@@ -25,21 +25,13 @@ pub(crate) struct Reader<M: Machine> {
 
 impl<M: Machine> Clone for Reader<M> {
     fn clone(&self) -> Self {
-        Reader {
-            node: self.node.clone(),
-            disk: self.disk.clone(),
-            batcher: self.batcher.clone(),
-        }
+        Reader { node: self.node.clone(), disk: self.disk.clone(), batcher: self.batcher.clone() }
     }
 }
 
 impl<M: Machine> Reader<M> {
     pub(super) fn new(node: &Arc<RaftNode<M>>, disk: &DiskMonitor<M>) -> Self {
-        Reader {
-            node: node.clone(),
-            disk: disk.clone(),
-            batcher: Arc::default(),
-        }
+        Reader { node: node.clone(), disk: disk.clone(), batcher: Arc::default() }
     }
 
     /// Returns the applied index once [`RaftNode::view`] shows everything that was acknowledged before this call.

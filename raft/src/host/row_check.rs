@@ -143,10 +143,7 @@ pub(super) async fn run<M: Machine>(scrubber: Arc<Scrubber<M>>, first: RowCheck)
 
 impl<M: Machine> Scrubber<M> {
     pub fn new(node: &Arc<RaftNode<M>>) -> Self {
-        Scrubber {
-            node: node.clone(),
-            rows_checked: AtomicBool::new(false),
-        }
+        Scrubber { node: node.clone(), rows_checked: AtomicBool::new(false) }
     }
 
     /// Whether the rows have matched the state hash since startup. Until then, an absent row may mean data loss.

@@ -34,11 +34,7 @@ pub(super) struct Sweeps<M: Machine> {
 
 impl<M: Machine> Sweeps<M> {
     pub fn new(node: &Arc<RaftNode<M>>) -> Self {
-        Sweeps {
-            node: node.clone(),
-            wakeup: Notify::new(),
-            swept_index: watch::Sender::default(),
-        }
+        Sweeps { node: node.clone(), wakeup: Notify::new(), swept_index: watch::Sender::default() }
     }
 
     /// Waits until this node has deleted the rows that the entries up to `index` have made dead.

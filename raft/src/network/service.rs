@@ -41,9 +41,7 @@ pub struct PeerService<M: Machine> {
 
 impl<M: Machine> PeerService<M> {
     pub(crate) fn into_server(self) -> PeerServer<Self> {
-        PeerServer::new(self)
-            .max_decoding_message_size(MESSAGE_BYTES_MAX)
-            .max_encoding_message_size(MESSAGE_BYTES_MAX)
+        PeerServer::new(self).max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX)
     }
 
     fn check(&self, metadata: &MetadataMap, may_join: bool) -> Result<VerifiedPeer, Status> {

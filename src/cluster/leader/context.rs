@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use roost_state_machine::limits;
-use roost_state_machine::state::{Command, Reply, View};
+use roost_state_machine::state::{Apply, Command, View};
 
 use crate::call_error::CallError;
 use crate::proposer::Proposer;
@@ -62,7 +62,7 @@ impl Leader {
     }
 
     /// Proposes an idempotent command, and waits until it is applied. Fails if the term has ended.
-    pub async fn propose(&self, command: Command) -> Result<Reply, CallError> {
+    pub async fn propose<C: Apply + Into<Command>>(&self, command: C) -> Result<C::Reply, CallError> {
         self.ensure_clock_verified().await?;
         self.proposer.propose_internal(self.term, command).await
     }

@@ -19,9 +19,9 @@ use parking_lot::Mutex;
 use roost_raft::injected_bug;
 use roost_raft::kv::Read;
 use roost_state_machine::limits;
+use roost_state_machine::state::Event;
 use roost_state_machine::state::engine::limits::{MAX_DELETED_KEY_BYTES, MAX_EXPIRED_KEYS};
 use roost_state_machine::state::keyspace::{self, CheckpointLeases, ExpireLeases, Lease, LeasesExpired};
-use roost_state_machine::state::Event;
 use tokio::sync::{Notify, watch};
 
 use crate::call_error::CallError;

@@ -64,7 +64,11 @@ impl Fixture {
 
     async fn put(&self, key: &str, lease: i64) {
         let request = PutRequest { key: key.into(), lease, ..PutRequest::default() };
-        self.proposer.propose_internal(self.term(), PutKey { request: request.encode_to_vec() }).await.unwrap().unwrap();
+        self.proposer
+            .propose_internal(self.term(), PutKey { request: request.encode_to_vec() })
+            .await
+            .unwrap()
+            .unwrap();
     }
 
     fn term(&self) -> u64 {

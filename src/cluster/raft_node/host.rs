@@ -12,7 +12,9 @@ use roost_raft::types::{Leadership, Member};
 use roost_state_machine::state::{Roost, View};
 use tokio::sync::watch;
 
-use super::{AppliedCommand, ChangeFeed, ClusterMember, NO_SERVED_VERSION, Proposal, RaftNode, RaftNodeError, removal_message};
+use super::{
+    AppliedCommand, ChangeFeed, ClusterMember, NO_SERVED_VERSION, Proposal, RaftNode, RaftNodeError, removal_message,
+};
 
 /// The production `RaftNode`.
 #[derive(Clone)]

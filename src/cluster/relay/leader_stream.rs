@@ -10,10 +10,10 @@ use parking_lot::Mutex;
 use roost_platform::trace::{self, CallPhase};
 use roost_state_machine::limits;
 use roost_state_machine::pb::relay::relay_client::RelayClient;
-use roost_state_machine::pb::relay::{Response, ResponseBatch, Request, RequestBatch, response};
+use roost_state_machine::pb::relay::{Request, RequestBatch, Response, ResponseBatch, response};
 use tokio::sync::oneshot;
-use tonic::metadata::AsciiMetadataValue;
 use tonic::Status;
+use tonic::metadata::AsciiMetadataValue;
 
 use super::batcher::Batcher;
 use crate::peers::{CLUSTER_KEY, Peers};

@@ -8,7 +8,7 @@ use futures::stream::{BoxStream, FuturesUnordered};
 use futures::{FutureExt, StreamExt};
 use roost_state_machine::limits;
 use roost_state_machine::pb::relay::relay_server::Relay as RelayApi;
-use roost_state_machine::pb::relay::{Response, ResponseBatch, KeepAlive, Request, RequestBatch, request};
+use roost_state_machine::pb::relay::{KeepAlive, Request, RequestBatch, Response, ResponseBatch, request};
 use roost_state_machine::state::Command;
 use roost_state_machine::state::cluster::worker;
 use tonic::{Status, Streaming};
@@ -108,7 +108,10 @@ impl RelayService {
 impl RelayApi for RelayService {
     type SubmitStream = BoxStream<'static, Result<ResponseBatch, Status>>;
 
-    async fn submit(&self, request: tonic::Request<Streaming<RequestBatch>>) -> Result<tonic::Response<Self::SubmitStream>, Status> {
+    async fn submit(
+        &self,
+        request: tonic::Request<Streaming<RequestBatch>>,
+    ) -> Result<tonic::Response<Self::SubmitStream>, Status> {
         let cluster_id = request.metadata().get(CLUSTER_KEY).map_or(&[][..], |value| value.as_bytes());
         if cluster_id != self.handler.raft.cluster_id().as_bytes() {
             return Err(retry::to_status(&RaftNodeError::NotLeader));

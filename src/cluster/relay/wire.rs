@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use roost_state_machine::error::Rejection;
 use roost_state_machine::limits;
-use roost_state_machine::pb::relay::{self, Propose, Request, response, request};
+use roost_state_machine::pb::relay::{self, Propose, Request, request, response};
 use roost_state_machine::state::Command;
 use roost_state_machine::state::engine::codec;
 
@@ -83,7 +83,9 @@ pub(super) fn decode_response(result: Result<response::Kind, AttemptOutcome>) ->
             Err(error) => Err(unknown(error.to_string())),
         },
         Ok(response::Kind::Retry(relay::Retry { maybe_executed: true, reason })) => Err(unknown(reason)),
-        Ok(response::Kind::Retry(_)) | Err(AttemptOutcome::NotExecuted) => Err(CallError::Retry(RaftNodeError::NotLeader)),
+        Ok(response::Kind::Retry(_)) | Err(AttemptOutcome::NotExecuted) => {
+            Err(CallError::Retry(RaftNodeError::NotLeader))
+        }
         Err(AttemptOutcome::Unknown) => Err(unknown("the stream to the leader broke".into())),
     }
 }

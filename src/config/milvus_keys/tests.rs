@@ -246,36 +246,20 @@ fn a_node_gets_the_settings_of_milvus() {
     assert!(!format!("{sources:?} {:?}", sources.milvus().changed_keys()).contains("hidden"));
 }
 
-/// Keys with the same reason share a table row.
-fn render_manual_rows(reason_of: fn(&KeyEffect) -> Option<&'static str>) -> String {
-    let mut rows: Vec<(Vec<&str>, &str)> = Vec::new();
-    for key in all() {
-        let Some(reason) = reason_of(&key.effect) else { continue };
-        match rows.iter_mut().find(|row| row.1 == reason) {
-            Some((names, _)) => names.push(key.name),
-            None => rows.push((vec![key.name], reason)),
-        }
-    }
-    rows.iter().map(|(names, reason)| format!("| {} | {reason} |\n", names.join(", ").replace('*', "\\*"))).collect()
-}
-
 /// The keys that Roost takes are in the tables of settings.
 #[test]
-fn the_manual_has_the_keys_that_are_refused_or_unused() {
+fn the_manual_has_the_keys_that_are_refused() {
     const REFUSED_HEAD: &str = "| Milvus' key | Why a change is refused |\n| --- | --- |\n";
-    const UNUSED_HEAD: &str = "| Milvus' key | Why it has no effect |\n| --- | --- |\n";
-    let refused = render_manual_rows(|effect| match effect {
-        KeyEffect::Refused(reason) => Some(*reason),
-        _ => None,
-    });
-    let unused = render_manual_rows(|effect| match effect {
-        KeyEffect::Unused(reason) => Some(*reason),
-        _ => None,
-    });
+    let mut refused = String::new();
+    for key in all() {
+        if let KeyEffect::Refused(reason) = key.effect {
+            refused += &format!("| {} | {reason} |\n", key.name);
+        }
+    }
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/milvus-yaml.md");
     let page = fs::read_to_string(&path).unwrap();
     let (rules, _) = page.split_once(REFUSED_HEAD).unwrap();
-    let expected = format!("{rules}{REFUSED_HEAD}{refused}\n{UNUSED_HEAD}{unused}");
+    let expected = format!("{rules}{REFUSED_HEAD}{refused}");
     if std::env::var_os("UPDATE_MANUAL").is_some() {
         fs::write(&path, expected).unwrap();
     } else {

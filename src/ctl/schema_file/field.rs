@@ -92,7 +92,11 @@ pub fn add(schema: &mut CollectionSchema, entry: SchemaEntry, warnings: &mut Vec
 }
 
 /// Sets a struct field's description and parameters. Describe output lists them apart from the struct's members.
-pub fn update_struct(schema: &mut CollectionSchema, entry: &SchemaEntry, warnings: &mut Vec<String>) -> Result<(), String> {
+pub fn update_struct(
+    schema: &mut CollectionSchema,
+    entry: &SchemaEntry,
+    warnings: &mut Vec<String>,
+) -> Result<(), String> {
     let entries = entry.object(&["name", "description", "params"], &[])?;
     let name = required(&entries, "name", entry)?.text()?;
     let parent = schema.struct_array_fields.iter_mut().find(|item| item.name == name);
@@ -154,7 +158,11 @@ impl Field {
         Ok(Field { entry, id, schema, params, members })
     }
 
-    fn into_struct(mut self, members: &SchemaEntry, warnings: &mut Vec<String>) -> Result<StructArrayFieldSchema, String> {
+    fn into_struct(
+        mut self,
+        members: &SchemaEntry,
+        warnings: &mut Vec<String>,
+    ) -> Result<StructArrayFieldSchema, String> {
         use DataType::{Array, ArrayOfStruct, Struct};
         if !matches!((self.schema.data_type(), self.schema.element_type()), (Array, Struct) | (ArrayOfStruct, _)) {
             return Err(self.entry.message("only an Array of Struct has fields"));

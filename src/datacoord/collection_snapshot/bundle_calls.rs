@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use prost::Message;
-use roost_state_machine::state::engine::reply::CollectionCreated;
 use roost_cluster::call::Call;
 use roost_cluster::call_error::CallError;
 use roost_cluster::rpc::handler::CallContext;
@@ -20,8 +19,11 @@ use roost_state_machine::pb::{data, milvus};
 use roost_state_machine::state::catalog::file_resource;
 use roost_state_machine::state::catalog::name::check_collection;
 use roost_state_machine::state::cluster::worker::{Feature, check_available};
-use roost_state_machine::state::data::collection_snapshot::{BundleAddress, ExportSnapshot, RestoreBundle, RestoreSnapshot, SnapshotView};
+use roost_state_machine::state::data::collection_snapshot::{
+    BundleAddress, ExportSnapshot, RestoreBundle, RestoreSnapshot, SnapshotView,
+};
 use roost_state_machine::state::data::segment::is_v3_available;
+use roost_state_machine::state::engine::reply::CollectionCreated;
 use roost_state_machine::state::{DdlLimits, dialect};
 
 use super::calls::RESPONSE_MARGIN;

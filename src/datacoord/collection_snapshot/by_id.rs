@@ -3,9 +3,17 @@
 use roost_cluster::call_error::CallError;
 use roost_cluster::rpc::handler::CallContext;
 use roost_state_machine::error::{Rejection, ok_status};
-use roost_state_machine::pb::data::{CollectionDescription, CreateSnapshotRequest, DescribeSnapshotRequest, DescribeSnapshotResponse, DropSnapshotRequest, GetRestoreSnapshotStateRequest, GetRestoreSnapshotStateResponse, ListRestoreSnapshotJobsRequest, ListRestoreSnapshotJobsResponse, ListSnapshotsRequest, ListSnapshotsResponse, PinSnapshotDataRequest, PinSnapshotDataResponse, RestoreSnapshotInfo, RestoreSnapshotRequest, RestoreSnapshotResponse, SnapshotInfo, SnapshotState, UnpinSnapshotDataRequest};
+use roost_state_machine::pb::data::{
+    CollectionDescription, CreateSnapshotRequest, DescribeSnapshotRequest, DescribeSnapshotResponse,
+    DropSnapshotRequest, GetRestoreSnapshotStateRequest, GetRestoreSnapshotStateResponse,
+    ListRestoreSnapshotJobsRequest, ListRestoreSnapshotJobsResponse, ListSnapshotsRequest, ListSnapshotsResponse,
+    PinSnapshotDataRequest, PinSnapshotDataResponse, RestoreSnapshotInfo, RestoreSnapshotRequest,
+    RestoreSnapshotResponse, SnapshotInfo, SnapshotState, UnpinSnapshotDataRequest,
+};
 use roost_state_machine::pb::store;
-use roost_state_machine::state::data::collection_snapshot::{CreateSnapshot, DropSnapshot, SnapshotView, UnpinSnapshot};
+use roost_state_machine::state::data::collection_snapshot::{
+    CreateSnapshot, DropSnapshot, SnapshotView, UnpinSnapshot,
+};
 use roost_state_machine::state::to_pairs;
 
 use super::calls::{self, RestoreProgress};
@@ -118,9 +126,7 @@ impl DataCoord {
         &self,
         request: &CallContext<UnpinSnapshotDataRequest>,
     ) -> Result<(), CallError> {
-        self.drop_or_unpin(&request.call, UnpinSnapshot { pin: request.message.pin_id })
-            .await
-            .map(drop)
+        self.drop_or_unpin(&request.call, UnpinSnapshot { pin: request.message.pin_id }).await.map(drop)
     }
 }
 

@@ -7,11 +7,19 @@ use roost_cluster::lookup::{require_collection, require_database};
 use roost_cluster::rpc::handler::CallContext;
 use roost_milvus::access::names;
 use roost_state_machine::error::{Rejection, ok_status};
-use roost_state_machine::pb::milvus::{CreateSnapshotRequest, DescribeSnapshotRequest, DescribeSnapshotResponse, DropSnapshotRequest, GetRestoreSnapshotStateRequest, GetRestoreSnapshotStateResponse, ListRestoreSnapshotJobsRequest, ListRestoreSnapshotJobsResponse, ListSnapshotsRequest, ListSnapshotsResponse, PinSnapshotDataRequest, PinSnapshotDataResponse, RestoreSnapshotInfo, RestoreSnapshotRequest, RestoreSnapshotResponse, UnpinSnapshotDataRequest};
+use roost_state_machine::pb::milvus::{
+    CreateSnapshotRequest, DescribeSnapshotRequest, DescribeSnapshotResponse, DropSnapshotRequest,
+    GetRestoreSnapshotStateRequest, GetRestoreSnapshotStateResponse, ListRestoreSnapshotJobsRequest,
+    ListRestoreSnapshotJobsResponse, ListSnapshotsRequest, ListSnapshotsResponse, PinSnapshotDataRequest,
+    PinSnapshotDataResponse, RestoreSnapshotInfo, RestoreSnapshotRequest, RestoreSnapshotResponse,
+    UnpinSnapshotDataRequest,
+};
 use roost_state_machine::pb::store;
 use roost_state_machine::state::View;
 use roost_state_machine::state::catalog::name::check_collection as check_collection_name;
-use roost_state_machine::state::data::collection_snapshot::{CreateSnapshot, DropSnapshot, SnapshotView, UnpinSnapshot};
+use roost_state_machine::state::data::collection_snapshot::{
+    CreateSnapshot, DropSnapshot, SnapshotView, UnpinSnapshot,
+};
 
 use super::calls::{self, RestoreProgress};
 use crate::DataCoord;

@@ -10,7 +10,9 @@ use roost_state_machine::pb::milvus::RestoreSnapshotState;
 use roost_state_machine::pb::store::{self, RestoreStage};
 use roost_state_machine::state::catalog::name::for_error;
 use roost_state_machine::state::cluster::worker::{Feature, check_available};
-use roost_state_machine::state::data::collection_snapshot::{BeginSnapshot, CreateSnapshot, Created, PinSnapshot, RestoreSnapshot, SnapshotOutcome, SnapshotView};
+use roost_state_machine::state::data::collection_snapshot::{
+    BeginSnapshot, CreateSnapshot, Created, PinSnapshot, RestoreSnapshot, SnapshotOutcome, SnapshotView,
+};
 use roost_state_machine::state::{Apply, Command, DdlLimits, View};
 
 use crate::{DataCoord, FlushError};
@@ -207,7 +209,11 @@ impl DataCoord {
         Ok(self.metastore.propose(call, command).await? == SnapshotOutcome::Done)
     }
 
-    async fn propose_if_enabled<C: Apply + Into<Command>>(&self, call: &Call, command: C) -> Result<C::Reply, CallError> {
+    async fn propose_if_enabled<C: Apply + Into<Command>>(
+        &self,
+        call: &Call,
+        command: C,
+    ) -> Result<C::Reply, CallError> {
         let feature_gate = check_available(self.metastore.view(call).await?.as_ref(), Feature::Snapshots);
         match feature_gate {
             Ok(()) => self.metastore.propose(call, command).await,

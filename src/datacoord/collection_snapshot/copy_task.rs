@@ -8,12 +8,14 @@ use futures::{StreamExt, stream};
 use roost_platform::objects::copier::CopyError;
 use roost_platform::process::backoff::Backoff;
 use roost_state_machine::pb::store::{self, RestoreStage, TaskKind};
-use roost_state_machine::state::data::collection_snapshot::{AssignCopy, FailSnapshotJob, FinishCopy, SnapshotOutcome, SnapshotView};
+use roost_state_machine::state::data::collection_snapshot::{
+    AssignCopy, FailSnapshotJob, FinishCopy, SnapshotOutcome, SnapshotView,
+};
 use roost_state_machine::state::data::task::kind_rank;
 use tokio::sync::Semaphore;
 
-use super::request::{CopySpec, SLOTS};
 use super::leader_copy;
+use super::request::{CopySpec, SLOTS};
 use crate::context::TermContext;
 use crate::data_nodes::node::{DataNode, NodeSession, TaskKey};
 use crate::data_nodes::poll::{AttemptError, TaskPoller};

@@ -8,7 +8,9 @@ use std::time::{Duration, Instant};
 use futures::TryStreamExt;
 use futures::future::try_join_all;
 use roost_platform::objects::StorageClient;
-use roost_platform::objects::bundle::{FILES_DIR, FORMAT_VERSION, FileSizes, SnapshotFiles, encode_metadata, encode_segment};
+use roost_platform::objects::bundle::{
+    FILES_DIR, FORMAT_VERSION, FileSizes, SnapshotFiles, encode_metadata, encode_segment,
+};
 use roost_platform::objects::copier::{CopyError, FileCopier};
 use roost_platform::objects::files::{SegmentPath, join_root};
 use roost_platform::objects::manifest::ManifestFile;

@@ -36,9 +36,7 @@ pub(super) async fn run(ctx: &TermContext, id: i64, slot: JobSlot<'_>) -> Result
         None => (config.object_storage.clone(), SnapshotFiles { collection_id: row.collection_id, id }),
     };
     let reader = SnapshotReader::open(StorageClient::connect_for_copies(&settings).await?, files).await?;
-    let send = |batch: SnapshotBatch, is_last| {
-        commit(ctx, IngestBatch { id, batch: batch.encode_to_vec(), is_last })
-    };
+    let send = |batch: SnapshotBatch, is_last| commit(ctx, IngestBatch { id, batch: batch.encode_to_vec(), is_last });
     let mut batch = SnapshotBatch { definition: Some(reader.definition.clone()), segments: Vec::new() };
     let mut ids = BTreeSet::new();
     let mut newest_ts = 0;

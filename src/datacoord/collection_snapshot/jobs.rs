@@ -7,13 +7,13 @@ use std::time::Duration;
 use futures::future::{AbortHandle, abortable};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
-use roost_state_machine::state::{Apply, Command};
 use roost_cluster::call_error::CallError;
 use roost_platform::objects::copier::CopyError;
 use roost_platform::process::backoff::Backoff;
 use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::store::RestoreStage;
 use roost_state_machine::state::data::collection_snapshot::{FailSnapshotJob, SnapshotView};
+use roost_state_machine::state::{Apply, Command};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 

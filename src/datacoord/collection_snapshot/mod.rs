@@ -23,8 +23,8 @@ use std::time::Duration;
 
 use roost_cluster::call_error::CallError;
 use roost_cluster::raft_node::ChangeFeed;
-use roost_state_machine::state::data::collection_snapshot::{AdvanceSnapshot, SnapshotView};
 use roost_state_machine::state::Event;
+use roost_state_machine::state::data::collection_snapshot::{AdvanceSnapshot, SnapshotView};
 
 pub use bundle_calls::AnalyzerCheck;
 pub(crate) use by_name::current_names;

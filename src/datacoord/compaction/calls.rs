@@ -12,14 +12,18 @@ use roost_cluster::rpc::handler::CallContext;
 use roost_config::Config;
 use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::common::{self, CompactionState};
-use roost_state_machine::pb::milvus::{GetCompactionStateRequest, GetCompactionStateResponse, ManualCompactionRequest, ManualCompactionResponse};
+use roost_state_machine::pb::milvus::{
+    GetCompactionStateRequest, GetCompactionStateResponse, ManualCompactionRequest, ManualCompactionResponse,
+};
 use roost_state_machine::pb::store::{self, CompactionPlanState, TaskKind};
 use roost_state_machine::state::View;
-use roost_state_machine::state::data::task::{BeginCompaction, Begun, CompactionSpec, DeferCompaction, PlanCompactions};
+use roost_state_machine::state::data::task::{
+    BeginCompaction, Begun, CompactionSpec, DeferCompaction, PlanCompactions,
+};
 
-use crate::DataCoord;
-use super::{clustering, deferred, into_batches, read};
 use super::policy::manual::{ManualKind, ManualPlan, ManualRequest, plan_manual};
+use super::{clustering, deferred, into_batches, read};
+use crate::DataCoord;
 
 /// Milvus' compaction id if there is nothing to compact, and its target segment id for an unfinished compaction.
 pub(super) const NO_ID: i64 = -1;

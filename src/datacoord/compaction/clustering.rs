@@ -1,13 +1,13 @@
 //! Finalizes clustering compactions. A data node writes unsorted segments and a partition stats file with their key
 //! ranges. Sorting gives the segments new ids, so the leader updates that file before delegators read it.
 
-use std::io;
 use std::collections::BTreeMap;
+use std::io;
 use std::time::Duration;
 
 use roost_platform::objects::StorageClient;
-use roost_state_machine::pb::store;
 use roost_state_machine::pb::common::{IndexState, SegmentState};
+use roost_state_machine::pb::store;
 use roost_state_machine::state::View;
 use roost_state_machine::state::data::task::EndClustering;
 

@@ -1,8 +1,8 @@
 //! Defers manual compactions whose segments are still being sorted or indexed and would otherwise be skipped. The
 //! request is recorded, and the leader proposes its tasks once the segments are ready.
 
-use std::io;
 use std::collections::BTreeSet;
+use std::io;
 use std::time::{Duration, Instant};
 
 use roost_cluster::call_error::CallError;
@@ -13,10 +13,10 @@ use roost_state_machine::pb::store::{self, TaskKind};
 use roost_state_machine::state::View;
 use roost_state_machine::state::data::task::{DeferCompaction, EndDeferral};
 
-use crate::context::TermContext;
-use crate::limits::TASK_FAILURES_MIN;
 use super::calls::propose_remaining;
 use super::policy::manual::{ManualKind, ManualRequest, NodeCapacity};
+use crate::context::TermContext;
+use crate::limits::TASK_FAILURES_MIN;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The delay between polls is at least this multiple of the last poll's read time.

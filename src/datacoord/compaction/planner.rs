@@ -1,8 +1,8 @@
 //! The compaction planner, which runs on the leader. It caches a summary of every collection, and reloads and replans a
 //! collection when it changes. Infrequent rounds over the whole cache find the compactions that become due with time.
 
-use std::io;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::io;
 use std::sync::Arc;
 use std::time::{self, Duration};
 
@@ -12,11 +12,11 @@ use roost_state_machine::state::View;
 use roost_state_machine::state::data::task::{CompactionSpec, PlanCompactions};
 use tokio::time::Instant;
 
-use crate::context::TermContext;
-use super::{Backlog, RoundMetrics, into_batches, policy};
 use super::changes::{ChangeSet, ChangeTracker};
 use super::read::{self, RewriteGoal};
 use super::summary::Collection;
+use super::{Backlog, RoundMetrics, into_batches, policy};
+use crate::context::TermContext;
 
 /// Changes within one interval are handled together.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,7 +1,7 @@
 //! Builds a collection's summary for the compaction policies from the replicated state.
 
-use std::io;
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 
 use roost_config::{CompactionConfig, Config};
 use roost_state_machine::pb::common::{SegmentLevel, SegmentState};
@@ -9,16 +9,16 @@ use roost_state_machine::pb::data::{Binlog, FieldBinlog};
 use roost_state_machine::pb::msg::MsgPosition;
 use roost_state_machine::pb::schema::{CollectionSchema, DataType, FieldSchema};
 use roost_state_machine::pb::store::{self, TaskKind};
-use roost_state_machine::state::{View, parse_bool, physical_ms};
 use roost_state_machine::state::catalog::param_key::{AUTO_COMPACTION, INDEX_TYPE};
 use roost_state_machine::state::catalog::vector::{is_vector, vector_fields};
 use roost_state_machine::state::data::collection_snapshot::{CompactionProtection, SnapshotView};
 use roost_state_machine::state::data::task::IndexCoverage;
+use roost_state_machine::state::{View, parse_bool, physical_ms};
 
+use super::summary::{Channel, ClusteringKey, Collection, Group, L0Segment, NEVER, Segment};
 use crate::backfill::Backfill;
 use crate::storage_version::{storage_version, writes_storage_v3};
 use crate::task::versions::RebuildPolicy;
-use super::summary::{Channel, ClusteringKey, Collection, Group, L0Segment, NEVER, Segment};
 
 const TRUNCATING_PROPERTY: &str = "collection.on.truncating";
 const DISK_INDEXES: [&str; 2] = ["DISKANN", "AISAQ"];

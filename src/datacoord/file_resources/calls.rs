@@ -15,11 +15,11 @@ use roost_state_machine::pb::milvus::{
     AddFileResourceRequest, FileResourceInfo, ListFileResourcesResponse, RemoveFileResourceRequest,
 };
 use roost_state_machine::pb::{common, store};
+use roost_state_machine::state::View;
 use roost_state_machine::state::catalog::file_resource;
 use roost_state_machine::state::catalog::file_resource::{AddFileResource, RemoveFileResource};
 use roost_state_machine::state::catalog::name::QualifiedName;
 use roost_state_machine::state::cluster::worker::{Feature, check_available, has_milvus3};
-use roost_state_machine::state::View;
 
 use super::path;
 use crate::DataCoord;

@@ -14,11 +14,11 @@ use roost_cluster::raft_node::StateChange;
 use roost_milvus::proxies::ProxyRegistry;
 use roost_platform::process::backoff::Backoff;
 use roost_state_machine::pb::store::{self, PChannelState};
-use roost_state_machine::state::catalog::collection::{CloseCollection, closing};
-use roost_state_machine::state::data::collection_snapshot::{CutSnapshot, FailSnapshotJob};
-use roost_state_machine::state::data::collection_snapshot::SnapshotView;
-use roost_state_machine::state::streaming::replayed_drop;
 use roost_state_machine::state::Event;
+use roost_state_machine::state::catalog::collection::{CloseCollection, closing};
+use roost_state_machine::state::data::collection_snapshot::SnapshotView;
+use roost_state_machine::state::data::collection_snapshot::{CutSnapshot, FailSnapshotJob};
+use roost_state_machine::state::streaming::replayed_drop;
 
 use super::{FlushError, Flusher};
 use crate::{DataCoord, limits};

@@ -49,8 +49,7 @@ impl DataCoord {
                 let duration = param("duration");
                 let duration = duration.ok_or_else(|| Rejection::invalid("pause duration param not found"))?;
                 let seconds = u64::try_from(parse_int("pause duration", duration)?).unwrap_or(0);
-                let pause =
-                    PauseGc { collection_id, ticket, for_ms: seconds.saturating_mul(1000) };
+                let pause = PauseGc { collection_id, ticket, for_ms: seconds.saturating_mul(1000) };
                 self.metastore.proposer().propose(&request.call, pause).await?;
                 self.wait_for_gc_step(&request.call).await
             }

@@ -8,9 +8,9 @@ use roost_platform::objects::manifest::{CONCURRENT_MANIFESTS, ManifestError, Man
 use roost_raft::kv::Read;
 use roost_state_machine::pb::common::SegmentState;
 use roost_state_machine::pb::store;
+use roost_state_machine::state::View;
 use roost_state_machine::state::data::collection_snapshot::SnapshotView;
 use roost_state_machine::state::data::garbage::{RecordDamagedManifests, ScanFindings};
-use roost_state_machine::state::View;
 
 use super::collector::{Collector, GcError};
 use super::referenced::{add_missing, for_each_segment};
@@ -48,10 +48,7 @@ impl Collector {
             add_missing(self.leader.view()?.as_ref(), owner, files, findings)?;
         }
         if damaged != self.leader.view()?.garbage().status()?.damaged_manifests {
-            self.leader.propose(RecordDamagedManifests {
-                segments: damaged.into_iter().collect(),
-            })
-            .await?;
+            self.leader.propose(RecordDamagedManifests { segments: damaged.into_iter().collect() }).await?;
         }
         Ok(())
     }

@@ -11,8 +11,8 @@ use roost_cluster::leader::{Leader, LeaderTask};
 use roost_config::{LiveConfig, ObjectStoreConfig};
 use roost_platform::objects::StorageClient;
 use roost_state_machine::pb::store::{GarbageRun, GarbageRunState};
-use roost_state_machine::state::data::garbage::HoldGc;
 use roost_state_machine::state::DEFAULT_DATABASE_ID;
+use roost_state_machine::state::data::garbage::HoldGc;
 use tokio::sync::watch;
 
 use super::clone_detector::CloneDetector;

@@ -10,10 +10,12 @@ use object_store::ObjectMeta;
 use roost_platform::objects::files::SegmentPath;
 use roost_platform::objects::manifest::{ManifestError, ManifestFile};
 use roost_state_machine::pb::store;
+use roost_state_machine::state::View;
 use roost_state_machine::state::cluster::backup::BackupPins;
 use roost_state_machine::state::data::collection_snapshot::SnapshotView;
-use roost_state_machine::state::data::garbage::{DiscardRecords, GarbageView, INDEX_BATCH_SIZE, PurgeRecords, SEGMENT_BATCH_SIZE};
-use roost_state_machine::state::View;
+use roost_state_machine::state::data::garbage::{
+    DiscardRecords, GarbageView, INDEX_BATCH_SIZE, PurgeRecords, SEGMENT_BATCH_SIZE,
+};
 
 use super::collector::{Collector, GarbageFile, GcError};
 use super::marker;

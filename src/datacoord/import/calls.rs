@@ -7,15 +7,18 @@ use roost_cluster::rpc::handler::CallContext;
 use roost_state_machine::error::Rejection;
 use roost_state_machine::limits::LIST_PAGE_SIZE;
 use roost_state_machine::pb::common;
-use roost_state_machine::pb::internal::{GetImportProgressRequest, GetImportProgressResponse, ImportRequestInternal, ImportResponse, ListImportsRequestInternal, ListImportsResponse};
+use roost_state_machine::pb::internal::{
+    GetImportProgressRequest, GetImportProgressResponse, ImportRequestInternal, ImportResponse,
+    ListImportsRequestInternal, ListImportsResponse,
+};
 use roost_state_machine::pb::store::{self, ImportStage};
 use roost_state_machine::state::Event;
 use roost_state_machine::state::cluster::worker;
 use roost_state_machine::state::data::import::{FailImport, ImportOutcome, ImportView, SubmitImport};
 
-use crate::DataCoord;
-use super::{backup, deletes, options, progress, retries};
 use super::allowed_dirs::AllowedDirs;
+use super::{backup, deletes, options, progress, retries};
+use crate::DataCoord;
 
 impl DataCoord {
     /// Starts an import for a proxy. Returns once the import is in the WALs, so that later deletes affect its rows.

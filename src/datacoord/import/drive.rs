@@ -5,19 +5,21 @@ use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use futures::{StreamExt, stream};
 use futures::future::join_all;
+use futures::{StreamExt, stream};
 use roost_cluster::call_error::CallError;
 use roost_milvus::quota::DISK_QUOTA_DENIAL;
 use roost_platform::process::backoff::Backoff;
 use roost_state_machine::pb::store::{self, ImportStage};
-use roost_state_machine::state::data::import::{BatchOutcome, CompleteImport, CompleteOutcome, DropImport, FailImport, SizeImport};
+use roost_state_machine::state::data::import::{
+    BatchOutcome, CompleteImport, CompleteOutcome, DropImport, FailImport, SizeImport,
+};
 use tokio::sync::Notify;
 
+use super::task::TaskRunner;
+use super::{request, space};
 use crate::context::TermContext;
 use crate::data_nodes::node::NodeSession;
-use super::{request, space};
-use super::task::TaskRunner;
 
 /// Maximum number of queued or running tasks per job.
 const CONCURRENT_TASKS_MAX: usize = 64;

@@ -1,8 +1,8 @@
 //! The leader task that drives all unfinished import jobs and purges the records of old ones. State machine events wake
 //! the jobs, so a small import does not wait for a timer.
 
-use std::io;
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -14,9 +14,9 @@ use roost_state_machine::state::data::import::PurgeImport;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
-use crate::limits;
-use crate::context::TermContext;
 use super::drive::{JobDriver, drive};
+use crate::context::TermContext;
+use crate::limits;
 
 const PURGE_INTERVAL: Duration = Duration::from_secs(60);
 const PAGE_SIZE: usize = 1024;

@@ -6,7 +6,9 @@ use roost_cluster::rpc::handler::CallContext;
 use roost_cluster::rpc::idempotency::IMPORT_OPTION;
 use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::internal::ImportRequestInternal;
-use roost_state_machine::state::data::import::{IdempotencyKey, SubmitImport, SubmitImportInTwoPhases, SubmitImportOnce, Submitted};
+use roost_state_machine::state::data::import::{
+    IdempotencyKey, SubmitImport, SubmitImportInTwoPhases, SubmitImportOnce, Submitted,
+};
 
 use crate::DataCoord;
 

@@ -6,17 +6,20 @@ use std::time::{Duration, Instant};
 
 use roost_platform::process::backoff::Backoff;
 use roost_state_machine::pb::store::{self, TaskKind};
-use roost_state_machine::state::data::import::{AdvanceImport, AssignImport, AssignOutcome, BatchOutcome, FailImport, IMPORT_SEGMENT_BATCH, ReleaseImportTask, RetryImport, ScanImport, WriteImport, WrittenSegment};
+use roost_state_machine::state::data::import::{
+    AdvanceImport, AssignImport, AssignOutcome, BatchOutcome, FailImport, IMPORT_SEGMENT_BATCH, ReleaseImportTask,
+    RetryImport, ScanImport, WriteImport, WrittenSegment,
+};
 use roost_state_machine::state::data::task::kind_rank;
 
-use crate::writes_storage_v3;
+use super::request;
+use super::response::{TaskStatus, parse_status};
 use crate::context::TermContext;
 use crate::data_nodes::QueueTicket;
 use crate::data_nodes::node::{DataNode, NodeSession};
 use crate::data_nodes::poll::{AttemptError, TaskPoller};
 use crate::task::time_limit::TimeLimit;
-use super::request;
-use super::response::{TaskStatus, parse_status};
+use crate::writes_storage_v3;
 
 /// How often a task's row count is committed, so that users can see the progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);

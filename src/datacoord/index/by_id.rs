@@ -17,9 +17,7 @@ use roost_state_machine::pb::schema::{DataType, FieldSchema};
 use roost_state_machine::pb::store;
 use roost_state_machine::state::catalog::param_key::INDEX_TYPE;
 use roost_state_machine::state::engine::limits::MAX_INDEX_DEFINITION_BYTES;
-use roost_state_machine::state::{
-    AlterIndex, CreateIndex, DropIndex, JSON_PATH, Properties, View, to_pairs,
-};
+use roost_state_machine::state::{AlterIndex, CreateIndex, DropIndex, JSON_PATH, Properties, View, to_pairs};
 
 use super::progress::{CountMode, IndexProgress};
 use super::{builds, json_path, milvus3, params, scalar, vector_types};

@@ -10,7 +10,9 @@ use roost_cluster::method_table::{ApiKind, MethodSpec, MethodTable};
 use roost_cluster::rpc::handler::CallContext;
 use roost_state_machine::pb::store;
 use roost_state_machine::state::catalog::name::{check_collection, database_or_default};
-use roost_state_machine::state::data::collection_snapshot::{CreateSnapshot, DropSnapshot, SnapshotView, UnpinSnapshot};
+use roost_state_machine::state::data::collection_snapshot::{
+    CreateSnapshot, DropSnapshot, SnapshotView, UnpinSnapshot,
+};
 use roost_state_machine::state::{View, physical_ms};
 use tonic::Request;
 

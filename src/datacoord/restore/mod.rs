@@ -31,12 +31,12 @@ use roost_platform::objects::StorageClient;
 use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::etcd::api::request_op::Request;
 use roost_state_machine::pb::etcd::api::{PutRequest, RequestOp, TxnRequest};
+use roost_state_machine::state::LOGICAL_BITS;
 use roost_state_machine::state::engine::limits::MAX_PCHANNEL_BATCH;
 use roost_state_machine::state::keyspace::{KeyspaceError, RunTxn};
 use roost_state_machine::state::streaming::pchannel::MarkUnavailable;
 use roost_state_machine::state::streaming::quarantine;
 use roost_state_machine::state::undrop::UndropView;
-use roost_state_machine::state::LOGICAL_BITS;
 
 use self::old_cluster::skip_timestamps;
 pub use self::reopen::ClosedCollection;
@@ -219,9 +219,7 @@ async fn mark_pchannels_unavailable(leader: &Leader) -> Result<(), CallError> {
     let assigned = rows.into_iter().filter(|row| row.node.is_some());
     let lost: Vec<_> = assigned.map(|row| (row.name, row.term)).collect();
     for batch in lost.chunks(MAX_PCHANNEL_BATCH) {
-        leader
-            .propose(MarkUnavailable { lost: batch.to_vec() })
-            .await?;
+        leader.propose(MarkUnavailable { lost: batch.to_vec() }).await?;
     }
     Ok(())
 }

@@ -8,10 +8,10 @@ use roost_cluster::call_error::CallError;
 use roost_cluster::leader::Leader;
 use roost_cluster::leader::cleanup::CleanupTask;
 use roost_state_machine::pb::store;
+use roost_state_machine::state::View;
 use roost_state_machine::state::cluster::backup::RequestBackup;
 use roost_state_machine::state::reopen::{self, ReopenCollection, Repair};
 use roost_state_machine::state::streaming::replayed_drop;
-use roost_state_machine::state::View;
 
 use crate::{DataCoord, FlushError, Flusher};
 

@@ -7,7 +7,9 @@ use roost_cluster::call_error::CallError;
 use roost_cluster::rpc::handler::CallContext;
 use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::common;
-use roost_state_machine::pb::data::{DropVirtualChannelRequest, DropVirtualChannelResponse, UpdateChannelCheckpointRequest};
+use roost_state_machine::pb::data::{
+    DropVirtualChannelRequest, DropVirtualChannelResponse, UpdateChannelCheckpointRequest,
+};
 use roost_state_machine::state::View;
 use roost_state_machine::state::data::segment::{BatchOutcome, DropChannel, SaveCheckpoints, WalPosition, is_seekable};
 use roost_state_machine::state::streaming::broadcast::message::to_pchannel;

@@ -22,8 +22,8 @@ pub(crate) use rejected::RejectedSaves;
 pub use sweep::SegmentSweeper;
 
 use roost_state_machine::pb::data;
-use roost_state_machine::state::data::segment::to_info;
 use roost_state_machine::state::View;
+use roost_state_machine::state::data::segment::to_info;
 
 /// Returns complete segments with their files. Unknown ids are left out.
 pub fn segment_infos(view: &View<'_>, ids: &[i64]) -> io::Result<Vec<data::SegmentInfo>> {

@@ -6,13 +6,18 @@ use roost_cluster::raft_node::RaftNodeError;
 use roost_cluster::rpc::handler::CallContext;
 use roost_platform::objects::files::{self, SegmentPath};
 use roost_state_machine::error::Rejection;
+use roost_state_machine::pb::data::{
+    AllocSegmentRequest, AllocSegmentResponse, CheckPoint, FieldBinlog, SaveBinlogPathsRequest,
+};
 use roost_state_machine::pb::{common, store};
-use roost_state_machine::pb::data::{AllocSegmentRequest, AllocSegmentResponse, CheckPoint, FieldBinlog, SaveBinlogPathsRequest};
 use roost_state_machine::state::SegmentCommand;
-use roost_state_machine::state::data::segment::{AllocDetails, AllocSegment, AllocSegmentWithDetails, FilesChange, ManifestPath, SaveOutcome, SaveSegment, V3, WalPosition, summarize_v3};
+use roost_state_machine::state::data::segment::{
+    AllocDetails, AllocSegment, AllocSegmentWithDetails, FilesChange, ManifestPath, SaveOutcome, SaveSegment, V3,
+    WalPosition, summarize_v3,
+};
 
-use crate::DataCoord;
 use super::to_info;
+use crate::DataCoord;
 
 /// Maximum number of attempts for a command that conflicts with concurrent changes. Each conflict means that another
 /// command has succeeded.

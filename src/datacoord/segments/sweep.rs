@@ -35,7 +35,8 @@ impl SegmentSweeper {
     fn commands(&self, leader: &Leader) -> Result<Vec<SegmentCommand>, CallError> {
         let view = leader.view()?;
         let segments = view.segments();
-        let sweep_partition = |(collection_id, partition_id)| SegmentCommand::from(SweepPartition { collection_id, partition_id });
+        let sweep_partition =
+            |(collection_id, partition_id)| SegmentCommand::from(SweepPartition { collection_id, partition_id });
         let sweep_channel = |vchannel| SegmentCommand::from(SweepChannel { vchannel });
         let partitions = segments.partitions_to_sweep(PAGE_SIZE)?.into_iter().map(sweep_partition);
         Ok(partitions.chain(segments.channels_to_sweep(PAGE_SIZE)?.into_iter().map(sweep_channel)).collect())

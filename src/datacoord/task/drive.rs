@@ -7,17 +7,19 @@ use std::time::{Duration, Instant};
 use roost_cluster::call_error::CallError;
 use roost_state_machine::pb::store::{self, TaskKind};
 use roost_state_machine::state::cluster::worker::{Feature, was_used};
-use roost_state_machine::state::data::task::{AbandonTask, AssignOutcome, AssignTask, FailAttempt, FailTask, FinishOutcome, UseNewIndexVersion, is_compaction};
+use roost_state_machine::state::data::task::{
+    AbandonTask, AssignOutcome, AssignTask, FailAttempt, FailTask, FinishOutcome, UseNewIndexVersion, is_compaction,
+};
 
-use crate::context::TermContext;
-use crate::data_nodes::QueueTicket;
-use crate::data_nodes::node::{DataNode, DataNodeError, NodeSession, TaskKey};
-use crate::data_nodes::poll::{AttemptError, NOT_READY, TaskPoller};
 use super::guard;
 use super::input::TaskInput;
 use super::queue::{Outcome, Ticket};
 use super::response::{TaskStatus, parse_response};
 use super::time_limit::TimeLimit;
+use crate::context::TermContext;
+use crate::data_nodes::QueueTicket;
+use crate::data_nodes::node::{DataNode, DataNodeError, NodeSession, TaskKey};
+use crate::data_nodes::poll::{AttemptError, NOT_READY, TaskPoller};
 
 /// A compaction is abandoned after this many attempts, which frees its segments for another compaction.
 const COMPACTION_ATTEMPTS: u32 = 3;
@@ -44,7 +46,9 @@ impl TermContext {
     async fn run_attempt(&self, ticket: Ticket) -> Result<(), AttemptError> {
         let id = ticket.id;
         let Some(task) = self.task(id)? else { return Ok(()) };
-        if ticket.is_assigned && let Some(session) = NodeSession::assigned(task.node, task.node_revision) {
+        if ticket.is_assigned
+            && let Some(session) = NodeSession::assigned(task.node, task.node_revision)
+        {
             let node = self.nodes.find(session)?.ok_or(AttemptError::NodeGone)?;
             // The previous leader may have died before sending the task. Nodes report unknown compactions as failed.
             return self.poll_task(&task, &node, is_compaction(task.kind())).await;

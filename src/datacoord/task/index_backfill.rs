@@ -5,9 +5,9 @@ use std::sync::Arc;
 use roost_cluster::call_error::CallError;
 use roost_state_machine::state::data::task::StartIndex;
 
-use crate::limits;
-use crate::context::TermContext;
 use super::wait_for_change;
+use crate::context::TermContext;
+use crate::limits;
 
 pub(super) async fn run(ctx: &Arc<TermContext>) {
     let mut changes = ctx.leader.changes();

@@ -9,9 +9,9 @@ use roost_state_machine::state::View;
 use roost_state_machine::state::data::task::{QueueStatistics, STATISTICS_BATCH_SIZE};
 use tokio::time::Instant;
 
+use super::backlog::StatsBacklog;
 use crate::compaction::changes::ChangeTracker;
 use crate::context::TermContext;
-use super::backlog::StatsBacklog;
 
 /// The delay between rounds is this multiple of the last round's duration, clamped to the bounds below.
 const DELAY_FACTOR: u32 = 10;

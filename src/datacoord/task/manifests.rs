@@ -9,10 +9,12 @@ use prost::Message;
 use roost_platform::objects::StorageClient;
 use roost_platform::objects::files::SegmentPath;
 use roost_platform::objects::manifest::{CONCURRENT_MANIFESTS, Manifest, ManifestError, ManifestFile};
-use roost_state_machine::pb::store;
 use roost_state_machine::pb::common::SegmentState;
 use roost_state_machine::pb::data::Binlog;
-use roost_state_machine::state::data::task::{FinishOutcome, FinishTask, FinishTaskWithManifests, ManifestUpdate, TaskOutput};
+use roost_state_machine::pb::store;
+use roost_state_machine::state::data::task::{
+    FinishOutcome, FinishTask, FinishTaskWithManifests, ManifestUpdate, TaskOutput,
+};
 use tokio::sync::{Mutex, OnceCell};
 
 use crate::context::TermContext;
@@ -59,8 +61,7 @@ impl TermContext {
         let writes = additions.map(|(segment, addition)| write(store, segment, addition));
         let updates: Result<Vec<_>, _> = writes.buffered(CONCURRENT_MANIFESTS).try_collect().await;
         let updates = updates.map_err(|error| AttemptError::Retry(error.to_string()))?;
-        Ok(self.leader.propose(FinishTaskWithManifests { task: finish, manifests: updates })
-            .await?)
+        Ok(self.leader.propose(FinishTaskWithManifests { task: finish, manifests: updates }).await?)
     }
 
     /// Returns what the output adds to each live V3 segment.

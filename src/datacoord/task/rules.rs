@@ -8,8 +8,8 @@ use roost_config::Config;
 use roost_state_machine::state::cluster::worker::{Feature, was_used};
 use roost_state_machine::state::data::task::{TaskRules, UseStorageV3};
 
-use crate::writes_storage_v3;
 use crate::context::TermContext;
+use crate::writes_storage_v3;
 
 /// Storage V3 also waits for the versions of Milvus' nodes, and a failed proposal is retried.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -24,7 +24,7 @@ use roost_state_machine::pb::store::{self, DroppedState};
 use roost_state_machine::state::catalog::name::database_or_default;
 use roost_state_machine::state::streaming::orphan;
 use roost_state_machine::state::undrop::{UndropCollection, UndropView};
-use roost_state_machine::state::{ DdlLimits, View, closing, physical_ms};
+use roost_state_machine::state::{DdlLimits, View, closing, physical_ms};
 pub(crate) use task::DroppedCollectionTask;
 
 use crate::DataCoord;
@@ -151,7 +151,10 @@ impl DataCoord {
         self.wait_for_undrop(&request.call, created.collection_id).await
     }
 
-    async fn prepare_undrop(&self, request: &CallContext<UndropCollectionRequest>) -> Result<UndropCollection, CallError> {
+    async fn prepare_undrop(
+        &self,
+        request: &CallContext<UndropCollectionRequest>,
+    ) -> Result<UndropCollection, CallError> {
         let CallContext { call, message, .. } = request;
         self.metastore.read_barrier(call).await?;
         let query = message.clone();

@@ -5,8 +5,8 @@ use roost_cluster::leader::Leader;
 use roost_cluster::leader::cleanup::CleanupTask;
 use roost_config::LiveConfig;
 use roost_state_machine::pb::store::DroppedState;
-use roost_state_machine::state::undrop::{AdvanceDropped, UndropView};
 use roost_state_machine::state::DdlLimits;
+use roost_state_machine::state::undrop::{AdvanceDropped, UndropView};
 
 /// Maximum number of collections per round.
 const PAGE_SIZE: usize = 64;

@@ -172,15 +172,15 @@ fn encode_bodies(
         };
         match &item.hits {
             EventMatches::All => {
- for index in 0..events.len() {
- add_event(index);
- }
- }
+                for index in 0..events.len() {
+                    add_event(index);
+                }
+            }
             EventMatches::Some(indexes) => {
- for index in indexes.iter() {
- add_event(*index);
- }
- }
+                for index in indexes.iter() {
+                    add_event(*index);
+                }
+            }
         }
     }
     flush(headers, &mut parts, current.unwrap_or(revision), filter.fragment, &mut out);

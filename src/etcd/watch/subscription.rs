@@ -58,9 +58,9 @@ impl KeySubscription {
             }
             match self.registration.queue.take() {
                 Dequeued::Items(items) => {
-                for item in items.iter() {
-                    self.buffer(item);
-                }
+                    for item in items.iter() {
+                        self.buffer(item);
+                    }
                 }
                 Dequeued::Lost(gap) => {
                     let lost = gap.interests.into_values().chain(gap.all).min();

@@ -204,7 +204,8 @@ fn milvus_finishes_a_drop_without_touching_a_reused_name() {
     }
     world.run(commands::drop_collection("", "empty"));
     world.run(commands::drop_collection("shop", "orders"));
-    let close = roost_state_machine::state::catalog::collection::CloseCollection { collection_id: ORDERS, is_flushed: false };
+    let close =
+        roost_state_machine::state::catalog::collection::CloseCollection { collection_id: ORDERS, is_flushed: false };
     world.run(commands::change(roost_state_machine::state::CollectionChange::Close(close)));
     assert_eq!(world.view().dropping(None, 10).unwrap(), [(1, EMPTY)]);
     let (keys, report) = run_export(&world);

@@ -12,7 +12,9 @@ use roost_state_machine::pb::milvus::{
     CreatePrivilegeGroupRequest, DropPrivilegeGroupRequest, ListPrivilegeGroupsRequest, ListPrivilegeGroupsResponse,
     OperatePrivilegeGroupRequest, OperatePrivilegeGroupType, PrivilegeEntity, PrivilegeGroupInfo,
 };
-use roost_state_machine::state::access::{AccessView, AlterPrivilegeGroup, CreatePrivilegeGroup, DropPrivilegeGroup, GroupMember, PrivilegeLevel};
+use roost_state_machine::state::access::{
+    AccessView, AlterPrivilegeGroup, CreatePrivilegeGroup, DropPrivilegeGroup, GroupMember, PrivilegeLevel,
+};
 
 use super::built_in::{BUILT_IN_GROUPS, BuiltInGroup};
 use super::policy::GroupMembers;

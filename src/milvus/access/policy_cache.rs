@@ -135,9 +135,9 @@ impl PolicyCache {
         while let Some(change) = feed.changes.try_next() {
             match change {
                 StateChange::Events(events) => {
-                for event in events.iter() {
-                    changes.record(event);
-                }
+                    for event in events.iter() {
+                        changes.record(event);
+                    }
                 }
                 StateChange::Reset => changes.reload_all = true,
             }

@@ -10,7 +10,9 @@ use roost_state_machine::pb::milvus::{
     RoleResult, SelectRoleRequest, SelectRoleResponse, UserEntity,
 };
 use roost_state_machine::pb::{common, store};
-use roost_state_machine::state::access::{AccessView, AlterRole, BindRole, CreateRole, DropRole, is_built_in, role_not_found};
+use roost_state_machine::state::access::{
+    AccessView, AlterRole, BindRole, CreateRole, DropRole, is_built_in, role_not_found,
+};
 
 use super::{ErrorContext, RbacManager, names};
 

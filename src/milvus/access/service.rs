@@ -50,9 +50,7 @@ impl GrantService {
         request: LimitCollectionsRequest,
     ) -> Result<CollectionUse, CallError> {
         let LimitCollectionsRequest { user, limit } = request;
-        self.rbac
-            .propose(call, LimitCollections { user: user.clone(), limit })
-            .await?;
+        self.rbac.propose(call, LimitCollections { user: user.clone(), limit }).await?;
         self.collection_usage(call, user).await
     }
 

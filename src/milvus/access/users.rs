@@ -150,9 +150,7 @@ impl RbacManager {
                 let error = Rejection::invalid("username is empty").context("failed to check if delete credential");
                 Err(error.with_legacy_code(ErrorCode::DeleteCredentialFailure).into())
             }
-            1..=limits::MAX_NAME_BYTES => {
-                self.propose(&request.call, DropUser { name: name.to_owned() }).await
-            }
+            1..=limits::MAX_NAME_BYTES => self.propose(&request.call, DropUser { name: name.to_owned() }).await,
             _ => Ok(()),
         }
     }

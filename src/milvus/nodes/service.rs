@@ -17,7 +17,9 @@ use roost_state_machine::pb::relay::KeepAlive;
 use roost_state_machine::pb::session::session_server::Session;
 use roost_state_machine::pb::session::*;
 use roost_state_machine::pb::store;
-use roost_state_machine::state::cluster::worker::{DeregisterWorker, DrainWorker, FreezeWorkers, NodeCapacity, Registered};
+use roost_state_machine::state::cluster::worker::{
+    DeregisterWorker, DrainWorker, FreezeWorkers, NodeCapacity, Registered,
+};
 use roost_state_machine::state::{RegisterWorker, View};
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status, Streaming};

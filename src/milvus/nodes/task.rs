@@ -14,8 +14,8 @@ use roost_cluster::lessor::Lessor;
 use roost_cluster::loads::WorkerLoads;
 use roost_cluster::raft_node::StateChange;
 use roost_config::{LiveConfig, WRITE_BEFORE_KEY};
-use roost_state_machine::state::cluster::worker::{self, ConfigureWorkers, SetWorkerPrefix};
 use roost_state_machine::state::Event;
+use roost_state_machine::state::cluster::worker::{self, ConfigureWorkers, SetWorkerPrefix};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::auto_setting::MaterializationGate;

@@ -14,10 +14,10 @@ use roost_raft::kv::Read;
 use roost_state_machine::pb::common::WalName;
 use roost_state_machine::pb::etcd::api::PutRequest;
 use roost_state_machine::pb::store::WorkerRole;
+use roost_state_machine::state::View;
 use roost_state_machine::state::engine::tables::CHECKPOINTS;
 use roost_state_machine::state::keyspace::{self, RunTxn};
 use roost_state_machine::state::streaming::pchannel::recovery_checkpoint;
-use roost_state_machine::state::View;
 
 use super::publish::put_if_missing;
 

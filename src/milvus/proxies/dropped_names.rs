@@ -46,9 +46,9 @@ impl DroppedNames {
                 };
                 match change {
                     StateChange::Events(events) => {
-                    for event in events.iter() {
-                        self.record(raft.as_ref(), event);
-                    }
+                        for event in events.iter() {
+                            self.record(raft.as_ref(), event);
+                        }
                     }
                     StateChange::Reset => self.resync(raft.as_ref()),
                 }

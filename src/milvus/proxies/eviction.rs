@@ -6,8 +6,8 @@ use std::time::Duration;
 use roost_cluster::call_error::CallError;
 use roost_cluster::leader::Leader;
 use roost_state_machine::limits;
-use roost_state_machine::state::keyspace::{self, RevokeLease};
 use roost_state_machine::state::Event;
+use roost_state_machine::state::keyspace::{self, RevokeLease};
 
 use super::calls::ProxyError;
 use crate::nodes::proxy::ProxySession;

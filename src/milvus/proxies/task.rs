@@ -256,9 +256,9 @@ impl<'t> LeaderState<'t> {
         }
         match self.build_rates(config).await {
             Ok(rates) => {
-            for (conn, _) in self.connections.values() {
-                conn.set_rates(rates.clone());
-            }
+                for (conn, _) in self.connections.values() {
+                    conn.set_rates(rates.clone());
+                }
             }
             Err(error) => tracing::error!(%error, "cannot read the limits"),
         }

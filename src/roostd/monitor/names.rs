@@ -61,8 +61,7 @@ impl Monitor {
     /// Whether Roost acts as Milvus' coordinator. A Milvus that uses this cluster only as its etcd may use any names.
     pub(super) fn is_coordinator(&self) -> bool {
         let sessions = SessionPrefix::new(&self.root);
-        let has_another =
-            self.raft.view().and_then(|view| sessions.has_another_coordinator(view.as_ref()));
+        let has_another = self.raft.view().and_then(|view| sessions.has_another_coordinator(view.as_ref()));
         self.metastore.config().etcd.publish_coordinators != Some(false) && has_another.is_ok_and(|has| !has)
     }
 

@@ -18,9 +18,7 @@ use roost_state_machine::pb::milvus::{
 use roost_state_machine::pb::schema::FunctionSchema;
 use roost_state_machine::state::cluster::worker::PatchChange;
 use roost_state_machine::state::cluster::worker::{self, Feature};
-use roost_state_machine::state::{
-    self, AddFunctionField, AddStructField, CreateIndex, DropField, FieldLimits,
-};
+use roost_state_machine::state::{self, AddFunctionField, AddStructField, CreateIndex, DropField, FieldLimits};
 
 use crate::catalog::Catalog;
 

@@ -17,8 +17,8 @@ use roost_state_machine::pb::store;
 use roost_state_machine::state::catalog::param_key::BACKFILLING_FIELDS;
 use roost_state_machine::state::catalog::vector::is_vector;
 use roost_state_machine::state::{
-    self, AlterCollectionProperties, AlterSettings, Command, ConditionalChange, ConditionalCommand,
-    CreateCollection, DropCollection, EnableDynamicField, RenameCollection, to_pairs,
+    self, AlterCollectionProperties, AlterSettings, Command, ConditionalChange, ConditionalCommand, CreateCollection,
+    DropCollection, EnableDynamicField, RenameCollection, to_pairs,
 };
 
 use crate::catalog::Catalog;

@@ -16,8 +16,7 @@ use roost_state_machine::pb::milvus::{
 };
 use roost_state_machine::pb::schema::{DataType, FunctionSchema};
 use roost_state_machine::state::{
-    AddField, AlterField, ChangeFunction, FieldLimits, FunctionChange, ParamLimits, View,
-    check_next_id_unused,
+    AddField, AlterField, ChangeFunction, FieldLimits, FunctionChange, ParamLimits, View, check_next_id_unused,
 };
 
 use crate::catalog::Catalog;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use roost_cluster::call_error::CallError;
 use roost_cluster::leader::Leader;
 use roost_cluster::leader::cleanup::CleanupTask;
-use roost_state_machine::state::{ EraseCollection, closing};
+use roost_state_machine::state::{EraseCollection, closing};
 
 /// How often to check for dropped collections. Callers never wait for this, since a drop frees the name immediately.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

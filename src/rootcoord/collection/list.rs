@@ -102,8 +102,8 @@ impl Catalog {
                     let percent =
                         if existed_at(row.created_ts, time_stamp) { collection_percent(view, row.id)? } else { None };
                     if let Some(percent) = percent {
- describe::push_loaded(&mut list, row.clone(), percent);
-}
+                        describe::push_loaded(&mut list, row.clone(), percent);
+                    }
                     Ok(())
                 })?;
             }

@@ -10,7 +10,7 @@ use roost_querycoord::QueryCoord;
 use roost_state_machine::pb::messages::MessageType;
 use roost_state_machine::pb::milvus::{TruncateCollectionRequest, TruncateCollectionResponse};
 use roost_state_machine::pb::{common, store};
-use roost_state_machine::state::{ TruncateCollection, View};
+use roost_state_machine::state::{TruncateCollection, View};
 
 use crate::catalog::Catalog;
 

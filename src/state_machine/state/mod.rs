@@ -8,8 +8,8 @@
 //! between tables.
 //!
 //! Stored replies are part of the state hash that nodes compare. Changing a command's result or a rejection's code
-//! therefore needs a new apply version, the cluster-wide feature version. The `*_SINCE` constants preserve the old
-//! results for old entries. Before version 11, the same applies to a rejection's message (`wording`).
+//! therefore needs a new apply version, the cluster-wide feature version. [`Rules`] preserves the old results
+//! for old entries.
 //!
 //! # Tables
 //! All tables are in `Space::STATE`. A key is the tag followed by its parts. Integers are fixed-width and big-endian;
@@ -186,12 +186,14 @@ pub mod streaming;
 pub mod testing;
 #[cfg(test)]
 mod tests;
+pub mod upgrade;
 
 use std::io;
 
 use roost_machine::kv::{Read, Txn};
 use roost_machine::machine::{ApplyContext, Machine, RowSweeper};
 
+pub use access::AccessCommand;
 pub use catalog::alias::AliasCommand;
 pub use catalog::channel::{ChannelNames, PCHANNELS, pchannel_name};
 pub use catalog::collection::dialect::{
@@ -204,25 +206,29 @@ pub use catalog::collection::{
     RenameCollection, SchemaPart, TruncateCollection, backfilled_fields, can_backfill, check_added_field, check_ttl,
     check_unique_name, function_inputs, hidden_outputs, user_field_count,
 };
+pub use catalog::collection::{CollectionChange, CreateCollection, DropCollection};
 pub use catalog::collection::{closing, reopen, undrop};
 pub use catalog::database::max_collections;
+pub use catalog::database::{AlterDatabase, CreateDatabase, DropDatabase};
 pub use catalog::file_resource::FileResourceCommand;
 pub use catalog::index::{AlterIndex, CreateIndex, DropIndex, IndexCommand, IndexReply, JSON_PATH};
+pub use catalog::partition::{CreatePartition, DropPartition};
+pub use catalog::property::AlterCollectionProperties;
 pub use catalog::property::{Properties, parse_bool, to_pairs};
 pub use catalog::schema::has_text_field;
+pub use cluster::id::AllocId;
 pub use cluster::migration::MigrationCommand;
 pub use cluster::rewind::RewindClock;
+pub use cluster::tso::ExtendTso;
 pub use cluster::worker::{RegisterWorker, WorkerCommand, WorkerReply};
 pub use data::garbage::{GarbageCommand, GarbageReply};
 pub use data::import::{ImportCommand, ImportReply};
 pub use data::segment::{SegmentCommand, SegmentReply, SegmentView};
 pub use data::task::{TaskCommand, TaskReply};
 pub use engine::clock::{LOGICAL_BITS, physical_ms};
-pub use engine::command::{
-    AccessCommand, AllocId, AlterCollectionProperties, AlterDatabase, CollectionChange, Command, CreateCollection,
-    CreateDatabase, CreatePartition, DropCollection, DropDatabase, DropPartition, ExtendTso,
-};
+pub use engine::command::Command;
 pub use engine::dedup::clear_replies;
+pub use engine::definition::{Apply, Flags, StoredReply};
 pub use engine::entry::{Entry, RequestId};
 pub use engine::event::Event;
 pub use engine::limits::DdlLimits;
@@ -230,16 +236,16 @@ pub use engine::reply::Reply;
 pub use engine::table::Table;
 pub use engine::view::View;
 pub use serving::load::{
-    AbortLoad, ClusterReplicas, LOAD_ABORT_SINCE, LoadCollection, LoadCommand, LoadPartitions, LoadReply, LoadSettings,
+    AbortLoad, ClusterReplicas, LoadCollection, LoadCommand, LoadPartitions, LoadReply, LoadSettings,
     ReleaseCollection, ReleasePartitions, SKIP_LOAD, default_load_fields,
 };
 pub use serving::{
-    ChangeReplicas, ConfirmChanges, DEFAULT_GROUP, GroupConfig, IDLE_RELEASE_SINCE, IDLE_TIMEOUT_KEYS,
-    MIN_VERSION_SINCE, PartitionProgress, RecordServing, SLOW_SWITCHES_SINCE, ServedReplica, ServedTarget,
-    ServingCommand, ServingReply, TransferReplicas, UNBOUNDED, group_label, idle_timeout,
+    ChangeReplicas, ConfirmChanges, DEFAULT_GROUP, GroupConfig, IDLE_TIMEOUT_KEYS, PartitionProgress, RecordServing,
+    ServedReplica, ServedTarget, ServingCommand, ServingReply, TransferReplicas, UNBOUNDED, group_label, idle_timeout,
 };
-pub use streaming::broadcast::{BroadcastCommand, BroadcastReply, PARTITION_ANNOUNCED_SINCE};
+pub use streaming::broadcast::{BroadcastCommand, BroadcastReply};
 pub use streaming::pchannel::{AssignPChannel, BalancePolicyChange, PChannelCommand, PChannelReply};
+pub use upgrade::Rules;
 
 /// The database of requests that do not name one.
 pub const DEFAULT_DATABASE: &str = "default";
@@ -258,7 +264,8 @@ impl Machine for Roost {
     type Event = Event;
 
     const APPLY_VERSION: u32 = 13;
-    const BATCHES_SINCE: u32 = 3;
+    const OLDEST_REPLAYED_VERSION: u32 = upgrade::OLDEST_REPLAYED_VERSION;
+    const OLDEST_SERVED_VERSION: u32 = upgrade::OLDEST_SERVED_VERSION;
 
     fn apply(
         &self,
@@ -273,8 +280,12 @@ impl Machine for Roost {
         engine::apply::apply_entry(context, &Entry::decode(command).map_err(undecodable)?, txn, events)
     }
 
+    fn is_founding_command(&self, command: &[u8]) -> bool {
+        matches!(Entry::decode(command), Ok(Entry { request: None, command: Command::ExtendTso(_), .. }))
+    }
+
     fn counted_bytes(&self, apply_version: u32, reply: &[u8]) -> usize {
-        if apply_version >= engine::wording::SINCE && Reply::is_rejection(reply) {
+        if Rules::at(apply_version).stores_wording_apart() && Reply::is_rejection(reply) {
             engine::wording::COUNTED_BYTES
         } else {
             reply.len()

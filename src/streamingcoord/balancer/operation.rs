@@ -20,9 +20,9 @@ use roost_platform::process::backoff::Backoff;
 use roost_state_machine::limits;
 use roost_state_machine::pb::store;
 use roost_state_machine::pb::streaming::PChannelInfo;
+use roost_state_machine::state::AssignPChannel;
 use roost_state_machine::state::cluster::worker;
 use roost_state_machine::state::cluster::worker::DeregisterWorker;
-use roost_state_machine::state::AssignPChannel;
 
 use super::departures::ExitDeadlines;
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 use roost_cluster::call_error::CallError;
 use roost_cluster::leader::{Leader, LeaderTask};
 use roost_state_machine::pb::store;
-use roost_state_machine::state::streaming::broadcast::AnnounceCollections;
 use roost_state_machine::state::View;
+use roost_state_machine::state::streaming::broadcast::AnnounceCollections;
 
 use crate::limits;
 
@@ -97,8 +97,8 @@ fn find_unannounced(view: &View<'_>) -> std::io::Result<Vec<i64>> {
 mod tests {
     use prost::Message;
     use roost_state_machine::pb::schema::{CollectionSchema, DataType, FieldSchema};
-    use roost_state_machine::state::{Command, Reply};
     use roost_state_machine::state::testing::{World, create_collection};
+    use roost_state_machine::state::{Command, Reply};
 
     use super::*;
 

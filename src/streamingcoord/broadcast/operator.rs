@@ -13,9 +13,9 @@ use roost_state_machine::pb::roost_streaming::{
 };
 use roost_state_machine::pb::store::{self, BroadcastState};
 use roost_state_machine::pb::streaming::AckedCheckpoint;
+use roost_state_machine::state::View;
 use roost_state_machine::state::streaming::broadcast::AbandonBroadcast;
 use roost_state_machine::state::streaming::broadcast::message::to_pchannel;
-use roost_state_machine::state::View;
 
 use super::progress::{BroadcastProgress, Failures};
 

@@ -21,11 +21,11 @@ use roost_state_machine::pb::streaming::{
     AckedCheckpoint, BroadcastAckRequest, BroadcastAckResponse, BroadcastRequest, BroadcastResponse,
     ProduceMessageResponseResult, StreamingCode,
 };
+use roost_state_machine::state::keyspace::KeyspaceReply;
 use roost_state_machine::state::streaming::broadcast::{AckBroadcast, is_newer_duplicate};
 use roost_state_machine::state::streaming::orphan;
 use roost_state_machine::state::streaming::replayed_drop::{self, WalChange};
 use roost_state_machine::state::{Command, Reply, View};
-use roost_state_machine::state::keyspace::KeyspaceReply;
 use tonic::{Request, Response, Status};
 
 use super::progress::{AppendResults, BroadcastProgress, BroadcastStatus};
@@ -122,7 +122,8 @@ impl BroadcastService {
             Acknowledgement::Local(acked) => {
                 let command = ack_command(&self.metastore.view(call).await?, change, acked)?;
                 if let Some(command) = command
-                    && let Reply::Keyspace(KeyspaceReply::Refused(error)) = self.metastore.propose(call, command).await?
+                    && let Reply::Keyspace(KeyspaceReply::Refused(error)) =
+                        self.metastore.propose(call, command).await?
                 {
                     return Err(error.into_internal().into());
                 }

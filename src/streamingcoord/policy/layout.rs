@@ -94,17 +94,8 @@ fn layout_channels(view: &ClusterView, eligible: &[&NodeView], weights: Weights)
             (None, Some(_)) => Mobility::Fixed,
         };
         let vchannels = channel.collections.len() as f64;
-        let former =
-            if weights.former == 0.0 { Vec::new() } else { owner_history(owner, &channel.former, index_of) };
-        items.push(LayoutChannel {
-            index,
-            vchannels,
-            owner,
-            node: None,
-            mobility,
-            similar: Vec::new(),
-            former,
-        });
+        let former = if weights.former == 0.0 { Vec::new() } else { owner_history(owner, &channel.former, index_of) };
+        items.push(LayoutChannel { index, vchannels, owner, node: None, mobility, similar: Vec::new(), former });
     }
     if weights.affinity != 0.0 {
         let collections = |item: &LayoutChannel| view.channels[item.index].collections.as_slice();

@@ -263,7 +263,7 @@ impl Wal {
             PartitionSegmentAssignment { partition_id, rows: num_rows, binary_size: num_rows * 16, segment_assignment };
         let header = InsertMessageHeader { collection_id, partitions: vec![partition] };
         let insert = new_message(MessageType::Insert, vchannel, &header, batch.encode_to_vec());
-        let record = if is_upsert {
+        let record = if *is_upsert {
             let delete = delete_message(collection_id, vchannel, batch.keys.clone());
             self.append_pair(owner.term, owner.server_id, [delete, insert])?
         } else {

@@ -4,8 +4,10 @@ use super::*;
 
 /// Sources of values that differ between nodes: tasks, randomness, clocks, and the order of a hash table.
 const IMPURE: [&str; 7] = ["tokio", "rand", "RandomState", "Instant", "SystemTime", "HashMap", "HashSet"];
-/// The generated modules of the gRPC services that `core` implements. This list may only shrink.
-const SERVICES_IN_CORE: [&str; 4] = ["access_server", "relay_server", "session_server", "timestamp_server"];
+/// The crates on which all coordinators depend.
+const SHARED_CRATES: [&str; 5] = ["state_machine", "config", "platform", "cluster", "milvus"];
+/// The generated modules of the gRPC services that those crates implement. This list may only shrink.
+const SHARED_SERVICES: [&str; 4] = ["access_server", "relay_server", "session_server", "timestamp_server"];
 
 #[test]
 fn the_state_machine_is_deterministic() {
@@ -14,6 +16,18 @@ fn the_state_machine_is_deterministic() {
     let found =
         search(&sources, in_state, |_, _, line| names(line).into_iter().find(|name| IMPURE.contains(&name.as_str())));
     assert_none(found, "every node must get the same result from a command: use the entry's time, and sorted maps");
+}
+
+#[test]
+fn only_the_rules_know_apply_versions() {
+    let sources = sources();
+    let is_subject = |source: &Source| {
+        let path = source.path.strip_prefix("src/state_machine/state/").filter(|_| source.is_product());
+        path.is_some_and(|path| !["upgrade/", "engine/", "mod.rs"].iter().any(|start| path.starts_with(start)))
+    };
+    let is_gate = |name: &String| name == "apply_version" || name.ends_with("SINCE");
+    let found = search(&sources, is_subject, |_, _, line| names(line).into_iter().find(is_gate));
+    assert_none(found, "name the change in state/upgrade/rules.rs, so that one file says what old entries need");
 }
 
 #[test]
@@ -28,29 +42,28 @@ fn the_state_machine_does_not_depend_on_its_host() {
 }
 
 #[test]
-fn core_gets_no_new_service() {
+fn the_shared_crates_get_no_new_service() {
     let sources = sources();
-    let in_core = |source: &Source| source.is_product() && source.crate_name() == Some("core");
-    let found = search(&sources, in_core, |_, _, line| {
+    let is_shared = |source: &Source| {
+        source.is_product() && source.crate_name().is_some_and(|name| SHARED_CRATES[1..].contains(&name))
+    };
+    let found = search(&sources, is_shared, |_, _, line| {
         // A client or a route may need the name of any service.
         if line.contains("SERVICE_NAME") {
             return None;
         }
         let is_service = |name: &String| name.ends_with("_server") && code(line).contains(&format!("::{name}::"));
-        names(line).into_iter().filter(is_service).find(|name| !SERVICES_IN_CORE.contains(&name.as_str()))
+        names(line).into_iter().filter(is_service).find(|name| !SHARED_SERVICES.contains(&name.as_str()))
     });
-    assert_none(found, "a change of core compiles every crate again: put a service into a coordinator or the server");
+    assert_none(found, "a change there compiles every crate again: put a service into a coordinator or the server");
 }
 
 #[test]
-fn core_has_no_limit_of_a_single_other_crate() {
-    assert_none(
-        misplaced_limits(&sources()),
-        "a change of core compiles every crate again: move the limit to its user",
-    );
+fn the_shared_crates_have_no_limit_of_a_single_other_crate() {
+    assert_none(misplaced_limits(&sources()), "a change there compiles every crate again: move the limit to its user");
 }
 
-/// Returns the constants of `state_machine/limits` that are used neither by the two lowest crates nor by two others.
+/// Returns the constants of `state_machine/limits` that are used neither by a shared crate nor by two others.
 fn misplaced_limits(sources: &[Source]) -> Vec<String> {
     let defines = |source: &Source| source.path.starts_with("src/state_machine/limits/");
     let others = sources.iter().filter(|source| source.is_product() && !defines(source));
@@ -58,7 +71,7 @@ fn misplaced_limits(sources: &[Source]) -> Vec<String> {
     search(sources, defines, |_, _, line| {
         let (name, _) = line.strip_prefix("pub const ")?.split_once(':')?;
         let users: BTreeSet<&str> = used.iter().filter(|(_, all)| all.contains(name)).map(|(user, _)| *user).collect();
-        (users.len() < 2 && !users.contains("core") && !users.contains("state_machine"))
+        (users.len() < 2 && !SHARED_CRATES.iter().any(|name| users.contains(name)))
             .then(|| format!("{name} is used by {users:?}"))
     })
 }
@@ -89,14 +102,18 @@ fn the_other_programs_do_not_wait_for_the_server() {
         let used = upper.filter(|name| lines().any(|line| line.starts_with(name.as_str())));
         found.extend(used.map(|name| format!("{dir} uses {name}")));
     }
-    assert_none(found, "roostctl and roost-sim use only core, so that they are compiled beside the coordinators");
+    assert_none(
+        found,
+        "roostctl and roost-sim use only the shared crates, so that they are compiled beside the others",
+    );
 }
 
 #[test]
 fn modules_use_only_those_above_them() {
     let sources = sources();
-    let found =
-        ["src/state_machine/", "src/core/", "src/roostd/"].map(|dir| uses_of_later_modules(&sources, dir)).concat();
+    let found = ["src/state_machine/", "src/platform/", "src/milvus/", "src/roostd/"]
+        .map(|dir| uses_of_later_modules(&sources, dir))
+        .concat();
     assert_none(found, "lib.rs lists the modules so that each uses only those above it");
 }
 

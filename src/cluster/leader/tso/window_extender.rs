@@ -10,7 +10,7 @@ use roost_state_machine::limits;
 use roost_state_machine::pb::tso::ClockRequest;
 use roost_state_machine::pb::tso::timestamp_client::TimestampClient;
 use roost_state_machine::state::cluster::migration;
-use roost_state_machine::state::{Command, ExtendTso, Reply, RewindClock};
+use roost_state_machine::state::{ExtendTso, RewindClock};
 use tokio::time::Instant;
 
 use super::oracle::TsoAllocator;
@@ -55,8 +55,6 @@ enum ExtendError {
     ClocksUnknown,
     #[error("most voters disagree with this node's clock, or do not respond")]
     ClocksDisagree,
-    #[error("unexpected reply to ExtendTso")]
-    UnexpectedReply,
 }
 
 #[tonic::async_trait]
@@ -160,7 +158,7 @@ impl WindowExtender {
             // A commit is enough. The next leader applies all entries of earlier terms before it reads the bound, and
             // the state machine never rejects a step this small. Timestamps must not wait while this node applies a
             // slow command, such as the deletion of half a million keys.
-            leader.commit_without_apply(extend_command(bound_ms)).await?;
+            leader.commit_without_apply(extend_command(bound_ms).into()).await?;
             window.raise_bound(bound_ms);
         }
         self.oracle.notify_changed();
@@ -169,10 +167,7 @@ impl WindowExtender {
 
     /// Proposes a new bound, and returns the bound that took effect.
     async fn propose_bound(&self, leader: &Leader, bound_ms: u64) -> Result<u64, ExtendError> {
-        match leader.propose(extend_command(bound_ms)).await? {
-            Reply::TsoExtended { bound_ms } => Ok(bound_ms),
-            _ => Err(ExtendError::UnexpectedReply),
-        }
+        Ok(leader.propose(extend_command(bound_ms)).await?.bound_ms)
     }
 
     fn is_state_clock_ahead(&self, leader: &Leader) -> Result<bool, ExtendError> {
@@ -190,7 +185,7 @@ impl WindowExtender {
         if others.iter().filter(agrees).count() < voters / 2 {
             return Err(ExtendError::ClocksDisagree);
         }
-        leader.propose(Command::RewindClock(RewindClock { to_ms })).await?;
+        leader.propose(RewindClock { to_ms }).await?;
         clock.trust(to_ms);
         tracing::warn!(to_ms, "the replicated clock was ahead of the voters' clocks, and was rewound");
         Ok(())
@@ -212,8 +207,8 @@ impl WindowExtender {
     }
 }
 
-fn extend_command(bound_ms: u64) -> Command {
-    Command::ExtendTso(ExtendTso { bound_ms, operator_override: false })
+fn extend_command(bound_ms: u64) -> ExtendTso {
+    ExtendTso { bound_ms, operator_override: false }
 }
 
 /// Reads the clocks of the other voters over their peer listeners.

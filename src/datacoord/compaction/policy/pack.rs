@@ -60,10 +60,14 @@ impl Pack {
 
     /// Fills the pack from a queue sorted by descending size: large segments first, then small ones to fill the gap.
     fn fill(&mut self, queue: &mut VecDeque<Segment>, limit: u64, inputs_max: usize) {
-        while queue.front().is_some_and(|next| self.fits_within(next, limit, inputs_max)) && let Some(next) = queue.pop_front() {
+        while queue.front().is_some_and(|next| self.fits_within(next, limit, inputs_max))
+            && let Some(next) = queue.pop_front()
+        {
             self.add(next);
         }
-        while queue.back().is_some_and(|next| self.fits_within(next, limit, inputs_max)) && let Some(next) = queue.pop_back() {
+        while queue.back().is_some_and(|next| self.fits_within(next, limit, inputs_max))
+            && let Some(next) = queue.pop_back()
+        {
             self.add(next);
         }
     }
@@ -93,7 +97,9 @@ pub(super) fn pack_rewrites(segments: Vec<Segment>, small: Vec<Segment>, full: u
     while let Some(largest) = queue.pop_front() {
         let mut pack = Pack::new(largest);
         pack.fill(&mut queue, full, INPUTS_MAX);
-        while small.back().is_some_and(|next| pack.would_double(next) && pack.fits(next, full)) && let Some(next) = small.pop_back() {
+        while small.back().is_some_and(|next| pack.would_double(next) && pack.fits(next, full))
+            && let Some(next) = small.pop_back()
+        {
             pack.add(next);
         }
         packs.push(pack);
@@ -110,7 +116,9 @@ pub(super) fn pack_small(small: Vec<Segment>, full: u64, settings: &CompactionCo
         let mut pack = Pack::new(largest);
         pack.fill(&mut queue, full, INPUTS_MAX);
         while !pack.is_worth_merging(full, settings)
-            && queue.back().is_some_and(|next| pack.fits(next, expanded_size(full, settings))) && let Some(next) = queue.pop_back() {
+            && queue.back().is_some_and(|next| pack.fits(next, expanded_size(full, settings)))
+            && let Some(next) = queue.pop_back()
+        {
             pack.add(next);
         }
         if pack.is_worth_merging(full, settings) {

@@ -5,7 +5,7 @@ use roost_state_machine::pb::store::{GarbageRunState, TaskKind};
 use roost_state_machine::state::TaskCommand;
 use roost_state_machine::state::data::garbage::{PauseGc, RequestGc, ResumeGc};
 use roost_state_machine::state::data::task::{AssignTask, BuiltIndex, FinishTask, TaskOutput};
-use roost_state_machine::state::engine::tables::{INDEXES, SEGMENT_INDEXES, SEGMENT_TASKS, TASKS, TASK_QUEUE};
+use roost_state_machine::state::engine::tables::{INDEXES, SEGMENT_INDEXES, SEGMENT_TASKS, TASK_QUEUE, TASKS};
 
 use super::*;
 
@@ -105,7 +105,13 @@ async fn the_files_of_a_second_attempt_stay_and_those_of_the_first_go() {
     env.collect().await.unwrap();
     assert!(env.all_files().await.contains(&files[1]), "a node is building it");
 
-    let index = BuiltIndex { files: vec!["part_0".into()], disk_bytes: 0, memory_bytes: 0, engine_version: 0, scalar_engine_version: 0 };
+    let index = BuiltIndex {
+        files: vec!["part_0".into()],
+        disk_bytes: 0,
+        memory_bytes: 0,
+        engine_version: 0,
+        scalar_engine_version: 0,
+    };
     env.run(Command::Task(TaskCommand::Finish(FinishTask { id, attempt: 2, output: TaskOutput::Index(index) }))).await;
     env.collect().await.unwrap();
     let all = env.all_files().await;

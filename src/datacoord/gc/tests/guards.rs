@@ -1,9 +1,10 @@
 //! Tests of the GC safeguards against shared object stores and missing files.
 
-
 use roost_state_machine::pb::store::GarbageRunState;
 use roost_state_machine::state::AllocId;
-use roost_state_machine::state::data::garbage::{AdoptFiles, HOLD_RESTORED, ReleaseGc, RequestGc, ScanFindings, hold_after_restore};
+use roost_state_machine::state::data::garbage::{
+    AdoptFiles, HOLD_RESTORED, ReleaseGc, RequestGc, ScanFindings, hold_after_restore,
+};
 use roost_state_machine::state::engine::tables::ID_COUNTER;
 
 use super::*;

@@ -50,10 +50,7 @@ fn a_snapshot_needs_the_files_of_a_dropped_segment() {
     let dropped = SetSegmentState { segments: vec![SEGMENT], state: SegmentState::Dropped.into() };
     world.run(Command::Segment(SegmentCommand::SetState(dropped)));
     assert_eq!(scan(&world), (files, "default.c (snapshot s)".to_owned()));
-    world.run(DropSnapshot {
-        collection_id: collection.id,
-        name: "s".into(),
-    });
+    world.run(DropSnapshot { collection_id: collection.id, name: "s".into() });
     assert_eq!(scan(&world), (0, String::new()));
 }
 

@@ -69,9 +69,7 @@ async fn files_of_another_cluster_are_deleted_only_after_an_operator_has_adopted
     let run = async || {
         let begin = GcSchedule { interval_ms: 0, scan_interval_ms: 0 };
         match env.leader().propose(begin).await.unwrap().run {
-            Some(run) => {
-                env.execute(run, StorageClient::connect(&settings).await.unwrap()).await
-            }
+            Some(run) => env.execute(run, StorageClient::connect(&settings).await.unwrap()).await,
             _ => None,
         }
     };

@@ -51,9 +51,9 @@ impl DiskUsageTracker {
             };
             match change {
                 StateChange::Events(events) => {
-                for event in events.iter() {
-                    self.stale.record(event);
-                }
+                    for event in events.iter() {
+                        self.stale.record(event);
+                    }
                 }
                 StateChange::Reset => self.stale.all = true,
             }

@@ -125,10 +125,7 @@ impl ControlLoop<'_> {
         let since = slow_at.or(recorded.then_some(self.started));
         let are_slow = since.is_some_and(|at| at.elapsed() < SLOW_SWITCHES_TTL + SLOW_SWITCH_DEADLINE * 2);
         if are_slow != recorded {
-            self.propose(
-                id,
-                SetSlowSwitches { collection_id: id, are_slow },
-            );
+            self.propose(id, SetSlowSwitches { collection_id: id, are_slow });
         }
     }
 

@@ -127,10 +127,7 @@ impl ControlLoop<'_> {
 
     pub(super) fn release_idle(&mut self, collection_id: i64) {
         let Some(load_ts) = self.state.get(&collection_id).map(|state| state.load.updated_ts) else { return };
-        self.propose(
-            collection_id,
-            ReleaseIdle { collection_id, load_ts },
-        );
+        self.propose(collection_id, ReleaseIdle { collection_id, load_ts });
     }
 
     /// Releases the data of an idle collection, and wakes the collection if it is needed.

@@ -79,10 +79,7 @@ impl ControlLoop<'_> {
         if is_due {
             let collection_id = meta.load.collection_id;
             let load_ts = meta.load.updated_ts;
-            self.propose(
-                collection_id,
-                CompleteReplicas { collection_id, load_ts },
-            );
+            self.propose(collection_id, CompleteReplicas { collection_id, load_ts });
         }
         is_due
     }

@@ -175,7 +175,11 @@ impl DataPlane {
 }
 
 /// Builds the request for one attempt. Takes the rest of a streamed body.
-fn proxy_request(call: &mut ForwardedRequest<'_>, address: &str, headers: HeaderMap) -> Result<Request<Body>, Rejection> {
+fn proxy_request(
+    call: &mut ForwardedRequest<'_>,
+    address: &str,
+    headers: HeaderMap,
+) -> Result<Request<Body>, Rejection> {
     let path = call.parts.uri.path_and_query().map_or("/", |path| path.as_str());
     let uri = Uri::builder().scheme("http").authority(address).path_and_query(path).build();
     let uri = uri.map_err(|error| Rejection::Internal { detail: format!("proxy at {address}: {error}") })?;

@@ -8,6 +8,7 @@ use roost_state_machine::pb::common::{IndexState, SegmentState};
 use roost_state_machine::pb::inventory::{CollectionStorage, ListStorageRequest, ListStorageResponse, Order};
 use roost_state_machine::pb::store;
 use roost_state_machine::state::data::garbage::{DiscardRecords, PurgeRecords};
+use roost_state_machine::state::data::garbage::{PauseGc, RequestGc};
 use roost_state_machine::state::data::segment;
 use roost_state_machine::state::testing::segments::flushed;
 use roost_state_machine::state::testing::*;
@@ -95,7 +96,11 @@ fn files_count_as_data_indexes_or_garbage_until_they_are_deleted() {
     assert_eq!((line.rows, line.segments, line.data_bytes), (3010, 301, 30_100));
     assert_eq!((line.index_bytes, line.garbage_bytes, line.garbage_waits_for), (2100, 7 + 2 * 107, None));
 
-    site.run(Command::Garbage(GarbageCommand::Pause { collection_id: books.id, ticket: "t".into(), for_ms: 60_000 }));
+    site.run(Command::Garbage(GarbageCommand::Pause(PauseGc {
+        collection_id: books.id,
+        ticket: "t".into(),
+        for_ms: 60_000,
+    })));
     assert!(site.list_verified()[0].garbage_waits_for.as_ref().unwrap().contains("pause"));
 }
 
@@ -119,7 +124,7 @@ fn a_dropped_collection_is_listed_while_it_has_files() {
     assert!(site.world.view().garbage().discarded_segment(segments[0]).unwrap().is_some());
     assert_eq!(site.list_verified()[0].garbage_bytes, 107);
     site.run(Command::Garbage(GarbageCommand::Purge(PurgeRecords { segments, ..PurgeRecords::default() })));
-    site.run(Command::Garbage(GarbageCommand::Request { dry: false }));
+    site.run(Command::Garbage(GarbageCommand::Request(RequestGc { dry: false })));
     assert_eq!(site.list_verified(), []);
     assert!(site.tracker.entries.is_empty());
 }

@@ -15,9 +15,15 @@ use roost_milvus::services::NodeServices;
 use roost_platform::objects::sample;
 use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::migration::migration_server::{Migration, MigrationServer};
-use roost_state_machine::pb::migration::{AbortImportRequest, AddBatchRequest, BeginImportRequest, CheckSettingsRequest, CheckSettingsResponse, FinishImportRequest, GetImportRequest, Import, Phase, PrepareExportRequest, PrepareExportResponse, ReopenRequest};
-use roost_state_machine::state::cluster::migration::{self, AbortMigration, AddBatch, BeginMigration, CloseForExport, MAX_BATCH_BYTES, MigrationDigest, PrepareExport, ReopenAfterExport, VerifyMigration};
+use roost_state_machine::pb::migration::{
+    AbortImportRequest, AddBatchRequest, BeginImportRequest, CheckSettingsRequest, CheckSettingsResponse,
+    FinishImportRequest, GetImportRequest, Import, Phase, PrepareExportRequest, PrepareExportResponse, ReopenRequest,
+};
 use roost_state_machine::state::View;
+use roost_state_machine::state::cluster::migration::{
+    self, AbortMigration, AddBatch, BeginMigration, CloseForExport, MAX_BATCH_BYTES, MigrationDigest, PrepareExport,
+    ReopenAfterExport, VerifyMigration,
+};
 use tokio::sync::watch;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
@@ -153,8 +159,7 @@ impl MigrationService {
     }
 
     async fn finish(&self, call: &Call, digest: &[u8]) -> Result<Import, CallError> {
-        self.metastore.propose(call, VerifyMigration { digest: MigrationDigest::try_from(digest)? })
-            .await?;
+        self.metastore.propose(call, VerifyMigration { digest: MigrationDigest::try_from(digest)? }).await?;
         self.wait_while(call, TASK_TIMEOUT, |import| import.phase() == Phase::Verifying).await
     }
 

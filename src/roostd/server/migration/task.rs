@@ -4,13 +4,15 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use roost_state_machine::state::engine::reply::MigrationAck;
 use roost_cluster::call_error::CallError;
 use roost_cluster::leader::Leader;
 use roost_cluster::leader::cleanup::CleanupTask;
 use roost_state_machine::pb::migration::{Import, Phase};
 use roost_state_machine::state::check::{self, CheckFinding};
-use roost_state_machine::state::cluster::migration::{self, ClearMigration, FailMigration, FinishMigration, MigrationDigest};
+use roost_state_machine::state::cluster::migration::{
+    self, ClearMigration, FailMigration, FinishMigration, MigrationDigest,
+};
+use roost_state_machine::state::engine::reply::MigrationAck;
 
 /// Short, because the cluster accepts no writes during an import. The task runs only while an import is open.
 const INTERVAL: Duration = Duration::from_millis(50);

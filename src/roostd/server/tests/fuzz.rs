@@ -16,6 +16,9 @@ use roost_cluster::peers::CLUSTER_KEY;
 use roost_state_machine::pb::etcd::api;
 use roost_state_machine::state::engine::codec;
 use roost_state_machine::state::keyspace::KeyspaceCommand;
+use roost_state_machine::state::keyspace::{
+    CompactHistory, DeleteKeys, ExpireLeases, GrantLease, PutKey, RevokeLease, RunTxn,
+};
 use roost_state_machine::state::{AllocId, Command};
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
@@ -222,13 +225,15 @@ fn corrupt(bytes: &mut Vec<u8>, random: &mut StdRng) {
 fn random_command(random: &mut StdRng) -> Vec<u8> {
     let put = api::PutRequest { key: arbitrary(random), value: arbitrary(random), ..Default::default() };
     let keyspace = match random.random_range(0..7) {
-        0 => KeyspaceCommand::Put(put.encode_to_vec()),
-        1 => KeyspaceCommand::Txn(arbitrary(random)),
-        2 => KeyspaceCommand::GrantLease { id: number(random), ttl_s: number(random) },
-        3 => KeyspaceCommand::RevokeLease { id: number(random) },
-        4 => KeyspaceCommand::ExpireLeases { leases: vec![(number(random), 1); random.random_range(0..3)] },
-        5 => KeyspaceCommand::Compact { revision: number(random) },
-        _ => KeyspaceCommand::DeleteRange(arbitrary(random)),
+        0 => KeyspaceCommand::Put(PutKey { request: put.encode_to_vec() }),
+        1 => KeyspaceCommand::Txn(RunTxn { request: arbitrary(random) }),
+        2 => KeyspaceCommand::GrantLease(GrantLease { id: number(random), ttl_s: number(random) }),
+        3 => KeyspaceCommand::RevokeLease(RevokeLease { id: number(random) }),
+        4 => {
+            KeyspaceCommand::ExpireLeases(ExpireLeases { leases: vec![(number(random), 1); random.random_range(0..3)] })
+        }
+        5 => KeyspaceCommand::Compact(CompactHistory { revision: number(random) }),
+        _ => KeyspaceCommand::DeleteRange(DeleteKeys { request: arbitrary(random) }),
     };
     let count = number(random) as u32;
     let command =

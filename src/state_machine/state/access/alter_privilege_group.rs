@@ -6,8 +6,8 @@ use roost_machine::kv::Read;
 use serde::{Deserialize, Serialize};
 
 use super::group::GroupMember;
-use super::{group, role};
 use super::names::check_name;
+use super::{group, role};
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::engine::context::{ApplyError, CommandContext};

@@ -12,7 +12,7 @@ use crate::error::Rejection;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::reply::AccessChanged;
 use crate::state::engine::table::KeyName;
-use crate::state::engine::tables::{USERS, USER_ROLES};
+use crate::state::engine::tables::{USER_ROLES, USERS};
 use crate::state::streaming::broadcast::outbox;
 use crate::state::{Apply, Event, Flags};
 

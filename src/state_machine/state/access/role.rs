@@ -10,7 +10,7 @@ use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::Event;
 use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::tables::{ACCESS_TOTALS, ROLES, ROLE_USERS, USER_ROLES};
+use crate::state::engine::tables::{ACCESS_TOTALS, ROLE_USERS, ROLES, USER_ROLES};
 
 pub fn role_not_found() -> Rejection {
     Rejection::invalid("not found the role, maybe the role isn't existed or internal system error")

@@ -5,8 +5,8 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::grant_key::GrantKey;
-use super::{grant_rows, role};
 use super::shift::{ShiftCache, StoredGrant};
+use super::{grant_rows, role};
 use crate::error::Rejection;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::limits::MAX_CONDITION_BYTES;

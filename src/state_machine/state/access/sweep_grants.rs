@@ -16,7 +16,7 @@ use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::limits::{BINDING_BATCH, GRANT_BATCH, test_scaled};
 use crate::state::engine::reply::AccessChanged;
 use crate::state::engine::table::{Key, KeyName};
-use crate::state::engine::tables::{GRANTS, GRANT_SHIFTS, GRANT_SOURCES, OBJECT_GRANTS, ROLE_CUTS, ROLE_USERS};
+use crate::state::engine::tables::{GRANT_SHIFTS, GRANT_SOURCES, GRANTS, OBJECT_GRANTS, ROLE_CUTS, ROLE_USERS};
 use crate::state::{Apply, Flags};
 
 /// Proposed by the leader: sweeps one batch of the first pending cut or shift.

@@ -5,8 +5,8 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::event::AccessEvent;
-use super::user::{check_description, check_hash, next_generation};
 use super::role;
+use super::user::{check_description, check_hash, next_generation};
 use crate::error::Rejection;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::reply::AccessChanged;

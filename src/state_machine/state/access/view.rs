@@ -10,7 +10,7 @@ use super::{grant_rows, origin, totals};
 use crate::pb::store;
 use crate::state::cluster::worker;
 use crate::state::engine::table::KeyName;
-use crate::state::engine::tables::{PRIVILEGE_GROUPS, ROLES, ROLE_USERS, USERS, USER_ROLES, USER_USAGE};
+use crate::state::engine::tables::{PRIVILEGE_GROUPS, ROLE_USERS, ROLES, USER_ROLES, USER_USAGE, USERS};
 
 /// Read-only queries over the access control tables. The caller chooses the page size.
 #[derive(Clone, Copy)]

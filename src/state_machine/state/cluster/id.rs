@@ -13,17 +13,12 @@ use serde::{Deserialize, Serialize};
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::data::garbage;
-use crate::state::engine::context::{ApplyError, CommandContext, CommandResult};
+use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::limits::{FIRST_ID, MAX_IDS};
-use crate::state::engine::reply::Reply;
+use crate::state::engine::reply::IdsAllocated;
 use crate::state::engine::tables::ID_COUNTER;
 
-/// The first apply version that seeds the counter from the clock.
-const TIME_BASED_SINCE: u32 = 9;
-/// The first apply version that records the cluster's first id, which garbage collection uses to detect foreign files.
-pub(crate) const FIRST_ID_SINCE: u32 = 10;
-/// The first apply version that reads the time of a restored backup.
-pub const BACKUP_TIME_SINCE: u32 = 11;
 /// Lower ids come from older versions, whose counter started at [`FIRST_ID`], or from a clock that is near zero.
 pub(crate) const MIN_TIME_BASED: i64 = 1 << 50;
 /// Log2 of the ids per millisecond. No cluster allocates that fast, so the clock stays ahead of the counter.
@@ -37,8 +32,15 @@ pub struct AllocId {
     pub count: u32,
 }
 
-impl AllocId {
-    pub(crate) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
+impl Apply for AllocId {
+    const NAME: &str = "alloc_id";
+    type Reply = IdsAllocated;
+
+    fn flags(&self) -> Flags {
+        Flags::empty()
+    }
+
+    fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<IdsAllocated, ApplyError> {
         if self.count == 0 || self.count > MAX_IDS {
             let detail = format!("the count of ids must be in 1..={MAX_IDS}, got {}", self.count);
             return Err(Rejection::invalid(detail).into());
@@ -47,7 +49,7 @@ impl AllocId {
         if injected_bug::is_active("reuse-ids") {
             ID_COUNTER.put(ctx.txn, &(), &store::IdCounter { next: first, backup_ms: 0 });
         }
-        Ok(Reply::IdsAllocated { first, count: self.count })
+        Ok(IdsAllocated { first, count: self.count })
     }
 }
 
@@ -60,12 +62,12 @@ impl fmt::Display for AllocId {
 /// Allocates `count` ids and returns the first.
 pub(crate) fn alloc(ctx: &mut CommandContext<'_, '_>, count: u32) -> Result<i64, ApplyError> {
     let mut first = next(ctx.txn)?;
-    if ctx.apply_version >= TIME_BASED_SINCE && !is_time_based(first) {
+    if ctx.rules.ids_follow_clock() && !is_time_based(first) {
         first = from_time(ctx.now_ms).filter(|id| is_time_based(*id)).unwrap_or(first);
-        if ctx.apply_version >= FIRST_ID_SINCE && is_time_based(first) {
+        if ctx.rules.records_first_id() && is_time_based(first) {
             garbage::set_first_id(ctx.txn, first)?;
         }
-    } else if ctx.apply_version >= FIRST_ID_SINCE && garbage::first_id(ctx.txn)? == first {
+    } else if ctx.rules.records_first_id() && garbage::first_id(ctx.txn)? == first {
         // First allocation after a restore. Reseed from the clock, to avoid the ids of earlier restores of this backup.
         first = first
             .saturating_add(ids_since_backup(ctx)?)
@@ -83,7 +85,7 @@ pub(crate) fn alloc(ctx: &mut CommandContext<'_, '_>, count: u32) -> Result<i64,
 /// ahead of the clock, as it is for an hour after an earlier restore.
 fn ids_since_backup(ctx: &CommandContext<'_, '_>) -> io::Result<i64> {
     let backup_ms = ID_COUNTER.get_or_default(ctx.txn, &())?.backup_ms;
-    let is_known = backup_ms > 0 && ctx.apply_version >= BACKUP_TIME_SINCE;
+    let is_known = backup_ms > 0 && ctx.rules.ids_skip_time_since_backup();
     Ok(from_time(ctx.now_ms.saturating_sub(backup_ms)).filter(|_| is_known).unwrap_or(0))
 }
 

@@ -14,14 +14,6 @@ use crate::state::engine::limits::test_scaled;
 use crate::state::engine::tables::{JOURNAL, JOURNAL_HEAD};
 use crate::state::{Command, View};
 
-/// The first apply version that writes events.
-const SINCE: u32 = 9;
-/// The first apply version that writes events about settings.
-const SETTINGS_SINCE: u32 = 10;
-/// The first apply version that writes no "altered" event when a collection's broadcast is delivered to the WAL.
-const QUIET_DELIVERIES_SINCE: u32 = 12;
-/// The first apply version that names the database in a collection's events.
-const DATABASES_SINCE: u32 = 13;
 pub const MAX_EVENTS: u64 = 65_536;
 
 pub const DATABASE: &str = "database";
@@ -85,7 +77,7 @@ impl EventBuilder {
 
     /// Appends the event, and deletes the oldest one if there are too many.
     pub fn write(self, ctx: &mut CommandContext<'_, '_>) -> io::Result<()> {
-        if ctx.apply_version < SINCE {
+        if !ctx.rules.writes_journal() {
             return Ok(());
         }
         let mut head = head(ctx.txn)?;
@@ -130,15 +122,15 @@ pub fn page(read: &dyn Read, after: u64, limit: usize) -> io::Result<Vec<monitor
 /// Converts the change notifications in `ctx.events[start..]` into journal events. Segment and channel commands write
 /// to the journal directly, because their notifications do not identify the segment or channel.
 pub(crate) fn record_changes(ctx: &mut CommandContext<'_, '_>, command: &Command, start: usize) -> io::Result<()> {
-    let is_delivery = matches!(command, Command::Broadcast(_)) && ctx.apply_version >= QUIET_DELIVERIES_SINCE;
+    let is_delivery = matches!(command, Command::Broadcast(_)) && ctx.rules.journal_omits_deliveries();
     for i in start..ctx.events.len() {
         let builder = match &ctx.events[i] {
             Event::WorkerChanged { id } => Some(node_event(ctx, *id)?),
-            Event::SettingChanged { name, is_set } if ctx.apply_version >= SETTINGS_SINCE => {
+            Event::SettingChanged { name, is_set } if ctx.rules.journal_has_settings() => {
                 Some(event(SETTING, if *is_set { "set" } else { "unset" }, name))
             }
             Event::CollectionAltered { .. } if is_delivery => None,
-            change if ctx.apply_version >= DATABASES_SINCE => qualified_event(ctx.txn, change)?,
+            change if ctx.rules.journal_names_databases() => qualified_event(ctx.txn, change)?,
             change => catalog_event(change),
         };
         builder.map_or(Ok(()), |builder| builder.write(ctx))?;
@@ -208,7 +200,7 @@ fn node_event(ctx: &CommandContext<'_, '_>, id: i64) -> io::Result<EventBuilder>
 /// Writes a leader election event if the term is new.
 pub(crate) fn record_leader(ctx: &mut CommandContext<'_, '_>, leader: u64, term: u64) -> io::Result<()> {
     let head = head(ctx.txn)?;
-    if ctx.apply_version < SINCE || head.term == term {
+    if !ctx.rules.writes_journal() || head.term == term {
         return Ok(());
     }
     JOURNAL_HEAD.put(ctx.txn, &(), &store::JournalHead { term, ..head });

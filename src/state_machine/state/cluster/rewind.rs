@@ -9,8 +9,9 @@ use super::backup;
 use crate::error::Rejection;
 use crate::state::data::garbage;
 use crate::state::engine::clock;
-use crate::state::engine::context::{CommandContext, CommandResult};
-use crate::state::engine::reply::Reply;
+use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::engine::definition::{Apply, Flags};
+use crate::state::engine::reply::ClockRewound;
 
 /// Rewinds the clock to a time that a majority of the voters has confirmed. Applying it a second time is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,9 +19,16 @@ pub struct RewindClock {
     pub to_ms: u64,
 }
 
-impl RewindClock {
+impl Apply for RewindClock {
+    const NAME: &str = "rewind_clock";
+    type Reply = ClockRewound;
+
+    fn flags(&self) -> Flags {
+        Flags::IDEMPOTENT | Flags::FREES_SPACE
+    }
+
     /// Corrects the stored times that schedules and backup protection depend on. The caller sets the clock itself.
-    pub(crate) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
+    fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<ClockRewound, ApplyError> {
         if !clock::can_rewind(ctx.txn, self.to_ms)? {
             return Err(Rejection::invalid("the clock goes back only to undo a leap").into());
         }
@@ -28,7 +36,7 @@ impl RewindClock {
             garbage::rewind(ctx, self.to_ms)?;
             backup::rewind(ctx.txn, self.to_ms)?;
         }
-        Ok(Reply::ClockRewound { now_ms: self.to_ms.min(ctx.now_ms) })
+        Ok(ClockRewound { now_ms: self.to_ms.min(ctx.now_ms) })
     }
 }
 

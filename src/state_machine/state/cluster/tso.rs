@@ -7,10 +7,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::Rejection;
 use crate::pb::store;
-use crate::state::engine::context::{CommandContext, CommandResult};
+use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::event::Event;
 use crate::state::engine::limits::{MAX_TSO_BOUND_MS, MAX_TSO_STEP_MS};
-use crate::state::engine::reply::Reply;
+use crate::state::engine::reply::TsoExtended;
 use crate::state::engine::tables::TSO_BOUND;
 
 /// Raises the bound. Idempotent: a lower bound changes nothing, and the reply has the current bound.
@@ -22,18 +23,27 @@ pub struct ExtendTso {
     pub operator_override: bool,
 }
 
-impl ExtendTso {
-    pub(crate) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
+impl Apply for ExtendTso {
+    const NAME: &str = "extend_tso";
+    type Reply = TsoExtended;
+
+    fn flags(&self) -> Flags {
+        Flags::empty()
+    }
+
+    fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<TsoExtended, ApplyError> {
         let bound_ms = TSO_BOUND.get_or_default(ctx.txn, &())?.bound_ms;
         if self.bound_ms <= bound_ms {
-            return Ok(Reply::TsoExtended { bound_ms });
+            return Ok(TsoExtended { bound_ms });
         }
         self.check(bound_ms.max(ctx.now_ms))?;
         TSO_BOUND.put(ctx.txn, &(), &store::TsoBound { bound_ms: self.bound_ms });
         ctx.events.push(Event::TsoExtended { bound_ms: self.bound_ms });
-        Ok(Reply::TsoExtended { bound_ms: self.bound_ms })
+        Ok(TsoExtended { bound_ms: self.bound_ms })
     }
+}
 
+impl ExtendTso {
     /// Limits the jump from `from_ms`, the later of the current bound and the replicated clock. The leader separately
     /// checks its own clock against the other members' clocks.
     fn check(&self, from_ms: u64) -> Result<(), Rejection> {

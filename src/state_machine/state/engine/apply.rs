@@ -8,6 +8,7 @@ use roost_machine::machine::ApplyContext;
 use super::command::Command;
 use super::context::CommandContext;
 use super::dedup::{self, Admission, EncodedReply, InFlightRequest};
+use super::definition::{Apply, Flags};
 use super::entry::Entry;
 use super::event::Event;
 use super::invariant::{self, ApplyGuard};
@@ -16,6 +17,7 @@ use super::{clock, reply_gc, tables};
 use crate::pb::store;
 use crate::state::cluster::{backup, journal, migration};
 use crate::state::streaming::broadcast;
+use crate::state::upgrade::Rules;
 
 /// Step names, used in the alarm that a failed step raises.
 const DEDUPLICATION: &str = "deduplication";
@@ -30,7 +32,7 @@ pub(crate) fn apply_entry(
     txn: &mut Txn<'_>,
     events: &mut Vec<Event>,
 ) -> io::Result<Vec<u8>> {
-    let guard = &mut ApplyGuard { txn, events, index: context.index, apply_version: context.apply_version };
+    let guard = &mut ApplyGuard { txn, events, index: context.index, rules: Rules::at(context.apply_version) };
     let admit =
         |guard: &mut ApplyGuard<'_, '_>| entry.request.map(|request| dedup::admit(guard.txn, request)).transpose();
     let pending = match guard.run(DEDUPLICATION, admit)? {
@@ -40,7 +42,7 @@ pub(crate) fn apply_entry(
         Ok(Some(Admission::Rejected(reply))) => return encode_reply(&reply),
         Err(rejection) => return encode_reply(&Reply::Rejected(rejection)),
     };
-    let clock_result = guard.run(CLOCK, |guard| clock::advance(guard.txn, entry.at_ms, context.apply_version))?;
+    let clock_result = guard.run(CLOCK, |guard| clock::advance(guard.txn, entry.at_ms, guard.rules))?;
     let mut clock = clock_result.unwrap_or(store::Clock { now_ms: entry.at_ms, ..Default::default() });
     let result = guard.run(DEDUPLICATION, |guard| execute_and_record(guard, context, entry, pending, clock))?;
     let reply = match result {
@@ -70,7 +72,7 @@ fn execute_and_record(
         let reply = if clock.migrating && !migration::allows(&entry.command) {
             Reply::Rejected(migration::current(guard.txn)?.not_ready())
         } else {
-            execute(entry, &mut command_context(guard, context, entry, clock.now_ms))?
+            execute(entry, &mut command_context(guard, entry, clock.now_ms))?
         };
         Ok((encode_reply(&reply)?, reply))
     })?;
@@ -97,36 +99,39 @@ fn execute_and_record(
     // bound even without a reply, so a journal failure must not roll the command back.
     if matches!(entry.command, Command::ExtendTso(_)) && !matches!(reply, Reply::Rejected(_)) {
         let _ = guard.run(ELECTION_EVENT, |guard| {
-            journal::record_leader(
-                &mut command_context(guard, context, entry, clock.now_ms),
-                context.leader,
-                context.term,
-            )
+            journal::record_leader(&mut command_context(guard, entry, clock.now_ms), context.leader, context.term)
         })?;
     }
     if let Some(pending) = pending {
         let compact = reply.for_duplicates(&bytes).as_ref().map(encode_reply).transpose()?;
         let code = if let Reply::Rejected(rejection) = &reply { Some(rejection.code()) } else { None };
         let stored = EncodedReply { encoded: compact.as_ref().unwrap_or(&bytes), code };
-        pending.finish(guard.txn, &mut clock, context.apply_version, &stored)?;
+        pending.finish(guard.txn, &mut clock, guard.rules, &stored)?;
     }
     Ok((bytes, clock))
 }
 
 fn command_context<'s, 't>(
     guard: &'s mut ApplyGuard<'_, 't>,
-    &ApplyContext { index, apply_version, .. }: &ApplyContext,
     Entry { principal, source, .. }: &'s Entry,
     now_ms: u64,
 ) -> CommandContext<'s, 't> {
-    CommandContext { txn: guard.txn, now_ms, index, apply_version, principal, source, events: guard.events }
+    CommandContext {
+        txn: guard.txn,
+        now_ms,
+        index: guard.index,
+        rules: guard.rules,
+        principal,
+        source,
+        events: guard.events,
+    }
 }
 
 /// Executes one command. A rejected command leaves neither rows nor events.
 fn execute(Entry { command, .. }: &Entry, ctx: &mut CommandContext<'_, '_>) -> io::Result<Reply> {
     let savepoint = ctx.txn.savepoint();
     let first_event = ctx.events.len();
-    let allowed = if command.is_sent_to_secondaries() { broadcast::check_ddl_allowed(ctx) } else { Ok(()) };
+    let allowed = if command.flags().contains(Flags::CATALOG) { broadcast::check_primary(ctx) } else { Ok(()) };
     let outcome = allowed
         .and_then(|()| command.apply(ctx))
         .and_then(|reply| broadcast::outbox::enqueue_events(ctx, first_event).map(|()| reply));

@@ -7,26 +7,25 @@ use roost_machine::kv::{Read, Txn};
 
 use super::tables::{CLOCK, DATABASE_NAMES, DATABASES};
 use crate::pb::store;
+use crate::state::upgrade::Rules;
 use crate::state::{DEFAULT_DATABASE, DEFAULT_DATABASE_ID};
 
 /// The number of low bits that hold the logical counter of a hybrid timestamp.
 pub const LOGICAL_BITS: u32 = 18;
 
-/// The first apply version that records leaps: large forward jumps of the clock.
-const LEAPS_SINCE: u32 = 11;
 /// A leader writes an entry every few seconds, so a longer gap means a wrong clock or an outage.
 const LEAP_MS_MIN: u64 = 60_000;
 const LEAP_RETENTION_MS: u64 = 30 * 86_400_000;
 
 /// Advances the clock to `at_ms` and returns its row, which the caller writes at the end of the apply.
-pub(crate) fn advance(txn: &mut Txn<'_>, at_ms: u64, apply_version: u32) -> io::Result<store::Clock> {
+pub(crate) fn advance(txn: &mut Txn<'_>, at_ms: u64, rules: Rules) -> io::Result<store::Clock> {
     let Some(clock) = CLOCK.get(txn, &())? else {
         write_initial_rows(txn, at_ms);
         return Ok(store::Clock { now_ms: at_ms, ..store::Clock::default() });
     };
     let advanced = store::Clock { now_ms: clock.now_ms.max(at_ms), ..clock };
     let leap_ms = if has_recent_leap(&clock) { clock.leap_to_ms.saturating_sub(clock.leap_from_ms) } else { 0 };
-    if apply_version >= LEAPS_SINCE && at_ms.saturating_sub(clock.now_ms) > leap_ms.max(LEAP_MS_MIN) {
+    if rules.records_clock_leaps() && at_ms.saturating_sub(clock.now_ms) > leap_ms.max(LEAP_MS_MIN) {
         return Ok(store::Clock { leap_from_ms: clock.now_ms, leap_to_ms: at_ms, ..advanced });
     }
     Ok(advanced)

@@ -8,6 +8,7 @@ use super::event::Event;
 use super::reply::Reply;
 use crate::error::Rejection;
 use crate::state::catalog::name;
+use crate::state::upgrade::Rules;
 
 pub struct CommandContext<'s, 't> {
     pub txn: &'s mut Txn<'t>,
@@ -15,8 +16,8 @@ pub struct CommandContext<'s, 't> {
     pub now_ms: u64,
     /// The Raft log index of the entry. Commands in one entry share its index.
     pub index: u64,
-    /// The feature version that all Raft members agreed on. Commands whose behavior has changed check it.
-    pub apply_version: u32,
+    /// How commands behave at the apply version of this entry.
+    pub rules: Rules,
     /// The caller's user name and address.
     pub principal: &'s str,
     pub source: &'s str,
@@ -43,19 +44,14 @@ impl From<io::Error> for ApplyError {
     }
 }
 
-pub type CommandResult = Result<Reply, ApplyError>;
-
-/// The first apply version whose rejections contain full names, as Milvus' errors do.
-const FULL_NAMES_SINCE: u32 = 9;
-
 impl CommandContext<'_, '_> {
     /// Returns a client-supplied name, truncated to the length that a rejection may contain.
     pub fn name_for_error(&self, text: &str) -> String {
-        if self.apply_version < FULL_NAMES_SINCE { name::truncate(text) } else { name::for_error(text) }.to_owned()
+        if self.rules.rejections_have_full_names() { name::for_error(text) } else { name::truncate(text) }.to_owned()
     }
 
     /// Converts a command's result into its reply. Rolls back the writes of a rejected command to `savepoint`.
-    pub fn finish(&mut self, savepoint: Savepoint, result: CommandResult) -> io::Result<Reply> {
+    pub fn finish(&mut self, savepoint: Savepoint, result: Result<Reply, ApplyError>) -> io::Result<Reply> {
         match result {
             Ok(reply) => Ok(reply),
             Err(ApplyError::Rejected(rejection)) => {

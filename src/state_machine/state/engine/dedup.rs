@@ -20,9 +20,7 @@ use super::reply::Reply;
 use super::tables::{REPLIES, REPLY_PAGES, SESSIONS};
 use super::{reply_gc, wording};
 use crate::pb::store;
-
-/// The first apply version in which short replies share rows.
-const PAGES_SINCE: u32 = 3;
+use crate::state::upgrade::Rules;
 
 #[derive(Debug)]
 pub(crate) enum Admission {
@@ -106,17 +104,17 @@ fn unpaged_reply(read: &dyn Read, key: &(u64, u64, u64)) -> io::Result<Option<Ve
 fn store_reply(
     txn: &mut Txn<'_>,
     RequestId { node, boot, sequence, .. }: RequestId,
-    apply_version: u32,
+    rules: Rules,
     result: &EncodedReply<'_>,
 ) -> io::Result<()> {
     let key = (node, boot, sequence);
     let reply = result.encoded.to_vec();
-    if let Some(code) = result.code.filter(|_| apply_version >= wording::SINCE) {
+    if let Some(code) = result.code.filter(|_| rules.stores_wording_apart()) {
         REPLIES.put(txn, &key, &store::StoredReply { reply: Vec::new(), code });
         wording::put(txn, &REPLIES.key(&key), reply);
         return Ok(());
     }
-    if apply_version < PAGES_SINCE || reply.len() > MAX_PAGED_REPLY_BYTES {
+    if reply.len() > MAX_PAGED_REPLY_BYTES {
         REPLIES.put(txn, &key, &store::StoredReply { reply, code: 0 });
         return Ok(());
     }
@@ -132,7 +130,7 @@ impl InFlightRequest {
         self,
         txn: &mut Txn<'_>,
         clock: &mut store::Clock,
-        apply_version: u32,
+        rules: Rules,
         reply: &EncodedReply<'_>,
     ) -> io::Result<()> {
         let RequestId { node, boot, sequence, .. } = self.request;
@@ -140,7 +138,7 @@ impl InFlightRequest {
         if let Some(previous) = previous {
             reply_gc::retire(txn, clock, node, &previous)?;
         }
-        store_reply(txn, self.request, apply_version, reply)?;
+        store_reply(txn, self.request, rules, reply)?;
         row.next_sequence = row.next_sequence.max(sequence.saturating_add(1));
         row.last_active_ms = clock.now_ms;
         if row.acked_below.saturating_sub(row.forgotten_below) >= test_scaled(REPLY_GC_THRESHOLD) {

@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 use super::codec;
 use super::codec::CodecError;
 use super::command::Command;
+use super::definition::{Apply, Flags};
+use super::registry::Tagged;
+use crate::state::keyspace::{KeyspaceCommand, PutKey};
 
 /// Uniquely identifies a request. Retries carry the same node, boot and sequence, and get the original reply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -57,10 +60,10 @@ struct EntryHeader<'e> {
 impl Entry {
     /// Whether an encoded entry may take a long time to apply.
     pub fn is_long_running(bytes: &[u8]) -> bool {
-        /// The variant indexes of `Command::Keyspace(Put)`. Most entries are puts, so avoid decoding them twice.
-        const PUT: [u8; 2] = [9, 0];
+        /// Most entries are puts, so avoid decoding them twice.
+        const PUT: [u8; 2] = [KeyspaceCommand::TAG, PutKey::TAG];
         let is_put = codec::decode_prefix::<EntryHeader<'_>>(bytes).is_ok_and(|(_, command)| command.starts_with(&PUT));
-        !is_put && Entry::decode(bytes).is_ok_and(|entry| entry.command.is_long_running())
+        !is_put && Entry::decode(bytes).is_ok_and(|entry| entry.command.flags().contains(Flags::LONG_RUNNING))
     }
 
     pub fn encode(&self) -> Result<Vec<u8>, CodecError> {

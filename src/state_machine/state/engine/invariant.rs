@@ -12,15 +12,14 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::{fmt, io};
 
 use roost_machine::kv::{Read, Txn};
-use serde::{Deserialize, Serialize};
 
-use super::context::{CommandContext, CommandResult};
 use super::event::Event;
 use super::reply::Reply;
 use super::tables::BROKEN_INVARIANTS;
 use super::wording;
 use crate::error::Rejection;
 use crate::pb::store;
+use crate::state::upgrade::Rules;
 
 /// The alarm type, like etcd's NOSPACE and CORRUPT.
 pub const ALARM: &str = "INVARIANT";
@@ -57,7 +56,7 @@ pub(crate) struct ApplyGuard<'s, 't> {
     pub txn: &'s mut Txn<'t>,
     pub events: &'s mut Vec<Event>,
     pub index: u64,
-    pub apply_version: u32,
+    pub rules: Rules,
 }
 
 impl<'t> ApplyGuard<'_, 't> {
@@ -106,7 +105,7 @@ impl<'t> ApplyGuard<'_, 't> {
 
     fn first_alarm(&mut self, name: &String, invariant: &str) -> store::BrokenInvariant {
         let row = store::BrokenInvariant { first_index: self.index, ..Default::default() };
-        if self.apply_version < wording::SINCE {
+        if !self.rules.stores_wording_apart() {
             return store::BrokenInvariant { invariant: invariant.to_owned(), ..row };
         }
         wording::put(self.txn, &BROKEN_INVARIANTS.key(name), invariant);
@@ -130,24 +129,4 @@ pub fn alarms(read: &dyn Read) -> io::Result<Vec<(String, store::BrokenInvariant
         wording::fill_in(read, &BROKEN_INVARIANTS.key(name), &mut alarm.invariant)?;
     }
     Ok(alarms)
-}
-
-/// Clears the alarm for a command name. The next invariant violation by that command raises it again.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DisarmAlarm {
-    pub command: String,
-}
-
-impl DisarmAlarm {
-    pub(crate) fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> CommandResult {
-        BROKEN_INVARIANTS.delete(ctx.txn, &self.command);
-        wording::delete(ctx.txn, &BROKEN_INVARIANTS.key(&self.command))?;
-        Ok(Reply::Disarmed)
-    }
-}
-
-impl fmt::Display for DisarmAlarm {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "disarm {ALARM} of {}", self.command.escape_debug())
-    }
 }

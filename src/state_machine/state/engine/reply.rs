@@ -1,10 +1,9 @@
 //! The reply to a command. The node that applied the command returns it, and it is stored to answer duplicate requests.
 
-use serde::{Deserialize, Serialize};
-
 use super::codec;
 use super::codec::CodecError;
 use super::limits::MAX_STORED_REPLY_BYTES;
+use super::registry::replies;
 use crate::error::Rejection;
 use crate::state::catalog::index::IndexReply;
 use crate::state::cluster::backup::BackupReply;
@@ -20,102 +19,103 @@ use crate::state::serving::load::LoadReply;
 use crate::state::streaming::broadcast::BroadcastReply;
 use crate::state::streaming::pchannel::PChannelReply;
 
-/// Variants are stored by index: only append them, never reorder, change or remove them.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Reply {
-    /// The command was rejected and changed nothing.
-    Rejected(Rejection),
-    /// The request is too old to be deduplicated. It was not executed now, but may have been earlier.
-    Expired,
-    /// The node has too many outstanding requests. Nothing was executed: retry with the same id.
-    WindowFull,
-    DatabaseCreated {
-        database_id: i64,
-    },
-    DatabaseDropped {
-        database_id: i64,
-    },
-    CollectionCreated {
-        collection_id: i64,
-        /// The same collection existed already.
-        existed: bool,
-    },
-    /// `None` if there was no collection, which is a success.
-    CollectionDropped {
-        collection_id: Option<i64>,
-    },
-    PartitionCreated {
-        partition_id: i64,
-        existed: bool,
-    },
-    /// `None` if there was no partition, which is a success.
-    PartitionDropped {
-        partition_id: Option<i64>,
-    },
-    CollectionAltered {
-        collection_id: i64,
-        /// False if every property had its value already.
-        changed: bool,
-    },
-    /// The ids are `first .. first + count`.
-    IdsAllocated {
-        first: i64,
-        count: u32,
-    },
-    /// The current upper bound on timestamps, which may be higher than the requested bound.
-    TsoExtended {
-        bound_ms: u64,
-    },
-    Keyspace(KeyspaceReply),
-    CollectionErased {
-        /// True if more of the dropped collection's metadata remains to be processed, so the command must be repeated.
-        more: bool,
-    },
-    DatabaseAltered {
-        database_id: i64,
-        /// False if every property had its value already.
-        changed: bool,
-    },
-    /// The alias was created or moved.
-    AliasSet {
-        collection_id: i64,
-        /// False if the alias already belonged to this collection.
-        changed: bool,
-    },
-    /// `None` if there was no alias, which is a success.
-    AliasDropped {
-        collection_id: Option<i64>,
-    },
-    Index(IndexReply),
-    Load(LoadReply),
-    /// The command succeeded, even if it changed nothing.
-    AccessChanged,
-    Worker(WorkerReply),
-    PChannel(PChannelReply),
-    Broadcast(BroadcastReply),
-    Segment(SegmentReply),
-    Task(TaskReply),
-    Serving(ServingReply),
-    Import(ImportReply),
-    Garbage(GarbageReply),
-    /// The alarm is cleared, or was not raised.
-    Disarmed,
-    Backup(BackupReply),
-    SettingsChanged,
-    /// A migration command succeeded. The details are in the migration's row.
-    MigrationAck,
-    /// An operator's (administrator's) account was created, changed or removed.
-    OperatorChanged,
-    /// The file resource was added or removed.
-    FileResourceSet {
-        /// False if the resource already existed (add) or did not exist (remove).
-        changed: bool,
-    },
-    CollectionSnapshot(SnapshotReply),
-    /// Carries the new time of the replicated clock.
-    ClockRewound {
-        now_ms: u64,
-    },
+replies! {
+    /// Any reply, as it is stored and sent. A row is one reply, or a subject with a registry of its own.
+    pub enum Reply {
+        /// The command was rejected and changed nothing.
+        0 => Rejected(Rejection),
+        /// The request is too old to be deduplicated. It was not executed now, but may have been earlier.
+        1 => Expired,
+        /// The node has too many outstanding requests. Nothing was executed: retry with the same id.
+        2 => WindowFull,
+        3 => DatabaseCreated {
+            database_id: i64,
+        },
+        4 => DatabaseDropped {
+            database_id: i64,
+        },
+        5 => CollectionCreated {
+            collection_id: i64,
+            /// The same collection existed already.
+            existed: bool,
+        },
+        /// `None` if there was no collection, which is a success.
+        6 => CollectionDropped {
+            collection_id: Option<i64>,
+        },
+        7 => PartitionCreated {
+            partition_id: i64,
+            existed: bool,
+        },
+        /// `None` if there was no partition, which is a success.
+        8 => PartitionDropped {
+            partition_id: Option<i64>,
+        },
+        9 => CollectionAltered {
+            collection_id: i64,
+            /// False if every property had its value already.
+            changed: bool,
+        },
+        /// The ids are `first .. first + count`.
+        10 => IdsAllocated {
+            first: i64,
+            count: u32,
+        },
+        /// The current upper bound on timestamps, which may be higher than the requested bound.
+        11 => TsoExtended {
+            bound_ms: u64,
+        },
+        12 => Keyspace(KeyspaceReply),
+        13 => CollectionErased {
+            /// True if more of the dropped collection's metadata remains to be processed, so the command must be repeated.
+            more: bool,
+        },
+        14 => DatabaseAltered {
+            database_id: i64,
+            /// False if every property had its value already.
+            changed: bool,
+        },
+        /// The alias was created or moved.
+        15 => AliasSet {
+            collection_id: i64,
+            /// False if the alias already belonged to this collection.
+            changed: bool,
+        },
+        /// `None` if there was no alias, which is a success.
+        16 => AliasDropped {
+            collection_id: Option<i64>,
+        },
+        17 => Index(IndexReply),
+        18 => Load(LoadReply),
+        /// The command succeeded, even if it changed nothing.
+        19 => AccessChanged,
+        20 => Worker(WorkerReply),
+        21 => PChannel(PChannelReply),
+        22 => Broadcast(BroadcastReply),
+        23 => Segment(SegmentReply),
+        24 => Task(TaskReply),
+        25 => Serving(ServingReply),
+        26 => Import(ImportReply),
+        27 => Garbage(GarbageReply),
+        /// The alarm is cleared, or was not raised.
+        28 => Disarmed,
+        29 => Backup(BackupReply),
+        30 => SettingsChanged,
+        /// A migration command succeeded. The details are in the migration's row.
+        31 => MigrationAck,
+        /// An operator's (administrator's) account was created, changed or removed.
+        32 => OperatorChanged,
+        /// The file resource was added or removed.
+        33 => FileResourceSet {
+            /// False if the resource already existed (add) or did not exist (remove).
+            changed: bool,
+        },
+        34 => CollectionSnapshot(SnapshotReply),
+        /// Carries the new time of the replicated clock.
+        35 => ClockRewound {
+            now_ms: u64,
+        },
+    }
 }
 
 impl Reply {

@@ -11,7 +11,6 @@ use super::tables::{
     DATABASE_USAGE, DATABASES, DROPPING, LOADS, PARTITIONS, SERVINGS, TOTALS, TSO_BOUND,
 };
 use super::{clock, dedup};
-use crate::state::upgrade::Rules;
 use crate::pb::store::{self, WorkerRole};
 use crate::state::access::AccessView;
 use crate::state::catalog::{alias, channel, collection, database, index, partition};
@@ -23,6 +22,7 @@ use crate::state::data::segment::SegmentView;
 use crate::state::data::task::TaskView;
 use crate::state::streaming::broadcast::BroadcastView;
 use crate::state::streaming::pchannel;
+use crate::state::upgrade::Rules;
 use crate::state::{ChannelNames, RequestId, serving};
 
 /// Queries over `kv::Read`. An `Err` is a storage failure, never "not found".

@@ -9,8 +9,6 @@ use std::io;
 
 use roost_machine::kv::{Read, Space, Txn};
 
-/// The first apply version that keeps rejection messages out of the rows.
-pub(crate) const SINCE: u32 = 11;
 /// What each rejection counts toward a batched Raft entry's size limit, whatever its length. Few messages are longer.
 pub(crate) const COUNTED_BYTES: usize = 128 << 10;
 

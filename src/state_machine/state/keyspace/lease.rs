@@ -10,21 +10,14 @@ use super::rows::key_space;
 use super::write::Writer;
 use crate::pb::store;
 use crate::state::Event;
-use crate::state::engine::limits::{
-    MAX_CHANGED_KEYS, MAX_DELETED_KEY_BYTES, MAX_LEASE_BATCH, MAX_LEASE_TTL_S,
-};
+use crate::state::engine::limits::{MAX_CHANGED_KEYS, MAX_DELETED_KEY_BYTES, MAX_LEASE_BATCH, MAX_LEASE_TTL_S};
 use crate::state::engine::tables::{KEY_SPACE, LEASE_KEYS, LEASES};
 
 /// Number of a lease's keys that are read at once: 96 MiB if all have the maximum length.
 const KEYS_PAGE: usize = 64;
 
 /// Returns the current revision.
-pub(super) fn grant(
-    txn: &mut Txn<'_>,
-    events: &mut Vec<Event>,
-    id: i64,
-    ttl_s: i64,
-) -> Result<i64, MvccError> {
+pub(super) fn grant(txn: &mut Txn<'_>, events: &mut Vec<Event>, id: i64, ttl_s: i64) -> Result<i64, MvccError> {
     if id == 0 || !(1..=MAX_LEASE_TTL_S).contains(&ttl_s) {
         return Err(KeyspaceError::Malformed.into());
     }
@@ -42,12 +35,7 @@ pub(super) fn grant(
 }
 
 /// Returns the current revision.
-pub(super) fn revoke(
-    txn: &mut Txn<'_>,
-    events: &mut Vec<Event>,
-    now_ms: u64,
-    id: i64,
-) -> Result<i64, MvccError> {
+pub(super) fn revoke(txn: &mut Txn<'_>, events: &mut Vec<Event>, now_ms: u64, id: i64) -> Result<i64, MvccError> {
     LEASES.get(txn, &id)?.ok_or(KeyspaceError::LeaseNotFound)?;
     let batch = next_key_batch(txn, id, MAX_CHANGED_KEYS)?;
     if !batch.is_last {
@@ -90,7 +78,12 @@ pub(super) fn next_key_batch(read: &dyn Read, id: i64, limit: usize) -> io::Resu
 }
 
 /// Deletes keys in one revision, in their order. Returns the current revision.
-pub(super) fn delete_keys(txn: &mut Txn<'_>, events: &mut Vec<Event>, now_ms: u64, keys: Vec<Vec<u8>>) -> Result<i64, MvccError> {
+pub(super) fn delete_keys(
+    txn: &mut Txn<'_>,
+    events: &mut Vec<Event>,
+    now_ms: u64,
+    keys: Vec<Vec<u8>>,
+) -> Result<i64, MvccError> {
     let mut writer = Writer::new(txn)?;
     for key in keys {
         writer.delete_key(key)?;

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use super::refusal::Refusable;
 use super::request::{Written, decode, is_session, is_short, run_write};
 use super::txn;
-use crate::pb::etcd::api::request_op::Request as Op;
 use crate::pb::etcd::api;
+use crate::pb::etcd::api::request_op::Request as Op;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::{Apply, Flags};
 

@@ -4,11 +4,11 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
 use super::Recorded;
 use super::load::settings;
 use super::load::settings::LoadSettings;
+use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::engine::definition::{Apply, Flags};
 
 /// Changes the replicas of the listed collections, if loaded. Without `settings`, each uses its own properties.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

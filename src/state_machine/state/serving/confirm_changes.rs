@@ -4,13 +4,13 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::Recorded;
+use super::load::row::is_load_current;
 use crate::pb::store;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::event::Event;
 use crate::state::engine::tables::SERVINGS;
-use super::Recorded;
-use super::load::row::is_load_current;
 
 /// Proposed by the leader once proxies have forgotten all delegators whose target is older than `min_version`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,13 +4,13 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::group_config::GroupConfig;
+use super::{Recorded, group};
 use crate::error::Rejection;
 use crate::pb::store::ResourceGroup;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::limits::{MAX_NAME_BYTES, MAX_RESOURCE_GROUPS, test_scaled};
-use super::{Recorded, group};
-use super::group_config::GroupConfig;
 
 /// Creating the same group again succeeds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

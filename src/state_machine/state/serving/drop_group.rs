@@ -4,11 +4,11 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::placement::DEFAULT_GROUP;
+use super::{Recorded, group};
 use crate::error::Rejection;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
-use super::{Recorded, group};
-use super::placement::DEFAULT_GROUP;
 
 /// Dropping a missing group succeeds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,7 +33,8 @@ impl Apply for DropResourceGroup {
             let actual = name.to_owned();
             Err(Rejection::ParameterUnexpected { expected, actual, detail }.into())
         };
-        let reject_default = || reject("not default resource group", "default resource group is not deletable".to_owned());
+        let reject_default =
+            || reject("not default resource group", "default resource group is not deletable".to_owned());
         if name == DEFAULT_GROUP && !ctx.rules.group_drop_checks_replicas_first() {
             return reject_default();
         }

@@ -1,17 +1,17 @@
 //! Reads and writes the resource groups. Each command on them reads all groups and nodes, and so is long-running.
 
-use std::io;
 use std::collections::BTreeMap;
+use std::io;
 
 use roost_machine::kv::Read;
 
+use super::Recorded;
+use super::placement::{GroupMap, place_nodes};
 use crate::state::catalog::memory;
 use crate::state::cluster::worker;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::event::Event;
 use crate::state::engine::tables::{LOADS, RESOURCE_GROUPS};
-use super::Recorded;
-use super::placement::{GroupMap, place_nodes};
 
 const PAGE_SIZE: usize = 1024;
 

@@ -4,13 +4,13 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::placement::GroupMap;
 use crate::error::Rejection;
-use crate::pb::store;
 use crate::pb::rg::{ResourceGroupConfig, ResourceGroupLimit, ResourceGroupNodeFilter, ResourceGroupTransfer};
+use crate::pb::store;
 use crate::pb::store::ResourceGroup;
 use crate::state::catalog::property::to_pairs;
 use crate::state::engine::limits::{MAX_REPLICAS, MAX_RESOURCE_GROUPS, test_scaled};
-use super::placement::GroupMap;
 
 const MAX_LABEL_BYTES: usize = MAX_REPLICAS * 64;
 

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use super::load::settings::inherited_property;
 use crate::pb::store;
 use crate::pb::store::Residency;
-use super::load::settings::inherited_property;
 
 /// The property keys, first for a collection and then for its database.
 pub const IDLE_TIMEOUT_KEYS: [&str; 2] = ["collection.idle_release.seconds", "database.idle_release.seconds"];

@@ -4,14 +4,14 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::Recorded;
+use super::load::row::is_load_current;
 use crate::pb::store;
 use crate::state::cluster::journal;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::event::Event;
 use crate::state::engine::tables::SERVINGS;
-use super::Recorded;
-use super::load::row::is_load_current;
 
 /// Fields that are `None` stay as they are.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

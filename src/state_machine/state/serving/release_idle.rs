@@ -4,13 +4,13 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::Recorded;
+use super::load::row::is_load_current;
 use crate::pb::store::Residency;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::event::Event;
 use crate::state::engine::tables::SERVINGS;
-use super::Recorded;
-use super::load::row::is_load_current;
 
 /// Makes a collection idle, unless a load request is pending. `load_ts` is as in `RecordServing`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,12 +4,12 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::Recorded;
 use crate::pb::store;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::event::Event;
 use crate::state::engine::tables::BALANCE;
-use super::Recorded;
 
 /// Sets the query node balancing options. Fields that are `None` stay as they are.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,12 +4,12 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::Recorded;
+use super::load::settings::ClusterReplicas;
 use crate::pb::store;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::tables::BALANCE;
-use super::Recorded;
-use super::load::settings::ClusterReplicas;
 
 /// Proposed by the leader once loaded collections match the settings. Automatic loads use them too.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,11 +4,11 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::Recorded;
 use crate::pb::store;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::tables::{LOADS, SERVINGS};
-use super::Recorded;
 
 /// Records whether delegators may be switching under the extended deadline, which a new leader must then wait out.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,7 +30,11 @@ impl Apply for SetSlowSwitches {
         let row = SERVINGS.get_or_default(ctx.txn, &collection_id)?;
         let changed = row.has_slow_switches != are_slow && LOADS.get(ctx.txn, &collection_id)?.is_some();
         if changed {
-            SERVINGS.put(ctx.txn, &collection_id, &store::Serving { collection_id, has_slow_switches: are_slow, ..row });
+            SERVINGS.put(
+                ctx.txn,
+                &collection_id,
+                &store::Serving { collection_id, has_slow_switches: are_slow, ..row },
+            );
         }
         Ok(Recorded { changed })
     }

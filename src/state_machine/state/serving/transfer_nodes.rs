@@ -4,11 +4,11 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::placement::DEFAULT_GROUP;
+use super::{Recorded, group};
 use crate::error::Rejection;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
-use super::{Recorded, group};
-use super::placement::DEFAULT_GROUP;
 
 /// Shrinks `source` and grows `target` by `count` nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,15 +4,15 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::load::replicas;
+use super::placement::GroupMap;
+use super::{Recorded, group};
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::catalog::collection;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::tables::LOADS;
-use super::{Recorded, group};
-use super::load::replicas;
-use super::placement::GroupMap;
 
 /// The replicas are chosen when the command is applied, so that concurrent changes do not undo each other.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

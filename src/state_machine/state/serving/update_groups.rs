@@ -1,17 +1,17 @@
 //! Changes the configuration of resource groups. Rules, error codes and messages match Milvus.
 
-use std::fmt;
 use std::collections::BTreeMap;
+use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::group_config::GroupConfig;
+use super::placement::GroupMap;
+use super::{Recorded, group};
 use crate::error::Rejection;
 use crate::pb::store::ResourceGroup;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
-use super::{Recorded, group};
-use super::group_config::GroupConfig;
-use super::placement::GroupMap;
 
 /// Updates all of the groups or none.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,13 +4,13 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::Recorded;
 use crate::pb::store;
 use crate::pb::store::Residency;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::event::Event;
 use crate::state::engine::tables::{LOADS, SERVINGS};
-use super::Recorded;
 
 /// Begins to load an idle collection again. `ts` is later than the version of any data on query nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -25,8 +25,7 @@ use crate::state::undrop::UndropView;
 use crate::state::{Command, View, physical_ms};
 
 /// Why an undrop must wait while [`may_have_unknown`] is true.
-pub const NOT_REPLAYED: &str =
-    "the streaming nodes have not replayed all WALs since the restore; try again later";
+pub const NOT_REPLAYED: &str = "the streaming nodes have not replayed all WALs since the restore; try again later";
 /// An orphan's key is this prefix followed by `<collection id>/<vchannel>`.
 const KEY_PREFIX: &str = "roost/orphans/";
 
@@ -60,8 +59,7 @@ pub fn record_command(read: &dyn Read, vchannel: &str) -> io::Result<Option<Comm
 /// Returns the command that removes the orphan record, if any, of a vchannel that was dropped in its WAL.
 pub fn remove_command(read: &dyn Read, vchannel: &str) -> io::Result<Option<Command>> {
     let delete = DeleteRangeRequest { key: key(vchannel), ..DeleteRangeRequest::default() };
-    Ok(keyspace::get(read, &delete.key)?
-        .map(|_| DeleteKeys { request: delete.encode_to_vec() }.into()))
+    Ok(keyspace::get(read, &delete.key)?.map(|_| DeleteKeys { request: delete.encode_to_vec() }.into()))
 }
 
 pub fn all(read: &dyn Read) -> io::Result<Vec<String>> {

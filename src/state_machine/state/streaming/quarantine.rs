@@ -19,10 +19,10 @@ use crate::pb::etcd::api::{DeleteRangeRequest, PutRequest};
 use crate::pb::store::WorkerRole;
 use crate::state::cluster::worker;
 use crate::state::engine::context::CommandContext;
-use crate::state::keyspace::DeleteKeys;
 use crate::state::engine::view::View;
-use crate::state::keyspace::woodpecker;
 use crate::state::keyspace;
+use crate::state::keyspace::DeleteKeys;
+use crate::state::keyspace::woodpecker;
 
 /// The prefix of Woodpecker's keys. Milvus 2.6 does not put them below its root path.
 pub const WOODPECKER_PREFIX: &str = woodpecker::DEFAULT_PREFIX;

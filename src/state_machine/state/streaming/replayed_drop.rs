@@ -16,11 +16,11 @@ use crate::pb::etcd::api::request_op::Request;
 use crate::pb::etcd::api::{PutRequest, RangeRequest, RequestOp, TxnRequest};
 use crate::pb::etcd::kv::KeyValue;
 use crate::pb::store::Collection;
+use crate::state::View;
 use crate::state::data::segment::collection_of;
 use crate::state::engine::context::CommandContext;
-use crate::state::keyspace::RunTxn;
 use crate::state::keyspace;
-use crate::state::View;
+use crate::state::keyspace::RunTxn;
 
 /// Followed by the name of a vchannel.
 const KEY_PREFIX: &str = "roost/closed/";
@@ -102,8 +102,7 @@ pub fn record_command(read: &dyn Read, vchannel: &str, change: WalChange) -> io:
     }
     let success = puts.into_iter().map(|put| RequestOp { request: Some(Request::RequestPut(put)) }).collect();
     let txn = TxnRequest { success, ..TxnRequest::default() };
-    Ok((!txn.success.is_empty())
-        .then(|| RunTxn { request: txn.encode_to_vec() }))
+    Ok((!txn.success.is_empty()).then(|| RunTxn { request: txn.encode_to_vec() }))
 }
 
 pub(crate) fn drop_scope(read: &dyn Read, vchannel: &str) -> io::Result<Option<DropScope>> {

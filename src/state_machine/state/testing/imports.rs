@@ -6,9 +6,11 @@ use roost_machine::kv::Txn;
 use super::{World, schema};
 use crate::pb::store;
 use crate::pb::streaming::AckedCheckpoint;
+use crate::state::cluster::worker::SetWorkerPrefix;
 use crate::state::data::import::SubmitImport;
 use crate::state::engine::tables::STREAMING;
 use crate::state::streaming::broadcast::AckBroadcast;
+use crate::state::streaming::broadcast::BeginBroadcasts;
 use crate::state::{BroadcastCommand, Command, RegisterWorker, View, WorkerCommand};
 
 pub const PATHS: [&str; 3] = ["/import/a.json", "/import/b.json", "/import/c.json"];
@@ -44,12 +46,12 @@ pub fn acks(view: &View<'_>, collection: &store::Collection, first_ts: u64) -> V
         })
     };
     let acks = collection.vchannels.iter().zip(first_ts..).map(ack);
-    [BroadcastCommand::Begin { ids: vec![id] }].into_iter().chain(acks).collect()
+    [BroadcastCommand::Begin(BeginBroadcasts { ids: vec![id] })].into_iter().chain(acks).collect()
 }
 
 /// Enables the Milvus 3.0 features by registering a data node of that version.
 pub fn register_milvus3_node(world: &mut World) {
-    world.run(Command::Worker(WorkerCommand::SetPrefix { root: "by-dev".into() }));
+    world.run(Command::Worker(WorkerCommand::SetPrefix(SetWorkerPrefix { root: "by-dev".into() })));
     let node = RegisterWorker {
         request: "of 3.0".into(),
         role: store::WorkerRole::DataNode.into(),

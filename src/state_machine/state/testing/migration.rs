@@ -8,6 +8,7 @@ use crate::pb::migration::record::Subject;
 use crate::pb::migration::{AccessRecord, Batch, Counters, Record, access_record};
 use crate::state::access::{AccessCommand, CreateRoot};
 use crate::state::cluster::migration::{AddBatch, BeginMigration, MigrationDigest};
+use crate::state::cluster::migration::{FinishMigration, VerifyMigration};
 use crate::state::{Command, MigrationCommand, check};
 
 /// Small, so that even small tests have several batches.
@@ -38,7 +39,7 @@ impl PreparedImport {
     pub fn commands(&self) -> Vec<MigrationCommand> {
         let mut commands = vec![MigrationCommand::Begin(self.begin.clone())];
         commands.extend(self.batches.iter().cloned().map(MigrationCommand::Add));
-        commands.push(MigrationCommand::Verify { digest: self.begin.digest });
+        commands.push(MigrationCommand::Verify(VerifyMigration { digest: self.begin.digest }));
         commands
     }
 }
@@ -63,7 +64,7 @@ pub fn import(world: &mut World, root: &str, mut records: Vec<Subject>) -> Resul
     if !findings.is_empty() {
         return Err(Rejection::invalid(format!("the verification has findings: {findings:?}")));
     }
-    run(world, MigrationCommand::Finish { digest: prepared.begin.digest })
+    run(world, MigrationCommand::Finish(FinishMigration { digest: prepared.begin.digest }))
 }
 
 fn kept_password_hash(record: &Subject) -> Option<String> {

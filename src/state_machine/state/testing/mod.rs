@@ -14,6 +14,7 @@ use roost_machine::{codec, system};
 
 use crate::error::Rejection;
 use crate::pb::schema::{CollectionSchema, DataType, FieldSchema};
+use crate::state::catalog::alias::{AlterAlias, CreateAlias, DropAlias};
 use crate::state::engine::invariant;
 use crate::state::*;
 
@@ -70,15 +71,15 @@ impl World {
     }
 
     /// Executes a command without a request id.
-    pub fn run(&mut self, command: Command) -> Reply {
+    pub fn run(&mut self, command: impl Into<Command>) -> Reply {
         self.run_at(START_MS, None, command)
     }
 
-    pub fn run_at(&mut self, at_ms: u64, request: Option<RequestId>, command: Command) -> Reply {
-        Reply::decode(&self.apply(&entry(at_ms, request, command)).0).unwrap()
+    pub fn run_at(&mut self, at_ms: u64, request: Option<RequestId>, command: impl Into<Command>) -> Reply {
+        Reply::decode(&self.apply(&entry(at_ms, request, command.into())).0).unwrap()
     }
 
-    pub fn run_rejected(&mut self, command: Command) -> Rejection {
+    pub fn run_rejected(&mut self, command: impl Into<Command>) -> Rejection {
         match self.run(command) {
             Reply::Rejected(rejection) => rejection,
             reply => panic!("not rejected: {reply:?}"),
@@ -312,18 +313,18 @@ pub fn create_alias(database: &str, alias: &str, collection: &str) -> Command {
     let database = database.into();
     let alias = alias.into();
     let collection = collection.into();
-    Command::Alias(AliasCommand::Create { database, alias, collection })
+    Command::Alias(AliasCommand::Create(CreateAlias { database, alias, collection }))
 }
 
 pub fn alter_alias(database: &str, alias: &str, collection: &str) -> Command {
     let database = database.into();
     let alias = alias.into();
     let collection = collection.into();
-    Command::Alias(AliasCommand::Alter { database, alias, collection })
+    Command::Alias(AliasCommand::Alter(AlterAlias { database, alias, collection }))
 }
 
 pub fn drop_alias(database: &str, alias: &str) -> Command {
-    Command::Alias(AliasCommand::Drop { database: database.into(), alias: alias.into() })
+    Command::Alias(AliasCommand::Drop(DropAlias { database: database.into(), alias: alias.into() }))
 }
 
 pub fn alloc(count: u32) -> Command {

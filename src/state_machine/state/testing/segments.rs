@@ -11,6 +11,7 @@ use crate::state::data::segment;
 use crate::state::data::task::enqueue_next;
 use crate::state::engine::context::CommandContext;
 use crate::state::engine::tables::SEGMENT_FILES;
+use crate::state::upgrade::Rules;
 use crate::state::{Event, Roost};
 
 /// Returns a flushed segment with the given number of rows in two column groups, as a streaming node writes it.
@@ -60,7 +61,7 @@ pub fn write(txn: &mut Txn<'_>, segment: &store::Segment, files: &store::Segment
         txn,
         now_ms: START_MS,
         index: 1,
-        apply_version: Roost::APPLY_VERSION,
+        rules: Rules::at(Roost::APPLY_VERSION),
         principal: "",
         source: "",
         events: &mut events,

@@ -4,12 +4,17 @@ use proptest::prelude::*;
 use roost_machine::kv::{MemTables, Txn};
 use roost_machine::machine::{ApplyContext, Machine};
 
+use crate::state::cluster::worker::{DeregisterWorker, DrainWorker, FreezeWorkers, SetWorkerPrefix};
+use crate::state::data::import::CompleteImport;
+use crate::state::data::segment::DropChannel;
+use crate::state::data::task::StartIndex;
 use crate::state::engine::codec;
 use crate::state::engine::limits::MAX_ENTRY_BYTES;
+use crate::state::serving::PlaceNodes;
 use crate::state::testing::*;
 use crate::state::*;
 
-const CONTEXT: ApplyContext = ApplyContext { index: 9, term: 1, leader: 1, apply_version: 1 };
+const CONTEXT: ApplyContext = ApplyContext { index: 9, term: 1, leader: 1, apply_version: Roost::APPLY_VERSION };
 
 /// Returns the message with which apply rejects these bytes.
 fn apply_error(bytes: &[u8]) -> String {
@@ -33,13 +38,22 @@ fn invalid_entries_stop_the_node_with_a_reason() {
 
 #[test]
 fn long_commands_are_recognised() {
-    use keyspace::KeyspaceCommand::*;
+    use keyspace::{CompactHistory, DeleteKeys, ExpireLeases, GrantLease, PutKey, ReclaimHistory, RevokeLease, RunTxn};
     let is_long = |command| Roost.is_slow(&entry(START_MS, Some(request(1)), command).encode().unwrap());
-    let long =
-        [DeleteRange(vec![]), Txn(vec![]), RevokeLease { id: 1 }, ExpireLeases { leases: vec![] }, ReclaimHistory];
-    assert!(long.into_iter().all(|command| is_long(Command::Keyspace(command))));
-    let short = [Put(vec![1; 300]), Compact { revision: 1 }, GrantLease { id: 1, ttl_s: 2 }];
-    assert!(!short.into_iter().any(|command| is_long(Command::Keyspace(command))));
+    let long: [Command; 5] = [
+        DeleteKeys { request: vec![] }.into(),
+        RunTxn { request: vec![] }.into(),
+        RevokeLease { id: 1 }.into(),
+        ExpireLeases { leases: vec![] }.into(),
+        ReclaimHistory.into(),
+    ];
+    assert!(long.into_iter().all(is_long));
+    let short: [Command; 3] = [
+        PutKey { request: vec![1; 300] }.into(),
+        CompactHistory { revision: 1 }.into(),
+        GrantLease { id: 1, ttl_s: 2 }.into(),
+    ];
+    assert!(!short.into_iter().any(is_long));
     let rename = RenameCollection {
         database: String::new(),
         name: "a".into(),
@@ -55,12 +69,12 @@ fn long_commands_are_recognised() {
     let groups = vec![];
     let restore = access::RestoreRbac { users, roles, grants, groups, max_users: 1, max_roles: 1 };
     let drop_role = |force| access::DropRole { name: "r".into(), force };
-    let drop_channel = SegmentCommand::DropChannel { vchannel: "v".into() };
+    let drop_channel = SegmentCommand::DropChannel(DropChannel { vchannel: "v".into() });
     for command in [
         Command::Segment(drop_channel),
-        Command::Import(ImportCommand::Complete { job: 1 }),
-        Command::Task(TaskCommand::Start { collection_id: 1, index_id: 2 }),
-        Command::Serving(ServingCommand::PlaceNodes),
+        Command::Import(ImportCommand::Complete(CompleteImport { job: 1 })),
+        Command::Task(TaskCommand::Start(StartIndex { collection_id: 1, index_id: 2 })),
+        Command::Serving(ServingCommand::PlaceNodes(PlaceNodes)),
         Command::Garbage(GarbageCommand::Discard(Default::default())),
         erase_collection(1),
         Command::DropPartition(DropPartition { database: String::new(), collection: "a".into(), name: "p".into() }),
@@ -69,13 +83,13 @@ fn long_commands_are_recognised() {
         Command::Collection(CollectionChange::Rename(rename)),
         Command::Access(AccessCommand::DropRole(drop_role(true))),
         Command::Access(AccessCommand::Restore(restore)),
-        Command::Worker(WorkerCommand::SetPrefix { root: "r".into() }),
-        Command::Worker(WorkerCommand::Freeze { ids: vec![1], frozen: true }),
-        Command::Worker(WorkerCommand::Leave { id: 1 }),
+        Command::Worker(WorkerCommand::SetPrefix(SetWorkerPrefix { root: "r".into() })),
+        Command::Worker(WorkerCommand::Freeze(FreezeWorkers { ids: vec![1], frozen: true })),
+        Command::Worker(WorkerCommand::Leave(DeregisterWorker { id: 1 })),
     ] {
         assert!(is_long(command.clone()), "{command}");
     }
-    let drain = Command::Worker(WorkerCommand::Drain { id: 1, draining: true });
+    let drain = Command::Worker(WorkerCommand::Drain(DrainWorker { id: 1, draining: true }));
     for command in [Command::CreateCollection(create_collection("", "a")), extend(1), drain] {
         assert!(!is_long(command.clone()), "{command}");
     }

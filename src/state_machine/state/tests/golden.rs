@@ -9,7 +9,11 @@ use crate::pb::etcd::api;
 use crate::pb::msg::MsgPosition;
 use crate::pb::store;
 use crate::state::access::*;
+use crate::state::cluster::migration::{CloseForExport, ReopenAfterExport};
 use crate::state::engine::tables;
+use crate::state::keyspace::{
+    CheckpointLeases, CompactHistory, DeleteKeys, ExpireLeases, GrantLease, PutKey, ReclaimHistory, RevokeLease, RunTxn,
+};
 use crate::state::keyspace::{KeyspaceCommand, KeyspaceError, KeyspaceReply};
 use crate::state::testing::*;
 use crate::state::*;
@@ -43,15 +47,18 @@ pub fn commands() -> Vec<(&'static str, Command)> {
         ("alter collection properties", alter("c", &[("k", "v")], &["d"])),
         ("alloc id", alloc(300)),
         ("extend tso", extend(TS_MS)),
-        ("etcd put", Command::Keyspace(KeyspaceCommand::Put(vec![10, 1, 97]))),
-        ("etcd delete range", Command::Keyspace(KeyspaceCommand::DeleteRange(vec![10, 1, 97]))),
-        ("etcd txn", Command::Keyspace(KeyspaceCommand::Txn(vec![]))),
-        ("etcd compact", Command::Keyspace(KeyspaceCommand::Compact { revision: 300 })),
-        ("etcd grant lease", Command::Keyspace(KeyspaceCommand::GrantLease { id: -7, ttl_s: 10 })),
-        ("etcd revoke lease", Command::Keyspace(KeyspaceCommand::RevokeLease { id: 7 })),
-        ("etcd expire leases", Command::Keyspace(KeyspaceCommand::ExpireLeases { leases: vec![(7, 2)] })),
-        ("etcd checkpoint leases", Command::Keyspace(KeyspaceCommand::CheckpointLeases { leases: vec![(7, 2, 5)] })),
-        ("etcd reclaim history", Command::Keyspace(KeyspaceCommand::ReclaimHistory)),
+        ("etcd put", Command::Keyspace(KeyspaceCommand::Put(PutKey { request: vec![10, 1, 97] }))),
+        ("etcd delete range", Command::Keyspace(KeyspaceCommand::DeleteRange(DeleteKeys { request: vec![10, 1, 97] }))),
+        ("etcd txn", Command::Keyspace(KeyspaceCommand::Txn(RunTxn { request: vec![] }))),
+        ("etcd compact", Command::Keyspace(KeyspaceCommand::Compact(CompactHistory { revision: 300 }))),
+        ("etcd grant lease", Command::Keyspace(KeyspaceCommand::GrantLease(GrantLease { id: -7, ttl_s: 10 }))),
+        ("etcd revoke lease", Command::Keyspace(KeyspaceCommand::RevokeLease(RevokeLease { id: 7 }))),
+        ("etcd expire leases", Command::Keyspace(KeyspaceCommand::ExpireLeases(ExpireLeases { leases: vec![(7, 2)] }))),
+        (
+            "etcd checkpoint leases",
+            Command::Keyspace(KeyspaceCommand::CheckpointLeases(CheckpointLeases { leases: vec![(7, 2, 5)] })),
+        ),
+        ("etcd reclaim history", Command::Keyspace(KeyspaceCommand::ReclaimHistory(ReclaimHistory))),
         ("rename collection", Command::Collection(CollectionChange::Rename(rename_collection("a", "b")))),
         ("erase collection", erase_collection(300)),
         ("alter database", alter_database("a", &[("k", "v")], &["d"])),
@@ -131,7 +138,7 @@ fn access_commands() -> Vec<(&'static str, AccessCommand)> {
         ("drop group", A::DropGroup(DropPrivilegeGroup { name: "g".into() })),
         ("change group", A::ChangeGroup(AlterPrivilegeGroup { name: "g".into(), members, add: true })),
         ("restore", A::Restore(restore)),
-        ("sweep grants", A::Sweep),
+        ("sweep grants", A::Sweep(access::SweepGrants)),
     ]
 }
 
@@ -154,8 +161,8 @@ fn entries_of_version_11() {
     use crate::state::cluster::migration::MigrationCommand;
     let commands = [
         ("rewind clock", Command::RewindClock(RewindClock { to_ms: 300 })),
-        ("close", Command::Migration(MigrationCommand::CloseForExport)),
-        ("reopen", Command::Migration(MigrationCommand::Reopen)),
+        ("close", Command::Migration(MigrationCommand::CloseForExport(CloseForExport))),
+        ("reopen", Command::Migration(MigrationCommand::Reopen(ReopenAfterExport))),
     ];
     let mut actual = commands.map(|(name, command)| (name, entry(1, None, command).encode().unwrap())).to_vec();
     actual.push(("clock rewound", Reply::ClockRewound { now_ms: 300 }.encode().unwrap()));
@@ -366,13 +373,13 @@ fn rows() {
 fn key_space() {
     let mut world = World::default();
     let run = |world: &mut World, command| world.run(Command::Keyspace(command));
-    run(&mut world, KeyspaceCommand::GrantLease { id: 7, ttl_s: 10 });
+    run(&mut world, KeyspaceCommand::GrantLease(GrantLease { id: 7, ttl_s: 10 }));
     let put = |key: &[u8], lease| api::PutRequest { key: key.to_vec(), value: vec![1, 2], lease, ..Default::default() };
     let delete = api::DeleteRangeRequest { key: b"a\0b".to_vec(), ..Default::default() };
     for put in [put(b"a\0b", 0), put(b"c", 0), put(b"c", 7)] {
-        run(&mut world, KeyspaceCommand::Put(put.encode_to_vec()));
+        run(&mut world, KeyspaceCommand::Put(PutKey { request: put.encode_to_vec() }));
     }
-    run(&mut world, KeyspaceCommand::DeleteRange(delete.encode_to_vec()));
+    run(&mut world, KeyspaceCommand::DeleteRange(DeleteKeys { request: delete.encode_to_vec() }));
     let mut rows: Vec<(&str, Vec<u8>)> = Vec::new();
     for (space, key, value) in world.every_row() {
         if ![Space::STATE, Space::SYSTEM].contains(&space) {

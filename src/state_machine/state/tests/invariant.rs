@@ -10,7 +10,8 @@ use crate::pb::common::{IndexState, SegmentState};
 use crate::pb::store;
 use crate::state::data::segment;
 use crate::state::engine::codec;
-use crate::state::engine::invariant::{ApplyGuard, DisarmAlarm, PANICKED, alarms, catches_panics, is_violation};
+use crate::state::engine::disarm::DisarmAlarm;
+use crate::state::engine::invariant::{ApplyGuard, PANICKED, alarms, catches_panics, is_violation};
 use crate::state::engine::tables::*;
 use crate::state::testing::*;
 use crate::state::*;
@@ -97,7 +98,7 @@ fn an_overflow_or_any_error_is_a_rejection() {
     let tables = MemTables::default();
     let mut txn = Txn::new(&tables);
     let mut events = Vec::new();
-    let mut guard = ApplyGuard { txn: &mut txn, events: &mut events, index: 5, apply_version: 9 };
+    let mut guard = ApplyGuard { txn: &mut txn, events: &mut events, index: 5, rules: Rules::at(9) };
     let overflowed = guard.run("a", |guard| {
         assert!(catches_panics());
         guard.txn.put(Space::KEYS, "k", "v");
@@ -130,7 +131,7 @@ fn a_failure_of_the_disk_stops_the_node_even_if_a_command_ignores_it() {
     let error = Roost.apply(&CONTEXT, &entry, &mut Txn::new(&FailingDisk), &mut Vec::new()).unwrap_err();
     assert_eq!(error.to_string(), "bad sector");
     let mut guard =
-        ApplyGuard { txn: &mut Txn::new(&FailingDisk), events: &mut Vec::new(), index: 5, apply_version: 9 };
+        ApplyGuard { txn: &mut Txn::new(&FailingDisk), events: &mut Vec::new(), index: 5, rules: Rules::at(9) };
     assert!(guard.run("a", |guard| Ok(DATABASES.page(guard.txn, &(), None, 1).is_ok())).is_err());
     assert!(check::run(&FailingDisk, &|| false).is_err());
 }

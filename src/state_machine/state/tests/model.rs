@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use prost::Message;
 
 use crate::pb::schema::FieldSchema;
+use crate::state::catalog::alias::{AlterAlias, CreateAlias, DropAlias};
 use crate::state::*;
 
 /// Rejections are compared by their code.
@@ -149,9 +150,9 @@ impl CatalogModel {
 
     fn alias(&mut self, command: &AliasCommand) -> ModelResult {
         let (database, alias, collection, must_exist) = match command {
-            AliasCommand::Create { database, alias, collection } => (database, alias, collection, false),
-            AliasCommand::Alter { database, alias, collection } => (database, alias, collection, true),
-            AliasCommand::Drop { database, alias } => {
+            AliasCommand::Create(CreateAlias { database, alias, collection }) => (database, alias, collection, false),
+            AliasCommand::Alter(AlterAlias { database, alias, collection }) => (database, alias, collection, true),
+            AliasCommand::Drop(DropAlias { database, alias }) => {
                 self.databases.get(database).ok_or(800)?;
                 let named = self.aliases.remove(&(database.clone(), alias.clone()));
                 let collection_id = named.map(|name| self.collections[&(database.clone(), name)].id);

@@ -8,6 +8,7 @@ use prost::Message;
 
 use super::model::CatalogModel;
 use crate::pb::schema::{DataType, FieldSchema};
+use crate::state::catalog::alias::{AlterAlias, CreateAlias, DropAlias};
 use crate::state::engine::tables;
 use crate::state::testing::*;
 use crate::state::*;
@@ -76,9 +77,9 @@ fn command() -> impl Strategy<Value = Command> {
         }),
         6 => (database(), collection(), collection(), 0..5).prop_map(|(database, alias, collection, verb)| {
             Command::Alias(match verb {
-                0 => AliasCommand::Drop { database, alias },
-                1 => AliasCommand::Alter { database, alias, collection },
-                _ => AliasCommand::Create { database, alias, collection },
+                0 => AliasCommand::Drop(DropAlias { database, alias }),
+                1 => AliasCommand::Alter(AlterAlias { database, alias, collection }),
+                _ => AliasCommand::Create(CreateAlias { database, alias, collection }),
             })
         }),
         3 => (database(), collection(), pick(&["a", "b", "c"])).prop_map(|(database, collection, name)| {

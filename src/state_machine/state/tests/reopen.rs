@@ -7,6 +7,7 @@ use crate::pb::etcd::api::PutRequest;
 use crate::pb::msg::MsgPosition;
 use crate::pb::store;
 use crate::state::cluster::backup::{self, BackupCommand};
+use crate::state::cluster::backup::{BeginBackup, RecordCuts};
 use crate::state::data::segment;
 use crate::state::engine::tables::TSO_BOUND;
 use crate::state::reopen::{self, ReopenCollection, Repair};
@@ -37,8 +38,10 @@ impl Fixture {
                 segment::init_checkpoint(txn, &MsgPosition { channel_name, ..position(CUT) }).unwrap();
             }
         });
-        fixture.run(BackupCommand::Begin { series: 1 });
-        fixture.run(BackupCommand::RecordCuts(old.vchannels.into_iter().map(|vchannel| (vchannel, CUT)).collect()));
+        fixture.run(BackupCommand::Begin(BeginBackup { series: 1 }));
+        fixture.run(BackupCommand::RecordCuts(RecordCuts {
+            cuts: old.vchannels.into_iter().map(|vchannel| (vchannel, CUT)).collect(),
+        }));
         fixture
     }
 
@@ -112,7 +115,7 @@ fn a_dropped_collection_gets_new_channels_with_exactly_the_writes_before_the_cut
 #[test]
 fn the_cut_of_an_earlier_backup_is_not_used() {
     let mut fixture = Fixture::new();
-    fixture.run(BackupCommand::Begin { series: 1 });
+    fixture.run(BackupCommand::Begin(BeginBackup { series: 1 }));
     fixture.restore();
     (0..2).for_each(|shard| fixture.replay(shard, WalChange::DropCollection));
     assert_eq!(fixture.plan(), Repair::Manual("the backup has not flushed it"));

@@ -9,10 +9,13 @@ use crate::pb::data::{Binlog, FieldBinlog};
 use crate::pb::msg::MsgPosition;
 use crate::pb::store;
 use crate::state::cluster::worker;
+use crate::state::cluster::worker::SetWorkerPrefix;
+use crate::state::data::segment::DropChannel;
 use crate::state::data::segment::{
     AllocSegment, FilesChange, SaveCheckpoints, SaveSegment, SetSegmentState, WalPosition,
 };
 use crate::state::engine::tables::PCHANNEL_ROWS;
+use crate::state::streaming::pchannel::{AssignPChannels, FinishAssignments};
 use crate::state::testing::*;
 use crate::state::*;
 
@@ -79,13 +82,15 @@ impl Cluster {
 
     fn assign(&mut self, node: i64) {
         let store::PChannel { name, term, .. } = self.pchannel();
-        self.world
-            .run(Command::PChannel(PChannelCommand::Assign { assignments: vec![AssignPChannel { name, term, node }] }));
+        self.world.run(Command::PChannel(PChannelCommand::Assign(AssignPChannels {
+            assignments: vec![AssignPChannel { name, term, node }],
+        })));
     }
 
     fn confirm_assignment(&mut self) {
         let store::PChannel { name, term, .. } = self.pchannel();
-        self.world.run(Command::PChannel(PChannelCommand::AssignDone { accepted: vec![(name, term)] }));
+        self.world
+            .run(Command::PChannel(PChannelCommand::AssignDone(FinishAssignments { accepted: vec![(name, term)] })));
     }
 
     fn alloc(&mut self, segment_id: i64) {
@@ -253,7 +258,7 @@ fn only_the_wal_owner_can_report() {
 fn a_previous_owner_cannot_pass_its_rejected_save_when_the_channel_returns() {
     let mut cluster = Cluster::new();
     cluster.alloc(SEGMENT);
-    cluster.world.run(Command::Worker(WorkerCommand::SetPrefix { root: "by-dev".into() }));
+    cluster.world.run(Command::Worker(WorkerCommand::SetPrefix(SetWorkerPrefix { root: "by-dev".into() })));
     let first = cluster.register(1);
     let second = cluster.register(2);
     cluster.node = first;
@@ -306,8 +311,11 @@ fn dropped_segments_keep_their_records() {
     cluster.world.run(drop_collection("", "c"));
     cluster.alloc(SEGMENT + 3);
     let vchannel = cluster.vchannel();
-    assert_eq!(cluster.run(SegmentCommand::DropChannel { vchannel: vchannel.clone() }), Ok(SegmentReply::Done));
-    assert_eq!(cluster.run(SegmentCommand::DropChannel { vchannel }), Ok(SegmentReply::Done));
+    assert_eq!(
+        cluster.run(SegmentCommand::DropChannel(DropChannel { vchannel: vchannel.clone() })),
+        Ok(SegmentReply::Done)
+    );
+    assert_eq!(cluster.run(SegmentCommand::DropChannel(DropChannel { vchannel })), Ok(SegmentReply::Done));
     for id in SEGMENT..=SEGMENT + 3 {
         assert_eq!(cluster.segment(id).state(), SegmentState::Dropped, "{id}");
     }

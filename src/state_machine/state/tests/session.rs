@@ -129,11 +129,10 @@ fn long_replies_have_their_own_rows_and_are_deleted_too() {
 }
 
 #[test]
-fn older_apply_versions_store_each_reply_in_its_own_row() {
-    let mut world = World { apply_version: 2, ..World::default() };
-    let first = run(&mut world, id(7, 0, 0));
+fn a_reply_in_its_own_row_is_found_beside_a_page() {
+    let mut world = World::default();
+    let first = run_long(&mut world, id(7, 0, 0));
     assert_eq!((world.count(REPLY_TAG), world.count(PAGE_TAG)), (1, 0));
-    world.apply_version = Roost::APPLY_VERSION;
     run(&mut world, id(7, 1, 0));
     assert_eq!((world.count(REPLY_TAG), world.count(PAGE_TAG)), (1, 1));
     assert_eq!(run(&mut world, id(7, 0, 0)), first);

@@ -4,7 +4,8 @@ use roost_machine::kv::{Space, Txn};
 use roost_machine::machine::{ApplyContext, Machine};
 
 use super::released_logs::state_hash;
-use crate::state::engine::invariant::{ApplyGuard, DisarmAlarm, alarms, violation};
+use crate::state::engine::disarm::DisarmAlarm;
+use crate::state::engine::invariant::{ApplyGuard, alarms, violation};
 use crate::state::engine::limits::{REPLY_GC_THRESHOLD, SESSION_IDLE_MS};
 use crate::state::engine::tables::REPLIES;
 use crate::state::testing::*;
@@ -65,7 +66,7 @@ fn an_alarm_keeps_its_wording_outside_the_hash() {
     let alarmed = |invariant: &str| {
         let mut world = World::default();
         let mut txn = Txn::new(&world.tables);
-        let mut guard = ApplyGuard { txn: &mut txn, events: &mut Vec::new(), index: 1, apply_version: 11 };
+        let mut guard = ApplyGuard { txn: &mut txn, events: &mut Vec::new(), index: 1, rules: Rules::at(11) };
         guard.run("a", |_| Err::<(), _>(violation(invariant.to_owned(), None))).unwrap().unwrap_err();
         let rows = txn.into_rows();
         world.tables.commit(rows);

@@ -13,6 +13,8 @@ use roost_state_machine::pb::query::{GetShardLeadersRequest, SegmentLoadInfo};
 use roost_state_machine::pb::serving::serving_client::ServingClient;
 use roost_state_machine::pb::serving::{ListRecoveriesRequest, SetBalanceRequest};
 use roost_state_machine::pb::store::{self, WorkerRole};
+use roost_state_machine::state::cluster::worker::SetWorkerPrefix;
+use roost_state_machine::state::engine::limits;
 use roost_state_machine::state::engine::tables::STREAMING;
 use roost_state_machine::state::*;
 use tokio::runtime::{Builder, Handle, Runtime};
@@ -94,7 +96,7 @@ fn register(state: &mut OfflineState, nodes: &SimNodes) -> Result<Victim> {
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     let victim_rt = runtime.handle().clone();
     let victim = Victim(Some(runtime));
-    state.apply(Command::Worker(WorkerCommand::SetPrefix { root: "by-dev".to_owned() }))?;
+    state.apply(Command::Worker(WorkerCommand::SetPrefix(SetWorkerPrefix { root: "by-dev".to_owned() })))?;
     for id in 1..=WORKERS + STREAMERS + 1 {
         let nodes = nodes.clone();
         let runtime = if id == 1 { victim_rt.clone() } else { Handle::current() };

@@ -4,13 +4,13 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::rows::{detach, resolve, set, validate_target};
 use crate::error::Rejection;
 use crate::state::catalog::name;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::event::Event;
 use crate::state::engine::reply::AliasSet;
-use super::rows::{detach, resolve, set, validate_target};
 
 /// Moves an existing alias to this collection.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,13 +4,13 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::rows::{resolve, set, validate_target};
 use crate::error::Rejection;
 use crate::state::catalog::{database, name};
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::reply::AliasSet;
 use crate::state::engine::tables::COLLECTIONS;
-use super::rows::{resolve, set, validate_target};
 
 /// Idempotent: creating an existing alias of the collection succeeds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::rows::{detach, resolve};
 use crate::state::catalog::{database, name};
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
@@ -11,7 +12,6 @@ use crate::state::engine::event::Event;
 use crate::state::engine::limits::MAX_NAME_BYTES;
 use crate::state::engine::reply::AliasDropped;
 use crate::state::engine::tables::ALIASES;
-use super::rows::{detach, resolve};
 
 /// Idempotent: dropping a missing alias succeeds. The database must exist.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

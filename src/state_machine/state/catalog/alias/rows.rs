@@ -34,7 +34,11 @@ pub(super) fn validate_target(
     }
 }
 
-pub(super) fn set(ctx: &mut CommandContext<'_, '_>, mut row: store::Collection, alias: &str) -> Result<AliasSet, ApplyError> {
+pub(super) fn set(
+    ctx: &mut CommandContext<'_, '_>,
+    mut row: store::Collection,
+    alias: &str,
+) -> Result<AliasSet, ApplyError> {
     put(ctx, &mut row, alias)?;
     let name = alias.to_owned();
     ctx.events.push(Event::AliasSet { database_id: row.database_id, collection_id: row.id, name });

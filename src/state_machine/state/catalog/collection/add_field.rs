@@ -6,14 +6,14 @@ use std::num::NonZeroI64;
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
+use super::edit::{self, EditTarget};
+use super::new_field::{FieldLimits, append_field, check_added_field, check_unique_name};
 use crate::error::Rejection;
 use crate::pb::schema::FieldSchema;
 use crate::state::catalog::name;
-use crate::state::engine::context::{CommandContext, ApplyError};
+use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::reply::CollectionAltered;
-use super::edit::{self, EditTarget};
-use super::new_field::{FieldLimits, append_field, check_added_field, check_unique_name};
 
 /// Not idempotent, as in Milvus: an existing field name is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

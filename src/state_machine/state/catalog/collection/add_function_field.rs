@@ -7,19 +7,19 @@ use std::num::NonZeroI64;
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
+use super::edit::{self, EditTarget};
+use super::functions;
+use super::new_field::{FieldLimits, check_added_field, check_unique_name};
 use crate::error::Rejection;
 use crate::pb::schema::FieldSchema;
 use crate::state::catalog::index::CreateIndex;
 use crate::state::catalog::param_key::BACKFILLING_FIELDS;
 use crate::state::catalog::{name, property};
 use crate::state::cluster::worker::{self, Feature};
-use crate::state::engine::context::{CommandContext, ApplyError};
+use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::reply::CollectionAltered;
 use crate::state::engine::tables::COLLECTIONS;
-use super::edit::{self, EditTarget};
-use super::functions;
-use super::new_field::{FieldLimits, check_added_field, check_unique_name};
 
 /// Not idempotent, as in Milvus: an existing name is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

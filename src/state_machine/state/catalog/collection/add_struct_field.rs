@@ -6,16 +6,16 @@ use std::fmt;
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
+use super::edit::{self, EditTarget};
+use super::new_field::{FieldLimits, user_field_count};
 use crate::error::Rejection;
 use crate::pb::schema::{CollectionSchema, StructArrayFieldSchema};
 use crate::state::catalog::name;
 use crate::state::catalog::vector::{is_vector_field, vector_fields};
 use crate::state::cluster::worker::{self, Feature};
-use crate::state::engine::context::{CommandContext, ApplyError};
+use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::reply::CollectionAltered;
-use super::edit::{self, EditTarget};
-use super::new_field::{FieldLimits, user_field_count};
 
 /// Not idempotent, as in Milvus: an existing name is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,7 +39,8 @@ impl Apply for AddStructField {
     }
 
     fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<CollectionAltered, ApplyError> {
-        let target = EditTarget { database: &self.database, collection: &self.collection, expected_id: None, ts: self.ts };
+        let target =
+            EditTarget { database: &self.database, collection: &self.collection, expected_id: None, ts: self.ts };
         let mut added = StructArrayFieldSchema::decode(self.field.as_slice())
             .map_err(|error| Rejection::invalid(format!("failed to unmarshal struct field schema: {error}")))?;
         worker::use_feature(ctx, Feature::AddStructField)?;

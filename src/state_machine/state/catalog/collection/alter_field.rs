@@ -4,20 +4,22 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::edit::{self, EditTarget};
+use super::{alterable, dialect};
 use crate::error::{Rejection, trim_for_error};
 use crate::limits::MilvusDialect;
 use crate::pb::common::KeyValuePair;
 use crate::pb::schema::{CollectionSchema, DataType, FieldSchema, FunctionType};
 use crate::state::catalog::name;
-use crate::state::catalog::param_key::{ANALYZER_PARAMS, ENABLE_ANALYZER, ENABLE_MATCH, MAX_CAPACITY, MAX_LENGTH, MMAP, WARMUP, WARMUPS};
-use crate::state::catalog::property::{Properties, parse_bool, self};
-use crate::state::engine::context::{CommandContext, ApplyError};
+use crate::state::catalog::param_key::{
+    ANALYZER_PARAMS, ENABLE_ANALYZER, ENABLE_MATCH, MAX_CAPACITY, MAX_LENGTH, MMAP, WARMUP, WARMUPS,
+};
+use crate::state::catalog::property::{self, Properties, parse_bool};
+use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::limits::MAX_PROPERTY_BYTES;
 use crate::state::engine::reply::CollectionAltered;
 use crate::state::upgrade;
-use super::edit::{self, EditTarget};
-use super::{alterable, dialect};
 
 /// The key that some clients use instead of `MMAP`.
 const MMAP_LEGACY: &str = "mmap_enabled";
@@ -64,7 +66,8 @@ impl Apply for AlterField {
     }
 
     fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<CollectionAltered, ApplyError> {
-        let target = EditTarget { database: &self.database, collection: &self.collection, expected_id: None, ts: self.ts };
+        let target =
+            EditTarget { database: &self.database, collection: &self.collection, expected_id: None, ts: self.ts };
         let row = edit::find_target(ctx, &target)?;
         let loaded = alterable::is_loaded(ctx, &row)?;
         let lenient = ctx.rules.checks_field_params_as_milvus();
@@ -227,12 +230,7 @@ fn check_set(
     if lenient { Ok(()) } else { upgrade::catalog::check_field_param(key, value, field, limits.max_varchar_length) }
 }
 
-fn check_length(
-    value: &str,
-    field: Option<&FieldSchema>,
-    max: i64,
-    dialect: MilvusDialect,
-) -> Result<(), Rejection> {
+fn check_length(value: &str, field: Option<&FieldSchema>, max: i64, dialect: MilvusDialect) -> Result<(), Rejection> {
     let Some(field) = field.filter(|field| is_string_field(field)) else {
         return Err(Rejection::invalid(" can not modify the maxlength for non-string types"));
     };

@@ -4,17 +4,17 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::edit;
+use super::{alterable, find};
 use crate::error::Rejection;
 use crate::pb::common::ConsistencyLevel;
 use crate::state::catalog::name;
 use crate::state::catalog::property::{self, Properties};
-use crate::state::engine::context::{CommandContext, ApplyError};
+use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::limits::MAX_PROPERTY_BYTES;
 use crate::state::engine::reply::CollectionAltered;
 use crate::state::serving::load;
-use super::edit;
-use super::{alterable, find};
 
 /// Sets properties, and settings that clients pass as properties. Idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -3,6 +3,7 @@
 
 use std::io;
 
+use super::{check_ttl, dialect, field_ids};
 use crate::error::Rejection;
 use crate::pb::common::KeyValuePair;
 use crate::pb::store;
@@ -12,7 +13,6 @@ use crate::state::catalog::vector::is_vector_field;
 use crate::state::catalog::{index, schema};
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::tables::LOADS;
-use super::{check_ttl, dialect, field_ids};
 
 pub(crate) fn check(
     ctx: &mut CommandContext<'_, '_>,

@@ -9,13 +9,13 @@
 
 use std::io;
 
+use super::drop_field;
 use crate::pb::common::KeyValuePair;
 use crate::pb::data::FieldBinlog;
 use crate::pb::schema::{CollectionSchema, FunctionSchema, FunctionType};
 use crate::pb::store;
 use crate::state::catalog::param_key::BACKFILLING_FIELDS;
 use crate::state::catalog::property;
-use super::drop_field;
 
 /// Whether data nodes can compute the function for existing rows.
 pub fn can_backfill(function: &FunctionSchema) -> bool {

@@ -6,12 +6,12 @@ use std::num::NonZeroI64;
 
 use serde::{Deserialize, Serialize};
 
-use crate::state::catalog::name;
-use crate::state::engine::context::{CommandContext, ApplyError};
-use crate::state::engine::definition::{Apply, Flags};
-use crate::state::engine::reply::CollectionAltered;
 use super::edit::{self, EditTarget};
 use super::functions;
+use crate::state::catalog::name;
+use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::engine::definition::{Apply, Flags};
+use crate::state::engine::reply::CollectionAltered;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeFunction {

@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::closing::{CLOSING, end, held_drop, term};
 use crate::pb::store;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
@@ -11,7 +12,6 @@ use crate::state::engine::event::Event;
 use crate::state::engine::reply::CollectionErased;
 use crate::state::engine::tables::{BROADCASTS, COLLECTIONS};
 use crate::state::streaming::broadcast::{BroadcastView, outbox};
-use super::closing::{CLOSING, end, held_drop, term};
 
 /// Proposed by the leader: releases the message of a drop. Does nothing if it is not held back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -11,6 +11,7 @@ use std::io;
 
 use roost_machine::kv::Read;
 
+use super::{erase, undrop};
 use crate::pb::store::{self, CollectionState};
 use crate::state::catalog::channel;
 use crate::state::engine::context::{ApplyError, CommandContext};
@@ -18,7 +19,6 @@ use crate::state::engine::table::Table;
 use crate::state::engine::tables::{BROADCASTS, COLLECTIONS};
 use crate::state::streaming::broadcast::message::to_pchannel;
 use crate::state::streaming::pchannel;
-use super::{erase, undrop};
 
 /// Keyed by collection.
 pub(crate) const CLOSING: Table<i64, store::ClosingCollection> = Table::new(0x3d, "closing collection");
@@ -48,7 +48,11 @@ pub(crate) fn on_acked<'v>(
     Ok(end(ctx, collection, !row.was_interrupted)?)
 }
 
-pub(super) fn end(ctx: &mut CommandContext<'_, '_>, collection: store::Collection, is_complete: bool) -> io::Result<()> {
+pub(super) fn end(
+    ctx: &mut CommandContext<'_, '_>,
+    collection: store::Collection,
+    is_complete: bool,
+) -> io::Result<()> {
     CLOSING.delete(ctx.txn, &collection.id);
     undrop::record_last_writes(ctx.txn, &collection, is_complete)?;
     // The drop has released them, and the last batch releases them again.

@@ -4,14 +4,14 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::{AlterSettings, CreateCollection, DropCollection, EnableDynamicField, resolve};
 use crate::error::Rejection;
 use crate::state::Command;
 use crate::state::catalog::database;
 use crate::state::catalog::property::AlterCollectionProperties;
-use crate::state::engine::context::{CommandContext, ApplyError};
+use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::reply::Reply;
-use super::{AlterSettings, CreateCollection, DropCollection, EnableDynamicField, resolve};
 
 /// Executes the change if the named collection is at this revision. An alias resolves to its collection.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -5,6 +5,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::field_ids::FieldIdAllocator;
+use super::{creator, dialect, edit, lookup, revision};
 use crate::error::Rejection;
 use crate::pb::common::ConsistencyLevel;
 use crate::pb::schema::CollectionSchema;
@@ -23,8 +25,6 @@ use crate::state::engine::reply::CollectionCreated;
 use crate::state::engine::tables::{COLLECTION_NAMES, DATABASE_COLLECTIONS};
 use crate::state::streaming::pchannel;
 use crate::state::upgrade::Rules;
-use super::field_ids::FieldIdAllocator;
-use super::{creator, dialect, edit, lookup, revision};
 
 /// Idempotent: creating an identical collection succeeds, creating a different one with the same name does not.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -175,7 +175,11 @@ impl CreateCollection {
         properties: &[store::Property],
     ) -> Result<CollectionCreated, ApplyError> {
         // Older collections differ in the dynamic field's nullability.
-        let same_schema = if ctx.rules.repeated_create_ignores_dynamic_field() { schema::is_same_except_dynamic } else { schema::is_same };
+        let same_schema = if ctx.rules.repeated_create_ignores_dynamic_field() {
+            schema::is_same_except_dynamic
+        } else {
+            schema::is_same
+        };
         let user_properties = |properties: &[store::Property]| -> Vec<store::Property> {
             let is_system =
                 |key: &str| ctx.rules.has_milvus3_dialect() && [MAX_FIELD_ID, NAMESPACE_SHARDING].contains(&key);

@@ -4,6 +4,7 @@ use std::io;
 
 use roost_machine::kv::Read;
 
+use super::backfilled_fields;
 use crate::error::Rejection;
 use crate::limits::MilvusDialect;
 use crate::pb::common::KeyValuePair;
@@ -14,7 +15,6 @@ use crate::state::catalog::param_key::{TTL_FIELD, WARMUP, WARMUPS};
 use crate::state::catalog::schema::has_text_field;
 use crate::state::cluster::worker::{self, Feature};
 use crate::state::engine::context::{ApplyError, CommandContext};
-use super::backfilled_fields;
 
 /// The warmup policy that loads data in the background.
 const WARMUP_ASYNC: &str = "async";

@@ -6,6 +6,9 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::closing::CLOSING;
+use super::erase::erase_batch;
+use super::{creator, lookup, undrop};
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::access;
@@ -18,9 +21,6 @@ use crate::state::engine::reply::CollectionDropped;
 use crate::state::engine::tables::{COLLECTION_NAMES, COLLECTIONS, DATABASE_COLLECTIONS, DROPPING};
 use crate::state::serving::load;
 use crate::state::streaming::broadcast::outbox::{self, DropMessage};
-use super::closing::CLOSING;
-use super::erase::erase_batch;
-use super::{creator, lookup, undrop};
 
 /// Idempotent: dropping a missing collection succeeds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,6 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::edit::{self, EditTarget};
 use crate::error::{Rejection, trim_for_error};
 use crate::pb::schema::{CollectionSchema, FieldSchema};
 use crate::state::catalog::name;
@@ -16,7 +17,6 @@ use crate::state::cluster::worker::{self, Feature};
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::reply::CollectionAltered;
-use super::edit::{self, EditTarget};
 
 /// Not idempotent, as in Milvus: a missing field or function is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,7 +52,8 @@ impl Apply for DropField {
     }
 
     fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<CollectionAltered, ApplyError> {
-        let target = EditTarget { database: &self.database, collection: &self.collection, expected_id: None, ts: self.ts };
+        let target =
+            EditTarget { database: &self.database, collection: &self.collection, expected_id: None, ts: self.ts };
         let row = edit::find_target(ctx, &target)?;
         worker::use_feature(ctx, Feature::DropField)?;
         edit::update(ctx, &target, |schema| {

@@ -6,10 +6,12 @@ use std::num::NonZeroI64;
 
 use prost::Message;
 
+use super::field_ids::FieldIdAllocator;
+use super::{dialect, field_ids, find, revision};
 use crate::error::Rejection;
 use crate::pb::schema::CollectionSchema;
 use crate::pb::store;
-use crate::state::catalog::{file_resource, memory, index};
+use crate::state::catalog::{file_resource, index, memory};
 use crate::state::cluster::journal;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::event::Event;
@@ -18,8 +20,6 @@ use crate::state::engine::reply::CollectionAltered;
 use crate::state::engine::tables::LOADS;
 use crate::state::has_text_field;
 use crate::state::streaming::broadcast::outbox;
-use super::field_ids::FieldIdAllocator;
-use super::{dialect, find, revision, field_ids};
 
 pub(super) struct EditTarget<'a> {
     pub database: &'a str,
@@ -123,7 +123,11 @@ pub(super) fn encode_schema(schema: &CollectionSchema) -> Result<Vec<u8>, Reject
 }
 
 /// Writes a changed row and emits the event.
-pub(super) fn write(ctx: &mut CommandContext<'_, '_>, mut row: store::Collection, ts: u64) -> Result<CollectionAltered, ApplyError> {
+pub(super) fn write(
+    ctx: &mut CommandContext<'_, '_>,
+    mut row: store::Collection,
+    ts: u64,
+) -> Result<CollectionAltered, ApplyError> {
     row.updated_ts = row.updated_ts.max(ts);
     outbox::collection_altered(ctx, &row)?;
     revision::save(ctx, &mut row);

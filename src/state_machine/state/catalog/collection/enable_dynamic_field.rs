@@ -4,18 +4,18 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::dialect;
+use super::edit::{self, EditTarget};
+use super::new_field::append_field;
 use crate::error::Rejection;
 use crate::pb::schema::value_field::Data;
 use crate::pb::schema::{DataType, FieldSchema, ValueField};
 use crate::state::catalog::name;
 use crate::state::catalog::system_field::DYNAMIC_FIELD;
 use crate::state::cluster::worker::{self, Feature};
-use crate::state::engine::context::{CommandContext, ApplyError};
+use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::reply::CollectionAltered;
-use super::dialect;
-use super::edit::{self, EditTarget};
-use super::new_field::append_field;
 
 /// Adds or drops the dynamic field. Idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,9 +37,9 @@ impl Apply for EnableDynamicField {
     }
 
     fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<CollectionAltered, ApplyError> {
-        let target = EditTarget { database: &self.database, collection: &self.collection, expected_id: None, ts: self.ts };
-        let may_drop =
-            !self.enable && ctx.rules.has_milvus3_dialect() && dialect::has_seen_milvus3(ctx.txn)?;
+        let target =
+            EditTarget { database: &self.database, collection: &self.collection, expected_id: None, ts: self.ts };
+        let may_drop = !self.enable && ctx.rules.has_milvus3_dialect() && dialect::has_seen_milvus3(ctx.txn)?;
         if may_drop && edit::find_target(ctx, &target)?.decoded_schema()?.enable_dynamic_field {
             worker::use_feature(ctx, Feature::DropField)?;
         }

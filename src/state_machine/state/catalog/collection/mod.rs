@@ -34,12 +34,12 @@ use std::io;
 
 use roost_machine::kv::Read;
 
+use super::{alias, database};
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::registry::commands;
 use crate::state::engine::tables::{COLLECTION_NAMES, COLLECTIONS};
-use super::{alias, database};
 
 pub use add_field::AddField;
 pub use add_function_field::AddFunctionField;

@@ -2,11 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::field_ids::FieldIdAllocator;
 use crate::error::Rejection;
 use crate::pb::schema::{CollectionSchema, DataType, FieldSchema};
 use crate::state::catalog::system_field::{FIRST_USER_ID, SYSTEM_NAMES};
 use crate::state::catalog::vector::is_vector_field;
-use super::field_ids::FieldIdAllocator;
 
 /// Maximum numbers of fields in a schema, as configured on the proposing node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

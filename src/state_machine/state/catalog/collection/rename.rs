@@ -6,17 +6,17 @@ use std::fmt;
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
+use super::{find, lookup, revision};
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::access;
 use crate::state::catalog::{alias, database, name};
-use crate::state::engine::context::{CommandContext, ApplyError};
+use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::event::Event;
 use crate::state::engine::limits::DdlLimits;
 use crate::state::engine::reply::CollectionAltered;
 use crate::state::engine::tables::{COLLECTION_NAMES, DATABASE_COLLECTIONS};
-use super::{find, lookup, revision};
 
 /// Marks an encrypted database. Its collections cannot move elsewhere, because the key belongs to the database.
 const CIPHER_ENABLED: &str = "cipher.enabled";

@@ -4,13 +4,13 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::{find, revision};
 use crate::state::catalog::name;
 use crate::state::data::collection_snapshot;
-use crate::state::engine::context::{CommandContext, ApplyError};
+use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::event::Event;
 use crate::state::engine::reply::CollectionAltered;
-use super::{find, revision};
 
 /// Marks all entities that were written before `ts` as deleted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

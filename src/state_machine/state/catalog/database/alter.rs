@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::find;
 use crate::error::Rejection;
 use crate::state::catalog::name;
 use crate::state::catalog::property::{self, Properties};
@@ -12,7 +13,6 @@ use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::event::Event;
 use crate::state::engine::reply::DatabaseAltered;
 use crate::state::engine::tables::DATABASES;
-use super::find;
 
 /// Sets or deletes properties of a database, not both at once.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

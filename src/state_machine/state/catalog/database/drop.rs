@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::find;
 use crate::error::Rejection;
 use crate::state::catalog::totals;
 use crate::state::engine::context::{ApplyError, CommandContext};
@@ -12,7 +13,6 @@ use crate::state::engine::event::Event;
 use crate::state::engine::reply::DatabaseDropped;
 use crate::state::engine::tables::{DATABASE_NAMES, DATABASE_USAGE, DATABASES};
 use crate::state::{DEFAULT_DATABASE_ID, access};
-use super::find;
 
 /// Drops a database, which must be empty, and the grants in it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

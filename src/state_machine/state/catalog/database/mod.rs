@@ -9,11 +9,11 @@ use std::io;
 
 use roost_machine::kv::Read;
 
+use super::name;
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::tables::{DATABASE_NAMES, DATABASES};
-use super::name;
 
 pub use alter::AlterDatabase;
 pub use create::CreateDatabase;

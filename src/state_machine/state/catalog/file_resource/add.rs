@@ -4,13 +4,13 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::{FILE_RESOURCES, insert};
 use crate::pb::internal::FileResourceInfo;
 use crate::state::cluster::worker::{self, Feature};
 use crate::state::cluster::{id, journal};
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::reply::FileResourceSet;
-use super::{FILE_RESOURCES, insert};
 
 /// Succeeds if the resource already exists with this path. The proposer has checked that the file exists.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

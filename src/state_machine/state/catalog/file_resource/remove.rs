@@ -4,12 +4,12 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::{FILE_RESOURCE_META, FILE_RESOURCES, bump_version, collections_using, has_unconsumed_drop};
 use crate::error::Rejection;
 use crate::state::cluster::journal;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::reply::FileResourceSet;
-use super::{FILE_RESOURCES, FILE_RESOURCE_META, bump_version, collections_using, has_unconsumed_drop};
 
 /// Succeeds if there is no such resource.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,7 +33,8 @@ impl Apply for RemoveFileResource {
             return Err(Rejection::invalid(format!("file resource {name} is still in use: {ref_count}")).into());
         }
         if has_unconsumed_drop(ctx.txn)? {
-            let detail = format!("file resource {name} may be in use until streaming nodes have read a collection's drop");
+            let detail =
+                format!("file resource {name} may be in use until streaming nodes have read a collection's drop");
             return Err(Rejection::Unavailable { detail }.into());
         }
         FILE_RESOURCES.delete(ctx.txn, name);

@@ -8,6 +8,7 @@ use prost::Message;
 use roost_machine::kv::Read;
 use serde_json::Value;
 
+use super::{FILE_RESOURCE_USERS, FILE_RESOURCES};
 use crate::error::Rejection;
 use crate::pb::messages::MessageType;
 use crate::pb::schema::{CollectionSchema, FieldSchema};
@@ -19,7 +20,6 @@ use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::limits::{MAX_SCANNED_BROADCASTS, test_scaled};
 use crate::state::parse_bool;
 use crate::state::streaming::broadcast::BroadcastView;
-use super::{FILE_RESOURCE_USERS, FILE_RESOURCES};
 
 /// The parameters of a field that hold analyzers, as JSON.
 const ANALYZER_KEYS: [&str; 2] = ["analyzer_params", "multi_analyzer_params"];

@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::Altered;
 use crate::error::Rejection;
 use crate::state::catalog::property::{self, Properties};
 use crate::state::catalog::{collection, index_kind};
@@ -12,7 +13,6 @@ use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::event::Event;
 use crate::state::engine::tables::{INDEXES, LOADS};
-use super::Altered;
 
 /// Either sets or deletes mutable parameters, not both.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,6 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::Created;
+use super::rows::list;
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::catalog::param_key::METRIC_TYPE;
@@ -17,8 +19,6 @@ use crate::state::engine::event::Event;
 use crate::state::engine::limits::{MAX_INDEXES, test_scaled};
 use crate::state::engine::tables::INDEXES;
 use crate::state::upgrade::Rules;
-use super::Created;
-use super::rows::list;
 
 /// Parameters that AlterIndex may change. Two indexes that differ only in these parameters are considered equal.
 const MUTABLE_PARAMS: [&str; 3] = ["mmap.enabled", "indexoffsetcache.enabled", "warmup"];

@@ -4,6 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::Dropped;
+use super::rows::{list, remove};
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::catalog::vector::is_vector_field;
@@ -12,8 +14,6 @@ use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::event::Event;
 use crate::state::engine::tables::LOADS;
-use super::Dropped;
-use super::rows::{list, remove};
 
 /// Idempotent: dropping a missing index succeeds. The collection must exist.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

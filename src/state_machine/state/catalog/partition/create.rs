@@ -4,6 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::full_name;
+use super::rows::{insert, limit_error, lookup};
 use crate::error::Rejection;
 use crate::state::catalog::{collection, name, schema, totals};
 use crate::state::engine::context::{ApplyError, CommandContext};
@@ -12,8 +14,6 @@ use crate::state::engine::event::Event;
 use crate::state::engine::limits::DdlLimits;
 use crate::state::engine::reply::PartitionCreated;
 use crate::state::serving::load;
-use super::full_name;
-use super::rows::{insert, limit_error, lookup};
 
 /// Idempotent: creating an existing partition succeeds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

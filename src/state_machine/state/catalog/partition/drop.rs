@@ -4,6 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::full_name;
+use super::rows::{lookup, remove};
 use crate::error::Rejection;
 use crate::state::DEFAULT_PARTITION;
 use crate::state::catalog::{collection, schema, totals};
@@ -14,8 +16,6 @@ use crate::state::engine::event::Event;
 use crate::state::engine::reply::PartitionDropped;
 use crate::state::engine::tables::{COLLECTIONS, LOADS};
 use crate::state::serving::load;
-use super::full_name;
-use super::rows::{lookup, remove};
 
 /// Idempotent: dropping a missing partition succeeds. The collection must exist.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,15 +4,15 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::{Properties, apply_changes, fmt_keys};
 use crate::error::Rejection;
 use crate::state::catalog::{collection, name};
-use crate::state::engine::context::{CommandContext, ApplyError};
+use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::event::Event;
 use crate::state::engine::reply::CollectionAltered;
 use crate::state::serving::load;
 use crate::state::streaming::broadcast::outbox;
-use super::{Properties, apply_changes, fmt_keys};
 
 /// Either sets or deletes properties of a collection, not both.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

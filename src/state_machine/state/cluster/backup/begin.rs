@@ -42,7 +42,11 @@ impl Apply for BeginBackup {
         let name = format!("{}-{}-{:06}", time.format("%Y%m%dT%H%M%SZ"), registry.series, registry.number);
         let family = registry.family.clone();
         let begun_ms = ctx.now_ms;
-        rows::put(ctx.txn, &mut registry, &store::Backup { name: name.clone(), family, begun_ms, ..store::Backup::default() })?;
+        rows::put(
+            ctx.txn,
+            &mut registry,
+            &store::Backup { name: name.clone(), family, begun_ms, ..store::Backup::default() },
+        )?;
         registry.writing.clone_from(&name);
         rows::save_registry(ctx.txn, registry);
         Ok(Begun { name })

@@ -6,7 +6,7 @@ use std::io;
 
 use roost_machine::kv::{Read, Txn};
 
-use super::{BACKUPS, BACKUP_REGISTRY};
+use super::{BACKUP_REGISTRY, BACKUPS};
 use crate::error::Rejection;
 use crate::pb::common::SegmentState;
 use crate::pb::store;

@@ -4,7 +4,7 @@ use std::io;
 
 use roost_machine::kv::Txn;
 
-use super::{BACKUPS, BACKUP_REGISTRY, cuts, rows};
+use super::{BACKUP_REGISTRY, BACKUPS, cuts, rows};
 use crate::pb::store;
 use crate::state::cluster::id;
 use crate::state::engine::clock;

@@ -37,7 +37,8 @@ impl Apply for FinishMigration {
 
     fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<MigrationAck, ApplyError> {
         let digest = self.digest;
-        let import = Import { phase: Phase::Done.into(), ended_ms: ctx.now_ms, ..super::find_verifying(ctx.txn, digest)? };
+        let import =
+            Import { phase: Phase::Done.into(), ended_ms: ctx.now_ms, ..super::find_verifying(ctx.txn, digest)? };
         // The TSO does not serve during a migration, and restarts at this bound afterwards.
         let imported_ms = import.counters.unwrap_or_default().tso_bound_ms;
         let bound_ms = TSO_BOUND.get_or_default(ctx.txn, &())?.bound_ms.max(imported_ms);

@@ -10,7 +10,11 @@ use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::limits::{MAX_WORKERS, test_scaled};
 
 /// Applies `edit` to every role of the given servers.
-pub(super) fn alter(ctx: &mut CommandContext<'_, '_>, ids: &[i64], edit: impl Fn(&mut store::Worker)) -> Result<Altered, ApplyError> {
+pub(super) fn alter(
+    ctx: &mut CommandContext<'_, '_>,
+    ids: &[i64],
+    edit: impl Fn(&mut store::Worker),
+) -> Result<Altered, ApplyError> {
     if ids.is_empty() || ids.len() > test_scaled(MAX_WORKERS) {
         let detail = format!("{} nodes are named, expected 1 to {MAX_WORKERS}", ids.len());
         return Err(Rejection::invalid(detail).into());

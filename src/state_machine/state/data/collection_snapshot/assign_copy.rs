@@ -15,8 +15,8 @@ use crate::pb::msg::MsgPosition;
 use crate::pb::store;
 use crate::state::catalog::partition;
 use crate::state::cluster::id;
-use crate::state::data::segment::ManifestPath;
 use crate::state::data::segment;
+use crate::state::data::segment::ManifestPath;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::tables::{COLLECTIONS, SEGMENT_INDEXES};
 use crate::state::{Apply, Flags};
@@ -55,7 +55,9 @@ impl fmt::Display for AssignCopy {
 
 impl AssignCopy {
     pub(super) fn begin_attempt(&self, ctx: &mut CommandContext<'_, '_>) -> Result<SnapshotOutcome, ApplyError> {
-        let Some((job, mut task)) = active_task(ctx.txn, self.job, self.task)? else { return Ok(SnapshotOutcome::Gone) };
+        let Some((job, mut task)) = active_task(ctx.txn, self.job, self.task)? else {
+            return Ok(SnapshotOutcome::Gone);
+        };
         let collection = COLLECTIONS.get(ctx.txn, &job.id)?.ok_or_else(|| COLLECTIONS.missing(&job.id))?;
         let view = SnapshotView::new(ctx.txn);
         let sources = task.sources.iter().map(|id| view.source(&job, &task, *id)).collect::<io::Result<Vec<_>>>()?;

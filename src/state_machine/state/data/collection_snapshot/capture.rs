@@ -7,7 +7,7 @@ use roost_machine::kv::{Read, Txn};
 
 use super::rows::save;
 use super::{
-    BATCH_SIZE, DATA_GROUP, DEFINITIONS, EXCLUDED_GROUP, HOLDS, IN_PROGRESS, L0_GROUP, SNAPSHOTS, SNAPSHOT_SEGMENTS,
+    BATCH_SIZE, DATA_GROUP, DEFINITIONS, EXCLUDED_GROUP, HOLDS, IN_PROGRESS, L0_GROUP, SNAPSHOT_SEGMENTS, SNAPSHOTS,
 };
 use crate::error::Rejection;
 use crate::pb::common::{IndexState, SegmentLevel, SegmentState};
@@ -19,7 +19,7 @@ use crate::state::cluster::journal;
 use crate::state::data::task::TaskView;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::limits::test_scaled;
-use crate::state::engine::tables::{CHECKPOINTS, COLLECTION_SEGMENTS, DATABASES, PARTITIONS, SEGMENTS, SEGMENT_FILES};
+use crate::state::engine::tables::{CHECKPOINTS, COLLECTION_SEGMENTS, DATABASES, PARTITIONS, SEGMENT_FILES, SEGMENTS};
 
 /// The oldest JSON stats format that query nodes can read. Older stats are rebuilt after a restore.
 pub const JSON_FORMAT_MIN: i64 = 2;

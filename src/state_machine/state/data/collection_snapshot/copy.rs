@@ -15,12 +15,16 @@ use crate::pb::store::{self, RestoreStage};
 use crate::state::data::task::TaskView;
 use crate::state::data::{segment, task};
 use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::tables::{INDEXES, SEGMENTS, SEGMENT_INDEXES};
+use crate::state::engine::tables::{INDEXES, SEGMENT_INDEXES, SEGMENTS};
 
 /// The `node` of a task that the leader copies.
 pub const LEADER_NODE: i64 = -1;
 
-pub(super) fn active_task(read: &dyn Read, job: i64, number: u64) -> io::Result<Option<(store::RestoreJob, store::RestoreTask)>> {
+pub(super) fn active_task(
+    read: &dyn Read,
+    job: i64,
+    number: u64,
+) -> io::Result<Option<(store::RestoreJob, store::RestoreTask)>> {
     let task = TASKS.get(read, &(job, number))?.filter(|task| !task.done);
     Ok(JOBS.get(read, &job)?.filter(|job| job.stage() == RestoreStage::Copying).zip(task))
 }

@@ -49,7 +49,11 @@ impl Apply for CutSnapshot {
             || IN_PROGRESS.get(ctx.txn, &collection.id)?.is_some()
             || create::is_truncating(ctx.txn, &collection, ctx.rules)?
         {
-            FLUSHING.put(ctx.txn, &key, &store::SnapshotFlush { changed_ts: changed_ts.filter(|ts| *ts != UNKNOWN_TS) });
+            FLUSHING.put(
+                ctx.txn,
+                &key,
+                &store::SnapshotFlush { changed_ts: changed_ts.filter(|ts| *ts != UNKNOWN_TS) },
+            );
             return Ok(SnapshotOutcome::Gone);
         }
         row.positions = capture::checkpoints(ctx.txn, &collection)?;

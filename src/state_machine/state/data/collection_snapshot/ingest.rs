@@ -12,7 +12,7 @@ use super::lifecycle::MAX_PINS;
 use super::rows::{save, save_job};
 use super::validate::{are_distinct, decode, define, require};
 use super::{
-    DATA_GROUP, DEFINITIONS, JOBS, L0_GROUP, NAMES, PINS, SNAPSHOTS, SNAPSHOT_SEGMENTS, SnapshotOutcome, capture,
+    DATA_GROUP, DEFINITIONS, JOBS, L0_GROUP, NAMES, PINS, SNAPSHOT_SEGMENTS, SNAPSHOTS, SnapshotOutcome, capture,
 };
 use crate::error::Rejection;
 use crate::pb::common::SegmentLevel;

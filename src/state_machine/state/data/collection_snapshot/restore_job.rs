@@ -4,7 +4,7 @@
 use std::io;
 
 use super::rows::{remove_job, save_job};
-use super::{BATCH_SIZE, DATA_GROUP, JOBS, L0_GROUP, SNAPSHOTS, SNAPSHOT_SEGMENTS, TASKS, copy, lifecycle};
+use super::{BATCH_SIZE, DATA_GROUP, JOBS, L0_GROUP, SNAPSHOT_SEGMENTS, SNAPSHOTS, TASKS, copy, lifecycle};
 use crate::pb::store::{self, RestoreStage};
 use crate::state::Apply;
 use crate::state::catalog::collection::{DropCollection, undrop};

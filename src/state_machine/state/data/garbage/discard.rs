@@ -15,7 +15,7 @@ use crate::state::data::segment;
 use crate::state::data::task::TaskView;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::event::Event;
-use crate::state::engine::tables::{SEGMENTS, SEGMENT_FILES, SEGMENT_INDEXES};
+use crate::state::engine::tables::{SEGMENT_FILES, SEGMENT_INDEXES, SEGMENTS};
 use crate::state::{Apply, Flags};
 
 /// Maximum number of segments in one command. Their file lists can be long.

@@ -11,7 +11,12 @@ use crate::state::engine::limits::test_scaled;
 const RETAINED_RUNS: i64 = 100;
 
 /// Adds a pending run and returns its id.
-pub(super) fn add(ctx: &mut CommandContext<'_, '_>, row: &mut store::Garbage, dry: bool, scan: bool) -> io::Result<i64> {
+pub(super) fn add(
+    ctx: &mut CommandContext<'_, '_>,
+    row: &mut store::Garbage,
+    dry: bool,
+    scan: bool,
+) -> io::Result<i64> {
     row.last_run = row.last_run.saturating_add(1);
     let id = row.last_run;
     row.open.push(id);

@@ -11,7 +11,7 @@ use crate::state::LOGICAL_BITS;
 use crate::state::catalog::collection::undrop;
 use crate::state::data::segment;
 use crate::state::engine::tables::{
-    CHECKPOINTS, COLLECTIONS, COLLECTION_SEGMENTS, COLLECTION_SUMMARIES, INDEXES, SEGMENTS, SEGMENT_TASKS,
+    CHECKPOINTS, COLLECTION_SEGMENTS, COLLECTION_SUMMARIES, COLLECTIONS, INDEXES, SEGMENT_TASKS, SEGMENTS,
 };
 
 /// Whether no record and no WAL position still needs this segment. Query nodes may still use its files. `is_discarded`

@@ -5,11 +5,11 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::two_phase::{find, invalid_state, record_event};
+use super::{Done, end};
 use crate::pb::store::{self, ImportStage};
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
-use super::{Done, end};
-use super::two_phase::{find, invalid_state, record_event};
 
 /// Milvus' reason for a job that its user has aborted.
 const ABORTED: &str = "aborted by user";

@@ -4,11 +4,11 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
 use super::ImportOutcome;
 use super::tables::IMPORT_TASKS;
 use super::task::active_task;
+use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::engine::definition::{Apply, Flags};
 
 /// Reports progress: a data node has written `rows` rows of a task so far.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

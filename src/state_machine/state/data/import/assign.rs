@@ -5,18 +5,18 @@ use std::fmt;
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
+use super::tables::{IMPORT_INPUTS, IMPORT_TASKS};
+use super::task::active_task;
+use super::{ImportReply, end};
 use crate::error::Rejection;
-use crate::pb::store;
 use crate::pb::schema::CollectionSchema;
+use crate::pb::store;
 use crate::state::cluster::id;
 use crate::state::data::task::TaskRules;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::event::Event;
 use crate::state::engine::registry::outcomes;
-use super::{ImportReply, end};
-use super::tables::{IMPORT_INPUTS, IMPORT_TASKS};
-use super::task::active_task;
 
 /// The number of columns that Milvus adds to the user's columns when it reserves ids.
 const ADDED_COLUMNS: usize = 4;

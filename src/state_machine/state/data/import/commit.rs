@@ -1,11 +1,15 @@
 //! Commits a two-phase import. The commit is a message in the collection's WALs. Its timestamp becomes the timestamp of
 //! the imported rows, so only later deletes affect them, and their TTL starts then.
 
-use std::fmt;
 use std::collections::BTreeMap;
+use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::segments::ImportSegments;
+use super::tables::IMPORT_JOBS;
+use super::two_phase::{enter_stage, find, invalid_state};
+use super::{ImportOutcome, end};
 use crate::pb::common::SegmentLevel;
 use crate::pb::store::{self, ImportStage};
 use crate::state::catalog::collection;
@@ -14,10 +18,6 @@ use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::event::Event;
 use crate::state::streaming::broadcast::outbox;
-use super::{ImportOutcome, end};
-use super::segments::ImportSegments;
-use super::tables::IMPORT_JOBS;
-use super::two_phase::{enter_stage, find, invalid_state};
 
 /// Broadcasts the commit message. Succeeds if the commit has already started.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,7 +38,12 @@ impl Apply for CommitImport {
         match job.stage() {
             ImportStage::Committing | ImportStage::Completed => return Ok(ImportOutcome::Done),
             ImportStage::Uncommitted => {}
-            _ => return Err(invalid_state(&job, &format!("in state {}, expected Uncommitted", job.state().as_str_name()))),
+            _ => {
+                return Err(invalid_state(
+                    &job,
+                    &format!("in state {}, expected Uncommitted", job.state().as_str_name()),
+                ));
+            }
         }
         if end::fail_if_dropped(ctx, &job)? {
             return Ok(ImportOutcome::Gone);
@@ -83,11 +88,7 @@ pub(crate) fn on_commit_acked(
     for row in segments.replaced {
         segment::write(ctx.txn, &store::Segment { importing: false, awaits_commit: false, ..row })?;
     }
-    collection_snapshot::on_rows_changed(
-        ctx.txn,
-        job.collection_id,
-        timestamps.values().max().copied(),
-    )?;
+    collection_snapshot::on_rows_changed(ctx.txn, job.collection_id, timestamps.values().max().copied())?;
     ctx.events.push(Event::SegmentsChanged { collection_id: job.collection_id });
     end::set_completed(ctx, job)
 }

@@ -6,6 +6,10 @@ use std::io;
 use roost_machine::kv::Read;
 use serde::{Deserialize, Serialize};
 
+use super::segments::ImportSegments;
+use super::tables::IMPORT_JOBS;
+use super::two_phase::set_uncommitted;
+use super::{ImportReply, end};
 use crate::pb::messages::MessageType;
 use crate::pb::store::{self, ImportStage};
 use crate::state::data::segment;
@@ -15,10 +19,6 @@ use crate::state::engine::event::Event;
 use crate::state::engine::registry::outcomes;
 use crate::state::engine::tables::{COLLECTIONS, TRUNCATIONS};
 use crate::state::streaming::broadcast::BroadcastView;
-use super::{ImportReply, end};
-use super::segments::ImportSegments;
-use super::tables::IMPORT_JOBS;
-use super::two_phase::set_uncommitted;
 
 /// Makes the imported rows visible, once the job's segments are ready.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,7 +44,9 @@ impl Apply for CompleteImport {
 
     fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<CompleteOutcome, ApplyError> {
         let is_building = |job: &store::ImportJob| job.stage() == ImportStage::Building;
-        let Some(job) = IMPORT_JOBS.get(ctx.txn, &self.job)?.filter(is_building) else { return Ok(CompleteOutcome::Gone) };
+        let Some(job) = IMPORT_JOBS.get(ctx.txn, &self.job)?.filter(is_building) else {
+            return Ok(CompleteOutcome::Gone);
+        };
         if end::fail_if_dropped(ctx, &job)? {
             return Ok(CompleteOutcome::Gone);
         }

@@ -4,6 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::tables::{IMPORT_JOBS, IMPORT_TASKS, OPEN_IMPORTS};
+use super::{BatchOutcome, IMPORT_SEGMENT_BATCH};
 use crate::pb::common::SegmentState;
 use crate::pb::store::{self, ImportStage};
 use crate::state::data::segment;
@@ -12,8 +14,6 @@ use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::event::Event;
 use crate::state::engine::limits::test_scaled;
 use crate::state::engine::tables::SEGMENTS;
-use super::{BatchOutcome, IMPORT_SEGMENT_BATCH};
-use super::tables::{IMPORT_JOBS, IMPORT_TASKS, OPEN_IMPORTS};
 
 /// Drops the next batch of a failed job's segments.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,9 +31,12 @@ impl Apply for DropImport {
 
     fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<BatchOutcome, ApplyError> {
         let has_failed = |job: &store::ImportJob| job.stage() == ImportStage::Failed;
-        let Some(mut job) = IMPORT_JOBS.get(ctx.txn, &self.job)?.filter(has_failed) else { return Ok(BatchOutcome::Gone) };
+        let Some(mut job) = IMPORT_JOBS.get(ctx.txn, &self.job)?.filter(has_failed) else {
+            return Ok(BatchOutcome::Gone);
+        };
         let mut budget = test_scaled(IMPORT_SEGMENT_BATCH);
-        while let Some((_, task)) = IMPORT_TASKS.page(ctx.txn, &self.job, Some(&(self.job, job.dropped_task)), 1)?.pop() {
+        while let Some((_, task)) = IMPORT_TASKS.page(ctx.txn, &self.job, Some(&(self.job, job.dropped_task)), 1)?.pop()
+        {
             // A task's segments have consecutive ids, one for each entry of `places`.
             for segment_id in (task.first_segment..).take(task.places.len()) {
                 let mut stack = vec![segment_id];

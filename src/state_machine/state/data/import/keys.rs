@@ -1,15 +1,15 @@
 //! Idempotency keys: a client that repeats an import under its key gets the first job again. As in Milvus, a key
 //! belongs to one collection id. It is deleted with its job, so a retry never names a job that cannot be described.
 
-use std::io;
 use std::collections::BTreeSet;
+use std::io;
 
 use roost_machine::kv::Read;
 use serde::{Deserialize, Serialize};
 
+use super::tables::IMPORT_KEYS;
 use crate::error::Rejection;
 use crate::pb::store;
-use super::tables::IMPORT_KEYS;
 
 /// How long a job with a key is kept at least, after it has ended. Milvus promises about as much.
 const KEY_RETENTION_MS: u64 = 24 * 60 * 60 * 1000;

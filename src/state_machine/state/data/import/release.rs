@@ -4,6 +4,9 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::tables::{IMPORT_JOBS, IMPORT_TASKS};
+use super::task::record_task_done;
+use super::{BatchOutcome, IMPORT_SEGMENT_BATCH};
 use crate::pb::common::SegmentState;
 use crate::pb::store::{self, ImportStage};
 use crate::state::data::segment;
@@ -13,9 +16,6 @@ use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::event::Event;
 use crate::state::engine::limits::test_scaled;
 use crate::state::engine::tables::SEGMENTS;
-use super::{BatchOutcome, IMPORT_SEGMENT_BATCH};
-use super::tables::{IMPORT_JOBS, IMPORT_TASKS};
-use super::task::record_task_done;
 
 /// Queues the next batch of a finished task's segments for sorting and indexing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,7 +35,9 @@ impl Apply for ReleaseImportTask {
     fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<BatchOutcome, ApplyError> {
         let key = (self.job, self.task);
         let is_writing = |job: &store::ImportJob| job.stage() == ImportStage::Writing;
-        let Some(mut job) = IMPORT_JOBS.get(ctx.txn, &self.job)?.filter(is_writing) else { return Ok(BatchOutcome::Gone) };
+        let Some(mut job) = IMPORT_JOBS.get(ctx.txn, &self.job)?.filter(is_writing) else {
+            return Ok(BatchOutcome::Gone);
+        };
         let Some(mut task) = IMPORT_TASKS.get(ctx.txn, &key)?.filter(|task| task.writes && task.done) else {
             return Ok(BatchOutcome::Gone);
         };

@@ -1,11 +1,15 @@
 //! Records the rows that a data node has counted in an import's files. The last scan creates the write tasks.
 
-use std::fmt;
 use std::collections::BTreeSet;
+use std::fmt;
 
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
+use super::tables::{IMPORT_JOBS, IMPORT_TASKS};
+use super::task::{active_task, record_task_done};
+use super::two_phase::set_uncommitted;
+use super::{ImportOutcome, MAX_IMPORT_SEGMENTS, end, plan};
 use crate::error::Rejection;
 use crate::pb::store::{self, ImportStage};
 use crate::state::cluster::id;
@@ -13,10 +17,6 @@ use crate::state::data::task::TaskRules;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::event::Event;
-use super::{ImportOutcome, MAX_IMPORT_SEGMENTS, end, plan};
-use super::tables::{IMPORT_JOBS, IMPORT_TASKS};
-use super::task::{active_task, record_task_done};
-use super::two_phase::set_uncommitted;
 
 /// A data node has counted the rows in a task's files (Milvus' pre-import).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,7 +38,8 @@ impl Apply for ScanImport {
 
     fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<ImportOutcome, ApplyError> {
         let key = (self.job, self.task);
-        let Some((mut job, mut task)) = active_task(ctx, key)?.filter(|(_, task)| !task.writes && task.attempt == self.attempt)
+        let Some((mut job, mut task)) =
+            active_task(ctx, key)?.filter(|(_, task)| !task.writes && task.attempt == self.attempt)
         else {
             return Ok(ImportOutcome::Gone);
         };
@@ -103,7 +104,8 @@ fn create_write_tasks(ctx: &mut CommandContext<'_, '_>, mut job: store::ImportJo
         let count = u32::try_from(places.len()).unwrap_or(u32::MAX);
         let id = id::alloc(ctx, count.saturating_add(1))?;
         let first_segment = id.saturating_add(1);
-        let task = store::ImportTask { id, job_id: job.id, writes: true, files, places, first_segment, ..Default::default() };
+        let task =
+            store::ImportTask { id, job_id: job.id, writes: true, files, places, first_segment, ..Default::default() };
         IMPORT_TASKS.put(ctx.txn, &(job.id, id), &task);
     }
     IMPORT_JOBS.put(ctx.txn, &job.id, &job);

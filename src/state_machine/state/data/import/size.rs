@@ -4,11 +4,11 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::ImportOutcome;
+use super::tables::IMPORT_JOBS;
 use crate::pb::store::{self, ImportStage};
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
-use super::ImportOutcome;
-use super::tables::IMPORT_JOBS;
 
 /// Sets the size of a job's segments, before its rows are counted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,7 +27,9 @@ impl Apply for SizeImport {
 
     fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<ImportOutcome, ApplyError> {
         let is_scanning = |job: &store::ImportJob| job.stage() == ImportStage::Scanning;
-        let Some(job) = IMPORT_JOBS.get(ctx.txn, &self.job)?.filter(is_scanning) else { return Ok(ImportOutcome::Gone) };
+        let Some(job) = IMPORT_JOBS.get(ctx.txn, &self.job)?.filter(is_scanning) else {
+            return Ok(ImportOutcome::Gone);
+        };
         IMPORT_JOBS.put(ctx.txn, &self.job, &store::ImportJob { segment_bytes: self.segment_bytes, ..job });
         Ok(ImportOutcome::Done)
     }

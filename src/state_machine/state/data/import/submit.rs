@@ -6,6 +6,8 @@ use prost::Message;
 use roost_machine::kv::Read;
 use serde::{Deserialize, Serialize};
 
+use super::tables::{IMPORT_INPUTS, IMPORT_JOBS, IMPORT_TASKS, OPEN_IMPORTS};
+use super::{MAX_IMPORT_FILES, MAX_IMPORTS, Submitted, end};
 use crate::error::Rejection;
 use crate::pb::common::{MsgBase, MsgType, ReplicateConfiguration};
 use crate::pb::internal::ImportFile;
@@ -20,8 +22,6 @@ use crate::state::engine::event::Event;
 use crate::state::engine::limits::{MAX_BROADCAST_BYTES, MAX_PROPERTIES, test_scaled};
 use crate::state::engine::tables::{BROADCAST_MESSAGES, COLLECTIONS, PARTITIONS, REPLICATION};
 use crate::state::streaming::broadcast::outbox;
-use super::{MAX_IMPORTS, MAX_IMPORT_FILES, Submitted, end};
-use super::tables::{IMPORT_INPUTS, IMPORT_JOBS, IMPORT_TASKS, OPEN_IMPORTS};
 
 /// The prefix of Milvus' error messages when an import cannot start right now.
 const ERROR_CONTEXT: &str = "failed to broadcast import: failed to validate import request";
@@ -90,7 +90,11 @@ impl fmt::Display for SubmitImportInTwoPhases {
 }
 
 impl SubmitImport {
-    pub(super) fn start(&self, ctx: &mut CommandContext<'_, '_>, has_two_phases: bool) -> Result<Submitted, ApplyError> {
+    pub(super) fn start(
+        &self,
+        ctx: &mut CommandContext<'_, '_>,
+        has_two_phases: bool,
+    ) -> Result<Submitted, ApplyError> {
         self.validate()?;
         if has_two_phases {
             worker::use_feature(ctx, Feature::TwoPhaseImport)?;

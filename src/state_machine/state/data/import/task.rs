@@ -2,9 +2,9 @@
 //! task counts the rows in files, and a write task (`task.writes`) writes them into segments. `places` are (vchannel,
 //! partition) pairs: for a file, those that its rows hash to; for a write task, one per segment.
 
+use super::tables::{IMPORT_JOBS, IMPORT_TASKS};
 use crate::pb::store::{self, ImportStage};
 use crate::state::engine::context::{ApplyError, CommandContext};
-use super::tables::{IMPORT_JOBS, IMPORT_TASKS};
 
 /// A job id and a task id.
 type TaskKey = (i64, i64);

@@ -1,12 +1,12 @@
 //! The stages and checks that the commands of a two-phase import share.
 
+use super::tables::IMPORT_JOBS;
 use crate::error::Rejection;
 use crate::pb::internal::ImportJobState;
 use crate::pb::store::{self, ImportStage};
 use crate::state::cluster::journal;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::event::Event;
-use super::tables::IMPORT_JOBS;
 
 impl store::ImportJob {
     /// Returns the state that Milvus' coordinator would store.
@@ -41,7 +41,11 @@ pub(super) fn enter_stage(
     record_event(ctx, &job, action)
 }
 
-pub(super) fn record_event(ctx: &mut CommandContext<'_, '_>, job: &store::ImportJob, action: &str) -> Result<(), ApplyError> {
+pub(super) fn record_event(
+    ctx: &mut CommandContext<'_, '_>,
+    job: &store::ImportJob,
+    action: &str,
+) -> Result<(), ApplyError> {
     let detail = format!("into {}", job.collection_name);
     Ok(journal::event(journal::IMPORT, action, job.id).collection(job.collection_id).detail(detail).write(ctx)?)
 }

@@ -6,19 +6,19 @@ use std::fmt;
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
+use super::release::ReleaseImportTask;
+use super::tables::IMPORT_TASKS;
+use super::task::active_task;
+use super::{BatchOutcome, IMPORT_SEGMENT_BATCH, end};
 use crate::error::Rejection;
-use crate::pb::store;
 use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::msg::MsgPosition;
+use crate::pb::store;
 use crate::state::data::segment;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::limits::test_scaled;
 use crate::state::engine::tables::SEGMENTS;
-use super::{BatchOutcome, IMPORT_SEGMENT_BATCH, end};
-use super::release::ReleaseImportTask;
-use super::tables::IMPORT_TASKS;
-use super::task::active_task;
 
 /// A node has written the rows of a task. Results with many segments are sent in several parts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,14 +4,14 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::channel::{check_vchannel_name, has_live_parents};
+use super::{Done, format, rows};
 use crate::error::Rejection;
-use crate::pb::store;
 use crate::pb::common::{SegmentLevel, SegmentState};
+use crate::pb::store;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::tables::SEGMENTS;
-use super::{Done, format, rows};
-use super::channel::{check_vchannel_name, has_live_parents};
 
 /// Idempotent: an existing segment stays as it is, whatever its state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

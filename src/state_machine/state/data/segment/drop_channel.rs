@@ -5,6 +5,8 @@ use std::io;
 
 use serde::{Deserialize, Serialize};
 
+use super::channel::{DROPPED_TS, LIVE_STATES, check_vchannel_name, collection_of, is_channel_live, put_checkpoint};
+use super::{BatchOutcome, DROP_BATCH_SIZE, rows, state_key};
 use crate::pb::msg::MsgPosition;
 use crate::state::catalog::collection::{closing, undrop};
 use crate::state::engine::context::{ApplyError, CommandContext};
@@ -12,8 +14,6 @@ use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::limits::test_scaled;
 use crate::state::engine::table::KeyName;
 use crate::state::engine::tables::{CHANNEL_SEGMENTS, SEGMENTS};
-use super::{BatchOutcome, DROP_BATCH_SIZE, rows, state_key};
-use super::channel::{DROPPED_TS, LIVE_STATES, check_vchannel_name, collection_of, is_channel_live, put_checkpoint};
 
 /// Permanently drops the vchannel and all its segments.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

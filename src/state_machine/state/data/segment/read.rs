@@ -6,14 +6,17 @@ use prost::Message;
 use roost_machine::injected_bug;
 use roost_machine::kv::Read;
 
-use crate::pb::store;
-use crate::pb::common::SegmentState;
-use crate::pb::msg::MsgPosition;
-use crate::state::engine::table::{Key, KeyName};
-use crate::state::engine::tables::{CHANNEL_SEGMENTS, CHECKPOINTS, COLLECTION_SEGMENTS, SEGMENTS, SEGMENT_SWEEPS, SEGMENT_TOTALS, TRUNCATIONS, V3_SEGMENTS};
-use super::{rows, state_key};
 use super::channel::{is_dropped, is_initial};
 use super::summary::SegmentSummary;
+use super::{rows, state_key};
+use crate::pb::common::SegmentState;
+use crate::pb::msg::MsgPosition;
+use crate::pb::store;
+use crate::state::engine::table::{Key, KeyName};
+use crate::state::engine::tables::{
+    CHANNEL_SEGMENTS, CHECKPOINTS, COLLECTION_SEGMENTS, SEGMENT_SWEEPS, SEGMENT_TOTALS, SEGMENTS, TRUNCATIONS,
+    V3_SEGMENTS,
+};
 
 const PAGE_SIZE: usize = 1024;
 

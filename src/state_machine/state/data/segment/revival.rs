@@ -3,12 +3,12 @@
 
 use std::io;
 
-use crate::pb::store;
+use super::{format, rows};
 use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::msg::MsgPosition;
+use crate::pb::store;
 use crate::state::engine::context::CommandContext;
 use crate::state::streaming::quarantine;
-use super::{format, rows};
 
 /// Returns the trailing number of a vchannel name. That number modulo the shard count is the shard.
 pub(crate) fn shard_of(vchannel: &str) -> Option<u32> {

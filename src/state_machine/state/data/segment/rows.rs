@@ -5,17 +5,17 @@ use std::io;
 use prost::DecodeError;
 use roost_machine::kv::{Read, Txn};
 
-use crate::pb::store;
+use super::encoded::{EncodedFiles, FileTotals};
+use super::{format, state_key};
 use crate::pb::common::{SegmentLevel, SegmentState};
-use crate::state::upgrade;
+use crate::pb::store;
 use crate::state::cluster::journal;
 use crate::state::data::{collection_snapshot, task};
 use crate::state::engine::context::CommandContext;
 use crate::state::engine::event::Event;
 use crate::state::engine::table::{KeyName, Table};
-use crate::state::engine::tables::{CHANNEL_SEGMENTS, COLLECTION_SEGMENTS, SEGMENTS, SEGMENT_FILES, SEGMENT_TOTALS};
-use super::{format, state_key};
-use super::encoded::{EncodedFiles, FileTotals};
+use crate::state::engine::tables::{CHANNEL_SEGMENTS, COLLECTION_SEGMENTS, SEGMENT_FILES, SEGMENT_TOTALS, SEGMENTS};
+use crate::state::upgrade;
 
 const ENCODED_FILES: Table<i64, EncodedFiles> = SEGMENT_FILES.read_as();
 

@@ -4,21 +4,21 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::channel::{check_owner, check_vchannel_name, has_live_parents};
+use super::files::FilesChange;
+use super::position::{WalPosition, is_valid_start};
+use super::{SegmentReply, format, revival, rows};
 use crate::error::Rejection;
-use crate::pb::store;
 use crate::pb::common::{SegmentLevel, SegmentState};
-use crate::state::upgrade;
+use crate::pb::store;
 use crate::state::catalog::collection::{closing, undrop};
-use crate::state::data::task;
 use crate::state::data::collection_snapshot::SnapshotView;
+use crate::state::data::task;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::registry::outcomes;
 use crate::state::engine::tables::SEGMENTS;
-use super::{SegmentReply, format, revival, rows};
-use super::channel::{check_owner, check_vchannel_name, has_live_parents};
-use super::files::FilesChange;
-use super::position::{WalPosition, is_valid_start};
+use crate::state::upgrade;
 
 /// Idempotent. A stale command changes nothing, so it never reverts a segment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -147,8 +147,7 @@ impl SaveSegment {
             row.manifest_path.clone_from(&self.manifest_path);
         }
         // A manifest may reference rows that no binlog accounts for.
-        let may_have_rows =
-            ctx.rules.tracks_v3_segments() && row.is_v3() && format::may_list_files(&row.manifest_path);
+        let may_have_rows = ctx.rules.tracks_v3_segments() && row.is_v3() && format::may_list_files(&row.manifest_path);
         if self.dropped || (self.flushed && !is_l0 && row.rows == 0 && !may_have_rows) {
             rows::mark_dropped(&mut row, ctx.now_ms);
         } else if self.flushed && row.state() != SegmentState::Dropped {

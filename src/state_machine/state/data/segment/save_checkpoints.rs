@@ -4,13 +4,15 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::channel::{
+    check_owner, check_vchannel_name, collection_of, is_channel_live, is_dropped, is_initial, put_checkpoint,
+};
+use super::position::{WalPosition, is_message_id};
+use super::{Done, sweep_channel};
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::event::Event;
 use crate::state::engine::tables::CHECKPOINTS;
-use super::{Done, sweep_channel};
-use super::channel::{check_owner, check_vchannel_name, collection_of, is_channel_live, is_dropped, is_initial, put_checkpoint};
-use super::position::{WalPosition, is_message_id};
 
 /// Sets vchannel checkpoints. Everything before a checkpoint is flushed, so the WAL may be truncated up to it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,16 +4,16 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::channel::LIVE_STATES;
+use super::{DROP_BATCH_SIZE, Done, rows};
 use crate::error::Rejection;
-use crate::pb::store;
 use crate::pb::common::SegmentState;
+use crate::pb::store;
 use crate::state::data::collection_snapshot::SnapshotView;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::limits::test_scaled;
-use crate::state::engine::tables::{SEGMENTS, SEGMENT_INDEXES};
-use super::{DROP_BATCH_SIZE, Done, rows};
-use super::channel::LIVE_STATES;
+use crate::state::engine::tables::{SEGMENT_INDEXES, SEGMENTS};
 
 /// Sets the state of segments. Unknown ids are skipped.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

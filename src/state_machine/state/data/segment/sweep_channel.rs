@@ -5,6 +5,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::channel::{LIVE_STATES, collection_of};
+use super::{BatchOutcome, DROP_BATCH_SIZE, rows, state_key};
 use crate::pb::store;
 use crate::state::data::collection_snapshot;
 use crate::state::engine::context::{ApplyError, CommandContext};
@@ -13,8 +15,6 @@ use crate::state::engine::event::Event;
 use crate::state::engine::limits::test_scaled;
 use crate::state::engine::table::KeyName;
 use crate::state::engine::tables::{CHANNEL_SEGMENTS, CHECKPOINTS, SEGMENTS, TRUNCATIONS};
-use super::{BatchOutcome, DROP_BATCH_SIZE, rows, state_key};
-use super::channel::{LIVE_STATES, collection_of};
 
 /// Drops the next batch of a truncated vchannel's segments.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

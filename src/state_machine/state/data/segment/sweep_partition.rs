@@ -6,13 +6,13 @@ use std::io;
 
 use serde::{Deserialize, Serialize};
 
+use super::{BatchOutcome, DROP_BATCH_SIZE, rows};
 use crate::pb::store;
 use crate::state::data::{collection_snapshot, task};
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::limits::test_scaled;
-use crate::state::engine::tables::{COLLECTION_SEGMENTS, SEGMENTS, SEGMENT_SWEEPS};
-use super::{BatchOutcome, DROP_BATCH_SIZE, rows};
+use crate::state::engine::tables::{COLLECTION_SEGMENTS, SEGMENT_SWEEPS, SEGMENTS};
 
 /// Drops the next batch of a dropped partition's segments.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

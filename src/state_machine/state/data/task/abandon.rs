@@ -5,13 +5,13 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::TaskOutcome;
+use super::end::end;
+use super::queue::{is_compaction, unassign};
 use crate::pb::store::{self, CompactionPlanState, TaskKind};
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::tables::TASKS;
-use super::TaskOutcome;
-use super::end::end;
-use super::queue::{is_compaction, unassign};
 
 /// Aborts a compaction or sort that no node has finished in several attempts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

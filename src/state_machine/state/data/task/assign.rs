@@ -5,6 +5,9 @@ use std::fmt;
 use roost_machine::kv::Txn;
 use serde::{Deserialize, Serialize};
 
+use super::end::{drop_inputs, end};
+use super::queue::{RANK_ASSIGNED, is_compaction, live_inputs, rank};
+use super::{TaskReply, attempt, deletes, exclusion, totals, trigger};
 use crate::error::Rejection;
 use crate::pb::common::IndexState;
 use crate::pb::store::{self, CompactionPlanState, TaskKind};
@@ -14,10 +17,7 @@ use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::limits::MAX_BINLOG_IDS;
 use crate::state::engine::registry::outcomes;
-use crate::state::engine::tables::{SEGMENT_INDEXES, TASKS, TASK_QUEUE};
-use super::{TaskReply, attempt, deletes, exclusion, totals, trigger};
-use super::end::{drop_inputs, end};
-use super::queue::{RANK_ASSIGNED, is_compaction, live_inputs, rank};
+use crate::state::engine::tables::{SEGMENT_INDEXES, TASK_QUEUE, TASKS};
 
 /// The number of ids preallocated for the output segments of a compaction.
 const OUTPUT_IDS: u32 = 10_000;

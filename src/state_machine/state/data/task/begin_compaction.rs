@@ -4,13 +4,13 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::compaction::{self, CompactionSpec};
+use super::{Begun, exclusion, manual};
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::cluster::id;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
-use super::{Begun, exclusion, manual};
-use super::compaction::{self, CompactionSpec};
 
 /// Milvus returns this id if there is nothing to compact.
 const NO_COMPACTION_ID: i64 = -1;
@@ -46,7 +46,8 @@ impl Apply for BeginCompaction {
             plans.extend(task.as_ref().map(manual::new_plan));
             tasks.push(task.map_or(0, |task| task.id));
         }
-        let is_behind = ctx.rules.manual_compactions_await_earlier_ones() && exclusion::has_earlier(ctx.txn, collection_id, id)?;
+        let is_behind =
+            ctx.rules.manual_compactions_await_earlier_ones() && exclusion::has_earlier(ctx.txn, collection_id, id)?;
         if plans.is_empty() && !is_behind {
             return Ok(Begun { id: NO_COMPACTION_ID, tasks });
         }

@@ -1,10 +1,11 @@
 //! Queues compactions. The inputs are validated here, because they were chosen from a possibly stale view.
 
-use std::fmt;
 use std::collections::BTreeSet;
+use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::{deletes, exclusion, queue};
 use crate::error::Rejection;
 use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::store::{self, CollectionState, TaskKind};
@@ -12,7 +13,6 @@ use crate::state::cluster::id;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::event::Event;
 use crate::state::engine::tables::{COLLECTIONS, SEGMENTS};
-use super::{deletes, exclusion, queue};
 
 /// Maximum number of compactions in one command.
 const MAX_COMPACTIONS: usize = 256;

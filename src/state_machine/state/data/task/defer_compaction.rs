@@ -4,11 +4,11 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::{Begun, manual};
 use crate::pb::store;
 use crate::state::cluster::id;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
-use super::{Begun, manual};
 
 /// Records a manual compaction whose segments are not ready yet; the leader queues its tasks later. `segment_bytes_max`
 /// is the largest segment that nodes can handle, and `query_nodes` their number per shard of a replica.
@@ -42,7 +42,10 @@ impl Apply for DeferCompaction {
             query_nodes: self.query_nodes,
         });
         let id = id::alloc(ctx, 1)?;
-        manual::begin(ctx, store::Compaction { id, collection_id, started_ms: ctx.now_ms, plans: Vec::new(), deferred })?;
+        manual::begin(
+            ctx,
+            store::Compaction { id, collection_id, started_ms: ctx.now_ms, plans: Vec::new(), deferred },
+        )?;
         Ok(Begun { id, tasks: Vec::new() })
     }
 }

@@ -3,8 +3,8 @@
 
 use std::io;
 
-use crate::pb::store;
 use crate::pb::common::{SegmentLevel, SegmentState};
+use crate::pb::store;
 use crate::state::cluster::migration;
 use crate::state::data::collection_snapshot::SnapshotView;
 use crate::state::data::import::ImportView;
@@ -77,7 +77,8 @@ fn affected_segments(
     for row in segments.by_channel_state(&first.vchannel, state)? {
         let in_partition = first.partition_id < 0 || row.partition_id == first.partition_id;
         if in_partition && row.level() != SegmentLevel::L0 {
-            let begin_ts = if ctx.rules.checkpoints_bound_unsaved_rows() { segments.min_row_ts(&row)? } else { row.begin_ts() };
+            let begin_ts =
+                if ctx.rules.checkpoints_bound_unsaved_rows() { segments.min_row_ts(&row)? } else { row.begin_ts() };
             let is_untrusted = row.commit_ts == 0 && begin_ts < untrusted_ts;
             affected.extend((begin_ts < last_ts || is_untrusted).then_some(row));
         }

@@ -1,11 +1,11 @@
 //! What all ways to end a task share: removing it, recording how it has ended, and dropping its inputs.
 
+use super::queue::{is_compaction, remove};
+use super::{failure, manual};
 use crate::pb::store::{self, CompactionPlanState, TaskKind};
 use crate::state::data::segment;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::event::Event;
-use super::{failure, manual};
-use super::queue::{is_compaction, remove};
 
 /// Removes a task, and records how it has ended. `targets` are the segments that the compaction wrote.
 pub(super) fn end(

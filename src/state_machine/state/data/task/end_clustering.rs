@@ -4,13 +4,13 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::TaskOutcome;
 use crate::pb::store;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::event::Event;
 use crate::state::engine::table::KeyName;
 use crate::state::engine::tables::{CLUSTERINGS, PARTITION_STATS};
-use super::TaskOutcome;
 
 /// Completes a clustering compaction whose output segments are sorted and indexed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,11 +4,11 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::TaskOutcome;
 use crate::pb::store;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::tables::COMPACTIONS;
-use super::TaskOutcome;
 
 /// The leader has queued the tasks of this deferred compaction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,7 +25,9 @@ impl Apply for EndDeferral {
     }
 
     fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<TaskOutcome, ApplyError> {
-        let Some(row) = COMPACTIONS.get(ctx.txn, &self.id)?.filter(|row| row.deferred.is_some()) else { return Ok(TaskOutcome::Gone) };
+        let Some(row) = COMPACTIONS.get(ctx.txn, &self.id)?.filter(|row| row.deferred.is_some()) else {
+            return Ok(TaskOutcome::Gone);
+        };
         COMPACTIONS.put(ctx.txn, &self.id, &store::Compaction { deferred: None, ..row });
         Ok(TaskOutcome::Done)
     }

@@ -9,12 +9,12 @@ use std::io;
 
 use roost_machine::kv::{Read, Txn};
 
+use super::queue::{RANK_ASSIGNED, kind_key};
 use crate::pb::store::{self, TaskKind};
 use crate::state::data::collection_snapshot::SnapshotView;
 use crate::state::engine::table::KeyName;
-use crate::state::engine::tables::{CHANNEL_COMPACTIONS, COLLECTIONS, SEGMENT_TASKS, TASKS, TASK_QUEUE, TRUNCATIONS};
+use crate::state::engine::tables::{CHANNEL_COMPACTIONS, COLLECTIONS, SEGMENT_TASKS, TASK_QUEUE, TASKS, TRUNCATIONS};
 use crate::state::upgrade::Rules;
-use super::queue::{RANK_ASSIGNED, kind_key};
 
 /// The kinds of tasks that replace their segments.
 const REPLACING_KINDS: [TaskKind; 4] = [TaskKind::Sort, TaskKind::L0Compaction, TaskKind::Merge, TaskKind::Cluster];

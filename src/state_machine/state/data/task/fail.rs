@@ -6,15 +6,15 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::end::end;
+use super::queue::live_inputs;
+use super::{TaskOutcome, totals};
 use crate::pb::common::IndexState;
 use crate::pb::store::{self, CompactionPlanState, TaskKind};
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::event::Event;
 use crate::state::engine::tables::{SEGMENT_INDEXES, TASKS};
-use super::{TaskOutcome, totals};
-use super::end::end;
-use super::queue::live_inputs;
 
 /// The node reports that the task failed, or the task is no longer needed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

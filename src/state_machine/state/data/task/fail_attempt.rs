@@ -4,12 +4,12 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::fail::FailTask;
+use super::{TaskOutcome, failure, queue};
 use crate::pb::store::{self, TaskKind};
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::tables::TASKS;
-use super::{TaskOutcome, failure, queue};
-use super::fail::FailTask;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailAttempt {

@@ -6,11 +6,11 @@ use std::io;
 
 use roost_machine::kv::{Read, Txn};
 
+use super::queue::{inputs, kind_key};
 use crate::pb::store::{self, TaskKind};
 use crate::state::cluster::journal;
 use crate::state::engine::context::CommandContext;
 use crate::state::engine::tables::TASK_FAILURES;
-use super::queue::{inputs, kind_key};
 
 /// Maximum length of a stored reason. Nodes may return long ones.
 const MAX_REASON_CHARS: usize = 512;

@@ -5,6 +5,12 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::attempt::expiry_rule;
+use super::end::{drop_inputs, end};
+use super::manifests::{self, ManifestUpdate};
+use super::output::{BuiltIndex, TaskOutput, WrittenDeletes, decode};
+use super::queue::{live_inputs, unassign};
+use super::{TaskReply, deletes, exclusion, replace, totals};
 use crate::error::Rejection;
 use crate::pb::common::{IndexState, SegmentState};
 use crate::pb::store::{self, CompactionPlanState, TaskKind};
@@ -13,13 +19,7 @@ use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::event::Event;
 use crate::state::engine::registry::outcomes;
-use crate::state::engine::tables::{SEGMENTS, SEGMENT_FILES, SEGMENT_INDEXES, TASKS};
-use super::{TaskReply, deletes, exclusion, replace, totals};
-use super::attempt::expiry_rule;
-use super::end::{drop_inputs, end};
-use super::manifests::{self, ManifestUpdate};
-use super::output::{BuiltIndex, TaskOutput, WrittenDeletes, decode};
-use super::queue::{live_inputs, unassign};
+use crate::state::engine::tables::{SEGMENT_FILES, SEGMENT_INDEXES, SEGMENTS, TASKS};
 
 /// Reports that a node has finished a task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,17 +1,17 @@
 //! Moves the manifest pointers of Storage V3 segments. Nodes read deletes and statistics only from a manifest, so a
 //! task's result counts only together with manifests that add it to the current ones.
 
-use std::io;
 use std::collections::BTreeMap;
+use std::io;
 
 use serde::{Deserialize, Serialize};
 
-use crate::pb::store;
+use super::output::TaskOutput;
 use crate::pb::common::SegmentState;
+use crate::pb::store;
 use crate::state::data::segment;
 use crate::state::engine::context::CommandContext;
 use crate::state::engine::tables::SEGMENTS;
-use super::output::TaskOutput;
 
 /// A compare-and-swap of a segment's manifest path.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,10 +4,10 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::compaction::{self, CompactionSpec};
+use super::{Planned, manual};
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
-use super::{Planned, manual};
-use super::compaction::{self, CompactionSpec};
 
 /// Queues compactions that the leader planned.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

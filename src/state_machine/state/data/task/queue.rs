@@ -5,13 +5,13 @@ use std::io;
 
 use roost_machine::kv::{Read, Txn};
 
+use super::exclusion;
 use crate::pb::common::SegmentState;
 use crate::pb::store::{self, CollectionState, TaskKind};
 use crate::state::cluster::id;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::event::Event;
-use crate::state::engine::tables::{COLLECTIONS, INDEXES, SEGMENTS, SEGMENT_TASKS, TASKS, TASK_QUEUE};
-use super::exclusion;
+use crate::state::engine::tables::{COLLECTIONS, INDEXES, SEGMENT_TASKS, SEGMENTS, TASK_QUEUE, TASKS};
 
 /// The queue rank of tasks that are assigned to a node.
 pub const RANK_ASSIGNED: u8 = 0;

@@ -4,12 +4,12 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::Done;
+use super::trigger::enqueue_next;
 use crate::error::Rejection;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::tables::SEGMENTS;
-use super::Done;
-use super::trigger::enqueue_next;
 
 /// Maximum number of segments whose statistics one command queues.
 pub const STATISTICS_BATCH_SIZE: usize = 256;

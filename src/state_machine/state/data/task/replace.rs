@@ -1,5 +1,9 @@
 //! Replaces the input segments of a finished sort or merge with its output segments.
 
+use super::clustering;
+use super::end::drop_inputs;
+use super::output::{CompactedSegment, SortedSegment, decode};
+use super::trigger::enqueue_next;
 use crate::error::Rejection;
 use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::msg::MsgPosition;
@@ -8,10 +12,6 @@ use crate::state::data::segment;
 use crate::state::engine::clock::LOGICAL_BITS;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::tables::SEGMENTS;
-use super::clustering;
-use super::end::drop_inputs;
-use super::output::{CompactedSegment, SortedSegment, decode};
-use super::trigger::enqueue_next;
 
 /// Replaces a segment with its sorted copy.
 pub(super) fn finish_sort(

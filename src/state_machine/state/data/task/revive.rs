@@ -4,13 +4,13 @@ use std::io;
 
 use roost_machine::kv::Txn;
 
+use super::end::end;
+use super::totals::{self, segment_indexes};
 use crate::pb::common::IndexState;
 use crate::pb::store::CompactionPlanState;
 use crate::state::catalog::collection::undrop;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::tables::{SEGMENT_INDEXES, SEGMENT_TASKS, TASKS};
-use super::end::end;
-use super::totals::{self, segment_indexes};
 
 /// Ends tasks left over from before the drop. They refer to the old vchannel, whose segments no query node loads.
 pub(crate) fn end_tasks(ctx: &mut CommandContext<'_, '_>, segment_id: i64) -> Result<(), ApplyError> {

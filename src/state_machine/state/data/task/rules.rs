@@ -6,12 +6,12 @@ use std::io;
 use roost_machine::kv::Read;
 use serde::{Deserialize, Serialize};
 
+use super::Done;
 use crate::pb::store;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::limits::MIN_INDEXED_ROWS;
 use crate::state::engine::tables::TASK_RULES;
-use super::Done;
 
 /// The rules for tasks that are queued from now on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,18 +6,18 @@ use std::io;
 use roost_machine::kv::Read;
 use serde::{Deserialize, Serialize};
 
-use crate::pb::store;
+use super::Started;
+use super::threshold::IndexCandidate;
+use super::trigger::{ensure_index, has_flushed_rows};
 use crate::pb::common::SegmentState;
+use crate::pb::store;
 use crate::state::data::segment::state_key;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::event::Event;
 use crate::state::engine::limits::{INDEX_SCAN_BATCH, test_scaled};
 use crate::state::engine::table::KeyName;
-use crate::state::engine::tables::{CHANNEL_SEGMENTS, COLLECTIONS, INDEXES, INDEX_BACKFILLS, SEGMENTS, SEGMENT_FILES};
-use super::Started;
-use super::threshold::IndexCandidate;
-use super::trigger::{ensure_index, has_flushed_rows};
+use crate::state::engine::tables::{CHANNEL_SEGMENTS, COLLECTIONS, INDEX_BACKFILLS, INDEXES, SEGMENT_FILES, SEGMENTS};
 
 /// Backfills an index: queues builds for the next batch of segments that predate it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,7 +51,10 @@ impl Apply for StartIndex {
             // An unsorted segment gets all its indexes once it is sorted.
             if segment.sorted && has_flushed_rows(&segment) {
                 let files = SEGMENT_FILES.get_or_default(ctx.txn, id)?;
-                ensure_index(ctx, &IndexCandidate { segment: &segment, files: &files, schema: &schema, index: &index })?;
+                ensure_index(
+                    ctx,
+                    &IndexCandidate { segment: &segment, files: &files, schema: &schema, index: &index },
+                )?;
             }
         }
         match page.last() {

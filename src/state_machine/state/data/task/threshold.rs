@@ -1,8 +1,8 @@
 //! Decides whether a segment has enough values to build an index. Without an index, searches use brute force.
 
-use crate::pb::store;
 use crate::pb::data::{Binlog, FieldBinlog};
 use crate::pb::schema::{CollectionSchema, DataType, FieldSchema};
+use crate::pb::store;
 use crate::state::catalog::collection::backfilled_fields;
 use crate::state::catalog::param_key::{INDEX_TYPE, METRIC_TYPE};
 use crate::state::catalog::vector::{vector_bytes, vector_fields};

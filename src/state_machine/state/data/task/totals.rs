@@ -4,8 +4,8 @@ use std::io;
 
 use roost_machine::kv::{Read, Txn};
 
-use crate::pb::store;
 use crate::pb::common::{IndexState, SegmentLevel, SegmentState};
+use crate::pb::store;
 use crate::state::engine::tables::{FLUSHED_TOTALS, INDEX_TOTALS, SEGMENT_INDEXES};
 
 /// Maximum number of index rows per segment, including leftovers of dropped indexes.

@@ -1,21 +1,21 @@
 //! Queues the next tasks of a segment: first a sort, then a build for each index of its collection, and the text and
 //! JSON statistics.
 
+use super::queue::enqueue;
+use super::rules::TaskRules;
+use super::threshold::IndexCandidate;
+use super::totals;
 use crate::pb::common::{IndexState, SegmentLevel, SegmentState};
 use crate::pb::schema::{CollectionSchema, DataType, FieldSchema};
 use crate::pb::store::{self, TaskKind};
-use crate::state::parse_bool;
 use crate::state::catalog::index;
 use crate::state::catalog::param_key::{ENABLE_MATCH, INDEX_TYPE};
 use crate::state::cluster::id;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::event::Event;
 use crate::state::engine::tables::{COLLECTIONS, INDEXES, SEGMENT_FILES, SEGMENT_INDEXES};
+use crate::state::parse_bool;
 use crate::state::upgrade::{OLDEST_SERVED_VERSION, Rules};
-use super::totals;
-use super::queue::enqueue;
-use super::rules::TaskRules;
-use super::threshold::IndexCandidate;
 
 /// The reason that Milvus reports for a skipped index build.
 const SKIP_REASON: &str = "fake finished index success";

@@ -4,15 +4,18 @@ use std::io;
 
 use roost_machine::kv::Read;
 
-use crate::pb::store::{self, TaskKind};
-use crate::state::engine::table::KeyName;
-use crate::state::engine::tables::{CLUSTERINGS, COMPACTIONS, FLUSHED_TOTALS, INDEX_BACKFILLS, INDEX_TOTALS, PARTITION_STATS, SEGMENT_INDEXES, SEGMENT_TASKS, TASKS, TASK_FAILURES, TASK_QUEUE};
-use crate::state::engine::view::View;
-use super::{exclusion, failure, queue};
 use super::coverage::IndexCoverage;
 use super::function_outputs::FunctionOutputs;
 use super::rules::TaskRules;
 use super::totals::segment_indexes;
+use super::{exclusion, failure, queue};
+use crate::pb::store::{self, TaskKind};
+use crate::state::engine::table::KeyName;
+use crate::state::engine::tables::{
+    CLUSTERINGS, COMPACTIONS, FLUSHED_TOTALS, INDEX_BACKFILLS, INDEX_TOTALS, PARTITION_STATS, SEGMENT_INDEXES,
+    SEGMENT_TASKS, TASK_FAILURES, TASK_QUEUE, TASKS,
+};
+use crate::state::engine::view::View;
 
 #[derive(Clone, Copy)]
 pub struct TaskView<'a> {

@@ -4,14 +4,14 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::spec::LoadSpec;
+use super::{Loaded, awaited};
 use crate::pb::store;
 use crate::pb::store::LoadType;
 use crate::state::catalog::collection;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::tables::LOADS;
-use super::{Loaded, awaited};
-use super::spec::LoadSpec;
 
 /// Loads every partition, including those that are created later. Partitions that are loaded already change to the new
 /// fields and replicas.

@@ -1,10 +1,13 @@
 //! Loads partitions of a collection.
 
-use std::fmt;
 use std::collections::BTreeSet;
+use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::Loaded;
+use super::row::validate_partitions;
+use super::spec::LoadSpec;
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::pb::store::LoadType;
@@ -12,9 +15,6 @@ use crate::state::catalog::collection;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::tables::LOADS;
-use super::Loaded;
-use super::row::validate_partitions;
-use super::spec::LoadSpec;
 
 /// Loads additional partitions. The replica number must match that of the partitions already loaded.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

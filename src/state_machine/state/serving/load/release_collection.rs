@@ -4,13 +4,13 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::Released;
+use super::row::remove;
 use crate::state::catalog::collection;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::event::Event;
 use crate::state::engine::tables::LOADS;
-use super::Released;
-use super::row::remove;
 
 /// Idempotent: releasing a collection that is not loaded succeeds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,18 +1,18 @@
 //! Releases partitions of a collection.
 
-use std::fmt;
 use std::collections::BTreeSet;
+use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::row::{save_or_release, validate_partitions};
+use super::{Released, awaited};
 use crate::pb::store::LoadType;
 use crate::state::catalog::collection;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::tables::LOADS;
 use crate::state::serving::unserved;
-use super::{Released, awaited};
-use super::row::{save_or_release, validate_partitions};
 
 /// Idempotent. Releasing the last partition releases the collection.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

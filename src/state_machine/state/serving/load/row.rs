@@ -1,7 +1,7 @@
 //! The row of a load, and how it follows the collection's partitions.
 
-use std::io;
 use std::collections::BTreeSet;
+use std::io;
 
 use roost_machine::kv::Txn;
 
@@ -42,7 +42,11 @@ pub(crate) fn is_load_current(txn: &Txn<'_>, collection_id: i64, load_ts: u64) -
 }
 
 /// Returns the partitions, all of which must exist.
-pub(super) fn validate_partitions(txn: &Txn<'_>, collection_id: i64, partitions: &[i64]) -> Result<BTreeSet<i64>, ApplyError> {
+pub(super) fn validate_partitions(
+    txn: &Txn<'_>,
+    collection_id: i64,
+    partitions: &[i64],
+) -> Result<BTreeSet<i64>, ApplyError> {
     if partitions.is_empty() {
         return Err(Rejection::ParameterUnexpected {
             expected: "any partition".to_owned(),

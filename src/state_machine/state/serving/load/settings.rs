@@ -9,11 +9,11 @@ use crate::pb::schema::{CollectionSchema, FieldSchema};
 use crate::pb::store;
 use crate::state::catalog::property::{Properties, parse_bool};
 use crate::state::catalog::system_field::FIRST_USER_ID;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::limits::MAX_NAME_BYTES;
-use crate::state::engine::definition::Apply;
-use crate::state::engine::tables::{BALANCE, COLLECTIONS, DATABASES, LOADS};
 use crate::state::engine::clock::LOGICAL_BITS;
+use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::engine::definition::Apply;
+use crate::state::engine::limits::MAX_NAME_BYTES;
+use crate::state::engine::tables::{BALANCE, COLLECTIONS, DATABASES, LOADS};
 use crate::state::serving::group;
 use crate::state::serving::placement::{DEFAULT_GROUP, GroupMap};
 
@@ -185,8 +185,8 @@ pub(crate) fn on_properties_set(ctx: &mut CommandContext<'_, '_>, id: i64, set: 
 
 /// Loads a collection with the property `preload`, if it can be loaded now.
 pub(crate) fn preload(ctx: &mut CommandContext<'_, '_>, row: &store::Collection) -> Result<(), ApplyError> {
-    let is_enabled =
-        ctx.rules.properties_change_loads() && property_value(&row.properties, PRELOAD).and_then(parse_bool) == Some(true);
+    let is_enabled = ctx.rules.properties_change_loads()
+        && property_value(&row.properties, PRELOAD).and_then(parse_bool) == Some(true);
     if !is_enabled || LOADS.get(ctx.txn, &row.id)?.is_some() {
         return Ok(());
     }

@@ -2,15 +2,15 @@
 
 use std::collections::BTreeSet;
 
+use super::{Loaded, awaited, pending_l0, replicas};
 use crate::error::Rejection;
 use crate::pb::store;
-use crate::state::catalog::{index, schema};
 use crate::state::catalog::vector::is_vector_field;
+use crate::state::catalog::{index, schema};
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::event::Event;
 use crate::state::engine::limits::MAX_LOADED_PARTITIONS;
 use crate::state::engine::tables::LOADS;
-use super::{Loaded, awaited, pending_l0, replicas};
 
 pub(super) struct LoadSpec<'a> {
     pub replicas: &'a [String],

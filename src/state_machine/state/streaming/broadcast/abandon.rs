@@ -4,9 +4,9 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::{Abandoned, task};
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
-use super::{Abandoned, task};
 
 /// Proposed by the leader: cancels a task from `Submit` that has not begun.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

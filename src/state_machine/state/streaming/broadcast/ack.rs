@@ -1,18 +1,18 @@
 //! Records which vchannels have a broadcast task's message.
 
-use std::fmt;
 use std::collections::BTreeMap;
+use std::fmt;
 
 use roost_machine::injected_bug;
 use serde::{Deserialize, Serialize};
 
+use super::{Acked, on_ack, task};
 use crate::error::Rejection;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::event::Event;
 use crate::state::engine::limits::MAX_CHECKPOINT_BYTES;
 use crate::state::engine::tables::BROADCASTS;
-use super::{Acked, on_ack, task};
 
 /// Acknowledges that some vchannels have the message. Idempotent: a vchannel's first checkpoint wins.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,11 +4,11 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::{Begun, lock, task};
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::event::Event;
 use crate::state::engine::tables::BROADCASTS;
-use super::{Begun, lock, task};
 
 /// Proposed by the leader before it appends any message of these tasks. Tasks that cannot start yet are skipped.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

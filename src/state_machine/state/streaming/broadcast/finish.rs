@@ -4,9 +4,9 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::{Finished, task};
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
-use super::{Finished, task};
 
 /// Proposed by the leader when every vchannel has acknowledged and all callbacks have run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

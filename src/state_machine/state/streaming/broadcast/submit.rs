@@ -1,24 +1,27 @@
 //! Creates a broadcast task for a caller's message, or takes one over from Milvus.
 
-use std::fmt;
 use std::collections::BTreeSet;
+use std::fmt;
 
 use roost_machine::kv::Read;
 use serde::{Deserialize, Serialize};
 
-use crate::error::Rejection;
-use crate::state::catalog::channel::ChannelNames;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
-use crate::state::engine::limits::{MAX_BROADCAST_BYTES, MAX_BROADCAST_CHANNELS, MAX_BROADCAST_NAME_BYTES, MAX_PROPERTIES, MAX_RESOURCE_KEYS, MAX_SYNC_UP_CHANNELS};
-use crate::state::engine::tables::BROADCASTS;
-use crate::state::streaming::pchannel;
-use super::{Submitted, task};
 use super::ack::AckBroadcast;
 use super::lock::ResourceKey;
 use super::message::to_pchannel;
 use super::replicate::config::check_primary;
 use super::task::{TaskOrigin, message_size};
+use super::{Submitted, task};
+use crate::error::Rejection;
+use crate::state::catalog::channel::ChannelNames;
+use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::engine::definition::{Apply, Flags};
+use crate::state::engine::limits::{
+    MAX_BROADCAST_BYTES, MAX_BROADCAST_CHANNELS, MAX_BROADCAST_NAME_BYTES, MAX_PROPERTIES, MAX_RESOURCE_KEYS,
+    MAX_SYNC_UP_CHANNELS,
+};
+use crate::state::engine::tables::BROADCASTS;
+use crate::state::streaming::pchannel;
 
 /// Submits a message for broadcast to several vchannels.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

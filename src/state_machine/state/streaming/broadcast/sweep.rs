@@ -4,11 +4,11 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::{Swept, task};
 use crate::pb::store::BroadcastState;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::tables::BROADCASTS;
-use super::{Swept, task};
 
 /// Proposed by the leader: deletes finished tasks. Unfinished tasks are skipped.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

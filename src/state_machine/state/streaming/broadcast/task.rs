@@ -5,17 +5,21 @@ use std::io;
 
 use roost_machine::kv::Txn;
 
+use super::lock;
+use super::message::is_control_channel;
+use super::submit::SubmitBroadcast;
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::pb::store::BroadcastState;
 use crate::state::cluster::id;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::event::Event;
-use crate::state::engine::limits::{MAX_BROADCAST_BATCH, MAX_PENDING_BROADCASTS, MAX_PENDING_BYTES, MAX_TOMBSTONES, test_scaled};
-use crate::state::engine::tables::{BROADCASTS, BROADCAST_MESSAGES, BROADCAST_STATES, BROADCAST_TOTALS, SUBJECT_BROADCASTS};
-use super::lock;
-use super::message::is_control_channel;
-use super::submit::SubmitBroadcast;
+use crate::state::engine::limits::{
+    MAX_BROADCAST_BATCH, MAX_PENDING_BROADCASTS, MAX_PENDING_BYTES, MAX_TOMBSTONES, test_scaled,
+};
+use crate::state::engine::tables::{
+    BROADCAST_MESSAGES, BROADCAST_STATES, BROADCAST_TOTALS, BROADCASTS, SUBJECT_BROADCASTS,
+};
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum TaskOrigin {
@@ -129,7 +133,10 @@ pub(super) fn get_pending(txn: &Txn<'_>, id: i64) -> io::Result<Option<store::Br
 }
 
 /// Turns a task into a tombstone. Releases its resources and deletes its message.
-pub(super) fn make_tombstone(ctx: &mut CommandContext<'_, '_>, mut row: store::BroadcastTask) -> Result<(), ApplyError> {
+pub(super) fn make_tombstone(
+    ctx: &mut CommandContext<'_, '_>,
+    mut row: store::BroadcastTask,
+) -> Result<(), ApplyError> {
     let id = row.id;
     clear_pending(ctx, &row)?;
     row.state = BroadcastState::Tombstone.into();

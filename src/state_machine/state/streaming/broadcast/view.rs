@@ -5,14 +5,16 @@ use std::io;
 use roost_machine::injected_bug;
 use roost_machine::kv::Read;
 
+use super::replicate::config;
+use super::{lock, message, outbox, task};
 use crate::error::Rejection;
-use crate::pb::store;
 use crate::pb::common::ReplicateConfiguration;
 use crate::pb::messages::{CreatePartitionMessageHeader, DropPartitionMessageHeader, MessageType};
+use crate::pb::store;
 use crate::pb::store::BroadcastState;
-use crate::state::engine::tables::{BROADCASTS, BROADCAST_MESSAGES, BROADCAST_STATES, BROADCAST_TOTALS, REPLICATION, SUBJECT_BROADCASTS};
-use super::{lock, message, outbox, task};
-use super::replicate::config;
+use crate::state::engine::tables::{
+    BROADCAST_MESSAGES, BROADCAST_STATES, BROADCAST_TOTALS, BROADCASTS, REPLICATION, SUBJECT_BROADCASTS,
+};
 
 /// The caller chooses the page size.
 #[derive(Clone, Copy)]

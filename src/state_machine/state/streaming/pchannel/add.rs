@@ -4,6 +4,10 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::Added;
+use super::publish::publish;
+use super::read::{find, streaming_meta};
+use super::validate::{check_count, display_name};
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::pb::store::PChannelState;
@@ -12,10 +16,6 @@ use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::limits::MAX_PCHANNELS_ADDED;
 use crate::state::engine::tables::PCHANNEL_ROWS;
-use super::Added;
-use super::publish::publish;
-use super::read::{find, streaming_meta};
-use super::validate::{check_count, display_name};
 
 /// The term of a pchannel that was never assigned.
 pub const FIRST_TERM: i64 = 1;

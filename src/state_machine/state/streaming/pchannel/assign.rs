@@ -5,18 +5,18 @@ use std::{fmt, io};
 use roost_machine::kv::Read;
 use serde::{Deserialize, Serialize};
 
+use super::Assigning;
+use super::publish::publish;
+use super::read::{find, streaming_meta, streaming_node};
+use super::restore::{is_first_assignment, min_first_term};
+use super::validate::check_count;
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::pb::store::PChannelState;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::limits::{MAX_PCHANNEL_BATCH, MAX_PCHANNEL_TERMS, test_scaled};
-use crate::state::engine::tables::{PCHANNELS_ASSIGNING, PCHANNEL_ROWS, PCHANNEL_TERMS};
-use super::Assigning;
-use super::publish::publish;
-use super::read::{find, streaming_meta, streaming_node};
-use super::restore::{is_first_assignment, min_first_term};
-use super::validate::check_count;
+use crate::state::engine::tables::{PCHANNEL_ROWS, PCHANNEL_TERMS, PCHANNELS_ASSIGNING};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AssignPChannel {

@@ -4,14 +4,14 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::Marked;
+use super::transition::{transition, write_terms};
 use crate::pb::store::PChannelState;
 use crate::state::cluster::worker;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
-use crate::state::engine::tables::{PCHANNELS_ASSIGNING, PCHANNEL_TERMS};
+use crate::state::engine::tables::{PCHANNEL_TERMS, PCHANNELS_ASSIGNING};
 use crate::state::keyspace::woodpecker;
-use super::Marked;
-use super::transition::{transition, write_terms};
 
 /// Nodes have opened these WALs, given as (pchannel, term). Stale terms are skipped.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

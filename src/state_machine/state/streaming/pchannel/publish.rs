@@ -2,11 +2,11 @@
 
 use std::io;
 
+use super::read::streaming_meta;
 use crate::pb::store;
 use crate::state::engine::context::CommandContext;
 use crate::state::engine::event::Event;
 use crate::state::engine::tables::STREAMING;
-use super::read::streaming_meta;
 
 /// The high half of the published assignment version. Milvus stores an etcd revision there, which is always lower, so a
 /// process that has cached a version from Milvus accepts every version from Roost.

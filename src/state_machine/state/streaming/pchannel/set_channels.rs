@@ -4,16 +4,16 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::Founded;
+use super::publish::publish;
+use super::read::streaming_meta;
+use super::validate::{check_count, display_name};
 use crate::error::Rejection;
 use crate::state::catalog::channel;
 use crate::state::catalog::channel::{ChannelNames, PCHANNELS};
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::limits::MAX_PCHANNELS_ADDED;
-use super::Founded;
-use super::publish::publish;
-use super::read::streaming_meta;
-use super::validate::{check_count, display_name};
 
 /// Sets the initial pchannels: the pre-created message queue `topics`, or else `count` generated names. Once a
 /// pchannel is in use, this can only extend an existing topic list. Idempotent.

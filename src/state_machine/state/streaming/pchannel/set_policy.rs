@@ -1,18 +1,18 @@
 //! Freezes streaming nodes, and turns the rebalancing of pchannels on or off.
 
-use std::fmt;
 use std::collections::BTreeSet;
+use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::PolicySet;
+use super::publish::publish;
+use super::read::{streaming_meta, streaming_node};
 use crate::error::Rejection;
 use crate::state::cluster::worker::FreezeWorkers;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::limits::{MAX_WORKERS, test_scaled};
-use super::PolicySet;
-use super::publish::publish;
-use super::read::{streaming_meta, streaming_node};
 
 /// A change to the WAL balance policy. Empty fields change nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,15 +4,15 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::Founded;
+use super::publish::{GENERATION, publish};
+use super::read::streaming_meta;
+use super::validate::display_name;
 use crate::error::Rejection;
 use crate::state::catalog::channel;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::limits::MAX_CHANNEL_PREFIX_BYTES;
-use super::Founded;
-use super::publish::{GENERATION, publish};
-use super::read::streaming_meta;
-use super::validate::display_name;
 
 /// Sets the pchannel name prefix, once per cluster. Existing names do not change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,16 +4,16 @@ use std::{fmt, io};
 
 use roost_machine::kv::Txn;
 
+use super::Marked;
+use super::publish::publish;
+use super::read::{find, streaming_meta};
+use super::validate::check_count;
 use crate::pb::store;
 use crate::pb::store::PChannelState;
 use crate::state::cluster::journal;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::limits::MAX_PCHANNEL_BATCH;
 use crate::state::engine::tables::PCHANNEL_ROWS;
-use super::Marked;
-use super::publish::publish;
-use super::read::{find, streaming_meta};
-use super::validate::check_count;
 
 /// Applies `change` to each listed pchannel that is still in state `from` and at the listed term.
 pub(super) fn transition(

@@ -5,9 +5,15 @@ use prost::Message;
 use super::picker::Picker;
 use crate::pb::schema::{DataType, FieldSchema};
 use crate::pb::store::DroppedState;
+use crate::state::access::SweepGrants;
 use crate::state::access::*;
+use crate::state::catalog::collection::CloseCollection;
 use crate::state::catalog::collection::undrop::{AdvanceDropped, DROPPED, UndropCollection, UndropView};
 use crate::state::engine::tables::*;
+use crate::state::serving::{
+    CompleteReplicas, ConfigureLoads, CreateResourceGroup, DropResourceGroup, PlaceNodes, ReleaseIdle, SetBalance,
+    SetSlowSwitches, TransferNodes, UpdateResourceGroups, WakeCollection,
+};
 use crate::state::testing::*;
 use crate::state::tests::access::{bind, change_group, create_group, create_role, create_user, grant, key, root};
 use crate::state::*;
@@ -86,9 +92,7 @@ pub fn dropped_collections(picker: &mut Picker<'_>) -> Option<Command> {
     let is_unsettled = UndropView::new(&picker.world.tables).pending_drop_reason(collection_id).unwrap().is_some();
     let is_held = closing::held_drop(&picker.world.tables, collection_id).unwrap().is_some();
     Some(change(match picker.below(8) {
-        0..=3 if is_held => {
-            CollectionChange::Close(closing::CloseCollection { collection_id, is_flushed: !picker.one_in(4) })
-        }
+        0..=3 if is_held => CollectionChange::Close(CloseCollection { collection_id, is_flushed: !picker.one_in(4) }),
         0 | 1 if is_unsettled => CollectionChange::Erase(EraseCollection { collection_id }),
         2..=6 if is_unsettled => return super::cluster::deliver(picker),
         0..=4 if row.state() == DroppedState::Kept => {
@@ -134,7 +138,10 @@ pub fn loads(picker: &mut Picker<'_>) -> Option<Command> {
         5 => Command::Serving(ServingCommand::ChangeReplicas(ChangeReplicas { collection_id, groups: replicas, ts })),
         6 => {
             let settings = Some(LoadSettings { replicas: 1, groups: replicas });
-            Command::Serving(ServingCommand::ConfigureLoads { collections: vec![collection_id], settings })
+            Command::Serving(ServingCommand::ConfigureLoads(ConfigureLoads {
+                collections: vec![collection_id],
+                settings,
+            }))
         }
         7 => {
             let (collection_id, load) = picker.row(&LOADS)?;
@@ -145,19 +152,25 @@ pub fn loads(picker: &mut Picker<'_>) -> Option<Command> {
         }
         8 => {
             let (collection_id, load) = picker.row(&LOADS)?;
-            Command::Serving(ServingCommand::CompleteReplicas { collection_id, load_ts: load.updated_ts })
+            Command::Serving(ServingCommand::CompleteReplicas(CompleteReplicas {
+                collection_id,
+                load_ts: load.updated_ts,
+            }))
         }
         9 => {
             let (collection_id, load) = picker.row(&LOADS)?;
             let give_up = AbortLoad { collection_id, load_ts: load.updated_ts, partitions, reason: "r".into() };
             Command::Load(LoadCommand::Abort(give_up))
         }
-        10 => Command::Serving(ServingCommand::SetSlowSwitches { collection_id, are_slow: picker.one_in(2) }),
+        10 => Command::Serving(ServingCommand::SetSlowSwitches(SetSlowSwitches {
+            collection_id,
+            are_slow: picker.one_in(2),
+        })),
         11 => {
             let (collection_id, load) = picker.row(&LOADS)?;
-            Command::Serving(ServingCommand::ReleaseIdle { collection_id, load_ts: load.updated_ts })
+            Command::Serving(ServingCommand::ReleaseIdle(ReleaseIdle { collection_id, load_ts: load.updated_ts }))
         }
-        12 => Command::Serving(ServingCommand::Wake { collection_id, ts }),
+        12 => Command::Serving(ServingCommand::Wake(WakeCollection { collection_id, ts })),
         15 => {
             let (collection_id, load) = picker.row(&LOADS)?;
             Command::Serving(ServingCommand::ConfirmChanges(ConfirmChanges {
@@ -186,12 +199,12 @@ pub fn resource_groups(picker: &mut Picker<'_>) -> Option<Command> {
     let node_labels = Vec::new();
     let config = GroupConfig { requests: nodes, limits: nodes, transfer_from, transfer_to, node_labels };
     Some(Command::Serving(match picker.below(7) {
-        0 | 1 => ServingCommand::CreateGroup { name, config },
-        2 => ServingCommand::UpdateGroups { groups: vec![(name, config)] },
-        3 => ServingCommand::DropGroup { name },
-        4 => ServingCommand::TransferNodes { source: name, target: other, count: 1 },
-        5 => ServingCommand::SetBalance { policy: None, suspended: Some(nodes == 0) },
-        _ => ServingCommand::PlaceNodes,
+        0 | 1 => ServingCommand::CreateGroup(CreateResourceGroup { name, config }),
+        2 => ServingCommand::UpdateGroups(UpdateResourceGroups { groups: vec![(name, config)] }),
+        3 => ServingCommand::DropGroup(DropResourceGroup { name }),
+        4 => ServingCommand::TransferNodes(TransferNodes { source: name, target: other, count: 1 }),
+        5 => ServingCommand::SetBalance(SetBalance { policy: None, suspended: Some(nodes == 0) }),
+        _ => ServingCommand::PlaceNodes(PlaceNodes),
     }))
 }
 
@@ -222,6 +235,6 @@ pub fn roles_and_grants(picker: &mut Picker<'_>) -> Option<Command> {
             max_users: 4,
             max_roles: 4,
         }),
-        _ => AccessCommand::Sweep,
+        _ => AccessCommand::Sweep(SweepGrants),
     }))
 }

@@ -9,10 +9,21 @@ use crate::pb::data::{Binlog, FieldBinlog};
 use crate::pb::store::{self, ImportStage, TaskKind};
 use crate::state::Command;
 use crate::state::data::garbage::*;
+use crate::state::data::garbage::{
+    AdoptFiles, EndGc, HoldGc, PauseGc, RecordDamagedManifests, RecordSkippedKeys, ReleaseGc, RequestGc, ResumeGc,
+};
 use crate::state::data::import::tables::{IMPORT_JOBS, IMPORT_TASKS};
 use crate::state::data::import::*;
+use crate::state::data::import::{
+    CompleteImport, DropImport, FailImport, PurgeImport, ReleaseImportTask, RetryImport, ScanImport, SizeImport,
+};
 use crate::state::data::segment::*;
+use crate::state::data::segment::{AllocSegmentWithDetails, DropChannel, SweepChannel, SweepPartition};
 use crate::state::data::task::*;
+use crate::state::data::task::{
+    AbandonTask, BeginCompaction, EndDeferral, FailTask, FinishTaskWithManifests, PlanCompactions, QueueStatistics,
+    StartIndex, UseStorageV3,
+};
 use crate::state::engine::limits;
 use crate::state::engine::tables::*;
 use crate::state::testing::*;
@@ -97,7 +108,7 @@ pub fn segments(picker: &mut Picker<'_>) -> Option<Command> {
             };
             let details = crate::state::data::segment::AllocDetails { schema_version: 1, manifest_path: String::new() };
             if storage_version == 3 {
-                SegmentCommand::AllocWithDetails(alloc, details)
+                SegmentCommand::AllocWithDetails(AllocSegmentWithDetails { segment: alloc, details })
             } else {
                 SegmentCommand::Alloc(alloc)
             }
@@ -123,12 +134,12 @@ pub fn segments(picker: &mut Picker<'_>) -> Option<Command> {
             let segments = if picker.one_in(2) { indexed.collect() } else { picker.keys(&SEGMENTS, 2) };
             SegmentCommand::SetState(SetSegmentState { segments, state: picker.pick(&states)?.into() })
         }
-        35 if picker.one_in(4) => SegmentCommand::DropChannel { vchannel },
+        35 if picker.one_in(4) => SegmentCommand::DropChannel(DropChannel { vchannel }),
         36 | 37 => {
             let ((collection_id, partition_id), _) = picker.row(&SEGMENT_SWEEPS)?;
-            SegmentCommand::SweepPartition { collection_id, partition_id }
+            SegmentCommand::SweepPartition(SweepPartition { collection_id, partition_id })
         }
-        _ => SegmentCommand::SweepChannel { vchannel: picker.row(&TRUNCATIONS)?.0 },
+        _ => SegmentCommand::SweepChannel(SweepChannel { vchannel: picker.row(&TRUNCATIONS)?.0 }),
     }))
 }
 
@@ -174,24 +185,24 @@ fn compaction(picker: &mut Picker<'_>) -> Option<CompactionSpec> {
 
 pub fn tasks(picker: &mut Picker<'_>) -> Option<Command> {
     Some(Command::Task(match picker.below(24) {
-        0 | 1 => TaskCommand::Compact(vec![compaction(picker)?]),
+        0 | 1 => TaskCommand::Compact(PlanCompactions { plans: vec![compaction(picker)?] }),
         2 => {
             let order = compaction(picker)?;
-            TaskCommand::BeginCompaction { collection_id: order.collection_id, plans: vec![order] }
+            TaskCommand::BeginCompaction(BeginCompaction { collection_id: order.collection_id, plans: vec![order] })
         }
         3 | 4 => {
             let ((collection_id, index_id), _) = picker.row(&INDEX_BACKFILLS)?;
-            TaskCommand::Start { collection_id, index_id }
+            TaskCommand::Start(StartIndex { collection_id, index_id })
         }
-        5 => TaskCommand::Statistics { segments: picker.keys(&SEGMENTS, 2) },
+        5 => TaskCommand::Statistics(QueueStatistics { segments: picker.keys(&SEGMENTS, 2) }),
         6 => {
             let store::Clustering { vchannel, partition_id, version, .. } = picker.row(&CLUSTERINGS)?.1;
             TaskCommand::EndClustering(EndClustering { vchannel, partition_id, version, has_statistics: true })
         }
-        7 if picker.one_in(3) => TaskCommand::UseStorageV3,
+        7 if picker.one_in(3) => TaskCommand::UseStorageV3(UseStorageV3),
         7 => TaskCommand::Configure(crate::state::data::task::TaskRules { files_per_scan: 1, ..Default::default() }),
         8 => match picker.row(&COMPACTIONS).filter(|(_, row)| row.deferred.is_some()) {
-            Some((id, _)) => TaskCommand::EndDeferral { id },
+            Some((id, _)) => TaskCommand::EndDeferral(EndDeferral { id }),
             None => {
                 let collection_id = picker.collection()?.id;
                 TaskCommand::DeferCompaction(DeferCompaction { collection_id, ..Default::default() })
@@ -210,8 +221,8 @@ fn task_step(picker: &mut Picker<'_>, task: &store::Task) -> Option<TaskCommand>
     let attempt = picker.attempt(task.attempt);
     let reason = "r".to_owned();
     Some(match picker.below(20) {
-        0 => TaskCommand::Fail { id, attempt, reason },
-        1 => TaskCommand::Abandon { id, attempt },
+        0 => TaskCommand::Fail(FailTask { id, attempt, reason }),
+        1 => TaskCommand::Abandon(AbandonTask { id, attempt }),
         2 => TaskCommand::FailAttempt(FailAttempt { id, attempt, reason, is_final: picker.one_in(2) }),
         4.. if task.node != 0 => {
             let finish = FinishTask { id, attempt, output: output(picker, task)? };
@@ -219,7 +230,7 @@ fn task_step(picker: &mut Picker<'_>, task: &store::Task) -> Option<TaskCommand>
             if updates.is_empty() {
                 TaskCommand::Finish(finish)
             } else {
-                TaskCommand::FinishWithManifests(finish, updates)
+                TaskCommand::FinishWithManifests(FinishTaskWithManifests { task: finish, manifests: updates })
             }
         }
         _ => TaskCommand::Assign(AssignTask { id, node: 3, node_revision: 9, log_id_count: 10 }),
@@ -253,20 +264,22 @@ pub fn imports(picker: &mut Picker<'_>) -> Option<Command> {
     let tasks = IMPORT_TASKS.page(&picker.world.tables, &job, None, usize::MAX).unwrap();
     let open: Vec<_> = tasks.iter().map(|(_, task)| task).filter(|task| !task.done).collect();
     Some(Command::Import(match (picker.below(60), row.stage()) {
-        (0, _) => ImportCommand::Fail { job, reason: "r".into() },
-        (1, _) => ImportCommand::Retry { job, reason: "r".into() },
-        (2, _) => ImportCommand::Size { job, segment_bytes: 9 },
-        (3, _) => ImportCommand::Release { job, task: picker.pick(&tasks)?.0.1 },
-        (4..=8, ImportStage::Failed) | (4, _) | (_, ImportStage::Completed) => ImportCommand::Purge { job },
+        (0, _) => ImportCommand::Fail(FailImport { job, reason: "r".into() }),
+        (1, _) => ImportCommand::Retry(RetryImport { job, reason: "r".into() }),
+        (2, _) => ImportCommand::Size(SizeImport { job, segment_bytes: 9 }),
+        (3, _) => ImportCommand::Release(ReleaseImportTask { job, task: picker.pick(&tasks)?.0.1 }),
+        (4..=8, ImportStage::Failed) | (4, _) | (_, ImportStage::Completed) => {
+            ImportCommand::Purge(PurgeImport { job })
+        }
         (_, ImportStage::Announced) => return deliver(picker),
         (_, ImportStage::Scanning | ImportStage::Writing) => {
             let task = picker.pick(&open)?;
             import_step(picker, &row, task)
         }
         (20.., ImportStage::Building) if picker.row(&TASKS).is_some() => return self::tasks(picker),
-        (_, ImportStage::Building) => ImportCommand::Complete { job },
-        (30.., _) => ImportCommand::Purge { job },
-        _ => ImportCommand::Drop { job },
+        (_, ImportStage::Building) => ImportCommand::Complete(CompleteImport { job }),
+        (30.., _) => ImportCommand::Purge(PurgeImport { job }),
+        _ => ImportCommand::Drop(DropImport { job }),
     }))
 }
 
@@ -288,7 +301,7 @@ fn import_step(picker: &mut Picker<'_>, import_job: &store::ImportJob, row: &sto
             ..file.clone()
         };
         let files = store::ImportedFiles { files: row.files.iter().map(counted).collect() }.encode_to_vec();
-        return ImportCommand::Scan { job, task, attempt, files };
+        return ImportCommand::Scan(ScanImport { job, task, attempt, files });
     }
     let count = row.files.iter().map(|file| file.rows).sum::<i64>() / row.places.len().max(1) as i64;
     let files = rows(picker, count).encode_to_vec();
@@ -303,22 +316,24 @@ pub fn garbage(picker: &mut Picker<'_>) -> Option<Command> {
     let run = picker.row(&RUNS).map_or(0, |(id, _)| id);
     let progress = GcProgress::default();
     Some(Command::Garbage(match picker.below(32) {
-        0 => GarbageCommand::Pause { collection_id, ticket, for_ms: 60_000 },
-        1 => GarbageCommand::Resume { collection_id, ticket },
-        2 if picker.one_in(3) => GarbageCommand::Hold { reason: "r".into() },
+        0 => GarbageCommand::Pause(PauseGc { collection_id, ticket, for_ms: 60_000 }),
+        1 => GarbageCommand::Resume(ResumeGc { collection_id, ticket }),
+        2 if picker.one_in(3) => GarbageCommand::Hold(HoldGc { reason: "r".into() }),
         2 => GarbageCommand::RecordFindings(ScanFindings {
             run,
             foreign_files: picker.below(2).into(),
             ..ScanFindings::default()
         }),
-        3 => GarbageCommand::Adopt,
-        4 => GarbageCommand::Release,
-        5..=9 => GarbageCommand::Request { dry: !picker.one_in(3) },
+        3 => GarbageCommand::Adopt(AdoptFiles),
+        4 => GarbageCommand::Release(ReleaseGc),
+        5..=9 => GarbageCommand::Request(RequestGc { dry: !picker.one_in(3) }),
         10..=13 => GarbageCommand::Begin(GcSchedule { interval_ms: 60_000, scan_interval_ms: 600_000 }),
         14 => GarbageCommand::Step(GcStep { run, progress, collections: vec![collection_id] }),
-        15 if picker.one_in(2) => GarbageCommand::DamagedManifests(vec![(picker.row(&SEGMENTS)?.0, "r".into())]),
-        15 => GarbageCommand::Skipped { run, keys: 2, examples: vec!["a//b".into()] },
-        16..=20 => GarbageCommand::End { run, progress },
+        15 if picker.one_in(2) => GarbageCommand::DamagedManifests(RecordDamagedManifests {
+            segments: vec![(picker.row(&SEGMENTS)?.0, "r".into())],
+        }),
+        15 => GarbageCommand::Skipped(RecordSkippedKeys { run, keys: 2, examples: vec!["a//b".into()] }),
+        16..=20 => GarbageCommand::End(EndGc { run, progress }),
         21..=27 => {
             let dropped = picker.rows(&SEGMENTS).into_iter().filter(|(_, row)| row.state() == SegmentState::Dropped);
             let segments =

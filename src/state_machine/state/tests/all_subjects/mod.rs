@@ -62,13 +62,12 @@ fn run(seed: u64, steps: u64, apply_version: u32) -> BTreeSet<&'static str> {
         if picker.one_in(turn) {
             (subject, turn) = picker.weighted(generators);
         }
-        let command = subject(&mut picker).filter(|command| command.min_apply_version() <= apply_version);
-        let Some(command) = command else { continue };
+        let Some(command) = subject(&mut picker) else { continue };
         now_ms += if picker.one_in(100) { 25 * 3_600_000 } else { 1000 };
         request = picker.request_after(request);
         let entry = entry(now_ms, picker.one_in(3).then_some(request), command);
         let _context = Context(format!("seed {seed}, step {step}: {entry}"));
-        assert_eq!(Roost.is_slow(&entry.encode().unwrap()), entry.command.is_long_running());
+        assert_eq!(Roost.is_slow(&entry.encode().unwrap()), entry.command.flags().contains(Flags::LONG_RUNNING));
         let reply = Reply::decode(&world.apply(&entry).0).unwrap();
         let before = std::mem::replace(&mut facts, world.data_rows());
         if facts != before {

@@ -26,7 +26,7 @@ struct LogRecorder {
 impl LogRecorder {
     /// Returns `None` if the version does not know the command.
     fn effect(&self, command: Command) -> Option<EntryEffect> {
-        let is_known = command.min_apply_version() <= self.world.apply_version;
+        let is_known = command.flags().min_apply_version() <= self.world.apply_version;
         let entry = Entry { source: String::new(), ..entry(self.now_ms, Some(self.request), command) };
         is_known.then(|| EntryEffect::execute(&self.world, entry.encode().unwrap()))
     }
@@ -106,8 +106,7 @@ fn record_a_released_log() {
     let Ok(version) = std::env::var("ROOST_RECORD_VERSION") else { return };
     let version: u32 = version.parse().unwrap();
     assert!(!log_path(version).exists(), "a released log never changes");
-    // No release ended at an earlier version, but a cluster can be held there.
-    let recorder = record(version, if version < 8 { 400 } else { 4000 });
+    let recorder = record(version, 4000);
     std::fs::write(log_path(version), codec::encode(&recorder.log).unwrap()).unwrap();
     println!("{} entries, {} wordings", recorder.log.len(), recorder.messages.len());
     println!("add to RELEASED: ({version}, \"{}\"),", state_hash(&recorder.world));

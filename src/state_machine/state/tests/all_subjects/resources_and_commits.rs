@@ -8,7 +8,9 @@ use super::picker::{self, Picker};
 use super::{Context, Generator, catalog, cluster, data, schemas};
 use crate::pb::store::ImportStage;
 use crate::state::cluster::worker;
+use crate::state::cluster::worker::DeregisterWorker;
 use crate::state::data::import::tables::IMPORT_JOBS;
+use crate::state::data::import::{AbortImport, CommitImport, SubmitImportInTwoPhases};
 use crate::state::engine::limits::LIMIT_OVERRIDE;
 use crate::state::testing::imports::register_milvus3_node;
 use crate::state::testing::*;
@@ -43,13 +45,17 @@ fn resources(picker: &mut Picker<'_>) -> Option<Command> {
 
 fn imports(picker: &mut Picker<'_>) -> Option<Command> {
     match picker.row(&IMPORT_JOBS).map(|(job, row)| (job, row.stage())) {
-        Some((job, _)) if picker.one_in(60) => return Some(Command::Import(ImportCommand::Abort { job })),
-        Some((job, ImportStage::Uncommitted)) => return Some(Command::Import(ImportCommand::Commit { job })),
+        Some((job, _)) if picker.one_in(60) => return Some(Command::Import(ImportCommand::Abort(AbortImport { job }))),
+        Some((job, ImportStage::Uncommitted)) => {
+            return Some(Command::Import(ImportCommand::Commit(CommitImport { job })));
+        }
         Some((_, ImportStage::Committing)) => return cluster::deliver(picker),
         _ => {}
     }
     Some(match data::imports(picker)? {
-        Command::Import(ImportCommand::Submit(submit)) => Command::Import(ImportCommand::SubmitInTwoPhases(submit)),
+        Command::Import(ImportCommand::Submit(submit)) => {
+            Command::Import(ImportCommand::SubmitInTwoPhases(SubmitImportInTwoPhases { import: submit }))
+        }
         other => other,
     })
 }
@@ -61,7 +67,7 @@ fn run(seed: u64) -> BTreeSet<&'static str> {
     let mut random = picker::seeded(seed);
     cluster::set_up(|command| Some(world.run(command)));
     let old = worker::all(&world.tables).unwrap()[0].id;
-    world.run(Command::Worker(WorkerCommand::Leave { id: old }));
+    world.run(Command::Worker(WorkerCommand::Leave(DeregisterWorker { id: old })));
     register_milvus3_node(&mut world);
     let mut effective = BTreeSet::new();
     let (mut subject, mut turn) = GENERATORS[0].0;

@@ -91,9 +91,7 @@ fn a_database_can_be_dropped_before_its_last_collection_is_deleted() {
     world.run(create_database("shelf"));
     let partitions = (0..=ERASE_BATCH).map(|number| format!("p{number}")).collect();
     let create = CreateCollection { partitions, ..create_collection("shelf", "wide") };
-    let Reply::CollectionCreated { collection_id, .. } = world.run(create) else {
-        panic!("not created")
-    };
+    let Reply::CollectionCreated { collection_id, .. } = world.run(create) else { panic!("not created") };
     world.run(drop_collection("shelf", "wide"));
     assert!(matches!(world.run(drop_database("shelf")), Reply::DatabaseDropped { .. }));
     assert_eq!(world.run(erase_collection(collection_id)), Reply::CollectionErased { more: false });

@@ -1,9 +1,21 @@
 //! An example of each command, in variant order. Each flag is set alone in some example, to detect swapped flags.
 
 use crate::state::data::garbage::*;
+use crate::state::data::garbage::{
+    AdoptFiles, EndGc, HoldGc, PauseGc, RecordDamagedManifests, RecordSkippedKeys, ReleaseGc, RequestGc, ResumeGc,
+};
 use crate::state::data::import::*;
+use crate::state::data::import::{
+    AbortImport, AdvanceImport, CommitImport, CompleteImport, DropImport, FailImport, PurgeImport, ReleaseImportTask,
+    RetryImport, ScanImport, SizeImport, SubmitImportInTwoPhases,
+};
 use crate::state::data::segment::*;
+use crate::state::data::segment::{AllocSegmentWithDetails, DropChannel, SweepChannel, SweepPartition};
 use crate::state::data::task::*;
+use crate::state::data::task::{
+    AbandonTask, BeginCompaction, EndDeferral, FailTask, FinishTaskWithManifests, PlanCompactions, QueueStatistics,
+    StartIndex, UseNewIndexVersion, UseStorageV3,
+};
 
 fn position() -> WalPosition {
     WalPosition { message_id: vec![21], group: "g".into(), timestamp: 22, wal: 23 }
@@ -46,14 +58,14 @@ pub fn segment_commands() -> Vec<SegmentCommand> {
         save([true, false, false]),
         save([false, true, false]),
         SegmentCommand::Checkpoints(SaveCheckpoints { node: 1, positions: vec![("v".into(), position())] }),
-        SegmentCommand::DropChannel { vchannel: "v".into() },
+        SegmentCommand::DropChannel(DropChannel { vchannel: "v".into() }),
         SegmentCommand::SetState(SetSegmentState { segments: vec![1], state: 2 }),
-        SegmentCommand::SweepPartition { collection_id: 1, partition_id: 2 },
-        SegmentCommand::SweepChannel { vchannel: "v".into() },
-        SegmentCommand::AllocWithDetails(
-            alloc,
-            crate::state::data::segment::AllocDetails { schema_version: 5, manifest_path: "m".into() },
-        ),
+        SegmentCommand::SweepPartition(SweepPartition { collection_id: 1, partition_id: 2 }),
+        SegmentCommand::SweepChannel(SweepChannel { vchannel: "v".into() }),
+        SegmentCommand::AllocWithDetails(AllocSegmentWithDetails {
+            segment: alloc,
+            details: crate::state::data::segment::AllocDetails { schema_version: 5, manifest_path: "m".into() },
+        }),
     ]
 }
 
@@ -90,13 +102,13 @@ pub fn task_commands() -> Vec<TaskCommand> {
     vec![
         TaskCommand::Assign(AssignTask { id: 1, node: 2, node_revision: 3, log_id_count: 4 }),
         TaskCommand::Finish(FinishTask { id: 1, attempt: 2, output: TaskOutput::Sorted(sorted()) }),
-        TaskCommand::Fail { id: 1, attempt: 2, reason: "r".into() },
-        TaskCommand::Start { collection_id: 1, index_id: 2 },
-        TaskCommand::Compact(vec![order.clone()]),
-        TaskCommand::BeginCompaction { collection_id: 1, plans: vec![order] },
-        TaskCommand::Abandon { id: 1, attempt: 2 },
+        TaskCommand::Fail(FailTask { id: 1, attempt: 2, reason: "r".into() }),
+        TaskCommand::Start(StartIndex { collection_id: 1, index_id: 2 }),
+        TaskCommand::Compact(PlanCompactions { plans: vec![order.clone()] }),
+        TaskCommand::BeginCompaction(BeginCompaction { collection_id: 1, plans: vec![order] }),
+        TaskCommand::Abandon(AbandonTask { id: 1, attempt: 2 }),
         TaskCommand::FailAttempt(FailAttempt { id: 1, attempt: 2, reason: "r".into(), is_final: true }),
-        TaskCommand::Statistics { segments: vec![1] },
+        TaskCommand::Statistics(QueueStatistics { segments: vec![1] }),
         TaskCommand::EndClustering(EndClustering {
             vchannel: "v".into(),
             partition_id: 1,
@@ -109,7 +121,7 @@ pub fn task_commands() -> Vec<TaskCommand> {
             import_task_bytes: 2,
             ids_per_value: 4,
         }),
-        TaskCommand::UseNewIndexVersion,
+        TaskCommand::UseNewIndexVersion(UseNewIndexVersion),
         TaskCommand::DeferCompaction(crate::state::data::task::DeferCompaction {
             collection_id: 1,
             partition_id: 2,
@@ -119,12 +131,16 @@ pub fn task_commands() -> Vec<TaskCommand> {
             segment_bytes_max: 5,
             query_nodes: 6,
         }),
-        TaskCommand::EndDeferral { id: 1 },
-        TaskCommand::FinishWithManifests(
-            FinishTask { id: 1, attempt: 2, output: TaskOutput::Statistics(vec![3]) },
-            vec![crate::state::data::task::ManifestUpdate { segment_id: 4, base: "b".into(), new: "n".into() }],
-        ),
-        TaskCommand::UseStorageV3,
+        TaskCommand::EndDeferral(EndDeferral { id: 1 }),
+        TaskCommand::FinishWithManifests(FinishTaskWithManifests {
+            task: FinishTask { id: 1, attempt: 2, output: TaskOutput::Statistics(vec![3]) },
+            manifests: vec![crate::state::data::task::ManifestUpdate {
+                segment_id: 4,
+                base: "b".into(),
+                new: "n".into(),
+            }],
+        }),
+        TaskCommand::UseStorageV3(UseStorageV3),
     ]
 }
 
@@ -140,21 +156,21 @@ pub fn import_commands() -> Vec<ImportCommand> {
         timeout_ms: 5,
     };
     vec![
-        ImportCommand::Purge { job: 1 },
+        ImportCommand::Purge(PurgeImport { job: 1 }),
         ImportCommand::Submit(Box::new(submit.clone())),
         ImportCommand::Assign(AssignImport { job: 1, task: 2, node: 3, node_revision: 4 }),
-        ImportCommand::Scan { job: 1, task: 2, attempt: 3, files: vec![4] },
-        ImportCommand::Advance { job: 1, task: 2, attempt: 3, rows: 4 },
+        ImportCommand::Scan(ScanImport { job: 1, task: 2, attempt: 3, files: vec![4] }),
+        ImportCommand::Advance(AdvanceImport { job: 1, task: 2, attempt: 3, rows: 4 }),
         ImportCommand::Write(WriteImport { job: 1, task: 2, attempt: 3, segments: vec![written], is_last: true }),
-        ImportCommand::Release { job: 1, task: 2 },
-        ImportCommand::Complete { job: 1 },
-        ImportCommand::Fail { job: 1, reason: "r".into() },
-        ImportCommand::Drop { job: 1 },
-        ImportCommand::Size { job: 1, segment_bytes: 2 },
-        ImportCommand::Retry { job: 1, reason: "r".into() },
-        ImportCommand::SubmitInTwoPhases(Box::new(submit.clone())),
-        ImportCommand::Commit { job: 1 },
-        ImportCommand::Abort { job: 1 },
+        ImportCommand::Release(ReleaseImportTask { job: 1, task: 2 }),
+        ImportCommand::Complete(CompleteImport { job: 1 }),
+        ImportCommand::Fail(FailImport { job: 1, reason: "r".into() }),
+        ImportCommand::Drop(DropImport { job: 1 }),
+        ImportCommand::Size(SizeImport { job: 1, segment_bytes: 2 }),
+        ImportCommand::Retry(RetryImport { job: 1, reason: "r".into() }),
+        ImportCommand::SubmitInTwoPhases(SubmitImportInTwoPhases { import: Box::new(submit.clone()) }),
+        ImportCommand::Commit(CommitImport { job: 1 }),
+        ImportCommand::Abort(AbortImport { job: 1 }),
         ImportCommand::SubmitOnce(Box::new(SubmitImportOnce {
             submit,
             has_two_phases: false,
@@ -174,14 +190,14 @@ pub fn gc_commands() -> Vec<GarbageCommand> {
         examples: vec!["x".into()],
     };
     vec![
-        GarbageCommand::Resume { collection_id: 1, ticket: "t".into() },
-        GarbageCommand::Pause { collection_id: 1, ticket: "t".into(), for_ms: 3 },
-        GarbageCommand::Request { dry: true },
-        GarbageCommand::Hold { reason: "r".into() },
-        GarbageCommand::Release,
+        GarbageCommand::Resume(ResumeGc { collection_id: 1, ticket: "t".into() }),
+        GarbageCommand::Pause(PauseGc { collection_id: 1, ticket: "t".into(), for_ms: 3 }),
+        GarbageCommand::Request(RequestGc { dry: true }),
+        GarbageCommand::Hold(HoldGc { reason: "r".into() }),
+        GarbageCommand::Release(ReleaseGc),
         GarbageCommand::Begin(GcSchedule { interval_ms: 1, scan_interval_ms: 2 }),
         GarbageCommand::Step(GcStep { run: 1, progress: progress.clone(), collections: vec![2] }),
-        GarbageCommand::End { run: 1, progress },
+        GarbageCommand::End(EndGc { run: 1, progress }),
         GarbageCommand::Discard(DiscardRecords { segments: vec![1], indexes: vec![(2, 3)], drop_tolerance_ms: 5 }),
         GarbageCommand::Purge(PurgeRecords { segments: vec![1], indexes: vec![(2, 3)], vchannels: vec!["v".into()] }),
         GarbageCommand::RecordFindings(ScanFindings {
@@ -195,8 +211,8 @@ pub fn gc_commands() -> Vec<GarbageCommand> {
             foreign_active: true,
             listed_until_ms: 7,
         }),
-        GarbageCommand::Adopt,
-        GarbageCommand::Skipped { run: 1, keys: 3, examples: vec!["x".into()] },
-        GarbageCommand::DamagedManifests(vec![(1, "r".into())]),
+        GarbageCommand::Adopt(AdoptFiles),
+        GarbageCommand::Skipped(RecordSkippedKeys { run: 1, keys: 3, examples: vec!["x".into()] }),
+        GarbageCommand::DamagedManifests(RecordDamagedManifests { segments: vec![(1, "r".into())] }),
     ]
 }

@@ -5,6 +5,7 @@ use prost::Message;
 use super::*;
 use crate::pb::store;
 use crate::state::engine::tables;
+use crate::state::serving::load::{LoadNumberedCollection, LoadNumberedPartitions};
 use crate::state::tests::golden::check;
 
 #[test]
@@ -19,8 +20,14 @@ fn entries() {
         ("load partitions", load_partitions(100, &[101], 1)),
         ("release collection", release(100)),
         ("release partitions", release_partitions(100, &[101])),
-        ("numbered collection", Command::Load(LoadCommand::NumberedCollection(load_command(100)))),
-        ("numbered partitions", Command::Load(LoadCommand::NumberedPartitions(partitions))),
+        (
+            "numbered collection",
+            Command::Load(LoadCommand::NumberedCollection(LoadNumberedCollection { load: load_command(100) })),
+        ),
+        (
+            "numbered partitions",
+            Command::Load(LoadCommand::NumberedPartitions(LoadNumberedPartitions { load: partitions })),
+        ),
         ("give up load", Command::Load(LoadCommand::Abort(give_up))),
     ]
     .into_iter()

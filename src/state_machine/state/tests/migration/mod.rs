@@ -11,10 +11,15 @@ use super::worker::{ROOT, registration};
 use crate::error::Rejection;
 use crate::pb::etcd::api::PutRequest;
 use crate::pb::migration::record::Subject;
-use crate::pb::migration::{AccessRecord, CatalogueRecord, Counters, Import, Key, Phase, User, access_record, catalogue_record};
+use crate::pb::migration::{
+    AccessRecord, CatalogueRecord, Counters, Import, Key, Phase, User, access_record, catalogue_record,
+};
 use crate::pb::store::{self, WorkerRole};
 use crate::state::access::{AccessCommand, CreateRoot};
-use crate::state::cluster::migration::{AbortMigration, AddBatch, BeginMigration, ClearMigration, FailMigration, FinishMigration, MigrationDigest, PrepareExport, VerifyMigration};
+use crate::state::cluster::migration::{
+    AbortMigration, AddBatch, BeginMigration, ClearMigration, FailMigration, FinishMigration, MigrationDigest,
+    PrepareExport, VerifyMigration,
+};
 use crate::state::cluster::{journal, migration};
 use crate::state::engine::{codec, tables};
 use crate::state::testing::migration::{PreparedImport, import, run};

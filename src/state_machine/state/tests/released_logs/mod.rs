@@ -10,17 +10,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::state::engine::{codec, wording};
 use crate::state::testing::World;
+use crate::state::upgrade::OLDEST_REPLAYED_VERSION;
 use crate::state::{Entry, Reply, Roost};
 
 /// The state hash after each version's Raft log. Existing lines must never change.
-const RELEASED_HASHES: [(u32, &str); 12] = [
-    (1, "76192fbc463c543cc3dc7fea966c47672085ddde53a5154da1f5bf27fc71c6f1"),
-    (2, "5935f06f2be4d8cd7bae20d131aa4edcbe3bbb00d88e3c4266a3cefe0afcb9e3"),
-    (3, "94b43c47b28ab0e1173def91bcde59453d93d87c9a4db4f9eec393d0958655c8"),
-    (4, "f2f81cea252cd8736e31354cdf2370600b017566470ba23af246092bf6cce06b"),
-    (5, "36d872d97ec9cc3aae3f7eea3528f7a165b98dc5d0bdb3ee3a8f9013f1bedb1b"),
-    (6, "fb101f0ec9e61b889c130cd7e6fe586004a79945702daebe2d9f82b11f8946af"),
-    (7, "4628f7b9aa417c55eb688afea0d8f75a09abb019210254c471fec6588ee6f5a3"),
+const RELEASED_HASHES: [(u32, &str); 5] = [
     (8, "8c28391aea5e30f9cae46e05fe2b34b8df468bb490eefaf3dd67f7c40cb478c9"),
     (9, "b59be1e9a86ad067bcf80e1f582018dffd71541a4e10886638cbc1267d8119f7"),
     (10, "9f89896d94357ee5d46e7ad52a893c7396727068c202c6ebb397a87aa2d90014"),
@@ -110,5 +104,6 @@ fn each_released_log_leads_to_its_hash() {
 #[test]
 fn every_version_before_the_newest_has_a_log() {
     let recorded = RELEASED_HASHES.map(|(apply_version, _)| apply_version);
-    assert!((1..Roost::APPLY_VERSION).all(|version| recorded.contains(&version)), "see all_subjects/recording.rs");
+    let mut released = OLDEST_REPLAYED_VERSION..Roost::APPLY_VERSION;
+    assert!(released.all(|version| recorded.contains(&version)), "see all_subjects/recording.rs");
 }

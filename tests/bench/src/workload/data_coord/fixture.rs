@@ -11,6 +11,7 @@ use roost_state_machine::pb::msg::MsgPosition;
 use roost_state_machine::pb::store;
 use roost_state_machine::state::data::segment;
 use roost_state_machine::state::engine::tables::{CHECKPOINTS, PCHANNEL_ROWS};
+use roost_state_machine::state::streaming::pchannel::AddPChannels;
 use roost_state_machine::state::{
     Command, CreateIndex, IndexCommand, IndexReply, LOGICAL_BITS, PChannelCommand, Reply, Roost,
 };
@@ -105,7 +106,8 @@ fn create_collections(state: &mut OfflineState, count: usize) -> Result<Vec<Coll
             segments: Vec::new(),
         });
     }
-    state.apply(Command::PChannel(PChannelCommand::Add { names: pchannels.iter().cloned().collect() }))?;
+    state
+        .apply(Command::PChannel(PChannelCommand::Add(AddPChannels { names: pchannels.iter().cloned().collect() })))?;
     state.write(|txn| {
         for name in &pchannels {
             let node = Some(store::StreamingNode { server_id: OWNER, ..Default::default() });

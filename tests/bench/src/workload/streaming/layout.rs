@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use roost_raft::machine::Machine;
 use roost_state_machine::state::engine::limits::MAX_PCHANNELS_ADDED;
+use roost_state_machine::state::streaming::pchannel::AddPChannels;
 use roost_state_machine::state::{Command, PChannelCommand, Roost, pchannel_name};
 use roost_streamingcoord::policy::{ChannelView, ClusterView, NodeView, Policy, Settings, VChannelFair};
 
@@ -116,7 +117,7 @@ fn placement_us(apply_version: u32) -> Result<f64> {
     let mut state = OfflineState::new(apply_version);
     let names: Vec<String> = (0..CHANNELS as u16).map(pchannel_name).collect();
     for chunk in names.chunks(MAX_PCHANNELS_ADDED) {
-        state.apply(Command::PChannel(PChannelCommand::Add { names: chunk.to_vec() }))?;
+        state.apply(Command::PChannel(PChannelCommand::Add(AddPChannels { names: chunk.to_vec() })))?;
     }
     state.apply(Command::CreateCollection(collection("first")))?;
     let started = Instant::now();

@@ -6,6 +6,10 @@ use prost::Message;
 use roost_machine::kv::Txn;
 use serde::{Deserialize, Serialize};
 
+use super::retain::data_rows;
+use super::{
+    DEFINITIONS, DROPPED, KEPT_INDEXES, KEPT_PARTITIONS, KEPT_SEGMENTS, publish, remove, transition, unschedule,
+};
 use crate::error::Rejection;
 use crate::pb::store::{self, DroppedState};
 use crate::state::closing;
@@ -17,8 +21,6 @@ use crate::state::engine::reply::CollectionErased;
 use crate::state::engine::table::Table;
 use crate::state::engine::tables::{COLLECTION_SEGMENTS, INDEX_TOTALS, SEGMENTS};
 use crate::state::engine::wording;
-use super::retain::data_rows;
-use super::{DEFINITIONS, DROPPED, KEPT_INDEXES, KEPT_PARTITIONS, KEPT_SEGMENTS, publish, remove, transition, unschedule};
 
 /// Proposed by the leader: runs the next step for a dropped collection in any state. Succeeds if there is none.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::{DEFINITIONS, DROPPED, UndropView, advance, publish, transition};
 use crate::error::Rejection;
 use crate::pb::store::{self, DroppedState};
 use crate::state::catalog::{channel, name};
@@ -13,7 +14,6 @@ use crate::state::engine::limits::DdlLimits;
 use crate::state::engine::reply::CollectionCreated;
 use crate::state::engine::wording;
 use crate::state::streaming::orphan;
-use super::{DEFINITIONS, DROPPED, UndropView, publish, advance, transition};
 
 /// Starts to undrop a collection. A collection with few segments is restored by this command alone.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

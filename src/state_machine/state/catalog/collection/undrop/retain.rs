@@ -5,6 +5,7 @@ use std::io;
 
 use roost_machine::kv::{Read, Txn};
 
+use super::{DEFINITIONS, DROPPED, KEPT_INDEXES, KEPT_PARTITIONS, KEPT_SEGMENTS, remove, transition};
 use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::messages::MessageType;
 use crate::pb::store::{self, DroppedState};
@@ -13,7 +14,6 @@ use crate::state::engine::context::CommandContext;
 use crate::state::engine::tables::{CHECKPOINTS, SEGMENT_SWEEPS, TRUNCATIONS};
 use crate::state::streaming::broadcast::BroadcastView;
 use crate::state::streaming::replayed_drop;
-use super::{DEFINITIONS, DROPPED, KEPT_INDEXES, KEPT_PARTITIONS, KEPT_SEGMENTS, remove, transition};
 
 const TS_BEFORE_ALL_ROWS: u64 = 1;
 

@@ -39,9 +39,7 @@ impl Fixture {
         let partitions = vec![DEFAULT_PARTITION.into(), "p".into()];
         let properties = vec![("k".into(), "v".into())];
         let create = CreateCollection { shards: 2, partitions, properties, ..create_collection("shelf", "books") };
-        let Reply::CollectionCreated { collection_id: id, .. } = world.run(create) else {
-            panic!("not created")
-        };
+        let Reply::CollectionCreated { collection_id: id, .. } = world.run(create) else { panic!("not created") };
         let reply = world.run(index_command(id, 101, "v"));
         let Reply::Index(IndexReply::Created { index_id: index, .. }) = reply else { panic!("{reply:?}") };
         let old = world.view().collection_by_id(id).unwrap().unwrap();

@@ -76,7 +76,8 @@ fn is_built(field: FieldSchema, metric: &str, log: Binlog) -> bool {
     let schema = CollectionSchema { fields: vec![field], ..CollectionSchema::default() };
     let index_params = vec![store::Property { key: "metric_type".into(), value: metric.into() }];
     let index = store::Index { field_id: ADDED_FIELD_ID, index_params, ..store::Index::default() };
-    IndexCandidate { segment: &segment, files: &files, schema: &schema, index: &index }.is_worth_building(Rules::at(10), 1024)
+    IndexCandidate { segment: &segment, files: &files, schema: &schema, index: &index }
+        .is_worth_building(Rules::at(10), 1024)
 }
 
 #[test]

@@ -4,12 +4,12 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::{collection, control_channel, needs_backfill};
 use crate::pb::store;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::tables::{COLLECTIONS, STREAMING};
 use crate::state::streaming::broadcast::{Announced, task};
-use super::{collection, control_channel, needs_backfill};
 
 /// Proposed by the leader: broadcasts CreateCollection for collections that predate the first streaming node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

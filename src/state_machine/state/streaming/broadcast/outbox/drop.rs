@@ -3,10 +3,7 @@
 use std::io;
 
 use super::collection::{is_rename, msg_base, to_shards};
-use super::{
-    Outgoing, PendingTasks, control_channel, database_name, has_pending_create, has_type,
-    pending_tasks,
-};
+use super::{Outgoing, PendingTasks, control_channel, database_name, has_pending_create, has_type, pending_tasks};
 use crate::pb::common::MsgType;
 use crate::pb::messages::{DropCollectionMessageHeader, MessageType};
 use crate::pb::msg::DropCollectionRequest;
@@ -48,8 +45,7 @@ pub(crate) fn collection_dropped(
     let outgoing = Outgoing { is_drop: true, ..to_shards(ctx, outgoing, &control, &database, row) };
     if !ctx.rules.closes_dropped_collections() || !can_flush(ctx, row)? {
         // The collection's file resources must be kept until the nodes have consumed its WALs to the end.
-        let ack_sync_up =
-            ctx.rules.drop_keeps_file_resources() && !row.decoded_schema()?.file_resource_ids.is_empty();
+        let ack_sync_up = ctx.rules.drop_keeps_file_resources() && !row.decoded_schema()?.file_resource_ids.is_empty();
         Outgoing { ack_sync_up, ..outgoing }.send(ctx)?;
         return Ok(DropMessage::Queued);
     }

@@ -137,10 +137,7 @@ fn check_topology(
 }
 
 /// Checks that the clusters in both configurations are unchanged, apart from additional pchannels.
-pub(super) fn check_unchanged(
-    old: &ReplicateConfiguration,
-    new: &ReplicateConfiguration,
-) -> Result<(), Rejection> {
+pub(super) fn check_unchanged(old: &ReplicateConfiguration, new: &ReplicateConfiguration) -> Result<(), Rejection> {
     let old_clusters: BTreeMap<&str, &MilvusCluster> =
         old.clusters.iter().map(|cluster| (cluster.cluster_id.as_str(), cluster)).collect();
     for cluster in &new.clusters {

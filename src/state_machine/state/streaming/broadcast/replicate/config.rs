@@ -5,16 +5,16 @@ use std::io;
 use prost::Message as _;
 use roost_machine::kv::Read;
 
+use super::check::check;
 use crate::error::Rejection;
-use crate::pb::store;
 use crate::pb::common::ReplicateConfiguration;
+use crate::pb::store;
 use crate::state::catalog::channel::ChannelNames;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::event::Event;
 use crate::state::engine::limits::MAX_REPLICATION_BYTES;
 use crate::state::engine::tables::REPLICATION;
 use crate::state::streaming::pchannel;
-use super::check::check;
 
 pub(crate) fn validate(
     read: &dyn Read,

@@ -1,21 +1,21 @@
 //! Applies the primary's configuration once every WAL has delivered it, so that it follows everything replicated
 //! earlier. Until then, the row's `coming` tracks the deliveries. Idempotent.
 
-use std::fmt;
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
+use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::check::{check, is_target};
+use super::config::{decode_config, pchannels, put};
 use crate::error::Rejection;
-use crate::pb::store;
 use crate::pb::common::ReplicateConfiguration;
+use crate::pb::store;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::tables::REPLICATION;
 use crate::state::streaming::broadcast::Replicated;
-use super::check::{check, is_target};
-use super::config::{decode_config, pchannels, put};
 
 /// Reports that one of this secondary cluster's WALs has delivered a configuration from the primary.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,7 +63,8 @@ impl Apply for ReplicatedUpdate {
         }
         let pchannels = pchannels(ctx.txn)?;
         if vchannels.len() > pchannels.len().saturating_add(1) {
-            let detail = format!("a configuration that comes by {} vchannels, expected one a pchannel", vchannels.len());
+            let detail =
+                format!("a configuration that comes by {} vchannels, expected one a pchannel", vchannels.len());
             return Err(Rejection::invalid(detail).into());
         }
         check(&configuration, cluster_id, &pchannels)?;

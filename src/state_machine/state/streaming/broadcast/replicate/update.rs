@@ -5,19 +5,19 @@ use std::fmt;
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
 
+use super::check::{check, check_unchanged, is_target};
+use super::config::{decode_config, pchannels, put};
 use crate::error::Rejection;
-use crate::pb::store;
 use crate::pb::common::{MilvusCluster, ReplicateConfiguration};
 use crate::pb::messages::{AlterReplicateConfigMessageBody, AlterReplicateConfigMessageHeader, MessageType};
+use crate::pb::store;
 use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::tables::{REPLICATION, STREAMING};
-use crate::state::streaming::broadcast::{Replicated, message, task};
 use crate::state::streaming::broadcast::lock::ResourceKey;
 use crate::state::streaming::broadcast::submit::SubmitBroadcast;
 use crate::state::streaming::broadcast::task::TaskOrigin;
-use super::check::{check, check_unchanged, is_target};
-use super::config::{decode_config, pchannels, put};
+use crate::state::streaming::broadcast::{Replicated, message, task};
 
 /// Replaces the configuration. Idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
