@@ -1,13 +1,28 @@
 //! Integration with the process supervisor: systemd notifications, and the inherited open files limit.
 
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-pub use sd_notify::NotifyState;
+use std::io;
+#[cfg(target_os = "linux")]
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-/// Tells systemd the state, if `NOTIFY_SOCKET` is set. See sd_notify(3).
-pub fn notify(state: NotifyState<'_>) {
-    if let Err(error) = sd_notify::notify(std::slice::from_ref(&state)) {
-        tracing::warn!(%error, %state, "cannot write to NOTIFY_SOCKET");
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+/// Sends a state such as `READY=1` to systemd, if `NOTIFY_SOCKET` is set. See sd_notify(3).
+pub fn notify(state: &str) {
+    if let Err(error) = send(state) {
+        tracing::warn!(%error, state, "cannot write to NOTIFY_SOCKET");
     }
+}
+
+fn send(state: &str) -> io::Result<()> {
+    let Some(path) = std::env::var_os("NOTIFY_SOCKET").filter(|path| !path.is_empty()) else { return Ok(()) };
+    let address = match path.as_bytes().strip_prefix(b"@") {
+        #[cfg(target_os = "linux")]
+        Some(name) => SocketAddr::from_abstract_name(name)?,
+        _ => SocketAddr::from_pathname(&path)?,
+    };
+    UnixDatagram::unbound()?.send_to_addr(state.as_bytes(), &address).map(drop)
 }
 
 /// Returns how many files and connections this process may have open.

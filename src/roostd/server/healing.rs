@@ -11,7 +11,7 @@ use roost_cluster::data_dir;
 use roost_cluster::keyring::Keyring;
 use roost_config::Config;
 use roost_platform::process::shutdown;
-use roost_platform::process::supervisor::{self, NotifyState};
+use roost_platform::process::supervisor;
 use roost_raft::join::has_live_quorum;
 use roost_raft::storage::damage;
 
@@ -46,7 +46,7 @@ async fn await_majority(config: &Config, damage: &dyn Display) -> bool {
     };
     tracing::warn!(%damage, "this node's disk is damaged; it replaces itself if the other nodes have a majority");
     // Report readiness now, so that systemd does not wait for the other nodes.
-    supervisor::notify(NotifyState::Ready);
+    supervisor::notify("READY=1");
     let secret = keyring.cluster.clone();
     let poll = async {
         loop {

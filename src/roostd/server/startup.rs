@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use roost_cluster::rpc::{ClusterSecretLayer, Middleware};
 use roost_config::{Config, ListenConfig};
 use roost_platform::process::shutdown::Shutdown;
-use roost_platform::process::supervisor::{self, NotifyState};
+use roost_platform::process::supervisor;
 use roost_platform::tls::TlsLinks;
 use roost_raft::Host;
 use roost_raft::error::HostStartError;
@@ -174,7 +174,7 @@ impl Startup {
 
     /// Signals readiness to systemd, which must wait for the disk (for rolling restarts) but not for other nodes.
     fn report_started(&self) {
-        self.started.call_once(|| supervisor::notify(NotifyState::Ready));
+        self.started.call_once(|| supervisor::notify("READY=1"));
     }
 
     async fn unless_stopped<T>(&self, work: impl Future<Output = T>) -> Result<T, ProcessError> {
@@ -182,7 +182,7 @@ impl Startup {
             result = work => Ok(result),
             reason = self.shutdown.requested() => {
                 tracing::info!(reason, "shutting down");
-                supervisor::notify(NotifyState::Stopping);
+                supervisor::notify("STOPPING=1");
                 Err(ProcessError::Stopped)
             }
         }

@@ -4,7 +4,9 @@ mod healing;
 mod operator;
 
 use std::fs;
+use std::os::linux::net::SocketAddrExt;
 use std::os::unix::fs::PermissionsExt;
+use std::os::unix::net;
 
 use tokio::net::{TcpStream, UnixDatagram};
 
@@ -70,16 +72,23 @@ async fn a_cluster_is_founded_only_by_all_listed_nodes() {
     let socket = cluster.home().join("notify");
     let supervisor = UnixDatagram::bind(&socket).unwrap();
     cluster.node(3).settings.push(("NOTIFY_SOCKET", socket.display().to_string()));
+    let abstract_name = net::SocketAddr::from_abstract_name(socket.display().to_string()).unwrap();
+    let abstract_supervisor = net::UnixDatagram::bind_addr(&abstract_name).unwrap();
+    abstract_supervisor.set_nonblocking(true).unwrap();
+    cluster.node(1).settings.push(("NOTIFY_SOCKET", format!("@{}", socket.display())));
     for node in [3, 1] {
         cluster.node(node).start();
         wait_until_blocked(&cluster, node, "a new one needs all").await;
     }
     cluster.stop(3).await;
-    for expected in ["READY=1\n", "STOPPING=1\n"] {
+    for expected in ["READY=1", "STOPPING=1"] {
         let mut state = Vec::with_capacity(64);
         soon(expected, async || supervisor.try_recv_buf(&mut state).ok()).await;
         assert_eq!(state, expected.as_bytes());
     }
+    let mut state = [0; 64];
+    let length = soon("a state at the abstract socket", async || abstract_supervisor.recv(&mut state).ok()).await;
+    assert_eq!(&state[..length], b"READY=1");
     assert!(!cluster.log_of(3).contains("WARN"));
     assert_eq!(cluster.node(3).data_dir().metadata().unwrap().permissions().mode() & 0o777, 0o700);
     cluster.node(2).start();
