@@ -127,7 +127,9 @@ impl Keyring {
 
     fn poll(&self) {
         let mut sources = self.sources.lock();
-        sources.iter_mut().for_each(SecretSource::poll);
+        for source in sources.iter_mut() {
+source.poll();
+}
         self.announce(&sources);
     }
 }
@@ -163,7 +165,9 @@ impl SecretSource {
     fn install(&mut self, secrets: &[config::Secret]) {
         self.installed = secrets.to_vec();
         let texts: Vec<&str> = secrets.iter().map(config::Secret::expose).collect();
-        self.targets.iter().for_each(|target| target.replace(&texts));
+        for target in &self.targets {
+            target.replace(&texts);
+        }
         let fingerprints: Vec<String> = texts.into_iter().map(fingerprint).collect();
         tracing::info!(key = %self.key, fingerprints = %fingerprints.join(","), "secrets are in force");
     }

@@ -1,7 +1,6 @@
 //! Lookups of databases and collections that return Milvus' not-found errors for missing ones.
 
 use roost_state_machine::error::Rejection;
-use roost_state_machine::limits;
 use roost_state_machine::pb::store;
 use roost_state_machine::state::{DEFAULT_DATABASE, View};
 
@@ -21,15 +20,7 @@ pub fn require_database(view: &View<'_>, database: &str) -> Result<store::Databa
 
 /// Returns every database, ordered by name.
 pub fn all_databases(view: &View<'_>) -> Result<Vec<store::Database>, CallError> {
-    let mut all: Vec<store::Database> = Vec::new();
-    loop {
-        let after = all.last().map(|database| database.name.clone());
-        let page = view.databases(after.as_deref(), limits::LIST_PAGE_SIZE)?;
-        if page.is_empty() {
-            return Ok(all);
-        }
-        all.extend(page);
-    }
+    Ok(view.databases(None, usize::MAX)?)
 }
 
 /// Returns the collection with this name or alias, or an error if it does not exist. As in Milvus, an empty name is

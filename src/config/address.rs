@@ -4,14 +4,15 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::str::FromStr;
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+use serde::{Deserialize, Deserializer, Serialize , de};
 
 /// Longest host name that DNS allows, in bytes.
 const HOST_LENGTH_MAX: usize = 253;
 const SCHEMES: [&str; 4] = ["http", "https", "tcp", "grpc"];
 
 /// A `host:port` to connect to. A host name is resolved for each connection, because its IP address may change.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
+#[serde(transparent)]
 pub struct HostPort(String);
 
 impl HostPort {
@@ -137,12 +138,6 @@ impl FromStr for HostPort {
 impl From<SocketAddr> for HostPort {
     fn from(address: SocketAddr) -> Self {
         Self(address.to_string())
-    }
-}
-
-impl Serialize for HostPort {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(&self.0)
     }
 }
 

@@ -1,12 +1,14 @@
 //! The `broadcast` section: retries of WAL broadcasts and tombstone retention (`streaming.walBroadcaster.*` in Milvus).
 
+use std::ops::RangeInclusive;
+
 use roost_state_machine::state::engine::limits::MAX_TOMBSTONES;
 use serde::{Deserialize, Serialize};
 
 use super::validate::ErrorList;
 
-/// Allowed (min, max). More frequent sweeps find nothing new; rarer ones let finished broadcasts accumulate.
-const SWEEP_INTERVAL_MS: (u64, u64) = (100, 3_600_000);
+/// More frequent sweeps find nothing new; rarer ones let finished broadcasts accumulate.
+const SWEEP_INTERVAL_MS: RangeInclusive<u64> = 100..=3_600_000;
 
 /// Broadcast settings. They must match on all nodes, because whichever node leads uses its local values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -39,11 +41,7 @@ impl Default for BroadcastConfig {
 
 impl BroadcastConfig {
     pub(super) fn check(&self, errors: &mut ErrorList) {
-        let (min, max) = SWEEP_INTERVAL_MS;
-        let interval = self.sweep_interval_ms;
-        errors.check((min..=max).contains(&interval), "broadcast.sweep_interval_ms", || {
-            format!("{interval} must be from {min} to {max}")
-        });
+        errors.check_range("broadcast.sweep_interval_ms", self.sweep_interval_ms, SWEEP_INTERVAL_MS);
         let count = self.tombstone_max_count;
         errors.check(count <= MAX_TOMBSTONES, "broadcast.tombstone_max_count", || {
             format!("{count} must be at most {MAX_TOMBSTONES}")

@@ -5,10 +5,14 @@ use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
+use super::validate::ErrorList;
+
 /// The minimum is one second, because that is how often the leader checks whether a trigger is due.
 const INTERVAL_RANGE_MS: RangeInclusive<u64> = 1000..=24 * 60 * 60 * 1000;
 /// Milvus configures these sizes in MiB, so a value below the minimum was probably copied without conversion.
 const SEGMENT_BYTES_RANGE: RangeInclusive<u64> = 1 << 20..=1 << 40;
+/// With a smaller ratio, clustering would create a segment for nearly every key.
+const CLUSTERING_RATIO_MIN: f64 = 0.01;
 
 /// Compaction settings. They must match on all nodes, because whichever node leads uses its local values.
 #[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
@@ -132,67 +136,34 @@ impl Default for CompactionConfig {
 }
 
 impl CompactionConfig {
-    /// Returns a `(key, reason)` pair for each invalid setting.
-    pub(super) fn validate(&self) -> Vec<(&'static str, String)> {
-        let bounded = [
-            ("compaction.interval_ms", self.interval_ms, INTERVAL_RANGE_MS),
-            ("compaction.level0_interval_ms", self.level0_interval_ms, INTERVAL_RANGE_MS),
-            ("compaction.storage_upgrade_interval_ms", self.storage_upgrade_interval_ms, INTERVAL_RANGE_MS),
-            ("compaction.segment_bytes", self.segment_bytes, SEGMENT_BYTES_RANGE),
-            ("compaction.disk_segment_bytes", self.disk_segment_bytes, SEGMENT_BYTES_RANGE),
-        ];
-        let fractions = [
-            ("compaction.small_ratio", self.small_ratio),
-            ("compaction.full_ratio", self.full_ratio),
-            ("compaction.rewrite_ratio", self.rewrite_ratio),
-        ];
-        let ratios = [
-            ("compaction.expansion_ratio", self.expansion_ratio),
-            ("compaction.data_node_memory_factor", self.data_node_memory_factor),
-            ("compaction.query_node_memory_factor", self.query_node_memory_factor),
-        ];
-        let clustering = [
-            ("compaction.clustering_preferred_ratio", self.clustering_preferred_ratio),
-            ("compaction.clustering_max_ratio", self.clustering_max_ratio),
-        ];
-        let errors = bounded.into_iter().filter_map(check_range).chain(ratios.into_iter().filter_map(check_ratio));
-        let errors = errors.chain(fractions.into_iter().filter_map(check_fraction));
-        errors.chain(clustering.into_iter().filter_map(check_clustering_ratio)).collect()
+    pub(super) fn check(&self, errors: &mut ErrorList) {
+        errors.check_range("compaction.interval_ms", self.interval_ms, INTERVAL_RANGE_MS);
+        errors.check_range("compaction.level0_interval_ms", self.level0_interval_ms, INTERVAL_RANGE_MS);
+        errors.check_range("compaction.storage_upgrade_interval_ms", self.storage_upgrade_interval_ms, INTERVAL_RANGE_MS);
+        errors.check_range("compaction.segment_bytes", self.segment_bytes, SEGMENT_BYTES_RANGE);
+        errors.check_range("compaction.disk_segment_bytes", self.disk_segment_bytes, SEGMENT_BYTES_RANGE);
+        errors.check_at_least("compaction.expansion_ratio", self.expansion_ratio, 0.0);
+        errors.check_at_least("compaction.data_node_memory_factor", self.data_node_memory_factor, 0.0);
+        errors.check_at_least("compaction.query_node_memory_factor", self.query_node_memory_factor, 0.0);
+        errors.check_range("compaction.small_ratio", self.small_ratio, 0.0..=1.0);
+        errors.check_range("compaction.full_ratio", self.full_ratio, 0.0..=1.0);
+        errors.check_range("compaction.rewrite_ratio", self.rewrite_ratio, 0.0..=1.0);
+        errors.check_at_least("compaction.clustering_preferred_ratio", self.clustering_preferred_ratio, CLUSTERING_RATIO_MIN);
+        errors.check_at_least("compaction.clustering_max_ratio", self.clustering_max_ratio, CLUSTERING_RATIO_MIN);
     }
-}
-
-/// Returns `(key, reason)` if the value is out of range.
-pub(super) fn check_range(
-    (key, value, range): (&'static str, u64, RangeInclusive<u64>),
-) -> Option<(&'static str, String)> {
-    (!range.contains(&value)).then(|| (key, format!("{value} must be from {} to {}", range.start(), range.end())))
-}
-
-/// Returns `(key, reason)` if the ratio is negative or not finite.
-pub(super) fn check_ratio((key, value): (&'static str, f64)) -> Option<(&'static str, String)> {
-    (!(0.0..=f64::MAX).contains(&value)).then(|| (key, format!("{value} must be a number of 0 or more")))
-}
-
-/// Returns `(key, reason)` if the value is no share of a whole.
-pub(super) fn check_fraction((key, value): (&'static str, f64)) -> Option<(&'static str, String)> {
-    (!(0.0..=1.0).contains(&value)).then(|| (key, format!("{value} must be from 0 to 1")))
-}
-
-/// Rejects a tiny ratio, with which clustering would create a segment for nearly every key.
-fn check_clustering_ratio((key, value): (&'static str, f64)) -> Option<(&'static str, String)> {
-    const MIN: f64 = 0.01;
-    (!(MIN..=f64::MAX).contains(&value)).then(|| (key, format!("{value} must be a number of {MIN} or more")))
 }
 
 #[cfg(test)]
 mod tests {
+    use super::super::Config;
     use super::*;
 
     #[test]
     fn errors_name_their_keys() {
-        assert_eq!(CompactionConfig::default().validate(), []);
+        let validate = |compaction| Config { compaction, ..Config::dev(None).unwrap() }.validate();
+        assert_eq!(validate(CompactionConfig::default()), []);
         let wrong = CompactionConfig { level0_interval_ms: 0, rewrite_ratio: f64::NAN, ..CompactionConfig::default() };
-        let keys: Vec<&str> = wrong.validate().into_iter().map(|(key, _)| key).collect();
+        let keys: Vec<String> = validate(wrong).into_iter().map(|problem| problem.key).collect();
         assert_eq!(keys, ["compaction.level0_interval_ms", "compaction.rewrite_ratio"]);
     }
 }

@@ -7,7 +7,7 @@ use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
 
-use super::compaction::{check_fraction, check_ratio};
+use super::validate::ErrorList;
 
 /// Defaults for Knowhere, Milvus' vector index engine, copied from the `knowhere` section of the stock milvus.yaml.
 const ENGINE_PARAMS: [(&str, &str); 9] = [
@@ -141,14 +141,11 @@ impl IndexConfig {
         params.filter_map(|(key, value)| Some((key.strip_prefix(&prefix)?, value.as_str()))).collect()
     }
 
-    /// Returns a `(key, reason)` pair for each invalid setting. Rules of specific index types are not checked here.
-    pub(super) fn validate(&self) -> Vec<(&'static str, String)> {
-        let threads = check_ratio(("index.diskann.build_threads_ratio", self.diskann.build_threads_ratio));
-        let fractions = [
-            ("index.diskann.pq_code_ratio", self.diskann.pq_code_ratio),
-            ("index.diskann.search_cache_ratio", self.diskann.search_cache_ratio),
-        ];
-        fractions.into_iter().filter_map(check_fraction).chain(threads).collect()
+    /// Rules of specific index types are not checked here.
+    pub(super) fn check(&self, errors: &mut ErrorList) {
+        errors.check_range("index.diskann.pq_code_ratio", self.diskann.pq_code_ratio, 0.0..=1.0);
+        errors.check_range("index.diskann.search_cache_ratio", self.diskann.search_cache_ratio, 0.0..=1.0);
+        errors.check_at_least("index.diskann.build_threads_ratio", self.diskann.build_threads_ratio, 0.0);
     }
 }
 

@@ -1,5 +1,6 @@
 //! The `query` section: replicas, loading, and segment balancing across query nodes (`queryCoord.*` in Milvus).
 
+use std::ops::RangeInclusive;
 use std::str::FromStr;
 
 use roost_state_machine::pb::common::LoadPriority;
@@ -9,8 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use super::validate::ErrorList;
 
-/// Allowed (min, max). Faster polling keeps the nodes busy; slower polling leaves a hung node unnoticed too long.
-const REPORT_INTERVAL_MS: (u64, u64) = (50, 60_000);
+/// Faster polling keeps the nodes busy; slower polling leaves a hung node unnoticed too long.
+const REPORT_INTERVAL_MS: RangeInclusive<u64> = 50..=60_000;
 /// Bounded because growing segments stay in memory during the delay.
 const HANDOFF_DELAY_MS_MAX: u64 = 60_000;
 const COOLDOWN_MS_MAX: u64 = 86_400_000;
@@ -95,26 +96,14 @@ impl QueryConfig {
 
     /// Does not check `replicas` against `resource_groups`, because operators change them one at a time.
     pub(super) fn check(&self, errors: &mut ErrorList) {
-        for (key, value, (min, max)) in [
-            ("query.replicas", usize::from(self.replicas), (0, MAX_REPLICAS)),
-            ("query.balance_max_moves", self.balance_max_moves, (0, MOVES_MAX)),
-        ] {
-            errors.check((min..=max).contains(&value), key, || format!("{value} must be from {min} to {max}"));
-        }
-        for (key, value, (min, max)) in [
-            ("query.report_interval_ms", self.report_interval_ms, REPORT_INTERVAL_MS),
-            ("query.handoff_delay_ms", self.handoff_delay_ms, (0, HANDOFF_DELAY_MS_MAX)),
-            ("query.exhausted_pause_ms", self.exhausted_pause_ms, (0, COOLDOWN_MS_MAX)),
-            ("query.balance_interval_ms", self.balance_interval_ms, (0, COOLDOWN_MS_MAX)),
-        ] {
-            errors.check((min..=max).contains(&value), key, || format!("{value} must be from {min} to {max}"));
-        }
-        for (key, value) in
-            [("query.balance_tolerance", self.balance_tolerance), ("query.global_row_factor", self.global_row_factor)]
-        {
-            errors
-                .check((0.0..=FACTOR_MAX).contains(&value), key, || format!("{value} must be from 0 to {FACTOR_MAX}"));
-        }
+        errors.check_range("query.replicas", usize::from(self.replicas), 0..=MAX_REPLICAS);
+        errors.check_range("query.balance_max_moves", self.balance_max_moves, 0..=MOVES_MAX);
+        errors.check_range("query.report_interval_ms", self.report_interval_ms, REPORT_INTERVAL_MS);
+        errors.check_range("query.handoff_delay_ms", self.handoff_delay_ms, 0..=HANDOFF_DELAY_MS_MAX);
+        errors.check_range("query.exhausted_pause_ms", self.exhausted_pause_ms, 0..=COOLDOWN_MS_MAX);
+        errors.check_range("query.balance_interval_ms", self.balance_interval_ms, 0..=COOLDOWN_MS_MAX);
+        errors.check_range("query.balance_tolerance", self.balance_tolerance, 0.0..=FACTOR_MAX);
+        errors.check_range("query.global_row_factor", self.global_row_factor, 0.0..=FACTOR_MAX);
         errors.check(self.load_timeout_ms > 0, "query.load_timeout_ms", || "must not be 0".to_owned());
         errors.check(self.nodes_per_channel > 0, "query.nodes_per_channel", || "must not be 0".to_owned());
         let is_priority = self.load_priority.is_empty() || self.forced_priority().is_some();

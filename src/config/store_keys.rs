@@ -127,7 +127,9 @@ mod tests {
         let mut debouncer = Debouncer::default();
         let mut accepted = Vec::new();
         for pair in [["a", "A"], ["a", "A"], ["a", "B"], ["b", "B"], ["b", "B\n"], ["b", ""], ["b", ""]] {
-            files.iter().zip(pair).for_each(|(file, text)| std::fs::write(file, text).unwrap());
+            for (file, text) in files.iter().zip(pair) {
+                std::fs::write(file, text).unwrap();
+            }
             if let Some(Ok(reloaded)) = debouncer.observe(settings.reread_keys()) {
                 accepted.push([reloaded.access_key_id.expose(), reloaded.secret_access_key.expose()].concat());
             }

@@ -133,7 +133,8 @@ impl StoreLocation {
             Some(host) => self.entry(own).ok_or("the location is not allowed")?.foreign_settings(host, &spec, own)?,
         };
         if spec.has_keys() {
-            (settings.iam, settings.rotation) = (false, Default::default());
+            settings.iam = false;
+            settings.rotation = Default::default();
             settings.access_key_id = Secret::new(spec.get("access_key_id"));
             settings.secret_access_key = Secret::new(spec.get("access_key_value"));
             settings.gcp_credential = spec.service_account()?;

@@ -1,6 +1,7 @@
 //! The `streaming` section: pchannels and their assignment to streaming nodes (`streaming.walBalancer.*` in Milvus).
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use roost_state_machine::pb::store;
 use roost_state_machine::state::engine::limits::{
@@ -13,10 +14,10 @@ use serde::{Deserialize, Serialize};
 use super::balance::{Settings, Weights};
 use super::validate::ErrorList;
 
-/// Allowed (min, max). More frequent checks cost too much, and a channel that hangs for minutes is an outage. The
+/// More frequent checks cost too much, and a channel that hangs for minutes is an outage. The
 /// operation timeout may be longer, because recovering a long WAL can take an hour.
-const CHECK_INTERVAL_MS: (u64, u64) = (50, 600_000);
-const OP_TIMEOUT_MS: (u64, u64) = (50, 3_600_000);
+const CHECK_INTERVAL_MS: RangeInclusive<u64> = 50..=600_000;
+const OP_TIMEOUT_MS: RangeInclusive<u64> = 50..=3_600_000;
 /// A sanity limit; only the ratios between weights matter.
 const BALANCER_WEIGHT_MAX: f64 = 1000.0;
 /// The values of Milvus' `mq.type`.
@@ -96,22 +97,12 @@ impl StreamingConfig {
 
     pub(super) fn check(&self, errors: &mut ErrorList) {
         self.check_channels(errors);
-        for (key, value, (min, max)) in [
-            ("streaming.balancer_check_interval_ms", self.balancer_check_interval_ms, CHECK_INTERVAL_MS),
-            ("streaming.balancer_operation_timeout_ms", self.balancer_operation_timeout_ms, OP_TIMEOUT_MS),
-        ] {
-            errors.check((min..=max).contains(&value), key, || format!("{value} must be from {min} to {max}"));
-        }
-        for (key, value) in [
-            ("streaming.balancer_rebalance_threshold", self.balancer_rebalance_threshold),
-            ("streaming.balancer_moves_per_s", self.balancer_moves_per_s),
-        ] {
-            errors.check(value.is_finite() && value >= 0.0, key, || format!("{value} must be a number of 0 or more"));
-        }
-        let max = BALANCER_WEIGHT_MAX;
+        errors.check_range("streaming.balancer_check_interval_ms", self.balancer_check_interval_ms, CHECK_INTERVAL_MS);
+        errors.check_range("streaming.balancer_operation_timeout_ms", self.balancer_operation_timeout_ms, OP_TIMEOUT_MS);
+        errors.check_at_least("streaming.balancer_rebalance_threshold", self.balancer_rebalance_threshold, 0.0);
+        errors.check_at_least("streaming.balancer_moves_per_s", self.balancer_moves_per_s, 0.0);
         for (name, weight) in self.balancer_weights.named() {
-            let key = format!("streaming.balancer_weights.{name}");
-            errors.check((0.0..=max).contains(&weight), key, || format!("{weight} must be from 0 to {max}"));
+            errors.check_range(&format!("streaming.balancer_weights.{name}"), weight, 0.0..=BALANCER_WEIGHT_MAX);
         }
         let labels = self.balancer_preferred_labels.len();
         errors.check(labels <= MAX_WORKER_LABELS, "streaming.balancer_preferred_labels", || {
@@ -120,9 +111,7 @@ impl StreamingConfig {
     }
 
     fn check_channels(&self, errors: &mut ErrorList) {
-        errors.check((1..=MAX_PCHANNELS).contains(&usize::from(self.pchannels)), "streaming.pchannels", || {
-            format!("{} must be from 1 to {MAX_PCHANNELS}", self.pchannels)
-        });
+        errors.check_range("streaming.pchannels", usize::from(self.pchannels), 1..=MAX_PCHANNELS);
         errors.check(self.topics.len() <= MAX_PCHANNELS_ADDED, "streaming.topics", || {
             format!("{} topics, at most {MAX_PCHANNELS_ADDED} are allowed", self.topics.len())
         });

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
-use super::compaction::{check_fraction, check_range};
+use super::validate::ErrorList;
 
 const POSITIVE: RangeInclusive<u64> = 1..=i64::MAX.unsigned_abs();
 
@@ -111,25 +111,20 @@ impl Default for TasksConfig {
 }
 
 impl TasksConfig {
-    /// Returns a `(key, reason)` pair for each invalid setting.
-    pub(super) fn validate(&self) -> Vec<(&'static str, String)> {
-        let positive = [
-            ("tasks.delete_batch", self.delete_batch.into()),
-            ("tasks.binlog_bytes", self.binlog_bytes),
-            ("tasks.ids_per_log", self.ids_per_log.into()),
-            ("tasks.text_inline_bytes", self.text_inline_bytes),
-            ("tasks.lob_file_bytes", self.lob_file_bytes),
-            ("tasks.lob_buffer_bytes", self.lob_buffer_bytes),
-            ("tasks.import_files_per_scan", self.import_files_per_scan.into()),
-            ("tasks.import_task_bytes", self.import_task_bytes),
-            ("tasks.import_ids_per_value", self.import_ids_per_value.into()),
-            ("tasks.import_files_per_slot", self.import_files_per_slot.into()),
-            ("tasks.import_slot_bytes", self.import_slot_bytes),
-            ("tasks.import_delete_segment_bytes", self.import_delete_segment_bytes),
-        ];
-        let errors = positive.into_iter().filter_map(|(key, value)| check_range((key, value, POSITIVE)));
-        let ratios =
-            [("tasks.json_column_ratio", self.json_column_ratio), ("tasks.lob_rewrite_ratio", self.lob_rewrite_ratio)];
-        errors.chain(ratios.into_iter().filter_map(check_fraction)).collect()
+    pub(super) fn check(&self, errors: &mut ErrorList) {
+        errors.check_range("tasks.delete_batch", self.delete_batch.into(), POSITIVE);
+        errors.check_range("tasks.binlog_bytes", self.binlog_bytes, POSITIVE);
+        errors.check_range("tasks.ids_per_log", self.ids_per_log.into(), POSITIVE);
+        errors.check_range("tasks.text_inline_bytes", self.text_inline_bytes, POSITIVE);
+        errors.check_range("tasks.lob_file_bytes", self.lob_file_bytes, POSITIVE);
+        errors.check_range("tasks.lob_buffer_bytes", self.lob_buffer_bytes, POSITIVE);
+        errors.check_range("tasks.import_files_per_scan", self.import_files_per_scan.into(), POSITIVE);
+        errors.check_range("tasks.import_task_bytes", self.import_task_bytes, POSITIVE);
+        errors.check_range("tasks.import_ids_per_value", self.import_ids_per_value.into(), POSITIVE);
+        errors.check_range("tasks.import_files_per_slot", self.import_files_per_slot.into(), POSITIVE);
+        errors.check_range("tasks.import_slot_bytes", self.import_slot_bytes, POSITIVE);
+        errors.check_range("tasks.import_delete_segment_bytes", self.import_delete_segment_bytes, POSITIVE);
+        errors.check_range("tasks.json_column_ratio", self.json_column_ratio, 0.0..=1.0);
+        errors.check_range("tasks.lob_rewrite_ratio", self.lob_rewrite_ratio, 0.0..=1.0);
     }
 }

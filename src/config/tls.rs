@@ -183,11 +183,7 @@ impl TlsConfig {
         let identity = certificate.zip(file("key", &section.key, &self.key)).map(<[PemFile; 2]>::from);
         let offers_tls = identity.is_some() && matches!(kind, LinkKind::Client | LinkKind::Internal);
         let verifies = section.verify_clients || !section.allowed_names.is_empty();
-        let default_mode = match (verifies, offers_tls) {
-            (true, _) => TlsMode::Require,
-            (false, true) => TlsMode::Allow,
-            (false, false) => TlsMode::Off,
-        };
+        let default_mode = if verifies { TlsMode::Require } else if offers_tls { TlsMode::Allow } else { TlsMode::Off };
         let default_name = (!kind.has_listener()).then(|| MILVUS_SERVER_NAME.to_owned());
         LinkSettings {
             kind,
@@ -244,7 +240,9 @@ impl TlsConfig {
 
     pub(super) fn check(&self, errors: &mut ErrorList) {
         check_pair("tls", &self.certificate, &self.key, errors);
-        LinkKind::ALL.into_iter().for_each(|kind| self.section(kind).check(kind, errors));
+        for kind in LinkKind::ALL {
+            self.section(kind).check(kind, errors);
+        }
         self.check_required("certificate", |link| link.identity.is_none() && link.accepts_tls(), errors);
         let verifies = |link: &LinkSettings| link.dials_with_tls() || link.accepts_tls() && link.verify_clients;
         self.check_required("authority", |link| link.ca.is_none() && verifies(link), errors);

@@ -69,9 +69,7 @@ impl TraceConfig {
         errors.check(parse_headers(self.headers.expose()).is_some(), "trace.headers", || {
             "must be a JSON object with the names and values of headers, or its base64".to_owned()
         });
-        errors.check((0.0..=1.0).contains(&self.sample_fraction), "trace.sample_fraction", || {
-            format!("{} must be from 0 to 1", self.sample_fraction)
-        });
+        errors.check_range("trace.sample_fraction", self.sample_fraction, 0.0..=1.0);
     }
 }
 

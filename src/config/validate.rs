@@ -1,6 +1,8 @@
 //! Validates settings and their combinations. All problems are reported at once, so operators can fix them together.
 
 use std::collections::BTreeSet;
+use std::fmt::Display;
+use std::ops::RangeInclusive;
 
 use roost_state_machine::limits::{BCRYPT_BYTES_MAX, BCRYPT_COST_RANGE, MAX_NAME_BYTES};
 use roost_state_machine::state::upgrade::OLDEST_SERVED_VERSION;
@@ -13,16 +15,16 @@ use super::{Config, ConfigProblem, HostPort, MemberConfig};
 const HEARTBEAT_MS_MIN: u64 = 10;
 /// A cluster that needs longer to replace a dead leader is not useful.
 const ELECTION_MS_MAX: u64 = 60_000;
-/// Allowed (min, max). A shorter window needs too many Raft writes; a longer one means a long wait after a clock step.
-const TSO_WINDOW_MS: (u64, u64) = (100, 60_000);
+/// A shorter window needs too many Raft writes; a longer one means a long wait after a clock step.
+const TSO_WINDOW_MS: RangeInclusive<u64> = 100..=60_000;
 /// One day. A larger `tso.max_clock_ahead_ms` would no longer keep a wrong clock from advancing timestamps.
 const CLOCK_AHEAD_MS_MAX: u64 = 86_400_000;
 /// One command must always fit: the etcd API's maximum of 1.5 MiB, with a margin.
 const PROPOSAL_BYTES_MIN: u64 = 4 << 20;
 /// With less, a snapshot would be taken every few seconds.
 const SNAPSHOT_LOG_BYTES_MIN: u64 = 64 << 10;
-/// Allowed (min, max). Raft entries also have a size limit, so more commands would rarely fit.
-const BATCH_COMMANDS: (usize, usize) = (1, 4096);
+/// Raft entries also have a size limit, so more commands would rarely fit.
+const BATCH_COMMANDS: RangeInclusive<usize> = 1..=4096;
 /// RocksDB is very slow with less memory.
 const MEMORY_BYTES_MIN: u64 = 1 << 20;
 /// Upper bound of every `limits.*` setting. Message sizes and memory are exhausted before it is reached.
@@ -58,9 +60,13 @@ impl Config {
         self.streaming.check(&mut errors);
         self.broadcast.check(&mut errors);
         self.query.check(&mut errors);
-        let backup = self.backup.validate(&self.object_storage, &self.node.data_dir);
-        let data_errors = [self.compaction.validate(), self.tasks.validate(), self.index.validate()].concat();
-        for (key, reason) in self.object_storage.validate().into_iter().chain(data_errors).chain(backup) {
+        for (key, reason) in self.object_storage.validate() {
+            errors.check(false, key, || reason);
+        }
+        self.compaction.check(&mut errors);
+        self.tasks.check(&mut errors);
+        self.index.check(&mut errors);
+        for (key, reason) in self.backup.validate(&self.object_storage, &self.node.data_dir) {
             errors.check(false, key, || reason);
         }
         self.check_security(&mut errors);
@@ -142,11 +148,7 @@ impl Config {
             let snapshot = raft.snapshot_log_bytes;
             format!("{keep} must be at least raft.snapshot_log_bytes ({snapshot})")
         });
-        let commands = raft.batch_commands_max;
-        let (low, high) = BATCH_COMMANDS;
-        errors.check((low..=high).contains(&commands), "raft.batch_commands_max", || {
-            format!("{commands} must be from {low} to {high}")
-        });
+        errors.check_range("raft.batch_commands_max", raft.batch_commands_max, BATCH_COMMANDS);
         let wait = raft.batch_wait_max_ms;
         let min = raft.election_min_ms;
         errors.check(wait < min, "raft.batch_wait_max_ms", || {
@@ -180,10 +182,8 @@ impl Config {
     }
 
     fn check_tso(&self, errors: &mut ErrorList) {
-        let (min, max) = TSO_WINDOW_MS;
         let window = self.tso.window_ms;
-        errors
-            .check((min..=max).contains(&window), "tso.window_ms", || format!("{window} must be from {min} to {max}"));
+        errors.check_range("tso.window_ms", window, TSO_WINDOW_MS);
         let ahead = self.tso.max_clock_ahead_ms;
         errors.check((window..=CLOCK_AHEAD_MS_MAX).contains(&ahead), "tso.max_clock_ahead_ms", || {
             format!("{ahead} must be from tso.window_ms ({window}) to {CLOCK_AHEAD_MS_MAX}")
@@ -240,10 +240,7 @@ impl Config {
             errors.check(rate.is_valid(), key, || "must be a number of 0 or more, or -1 for no limit".to_owned());
         }
         let (min, max) = COLLECT_INTERVAL_MS;
-        let interval = self.quota.collect_interval_ms;
-        errors.check((min..=max).contains(&interval), "quota.collect_interval_ms", || {
-            format!("{interval} must be from {min} to {max}")
-        });
+        errors.check_range("quota.collect_interval_ms", self.quota.collect_interval_ms, min..=max);
         self.check_protections(errors);
     }
 
@@ -267,22 +264,14 @@ impl Config {
         ] {
             errors.check(low < high, key, || format!("the low level ({low}) must be below the high one ({high})"));
         }
-        for (key, ratio) in [
-            ("quota.protections.growing_segments.min_ratio", growing.min_ratio),
-            ("quota.factor_change_threshold", self.quota.factor_change_threshold),
-        ] {
-            errors.check((0.0..=1.0).contains(&ratio), key, || format!("{ratio} must be from 0 to 1"));
-        }
+        errors.check_range("quota.protections.growing_segments.min_ratio", growing.min_ratio, 0.0..=1.0);
+        errors.check_range("quota.factor_change_threshold", self.quota.factor_change_threshold, 0.0..=1.0);
         let delay = protections.time_tick.max_delay_ms;
         errors.check(delay > 0, "quota.protections.time_tick.max_delay_ms", || "must not be 0".to_owned());
     }
 
     fn check_security(&self, errors: &mut ErrorList) {
-        let (min, max) = BCRYPT_COST_RANGE.into_inner();
-        let cost = self.security.bcrypt_cost;
-        errors.check((min..=max).contains(&cost), "security.bcrypt_cost", || {
-            format!("{cost} must be from {min} to {max}")
-        });
+        errors.check_range("security.bcrypt_cost", self.security.bcrypt_cost, BCRYPT_COST_RANGE);
         let min = self.limits.min_password_bytes;
         let max = self.limits.max_password_bytes;
         errors.check(min <= max && max <= BCRYPT_BYTES_MAX, "limits.max_password_bytes", || {
@@ -325,5 +314,14 @@ impl ErrorList {
         if !is_valid {
             self.list.push(ConfigProblem { key: key.into(), reason: reason() });
         }
+    }
+
+    pub(super) fn check_range<T: PartialOrd + Display>(&mut self, key: &str, value: T, range: RangeInclusive<T>) {
+        self.check(range.contains(&value), key, || format!("{value} must be from {} to {}", range.start(), range.end()));
+    }
+
+    /// Also rejects infinity and NaN.
+    pub(super) fn check_at_least(&mut self, key: &str, value: f64, min: f64) {
+        self.check(value.is_finite() && value >= min, key, || format!("{value} must be a number of {min} or more"));
     }
 }

@@ -78,7 +78,9 @@ fn changes_that_wait_for_a_slow_proxy_close_no_connection() {
     let clients: Vec<_> = (0..20).map(|host| caller(&budget, CallerGroup::Clients, host, 100 << 10)).collect();
     let admit = |client: &Caller| WriteGuard::admit(&client.0, 2 * MIB);
     let mut changes: Vec<_> = clients.iter().map_while(admit).collect();
-    clients[..changes.len()].iter().for_each(|(_, charge, _)| charge.set(2 * MIB));
+    for (_, charge, _) in clients[..changes.len()].iter() {
+        charge.set(2 * MIB);
+    }
     assert_eq!((changes.len(), count_evicted(&clients)), (6, 0));
     changes.pop();
     assert!(admit(&clients[19]).is_some());
@@ -97,7 +99,9 @@ fn an_anonymous_write_does_not_block_new_connections() {
 fn idle_connections_give_up_their_buffers_first() {
     let budget = budget();
     let mut idle: Vec<_> = (0..50).map(|_| caller(&budget, CallerGroup::Clients, 1, 300 << 10)).collect();
-    idle.iter_mut().for_each(|(_, _, call)| *call = None);
+    for (_, _, call) in idle.iter_mut() {
+        *call = None;
+    }
     let active = [caller(&budget, CallerGroup::Clients, 1, 0)];
     assert!(active[0].1.try_set(4 * MIB));
     active[0].1.set(12 * MIB);

@@ -1,4 +1,4 @@
-//! Selects the Roost node that a worker calls: the last known leader, or else each endpoint in round-robin order.
+//! Selects the Roost node that a client calls: the last known leader, or else each endpoint in round-robin order.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -65,10 +65,10 @@ impl EndpointPicker {
         Ok(endpoint.clone())
     }
 
-    pub(super) fn client(&self, endpoint: &str) -> Result<Client, Status> {
+    pub(super) fn channel(&self, endpoint: &str) -> Result<InterceptedService<Channel, AuthInterceptor>, Status> {
         let peers = &self.coordinators.peers;
         let channel = peers.internal_channel(endpoint).map_err(|error| Status::invalid_argument(error.to_string()))?;
-        Ok(SessionClient::new(peers.authenticated(channel)))
+        Ok(peers.authenticated(channel))
     }
 
     pub(super) fn prefer(&mut self, endpoint: &str) {
@@ -80,7 +80,7 @@ impl EndpointPicker {
         F: Future<Output = Result<T, Status>>,
     {
         let endpoint = self.next_endpoint()?;
-        let client = self.client(&endpoint)?;
+        let client = Client::new(self.channel(&endpoint)?);
         let timed_out = |_| Status::deadline_exceeded(format!("no answer from {endpoint} in time"));
         let result = tokio::time::timeout(CALL_TIMEOUT, call(client)).await.map_err(timed_out)?;
         if result.is_ok() {

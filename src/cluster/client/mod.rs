@@ -17,7 +17,6 @@ mod tests;
 mod worker;
 
 use std::collections::HashMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use roost_platform::process::backoff::Backoff;
@@ -29,7 +28,8 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-use crate::peers::{LEADER_KEY, Peers};
+use crate::peers::LEADER_KEY;
+use coordinators::EndpointPicker;
 pub use coordinators::Coordinators;
 pub use worker::{Death, Membership, Registration, Standing, WorkerSession};
 
@@ -76,8 +76,7 @@ impl Timestamps {
     /// Like [`Timestamps::new`], but connects with `tls`.
     pub fn with_tls(endpoints: Vec<String>, secret: Option<&str>, tls: tls::Connector) -> Self {
         let (queue, rx) = mpsc::channel(QUEUE_CAPACITY);
-        let dialer = Dialer { endpoints, next: 0, peers: Arc::new(Peers::new(secret).with_tls(tls.clone(), tls)) };
-        tokio::spawn(run(dialer, rx));
+        tokio::spawn(run(Coordinators::with_tls(endpoints, secret, tls).picker(), rx));
         Timestamps { queue }
     }
 
@@ -97,7 +96,7 @@ impl Timestamps {
 }
 
 /// Serves the queue until its last handle is dropped.
-async fn run(mut dialer: Dialer, mut rx: mpsc::Receiver<Waiter>) {
+async fn run(mut picker: EndpointPicker, mut rx: mpsc::Receiver<Waiter>) {
     let mut waiters = Vec::new();
     let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
     loop {
@@ -105,7 +104,7 @@ async fn run(mut dialer: Dialer, mut rx: mpsc::Receiver<Waiter>) {
         if waiters.is_empty() && rx.recv_many(&mut waiters, QUEUE_CAPACITY).await == 0 {
             return;
         }
-        match dialer.open().await {
+        match open(&mut picker).await {
             Ok((requests, responses)) => {
                 let mut stream = TsoStream { requests, responses, last_id: 0, in_flight: HashMap::new() };
                 if stream.serve(&mut rx, &mut waiters).await {
@@ -122,40 +121,28 @@ async fn run(mut dialer: Dialer, mut rx: mpsc::Receiver<Waiter>) {
 
 type StreamHalves = (mpsc::Sender<AllocateRequest>, Streaming<AllocateResponse>);
 
-struct Dialer {
-    endpoints: Vec<String>,
-    next: usize,
-    peers: Arc<Peers>,
+/// Opens a stream to the leader, or through the next endpoint if the leader cannot be reached directly.
+async fn open(picker: &mut EndpointPicker) -> Result<StreamHalves, tonic::Status> {
+    let endpoint = picker.next_endpoint()?;
+    let (proxied, leader) = open_to(picker, &endpoint).await?;
+    match leader.filter(|leader| *leader != endpoint) {
+        None => Ok(proxied),
+        Some(leader) => match open_to(picker, &leader).await {
+            Ok((direct, _)) => Ok(direct),
+            // That node can reach the leader, but this client cannot.
+            Err(_) => Ok(proxied),
+        },
+    }
 }
 
-impl Dialer {
-    /// Opens a stream to the leader, or through the next endpoint if the leader cannot be reached directly.
-    async fn open(&mut self) -> Result<StreamHalves, tonic::Status> {
-        let no_endpoints = || tonic::Status::invalid_argument("no endpoints");
-        let endpoint = self.endpoints.get(self.next % self.endpoints.len().max(1)).ok_or_else(no_endpoints)?.clone();
-        self.next = self.next.wrapping_add(1);
-        let (proxied, leader) = self.open_to(&endpoint).await?;
-        match leader.filter(|leader| *leader != endpoint) {
-            None => Ok(proxied),
-            Some(leader) => match self.open_to(&leader).await {
-                Ok((direct, _)) => Ok(direct),
-                // That node can reach the leader, but this client cannot.
-                Err(_) => Ok(proxied),
-            },
-        }
-    }
-
-    async fn open_to(&self, endpoint: &str) -> Result<(StreamHalves, Option<String>), tonic::Status> {
-        let invalid = |error: tonic::transport::Error| tonic::Status::invalid_argument(error.to_string());
-        let channel = self.peers.internal_channel(endpoint).map_err(invalid)?;
-        let mut client = TimestampClient::new(self.peers.authenticated(channel));
-        let (requests, rx) = mpsc::channel(IN_FLIGHT_MAX);
-        let call = client.allocate(ReceiverStream::new(rx));
-        let timed_out = |_| tonic::Status::deadline_exceeded("no answer in time");
-        let response = tokio::time::timeout(STALL_TIMEOUT, call).await.map_err(timed_out)??;
-        let leader = response.metadata().get(LEADER_KEY).and_then(|value| value.to_str().ok()).map(str::to_owned);
-        Ok(((requests, response.into_inner()), leader))
-    }
+async fn open_to(picker: &EndpointPicker, endpoint: &str) -> Result<(StreamHalves, Option<String>), tonic::Status> {
+    let mut client = TimestampClient::new(picker.channel(endpoint)?);
+    let (requests, rx) = mpsc::channel(IN_FLIGHT_MAX);
+    let call = client.allocate(ReceiverStream::new(rx));
+    let timed_out = |_| tonic::Status::deadline_exceeded("no answer in time");
+    let response = tokio::time::timeout(STALL_TIMEOUT, call).await.map_err(timed_out)??;
+    let leader = response.metadata().get(LEADER_KEY).and_then(|value| value.to_str().ok()).map(str::to_owned);
+    Ok(((requests, response.into_inner()), leader))
 }
 
 struct TsoStream {
@@ -204,7 +191,8 @@ impl TsoStream {
             if sum > limits::TIMESTAMPS_PER_REQUEST_MAX {
                 break;
             }
-            (total, batch_len) = (sum, batch_len + 1);
+            total = sum;
+            batch_len += 1;
         }
         self.last_id += 1;
         let id = self.last_id;

@@ -1,6 +1,7 @@
 //! Tests the clients against misbehaving nodes: stubs that open streams but respond late or never.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::StreamExt;

@@ -346,7 +346,7 @@ impl KeepAliveTask {
 
     async fn open(&mut self) -> Result<KeepAliveStream, Status> {
         let endpoint = self.picker.next_endpoint()?;
-        let mut client = self.picker.client(&endpoint)?;
+        let mut client = Client::new(self.picker.channel(&endpoint)?);
         let (requests, rx) = mpsc::channel(STREAM_QUEUE_CAPACITY);
         let responses = client.keep_alive(ReceiverStream::new(rx)).await?.into_inner();
         Ok(KeepAliveStream { endpoint, requests, responses })

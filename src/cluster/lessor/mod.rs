@@ -321,13 +321,5 @@ impl Lessor {
 }
 
 pub fn all_leases(read: &dyn Read) -> io::Result<Vec<Lease>> {
-    let mut all: Vec<Lease> = Vec::new();
-    loop {
-        let page = keyspace::leases(read, all.last().map(|lease| lease.id), limits::LEASE_PAGE_SIZE)?;
-        let is_last = page.len() < limits::LEASE_PAGE_SIZE;
-        all.extend(page);
-        if is_last {
-            return Ok(all);
-        }
-    }
+    keyspace::leases(read, None, usize::MAX)
 }

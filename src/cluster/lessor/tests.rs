@@ -346,7 +346,9 @@ async fn keep_alives_of_ten_thousand_leases_cost_next_to_nothing() {
     let mut deadlines = LeaseDeadlines::default();
     let lease = |id| Lease { id, generation: 1, granted_ttl_s: 60, remaining_ttl_s: 0, ending: false };
     let leases: Vec<Lease> = (1..=10_000).map(lease).collect();
-    leases.iter().for_each(|lease| deadlines.insert(0, lease));
+    for lease in leases.iter() {
+        deadlines.insert(0, lease);
+    }
     let started = Instant::now();
     // Ten minutes, with a keep-alive every 20 s and a check every 250 ms.
     for now_ms in (0..600_000_u64).step_by(250) {

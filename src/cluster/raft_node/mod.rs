@@ -26,9 +26,7 @@ pub const NO_SERVED_VERSION: &str =
 /// Converts the cluster's id to the number that etcd's protocol requires. It is equal on every node, and never 0.
 pub fn numeric_cluster_id(cluster_id: &str) -> u64 {
     let hash = blake3::derive_key("roost 2026 etcd cluster id v1", cluster_id.as_bytes());
-    let mut bytes = [0; 8];
-    bytes.iter_mut().zip(hash).for_each(|(to, from)| *to = from);
-    u64::from_be_bytes(bytes).max(1)
+    u64::from_be_bytes(std::array::from_fn(|index| hash[index])).max(1)
 }
 
 /// The error of a proposal or a linearizable read.

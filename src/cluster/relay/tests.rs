@@ -111,7 +111,9 @@ async fn cluster() -> Vec<TestNode> {
         ..ClusterMember::default()
     };
     let members: Vec<ClusterMember> = nodes.iter().map(member).collect();
-    nodes.iter().for_each(|node| *node.raft.members.lock() = members.clone());
+    for node in nodes.iter() {
+        *node.raft.members.lock() = members.clone();
+    }
     elect(&nodes, 1, 1);
     nodes
 }

@@ -53,7 +53,9 @@ impl MilvusConfig {
     pub fn read(path: &Path, environment: &BTreeMap<String, String>) -> Result<MilvusConfig, ConfigError> {
         let ConfigFiles { files, custom_base, variables, warnings } = ConfigFiles::read(path)?;
         let mut config = MilvusConfig { is_loaded: true, warnings, ..MilvusConfig::default() };
-        files.iter().for_each(|file| config.add_file(file));
+        for file in files.iter() {
+            config.add_file(file);
+        }
         if !config.entries.is_empty() && !config.entries.keys().any(|name| find(name).is_some()) {
             return Err(files::file_error(path, "it has no key of Milvus, such as minio.address".to_owned()));
         }

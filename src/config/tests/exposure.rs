@@ -12,7 +12,9 @@ const CLEARTEXT: &str = "tls: { client: { mode: off }, internal: { mode: off } }
 fn passwords_and_tls_must_be_named_beyond_loopback() {
     let error = load_error(CLUSTER, &[("ROOST_LISTEN_HTTP", "0.0.0.0:9091")], &[]);
     let keys = ["security.authorization_enabled", "tls.client.mode", "tls.internal.mode", "tls.http.mode"];
-    keys.iter().for_each(|key| assert_contains(&error, &[&format!("{key}: must be set because")]));
+    for key in keys.iter() {
+        assert_contains(&error, &[&format!("{key}: must be set because")]);
+    }
     let with_certificate = load_error(&format!("{CLUSTER}tls: {{ certificate: c, key: k }}"), &[], &[]);
     assert_contains(&with_certificate, &["tls.client.mode: must be set", "or allow to accept cleartext"]);
     load(&format!("{CLUSTER}{CLEARTEXT}security: {{ authorization_enabled: false }}"), &[], &[]).unwrap();

@@ -3,7 +3,6 @@
 use std::collections::HashMap;
 use std::io;
 
-use roost_state_machine::limits;
 use roost_state_machine::state::{Event, View};
 
 /// Maps each database and alias to the collection name.
@@ -15,29 +14,14 @@ pub struct AliasCache {
 impl AliasCache {
     pub fn load(view: &View<'_>) -> io::Result<Self> {
         let mut cache = AliasCache::default();
-        let mut after: Option<String> = None;
-        loop {
-            let page = view.databases(after.as_deref(), limits::LIST_PAGE_SIZE)?;
-            let Some(last) = page.last() else { return Ok(cache) };
-            after = Some(last.name.clone());
-            for database in page {
-                cache.load_database(view, database.id, &database.name)?;
-            }
-        }
-    }
-
-    fn load_database(&mut self, view: &View<'_>, id: i64, name: &str) -> io::Result<()> {
-        let mut after: Option<String> = None;
-        loop {
-            let page = view.aliases(id, after.as_deref(), limits::LIST_PAGE_SIZE)?;
-            let Some((last, _)) = page.last() else { return Ok(()) };
-            after = Some(last.clone());
-            for (alias, collection) in page {
+        for database in view.databases(None, usize::MAX)? {
+            for (alias, collection) in view.aliases(database.id, None, usize::MAX)? {
                 if let Some(row) = view.collection_by_id(collection)? {
-                    self.set(name, &alias, &row.name);
+                    cache.set(&database.name, &alias, &row.name);
                 }
             }
         }
+        Ok(cache)
     }
 
     /// Applies an event. Its database or collection may already be deleted; a later event then removes the alias.

@@ -12,8 +12,7 @@ use roost_state_machine::pb::milvus::{
 use roost_state_machine::state::access::{AccessView, ROOT, RestoreRbac, RestoredUser, is_built_in};
 
 use super::groups::{self, custom_groups, to_member};
-use super::roles::all_roles;
-use super::users::{all_users, validate_bcrypt_hash};
+use super::users::validate_bcrypt_hash;
 use super::{RbacManager, SupportedPrivileges, grants, names};
 
 impl RbacManager {
@@ -80,13 +79,13 @@ impl RbacManager {
 
 fn build_backup(view: AccessView<'_>) -> Result<RbacMeta, CallError> {
     let mut meta = RbacMeta { privilege_groups: custom_groups(view)?, ..RbacMeta::default() };
-    for (name, row) in all_roles(view)? {
+    for (name, row) in view.roles(None, usize::MAX)? {
         meta.grants.extend(grants::unconditional_grants(view, &name)?.map(|(key, row)| grants::to_entity(key, row)));
         if !is_built_in(&name) {
             meta.roles.push(RoleEntity { name, description: row.description });
         }
     }
-    for (user, row) in all_users(view)?.into_iter().filter(|(name, _)| name != ROOT) {
+    for (user, row) in view.users(None, usize::MAX)?.into_iter().filter(|(name, _)| name != ROOT) {
         let role = |name| RoleEntity { name, description: String::new() };
         let roles = view.user_roles(&user)?.into_iter().map(role).collect();
         meta.users.push(UserInfo { user, password: row.password_hash, roles });

@@ -3,7 +3,6 @@
 use roost_cluster::call_error::CallError;
 use roost_cluster::rpc::handler::CallContext;
 use roost_state_machine::error::Rejection;
-use roost_state_machine::limits;
 use roost_state_machine::pb::common::ErrorCode;
 use roost_state_machine::pb::milvus::{
     AlterRoleRequest, CreateRoleRequest, DropRoleRequest, OperateUserRoleRequest, OperateUserRoleType, RoleEntity,
@@ -82,7 +81,7 @@ impl RbacManager {
         let read = move |view: AccessView<'_>| {
             let rows = match name {
                 Some(name) => view.role(&name)?.into_iter().map(|row| (name.clone(), row)).collect(),
-                None => all_roles(view)?,
+                None => view.roles(None, usize::MAX)?,
             };
             let to_result = |(name, row): (String, store::Role)| {
                 let users = if with_users { view.role_users(&name)? } else { Vec::new() };
@@ -93,18 +92,6 @@ impl RbacManager {
         };
         let results = self.read(&request.call, read).await?;
         Ok(SelectRoleResponse { status: Some(common::Status::default()), results })
-    }
-}
-
-/// All roles, ordered by name.
-pub(super) fn all_roles(view: AccessView<'_>) -> Result<Vec<(String, store::Role)>, CallError> {
-    let mut all: Vec<(String, store::Role)> = Vec::new();
-    loop {
-        let page = view.roles(all.last().map(|(name, _)| name), limits::LIST_PAGE_SIZE)?;
-        if page.is_empty() {
-            return Ok(all);
-        }
-        all.extend(page);
     }
 }
 

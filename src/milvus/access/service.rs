@@ -24,7 +24,6 @@ use super::explain::{MatchingGrant, explain};
 use super::grants::{api_name, stored_name};
 use super::policy::Permission;
 use super::privilege::Privilege;
-use super::roles::all_roles;
 use super::{PolicyCache, RbacManager};
 
 #[derive(Clone)]
@@ -57,7 +56,7 @@ impl GrantService {
     async fn list(&self, call: &Call, role: String) -> Result<ListGrantsResponse, CallError> {
         let read = move |view: AccessView<'_>| {
             let roles =
-                if role.is_empty() { all_roles(view)?.into_iter().map(|(name, _)| name).collect() } else { vec![role] };
+                if role.is_empty() { view.roles(None, usize::MAX)?.into_iter().map(|(name, _)| name).collect() } else { vec![role] };
             let mut grants = Vec::new();
             for role in roles {
                 let rows = view.role_grants(&role)?.into_iter();

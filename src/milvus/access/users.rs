@@ -159,7 +159,7 @@ impl RbacManager {
         &self,
         request: &CallContext<ListCredUsersRequest>,
     ) -> Result<ListCredUsersResponse, CallError> {
-        let read = |view: AccessView<'_>| Ok(all_users(view)?.into_iter().map(|(name, _)| name).collect());
+        let read = |view: AccessView<'_>| Ok(view.users(None, usize::MAX)?.into_iter().map(|(name, _)| name).collect());
         let usernames = self.read(&request.call, read).await?;
         Ok(ListCredUsersResponse { status: Some(common::Status::default()), usernames })
     }
@@ -187,7 +187,7 @@ impl RbacManager {
         let read = move |view: AccessView<'_>| {
             let rows = match name {
                 Some(name) => view.user(&name)?.into_iter().map(|row| (name.clone(), row)).collect(),
-                None => all_users(view)?,
+                None => view.users(None, usize::MAX)?,
             };
             rows.into_iter().map(|(name, row)| user_result(view, name, row, with_roles)).collect()
         };
@@ -225,18 +225,6 @@ fn user_result(
         }
     }
     Ok(UserResult { user: Some(UserEntity { name }), roles, description: row.description })
-}
-
-/// All users, ordered by name.
-pub(super) fn all_users(view: AccessView<'_>) -> Result<Vec<(String, store::User)>, CallError> {
-    let mut all: Vec<(String, store::User)> = Vec::new();
-    loop {
-        let page = view.users(all.last().map(|(name, _)| name), limits::LIST_PAGE_SIZE)?;
-        if page.is_empty() {
-            return Ok(all);
-        }
-        all.extend(page);
-    }
 }
 
 /// Rejects anything but a bcrypt hash of an allowed cost. An invalid hash would lock the user out, and a hash of

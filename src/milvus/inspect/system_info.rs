@@ -226,24 +226,19 @@ impl SystemInfo {
     }
 
     pub async fn time_tick_channel(&self) -> Result<StringResponse, CallError> {
-        Ok(StringResponse {
-            status: Some(common::Status::default()),
-            value: format!("{}-{TIME_TICK_CHANNEL}", self.cluster.name),
-        })
+        Ok(self.channel_name(TIME_TICK_CHANNEL))
     }
 
     pub async fn statistics_channel(&self) -> Result<StringResponse, CallError> {
-        Ok(StringResponse {
-            status: Some(common::Status::default()),
-            value: format!("{}-{STATISTICS_CHANNEL}", self.cluster.name),
-        })
+        Ok(self.channel_name(STATISTICS_CHANNEL))
     }
 
     pub async fn segment_info_channel(&self) -> Result<StringResponse, CallError> {
-        Ok(StringResponse {
-            status: Some(common::Status::default()),
-            value: format!("{}-{SEGMENT_INFO_CHANNEL}", self.cluster.name),
-        })
+        Ok(self.channel_name(SEGMENT_INFO_CHANNEL))
+    }
+
+    fn channel_name(&self, suffix: &str) -> StringResponse {
+        StringResponse { status: Some(common::Status::default()), value: format!("{}-{suffix}", self.cluster.name) }
     }
 
     /// Rejects a time tick, which proxies sent before there was a streaming service. No such proxy can register here.

@@ -268,10 +268,6 @@ fn needs_coordinator(version: &str) -> bool {
     parse_version(version).is_none_or(|version| version >= MIXCOORD_VERSION_MIN)
 }
 
-pub(super) fn put_if_missing(request: PutRequest) -> TxnRequest {
-    put_if_unchanged(request, None)
-}
-
 pub(super) fn put_if_unchanged(request: PutRequest, row: Option<&KeyValue>) -> TxnRequest {
     TxnRequest {
         compare: vec![compare_revision(request.key.clone(), row)],

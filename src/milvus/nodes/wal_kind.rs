@@ -19,7 +19,7 @@ use roost_state_machine::state::engine::tables::CHECKPOINTS;
 use roost_state_machine::state::keyspace::{self, RunTxn};
 use roost_state_machine::state::streaming::pchannel::recovery_checkpoint;
 
-use super::publish::put_if_missing;
+use super::publish::put_if_unchanged;
 
 /// Number of vchannel checkpoints that are sampled to determine the WAL kind.
 const CHECKPOINT_SAMPLE_SIZE: usize = 64;
@@ -96,7 +96,7 @@ pub(super) fn pin_command(read: &dyn Read, root: &str) -> io::Result<Option<RunT
     }
     let kinds: Vec<String> = kinds_in_use(read, root)?.into_keys().collect();
     let [kind] = kinds.as_slice() else { return Ok(None) };
-    let txn = put_if_missing(PutRequest { key, value: kind.clone().into_bytes(), ..PutRequest::default() });
+    let txn = put_if_unchanged(PutRequest { key, value: kind.clone().into_bytes(), ..PutRequest::default() }, None);
     Ok(Some(RunTxn { request: txn.encode_to_vec() }))
 }
 

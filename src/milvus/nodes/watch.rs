@@ -102,7 +102,8 @@ impl Watcher {
             });
             let changes = task.await.map_err(|error| read_error(io::Error::other(error)))?.map_err(read_error)?;
             if !self.started || changes.revision != self.after {
-                (self.started, self.after) = (true, changes.revision);
+                self.started = true;
+                self.after = changes.revision;
                 let gone = |(server_id, role): (i64, _)| Gone { server_id, role: i32::from(role) };
                 return Ok(Some(WatchResponse {
                     revision: changes.revision,

@@ -10,7 +10,6 @@ use std::time::Instant;
 use parking_lot::Mutex;
 use roost_cluster::raft_node::{RaftNode, StateChange};
 use roost_platform::process::shutdown::Shutdown;
-use roost_state_machine::limits::LIST_PAGE_SIZE;
 use roost_state_machine::state::Event;
 use roost_state_machine::state::access::AccessEvent;
 
@@ -120,24 +119,9 @@ impl NameHistory {
 /// Returns the names of all databases and of all users.
 fn read_names(raft: &dyn RaftNode) -> io::Result<(BTreeSet<String>, BTreeSet<String>)> {
     let view = raft.view()?;
-    let mut databases = BTreeSet::new();
-    let mut users = BTreeSet::new();
-    loop {
-        let page = view.databases(databases.last().map(String::as_str), LIST_PAGE_SIZE)?;
-        let is_last = page.len() < LIST_PAGE_SIZE;
-        databases.extend(page.into_iter().map(|database| database.name));
-        if is_last {
-            break;
-        }
-    }
-    loop {
-        let page = view.access().users(users.last(), LIST_PAGE_SIZE)?;
-        let is_last = page.len() < LIST_PAGE_SIZE;
-        users.extend(page.into_iter().map(|(name, _)| name));
-        if is_last {
-            return Ok((databases, users));
-        }
-    }
+    let databases = view.databases(None, usize::MAX)?.into_iter().map(|database| database.name);
+    let users = view.access().users(None, usize::MAX)?.into_iter().map(|(name, _)| name);
+    Ok((databases.collect(), users.collect()))
 }
 
 fn is_user_dropped(raft: &dyn RaftNode, user: &str) -> bool {

@@ -8,7 +8,6 @@ use roost_cluster::metastore::Metastore;
 use roost_cluster::raft_node::RaftNode;
 use roost_cluster::rpc::handler::CallContext;
 use roost_config::QuotaConfig;
-use roost_state_machine::limits::LIST_PAGE_SIZE;
 use roost_state_machine::pb::common;
 use roost_state_machine::pb::internal::{GetQuotaMetricsRequest, GetQuotaMetricsResponse};
 use roost_state_machine::state::{self, View};
@@ -125,29 +124,17 @@ impl QuotaReporter {
         let scan = self.metastore.list(&request.call, move |view| {
             let mut counts = cluster_counts(view, &limits, max_users, max_roles)?;
             let mut denials = Vec::new();
-            let mut after: Option<String> = None;
-            loop {
-                let page = view.databases(after.as_deref(), LIST_PAGE_SIZE)?;
-                after = page.last().map(|database| database.name.clone());
-                for database in &page {
-                    let used = view.collection_count(database.id)?;
-                    // With a limit that is not a number, no collection can be created.
-                    let limit = state::max_collections(database, &limits).unwrap_or(0);
-                    let limit = u64::try_from(limit.max(0)).unwrap_or(u64::MAX);
-                    counts.push(ObjectCount {
-                        what: "collections".into(),
-                        database: database.name.clone(),
-                        used,
-                        limit,
-                    });
-                    let mut db_denials = deny::database_denials(&database.properties);
-                    db_denials.extend(full_databases.contains(&database.id).then_some(DISK_QUOTA_DENIAL));
-                    denials.extend(db_denials.iter().map(|denial| DenialInfo::new(denial, &database.name)));
-                }
-                if page.len() < LIST_PAGE_SIZE {
-                    return Ok((counts, denials));
-                }
+            for database in view.databases(None, usize::MAX)? {
+                let used = view.collection_count(database.id)?;
+                // With a limit that is not a number, no collection can be created.
+                let limit = state::max_collections(&database, &limits).unwrap_or(0);
+                let limit = u64::try_from(limit.max(0)).unwrap_or(u64::MAX);
+                counts.push(ObjectCount { what: "collections".into(), database: database.name.clone(), used, limit });
+                let mut db_denials = deny::database_denials(&database.properties);
+                db_denials.extend(full_databases.contains(&database.id).then_some(DISK_QUOTA_DENIAL));
+                denials.extend(db_denials.iter().map(|denial| DenialInfo::new(denial, &database.name)));
             }
+            Ok((counts, denials))
         });
         let (counts, denials) = scan.await?;
         report.counts = counts;

@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use roost_config::QuotaConfig;
-use roost_state_machine::limits::LIST_PAGE_SIZE;
 use roost_state_machine::pb::internal::{Rate, RateType};
 use roost_state_machine::pb::proxy::{Limiter, LimiterNode};
 use roost_state_machine::pb::store;
@@ -81,49 +80,31 @@ pub(super) fn read_up_to(most: usize, view: &View<'_>, quota: &QuotaConfig) -> i
     let has_partition_rates = RATE_TYPES.iter().any(|kind| rate_limit(quota, *kind, RateScope::Partition).is_some());
     let mut catalog = CatalogLimits::new();
     let mut nodes = 0_usize;
-    let mut after: Option<String> = None;
-    loop {
-        let page = view.databases(after.as_deref(), LIST_PAGE_SIZE)?;
-        after = page.last().map(|database| database.name.clone());
-        for database in &page {
-            let denials = deny::database_denials(&database.properties);
-            let mut limits = DatabaseLimits { denials, collections: BTreeMap::new() };
-            let mut last: Option<i64> = None;
-            while nodes <= most {
-                let ids = view.collection_ids(database.id, last, LIST_PAGE_SIZE)?;
-                last = ids.last().copied();
-                for id in &ids {
-                    let Some(row) = view.collection_by_id(*id)? else { continue };
-                    let partitions = if has_partition_rates { view.partitions(*id)? } else { Vec::new() };
-                    nodes += 1 + partitions.len();
-                    if nodes > most {
-                        tracing::warn!(most, "too many collections: some limits are not sent to proxies");
-                        break;
-                    }
-                    let partitions = partitions.into_iter().map(|partition| partition.id).collect();
-                    let rates = overrides(&row.properties);
-                    let min_rates = min_rates(&row.properties);
-                    limits.collections.insert(*id, CollectionLimits { rates, min_rates, partitions });
-                }
-                if ids.len() < LIST_PAGE_SIZE {
-                    break;
-                }
+    for database in view.databases(None, usize::MAX)? {
+        let denials = deny::database_denials(&database.properties);
+        let mut limits = DatabaseLimits { denials, collections: BTreeMap::new() };
+        let ids = if nodes <= most { view.collection_ids(database.id, None, usize::MAX)? } else { Vec::new() };
+        for id in ids {
+            let Some(row) = view.collection_by_id(id)? else { continue };
+            let partitions = if has_partition_rates { view.partitions(id)? } else { Vec::new() };
+            nodes += 1 + partitions.len();
+            if nodes > most {
+                tracing::warn!(most, "too many collections: some limits are not sent to proxies");
+                break;
             }
-            catalog.insert(database.id, limits);
+            let partitions = partitions.into_iter().map(|partition| partition.id).collect();
+            let rates = overrides(&row.properties);
+            let min_rates = parse_rates(&row.properties, &MIN_RATE_PROPERTIES);
+            limits.collections.insert(id, CollectionLimits { rates, min_rates, partitions });
         }
-        if page.len() < LIST_PAGE_SIZE {
-            return Ok(catalog);
-        }
+        catalog.insert(database.id, limits);
     }
+    Ok(catalog)
 }
 
 /// Returns the rates that a collection's properties set. Invalid values are ignored.
 pub fn overrides(properties: &[store::Property]) -> BTreeMap<RateType, f64> {
     parse_rates(properties, &MAX_RATE_PROPERTIES)
-}
-
-fn min_rates(properties: &[store::Property]) -> BTreeMap<RateType, f64> {
-    parse_rates(properties, &MIN_RATE_PROPERTIES)
 }
 
 fn parse_rates(properties: &[store::Property], keys: &[(RateType, &str, f64)]) -> BTreeMap<RateType, f64> {

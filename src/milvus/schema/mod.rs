@@ -127,7 +127,9 @@ pub fn validate_create(
     schema.fields.iter().try_for_each(|field| fields::check(field, &schema.name, limits))?;
     schema.struct_array_fields.iter_mut().try_for_each(|parent| structs::check(parent, &schema.name, limits))?;
     schema.struct_array_fields.iter().try_for_each(|parent| names::check_name_len("field", &parent.name, limits))?;
-    schema.struct_array_fields.iter_mut().for_each(structs::qualify_names);
+    for parent in &mut schema.struct_array_fields {
+        structs::qualify_names(parent);
+    }
     names::check_no_duplicates(&schema)?;
     fields::check_skip_load(&schema)?;
     if dialect.is_v3() {

@@ -44,12 +44,16 @@ fn assign_ids(schema: &mut CollectionSchema) {
         field.field_id = ids.next().unwrap_or_default();
         field.state = FieldState::FieldCreated.into();
     };
-    schema.fields.iter_mut().for_each(&mut assign);
+    for field in &mut schema.fields {
+assign(field);
+}
     for parent in &mut schema.struct_array_fields {
         let mut placeholder = FieldSchema::default();
         assign(&mut placeholder);
         parent.field_id = placeholder.field_id;
-        parent.fields.iter_mut().for_each(&mut assign);
+        for field in &mut parent.fields {
+assign(field);
+}
     }
     let id_of = |name: &String| schema.fields.iter().find(|field| field.name == *name).map(|field| field.field_id);
     for (function, id) in schema.functions.iter_mut().zip(FIRST_USER_ID..) {

@@ -113,10 +113,14 @@ mod tests {
         for (count, spills) in [(1000, false), (50_000, true)] {
             let dir = tempfile::tempdir().unwrap();
             let mut checklist = FileChecklist::new(dir.path().to_owned());
-            (0..count).for_each(|file| checklist.add_expected(&file.to_string()).unwrap());
+            for file in 0..count {
+                checklist.add_expected(&file.to_string()).unwrap();
+            }
             // The last hundred files are listed and queried, but not expected.
             let all = || 0..count + 100;
-            all().rev().filter(|file| file % 97 != 0).for_each(|file| checklist.add_listed(&file.to_string()).unwrap());
+            for file in all().rev().filter(|file| file % 97 != 0) {
+                checklist.add_listed(&file.to_string()).unwrap();
+            }
             all().for_each(|file: i64| checklist.query(&file.to_string(), file).unwrap());
             let mut tags = Vec::new();
             let missing = checklist.missing(|tag| tags.push(tag)).unwrap();

@@ -304,7 +304,9 @@ impl MockBucket {
             ("POST", _) => {
                 let body = String::from_utf8(request.body).unwrap();
                 let keys: Vec<_> = body.split("<Object>").filter_map(|entry| element(entry, "Key")).collect();
-                keys.iter().for_each(|key| drop(files.remove(&**key)));
+                for key in keys.iter() {
+                    files.remove(&**key);
+                }
                 let deleted: String = keys.iter().map(|key| format!("<Deleted><Key>{key}</Key></Deleted>")).collect();
                 (200, format!("<DeleteResult>{deleted}</DeleteResult>").into())
             }

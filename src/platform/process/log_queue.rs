@@ -87,7 +87,9 @@ mod tests {
         let queue = LogQueue::start(writer).unwrap();
         let line = |number: usize| format!("{number:1023}\n");
         let kept = QUEUE_BYTES_MAX / line(0).len();
-        (0..3 * kept).for_each(|number| queue.push(line(number).as_bytes()));
+        for number in 0..3 * kept {
+            queue.push(line(number).as_bytes());
+        }
         assert!(queue.state.lock().dropped_lines > 0);
         let numbers = BufReader::new(reader).lines().map(|line| line.unwrap().trim().parse::<usize>().unwrap());
         assert!(numbers.take(kept).eq(0..kept));

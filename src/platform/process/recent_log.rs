@@ -67,7 +67,9 @@ mod tests {
     #[test]
     fn only_the_newest_lines_and_their_beginnings_are_kept() {
         let mut ring = Ring(VecDeque::new());
-        (0..LINES_MAX).for_each(|number| ring.push(number.to_string().as_bytes()));
+        for number in 0..LINES_MAX {
+            ring.push(number.to_string().as_bytes());
+        }
         ring.push(&[b'x'; 2 * LINE_BYTES_MAX]);
         assert_eq!((ring.0.len(), ring.0[0].as_slice()), (LINES_MAX, b"1".as_slice()));
         assert_eq!(ring.0[LINES_MAX - 1].len(), LINE_BYTES_MAX);

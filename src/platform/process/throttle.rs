@@ -31,7 +31,8 @@ impl<K: Eq + Hash> LogThrottle<K> {
     pub fn allow(&self, key: K, now: Instant) -> Option<u64> {
         let mut counts = self.counts.lock();
         if now.saturating_duration_since(counts.since) >= self.period {
-            (counts.since, counts.written) = (now, 0);
+            counts.since = now;
+            counts.written = 0;
             counts.by_key.clear();
         }
         if counts.written >= self.total || counts.by_key.get(&key).is_some_and(|count| *count >= self.per_key) {

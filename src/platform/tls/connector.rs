@@ -92,7 +92,9 @@ impl Connector {
     }
 
     pub(super) fn set_required(&self, is_required: bool) {
-        self.0.iter().for_each(|client| client.is_required.store(is_required, Ordering::Relaxed));
+        if let Some(client) = &self.0 {
+            client.is_required.store(is_required, Ordering::Relaxed);
+        }
     }
 
     pub fn is_plain(&self) -> bool {

@@ -64,7 +64,9 @@ pub struct TlsLink {
 impl TlsLink {
     /// Switches between the modes `require` and `prefer`, for new connections.
     pub fn set_required(&self, is_required: bool) {
-        self.acceptor.iter().for_each(|acceptor| acceptor.set_required(is_required));
+        if let Some(acceptor) = &self.acceptor {
+            acceptor.set_required(is_required);
+        }
         self.connector.set_required(is_required);
     }
 }
@@ -142,7 +144,7 @@ impl TlsLinks {
         let mut was_valid = true;
         loop {
             let result = connector.check_own(&own_peer_address).and_then(|()| Ok(acceptor.check_own_certificate()?));
-            if let (true, Err(error)) = (was_valid, &result) {
+            if was_valid && let Err(error) = &result {
                 tracing::warn!(%error, "the other nodes will refuse this node's certificate in new connections");
             }
             was_valid = result.is_ok();
@@ -161,8 +163,12 @@ struct LoadedFiles {
 
 impl LoadedFiles {
     fn refresh(&self) {
-        self.ca_bundles.values().for_each(|ca_bundle| ca_bundle.refresh());
-        self.identities.values().for_each(|identity| identity.refresh());
+        for ca_bundle in self.ca_bundles.values() {
+            ca_bundle.refresh();
+        }
+        for identity in self.identities.values() {
+            identity.refresh();
+        }
     }
 
     /// Expiry times by setting: of a chain's first certificate to expire, and of the CA that issued this node's chain.

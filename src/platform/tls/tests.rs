@@ -54,7 +54,9 @@ impl CertDir {
 
     fn write(&self, name: &str, bytes: impl AsRef<[u8]>) {
         fs::write(self.path(name), bytes).unwrap();
-        self.1.borrow().iter().for_each(|links| links.files.refresh());
+        for links in self.1.borrow().iter() {
+            links.files.refresh();
+        }
     }
 
     fn settings(&self, mode: TlsMode) -> TlsConfig {

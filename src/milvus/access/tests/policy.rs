@@ -260,7 +260,9 @@ fn expand_group<'a>(name: &'a str, groups: &'a GroupMembers, members: &mut BTree
     }
     let built_in = BuiltInGroup::from_name(name).map(|group| group.privileges()).unwrap_or_default();
     let custom = groups.get(name).into_iter().flatten().map(String::as_str);
-    built_in.into_iter().chain(custom).for_each(|member| expand_group(member, groups, members));
+    for member in built_in.into_iter().chain(custom) {
+        expand_group(member, groups, members);
+    }
 }
 
 fn pick(names: &'static [&'static str]) -> impl Strategy<Value = &'static str> {

@@ -19,7 +19,6 @@ pub use tracker::DiskUsageTracker;
 pub use usage::DiskQuotaUsage;
 
 use roost_config::{QuotaConfig, WriteProtections};
-use roost_state_machine::limits::LIST_PAGE_SIZE;
 use roost_state_machine::pb::store;
 use roost_state_machine::state::View;
 use roost_state_machine::state::engine::tables::SEGMENT_TOTALS;
@@ -115,24 +114,10 @@ pub fn remaining_disk_quota(
     let database_quota = database_quota(protections, &database.properties);
     if cluster_quota.is_finite() || database_quota.is_finite() {
         let all = view.segments().all_totals()?;
-        let db_collections = collections_in(&view, collection.database_id)?;
+        let db_collections = BTreeSet::from_iter(view.collection_ids(collection.database_id, None, usize::MAX)?);
         let in_database = all.iter().filter(|((collection, _), _)| db_collections.contains(collection));
         min_free = min_free.min(free(database_quota, total_bytes(in_database.map(|(_, row)| row))));
         min_free = min_free.min(free(cluster_quota, total_bytes(all.iter().map(|(_, row)| row))));
     }
     Ok(min_free.is_finite().then_some(min_free as u64))
-}
-
-fn collections_in(view: &View<'_>, database_id: i64) -> io::Result<BTreeSet<i64>> {
-    let mut ids = BTreeSet::new();
-    let mut after = None;
-    loop {
-        let page = view.collection_ids(database_id, after, LIST_PAGE_SIZE)?;
-        after = page.last().copied();
-        let is_last = page.len() < LIST_PAGE_SIZE;
-        ids.extend(page);
-        if is_last {
-            return Ok(ids);
-        }
-    }
 }

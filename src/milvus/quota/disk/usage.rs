@@ -6,7 +6,6 @@ use std::io;
 
 use roost_config::WriteProtections;
 use roost_raft::kv::Read;
-use roost_state_machine::limits::LIST_PAGE_SIZE;
 use roost_state_machine::pb::store;
 use roost_state_machine::state::engine::tables::SEGMENT_TOTALS;
 use roost_state_machine::state::{Event, View};
@@ -81,16 +80,8 @@ impl DiskQuotaUsage {
     pub fn read(read: &dyn Read, protections: &WriteProtections) -> io::Result<Self> {
         let view = View::new(read);
         let mut usage = DiskQuotaUsage::default();
-        let mut after: Option<String> = None;
-        loop {
-            let page = view.databases(after.as_deref(), LIST_PAGE_SIZE)?;
-            after = page.last().map(|database| database.name.clone());
-            for row in &page {
-                usage.set_database(row.id, Some(row), protections);
-            }
-            if page.len() < LIST_PAGE_SIZE {
-                break;
-            }
+        for row in view.databases(None, usize::MAX)? {
+            usage.set_database(row.id, Some(&row), protections);
         }
         let totals = view.segments().all_totals()?;
         for partitions in totals.chunk_by(|((a, _), _), ((b, _), _)| a == b) {

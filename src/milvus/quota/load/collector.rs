@@ -201,7 +201,8 @@ impl NodeState {
         match result {
             Ok(metrics) => {
                 self.metrics = Some(metrics);
-                (self.missed_rounds, self.error) = (0, None);
+                self.missed_rounds = 0;
+                self.error = None;
             }
             Err(error) => {
                 self.missed_rounds = self.missed_rounds.saturating_add(1);

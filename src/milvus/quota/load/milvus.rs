@@ -10,27 +10,21 @@ use super::{BufferedDeletes, NodeMetrics};
 
 pub const SYSTEM_INFO_REQUEST: &str = "{\"metric_type\":\"system_info\"}";
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
 struct SystemInfo {
-    #[serde(default)]
     has_error: bool,
-    #[serde(default)]
     error_reason: String,
-    #[serde(default)]
     hardware_infos: Hardware,
-    #[serde(default)]
     quota_metrics: Option<QuotaMetrics>,
 }
 
 #[derive(Clone, Copy, Debug, Default, Deserialize)]
+#[serde(default)]
 struct Hardware {
-    #[serde(default)]
     memory: u64,
-    #[serde(default)]
     memory_usage: u64,
-    #[serde(default)]
     cpu_core_count: u64,
-    #[serde(default)]
     cpu_core_usage: f64,
 }
 

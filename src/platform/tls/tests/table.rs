@@ -230,7 +230,9 @@ fn no_byte_of_a_certificate_can_be_changed_even_where_the_normal_form_omits_it()
             let overflowing_length = [[0x88].as_slice(), &[0xff; 8]].concat();
             for change in [vec![byte ^ 1], vec![byte ^ 0x80], overflowing_length] {
                 let mut changed = original.clone();
-                changed[at..].iter_mut().zip(change).for_each(|(old, new)| *old = new);
+                for (old, new) in changed[at..].iter_mut().zip(change) {
+                    *old = new;
+                }
                 assert!(changed == original || !is_accepted(&changed), "{recipe}: byte {at}");
             }
         }

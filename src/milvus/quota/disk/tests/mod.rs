@@ -104,7 +104,9 @@ fn apply(raft: &SoloRaftNode, change: &Change) {
             }
             Change::Collection { id, database, properties } => {
                 let old = COLLECTIONS.get(txn, &id).unwrap();
-                old.iter().for_each(|old| DATABASE_COLLECTIONS.delete(txn, &(old.database_id, id)));
+                if let Some(old) = &old {
+                    DATABASE_COLLECTIONS.delete(txn, &(old.database_id, id));
+                }
                 let name = format!("c{id}");
                 let properties = to_properties(&properties);
                 let row = store::Collection { id, database_id: database, properties, ..store::Collection::default() };
@@ -186,7 +188,9 @@ fn a_scope_is_full_from_its_quota_on() {
     let denied_paths = |disk: &str, changes: &[Change]| {
         let raft = fixture();
         let quota = settings(disk);
-        changes.iter().for_each(|change| apply(&raft, change));
+        for change in changes.iter() {
+            apply(&raft, change);
+        }
         let full = usage(&raft, &quota).full().clone();
         let found = denied_paths(&build(&raft, &quota, &WriteLimits::new(BTreeMap::new(), full)));
         found.into_iter().map(|(path, reason)| (path, reason == "disk quota exceeded")).collect::<Vec<_>>()

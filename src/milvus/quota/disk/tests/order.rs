@@ -80,10 +80,14 @@ proptest! {
         let mut changes = raft.changes();
         let mut kept = DiskQuotaUsage::default();
         for batch in &batches {
-            batch.iter().for_each(|change| apply(&raft, change));
+            for change in batch.iter() {
+                apply(&raft, change);
+            }
             let mut stale = StaleScopes::default();
             while let Some(raft_node::StateChange::Events(events)) = changes.try_next() {
-                events.iter().for_each(|event| stale.record(event));
+                for event in events.iter() {
+                    stale.record(event);
+                }
             }
             kept.update(raft.view().unwrap().as_ref(), &stale, &quota.protections).unwrap();
         }
