@@ -1,4 +1,4 @@
-//! The leader task that makes restored collections writable again. See `state/catalog/collection/reopen.rs`.
+//! The leader task that makes restored collections writable again. See `state/cluster/backup/reopen.rs`.
 
 use std::io;
 use std::time::{Duration, Instant};

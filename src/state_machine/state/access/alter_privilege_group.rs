@@ -10,12 +10,11 @@ use super::names::check_name;
 use super::{group, role};
 use crate::error::Rejection;
 use crate::pb::store;
-use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::limits::MAX_GROUP_PRIVILEGES;
 use crate::state::engine::reply::AccessChanged;
 use crate::state::engine::tables::PRIVILEGE_GROUPS;
 use crate::state::streaming::broadcast::outbox;
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AlterPrivilegeGroup {

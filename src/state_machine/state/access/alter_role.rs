@@ -8,11 +8,10 @@ use super::names::is_built_in;
 use super::role;
 use super::user::check_description;
 use crate::error::Rejection;
-use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::reply::AccessChanged;
 use crate::state::engine::tables::ROLES;
 use crate::state::streaming::broadcast::outbox;
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AlterRole {

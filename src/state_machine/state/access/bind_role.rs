@@ -9,11 +9,10 @@ use super::names::check_name;
 use super::role;
 use super::shift::ShiftCache;
 use crate::error::Rejection;
-use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::reply::AccessChanged;
 use crate::state::engine::tables::{USER_ROLES, USERS};
 use crate::state::streaming::broadcast::outbox;
-use crate::state::{Apply, Event, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 
 /// Grants a role to a user or revokes it. Succeeds if nothing changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

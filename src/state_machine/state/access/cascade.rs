@@ -11,8 +11,7 @@ use super::grant_key::{GrantKey, ObjectType};
 use super::shift::{self, GrantStatus, ObjectName, ShiftCache, sweep_pending_error};
 use super::{grant_rows, origin, role, totals};
 use crate::pb::store;
-use crate::state::Event;
-use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::{ApplyError, CommandContext, Event};
 use crate::state::engine::limits::{BINDING_BATCH, GRANT_BATCH, MAX_GRANT_SHIFTS, MAX_GRANT_SOURCES, test_scaled};
 use crate::state::engine::table::KeyName;
 use crate::state::engine::tables::{GRANTS, OBJECT_GRANTS, ROLE_USERS, ROLES};
@@ -90,7 +89,7 @@ fn stored_grants(
     let mut grants = Vec::with_capacity(page.len());
     for ((_, key), _) in page {
         if shift::is_on_collection(&key) {
-            let row = GRANTS.get(ctx.txn, &key)?.ok_or_else(|| GRANTS.missing(&key))?;
+            let row = GRANTS.require(ctx.txn, &key)?;
             let status = shifts.status(ctx.txn, &key, &row)?;
             grants.push((key, row, status));
         }

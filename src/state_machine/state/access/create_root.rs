@@ -7,10 +7,9 @@ use serde::{Deserialize, Serialize};
 use super::grant::Grant;
 use super::names::ROOT;
 use super::{grant, grant_rows, role, user};
-use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::reply::AccessChanged;
 use crate::state::engine::tables::USERS;
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CreateRoot {

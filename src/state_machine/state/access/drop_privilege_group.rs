@@ -6,12 +6,11 @@ use serde::{Deserialize, Serialize};
 
 use super::{grant_rows, group, role};
 use crate::error::Rejection;
-use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::limits::{MAX_PRIVILEGE_GROUPS, test_scaled};
 use crate::state::engine::reply::AccessChanged;
 use crate::state::engine::tables::PRIVILEGE_GROUPS;
 use crate::state::streaming::broadcast::outbox;
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Deletes a group. Succeeds if the group is missing; fails if a role was granted it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -7,11 +7,10 @@ use serde::{Deserialize, Serialize};
 use super::names::is_built_in;
 use super::{cascade, role, totals};
 use crate::error::Rejection;
-use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::reply::AccessChanged;
 use crate::state::engine::tables::ROLES;
 use crate::state::streaming::broadcast::outbox;
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DropRole {

@@ -9,12 +9,11 @@ use super::names::ROOT;
 use super::view::AccessView;
 use super::{role, totals};
 use crate::error::Rejection;
-use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::reply::AccessChanged;
 use crate::state::engine::table::KeyName;
 use crate::state::engine::tables::{USER_ROLES, USERS};
 use crate::state::streaming::broadcast::outbox;
-use crate::state::{Apply, Event, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 
 /// Deletes a user. Succeeds if the user is missing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

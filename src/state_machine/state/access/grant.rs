@@ -10,11 +10,10 @@ use super::shift::ShiftCache;
 use super::{grant_rows, group, origin, role, totals};
 use crate::error::Rejection;
 use crate::pb::store;
-use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::limits::MAX_GRANTS;
 use crate::state::engine::reply::AccessChanged;
 use crate::state::streaming::broadcast::outbox;
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Adds a grant. An existing grant keeps its grantor and condition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

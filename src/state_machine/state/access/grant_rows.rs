@@ -11,8 +11,7 @@ use super::names::ANY;
 use super::shift::{GrantStatus, ShiftCache, sweep_pending_error};
 use super::totals;
 use crate::pb::store;
-use crate::state::Event;
-use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::{ApplyError, CommandContext, Event};
 use crate::state::engine::limits::{GRANT_BATCH, test_scaled};
 use crate::state::engine::table::KeyName;
 use crate::state::engine::tables::{GRANTS, GROUP_GRANTS, OBJECT_GRANTS, ROLES};
@@ -53,7 +52,7 @@ fn insert(ctx: &mut CommandContext<'_, '_>, key: &GrantKey, mut row: store::Gran
         row.written = totals.shifts;
         Some(())
     })?;
-    let mut role = ROLES.get(ctx.txn, &key.role)?.ok_or_else(|| ROLES.missing(&key.role))?;
+    let mut role = ROLES.require(ctx.txn, &key.role)?;
     role.grants = role.grants.checked_add(1).ok_or_else(|| ROLES.corrupt(&ROLES.key(&key.role), "too many grants"))?;
     ROLES.put(ctx.txn, &key.role, &role);
     if key.object != ANY {
@@ -81,7 +80,7 @@ pub(super) fn remove(
         GROUP_GRANTS.delete(ctx.txn, &group_index_key(key));
     }
     if *status != GrantStatus::RoleDropped {
-        let mut role = ROLES.get(ctx.txn, &key.role)?.ok_or_else(|| ROLES.missing(&key.role))?;
+        let mut role = ROLES.require(ctx.txn, &key.role)?;
         role.grants = role.grants.checked_sub(1).ok_or_else(|| GRANTS.missing(key))?;
         ROLES.put(ctx.txn, &key.role, &role);
     }
@@ -114,7 +113,7 @@ pub(super) fn find_role_with_group(read: &dyn Read, group: &str) -> Result<Optio
     let page = GROUP_GRANTS.page(read, &KeyName::from(group.to_owned()), None, test_scaled(GRANT_BATCH))?;
     let is_full = page.len() == test_scaled(GRANT_BATCH);
     for ((_, key), _) in page {
-        let row = GRANTS.get(read, &key)?.ok_or_else(|| GRANTS.missing(&key))?;
+        let row = GRANTS.require(read, &key)?;
         if !shifts.status(read, &key, &row)?.is_deleted() {
             return Ok(Some(key.role));
         }

@@ -9,8 +9,7 @@ use super::event::AccessEvent;
 use super::names::check_name;
 use crate::error::Rejection;
 use crate::pb::store;
-use crate::state::Event;
-use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::{ApplyError, CommandContext, Event};
 use crate::state::engine::limits::{MAX_PRIVILEGE_GROUPS, test_scaled};
 use crate::state::engine::tables::PRIVILEGE_GROUPS;
 

@@ -7,10 +7,9 @@ use serde::{Deserialize, Serialize};
 use super::role;
 use crate::error::Rejection;
 use crate::pb::store;
-use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::reply::AccessChanged;
 use crate::state::engine::tables::USERS;
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Sets or removes the limit on a user's collections.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -10,11 +10,10 @@ use crate::error::Rejection;
 use crate::pb::store::Operator;
 pub use crate::pb::store::OperatorRole as Role;
 use crate::state::cluster::journal;
-use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::limits::MAX_HASH_BYTES;
 use crate::state::engine::reply::OperatorChanged;
 use crate::state::engine::tables::OPERATORS;
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Bounded because all operators are read in a single page.
 const MAX_OPERATORS: usize = 1024;

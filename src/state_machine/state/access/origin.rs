@@ -11,7 +11,7 @@ use super::names::ANY;
 use super::shift::{GrantStatus, ShiftCache, StoredGrant};
 use crate::pb::store::GrantOrigin;
 use crate::state::cluster::migration;
-use crate::state::engine::context::CommandContext;
+use crate::state::CommandContext;
 use crate::state::engine::tables::{GRANTS, ROLES};
 
 impl GrantKey {
@@ -23,7 +23,7 @@ impl GrantKey {
 /// Records the origins of a grant that the migration has just written.
 pub(crate) fn record(ctx: &mut CommandContext<'_, '_>, key: &GrantKey, origins: Vec<GrantOrigin>) -> io::Result<()> {
     if ctx.rules.stores_grant_origins() && !origins.is_empty() {
-        let mut row = GRANTS.get(ctx.txn, key)?.ok_or_else(|| GRANTS.missing(key))?;
+        let mut row = GRANTS.require(ctx.txn, key)?;
         row.origins = origins;
         GRANTS.put(ctx.txn, key, &row);
     }

@@ -13,10 +13,9 @@ use super::names::ROOT;
 use super::view::AccessView;
 use super::{grant, group, role, totals, user};
 use crate::error::Rejection;
-use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::reply::AccessChanged;
 use crate::state::streaming::broadcast::outbox;
-use crate::state::{Apply, Event, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestoredUser {

@@ -8,10 +8,9 @@ use super::grant::Grant;
 use super::grant_key::GrantKey;
 use super::shift::{GrantStatus, ShiftCache, StoredGrant};
 use super::{grant_rows, origin, role};
-use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::reply::AccessChanged;
 use crate::state::streaming::broadcast::outbox;
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Removes a grant. Succeeds if the grant is missing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,8 +8,7 @@ use super::totals;
 use super::user::check_description;
 use crate::error::Rejection;
 use crate::pb::store;
-use crate::state::Event;
-use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::{ApplyError, CommandContext, Event};
 use crate::state::engine::tables::{ACCESS_TOTALS, ROLE_USERS, ROLES, USER_ROLES};
 
 pub fn role_not_found() -> Rejection {

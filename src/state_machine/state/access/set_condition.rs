@@ -8,11 +8,10 @@ use super::grant_key::GrantKey;
 use super::shift::{ShiftCache, StoredGrant};
 use super::{grant_rows, role};
 use crate::error::Rejection;
-use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::limits::MAX_CONDITION_BYTES;
 use crate::state::engine::reply::AccessChanged;
 use crate::state::engine::tables::GRANTS;
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Sets the condition of an existing grant. An empty condition always holds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

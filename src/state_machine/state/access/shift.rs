@@ -28,8 +28,7 @@ use super::names::ANY;
 use super::totals;
 use crate::error::Rejection;
 use crate::pb::store;
-use crate::state::Event;
-use crate::state::engine::context::CommandContext;
+use crate::state::{CommandContext, Event};
 use crate::state::engine::limits::{MAX_GRANT_SOURCES, test_scaled};
 use crate::state::engine::table::KeyName;
 use crate::state::engine::tables::{GRANT_SHIFTS, GRANT_SOURCES, GRANTS, ROLE_CUTS};
@@ -269,7 +268,7 @@ pub(super) fn redirect(
     for (seq, from) in sources(ctx.txn, object)? {
         GRANT_SOURCES.delete(ctx.txn, &(object.key_prefix(), seq));
         let key = (from.key_prefix(), seq);
-        let mut row = GRANT_SHIFTS.get(ctx.txn, &key)?.ok_or_else(|| GRANT_SHIFTS.missing(&key))?;
+        let mut row = GRANT_SHIFTS.require(ctx.txn, &key)?;
         row.to = to.map(ObjectName::to_proto);
         GRANT_SHIFTS.put(ctx.txn, &key, &row);
         if let Some(to) = to {

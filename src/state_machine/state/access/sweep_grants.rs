@@ -12,12 +12,11 @@ use super::names::ANY;
 use super::shift::{GrantStatus, ObjectName, ShiftCache};
 use super::{cascade, grant_rows, role, totals};
 use crate::pb::store;
-use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::limits::{BINDING_BATCH, GRANT_BATCH, test_scaled};
 use crate::state::engine::reply::AccessChanged;
 use crate::state::engine::table::{Key, KeyName};
 use crate::state::engine::tables::{GRANT_SHIFTS, GRANT_SOURCES, GRANTS, OBJECT_GRANTS, ROLE_CUTS, ROLE_USERS};
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Proposed by the leader: sweeps one batch of the first pending cut or shift.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -126,7 +125,7 @@ fn sweep_object(
             has_more = true;
             break;
         }
-        let row = GRANTS.get(ctx.txn, &key)?.ok_or_else(|| GRANTS.missing(&key))?;
+        let row = GRANTS.require(ctx.txn, &key)?;
         match shifts.status(ctx.txn, &key, &row)? {
             status @ (GrantStatus::Deleted { .. } | GrantStatus::RoleDropped) => {
                 grant_rows::remove(ctx, &key, &row, &status)?

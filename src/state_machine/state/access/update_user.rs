@@ -8,11 +8,10 @@ use super::event::AccessEvent;
 use super::role;
 use super::user::{check_description, check_hash, next_generation};
 use crate::error::Rejection;
-use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::reply::AccessChanged;
 use crate::state::engine::tables::USERS;
 use crate::state::streaming::broadcast::outbox;
-use crate::state::{Apply, Event, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpdateUser {

@@ -5,8 +5,7 @@ use super::names::check_name;
 use super::totals;
 use crate::error::Rejection;
 use crate::pb::store;
-use crate::state::Event;
-use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::{ApplyError, CommandContext, Event};
 use crate::state::engine::limits::{MAX_DESCRIPTION_BYTES, MAX_HASH_BYTES};
 use crate::state::engine::tables::USERS;
 

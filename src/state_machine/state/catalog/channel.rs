@@ -6,7 +6,7 @@ use roost_machine::kv::{Read, Txn};
 
 use crate::pb::store;
 use crate::state::data::segment;
-use crate::state::engine::context::CommandContext;
+use crate::state::CommandContext;
 use crate::state::engine::limits::{MAX_CHANNEL_PREFIX_BYTES, MAX_PCHANNELS};
 use crate::state::engine::tables::{BROADCASTS, CHANNEL_ORDER, CHANNEL_USAGE, CHANNELS_BY_USAGE};
 use crate::state::streaming::{orphan, pchannel, quarantine};

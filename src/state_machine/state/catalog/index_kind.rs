@@ -4,7 +4,7 @@ use super::param_key::{INDEX_TYPE, WARMUP};
 use crate::pb::schema::{CollectionSchema, DataType, FieldSchema};
 use crate::pb::store;
 use crate::state::cluster::worker::{self, Feature};
-use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::{ApplyError, CommandContext};
 
 const NEW_TYPES: [&str; 6] =
     ["FAISS", "IVF_RABITQ_FASTSCAN", "SVS_FLAT", "SVS_VAMANA", "SVS_VAMANA_LVQ", "SVS_VAMANA_LEANVEC"];

@@ -9,7 +9,7 @@ use crate::error::Rejection;
 use crate::pb::milvus::DescribeCollectionResponse;
 use crate::pb::schema::{CollectionSchema, FieldSchema, FunctionSchema, StructArrayFieldSchema};
 use crate::pb::store;
-use crate::state::upgrade::Rules;
+use crate::state::Rules;
 
 #[derive(Clone, Copy)]
 pub struct MemoryLimit {

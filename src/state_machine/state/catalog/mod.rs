@@ -16,3 +16,5 @@ pub(crate) mod schema;
 pub mod system_field;
 pub(crate) mod totals;
 pub mod vector;
+
+pub use schema::find_field;

@@ -14,7 +14,7 @@ use crate::pb::store;
 use crate::state::cluster::worker::{self, Feature};
 use crate::state::engine::limits::MAX_SCHEMA_BYTES;
 use crate::state::engine::tables::COLLECTIONS;
-use crate::state::upgrade::Rules;
+use crate::state::Rules;
 
 /// Decodes a proposed schema and checks it.
 pub(crate) fn check(bytes: &[u8], collection: &str) -> Result<CollectionSchema, Rejection> {
@@ -105,7 +105,7 @@ fn clear_field_ids(fields: &mut [FieldSchema]) {
 }
 
 /// Returns the field with this id, which may be a member of a struct field.
-pub(crate) fn find_field(schema: &CollectionSchema, id: i64) -> Option<&FieldSchema> {
+pub fn find_field(schema: &CollectionSchema, id: i64) -> Option<&FieldSchema> {
     let members = schema.struct_array_fields.iter().flat_map(|parent| &parent.fields);
     schema.fields.iter().chain(members).find(|field| field.field_id == id)
 }

@@ -6,7 +6,7 @@ use roost_machine::kv::{Read, Txn};
 
 use crate::error::Rejection;
 use crate::pb::store;
-use crate::state::engine::context::ApplyError;
+use crate::state::ApplyError;
 use crate::state::engine::limits::DdlLimits;
 use crate::state::engine::tables::TOTALS;
 

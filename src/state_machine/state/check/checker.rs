@@ -8,7 +8,7 @@ use std::ops::ControlFlow;
 use prost::Message;
 use roost_machine::kv::{Read, Space, Txn};
 
-use super::{CheckFinding, CheckReport, MAX_FINDINGS};
+use super::report::{CheckFinding, CheckReport, MAX_FINDINGS};
 use crate::pb::store::Present;
 use crate::state::engine::table::{Key, Table};
 
@@ -112,7 +112,9 @@ impl<'a> Checker<'a> {
         let mut row = RowCheck { read: &self.read, problems: Vec::new() };
         let result = table.get_or_default(&self.read, &()).and_then(|value| check(&mut row, value));
         let problems = row.problems.into_iter().chain(result.err().map(|error| error.to_string()));
-        problems.for_each(|problem| self.report.add(table.name(), "", &problem));
+        for problem in problems {
+            self.report.add(table.name(), "", &problem);
+        }
     }
 
     /// Checks that a secondary index has exactly the entries that `entries` derives from the rows of a table. `owner`
@@ -195,7 +197,9 @@ impl<'a> Checker<'a> {
             let mut row = RowCheck { read, problems: Vec::new() };
             let result = check(&mut row, key, value);
             let problems = row.problems.into_iter().chain(result.err().map(|error| error.to_string()));
-            problems.for_each(|problem| report.add(table, &format_key(key), &problem));
+            for problem in problems {
+                report.add(table, &format_key(key), &problem);
+            }
             Ok(ControlFlow::Continue(()))
         });
         rows

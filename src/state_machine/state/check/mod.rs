@@ -10,6 +10,7 @@ mod cluster;
 mod collection_snapshots;
 mod dropped;
 mod file_resources;
+mod report;
 mod segments;
 mod streaming;
 mod tasks;
@@ -19,27 +20,7 @@ use std::io;
 use roost_machine::kv::Read;
 
 use checker::Checker;
-
-/// Maximum number of findings in a report. One missing row may leave thousands of references dangling.
-pub const MAX_FINDINGS: usize = 100;
-
-/// An inconsistency found in one row.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CheckFinding {
-    pub table: &'static str,
-    pub key: String,
-    pub problem: String,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct CheckReport {
-    /// The first `MAX_FINDINGS` findings.
-    pub findings: Vec<CheckFinding>,
-    /// The number of findings beyond that limit.
-    pub omitted: u64,
-    /// False if the checks were stopped.
-    pub is_complete: bool,
-}
+pub use report::{CheckFinding, CheckReport, MAX_FINDINGS};
 
 /// Runs all checks on a consistent view, until `should_stop` returns true. Fails only if the storage fails.
 pub fn run(read: &dyn Read, should_stop: &dyn Fn() -> bool) -> io::Result<CheckReport> {

@@ -8,11 +8,9 @@ use roost_machine::kv::{Read, Txn};
 
 use super::worker;
 use crate::pb::{monitor, store};
-use crate::state::engine::context::CommandContext;
-use crate::state::engine::event::Event;
 use crate::state::engine::limits::test_scaled;
 use crate::state::engine::tables::{JOURNAL, JOURNAL_HEAD};
-use crate::state::{Command, View};
+use crate::state::{Command, CommandContext, Event, View};
 
 pub const MAX_EVENTS: u64 = 65_536;
 
@@ -116,7 +114,7 @@ pub fn head(read: &dyn Read) -> io::Result<store::JournalHead> {
 
 /// Returns up to `limit` events after this id.
 pub fn page(read: &dyn Read, after: u64, limit: usize) -> io::Result<Vec<monitor::Event>> {
-    Ok(JOURNAL.page(read, &(), Some(&after), limit)?.into_iter().map(|(_, event)| event).collect())
+    JOURNAL.rows(read, &(), Some(&after), limit)
 }
 
 /// Converts the change notifications in `ctx.events[start..]` into journal events. Segment and channel commands write

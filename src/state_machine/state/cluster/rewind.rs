@@ -9,8 +9,7 @@ use super::backup;
 use crate::error::Rejection;
 use crate::state::data::garbage;
 use crate::state::engine::clock;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::reply::ClockRewound;
 
 /// Rewinds the clock to a time that a majority of the voters has confirmed. Applying it a second time is rejected.

@@ -7,9 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::Rejection;
 use crate::pb::store;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
-use crate::state::engine::event::Event;
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 use crate::state::engine::limits::{MAX_TSO_BOUND_MS, MAX_TSO_STEP_MS};
 use crate::state::engine::reply::TsoExtended;
 use crate::state::engine::tables::TSO_BOUND;
@@ -43,6 +41,13 @@ impl Apply for ExtendTso {
     }
 }
 
+impl fmt::Display for ExtendTso {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let suffix = if self.operator_override { " by the operator" } else { "" };
+        write!(f, "extend tso bound_ms={}{suffix}", self.bound_ms)
+    }
+}
+
 impl ExtendTso {
     /// Limits the jump from `from_ms`, the later of the current bound and the replicated clock. The leader separately
     /// checks its own clock against the other members' clocks.
@@ -57,12 +62,5 @@ impl ExtendTso {
             return Err(Rejection::invalid(detail));
         }
         Ok(())
-    }
-}
-
-impl fmt::Display for ExtendTso {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let suffix = if self.operator_override { " by the operator" } else { "" };
-        write!(f, "extend tso bound_ms={}{suffix}", self.bound_ms)
     }
 }

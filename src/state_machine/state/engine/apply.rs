@@ -11,8 +11,9 @@ use super::dedup::{self, Admission, EncodedReply, InFlightRequest};
 use super::definition::{Apply, Flags};
 use super::entry::Entry;
 use super::event::Event;
-use super::invariant::{self, ApplyGuard};
+use super::invariant::ApplyGuard;
 use super::reply::Reply;
+use super::violation::violation;
 use super::{clock, reply_gc, tables};
 use crate::pb::store;
 use crate::state::cluster::{backup, journal, migration};
@@ -135,7 +136,7 @@ fn execute(Entry { command, .. }: &Entry, ctx: &mut CommandContext<'_, '_>) -> i
     let outcome = allowed
         .and_then(|()| command.apply(ctx))
         .and_then(|reply| broadcast::outbox::enqueue_events(ctx, first_event).map(|()| reply));
-    let reply = ctx.finish(savepoint, outcome)?;
+    let reply = ctx.finish(savepoint, outcome)?.unwrap_or_else(Reply::Rejected);
     match reply {
         Reply::Rejected(_) => ctx.events.truncate(first_event),
         _ => {
@@ -147,5 +148,5 @@ fn execute(Entry { command, .. }: &Entry, ctx: &mut CommandContext<'_, '_>) -> i
 }
 
 fn encode_reply(reply: &Reply) -> io::Result<Vec<u8>> {
-    reply.encode().map_err(|error| invariant::violation("the reply cannot be encoded".to_owned(), Some(&error)))
+    reply.encode().map_err(|error| violation("the reply cannot be encoded".to_owned(), Some(&error)))
 }

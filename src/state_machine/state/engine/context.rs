@@ -5,7 +5,6 @@ use std::io;
 use roost_machine::kv::{Savepoint, Txn};
 
 use super::event::Event;
-use super::reply::Reply;
 use crate::error::Rejection;
 use crate::state::catalog::name;
 use crate::state::upgrade::Rules;
@@ -50,13 +49,17 @@ impl CommandContext<'_, '_> {
         if self.rules.rejections_have_full_names() { name::for_error(text) } else { name::truncate(text) }.to_owned()
     }
 
-    /// Converts a command's result into its reply. Rolls back the writes of a rejected command to `savepoint`.
-    pub fn finish(&mut self, savepoint: Savepoint, result: Result<Reply, ApplyError>) -> io::Result<Reply> {
+    /// Tells a command's rejection from a failure. Rolls back the writes of a rejected command to `savepoint`.
+    pub fn finish<T>(
+        &mut self,
+        savepoint: Savepoint,
+        result: Result<T, ApplyError>,
+    ) -> io::Result<Result<T, Rejection>> {
         match result {
-            Ok(reply) => Ok(reply),
+            Ok(reply) => Ok(Ok(reply)),
             Err(ApplyError::Rejected(rejection)) => {
                 self.txn.rollback(savepoint);
-                Ok(Reply::Rejected(rejection))
+                Ok(Err(rejection))
             }
             Err(ApplyError::Storage(error)) => Err(error),
         }

@@ -11,8 +11,8 @@ use std::io;
 
 use roost_machine::injected_bug;
 use roost_machine::kv::{Read, Txn};
+use serde::{Deserialize, Serialize};
 
-use super::entry::RequestId;
 use super::limits::{
     MAX_PAGED_REPLY_BYTES, REPLIES_PER_PAGE, REPLY_GC_BATCH, REPLY_GC_THRESHOLD, REQUEST_WINDOW, test_scaled,
 };
@@ -21,6 +21,26 @@ use super::tables::{REPLIES, REPLY_PAGES, SESSIONS};
 use super::{reply_gc, wording};
 use crate::pb::store;
 use crate::state::upgrade::Rules;
+
+/// Uniquely identifies a request. Retries carry the same node, boot and sequence, and get the original reply.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct RequestId {
+    /// The node that received the call.
+    pub node: u64,
+    /// The node's boot number, which increases with each start. Requests from an older boot have expired.
+    pub boot: u64,
+    /// Increases within a boot and is never reused.
+    pub sequence: u64,
+    /// All lower sequences were answered or abandoned, so their stored replies may be deleted.
+    pub acked_below: u64,
+}
+
+impl RequestId {
+    /// Returns `None` for the all-zero id, which stands for "no request id" in calls between nodes.
+    pub fn non_zero(self) -> Option<Self> {
+        (self != RequestId::default()).then_some(self)
+    }
+}
 
 #[derive(Debug)]
 pub(crate) enum Admission {
@@ -167,7 +187,9 @@ fn delete_unpaged(txn: &mut Txn<'_>, key: &(u64, u64, u64)) -> io::Result<()> {
 pub(crate) fn delete_replies(txn: &mut Txn<'_>, node: u64, boot: u64, from: u64, to: u64) -> io::Result<u64> {
     let page = |sequence| (node, boot, sequence / REPLIES_PER_PAGE);
     let pages = REPLY_PAGES.keys(txn, &page(from), &page(to), test_scaled(REPLY_GC_BATCH))?;
-    pages.iter().for_each(|key| REPLY_PAGES.delete(txn, key));
+    for key in &pages {
+        REPLY_PAGES.delete(txn, key);
+    }
     let keys = REPLIES.keys(txn, &(node, boot, from), &(node, boot, to), test_scaled(REPLY_GC_BATCH))?;
     keys.iter().try_for_each(|key| delete_unpaged(txn, key))?;
     let next_page = match pages.last() {

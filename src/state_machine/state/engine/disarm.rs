@@ -4,8 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::invariant::ALARM;
 use crate::state::engine::reply::Disarmed;
 use crate::state::engine::tables::BROKEN_INVARIANTS;

@@ -8,29 +8,10 @@ use serde::{Deserialize, Serialize};
 use super::codec;
 use super::codec::CodecError;
 use super::command::Command;
+use super::dedup::RequestId;
 use super::definition::{Apply, Flags};
 use super::registry::Tagged;
 use crate::state::keyspace::{KeyspaceCommand, PutKey};
-
-/// Uniquely identifies a request. Retries carry the same node, boot and sequence, and get the original reply.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct RequestId {
-    /// The node that received the call.
-    pub node: u64,
-    /// The node's boot number, which increases with each start. Requests from an older boot have expired.
-    pub boot: u64,
-    /// Increases within a boot and is never reused.
-    pub sequence: u64,
-    /// All lower sequences were answered or abandoned, so their stored replies may be deleted.
-    pub acked_below: u64,
-}
-
-impl RequestId {
-    /// Returns `None` for the all-zero id, which stands for "no request id" in calls between nodes.
-    pub fn non_zero(self) -> Option<Self> {
-        (self != RequestId::default()).then_some(self)
-    }
-}
 
 /// One entry of the Raft log, as [`crate::state::Roost`] applies it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -3,9 +3,8 @@
 use std::sync::Arc;
 
 use crate::pb::etcd::kv;
-use crate::state::access::AccessEvent;
-use crate::state::cluster::worker;
-use crate::state::keyspace::KeysChanged;
+use crate::state::access::event::AccessEvent;
+use crate::state::cluster::worker::session;
 
 /// One change, with ids and names only. Subscribers that need the row read it at that revision or later.
 #[derive(Clone, Debug, PartialEq)]
@@ -184,6 +183,15 @@ pub enum Event {
     MigrationChanged,
 }
 
+/// The keys that one command changed, in the order of the changes.
+#[derive(Clone, Debug, PartialEq)]
+pub struct KeysChanged {
+    pub revision: i64,
+    /// Each event has `prev_kv` if the key existed before. `None` if the events are too large to buffer for every
+    /// subscriber; use [`crate::state::keyspace::changes`] to read them.
+    pub events: Option<Vec<kv::Event>>,
+}
+
 impl Event {
     /// The `collection_id` of an [`Event::ServingChanged`] that is not about a single collection.
     pub const CLUSTER_WIDE: i64 = 0;
@@ -192,7 +200,7 @@ impl Event {
     pub fn is_non_session_key_change(&self) -> bool {
         let Event::KeysChanged(changed) = self else { return false };
         let is_plain =
-            |event: &kv::Event| event.kv.as_ref().is_some_and(|row| !worker::is_under_session_prefix(&row.key));
+            |event: &kv::Event| event.kv.as_ref().is_some_and(|row| !session::is_under_session_prefix(&row.key));
         changed.events.as_ref().is_some_and(|events| events.iter().all(is_plain))
     }
 }

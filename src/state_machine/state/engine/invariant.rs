@@ -8,14 +8,15 @@
 //! logged.
 
 use std::cell::Cell;
+use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::{fmt, io};
 
 use roost_machine::kv::{Read, Txn};
 
 use super::event::Event;
 use super::reply::Reply;
 use super::tables::BROKEN_INVARIANTS;
+use super::violation::Violation;
 use super::wording;
 use crate::error::Rejection;
 use crate::pb::store;
@@ -36,19 +37,6 @@ thread_local! {
 /// Whether a panic on this thread would only reject a command.
 pub fn catches_panics() -> bool {
     CATCHES_PANICS.get()
-}
-
-/// Rows that contradict each other or do not decode.
-#[derive(Debug, thiserror::Error)]
-#[error("{invariant}{}", cause.as_ref().map(|cause| format!(": {cause}")).unwrap_or_default())]
-struct Violation {
-    invariant: String,
-    cause: Option<String>,
-}
-
-/// Returns the error for a broken invariant. Its text must depend on the rows alone.
-pub(crate) fn violation(invariant: String, cause: Option<&dyn fmt::Display>) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, Violation { invariant, cause: cause.map(ToString::to_string) })
 }
 
 /// Runs each step of a Raft log entry atomically.

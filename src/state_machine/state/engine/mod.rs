@@ -18,4 +18,5 @@ pub(crate) mod reply_gc;
 pub(crate) mod table;
 pub mod tables;
 pub(crate) mod view;
+pub(crate) mod violation;
 pub(crate) mod wording;

@@ -9,7 +9,7 @@ use std::ops::{Bound, ControlFlow};
 use prost::Message;
 use roost_machine::kv::{KeyRange, Read, Space, Txn, prefix_end};
 
-use super::invariant;
+use super::violation::violation;
 
 /// A part of a key. Encoded parts sort as their values do.
 pub trait Key: Sized {
@@ -185,6 +185,11 @@ impl<K: Key, V: Message + Default> Table<K, V> {
         row.map(|row| self.decode(&key, &row)).transpose()
     }
 
+    /// Returns a row that another row refers to. If it is missing, an invariant is broken.
+    pub fn require(&self, read: &dyn Read, key: &K) -> io::Result<V> {
+        self.get(read, key)?.ok_or_else(|| self.missing(key))
+    }
+
     /// Returns the row, or the default row if it is missing. Used for counters.
     pub fn get_or_default(&self, read: &dyn Read, key: &K) -> io::Result<V> {
         Ok(self.get(read, key)?.unwrap_or_default())
@@ -235,6 +240,11 @@ impl<K: Key, V: Message + Default> Table<K, V> {
         self.collect(read, range, limit, |key, row| self.decode(key, row))
     }
 
+    /// Like [`Table::page`], without the keys.
+    pub fn rows<P: Key>(&self, read: &dyn Read, prefix: &P, after: Option<&K>, limit: usize) -> io::Result<Vec<V>> {
+        Ok(self.page(read, prefix, after, limit)?.into_iter().map(|(_, row)| row).collect())
+    }
+
     /// Visits all rows whose key starts with `prefix`, in key order.
     pub fn for_each<P: Key>(&self, read: &dyn Read, prefix: &P, mut visit: impl FnMut(K, V)) -> io::Result<()> {
         read.scan_prefix(Space::STATE, &self.prefix(prefix), &mut |key, row| {
@@ -257,7 +267,9 @@ impl<K: Key, V: Message + Default> Table<K, V> {
         let mut after = None;
         loop {
             let page = self.page(txn, &(), after.as_ref(), PAGE_SIZE)?;
-            page.iter().for_each(|(key, _)| self.delete(txn, key));
+            for (key, _) in &page {
+                self.delete(txn, key);
+            }
             let Some((last, _)) = page.into_iter().next_back() else { return Ok(()) };
             after = Some(last);
         }
@@ -295,12 +307,12 @@ impl<K: Key, V: Message + Default> Table<K, V> {
 
     /// Returns the error for rows that contradict each other. It rejects the command and raises an alarm.
     pub fn corrupt(&self, key: &[u8], reason: &'static str) -> io::Error {
-        invariant::violation(self.describe(key, reason), None)
+        violation(self.describe(key, reason), None)
     }
 
     /// Like [`Table::corrupt`], for a row or a part of it that does not decode.
     pub fn undecodable(&self, key: &[u8], error: &dyn Display) -> io::Error {
-        invariant::violation(self.describe(key, "the row does not decode"), Some(error))
+        violation(self.describe(key, "the row does not decode"), Some(error))
     }
 
     fn describe(&self, key: &[u8], reason: &str) -> String {

@@ -2,8 +2,8 @@
 
 use super::table::{KeyName, Table};
 use crate::pb::{migration, monitor, store};
-use crate::state::access::GrantKey;
-use crate::state::streaming::broadcast::LockName;
+use crate::state::access::grant_key::GrantKey;
+use crate::state::streaming::broadcast::lock_name::LockName;
 
 pub const CLOCK: Table<(), store::Clock> = Table::new(0x01, "clock");
 pub const ID_COUNTER: Table<(), store::IdCounter> = Table::new(0x02, "id counter");

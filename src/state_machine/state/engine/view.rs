@@ -95,8 +95,7 @@ impl<'a> View<'a> {
     pub fn databases(&self, after: Option<&str>, limit: usize) -> io::Result<Vec<store::Database>> {
         let after = after.map(str::to_owned);
         let page = DATABASE_NAMES.page(self.as_ref(), &(), after.as_ref(), limit)?;
-        let row = |id| DATABASES.get(self.as_ref(), &id)?.ok_or_else(|| DATABASES.missing(&id));
-        page.into_iter().map(|(_, reference)| row(reference.id)).collect()
+        page.into_iter().map(|(_, reference)| DATABASES.require(self.as_ref(), &reference.id)).collect()
     }
 
     /// Finds a collection by its name or by an alias.
@@ -144,8 +143,7 @@ impl<'a> View<'a> {
     ) -> io::Result<Vec<store::Collection>> {
         let after = after.map(|after| (database_id, after.to_owned()));
         let page = COLLECTION_NAMES.page(self.as_ref(), &database_id, after.as_ref(), limit)?;
-        let row = |id| COLLECTIONS.get(self.as_ref(), &id)?.ok_or_else(|| COLLECTIONS.missing(&id));
-        page.into_iter().map(|(_, reference)| row(reference.id)).collect()
+        page.into_iter().map(|(_, reference)| COLLECTIONS.require(self.as_ref(), &reference.id)).collect()
     }
 
     /// Like [`View::collections`], but decodes only the fields needed for listing.
@@ -157,8 +155,7 @@ impl<'a> View<'a> {
     ) -> io::Result<Vec<store::CollectionLine>> {
         let after = after.map(|after| (database_id, after.to_owned()));
         let page = COLLECTION_NAMES.page(self.as_ref(), &database_id, after.as_ref(), limit)?;
-        let row = |id| COLLECTION_SUMMARIES.get(self.as_ref(), &id)?.ok_or_else(|| COLLECTION_SUMMARIES.missing(&id));
-        page.into_iter().map(|(_, reference)| row(reference.id)).collect()
+        page.into_iter().map(|(_, reference)| COLLECTION_SUMMARIES.require(self.as_ref(), &reference.id)).collect()
     }
 
     /// Returns up to `limit` ids of a database's collections in ascending order, after the id `after`.
@@ -203,8 +200,7 @@ impl<'a> View<'a> {
 
     /// Like [`View::partitions`]. For a collection that is being dropped, returns the remaining partitions.
     pub fn partitions_of(&self, row: &store::Collection) -> io::Result<Vec<store::Partition>> {
-        let page = PARTITIONS.page(self.as_ref(), &row.id, None, row.partitions as usize)?;
-        Ok(page.into_iter().map(|(_, partition)| partition).collect())
+        PARTITIONS.rows(self.as_ref(), &row.id, None, row.partitions as usize)
     }
 
     /// Returns all indexes of a collection in id order.
@@ -219,8 +215,7 @@ impl<'a> View<'a> {
 
     /// Returns up to `limit` loads in collection id order, starting after `after`.
     pub fn loads(&self, after: Option<i64>, limit: usize) -> io::Result<Vec<store::Load>> {
-        let page = LOADS.page(self.as_ref(), &(), after.as_ref(), limit)?;
-        Ok(page.into_iter().map(|(_, load)| load).collect())
+        LOADS.rows(self.as_ref(), &(), after.as_ref(), limit)
     }
 
     /// Returns the serving state of a loaded collection. All fields are zero until the first report.

@@ -1,7 +1,6 @@
 //! Limits on how much one etcd request may read and return.
 
-use super::error::KeyspaceError;
-use super::query::MvccError;
+use super::error::{KeyspaceError, MvccError};
 use crate::state::engine::limits::{MAX_COPIED_BYTES, MAX_KEYSPACE_REPLY_BYTES, MAX_RANGE_BYTES, MAX_VISITED_KEYS};
 
 /// The remaining budget of a request.

@@ -5,13 +5,12 @@ use std::fmt;
 use roost_machine::kv::Txn;
 use serde::{Deserialize, Serialize};
 
-use super::query::MvccError;
+use super::error::MvccError;
 use super::refusal::{Refusable, refusable};
 use super::{LeasesCheckpointed, lease};
 use crate::pb::store;
-use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::tables::LEASES;
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Proposed by the leader: stores the remaining time of leases that were not renewed for a while. The fields are
 /// id, generation and seconds. 0 deletes an earlier checkpoint, because the lease was renewed.

@@ -6,13 +6,11 @@ use roost_machine::kv::Txn;
 use serde::{Deserialize, Serialize};
 
 use super::Compacted;
-use super::error::KeyspaceError;
-use super::query::MvccError;
+use super::error::{KeyspaceError, MvccError};
 use super::refusal::{Refusable, refusable};
 use super::rows::key_space;
-use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::tables::KEY_SPACE;
-use crate::state::{Apply, Event, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 
 /// Makes the history below `revision` unreadable. Each node deletes its rows later (sweep.rs).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

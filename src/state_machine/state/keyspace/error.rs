@@ -1,8 +1,19 @@
 //! The reasons why the key space rejects a request. `etcd/error.rs` maps them to etcd's messages and gRPC codes.
 
+use std::io;
+
 use serde::{Deserialize, Serialize};
 
 use crate::error::Rejection;
+
+/// The error of a key space read or write.
+#[derive(Debug, thiserror::Error)]
+pub enum MvccError {
+    #[error(transparent)]
+    Rejected(#[from] KeyspaceError),
+    #[error(transparent)]
+    Storage(#[from] io::Error),
+}
 
 /// Variants are stored by index: only append them, never reorder, change or remove them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]

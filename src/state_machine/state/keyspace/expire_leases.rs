@@ -5,14 +5,13 @@ use std::fmt;
 use roost_machine::kv::Txn;
 use serde::{Deserialize, Serialize};
 
-use super::query::MvccError;
+use super::error::MvccError;
 use super::refusal::{Refusable, refusable};
 use super::{LeasesExpired, lease};
 use crate::pb::store;
-use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::limits::{MAX_EXPIRED_KEYS, test_scaled};
 use crate::state::engine::tables::LEASES;
-use crate::state::{Apply, Event, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 
 /// Proposed by the leader: expires leases, given as (id, generation). One command deletes a bounded number of keys.
 /// A lease with more keys is marked as expired, and later commands delete the rest.

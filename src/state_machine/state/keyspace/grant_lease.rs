@@ -6,8 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::refusal::{Refusable, refusable};
 use super::{LeaseGranted, lease};
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// The proposer chooses `id`, which is never 0. `ttl_s` is in seconds and at least the minimum TTL.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,9 +4,8 @@ use std::ops::ControlFlow;
 
 use roost_machine::kv::{KeyRange, Read, Space};
 
-use super::error::KeyspaceError;
-use super::query::{KeyspaceHash, MvccError, Revisions};
-use super::rows::{KeySpan, Revision, decode_change, key_space, version_prefix, walk_at};
+use super::error::{KeyspaceError, MvccError};
+use super::rows::{KeySpan, Revision, decode_change, key_space, version_prefix, walk_at, Revisions};
 use crate::pb::etcd::kv;
 
 /// The name of the bucket in which etcd keeps its history.
@@ -15,7 +14,16 @@ const BUCKET: &[u8] = b"key";
 /// The compaction revision that etcd returns before the first compaction.
 const NEVER_COMPACTED: i64 = -1;
 
-pub(super) fn hash_kv(read: &dyn Read, revision: i64) -> Result<KeyspaceHash, MvccError> {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct KeyspaceHash {
+    pub hash: u32,
+    pub current_revision: i64,
+    /// -1 before the first compaction, as in etcd.
+    pub compact_revision: i64,
+}
+
+/// Returns etcd's HashKV at `revision` (0 means the current one): CRC-32C over the history's rows in etcd's layout.
+pub fn hash(read: &dyn Read, revision: i64) -> Result<KeyspaceHash, MvccError> {
     let Revisions { current, compacted } = Revisions::from_row(&key_space(read)?);
     if revision > 0 && revision <= compacted {
         return Err(KeyspaceError::Compacted.into());

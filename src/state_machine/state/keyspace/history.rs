@@ -5,9 +5,10 @@ use std::ops::{Bound, ControlFlow};
 
 use roost_machine::kv::{KeyRange, Read, Space, Txn};
 
-use super::error::KeyspaceError;
-use super::query::{MvccError, Revisions};
-use super::rows::{KeySpan, Revision, corrupt, decode_change, key_space, read_change, version_before, version_prefix};
+use super::error::{KeyspaceError, MvccError};
+use super::rows::{
+    KeySpan, Revision, corrupt, decode_change, key_space, read_change, version_before, version_prefix, Revisions,
+};
 use crate::pb::etcd::kv;
 use crate::pb::etcd::kv::event::EventType;
 use crate::state::engine::limits::RECLAIM_BYTES;

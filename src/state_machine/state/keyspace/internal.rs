@@ -5,9 +5,8 @@ use std::io;
 use roost_machine::kv::{Read, Txn};
 
 use super::budget::Budget;
-use super::error::KeyspaceError;
+use super::error::{KeyspaceError, MvccError};
 use super::lease;
-use super::query::MvccError;
 use super::rows::{self, key_space};
 use super::write::Writer;
 use crate::pb::etcd::api::{DeleteRangeRequest, PutRequest};

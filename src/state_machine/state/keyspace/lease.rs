@@ -4,8 +4,7 @@ use std::io;
 
 use roost_machine::kv::{Read, Txn};
 
-use super::error::KeyspaceError;
-use super::query::{Lease, MvccError};
+use super::error::{KeyspaceError, MvccError};
 use super::rows::key_space;
 use super::write::Writer;
 use crate::pb::store;
@@ -15,6 +14,19 @@ use crate::state::engine::tables::{KEY_SPACE, LEASE_KEYS, LEASES};
 
 /// Number of a lease's keys that are read at once: 96 MiB if all have the maximum length.
 const KEYS_PAGE: usize = 64;
+
+/// A lease as stored in the replicated state.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Lease {
+    pub id: i64,
+    /// Distinguishes successive leases with the same id.
+    pub generation: u64,
+    pub granted_ttl_s: i64,
+    /// The remaining time at the last checkpoint, or 0 for the whole TTL.
+    pub remaining_ttl_s: i64,
+    /// The lease has expired and some of its keys are deleted, so it cannot be renewed.
+    pub ending: bool,
+}
 
 /// Returns the current revision.
 pub(super) fn grant(txn: &mut Txn<'_>, events: &mut Vec<Event>, id: i64, ttl_s: i64) -> Result<i64, MvccError> {
@@ -114,16 +126,18 @@ pub(super) fn attach(txn: &mut Txn<'_>, key: &[u8], from: i64, to: i64) {
     }
 }
 
-pub(super) fn find(read: &dyn Read, id: i64) -> io::Result<Option<Lease>> {
+pub fn find(read: &dyn Read, id: i64) -> io::Result<Option<Lease>> {
     Ok(LEASES.get(read, &id)?.map(|row| to_lease(id, row)))
 }
 
-pub(super) fn list(read: &dyn Read, after: Option<i64>, limit: usize) -> io::Result<Vec<Lease>> {
+/// Returns up to `limit` leases in the order of their ids, after the id `after`.
+pub fn list(read: &dyn Read, after: Option<i64>, limit: usize) -> io::Result<Vec<Lease>> {
     let page = LEASES.page(read, &(), after.as_ref(), limit)?;
     Ok(page.into_iter().map(|(id, row)| to_lease(id, row)).collect())
 }
 
-pub(super) fn keys(read: &dyn Read, id: i64, after: Option<&[u8]>, limit: usize) -> io::Result<Vec<Vec<u8>>> {
+/// Returns up to `limit` keys that are attached to a lease, in order, after the key `after`.
+pub fn keys(read: &dyn Read, id: i64, after: Option<&[u8]>, limit: usize) -> io::Result<Vec<Vec<u8>>> {
     let after = after.map(|after| (id, after.to_vec()));
     let page = LEASE_KEYS.page(read, &id, after.as_ref(), limit)?;
     Ok(page.into_iter().map(|((_, key), _)| key).collect())

@@ -27,24 +27,25 @@ mod write;
 pub use checkpoint_leases::CheckpointLeases;
 pub use compact_history::CompactHistory;
 pub use delete_keys::DeleteKeys;
-pub use error::KeyspaceError;
+pub use error::{KeyspaceError, MvccError};
 pub use expire_leases::ExpireLeases;
 pub use grant_lease::GrantLease;
 pub use history::skip_revisions;
 pub(crate) use internal::{current_row, grant_lease, put_all, revoke, write_all};
 pub use put_key::PutKey;
-pub use query::{
-    KeyspaceHash, Lease, MvccError, Revisions, changes, get, has_prefix, hash, is_read_only, lease, lease_keys, leases,
-    range, range_bounded, read_txn, read_txn_bounded, revisions,
-};
+pub use query::{changes, get, has_prefix, range, range_bounded, read_txn_bounded, revisions};
+pub use hash::{KeyspaceHash, hash};
+pub use lease::{Lease, find as lease, keys as lease_keys, list as leases};
+pub use rows::Revisions;
 pub use refusal::Refusable;
 pub use request::Written;
 pub use revoke_lease::RevokeLease;
 pub(crate) use rows::is_superseded;
 pub use run_txn::RunTxn;
 pub use sweep::{HistorySweeper, SweepSizes};
-pub use write::KeysChanged;
+pub use txn::is_read_only;
 
+pub use crate::state::engine::event::KeysChanged;
 use crate::state::engine::registry::{commands, replies};
 pub use crate::state::upgrade::reclaim_history::ReclaimHistory;
 

@@ -6,8 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::refusal::Refusable;
 use super::request::{Written, decode, is_session, is_short, run_write};
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// An encoded `etcdserverpb.PutRequest`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

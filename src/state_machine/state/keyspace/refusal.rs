@@ -1,10 +1,8 @@
 //! How the key space refuses a command. Unlike a `Rejection`, a refusal is a reply of its own, with etcd's reason.
 
 use super::KeyspaceReply;
-use super::error::KeyspaceError;
-use super::query::MvccError;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::{Reply, StoredReply};
+use super::error::{KeyspaceError, MvccError};
+use crate::state::{ApplyError, CommandContext, Reply, StoredReply};
 
 /// The reply of a command of the key space. A refused command changed nothing.
 pub type Refusable<R> = Result<R, KeyspaceError>;

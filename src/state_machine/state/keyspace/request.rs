@@ -5,15 +5,13 @@ use prost::Message;
 
 use super::KeyspaceReply;
 use super::budget::Budget;
-use super::error::KeyspaceError;
-use super::query::MvccError;
+use super::error::{KeyspaceError, MvccError};
 use super::refusal::{Refusable, refusable};
 use super::write::Writer;
 use crate::pb::etcd::api;
 use crate::state::cluster::worker;
-use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::limits::MAX_SESSION_BYTES;
-use crate::state::{Reply, StoredReply};
+use crate::state::{ApplyError, CommandContext, Reply, StoredReply};
 
 /// The reply to Put, DeleteRange and Txn.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -6,8 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::refusal::{Refusable, refusable};
 use super::{LeaseRevoked, lease};
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RevokeLease {

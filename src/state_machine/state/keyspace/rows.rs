@@ -7,10 +7,9 @@ use std::ops::{Bound, ControlFlow};
 use prost::Message;
 use roost_machine::kv::{KeyRange, Read, Space, Txn, prefix_end};
 
-use super::query::Revisions;
 use crate::pb::etcd::kv;
 use crate::pb::store;
-use crate::state::engine::invariant;
+use crate::state::engine::violation::violation;
 use crate::state::engine::tables::KEY_SPACE;
 
 /// The value of a deletion's row in `VERSIONS`. A put's row has an empty value.
@@ -54,11 +53,11 @@ impl Revision {
 }
 
 pub(super) fn corrupt(what: &'static str) -> io::Error {
-    invariant::violation(format!("key space: {what}"), None)
+    violation(format!("key space: {what}"), None)
 }
 
 fn decode_error(error: prost::DecodeError) -> io::Error {
-    invariant::violation("key space: a row does not decode".to_owned(), Some(&error))
+    violation("key space: a row does not decode".to_owned(), Some(&error))
 }
 
 /// Returns the prefix of a key's rows in `VERSIONS`. Prefixes sort as the keys do, and none is a prefix of another.
@@ -303,6 +302,14 @@ impl KeyCursor {
             _ => Ok(ControlFlow::Continue(())),
         }
     }
+}
+
+/// The current and compacted revisions. An empty key space is at revision 1, compacted at 0.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Revisions {
+    pub current: i64,
+    /// Reads below this revision are rejected.
+    pub compacted: i64,
 }
 
 impl Revisions {

@@ -9,8 +9,7 @@ use super::request::{Written, decode, is_session, is_short, run_write};
 use super::txn;
 use crate::pb::etcd::api;
 use crate::pb::etcd::api::request_op::Request as Op;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// An encoded `etcdserverpb.TxnRequest` that may write.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

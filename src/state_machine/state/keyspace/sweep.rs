@@ -25,7 +25,7 @@ use roost_machine::machine::RowSweeper;
 use super::history::{is_creation, is_tombstone, read_page};
 use super::rows::{Revision, SEEK_THRESHOLD, key_space, split_version, version_key, version_prefix};
 use crate::pb::etcd::kv;
-use crate::state::upgrade::Rules;
+use crate::state::Rules;
 
 /// A page's estimated memory use per change, and per key in addition to the key's bytes.
 const CHANGE_OVERHEAD: usize = 24;

@@ -7,9 +7,8 @@ use prost::Message;
 use roost_machine::kv::Read;
 
 use super::budget::Budget;
-use super::error::KeyspaceError;
-use super::query::{MvccError, Revisions};
-use super::rows::{self, KeySpan, walk};
+use super::error::{KeyspaceError, MvccError};
+use super::rows::{self, KeySpan, walk, Revisions};
 use super::write::Writer;
 use super::{lease, range};
 use crate::pb::etcd::api::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -32,7 +31,8 @@ enum BranchOp<'t> {
     Txn(Branch<'t>),
 }
 
-pub(super) fn is_read_only(request: &TxnRequest) -> bool {
+/// Whether no branch of the transaction writes, so that it needs no Raft log entry.
+pub fn is_read_only(request: &TxnRequest) -> bool {
     request.success.iter().chain(&request.failure).all(|op| match &op.request {
         Some(Request::RequestRange(_)) => true,
         Some(Request::RequestTxn(nested)) => is_read_only(nested),

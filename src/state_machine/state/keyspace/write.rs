@@ -8,29 +8,20 @@ use prost::Message;
 use roost_machine::kv::{Read, Space, Txn};
 
 use super::budget::Budget;
-use super::error::KeyspaceError;
+use super::error::{KeyspaceError, MvccError};
 use super::lease;
-use super::query::{MvccError, Revisions};
 use super::range::{KV_FRAMING_BYTES, header};
-use super::rows::{self, KeySpan, Revision, TOMBSTONE, key_space, key_value, version_key, walk};
+use super::rows::{self, KeySpan, Revision, TOMBSTONE, key_space, key_value, version_key, walk, Revisions};
 use crate::pb::etcd::api::{DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse};
 use crate::pb::etcd::kv;
 use crate::pb::store;
 use crate::state::Event;
 use crate::state::cluster::{settings, worker};
+use crate::state::engine::event::KeysChanged;
 use crate::state::engine::limits::{MAX_CHANGED_KEYS, MAX_DELETED_KEY_BYTES, MAX_EVENT_BYTES};
 use crate::state::engine::tables::KEY_SPACE;
 
 const PREV_KV_OVERHEAD_BYTES: usize = 64;
-
-/// The keys that one command changed, in the order of the changes.
-#[derive(Clone, Debug, PartialEq)]
-pub struct KeysChanged {
-    pub revision: i64,
-    /// Each event has `prev_kv` if the key existed before. `None` if the events are too large to buffer for every
-    /// subscriber; use [`super::changes`] to read them.
-    pub events: Option<Vec<kv::Event>>,
-}
 
 /// The changes of one main revision. Reads at earlier revisions do not see them. [`Writer::finish`] makes the revision
 /// current.

@@ -6,8 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Recorded;
 use super::load::row::is_load_current;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::tables::SERVINGS;
 
 /// Proposed by the leader once the replicas added by a load can serve. `load_ts` is as in `RecordServing`.

@@ -7,8 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::Recorded;
 use super::load::settings;
 use super::load::settings::LoadSettings;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Changes the replicas of the listed collections, if loaded. Without `settings`, each uses its own properties.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -7,9 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::Recorded;
 use super::load::row::is_load_current;
 use crate::pb::store;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
-use crate::state::engine::event::Event;
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 use crate::state::engine::tables::SERVINGS;
 
 /// Proposed by the leader once proxies have forgotten all delegators whose target is older than `min_version`.

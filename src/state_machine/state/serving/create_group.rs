@@ -8,8 +8,7 @@ use super::group_config::GroupConfig;
 use super::{Recorded, group};
 use crate::error::Rejection;
 use crate::pb::store::ResourceGroup;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::limits::{MAX_NAME_BYTES, MAX_RESOURCE_GROUPS, test_scaled};
 
 /// Creating the same group again succeeds.

@@ -9,8 +9,7 @@ use super::Recorded;
 use super::placement::{GroupMap, place_nodes};
 use crate::state::catalog::memory;
 use crate::state::cluster::worker;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::event::Event;
+use crate::state::{ApplyError, CommandContext, Event};
 use crate::state::engine::tables::{LOADS, RESOURCE_GROUPS};
 
 const PAGE_SIZE: usize = 1024;

@@ -5,8 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::{Recorded, group};
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Proposed by the leader when nodes have joined or left: records the group of each node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,9 +8,7 @@ use super::Recorded;
 use super::load::row::is_load_current;
 use crate::pb::store;
 use crate::state::cluster::journal;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
-use crate::state::engine::event::Event;
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 use crate::state::engine::tables::SERVINGS;
 
 /// Fields that are `None` stay as they are.

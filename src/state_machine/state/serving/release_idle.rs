@@ -7,9 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::Recorded;
 use super::load::row::is_load_current;
 use crate::pb::store::Residency;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
-use crate::state::engine::event::Event;
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 use crate::state::engine::tables::SERVINGS;
 
 /// Makes a collection idle, unless a load request is pending. `load_ts` is as in `RecordServing`.

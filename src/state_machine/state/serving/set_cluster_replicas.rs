@@ -7,8 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::Recorded;
 use super::load::settings::ClusterReplicas;
 use crate::pb::store;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::tables::BALANCE;
 
 /// Proposed by the leader once loaded collections match the settings. Automatic loads use them too.

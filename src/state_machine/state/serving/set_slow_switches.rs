@@ -6,8 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Recorded;
 use crate::pb::store;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::tables::{LOADS, SERVINGS};
 
 /// Records whether delegators may be switching under the extended deadline, which a new leader must then wait out.

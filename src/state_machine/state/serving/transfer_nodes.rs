@@ -7,8 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::placement::DEFAULT_GROUP;
 use super::{Recorded, group};
 use crate::error::Rejection;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Shrinks `source` and grows `target` by `count` nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -10,8 +10,7 @@ use super::{Recorded, group};
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::catalog::collection;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::tables::LOADS;
 
 /// The replicas are chosen when the command is applied, so that concurrent changes do not undo each other.

@@ -5,7 +5,7 @@ use std::io;
 
 use crate::error::Rejection;
 use crate::pb::store;
-use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::{ApplyError, CommandContext};
 use crate::state::engine::tables::{LOADS, SERVINGS};
 
 /// A collection that is idle, or that no leader has planned yet, has no delegators that could lack a change.

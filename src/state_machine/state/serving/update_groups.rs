@@ -10,8 +10,7 @@ use super::placement::GroupMap;
 use super::{Recorded, group};
 use crate::error::Rejection;
 use crate::pb::store::ResourceGroup;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Updates all of the groups or none.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -7,9 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::Recorded;
 use crate::pb::store;
 use crate::pb::store::Residency;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
-use crate::state::engine::event::Event;
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 use crate::state::engine::tables::{LOADS, SERVINGS};
 
 /// Begins to load an idle collection again. `ts` is later than the version of any data on query nodes.

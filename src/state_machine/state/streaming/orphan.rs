@@ -19,10 +19,9 @@ use super::{pchannel, quarantine};
 use crate::pb::etcd::api::{DeleteRangeRequest, PutRequest};
 use crate::pb::store::{self, PChannelState};
 use crate::state::data::segment::{collection_of, precedes};
-use crate::state::keyspace;
 use crate::state::keyspace::{DeleteKeys, PutKey};
 use crate::state::undrop::UndropView;
-use crate::state::{Command, View, physical_ms};
+use crate::state::{Command, View, keyspace, physical_ms};
 
 /// Why an undrop must wait while [`may_have_unknown`] is true.
 pub const NOT_REPLAYED: &str = "the streaming nodes have not replayed all WALs since the restore; try again later";

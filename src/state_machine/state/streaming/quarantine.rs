@@ -18,9 +18,7 @@ use super::pchannel;
 use crate::pb::etcd::api::{DeleteRangeRequest, PutRequest};
 use crate::pb::store::WorkerRole;
 use crate::state::cluster::worker;
-use crate::state::engine::context::CommandContext;
-use crate::state::engine::view::View;
-use crate::state::keyspace;
+use crate::state::{CommandContext, Rules, keyspace};
 use crate::state::keyspace::DeleteKeys;
 use crate::state::keyspace::woodpecker;
 
@@ -118,7 +116,7 @@ pub fn end_marker(timestamp: u64) -> PutRequest {
 
 /// Whether commands must expect nodes to report replayed WAL messages that are unknown to the restored state.
 pub(crate) fn expects_replay(read: &dyn Read) -> io::Result<bool> {
-    Ok(is_restored(read)? && View::new(read).rules()?.expects_replayed_messages())
+    Ok(is_restored(read)? && Rules::at(roost_machine::system::apply_version(read)?).expects_replayed_messages())
 }
 
 /// Whether [`blocks_write`] can be true for this key. This cheap check saves most writes a state lookup.

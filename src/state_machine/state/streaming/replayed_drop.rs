@@ -1,5 +1,5 @@
 //! Tracks what the WALs have done to a collection after the restored backup: drops, which *close* a vchannel, and
-//! schema changes. The leader undoes them (collection/reopen.rs).
+//! schema changes. The leader undoes them (cluster/backup/reopen.rs).
 //!
 //! A streaming node acknowledges each broadcast in a WAL before its Assign RPC returns. The drop of an orphan is no
 //! broadcast, and is reported a little later. The findings are stored as keys in the etcd key space.
@@ -16,10 +16,8 @@ use crate::pb::etcd::api::request_op::Request;
 use crate::pb::etcd::api::{PutRequest, RangeRequest, RequestOp, TxnRequest};
 use crate::pb::etcd::kv::KeyValue;
 use crate::pb::store::Collection;
-use crate::state::View;
 use crate::state::data::segment::collection_of;
-use crate::state::engine::context::CommandContext;
-use crate::state::keyspace;
+use crate::state::{CommandContext, View, keyspace};
 use crate::state::keyspace::RunTxn;
 
 /// Followed by the name of a vchannel.

@@ -9,10 +9,8 @@ use crate::pb::data::{Binlog, FieldBinlog};
 use crate::pb::store;
 use crate::state::data::segment;
 use crate::state::data::task::enqueue_next;
-use crate::state::engine::context::CommandContext;
 use crate::state::engine::tables::SEGMENT_FILES;
-use crate::state::upgrade::Rules;
-use crate::state::{Event, Roost};
+use crate::state::{CommandContext, Event, Roost, Rules};
 
 /// Returns a flushed segment with the given number of rows in two column groups, as a streaming node writes it.
 pub fn flushed(id: i64, collection: &store::Collection, rows: i64) -> (store::Segment, store::SegmentFiles) {

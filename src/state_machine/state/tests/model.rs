@@ -97,7 +97,9 @@ impl CatalogModel {
     /// Returns the number of vchannels of each pchannel.
     pub fn channel_use(&self) -> [u64; PCHANNELS as usize] {
         let mut used = [0; PCHANNELS as usize];
-        self.collections.values().flat_map(|collection| &collection.pchannels).for_each(|number| used[*number] += 1);
+        for number in self.collections.values().flat_map(|collection| &collection.pchannels) {
+            used[*number] += 1;
+        }
         used
     }
 

@@ -117,7 +117,9 @@ fn the_cut_of_an_earlier_backup_is_not_used() {
     let mut fixture = Fixture::new();
     fixture.run(BackupCommand::Begin(BeginBackup { series: 1 }));
     fixture.restore();
-    (0..2).for_each(|shard| fixture.replay(shard, WalChange::DropCollection));
+    for shard in 0..2 {
+        fixture.replay(shard, WalChange::DropCollection);
+    }
     assert_eq!(fixture.plan(), Repair::Manual("the backup has not flushed it"));
     let command = BackupCommand::Reopen(ReopenCollection { collection_id: fixture.old.id, ts: CUT });
     fixture.world.run_rejected(Command::Backup(command));
@@ -127,7 +129,9 @@ fn the_cut_of_an_earlier_backup_is_not_used() {
 fn the_restored_schema_gets_a_version_above_the_undone_ones() {
     let mut fixture = Fixture::new();
     fixture.restore();
-    [10, 9].into_iter().for_each(|version| fixture.replay(0, WalChange::Schema { version }));
+    for version in [10, 9] {
+        fixture.replay(0, WalChange::Schema { version });
+    }
     let row = fixture.reopen();
     let schema = row.decoded_schema().unwrap();
     assert_eq!((row.schema_version, schema.version), (11, 11));

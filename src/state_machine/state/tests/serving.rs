@@ -72,7 +72,9 @@ fn renamed_groups_keep_their_nodes_together() {
         for (name, nodes) in [("a1", 2), ("a2", 2), ("b1", 0), ("b2", 0)] {
             world.serve(create(name, config(nodes, nodes))).unwrap();
         }
-        (0..4).for_each(|_| _ = world.query_node(&[]));
+        for _ in 0..4 {
+            world.query_node(&[]);
+        }
         let before = ["a1", "a2"].map(|name| world.nodes_of(name));
         let renamed = [("a1", 0), ("a2", 0), ("b1", 2), ("b2", 2)];
         let groups = renamed.map(|(name, nodes)| (name.to_owned(), config(nodes, nodes))).into();

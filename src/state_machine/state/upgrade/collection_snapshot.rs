@@ -4,7 +4,7 @@ use roost_machine::kv::Read;
 
 use crate::error::Rejection;
 use crate::state::data::segment::SegmentView;
-use crate::state::engine::context::ApplyError;
+use crate::state::ApplyError;
 
 const MAX_SCANNED_SEGMENTS: usize = 256;
 

@@ -8,13 +8,12 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::limits::{RECLAIM_ROWS, test_scaled};
 use crate::state::engine::tables::KEY_SPACE;
 use crate::state::keyspace::HistoryReclaimed;
 use crate::state::keyspace::history::{is_creation, is_tombstone, read_page};
 use crate::state::keyspace::rows::{Revision, delete_history, key_space, version_before};
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Deletes a bounded number of compacted rows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

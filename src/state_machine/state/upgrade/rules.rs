@@ -94,14 +94,12 @@ rules! {
         gates_milvus3_features,
         /// Schemas follow the rules of Milvus 3.0 once all nodes run it.
         has_milvus3_dialect,
-        /// A schema records the file resources that its analyzers use.
+        /// A schema records the file resources that its analyzers use. A drop keeps them until nodes have consumed it.
         binds_file_resources,
         /// A drop retains its collection for an undrop.
         retains_dropped_collections,
         /// A collection's WAL messages have no copy in the control channel.
         sends_only_to_shards,
-        /// The drop of a collection with file resources is acknowledged only once nodes have consumed it.
-        drop_keeps_file_resources,
         /// A streaming node's reports are rejected until it has confirmed its pchannel assignment.
         reports_need_confirmed_owner,
         /// Segments of Storage V3 are tracked, and kept even if no binlog counts their rows.
@@ -180,8 +178,6 @@ rules! {
         finds_wals_under_any_prefix,
     }
     12 => {
-        /// A collection snapshot includes segments of Storage V3.
-        snapshots_take_storage_v3,
         /// A migration accepts Milvus' collection snapshots.
         migrates_snapshots,
         /// The journal has no event for the delivery of a collection's broadcast.
@@ -200,7 +196,7 @@ rules! {
         quarantines_after_handover,
         /// The checkpoint counts as the earliest row timestamp of a segment without positions.
         checkpoints_bound_unsaved_rows,
-        /// Tasks and imports write segments of Storage V3, and move the pointers to their manifests.
+        /// Tasks and imports write segments of Storage V3, and move their manifest pointers. Snapshots include them.
         supports_storage_v3,
     }
     13 => {

@@ -7,9 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::rows::{detach, resolve, set, validate_target};
 use crate::error::Rejection;
 use crate::state::catalog::name;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
-use crate::state::engine::event::Event;
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 use crate::state::engine::reply::AliasSet;
 
 /// Moves an existing alias to this collection.

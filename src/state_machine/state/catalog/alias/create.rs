@@ -7,8 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::rows::{resolve, set, validate_target};
 use crate::error::Rejection;
 use crate::state::catalog::{database, name};
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::reply::AliasSet;
 use crate::state::engine::tables::COLLECTIONS;
 
@@ -40,7 +39,7 @@ impl Apply for CreateAlias {
             }
             Some(id) if id == row.id => Ok(AliasSet { collection_id: id, changed: false }),
             Some(id) => {
-                let other = COLLECTIONS.get(ctx.txn, &id)?.ok_or_else(|| COLLECTIONS.missing(&id))?;
+                let other = COLLECTIONS.require(ctx.txn, &id)?;
                 let database = database.name;
                 let alias = alias.to_owned();
                 Err(Rejection::AliasExists { database, alias, collection: other.name }.into())

@@ -6,9 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::rows::{detach, resolve};
 use crate::state::catalog::{database, name};
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
-use crate::state::engine::event::Event;
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 use crate::state::engine::limits::MAX_NAME_BYTES;
 use crate::state::engine::reply::AliasDropped;
 use crate::state::engine::tables::ALIASES;

@@ -7,8 +7,7 @@ use roost_machine::kv::Read;
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::catalog::{collection, database, name};
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::event::Event;
+use crate::state::{ApplyError, CommandContext, Event};
 use crate::state::engine::limits::{MAX_ALIASES, test_scaled};
 use crate::state::engine::reply::AliasSet;
 use crate::state::engine::tables::{ALIASES, COLLECTION_ALIASES, COLLECTIONS};
@@ -64,9 +63,7 @@ pub(crate) fn put(
 
 /// Removes the alias from its collection's list and count.
 pub(super) fn detach(ctx: &mut CommandContext<'_, '_>, collection_id: i64, alias: &str) -> io::Result<()> {
-    let Some(mut row) = COLLECTIONS.get(ctx.txn, &collection_id)? else {
-        return Err(COLLECTIONS.missing(&collection_id));
-    };
+    let mut row = COLLECTIONS.require(ctx.txn, &collection_id)?;
     row.aliases = row.aliases.checked_sub(1).ok_or_else(|| count_mismatch(collection_id))?;
     collection::revision::save(ctx, &mut row);
     COLLECTION_ALIASES.delete(ctx.txn, &(collection_id, alias.to_owned()));

@@ -16,8 +16,7 @@ use crate::state::catalog::index::CreateIndex;
 use crate::state::catalog::param_key::BACKFILLING_FIELDS;
 use crate::state::catalog::{name, property};
 use crate::state::cluster::worker::{self, Feature};
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::reply::CollectionAltered;
 use crate::state::engine::tables::COLLECTIONS;
 

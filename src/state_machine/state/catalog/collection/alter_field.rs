@@ -15,11 +15,9 @@ use crate::state::catalog::param_key::{
     ANALYZER_PARAMS, ENABLE_ANALYZER, ENABLE_MATCH, MAX_CAPACITY, MAX_LENGTH, MMAP, WARMUP, WARMUPS,
 };
 use crate::state::catalog::property::{self, Properties, parse_bool};
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::limits::MAX_PROPERTY_BYTES;
 use crate::state::engine::reply::CollectionAltered;
-use crate::state::upgrade;
+use crate::state::{Apply, ApplyError, CommandContext, Flags, upgrade};
 
 /// The key that some clients use instead of `MMAP`.
 const MMAP_LEGACY: &str = "mmap_enabled";
@@ -112,53 +110,6 @@ impl Apply for AlterField {
             };
             Ok(self.update_attributes(attributes))
         })
-    }
-}
-
-impl AlterField {
-    /// Sets and deletes the parameters, without any check.
-    pub fn apply_to(&self, field: &mut FieldSchema) {
-        self.update_attributes(FieldAttributes::from_field(field));
-    }
-
-    /// Returns whether anything has changed.
-    fn update_attributes(&self, mut field: FieldAttributes<'_>) -> bool {
-        let description = field.description.clone();
-        let params = field.params.clone();
-        for (key, value) in &self.set {
-            field.set(canonical_key(key), value);
-        }
-        field.params.retain(|pair| !self.delete.iter().any(|key| canonical_key(key) == pair.key));
-        *field.description != description || *field.params != params
-    }
-
-    pub fn changes_analyzer(&self) -> bool {
-        self.set.iter().map(|(key, _)| key).chain(&self.delete).any(|key| ANALYZER_KEYS.contains(&key.as_str()))
-    }
-
-    /// Checks that the field's analyzer may change, and returns the field. Error messages match Milvus' proxy.
-    pub fn check_analyzer<'s>(&self, schema: &'s CollectionSchema) -> Result<&'s FieldSchema, Rejection> {
-        let name = trim_for_error(&self.field);
-        let field = schema.fields.iter().find(|field| field.name == self.field);
-        let field = field.ok_or_else(|| Rejection::invalid(format!("field not found: {name}")))?;
-        if !matches!(field.data_type(), DataType::VarChar | DataType::String | DataType::Text) {
-            return Err(Rejection::invalid(format!("can not alter analyzer params for non-string field {name}")));
-        }
-        let has_match =
-            field.type_params.iter().any(|pair| pair.key == ENABLE_MATCH && parse_bool(&pair.value) == Some(true));
-        let mut functions = schema.functions.iter().filter(|f| f.r#type() != FunctionType::TextEmbedding);
-        if has_match || functions.any(|function| function.input_field_names.contains(&field.name)) {
-            return Err(Rejection::invalid(format!(
-                "can not alter analyzer params for field {name} after text match is enabled or a BM25/MinHash function \
-                 depends on it"
-            )));
-        }
-        if let Some((key, value)) =
-            self.set.iter().find(|(key, value)| key == ENABLE_ANALYZER && parse_bool(value).is_none())
-        {
-            return Err(Rejection::invalid(format!("{key} should be a boolean, but got {}", trim_for_error(value))));
-        }
-        Ok(field)
     }
 }
 
@@ -276,5 +227,52 @@ impl fmt::Display for AlterField {
         let field = self.field.escape_debug();
         write!(f, "alter field {}.{collection}.{field}", database.escape_debug())?;
         property::fmt_keys(&self.set, &self.delete, f)
+    }
+}
+
+impl AlterField {
+    /// Sets and deletes the parameters, without any check.
+    pub fn apply_to(&self, field: &mut FieldSchema) {
+        self.update_attributes(FieldAttributes::from_field(field));
+    }
+
+    /// Returns whether anything has changed.
+    fn update_attributes(&self, mut field: FieldAttributes<'_>) -> bool {
+        let description = field.description.clone();
+        let params = field.params.clone();
+        for (key, value) in &self.set {
+            field.set(canonical_key(key), value);
+        }
+        field.params.retain(|pair| !self.delete.iter().any(|key| canonical_key(key) == pair.key));
+        *field.description != description || *field.params != params
+    }
+
+    pub fn changes_analyzer(&self) -> bool {
+        self.set.iter().map(|(key, _)| key).chain(&self.delete).any(|key| ANALYZER_KEYS.contains(&key.as_str()))
+    }
+
+    /// Checks that the field's analyzer may change, and returns the field. Error messages match Milvus' proxy.
+    pub fn check_analyzer<'s>(&self, schema: &'s CollectionSchema) -> Result<&'s FieldSchema, Rejection> {
+        let name = trim_for_error(&self.field);
+        let field = schema.fields.iter().find(|field| field.name == self.field);
+        let field = field.ok_or_else(|| Rejection::invalid(format!("field not found: {name}")))?;
+        if !matches!(field.data_type(), DataType::VarChar | DataType::String | DataType::Text) {
+            return Err(Rejection::invalid(format!("can not alter analyzer params for non-string field {name}")));
+        }
+        let has_match =
+            field.type_params.iter().any(|pair| pair.key == ENABLE_MATCH && parse_bool(&pair.value) == Some(true));
+        let mut functions = schema.functions.iter().filter(|f| f.r#type() != FunctionType::TextEmbedding);
+        if has_match || functions.any(|function| function.input_field_names.contains(&field.name)) {
+            return Err(Rejection::invalid(format!(
+                "can not alter analyzer params for field {name} after text match is enabled or a BM25/MinHash function \
+                 depends on it"
+            )));
+        }
+        if let Some((key, value)) =
+            self.set.iter().find(|(key, value)| key == ENABLE_ANALYZER && parse_bool(value).is_none())
+        {
+            return Err(Rejection::invalid(format!("{key} should be a boolean, but got {}", trim_for_error(value))));
+        }
+        Ok(field)
     }
 }

@@ -11,7 +11,7 @@ use crate::state::catalog::param_key::{ISOLATION, MMAP, WARMUP};
 use crate::state::catalog::property::{Properties, parse_bool, to_pairs};
 use crate::state::catalog::vector::is_vector_field;
 use crate::state::catalog::{index, schema};
-use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::{ApplyError, CommandContext};
 use crate::state::engine::tables::LOADS;
 
 pub(crate) fn check(

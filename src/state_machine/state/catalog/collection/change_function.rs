@@ -9,8 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::edit::{self, EditTarget};
 use super::functions;
 use crate::state::catalog::name;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::reply::CollectionAltered;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,9 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::closing::{CLOSING, end, held_drop, term};
 use crate::pb::store;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
-use crate::state::engine::event::Event;
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 use crate::state::engine::reply::CollectionErased;
 use crate::state::engine::tables::{BROADCASTS, COLLECTIONS};
 use crate::state::streaming::broadcast::{BroadcastView, outbox};
@@ -32,7 +30,7 @@ impl Apply for CloseCollection {
     fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<CollectionErased, ApplyError> {
         let id = self.collection_id;
         let Some(mut task) = held_drop(ctx.txn, id)? else { return Ok(CollectionErased { more: false }) };
-        let collection = COLLECTIONS.get(ctx.txn, &id)?.ok_or_else(|| COLLECTIONS.missing(&id))?;
+        let collection = COLLECTIONS.require(ctx.txn, &id)?;
         if !self.is_flushed {
             outbox::cancel_for_drop(ctx, &collection, Some(task.id))?;
         }

@@ -14,7 +14,7 @@ use roost_machine::kv::Read;
 use super::{erase, undrop};
 use crate::pb::store::{self, CollectionState};
 use crate::state::catalog::channel;
-use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::{ApplyError, CommandContext};
 use crate::state::engine::table::Table;
 use crate::state::engine::tables::{BROADCASTS, COLLECTIONS};
 use crate::state::streaming::broadcast::message::to_pchannel;
@@ -44,7 +44,7 @@ pub(crate) fn on_acked<'v>(
         CLOSING.put(ctx.txn, &id, &row);
         return Ok(());
     }
-    let collection = COLLECTIONS.get(ctx.txn, &id)?.ok_or_else(|| COLLECTIONS.missing(&id))?;
+    let collection = COLLECTIONS.require(ctx.txn, &id)?;
     Ok(end(ctx, collection, !row.was_interrupted)?)
 }
 

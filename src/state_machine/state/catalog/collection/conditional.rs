@@ -6,11 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{AlterSettings, CreateCollection, DropCollection, EnableDynamicField, resolve};
 use crate::error::Rejection;
-use crate::state::Command;
 use crate::state::catalog::database;
 use crate::state::catalog::property::AlterCollectionProperties;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, Command, CommandContext, Flags};
 use crate::state::engine::reply::Reply;
 
 /// Executes the change if the named collection is at this revision. An alias resolves to its collection.

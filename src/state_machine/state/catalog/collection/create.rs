@@ -11,20 +11,16 @@ use crate::error::Rejection;
 use crate::pb::common::ConsistencyLevel;
 use crate::pb::schema::CollectionSchema;
 use crate::pb::store;
-use crate::state::TIME_ZONE;
 use crate::state::catalog::channel::{self, PCHANNELS};
 use crate::state::catalog::param_key::{MAX_FIELD_ID, NAMESPACE_SHARDING};
 use crate::state::catalog::property::{self, Properties, to_pairs};
 use crate::state::catalog::{alias, database, file_resource, name, partition, schema, totals};
 use crate::state::cluster::id;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
-use crate::state::engine::event::Event;
 use crate::state::engine::limits::DdlLimits;
 use crate::state::engine::reply::CollectionCreated;
 use crate::state::engine::tables::{COLLECTION_NAMES, DATABASE_COLLECTIONS};
 use crate::state::streaming::pchannel;
-use crate::state::upgrade::Rules;
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags, Rules, TIME_ZONE};
 
 /// Idempotent: creating an identical collection succeeds, creating a different one with the same name does not.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -113,6 +109,50 @@ impl Apply for CreateCollection {
         DATABASE_COLLECTIONS.put(ctx.txn, &(database.id, id), &store::Present {});
         ctx.events.push(Event::CollectionCreated { database_id: database.id, collection_id: id, name: row.name });
         Ok(CollectionCreated { collection_id: id, existed: false })
+    }
+}
+
+/// Records the use of Milvus 3.0 features, and adds the properties that 3.0 sets on every collection.
+fn add_v3_properties(
+    ctx: &mut CommandContext<'_, '_>,
+    schema: &CollectionSchema,
+    properties: &mut Vec<store::Property>,
+) -> Result<(), ApplyError> {
+    dialect::use_features(ctx, &dialect::schema_features(schema))?;
+    dialect::record_text_use(ctx, schema)?;
+    dialect::use_features(ctx, &dialect::property_features(&to_pairs(properties)))?;
+    if !dialect::for_command(ctx)?.is_v3() {
+        return Ok(());
+    }
+    FieldIdAllocator::new(schema, properties).record(properties);
+    if let Err(index) = properties.binary_search_by(|property| property.key.as_str().cmp(NAMESPACE_SHARDING)) {
+        properties.insert(index, store::Property { key: NAMESPACE_SHARDING.to_owned(), value: false.to_string() });
+    }
+    Ok(())
+}
+
+/// Adds the database's time zone, or the default, unless the collection sets its own. Keeps the properties sorted.
+fn inherit_time_zone(properties: &mut Vec<store::Property>, database: &[store::Property]) {
+    let Err(index) = properties.binary_search_by(|property| property.key.as_str().cmp(TIME_ZONE)) else { return };
+    let inherited = database.iter().find(|property| property.key == TIME_ZONE);
+    let value = inherited.map_or(DEFAULT_TIME_ZONE, |property| &property.value).to_owned();
+    properties.insert(index, store::Property { key: TIME_ZONE.to_owned(), value });
+}
+
+/// Compares properties. The oldest collections may lack the time zone.
+fn same_properties(stored: &[store::Property], new: &[store::Property]) -> bool {
+    let not_tz = |property: &&store::Property| property.key != TIME_ZONE;
+    stored == new
+        || (!stored.iter().any(|property| property.key == TIME_ZONE) && stored.iter().eq(new.iter().filter(not_tz)))
+}
+
+impl fmt::Display for CreateCollection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let database = name::database_or_default(&self.database).escape_debug();
+        let name = self.name.escape_debug();
+        let shards = self.shards;
+        let partitions = self.partitions.len();
+        write!(f, "create collection {database}.{name} shards={shards} partitions={partitions}")
     }
 }
 
@@ -213,49 +253,5 @@ impl CreateCollection {
             }
         }
         Ok(true)
-    }
-}
-
-/// Records the use of Milvus 3.0 features, and adds the properties that 3.0 sets on every collection.
-fn add_v3_properties(
-    ctx: &mut CommandContext<'_, '_>,
-    schema: &CollectionSchema,
-    properties: &mut Vec<store::Property>,
-) -> Result<(), ApplyError> {
-    dialect::use_features(ctx, &dialect::schema_features(schema))?;
-    dialect::record_text_use(ctx, schema)?;
-    dialect::use_features(ctx, &dialect::property_features(&to_pairs(properties)))?;
-    if !dialect::for_command(ctx)?.is_v3() {
-        return Ok(());
-    }
-    FieldIdAllocator::new(schema, properties).record(properties);
-    if let Err(index) = properties.binary_search_by(|property| property.key.as_str().cmp(NAMESPACE_SHARDING)) {
-        properties.insert(index, store::Property { key: NAMESPACE_SHARDING.to_owned(), value: false.to_string() });
-    }
-    Ok(())
-}
-
-/// Adds the database's time zone, or the default, unless the collection sets its own. Keeps the properties sorted.
-fn inherit_time_zone(properties: &mut Vec<store::Property>, database: &[store::Property]) {
-    let Err(index) = properties.binary_search_by(|property| property.key.as_str().cmp(TIME_ZONE)) else { return };
-    let inherited = database.iter().find(|property| property.key == TIME_ZONE);
-    let value = inherited.map_or(DEFAULT_TIME_ZONE, |property| &property.value).to_owned();
-    properties.insert(index, store::Property { key: TIME_ZONE.to_owned(), value });
-}
-
-/// Compares properties. The oldest collections may lack the time zone.
-fn same_properties(stored: &[store::Property], new: &[store::Property]) -> bool {
-    let not_tz = |property: &&store::Property| property.key != TIME_ZONE;
-    stored == new
-        || (!stored.iter().any(|property| property.key == TIME_ZONE) && stored.iter().eq(new.iter().filter(not_tz)))
-}
-
-impl fmt::Display for CreateCollection {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let database = name::database_or_default(&self.database).escape_debug();
-        let name = self.name.escape_debug();
-        let shards = self.shards;
-        let partitions = self.partitions.len();
-        write!(f, "create collection {database}.{name} shards={shards} partitions={partitions}")
     }
 }

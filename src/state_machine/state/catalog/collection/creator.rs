@@ -5,7 +5,7 @@ use std::io;
 use roost_machine::kv::Txn;
 
 use crate::error::Rejection;
-use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::{ApplyError, CommandContext};
 use crate::state::engine::tables::{USER_USAGE, USERS};
 
 /// Counts a new collection against the caller's limit. Returns the creator's name to store.

@@ -14,7 +14,7 @@ use crate::state::catalog::index_kind::has_new_version;
 use crate::state::catalog::param_key::{TTL_FIELD, WARMUP, WARMUPS};
 use crate::state::catalog::schema::has_text_field;
 use crate::state::cluster::worker::{self, Feature};
-use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::{ApplyError, CommandContext};
 
 /// The warmup policy that loads data in the background.
 const WARMUP_ASYNC: &str = "async";

@@ -13,12 +13,10 @@ use crate::pb::schema::CollectionSchema;
 use crate::pb::store;
 use crate::state::catalog::{file_resource, index, memory};
 use crate::state::cluster::journal;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::event::Event;
 use crate::state::engine::limits::MAX_SCHEMA_BYTES;
 use crate::state::engine::reply::CollectionAltered;
 use crate::state::engine::tables::LOADS;
-use crate::state::has_text_field;
+use crate::state::{ApplyError, CommandContext, Event, has_text_field};
 use crate::state::streaming::broadcast::outbox;
 
 pub(super) struct EditTarget<'a> {
@@ -123,7 +121,7 @@ pub(super) fn encode_schema(schema: &CollectionSchema) -> Result<Vec<u8>, Reject
 }
 
 /// Writes a changed row and emits the event.
-pub(super) fn write(
+pub(crate) fn write(
     ctx: &mut CommandContext<'_, '_>,
     mut row: store::Collection,
     ts: u64,

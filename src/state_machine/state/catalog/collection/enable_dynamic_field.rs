@@ -13,8 +13,7 @@ use crate::pb::schema::{DataType, FieldSchema, ValueField};
 use crate::state::catalog::name;
 use crate::state::catalog::system_field::DYNAMIC_FIELD;
 use crate::state::cluster::worker::{self, Feature};
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::reply::CollectionAltered;
 
 /// Adds or drops the dynamic field. Idempotent.

@@ -17,7 +17,7 @@ mod creator;
 pub(crate) mod dialect;
 mod drop;
 mod drop_field;
-mod edit;
+pub(crate) mod edit;
 mod enable_dynamic_field;
 mod erase;
 mod expiry;
@@ -25,7 +25,6 @@ pub(crate) mod field_ids;
 mod functions;
 mod new_field;
 mod rename;
-pub mod reopen;
 pub(crate) mod revision;
 mod truncate;
 pub mod undrop;
@@ -37,7 +36,7 @@ use roost_machine::kv::Read;
 use super::{alias, database};
 use crate::error::Rejection;
 use crate::pb::store;
-use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::{ApplyError, CommandContext};
 use crate::state::engine::registry::commands;
 use crate::state::engine::tables::{COLLECTION_NAMES, COLLECTIONS};
 
@@ -83,10 +82,7 @@ commands! {
 /// Finds a collection by name.
 pub(crate) fn lookup(read: &dyn Read, database_id: i64, name: &str) -> io::Result<Option<store::Collection>> {
     let Some(reference) = COLLECTION_NAMES.get(read, &(database_id, name.to_owned()))? else { return Ok(None) };
-    match COLLECTIONS.get(read, &reference.id)? {
-        Some(row) => Ok(Some(row)),
-        None => Err(COLLECTIONS.missing(&reference.id)),
-    }
+    COLLECTIONS.require(read, &reference.id).map(Some)
 }
 
 /// Finds a collection by name or alias. No name is both.
@@ -95,10 +91,7 @@ pub(crate) fn resolve(read: &dyn Read, database_id: i64, name: &str) -> io::Resu
         return Ok(Some(row));
     }
     let Some(id) = alias::resolve(read, database_id, name)? else { return Ok(None) };
-    match COLLECTIONS.get(read, &id)? {
-        Some(row) => Ok(Some(row)),
-        None => Err(COLLECTIONS.missing(&id)),
-    }
+    COLLECTIONS.require(read, &id).map(Some)
 }
 
 /// Returns the collection with this id, which must exist and not be in state Dropping.

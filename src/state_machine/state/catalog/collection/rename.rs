@@ -9,11 +9,8 @@ use serde::{Deserialize, Serialize};
 use super::{find, lookup, revision};
 use crate::error::Rejection;
 use crate::pb::store;
-use crate::state::access;
 use crate::state::catalog::{alias, database, name};
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
-use crate::state::engine::event::Event;
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags, access};
 use crate::state::engine::limits::DdlLimits;
 use crate::state::engine::reply::CollectionAltered;
 use crate::state::engine::tables::{COLLECTION_NAMES, DATABASE_COLLECTIONS};
@@ -91,6 +88,20 @@ impl Apply for RenameCollection {
     }
 }
 
+fn is_encrypted(database: &store::Database) -> bool {
+    database.properties.iter().any(|p| p.key == CIPHER_ENABLED && p.value.eq_ignore_ascii_case("true"))
+}
+
+impl fmt::Display for RenameCollection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let old = name::database_or_default(&self.database);
+        let new = if self.new_database.is_empty() { old } else { &self.new_database };
+        let old_name = self.name.escape_debug();
+        let new_name = self.new_name.escape_debug();
+        write!(f, "rename collection {}.{old_name} to {}.{new_name}", old.escape_debug(), new.escape_debug())
+    }
+}
+
 impl RenameCollection {
     fn move_rows(
         &self,
@@ -119,19 +130,5 @@ impl RenameCollection {
             collection_id: id,
         });
         Ok(CollectionAltered { collection_id: id, changed: true })
-    }
-}
-
-fn is_encrypted(database: &store::Database) -> bool {
-    database.properties.iter().any(|p| p.key == CIPHER_ENABLED && p.value.eq_ignore_ascii_case("true"))
-}
-
-impl fmt::Display for RenameCollection {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let old = name::database_or_default(&self.database);
-        let new = if self.new_database.is_empty() { old } else { &self.new_database };
-        let old_name = self.name.escape_debug();
-        let new_name = self.new_name.escape_debug();
-        write!(f, "rename collection {}.{old_name} to {}.{new_name}", old.escape_debug(), new.escape_debug())
     }
 }

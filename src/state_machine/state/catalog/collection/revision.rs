@@ -3,7 +3,7 @@
 //! indexes are never reused, so a dropped and recreated collection has a different revision.
 
 use crate::pb::store;
-use crate::state::engine::context::CommandContext;
+use crate::state::CommandContext;
 use crate::state::engine::tables::COLLECTIONS;
 
 /// The revision of collections that have none recorded. No command has this index, because the Raft log starts with the

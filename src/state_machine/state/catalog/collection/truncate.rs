@@ -7,9 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{find, revision};
 use crate::state::catalog::name;
 use crate::state::data::collection_snapshot;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
-use crate::state::engine::event::Event;
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 use crate::state::engine::reply::CollectionAltered;
 
 /// Marks all entities that were written before `ts` as deleted.

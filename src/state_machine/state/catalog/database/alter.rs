@@ -8,9 +8,7 @@ use super::find;
 use crate::error::Rejection;
 use crate::state::catalog::name;
 use crate::state::catalog::property::{self, Properties};
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
-use crate::state::engine::event::Event;
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 use crate::state::engine::reply::DatabaseAltered;
 use crate::state::engine::tables::DATABASES;
 

@@ -7,12 +7,9 @@ use serde::{Deserialize, Serialize};
 use super::find;
 use crate::error::Rejection;
 use crate::state::catalog::totals;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
-use crate::state::engine::event::Event;
 use crate::state::engine::reply::DatabaseDropped;
 use crate::state::engine::tables::{DATABASE_NAMES, DATABASE_USAGE, DATABASES};
-use crate::state::{DEFAULT_DATABASE_ID, access};
+use crate::state::{Apply, ApplyError, CommandContext, DEFAULT_DATABASE_ID, Event, Flags, access};
 
 /// Drops a database, which must be empty, and the grants in it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -12,7 +12,7 @@ use roost_machine::kv::Read;
 use super::name;
 use crate::error::Rejection;
 use crate::pb::store;
-use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::{ApplyError, CommandContext};
 use crate::state::engine::tables::{DATABASE_NAMES, DATABASES};
 
 pub use alter::AlterDatabase;
@@ -25,10 +25,7 @@ pub(crate) use usage::{add_alias, add_collection, check_collection_limit, remove
 pub(crate) fn lookup(read: &dyn Read, database: &str) -> io::Result<Option<store::Database>> {
     let database = name::database_or_default(database).to_owned();
     let Some(reference) = DATABASE_NAMES.get(read, &database)? else { return Ok(None) };
-    match DATABASES.get(read, &reference.id)? {
-        Some(row) => Ok(Some(row)),
-        None => Err(DATABASES.missing(&reference.id)),
-    }
+    DATABASES.require(read, &reference.id).map(Some)
 }
 
 /// Like [`lookup`], but rejects a missing database.

@@ -7,7 +7,7 @@ use roost_machine::kv::Txn;
 
 use crate::error::Rejection;
 use crate::pb::store;
-use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::{ApplyError, CommandContext};
 use crate::state::engine::limits::{DdlLimits, MAX_DATABASE_ALIASES, test_scaled};
 use crate::state::engine::tables::DATABASE_USAGE;
 

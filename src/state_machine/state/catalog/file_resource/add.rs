@@ -8,8 +8,7 @@ use super::{FILE_RESOURCES, insert};
 use crate::pb::internal::FileResourceInfo;
 use crate::state::cluster::worker::{self, Feature};
 use crate::state::cluster::{id, journal};
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::reply::FileResourceSet;
 
 /// Succeeds if the resource already exists with this path. The proposer has checked that the file exists.

@@ -7,8 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{FILE_RESOURCE_META, FILE_RESOURCES, bump_version, collections_using, has_unconsumed_drop};
 use crate::error::Rejection;
 use crate::state::cluster::journal;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::reply::FileResourceSet;
 
 /// Succeeds if there is no such resource.

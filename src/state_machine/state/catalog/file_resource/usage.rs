@@ -16,9 +16,8 @@ use crate::pb::store;
 use crate::state::catalog::name;
 use crate::state::catalog::param_key::ENABLE_ANALYZER;
 use crate::state::cluster::worker::{self, Feature};
-use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::limits::{MAX_SCANNED_BROADCASTS, test_scaled};
-use crate::state::parse_bool;
+use crate::state::{ApplyError, CommandContext, parse_bool};
 use crate::state::streaming::broadcast::BroadcastView;
 
 /// The parameters of a field that hold analyzers, as JSON.

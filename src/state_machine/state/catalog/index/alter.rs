@@ -9,9 +9,7 @@ use crate::error::Rejection;
 use crate::state::catalog::property::{self, Properties};
 use crate::state::catalog::{collection, index_kind};
 use crate::state::cluster::worker;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
-use crate::state::engine::event::Event;
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 use crate::state::engine::tables::{INDEXES, LOADS};
 
 /// Either sets or deletes mutable parameters, not both.

@@ -13,12 +13,9 @@ use crate::state::catalog::property::{self, Properties};
 use crate::state::catalog::{collection, index_kind, memory, schema};
 use crate::state::cluster::id;
 use crate::state::data::task;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
-use crate::state::engine::event::Event;
 use crate::state::engine::limits::{MAX_INDEXES, test_scaled};
 use crate::state::engine::tables::INDEXES;
-use crate::state::upgrade::Rules;
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags, Rules};
 
 /// Parameters that AlterIndex may change. Two indexes that differ only in these parameters are considered equal.
 const MUTABLE_PARAMS: [&str; 3] = ["mmap.enabled", "indexoffsetcache.enabled", "warmup"];
@@ -93,6 +90,13 @@ impl Apply for CreateIndex {
     }
 }
 
+impl fmt::Display for CreateIndex {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let CreateIndex { collection_id, field_id, name, .. } = self;
+        write!(f, "create index {} collection={collection_id} field={field_id}", name.escape_debug())
+    }
+}
+
 impl CreateIndex {
     /// Returns the requested row, without its id.
     fn build_row(&self, existing: &[store::Index], rules: Rules) -> Result<store::Index, Rejection> {
@@ -131,12 +135,5 @@ impl CreateIndex {
         let strict = rules.compares_mutable_index_params();
         relevant(&old.type_params, false) == relevant(&new.type_params, false)
             && relevant(&old.user_params, false) == relevant(&new.user_params, strict)
-    }
-}
-
-impl fmt::Display for CreateIndex {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let CreateIndex { collection_id, field_id, name, .. } = self;
-        write!(f, "create index {} collection={collection_id} field={field_id}", name.escape_debug())
     }
 }

@@ -10,9 +10,7 @@ use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::catalog::vector::is_vector_field;
 use crate::state::catalog::{collection, schema};
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
-use crate::state::engine::event::Event;
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 use crate::state::engine::tables::LOADS;
 
 /// Idempotent: dropping a missing index succeeds. The collection must exist.

@@ -7,8 +7,7 @@ use roost_machine::kv::{Read, Txn};
 
 use crate::pb::store;
 use crate::state::catalog::collection;
-use crate::state::engine::context::CommandContext;
-use crate::state::engine::event::Event;
+use crate::state::{CommandContext, Event};
 use crate::state::engine::limits::{MAX_INDEXES, test_scaled};
 use crate::state::engine::tables::{INDEX_BACKFILLS, INDEX_TOTALS, INDEXES};
 
@@ -28,8 +27,7 @@ impl store::Index {
 
 /// Returns all indexes of a collection, by id.
 pub(crate) fn list(read: &dyn Read, collection_id: i64) -> io::Result<Vec<store::Index>> {
-    let page = INDEXES.page(read, &collection_id, None, test_scaled(MAX_INDEXES))?;
-    Ok(page.into_iter().map(|(_, index)| index).collect())
+    INDEXES.rows(read, &collection_id, None, test_scaled(MAX_INDEXES))
 }
 
 /// Deletes up to `limit` indexes of a collection. Returns true if more may remain.

@@ -8,7 +8,7 @@ use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::catalog::collection;
 use crate::state::cluster::id;
-use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::{ApplyError, CommandContext};
 use crate::state::engine::limits::DdlLimits;
 use crate::state::engine::tables::{COLLECTIONS, PARTITION_NAMES, PARTITIONS};
 
@@ -75,8 +75,5 @@ pub(super) fn remove(txn: &mut Txn<'_>, partition: &store::Partition) {
 pub(crate) fn lookup(read: &dyn Read, collection_id: i64, name: &str) -> io::Result<Option<store::Partition>> {
     let Some(reference) = PARTITION_NAMES.get(read, &(collection_id, name.to_owned()))? else { return Ok(None) };
     let key = (collection_id, reference.id);
-    match PARTITIONS.get(read, &key)? {
-        Some(row) => Ok(Some(row)),
-        None => Err(PARTITIONS.missing(&key)),
-    }
+    PARTITIONS.require(read, &key).map(Some)
 }

@@ -9,7 +9,7 @@ use crate::error::Rejection;
 use crate::pb::common::KeyValuePair;
 use crate::pb::store;
 use crate::state::engine::limits::{MAX_PROPERTIES, MAX_PROPERTY_BYTES};
-use crate::state::upgrade::Rules;
+use crate::state::Rules;
 
 pub use alter::AlterCollectionProperties;
 

@@ -8,8 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::rows::registry;
 use super::{Begun, rows};
 use crate::pb::store;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// The leader is about to copy the state. Aborts any backup in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,8 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::rows::registry;
 use super::{Done, rows};
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Records the leader's `gc_drop_tolerance_ms`, for offline readers of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -13,9 +13,8 @@ use super::rows::registry;
 use super::{Done, rows};
 use crate::error::Rejection;
 use crate::pb::store;
-use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::table::Table;
-use crate::state::{Apply, Flags, LOGICAL_BITS, View};
+use crate::state::{Apply, ApplyError, CommandContext, Flags, LOGICAL_BITS, View};
 
 /// Keyed by vchannel.
 pub(crate) const CUTS: Table<String, store::BackupCut> = Table::new(0x18, "backup's cut");

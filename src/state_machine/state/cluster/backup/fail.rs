@@ -6,8 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::rows::{MAX_FAILURE_CHARS, registry};
 use super::{Done, rows};
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Records a failure, and aborts any backup in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -9,8 +9,7 @@ use super::rows::{parse_name, registry};
 use super::{BACKUPS, Done, rows};
 use crate::error::Rejection;
 use crate::pb::store;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 const MAX_ROW_BYTES: usize = 256 << 10;
 

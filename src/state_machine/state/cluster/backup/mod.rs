@@ -15,6 +15,7 @@ mod keep;
 mod pins;
 pub mod removals;
 mod remove;
+pub mod reopen;
 mod request;
 mod rows;
 mod series;
@@ -23,7 +24,6 @@ mod tests;
 mod verification;
 
 use crate::pb::store;
-use crate::state::catalog::collection::reopen::ReopenCollection;
 use crate::state::engine::registry::{commands, replies};
 use crate::state::engine::table::Table;
 
@@ -34,8 +34,8 @@ pub use fail::FailBackup;
 pub use keep::KeepBackup;
 pub use pins::BackupPins;
 pub use remove::RemoveBackup;
+pub use reopen::ReopenCollection;
 pub use request::RequestBackup;
-pub(crate) use rows::save_registry;
 pub use rows::{MAX_BACKUPS, list_retained, open_ids, parse_name, registry, sort_newest_first, without_open_ids};
 pub use series::inherit;
 pub(crate) use series::{retire_series, rewind};

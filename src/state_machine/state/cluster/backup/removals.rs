@@ -11,10 +11,9 @@ use crate::state::access::operator::AccountChange;
 use crate::state::access::{AlterPrivilegeGroup, GrantKey, GroupMember, ObjectType, Revoke};
 use crate::state::catalog::{collection, database};
 use crate::state::engine::codec;
-use crate::state::engine::context::CommandContext;
 use crate::state::engine::table::Table;
 use crate::state::engine::tables::STREAMING;
-use crate::state::{AccessCommand, Apply, Command, View};
+use crate::state::{AccessCommand, Apply, Command, CommandContext, View};
 
 /// Keyed by consecutive numbers.
 pub const REMOVALS: Table<u64, AccessRemoval> = Table::new(0x19, "access removal");
@@ -96,7 +95,7 @@ pub fn replay(txn: &mut Txn<'_>, removals: &[AccessRemoval]) -> io::Result<()> {
         for command in commands(ctx.txn, removal)? {
             let savepoint = ctx.txn.savepoint();
             let result = command.apply(&mut ctx);
-            ctx.finish(savepoint, result)?;
+            let _ = ctx.finish(savepoint, result)?;
         }
     }
     if let Some(row) = streaming {

@@ -7,8 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::rows::{parse_name, registry};
 use super::{BACKUPS, Done, removals, rows};
 use crate::error::Rejection;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemoveBackup {

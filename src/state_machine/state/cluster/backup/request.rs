@@ -6,8 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::rows::registry;
 use super::{Requested, rows};
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// An operator requests a new backup. A backup that is already in progress does not satisfy the request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

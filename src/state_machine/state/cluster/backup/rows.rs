@@ -11,7 +11,7 @@ use crate::error::Rejection;
 use crate::pb::common::SegmentState;
 use crate::pb::store;
 use crate::state::data::collection_snapshot::SnapshotView;
-use crate::state::engine::context::ApplyError;
+use crate::state::ApplyError;
 use crate::state::engine::limits::test_scaled;
 use crate::state::engine::tables::{CLUSTERINGS, PARTITION_STATS, SEGMENTS};
 

@@ -7,8 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::rows::{MAX_FAILURE_CHARS, registry};
 use super::{BACKUPS, Done, rows};
 use crate::pb::store;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Records the result of an operator's verification. `fault` is empty if the backup has passed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

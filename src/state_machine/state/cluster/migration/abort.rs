@@ -6,10 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::Rejection;
 use crate::pb::migration::{Import, Phase};
-use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::reply::MigrationAck;
 use crate::state::engine::tables::MIGRATION;
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Aborts the migration in progress. Succeeds if there is none.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

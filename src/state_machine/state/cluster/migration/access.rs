@@ -10,7 +10,7 @@ use crate::pb::migration::{self, AccessRecord, Membership};
 use crate::state::access::{
     AccessView, Grant, GrantKey, ObjectType, check_name, grant, group, origin, role, seed_built_in_roles, user,
 };
-use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::{ApplyError, CommandContext};
 use crate::state::engine::limits::MAX_GROUP_PRIVILEGES;
 use crate::state::engine::tables::{PRIVILEGE_GROUPS, USER_ROLES};
 

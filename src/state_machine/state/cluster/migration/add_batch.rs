@@ -15,11 +15,10 @@ use crate::state::catalog::file_resource;
 use crate::state::cluster::worker::Feature;
 use crate::state::cluster::{id, worker};
 use crate::state::data::collection_snapshot;
-use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::limits::{MAX_ENTRY_BYTES, MAX_TSO_BOUND_MS};
 use crate::state::engine::reply::MigrationAck;
 use crate::state::engine::tables::{ID_COUNTER, MIGRATION};
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Maximum size of an encoded batch. It leaves space in the Raft log entry for the caller's identity.
 pub const MAX_BATCH_BYTES: usize = MAX_ENTRY_BYTES - (64 << 10);

@@ -13,7 +13,6 @@ use crate::error::Rejection;
 use crate::pb::migration::{Former, Import, Phase};
 use crate::state::access::{ROOT, is_built_in};
 use crate::state::cluster::{journal, worker};
-use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::limits::{MAX_DESCRIPTION_BYTES, MAX_NAME_BYTES};
 use crate::state::engine::reply::MigrationAck;
 use crate::state::engine::tables::{
@@ -21,7 +20,7 @@ use crate::state::engine::tables::{
 };
 use crate::state::streaming::quarantine::WOODPECKER_PREFIX;
 use crate::state::undrop::DROPPED;
-use crate::state::{Apply, DEFAULT_DATABASE_ID, DEFAULT_GROUP, Event, Flags, keyspace};
+use crate::state::{Apply, ApplyError, CommandContext, DEFAULT_DATABASE_ID, DEFAULT_GROUP, Event, Flags, keyspace};
 
 /// Maximum number of leftover rows that an empty cluster may have from earlier use. One command deletes them all.
 const MAX_LEFTOVER_ROWS: usize = 1 << 18;

@@ -11,13 +11,12 @@ use crate::state::catalog::{
     alias, channel, collection, database, file_resource, index, name, partition, schema, totals,
 };
 use crate::state::data::segment;
-use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::limits::{MAX_INDEXES, MAX_NAME_BYTES, MAX_PROPERTIES, MAX_PROPERTY_BYTES};
 use crate::state::engine::tables::{
     COLLECTION_NAMES, COLLECTIONS, DATABASE_COLLECTIONS, DATABASE_NAMES, DATABASES, INDEXES, PARTITIONS,
 };
 use crate::state::streaming::pchannel;
-use crate::state::{ChannelNames, DEFAULT_DATABASE, DEFAULT_DATABASE_ID, DdlLimits};
+use crate::state::{ApplyError, ChannelNames, CommandContext, DEFAULT_DATABASE, DEFAULT_DATABASE_ID, DdlLimits};
 
 const UNLIMITED: DdlLimits = DdlLimits {
     max_databases: u64::MAX,

@@ -8,11 +8,10 @@ use super::{MigrationDigest, stash, wipe};
 use crate::pb::migration::{Import, Phase};
 use crate::state::cluster::{id, journal};
 use crate::state::data::garbage;
-use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::limits::test_scaled;
 use crate::state::engine::reply::MigrationAck;
 use crate::state::engine::tables::MIGRATION;
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Number of rows that one step of an abort deletes.
 const CLEAR_BATCH: usize = 1 << 14;

@@ -8,11 +8,10 @@ use serde::{Deserialize, Serialize};
 use super::PrepareExport;
 use crate::pb::migration::Import;
 use crate::state::cluster::journal;
-use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::reply::MigrationAck;
 use crate::state::engine::tables::MIGRATION;
 use crate::state::streaming::quarantine;
-use crate::state::{Apply, Event, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 
 /// Stops serving, because Milvus is about to own the WAL too.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -7,10 +7,9 @@ use serde::{Deserialize, Serialize};
 use super::MigrationDigest;
 use crate::pb::migration::{Import, Phase};
 use crate::state::check::MAX_FINDINGS;
-use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::reply::MigrationAck;
 use crate::state::engine::tables::MIGRATION;
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// The leader's consistency check has found problems.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

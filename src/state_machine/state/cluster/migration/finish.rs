@@ -9,11 +9,10 @@ use crate::pb::migration::{Import, Phase};
 use crate::pb::store::TsoBound;
 use crate::state::cluster::journal;
 use crate::state::data::garbage;
-use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::reply::MigrationAck;
 use crate::state::engine::tables::TSO_BOUND;
 use crate::state::streaming::quarantine;
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// How long Milvus nodes may have kept writing after their coordinator's last timestamp. A newer orphan file shows that
 /// Milvus is still running, as in a trial migration, so garbage collection treats it as another cluster's.

@@ -4,10 +4,9 @@ use crate::error::Rejection;
 use crate::pb::migration::{Import, Key};
 use crate::pb::store::KeyRow;
 use crate::state::cluster::{settings, worker};
-use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::limits::MAX_NAME_BYTES;
 use crate::state::keyspace::MvccError;
-use crate::state::{Event, keyspace};
+use crate::state::{ApplyError, CommandContext, Event, keyspace};
 
 /// The prefix of the keys that Roost writes outside Milvus' root path.
 pub(super) const ROOST_PREFIX: &str = "roost/";

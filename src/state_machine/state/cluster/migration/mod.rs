@@ -35,10 +35,9 @@ use roost_machine::kv::Read;
 
 use crate::error::Rejection;
 use crate::pb::migration::{Import, Phase};
-use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::registry::commands;
 use crate::state::engine::tables::{DATABASES, MIGRATION, STREAMING};
-use crate::state::{Command, DEFAULT_DATABASE_ID, Event};
+use crate::state::{ApplyError, Command, CommandContext, DEFAULT_DATABASE_ID, Event};
 
 pub use abort::AbortMigration;
 pub use add_batch::{AddBatch, MAX_BATCH_BYTES};

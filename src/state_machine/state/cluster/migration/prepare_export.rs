@@ -7,9 +7,8 @@ use serde::{Deserialize, Serialize};
 use super::begin::check_no_workers;
 use crate::error::Rejection;
 use crate::state::data::garbage;
-use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::reply::MigrationAck;
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 const HOLD_EXPORTED: &str = "the metadata was exported to Milvus, which may own the files now";
 

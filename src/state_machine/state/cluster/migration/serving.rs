@@ -4,10 +4,9 @@ use crate::error::Rejection;
 use crate::pb::migration::serving_record::Kind;
 use crate::pb::migration::{Load, ServingRecord};
 use crate::pb::store;
-use crate::state::DEFAULT_GROUP;
 use crate::state::catalog::collection;
 use crate::state::cluster::id;
-use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::{ApplyError, CommandContext, DEFAULT_GROUP};
 use crate::state::engine::limits::{MAX_LOADED_PARTITIONS, MAX_NAME_BYTES, MAX_REPLICAS, MAX_RESOURCE_GROUPS};
 use crate::state::engine::tables::{LOADS, PARTITIONS, RESOURCE_GROUPS, SERVINGS};
 

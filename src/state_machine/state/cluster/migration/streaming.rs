@@ -10,12 +10,11 @@ use crate::pb::migration::streaming_record::Kind;
 use crate::pb::migration::{Broadcast, PChannel, PChannels, StreamingRecord};
 use crate::pb::store::{self, PChannelState};
 use crate::state::catalog::{channel, name};
-use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::limits::{MAX_PCHANNELS, MAX_PCHANNELS_ADDED, MAX_REPLICATION_BYTES};
 use crate::state::engine::tables::{PCHANNEL_ROWS, REPLICATION, STREAMING};
 use crate::state::streaming::broadcast::{self, AckBroadcast, LockName, ResourceKey, SubmitBroadcast};
 use crate::state::streaming::pchannel::{FIRST_TERM, GENERATION};
-use crate::state::{ChannelNames, PCHANNELS};
+use crate::state::{ApplyError, ChannelNames, CommandContext, PCHANNELS};
 
 /// A higher term must be corrupt, and would leave the pchannel too little headroom.
 const MAX_TERM: i64 = i64::MAX / 2;

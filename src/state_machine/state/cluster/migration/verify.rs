@@ -7,10 +7,9 @@ use serde::{Deserialize, Serialize};
 use super::MigrationDigest;
 use crate::error::Rejection;
 use crate::pb::migration::{Import, Phase};
-use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::reply::MigrationAck;
 use crate::state::engine::tables::MIGRATION;
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// All batches were sent. Rejected if one is missing or differs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

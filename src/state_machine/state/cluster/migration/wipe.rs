@@ -10,10 +10,9 @@ use roost_machine::kv::{KeyRange, Read, Space};
 use super::keys::{PreservedKeys, write_keys};
 use crate::pb::migration::Import;
 use crate::pb::store::KeyRow;
-use crate::state::access;
 use crate::state::data::garbage::{GARBAGE, OWNERSHIP, PAUSES, RUNS};
 use crate::state::engine::clock;
-use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::{ApplyError, CommandContext, access};
 use crate::state::engine::tables::{
     ACCESS_TOTALS, BALANCE, DATABASES, KEY_SPACE, LEASE_KEYS, LEASES, TASK_RULES, TOTALS, WORKER_CHANGES, WORKER_META,
 };

@@ -7,12 +7,11 @@ use serde::{Deserialize, Serialize};
 use super::{MAX_CHANGES, is_valid_name, setting_key};
 use crate::error::Rejection;
 use crate::pb::store;
-use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::limits::{MAX_NAME_BYTES, MAX_PROPERTY_BYTES, test_scaled};
 use crate::state::engine::reply::SettingsChanged;
 use crate::state::engine::tables::{SETTINGS, SETTINGS_META};
 use crate::state::keyspace::MvccError;
-use crate::state::{Apply, Event, Flags, keyspace};
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags, keyspace};
 
 /// Maximum number of rows, far more than Roost has settings.
 const MAX_SETTINGS: u64 = 4096;

@@ -6,7 +6,7 @@ use super::rows::RegistryWriter;
 use super::{Altered, by_server_id};
 use crate::error::Rejection;
 use crate::pb::store;
-use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::{ApplyError, CommandContext};
 use crate::state::engine::limits::{MAX_WORKERS, test_scaled};
 
 /// Applies `edit` to every role of the given servers.

@@ -8,8 +8,7 @@ use super::Founded;
 use super::rows::RegistryWriter;
 use super::set_prefix::SetWorkerPrefix;
 use super::version::VersionRange;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Proposed by the leader: like [`SetWorkerPrefix`], but also drains all workers, even later ones, of
 /// unsupported versions.

@@ -7,8 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::register::to_apply_error;
 use super::{Left, by_server_id};
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::{Apply, Flags, keyspace};
+use crate::state::{Apply, ApplyError, CommandContext, Flags, keyspace};
 
 /// Ends the sessions of a server id. Succeeds if there are no sessions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -7,8 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::Altered;
 use super::alter::alter;
 use super::rows::must_drain;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Starts or stops moving all work off a server. Applies to all roles of the server id.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -9,7 +9,7 @@ use super::{all, parse_version, role_name};
 use crate::error::Rejection;
 use crate::pb::store::{self, WorkerRole};
 use crate::state::cluster::journal;
-use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::{ApplyError, CommandContext};
 use crate::state::engine::tables::{FIRST_USES, WORKERS};
 
 /// The first Milvus version with these features.

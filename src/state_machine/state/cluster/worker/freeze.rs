@@ -6,8 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Altered;
 use super::alter::alter;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Freezes or unfreezes all of the workers, or none. A frozen streaming node gets no further pchannels.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,6 +8,7 @@
 
 mod alter;
 mod configure;
+mod counter;
 mod deregister;
 mod drain;
 mod feature;
@@ -15,7 +16,7 @@ mod freeze;
 mod patch;
 mod register;
 mod rows;
-mod session;
+pub(crate) mod session;
 mod set_prefix;
 mod version;
 
@@ -30,6 +31,7 @@ use crate::state::engine::registry::{commands, replies};
 use crate::state::engine::tables::{WORKER_CHANGES, WORKER_META, WORKERS};
 
 pub use configure::ConfigureWorkers;
+pub use counter::{counter_key, parse_counter};
 pub use deregister::DeregisterWorker;
 pub use drain::DrainWorker;
 pub use feature::{
@@ -39,10 +41,10 @@ pub use feature::{
 pub(crate) use feature::{record_use, use_feature};
 pub use freeze::FreezeWorkers;
 pub use patch::{PatchChange, exact_version, last_tested_before};
-pub use register::{NodeCapacity, RegisterWorker, counter_key, parse_counter};
+pub use register::RegisterWorker;
 pub(crate) use rows::sync_sessions;
 pub use rows::{revoke_all, skip_revisions};
-pub use session::{SessionValue, parse_role, role_name, session_prefix};
+pub use session::{NodeCapacity, SessionValue, parse_role, role_name, session_prefix};
 pub(crate) use session::{is_under_session_prefix, may_be_session};
 pub use set_prefix::SetWorkerPrefix;
 pub use version::{VersionRange, parse_version};
@@ -97,14 +99,12 @@ pub fn find(read: &dyn Read, id: i64, role: WorkerRole) -> io::Result<Option<sto
 
 /// Returns a server's workers, one per role, in role order.
 pub fn by_server_id(read: &dyn Read, id: i64) -> io::Result<Vec<store::Worker>> {
-    let page = WORKERS.page(read, &id, None, test_scaled(MAX_WORKERS))?;
-    Ok(page.into_iter().map(|(_, row)| row).collect())
+    WORKERS.rows(read, &id, None, test_scaled(MAX_WORKERS))
 }
 
 /// Returns all workers, ordered by id and role.
 pub fn all(read: &dyn Read) -> io::Result<Vec<store::Worker>> {
-    let page = WORKERS.page(read, &(), None, test_scaled(MAX_WORKERS))?;
-    Ok(page.into_iter().map(|(_, row)| row).collect())
+    WORKERS.rows(read, &(), None, test_scaled(MAX_WORKERS))
 }
 
 /// Returns the worker registry's session prefix, revision and worker count.

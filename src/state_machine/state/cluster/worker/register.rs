@@ -6,40 +6,18 @@ use std::io;
 
 use serde::{Deserialize, Serialize};
 
-use super::session::{SessionValue, key, role_name};
+use super::counter::{FIRST_SERVER_ID, counter_key, parse_counter};
+use super::session::{NodeCapacity, SessionValue, key, role_name};
 use super::{Registered, by_server_id, find, role_key};
 use crate::error::Rejection;
 use crate::pb::etcd::api::PutRequest;
 use crate::pb::store::{self, WorkerRole};
-use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::limits::{
     MAX_SESSION_BYTES, MAX_WORKER_REQUEST_BYTES, MAX_WORKER_TTL_S, MAX_WORKERS, MIN_WORKER_TTL_S, test_scaled,
 };
 use crate::state::engine::tables::{LEASES, WORKER_META, WORKER_REQUESTS, WORKERS};
 use crate::state::keyspace::{self, MvccError};
-use crate::state::{Apply, Flags};
-
-/// The name of Milvus' server id counter, under the session prefix.
-const COUNTER_NAME: &str = "id";
-/// The first server id. The counter contains the next id.
-const FIRST_SERVER_ID: i64 = 1;
-
-/// The resources of a node; 0 means unknown.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, rename_all = "PascalCase")]
-pub struct NodeCapacity {
-    pub cpu_millis: u64,
-    pub memory_bytes: u64,
-    pub disk_bytes: u64,
-    pub network_bytes_per_s: u64,
-}
-
-impl From<NodeCapacity> for store::WorkerCapacity {
-    fn from(capacity: NodeCapacity) -> Self {
-        let NodeCapacity { cpu_millis, memory_bytes, disk_bytes, network_bytes_per_s } = capacity;
-        store::WorkerCapacity { cpu_millis, memory_bytes, disk_bytes, network_bytes_per_s }
-    }
-}
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Registers a worker node. Idempotent by `request`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,6 +35,57 @@ pub struct RegisterWorker {
     pub capacity: Option<NodeCapacity>,
     /// The TTL in seconds, 2 to 3600.
     pub ttl_s: i64,
+}
+
+impl Apply for RegisterWorker {
+    const NAME: &'static str = "register_worker";
+    type Reply = Registered;
+
+    fn flags(&self) -> Flags {
+        Flags::empty()
+    }
+
+    fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<Registered, ApplyError> {
+        let role = self.check()?;
+        let Some(meta) = WORKER_META.get(ctx.txn, &())? else {
+            return Err(Rejection::NotReady { detail: "the leader has yet to say where sessions are".into() }.into());
+        };
+        if let Some(name) = WORKER_REQUESTS.get(ctx.txn, &self.request)?
+            && let Some(worker) = find(ctx.txn, name.id, name.role())?
+        {
+            let lease = LEASES.require(ctx.txn, &worker.lease)?;
+            return Ok(registered_reply(&worker, lease.granted_ttl_s, true));
+        }
+        if meta.workers >= test_scaled(MAX_WORKERS) as u64 {
+            let detail = format!("there are {MAX_WORKERS} worker nodes, as many as there may be");
+            return Err(Rejection::QuotaExceeded { detail }.into());
+        }
+        let counter = counter_key(&meta.session_prefix);
+        let (id, next) = next_id(ctx, &counter)?;
+        let lease = keyspace::grant_lease(ctx.txn, ctx.events, self.ttl_s).map_err(to_apply_error)?;
+        let key = key(&meta.session_prefix, role, id);
+        let value = self.session_value(role, id, lease).encode();
+        let bump = PutRequest { key: counter, value: next.to_string().into_bytes(), ..PutRequest::default() };
+        let session = PutRequest { key, value, lease, ..PutRequest::default() };
+        keyspace::put_all(ctx.txn, ctx.events, ctx.now_ms, vec![bump, session]).map_err(to_apply_error)?;
+        let worker = find(ctx.txn, id, role)?;
+        let mut worker = worker.ok_or_else(|| io::Error::other("the new session was not recognised as a worker"))?;
+        worker.request = self.request.clone();
+        let name = store::WorkerName { id, role: role.into() };
+        WORKER_REQUESTS.put(ctx.txn, &self.request, &name);
+        WORKERS.put(ctx.txn, &(id, role_key(role)), &worker);
+        Ok(registered_reply(&worker, self.ttl_s, false))
+    }
+
+    fn is_registration(&self) -> bool {
+        true
+    }
+}
+
+impl fmt::Display for RegisterWorker {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "register worker role={} address={}", self.role, self.address.escape_debug())
+    }
 }
 
 impl RegisterWorker {
@@ -103,69 +132,8 @@ impl RegisterWorker {
     }
 }
 
-impl Apply for RegisterWorker {
-    const NAME: &'static str = "register_worker";
-    type Reply = Registered;
-
-    fn flags(&self) -> Flags {
-        Flags::empty()
-    }
-
-    fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<Registered, ApplyError> {
-        let role = self.check()?;
-        let Some(meta) = WORKER_META.get(ctx.txn, &())? else {
-            return Err(Rejection::NotReady { detail: "the leader has yet to say where sessions are".into() }.into());
-        };
-        if let Some(name) = WORKER_REQUESTS.get(ctx.txn, &self.request)?
-            && let Some(worker) = find(ctx.txn, name.id, name.role())?
-        {
-            let lease = LEASES.get(ctx.txn, &worker.lease)?.ok_or_else(|| LEASES.missing(&worker.lease))?;
-            return Ok(registered_reply(&worker, lease.granted_ttl_s, true));
-        }
-        if meta.workers >= test_scaled(MAX_WORKERS) as u64 {
-            let detail = format!("there are {MAX_WORKERS} worker nodes, as many as there may be");
-            return Err(Rejection::QuotaExceeded { detail }.into());
-        }
-        let counter = counter_key(&meta.session_prefix);
-        let (id, next) = next_id(ctx, &counter)?;
-        let lease = keyspace::grant_lease(ctx.txn, ctx.events, self.ttl_s).map_err(to_apply_error)?;
-        let key = key(&meta.session_prefix, role, id);
-        let value = self.session_value(role, id, lease).encode();
-        let bump = PutRequest { key: counter, value: next.to_string().into_bytes(), ..PutRequest::default() };
-        let session = PutRequest { key, value, lease, ..PutRequest::default() };
-        keyspace::put_all(ctx.txn, ctx.events, ctx.now_ms, vec![bump, session]).map_err(to_apply_error)?;
-        let worker = find(ctx.txn, id, role)?;
-        let mut worker = worker.ok_or_else(|| io::Error::other("the new session was not recognised as a worker"))?;
-        worker.request = self.request.clone();
-        let name = store::WorkerName { id, role: role.into() };
-        WORKER_REQUESTS.put(ctx.txn, &self.request, &name);
-        WORKERS.put(ctx.txn, &(id, role_key(role)), &worker);
-        Ok(registered_reply(&worker, self.ttl_s, false))
-    }
-
-    fn is_registration(&self) -> bool {
-        true
-    }
-}
-
-impl fmt::Display for RegisterWorker {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "register worker role={} address={}", self.role, self.address.escape_debug())
-    }
-}
-
 fn registered_reply(worker: &store::Worker, ttl_s: i64, existed: bool) -> Registered {
     Registered { server_id: worker.id, lease: worker.lease, ttl_s, revision: worker.revision, existed }
-}
-
-/// Returns the key of the server id counter under a session prefix.
-pub fn counter_key(prefix: &str) -> Vec<u8> {
-    format!("{prefix}{COUNTER_NAME}").into_bytes()
-}
-
-/// Parses a counter's value, the next id in decimal digits.
-pub fn parse_counter(value: &[u8]) -> Option<i64> {
-    std::str::from_utf8(value).ok()?.parse().ok().filter(|id| *id >= FIRST_SERVER_ID)
 }
 
 /// Returns the server id to assign and the new value of the counter. Skips ids that are in use although the counter is

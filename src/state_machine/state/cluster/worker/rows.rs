@@ -6,6 +6,7 @@ use std::ops::ControlFlow;
 
 use roost_machine::kv::{Read, Space, Txn};
 
+use super::counter::{counter_key, parse_counter};
 use super::session::{SessionKey, SessionValue, role_name, session_prefix};
 use super::version::VersionRange;
 use super::{all, find, role_key};
@@ -239,10 +240,10 @@ pub fn skip_revisions(txn: &mut Txn<'_>, margin: u64) -> io::Result<()> {
     WORKER_CHANGES.clear(txn)?;
     meta.revision = meta.revision.saturating_add(margin);
     meta.changes_from = meta.revision.saturating_add(1);
-    let counter = super::register::counter_key(&meta.session_prefix);
+    let counter = counter_key(&meta.session_prefix);
     WORKER_META.put(txn, &(), &meta);
     let Some(row) = keyspace::current_row(txn, &counter)? else { return Ok(()) };
-    let Some(next) = super::register::parse_counter(&row.value).and_then(|next| next.checked_add(ID_MARGIN)) else {
+    let Some(next) = parse_counter(&row.value).and_then(|next| next.checked_add(ID_MARGIN)) else {
         return Ok(());
     };
     let put = PutRequest { key: counter, value: next.to_string().into_bytes(), ..PutRequest::default() };

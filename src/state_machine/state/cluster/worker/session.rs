@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::register::NodeCapacity;
 use crate::pb::store::{self, WorkerRole};
 use crate::state::engine::limits::{MAX_NAME_BYTES, MAX_SESSION_BYTES, MAX_WORKER_LABELS, MAX_WORKER_TEXT_BYTES};
 
@@ -18,6 +17,23 @@ const ROLES: [(WorkerRole, &str); 4] = [
     (WorkerRole::DataNode, "datanode"),
     (WorkerRole::Proxy, "proxy"),
 ];
+
+/// The resources of a node; 0 means unknown.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct NodeCapacity {
+    pub cpu_millis: u64,
+    pub memory_bytes: u64,
+    pub disk_bytes: u64,
+    pub network_bytes_per_s: u64,
+}
+
+impl From<NodeCapacity> for store::WorkerCapacity {
+    fn from(capacity: NodeCapacity) -> Self {
+        let NodeCapacity { cpu_millis, memory_bytes, disk_bytes, network_bytes_per_s } = capacity;
+        store::WorkerCapacity { cpu_millis, memory_bytes, disk_bytes, network_bytes_per_s }
+    }
+}
 
 /// The value of a session key, without the fields that Roost does not need. Milvus' processes ignore unknown fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

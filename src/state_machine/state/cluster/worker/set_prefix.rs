@@ -7,9 +7,8 @@ use serde::{Deserialize, Serialize};
 use super::Founded;
 use super::rows::RegistryWriter;
 use crate::error::Rejection;
-use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::limits::MAX_NAME_BYTES;
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Proposed by the leader: sets Milvus' root path, and registers the sessions that already exist under it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -7,8 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Done, EXPORTS, JOBS, SNAPSHOTS, capture, export_job, lifecycle, restore_job};
 use crate::pb::store::{self, CollectionSnapshotState};
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Advances a snapshot or job by one step. Succeeds if no step is due.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -17,9 +17,8 @@ use crate::state::catalog::partition;
 use crate::state::cluster::id;
 use crate::state::data::segment;
 use crate::state::data::segment::ManifestPath;
-use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::tables::{COLLECTIONS, SEGMENT_INDEXES};
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Starts a new attempt of a copy task on a data node, and drops the segments of the previous attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,7 +57,7 @@ impl AssignCopy {
         let Some((job, mut task)) = active_task(ctx.txn, self.job, self.task)? else {
             return Ok(SnapshotOutcome::Gone);
         };
-        let collection = COLLECTIONS.get(ctx.txn, &job.id)?.ok_or_else(|| COLLECTIONS.missing(&job.id))?;
+        let collection = COLLECTIONS.require(ctx.txn, &job.id)?;
         let view = SnapshotView::new(ctx.txn);
         let sources = task.sources.iter().map(|id| view.source(&job, &task, *id)).collect::<io::Result<Vec<_>>>()?;
         let is_from_bundle = view.get(job.snapshot_id)?.is_some_and(|snapshot| snapshot.bundle.is_some());
@@ -69,8 +68,7 @@ impl AssignCopy {
             return Ok(SnapshotOutcome::Gone);
         }
         copy::discard(ctx, &task)?;
-        let definition = DEFINITIONS.get(ctx.txn, &job.snapshot_id)?;
-        let definition = definition.ok_or_else(|| DEFINITIONS.missing(&job.snapshot_id))?;
+        let definition = DEFINITIONS.require(ctx.txn, &job.snapshot_id)?;
         let destination = Destination { job: &job, collection, definition, is_from_bundle };
         let mut copies = Vec::with_capacity(task.sources.len());
         for source in sources {

@@ -7,8 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::rows::save;
 use super::{CreateSnapshot, Created, FLUSHING, capture, create};
 use crate::pb::store::{self, CollectionSnapshotState};
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Creates a snapshot that waits for its flush.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

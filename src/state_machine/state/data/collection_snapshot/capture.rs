@@ -13,11 +13,10 @@ use crate::error::Rejection;
 use crate::pb::common::{IndexState, SegmentLevel, SegmentState};
 use crate::pb::msg::MsgPosition;
 use crate::pb::store::{self, CollectionSnapshotState};
-use crate::state::View;
 use crate::state::catalog::index;
 use crate::state::cluster::journal;
 use crate::state::data::task::TaskView;
-use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::{ApplyError, CommandContext, View};
 use crate::state::engine::limits::test_scaled;
 use crate::state::engine::tables::{CHECKPOINTS, COLLECTION_SEGMENTS, DATABASES, PARTITIONS, SEGMENT_FILES, SEGMENTS};
 
@@ -30,8 +29,7 @@ pub(super) fn describe(
     row: &mut store::CollectionSnapshot,
     collection: store::Collection,
 ) -> io::Result<()> {
-    let partitions = PARTITIONS.page(txn, &collection.id, None, collection.partitions as usize)?;
-    let partitions: Vec<store::Partition> = partitions.into_iter().map(|(_, partition)| partition).collect();
+    let partitions = PARTITIONS.rows(txn, &collection.id, None, collection.partitions as usize)?;
     let indexes = index::list(txn, collection.id)?;
     row.partitions = partitions.iter().map(|partition| partition.id).collect();
     row.indexes = indexes.iter().map(|index| index.id).collect();
@@ -63,12 +61,12 @@ pub(super) fn begin_copy(ctx: &mut CommandContext<'_, '_>, mut row: store::Colle
 /// Copies the next batch of segments, and marks the snapshot as ready after the last batch.
 pub(super) fn copy_batch(ctx: &mut CommandContext<'_, '_>, mut row: store::CollectionSnapshot) -> io::Result<()> {
     let collection_id = row.collection_id;
-    let mut progress = IN_PROGRESS.get(ctx.txn, &collection_id)?.ok_or_else(|| IN_PROGRESS.missing(&collection_id))?;
+    let mut progress = IN_PROGRESS.require(ctx.txn, &collection_id)?;
     let after = (collection_id, progress.after_partition, progress.after_segment);
     let page = COLLECTION_SEGMENTS.page(ctx.txn, &collection_id, Some(&after), test_scaled(BATCH_SIZE))?;
     for ((_, partition_id, id), _) in &page {
         if !is_processed(ctx.txn, row.id, *id)? {
-            let segment = SEGMENTS.get(ctx.txn, id)?.ok_or_else(|| SEGMENTS.missing(id))?;
+            let segment = SEGMENTS.require(ctx.txn, id)?;
             copy_segment(ctx.txn, &row, &segment, &mut progress)?;
         }
         progress.after_partition = *partition_id;
@@ -102,7 +100,7 @@ pub(crate) fn before_segment_write(
     if is_scanned || is_processed(txn, id, new.id)? {
         return Ok(());
     }
-    let row = SNAPSHOTS.get(txn, &id)?.ok_or_else(|| SNAPSHOTS.missing(&id))?;
+    let row = SNAPSHOTS.require(txn, &id)?;
     match old {
         Some(old) if copy_segment(txn, &row, old, &mut progress)? => {
             IN_PROGRESS.put(txn, &new.collection_id, &progress)
@@ -131,7 +129,7 @@ fn copy_segment(
     // A data node fails the whole copy task if one segment has no binlogs.
     let has_no_logs = files.binlogs.iter().chain(&files.deltalogs).all(|group| group.binlogs.is_empty());
     let is_in_manifest = segment.has_manifest() && segment.rows > 0;
-    if has_no_logs && !(is_in_manifest && View::new(txn).rules()?.snapshots_take_storage_v3()) {
+    if has_no_logs && !(is_in_manifest && View::new(txn).rules()?.supports_storage_v3()) {
         return Ok(false);
     }
     let mut indexes = TaskView::new(txn).indexes(segment.id)?;

@@ -6,8 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::copy::{LEADER_NODE, active_task};
 use super::{AssignCopy, SnapshotOutcome};
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Gives a copy task to the leader. Its successors continue the same attempt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

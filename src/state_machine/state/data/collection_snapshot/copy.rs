@@ -14,7 +14,7 @@ use crate::pb::common::SegmentState;
 use crate::pb::store::{self, RestoreStage};
 use crate::state::data::task::TaskView;
 use crate::state::data::{segment, task};
-use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::{ApplyError, CommandContext};
 use crate::state::engine::tables::{INDEXES, SEGMENT_INDEXES, SEGMENTS};
 
 /// The `node` of a task that the leader copies.
@@ -62,6 +62,6 @@ pub(super) fn reveal(ctx: &mut CommandContext<'_, '_>, id: i64) -> Result<(), Ap
 
 /// Reads a segment with `importing` cleared. That flag keeps garbage collection from removing the record.
 fn read_as_imported(read: &dyn Read, id: i64) -> io::Result<store::Segment> {
-    let row = SEGMENTS.get(read, &id)?.ok_or_else(|| SEGMENTS.missing(&id))?;
+    let row = SEGMENTS.require(read, &id)?;
     Ok(store::Segment { importing: false, ..row })
 }

@@ -13,11 +13,9 @@ use crate::pb::store;
 use crate::state::catalog::collection;
 use crate::state::cluster::id;
 use crate::state::cluster::worker::{Feature, use_feature};
-use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::limits::{MAX_NAME_BYTES, MAX_PROPERTY_BYTES, MAX_SCANNED_BROADCASTS, test_scaled};
 use crate::state::engine::tables::{BROADCASTS, SUBJECT_BROADCASTS, TRUNCATIONS};
-use crate::state::upgrade::Rules;
-use crate::state::{Apply, Flags, upgrade};
+use crate::state::{Apply, ApplyError, CommandContext, Flags, Rules, upgrade};
 
 /// Maximum number of snapshots per collection. Dropping a collection processes all of them in one Raft entry.
 pub(super) const MAX_SNAPSHOTS: usize = 1024;
@@ -65,7 +63,7 @@ impl CreateSnapshot {
     pub(super) fn check(&self, ctx: &mut CommandContext<'_, '_>) -> Result<store::Collection, ApplyError> {
         use_feature(ctx, Feature::Snapshots)?;
         self.validate(ctx.txn)?;
-        if !ctx.rules.snapshots_take_storage_v3() {
+        if !ctx.rules.supports_storage_v3() {
             upgrade::collection_snapshot::check_no_storage_v3(ctx.txn, self.collection_id)?;
         }
         collection::find_by_id(ctx.txn, self.collection_id)

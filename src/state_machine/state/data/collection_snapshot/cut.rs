@@ -17,8 +17,7 @@ use super::{FLUSHING, IN_PROGRESS, SNAPSHOTS, SnapshotOutcome, capture, create};
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::catalog::collection;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// The time of a change that has none in the WALs yet. Only a flush that begins afterwards is known to be later.
 const UNKNOWN_TS: u64 = u64::MAX;

@@ -9,9 +9,8 @@ use super::create::MAX_SNAPSHOTS;
 use super::{NAMES, SNAPSHOTS, SnapshotOutcome, SnapshotView, lifecycle, restore_job};
 use crate::error::Rejection;
 use crate::pb::store;
-use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::limits::test_scaled;
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Dropping a missing snapshot succeeds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,7 +49,7 @@ impl fmt::Display for DropSnapshot {
 /// Drops a dropped collection's unpinned snapshots, and fails any restore into that collection.
 pub(crate) fn on_collection_dropped(ctx: &mut CommandContext<'_, '_>, collection_id: i64) -> io::Result<()> {
     for (_, store::Reference { id }) in NAMES.page(ctx.txn, &collection_id, None, test_scaled(MAX_SNAPSHOTS))? {
-        let row = SNAPSHOTS.get(ctx.txn, &id)?.ok_or_else(|| SNAPSHOTS.missing(&id))?;
+        let row = SNAPSHOTS.require(ctx.txn, &id)?;
         // The leader removes expired pins later, with `AdvanceSnapshot`.
         if row.pins.is_empty() {
             lifecycle::begin_drop(ctx, row, "with its collection")?;

@@ -7,8 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{BundleAddress, Created, export_job, lifecycle};
 use crate::pb::store::{self, ExportStage};
 use crate::state::cluster::id;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExportSnapshot {

@@ -7,7 +7,7 @@ use super::{DUE, EXPORTS, SNAPSHOTS, lifecycle};
 use crate::pb::store::{self, ExportStage};
 use crate::state::cluster::journal;
 use crate::state::data::task;
-use crate::state::engine::context::CommandContext;
+use crate::state::CommandContext;
 
 /// An export fails if it has not completed within this time, as in Milvus.
 const TIMEOUT_MS: u64 = 12 * 60 * 60 * 1000;
@@ -46,7 +46,7 @@ pub(super) fn end(ctx: &mut CommandContext<'_, '_>, job: store::ExportJob, stage
     DUE.delete(ctx.txn, &(job.due_ms(), job.id));
     let job = store::ExportJob { stage: stage.into(), ended_ms: ctx.now_ms, spec: String::new(), ..job };
     save_stage(ctx, &job)?;
-    let snapshot = SNAPSHOTS.get(ctx.txn, &job.snapshot_id)?.ok_or_else(|| SNAPSHOTS.missing(&job.snapshot_id))?;
+    let snapshot = SNAPSHOTS.require(ctx.txn, &job.snapshot_id)?;
     lifecycle::remove_pin(ctx, snapshot, job.id)
 }
 

@@ -6,8 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{EXPORTS, JOBS, SNAPSHOTS, SnapshotOutcome, export_job, lifecycle, restore_job};
 use crate::pb::store;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Aborts a restore or an export whose files are not all copied yet, or a snapshot that waits for its flush.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

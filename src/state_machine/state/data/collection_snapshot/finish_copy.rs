@@ -8,8 +8,7 @@ use super::copy::active_task;
 use super::rows::save_job;
 use super::{SnapshotOutcome, TASKS, restore_job};
 use crate::pb::store::{self, RestoreStage};
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// A node has copied all files of this attempt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

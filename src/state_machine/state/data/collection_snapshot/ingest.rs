@@ -21,10 +21,9 @@ use crate::state::catalog::collection::dialect;
 use crate::state::cluster::id;
 use crate::state::cluster::worker::{Feature, use_feature};
 use crate::state::data::task::TaskView;
-use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::limits::MAX_NAME_BYTES;
 use crate::state::engine::tables::{COLLECTIONS, SEGMENTS};
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Adds segments to a snapshot that is being read. Known ones are skipped, so a new leader can begin again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,7 +78,7 @@ impl Apply for IngestBatch {
             row.set_state(CollectionSnapshotState::Ready);
         }
         if self.is_last && row.bundle.is_some() {
-            let job = JOBS.get(ctx.txn, &row.collection_id)?.ok_or_else(|| JOBS.missing(&row.collection_id))?;
+            let job = JOBS.require(ctx.txn, &row.collection_id)?;
             save_job(ctx, &store::RestoreJob { stage: RestoreStage::Planning.into(), segments: size.segments, ..job })?;
         }
         save(ctx, &row)?;

@@ -11,7 +11,7 @@ use crate::error::Rejection;
 use crate::pb::store::{self, CollectionSnapshotState, CollectionState};
 use crate::state::cluster::journal;
 use crate::state::data::garbage;
-use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::{ApplyError, CommandContext};
 use crate::state::engine::limits::test_scaled;
 use crate::state::engine::tables::COLLECTIONS;
 

@@ -8,8 +8,7 @@ use super::{Created, PINS, SNAPSHOTS, SnapshotOutcome, lifecycle};
 use crate::pb::store;
 use crate::state::catalog::collection;
 use crate::state::cluster::{id, journal};
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PinSnapshot {
@@ -64,7 +63,7 @@ impl Apply for UnpinSnapshot {
     fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<SnapshotOutcome, ApplyError> {
         let pin = self.pin;
         let Some(store::Reference { id }) = PINS.get(ctx.txn, &pin)? else { return Ok(SnapshotOutcome::Gone) };
-        let row = SNAPSHOTS.get(ctx.txn, &id)?.ok_or_else(|| SNAPSHOTS.missing(&id))?;
+        let row = SNAPSHOTS.require(ctx.txn, &id)?;
         let event = journal::event(journal::COLLECTION_SNAPSHOT, "unpinned", &row.name).collection(row.collection_id);
         event.detail(format!("pin {pin}")).write(ctx)?;
         lifecycle::remove_pin(ctx, row, pin)?;

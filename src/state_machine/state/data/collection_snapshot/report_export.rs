@@ -6,8 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{EXPORTS, SnapshotOutcome, export_job};
 use crate::pb::store::ExportStage;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExportProgress {

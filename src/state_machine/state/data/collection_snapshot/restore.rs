@@ -15,12 +15,10 @@ use crate::state::catalog::partition::CreatePartition;
 use crate::state::catalog::{collection, database, name};
 use crate::state::cluster::id;
 use crate::state::cluster::worker::{Feature, use_feature};
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::event::Event;
 use crate::state::engine::limits::DdlLimits;
 use crate::state::engine::reply::CollectionCreated;
 use crate::state::engine::tables::{COLLECTIONS, INDEXES};
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 
 /// The context that Milvus adds to errors from creating the new collection.
 const CREATE_CONTEXT: &str = "failed to restore collection";
@@ -53,7 +51,7 @@ impl Apply for RestoreSnapshot {
         let context = "failed to pin source snapshot under restore lock";
         let snapshot =
             lifecycle::find_ready(ctx, self.collection_id, &self.name).map_err(|err| add_context(err, context))?;
-        let definition = DEFINITIONS.get(ctx.txn, &snapshot.id)?.ok_or_else(|| DEFINITIONS.missing(&snapshot.id))?;
+        let definition = DEFINITIONS.require(ctx.txn, &snapshot.id)?;
         self.begin(ctx, snapshot, definition)
     }
 }

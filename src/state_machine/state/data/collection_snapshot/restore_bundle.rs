@@ -11,10 +11,9 @@ use crate::state::catalog::collection::field_ids::has_dropped_field;
 use crate::state::catalog::{index_kind, schema};
 use crate::state::cluster::id;
 use crate::state::cluster::worker::{Feature, use_feature};
-use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::limits::MAX_NAME_BYTES;
 use crate::state::engine::reply::CollectionCreated;
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Creates a collection from a bundle's definition. The job then waits for the bundle's segments.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

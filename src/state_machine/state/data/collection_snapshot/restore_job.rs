@@ -6,11 +6,10 @@ use std::io;
 use super::rows::{remove_job, save_job};
 use super::{BATCH_SIZE, DATA_GROUP, JOBS, L0_GROUP, SNAPSHOT_SEGMENTS, SNAPSHOTS, TASKS, copy, lifecycle};
 use crate::pb::store::{self, RestoreStage};
-use crate::state::Apply;
 use crate::state::catalog::collection::{DropCollection, undrop};
 use crate::state::cluster::{id, journal};
 use crate::state::data::task;
-use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::{Apply, ApplyError, CommandContext};
 use crate::state::engine::limits::test_scaled;
 use crate::state::engine::tables::{COLLECTIONS, DATABASES, SEGMENT_TOTALS};
 use crate::state::serving::load;
@@ -75,7 +74,7 @@ pub(super) fn enter_stage(
 ) -> io::Result<()> {
     if job.needs_snapshot() {
         let id = job.snapshot_id;
-        let snapshot = SNAPSHOTS.get(ctx.txn, &id)?.ok_or_else(|| SNAPSHOTS.missing(&id))?;
+        let snapshot = SNAPSHOTS.require(ctx.txn, &id)?;
         lifecycle::remove_pin(ctx, snapshot, job.id)?;
     }
     job.set_stage(stage);
@@ -92,7 +91,7 @@ fn reveal(ctx: &mut CommandContext<'_, '_>, job: store::RestoreJob) -> Result<()
         return task.copies.iter().try_for_each(|segment| copy::reveal(ctx, segment.target));
     }
     record_event(ctx, &job, "completed", format!("{} segments", job.segments))?;
-    let row = COLLECTIONS.get(ctx.txn, &job.id)?.ok_or_else(|| COLLECTIONS.missing(&job.id))?;
+    let row = COLLECTIONS.require(ctx.txn, &job.id)?;
     enter_stage(ctx, job, RestoreStage::Completed)?;
     load::preload(ctx, &row)
 }
@@ -140,7 +139,7 @@ fn roll_back(ctx: &mut CommandContext<'_, '_>, job: store::RestoreJob) -> Result
 
 /// Drops the new collection, unless a client has written to it or given it an alias.
 fn drop_if_unused(ctx: &mut CommandContext<'_, '_>, id: i64) -> Result<(), ApplyError> {
-    let row = COLLECTIONS.get(ctx.txn, &id)?.ok_or_else(|| COLLECTIONS.missing(&id))?;
+    let row = COLLECTIONS.require(ctx.txn, &id)?;
     if row.aliases == 0 && SEGMENT_TOTALS.page(ctx.txn, &id, None, 1)?.is_empty() {
         let database = DATABASES.get_or_default(ctx.txn, &row.database_id)?.name;
         DropCollection { database, name: row.name }.apply(ctx)?;

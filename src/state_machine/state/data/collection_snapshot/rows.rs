@@ -6,8 +6,7 @@ use roost_machine::kv::Txn;
 
 use super::{DUE, JOBS, NAMES, PINS, PROTECTING, SNAPSHOTS, UNREAD};
 use crate::pb::store::{self, CollectionSnapshotState, RestoreStage};
-use crate::state::engine::context::CommandContext;
-use crate::state::engine::event::Event;
+use crate::state::{CommandContext, Event};
 
 const DUE_NOW: u64 = 0;
 /// A snapshot without a cut is dropped after this time, so that the compactions go on.

@@ -89,7 +89,7 @@ impl<'a> SnapshotView<'a> {
     }
 
     pub fn definition(&self, id: i64) -> io::Result<store::SnapshotDefinition> {
-        DEFINITIONS.get(self.read, &id)?.ok_or_else(|| DEFINITIONS.missing(&id))
+        DEFINITIONS.require(self.read, &id)
     }
 
     /// Whether a snapshot references the files of this segment or index build. Snapshots copy only live records, so
@@ -134,7 +134,7 @@ impl<'a> SnapshotView<'a> {
 
     /// Returns up to `limit` restores after the id `after`, oldest first.
     pub fn jobs(&self, after: Option<i64>, limit: usize) -> io::Result<Vec<store::RestoreJob>> {
-        Ok(JOBS.page(self.read, &(), after.as_ref(), limit)?.into_iter().map(|(_, job)| job).collect())
+        JOBS.rows(self.read, &(), after.as_ref(), limit)
     }
 
     pub fn export(&self, id: i64) -> io::Result<Option<store::ExportJob>> {
@@ -143,7 +143,7 @@ impl<'a> SnapshotView<'a> {
 
     /// Returns all exports, oldest first.
     pub fn exports(&self) -> io::Result<Vec<store::ExportJob>> {
-        Ok(EXPORTS.page(self.read, &(), None, usize::MAX)?.into_iter().map(|(_, job)| job).collect())
+        EXPORTS.rows(self.read, &(), None, usize::MAX)
     }
 
     /// Returns the migrated snapshots whose files the leader has yet to read.
@@ -181,7 +181,7 @@ impl<'a> SnapshotView<'a> {
         segment_id: i64,
     ) -> io::Result<store::SnapshotSegment> {
         let key = (job.snapshot_id, if task.of_deletes { L0_GROUP } else { DATA_GROUP }, segment_id);
-        SNAPSHOT_SEGMENTS.get(self.read, &key)?.ok_or_else(|| SNAPSHOT_SEGMENTS.missing(&key))
+        SNAPSHOT_SEGMENTS.require(self.read, &key)
     }
 }
 

@@ -8,8 +8,7 @@ use super::release::ReleaseGc;
 use super::{Done, OWNERSHIP, RUNS, ownership};
 use crate::error::Rejection;
 use crate::pb::store::GarbageRunState;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Like [`ReleaseGc`], but also takes ownership of the files from other clusters that the last dry run found.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

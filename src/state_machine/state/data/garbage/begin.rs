@@ -8,8 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Begun, GARBAGE, RUNS, pause, run, status};
 use crate::pb::store::{self, GarbageRunState};
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// The leader's intervals between runs. As a command, it begins the next run, or resumes the previous leader's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,7 +45,7 @@ impl Apply for GcSchedule {
             NextRun::Open(id) => id,
             NextRun::Scheduled { scan } => run::add(ctx, &mut row, false, scan)?,
         };
-        let mut run = RUNS.get(ctx.txn, &id)?.ok_or_else(|| RUNS.missing(&id))?;
+        let mut run = RUNS.require(ctx.txn, &id)?;
         if run.state() == GarbageRunState::Pending {
             run.set_state(GarbageRunState::Running);
             run.started_ms = ctx.now_ms;

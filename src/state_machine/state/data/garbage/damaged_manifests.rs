@@ -7,8 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::progress::truncate;
 use super::{Done, status};
 use crate::pb::store;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Replaces the list of segments whose manifests a scan could not decode. Each has the reason.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

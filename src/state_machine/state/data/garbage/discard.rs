@@ -13,10 +13,8 @@ use crate::pb::store;
 use crate::state::catalog::collection::undrop;
 use crate::state::data::segment;
 use crate::state::data::task::TaskView;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::event::Event;
 use crate::state::engine::tables::{SEGMENT_FILES, SEGMENT_INDEXES, SEGMENTS};
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 
 /// Maximum number of segments in one command. Their file lists can be long.
 pub const SEGMENT_BATCH_SIZE: usize = 64;

@@ -7,8 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::progress::GcProgress;
 use super::{Done, RUNS, status};
 use crate::pb::store::GarbageRunState;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// The leader has finished a run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

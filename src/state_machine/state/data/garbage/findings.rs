@@ -8,9 +8,8 @@ use serde::{Deserialize, Serialize};
 use super::progress::{push_bounded, truncate};
 use super::{GarbageReply, OWNERSHIP, RUNS, ownership, status};
 use crate::pb::store::{self, GarbageRunState};
-use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::registry::outcomes;
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Maximum number of collection names, and of foreign file names, listed in the findings.
 const MAX_NAMES: usize = 20;
@@ -34,35 +33,6 @@ outcomes! {
     pub enum FindingsOutcome of GarbageReply {
         Proceed,
         Stop,
-    }
-}
-
-impl ScanFindings {
-    pub fn add_missing(&mut self, collection: &str, files: u64) {
-        self.missing_files = self.missing_files.saturating_add(files);
-        push_bounded(&mut self.incomplete_collections, MAX_NAMES, collection);
-    }
-
-    pub fn add_foreign(&mut self, file: &str, bytes: u64, written_ms: u64) {
-        self.foreign_files = self.foreign_files.saturating_add(1);
-        self.foreign_bytes = self.foreign_bytes.saturating_add(bytes);
-        self.foreign_written_ms = self.foreign_written_ms.max(written_ms);
-        push_bounded(&mut self.foreign_examples, MAX_NAMES, file);
-    }
-
-    fn to_proto(&self) -> store::GarbageFindings {
-        let bounded = |texts: &[String]| texts.iter().take(MAX_NAMES).map(|text| truncate(text)).collect();
-        store::GarbageFindings {
-            run: self.run,
-            missing_files: self.missing_files,
-            incomplete_collections: bounded(&self.incomplete_collections),
-            foreign_files: self.foreign_files,
-            foreign_bytes: self.foreign_bytes,
-            foreign_examples: bounded(&self.foreign_examples),
-            foreign_written_ms: self.foreign_written_ms,
-            foreign_active: self.foreign_active,
-            listed_until_ms: self.listed_until_ms,
-        }
     }
 }
 
@@ -100,5 +70,34 @@ impl Apply for ScanFindings {
 impl fmt::Display for ScanFindings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "garbage run {} found missing={} foreign={}", self.run, self.missing_files, self.foreign_files)
+    }
+}
+
+impl ScanFindings {
+    pub fn add_missing(&mut self, collection: &str, files: u64) {
+        self.missing_files = self.missing_files.saturating_add(files);
+        push_bounded(&mut self.incomplete_collections, MAX_NAMES, collection);
+    }
+
+    pub fn add_foreign(&mut self, file: &str, bytes: u64, written_ms: u64) {
+        self.foreign_files = self.foreign_files.saturating_add(1);
+        self.foreign_bytes = self.foreign_bytes.saturating_add(bytes);
+        self.foreign_written_ms = self.foreign_written_ms.max(written_ms);
+        push_bounded(&mut self.foreign_examples, MAX_NAMES, file);
+    }
+
+    fn to_proto(&self) -> store::GarbageFindings {
+        let bounded = |texts: &[String]| texts.iter().take(MAX_NAMES).map(|text| truncate(text)).collect();
+        store::GarbageFindings {
+            run: self.run,
+            missing_files: self.missing_files,
+            incomplete_collections: bounded(&self.incomplete_collections),
+            foreign_files: self.foreign_files,
+            foreign_bytes: self.foreign_bytes,
+            foreign_examples: bounded(&self.foreign_examples),
+            foreign_written_ms: self.foreign_written_ms,
+            foreign_active: self.foreign_active,
+            listed_until_ms: self.listed_until_ms,
+        }
     }
 }

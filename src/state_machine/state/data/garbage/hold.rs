@@ -8,8 +8,7 @@ use super::status::HOLD_CLONED;
 use super::{Done, status};
 use crate::error::Rejection;
 use crate::state::cluster::backup;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Blocks all deletions until an operator has reviewed a dry run and releases the hold.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -13,9 +13,8 @@ use roost_machine::kv::{Read, Txn};
 use super::{GARBAGE, OWNERSHIP};
 use crate::error::Rejection;
 use crate::pb::store;
-use crate::state::DEFAULT_DATABASE_ID;
 use crate::state::cluster::id;
-use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::{ApplyError, CommandContext, DEFAULT_DATABASE_ID};
 use crate::state::engine::tables::DATABASES;
 
 /// The tolerated skew between the object store's clock and the cluster's.

@@ -11,10 +11,8 @@ use super::{Done, PAUSES};
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::data::collection_snapshot::SnapshotView;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::event::Event;
 use crate::state::engine::limits::{MAX_NAME_BYTES, test_scaled};
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 
 /// Maximum number of pauses, as in Milvus.
 const MAX_PAUSES: usize = 64;

@@ -10,8 +10,7 @@ use super::{COLLECTION_DISCARDED, DISCARDED_INDEXES, DISCARDED_SEGMENTS, Done};
 use crate::pb::store;
 use crate::state::data::collection_snapshot::SnapshotView;
 use crate::state::data::segment;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Deletes discarded records whose files are gone, and the checkpoints of vchannels without a collection. Skips records
 /// that a collection snapshot references.

@@ -6,8 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Done, ownership, status};
 use crate::error::Rejection;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// An operator allows deletions again. Rejected before a dry run has completed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

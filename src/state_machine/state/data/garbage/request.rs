@@ -6,9 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{Requested, run, status};
 use crate::error::Rejection;
-use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::limits::test_scaled;
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Maximum number of requested runs that have not ended.
 const MAX_OPEN_RUNS: usize = 8;

@@ -5,7 +5,7 @@ use std::io;
 
 use super::RUNS;
 use crate::pb::store::{self, GarbageRunState};
-use crate::state::engine::context::CommandContext;
+use crate::state::CommandContext;
 use crate::state::engine::limits::test_scaled;
 
 const RETAINED_RUNS: i64 = 100;

@@ -7,9 +7,8 @@ use serde::{Deserialize, Serialize};
 use super::progress::{MAX_EXAMPLES, truncate};
 use super::{GarbageReply, RUNS};
 use crate::pb::store;
-use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::registry::outcomes;
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Reports how many object keys a run's scan skipped because they are not valid file names.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

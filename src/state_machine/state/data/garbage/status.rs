@@ -10,9 +10,7 @@ use roost_machine::kv::Txn;
 use super::progress::truncate;
 use super::{GARBAGE, ownership, pause};
 use crate::pb::store;
-use crate::state::DEFAULT_DATABASE_ID;
-use crate::state::engine::context::CommandContext;
-use crate::state::engine::event::Event;
+use crate::state::{CommandContext, DEFAULT_DATABASE_ID, Event};
 use crate::state::engine::tables::{CLOCK, DATABASES};
 
 /// A step is guaranteed to be over after this time, because the leader aborts it earlier.

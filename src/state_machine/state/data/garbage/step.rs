@@ -8,9 +8,8 @@ use super::progress::GcProgress;
 use super::status::STEP_TIMEOUT_MS;
 use super::{GARBAGE, GarbageReply, RUNS, pause, status};
 use crate::pb::store::{self, GarbageRunState};
-use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::registry::outcomes;
-use crate::state::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Reports progress, and requests permission to delete the next batch of files.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

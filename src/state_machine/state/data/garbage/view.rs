@@ -169,8 +169,7 @@ impl<'a> GarbageView<'a> {
 
     /// Returns up to `limit` segments whose files are being deleted, after the id `after`.
     pub fn discarded_segments(&self, after: Option<i64>, limit: usize) -> io::Result<Vec<store::DiscardedSegment>> {
-        let page = DISCARDED_SEGMENTS.page(self.read, &(), after.as_ref(), limit)?;
-        Ok(page.into_iter().map(|(_, row)| row).collect())
+        DISCARDED_SEGMENTS.rows(self.read, &(), after.as_ref(), limit)
     }
 
     pub fn discarded_segment(&self, id: i64) -> io::Result<Option<store::DiscardedSegment>> {
@@ -188,14 +187,12 @@ impl<'a> GarbageView<'a> {
 
     /// Returns up to `limit` indexes whose files are being deleted, after the segment and index `after`.
     pub fn discarded_indexes(&self, after: Option<(i64, i64)>, limit: usize) -> io::Result<Vec<store::DiscardedIndex>> {
-        let page = DISCARDED_INDEXES.page(self.read, &(), after.as_ref(), limit)?;
-        Ok(page.into_iter().map(|(_, row)| row).collect())
+        DISCARDED_INDEXES.rows(self.read, &(), after.as_ref(), limit)
     }
 
     /// Returns the segment's indexes whose files are being deleted.
     pub fn discarded_indexes_of(&self, segment_id: i64) -> io::Result<Vec<store::DiscardedIndex>> {
-        let page = DISCARDED_INDEXES.page(self.read, &segment_id, None, usize::MAX)?;
-        Ok(page.into_iter().map(|(_, row)| row).collect())
+        DISCARDED_INDEXES.rows(self.read, &segment_id, None, usize::MAX)
     }
 
     /// Whether queries can read the collection's segments: it is loaded, or every vector field has an index.

@@ -8,8 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::two_phase::{find, invalid_state, record_event};
 use super::{Done, end};
 use crate::pb::store::{self, ImportStage};
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Milvus' reason for a job that its user has aborted.
 const ABORTED: &str = "aborted by user";

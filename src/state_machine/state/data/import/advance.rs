@@ -7,8 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::ImportOutcome;
 use super::tables::IMPORT_TASKS;
 use super::task::active_task;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Reports progress: a data node has written `rows` rows of a task so far.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

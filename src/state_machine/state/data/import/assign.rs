@@ -13,9 +13,7 @@ use crate::pb::schema::CollectionSchema;
 use crate::pb::store;
 use crate::state::cluster::id;
 use crate::state::data::task::TaskRules;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
-use crate::state::engine::event::Event;
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 use crate::state::engine::registry::outcomes;
 
 /// The number of columns that Milvus adds to the user's columns when it reserves ids.

@@ -14,9 +14,7 @@ use crate::pb::common::SegmentLevel;
 use crate::pb::store::{self, ImportStage};
 use crate::state::catalog::collection;
 use crate::state::data::{collection_snapshot, segment};
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
-use crate::state::engine::event::Event;
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 use crate::state::streaming::broadcast::outbox;
 
 /// Broadcasts the commit message. Succeeds if the commit has already started.

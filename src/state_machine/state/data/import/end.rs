@@ -8,8 +8,7 @@ use roost_machine::kv::Read;
 use super::tables::{IMPORT_JOBS, OPEN_IMPORTS};
 use crate::pb::store::{self, CollectionState, ImportStage};
 use crate::state::data::collection_snapshot;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::event::Event;
+use crate::state::{ApplyError, CommandContext, Event};
 use crate::state::engine::tables::{COLLECTIONS, PARTITIONS};
 use crate::state::serving::unserved;
 

@@ -7,8 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::tables::IMPORT_JOBS;
 use super::{ImportOutcome, end};
 use crate::pb::store::ImportStage;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Ends a job without making any rows visible. Operators also use it to abort a job.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

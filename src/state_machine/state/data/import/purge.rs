@@ -7,9 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::tables::{IMPORT_INPUTS, IMPORT_JOBS, IMPORT_KEYS, IMPORT_TASKS, OPEN_IMPORTS};
 use super::{ImportOutcome, MAX_IMPORT_TASKS};
 use crate::pb::store;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
-use crate::state::engine::event::Event;
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 
 /// Deletes the records of a job that ended long ago.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

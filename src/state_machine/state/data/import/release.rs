@@ -11,9 +11,7 @@ use crate::pb::common::SegmentState;
 use crate::pb::store::{self, ImportStage};
 use crate::state::data::segment;
 use crate::state::data::task::enqueue_next;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
-use crate::state::engine::event::Event;
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 use crate::state::engine::limits::test_scaled;
 use crate::state::engine::tables::SEGMENTS;
 

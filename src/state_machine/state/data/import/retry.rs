@@ -7,8 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::ImportOutcome;
 use super::tables::IMPORT_JOBS;
 use crate::state::data::task::truncate_reason;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// A task attempt has failed, and the leader will retry the task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -14,9 +14,7 @@ use crate::error::Rejection;
 use crate::pb::store::{self, ImportStage};
 use crate::state::cluster::id;
 use crate::state::data::task::TaskRules;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
-use crate::state::engine::event::Event;
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 
 /// A data node has counted the rows in a task's files (Milvus' pre-import).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -7,8 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::ImportOutcome;
 use super::tables::IMPORT_JOBS;
 use crate::pb::store::{self, ImportStage};
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Sets the size of a job's segments, before its rows are counted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

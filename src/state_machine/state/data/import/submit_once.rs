@@ -9,8 +9,7 @@ use super::keys::IdempotencyKey;
 use super::submit::SubmitImport;
 use super::tables::{IMPORT_JOBS, IMPORT_KEYS};
 use crate::pb::store;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Begins an import, unless its key already has a job. The reply contains the id of the job in both cases.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,7 +4,7 @@
 
 use super::tables::{IMPORT_JOBS, IMPORT_TASKS};
 use crate::pb::store::{self, ImportStage};
-use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::{ApplyError, CommandContext};
 
 /// A job id and a task id.
 type TaskKey = (i64, i64);

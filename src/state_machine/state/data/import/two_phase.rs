@@ -5,8 +5,7 @@ use crate::error::Rejection;
 use crate::pb::internal::ImportJobState;
 use crate::pb::store::{self, ImportStage};
 use crate::state::cluster::journal;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::event::Event;
+use crate::state::{ApplyError, CommandContext, Event};
 
 impl store::ImportJob {
     /// Returns the state that Milvus' coordinator would store.

@@ -39,8 +39,7 @@ impl<'a> ImportView<'a> {
 
     /// Returns up to `limit` jobs by id, after the id `after`. Later jobs have higher ids.
     pub fn jobs(&self, after: Option<i64>, limit: usize) -> io::Result<Vec<store::ImportJob>> {
-        let page = IMPORT_JOBS.page(self.read, &(), after.as_ref(), limit)?;
-        Ok(page.into_iter().map(|(_, job)| job).collect())
+        IMPORT_JOBS.rows(self.read, &(), after.as_ref(), limit)
     }
 
     /// Returns the ids of all jobs that have not ended, and of failed jobs whose segments are still to be dropped.
@@ -59,8 +58,7 @@ impl<'a> ImportView<'a> {
 
     /// Returns the tasks of a job: first the scan tasks, then the write tasks.
     pub fn tasks(&self, job: i64) -> io::Result<Vec<store::ImportTask>> {
-        let page = IMPORT_TASKS.page(self.read, &job, None, usize::MAX)?;
-        Ok(page.into_iter().map(|(_, task)| task).collect())
+        IMPORT_TASKS.rows(self.read, &job, None, usize::MAX)
     }
 
     /// Returns the segments of a job, with their sort and index progress.

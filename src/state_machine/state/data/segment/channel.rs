@@ -11,7 +11,7 @@ use crate::pb::store;
 use crate::state::catalog::collection::closing;
 use crate::state::cluster::backup::cuts::CUTS;
 use crate::state::data::task;
-use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::{ApplyError, CommandContext};
 use crate::state::engine::limits::MAX_NAME_BYTES;
 use crate::state::engine::tables::{CHECKPOINTS, COLLECTIONS, PARTITIONS, TRUNCATIONS};
 use crate::state::streaming::broadcast::message::to_pchannel;

@@ -9,8 +9,7 @@ use super::channel::{DROPPED_TS, LIVE_STATES, check_vchannel_name, collection_of
 use super::{BatchOutcome, DROP_BATCH_SIZE, rows, state_key};
 use crate::pb::msg::MsgPosition;
 use crate::state::catalog::collection::{closing, undrop};
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::limits::test_scaled;
 use crate::state::engine::table::KeyName;
 use crate::state::engine::tables::{CHANNEL_SEGMENTS, SEGMENTS};
@@ -64,7 +63,7 @@ pub(crate) fn drop_batch(ctx: &mut CommandContext<'_, '_>, vchannel: &str, limit
     for state in LIVE_STATES {
         let page = CHANNEL_SEGMENTS.page(ctx.txn, &(name.clone(), state_key(state)), None, remaining)?;
         for ((_, (_, id)), _) in &page {
-            let row = SEGMENTS.get(ctx.txn, id)?.ok_or_else(|| SEGMENTS.missing(id))?;
+            let row = SEGMENTS.require(ctx.txn, id)?;
             undrop::retain_segment(ctx, &row)?;
             rows::drop_segment(ctx, row)?;
         }

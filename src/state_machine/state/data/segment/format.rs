@@ -9,9 +9,8 @@ use serde::{Deserialize, Serialize};
 use crate::pb::common::SegmentState;
 use crate::pb::store;
 use crate::state::cluster::worker::{self, Feature};
-use crate::state::engine::context::CommandContext;
 use crate::state::engine::tables::V3_SEGMENTS;
-use crate::state::engine::view::View;
+use crate::state::{CommandContext, View};
 
 pub const V2: i64 = 2;
 pub const V3: i64 = 3;

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::channel::is_dropped;
 use crate::pb::common::WalName;
 use crate::pb::msg::MsgPosition;
-use crate::state::upgrade::Rules;
+use crate::state::Rules;
 
 /// A `MsgPosition` without the channel name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

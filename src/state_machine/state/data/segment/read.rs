@@ -42,7 +42,7 @@ impl<'a> SegmentView<'a> {
 
     /// Returns up to `limit` segments of all collections and in any state, after the id `after`.
     pub fn page(&self, after: Option<i64>, limit: usize) -> io::Result<Vec<store::Segment>> {
-        Ok(SEGMENTS.page(self.read, &(), after.as_ref(), limit)?.into_iter().map(|(_, row)| row).collect())
+        SEGMENTS.rows(self.read, &(), after.as_ref(), limit)
     }
 
     /// Returns all segments of a collection or of one partition, including dropped ones, without their files.
@@ -187,6 +187,6 @@ impl<'a> SegmentView<'a> {
     }
 
     fn get_required(&self, id: i64) -> io::Result<store::Segment> {
-        SEGMENTS.get(self.read, &id)?.ok_or_else(|| SEGMENTS.missing(&id))
+        SEGMENTS.require(self.read, &id)
     }
 }

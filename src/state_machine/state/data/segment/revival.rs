@@ -7,7 +7,7 @@ use super::{format, rows};
 use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::msg::MsgPosition;
 use crate::pb::store;
-use crate::state::engine::context::CommandContext;
+use crate::state::CommandContext;
 use crate::state::streaming::quarantine;
 
 /// Returns the trailing number of a vchannel name. That number modulo the shard count is the shard.

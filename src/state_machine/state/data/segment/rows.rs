@@ -11,11 +11,9 @@ use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::store;
 use crate::state::cluster::journal;
 use crate::state::data::{collection_snapshot, task};
-use crate::state::engine::context::CommandContext;
-use crate::state::engine::event::Event;
 use crate::state::engine::table::{KeyName, Table};
 use crate::state::engine::tables::{CHANNEL_SEGMENTS, COLLECTION_SEGMENTS, SEGMENT_FILES, SEGMENT_TOTALS, SEGMENTS};
-use crate::state::upgrade;
+use crate::state::{CommandContext, Event, upgrade};
 
 const ENCODED_FILES: Table<i64, EncodedFiles> = SEGMENT_FILES.read_as();
 

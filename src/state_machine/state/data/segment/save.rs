@@ -14,11 +14,9 @@ use crate::pb::store;
 use crate::state::catalog::collection::{closing, undrop};
 use crate::state::data::collection_snapshot::SnapshotView;
 use crate::state::data::task;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
 use crate::state::engine::registry::outcomes;
 use crate::state::engine::tables::SEGMENTS;
-use crate::state::upgrade;
+use crate::state::{Apply, ApplyError, CommandContext, Flags, upgrade};
 
 /// Idempotent. A stale command changes nothing, so it never reverts a segment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -9,9 +9,7 @@ use super::channel::{
 };
 use super::position::{WalPosition, is_message_id};
 use super::{Done, sweep_channel};
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
-use crate::state::engine::event::Event;
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 use crate::state::engine::tables::CHECKPOINTS;
 
 /// Sets vchannel checkpoints. Everything before a checkpoint is flushed, so the WAL may be truncated up to it.

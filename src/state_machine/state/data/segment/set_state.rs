@@ -10,8 +10,7 @@ use crate::error::Rejection;
 use crate::pb::common::SegmentState;
 use crate::pb::store;
 use crate::state::data::collection_snapshot::SnapshotView;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::limits::test_scaled;
 use crate::state::engine::tables::{SEGMENT_INDEXES, SEGMENTS};
 

@@ -9,9 +9,7 @@ use super::channel::{LIVE_STATES, collection_of};
 use super::{BatchOutcome, DROP_BATCH_SIZE, rows, state_key};
 use crate::pb::store;
 use crate::state::data::collection_snapshot;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
-use crate::state::engine::event::Event;
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 use crate::state::engine::limits::test_scaled;
 use crate::state::engine::table::KeyName;
 use crate::state::engine::tables::{CHANNEL_SEGMENTS, CHECKPOINTS, SEGMENTS, TRUNCATIONS};
@@ -78,7 +76,7 @@ fn sweep_channel(ctx: &mut CommandContext<'_, '_>, vchannel: &String) -> Result<
                 if dropped == test_scaled(DROP_BATCH_SIZE) {
                     return Ok(BatchOutcome::More);
                 }
-                let Some(segment) = SEGMENTS.get(ctx.txn, id)? else { return Err(SEGMENTS.missing(id).into()) };
+                let segment = SEGMENTS.require(ctx.txn, id)?;
                 if segment.end_ts().is_some_and(|end_ts| end_ts <= row.until_ts) {
                     rows::drop_segment(ctx, segment)?;
                     dropped += 1;

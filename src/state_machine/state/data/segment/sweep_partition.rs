@@ -9,8 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::{BatchOutcome, DROP_BATCH_SIZE, rows};
 use crate::pb::store;
 use crate::state::data::{collection_snapshot, task};
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::limits::test_scaled;
 use crate::state::engine::tables::{COLLECTION_SEGMENTS, SEGMENT_SWEEPS, SEGMENTS};
 
@@ -82,6 +81,6 @@ fn sweep_partition(
 }
 
 fn drop_by_id(ctx: &mut CommandContext<'_, '_>, id: i64) -> io::Result<()> {
-    let row = SEGMENTS.get(ctx.txn, &id)?.ok_or_else(|| SEGMENTS.missing(&id))?;
+    let row = SEGMENTS.require(ctx.txn, &id)?;
     rows::drop_segment(ctx, row)
 }

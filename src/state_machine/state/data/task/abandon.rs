@@ -9,8 +9,7 @@ use super::TaskOutcome;
 use super::end::end;
 use super::queue::{is_compaction, unassign};
 use crate::pb::store::{self, CompactionPlanState, TaskKind};
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::tables::TASKS;
 
 /// Aborts a compaction or sort that no node has finished in several attempts.

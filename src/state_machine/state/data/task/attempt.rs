@@ -2,7 +2,7 @@
 
 use crate::pb::store::{self, TaskKind};
 use crate::state::cluster::worker;
-use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::{ApplyError, CommandContext};
 use crate::state::engine::tables::COLLECTIONS;
 
 /// Returns the expiry rule by which an attempt that starts now would discard rows.

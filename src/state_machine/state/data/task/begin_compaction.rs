@@ -9,8 +9,7 @@ use super::{Begun, exclusion, manual};
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::cluster::id;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Milvus returns this id if there is nothing to compact.
 const NO_COMPACTION_ID: i64 = -1;

@@ -6,7 +6,7 @@ use std::io;
 use roost_machine::kv::Txn;
 
 use crate::pb::store;
-use crate::state::engine::context::CommandContext;
+use crate::state::CommandContext;
 use crate::state::engine::table::KeyName;
 use crate::state::engine::tables::{CLUSTERINGS, COLLECTIONS, PARTITION_STATS};
 

@@ -10,8 +10,7 @@ use crate::error::Rejection;
 use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::store::{self, CollectionState, TaskKind};
 use crate::state::cluster::id;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::event::Event;
+use crate::state::{ApplyError, CommandContext, Event};
 use crate::state::engine::tables::{COLLECTIONS, SEGMENTS};
 
 /// Maximum number of compactions in one command.

@@ -7,8 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{Begun, manual};
 use crate::pb::store;
 use crate::state::cluster::id;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Records a manual compaction whose segments are not ready yet; the leader queues its tasks later. `segment_bytes_max`
 /// is the largest segment that nodes can handle, and `query_nodes` their number per shard of a replica.

@@ -10,7 +10,7 @@ use crate::state::data::collection_snapshot::SnapshotView;
 use crate::state::data::import::ImportView;
 use crate::state::data::segment::SegmentView;
 use crate::state::engine::clock::LOGICAL_BITS;
-use crate::state::engine::context::CommandContext;
+use crate::state::CommandContext;
 
 /// Whether rows deleted by `inputs`, the L0 segments of one partition, may not be flushed yet. The compaction must then
 /// wait, or the deletes would be lost.

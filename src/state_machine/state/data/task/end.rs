@@ -4,8 +4,7 @@ use super::queue::{is_compaction, remove};
 use super::{failure, manual};
 use crate::pb::store::{self, CompactionPlanState, TaskKind};
 use crate::state::data::segment;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::event::Event;
+use crate::state::{ApplyError, CommandContext, Event};
 
 /// Removes a task, and records how it has ended. `targets` are the segments that the compaction wrote.
 pub(super) fn end(

@@ -6,9 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::TaskOutcome;
 use crate::pb::store;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
-use crate::state::engine::event::Event;
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 use crate::state::engine::table::KeyName;
 use crate::state::engine::tables::{CLUSTERINGS, PARTITION_STATS};
 

@@ -6,8 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::TaskOutcome;
 use crate::pb::store;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::tables::COMPACTIONS;
 
 /// The leader has queued the tasks of this deferred compaction.

@@ -14,7 +14,7 @@ use crate::pb::store::{self, TaskKind};
 use crate::state::data::collection_snapshot::SnapshotView;
 use crate::state::engine::table::KeyName;
 use crate::state::engine::tables::{CHANNEL_COMPACTIONS, COLLECTIONS, SEGMENT_TASKS, TASK_QUEUE, TASKS, TRUNCATIONS};
-use crate::state::upgrade::Rules;
+use crate::state::Rules;
 
 /// The kinds of tasks that replace their segments.
 const REPLACING_KINDS: [TaskKind; 4] = [TaskKind::Sort, TaskKind::L0Compaction, TaskKind::Merge, TaskKind::Cluster];
@@ -146,7 +146,7 @@ pub(super) fn channel_compactions(read: &dyn Read, vchannel: &str) -> io::Result
     let rows = CHANNEL_COMPACTIONS.page(read, &KeyName::from(vchannel.to_owned()), None, usize::MAX)?;
     let sort = kind_key(TaskKind::Sort);
     let compactions = rows.into_iter().filter(|((_, (kind, _)), _)| *kind != sort);
-    compactions.map(|((_, (_, id)), _)| TASKS.get(read, &id)?.ok_or_else(|| TASKS.missing(&id))).collect()
+    compactions.map(|((_, (_, id)), _)| TASKS.require(read, &id)).collect()
 }
 
 /// Whether the collection has an unfinished compaction that was queued before `id`. Sorts do not count.

@@ -11,9 +11,7 @@ use super::queue::live_inputs;
 use super::{TaskOutcome, totals};
 use crate::pb::common::IndexState;
 use crate::pb::store::{self, CompactionPlanState, TaskKind};
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
-use crate::state::engine::event::Event;
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 use crate::state::engine::tables::{SEGMENT_INDEXES, TASKS};
 
 /// The node reports that the task failed, or the task is no longer needed.

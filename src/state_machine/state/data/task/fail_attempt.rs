@@ -7,8 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::fail::FailTask;
 use super::{TaskOutcome, failure, queue};
 use crate::pb::store::{self, TaskKind};
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::tables::TASKS;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

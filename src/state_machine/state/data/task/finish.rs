@@ -15,9 +15,7 @@ use crate::error::Rejection;
 use crate::pb::common::{IndexState, SegmentState};
 use crate::pb::store::{self, CompactionPlanState, TaskKind};
 use crate::state::data::segment;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
-use crate::state::engine::event::Event;
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 use crate::state::engine::registry::outcomes;
 use crate::state::engine::tables::{SEGMENT_FILES, SEGMENT_INDEXES, SEGMENTS, TASKS};
 
@@ -168,7 +166,7 @@ fn add_deletes(
 
 fn finish_index(ctx: &mut CommandContext<'_, '_>, task: &store::Task, output: &BuiltIndex) -> Result<(), ApplyError> {
     let key = (task.segment_id, task.index_id);
-    let Some(row) = SEGMENT_INDEXES.get(ctx.txn, &key)? else { return Err(SEGMENT_INDEXES.missing(&key).into()) };
+    let row = SEGMENT_INDEXES.require(ctx.txn, &key)?;
     let row = store::SegmentIndex {
         state: IndexState::Finished.into(),
         fail_reason: String::new(),

@@ -10,7 +10,7 @@ use super::output::TaskOutput;
 use crate::pb::common::SegmentState;
 use crate::pb::store;
 use crate::state::data::segment;
-use crate::state::engine::context::CommandContext;
+use crate::state::CommandContext;
 use crate::state::engine::tables::SEGMENTS;
 
 /// A compare-and-swap of a segment's manifest path.

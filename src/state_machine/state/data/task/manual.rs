@@ -5,7 +5,7 @@ use std::io;
 use roost_machine::kv::Txn;
 
 use crate::pb::store::{self, CompactionPlanState};
-use crate::state::engine::context::CommandContext;
+use crate::state::CommandContext;
 use crate::state::engine::limits::test_scaled;
 use crate::state::engine::tables::COMPACTIONS;
 

@@ -6,8 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::compaction::{self, CompactionSpec};
 use super::{Planned, manual};
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Queues compactions that the leader planned.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -9,8 +9,7 @@ use super::exclusion;
 use crate::pb::common::SegmentState;
 use crate::pb::store::{self, CollectionState, TaskKind};
 use crate::state::cluster::id;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::event::Event;
+use crate::state::{ApplyError, CommandContext, Event};
 use crate::state::engine::tables::{COLLECTIONS, INDEXES, SEGMENT_TASKS, SEGMENTS, TASK_QUEUE, TASKS};
 
 /// The queue rank of tasks that are assigned to a node.

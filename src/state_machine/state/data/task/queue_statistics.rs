@@ -7,8 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::Done;
 use super::trigger::enqueue_next;
 use crate::error::Rejection;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::tables::SEGMENTS;
 
 /// Maximum number of segments whose statistics one command queues.

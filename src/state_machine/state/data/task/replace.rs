@@ -10,7 +10,7 @@ use crate::pb::msg::MsgPosition;
 use crate::pb::store::{self, TaskKind};
 use crate::state::data::segment;
 use crate::state::engine::clock::LOGICAL_BITS;
-use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::{ApplyError, CommandContext};
 use crate::state::engine::tables::SEGMENTS;
 
 /// Replaces a segment with its sorted copy.

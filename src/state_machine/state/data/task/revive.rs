@@ -9,13 +9,13 @@ use super::totals::{self, segment_indexes};
 use crate::pb::common::IndexState;
 use crate::pb::store::CompactionPlanState;
 use crate::state::catalog::collection::undrop;
-use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::{ApplyError, CommandContext};
 use crate::state::engine::tables::{SEGMENT_INDEXES, SEGMENT_TASKS, TASKS};
 
 /// Ends tasks left over from before the drop. They refer to the old vchannel, whose segments no query node loads.
 pub(crate) fn end_tasks(ctx: &mut CommandContext<'_, '_>, segment_id: i64) -> Result<(), ApplyError> {
     for (_, reference) in SEGMENT_TASKS.page(ctx.txn, &segment_id, None, usize::MAX)? {
-        let task = TASKS.get(ctx.txn, &reference.id)?.ok_or_else(|| TASKS.missing(&reference.id))?;
+        let task = TASKS.require(ctx.txn, &reference.id)?;
         end(ctx, &task, CompactionPlanState::Failed, Vec::new())?;
     }
     Ok(())

@@ -8,8 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Done;
 use crate::pb::store;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::limits::MIN_INDEXED_ROWS;
 use crate::state::engine::tables::TASK_RULES;
 
@@ -33,19 +32,6 @@ impl Default for TaskRules {
     }
 }
 
-impl TaskRules {
-    /// Returns the rules in force. All numbers are positive.
-    pub(crate) fn read(read: &dyn Read) -> io::Result<Self> {
-        let Some(row) = TASK_RULES.get(read, &())? else { return Ok(Self::default()) };
-        Ok(Self {
-            min_indexed_rows: row.min_indexed_rows.max(1),
-            files_per_scan: row.files_per_scan.max(1),
-            import_task_bytes: row.import_task_bytes.max(1),
-            ids_per_value: row.ids_per_value.max(1),
-        })
-    }
-}
-
 impl Apply for TaskRules {
     const NAME: &'static str = "configure_tasks";
     type Reply = Done;
@@ -65,5 +51,18 @@ impl Apply for TaskRules {
 impl fmt::Display for TaskRules {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "configure tasks {self:?}")
+    }
+}
+
+impl TaskRules {
+    /// Returns the rules in force. All numbers are positive.
+    pub(crate) fn read(read: &dyn Read) -> io::Result<Self> {
+        let Some(row) = TASK_RULES.get(read, &())? else { return Ok(Self::default()) };
+        Ok(Self {
+            min_indexed_rows: row.min_indexed_rows.max(1),
+            files_per_scan: row.files_per_scan.max(1),
+            import_task_bytes: row.import_task_bytes.max(1),
+            ids_per_value: row.ids_per_value.max(1),
+        })
     }
 }

@@ -12,9 +12,7 @@ use super::trigger::{ensure_index, has_flushed_rows};
 use crate::pb::common::SegmentState;
 use crate::pb::store;
 use crate::state::data::segment::state_key;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
-use crate::state::engine::event::Event;
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 use crate::state::engine::limits::{INDEX_SCAN_BATCH, test_scaled};
 use crate::state::engine::table::KeyName;
 use crate::state::engine::tables::{CHANNEL_SEGMENTS, COLLECTIONS, INDEX_BACKFILLS, INDEXES, SEGMENT_FILES, SEGMENTS};
@@ -47,7 +45,7 @@ impl Apply for StartIndex {
         let schema = collection.as_ref().map(store::Collection::decoded_schema).transpose()?.unwrap_or_default();
         let page = flushed_ids(ctx.txn, vchannel, cursor.after, test_scaled(INDEX_SCAN_BATCH))?;
         for id in &page {
-            let Some(segment) = SEGMENTS.get(ctx.txn, id)? else { return Err(SEGMENTS.missing(id).into()) };
+            let segment = SEGMENTS.require(ctx.txn, id)?;
             // An unsorted segment gets all its indexes once it is sorted.
             if segment.sorted && has_flushed_rows(&segment) {
                 let files = SEGMENT_FILES.get_or_default(ctx.txn, id)?;

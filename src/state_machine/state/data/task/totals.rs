@@ -12,8 +12,7 @@ use crate::state::engine::tables::{FLUSHED_TOTALS, INDEX_TOTALS, SEGMENT_INDEXES
 const MAX_SEGMENT_INDEXES: usize = 65_536;
 
 pub(super) fn segment_indexes(read: &dyn Read, segment_id: i64) -> io::Result<Vec<store::SegmentIndex>> {
-    let page = SEGMENT_INDEXES.page(read, &segment_id, None, MAX_SEGMENT_INDEXES)?;
-    Ok(page.into_iter().map(|(_, row)| row).collect())
+    SEGMENT_INDEXES.rows(read, &segment_id, None, MAX_SEGMENT_INDEXES)
 }
 
 /// Updates the counts after a segment was written. `old` is the previous row.

@@ -11,10 +11,8 @@ use crate::pb::store::{self, TaskKind};
 use crate::state::catalog::index;
 use crate::state::catalog::param_key::{ENABLE_MATCH, INDEX_TYPE};
 use crate::state::cluster::id;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::event::Event;
 use crate::state::engine::tables::{COLLECTIONS, INDEXES, SEGMENT_FILES, SEGMENT_INDEXES};
-use crate::state::parse_bool;
+use crate::state::{ApplyError, CommandContext, Event, parse_bool};
 use crate::state::upgrade::{OLDEST_SERVED_VERSION, Rules};
 
 /// The reason that Milvus reports for a skipped index build.

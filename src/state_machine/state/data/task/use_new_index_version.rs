@@ -6,8 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Done;
 use crate::state::cluster::worker::{Feature, use_feature};
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Rules out a rollback to Milvus 2.6, before a node builds an index in a version that 2.6 cannot read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

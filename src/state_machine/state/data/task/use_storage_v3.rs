@@ -6,8 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Done;
 use crate::state::cluster::worker::{Feature, use_feature};
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Rules out a rollback to Milvus 2.6, because the operator has turned Storage V3 on.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

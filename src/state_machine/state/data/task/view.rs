@@ -15,7 +15,7 @@ use crate::state::engine::tables::{
     CLUSTERINGS, COMPACTIONS, FLUSHED_TOTALS, INDEX_BACKFILLS, INDEX_TOTALS, PARTITION_STATS, SEGMENT_INDEXES,
     SEGMENT_TASKS, TASK_FAILURES, TASK_QUEUE, TASKS,
 };
-use crate::state::engine::view::View;
+use crate::state::View;
 
 #[derive(Clone, Copy)]
 pub struct TaskView<'a> {
@@ -39,7 +39,7 @@ impl<'a> TaskView<'a> {
 
     /// Returns up to `limit` tasks after this id. A new task has a higher id than all others.
     pub fn tasks(&self, after: i64, limit: usize) -> io::Result<Vec<store::Task>> {
-        Ok(TASKS.page(self.read, &(), Some(&after), limit)?.into_iter().map(|(_, task)| task).collect())
+        TASKS.rows(self.read, &(), Some(&after), limit)
     }
 
     /// Whether the segment has a pending or running task of this kind. Does not work for index builds.
@@ -50,7 +50,7 @@ impl<'a> TaskView<'a> {
     /// Returns up to `limit` task failures of the collections with ids above `after`.
     pub fn failures(&self, after: i64, limit: usize) -> io::Result<Vec<store::TaskFailure>> {
         let last = (after, i64::MAX, (i64::MAX, u8::MAX));
-        Ok(TASK_FAILURES.page(self.read, &(), Some(&last), limit)?.into_iter().map(|(_, row)| row).collect())
+        TASK_FAILURES.rows(self.read, &(), Some(&last), limit)
     }
 
     /// Returns up to `limit` build failures of an index. Index id 0 selects the failures of all other task kinds.
@@ -60,14 +60,12 @@ impl<'a> TaskView<'a> {
         index_id: i64,
         limit: usize,
     ) -> io::Result<Vec<store::TaskFailure>> {
-        let page = TASK_FAILURES.page(self.read, &(collection_id, index_id), None, limit)?;
-        Ok(page.into_iter().map(|(_, row)| row).collect())
+        TASK_FAILURES.rows(self.read, &(collection_id, index_id), None, limit)
     }
 
     /// Returns a segment's task failures, except for index builds.
     pub fn segment_failures(&self, segment: &store::Segment) -> io::Result<Vec<store::TaskFailure>> {
-        let page = TASK_FAILURES.page(self.read, &(segment.collection_id, 0_i64, segment.id), None, usize::MAX)?;
-        Ok(page.into_iter().map(|(_, row)| row).collect())
+        TASK_FAILURES.rows(self.read, &(segment.collection_id, 0_i64, segment.id), None, usize::MAX)
     }
 
     /// Returns the failure record of the task's most-failed input. Earlier tasks of the same kind count too.
@@ -137,7 +135,7 @@ impl<'a> TaskView<'a> {
 
     /// Returns the recorded compactions with greater ids.
     pub fn compactions_after(&self, id: i64) -> io::Result<Vec<store::Compaction>> {
-        Ok(COMPACTIONS.page(self.read, &(), Some(&id), usize::MAX)?.into_iter().map(|(_, row)| row).collect())
+        COMPACTIONS.rows(self.read, &(), Some(&id), usize::MAX)
     }
 
     /// Returns a collection's manual compactions. Scans the whole table, which stays small because records expire.

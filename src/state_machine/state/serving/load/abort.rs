@@ -10,8 +10,7 @@ use super::release_collection::ReleaseCollection;
 use super::release_partitions::ReleasePartitions;
 use crate::pb::store;
 use crate::state::cluster::journal;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::tables::{LOADS, PARTITIONS, SERVINGS};
 
 /// Proposed by the leader when a load stalls. A collection never served (`target_version` 0) is released entirely.

@@ -9,8 +9,7 @@ use super::{Loaded, awaited};
 use crate::pb::store;
 use crate::pb::store::LoadType;
 use crate::state::catalog::collection;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::tables::LOADS;
 
 /// Loads every partition, including those that are created later. Partitions that are loaded already change to the new
@@ -24,25 +23,6 @@ pub struct LoadCollection {
     pub fields: Vec<i64>,
     /// Hybrid timestamp of the change.
     pub ts: u64,
-}
-
-impl LoadCollection {
-    fn load(&self, ctx: &mut CommandContext<'_, '_>, numbered: bool) -> Result<Loaded, ApplyError> {
-        let collection = collection::find_by_id(ctx.txn, self.collection_id)?;
-        let old = LOADS.get(ctx.txn, &collection.id)?;
-        let base = store::Load {
-            r#type: LoadType::Collection.into(),
-            partitions: Vec::new(),
-            numbered,
-            ..old.clone().unwrap_or_default()
-        };
-        let spec = LoadSpec { replicas: &self.replicas, fields: &self.fields, ts: self.ts };
-        let reply = spec.save(ctx, &collection, old.as_ref(), base)?;
-        if ctx.rules.records_awaited_loads() {
-            awaited::wait_for_collection(ctx.txn, collection.id)?;
-        }
-        Ok(reply)
-    }
 }
 
 impl Apply for LoadCollection {
@@ -61,6 +41,25 @@ impl Apply for LoadCollection {
 impl fmt::Display for LoadCollection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "load collection={} replicas={}", self.collection_id, self.replicas.len())
+    }
+}
+
+impl LoadCollection {
+    fn load(&self, ctx: &mut CommandContext<'_, '_>, numbered: bool) -> Result<Loaded, ApplyError> {
+        let collection = collection::find_by_id(ctx.txn, self.collection_id)?;
+        let old = LOADS.get(ctx.txn, &collection.id)?;
+        let base = store::Load {
+            r#type: LoadType::Collection.into(),
+            partitions: Vec::new(),
+            numbered,
+            ..old.clone().unwrap_or_default()
+        };
+        let spec = LoadSpec { replicas: &self.replicas, fields: &self.fields, ts: self.ts };
+        let reply = spec.save(ctx, &collection, old.as_ref(), base)?;
+        if ctx.rules.records_awaited_loads() {
+            awaited::wait_for_collection(ctx.txn, collection.id)?;
+        }
+        Ok(reply)
     }
 }
 

@@ -12,8 +12,7 @@ use crate::error::Rejection;
 use crate::pb::store;
 use crate::pb::store::LoadType;
 use crate::state::catalog::collection;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::tables::LOADS;
 
 /// Loads additional partitions. The replica number must match that of the partitions already loaded.
@@ -25,6 +24,26 @@ pub struct LoadPartitions {
     pub replicas: Vec<String>,
     pub fields: Vec<i64>,
     pub ts: u64,
+}
+
+impl Apply for LoadPartitions {
+    const NAME: &'static str = "load_partitions";
+    type Reply = Loaded;
+
+    fn flags(&self) -> Flags {
+        Flags::CATALOG | Flags::LONG_RUNNING
+    }
+
+    fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<Loaded, ApplyError> {
+        self.load(ctx, false)
+    }
+}
+
+impl fmt::Display for LoadPartitions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let LoadPartitions { collection_id, partitions, replicas, .. } = self;
+        write!(f, "load collection={collection_id} partitions={partitions:?} replicas={}", replicas.len())
+    }
 }
 
 impl LoadPartitions {
@@ -51,26 +70,6 @@ impl LoadPartitions {
         };
         let spec = LoadSpec { replicas: &self.replicas, fields: &self.fields, ts: self.ts };
         spec.save(ctx, &collection, old.as_ref(), base)
-    }
-}
-
-impl Apply for LoadPartitions {
-    const NAME: &'static str = "load_partitions";
-    type Reply = Loaded;
-
-    fn flags(&self) -> Flags {
-        Flags::CATALOG | Flags::LONG_RUNNING
-    }
-
-    fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<Loaded, ApplyError> {
-        self.load(ctx, false)
-    }
-}
-
-impl fmt::Display for LoadPartitions {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let LoadPartitions { collection_id, partitions, replicas, .. } = self;
-        write!(f, "load collection={collection_id} partitions={partitions:?} replicas={}", replicas.len())
     }
 }
 

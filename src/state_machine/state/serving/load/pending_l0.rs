@@ -8,7 +8,7 @@ use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::data::collection_snapshot::SnapshotView;
 use crate::state::data::import::ImportView;
-use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::{ApplyError, CommandContext};
 
 pub(super) fn check_no_pending_l0(
     ctx: &CommandContext<'_, '_>,

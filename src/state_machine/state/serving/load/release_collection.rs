@@ -7,9 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::Released;
 use super::row::remove;
 use crate::state::catalog::collection;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
-use crate::state::engine::event::Event;
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 use crate::state::engine::tables::LOADS;
 
 /// Idempotent: releasing a collection that is not loaded succeeds.

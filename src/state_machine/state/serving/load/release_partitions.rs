@@ -9,8 +9,7 @@ use super::row::{save_or_release, validate_partitions};
 use super::{Released, awaited};
 use crate::pb::store::LoadType;
 use crate::state::catalog::collection;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::tables::LOADS;
 use crate::state::serving::unserved;
 

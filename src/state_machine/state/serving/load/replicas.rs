@@ -3,8 +3,7 @@
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::cluster::id;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::event::Event;
+use crate::state::{ApplyError, CommandContext, Event};
 use crate::state::engine::limits::MAX_REPLICAS;
 use crate::state::engine::tables::LOADS;
 use crate::state::serving::group;

@@ -8,8 +8,7 @@ use roost_machine::kv::Txn;
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::pb::store::LoadType;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::event::Event;
+use crate::state::{ApplyError, CommandContext, Event};
 use crate::state::engine::limits::MAX_LOADED_PARTITIONS;
 use crate::state::engine::tables::{LOADS, PARTITIONS, SERVINGS};
 

@@ -7,8 +7,7 @@ use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::catalog::vector::is_vector_field;
 use crate::state::catalog::{index, schema};
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::event::Event;
+use crate::state::{ApplyError, CommandContext, Event};
 use crate::state::engine::limits::MAX_LOADED_PARTITIONS;
 use crate::state::engine::tables::LOADS;
 

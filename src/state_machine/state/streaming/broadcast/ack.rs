@@ -8,9 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Acked, on_ack, task};
 use crate::error::Rejection;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
-use crate::state::engine::event::Event;
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 use crate::state::engine::limits::MAX_CHECKPOINT_BYTES;
 use crate::state::engine::tables::BROADCASTS;
 

@@ -5,8 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::{Finished, task};
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Proposed by the leader when every vchannel has acknowledged and all callbacks have run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

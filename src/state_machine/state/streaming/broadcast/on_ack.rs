@@ -11,10 +11,8 @@ use crate::pb::store::{self, CollectionState};
 use crate::pb::streaming::AckedCheckpoint;
 use crate::state::catalog::collection::revision;
 use crate::state::data::{import, segment};
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::event::Event;
 use crate::state::engine::tables::COLLECTIONS;
-use crate::state::{View, closing};
+use crate::state::{ApplyError, CommandContext, Event, View, closing};
 
 /// A vchannel and its encoded `AckedCheckpoint`.
 type ChannelAck = (String, Vec<u8>);

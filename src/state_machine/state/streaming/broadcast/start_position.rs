@@ -16,10 +16,9 @@ use crate::pb::common::{MessageId, WalName};
 use crate::pb::msg::MsgPosition;
 use crate::pb::store;
 use crate::pb::streaming::AckedCheckpoint;
-use crate::state::LOGICAL_BITS;
 use crate::state::cluster::worker;
 use crate::state::data::segment;
-use crate::state::engine::context::CommandContext;
+use crate::state::{CommandContext, LOGICAL_BITS};
 use crate::state::streaming::pchannel;
 
 const MESSAGE_ID_RADIX: u32 = 36;

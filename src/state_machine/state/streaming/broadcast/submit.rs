@@ -14,8 +14,7 @@ use super::task::{TaskOrigin, message_size};
 use super::{Submitted, task};
 use crate::error::Rejection;
 use crate::state::catalog::channel::ChannelNames;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::limits::{
     MAX_BROADCAST_BYTES, MAX_BROADCAST_CHANNELS, MAX_BROADCAST_NAME_BYTES, MAX_PROPERTIES, MAX_RESOURCE_KEYS,
     MAX_SYNC_UP_CHANNELS,

@@ -6,8 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Swept, task};
 use crate::pb::store::BroadcastState;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::tables::BROADCASTS;
 
 /// Proposed by the leader: deletes finished tasks. Unfinished tasks are skipped.

@@ -12,8 +12,7 @@ use crate::error::Rejection;
 use crate::pb::store;
 use crate::pb::store::BroadcastState;
 use crate::state::cluster::id;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::event::Event;
+use crate::state::{ApplyError, CommandContext, Event};
 use crate::state::engine::limits::{
     MAX_BROADCAST_BATCH, MAX_PENDING_BROADCASTS, MAX_PENDING_BYTES, MAX_TOMBSTONES, test_scaled,
 };

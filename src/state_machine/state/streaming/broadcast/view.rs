@@ -55,8 +55,7 @@ impl<'a> BroadcastView<'a> {
 
     /// Returns up to `limit` tasks in id order, starting after `after`.
     pub fn tasks(&self, after: Option<i64>, limit: usize) -> io::Result<Vec<store::BroadcastTask>> {
-        let page = BROADCASTS.page(self.read, &(), after.as_ref(), limit)?;
-        Ok(page.into_iter().map(|(_, row)| row).collect())
+        BROADCASTS.rows(self.read, &(), after.as_ref(), limit)
     }
 
     /// Returns up to `limit` ids of the pending tasks for a collection or database, in ascending order.

@@ -12,8 +12,7 @@ use crate::error::Rejection;
 use crate::pb::store;
 use crate::pb::store::PChannelState;
 use crate::state::catalog::channel::ChannelNames;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::limits::MAX_PCHANNELS_ADDED;
 use crate::state::engine::tables::PCHANNEL_ROWS;
 

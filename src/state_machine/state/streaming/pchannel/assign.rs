@@ -13,8 +13,7 @@ use super::validate::check_count;
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::pb::store::PChannelState;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::limits::{MAX_PCHANNEL_BATCH, MAX_PCHANNEL_TERMS, test_scaled};
 use crate::state::engine::tables::{PCHANNEL_ROWS, PCHANNEL_TERMS, PCHANNELS_ASSIGNING};
 

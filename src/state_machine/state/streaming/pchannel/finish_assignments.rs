@@ -8,8 +8,7 @@ use super::Marked;
 use super::transition::{transition, write_terms};
 use crate::pb::store::PChannelState;
 use crate::state::cluster::worker;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::tables::{PCHANNEL_TERMS, PCHANNELS_ASSIGNING};
 use crate::state::keyspace::woodpecker;
 

@@ -9,8 +9,7 @@ use super::publish::publish;
 use super::read::{find, streaming_meta, streaming_node};
 use super::validate::display_name;
 use crate::error::Rejection;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::tables::PCHANNEL_ROWS;
 
 /// Pins the pchannel to this node on an operator's request. `None` removes the pin.

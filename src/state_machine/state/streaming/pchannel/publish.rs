@@ -4,8 +4,7 @@ use std::io;
 
 use super::read::streaming_meta;
 use crate::pb::store;
-use crate::state::engine::context::CommandContext;
-use crate::state::engine::event::Event;
+use crate::state::{CommandContext, Event};
 use crate::state::engine::tables::STREAMING;
 
 /// The high half of the published assignment version. Milvus stores an etcd revision there, which is always lower, so a

@@ -15,14 +15,13 @@ pub(crate) fn find(read: &dyn Read, name: &str) -> io::Result<Option<store::PCha
 
 /// Returns all pchannels, ordered by name.
 pub(crate) fn all(read: &dyn Read) -> io::Result<Vec<store::PChannel>> {
-    let rows = PCHANNEL_ROWS.page(read, &(), None, MAX_PCHANNELS)?;
-    Ok(rows.into_iter().map(|(_, row)| row).collect())
+    PCHANNEL_ROWS.rows(read, &(), None, MAX_PCHANNELS)
 }
 
 /// Returns the pchannels that are being assigned, ordered by name.
 pub(crate) fn assigning(read: &dyn Read) -> io::Result<Vec<store::PChannel>> {
     let names = PCHANNELS_ASSIGNING.page(read, &(), None, MAX_PCHANNELS)?;
-    let row = |name| PCHANNEL_ROWS.get(read, &name)?.ok_or_else(|| PCHANNEL_ROWS.missing(&name));
+    let row = |name| PCHANNEL_ROWS.require(read, &name);
     names.into_iter().map(|(name, _)| row(name)).collect()
 }
 
@@ -33,7 +32,7 @@ pub(crate) fn terms(read: &dyn Read, name: &str) -> io::Result<Vec<store::PChann
     }
     let limit = usize::try_from(test_scaled(MAX_PCHANNEL_TERMS)).unwrap_or(usize::MAX);
     let name = crate::state::engine::table::KeyName::from(name.to_owned());
-    Ok(PCHANNEL_TERMS.page(read, &name, None, limit)?.into_iter().map(|(_, row)| row).collect())
+    PCHANNEL_TERMS.rows(read, &name, None, limit)
 }
 
 pub(crate) fn streaming_meta(read: &dyn Read) -> io::Result<store::Streaming> {

@@ -6,7 +6,7 @@ use roost_machine::kv::Txn;
 
 use super::read::{all, streaming_meta};
 use crate::pb::store::{PChannel, PChannelState};
-use crate::state::engine::context::CommandContext;
+use crate::state::CommandContext;
 use crate::state::engine::tables::{PCHANNEL_ROWS, PCHANNEL_TERMS, PCHANNELS_ASSIGNING, STREAMING};
 use crate::state::streaming::quarantine;
 

@@ -11,8 +11,7 @@ use super::validate::{check_count, display_name};
 use crate::error::Rejection;
 use crate::state::catalog::channel;
 use crate::state::catalog::channel::{ChannelNames, PCHANNELS};
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::limits::MAX_PCHANNELS_ADDED;
 
 /// Sets the initial pchannels: the pre-created message queue `topics`, or else `count` generated names. Once a

@@ -10,8 +10,7 @@ use super::publish::publish;
 use super::read::{streaming_meta, streaming_node};
 use crate::error::Rejection;
 use crate::state::cluster::worker::FreezeWorkers;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::limits::{MAX_WORKERS, test_scaled};
 
 /// A change to the WAL balance policy. Empty fields change nothing.

@@ -10,8 +10,7 @@ use super::read::streaming_meta;
 use super::validate::display_name;
 use crate::error::Rejection;
 use crate::state::catalog::channel;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::limits::MAX_CHANNEL_PREFIX_BYTES;
 
 /// Sets the pchannel name prefix, once per cluster. Existing names do not change.

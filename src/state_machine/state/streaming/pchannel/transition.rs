@@ -11,7 +11,7 @@ use super::validate::check_count;
 use crate::pb::store;
 use crate::pb::store::PChannelState;
 use crate::state::cluster::journal;
-use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::{ApplyError, CommandContext};
 use crate::state::engine::limits::MAX_PCHANNEL_BATCH;
 use crate::state::engine::tables::PCHANNEL_ROWS;
 

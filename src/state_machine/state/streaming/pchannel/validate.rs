@@ -2,7 +2,7 @@
 
 use crate::error::Rejection;
 use crate::state::catalog::name;
-use crate::state::engine::context::ApplyError;
+use crate::state::ApplyError;
 
 pub(super) fn check_count(count: usize, limit: usize) -> Result<(), ApplyError> {
     if count > limit {

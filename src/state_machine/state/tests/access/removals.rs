@@ -22,7 +22,9 @@ fn backed_up() -> World {
     world.run(Command::CreateCollection(create_collection("", "books")));
     let member = [("Load", Some(PrivilegeLevel::Collection))];
     let setup = [root(), create_user("eve"), create_user("bob"), create_role("reader"), create_role("gone")];
-    setup.into_iter().chain([create_group("g"), change_group("g", &member, true)]).for_each(|step| world.access(step));
+    for step in setup.into_iter().chain([create_group("g"), change_group("g", &member, true)]) {
+        world.access(step);
+    }
     world.access(bind("bob", "reader", true));
     for (role, privilege) in [("reader", "PrivilegeSearch"), ("reader", "PrivilegeQuery"), ("gone", "PrivilegeQuery")] {
         world.access(AccessCommand::Grant(grant(key(role, "books", privilege), false)));

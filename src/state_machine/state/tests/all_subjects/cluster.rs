@@ -160,10 +160,14 @@ pub fn settings(picker: &mut Picker<'_>) -> Option<Command> {
 
 pub fn operators(picker: &mut Picker<'_>) -> Option<Command> {
     let role = i32::from(!picker.one_in(4));
-    let change = match (picker.one_in(2), picker.one_in(2)) {
-        (true, _) => operator::AccountChange::Add { role, password_hash: "h".into() },
-        (false, true) => operator::AccountChange::Role(role),
-        (false, false) => operator::AccountChange::Remove,
+    let adds = picker.one_in(2);
+    let changes_role = picker.one_in(2);
+    let change = if adds {
+        operator::AccountChange::Add { role, password_hash: "h".into() }
+    } else if changes_role {
+        operator::AccountChange::Role(role)
+    } else {
+        operator::AccountChange::Remove
     };
     Some(Command::Operator(ChangeOperator { name: picker.name(&["a", "b"]), change }))
 }

@@ -9,8 +9,7 @@ use crate::state::cluster::worker::has_milvus3;
 use crate::state::data::collection_snapshot::*;
 use crate::state::engine::tables::{CHECKPOINTS, COLLECTIONS, SEGMENTS};
 use crate::state::tests::worker::registration;
-use crate::state::upgrade::Rules;
-use crate::state::{Command, DdlLimits, RegisterWorker, WorkerCommand};
+use crate::state::{Command, DdlLimits, RegisterWorker, Rules, WorkerCommand};
 
 pub fn any(picker: &mut Picker<'_>) -> Option<Command> {
     if !has_milvus3(&picker.world.tables).unwrap() {

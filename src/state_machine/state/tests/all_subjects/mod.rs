@@ -118,7 +118,9 @@ fn no_sequence_of_commands_breaks_an_invariant() {
 #[test]
 #[should_panic(expected = "table garbage run has no row")]
 fn the_random_commands_find_the_fault_of_version_9() {
-    (0..10).for_each(|seed| drop(run(seed, 500, 9)));
+    for seed in 0..10 {
+        run(seed, 500, 9);
+    }
 }
 
 /// `ROOST_SEEDS=100..200` chooses other seeds.
@@ -127,5 +129,7 @@ fn the_random_commands_find_the_fault_of_version_9() {
 fn no_sequence_of_commands_breaks_an_invariant_with_many_seeds() {
     let seeds = std::env::var("ROOST_SEEDS").unwrap_or("10..30".to_owned());
     let (first, end) = seeds.split_once("..").unwrap();
-    (first.parse().unwrap()..end.parse().unwrap()).for_each(|seed| drop(run(seed, 3000, Roost::APPLY_VERSION)));
+    for seed in first.parse().unwrap()..end.parse().unwrap() {
+        run(seed, 3000, Roost::APPLY_VERSION);
+    }
 }

@@ -94,7 +94,9 @@ fn record(apply_version: u32, steps: u64) -> LogRecorder {
         let last = RequestId { sequence: recorder.request.sequence.saturating_sub(1), ..recorder.request };
         recorder.now_ms += if picker.one_in(100) { 25 * 3_600_000 } else { 1000 };
         recorder.request = picker.request_after(last);
-        copies.into_iter().for_each(|copy| recorder.keep_if_new_message(copy));
+        for copy in copies {
+            recorder.keep_if_new_message(copy);
+        }
         recorder.run(command);
     }
     recorder

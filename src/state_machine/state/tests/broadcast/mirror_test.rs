@@ -369,7 +369,9 @@ proptest! {
         let mut world = World::default();
         world.access(root());
         enable(&mut world);
-        steps.into_iter().for_each(|command| _ = world.run(command));
+        for command in steps {
+            world.run(command);
+        }
         let whole = world.view();
         let access = whole.access();
         let users = access.users(None, usize::MAX).unwrap().into_iter().map(|(name, _)| name);
@@ -378,10 +380,18 @@ proptest! {
         let roles: Vec<String> = roles.filter(|name| !is_built_in(name)).collect();
         let groups: Vec<String> = access.groups().unwrap().into_iter().map(|(name, _)| name).collect();
         let aliases = Mirror::from_world(&world).aliases;
-        users.into_iter().for_each(|name| world.access(AccessCommand::DropUser(DropUser { name })));
-        roles.into_iter().for_each(|name| world.access(AccessCommand::DropRole(DropRole { name, force: true })));
-        groups.into_iter().for_each(|name| world.access(AccessCommand::DropGroup(DropPrivilegeGroup { name })));
-        aliases.into_keys().for_each(|name| _ = world.run(drop_alias("", &name)));
+        for name in users {
+            world.access(AccessCommand::DropUser(DropUser { name }));
+        }
+        for name in roles {
+            world.access(AccessCommand::DropRole(DropRole { name, force: true }));
+        }
+        for name in groups {
+            world.access(AccessCommand::DropGroup(DropPrivilegeGroup { name }));
+        }
+        for name in aliases.into_keys() {
+            world.run(drop_alias("", &name));
+        }
         for n in 0..3 {
             world.run(drop_collection("", &format!("c{n}")));
         }

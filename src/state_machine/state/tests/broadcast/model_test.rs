@@ -137,7 +137,9 @@ impl Harness {
                 }
                 task.is_replayed |= !task.begun;
                 task.begun = true;
-                vchannels.iter().for_each(|vchannel| _ = task.open.remove(vchannel));
+                for vchannel in &vchannels {
+                    task.open.remove(vchannel);
+                }
                 if task.open.is_empty() && finish {
                     task.stage = Stage::Tombstone;
                 }

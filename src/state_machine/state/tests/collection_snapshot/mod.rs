@@ -95,7 +95,9 @@ impl Fixture {
     }
 
     fn put_sorted(&mut self, ids: std::ops::Range<i64>) {
-        ids.for_each(|id| self.put(self.sorted(id)));
+        for id in ids {
+            self.put(self.sorted(id));
+        }
     }
 
     /// Executes a command, and checks that all tables are consistent afterwards.

@@ -289,7 +289,9 @@ fn the_indexes_of_a_collection_have_a_bounded_size() {
         index.type_params.push(("padding".into(), "x".repeat(60_000)));
         create(index)
     };
-    (0..68).for_each(|number| _ = expect_created(world.run(at(number))));
+    for number in 0..68 {
+        expect_created(world.run(at(number)));
+    }
     assert_eq!(expect_error(&mut world, at(68)).0, 1102);
 }
 

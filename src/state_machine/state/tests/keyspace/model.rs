@@ -126,7 +126,9 @@ impl KvModel {
         let more = kvs.len() > limit;
         kvs.truncate(limit);
         if request.keys_only {
-            kvs.iter_mut().for_each(|kv| kv.value.clear());
+            for kv in &mut kvs {
+                kv.value.clear();
+            }
         }
         Ok(RangeResponse { header: header(current), kvs, more, count })
     }

@@ -84,7 +84,9 @@ fn a_deletion_that_one_compaction_kept_goes_with_the_next() {
         world.put_keys(0..2);
         world.delete("0", "1");
         world.compact_all();
-        (0..steps).for_each(|_| drop(world.sweep_step(&mut sweeper)));
+        for _ in 0..steps {
+            world.sweep_step(&mut sweeper);
+        }
         world.put("last", "");
         world.compact_all();
         world.sweep_with(&mut sweeper);

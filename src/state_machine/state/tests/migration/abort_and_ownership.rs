@@ -80,7 +80,9 @@ fn an_abort_puts_back_what_operators_had_changed() {
         (access.user("root").unwrap(), access.role_grants("public").unwrap(), view.databases(None, 9).unwrap())
     };
     let before = changed(&world);
-    PreparedImport::new(ROOT, records()).commands().into_iter().for_each(|command| run(&mut world, command).unwrap());
+    for command in PreparedImport::new(ROOT, records()).commands() {
+        run(&mut world, command).unwrap();
+    }
     assert!(changed(&world).1.is_empty() && !before.1.is_empty());
     run(&mut world, MigrationCommand::Abort(AbortMigration)).unwrap();
     run(&mut world, MigrationCommand::Clear(ClearMigration)).unwrap();
@@ -107,7 +109,9 @@ fn a_failed_verification_allows_only_an_abort() {
     let (mut world, prepared) = after(5);
     let digest = prepared.begin.digest;
     run(&mut world, MigrationCommand::Fail(FailMigration { digest, problems: vec!["wrong".into()] })).unwrap();
-    prepared.commands().into_iter().for_each(|again| run(&mut world, again).unwrap());
+    for again in prepared.commands() {
+        run(&mut world, again).unwrap();
+    }
     assert_eq!((row(&world).phase(), row(&world).problems), (Phase::Failed, vec!["wrong".to_owned()]));
     assert_rejected(&mut world, MigrationCommand::Finish(FinishMigration { digest }), "is not being verified");
     run(&mut world, MigrationCommand::Abort(AbortMigration)).unwrap();

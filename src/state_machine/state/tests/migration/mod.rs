@@ -70,7 +70,9 @@ fn empty() -> World {
 fn after(commands: usize) -> (World, PreparedImport) {
     let mut world = empty();
     let prepared = PreparedImport::new(ROOT, records());
-    prepared.commands().into_iter().take(commands).for_each(|command| run(&mut world, command).unwrap());
+    for command in prepared.commands().into_iter().take(commands) {
+        run(&mut world, command).unwrap();
+    }
     (world, prepared)
 }
 
@@ -168,7 +170,9 @@ fn any_command_may_be_repeated_or_come_early() {
     let commands = prepared.commands();
     for (place, command) in commands.iter().enumerate() {
         run(&mut plain, command.clone()).unwrap();
-        commands.iter().take(place + 1).for_each(|again| run(&mut repeating, again.clone()).unwrap());
+        for again in commands.iter().take(place + 1) {
+            run(&mut repeating, again.clone()).unwrap();
+        }
         for early in prepared.batches.iter().skip(place + 1) {
             run(&mut repeating, MigrationCommand::Add(early.clone())).unwrap();
         }
@@ -178,7 +182,9 @@ fn any_command_may_be_repeated_or_come_early() {
     run(&mut plain, MigrationCommand::Finish(FinishMigration { digest: prepared.begin.digest })).unwrap();
     plain.run(create_database("later"));
     let done = plain.data_rows();
-    commands.into_iter().for_each(|again| run(&mut plain, again).unwrap());
+    for again in commands {
+        run(&mut plain, again).unwrap();
+    }
     assert!(plain.data_rows() == done);
 }
 

@@ -94,7 +94,9 @@ fn batches_of_other_keys_and_imports_without_counters_are_not_verified() {
     let mut world = empty();
     let mut commands = PreparedImport::new(ROOT, vec![user("root")]).commands();
     let verify = commands.pop().unwrap();
-    commands.into_iter().for_each(|command| run(&mut world, command).unwrap());
+    for command in commands {
+        run(&mut world, command).unwrap();
+    }
     assert_rejected(&mut world, verify, "has no counters");
 }
 
@@ -119,7 +121,9 @@ fn a_batch_with_a_bad_record_is_refused_whole() {
     for (second, text) in wrong {
         let mut world = empty();
         let commands = PreparedImport::from_batches(ROOT, vec![first.clone(), second]).commands();
-        commands.iter().take(2).for_each(|command| run(&mut world, command.clone()).unwrap());
+        for command in commands.iter().take(2) {
+            run(&mut world, command.clone()).unwrap();
+        }
         assert_rejected(&mut world, commands[2].clone(), text);
     }
 }

@@ -69,7 +69,9 @@ fn digest(counted: usize, rows: RowMap) -> [u8; 4] {
 
 pub fn state_hash(world: &World) -> StateHash {
     let mut hash = StateHash::default();
-    world.every_row().iter().for_each(|(space, key, value)| hash.add(*space, key, value));
+    for (space, key, value) in world.every_row().iter() {
+        hash.add(*space, key, value);
+    }
     hash
 }
 

@@ -6,7 +6,7 @@ use super::*;
 use crate::state::cluster::journal;
 use crate::state::cluster::worker::DeregisterWorker;
 use crate::state::cluster::worker::{self, Feature};
-use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::{ApplyError, CommandContext};
 use crate::state::streaming::pchannel::FinishAssignments;
 
 const OLD: &str = "2.6.20";

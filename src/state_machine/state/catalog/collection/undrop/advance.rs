@@ -12,10 +12,8 @@ use super::{
 };
 use crate::error::Rejection;
 use crate::pb::store::{self, DroppedState};
-use crate::state::closing;
 use crate::state::data::{segment, task};
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags, closing};
 use crate::state::engine::limits::{DdlLimits, ERASE_BATCH, MAX_INDEXES, test_scaled};
 use crate::state::engine::reply::CollectionErased;
 use crate::state::engine::table::Table;
@@ -54,23 +52,6 @@ impl Apply for AdvanceDropped {
     }
 }
 
-impl AdvanceDropped {
-    fn expire(&self, ctx: &mut CommandContext<'_, '_>, mut row: store::DroppedCollection) -> io::Result<()> {
-        if ctx.now_ms.saturating_sub(row.dropped_ms) < self.drop_tolerance_ms {
-            return Ok(());
-        }
-        if row.segments == 0 && !closing::is_closing(ctx.txn, row.id)? {
-            transition(ctx.txn, &mut row, DroppedState::Expired);
-            return purge(ctx.txn, row);
-        }
-        // The collection is retained as long as its files exist. Garbage collection reschedules it, and so does the
-        // end of its closing.
-        unschedule(ctx.txn, &mut row);
-        DROPPED.put(ctx.txn, &row.id, &row);
-        Ok(())
-    }
-}
-
 fn purge(txn: &mut Txn<'_>, mut row: store::DroppedCollection) -> io::Result<()> {
     let segments_left = delete_batch(txn, &KEPT_SEGMENTS, row.id)?;
     let partitions_left = delete_batch(txn, &KEPT_PARTITIONS, row.id)?;
@@ -97,10 +78,10 @@ pub(super) fn restore_batch(
     mut row: store::DroppedCollection,
     limits: &DdlLimits,
 ) -> Result<(), ApplyError> {
-    let collection = DEFINITIONS.get(ctx.txn, &row.id)?.ok_or_else(|| DEFINITIONS.missing(&row.id))?;
+    let collection = DEFINITIONS.require(ctx.txn, &row.id)?;
     let page = KEPT_SEGMENTS.page(ctx.txn, &row.id, None, test_scaled(ERASE_BATCH))?;
     for (key, _) in &page {
-        let segment = SEGMENTS.get(ctx.txn, &key.1)?.ok_or_else(|| SEGMENTS.missing(&key.1))?;
+        let segment = SEGMENTS.require(ctx.txn, &key.1)?;
         KEPT_SEGMENTS.delete(ctx.txn, key);
         row.segments = row.segments.saturating_sub(1);
         row.rows = row.rows.saturating_sub(data_rows(&segment));
@@ -156,7 +137,7 @@ fn restore_segment(
 
 /// Undoes [`restore_batch`]. The segments are retained as in the original drop, so that the undrop can be retried.
 fn roll_back(ctx: &mut CommandContext<'_, '_>, id: i64) -> io::Result<()> {
-    let collection = DEFINITIONS.get(ctx.txn, &id)?.ok_or_else(|| DEFINITIONS.missing(&id))?;
+    let collection = DEFINITIONS.require(ctx.txn, &id)?;
     for vchannel in &collection.vchannels {
         if segment::drop_batch(ctx, vchannel, test_scaled(ERASE_BATCH))? {
             return Ok(());
@@ -165,7 +146,7 @@ fn roll_back(ctx: &mut CommandContext<'_, '_>, id: i64) -> io::Result<()> {
     for (key, _) in KEPT_INDEXES.page(ctx.txn, &id, None, test_scaled(MAX_INDEXES))? {
         INDEX_TOTALS.delete_if_exists(ctx.txn, &key)?;
     }
-    let mut row = DROPPED.get(ctx.txn, &id)?.ok_or_else(|| DROPPED.missing(&id))?;
+    let mut row = DROPPED.require(ctx.txn, &id)?;
     transition(ctx.txn, &mut row, DroppedState::Kept);
     Ok(())
 }
@@ -175,7 +156,7 @@ fn enqueue_tasks(ctx: &mut CommandContext<'_, '_>, mut row: store::DroppedCollec
     let after = (row.id, row.after_partition, row.after_segment);
     let page = COLLECTION_SEGMENTS.page(ctx.txn, &row.id, Some(&after), test_scaled(ERASE_BATCH))?;
     for ((_, partition_id, id), _) in &page {
-        let segment = SEGMENTS.get(ctx.txn, id)?.ok_or_else(|| SEGMENTS.missing(id))?;
+        let segment = SEGMENTS.require(ctx.txn, id)?;
         task::enqueue_next(ctx, &segment)?;
         row.after_partition = *partition_id;
         row.after_segment = *id;
@@ -191,5 +172,22 @@ fn enqueue_tasks(ctx: &mut CommandContext<'_, '_>, mut row: store::DroppedCollec
 impl fmt::Display for AdvanceDropped {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "tend dropped collection id={}", self.collection_id)
+    }
+}
+
+impl AdvanceDropped {
+    fn expire(&self, ctx: &mut CommandContext<'_, '_>, mut row: store::DroppedCollection) -> io::Result<()> {
+        if ctx.now_ms.saturating_sub(row.dropped_ms) < self.drop_tolerance_ms {
+            return Ok(());
+        }
+        if row.segments == 0 && !closing::is_closing(ctx.txn, row.id)? {
+            transition(ctx.txn, &mut row, DroppedState::Expired);
+            return purge(ctx.txn, row);
+        }
+        // The collection is retained as long as its files exist. Garbage collection reschedules it, and so does the
+        // end of its closing.
+        unschedule(ctx.txn, &mut row);
+        DROPPED.put(ctx.txn, &row.id, &row);
+        Ok(())
     }
 }

@@ -8,8 +8,7 @@ use super::{DEFINITIONS, DROPPED, UndropView, advance, publish, transition};
 use crate::error::Rejection;
 use crate::pb::store::{self, DroppedState};
 use crate::state::catalog::{channel, name};
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::limits::DdlLimits;
 use crate::state::engine::reply::CollectionCreated;
 use crate::state::engine::wording;
@@ -37,7 +36,7 @@ impl Apply for UndropCollection {
         name::check_collection(&self.name)?;
         let id = self.collection_id;
         let mut row = find_restorable(ctx, id)?;
-        let mut collection = DEFINITIONS.get(ctx.txn, &id)?.ok_or_else(|| DEFINITIONS.missing(&id))?;
+        let mut collection = DEFINITIONS.require(ctx.txn, &id)?;
         row.new_name.clone_from(&self.name);
         row.returned_ts = self.ts;
         row.failure.clear();

@@ -10,7 +10,7 @@ use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::messages::MessageType;
 use crate::pb::store::{self, DroppedState};
 use crate::state::data::segment::is_dropped;
-use crate::state::engine::context::CommandContext;
+use crate::state::CommandContext;
 use crate::state::engine::tables::{CHECKPOINTS, SEGMENT_SWEEPS, TRUNCATIONS};
 use crate::state::streaming::broadcast::BroadcastView;
 use crate::state::streaming::replayed_drop;
@@ -156,7 +156,7 @@ pub(crate) fn release_to_gc(txn: &mut Txn<'_>, segment: &store::Segment) -> io::
         return Ok(true);
     }
     let id = segment.collection_id;
-    let mut row = DROPPED.get(txn, &id)?.ok_or_else(|| DROPPED.missing(&id))?;
+    let mut row = DROPPED.require(txn, &id)?;
     if row.state() == DroppedState::Kept {
         transition(txn, &mut row, DroppedState::Expired);
     }

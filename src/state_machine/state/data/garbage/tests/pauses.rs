@@ -33,7 +33,9 @@ fn pauses_protect_their_collections_until_the_latest_end() {
     world.apply_gc(end(run));
     assert_eq!(world.begin_run_at(now_ms + HOUR_MS), None, "no run begins during a pause");
     assert!(world.begin_run_at(now_ms + HOUR_MS + 5000).is_some());
-    (0..64).for_each(|ticket| _ = world.apply_gc(pause(1, &ticket.to_string(), HOUR_MS)));
+    for ticket in 0..64 {
+        world.apply_gc(pause(1, &ticket.to_string(), HOUR_MS));
+    }
     world.run_rejected(Command::Garbage(pause(1, "one more", HOUR_MS)));
     world.run_rejected(Command::Garbage(pause(1, &"x".repeat(256), HOUR_MS)));
     world.apply_gc(pause(1, "7", 2 * HOUR_MS));

@@ -26,7 +26,9 @@ fn runs_follow_the_schedule_and_continue_under_a_new_leader() {
     assert!(!world.garbage().run(run).unwrap().unwrap().scan);
     assert_eq!(world.begin_run_at(START_MS + HOUR_MS), Some(run), "a new leader continues it");
     let mut progress = GcProgress { files: 3, failed_files: 1, ..GcProgress::default() };
-    (0..100).for_each(|number| progress.add_error(format!("{number}{}", "é".repeat(600))));
+    for number in 0..100 {
+        progress.add_error(format!("{number}{}", "é".repeat(600)));
+    }
     world.apply_gc(GarbageCommand::Step(GcStep { run, progress, collections: Vec::new() }));
     world.apply_gc(end(run));
     let ended = world.garbage().run(run).unwrap().unwrap();

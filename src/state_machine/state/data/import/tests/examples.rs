@@ -237,7 +237,10 @@ fn a_result_with_many_segments_is_committed_in_parts() {
     for task in fixture.open_tasks() {
         let ImportReply::Assigned { attempt } = fixture.assign(task.id) else { panic!("not assigned") };
         let mut files = task.files.clone();
-        files.iter_mut().for_each(|file| (file.rows, file.places) = (1, vec![place(0), place(1)]));
+        for file in &mut files {
+            file.rows = 1;
+            file.places = vec![place(0), place(1)];
+        }
         let files = store::ImportedFiles { files }.encode_to_vec();
         fixture.run(ImportCommand::Scan(ScanImport { job: fixture.job, task: task.id, attempt, files }));
     }

@@ -68,7 +68,9 @@ impl ImportFixture {
     /// Acknowledges the import message on every vchannel.
     fn ack_broadcast(&mut self, first_ts: u64) {
         let arrivals = acks(&self.world.view(), &self.collection, first_ts);
-        arrivals.into_iter().for_each(|arrival| _ = self.world.run(Command::Broadcast(arrival)));
+        for arrival in arrivals {
+            self.world.run(Command::Broadcast(arrival));
+        }
     }
 
     fn run(&mut self, command: ImportCommand) -> ImportReply {

@@ -431,7 +431,9 @@ fn dropped_segments_end_their_compactions() {
     let orders = vec![spec(TaskKind::Merge, &collection, &[5000, 5001]), spec(TaskKind::Merge, &collection, &[5002])];
     let begin = TaskCommand::BeginCompaction(BeginCompaction { collection_id: collection.id, plans: orders });
     let TaskReply::Begun { id, tasks } = world.task_command(begin) else { panic!("not begun") };
-    tasks.iter().for_each(|task| assert_eq!(world.assign_task(*task), TaskReply::Assigned { attempt: 1 }));
+    for task in &tasks {
+        assert_eq!(world.assign_task(*task), TaskReply::Assigned { attempt: 1 });
+    }
     let drop = SetSegmentState { segments: vec![5000], state: SegmentState::Dropped.into() };
     world.run(Command::Segment(SegmentCommand::SetState(drop)));
     let made =

@@ -6,7 +6,7 @@ use crate::pb::common::KeyValuePair;
 use crate::pb::schema::{CollectionSchema, DataType, FieldSchema};
 use crate::state::data::task;
 use crate::state::data::task::StartIndex;
-use crate::state::upgrade::Rules;
+use crate::state::Rules;
 
 const ADDED_FIELD_ID: i64 = 102;
 

@@ -6,7 +6,8 @@
 
 use std::collections::BTreeSet;
 
-use super::{Outgoing, cancel_unstarted, control_channel};
+use super::outgoing::{Outgoing, control_channel};
+use super::pending::cancel_unstarted;
 use crate::pb::internal::CredentialInfo;
 use crate::pb::messages::{
     AlterPrivilegeGroupMessageBody, AlterPrivilegeGroupMessageHeader, AlterPrivilegeMessageBody,
@@ -21,7 +22,7 @@ use crate::pb::milvus::{
     UserInfo,
 };
 use crate::state::access::{Grant, GrantKey, GroupMember, RestoreRbac};
-use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::{ApplyError, CommandContext};
 use crate::state::engine::limits::MAX_GROUP_PRIVILEGES;
 use crate::state::engine::tables::{PRIVILEGE_GROUPS, ROLES, USERS};
 use crate::state::streaming::broadcast::lock::ResourceKey;

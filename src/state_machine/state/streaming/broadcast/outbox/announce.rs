@@ -4,10 +4,10 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{collection, control_channel, needs_backfill};
+use super::collection;
+use super::outgoing::{control_channel, needs_backfill};
 use crate::pb::store;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::tables::{COLLECTIONS, STREAMING};
 use crate::state::streaming::broadcast::{Announced, task};
 

@@ -7,7 +7,8 @@ use std::io;
 use prost_types::FieldMask;
 use roost_machine::kv::Read;
 
-use super::{Outgoing, cancel_create, control_channel, database_name, supersede};
+use super::outgoing::{Outgoing, control_channel, database_name};
+use super::pending::{cancel_create, supersede};
 use crate::error::Rejection;
 use crate::pb::common::{ConsistencyLevel, KeyValuePair, MsgBase, MsgType};
 use crate::pb::messages::cache_expiration::Cache;
@@ -20,11 +21,10 @@ use crate::pb::msg::{CreateCollectionRequest, CreatePartitionRequest, DropPartit
 use crate::pb::schema::CollectionSchema;
 use crate::pb::store;
 use crate::state::catalog::collection::{dialect, field_ids};
-use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::tables::{COLLECTIONS, PARTITIONS};
 use crate::state::streaming::broadcast::lock::ResourceKey;
 use crate::state::streaming::replayed_drop;
-use crate::state::to_pairs;
+use crate::state::{ApplyError, CommandContext, to_pairs};
 use crate::state::upgrade::{OLDEST_SERVED_VERSION, Rules};
 
 /// Paths in the update mask of Milvus' AlterCollection message.

@@ -1,6 +1,7 @@
 //! Enqueues the WAL messages for database, alias and load config changes. They go only to the control channel.
 
-use super::{Outgoing, cancel_create, database_name, supersede};
+use super::outgoing::{Outgoing, database_name};
+use super::pending::{cancel_create, supersede};
 use crate::pb::messages::{
     AlterAliasMessageBody, AlterAliasMessageHeader, AlterDatabaseMessageBody, AlterDatabaseMessageHeader,
     AlterLoadConfigMessageBody, AlterLoadConfigMessageHeader, CreateDatabaseMessageBody, CreateDatabaseMessageHeader,
@@ -8,10 +9,9 @@ use crate::pb::messages::{
     DropLoadConfigMessageBody, DropLoadConfigMessageHeader, LoadFieldConfig, LoadReplicaConfig, MessageType,
 };
 use crate::state::catalog::index;
-use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::tables::{COLLECTIONS, DATABASES, LOADS, PARTITIONS};
 use crate::state::streaming::broadcast::lock::ResourceKey;
-use crate::state::to_pairs;
+use crate::state::{ApplyError, CommandContext, to_pairs};
 
 /// Addresses the message to the control channel, with an exclusive resource key for the database.
 fn with_database_key(mut outgoing: Outgoing, control: &str, database: &str, subject_id: i64) -> Outgoing {

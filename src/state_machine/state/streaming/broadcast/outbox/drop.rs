@@ -3,12 +3,13 @@
 use std::io;
 
 use super::collection::{is_rename, msg_base, to_shards};
-use super::{Outgoing, PendingTasks, control_channel, database_name, has_pending_create, has_type, pending_tasks};
+use super::outgoing::{Outgoing, control_channel, database_name};
+use super::pending::{PendingTasks, has_pending_create, has_type, pending_tasks};
 use crate::pb::common::MsgType;
 use crate::pb::messages::{DropCollectionMessageHeader, MessageType};
 use crate::pb::msg::DropCollectionRequest;
 use crate::pb::store;
-use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::{ApplyError, CommandContext};
 use crate::state::engine::tables::{BROADCASTS, CHECKPOINTS};
 use crate::state::streaming::broadcast::{message, task};
 use crate::state::streaming::{pchannel, replayed_drop};
@@ -45,13 +46,13 @@ pub(crate) fn collection_dropped(
     let outgoing = Outgoing { is_drop: true, ..to_shards(ctx, outgoing, &control, &database, row) };
     if !ctx.rules.closes_dropped_collections() || !can_flush(ctx, row)? {
         // The collection's file resources must be kept until the nodes have consumed its WALs to the end.
-        let ack_sync_up = ctx.rules.drop_keeps_file_resources() && !row.decoded_schema()?.file_resource_ids.is_empty();
+        let ack_sync_up = ctx.rules.binds_file_resources() && !row.decoded_schema()?.file_resource_ids.is_empty();
         Outgoing { ack_sync_up, ..outgoing }.send(ctx)?;
         return Ok(DropMessage::Queued);
     }
     // Without a lock on the name, a new collection of that name does not wait for the flush.
     let broadcast_id = Outgoing { ack_sync_up: true, keys: Vec::new(), ..outgoing }.enqueue(ctx)?;
-    let task = BROADCASTS.get(ctx.txn, &broadcast_id)?.ok_or_else(|| BROADCASTS.missing(&broadcast_id))?;
+    let task = BROADCASTS.require(ctx.txn, &broadcast_id)?;
     BROADCASTS.put(ctx.txn, &broadcast_id, &store::BroadcastTask { awaits_flush: true, ..task });
     Ok(DropMessage::Held { broadcast_id })
 }

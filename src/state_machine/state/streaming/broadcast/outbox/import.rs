@@ -1,11 +1,11 @@
 //! WAL messages that start and commit a bulk import. They go to every vchannel of the collection, and the last
 //! message's time tick becomes the timestamp of the imported rows.
 
-use super::{Outgoing, control_channel, database_name};
+use super::outgoing::{Outgoing, control_channel, database_name};
 use crate::error::Rejection;
 use crate::pb::messages::{CommitImportMessageHeader, MessageType};
 use crate::pb::store;
-use crate::state::engine::context::{ApplyError, CommandContext};
+use crate::state::{ApplyError, CommandContext};
 use crate::state::streaming::broadcast::lock::ResourceKey;
 
 pub(crate) fn import_submitted(

@@ -1,16 +1,16 @@
 //! Enqueues the WAL messages for created, altered and dropped indexes. They go only to the control channel.
 
 use super::control::with_collection_key;
-use super::{Outgoing, cancel_create, supersede};
+use super::outgoing::Outgoing;
+use super::pending::{cancel_create, supersede};
 use crate::pb::index::{FieldIndex, IndexInfo};
 use crate::pb::messages::{
     AlterIndexMessageBody, AlterIndexMessageHeader, CreateIndexMessageBody, CreateIndexMessageHeader,
     DropIndexMessageBody, DropIndexMessageHeader, MessageType,
 };
 use crate::pb::store;
-use crate::state::engine::context::{ApplyError, CommandContext};
 use crate::state::engine::tables::{COLLECTIONS, INDEXES};
-use crate::state::to_pairs;
+use crate::state::{ApplyError, CommandContext, to_pairs};
 
 fn send(
     ctx: &mut CommandContext<'_, '_>,

@@ -12,8 +12,7 @@ use super::config::{decode_config, pchannels, put};
 use crate::error::Rejection;
 use crate::pb::common::ReplicateConfiguration;
 use crate::pb::store;
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::definition::{Apply, Flags};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::tables::REPLICATION;
 use crate::state::streaming::broadcast::Replicated;
 

@@ -12,23 +12,22 @@ use prost::Message;
 use roost_machine::kv::Read;
 use serde::{Deserialize, Serialize};
 
-use super::{edit, find_by_id, revision};
+use super::rows::{registry, save_registry};
+use super::{Done, cuts};
 use crate::error::Rejection;
 use crate::pb::common::SegmentState;
 use crate::pb::messages::MessageType;
 use crate::pb::store;
 use crate::state::catalog::channel;
-use crate::state::cluster::backup::{self, Done, cuts};
+use crate::state::catalog::collection::{edit, find_by_id, revision};
 use crate::state::data::collection_snapshot::SnapshotView;
 use crate::state::data::{segment, task};
-use crate::state::engine::context::{ApplyError, CommandContext};
-use crate::state::engine::event::Event;
 use crate::state::engine::tables::{LOADS, PARTITIONS, SEGMENTS};
 use crate::state::serving::load;
 use crate::state::streaming::broadcast::outbox;
 use crate::state::streaming::orphan;
 use crate::state::streaming::replayed_drop::{self, DropScope};
-use crate::state::{Apply, Flags, View};
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags, View};
 
 /// Proposed by the leader, when the collection's open vchannels are flushed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -99,14 +98,14 @@ impl Apply for ReopenCollection {
     }
 
     fn apply(&self, ctx: &mut CommandContext<'_, '_>) -> Result<Done, ApplyError> {
-        let registry = backup::registry(ctx.txn)?;
+        let registry = registry(ctx.txn)?;
         let row = find_by_id(ctx.txn, self.collection_id)?;
         match plan(ctx.txn, &row)? {
             Repair::Announce => self.announce(ctx, row)?,
             Repair::NewChannels => self.renew_channels(ctx, row)?,
             Repair::Wait(reason) | Repair::Manual(reason) => return Err(Rejection::invalid(reason).into()),
         }
-        backup::save_registry(ctx.txn, registry);
+        save_registry(ctx.txn, registry);
         Ok(Done)
     }
 }
