@@ -7,7 +7,7 @@ use roost_config::LiveConfig;
 use roost_milvus::nodes::milvus_channel::MilvusCluster;
 
 use crate::data_nodes::DataNodes;
-use crate::task::ManifestWriter;
+use crate::task::manifests::ManifestWriter;
 
 pub(crate) struct TermContext {
     pub(crate) leader: Leader,

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::io;
 
+use roost_state_machine::error::ok_status;
 use roost_cluster::call_error::CallError;
 use roost_cluster::rpc::handler::CallContext;
-use roost_state_machine::pb::common::{self, KeyValuePair};
+use roost_state_machine::pb::common::KeyValuePair;
 use roost_state_machine::pb::data::{
     GetCollectionStatisticsRequest, GetCollectionStatisticsResponse, GetPartitionStatisticsRequest,
     GetPartitionStatisticsResponse,
@@ -21,10 +22,6 @@ use crate::backfill::Backfill;
 
 /// Maximum number of lagging checkpoints that are reported.
 const LAGS_MAX: usize = 16;
-
-fn ok() -> Option<common::Status> {
-    Some(common::Status::default())
-}
 
 /// Returns a row count in Milvus' statistics format.
 pub fn row_count(rows: i64) -> Vec<KeyValuePair> {
@@ -53,7 +50,7 @@ impl DataCoord {
     ) -> Result<GetCollectionStatisticsResponse, CallError> {
         let id = request.message.collection_id;
         let stats = self.metastore.list(&request.call, move |view| Ok(collection_stats(view, id)?)).await?;
-        Ok(GetCollectionStatisticsResponse { stats, status: ok() })
+        Ok(GetCollectionStatisticsResponse { stats, status: Some(ok_status()) })
     }
 
     /// Counts the rows of the given partitions, or of all if the list is empty.
@@ -64,7 +61,7 @@ impl DataCoord {
         let GetPartitionStatisticsRequest { collection_id, partition_i_ds, .. } = &request.message;
         let view = self.metastore.view(&request.call).await?;
         let rows = view.segments().row_count(*collection_id, partition_i_ds)?;
-        Ok(GetPartitionStatisticsResponse { stats: row_count(rows), status: ok() })
+        Ok(GetPartitionStatisticsResponse { stats: row_count(rows), status: Some(ok_status()) })
     }
 
     /// Returns the sizes on which disk quotas are based, and the metrics of this node.
@@ -101,7 +98,7 @@ impl DataCoord {
         let findings = self.checkpoint_lags(checkpoints.into_iter(), now_ms);
         let reasons: Vec<String> = findings.iter().map(ToString::to_string).collect();
         let is_healthy = reasons.is_empty();
-        Ok(CheckHealthResponse { status: ok(), is_healthy, reasons, ..CheckHealthResponse::default() })
+        Ok(CheckHealthResponse { status: Some(ok_status()), is_healthy, reasons, ..CheckHealthResponse::default() })
     }
 
     /// Returns findings for the first lagging checkpoints. Each checkpoint is a pair of time (ms) and vchannel.

@@ -5,7 +5,6 @@ use roost_cluster::lookup::require_database;
 use roost_cluster::rpc::handler::CallContext;
 use roost_milvus::schema;
 use roost_state_machine::error::Rejection;
-use roost_state_machine::limits;
 use roost_state_machine::pb::common;
 use roost_state_machine::pb::milvus::{
     AlterAliasRequest, CreateAliasRequest, DescribeAliasRequest, DescribeAliasResponse, DropAliasRequest,
@@ -96,14 +95,7 @@ impl Catalog {
 
 fn all_aliases(view: &View<'_>, database: &str) -> Result<Vec<String>, CallError> {
     let database = require_database(view, database)?;
-    let mut names: Vec<String> = Vec::new();
-    loop {
-        let page = view.aliases(database.id, names.last().map(String::as_str), limits::LIST_PAGE_SIZE)?;
-        if page.is_empty() {
-            return Ok(names);
-        }
-        names.extend(page.into_iter().map(|(name, _)| name));
-    }
+    Ok(view.aliases(database.id, None, usize::MAX)?.into_iter().map(|(name, _)| name).collect())
 }
 
 fn collection_aliases(view: &View<'_>, database: &str, collection: &str) -> Result<Vec<String>, CallError> {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use prometheus_client::metrics::counter::Counter;
 use roost_cluster::call::Call;
 use roost_cluster::call_error::CallError;
-use roost_cluster::lookup::{require_collection, require_database};
+use roost_cluster::lookup::require_collection;
 use roost_cluster::metastore::Metastore;
 use roost_cluster::rpc::handler::CallContext;
 use roost_milvus::nodes::VersionGate;
@@ -86,8 +86,6 @@ impl Catalog {
     }
 
     pub async fn require_database(&self, call: &Call, database: &str) -> Result<(), CallError> {
-        let view = self.metastore.view(call).await?;
-        require_database(&view, database)?;
-        Ok(())
+        self.describe_database(call, database).await.map(drop)
     }
 }

@@ -33,17 +33,12 @@ impl Catalog {
                     }
                 }
             }
-            let mut after = None;
-            loop {
-                let page = view.dropping(after, limits::LIST_PAGE_SIZE)?;
-                let Some(last) = page.last() else { return Ok(collections) };
-                after = Some(*last);
-                for (_, id) in page {
-                    if let Some(row) = view.collection_in_any_state(id)? {
-                        collections.extend(info_on_pchannel(view, &row, &pchannel)?);
-                    }
+            for (_, id) in view.dropping(None, usize::MAX)? {
+                if let Some(row) = view.collection_in_any_state(id)? {
+                    collections.extend(info_on_pchannel(view, &row, &pchannel)?);
                 }
             }
+            Ok(collections)
         };
         let collections = self.metastore.list(&request.call, read).await?;
         Ok(GetPChannelInfoResponse { status: Some(common::Status::default()), collections })

@@ -20,8 +20,9 @@ use roost_state_machine::pb::rootcoord::root_coord_server::RootCoordServer;
 use tonic::service::Routes;
 
 use crate::listing_layer::PolicyLayer;
+use crate::operator::CatalogService;
 use crate::{
-    Catalog, CatalogService, DroppedCollectionGc, ListingLayer, MetadataCache, RootCoordService, cache_series,
+    Catalog, DroppedCollectionGc, ListingLayer, MetadataCache, RootCoordService, cache_series,
 };
 
 impl RootCoordService {
@@ -33,7 +34,7 @@ impl RootCoordService {
             services.proxies.clone(),
             services.node_loads.clone(),
         );
-        let catalog = Catalog::new(services.metastore.clone(), cache.clone(), &services.milvus);
+        let catalog = Catalog::new(services.metastore.clone(), cache, &services.milvus);
         let ids = catalog.allocated_ids.clone();
         let help = "Ids that this node has given to Milvus' processes";
         let count = move || vec![Series::gauge("milvus_rootcoord_id_alloc_count", help, ids.get() as f64).untyped()];
@@ -49,8 +50,6 @@ impl RootCoordService {
             proxies: services.proxies.clone(),
             datacoord,
             querycoord,
-            cache,
-            gc: DroppedCollectionGc::new(),
         }
     }
 }
@@ -68,15 +67,15 @@ impl Component for RootCoordService {
     }
 
     fn leader_tasks(&self) -> Vec<Arc<dyn LeaderTask>> {
-        vec![self.gc.clone()]
+        vec![DroppedCollectionGc::new()]
     }
 
     fn serve(&self, shutdown: Shutdown) -> BoxFuture<'static, ()> {
-        Box::pin(self.cache.clone().run(shutdown))
+        Box::pin(self.catalog.cache.clone().run(shutdown))
     }
 
     fn register_metrics(&self, registry: &mut Registry) {
-        let cache = self.cache.clone();
+        let cache = self.catalog.cache.clone();
         on_scrape(registry, move || cache_series(&cache));
     }
 }

@@ -21,6 +21,4 @@ pub use cache::{EncodedListing, MetadataCache, cache_series};
 pub use catalog::Catalog;
 pub use collection::{DroppedCollectionGc, LookupScope};
 pub use listing_layer::{ListingLayer, ListingSource};
-pub use operator::CatalogService;
 pub use service::RootCoordService;
-pub use timestamp::allocate_after;

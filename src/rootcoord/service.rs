@@ -51,8 +51,9 @@ use roost_state_machine::pb::rootcoord::{
 };
 use roost_state_machine::pb::{common, store};
 
-use super::{Catalog, DroppedCollectionGc, EncodedListing, ListingSource, LookupScope, MetadataCache, allocate_after};
+use super::{Catalog, EncodedListing, ListingSource, LookupScope};
 use crate::describe::hide_backfills;
+use crate::timestamp::allocate_after;
 use crate::visibility::Reader;
 
 #[derive(Clone)]
@@ -67,8 +68,6 @@ pub struct RootCoordService {
     pub proxies: Arc<ProxyRegistry>,
     pub datacoord: DataCoord,
     pub querycoord: QueryCoord,
-    pub(crate) cache: Arc<MetadataCache>,
-    pub(crate) gc: Arc<DroppedCollectionGc>,
 }
 
 /// Deprecated: DataCoord manages segments, and Milvus also returns an empty list.
@@ -132,7 +131,8 @@ impl RootCoordService {
             // Do not wait for broadcasts: streaming nodes call this while opening the WALs that the broadcasts need.
             return self.catalog.show_partitions(request, lookup).await;
         }
-        self.catalog.visible_partitions(request, lookup).await
+        // Do not wait: the proxy merges this reply with an earlier description, and the name could be reused meanwhile.
+        Ok(self.catalog.list_partitions(request, lookup, Reader::Proxy).await?.1)
     }
 
     async fn databases(&self, request: &CallContext<ListDatabasesRequest>) -> Result<ListDatabasesResponse, CallError> {

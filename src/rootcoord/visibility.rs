@@ -10,15 +10,12 @@ use std::time::{Duration, Instant};
 use roost_cluster::call::Call;
 use roost_cluster::call_error::CallError;
 use roost_cluster::delivery::{self, DeliveryOutcome, has_streaming_node};
-use roost_cluster::rpc::handler::CallContext;
 use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::messages::MessageType;
-use roost_state_machine::pb::milvus::{ShowPartitionsRequest, ShowPartitionsResponse};
 use roost_state_machine::pb::store::BroadcastTask;
 use roost_state_machine::state::View;
 use roost_state_machine::state::cluster::worker;
 
-use crate::LookupScope;
 use crate::catalog::Catalog;
 
 /// How long DescribeCollection waits for a pending alteration, which bumps the collection's timestamp again once it
@@ -81,16 +78,6 @@ impl Catalog {
             }
         }
         Ok(value)
-    }
-
-    /// Returns the partitions that a proxy may see.
-    pub(crate) async fn visible_partitions(
-        &self,
-        request: &CallContext<ShowPartitionsRequest>,
-        lookup: LookupScope,
-    ) -> Result<ShowPartitionsResponse, CallError> {
-        // Do not wait: the proxy merges this reply with an earlier description, and the name could be reused meanwhile.
-        Ok(self.list_partitions(request, lookup, Reader::Proxy).await?.1)
     }
 
     /// Waits, with a timeout, until proxies can see these partitions: a client may write to any partition it sees.

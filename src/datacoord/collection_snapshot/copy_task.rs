@@ -2,7 +2,7 @@
 //! leader resumes polling assigned tasks and reassigns lost ones.
 
 use std::io;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use futures::{StreamExt, stream};
 use roost_platform::objects::copier::CopyError;
@@ -14,19 +14,17 @@ use roost_state_machine::state::data::collection_snapshot::{
 use roost_state_machine::state::data::task::kind_rank;
 use tokio::sync::Semaphore;
 
+use super::attempts::{BACKOFF_MAX, BACKOFF_MIN};
 use super::leader_copy;
 use super::request::{CopySpec, SLOTS};
 use crate::context::TermContext;
 use crate::data_nodes::node::{DataNode, NodeSession, TaskKey};
 use crate::data_nodes::poll::{AttemptError, TaskPoller};
 use crate::data_nodes::{DataNodes, QueueTicket};
-use crate::task::time_limit::TimeLimit;
+use crate::task::time_limit;
 
 /// Maximum number of queued or running tasks per job.
 const CONCURRENT_TASKS_MAX: usize = 64;
-/// Bounds of the exponential backoff before a task is reassigned.
-const BACKOFF_MIN: Duration = Duration::from_millis(200);
-const BACKOFF_MAX: Duration = Duration::from_secs(10);
 /// The job fails after this many failures of one task. A single failure may be a transient object store error.
 const FAULTS_MAX: u32 = 3;
 
@@ -127,10 +125,7 @@ impl CopyTask<'_> {
         let mut poller = TaskPoller::new(guard.nodes, guard.node, guard.key);
         let started = Instant::now();
         while !spec.is_copied(poller.next().await?)? {
-            let limit = TimeLimit::new(&self.ctx.config.get().compaction, spec.task.attempt, started.elapsed());
-            if limit.is_exceeded() {
-                return Err(limit.to_error());
-            }
+            time_limit::check(&self.ctx.config.get().compaction, spec.task.attempt, started.elapsed())?;
         }
         match leader_copy::verify(self.ctx, self.job, self.number).await {
             Ok(()) => self.finish(&spec.task).await,

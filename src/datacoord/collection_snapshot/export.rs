@@ -20,7 +20,7 @@ use roost_state_machine::state::data::collection_snapshot::{ExportProgress, Snap
 use roost_state_machine::state::data::segment::ManifestPath;
 
 use super::by_id::{describe_collection, snapshot_info};
-use super::jobs::{CONCURRENT_FILES, JobSlot, commit, refused, retry_file};
+use super::attempts::{CONCURRENT_FILES, JobSlot, commit, refused, retry_file};
 use super::leader_copy::CopyPlan;
 use super::location;
 use crate::context::TermContext;

@@ -15,7 +15,7 @@ use roost_state_machine::state::data::collection_snapshot::{IngestBatch, Snapsho
 use roost_state_machine::state::engine::limits::MAX_ENTRY_BYTES;
 use roost_state_machine::state::physical_ms;
 
-use super::jobs::{CONCURRENT_FILES, JobSlot, commit, refused, retry_file};
+use super::attempts::{CONCURRENT_FILES, JobSlot, commit, refused, retry_file};
 use super::location;
 use crate::context::TermContext;
 

@@ -17,7 +17,7 @@ use roost_state_machine::state::View;
 use roost_state_machine::state::data::collection_snapshot::{ClaimCopy, FinishCopy, SnapshotView};
 use tokio::sync::Semaphore;
 
-use super::jobs::{CONCURRENT_FILES, JobSlot, commit, refused, retry_file, retry_or_fail};
+use super::attempts::{CONCURRENT_FILES, JobSlot, commit, refused, retry_file, retry_or_fail};
 use super::location;
 use crate::context::TermContext;
 

@@ -3,9 +3,11 @@
 //! - `calls`: logic shared by all RPCs; `by_id`: proxy RPCs; `by_name`: client RPCs;
 //! - `bundle_calls`: the RPCs about bundles; `location`: where these may be; `definition`: checks their collections;
 //! - `jobs`: runs the long work: `export`, `ingest` (reads a snapshot's files), `leader_copy` and `copy_task`;
+//! - `attempts`: the slots and retries of that work;
 //! - `copy_task`: runs copy tasks on data nodes; `request`: builds their requests and verifies their results;
 //! - this file: the leader loop that advances snapshots and restores step by step.
 
+mod attempts;
 mod bundle_calls;
 mod by_id;
 mod by_name;

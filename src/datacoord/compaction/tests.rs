@@ -130,11 +130,15 @@ fn binlog(timestamp_to: u64, entries_num: i64, memory_size: i64) -> FieldBinlog 
 #[tokio::test(start_paused = true)]
 async fn the_leader_merges_old_and_new_segments() {
     let fixture = fixture().await;
-    (1..=3).for_each(|id| fixture.write(5000 + id, |_, _| {}));
+    for id in 1..=3 {
+        fixture.write(5000 + id, |_, _| {});
+    }
     let leading = fixture.spawn_planner();
     let first = (TaskKind::Merge, vec![5001, 5002, 5003]);
     fixture.wait_for(std::slice::from_ref(&first)).await;
-    (4..=6).for_each(|id| fixture.write(5000 + id, |_, _| {}));
+    for id in 4..=6 {
+        fixture.write(5000 + id, |_, _| {});
+    }
     fixture.wait_for(&[first, (TaskKind::Merge, vec![5004, 5005, 5006])]).await;
     leading.abort();
 }
@@ -150,7 +154,9 @@ async fn the_leader_sees_the_checkpoint_that_a_merge_waits_for() {
         });
     };
     save_checkpoint(TS - 1);
-    (1..=3).for_each(|id| fixture.write(5000 + id, |segment, _| segment.dml_position = Some(position(TS))));
+    for id in 1..=3 {
+        fixture.write(5000 + id, |segment, _| segment.dml_position = Some(position(TS)));
+    }
     let leading = fixture.spawn_planner();
     // The clock is paused, so this time passes only once the planner has nothing left to do.
     tokio::time::sleep(Duration::from_secs(30)).await;
@@ -194,7 +200,9 @@ async fn the_leader_sees_the_flush_that_deletes_wait_for() {
 async fn the_leader_sees_when_a_collection_may_be_compacted_again() {
     let fixture = fixture().await;
     fixture.run(alter("c", &[("collection.autocompaction.enabled", "false")], &[])).await;
-    (1..=3).for_each(|id| fixture.write(5000 + id, |_, _| {}));
+    for id in 1..=3 {
+        fixture.write(5000 + id, |_, _| {});
+    }
     assert!(!fixture.read().auto_compaction);
     fixture.run(alter("c", &[("collection.autocompaction.enabled", "off")], &[])).await;
     assert!(!fixture.read().auto_compaction);
@@ -219,7 +227,9 @@ async fn settings_choose_the_size_of_segments_and_enable_upgrades() {
 #[tokio::test(start_paused = true)]
 async fn the_leader_sees_a_change_of_the_settings() {
     let fixture = fixture().await;
-    (1..=3).for_each(|id| fixture.write(5000 + id, |_, _| {}));
+    for id in 1..=3 {
+        fixture.write(5000 + id, |_, _| {});
+    }
     let compaction = CompactionConfig { automatic: false, ..CompactionConfig::default() };
     let live = LiveConfig::new(Config { compaction, ..Config::default() });
     let leading = fixture.spawn_planner_with(live.clone());

@@ -2,7 +2,6 @@
 //! task and a payload describes it.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use roost_milvus::nodes::milvus_channel::NodeChannel;
 use roost_state_machine::pb::common;
@@ -131,7 +130,7 @@ impl DataNode {
     }
 
     async fn call<T>(&self, call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, DataNodeError> {
-        let timeout: Duration = limits::DATA_NODE_TIMEOUT;
+        let timeout = limits::DATA_NODE_TIMEOUT;
         match tokio::time::timeout(timeout, call).await {
             Ok(Ok(response)) => Ok(response.into_inner()),
             Ok(Err(status)) => {

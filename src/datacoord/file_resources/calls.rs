@@ -10,7 +10,6 @@ use roost_cluster::rpc::handler::CallContext;
 use roost_milvus::nodes::file_resources::{sync_nodes, sync_streaming_nodes, target_nodes};
 use roost_raft::kv::Read;
 use roost_state_machine::error::Rejection;
-use roost_state_machine::limits::REPLY_DEADLINE_MARGIN;
 use roost_state_machine::pb::milvus::{
     AddFileResourceRequest, FileResourceInfo, ListFileResourcesResponse, RemoveFileResourceRequest,
 };
@@ -82,14 +81,14 @@ impl DataCoord {
     /// Syncs resources to streaming nodes before a collection is restored, as newly joined nodes may lack its files.
     pub(crate) async fn sync_file_resources_for(&self, call: &Call, row: &store::Collection) -> Result<(), CallError> {
         if !row.decoded_schema()?.file_resource_ids.is_empty() {
-            sync_streaming_nodes(&self.metastore, &self.resources.cluster, response_deadline(call)).await?;
+            sync_streaming_nodes(&self.metastore, &self.resources.cluster, call.reply_deadline()).await?;
         }
         Ok(())
     }
 
     /// Waits for pending collection drops, so that removing a resource right after a drop is not rejected.
     async fn wait_for_drops(&self, call: &Call) -> Result<(), CallError> {
-        let deadline = response_deadline(call);
+        let deadline = call.reply_deadline();
         while Instant::now() < deadline && file_resource::has_unconsumed_drop(self.metastore.local_view()?.as_ref())? {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -102,14 +101,10 @@ impl DataCoord {
             let view = self.metastore.local_view()?;
             (file_resource::list(view.as_ref())?, target_nodes(view.as_ref())?)
         };
-        let result = sync_nodes(&self.metastore, &self.resources.cluster, &nodes, &list, response_deadline(call)).await;
+        let result = sync_nodes(&self.metastore, &self.resources.cluster, &nodes, &list, call.reply_deadline()).await;
         let context = format!("{verb} file resource success but some node sync failed");
         result.map_err(|reason| CallError::Committed(reason.context(context)))
     }
-}
-
-fn response_deadline(call: &Call) -> Instant {
-    call.deadline.checked_sub(REPLY_DEADLINE_MARGIN).unwrap_or_else(Instant::now)
 }
 
 pub(crate) fn list_for_operators(read: &dyn Read) -> Result<ListResourcesResponse, CallError> {

@@ -23,7 +23,7 @@ use roost_state_machine::pb::schema::LongArray;
 use roost_state_machine::pb::store;
 use roost_state_machine::state::View;
 
-use super::{is_flushed, manual_flush, read_flush_status, sealed_segments, unix_seconds};
+use super::{are_flushed, manual_flush, read_flush_status, sealed_segments, unix_seconds};
 use crate::{DataCoord, recovery};
 
 impl DataCoord {
@@ -36,8 +36,7 @@ impl DataCoord {
             return Err(Rejection::ParameterTooLarge { detail }.into());
         }
         let database = request.database(db_name).to_owned();
-        let requested = names.iter().map(|name| (*name).clone());
-        let requested: Vec<String> = requested.collect();
+        let requested: Vec<String> = names.into_iter().cloned().collect();
         let read = move |view: &View<'_>| {
             // Keep only the id and vchannels: schemas are large, and many names may be aliases of one collection.
             let strip_schema =
@@ -82,14 +81,14 @@ impl DataCoord {
         request: &CallContext<GetFlushStateRequest>,
     ) -> Result<GetFlushStateResponse, CallError> {
         let GetFlushStateRequest { db_name, collection_name, segment_i_ds, flush_ts } = &request.message;
-        let row = if collection_name.is_empty() {
-            None
+        let vchannels = if collection_name.is_empty() {
+            Vec::new()
         } else {
             schema::check_collection(collection_name)?;
-            Some(self.collection(request, db_name, collection_name).await?)
+            self.collection(request, db_name, collection_name).await?.vchannels
         };
         let view = self.metastore.view(&request.call).await?;
-        let flushed = !view.streaming()?.ever_enabled || is_flushed(&view, row.as_ref(), segment_i_ds, *flush_ts)?;
+        let flushed = !view.streaming()?.ever_enabled || are_flushed(&view, &vchannels, segment_i_ds, *flush_ts)?;
         Ok(GetFlushStateResponse { status: Some(common::Status::default()), flushed })
     }
 

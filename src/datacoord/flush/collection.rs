@@ -8,7 +8,7 @@ use roost_state_machine::pb::data::{FlushRequest, FlushResponse, GetFlushStateRe
 use roost_state_machine::pb::milvus::GetFlushStateResponse;
 use roost_state_machine::state::View;
 
-use super::{is_flushed, read_flush_status, unix_seconds};
+use super::{are_flushed, read_flush_status, unix_seconds};
 use crate::DataCoord;
 
 impl DataCoord {
@@ -43,8 +43,8 @@ impl DataCoord {
     ) -> Result<GetFlushStateResponse, CallError> {
         let GetFlushStateRequest { segment_i_ds, flush_ts, collection_id, .. } = &request.message;
         let view = self.metastore.view(&request.call).await?;
-        let collection = view.collection_by_id(*collection_id)?;
-        let flushed = is_flushed(&view, collection.as_ref(), segment_i_ds, *flush_ts)?;
+        let vchannels = view.collection_by_id(*collection_id)?.unwrap_or_default().vchannels;
+        let flushed = are_flushed(&view, &vchannels, segment_i_ds, *flush_ts)?;
         Ok(GetFlushStateResponse { status: Some(common::Status::default()), flushed })
     }
 }

@@ -42,17 +42,8 @@ fn sealed_segments(result: &ProduceMessageResponseResult) -> Vec<i64> {
     extra.unwrap_or_default().segment_ids
 }
 
-/// Whether `segments`, and all other writes to the collection before `flush_ts`, are persisted. The vchannel
+/// Whether `segments`, and all other writes to the vchannels before `flush_ts`, are persisted. The vchannel
 /// checkpoints are checked too, because some segments may not have been reported yet.
-fn is_flushed(
-    view: &View<'_>,
-    collection: Option<&store::Collection>,
-    segments: &[i64],
-    flush_ts: u64,
-) -> io::Result<bool> {
-    are_flushed(view, collection.map(|row| row.vchannels.as_slice()).unwrap_or_default(), segments, flush_ts)
-}
-
 fn are_flushed(view: &View<'_>, vchannels: &[String], segments: &[i64], flush_ts: u64) -> io::Result<bool> {
     for id in segments {
         let state = view.segments().get(*id)?.map(|row| row.state());

@@ -16,8 +16,6 @@ use super::marker::{ForeignMarkers, Markers};
 use crate::DataCoord;
 
 const STEP_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Time reserved for sending the response before the call's deadline.
-const RESPONSE_MARGIN: Duration = Duration::from_millis(200);
 
 impl DataCoord {
     /// Whether no segment of a dropped collection or partition is left.
@@ -106,7 +104,7 @@ impl DataCoord {
         self.metastore.read_barrier(call).await?;
         let step = self.running_step()?;
         while step.is_some() && self.running_step()? == step {
-            if Instant::now() + RESPONSE_MARGIN >= call.deadline {
+            if Instant::now() >= call.reply_deadline() {
                 let detail = "garbage collection is still deleting some files: repeat the call".to_owned();
                 return Err(Rejection::NotReady { detail }.into());
             }

@@ -27,17 +27,6 @@ pub(super) struct GcMetrics {
     foreign_files: Gauge,
 }
 
-/// Clears the metrics when the term ends.
-struct ResetGuard<'m>(&'m GcMetrics);
-
-impl Drop for ResetGuard<'_> {
-    fn drop(&mut self) {
-        for (_, _, gauge) in self.0.gauges() {
-            set(gauge, 0);
-        }
-    }
-}
-
 fn set(gauge: &Gauge, value: u64) {
     gauge.set(i64::try_from(value).unwrap_or(i64::MAX));
 }
@@ -67,7 +56,12 @@ impl GcMetrics {
 
     /// Updates the metrics from the state until the future is dropped.
     pub(super) async fn update_loop(&self, raft: &Arc<dyn RaftNode>, settings: &ObjectStoreConfig) {
-        let _guard = ResetGuard(self);
+        // Clears the metrics when the term ends.
+        scopeguard::defer! {
+            for (_, _, gauge) in self.gauges() {
+                set(gauge, 0);
+            }
+        }
         loop {
             let result = is_gc_applicable(raft.as_ref(), settings)
                 .and_then(|is_applicable| self.update(raft.view()?.as_ref(), is_applicable));

@@ -5,6 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use roost_platform::process::backoff::Backoff;
 use roost_cluster::call_error::CallError;
 use roost_cluster::leader::{Leader, LeaderTask};
 use roost_config::LiveConfig;
@@ -102,15 +103,14 @@ impl LeaderTask for MigratedFilesCheck {
     async fn run(&self, leader: &Leader) {
         self.last_result.send_replace(None);
         let mut segments = Vec::new();
-        let mut delay = BACKOFF_MIN;
+        let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
         loop {
             match self.check(leader, &mut segments).await {
                 Ok(true) => return std::future::pending().await,
                 Ok(false) => {}
                 Err(error) => tracing::debug!(%error, "could not look for the imported files"),
             }
-            tokio::time::sleep(delay).await;
-            delay = BACKOFF_MAX.min(delay * 2);
+            tokio::time::sleep(backoff.next_delay()).await;
         }
     }
 }

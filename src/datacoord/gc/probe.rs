@@ -121,7 +121,9 @@ impl StoreProbe {
             let interval = Duration::from_millis(self.config.get().object_storage.gc_heartbeat_ms);
             let bound_ms = read_bound_ms(leader);
             let result = self.probe(leader, &mut detector, &mut store).await;
-            if let (Err(fault), RETRY_MIN) = (&result, backoff) {
+            if let Err(fault) = &result
+                && backoff == RETRY_MIN
+            {
                 tracing::warn!("{fault}");
             }
             let delay = if result.is_ok() { interval } else { backoff.min(interval) };

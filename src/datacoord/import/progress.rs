@@ -16,7 +16,8 @@ pub(super) fn state_and_percent(view: &ImportView<'_>, job: &store::ImportJob) -
         ImportStage::Unspecified | ImportStage::Announced => (ImportJobState::Pending, 0),
         ImportStage::Scanning => {
             let tasks = view.tasks(job.id)?;
-            importing(10 + prorate(30, count(tasks.iter().filter(|task| task.done)), count(tasks.iter())))
+            let done = tasks.iter().filter(|task| task.done).count();
+            importing(10 + prorate(30, to_i64(done), to_i64(tasks.len())))
         }
         ImportStage::Writing => {
             let (written, total) = row_counts(&view.tasks(job.id)?);
@@ -120,10 +121,6 @@ fn row_counts(tasks: &[store::ImportTask]) -> (i64, i64) {
 fn prorate(amount: i64, done: i64, total: i64) -> i64 {
     let share = i128::from(amount) * i128::from(done.clamp(0, total.max(0))) / i128::from(total.max(1));
     i64::try_from(share).unwrap_or(amount)
-}
-
-fn count<T>(items: impl Iterator<Item = T>) -> i64 {
-    to_i64(items.count())
 }
 
 fn to_i64(count: usize) -> i64 {

@@ -18,7 +18,7 @@ use crate::context::TermContext;
 use crate::data_nodes::QueueTicket;
 use crate::data_nodes::node::{DataNode, NodeSession};
 use crate::data_nodes::poll::{AttemptError, TaskPoller};
-use crate::task::time_limit::TimeLimit;
+use crate::task::time_limit;
 use crate::writes_storage_v3;
 
 /// How often a task's row count is committed, so that users can see the progress.
@@ -105,19 +105,15 @@ impl TaskRunner<'_> {
     async fn wait_for_result(&self, spec: &ImportSpec, node: &DataNode) -> Result<(), AttemptError> {
         let store::ImportTask { job_id: job, id: task, attempt, .. } = spec.task;
         let key = request::task_key(&spec.task);
-        let drop_key = request::drop_key(&spec.task);
         let mut poller = TaskPoller::new(&self.ctx.nodes, node, key);
         let mut reported = spec.task.rows;
         let mut reported_at = Instant::now();
         let started = Instant::now();
-        loop {
+        let result = loop {
             let response = poller.next().await?;
-            let limit = TimeLimit::new(&self.ctx.config.get().compaction, attempt, started.elapsed());
+            let in_time = time_limit::check(&self.ctx.config.get().compaction, attempt, started.elapsed());
             match parse_status(spec, response) {
-                TaskStatus::Running { .. } if limit.is_exceeded() => {
-                    node.drop_task(&drop_key).await;
-                    return Err(limit.to_error());
-                }
+                TaskStatus::Running { .. } if in_time.is_err() => break in_time,
                 TaskStatus::Running { rows } => {
                     if rows > reported && reported_at.elapsed() >= PROGRESS_INTERVAL {
                         self.ctx.leader.propose(AdvanceImport { job, task, attempt, rows }).await?;
@@ -127,26 +123,22 @@ impl TaskRunner<'_> {
                 }
                 TaskStatus::Scanned(files) => {
                     self.ctx.leader.propose(ScanImport { job, task, attempt, files }).await?;
-                    node.drop_task(&drop_key).await;
-                    return Ok(());
+                    break Ok(());
                 }
                 TaskStatus::Written(segments) => {
                     self.commit_segments(&spec.task, segments).await?;
-                    node.drop_task(&drop_key).await;
-                    return Ok(());
+                    break Ok(());
                 }
                 TaskStatus::Failed(reason) => {
                     tracing::warn!(job = self.job, id = self.id, node = node.id, reason, "data node failed an import");
                     self.ctx.leader.propose(FailImport { job: self.job, reason }).await?;
-                    node.drop_task(&drop_key).await;
-                    return Ok(());
+                    break Ok(());
                 }
-                TaskStatus::Retry(reason) => {
-                    node.drop_task(&drop_key).await;
-                    return Err(AttemptError::Retry(reason));
-                }
+                TaskStatus::Retry(reason) => break Err(AttemptError::Retry(reason)),
             }
-        }
+        };
+        node.drop_task(&request::drop_key(&spec.task)).await;
+        result
     }
 
     /// Commits a task's segments, in several Raft log entries if there are many.

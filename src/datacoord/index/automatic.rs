@@ -5,7 +5,7 @@ use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::schema::{DataType, FieldSchema};
 use roost_state_machine::state::catalog::param_key::{INDEX_TYPE, METRIC_TYPE};
 
-use super::params::ParamMap;
+use super::rules::ParamMap;
 use super::{metric_types, scalar, vector_types};
 
 const REFINE_TYPE: &str = "refine_type";

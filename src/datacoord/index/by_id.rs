@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use roost_state_machine::state::catalog::find_field;
 use roost_cluster::call_error::CallError;
 use roost_cluster::rpc::handler::CallContext;
 use roost_state_machine::error::Rejection;
@@ -51,8 +52,7 @@ impl DataCoord {
         let request = &ctx.message;
         let row = self.collection_by_id(ctx, request.collection_id).await?;
         let schema = row.decoded_schema()?;
-        let sub_fields = schema.struct_array_fields.iter().flat_map(|parent| &parent.fields);
-        let field = schema.fields.iter().chain(sub_fields).find(|field| field.field_id == request.field_id);
+        let field = find_field(&schema, request.field_id);
         let field = field.ok_or_else(|| Rejection::FieldNotFound { field: request.field_id.to_string() })?;
         let mut index_params = to_properties(&request.index_params);
         let mut default_name = field.name.clone();
@@ -163,10 +163,7 @@ impl DataCoord {
         request: &CallContext<GetIndexStateRequest>,
     ) -> Result<GetIndexStateResponse, CallError> {
         let GetIndexStateRequest { collection_id, index_name } = &request.message;
-        let info = single_index(
-            self.describe_indexes(request, *collection_id, index_name, CountMode::Until(0)).await?,
-            index_name,
-        )?;
+        let info = self.single_index(request, *collection_id, index_name).await?;
         let status = Some(common::Status::default());
         let state = info.state;
         Ok(GetIndexStateResponse { status, state, fail_reason: info.index_state_fail_reason })
@@ -177,10 +174,7 @@ impl DataCoord {
         request: &CallContext<GetIndexBuildProgressRequest>,
     ) -> Result<GetIndexBuildProgressResponse, CallError> {
         let GetIndexBuildProgressRequest { collection_id, index_name } = &request.message;
-        let info = single_index(
-            self.describe_indexes(request, *collection_id, index_name, CountMode::Until(0)).await?,
-            index_name,
-        )?;
+        let info = self.single_index(request, *collection_id, index_name).await?;
         Ok(GetIndexBuildProgressResponse {
             status: Some(common::Status::default()),
             indexed_rows: info.indexed_rows,
@@ -270,6 +264,13 @@ impl DataCoord {
         Ok(infos)
     }
 
+    /// Requires exactly one index, because GetIndexState and GetIndexBuildProgress describe only one.
+    async fn single_index<T>(&self, request: &CallContext<T>, id: i64, name: &str) -> Result<IndexInfo, CallError> {
+        let infos = self.describe_indexes(request, id, name, CountMode::Until(0)).await?;
+        let [info] = <[IndexInfo; 1]>::try_from(infos).map_err(|_| Rejection::IndexAmbiguous { index: name.into() })?;
+        Ok(info)
+    }
+
     /// Returns at least one index with its progress, or an error.
     pub(crate) async fn describe_indexes<T>(
         &self,
@@ -295,15 +296,6 @@ impl DataCoord {
 pub(crate) fn filter_by_name(mut indexes: Vec<store::Index>, name: &str) -> Vec<store::Index> {
     indexes.retain(|index| name.is_empty() || index.name == name);
     indexes
-}
-
-/// Requires exactly one index, because GetIndexState and GetIndexBuildProgress describe only one.
-fn single_index(mut infos: Vec<IndexInfo>, name: &str) -> Result<IndexInfo, Rejection> {
-    match (infos.pop(), infos.is_empty()) {
-        (Some(info), true) => Ok(info),
-        (None, _) => Err(Rejection::IndexNotFound { index: name.to_owned() }),
-        _ => Err(Rejection::IndexAmbiguous { index: name.to_owned() }),
-    }
 }
 
 /// Returns the definition of an index, without its progress.

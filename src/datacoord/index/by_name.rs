@@ -1,6 +1,7 @@
 //! Index requests from clients, which identify the collection by name. Each request is validated as Milvus' proxy would
 //! validate it, and is then passed to the id-based handler that serves proxies.
 
+use roost_state_machine::state::catalog::find_field;
 use roost_cluster::call_error::CallError;
 use roost_cluster::lookup::require_collection;
 use roost_cluster::rpc::handler::CallContext;
@@ -13,7 +14,7 @@ use roost_state_machine::pb::milvus::{
     GetIndexBuildProgressRequest, GetIndexBuildProgressResponse, GetIndexStateRequest, GetIndexStateResponse,
     GetIndexStatisticsRequest, GetIndexStatisticsResponse, IndexDescription,
 };
-use roost_state_machine::pb::schema::{CollectionSchema, FieldSchema};
+use roost_state_machine::pb::schema::CollectionSchema;
 use roost_state_machine::pb::store;
 use roost_state_machine::state::{JSON_PATH, Properties};
 
@@ -122,7 +123,7 @@ impl DataCoord {
         let infos = self.describe_indexes(request, row.id, index_name, CountMode::Now).await?;
         let schema = row.decoded_schema()?;
         let describe = |info: IndexInfo| IndexDescription {
-            field_name: indexed_field(&schema, &info).map(|field| field.name.clone()).unwrap_or_default(),
+            field_name: find_field(&schema, info.field_id).map(|field| field.name.clone()).unwrap_or_default(),
             params: if info.user_index_params.is_empty() { &info.index_params } else { &info.user_index_params }
                 .clone(),
             ..to_description(info)
@@ -188,14 +189,9 @@ impl DataCoord {
     }
 }
 
-fn indexed_field<'a>(schema: &'a CollectionSchema, info: &IndexInfo) -> Option<&'a FieldSchema> {
-    let sub_fields = schema.struct_array_fields.iter().flat_map(|parent| &parent.fields);
-    schema.fields.iter().chain(sub_fields).find(|field| field.field_id == info.field_id)
-}
-
 /// Returns the name of the indexed field. For the dynamic field it is the first key of the path.
 fn indexed_field_name(schema: &CollectionSchema, info: &IndexInfo) -> String {
-    let Some(field) = indexed_field(schema, info) else { return String::new() };
+    let Some(field) = find_field(schema, info.field_id) else { return String::new() };
     let path = info.index_params.iter().find(|pair| pair.key == JSON_PATH).map(|pair| pair.value.as_str());
     match path.filter(|path| field.is_dynamic && !path.is_empty()) {
         Some(path) => json_path::first_key(path),

@@ -4,7 +4,7 @@ use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::schema::{DataType, FieldSchema};
 use roost_state_machine::state::catalog::param_key::METRIC_TYPE;
 
-use super::params::{ParamMap, invalid_params};
+use super::rules::{ParamMap, invalid_params};
 
 pub(crate) const BM25: &str = "BM25";
 /// Compares MinHash signatures; only for deduplication indexes.

@@ -10,7 +10,7 @@ use roost_state_machine::state::catalog::param_key::INDEX_TYPE;
 use roost_state_machine::state::cluster::worker::{self, Feature};
 use roost_state_machine::state::{Properties, View};
 
-use super::params::ParamMap;
+use super::rules::ParamMap;
 use super::rules::Rule::{self, Bools, Custom, Float, Floats, Integer, Integers, Required};
 use super::scalar::INVERTED;
 use super::vector_types::{DENSE, IVF, VectorIndexType, mmap, no_mmap};

@@ -13,9 +13,8 @@ use roost_state_machine::state::catalog::param_key::{DIM, INDEX_TYPE, MAX_LENGTH
 use roost_state_machine::state::catalog::vector::has_vectors;
 use roost_state_machine::state::{JSON_PATH, Properties};
 
+use super::rules::{ParamMap, invalid_params};
 use super::{automatic, metric_types, milvus3, scalar, vector_types};
-
-pub(crate) type ParamMap = BTreeMap<String, String>;
 
 /// The key whose value is a JSON object with further parameters.
 const PARAMS: &str = "params";
@@ -322,12 +321,4 @@ pub(crate) fn check_warmup(params: &ParamMap, is_v3: bool) -> Result<(), Rejecti
     let Some(policy) = params.get(WARMUP) else { return Ok(()) };
     schema::check_warmup(policy, if is_v3 { MilvusDialect::Milvus3 } else { MilvusDialect::Milvus2 })
         .map_err(|reason| Rejection::invalid(format!("invalid warmup params: {reason}")))
-}
-
-pub(crate) fn invalid_params(reason: impl Into<String>) -> Rejection {
-    Rejection::ParameterUnexpected {
-        expected: "valid index params".to_owned(),
-        actual: "invalid index params".to_owned(),
-        detail: reason.into(),
-    }
 }

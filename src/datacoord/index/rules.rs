@@ -1,6 +1,7 @@
 //! Validation rules for vector index parameters, with the error messages of knowhere (Milvus' index library). A data
 //! node cannot tell these errors from transient ones, so a build with invalid parameters would be retried forever.
 
+use std::collections::BTreeMap;
 use std::num::IntErrorKind::{NegOverflow, PosOverflow};
 use std::num::ParseIntError;
 use std::str::FromStr;
@@ -8,7 +9,7 @@ use std::str::FromStr;
 use roost_state_machine::error::Rejection;
 use roost_state_machine::state::catalog::param_key::METRIC_TYPE;
 
-use super::params::ParamMap;
+pub(crate) type ParamMap = BTreeMap<String, String>;
 
 const BOOL_LITERALS: [&str; 6] = ["true", "True", "TRUE", "false", "False", "FALSE"];
 /// The longest prefix of a value that is tried as a float.
@@ -43,6 +44,14 @@ pub(crate) fn check(rules: &[&Rule], params: &ParamMap, dim: Option<i32>) -> Res
         .or_else(|| rules.iter().find_map(|rule| rule.value_error(params)))
         .or_else(|| rules.iter().find_map(|rule| rule.condition_error(params, dim)));
     error.map_or(Ok(()), |error| Err(Rejection::invalid(error)))
+}
+
+pub(crate) fn invalid_params(reason: impl Into<String>) -> Rejection {
+    Rejection::ParameterUnexpected {
+        expected: "valid index params".to_owned(),
+        actual: "invalid index params".to_owned(),
+        detail: reason.into(),
+    }
 }
 
 impl Rule {

@@ -4,7 +4,7 @@ use roost_config::IndexConfig;
 use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::schema::{DataType, FieldSchema};
 
-use super::params::ParamMap;
+use super::rules::ParamMap;
 
 pub(crate) const CAST_TYPE: &str = "json_cast_type";
 pub(crate) const CAST_FUNCTION: &str = "json_cast_function";

@@ -47,10 +47,18 @@ fn schema() -> CollectionSchema {
     add("when", Timestamptz, &[]);
     add("$meta", Json, &[]);
     fields[0].is_primary_key = true;
-    fields.iter_mut().for_each(|field| field.is_dynamic = field.name == "$meta");
-    fields.iter_mut().filter(|field| field.name == "tags").for_each(|field| field.element_type = VarChar.into());
-    fields.iter_mut().filter(|field| field.name == "weights").for_each(|field| field.element_type = Double.into());
-    fields.iter_mut().filter(|field| field.name == "lists").for_each(|field| field.element_type = FloatVector.into());
+    for field in &mut fields {
+        field.is_dynamic = field.name == "$meta";
+    }
+    for field in fields.iter_mut().filter(|field| field.name == "tags") {
+        field.element_type = VarChar.into();
+    }
+    for field in fields.iter_mut().filter(|field| field.name == "weights") {
+        field.element_type = Double.into();
+    }
+    for field in fields.iter_mut().filter(|field| field.name == "lists") {
+        field.element_type = FloatVector.into();
+    }
     let bm25 = FunctionSchema {
         r#type: FunctionType::Bm25.into(),
         output_field_names: vec!["scores".into()],

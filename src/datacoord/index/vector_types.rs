@@ -8,9 +8,8 @@ use roost_state_machine::pb::schema::DataType::{
     BFloat16Vector, BinaryVector, Float16Vector, FloatVector, Int8Vector, SparseFloatVector,
 };
 
-use super::params::ParamMap;
 use super::rules::Rule::{Bools, Custom, Float, FloatBelow, Floats, Integer, Integers, Long, Metrics, OneOf, Required};
-use super::rules::{self, Rule, int_param};
+use super::rules::{self, ParamMap, Rule, int_param};
 use super::{metric_types, milvus3};
 
 /// The index type that leaves all other choices to the server.

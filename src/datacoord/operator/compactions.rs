@@ -2,6 +2,7 @@
 
 use std::io;
 
+use roost_state_machine::state::data::task::is_compaction;
 use roost_cluster::call_error::CallError;
 use roost_cluster::client::data::{
     Compaction, DescribeCompactionResponse, ListCompactionsRequest, ListCompactionsResponse, RunCompactionRequest,
@@ -9,7 +10,7 @@ use roost_cluster::client::data::{
 use roost_raft::kv::Read;
 use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::milvus::ManualCompactionRequest;
-use roost_state_machine::pb::store::{self, CompactionPlanState, TaskKind};
+use roost_state_machine::pb::store::{self, CompactionPlanState};
 use roost_state_machine::state::View;
 use roost_state_machine::state::catalog::name::truncate;
 use roost_state_machine::state::engine::tables::COMPACTIONS;
@@ -61,7 +62,8 @@ pub(super) fn list(read: &dyn Read, request: &ListCompactionsRequest) -> Result<
             None => queue_cursors(&view, after, limit),
         };
         let load = |(_, id): Cursor| {
-            Ok(view.tasks().task(id)?.filter(is_compaction).map(|task| task_to_proto(&task)).filter(is_selected))
+            let task = view.tasks().task(id)?.filter(|task| is_compaction(task.kind()));
+            Ok(task.map(|task| task_to_proto(&task)).filter(is_selected))
         };
         page::read(&filter, keys, load)?
     };
@@ -96,7 +98,7 @@ pub(super) fn describe(read: &dyn Read, id: i64) -> Result<DescribeCompactionRes
         return Ok(DescribeCompactionResponse { compaction: Some(manual_to_proto(&manual)), parts, waits_for });
     }
     let not_found = || Rejection::invalid(format!("compaction {id} does not exist or has ended"));
-    let task = view.tasks().task(id)?.filter(is_compaction).ok_or_else(not_found)?;
+    let task = view.tasks().task(id)?.filter(|task| is_compaction(task.kind())).ok_or_else(not_found)?;
     let waits_for = DataNodeList::read(&view)?.wait_reason(&view, &task)?;
     Ok(DescribeCompactionResponse { compaction: Some(task_to_proto(&task)), parts: Vec::new(), waits_for })
 }
@@ -124,17 +126,13 @@ pub(super) fn to_manual_request(
     }
 }
 
-fn is_compaction(task: &store::Task) -> bool {
-    matches!(task.kind(), TaskKind::L0Compaction | TaskKind::Merge | TaskKind::Cluster)
-}
-
 fn task_to_proto(task: &store::Task) -> Compaction {
     Compaction {
         id: task.id,
         collection_id: task.collection_id,
         partition_id: task.partition_id,
         vchannel: task.vchannel.clone(),
-        kind: tasks::kind(task).to_owned(),
+        kind: tasks::kind_name(task.kind()).to_owned(),
         state: if task.node == 0 { WAITING } else { RUNNING }.to_owned(),
         node: task.node,
         attempt: task.attempt,
@@ -148,10 +146,12 @@ fn task_to_proto(task: &store::Task) -> Compaction {
 /// Summarizes a manual request as a single compaction of all its segments.
 fn manual_to_proto(ManualCompactionStatus { row, is_running }: &ManualCompactionStatus) -> Compaction {
     let has_state = |state: CompactionPlanState| row.plans.iter().any(|plan| plan.state() == state);
-    let state = match () {
-        () if *is_running => RUNNING,
-        () if has_state(CompactionPlanState::Failed) || has_state(CompactionPlanState::Timeout) => FAILED,
-        () => COMPLETED,
+    let state = if *is_running {
+        RUNNING
+    } else if has_state(CompactionPlanState::Failed) || has_state(CompactionPlanState::Timeout) {
+        FAILED
+    } else {
+        COMPLETED
     };
     Compaction {
         id: row.id,

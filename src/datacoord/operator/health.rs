@@ -61,7 +61,7 @@ impl DataCoord {
                 continue;
             }
             if view.tasks().task_failure(&task)?.is_none_or(|failure| failure.count < TASK_FAILURES_MIN) {
-                let what = format!("task {} ({})", task.id, tasks::kind(&task));
+                let what = format!("task {} ({})", task.id, tasks::kind_name(task.kind()));
                 overdue.insert(task.collection_id, (what, age_ms, nodes.wait_reason(view, &task)?));
             }
         }

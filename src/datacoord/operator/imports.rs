@@ -11,6 +11,7 @@ use roost_state_machine::pb::store::{self, ImportStage};
 use roost_state_machine::state::View;
 use roost_state_machine::state::data::import::ImportView;
 
+use crate::collection_snapshot::current_names;
 use super::page::{self, Cursor};
 
 const STATES: [&str; 9] =
@@ -76,7 +77,7 @@ fn state_name(view: &View<'_>, job: &store::ImportJob) -> io::Result<&'static st
 
 fn to_proto(view: &View<'_>, job: store::ImportJob) -> io::Result<ImportJob> {
     Ok(ImportJob {
-        database: page::collection_names(view, job.collection_id)?.0,
+        database: current_names(view, job.collection_id, Default::default())?.0,
         state: state_name(view, &job)?.to_owned(),
         reason: crate::import::failure_reason(&job),
         id: job.id,

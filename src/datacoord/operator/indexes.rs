@@ -16,6 +16,7 @@ use roost_state_machine::state::catalog::name::truncate;
 use roost_state_machine::state::catalog::param_key::INDEX_TYPE;
 use roost_state_machine::state::engine::tables::{INDEXES, SEGMENTS};
 
+use crate::collection_snapshot::current_names;
 use super::causes::Explainer;
 use super::page::{self, Cursor};
 use super::segments;
@@ -73,7 +74,7 @@ fn to_proto(read: &dyn Read, row: store::Index) -> io::Result<Index> {
         IndexState::Failed => "failed",
         _ => "building",
     };
-    let (database, collection) = page::collection_names(&view, row.collection_id)?;
+    let (database, collection) = current_names(&view, row.collection_id, Default::default())?;
     Ok(Index {
         id: row.id,
         collection_id: row.collection_id,

@@ -28,7 +28,6 @@ use roost_cluster::client::data::*;
 use roost_cluster::method_table::{ApiKind, MethodSpec, MethodTable};
 use roost_cluster::rpc::handler::CallContext;
 use roost_raft::kv::Read;
-use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::common::KeyValuePair;
 use roost_state_machine::pb::data::GcControlRequest;
 use roost_state_machine::pb::internal::GetImportProgressRequest;
@@ -59,12 +58,8 @@ impl OperatorService {
         if let Err(error) = self.0.metastore.read_barrier(&call).await {
             return to_grpc(Err(error));
         }
-        let metastore = self.0.metastore.clone();
         let message = request.into_inner();
-        let handle = tokio::task::spawn_blocking(move || read(metastore.local_view()?.as_ref(), &message));
-        to_grpc(handle.await.unwrap_or_else(|error| {
-            Err(Rejection::Internal { detail: format!("the read task failed: {error}") }.into())
-        }))
+        to_grpc(self.0.read_blocking(move |state| read(state, &message)).await)
     }
 
     async fn compact(&self, request: &CallContext<RunCompactionRequest>) -> Result<RunCompactionResponse, CallError> {

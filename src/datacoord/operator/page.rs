@@ -25,12 +25,6 @@ pub(super) struct Page<T> {
     last: Option<Cursor>,
 }
 
-/// Returns the database name and the collection name. Both are empty if the collection was dropped.
-pub(super) fn collection_names(view: &View<'_>, collection_id: i64) -> io::Result<(String, String)> {
-    let Some(row) = view.collection_by_id(collection_id)? else { return Ok(Default::default()) };
-    Ok((view.database_by_id(row.database_id)?.unwrap_or_default().name, row.name))
-}
-
 impl<T> Page<T> {
     /// Returns the token for the next page, or an empty string at the end of the list.
     pub(super) fn next_token(&self) -> String {

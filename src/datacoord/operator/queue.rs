@@ -9,6 +9,7 @@ use roost_state_machine::pb::store;
 use roost_state_machine::state::View;
 use roost_state_machine::state::data::task::{FailAttempt, TaskOutcome, is_compaction};
 
+use crate::collection_snapshot::current_names;
 use super::compactions::{RUNNING, TASK_STATES, WAITING, queue_cursors};
 use super::page::{self, Cursor};
 use super::tasks::{self, DataNodeList};
@@ -33,7 +34,7 @@ pub(super) fn list(
     let nodes = DataNodeList::read(&view)?;
     let load = |(_, id): Cursor| {
         let Some(task) = view.tasks().task(id)?.filter(is_selected) else { return Ok(None) };
-        let (database, collection) = page::collection_names(&view, task.collection_id)?;
+        let (database, collection) = current_names(&view, task.collection_id, Default::default())?;
         let failure = view.tasks().task_failure(&task)?.unwrap_or_default();
         Ok(Some(ListedTask {
             database,

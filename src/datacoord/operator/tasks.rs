@@ -17,10 +17,6 @@ pub(super) fn by_segment(read: &dyn Read, segment_id: i64) -> io::Result<Vec<sto
     page.into_iter().filter_map(|(_, reference)| TASKS.get(read, &reference.id).transpose()).collect()
 }
 
-pub(super) fn kind(task: &store::Task) -> &'static str {
-    kind_name(task.kind())
-}
-
 pub(crate) fn kind_name(kind: TaskKind) -> &'static str {
     match kind {
         TaskKind::Sort => "sort",
@@ -35,7 +31,7 @@ pub(crate) fn kind_name(kind: TaskKind) -> &'static str {
 }
 
 pub(super) fn to_proto(task: &store::Task) -> Task {
-    Task { id: task.id, kind: kind(task).to_owned(), node: task.node, attempt: task.attempt }
+    Task { id: task.id, kind: kind_name(task.kind()).to_owned(), node: task.node, attempt: task.attempt }
 }
 
 pub(super) struct DataNodeList(Vec<store::Worker>);

@@ -1,11 +1,12 @@
 //! The RPCs that read segment metadata.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use roost_state_machine::error::ok_status;
 use roost_cluster::call_error::CallError;
 use roost_cluster::rpc::handler::CallContext;
 use roost_state_machine::error::Rejection;
-use roost_state_machine::pb::common::{self, SegmentState};
+use roost_state_machine::pb::common::SegmentState;
 use roost_state_machine::pb::data::{
     self, GetFlushedSegmentsRequest, GetFlushedSegmentsResponse, GetSegmentInfoRequest, GetSegmentInfoResponse,
     GetSegmentStatesRequest, GetSegmentStatesResponse, GetSegmentsByStatesRequest, GetSegmentsByStatesResponse,
@@ -17,10 +18,6 @@ use roost_state_machine::state::View;
 use super::segment_infos;
 use crate::recovery::SuccessorDeletes;
 use crate::{DataCoord, recovery};
-
-fn ok() -> Option<common::Status> {
-    Some(common::Status::default())
-}
 
 impl DataCoord {
     /// Fails if any requested segment is missing. A streaming node retries the same list forever, so for its requests
@@ -39,9 +36,8 @@ impl DataCoord {
                 SuccessorDeletes::read(view, info.id, &root)?.add_to(info);
             }
             let is_visible = |info: &data::SegmentInfo| with_dropped || info.state() != SegmentState::Dropped;
-            let visible: BTreeMap<i64, ()> =
-                infos.iter().filter(|info| is_visible(info)).map(|info| (info.id, ())).collect();
-            if let Some(missing) = ids.iter().find(|id| !visible.contains_key(id))
+            let visible: BTreeSet<i64> = infos.iter().filter(|info| is_visible(info)).map(|info| info.id).collect();
+            if let Some(missing) = ids.iter().find(|id| !visible.contains(id))
                 && !(with_dropped && view.worker_with_role(caller, WorkerRole::StreamingNode)?.is_some())
             {
                 return Err(Rejection::SegmentNotFound { segment: *missing }.into());
@@ -54,7 +50,7 @@ impl DataCoord {
                     channel_checkpoint.insert(info.insert_channel.clone(), position);
                 }
             }
-            Ok(GetSegmentInfoResponse { status: ok(), infos, channel_checkpoint })
+            Ok(GetSegmentInfoResponse { status: Some(ok_status()), infos, channel_checkpoint })
         };
         self.metastore.list(&request.call, read).await
     }
@@ -67,7 +63,8 @@ impl DataCoord {
         let read = move |view: &View<'_>| {
             let mut states = Vec::with_capacity(ids.len());
             for id in ids {
-                let mut info = SegmentStateInfo { segment_id: id, status: ok(), ..SegmentStateInfo::default() };
+                let mut info =
+                    SegmentStateInfo { segment_id: id, status: Some(ok_status()), ..SegmentStateInfo::default() };
                 match view.segments().get(id)?.filter(|row| row.state() != SegmentState::Dropped) {
                     Some(row) => {
                         info.state = row.state;
@@ -77,7 +74,7 @@ impl DataCoord {
                 }
                 states.push(info);
             }
-            Ok(GetSegmentStatesResponse { status: ok(), states })
+            Ok(GetSegmentStatesResponse { status: Some(ok_status()), states })
         };
         self.metastore.list(&request.call, read).await
     }
@@ -96,7 +93,7 @@ impl DataCoord {
                 _ => false,
             });
             let segments = segments.into_iter().map(|row| row.id).collect();
-            Ok(GetFlushedSegmentsResponse { status: ok(), segments })
+            Ok(GetFlushedSegmentsResponse { status: Some(ok_status()), segments })
         };
         self.metastore.list(&request.call, read).await
     }
@@ -111,7 +108,7 @@ impl DataCoord {
             let partition = (partition_id > 0).then_some(partition_id);
             let visible = recovery::visible_segments(view, collection_id, partition)?;
             let segments = visible.into_iter().filter(|row| states.contains(&row.state)).map(|row| row.id).collect();
-            Ok(GetSegmentsByStatesResponse { status: ok(), segments })
+            Ok(GetSegmentsByStatesResponse { status: Some(ok_status()), segments })
         };
         self.metastore.list(&request.call, read).await
     }

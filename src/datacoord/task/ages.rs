@@ -96,7 +96,9 @@ mod tests {
     #[test]
     fn a_task_that_never_ends_keeps_its_time_and_samples_are_bounded() {
         let ages = TaskAges::default();
-        (1..20_000).for_each(|second| ages.record(Sample { next_id: second * 10, at_ms: second as u64 }, 5));
+        for second in 1..20_000 {
+            ages.record(Sample { next_id: second * 10, at_ms: second as u64 }, 5);
+        }
         assert_eq!((created_ms(&ages, 5, 0), created_ms(&ages, 199_985, 0)), (1, 19_999));
         assert!(ages.0.lock().len() <= SAMPLES_MAX);
         ages.record(Sample { next_id: 200_000, at_ms: 20_000 }, 200_000);

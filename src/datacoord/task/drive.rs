@@ -11,11 +11,10 @@ use roost_state_machine::state::data::task::{
     AbandonTask, AssignOutcome, AssignTask, FailAttempt, FailTask, FinishOutcome, UseNewIndexVersion, is_compaction,
 };
 
-use super::guard;
+use super::{guard, request, time_limit};
 use super::input::TaskInput;
 use super::queue::{Outcome, Ticket};
 use super::response::{TaskStatus, parse_response};
-use super::time_limit::TimeLimit;
 use crate::context::TermContext;
 use crate::data_nodes::QueueTicket;
 use crate::data_nodes::node::{DataNode, DataNodeError, NodeSession, TaskKey};
@@ -82,7 +81,7 @@ impl TermContext {
         if guard::uses_new_version(&input, task.kind()) && !self.is_new_version_recorded()? {
             self.leader.propose(UseNewIndexVersion).await?;
         }
-        let request = input.build_request(&task, slots, &self.cluster.name, &input.config.object_storage);
+        let request = request::for_task(&input, &task, slots, &self.cluster.name);
         node.create_task(&request, &task_key(&task)).await?;
         self.poll_task(&task, &node, false).await
     }
@@ -92,48 +91,41 @@ impl TermContext {
         let mut poll = TaskPoller::new(&self.nodes, node, task_key(task));
         let elapsed = Duration::from_millis(self.leader.view()?.clock_ms()?.saturating_sub(task.assigned_ms));
         let started = Instant::now();
-        loop {
+        let result = loop {
             let response = poll.next().await?;
             if let Some(status) = response.status.as_ref().filter(|status| status.code == NOT_READY) {
-                self.nodes.drop_task(node, task_key(task)).await;
-                return Err(DataNodeError::Rejected(node.id, status.code, status.reason.clone()).into());
+                break Err(DataNodeError::Rejected(node.id, status.code, status.reason.clone()).into());
             }
-            let limit = TimeLimit::new(&self.config.get().compaction, task.attempt, elapsed + started.elapsed());
+            let config = self.config.get();
+            let in_time = time_limit::check(&config.compaction, task.attempt, elapsed + started.elapsed());
             match parse_response(task, response) {
-                TaskStatus::Running if limit.is_exceeded() => {
-                    self.nodes.drop_task(node, task_key(task)).await;
-                    return Err(limit.to_error());
-                }
+                TaskStatus::Running if in_time.is_err() => break in_time,
                 TaskStatus::Running => {}
                 TaskStatus::Finished(output, written) => {
-                    let reply = self.finish_task(task, output, &written).await;
-                    if matches!(reply, Ok(FinishOutcome::Outdated)) {
-                        tracing::info!(id = task.id, "segments have changed during a data node's task");
+                    let storage = &config.object_storage;
+                    match self.manifests.finish_task(&self.leader, storage, task, output, &written).await {
+                        // After a failed proposal, the next leader may still need the result.
+                        Err(error @ AttemptError::Raft(_)) => return Err(error),
+                        Ok(FinishOutcome::Outdated) => {
+                            tracing::info!(id = task.id, "segments have changed during a data node's task");
+                            break Ok(());
+                        }
+                        reply => break reply.map(drop),
                     }
-                    // After a failed proposal, the next leader may still need the result.
-                    if !matches!(reply, Err(AttemptError::Raft(_))) {
-                        self.nodes.drop_task(node, task_key(task)).await;
-                    }
-                    return reply.map(drop);
                 }
-                TaskStatus::Failed(reason) if !may_be_unknown => {
-                    self.nodes.drop_task(node, task_key(task)).await;
-                    return Err(AttemptError::Failed(reason));
-                }
-                TaskStatus::Failed(reason) | TaskStatus::Retry(reason) => {
-                    self.nodes.drop_task(node, task_key(task)).await;
-                    return Err(AttemptError::Retry(reason));
-                }
+                TaskStatus::Failed(reason) if !may_be_unknown => break Err(AttemptError::Failed(reason)),
+                TaskStatus::Failed(reason) | TaskStatus::Retry(reason) => break Err(AttemptError::Retry(reason)),
             }
             if self.is_cancelled(task)? {
-                self.nodes.drop_task(node, task_key(task)).await;
-                return Ok(());
+                break Ok(());
             }
             if !self.is_needed(task)? {
                 self.nodes.drop_task(node, task_key(task)).await;
                 return self.fail(task, NOT_NEEDED).await;
             }
-        }
+        };
+        self.nodes.drop_task(node, task_key(task)).await;
+        result
     }
 
     /// Whether the state machine has ended this attempt, so that its result would be rejected.

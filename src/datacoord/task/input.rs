@@ -4,23 +4,20 @@
 use std::io;
 use std::sync::Arc;
 
-use prost::Message;
-use roost_config::{Config, ObjectStoreConfig};
+use roost_config::Config;
 use roost_raft::kv::Read;
 use roost_state_machine::pb::data::FieldBinlog;
 use roost_state_machine::pb::internal::FileResourceInfo;
 use roost_state_machine::pb::schema::{CollectionSchema, FieldSchema};
 use roost_state_machine::pb::store::{self, TaskKind, WorkerRole};
-use roost_state_machine::state::catalog::file_resource;
+use roost_state_machine::state::catalog::{file_resource, find_field};
 use roost_state_machine::state::catalog::vector::is_vector_field;
 use roost_state_machine::state::cluster::worker::is_milvus3;
 use roost_state_machine::state::{View, to_pairs};
 
 use super::slots::{l0_slots, slots};
 use super::versions::IndexVersions;
-use super::{build, compact, sort, statistics};
 use crate::compaction::max_segment_bytes;
-use crate::data_nodes::node::TaskRequest;
 use crate::storage_version::{storage_version, writes_storage_v3};
 
 /// Binlog ids reserved for an L0 compaction. Fixed, because its target segments are not known until it is assigned.
@@ -124,9 +121,7 @@ impl TaskInput {
 
     /// Returns the indexed field.
     pub(super) fn field(&self) -> Option<&FieldSchema> {
-        let id = self.index.as_ref()?.field_id;
-        let sub_fields = self.schema.struct_array_fields.iter().flat_map(|parent| &parent.fields);
-        self.schema.fields.iter().chain(sub_fields).find(|field| field.field_id == id)
+        find_field(&self.schema, self.index.as_ref()?.field_id)
     }
 
     pub(super) fn property(&self, key: &str) -> Option<&str> {
@@ -175,37 +170,5 @@ impl TaskInput {
             TaskKind::Index | TaskKind::Unspecified => 0,
         };
         u32::try_from(count).unwrap_or(u32::MAX).min(roost_state_machine::state::engine::limits::MAX_BINLOG_IDS)
-    }
-
-    pub(super) fn build_request(
-        &self,
-        task: &store::Task,
-        slots: i64,
-        cluster: &str,
-        storage: &ObjectStoreConfig,
-    ) -> TaskRequest {
-        let rows = self.segment.rows.to_string();
-        let attempt = task.attempt.to_string();
-        let mut properties = vec![("task_slot", slots.to_string())];
-        if self.node_is_v3 {
-            properties.push(("collection_id", task.collection_id.to_string()));
-        }
-        let payload = match task.kind() {
-            TaskKind::Sort => sort::plan(self, task, slots, storage).encode_to_vec(),
-            TaskKind::L0Compaction | TaskKind::Merge | TaskKind::Cluster => {
-                compact::plan(self, task, slots, storage).encode_to_vec()
-            }
-            TaskKind::Index => {
-                properties.extend([("num_row", rows), ("task_version", attempt)]);
-                build::request(self, task, slots, cluster, storage).encode_to_vec()
-            }
-            TaskKind::Text | TaskKind::Json | TaskKind::Unspecified => {
-                let request = statistics::request(self, task, slots, cluster, storage);
-                let sub_type = request.sub_job_type().as_str_name().to_owned();
-                properties.extend([("num_row", rows), ("task_version", attempt), ("task_sub_type", sub_type)]);
-                request.encode_to_vec()
-            }
-        };
-        TaskRequest { payload, properties }
     }
 }

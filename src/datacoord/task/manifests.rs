@@ -4,6 +4,8 @@
 
 use std::io;
 
+use roost_cluster::leader::Leader;
+use roost_config::ObjectStoreConfig;
 use futures::{StreamExt, TryStreamExt, stream};
 use prost::Message;
 use roost_platform::objects::StorageClient;
@@ -17,7 +19,6 @@ use roost_state_machine::state::data::task::{
 };
 use tokio::sync::{Mutex, OnceCell};
 
-use crate::context::TermContext;
 use crate::data_nodes::poll::AttemptError;
 
 const LOCKS: usize = 31;
@@ -41,56 +42,57 @@ enum Addition {
     Statistics(NodeManifest),
 }
 
-impl TermContext {
+impl ManifestWriter {
     pub(super) async fn finish_task(
         &self,
+        leader: &Leader,
+        storage: &ObjectStoreConfig,
         task: &store::Task,
         output: TaskOutput,
         written: &NodeManifest,
     ) -> Result<FinishOutcome, AttemptError> {
         let finish = FinishTask { id: task.id, attempt: task.attempt, output };
-        if self.additions(task, &finish.output, written)?.is_empty() {
-            return Ok(self.leader.propose(finish).await?);
+        if additions(leader, task, &finish.output, written)?.is_empty() {
+            return Ok(leader.propose(finish).await?);
         }
-        let config = self.config.get();
-        let connect = || StorageClient::connect(&config.object_storage);
-        let store = self.manifests.store.get_or_try_init(connect).await.map_err(AttemptError::Retry)?;
-        let _turn = self.manifests.locks[task.collection_id.unsigned_abs() as usize % LOCKS].lock().await;
+        let connect = || StorageClient::connect(storage);
+        let store = self.store.get_or_try_init(connect).await.map_err(AttemptError::Retry)?;
+        let _turn = self.locks[task.collection_id.unsigned_abs() as usize % LOCKS].lock().await;
         // Read the segments again, because the previous holder of the lock may have changed them.
-        let additions = stream::iter(self.additions(task, &finish.output, written)?);
-        let writes = additions.map(|(segment, addition)| write(store, segment, addition));
+        let current = stream::iter(additions(leader, task, &finish.output, written)?);
+        let writes = current.map(|(segment, addition)| write(store, segment, addition));
         let updates: Result<Vec<_>, _> = writes.buffered(CONCURRENT_MANIFESTS).try_collect().await;
         let updates = updates.map_err(|error| AttemptError::Retry(error.to_string()))?;
-        Ok(self.leader.propose(FinishTaskWithManifests { task: finish, manifests: updates }).await?)
+        Ok(leader.propose(FinishTaskWithManifests { task: finish, manifests: updates }).await?)
     }
+}
 
-    /// Returns what the output adds to each live V3 segment.
-    fn additions(
-        &self,
-        task: &store::Task,
-        output: &TaskOutput,
-        written: &NodeManifest,
-    ) -> io::Result<Vec<(store::Segment, Addition)>> {
-        let view = self.leader.view()?;
-        let is_live_v3 = |row: &store::Segment| row.is_v3() && row.state() == SegmentState::Flushed;
-        let find = |id| io::Result::Ok(view.segments().get(id)?.filter(is_live_v3));
-        let mut additions = Vec::new();
-        match output {
-            TaskOutput::Deletes(targets) => {
-                for target in targets {
-                    let Some(segment) = find(target.segment_id)? else { continue };
-                    let groups = store::SegmentFiles::decode(target.files.as_slice())?.deltalogs;
-                    let logs = groups.into_iter().flat_map(|group| group.binlogs).collect();
-                    additions.push((segment, Addition::Deletes(logs)));
-                }
+/// Returns what the output adds to each live V3 segment.
+fn additions(
+    leader: &Leader,
+    task: &store::Task,
+    output: &TaskOutput,
+    written: &NodeManifest,
+) -> io::Result<Vec<(store::Segment, Addition)>> {
+    let view = leader.view()?;
+    let is_live_v3 = |row: &store::Segment| row.is_v3() && row.state() == SegmentState::Flushed;
+    let find = |id| io::Result::Ok(view.segments().get(id)?.filter(is_live_v3));
+    let mut additions = Vec::new();
+    match output {
+        TaskOutput::Deletes(targets) => {
+            for target in targets {
+                let Some(segment) = find(target.segment_id)? else { continue };
+                let groups = store::SegmentFiles::decode(target.files.as_slice())?.deltalogs;
+                let logs = groups.into_iter().flat_map(|group| group.binlogs).collect();
+                additions.push((segment, Addition::Deletes(logs)));
             }
-            TaskOutput::Statistics(_) => {
-                additions.extend(find(task.segment_id)?.map(|row| (row, Addition::Statistics(written.clone()))));
-            }
-            TaskOutput::Sorted(_) | TaskOutput::Index(_) | TaskOutput::Compacted(_) => {}
         }
-        Ok(additions)
+        TaskOutput::Statistics(_) => {
+            additions.extend(find(task.segment_id)?.map(|row| (row, Addition::Statistics(written.clone()))));
+        }
+        TaskOutput::Sorted(_) | TaskOutput::Index(_) | TaskOutput::Compacted(_) => {}
     }
+    Ok(additions)
 }
 
 async fn write(

@@ -4,8 +4,8 @@
 //!
 //! - `schedule`, `queue`: decide which tasks run now; `drive`: runs one attempt of a task;
 //! - `time_limit`: attempt timeouts; `response`: interprets a node's responses; `manifests`: Storage V3 results;
-//! - `input`: the input of a task; `sort`, `compact`, `build`, `statistics`: the requests, as Milvus' own coordinator
-//!   sends them;
+//! - `input`: the input of a task; `request`: its request, as Milvus' own coordinator sends it, with a payload from
+//!   `sort`, `compact`, `build` or `statistics`;
 //! - `slots`: the slots that a task needs; `versions`: index versions that query nodes can load;
 //! - `index_backfill`: indexes for existing segments; `inspect`, `backlog`: statistics for existing segments;
 //! - `rules`: commits the settings that the state machine needs; `guard`: safety checks before a task is sent.
@@ -19,8 +19,9 @@ mod guard;
 mod index_backfill;
 mod input;
 mod inspect;
-mod manifests;
+pub(crate) mod manifests;
 mod queue;
+mod request;
 mod response;
 mod rules;
 mod schedule;
@@ -38,7 +39,6 @@ use roost_cluster::raft_node::ChangeFeed;
 use roost_state_machine::state::Event;
 
 pub(crate) use ages::TaskAges;
-pub(crate) use manifests::ManifestWriter;
 
 use crate::context::TermContext;
 

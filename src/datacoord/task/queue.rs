@@ -225,15 +225,21 @@ mod tests {
     fn a_collection_gets_its_share_while_another_has_all_permits() {
         let mut queue = TaskQueue::default();
         let now = Instant::now();
-        (0..5000).for_each(|id| queue.add(ticket(id, 1, TaskKind::Index)));
+        for id in 0..5000 {
+            queue.add(ticket(id, 1, TaskKind::Index));
+        }
         let first = take_all(&mut queue, now);
         assert_eq!(first.len(), PERMITS);
-        (5000..5100).for_each(|id| queue.add(ticket(id, 2, TaskKind::Index)));
+        for id in 5000..5100 {
+            queue.add(ticket(id, 2, TaskKind::Index));
+        }
         assert_eq!(
             take_all(&mut queue, now).iter().map(|ticket| ticket.collection_id).collect::<Vec<_>>(),
             [2; MIN_SHARE]
         );
-        first[..PERMITS / 4].iter().for_each(|ticket| queue.finish(*ticket, Outcome::Removed, now));
+        for ticket in &first[..PERMITS / 4] {
+            queue.finish(*ticket, Outcome::Removed, now);
+        }
         assert_eq!(
             take_all(&mut queue, now).iter().filter(|ticket| ticket.collection_id == 2).count(),
             PERMITS / 4 - MIN_SHARE
@@ -263,7 +269,9 @@ mod tests {
     fn steady_index_builds_leave_permits_to_an_older_task() {
         let mut queue = TaskQueue::default();
         queue.add(ticket(1, 1, TaskKind::Json));
-        (2..5000).for_each(|id| queue.add(ticket(id, 1, TaskKind::Index)));
+        for id in 2..5000 {
+            queue.add(ticket(id, 1, TaskKind::Index));
+        }
         let granted = take_all(&mut queue, Instant::now());
         assert_eq!(granted.iter().position(|ticket| ticket.id == 1), Some(7));
     }

@@ -106,19 +106,19 @@ struct StorageJson<'s> {
     access_key_id: &'s str,
     #[serde(skip_serializing_if = "str::is_empty")]
     secret_access_key: &'s str,
-    #[serde(rename = "useSSL", skip_serializing_if = "is_false")]
+    #[serde(rename = "useSSL", skip_serializing_if = "std::ops::Not::not")]
     use_ssl: bool,
     #[serde(skip_serializing_if = "str::is_empty")]
     bucket_name: &'s str,
     #[serde(skip_serializing_if = "str::is_empty")]
     root_path: &'s str,
-    #[serde(rename = "useIAM", skip_serializing_if = "is_false")]
+    #[serde(rename = "useIAM", skip_serializing_if = "std::ops::Not::not")]
     use_iam: bool,
     #[serde(rename = "IAMEndpoint", skip_serializing_if = "str::is_empty")]
     iam_endpoint: &'s str,
     #[serde(skip_serializing_if = "str::is_empty")]
     storage_type: &'s str,
-    #[serde(skip_serializing_if = "is_false")]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     use_virtual_host: bool,
     #[serde(skip_serializing_if = "str::is_empty")]
     region: &'s str,
@@ -132,13 +132,8 @@ struct StorageJson<'s> {
     gcp_credential_json: &'s str,
     #[serde(skip_serializing_if = "str::is_empty")]
     ssl_tls_min_version: &'s str,
-    #[serde(skip_serializing_if = "is_false")]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     use_crc32c_checksum: bool,
-}
-
-#[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
-fn is_false(value: &bool) -> bool {
-    !value
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]

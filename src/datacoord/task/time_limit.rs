@@ -10,26 +10,14 @@ use crate::data_nodes::poll::AttemptError;
 /// The timeout is multiplied by the square of the attempt number, up to this cap, so that slow tasks can finish.
 const FACTOR_MAX: u32 = 8;
 
-pub(crate) struct TimeLimit {
-    timeout: Duration,
-    elapsed: Duration,
-}
-
-impl TimeLimit {
-    /// `elapsed` is how long the attempt has been running.
-    pub(crate) fn new(settings: &CompactionConfig, attempt: i64, elapsed: Duration) -> Self {
-        let factor = u32::try_from(attempt).unwrap_or(FACTOR_MAX).saturating_pow(2).clamp(1, FACTOR_MAX);
-        let timeout = Duration::from_millis(settings.task_timeout_ms).saturating_mul(factor);
-        TimeLimit { timeout, elapsed }
+/// Fails if the attempt, which has been running for `elapsed`, must be given up.
+pub(crate) fn check(settings: &CompactionConfig, attempt: i64, elapsed: Duration) -> Result<(), AttemptError> {
+    let factor = u32::try_from(attempt).unwrap_or(FACTOR_MAX).saturating_pow(2).clamp(1, FACTOR_MAX);
+    let timeout = Duration::from_millis(settings.task_timeout_ms).saturating_mul(factor);
+    if !timeout.is_zero() && elapsed >= timeout {
+        return Err(AttemptError::Retry(format!("it was still running after {timeout:?} (compaction.task_timeout_ms)")));
     }
-
-    pub(crate) fn is_exceeded(&self) -> bool {
-        !self.timeout.is_zero() && self.elapsed >= self.timeout
-    }
-
-    pub(crate) fn to_error(&self) -> AttemptError {
-        AttemptError::Retry(format!("it was still running after {:?} (compaction.task_timeout_ms)", self.timeout))
-    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -40,7 +28,7 @@ mod tests {
     fn later_attempts_get_more_time() {
         let is_exceeded = |task_timeout_ms, attempt, hours: u64| {
             let settings = CompactionConfig { task_timeout_ms, ..CompactionConfig::default() };
-            TimeLimit::new(&settings, attempt, Duration::from_secs(hours * 3600)).is_exceeded()
+            check(&settings, attempt, Duration::from_secs(hours * 3600)).is_err()
         };
         const HOUR: u64 = 3_600_000;
         assert!(!is_exceeded(HOUR, 1, 0) && is_exceeded(HOUR, 1, 1));

@@ -214,7 +214,7 @@ impl DataCoord {
     }
 
     /// Runs a large read on the blocking thread pool.
-    async fn read_blocking<T: Send + 'static>(
+    pub(crate) async fn read_blocking<T: Send + 'static>(
         &self,
         read: impl FnOnce(&dyn Read) -> Result<T, CallError> + Send + 'static,
     ) -> Result<T, CallError> {

@@ -59,7 +59,8 @@ impl Cursor {
     pub(super) fn new(cache: &MetadataCache) -> io::Result<Self> {
         cache.collections.run_pending_tasks();
         let free_bytes = cache.settings.capacity_bytes.saturating_sub(cache.collections.weighted_size());
-        Ok(Cursor(Mutex::new(CursorState { databases: list_databases(cache)?, after: None, free_bytes, scanned: 0 })))
+        let databases = cache.raft.view()?.databases(None, usize::MAX)?;
+        Ok(Cursor(Mutex::new(CursorState { databases, after: None, free_bytes, scanned: 0 })))
     }
 
     /// Stops the threads after their current pages.
@@ -92,19 +93,6 @@ impl Cursor {
 
     fn release(&self, bytes: u64) {
         self.0.lock().free_bytes += bytes;
-    }
-}
-
-fn list_databases(cache: &MetadataCache) -> io::Result<Vec<store::Database>> {
-    let view = cache.raft.view()?;
-    let mut all: Vec<store::Database> = Vec::new();
-    loop {
-        let after = all.last().map(|database| database.name.clone());
-        let page = view.databases(after.as_deref(), PAGE_SIZE)?;
-        if page.is_empty() {
-            return Ok(all);
-        }
-        all.extend(page);
     }
 }
 

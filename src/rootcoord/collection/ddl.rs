@@ -196,8 +196,7 @@ impl Catalog {
         database: &str,
         collection: &str,
     ) -> Result<(store::Collection, CollectionSchema), CallError> {
-        let view = self.metastore.view(call).await?;
-        let row = require_collection(&view, database, collection)?;
+        let row = self.get_collection(call, database, collection).await?;
         let schema = row.decoded_schema()?;
         Ok((row, schema))
     }

@@ -1,6 +1,5 @@
 //! Read-only collection RPCs: existence checks, descriptions, row counts and id listings.
 
-use std::io;
 use std::sync::Arc;
 
 use roost_cluster::call::Call;
@@ -9,7 +8,6 @@ use roost_cluster::lookup::{all_databases, require_collection, require_database}
 use roost_cluster::rpc::handler::CallContext;
 use roost_datacoord::statistics::collection_stats;
 use roost_state_machine::error::Rejection;
-use roost_state_machine::limits;
 use roost_state_machine::pb::milvus::{
     DescribeCollectionRequest, DescribeCollectionResponse, GetCollectionStatisticsRequest,
     GetCollectionStatisticsResponse, HasCollectionRequest,
@@ -149,22 +147,11 @@ impl Catalog {
 }
 
 fn collection_ids(view: &View<'_>, database: store::Database, with_dropping: bool) -> Result<DbCollections, CallError> {
-    let mut ids = collect_ids(|after| view.collection_ids(database.id, after, limits::LIST_PAGE_SIZE))?;
+    let mut ids = view.collection_ids(database.id, None, usize::MAX)?;
     if with_dropping {
-        ids.extend(collect_ids(|after| view.dropping_in(database.id, after, limits::LIST_PAGE_SIZE))?);
+        ids.extend(view.dropping_in(database.id, None, usize::MAX)?);
     }
     Ok(DbCollections { db_name: database.name, collection_i_ds: ids })
-}
-
-fn collect_ids(next_page: impl Fn(Option<i64>) -> io::Result<Vec<i64>>) -> io::Result<Vec<i64>> {
-    let mut ids: Vec<i64> = Vec::new();
-    loop {
-        let page = next_page(ids.last().copied())?;
-        if page.is_empty() {
-            return Ok(ids);
-        }
-        ids.extend(page);
-    }
 }
 
 /// Whether an object created at `created_ts` existed at the hybrid timestamp `time_stamp`; 0 means now.

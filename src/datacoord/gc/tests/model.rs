@@ -66,7 +66,9 @@ impl Model {
                 let count = 1 + self.random.below(3);
                 let inputs: Vec<i64> = (0..count).filter_map(|_| self.random.take(&mut self.live)).collect();
                 self.add(&inputs).await;
-                inputs.into_iter().for_each(|id| self.drop_one(id));
+                for id in inputs {
+                    self.drop_one(id);
+                }
             }
             5 => {
                 self.next += 1;

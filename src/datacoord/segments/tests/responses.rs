@@ -207,7 +207,9 @@ async fn a_growing_segment_keeps_what_a_node_of_3_0_needs_to_take_it_over() {
     let folder = format!("insert_log/{}/{}/{SEGMENT}\"}}", cluster.collection.id, cluster.partition);
     assert!(begun.manifest_path.starts_with(r#"{"ver":0,"base_path":""#) && begun.manifest_path.ends_with(&folder));
     let mut save = SaveBinlogPathsRequest { storage_version: 3, flushed: false, ..cluster.save_flushed_request() };
-    save.field2_binlog_paths.iter_mut().for_each(|group| group.format = "parquet".into());
+    for group in &mut save.field2_binlog_paths {
+        group.format = "parquet".into();
+    }
     assert_eq!(cluster.service().save_binlog_paths(grpc_request(save)).await.unwrap().into_inner().code, 0);
     let saved = cluster.infos(false).await.infos.remove(0);
     assert_eq!((saved.schema_version, &saved.manifest_path), (7, &begun.manifest_path));

@@ -58,8 +58,12 @@ fn any_collection() -> impl Strategy<Value = Collection> {
                 group.segments.clear();
                 group.merge_tasks = 0;
             }
-            group.segments.iter_mut().for_each(|segment| segment.id = ids.next().unwrap());
-            group.l0.iter_mut().for_each(|deletes| deletes.id = ids.next().unwrap());
+            for segment in &mut group.segments {
+                segment.id = ids.next().unwrap();
+            }
+            for deletes in &mut group.l0 {
+                deletes.id = ids.next().unwrap();
+            }
         }
         collection(groups)
     })
@@ -102,10 +106,10 @@ fn apply(mut collection: Collection, spec: &CompactionSpec, next_id: &mut i64) -
     }
     if spec.kind == i32::from(TaskKind::L0Compaction) {
         for group in groups.iter_mut().filter(|group| group.overlaps(spec.partition_id)) {
-            group.segments.iter_mut().for_each(|segment| {
+            for segment in &mut group.segments {
                 segment.deltalogs += 1;
                 segment.deleted_rows += 30;
-            });
+            }
         }
     }
     collection
@@ -157,7 +161,9 @@ proptest! {
 
     #[test]
     fn what_a_rule_requires_is_planned(mut collection in any_collection()) {
-        collection.channels[0].groups.iter_mut().for_each(|group| group.l0.clear());
+        for group in &mut collection.channels[0].groups {
+            group.l0.clear();
+        }
         let specs = plan(&collection, CompactionConfig::default(), NOW_MS);
         for group in collection.groups() {
             let is_merged = specs.iter().any(|spec| spec.partition_id == group.partition_id);
@@ -167,7 +173,9 @@ proptest! {
 
     #[test]
     fn planning_comes_to_an_end(mut collection in any_collection()) {
-        collection.channels[0].groups.iter_mut().for_each(|group| group.merge_tasks = 0);
+        for group in &mut collection.channels[0].groups {
+            group.merge_tasks = 0;
+        }
         let mut next_id = 1_000_000;
         let mut rounds = 0;
         loop {
