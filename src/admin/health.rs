@@ -143,7 +143,7 @@ pub fn evaluate(cluster: &ClusterStatusResponse) -> HealthResponse {
         reasons: findings.iter().map(ToString::to_string).collect(),
         alarms: active_alarms(cluster),
         leader: leader.map(|status| status.node_id),
-        term: leader.or_else(|| statuses(cluster).max_by_key(|status| status.term)).map_or(0, |status| status.term),
+        term: leader.or_else(|| member_statuses(&cluster.reports).max_by_key(|status| status.term)).map_or(0, |status| status.term),
         voters: u32::try_from(voters.len()).unwrap_or(u32::MAX),
         voters_reachable: u32::try_from(reachable).unwrap_or(u32::MAX),
     }
@@ -162,7 +162,7 @@ pub fn member_findings(cluster: &ClusterStatusResponse) -> Vec<MemberFinding> {
         findings.push(MemberFinding::NoMajority { reachable, voters: voters.len() });
     }
     if leader.is_none() && !voters.is_empty() {
-        let newest = statuses(cluster).max_by_key(|status| status.term);
+        let newest = member_statuses(&cluster.reports).max_by_key(|status| status.term);
         findings.push(MemberFinding::NoLeader { last: newest.and_then(|status| status.leader) });
     }
     let (invariants, others): (Vec<_>, Vec<_>) = alarms.iter().partition(|alarm| alarm.kind == invariant::ALARM);
@@ -178,7 +178,7 @@ pub fn member_findings(cluster: &ClusterStatusResponse) -> Vec<MemberFinding> {
         .iter()
         .all(|finding| matches!(finding, MemberFinding::SlowDisk { .. } | MemberFinding::CpuStarved { .. }))
     {
-        findings.extend(statuses(cluster).find_map(check_peers));
+        findings.extend(member_statuses(&cluster.reports).find_map(check_peers));
     }
     findings.extend(invariants.into_iter().cloned().map(MemberFinding::BrokenInvariant));
     findings
@@ -188,17 +188,13 @@ fn check_peers(status: &NodeStatus) -> Option<MemberFinding> {
     Some(MemberFinding::PeerUnreachable { node: status.node_id, peer: *status.vitals.as_ref()?.unreached.first()? })
 }
 
-fn statuses(cluster: &ClusterStatusResponse) -> impl Iterator<Item = &NodeStatus> {
-    member_statuses(&cluster.reports)
-}
-
 fn voters(cluster: &ClusterStatusResponse) -> Vec<&MemberReport> {
     voter_reports(&cluster.reports).collect()
 }
 
 fn active_alarms(cluster: &ClusterStatusResponse) -> Vec<Alarm> {
     let leader = find_leader(&cluster.reports);
-    let mut alarms = merge_alarms(statuses(cluster));
+    let mut alarms = merge_alarms(member_statuses(&cluster.reports));
     // A member that is low on disk space stops following the Raft log, so it may report alarms that were cleared.
     alarms.retain(|alarm| !is_space_alarm(alarm) || leader.is_none_or(|leader| has_alarm(leader, alarm)));
     alarms

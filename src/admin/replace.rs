@@ -56,7 +56,7 @@ pub async fn run(
             if step == Step::Wait {
                 explain_wait(&mut progress, client, &address, new, &status.cluster_id).await;
             }
-            report(tx, progress).await?;
+            tx.send(Ok(progress)).await.map_err(|_| disconnected_error())?;
             reported_at = Some(Instant::now());
         }
         match step {
@@ -88,12 +88,12 @@ fn next_step(status: &NodeStatus, old: u64, new: u64, address: &Address) -> Resu
     if new_member.address.as_ref() != Some(address) {
         return Err(AdminError::Invalid(format!("node {new} is a member at another address")));
     }
-    Ok(match (is_voter(new_member), old_member) {
-        (true, Some(_)) => Step::Remove,
-        (true, None) => Step::Done,
-        (false, _) if ensure_caught_up(new_member).is_err() => Step::Wait,
-        (false, Some(old_member)) => ensure_voter(old_member).map(|()| Step::Swap)?,
-        (false, None) => Step::Promote,
+    Ok(match old_member {
+        Some(_) if is_voter(new_member) => Step::Remove,
+        None if is_voter(new_member) => Step::Done,
+        _ if ensure_caught_up(new_member).is_err() => Step::Wait,
+        Some(old_member) => ensure_voter(old_member).map(|()| Step::Swap)?,
+        None => Step::Promote,
     })
 }
 
@@ -153,10 +153,6 @@ async fn explain_wait(
         Err(reason) => format!("{peer}: {reason}"),
     };
     progress.text = format!("waiting for node {new}: {reason}");
-}
-
-async fn report(tx: &ProgressSender, progress: MemberReplaceProgress) -> Result<(), AdminError> {
-    tx.send(Ok(progress)).await.map_err(|_| disconnected_error())
 }
 
 fn disconnected_error() -> AdminError {

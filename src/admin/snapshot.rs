@@ -20,11 +20,11 @@ pub fn save(source: SnapshotSource, permit: OwnedSemaphorePermit) -> mpsc::Recei
         move |data| part(Part::Data(data)),
         move |chunks| {
             chunks.send(part(Part::Begin(source.begin)))?;
-            let mut out = HashingWriter { out: chunks, hasher: blake3::Hasher::new(), bytes: 0 };
+            let mut out = HashingWriter { out: chunks, hasher: blake3::Hasher::new() };
             (source.write)(&mut out)?;
-            let HashingWriter { out: chunks, hasher, bytes } = out;
+            let HashingWriter { out: chunks, hasher } = out;
             chunks.flush()?;
-            chunks.send(part(Part::End(SnapshotEnd { bytes, blake3: hasher.finalize().as_bytes().to_vec() })))
+            chunks.send(part(Part::End(SnapshotEnd { bytes: hasher.count(), blake3: hasher.finalize().as_bytes().to_vec() })))
         },
     )
 }
@@ -33,7 +33,6 @@ pub fn save(source: SnapshotSource, permit: OwnedSemaphorePermit) -> mpsc::Recei
 struct HashingWriter<'a, W> {
     out: &'a mut W,
     hasher: blake3::Hasher,
-    bytes: u64,
 }
 
 impl<W: Write> Write for HashingWriter<'_, W> {
@@ -41,7 +40,6 @@ impl<W: Write> Write for HashingWriter<'_, W> {
         let written = self.out.write(data)?;
         let (accepted, _) = data.split_at_checked(written).unwrap_or((data, &[]));
         self.hasher.update(accepted);
-        self.bytes += accepted.len() as u64;
         Ok(written)
     }
 

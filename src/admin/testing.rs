@@ -86,7 +86,9 @@ pub fn member(id: u64, role: Role) -> Member {
 }
 
 fn set_role(members: &mut [Member], id: u64, role: Role) {
-    members.iter_mut().filter(|member| member.id == id).for_each(|member| member.role = role.into());
+    for member in members.iter_mut().filter(|member| member.id == id) {
+        member.role = role.into();
+    }
 }
 
 #[tonic::async_trait]
@@ -120,10 +122,9 @@ impl AdminNode for MemoryNode {
 
     async fn move_member(&self, id: u64, address: Address) -> Result<u64, AdminError> {
         self.reconfigure(|members| {
-            members
-                .iter_mut()
-                .filter(|member| member.id == id)
-                .for_each(|member| member.address = Some(address.clone()));
+            for member in members.iter_mut().filter(|member| member.id == id) {
+                member.address = Some(address.clone());
+            }
         })
     }
 

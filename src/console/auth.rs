@@ -90,7 +90,8 @@ impl ConsoleDeps {
     }
 
     async fn verify_token(&self, token: &str, connection: TcpConnectInfo) -> Result<Option<ConsoleUser>, Status> {
-        let (Some(token), now) = (LoginToken::parse(token), SystemTime::now()) else { return Ok(None) };
+        let Some(token) = LoginToken::parse(token) else { return Ok(None) };
+        let now = SystemTime::now();
         if token.operator.is_empty() {
             let is_valid = token.is_valid(&self.token_key(""), now);
             return Ok(is_valid.then_some(ConsoleUser { connection, proof: AuthProof::Secret, operator: None }));

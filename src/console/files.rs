@@ -53,7 +53,9 @@ const FILES: &[(&str, &str)] = files![
 /// All files share one ETag, because they change together.
 static ETAG: LazyLock<String> = LazyLock::new(|| {
     let mut hasher = blake3::Hasher::new();
-    FILES.iter().for_each(|(_, content)| _ = hasher.update(content.as_bytes()));
+    for (_, content) in FILES {
+        hasher.update(content.as_bytes());
+    }
     format!("\"{}\"", hasher.finalize())
 });
 

@@ -1,14 +1,14 @@
 //! `roostctl alarm list|disarm`: lists and clears the cluster's alarms.
 
 use clap::Subcommand;
-use roost_state_machine::pb::admin::{AlarmDisarmRequest, AlarmListRequest};
+use roost_state_machine::pb::admin::{AlarmDisarmRequest, AlarmListRequest, Alarm};
 use serde::Serialize;
 
-use super::Context;
 use super::confirm::confirm;
 use super::exit::CtlError;
 use super::output::{Report, warn};
-use super::view::{AlarmView, alarm_table, to_views};
+use super::view::alarm_table;
+use super::context::Context;
 
 const JSON_HELP: &str = "JSON: {\"alarms\": [{\"kind\", \"node_id\", \"message\"}]}";
 const KINDS: [&str; 3] = ["NOSPACE", "CORRUPT", "INVARIANT"];
@@ -40,7 +40,7 @@ pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
 async fn list(ctx: &Context) -> Result<(), CtlError> {
     let session = ctx.dialer.any_node().await?;
     let rpc = session.call_admin(AlarmListRequest {}, async |mut client, req| client.alarm_list(req).await);
-    let alarms = Alarms { alarms: to_views(rpc.await?.alarms) };
+    let alarms = Alarms { alarms: rpc.await?.alarms };
     ctx.output.print(&alarms)
 }
 
@@ -54,13 +54,13 @@ async fn disarm(ctx: &Context, kind: Option<String>, node: Option<u64>) -> Resul
     confirm(ctx.yes, &format!("Clear {kind_label} alarm{node_suffix}? Writes that it blocked will resume."))?;
     let request = AlarmDisarmRequest { kind: kind.unwrap_or_default(), node_id: node.unwrap_or_default() };
     let rpc = ctx.dialer.call_leader(request, async |mut client, req| client.alarm_disarm(req).await);
-    let alarms = Alarms { alarms: to_views(rpc.await?.alarms) };
+    let alarms = Alarms { alarms: rpc.await?.alarms };
     ctx.output.print(&alarms)
 }
 
 #[derive(Debug, Serialize)]
 struct Alarms {
-    alarms: Vec<AlarmView>,
+    alarms: Vec<Alarm>,
 }
 
 impl Report for Alarms {

@@ -1,16 +1,14 @@
 //! `roostctl broadcast list|show|cancel`: inspects and cancels messages that are broadcast to the WAL.
 
 use clap::Subcommand;
-use roost_state_machine::pb::roost_streaming::{
-    AbandonBroadcastRequest, Broadcast, BroadcastChannel, DescribeBroadcastRequest, DescribeBroadcastResponse,
-    ListBroadcastsRequest,
-};
+use roost_state_machine::pb::roost_streaming::{AbandonBroadcastRequest, Broadcast, BroadcastChannel, DescribeBroadcastRequest, DescribeBroadcastResponse, ListBroadcastsRequest, ListBroadcastsResponse};
 use serde::Serialize;
 
-use super::Context;
 use super::channel::client;
 use super::exit::{CtlError, one_line};
 use super::output::{DoneReport, Report, format_pairs, or_dash, table};
+use super::data::{non_empty, non_zero};
+use super::context::Context;
 
 const LIST_JSON: &str = "JSON: {\"pending\", \"tombstones\", \"broadcasts\": [{\"id\", \"type\", \"state\", \"begun\", \
     \"own\", \"channels\", \"acked\", \"waits_for\", \"bytes\", \"created_ms\", \"finished_ms\"}]}; counts of all";
@@ -52,8 +50,8 @@ async fn list(ctx: &Context, finished: bool, after: i64) -> Result<(), CtlError>
     let state = if finished { "tombstone" } else { "pending" }.to_owned();
     let request = ListBroadcastsRequest { state, after };
     let response = session.call(request, async |channel, req| client(channel).list_broadcasts(req).await).await?;
-    let broadcasts = response.broadcasts.into_iter().map(BroadcastView::from).collect();
-    ctx.output.print(&BroadcastList { pending: response.pending, tombstones: response.tombstones, broadcasts })
+    let ListBroadcastsResponse { pending, tombstones, broadcasts } = response;
+    ctx.output.print(&BroadcastList { pending, tombstones, broadcasts })
 }
 
 async fn show(ctx: &Context, id: i64) -> Result<(), CtlError> {
@@ -77,68 +75,30 @@ async fn cancel(ctx: &Context, id: i64) -> Result<(), CtlError> {
 struct BroadcastList {
     pending: u64,
     tombstones: u64,
-    broadcasts: Vec<BroadcastView>,
+    broadcasts: Vec<Broadcast>,
 }
 
-#[derive(Debug, Serialize)]
-struct BroadcastView {
-    id: i64,
-    r#type: String,
-    state: String,
-    // Whether a leader may already have appended the message to the WAL.
-    begun: bool,
-    // Whether the broadcast stems from a catalog change rather than from an RPC caller.
-    own: bool,
-    channels: u32,
-    acked: u32,
-    waits_for: Option<i64>,
-    bytes: u64,
-    created_ms: u64,
-    finished_ms: Option<u64>,
-}
-
-impl From<Broadcast> for BroadcastView {
-    fn from(proto: Broadcast) -> Self {
-        BroadcastView {
-            id: proto.id,
-            r#type: proto.r#type,
-            state: proto.state,
-            begun: proto.begun,
-            own: proto.own,
-            channels: proto.channels,
-            acked: proto.acked,
-            waits_for: Some(proto.waits_for).filter(|id| *id != 0),
-            bytes: proto.bytes,
-            created_ms: proto.created_ms,
-            finished_ms: Some(proto.finished_ms).filter(|ms| *ms != 0),
-        }
+/// Returns the text for the STAGE column, which refines the `pending` state.
+fn stage(broadcast: &Broadcast) -> &str {
+    match broadcast.state.as_str() {
+        "pending" if broadcast.begun => "begun",
+        "pending" if non_zero(broadcast.waits_for).is_some() => "waits",
+        state => state,
     }
 }
 
-impl BroadcastView {
-    /// Returns the text for the STAGE column, which refines the `pending` state.
-    fn stage(&self) -> &str {
-        match (self.state.as_str(), self.begun, self.waits_for) {
-            ("pending", true, _) => "begun",
-            ("pending", false, Some(_)) => "waits",
-            ("pending", false, None) => "pending",
-            (state, _, _) => state,
-        }
-    }
-
-    fn origin(&self) -> &'static str {
-        if self.own { "catalogue" } else { "caller" }
-    }
+fn origin(broadcast: &Broadcast) -> &'static str {
+    if broadcast.own { "catalogue" } else { "caller" }
 }
 
 impl Report for BroadcastList {
     fn table(&self) -> String {
-        let row = |view: &BroadcastView| {
-            let acked = format!("{}/{}", view.acked, view.channels);
-            let id = view.id.to_string();
-            let bytes = view.bytes.to_string();
-            let stage = view.stage().to_owned();
-            vec![id, view.r#type.clone(), stage, acked, or_dash(view.waits_for), view.origin().to_owned(), bytes]
+        let row = |broadcast: &Broadcast| {
+            let acked = format!("{}/{}", broadcast.acked, broadcast.channels);
+            let id = broadcast.id.to_string();
+            let bytes = broadcast.bytes.to_string();
+            let stage = stage(broadcast).to_owned();
+            vec![id, broadcast.r#type.clone(), stage, acked, or_dash(non_zero(broadcast.waits_for)), origin(broadcast).to_owned(), bytes]
         };
         let header = ["ID", "TYPE", "STAGE", "ACKED", "WAITS FOR", "BY", "BYTES"];
         let counts = format!("{} pending, {} finished", self.pending, self.tombstones);
@@ -153,37 +113,24 @@ impl Report for BroadcastList {
 #[derive(Debug, Serialize)]
 struct BroadcastDetails {
     #[serde(flatten)]
-    line: BroadcastView,
+    line: Broadcast,
     ack_sync_up: bool,
     resource_keys: Vec<String>,
     attempts: u32,
     error: Option<String>,
-    vchannels: Vec<ChannelAck>,
-}
-
-#[derive(Debug, Serialize)]
-struct ChannelAck {
-    vchannel: String,
-    pchannel: String,
-    acked: bool,
-    message_id: Option<String>,
-    time_tick: u64,
+    vchannels: Vec<BroadcastChannel>,
 }
 
 impl From<DescribeBroadcastResponse> for BroadcastDetails {
     fn from(response: DescribeBroadcastResponse) -> Self {
-        let channel = |BroadcastChannel { vchannel, pchannel, acked, message_id, time_tick }| {
-            let message_id = Some(message_id).filter(|id: &String| !id.is_empty());
-            ChannelAck { vchannel, pchannel, acked, message_id, time_tick }
-        };
         let broadcast = response.broadcast.unwrap_or_default();
         BroadcastDetails {
             ack_sync_up: broadcast.ack_sync_up,
-            line: BroadcastView::from(broadcast),
+            line: broadcast,
             resource_keys: response.resource_keys,
             attempts: response.attempts,
-            error: Some(response.error).filter(|error| !error.is_empty()),
-            vchannels: response.channels.into_iter().map(channel).collect(),
+            error: non_empty(response.error),
+            vchannels: response.channels,
         }
     }
 }
@@ -193,17 +140,17 @@ impl Report for BroadcastDetails {
         let head = format_pairs(&[
             ("id", self.line.id.to_string()),
             ("type", self.line.r#type.clone()),
-            ("stage", self.line.stage().to_owned()),
-            ("by", self.line.origin().to_owned()),
-            ("waits for", or_dash(self.line.waits_for)),
+            ("stage", stage(&self.line).to_owned()),
+            ("by", origin(&self.line).to_owned()),
+            ("waits for", or_dash(non_zero(self.line.waits_for))),
             ("acknowledged by", if self.ack_sync_up { "consumption" } else { "append" }.to_owned()),
             ("resources", self.resource_keys.join(" ")),
             ("failed", self.attempts.to_string()),
             ("last error", or_dash(self.error.as_deref().map(one_line))),
         ]);
-        let row = |channel: &ChannelAck| {
+        let row = |channel: &BroadcastChannel| {
             let acked = if channel.acked { "yes" } else { "no" }.to_owned();
-            vec![channel.vchannel.clone(), channel.pchannel.clone(), acked, or_dash(channel.message_id.clone())]
+            vec![channel.vchannel.clone(), channel.pchannel.clone(), acked, or_dash(non_empty(channel.message_id.clone()))]
         };
         format!("{head}\n\n{}", table(&["VCHANNEL", "PCHANNEL", "ACKED", "MESSAGE"], self.vchannels.iter().map(row)))
     }
@@ -221,7 +168,7 @@ mod tests {
     fn a_list_for_people() {
         let waiting = Broadcast { waits_for: 7, own: true, ..broadcast(8) };
         let begun = Broadcast { begun: true, acked: 1, bytes: 9, ..broadcast(7) };
-        let broadcasts = [begun, waiting].map(BroadcastView::from).into();
+        let broadcasts = vec![begun, waiting];
         let expected = "ID  TYPE            STAGE  ACKED  WAITS FOR  BY         BYTES\n\
                         7   DropCollection  begun  1/2    -          caller     9\n\
                         8   DropCollection  waits  0/2    7          catalogue  0\n\

@@ -6,10 +6,10 @@ use roost_state_machine::pb::calls::calls_client::CallsClient;
 use roost_state_machine::pb::calls::{Group, ListCallsRequest, ListCallsResponse, SlowCall, Tally};
 use serde::Serialize;
 
-use super::Context;
-use super::data::format_time;
+use super::data::{format_time, text_or_dash};
 use super::exit::{CtlError, one_line};
 use super::output::{Report, or_dash, table};
+use super::context::Context;
 
 const JSON_HELP: &str = "\
 JSON: {\"step_ms\", \"end_ms\": the end of the last step, which is still running, \"nodes\": [id], \"missing\": [id],
@@ -148,10 +148,6 @@ impl From<ListCallsResponse> for CallStats {
     }
 }
 
-fn user_cell(name: &str) -> String {
-    or_dash((!name.is_empty()).then(|| one_line(name)))
-}
-
 fn slow_row(call: &SlowCall) -> Vec<String> {
     let phases = call.phases.iter().take(SLOW_PHASES_MAX).map(|phase| format!("{} {:.0}", phase.name, phase.ms));
     let node = call.node.to_string();
@@ -161,7 +157,7 @@ fn slow_row(call: &SlowCall) -> Vec<String> {
         call.method.clone(),
         format_time(call.time_ms),
         node,
-        user_cell(&call.user),
+        text_or_dash(&call.user),
         call.outcome.clone(),
         took,
         phases,
@@ -184,7 +180,7 @@ impl Report for CallStats {
                 stats.counts.row(format!("{service}/{}", stats.method))
             });
             parts.push(table(&header("METHOD"), methods));
-            parts.push(table(&header("USER"), self.users.iter().map(|stats| stats.counts.row(user_cell(&stats.user)))));
+            parts.push(table(&header("USER"), self.users.iter().map(|stats| stats.counts.row(text_or_dash(&stats.user)))));
         }
         if !self.slow.is_empty() {
             parts.push(table(&SLOW_HEADER, self.slow.iter().take(SLOW_CALLS_MAX).map(slow_row)));

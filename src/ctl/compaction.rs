@@ -12,7 +12,8 @@ use super::alias::DatabaseArg;
 use super::data::{ListArgs, call_data, client, non_empty, non_zero, text_or_dash, time_or_dash, with_page_hint};
 use super::exit::CtlError;
 use super::output::{Report, format_pairs, or_dash, table};
-use super::{Context, option};
+use super::option;
+use super::context::Context;
 
 const LIST_JSON: &str = "\
 JSON: {\"compactions\": [{\"id\", \"kind\": or null, \"state\", \"collection_id\", \"partition_id\": or null,
@@ -73,11 +74,7 @@ pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
             ctx.output.print(&CompactionDetails::from(rpc.await?))
         }
         Command::Run { collection, scope, partition, deletes, cluster } => {
-            let kind = match (deletes, cluster) {
-                (true, _) => "deletes",
-                (_, true) => "cluster",
-                _ => "",
-            };
+            let kind = if deletes { "deletes" } else if cluster { "cluster" } else { "" };
             let session = ctx.dialer.with_leader().await?;
             let partition = partition.unwrap_or_default();
             let request = RunCompactionRequest { db_name: scope.db, collection, partition, kind: kind.to_owned() };

@@ -12,10 +12,11 @@ use roost_state_machine::pb::settings::{
 };
 use serde::Serialize;
 
-use super::Context;
 use super::exit::{CtlError, one_line};
 use super::output::{self, Report, table};
 use super::session::{AuthChannel, CtlSession};
+use super::data::text_or_dash;
+use super::context::Context;
 
 const SHOW_JSON: &str = "\
 JSON: {\"node\", \"current\", \"settings\": [{\"key\", \"value\", \"default_value\", \"origin\",
@@ -154,21 +155,19 @@ async fn change(ctx: &Context, changes: Vec<Change>, milvus_names: bool) -> Resu
     let session = ctx.dialer.with_leader().await?;
     let request = ChangeSettingsRequest { changes, milvus_names };
     let response = session.call(request, async |channel, req| client(channel).change_settings(req).await).await?;
-    response.warnings.iter().for_each(|warning| output::warn(warning));
+    for warning in &response.warnings {
+        output::warn(warning);
+    }
     ctx.output.print(&response)
 }
 
 fn settings_table(settings: &[Setting]) -> String {
     let row = |setting: &Setting| {
-        let pending = setting.pending.as_ref().map_or("-".to_owned(), |next| format!("restart: {}", cell(next)));
+        let pending = setting.pending.as_ref().map_or("-".to_owned(), |next| format!("restart: {}", text_or_dash(next)));
         let key = one_line(display_name(&setting.key));
-        vec![key, setting.scope.clone(), cell(&setting.value), one_line(&setting.origin), pending]
+        vec![key, setting.scope.clone(), text_or_dash(&setting.value), one_line(&setting.origin), pending]
     };
     table(&["KEY", "SCOPE", "VALUE", "ORIGIN", "PENDING"], settings.iter().map(row))
-}
-
-fn cell(value: &str) -> String {
-    if value.is_empty() { "-".to_owned() } else { one_line(value) }
 }
 
 /// Returns a line for the nodes that have confirmed, and one for each of the others.
@@ -267,7 +266,7 @@ impl SettingDiff {
     fn rows(&self) -> Vec<Vec<String>> {
         let row = |nodes: String, value: &str, pending: &[u64]| {
             let pending = if pending.is_empty() { "-".to_owned() } else { format!("restart of {}", join_ids(pending)) };
-            vec![one_line(&self.key), nodes, cell(value), cell(&self.default_value), pending]
+            vec![one_line(&self.key), nodes, text_or_dash(value), text_or_dash(&self.default_value), pending]
         };
         if !self.differs {
             return self.values.values().take(1).map(|value| row("all".to_owned(), value, &self.pending)).collect();

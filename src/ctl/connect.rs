@@ -189,7 +189,7 @@ impl CtlDialer {
 
     /// Probes all endpoints concurrently and returns their responses. After the first success, the remaining endpoints
     /// get at most one probe timeout.
-    pub async fn probe_all(&self) -> Vec<(Endpoint, Result<LeaderShowResponse, CtlError>)> {
+    pub async fn probe_all(&self) -> Vec<Result<LeaderShowResponse, CtlError>> {
         let mut deadline = Instant::now() + self.timeout;
         let probe = |(index, endpoint)| self.probe(endpoint, deadline).map(move |outcome| (index, outcome));
         let mut probes: FuturesUnordered<_> = self.endpoints.iter().enumerate().map(probe).collect();
@@ -201,7 +201,7 @@ impl CtlDialer {
             }
             responses[index] = outcome.map(|(_, response)| response);
         }
-        self.endpoints.iter().cloned().zip(responses).collect()
+        responses
     }
 
     /// Returns a session with the node at this address, without trying others.

@@ -8,12 +8,12 @@ use roost_state_machine::state::LOGICAL_BITS;
 use serde::Serialize;
 use tonic::{Request, Response, Status};
 
-use super::Context;
 use super::alias::DatabaseArg;
 use super::exit::{CtlError, one_line};
 use super::output::{Report, or_dash};
 use super::session::AuthChannel;
 use super::tso::format_ts;
+use super::context::Context;
 
 /// Which rows a list contains.
 #[derive(Debug, clap::Args)]

@@ -12,7 +12,8 @@ use super::confirm::confirm;
 use super::exit::CtlError;
 use super::output::{DoneReport, Report, drop_outcome, format_pairs, table};
 use super::tso::format_ts;
-use super::{Context, property};
+use super::property;
+use super::context::Context;
 
 const LIST_JSON: &str = "JSON: {\"databases\": [{\"name\", \"id\", \"created_timestamp\"}]}";
 const DESCRIBE_JSON: &str = "JSON: {\"name\", \"id\", \"created_timestamp\", \"properties\": {key: value}}";

@@ -18,7 +18,8 @@ use super::data::{self, format_time};
 use super::exit::{CtlError, one_line};
 use super::output::{Report, note, warn};
 use super::session::CtlSession;
-use super::{Context, config, option};
+use super::{config, option};
+use super::context::Context;
 
 const JSON_HELP: &str = "\
 JSON: one object a line: {\"id\", \"time_ms\", \"kind\", \"action\", \"subject\", \"collection_id\", \"detail\",
@@ -79,7 +80,9 @@ pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
         if !response.more && !follow {
             return Ok(());
         }
-        (request.after, request.limit, request.wait) = (Some(response.revision), 0, follow);
+        request.after = Some(response.revision);
+        request.limit = 0;
+        request.wait = follow;
         // A call that waits for events may use up a whole timeout before another node is tried.
         let deadline = Instant::now() + if follow { timeout * 2 } else { timeout };
         (response, names) = loop {

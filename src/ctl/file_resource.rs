@@ -5,11 +5,11 @@ use roost_cluster::client::data::{
     AddResourceRequest, FileResource, ListResourcesRequest, ListResourcesResponse, RemoveResourceRequest,
 };
 
-use super::Context;
 use super::confirm::confirm;
 use super::data::{call_data, client, text_or_dash};
 use super::exit::{CtlError, one_line};
 use super::output::{DoneReport, Report, table};
+use super::context::Context;
 
 const KIND: &str = "file resource";
 const LIST_JSON: &str = "\

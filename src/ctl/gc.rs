@@ -18,7 +18,8 @@ use super::exit::{CtlError, one_line};
 use super::limits;
 use super::output::{DoneReport, Report, format_pairs, table};
 use super::session::CtlSession;
-use super::{Context, option};
+use super::option;
+use super::context::Context;
 
 const LIST_JSON: &str = "\
 JSON: {\"held\": reason or null, \"reviewed\": bool, \"pauses\": [{\"collection_id\": or null for all, \"ticket\",

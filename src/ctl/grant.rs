@@ -12,10 +12,11 @@ use roost_state_machine::pb::milvus::{
 use roost_state_machine::state::access::ROOT;
 use serde::Serialize;
 
-use super::Context;
 use super::confirm::confirm;
 use super::exit::CtlError;
 use super::output::{DoneReport, Report, or_dash, table, warn};
+use super::data::non_empty;
+use super::context::Context;
 
 const JSON_HELP: &str =
     "JSON: {\"grants\": [{\"role\", \"privilege\", \"database\", \"object\", \"type\", \"grantor\", \"condition\"}]}";
@@ -218,7 +219,7 @@ struct GrantView {
 impl GrantView {
     fn new(grant: Grant, holds: Option<bool>) -> Self {
         let Grant { role, object_type, database, object, privilege, grantor, condition } = grant;
-        let condition = Some(condition).filter(|condition| !condition.is_empty());
+        let condition = non_empty(condition);
         GrantView { role, privilege, database, object, r#type: object_type, grantor, condition, holds }
     }
 

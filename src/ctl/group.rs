@@ -15,7 +15,8 @@ use super::exit::{CtlError, one_line};
 use super::output::{DoneReport, Report, drop_outcome, table};
 use super::query::{DONE_JSON, call_querycoord, call_serving, join_list};
 use super::replica::TransferArgs;
-use super::{Context, option, property};
+use super::{option, property};
+use super::context::Context;
 
 const LIST_JSON: &str = "\
 JSON: {\"groups\": [{\"name\", \"requests\", \"limits\", \"nodes\", \"replicas\", \"transfer_from\", \"transfer_to\",

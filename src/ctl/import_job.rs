@@ -12,7 +12,8 @@ use super::confirm::confirm;
 use super::data::{ListArgs, call_data, client, format_time, text_or_dash, time_or_dash, with_page_hint};
 use super::exit::{CtlError, one_line};
 use super::output::{DoneReport, Report, format_pairs, table};
-use super::{Context, option};
+use super::option;
+use super::context::Context;
 
 const STATES: &[&str] =
     &["announced", "scanning", "writing", "building", "uncommitted", "committing", "loading", "completed", "failed"];

@@ -13,7 +13,8 @@ use super::alias::DatabaseArg;
 use super::data::{ListArgs, call_data, text_or_dash, with_page_hint};
 use super::exit::{CtlError, one_line};
 use super::output::{Report, format_pairs, table};
-use super::{Context, option};
+use super::option;
+use super::context::Context;
 
 const LIST_JSON: &str = "\
 JSON: {\"indexes\": [{\"id\", \"name\", \"database\", \"collection\", \"collection_id\", \"field_id\", \"type\",

@@ -1,13 +1,11 @@
 //! `roostctl leader show|transfer`: shows the Raft leader or transfers the leadership.
 
 use clap::Subcommand;
-use roost_state_machine::pb::admin::{Address, LeaderShowResponse, LeaderTransferRequest, LeaderTransferResponse};
-use serde::Serialize;
+use roost_state_machine::pb::admin::{LeaderShowResponse, LeaderTransferRequest, LeaderTransferResponse};
 
-use super::Context;
-use super::connect::Endpoint;
 use super::exit::CtlError;
 use super::output::{Report, format_pairs, note, or_dash};
+use super::context::Context;
 
 const SHOW_JSON: &str = "\
 JSON: {\"leader\": id or null, \"term\": n, \"address\": {\"peer\", \"client\", \"internal\"} or null}
@@ -35,14 +33,7 @@ pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
     }
 }
 
-#[derive(Debug, PartialEq, Serialize)]
-struct LeaderView {
-    leader: Option<u64>,
-    term: u64,
-    address: Option<Address>,
-}
-
-impl Report for LeaderView {
+impl Report for LeaderShowResponse {
     fn table(&self) -> String {
         let address = self.address.clone().unwrap_or_default();
         format_pairs(&[
@@ -65,10 +56,10 @@ async fn show(ctx: &Context) -> Result<(), CtlError> {
 }
 
 /// Picks the response with the highest term. Within a term, a node that knows the leader is more up to date.
-fn latest_leader(responses: Vec<(Endpoint, Result<LeaderShowResponse, CtlError>)>) -> Result<LeaderView, CtlError> {
+fn latest_leader(responses: Vec<Result<LeaderShowResponse, CtlError>>) -> Result<LeaderShowResponse, CtlError> {
     let mut newest: Option<LeaderShowResponse> = None;
     let mut failures = Vec::new();
-    for (_, response) in responses {
+    for response in responses {
         match response {
             Ok(response) => {
                 let rank = |response: &LeaderShowResponse| (response.term, response.leader.is_some());
@@ -79,26 +70,17 @@ fn latest_leader(responses: Vec<(Endpoint, Result<LeaderShowResponse, CtlError>)
             Err(failure) => failures.push(failure),
         }
     }
-    match newest {
-        Some(newest) => Ok(LeaderView {
-            leader: newest.leader,
-            term: newest.term,
-            address: newest.address.filter(|_| newest.leader.is_some()),
-        }),
-        None => Err(most_informative(failures)),
-    }
+    newest.ok_or_else(|| most_informative(failures))
 }
 
 /// Prefers a node's error response over connection errors, which are otherwise merged into one.
 fn most_informative(failures: Vec<CtlError>) -> CtlError {
-    let (unreachable, others): (Vec<_>, Vec<_>) =
-        failures.into_iter().partition(|failure| matches!(failure, CtlError::Unreachable(_)));
-    let reasons = unreachable.iter().map(|failure| match failure {
-        CtlError::Unreachable(reason) => reason.clone(),
-        other => other.to_string(),
-    });
-    let unreachable = reasons.collect::<Vec<_>>().join("; ");
-    others.into_iter().next().unwrap_or(CtlError::Unreachable(unreachable))
+    let mut reasons = Vec::new();
+    for failure in failures {
+        let CtlError::Unreachable(reason) = failure else { return failure };
+        reasons.push(reason);
+    }
+    CtlError::Unreachable(reasons.join("; "))
 }
 
 impl Report for LeaderTransferResponse {
@@ -124,13 +106,13 @@ mod tests {
 
     use super::*;
 
-    fn reply(term: u64, leader: Option<u64>) -> (Endpoint, Result<LeaderShowResponse, CtlError>) {
+    fn reply(term: u64, leader: Option<u64>) -> Result<LeaderShowResponse, CtlError> {
         let address = leader.map(|id| Address { client: format!("c{id}:1"), ..Default::default() });
-        ("n:1".parse().unwrap(), Ok(LeaderShowResponse { leader, term, address }))
+        Ok(LeaderShowResponse { leader, term, address })
     }
 
-    fn unreachable() -> (Endpoint, Result<LeaderShowResponse, CtlError>) {
-        ("n:1".parse().unwrap(), Err(CtlError::Unreachable("n:1: refused".into())))
+    fn unreachable() -> Result<LeaderShowResponse, CtlError> {
+        Err(CtlError::Unreachable("n:1: refused".into()))
     }
 
     #[test]
@@ -154,7 +136,7 @@ mod tests {
     #[test]
     fn no_answer_is_unreachable_and_a_refusal_wins() {
         assert_eq!(latest_leader(vec![unreachable(), unreachable()]).unwrap_err().exit_code(), 3);
-        let rejected = ("n:2".parse().unwrap(), Err(CtlError::Failed("n:2: wrong secret".into())));
+        let rejected = Err(CtlError::Failed("n:2: wrong secret".into()));
         assert_eq!(latest_leader(vec![unreachable(), rejected]).unwrap_err().exit_code(), 1);
     }
 }

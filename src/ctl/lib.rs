@@ -18,6 +18,7 @@ mod compaction;
 mod config;
 mod confirm;
 mod connect;
+mod context;
 mod data;
 mod db;
 mod debug;
@@ -76,6 +77,7 @@ use std::sync::Arc;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 use connect::{ConnectArgs, CtlDialer};
+use context::Context;
 use exit::CtlError;
 use output::{OutputFormat, Printer};
 
@@ -252,14 +254,6 @@ enum Noun {
     },
 }
 
-/// The state that every command needs in addition to its own arguments.
-struct Context {
-    dialer: CtlDialer,
-    login: login::CtlLogin,
-    output: Printer,
-    yes: bool,
-}
-
 /// Runs a command line, and prints its result.
 pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let matches = help::group_commands(Cli::command()).try_get_matches_from(args);
@@ -273,7 +267,9 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         }
     };
     let variables = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
-    option::unknown_variables(variables).iter().for_each(|warning| output::warn(warning));
+    for warning in &option::unknown_variables(variables) {
+        output::warn(warning);
+    }
     let outcome = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()

@@ -16,7 +16,8 @@ use super::exit::{CtlError, one_line};
 use super::output::{Report, format_pairs, or_dash, table};
 use super::query::{CollectionArg, DONE_JSON, call_querycoord, call_serving, join_list};
 use super::replica::ReplicaArgs;
-use super::{Context, option, partition};
+use super::{option, partition};
+use super::context::Context;
 
 const LIST_JSON: &str = "\
 JSON: {\"loads\": [{\"collection_id\", \"database\", \"collection\", \"percent\", \"groups\", \"error\", \"replicas\",

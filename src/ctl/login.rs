@@ -8,7 +8,7 @@ use roost_cluster::peers::Peers;
 use roost_config::{Secret, read_password, read_secrets, unquote};
 
 use super::exit::CtlError;
-use super::user::warn_about_password;
+use super::output::warn;
 
 const PASSWORD_VARIABLE: &str = "ROOST_OPERATOR_PASSWORD";
 
@@ -34,6 +34,13 @@ pub struct LoginArgs {
 /// Parses a secret the same way as `roostd`, which strips surrounding quotes.
 pub fn parse_secret(text: &str) -> Result<String, Infallible> {
     Ok(unquote(text).to_owned())
+}
+
+/// Warns if the password seems to include quotes, a comment or a variable name by mistake.
+pub fn warn_about_password(password: &str) {
+    if let Some(warning) = roost_config::lint_secret(password) {
+        warn(&format!("the password {warning}"));
+    }
 }
 
 /// Unlike clap's own parser, this accepts an empty environment variable.

@@ -40,7 +40,9 @@ impl ConfigFiles {
             .map_err(invalid)?
             .resolve(&ConfigOverrides::default())
             .map_err(invalid)?;
-        resolved.warnings.iter().for_each(|warning| warn(&warning.to_string()));
+        for warning in &resolved.warnings {
+        warn(&warning.to_string());
+    }
         Ok(resolved.config)
     }
 }

@@ -7,12 +7,12 @@ use roost_state_machine::pb::store::OperatorRole;
 use serde::Serialize;
 use tonic::{Request, Response, Status};
 
-use super::Context;
 use super::confirm::confirm;
 use super::exit::CtlError;
 use super::output::{DoneReport, Report, table};
 use super::session::AuthChannel;
 use super::user::{PasswordArgs, hash_password};
+use super::context::Context;
 
 const DONE_JSON: &str = "JSON: {\"kind\": \"operator\", \"name\", \"done\"}";
 

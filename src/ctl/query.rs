@@ -6,12 +6,13 @@ use roost_state_machine::pb::query::query_coord_client::QueryCoordClient;
 use roost_state_machine::pb::serving::serving_client::ServingClient;
 use roost_state_machine::state::catalog::name::QualifiedName;
 use tonic::{Request, Response, Status};
+use roost_state_machine::replies::StatusResponse;
 
-use super::Context;
 use super::alias::DatabaseArg;
 use super::exit::CtlError;
 use super::output::DoneReport;
-use super::session::{AuthChannel, MilvusResponse};
+use super::session::AuthChannel;
+use super::context::Context;
 
 pub const DONE_JSON: &str = "JSON: {\"kind\", \"name\", \"done\"}";
 
@@ -44,10 +45,8 @@ impl CollectionArg {
 
     /// Returns the collection's id, or an error if the collection is not loaded.
     pub async fn loaded_id(&self, ctx: &Context) -> Result<i64, CtlError> {
-        match self.resolve(ctx).await? {
-            (id, true) => Ok(id),
-            (_, false) => Err(CtlError::Failed(format!("collection {} is not loaded", self.name()))),
-        }
+        let (id, is_loaded) = self.resolve(ctx).await?;
+        if is_loaded { Ok(id) } else { Err(CtlError::Failed(format!("collection {} is not loaded", self.name()))) }
     }
 
     pub fn print_done(&self, ctx: &Context, done: &'static str) -> Result<(), CtlError> {
@@ -55,7 +54,7 @@ impl CollectionArg {
     }
 }
 
-pub async fn call_querycoord<Q, A: MilvusResponse>(
+pub async fn call_querycoord<Q, A: StatusResponse>(
     ctx: &Context,
     message: Q,
     rpc: impl AsyncFnOnce(&mut QueryCoordClient<AuthChannel>, Request<Q>) -> Result<Response<A>, Status>,

@@ -10,7 +10,8 @@ use serde::Serialize;
 use super::exit::{CtlError, one_line};
 use super::output::{Report, table};
 use super::query::{CollectionArg, DONE_JSON, call_querycoord, join_list};
-use super::{Context, option};
+use super::option;
+use super::context::Context;
 
 const LIST_JSON: &str = "JSON: {\"replicas\": [{\"id\", \"group\", \"nodes\", \"delegators\": {channel: node}}]}";
 

@@ -7,7 +7,7 @@ use roost_state_machine::pb::access::access_client::AccessClient;
 use roost_state_machine::pb::admin::admin_client::AdminClient;
 use roost_state_machine::pb::catalog::catalog_client::CatalogClient;
 use roost_state_machine::pb::rootcoord::root_coord_client::RootCoordClient;
-use roost_state_machine::pb::{catalog, common, internal, milvus, query, rootcoord};
+use roost_state_machine::replies::StatusResponse;
 use tokio::time::{Instant, timeout_at};
 use tonic::body::Body;
 use tonic::{Request, Response, Status, Streaming};
@@ -58,7 +58,7 @@ impl CtlSession {
     /// Calls RootCoord, and also checks the Milvus status in the response.
     pub async fn call_root<Q, A, F>(&self, msg: Q, rpc: impl FnOnce(RootApi, Request<Q>) -> F) -> Result<A, CtlError>
     where
-        A: MilvusResponse,
+        A: StatusResponse,
         F: Future<Output = Result<Response<A>, Status>>,
     {
         let client = RootCoordClient::new(self.channel.clone())
@@ -74,7 +74,7 @@ impl CtlSession {
         rpc: impl FnOnce(CatalogApi, Request<Q>) -> F,
     ) -> Result<A, CtlError>
     where
-        A: MilvusResponse,
+        A: StatusResponse,
         F: Future<Output = Result<Response<A>, Status>>,
     {
         let client = CatalogClient::new(self.channel.clone())
@@ -83,8 +83,8 @@ impl CtlSession {
         self.check_status(self.await_reply(rpc(client, self.request(msg))).await?)
     }
 
-    pub fn check_status<A: MilvusResponse>(&self, response: A) -> Result<A, CtlError> {
-        match response.status() {
+    pub fn check_status<A: StatusResponse>(&self, response: A) -> Result<A, CtlError> {
+        match response.milvus_status() {
             Some(status) if status.code != 0 || status.error_code != 0 => {
                 Err(CtlError::from_milvus(&self.node, status))
             }
@@ -147,43 +147,6 @@ impl CtlSession {
         }
     }
 }
-
-pub trait MilvusResponse {
-    fn status(&self) -> Option<&common::Status>;
-}
-
-impl MilvusResponse for common::Status {
-    fn status(&self) -> Option<&common::Status> {
-        Some(self)
-    }
-}
-
-macro_rules! impl_milvus_response {
-    ($($answer:ty),* $(,)?) => { $(
-        impl MilvusResponse for $answer {
-            fn status(&self) -> Option<&common::Status> {
-                self.status.as_ref()
-            }
-        }
-    )* };
-}
-
-impl_milvus_response!(
-    catalog::InspectCollectionResponse,
-    internal::GetQuotaMetricsResponse,
-    milvus::BoolResponse,
-    milvus::DescribeAliasResponse,
-    milvus::GetReplicasResponse,
-    milvus::ListAliasesResponse,
-    milvus::ListDatabasesResponse,
-    milvus::ListResourceGroupsResponse,
-    milvus::SelectRoleResponse,
-    milvus::SelectUserResponse,
-    milvus::ShowCollectionsResponse,
-    milvus::ShowPartitionsResponse,
-    query::DescribeResourceGroupResponse,
-    rootcoord::DescribeDatabaseResponse,
-);
 
 /// Why a stream ended early, and whether another attempt may continue it.
 #[derive(Debug)]

@@ -7,7 +7,8 @@ use roost_state_machine::pb::inventory::{CollectionStorage, ListStorageRequest, 
 use super::data::format_time;
 use super::exit::{CtlError, one_line};
 use super::output::{Report, or_dash, table};
-use super::{Context, option};
+use super::option;
+use super::context::Context;
 
 const LIST_JSON: &str = "\
 JSON: {\"counted_ms\": null while a new leader counts, \"matched\": count, \"total\": {\"collections\", \"rows\",

@@ -11,7 +11,8 @@ use super::confirm::confirm;
 use super::data::{ListArgs, call_data, client, format_time, non_empty, non_zero, with_page_hint};
 use super::exit::{CtlError, one_line};
 use super::output::{DoneReport, Report, or_dash, table};
-use super::{Context, option};
+use super::option;
+use super::context::Context;
 
 const LIST_JSON: &str = "\
 JSON: {\"tasks\": [{\"id\", \"kind\", \"database\": null if dropped, \"collection\": the same, \"collection_id\",

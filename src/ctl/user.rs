@@ -10,10 +10,11 @@ use roost_state_machine::pb::internal::CredentialInfo;
 use roost_state_machine::pb::milvus::{DeleteCredentialRequest, SelectUserRequest, UserEntity};
 use serde::Serialize;
 
-use super::Context;
 use super::confirm::confirm;
 use super::exit::CtlError;
-use super::output::{DoneReport, Report, drop_outcome, format_entities, format_pairs, note, or_dash, warn};
+use super::output::{DoneReport, Report, drop_outcome, format_entities, format_pairs, note, or_dash};
+use super::context::Context;
+use super::login::warn_about_password;
 
 const JSON_HELP: &str = "JSON: {\"users\": [{\"name\", \"roles\", \"description\"}]}";
 const DONE_JSON: &str = "JSON: {\"kind\": \"user\" or \"password\", \"name\", \"done\"}";
@@ -148,13 +149,6 @@ async fn drop(ctx: &Context, name: String) -> Result<(), CtlError> {
     let session = ctx.dialer.with_leader().await?;
     session.call_root(request, async |mut client, req| client.delete_credential(req).await).await?;
     ctx.output.print(&DoneReport { kind: "user", name: &name, done: drop_outcome(existed) })
-}
-
-/// Warns if the password seems to include quotes, a comment or a variable name by mistake.
-pub fn warn_about_password(password: &str) {
-    if let Some(warning) = roost_config::lint_secret(password) {
-        warn(&format!("the password {warning}"));
-    }
 }
 
 /// Reads and hashes the password, which never leaves this process.

@@ -5,7 +5,8 @@ use serde::Serialize;
 
 use super::exit::{CtlError, one_line};
 use super::output::{Report, table};
-use super::{BUILD, Context};
+use super::BUILD;
+use super::context::Context;
 
 pub const JSON_HELP: &str = "\
 If no node answers, the command shows its own version and then fails. --version asks no node.

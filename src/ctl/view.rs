@@ -1,12 +1,11 @@
 //! The JSON and table views of members and alarms. Enums appear as names, unknown values as `null`, and hashes in hex.
 
-use std::fmt::Write;
-
 use roost_state_machine::pb::admin;
 use serde::Serialize;
 
 use super::exit::one_line;
 use super::output::{or_dash, table};
+use super::data::non_empty;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct MemberView {
@@ -25,25 +24,12 @@ impl From<admin::Member> for MemberView {
         MemberView {
             id: member.id,
             role: role_name(member.role()),
-            name: Some(member.name).filter(|name| !name.is_empty()),
+            name: non_empty(member.name),
             address: member.address.unwrap_or_default(),
             incarnation: member.incarnation,
             matched_index: member.matched_index,
             lag_entries: member.lag_entries,
         }
-    }
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct AlarmView {
-    pub kind: String,
-    pub node_id: u64,
-    pub message: String,
-}
-
-impl From<admin::Alarm> for AlarmView {
-    fn from(alarm: admin::Alarm) -> Self {
-        AlarmView { kind: alarm.kind, node_id: alarm.node_id, message: alarm.message }
     }
 }
 
@@ -87,17 +73,13 @@ pub fn member_table(members: &[MemberView]) -> String {
     table(&["ID", "ROLE", "PEER", "CLIENT", "INTERNAL", "LAG", "NAME"], rows)
 }
 
-pub fn alarm_table(alarms: &[AlarmView]) -> String {
+pub fn alarm_table(alarms: &[admin::Alarm]) -> String {
     let rows = alarms.iter().map(|alarm| vec![alarm.kind.clone(), alarm.node_id.to_string(), one_line(&alarm.message)]);
     table(&["KIND", "NODE", "MESSAGE"], rows)
 }
 
 pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::with_capacity(bytes.len() * 2), |mut text, byte| {
-        // Writing into a String cannot fail.
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]
@@ -116,7 +98,7 @@ mod tests {
     fn alarms_on_one_line_each() {
         let alarm =
             admin::Alarm { kind: "NOSPACE".into(), node_id: 2, message: "disk\nfull".into(), ..Default::default() };
-        let text = alarm_table(&[alarm.into()]);
+        let text = alarm_table(&[alarm]);
         assert_eq!(text, "KIND     NODE  MESSAGE\nNOSPACE  2     disk full");
     }
 

@@ -8,12 +8,10 @@ use tonic::{Request, Response, Status};
 
 use super::EtcdKeyspace;
 use super::access::EtcdGuard;
-use super::error::{ROLE_NOT_FOUND, USER_NOT_FOUND};
+use super::error::{ROLE_NOT_FOUND, USER_NOT_FOUND, RpcResult};
 
 /// The only user and the only role.
 const ROOT: &str = "root";
-
-type RpcResult<T> = Result<Response<T>, Status>;
 
 #[derive(Clone)]
 pub struct AuthService {
@@ -38,9 +36,7 @@ impl AuthService {
              (etcd.enabled, listen.client, cluster.secret)",
         ))
     }
-}
 
-impl AuthService {
     pub const METHODS: MethodTable = MethodTable {
         service: "etcdserverpb.Auth",
         api: ApiKind::Etcd,

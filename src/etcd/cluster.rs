@@ -18,9 +18,7 @@ use tonic::{Request, Response, Status};
 
 use super::HeaderBuilder;
 use super::admin_client::{AdminStub, LeaderAdmin, is_lagging, to_etcd};
-use super::error::{self, MEMBER_BAD_URLS, MEMBER_EXISTS, MEMBER_NOT_FOUND, MEMBER_NOT_LEARNER, PEER_URL_EXISTS};
-
-type RpcResult<T> = Result<Response<T>, Status>;
+use super::error::{self, MEMBER_BAD_URLS, MEMBER_EXISTS, MEMBER_NOT_FOUND, MEMBER_NOT_LEARNER, PEER_URL_EXISTS, RpcResult};
 
 #[derive(Clone)]
 pub struct ClusterService {
@@ -91,9 +89,7 @@ impl ClusterService {
             }
         }
     }
-}
 
-impl ClusterService {
     pub const METHODS: MethodTable = MethodTable {
         service: "etcdserverpb.Cluster",
         api: ApiKind::Etcd,

@@ -44,9 +44,7 @@ impl ElectionService {
         let response = self.locks.txn_if_created(call, key, revision, put).await?;
         if response.succeeded { Ok(response.header) } else { Err(Status::unknown(NOT_LEADER)) }
     }
-}
 
-impl ElectionService {
     pub const METHODS: MethodTable = MethodTable {
         service: "v3electionpb.Election",
         api: ApiKind::Etcd,

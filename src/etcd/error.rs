@@ -5,7 +5,9 @@ use roost_cluster::call_error::CallError;
 use roost_cluster::raft_node::RaftNodeError;
 use roost_state_machine::error::Rejection;
 use roost_state_machine::state::keyspace::{KeyspaceError, MvccError};
-use tonic::{Code, Status};
+use tonic::{Code, Status, Response};
+
+pub(crate) type RpcResult<T> = Result<Response<T>, Status>;
 
 /// A gRPC code and message as etcd returns them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

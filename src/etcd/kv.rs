@@ -7,12 +7,11 @@ use roost_cluster::method_table::{ApiKind, MethodSpec, MethodTable};
 use roost_milvus::nodes::StrayCallers;
 use roost_state_machine::pb::etcd::api::kv_server::Kv;
 use roost_state_machine::pb::etcd::api::*;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response};
 
 use super::keyspace::EtcdKeyspace;
 use super::setting_keys;
-
-type RpcResult<T> = Result<Response<T>, Status>;
+use super::error::RpcResult;
 
 #[derive(Clone)]
 pub struct KvService {
@@ -25,9 +24,7 @@ impl KvService {
     pub fn new(keyspace: EtcdKeyspace, strays: Arc<StrayCallers>) -> Self {
         KvService { keyspace, strays }
     }
-}
 
-impl KvService {
     pub const METHODS: MethodTable = MethodTable {
         service: "etcdserverpb.KV",
         api: ApiKind::Etcd,

@@ -19,7 +19,7 @@ use roost_state_machine::state::keyspace::{
 };
 use tonic::{Request, Response, Status, Streaming};
 
-use super::error::{self, LEASE_TTL_TOO_LARGE, keyspace_status};
+use super::error::{self, LEASE_TTL_TOO_LARGE, keyspace_status, RpcResult};
 use super::keyspace::{EtcdKeyspace, ReadCost};
 
 /// Maximum number of renewals that one keep-alive stream sends to the leader at once. Further ones wait.
@@ -31,8 +31,6 @@ const TTL_MIN_S: i64 = 2;
 const TTL_MAX_S: i64 = 9_000_000_000;
 /// The TTL that TimeToLive returns for a lease that does not exist.
 const NO_TTL: i64 = -1;
-
-type RpcResult<T> = Result<Response<T>, Status>;
 
 #[derive(Clone)]
 pub struct LeaseService {
@@ -63,9 +61,7 @@ impl LeaseService {
         };
         Ok(LeaseKeepAliveResponse { header: Some(self.keyspace.header()?), id, ttl })
     }
-}
 
-impl LeaseService {
     pub const METHODS: MethodTable = MethodTable {
         service: "etcdserverpb.Lease",
         api: ApiKind::Etcd,
@@ -161,7 +157,7 @@ impl LeaseApi for LeaseService {
 }
 
 /// Returns a positive id, as etcd does.
-fn random_id() -> i64 {
+pub(crate) fn random_id() -> i64 {
     rand::random_range(1..=i64::MAX)
 }
 

@@ -22,9 +22,7 @@ impl LockService {
     pub fn new(locks: LockQueue) -> Self {
         LockService { locks }
     }
-}
 
-impl LockService {
     pub const METHODS: MethodTable = MethodTable {
         service: "v3lockpb.Lock",
         api: ApiKind::Etcd,

@@ -24,6 +24,7 @@ use super::EtcdKeyspace;
 use super::error::{STOPPED, TIMEOUT, TOO_MANY_REQUESTS};
 use super::watch::{KeySubscription, SubscriptionError, WatchHub};
 use crate::limits;
+use crate::lease::random_id;
 
 /// Maximum number of waiting Lock and Campaign calls. Half of [`limits::ETCD_CALLS_MAX`] stays free for quick calls.
 const LOCK_WAITERS_MAX: usize = limits::ETCD_CALLS_MAX / 2;
@@ -72,7 +73,7 @@ impl LockQueue {
         if lease != 0 {
             return Ok(lease);
         }
-        let id = rand::random_range(1..=i64::MAX);
+        let id = random_id();
         self.keyspace.submit(&sub_call(call), GrantLease { id, ttl_s: SESSION_TTL_S }).await?;
         Ok(id)
     }
@@ -117,14 +118,12 @@ impl LockQueue {
             let success = vec![op(Op::RequestRange(predecessor)), op(Op::RequestRange(own_key))];
             let read = TxnRequest { success, ..Default::default() };
             let mut response = self.keyspace.txn(&sub_call(call), read).await.map_err(strip_code)?;
-            let (own_key, predecessor) = {
-                let mut ranges = take_ranges(&mut response);
-                (ranges.pop().and_then(|mut range| range.kvs.pop()), ranges.pop())
-            };
+            let mut ranges = take_ranges(&mut response);
+            let own_key = ranges.pop().and_then(|mut range| range.kvs.pop());
             if own_key.is_none_or(|own_key| own_key.create_revision != queued.revision) {
                 return Err(LockWaitError::KeyGone);
             }
-            let Some(predecessor) = predecessor.and_then(|mut range| range.kvs.pop()) else {
+            let Some(predecessor) = ranges.pop().and_then(|mut range| range.kvs.pop()) else {
                 return Ok(permit.and(response.header));
             };
             if permit.is_none() {

@@ -18,7 +18,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use super::admin_client::{AdminStub, LeaderAdmin, to_etcd};
-use super::error::SECRET_REQUIRED;
+use super::error::{SECRET_REQUIRED, RpcResult};
 use super::error::{BAD_TRANSFEREE, NO_LEADER, NOT_LEADER, TOO_MANY_REQUESTS};
 use super::keyspace::{EtcdKeyspace, ReadCost};
 
@@ -27,8 +27,6 @@ pub const VERSION: &str = "3.5.21";
 /// etcd's cluster version always has patch level 0.
 pub const CLUSTER_VERSION: &str = "3.5.0";
 const STORAGE_VERSION: &str = "3.5";
-
-type RpcResult<T> = Result<Response<T>, Status>;
 
 #[derive(Clone)]
 pub struct MaintenanceService {
@@ -67,9 +65,7 @@ impl MaintenanceService {
     fn alarms(&self) -> impl Iterator<Item = AlarmMember> {
         self.keyspace.alarms().into_iter().filter_map(|alarm| to_etcd_alarm(&alarm.kind.to_string(), alarm.node))
     }
-}
 
-impl MaintenanceService {
     pub const METHODS: MethodTable = MethodTable {
         service: "etcdserverpb.Maintenance",
         api: ApiKind::Etcd,

@@ -1,7 +1,5 @@
 //! Classifies every key that Milvus writes, so that an import never drops a key or a field silently.
 
-use crate::{access, catalog, cluster, data, milvus3, serving, streaming, unfinished};
-
 /// How an import handles the keys under one prefix. The longest matching prefix wins.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct KeyKind {
@@ -22,40 +20,8 @@ pub(crate) enum Action {
     Refuse(&'static str),
 }
 
-/// The key kinds of all modules, sorted by prefix.
-pub(crate) struct KeyKinds(Vec<KeyKind>);
-
-impl KeyKinds {
-    pub fn all() -> Self {
-        let tables = [
-            cluster::KINDS,
-            streaming::KINDS,
-            unfinished::KINDS,
-            catalog::KINDS,
-            access::KINDS,
-            data::KINDS,
-            serving::KINDS,
-            milvus3::KINDS,
-        ];
-        let mut kinds = tables.concat();
-        kinds.sort_by_key(|kind| kind.prefix);
-        KeyKinds(kinds)
-    }
-
-    /// Returns the action for a path relative to `<root path>/meta/`, or `None` if the key is unknown.
-    pub fn action(&self, path: &[u8]) -> Option<Action> {
-        let end = self.0.partition_point(|kind| kind.prefix.as_bytes() <= path);
-        self.0.get(..end)?.iter().rfind(|kind| kind.matches(path)).map(|kind| kind.action)
-    }
-
-    #[cfg(test)]
-    pub fn list(&self) -> &[KeyKind] {
-        &self.0
-    }
-}
-
 impl KeyKind {
-    fn matches(&self, path: &[u8]) -> bool {
+    pub(crate) fn matches(&self, path: &[u8]) -> bool {
         path.strip_prefix(self.prefix.as_bytes()).is_some_and(|rest| rest.is_empty() || self.prefix.ends_with('/'))
     }
 }

@@ -1,7 +1,7 @@
 //! Translates between the keys that Milvus' coordinators keep in etcd and Roost's state, in both directions.
 //!
-//! [`import`] converts the keys into records, which `roost_state_machine::state::cluster::migration` applies. [`export`] converts the
-//! state into keys. Both are deterministic, so an interrupted command can resume where it stopped. Each kind of
+//! [`import`] converts the keys into records, which the state machine's module `migration` applies. [`export`] converts
+//! the state into keys. Both are deterministic, so an interrupted command can resume where it stopped. Each kind of
 //! metadata has a module with its import, its export and its key layout.
 #![cfg_attr(not(test), warn(clippy::too_many_lines))]
 
@@ -13,6 +13,7 @@ mod error;
 pub mod keys;
 mod kinds;
 mod milvus3;
+mod records;
 mod report;
 mod serving;
 pub mod source;
@@ -24,18 +25,13 @@ mod testing;
 mod tests;
 mod unfinished;
 
-use roost_state_machine::pb::migration::record::Subject;
 use roost_state_machine::state::View;
 
 pub use cluster::{prefixes, sessions};
 pub use error::{MigrationError, Result};
 pub use keys::{KvSink, KvSource, MetaKv};
+pub use records::RecordSink;
 pub use report::{ImportRequirements, MigrationReport, ReportLines};
-
-/// Receives the records of an import, in the order in which they must be applied.
-pub trait RecordSink {
-    fn add(&mut self, record: Subject) -> Result<()>;
-}
 
 /// Converts the keys under Milvus' `root_path` into import records. They must not be used if the report has refusals.
 pub fn import(keys: &dyn KvSource, root_path: &str, records: &mut dyn RecordSink) -> Result<MigrationReport> {

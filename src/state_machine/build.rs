@@ -22,12 +22,16 @@ const EXTERN_PACKAGES: [(&str, &str); 6] = [
     (".v3lockpb", "::roost_proto::v3lockpb"),
 ];
 /// Packages and messages that derive `Serialize`, so that roostctl can print them directly.
-const SERIALIZED_PATHS: [&str; 15] = [
+const SERIALIZED_PATHS: [&str; 24] = [
     ".roost.access.v1.CollectionUse",
     ".roost.admin.v1.Address",
+    ".roost.admin.v1.Alarm",
+    ".roost.admin.v1.InitResponse",
+    ".roost.admin.v1.LeaderShowResponse",
     ".roost.admin.v1.LeaderTransferResponse",
     ".roost.admin.v1.LogEntry",
     ".roost.admin.v1.SnapshotStatusResponse",
+    ".roost.admin.v1.SnapshotTriggerResponse",
     ".roost.backup.v1.Verification",
     ".roost.calls.v1.Phase",
     ".roost.calls.v1.SlowCall",
@@ -38,6 +42,27 @@ const SERIALIZED_PATHS: [&str; 15] = [
     ".roost.session.v1.ListFeaturesResponse",
     ".roost.session.v1.Resources",
     ".roost.settings.v1",
+    ".roost.streaming.v1.Broadcast",
+    ".roost.streaming.v1.BroadcastChannel",
+    ".roost.streaming.v1.Move",
+    ".roost.streaming.v1.PlannedNode",
+    ".roost.streaming.v1.Term",
+];
+const NULL_IF_UNSET: &str = "#[serde(serialize_with = \"crate::pb::null_if_unset\")]";
+/// Fields of those messages that roostctl does not print as they are.
+const FIELD_ATTRIBUTES: [(&str, &str); 12] = [
+    (".roost.admin.v1.Alarm.command", "#[serde(skip)]"),
+    (".roost.streaming.v1.Broadcast.ack_sync_up", "#[serde(skip)]"),
+    (".roost.streaming.v1.Broadcast.finished_ms", NULL_IF_UNSET),
+    (".roost.streaming.v1.Broadcast.waits_for", NULL_IF_UNSET),
+    (".roost.streaming.v1.BroadcastChannel.message_id", NULL_IF_UNSET),
+    (".roost.streaming.v1.Move.from", NULL_IF_UNSET),
+    (".roost.streaming.v1.Move.veto", NULL_IF_UNSET),
+    (".roost.streaming.v1.PlannedNode.server_id", "#[serde(rename = \"node\")]"),
+    (".roost.streaming.v1.PlannedNode.suspicion", NULL_IF_UNSET),
+    (".roost.streaming.v1.Term.assigned_ms", NULL_IF_UNSET),
+    (".roost.streaming.v1.Term.server_id", "#[serde(rename = \"node\")]"),
+    (".roost.streaming.v1.Term.server_id", NULL_IF_UNSET),
 ];
 /// Messages of `roost.data.v1` that derive `Serialize`, each with the fields that print as null when 0 or empty.
 const SERIALIZED_DATA_MESSAGES: [(&str, &[&str]); 25] = [
@@ -97,11 +122,13 @@ fn main() -> Result<(), Box<dyn Error>> {
     for path in SERIALIZED_PATHS {
         config.message_attribute(path, "#[derive(serde::Serialize)]");
     }
+    for (field, attribute) in FIELD_ATTRIBUTES {
+        config.field_attribute(field, attribute);
+    }
     for (message, nullable_fields) in SERIALIZED_DATA_MESSAGES {
         config.message_attribute(format!(".roost.data.v1.{message}"), "#[derive(serde::Serialize)]");
         for field in nullable_fields {
-            let attribute = "#[serde(serialize_with = \"crate::pb::null_if_unset\")]";
-            config.field_attribute(format!(".roost.data.v1.{message}.{field}"), attribute);
+            config.field_attribute(format!(".roost.data.v1.{message}.{field}"), NULL_IF_UNSET);
         }
     }
     // The backup manifest is also read by other Roost versions, so missing fields get their defaults.

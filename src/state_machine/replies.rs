@@ -7,11 +7,17 @@ use crate::state::to_pairs;
 /// A response type that can carry an error status.
 pub trait StatusResponse: Default {
     fn from_status(status: Status) -> Self;
+
+    fn milvus_status(&self) -> Option<&Status>;
 }
 
 impl StatusResponse for Status {
     fn from_status(status: Status) -> Self {
         status
+    }
+
+    fn milvus_status(&self) -> Option<&Status> {
+        Some(self)
     }
 }
 
@@ -22,6 +28,10 @@ macro_rules! replies {
             #[allow(clippy::needless_update, reason = "some replies have no other field")]
             fn from_status(status: Status) -> Self {
                 Self { status: Some(status), ..Self::default() }
+            }
+
+            fn milvus_status(&self) -> Option<&Status> {
+                self.status.as_ref()
             }
         }
     )* };

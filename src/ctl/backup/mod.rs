@@ -18,7 +18,6 @@ use tokio::time::{Instant, sleep};
 use tonic::{Request, Response, Status};
 
 use self::report::{BackupList, BackupView, RestoreReport};
-use super::Context;
 use super::confirm::confirm;
 use super::exit::{CtlError, one_line};
 use super::limits;
@@ -26,6 +25,7 @@ use super::node_config::ConfigFiles;
 use super::output::{DoneReport, warn};
 use super::session::AuthChannel;
 use super::snapshot::restore::{NodeArgs, create_scratch_dir};
+use super::context::Context;
 
 const NOW_JSON: &str = "\
 Flushes all collections, and waits until the backup is verified.

@@ -12,11 +12,12 @@ use serde::Serialize;
 use tokio::time::sleep;
 
 use self::plan::PlanView;
-use super::Context;
 use super::exit::CtlError;
 use super::limits;
 use super::output::{DoneReport, Report, format_pairs, or_dash, table};
 use super::session::{AuthChannel, CtlSession};
+use super::data::{non_empty, non_zero};
+use super::context::Context;
 
 const LIST_JSON: &str = "JSON: {\"channels\": [{\"name\", \"state\", \"term\", \"node\", \"address\", \
     \"access_mode\", \"vchannels\", \"pinned\", \"last_assigned_ms\", \"changed_ms\", \"removing\", \"waits_for\"}], \
@@ -83,7 +84,7 @@ pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
         }
         Command::History { channel } => {
             let response = describe(&ctx.dialer.any_node().await?, &channel).await?;
-            ctx.output.print(&TermHistory { terms: response.terms.into_iter().map(TermView::from).collect() })
+            ctx.output.print(&TermHistory { terms: response.terms })
         }
         Command::Plan { explain, force } => {
             let session = ctx.dialer.with_leader().await?;
@@ -149,11 +150,6 @@ fn is_assigned_to(channel: &Channel, node: i64) -> bool {
     channel.state == "assigned" && channel.server_id == node
 }
 
-/// Converts a protobuf server id, in which 0 means none.
-pub fn non_zero_id(number: i64) -> Option<i64> {
-    (number != 0).then_some(number)
-}
-
 #[derive(Debug, Serialize)]
 struct Channels {
     channels: Vec<ChannelView>,
@@ -200,7 +196,7 @@ struct ChannelView {
     last_assigned_ms: u64,
     changed_ms: u64,
     // Earlier assignments whose nodes have not released the channel yet.
-    removing: Vec<TermView>,
+    removing: Vec<Term>,
     waits_for: Option<String>,
 }
 
@@ -210,15 +206,15 @@ impl From<Channel> for ChannelView {
             name: channel.name,
             state: channel.state,
             term: channel.term,
-            node: non_zero_id(channel.server_id),
+            node: non_zero(channel.server_id),
             address: channel.address,
             access_mode: channel.access_mode,
             vchannels: channel.vchannels,
-            pinned: non_zero_id(channel.pinned),
+            pinned: non_zero(channel.pinned),
             last_assigned_ms: channel.last_assigned_ms,
             changed_ms: channel.changed_ms,
-            removing: channel.removing.into_iter().map(TermView::from).collect(),
-            waits_for: Some(channel.waits_for).filter(|text| !text.is_empty()),
+            removing: channel.removing,
+            waits_for: non_empty(channel.waits_for),
         }
     }
 }
@@ -226,7 +222,7 @@ impl From<Channel> for ChannelView {
 impl Report for ChannelView {
     fn table(&self) -> String {
         let removing: Vec<String> =
-            self.removing.iter().map(|entry| format!("{} (term {})", or_dash(entry.node), entry.term)).collect();
+            self.removing.iter().map(|entry| format!("{} (term {})", or_dash(non_zero(entry.server_id)), entry.term)).collect();
         format_pairs(&[
             ("name", self.name.clone()),
             ("state", self.state.clone()),
@@ -246,37 +242,15 @@ impl Report for ChannelView {
 
 #[derive(Debug, Serialize)]
 struct TermHistory {
-    terms: Vec<TermView>,
-}
-
-#[derive(Debug, Serialize)]
-struct TermView {
-    term: i64,
-    node: Option<i64>,
-    address: String,
-    // When the balancer assigned the channel. `assigned_ms` is when the node opened it.
-    ordered_ms: u64,
-    assigned_ms: Option<u64>,
-}
-
-impl From<Term> for TermView {
-    fn from(term: Term) -> Self {
-        TermView {
-            term: term.term,
-            node: non_zero_id(term.server_id),
-            address: term.address,
-            ordered_ms: term.ordered_ms,
-            assigned_ms: (term.assigned_ms != 0).then_some(term.assigned_ms),
-        }
-    }
+    terms: Vec<Term>,
 }
 
 impl Report for TermHistory {
     fn table(&self) -> String {
         let rows = self.terms.iter().map(|entry| {
-            let took = entry.assigned_ms.map(|at| format!("{} ms", at.saturating_sub(entry.ordered_ms)));
+            let took = non_zero(entry.assigned_ms).map(|at| format!("{} ms", at.saturating_sub(entry.ordered_ms)));
             let term = entry.term.to_string();
-            let node = or_dash(entry.node);
+            let node = or_dash(non_zero(entry.server_id));
             vec![term, node, entry.address.clone(), entry.ordered_ms.to_string(), or_dash(took)]
         });
         table(&["TERM", "NODE", "ADDRESS", "ORDERED MS", "TAKEN WITHIN"], rows)

@@ -3,84 +3,36 @@
 use roost_state_machine::pb::roost_streaming::{Move, PlanResponse, PlannedNode};
 use serde::Serialize;
 
-use super::non_zero_id;
 use crate::exit::one_line;
 use crate::output::{Report, format_pairs, or_dash, table};
+use crate::data::{non_empty, non_zero};
 
 #[derive(Debug, Serialize)]
 pub struct PlanView {
     policy: String,
-    moves: Vec<MoveView>,
+    moves: Vec<Move>,
     cost_before: f64,
     cost_after: f64,
     unplaced: Vec<String>,
     /// Why rebalancing is currently skipped.
     no_rebalance: Option<String>,
     notes: Vec<String>,
-    nodes: Vec<NodeView>,
+    nodes: Vec<PlannedNode>,
     #[serde(skip)]
     explain: bool,
 }
 
-#[derive(Debug, Serialize)]
-struct MoveView {
-    channel: String,
-    from: Option<i64>,
-    to: i64,
-    reason: String,
-    /// Why the move was rejected.
-    veto: Option<String>,
-}
-
-#[derive(Debug, Serialize)]
-struct NodeView {
-    node: i64,
-    weight: f64,
-    load: Option<f64>,
-    frozen: bool,
-    draining: bool,
-    /// Why the balancer avoids the node, although no operator asked for that.
-    suspicion: Option<String>,
-    channels_before: u32,
-    channels_after: u32,
-    vchannels_before: u32,
-    vchannels_after: u32,
-}
-
-fn non_empty(text: String) -> Option<String> {
-    (!text.is_empty()).then_some(text)
-}
-
 impl PlanView {
     pub fn new(plan: PlanResponse, explain: bool) -> Self {
-        let move_view = |proto: Move| MoveView {
-            channel: proto.channel,
-            from: non_zero_id(proto.from),
-            to: proto.to,
-            reason: proto.reason,
-            veto: non_empty(proto.veto),
-        };
-        let node_view = |proto: PlannedNode| NodeView {
-            node: proto.server_id,
-            weight: proto.weight,
-            load: proto.load,
-            frozen: proto.frozen,
-            draining: proto.draining,
-            suspicion: non_empty(proto.suspicion),
-            channels_before: proto.channels_before,
-            channels_after: proto.channels_after,
-            vchannels_before: proto.vchannels_before,
-            vchannels_after: proto.vchannels_after,
-        };
         PlanView {
             policy: plan.policy,
-            moves: plan.moves.into_iter().map(move_view).collect(),
+            moves: plan.moves,
             cost_before: plan.cost_before,
             cost_after: plan.cost_after,
             unplaced: plan.unplaced,
             no_rebalance: non_empty(plan.no_rebalance),
             notes: plan.notes,
-            nodes: plan.nodes.into_iter().map(node_view).collect(),
+            nodes: plan.nodes,
             explain,
         }
     }
@@ -90,9 +42,9 @@ impl PlanView {
             return "no channels to move".to_owned();
         }
         let rows = self.moves.iter().map(|step| {
-            let mut row = vec![step.channel.clone(), or_dash(step.from), step.to.to_string()];
+            let mut row = vec![step.channel.clone(), or_dash(non_zero(step.from)), step.to.to_string()];
             if self.explain {
-                let veto = step.veto.as_ref().map(|veto| format!(" (refused: {veto})")).unwrap_or_default();
+                let veto = non_empty(step.veto.clone()).map(|veto| format!(" (refused: {veto})")).unwrap_or_default();
                 row.push(one_line(&format!("{}{veto}", step.reason)));
             }
             row
@@ -106,14 +58,14 @@ impl PlanView {
 
     fn nodes_table(&self) -> String {
         let rows = self.nodes.iter().map(|node| {
-            let state = match (node.draining, node.frozen, &node.suspicion) {
-                (true, ..) => "draining".to_owned(),
-                (false, _, Some(reason)) => format!("avoided: {}", one_line(reason)),
-                (false, true, None) => "frozen".to_owned(),
-                (false, false, None) => "-".to_owned(),
+            let state = match non_empty(node.suspicion.clone()) {
+                _ if node.draining => "draining".to_owned(),
+                Some(reason) => format!("avoided: {}", one_line(&reason)),
+                None if node.frozen => "frozen".to_owned(),
+                None => "-".to_owned(),
             };
             vec![
-                node.node.to_string(),
+                node.server_id.to_string(),
                 format!("{:.2}", node.weight),
                 or_dash(node.load.map(|load| format!("{load:.2}"))),
                 format!("{} -> {}", node.channels_before, node.channels_after),

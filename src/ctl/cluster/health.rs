@@ -1,12 +1,12 @@
 //! `roostctl cluster health`: reports the health of the Raft members and sets the exit code accordingly.
 
-use roost_state_machine::pb::admin::{HealthRequest, HealthResponse, Verdict};
+use roost_state_machine::pb::admin::{HealthRequest, HealthResponse, Verdict, Alarm};
 use serde::Serialize;
 
-use crate::Context;
 use crate::exit::{CtlError, one_line};
 use crate::output::{Report, format_pairs, or_dash};
-use crate::view::{AlarmView, alarm_table, to_views};
+use crate::view::alarm_table;
+use crate::context::Context;
 
 pub const HELP: &str = "\
 JSON: {\"verdict\": healthy|degraded|unhealthy, \"reasons\": [text], \"alarms\": [...], \"leader\": id or null,
@@ -26,7 +26,7 @@ pub async fn run(ctx: &Context, allow_degraded: bool) -> Result<(), CtlError> {
 struct Health {
     verdict: &'static str,
     reasons: Vec<String>,
-    alarms: Vec<AlarmView>,
+    alarms: Vec<Alarm>,
     leader: Option<u64>,
     term: u64,
     voters: u32,
@@ -43,7 +43,7 @@ impl From<HealthResponse> for Health {
                 Verdict::Unhealthy | Verdict::Unspecified => "unhealthy",
             },
             reasons: health.reasons,
-            alarms: to_views(health.alarms),
+            alarms: health.alarms,
             leader: health.leader,
             term: health.term,
             voters: health.voters,
@@ -82,8 +82,6 @@ impl Health {
 
 #[cfg(test)]
 mod tests {
-    use roost_state_machine::pb::admin::Alarm;
-
     use super::*;
 
     #[test]

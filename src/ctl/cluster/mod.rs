@@ -7,18 +7,17 @@ mod rollout;
 
 use clap::Subcommand;
 use roost_cluster::status::{find_leader, member_statuses};
-use roost_state_machine::pb::admin::{
-    ClusterStatusRequest, ClusterStatusResponse, InitRequest, InitResponse, MemberReport, NodeStatus,
-};
+use roost_state_machine::pb::admin::{ClusterStatusRequest, ClusterStatusResponse, InitRequest, InitResponse, MemberReport, NodeStatus, Alarm};
 use serde::Serialize;
 
 use self::recover::RecoverArgs;
-use super::Context;
 use super::confirm::confirm;
 use super::exit::{CtlError, one_line};
 use super::member::MemberArg;
 use super::output::{Report, format_pairs, or_dash, table};
-use super::view::{AlarmView, MemberView, hex, state_name, to_views};
+use super::view::{MemberView, hex, state_name, to_views};
+use super::data::non_empty;
+use super::context::Context;
 
 pub const STATUS_JSON: &str = "\
 JSON: {\"cluster_id\", \"asked_node\", \"leader\": id or null, \"term\", \"nodes\": [{
@@ -86,8 +85,7 @@ async fn init(ctx: &Context, members: &[MemberArg]) -> Result<(), CtlError> {
     let ids = members.iter().map(|member| member.id.to_string()).collect::<Vec<_>>().join(", ");
     confirm(ctx.yes, &format!("Initialize {} as a new cluster of nodes {ids}?", session.node))?;
     let request = InitRequest { members: members.iter().map(MemberArg::to_voter).collect() };
-    let report = InitReport::from(session.call_admin(request, async |mut client, req| client.init(req).await).await?);
-    ctx.output.print(&report)
+    ctx.output.print(&session.call_admin(request, async |mut client, req| client.init(req).await).await?)
 }
 
 #[derive(Debug, Serialize)]
@@ -129,7 +127,7 @@ struct StatusView {
     uptime_ms: u64,
     version: String,
     incarnation: String,
-    alarms: Vec<AlarmView>,
+    alarms: Vec<Alarm>,
 }
 
 impl From<ClusterStatusResponse> for ClusterView {
@@ -164,7 +162,7 @@ impl From<NodeStatus> for StatusView {
     fn from(status: NodeStatus) -> Self {
         StatusView {
             state: state_name(status.state()),
-            removed: Some(status.removed).filter(|text| !text.is_empty()),
+            removed: non_empty(status.removed),
             term: status.term,
             leader: status.leader,
             first_log_index: status.first_log_index,
@@ -180,7 +178,7 @@ impl From<NodeStatus> for StatusView {
             uptime_ms: status.uptime_ms,
             version: status.version,
             incarnation: status.incarnation,
-            alarms: to_views(status.alarms),
+            alarms: status.alarms,
         }
     }
 }
@@ -245,18 +243,7 @@ impl NodeView {
     }
 }
 
-#[derive(Debug, Serialize)]
-struct InitReport {
-    cluster_id: String,
-}
-
-impl From<InitResponse> for InitReport {
-    fn from(response: InitResponse) -> Self {
-        InitReport { cluster_id: response.cluster_id }
-    }
-}
-
-impl Report for InitReport {
+impl Report for InitResponse {
     fn table(&self) -> String {
         format!("cluster {} is initialized", self.cluster_id)
     }

@@ -8,9 +8,9 @@ use roost_state_machine::pb::admin::{
 };
 use serde::Serialize;
 
-use crate::Context;
 use crate::exit::CtlError;
 use crate::output::Report;
+use crate::context::Context;
 
 pub const HELP: &str = "\
 JSON: {\"node\", \"ok\": bool, \"reason\"}
@@ -99,7 +99,9 @@ mod tests {
             ..Default::default()
         };
         let mut reports: Vec<_> = (1..=members).map(report).collect();
-        faults.iter().for_each(|(id, fault)| fault(&mut reports[id - 1]));
+        for (id, fault) in faults.iter() {
+            fault(&mut reports[id - 1]);
+        }
         decide(&ClusterStatusResponse { asked_node: 1, reports }).ok
     }
 

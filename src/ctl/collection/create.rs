@@ -11,7 +11,8 @@ use roost_state_machine::state::DEFAULT_DATABASE;
 use super::RevisionArg;
 use crate::exit::CtlError;
 use crate::schema_file::{self, CollectionSpec};
-use crate::{Context, data, property};
+use crate::{data, property};
+use crate::context::Context;
 
 #[derive(Debug, clap::Args)]
 pub struct CreateCollectionArgs {

@@ -17,7 +17,8 @@ use super::confirm::confirm;
 use super::exit::CtlError;
 use super::output::{DoneReport, Report, drop_outcome, table};
 use super::tso::format_ts;
-use super::{Context, property, schema_file, undrop};
+use super::{property, schema_file, undrop};
+use super::context::Context;
 
 const LIST_JSON: &str = "JSON: {\"collections\": [{\"name\", \"id\", \"shards\", \"created_timestamp\"}]}";
 const DESCRIBE_JSON: &str = "\

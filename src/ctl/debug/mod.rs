@@ -20,7 +20,8 @@ use serde::Serialize;
 use super::exit::{CtlError, one_line};
 use super::login::CtlLogin;
 use super::output::{Printer, Report};
-use super::{Cli, Context};
+use super::Cli;
+use super::context::Context;
 
 const JSON_HELP: &str = "JSON: {\"file\", \"bytes\", \"parts\": [name], \"missing\": [{\"part\", \"reason\"}]}";
 /// The top-level directory of the archive.

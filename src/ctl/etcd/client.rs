@@ -79,6 +79,7 @@ impl EtcdClient {
         hint: &'static str,
         endpoints: Vec<Endpoint>,
         credentials: Option<EtcdCredentials>,
+        tls: Connector,
         timeout: Duration,
     ) -> Self {
         EtcdClient {
@@ -86,15 +87,11 @@ impl EtcdClient {
             hint,
             endpoints,
             credentials,
-            tls: Connector::default(),
+            tls,
             timeout,
             failovers: 0,
             session: None,
         }
-    }
-
-    pub fn with_tls(self, tls: Connector) -> Self {
-        EtcdClient { tls, ..self }
     }
 
     /// Returns the kind and the addresses, for messages.
@@ -254,7 +251,7 @@ mod tests {
 
     fn client(endpoints: &[&str]) -> EtcdClient {
         let endpoints = endpoints.iter().map(|endpoint| endpoint.parse().unwrap()).collect();
-        EtcdClient::new("etcd", "--user and --password", endpoints, None, Duration::from_millis(300))
+        EtcdClient::new("etcd", "--user and --password", endpoints, None, Connector::default(), Duration::from_millis(300))
     }
 
     #[tokio::test]

@@ -39,14 +39,11 @@ pub(super) async fn ensure_no_metadata_omitted(
 async fn find_root_paths(client: &mut EtcdClient, prefix: &str) -> Result<BTreeSet<String>, CtlError> {
     let mut roots = BTreeSet::new();
     let mut pages = PageReader::new(prefix.as_bytes(), None, 0).without_values();
-    loop {
-        let rows = pages.next(client).await?;
-        if rows.is_empty() {
-            return Ok(roots);
-        }
+    while let Some(rows) = pages.next(client).await? {
         let keys = rows.iter().filter_map(|row| str::from_utf8(&row.key).ok());
         roots.extend(keys.filter_map(|key| Some(key.split_once(STREAMING_NODE_META)?.0.to_owned())));
     }
+    Ok(roots)
 }
 
 async fn has_keys(client: &mut EtcdClient, prefix: &str) -> Result<bool, CtlError> {

@@ -131,14 +131,11 @@ impl EtcdCopier {
     async fn dry_run(mut self, mut progress: CopyProgress, total: u64) -> Result<CopyReport, CtlError> {
         let mut pages = self.pages(&progress);
         let mut meter = ProgressPrinter::new(total);
-        loop {
-            let kvs = pages.next(&mut self.from).await.map_err(|err| self.source_error(err, &progress))?;
-            if kvs.is_empty() {
-                return Ok(self.report(&progress, false, None));
-            }
+        while let Some(kvs) = pages.next(&mut self.from).await.map_err(|err| self.source_error(err, &progress))? {
             count_kvs(&mut progress, &kvs);
             meter.tick(&progress);
         }
+        Ok(self.report(&progress, false, None))
     }
 
     fn pages(&self, progress: &CopyProgress) -> PageReader {
@@ -148,8 +145,7 @@ impl EtcdCopier {
     async fn copy(&mut self, progress: &mut CopyProgress, total: u64) -> Result<(), CtlError> {
         let mut pages = self.pages(progress);
         let mut meter = ProgressPrinter::new(total);
-        loop {
-            let kvs = pages.next(&mut self.from).await.map_err(|err| self.source_error(err, progress))?;
+        while let Some(kvs) = pages.next(&mut self.from).await.map_err(|err| self.source_error(err, progress))? {
             let Some(last) = kvs.last().map(|kv| kv.key.clone()) else { break };
             count_kvs(progress, &kvs);
             for batch in batches(kvs) {

@@ -18,7 +18,8 @@ use super::exit::CtlError;
 use super::login::parse_secret;
 use super::output::{Report, format_pairs, warn};
 use super::tls::EtcdTlsArgs;
-use super::{Context, migration};
+use super::migration;
+use super::context::Context;
 use client::{EtcdClient, EtcdCredentials};
 use copy::EtcdCopier;
 
@@ -136,8 +137,7 @@ impl EtcdArgs {
         }
         let credentials = self.user.zip(self.password).map(|(name, password)| EtcdCredentials { name, password });
         let tls = self.tls.connector(&self.endpoints)?;
-        Ok(EtcdClient::new("etcd", "--user and --password", self.endpoints, credentials, ctx.dialer.timeout)
-            .with_tls(tls))
+        Ok(EtcdClient::new("etcd", "--user and --password", self.endpoints, credentials, tls, ctx.dialer.timeout))
     }
 }
 
@@ -146,9 +146,7 @@ fn roost_client(ctx: &Context, endpoints: Vec<Endpoint>) -> Result<EtcdClient, C
     let secret = ctx.login.secret.clone();
     let credentials = secret.map(|password| EtcdCredentials { name: "root".to_owned(), password });
     let tls = ctx.dialer.tls.connector(&endpoints)?;
-    let client =
-        EtcdClient::new("Roost", "ROOST_CLUSTER_SECRET or --secret", endpoints, credentials, ctx.dialer.timeout);
-    Ok(client.with_tls(tls))
+    Ok(EtcdClient::new("Roost", "ROOST_CLUSTER_SECRET or --secret", endpoints, credentials, tls, ctx.dialer.timeout))
 }
 
 pub async fn import(ctx: &Context, command: ImportSubcommand) -> Result<(), CtlError> {

@@ -2,6 +2,7 @@
 
 use roost_state_machine::pb::etcd::api::{RangeRequest, RangeResponse};
 use roost_state_machine::pb::etcd::kv::KeyValue;
+use roost_raft::kv::prefix_end;
 
 use super::client::{EtcdCallError, EtcdClient};
 
@@ -16,9 +17,7 @@ const RANGE_PAGES_MAX: i64 = 4;
 /// Returns the range of all keys with the prefix: its first key and its end, as etcd expects them.
 pub fn prefix_range(prefix: &[u8]) -> (Vec<u8>, Vec<u8>) {
     let key = if prefix.is_empty() { vec![0] } else { prefix.to_vec() };
-    let last_below_ff = prefix.iter().rposition(|byte| *byte < 0xff);
-    let end = last_below_ff.map(|last| prefix[..last].iter().copied().chain([prefix[last] + 1]).collect());
-    (key, end.unwrap_or_else(|| vec![0]))
+    (key, prefix_end(prefix).unwrap_or_else(|| vec![0]))
 }
 
 /// Returns the smallest key after `key`.
@@ -63,8 +62,8 @@ impl PageReader {
         PageReader { keys_only: true, ..self }
     }
 
-    /// Returns the next page in key order, or an empty page at the end.
-    pub async fn next(&mut self, client: &mut EtcdClient) -> Result<Vec<KeyValue>, EtcdCallError> {
+    /// Returns the next page in key order, or `None` at the end.
+    pub async fn next(&mut self, client: &mut EtcdClient) -> Result<Option<Vec<KeyValue>>, EtcdCallError> {
         while !self.done {
             let response = match client.range(self.request()).await {
                 Err(EtcdCallError::TooLarge) if self.limit > 1 => {
@@ -75,10 +74,10 @@ impl PageReader {
             };
             self.advance(&response);
             if !response.kvs.is_empty() {
-                return Ok(response.kvs);
+                return Ok(Some(response.kvs));
             }
         }
-        Ok(Vec::new())
+        Ok(None)
     }
 
     fn request(&self) -> RangeRequest {
@@ -111,8 +110,7 @@ impl PageReader {
 
 /// Returns how many keys make a page of the intended size, if they are as large as those of the last page.
 fn next_limit(limit: i64, bytes: u64) -> i64 {
-    let target_bytes = PAGE_BYTES;
-    let scaled_limit = u128::from(target_bytes) * limit.unsigned_abs() as u128 / u128::from(bytes.max(1));
+    let scaled_limit = u128::from(PAGE_BYTES) * limit.unsigned_abs() as u128 / u128::from(bytes.max(1));
     // At most twice as many, because the next keys may be larger.
     i64::try_from(scaled_limit).unwrap_or(i64::MAX).clamp(1, limit.saturating_mul(2)).min(PAGE_KEYS_MAX)
 }
@@ -144,13 +142,10 @@ impl RangeDigest {
     pub async fn compute(client: &mut EtcdClient, prefix: &[u8], revision: i64) -> Result<Self, EtcdCallError> {
         let mut digest = RangeDigest::default();
         let mut pages = PageReader::new(prefix, None, revision);
-        loop {
-            let rows = pages.next(client).await?;
-            if rows.is_empty() {
-                return Ok(digest);
-            }
+        while let Some(rows) = pages.next(client).await? {
             digest.add(&rows);
         }
+        Ok(digest)
     }
 }
 

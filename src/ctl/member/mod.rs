@@ -13,12 +13,12 @@ use roost_state_machine::pb::admin::{
 use serde::Serialize;
 
 use self::replace::replace;
-use super::Context;
 use super::confirm::confirm;
 use super::connect::Endpoint;
 use super::exit::CtlError;
 use super::output::{Report, format_pairs, note, or_dash};
 use super::view::{MemberView, member_table, to_views};
+use super::context::Context;
 
 const LIST_JSON: &str = "\
 JSON: {\"term\", \"leader\": id or null, \"members\": [{\"id\", \"name\", \"role\": voter|learner,

@@ -75,7 +75,7 @@ impl<'a> DiffScanner<'a> {
         while self.page.is_empty()
             && let Some(reader) = self.readers.front_mut()
         {
-            self.page = reader.next(&mut self.client).await?.into();
+            self.page = reader.next(&mut self.client).await?.unwrap_or_default().into();
             if self.page.is_empty() {
                 self.readers.pop_front();
             }

@@ -5,13 +5,13 @@ use std::path::PathBuf;
 use roost_config::{read_password, unquote};
 use roost_state_machine::pb::etcd::api::{RangeRequest, ResponseHeader};
 
-use crate::Context;
 use crate::connect::Endpoint;
 use crate::etcd::client::{EtcdClient, EtcdCredentials};
 use crate::exit::CtlError;
 use crate::output::warn;
 use crate::tls::EtcdTlsArgs;
-use crate::user::warn_about_password;
+use crate::context::Context;
+use crate::login::warn_about_password;
 
 const PASSWORD_VARIABLE: &str = "ROOSTCTL_ETCD_PASSWORD";
 const LOGIN_HINT: &str = "--etcd-user, and --etcd-password-file or ROOSTCTL_ETCD_PASSWORD";
@@ -35,7 +35,7 @@ impl EtcdLoginArgs {
     /// Reads the TLS and password files. The client connects lazily, on its first call.
     pub fn client(&self, ctx: &Context, endpoints: Vec<Endpoint>) -> Result<EtcdClient, CtlError> {
         let tls = self.tls.connector(&endpoints)?;
-        Ok(EtcdClient::new("etcd", LOGIN_HINT, endpoints, self.credentials()?, ctx.dialer.timeout).with_tls(tls))
+        Ok(EtcdClient::new("etcd", LOGIN_HINT, endpoints, self.credentials()?, tls, ctx.dialer.timeout))
     }
 
     fn credentials(&self) -> Result<Option<EtcdCredentials>, CtlError> {

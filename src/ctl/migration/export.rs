@@ -18,7 +18,8 @@ use crate::confirm::confirm;
 use crate::connect::Endpoint;
 use crate::exit::{CtlError, one_line};
 use crate::output::{DoneReport, note, warn};
-use crate::{Context, config, snapshot};
+use crate::{config, snapshot};
+use crate::context::Context;
 
 pub const ABOUT: &str = "\
 Write the cluster's metadata into an etcd, so that the coordinators of Milvus can go on with it.

@@ -5,12 +5,12 @@ use roost_state_machine::pb::migration::Phase;
 
 use super::api::{MigrationApi, MigrationRpc};
 use super::counter::ServerIdCounter;
-use crate::Context;
 use crate::confirm::confirm;
 use crate::etcd::client::EtcdClient;
 use crate::exit::CtlError;
 use crate::output::{DoneReport, note, warn};
 use crate::view::hex;
+use crate::context::Context;
 
 /// Milvus' processes log the value that they cannot parse, so it says what to do.
 const PREFIX: &str = "moved to Roost, see `roostctl import milvus --abandon`: ";

@@ -22,7 +22,8 @@ use crate::connect::Endpoint;
 use crate::exit::{CtlError, one_line};
 use crate::output::{DoneReport, note, warn};
 use crate::view::hex;
-use crate::{Context, config};
+use crate::config;
+use crate::context::Context;
 
 /// Batches are pipelined, so that the next batch has arrived by the time the leader has applied the previous one.
 const BATCHES_IN_FLIGHT: usize = 4;

@@ -147,11 +147,7 @@ async fn read(
     let mut unleased = 0;
     for prefix in prefixes(root_path) {
         let mut pages = PageReader::new(prefix.as_bytes(), None, revision);
-        loop {
-            let rows = pages.next(client).await?;
-            if rows.is_empty() {
-                break;
-            }
+        while let Some(rows) = pages.next(client).await? {
             rows.iter().try_for_each(|row| keys.put(&row.key, &row.value)).map_err(to_error)?;
             meter.add(rows.len());
             unleased += count_unleased(&rows, &root_prefix);
@@ -174,16 +170,13 @@ async fn first_change(client: &mut EtcdClient, root_path: &str, base: Baseline) 
     let root_prefix = format!("{root_path}/");
     let mut pages = PageReader::new(root_prefix.as_bytes(), None, 0).without_values();
     let mut count = 0;
-    loop {
-        let rows = pages.next(client).await?;
+    while let Some(rows) = pages.next(client).await? {
         if let Some(row) = rows.iter().find(|row| row.mod_revision > base.revision) {
             return Ok(Some(format!("{} was written", row.key.escape_ascii())));
         }
-        if rows.is_empty() {
-            return Ok((count != base.unleased).then(|| format!("it has {count} keys instead of {}", base.unleased)));
-        }
         count += count_unleased(&rows, &root_prefix);
     }
+    Ok((count != base.unleased).then(|| format!("it has {count} keys instead of {}", base.unleased)))
 }
 
 fn has_cluster(keys: &SortedKeys, root_path: &str) -> bool {

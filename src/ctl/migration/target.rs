@@ -67,7 +67,7 @@ impl<'a> ExportTarget<'a> {
         }
         for prefix in prefixes(self.root_path) {
             let rows = PageReader::new(prefix.as_bytes(), None, 0).without_values().next(&mut self.client).await?;
-            if let Some(row) = rows.into_iter().next() {
+            if let Some(row) = rows.into_iter().flatten().next() {
                 return Ok(EtcdContent::Keys(row.key));
             }
         }

@@ -17,12 +17,12 @@ use roost_state_machine::pb::store::WorkerRole;
 use roost_state_machine::state::cluster::worker::role_name;
 use serde::Serialize;
 
-use super::Context;
-use super::data::format_time;
+use super::data::{format_time, non_empty};
 use super::exit::{CtlError, one_line};
 use super::output::{DoneReport, Report, format_pairs, or_dash, table, warn};
-use super::query::call_serving;
+use super::query::{call_serving, join_list};
 use super::session::AuthChannel;
+use super::context::Context;
 
 const LIST_JSON: &str = "\
 JSON: {\"revision\", \"stale\": no leader answered, \
@@ -215,7 +215,7 @@ impl From<Worker> for Node {
             lease: worker.lease_id,
             draining: worker.draining,
             frozen: worker.frozen,
-            unsupported: Some(worker.unsupported).filter(|reason| !reason.is_empty()),
+            unsupported: non_empty(worker.unsupported),
             registered_ms: worker.registered_ms,
             revision: worker.revision,
             load: worker.load.and_then(|report: LoadReport| report.load),
@@ -228,12 +228,13 @@ impl From<Worker> for Node {
 impl Node {
     fn state(&self) -> &'static str {
         if self.unsupported.is_some() {
-            return "unsupported version";
-        }
-        match (self.draining, self.frozen) {
-            (true, _) => "draining",
-            (false, true) => "frozen",
-            (false, false) => "serving",
+            "unsupported version"
+        } else if self.draining {
+            "draining"
+        } else if self.frozen {
+            "frozen"
+        } else {
+            "serving"
         }
     }
 
@@ -242,8 +243,7 @@ impl Node {
     }
 
     fn format_labels(&self) -> String {
-        let labels: Vec<String> = self.labels.iter().map(|(name, value)| format!("{name}={value}")).collect();
-        or_dash(Some(one_line(&labels.join(","))).filter(|labels| !labels.is_empty()))
+        join_list(self.labels.iter().map(|(name, value)| format!("{name}={value}")))
     }
 }
 

@@ -176,8 +176,9 @@ impl Reader<'_> {
             "dynamic_field" => spec.schema.enable_dynamic_field |= entry.boolean()?,
             "auto_id" => {
                 let is_on = entry.boolean()?;
-                let keys = spec.schema.fields.iter_mut().filter(|field| field.is_primary_key);
-                keys.for_each(|field| field.auto_id |= is_on);
+                for field in spec.schema.fields.iter_mut().filter(|field| field.is_primary_key) {
+                    field.auto_id |= is_on;
+                }
             }
             "struct_fields" => {
                 for item in entry.items("field")? {

@@ -54,7 +54,9 @@ pub fn read(path: &Path, name: &str) -> Result<CollectionSpec, CtlError> {
     let with_path = |message: &str| format!("{}: {}", path.display(), message.replace(char::is_control, " "));
     let text = roost_config::read_text(path).map_err(|error| CtlError::Usage(with_path(&error.to_string())))?;
     let (spec, warnings) = parse(&text, name).map_err(|reason| CtlError::Usage(with_path(&reason)))?;
-    warnings.iter().for_each(|warning| warn(&with_path(warning)));
+    for warning in &warnings {
+        warn(&with_path(warning));
+    }
     Ok(spec)
 }
 

@@ -15,7 +15,6 @@ pub struct PartialFile {
     partial: PathBuf,
     file: File,
     hasher: blake3::Hasher,
-    bytes: u64,
     force: bool,
     finished: bool,
 }
@@ -31,13 +30,12 @@ impl PartialFile {
         let opened = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&partial);
         let file = opened.map_err(|error| CtlError::io(partial.display(), &error))?;
         let hasher = blake3::Hasher::new();
-        Ok(PartialFile { target: target.to_owned(), partial, file, hasher, bytes: 0, force, finished: false })
+        Ok(PartialFile { target: target.to_owned(), partial, file, hasher, force, finished: false })
     }
 
     pub fn write(&mut self, data: &[u8]) -> Result<(), CtlError> {
         self.file.write_all(data).map_err(|error| CtlError::io(self.partial.display(), &error))?;
         self.hasher.update(data);
-        self.bytes += data.len() as u64;
         Ok(())
     }
 
@@ -50,8 +48,8 @@ impl PartialFile {
         check: impl FnOnce(&Path) -> io::Result<()>,
     ) -> Result<blake3::Hash, CtlError> {
         let hash = self.hasher.finalize();
-        if self.bytes != bytes || hash.as_bytes().as_slice() != blake3 {
-            let received = self.bytes;
+        let received = self.hasher.count();
+        if received != bytes || hash.as_bytes().as_slice() != blake3 {
             let name = self.target.display();
             return Err(CtlError::Failed(format!(
                 "{name}: damaged in transfer ({received} of {bytes} bytes, or a wrong checksum); nothing was saved"
@@ -132,7 +130,7 @@ mod tests {
         file.write(b"abc").unwrap();
         assert_eq!(names(dir.path()), ["backup.partial"]);
         file.write(b"def").unwrap();
-        assert_eq!(file.bytes, 6);
+        assert_eq!(file.hasher.count(), 6);
         file.finish(6, blake3::hash(b"abcdef").as_bytes(), |_| Ok(())).unwrap();
         assert_eq!(names(dir.path()), ["backup"]);
         assert_eq!(fs::read(&target).unwrap(), b"abcdef");

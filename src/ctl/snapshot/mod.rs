@@ -19,11 +19,11 @@ use serde::Serialize;
 use self::expiry::complete_until_ms;
 use self::file::PartialFile;
 use self::restore::{NodeArgs, create_scratch_dir};
-use super::Context;
 use super::exit::{CtlError, one_line};
 use super::output::{Report, format_pairs, note, or_dash, warn};
 use super::session::{CtlSession, ResponseStream};
 use super::view::hex;
+use super::context::Context;
 
 const SAVE_JSON: &str = "\
 The data is written to FILE.partial, which is renamed to FILE once it is complete, verified and synced. --timeout limits
@@ -290,23 +290,10 @@ impl Report for VerifiedSnapshot {
 async fn trigger(ctx: &Context) -> Result<(), CtlError> {
     let session = ctx.dialer.any_node().await?;
     let rpc = session.call_admin(SnapshotTriggerRequest {}, async |mut client, req| client.snapshot_trigger(req).await);
-    let report = TriggerReport::from(rpc.await?);
-    ctx.output.print(&report)
+    ctx.output.print(&rpc.await?)
 }
 
-#[derive(Debug, Serialize)]
-struct TriggerReport {
-    node_id: u64,
-    index: u64,
-}
-
-impl From<SnapshotTriggerResponse> for TriggerReport {
-    fn from(response: SnapshotTriggerResponse) -> Self {
-        TriggerReport { node_id: response.node_id, index: response.index }
-    }
-}
-
-impl Report for TriggerReport {
+impl Report for SnapshotTriggerResponse {
     fn table(&self) -> String {
         format!("node {} has a snapshot up to {}", self.node_id, self.index)
     }

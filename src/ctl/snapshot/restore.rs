@@ -12,12 +12,12 @@ use roost_raft::types::Member;
 use roost_state_machine::pb::store::AccessRemoval;
 use serde::Serialize;
 
-use crate::Context;
 use crate::confirm::confirm;
 use crate::exit::CtlError;
 use crate::member::{MemberArg, check_distinct};
 use crate::node_config::{self, ConfigFiles};
 use crate::output::{Report, format_pairs, warn};
+use crate::context::Context;
 
 /// The node to restore. Options override its configuration.
 #[derive(clap::Args, Debug)]
@@ -136,20 +136,13 @@ impl RestoreTarget {
 
     /// Replaces the node's data with the state in a snapshot file, less the access that was removed since.
     pub fn restore(&self, file: &Path, removals: &[AccessRemoval]) -> Result<RestoredNode, CtlError> {
-        self.replace(|dir| {
+        let populate = |dir: &Path| {
             let node_id = self.node_id;
             let members = self.members.clone();
             let request = RestoreOptions { file: file.to_owned(), data_dir: dir.to_owned(), node_id, members };
             restore::restore_without(&request, removals)
                 .map_err(|error| io::Error::other(format!("{}: {error}", file.display())))
-        })
-    }
-
-    /// Replaces the node's data with the files that `populate` writes into a new directory.
-    pub fn replace(
-        &self,
-        populate: impl FnOnce(&Path) -> io::Result<restore::RestoredCluster>,
-    ) -> Result<RestoredNode, CtlError> {
+        };
         let result = data_dir::replace(&self.data_dir, populate).map_err(|error| self.io_error(&error))?;
         Ok(RestoredNode {
             data_dir: self.data_dir.display().to_string(),

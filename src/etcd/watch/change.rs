@@ -3,7 +3,6 @@
 use std::sync::{Arc, OnceLock};
 
 use bytes::{Bytes, BytesMut};
-use prost::Message;
 use prost::encoding::{self, WireType};
 use roost_state_machine::pb::etcd::kv;
 use roost_state_machine::state::keyspace::KeysChanged;
@@ -12,7 +11,6 @@ use roost_state_machine::state::keyspace::KeysChanged;
 const EVENTS_FIELD: u32 = 11;
 /// Approximate size of an event without its keys and values.
 const EVENT_OVERHEAD: usize = 64;
-pub(super) const HEADER_FIELD: u32 = 1;
 // Field numbers in `Event`.
 const TYPE_FIELD: u32 = 1;
 const KV_FIELD: u32 = 2;
@@ -97,13 +95,9 @@ fn encode(event: &kv::Event, prev: Option<&kv::KeyValue>) -> Bytes {
     buffer.freeze()
 }
 
-/// Encodes a header as the field of a WatchResponse.
-pub fn encode_header(header: &impl Message, buffer: &mut BytesMut) {
-    encoding::message::encode(HEADER_FIELD, header, buffer);
-}
-
 #[cfg(test)]
 mod tests {
+    use prost::Message;
     use roost_state_machine::pb::etcd::api;
 
     use super::*;

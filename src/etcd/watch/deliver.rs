@@ -10,7 +10,6 @@ use roost_raft::injected_bug;
 use roost_state_machine::pb::etcd::api;
 use roost_state_machine::pb::etcd::kv::event::EventType;
 
-use super::change::{HEADER_FIELD, encode_header};
 use super::queue::{EventMatches, WatchItem};
 use crate::HeaderBuilder;
 
@@ -19,6 +18,7 @@ const WATCH_RESPONSE_BYTES: usize = 256 << 10;
 /// Fragment size for watchers that requested fragmentation: etcd's request size limit plus its overhead allowance.
 const WATCH_FRAGMENT_BYTES: usize = (1536 << 10) + (512 << 10);
 // Field numbers in `WatchResponse`.
+const HEADER_FIELD: u32 = 1;
 const WATCH_ID_FIELD: u32 = 2;
 const FRAGMENT_FIELD: u32 = 7;
 
@@ -207,7 +207,7 @@ fn flush(headers: &HeaderBuilder, parts: &mut Vec<Bytes>, revision: i64, fragmen
     let count = fragments.len();
     for (index, (bytes, chunk)) in fragments.into_iter().enumerate() {
         let mut buffer = BytesMut::with_capacity(bytes + encoding::message::encoded_len(HEADER_FIELD, &header));
-        encode_header(&header, &mut buffer);
+        encoding::message::encode(HEADER_FIELD, &header, &mut buffer);
         for part in chunk {
             buffer.put(part);
         }

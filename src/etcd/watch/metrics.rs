@@ -44,7 +44,8 @@ impl StreamMetrics {
         if (watchers, unsynced) != (self.watchers, self.unsynced) {
             self.metrics.watchers.inc_by(watchers - self.watchers);
             self.metrics.unsynced.inc_by(unsynced - self.unsynced);
-            (self.watchers, self.unsynced) = (watchers, unsynced);
+            self.watchers = watchers;
+            self.unsynced = unsynced;
         }
     }
 

@@ -24,9 +24,7 @@ use super::deliver::WatchFrame;
 use super::hub::WatchHub;
 use super::stream::WatchStream;
 use crate::{HeaderBuilder, error};
-
-/// Maximum size of a Watch request. It matches etcd's gRPC message limit: 1.5 MiB plus 512 KiB of overhead.
-const WATCH_REQUEST_BYTES_MAX: usize = 2 << 20;
+use crate::limits::ETCD_MESSAGE_BYTES_MAX;
 
 const METHOD: &str = "/etcdserverpb.Watch/Watch";
 const BUFFER_BYTES: usize = 8 << 10;
@@ -97,7 +95,7 @@ where
             if request.uri().path() != METHOD {
                 return Ok(Status::unimplemented("unknown method of etcdserverpb.Watch").into_http());
             }
-            let max_bytes = Some(WATCH_REQUEST_BYTES_MAX);
+            let max_bytes = Some(ETCD_MESSAGE_BYTES_MAX);
             let mut grpc = Grpc::new(PassthroughCodec::new(BUFFER_BYTES, WRITE_BYTES))
                 .apply_max_message_size_config(max_bytes, None);
             Ok(grpc.streaming(service, request).await)

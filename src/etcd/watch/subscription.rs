@@ -80,7 +80,8 @@ impl KeySubscription {
             return;
         }
         if !item.change.has_prev() {
-            (self.next_rev, self.unsynced) = (revision, true);
+            self.next_rev = revision;
+            self.unsynced = true;
             return;
         }
         let events = match &item.hits {

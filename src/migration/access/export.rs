@@ -24,7 +24,7 @@ pub(super) struct FlatGroup {
 }
 
 pub(crate) fn export(view: &View<'_>, sink: &mut KvSink<'_>, report: &mut MigrationReport) -> Result<()> {
-    let is_milvus3 = !crate::milvus3::used_features(view, sink.root_path)?.is_empty();
+    let is_milvus3 = !crate::cluster::used_features(view, sink.root_path)?.is_empty();
     let view = view.access();
     export_users(view, sink, report)?;
     let groups = custom_groups(view, report)?;

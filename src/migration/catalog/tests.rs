@@ -94,10 +94,9 @@ fn the_recorded_cluster_has_what_its_clients_saw() {
             let indexes = view.indexes(row.id).unwrap();
             assert_eq!(indexes.len(), expected["indexes"].as_object().unwrap().len());
             for index in indexes {
-                index
-                    .user_params
-                    .iter()
-                    .for_each(|item| assert_eq!(expected["indexes"][&index.name][&item.key], item.value));
+                for item in &index.user_params {
+                    assert_eq!(expected["indexes"][&index.name][&item.key], item.value);
+                }
             }
         }
     }
@@ -131,7 +130,8 @@ fn normalize(keys: &KeyMap) -> Vec<(String, String)> {
             path::INDEXES => {
                 let mut index = FieldIndex::decode(value).unwrap();
                 let info = index.index_info.as_mut().unwrap();
-                [&mut info.index_params, &mut info.user_index_params].into_iter().for_each(sort);
+                sort(&mut info.index_params);
+                sort(&mut info.user_index_params);
                 format!("{index:?}")
             }
             _ => value.escape_ascii().to_string(),
@@ -312,7 +312,9 @@ fn what_roost_cannot_serve_is_refused_by_name() {
         info.properties.push(pair("huge", &"x".repeat(1 << 17)));
     });
     put_alias(&mut keys, "articles", ARTICLES);
-    (0..MAX_ALIASES).for_each(|number| put_alias(&mut keys, &format!("a{number}"), ARTICLES));
+    for number in 0..MAX_ALIASES {
+        put_alias(&mut keys, &format!("a{number}"), ARTICLES);
+    }
     let refusals = report(&keys).refusals;
     for text in [
         "database shop: Roost does not support encryption",

@@ -9,10 +9,11 @@ mod woodpecker;
 
 use roost_config::Config;
 use roost_state_machine::state::View;
-use roost_state_machine::state::cluster::worker::{PatchChange, is_milvus3, parse_version};
+use roost_state_machine::state::cluster::worker::{PatchChange, is_milvus3, parse_version, Feature, first_uses};
+use roost_state_machine::state::keyspace::woodpecker::is_under_root;
 
 use crate::kinds::{Action, KeyKind};
-use crate::{KvSink, MetaKv, MigrationError, MigrationReport, RecordSink, Result, milvus3};
+use crate::{KvSink, MetaKv, MigrationError, MigrationReport, RecordSink, Result};
 
 pub use node_keys::prefixes;
 pub(crate) use wals::Wals;
@@ -78,6 +79,16 @@ pub(crate) fn has_milvus3_version(meta: &MetaKv<'_>) -> Result<bool> {
     Ok(meta.get(VERSION)?.is_some_and(|entry| is_milvus3(&String::from_utf8_lossy(&entry.value))))
 }
 
+/// Returns the used features that require Milvus 3.0. If there are none, Milvus 2.6 can use the export too.
+pub(crate) fn used_features(view: &View<'_>, root_path: &str) -> Result<Vec<String>> {
+    let mut names: Vec<String> = first_uses(view.as_ref())?.into_iter().map(|(name, _)| name).collect();
+    let wal_feature = Feature::WalUnderRootPath.name().to_owned();
+    if is_under_root(view.as_ref(), root_path)? && !names.contains(&wal_feature) {
+        names.push(wal_feature);
+    }
+    Ok(names)
+}
+
 pub(crate) fn import(
     meta: &MetaKv<'_>,
     wals: &Wals,
@@ -92,7 +103,7 @@ pub(crate) fn import(
 }
 
 pub(crate) fn export(view: &View<'_>, sink: &mut KvSink<'_>, report: &mut MigrationReport) -> Result<()> {
-    let used = milvus3::used_features(view, sink.root_path)?;
+    let used = used_features(view, sink.root_path)?;
     sink.put(VERSION, if used.is_empty() { EXPORTED_VERSION } else { EXPORTED_VERSION_3 }.into())?;
     if !used.is_empty() {
         report

@@ -134,7 +134,9 @@ fn the_wal_type_in_a_checkpoint_overrides_the_setting() {
     let mut keys = recorded();
     keys.insert(b"by-dev/config/mqtype".to_vec(), b"kafka".to_vec());
     assert!(report(&keys).needs.wals.contains("rocksmq"));
-    (0..16).for_each(|number| open_on(&mut keys, number, WalName::Kafka));
+    for number in 0..16 {
+        open_on(&mut keys, number, WalName::Kafka);
+    }
     assert_eq!(Vec::from_iter(report(&keys).needs.wals), ["kafka"]);
 }
 

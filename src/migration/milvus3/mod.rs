@@ -11,10 +11,6 @@ mod snapshots;
 mod tests;
 mod unsupported;
 
-use roost_state_machine::state::View;
-use roost_state_machine::state::cluster::worker;
-use roost_state_machine::state::keyspace::woodpecker;
-
 use crate::catalog::Catalog;
 use crate::kinds::{Action, KeyKind};
 use crate::{MetaKv, MigrationReport, RecordSink, Result, cluster};
@@ -53,14 +49,4 @@ pub(crate) fn import(
     }
     unsupported::check(meta, catalog, report)?;
     features::import(meta, catalog, wals, records, report)
-}
-
-/// Returns the used features that require Milvus 3.0. If there are none, Milvus 2.6 can use the export too.
-pub(crate) fn used_features(view: &View<'_>, root_path: &str) -> Result<Vec<String>> {
-    let mut names: Vec<String> = worker::first_uses(view.as_ref())?.into_iter().map(|(name, _)| name).collect();
-    let wal_feature = worker::Feature::WalUnderRootPath.name().to_owned();
-    if woodpecker::is_under_root(view.as_ref(), root_path)? && !names.contains(&wal_feature) {
-        names.push(wal_feature);
-    }
-    Ok(names)
 }

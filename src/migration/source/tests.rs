@@ -162,7 +162,9 @@ fn a_writer_refuses_keys_out_of_order() {
 fn values_may_be_larger_than_any_buffer() {
     let expected: BTreeMap<_, _> = (0..4).map(|key| (vec![key], vec![key; usize::from(key % 2) << 20])).collect();
     let mut sorter = KeySorter::new().unwrap();
-    expected.iter().rev().for_each(|(key, value)| sorter.put(key, value).unwrap());
+    for (key, value) in expected.iter().rev() {
+        sorter.put(key, value).unwrap();
+    }
     assert!(pairs(&sorter.finish().unwrap(), b"") == pairs(&expected, b""));
 }
 

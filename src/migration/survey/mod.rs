@@ -1,15 +1,17 @@
 //! Scans every key once before an import, and reports the keys and protobuf fields that no module reads.
 
 mod fields;
+mod kinds;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;
 
 use crate::keys::TOMBSTONE;
-use crate::kinds::{Action, KeyKinds};
+use crate::kinds::Action;
 use crate::{MetaKv, MigrationReport, Result, cluster};
 use fields::Layouts;
+use kinds::KeyKinds;
 
 /// The first key with a given finding, and the number of such keys.
 struct Sample {

@@ -4,7 +4,8 @@ use prost::Message;
 use roost_state_machine::pb::query::ResourceGroup;
 
 use super::fields::Layouts;
-use crate::kinds::{Action, KeyKinds};
+use super::kinds::KeyKinds;
+use crate::kinds::Action;
 use crate::serving::GROUPS;
 use crate::testing::{key, message, put, recorded, report};
 

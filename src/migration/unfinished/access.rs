@@ -11,7 +11,8 @@ use roost_state_machine::state::DEFAULT_DATABASE;
 use roost_state_machine::state::catalog::name::database_or_default;
 use serde_json::{Map, Value, json};
 
-use super::{Outcome, Overlay, Task};
+use super::overlay::Overlay;
+use super::task::{Outcome, Task};
 use crate::Result;
 use crate::access::path::{GRANTEES, GROUPS, MEMBERSHIPS, PRIVILEGES, ROLES, USERS, grantee_id};
 

@@ -12,7 +12,8 @@ use roost_state_machine::pb::messages::{
 use roost_state_machine::pb::store::ImportMessage;
 use roost_state_machine::state::{DEFAULT_DATABASE, physical_ms};
 
-use super::{Outcome, Overlay, Task};
+use super::overlay::Overlay;
+use super::task::{Outcome, Task};
 use crate::catalog::path;
 use crate::data::path::IMPORT_JOBS;
 use crate::{MigrationReport, Result};

@@ -14,7 +14,7 @@ use roost_state_machine::state::streaming::broadcast::ResourceKey;
 use roost_state_machine::state::streaming::broadcast::message::{self, HEADER, MessageTemplate, VCHANNEL};
 use roost_state_machine::state::{View, keyspace};
 
-use super::TASKS;
+use super::task::TASKS;
 use super::collection::MASK_SCHEMA;
 use crate::streaming::control_pchannel;
 use crate::{KvSink, MigrationReport, Result};

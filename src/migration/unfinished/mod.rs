@@ -29,9 +29,7 @@ use crate::{MetaKv, MigrationReport, RecordSink, Result};
 
 pub(crate) use export::export;
 use overlay::Overlay;
-use task::Task;
-
-const TASKS: &str = "streamingcoord-meta/broadcast-task/";
+use task::{Outcome, TASKS, Task};
 
 pub(crate) const KINDS: &[KeyKind] =
     &[KeyKind { prefix: TASKS, action: Action::Decode("milvus.proto.streaming.BroadcastTask") }];
@@ -41,17 +39,6 @@ pub(crate) struct ReplayState<'a> {
     pub keys: Overlay<'a>,
     /// The broadcasts that may not have reached all their WALs.
     pending: Vec<Broadcast>,
-}
-
-/// The result of replaying a task. Each `String` describes the affected object for the report.
-enum Outcome {
-    Finished(String),
-    /// The keys are updated, but the message must still reach the WALs of the collection with this id.
-    NeedsAppend(String, i64),
-    /// No key or node was affected, and the client never received a success response.
-    Discarded(String),
-    /// The text says why Roost cannot finish the task.
-    Refused(&'static str),
 }
 
 /// Replays all unfinished tasks. Milvus' resource locks keep them from conflicting, so the order does not matter.

@@ -9,7 +9,8 @@ use roost_state_machine::pb::query::{
     CollectionLoadInfo, LoadStatus, LoadType, PartitionLoadInfo, Replica, ResourceGroup,
 };
 
-use super::{Outcome, Overlay, Task};
+use super::overlay::Overlay;
+use super::task::{Outcome, Task};
 use crate::Result;
 use crate::serving::{GROUPS, LOADED_PARTITIONS, LOADS, REPLICAS};
 

@@ -14,6 +14,19 @@ use roost_state_machine::state::streaming::broadcast::message::{
 use crate::keys::KvEntry;
 use crate::{MigrationError, Result};
 
+pub(super) const TASKS: &str = "streamingcoord-meta/broadcast-task/";
+
+/// The result of replaying a task. Each `String` describes the affected object for the report.
+pub(super) enum Outcome {
+    Finished(String),
+    /// The keys are updated, but the message must still reach the WALs of the collection with this id.
+    NeedsAppend(String, i64),
+    /// No key or node was affected, and the client never received a success response.
+    Discarded(String),
+    /// The text says why Roost cannot finish the task.
+    Refused(&'static str),
+}
+
 /// The property that marks a message with an encrypted payload.
 const CIPHER_HEADER: &str = "_ch";
 

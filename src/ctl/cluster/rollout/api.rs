@@ -1,6 +1,5 @@
 //! A minimal Kubernetes API client for the three calls that a rollout makes. It uses the pod's service account.
 
-use std::error::Error;
 use std::path::Path;
 use std::time::Duration;
 
@@ -10,7 +9,7 @@ use roost_config::PemFile;
 use serde_json::{Value, json};
 
 use super::plan::{Pod, PodPhase};
-use crate::exit::CtlError;
+use crate::exit::{CtlError, root_cause};
 
 const ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
@@ -137,6 +136,6 @@ fn text(value: &Value) -> String {
 }
 
 fn transport_error(error: reqwest::Error) -> CtlError {
-    let cause = std::iter::successors(error.source(), |&cause| cause.source()).last().unwrap_or(&error);
+    let cause = root_cause(&error);
     CtlError::Failed(format!("cannot call Kubernetes' API server: {cause}"))
 }

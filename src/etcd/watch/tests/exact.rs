@@ -210,7 +210,9 @@ async fn run(steps: Vec<Step>) {
             reader.record(response);
         }
         assert!(reader.asked.is_empty());
-        reader.watched.values().chain(&reader.ended).for_each(|watched| watched.check(&node, &compactions));
+        for watched in reader.watched.values().chain(&reader.ended) {
+            watched.check(&node, &compactions);
+        }
     }
     node.stop.fire("done");
 }

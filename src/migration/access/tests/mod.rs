@@ -214,7 +214,9 @@ fn imported_grants_allow_what_they_did() {
     let mut keys = recorded();
     put_group(&mut keys, "makers", &["CreateCollection", "CreateCollection"]);
     put_group(&mut keys, "nested", &["writers", "CollectionAdmin"]);
-    grants.iter().enumerate().for_each(|(number, (text, _))| put_grant(&mut keys, &format!("r{number} {text}")));
+    for (number, (text, _)) in grants.iter().enumerate() {
+        put_grant(&mut keys, &format!("r{number} {text}"));
+    }
     let (world, report) = run_import(&keys);
     let (back, _) = run_export(&world);
     for (number, (text, has_effect)) in grants.into_iter().enumerate() {

@@ -78,7 +78,9 @@ fn wildcard_on(object: &'static str) -> GrantArgs {
 
 fn with_grants(calls: &[GrantArgs]) -> KeyMap {
     let mut keys = recorded();
-    calls.iter().for_each(|call| put_grant(&mut keys, &call.stored("star")));
+    for call in calls.iter() {
+        put_grant(&mut keys, &call.stored("star"));
+    }
     keys
 }
 
@@ -86,7 +88,9 @@ fn with_grants(calls: &[GrantArgs]) -> KeyMap {
 fn each_grant_is_revoked_by_the_opposite_call() {
     let mut keys = recorded();
     let calls: Vec<_> = (0..).map(|number| format!("r{number}")).zip(all_calls()).collect();
-    calls.iter().for_each(|(role, call)| put_grant(&mut keys, &call.stored(role)));
+    for (role, call) in calls.iter() {
+        put_grant(&mut keys, &call.stored(role));
+    }
     let (mut world, _) = run_import(&keys);
     for (role, call) in calls {
         assert_eq!(world.view().access().role_grants(&role).unwrap().len(), 1, "{call:?}");
@@ -104,7 +108,9 @@ proptest! {
         calls in prop::sample::subsequence(all_calls(), 100..200).prop_shuffle(),
     ) {
         let (mut world, _) = run_import(&with_grants(&calls));
-        calls.iter().for_each(|call| _ = call.revoke(&mut world, "star"));
+        for call in calls.iter() {
+            _ = call.revoke(&mut world, "star");
+        }
         prop_assert_eq!(world.view().access().role_grants("star").unwrap(), []);
     }
 }

@@ -66,7 +66,9 @@ proptest! {
         let mut keys = recorded();
         let prefixes = ["root-coord/database/", "root-coord/partitions/", path::SEGMENTS];
         let candidates = prefixes.map(|prefix| paths(&keys, prefix)).concat();
-        lost.iter().for_each(|index| _ = keys.remove(&key(index.get::<String>(&candidates))));
+        for index in lost.iter() {
+            keys.remove(&key(index.get::<String>(&candidates)));
+        }
         let report = report(&keys);
         // Each of the 2700 rows is in an unsorted segment and in a sorted one. 100 belong to a dropped collection.
         prop_assert_eq!(report.rows.values().sum::<u64>(), 5400);

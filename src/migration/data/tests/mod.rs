@@ -94,7 +94,9 @@ fn put_build(keys: &mut KeyMap, build: &index::SegmentIndex) {
 
 fn keys_with(segments: &[SegmentInfo]) -> KeyMap {
     let mut keys = recorded();
-    segments.iter().for_each(|info| put_segment(&mut keys, info));
+    for info in segments.iter() {
+        put_segment(&mut keys, info);
+    }
     keys
 }
 

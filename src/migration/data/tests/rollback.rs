@@ -36,7 +36,9 @@ fn the_recorded_keys_round_trip_except_for_known_differences() {
     for prefix in [path::BINLOGS, path::STATSLOGS] {
         for key in suffixes(&keys, prefix).iter().map(|rest| format!("{prefix}{rest}")) {
             let mut old: FieldBinlog = message(&keys, &key);
-            old.binlogs.iter_mut().filter(|log| log.memory_size == 0).for_each(|log| log.memory_size = log.log_size);
+            for log in old.binlogs.iter_mut().filter(|log| log.memory_size == 0) {
+                log.memory_size = log.log_size;
+            }
             assert_eq!(message::<FieldBinlog>(&back, &key), old);
         }
     }

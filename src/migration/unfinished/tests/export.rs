@@ -83,7 +83,9 @@ fn alter_collection_exports_only_its_schema_change() {
 fn a_collection_that_no_node_has_seen_is_created_as_it_is_now() {
     let commands = [create("new"), create_partition("new", "a"), create_partition("new", "b")];
     let mut without_nodes = World::default();
-    commands.iter().for_each(|command| _ = without_nodes.run(command.clone()));
+    for command in commands.iter() {
+        _ = without_nodes.run(command.clone());
+    }
     for world in [without_nodes, world_after(commands)] {
         let (_, task) = only_task(&world);
         let row = collection(&world, 1, "new");

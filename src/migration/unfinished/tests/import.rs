@@ -103,7 +103,9 @@ fn assert_ends_as_recorded(keys: &KeyMap) {
 #[test]
 fn finishing_all_recorded_broadcasts_makes_the_recorded_cluster() {
     let mut keys = recorded();
-    WRITTEN.iter().for_each(|prefix| remove(&mut keys, prefix));
+    for prefix in WRITTEN.iter() {
+        remove(&mut keys, prefix);
+    }
     for (id, task) in tasks(&keys) {
         reopen(&mut keys, id, task, usize::MAX);
     }
@@ -145,7 +147,9 @@ fn a_creation_goes_on_after_any_number_of_acknowledgements() {
         let row = world.view().broadcasts().task(id).unwrap().unwrap();
         assert_eq!((row.unacked(), row.begun, row.is_pending()), (3 - acks, true, acks < 3));
         assert_eq!(collection(&world, 1, "articles").start_positions.len(), acks.saturating_sub(1));
-        row.channels.iter().for_each(|channel| ack(&mut world, id, &channel.vchannel, LATE_TS));
+        for channel in row.channels.iter() {
+            ack(&mut world, id, &channel.vchannel, LATE_TS);
+        }
         assert_eq!(world.view().broadcasts().totals().unwrap().pending, 0);
         for vchannel in collection(&world, 1, "articles").vchannels {
             assert!(world.view().segments().checkpoint(&vchannel).unwrap().is_some());

@@ -86,6 +86,10 @@ macro_rules! replies {
             fn from_status(status: common::Status) -> Self {
                 Self { status: Some(status), ..Self::default() }
             }
+
+            fn milvus_status(&self) -> Option<&common::Status> {
+                self.status.as_ref()
+            }
         }
     )* };
 }

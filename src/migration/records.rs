@@ -1,0 +1,10 @@
+//! The destination of an import.
+
+use roost_state_machine::pb::migration::record::Subject;
+
+use crate::Result;
+
+/// Receives the records of an import, in the order in which they must be applied.
+pub trait RecordSink {
+    fn add(&mut self, record: Subject) -> Result<()>;
+}
