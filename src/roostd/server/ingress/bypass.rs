@@ -6,7 +6,7 @@ use roost_cluster::rpc::remote_addr;
 use tonic::Status;
 use tonic::body::Body;
 
-use super::dispatch::Ingress;
+use super::state::Ingress;
 
 const BYPASS_REFUSED: &str = "Milvus' proxies check users, but this node of Roost does not, so it serves no clients; \
     set its security.authorization_enabled to true";

@@ -13,8 +13,13 @@ use tokio::sync::Semaphore;
 use tonic::Status;
 use tonic::body::Body;
 
+use super::active_call::ListenerKind;
+use super::methods::MethodInfo;
+use super::proxied;
 use super::s2::S2Reader;
+use super::state::Ingress;
 use crate::budget::{MemoryAccount, MemoryCharge};
+use crate::limits;
 
 /// Bytes to decompress between two limit checks.
 const STEP_BYTES: u64 = 64 << 10;
@@ -163,6 +168,18 @@ fn reader(message: &[u8], encoding: Option<Encoding>) -> io::Result<Box<dyn Read
 
 fn too_large(limit: usize) -> Status {
     Status::resource_exhausted(format!("the request is larger than {limit} bytes"))
+}
+
+impl Ingress {
+    pub(super) fn decompress(
+        &self,
+        side: ListenerKind,
+        request: Request<Body>,
+        method: MethodInfo,
+    ) -> Result<Request<Body>, Status> {
+        let limit = if method.proxied { proxied::REQUEST_BYTES_MAX } else { limits::MESSAGE_BYTES_MAX };
+        wrap_request(request, limit, &self.permits(side).decompression)
+    }
 }
 
 #[cfg(test)]

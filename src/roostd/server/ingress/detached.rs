@@ -10,7 +10,7 @@ use roost_state_machine::error::Rejection;
 use tonic::Status;
 use tonic::body::Body;
 
-use super::dispatch::Ingress;
+use super::state::Ingress;
 use super::methods::{MethodInfo, MethodRoute};
 use super::until_shutdown::UntilShutdown;
 use crate::etcd::error::STOPPED;

@@ -1,158 +1,31 @@
 //! The entry point of all calls. It strips peer-only metadata, builds the [`Call`] (principal, deadline, request id),
 //! enforces the concurrency limits, and dispatches the call to the node that must execute it.
 
-use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Version};
-use roost_cluster::call::{self, Call, OpenRequest, RequestTracker};
-use roost_cluster::keyring::Keyring;
-use roost_cluster::peers::Peers;
-use roost_cluster::raft_node::RaftNode;
+use roost_cluster::call::{self, Call};
 use roost_cluster::retry;
 use roost_cluster::rpc::HttpService;
+use roost_milvus::access::AuthenticatedOperator;
 use roost_milvus::access::guard::no_rule;
-use roost_milvus::access::{AccessGuard, AccessRules, AuthenticatedOperator};
-use roost_milvus::inspect::readiness::NodeHealth;
-use roost_milvus::quota::RateLimiter;
-use roost_milvus::services::NodeServices;
-use roost_platform::process::metrics::{MethodSeries, Metrics};
-use roost_platform::process::shutdown::Shutdown;
 use roost_state_machine::error::Rejection;
-use tokio::sync::Semaphore;
 use tonic::body::Body;
-use tonic::transport::server::TcpConnectInfo;
 
-use super::audit::{AuditLog, CallRequest, DenialLog, audit_response};
+use super::active_call::{ActiveCall, ListenerKind, new_call, reply_deadline};
+use super::audit::{CallRequest, audit_response};
 use super::checks::{AccessCheck, AuthContext, QuotaCheck};
-use super::footprint;
-use super::forward::stream_error;
-use super::import_gate::ImportGate;
-use super::leader_hint::LeaderHint;
-use super::methods::{MethodInfo, MethodRegistry, MethodRoute};
-use super::permits::{CALLS_IN_FLIGHT_MAX, ListenerPermits};
-use super::until_shutdown::UntilShutdown;
+use super::methods::{MethodInfo, MethodRoute};
+use super::permits::CALLS_IN_FLIGHT_MAX;
+use super::reply_status::{empty_response, grpc_code};
+use super::state::Ingress;
 use super::wait_policy::WaitPolicy;
-use super::{anonymous, decompress, etcd, proxied, rest, unary, unsupported};
+use super::{anonymous, etcd, proxied, rest, unary, unsupported};
 use crate::budget::{CallerGroup, MemoryAccount};
-use crate::etcd::access::EtcdGuard;
-use crate::gateway::dataplane::{DataPlane, RELAYED_HEADER};
-use crate::limits;
-use crate::monitor::calls::{CallRecord, CallRecorder};
-use crate::server::admission::{EvictingLimiter, LoginTracker};
-
-/// Maximum number of streaming calls that are forwarded to the leader, e.g. of timestamps.
-const FORWARDED_STREAMS_MAX: usize = 1024;
-
-/// Maximum time by which we shorten the caller's deadline, so that our answer arrives before the caller stops waiting.
-const REPLY_MARGIN_MAX: Duration = Duration::from_millis(100);
-
-/// The state that all listeners of a node share.
-pub struct Ingress {
-    pub(super) raft: Arc<dyn RaftNode>,
-    pub(super) peers: Arc<Peers>,
-    pub(super) keyring: Arc<Keyring>,
-    pub(super) methods: MethodRegistry,
-    pub import_gate: Arc<ImportGate>,
-    requests: Arc<RequestTracker>,
-    client_permits: ListenerPermits,
-    internal_permits: ListenerPermits,
-    /// Limits calls to services that have no method table: health and reflection.
-    pub(super) other_calls: EvictingLimiter,
-    pub(super) other_streams: Arc<Semaphore>,
-    pub(super) pending_logins: EvictingLimiter,
-    pub(super) unverified_rest: Arc<Semaphore>,
-    pub(super) audit: AuditLog,
-    pub(super) user_denials: DenialLog,
-    pub(super) etcd_denials: DenialLog,
-    pub(super) forwarded_streams: Arc<Semaphore>,
-    pub(super) etcd_calls: Semaphore,
-    pub(super) etcd_streams: Arc<Semaphore>,
-    pub(super) metrics: Arc<Metrics>,
-    /// Per-method metrics by method index, created on first use.
-    series: Vec<OnceLock<MethodSeries>>,
-    pub recorder: Arc<CallRecorder>,
-    /// Fires when the node starts to drain its calls.
-    pub(super) stop: Shutdown,
-    pub(super) clients: ClientListenerDeps,
-    pub(super) rules: AccessRules,
-    leader_hint: LeaderHint,
-}
-
-/// The parts that only the client listener uses.
-#[derive(Default)]
-pub struct ClientListenerDeps {
-    /// Authenticates and authorizes calls. `None` if authorization is disabled.
-    pub guard: Option<Arc<AccessGuard>>,
-    /// Enforces rate limits. `None` means unlimited.
-    pub limiter: Option<Arc<RateLimiter>>,
-    /// Passes calls to Milvus' proxies.
-    pub data_plane: Option<Arc<DataPlane>>,
-    pub health: Option<Arc<NodeHealth>>,
-    /// `None` if the etcd API is off.
-    pub etcd: Option<EtcdGuard>,
-    pub logins: Option<LoginTracker>,
-}
-
-/// An in-flight call. `open_request` keeps its request id live, so that the state machine deduplicates retries.
-pub(super) struct ActiveCall {
-    pub(super) side: ListenerKind,
-    pub(super) call: Call,
-    pub(super) open_request: Option<OpenRequest>,
-    pub(super) wait_policy: WaitPolicy,
-}
+use crate::gateway::dataplane::RELAYED_HEADER;
+use crate::monitor::calls::CallRecord;
 
 impl Ingress {
-    pub fn new(
-        services: &NodeServices,
-        methods: MethodRegistry,
-        stop: Shutdown,
-        clients: ClientListenerDeps,
-    ) -> Result<Arc<Self>, prost::DecodeError> {
-        let NodeServices { raft, peers, requests, metrics, config, .. } = services;
-        let kinds = methods.call_methods();
-        Ok(Arc::new(Ingress {
-            import_gate: ImportGate::new(raft.clone()),
-            raft: raft.clone(),
-            peers: peers.clone(),
-            keyring: services.keyring.clone(),
-            methods,
-            requests: requests.clone(),
-            client_permits: ListenerPermits::new(),
-            internal_permits: ListenerPermits::new(),
-            other_calls: EvictingLimiter::new(limits::OTHER_CALLS_IN_FLIGHT_MAX),
-            other_streams: Arc::new(Semaphore::new(limits::HEALTH_WATCHES_MAX)),
-            pending_logins: EvictingLimiter::new(limits::OTHER_CALLS_IN_FLIGHT_MAX),
-            unverified_rest: Arc::new(Semaphore::new(rest::UNVERIFIED_MAX)),
-            audit: AuditLog::new()?,
-            user_denials: DenialLog::new(metrics, "client"),
-            etcd_denials: DenialLog::new(metrics, "client"),
-            forwarded_streams: Arc::new(Semaphore::new(FORWARDED_STREAMS_MAX)),
-            etcd_calls: Semaphore::new(limits::ETCD_CALLS_MAX),
-            etcd_streams: Arc::new(Semaphore::new(limits::ETCD_STREAMS_MAX)),
-            metrics: metrics.clone(),
-            series: kinds.iter().map(|_| OnceLock::new()).collect(),
-            recorder: CallRecorder::new(kinds, &config.get()),
-            stop,
-            clients,
-            rules: AccessRules::load()?,
-            leader_hint: LeaderHint::default(),
-        }))
-    }
-
-    pub(super) fn health(&self) -> Option<&NodeHealth> {
-        self.clients.health.as_deref()
-    }
-
-    pub(super) fn permits(&self, side: ListenerKind) -> &ListenerPermits {
-        if side == ListenerKind::Client { &self.client_permits } else { &self.internal_permits }
-    }
-
-    /// Returns `None` unless this listener serves the method.
-    pub(super) fn method(&self, side: ListenerKind, path: &str) -> Option<MethodInfo> {
-        self.methods.get(path).filter(|method| method.for_clients || side == ListenerKind::Internal)
-    }
-
     /// This future is moved for every call, so the large branches are boxed to keep it small.
     pub(super) async fn serve(
         &self,
@@ -207,7 +80,7 @@ impl Ingress {
         if side == ListenerKind::Client && self.is_bypass().await {
             return Err(self.refuse_bypass(&request));
         }
-        let mut call = self.new_call(&request, method);
+        let mut call = new_call(&request, method);
         let wait_policy = WaitPolicy::new(call::requested_timeout(request.headers()).map(reply_deadline));
         let checks = self.checks(side, request.uri().path())?;
         let quota = self.quota(side, request.uri().path());
@@ -253,24 +126,6 @@ impl Ingress {
         Ok(response)
     }
 
-    pub(super) fn decompress(
-        &self,
-        side: ListenerKind,
-        request: Request<Body>,
-        method: MethodInfo,
-    ) -> Result<Request<Body>, tonic::Status> {
-        let limit = if method.proxied { proxied::REQUEST_BYTES_MAX } else { limits::MESSAGE_BYTES_MAX };
-        decompress::wrap_request(request, limit, &self.permits(side).decompression)
-    }
-
-    /// Limits how much memory the request may take once it is decoded.
-    pub(super) fn limit_footprint(&self, request: Request<Body>, method: MethodInfo) -> Request<Body> {
-        match method.layout {
-            Some(layout) => footprint::limit(request, &self.methods.layouts, layout),
-            None => request,
-        }
-    }
-
     /// Returns `None` if the method has no Milvus access rule. If users are checked, no client may call such a method.
     fn checks(&self, side: ListenerKind, path: &str) -> Result<Option<AccessCheck<'_>>, tonic::Status> {
         let guard = self.clients.guard.as_deref().filter(|_| side == ListenerKind::Client);
@@ -285,39 +140,6 @@ impl Ingress {
         let limiter = self.clients.limiter.as_deref().filter(|_| side == ListenerKind::Client)?;
         Some(QuotaCheck { limiter, spec: limiter.limited_method(path).filter(|spec| !spec.is_counted_by_leader())? })
     }
-
-    /// Ends a reply on shutdown, because it may be an endless stream.
-    pub(super) fn until_shutdown(&self, body: Body) -> Body {
-        UntilShutdown::reply(&self.stop, body, || stream_error("this node is shutting down"))
-    }
-
-    /// Builds the call metadata, without a request id.
-    pub(super) fn new_call(&self, request: &Request<Body>, method: MethodInfo) -> Call {
-        let source = request.extensions().get::<TcpConnectInfo>().and_then(TcpConnectInfo::remote_addr);
-        let timeout = match call::requested_timeout(request.headers()) {
-            None if method.long_running => limits::CALL_TIMEOUT_MAX,
-            _ => call::effective_timeout(request.headers()),
-        };
-        Call {
-            request: None,
-            principal: request
-                .extensions()
-                .get()
-                .map_or_else(|| call::principal(request.headers()), AuthenticatedOperator::principal),
-            source: source.map(|address| address.to_string()).unwrap_or_default(),
-            deadline: reply_deadline(timeout),
-        }
-    }
-}
-
-fn reply_deadline(timeout: Duration) -> Instant {
-    Instant::now() + timeout.saturating_sub((timeout / 10).min(REPLY_MARGIN_MAX))
-}
-
-pub(super) fn empty_response(status: StatusCode) -> Response<Body> {
-    let mut response = Response::new(Body::empty());
-    *response.status_mut() = status;
-    response
 }
 
 /// Removes metadata meant for the ingress, and replaces a gRPC code on which clients hang. They retry OUT_OF_RANGE
@@ -327,16 +149,4 @@ fn sanitize_headers(headers: &mut HeaderMap) {
     if grpc_code(headers) == tonic::Code::OutOfRange as i32 {
         headers.insert("grpc-status", HeaderValue::from(tonic::Code::ResourceExhausted as i32));
     }
-}
-
-/// Returns the gRPC code of a reply that failed before its first message, or 0.
-pub(super) fn grpc_code(headers: &HeaderMap) -> i32 {
-    headers.get("grpc-status").and_then(|value| value.to_str().ok()?.parse().ok()).unwrap_or(0)
-}
-
-/// The listener through which a call arrived.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum ListenerKind {
-    Client,
-    Internal,
 }

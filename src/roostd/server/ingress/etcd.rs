@@ -17,7 +17,9 @@ use tonic::{Code, Status};
 
 use super::anonymous::{self, LOGIN_PATHS};
 use super::audit::{CallRequest, audit_response};
-use super::dispatch::{Ingress, ListenerKind, grpc_code};
+use super::state::Ingress;
+use super::active_call::{ListenerKind, new_call};
+use super::reply_status::grpc_code;
 use super::metered::MeteredBody;
 use super::methods::{EtcdCallKind, MethodInfo};
 use super::redirect::{QUORUM_TIMEOUT, can_etcd_call_fail_over};
@@ -86,7 +88,7 @@ async fn serve_admitted(
     if !method.audited {
         return Ok(serve(ingress, inner, request, method, kind).await);
     }
-    let call = ingress.new_call(&request, method);
+    let call = new_call(&request, method);
     let (parts, body) = request.into_parts();
     let reading = read_body_up_to(limits::ETCD_MESSAGE_BYTES_MAX, body, MemoryAccount::for_request(&parts.extensions));
     let buffered = match tokio::time::timeout_at(call.deadline.into(), reading).await.map_err(|_| TIMEOUT.status())? {
@@ -187,7 +189,7 @@ async fn serve_local(
     if health.is_some_and(|health| health.is_quorum_lost()) {
         return NO_LEADER.status().into_http();
     }
-    let mut call = ingress.new_call(&request, method);
+    let mut call = new_call(&request, method);
     if kind == EtcdCallKind::Blocking {
         let timeout = call::requested_timeout(request.headers()).unwrap_or(BLOCKING_TIMEOUT_MAX);
         call.deadline = Instant::now() + timeout.min(BLOCKING_TIMEOUT_MAX);

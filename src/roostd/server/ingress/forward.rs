@@ -10,8 +10,9 @@ use roost_platform::trace::{self, CallPhase};
 use tonic::body::Body;
 use tower::ServiceExt;
 
-use super::dispatch::{ActiveCall, Ingress};
+use super::active_call::ActiveCall;
 use super::methods::{MethodInfo, MethodRoute};
+use super::state::Ingress;
 use super::until_shutdown::UntilShutdown;
 use crate::monitor::calls::ForwardedRecord;
 
@@ -46,6 +47,11 @@ impl Ingress {
         };
         // Hold the permit until the whole stream has been read.
         response.map(|body| body::with_guard(self.until_shutdown(body), permit))
+    }
+
+    /// Ends a reply on shutdown, because it may be an endless stream.
+    pub(super) fn until_shutdown(&self, body: Body) -> Body {
+        UntilShutdown::reply(&self.stop, body, || stream_error("this node is shutting down"))
     }
 
     /// Sends one request to the peer listener at `address`.
@@ -104,6 +110,6 @@ pub(super) enum LeaderLocation {
 }
 
 /// UNAVAILABLE is safe for streams: callers reopen them, and pymilvus uses none.
-pub(super) fn stream_error(reason: &str) -> tonic::Status {
+fn stream_error(reason: &str) -> tonic::Status {
     tonic::Status::unavailable(reason.to_owned())
 }

@@ -7,17 +7,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use http::{Request, Response};
 use roost_cluster::raft_node::{NO_SERVED_VERSION, RaftNode, StateChange};
-use roost_cluster::rpc::{Dispatch, HttpService, Middleware, call_local};
 use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::migration::Import;
 use roost_state_machine::state::cluster::migration;
 use tokio::sync::watch;
-use tonic::body::Body;
-
-use super::dispatch::Ingress;
-use super::rest;
 
 /// Path prefixes that pass the closed gate. Operators and peers need them, and they expose no imported data.
 pub(in crate::server) const ALLOWED_PREFIXES: [&str; 11] = [
@@ -86,12 +80,12 @@ impl ImportGate {
         migration::current(self.raft.view()?.as_ref())
     }
 
-    fn is_closed(&self) -> bool {
+    pub(super) fn is_closed(&self) -> bool {
         self.is_closed.load(Ordering::Acquire) || !self.raft.has_served_version()
     }
 
     /// Returns `None` if the gate has opened. Catches up first: once a caller has seen that, every node must serve.
-    async fn rejection(&self) -> Option<Rejection> {
+    pub(super) async fn rejection(&self) -> Option<Rejection> {
         // Without a leader, this node's own state decides.
         let _ = self.raft.read_barrier(Instant::now() + CATCH_UP_TIMEOUT).await;
         if !self.raft.has_served_version() {
@@ -101,47 +95,5 @@ impl ImportGate {
             Ok(import) => import.blocks_serving().then(|| import.not_ready()),
             Err(error) => Some(Rejection::Internal { detail: format!("cannot read the tables: {error}") }),
         }
-    }
-}
-
-impl Ingress {
-    /// Returns an error response if the gate blocks this call.
-    pub(super) async fn check_import_gate(&self, path: &str) -> Option<Response<Body>> {
-        if !self.import_gate.is_closed() || ALLOWED_PREFIXES.iter().any(|prefix| path.starts_with(prefix)) {
-            return None;
-        }
-        let method = self.methods.get(path);
-        // Probes, reflection and Raft RPCs are not in the method table, and always pass.
-        if method.is_none() && !rest::is_rest_path(path) {
-            return None;
-        }
-        // Boxed, so that the futures of all other calls stay small.
-        let rejection = Box::pin(self.import_gate.rejection()).await?;
-        Some(match method {
-            Some(method) if method.client_streaming || method.server_streaming => rejection.to_tonic().into_http(),
-            Some(method) => method.reject(&rejection),
-            None => rest::reject(&rejection),
-        })
-    }
-}
-
-/// The gate of the peer listener. A follower that has not heard of the import yet still forwards calls.
-#[derive(Clone)]
-pub struct PeerGateLayer(pub Arc<Ingress>);
-
-impl Middleware for PeerGateLayer {
-    fn handle(&self, inner: &impl HttpService, request: Request<Body>) -> Dispatch {
-        if !self.0.import_gate.is_closed() {
-            return Dispatch::Pass(request);
-        }
-        let ingress = self.0.clone();
-        let inner = inner.clone();
-        Dispatch::Respond(Box::pin(async move {
-            let uri = request.uri().clone();
-            match ingress.check_import_gate(uri.path()).await {
-                Some(response) => response,
-                None => call_local(inner, request).await,
-            }
-        }))
     }
 }

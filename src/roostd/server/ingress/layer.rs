@@ -1,15 +1,19 @@
-//! The middleware that runs a listener's calls through the ingress.
+//! The middleware that runs a listener's calls through the ingress, and the peer listener's through its import gate.
 
 use std::sync::Arc;
 
 use http::{Request, Response};
-use roost_cluster::rpc::{Dispatch, HttpService, Middleware};
+use roost_cluster::rpc::{Dispatch, HttpService, Middleware, call_local};
 use roost_milvus::access::AuthenticatedOperator;
 use roost_platform::trace;
 use tonic::body::Body;
 
-use super::dispatch::{Ingress, ListenerKind, grpc_code};
+use super::active_call::ListenerKind;
+use super::import_gate::ALLOWED_PREFIXES;
 use super::methods::MethodInfo;
+use super::reply_status::grpc_code;
+use super::rest;
+use super::state::Ingress;
 use crate::monitor::calls::CallRecord;
 
 /// The layer of the client and internal listeners.
@@ -61,6 +65,46 @@ impl Ingress {
         let response = self.end_on_detach(method, self.end_on_revocation(operator, uri.path(), response));
         // Check again, because a lagging node may have learned of an import at the call's read barrier.
         trailers_only_on_error(self.check_import_gate(uri.path()).await.unwrap_or(response))
+    }
+
+    /// Returns an error response if the gate blocks this call.
+    async fn check_import_gate(&self, path: &str) -> Option<Response<Body>> {
+        if !self.import_gate.is_closed() || ALLOWED_PREFIXES.iter().any(|prefix| path.starts_with(prefix)) {
+            return None;
+        }
+        let method = self.methods.get(path);
+        // Probes, reflection and Raft RPCs are not in the method table, and always pass.
+        if method.is_none() && !rest::is_rest_path(path) {
+            return None;
+        }
+        // Boxed, so that the futures of all other calls stay small.
+        let rejection = Box::pin(self.import_gate.rejection()).await?;
+        Some(match method {
+            Some(method) if method.client_streaming || method.server_streaming => rejection.to_tonic().into_http(),
+            Some(method) => method.reject(&rejection),
+            None => rest::reject(&rejection),
+        })
+    }
+}
+
+/// The gate of the peer listener. A follower that has not heard of the import yet still forwards calls.
+#[derive(Clone)]
+pub struct PeerGateLayer(pub Arc<Ingress>);
+
+impl Middleware for PeerGateLayer {
+    fn handle(&self, inner: &impl HttpService, request: Request<Body>) -> Dispatch {
+        if !self.0.import_gate.is_closed() {
+            return Dispatch::Pass(request);
+        }
+        let ingress = self.0.clone();
+        let inner = inner.clone();
+        Dispatch::Respond(Box::pin(async move {
+            let uri = request.uri().clone();
+            match ingress.check_import_gate(uri.path()).await {
+                Some(response) => response,
+                None => call_local(inner, request).await,
+            }
+        }))
     }
 }
 

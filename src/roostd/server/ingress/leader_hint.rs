@@ -9,7 +9,7 @@ use roost_cluster::peers::LEADER_KEY;
 use roost_cluster::raft_node::RaftNode;
 use roost_raft::types::Leadership;
 
-use super::dispatch::ListenerKind;
+use super::active_call::ListenerKind;
 
 /// Cached addresses expire, because a leader's address may change within its term.
 const CACHE_TTL: Duration = Duration::from_secs(1);

@@ -37,7 +37,8 @@ impl Framing {
         while let Some((byte, rest)) = data.split_first() {
             if let Some(slot) = self.header.get_mut(self.header_len) {
                 *slot = *byte;
-                (self.header_len, data) = (self.header_len + 1, rest);
+                self.header_len += 1;
+                data = rest;
                 if self.header_len == FRAME_HEADER_LEN {
                     let [_, length @ ..] = self.header;
                     self.remaining = usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX);
@@ -50,7 +51,8 @@ impl Framing {
             }
             self.largest = self.largest.max(self.received + self.header_len);
             if self.header_len == FRAME_HEADER_LEN && self.remaining == 0 {
-                (self.header_len, self.received) = (0, 0);
+                self.header_len = 0;
+                self.received = 0;
             }
         }
         self.largest

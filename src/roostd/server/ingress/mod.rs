@@ -12,6 +12,7 @@
 //! The layers that check the secret and read the stamp are in [`roost_cluster::rpc`]. A call's body is neither read nor
 //! charged to the memory budget until its caller is authenticated; `anonymous` serves calls without a password.
 
+mod active_call;
 mod anonymous;
 mod audit;
 mod bypass;
@@ -40,6 +41,7 @@ mod rest_names;
 mod revocation;
 mod roles;
 mod s2;
+mod state;
 #[cfg(test)]
 mod tests;
 mod unary;
@@ -47,13 +49,14 @@ mod unsupported;
 mod until_shutdown;
 mod wait_policy;
 
+pub use active_call::ListenerKind;
 pub use audit::DenialLog;
-pub use dispatch::{ClientListenerDeps, Ingress, ListenerKind};
 #[cfg(test)]
 pub(super) use import_gate::ALLOWED_PREFIXES;
-pub use import_gate::{ImportGate, ImportStage, PeerGateLayer};
+pub use import_gate::{ImportGate, ImportStage};
 pub use json::{JsonGateway, JsonLayer};
-pub use layer::IngressLayer;
+pub use layer::{IngressLayer, PeerGateLayer};
 pub use methods::{EtcdCallKind, MethodInfo, MethodRegistry, MethodRoute, MethodTableError};
 pub use peer_timing::PeerTimingLayer;
 pub use revocation::RevocationLayer;
+pub use state::{ClientListenerDeps, Ingress};

@@ -8,7 +8,7 @@ use roost_cluster::rpc::{Dispatch, HttpService, Middleware, call_local};
 use roost_platform::trace;
 use tonic::body::Body;
 
-use super::dispatch::Ingress;
+use super::state::Ingress;
 use crate::monitor::calls::ForwardedRecord;
 
 /// Must run after the layer that parses the metadata of forwarded calls.

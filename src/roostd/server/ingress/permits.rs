@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tokio::sync::Semaphore;
 
-use super::dispatch::ListenerKind;
+use super::active_call::ListenerKind;
 use super::methods::MethodInfo;
 use crate::limits;
 
@@ -38,10 +38,9 @@ impl ListenerPermits {
 
     /// Returns the semaphore that the call must acquire, if any, and its label for error messages.
     pub(super) fn queue(&self, side: ListenerKind, method: &MethodInfo) -> Option<(&Semaphore, &'static str)> {
-        match (method.listing, side) {
-            (true, _) => Some((&self.listings, "listings")),
-            (false, ListenerKind::Client) => Some((self.executing.get(method.route as usize)?, "calls in progress")),
-            (false, ListenerKind::Internal) => None,
+        if method.listing {
+            return Some((&self.listings, "listings"));
         }
+        (side == ListenerKind::Client).then_some((self.executing.get(method.route as usize)?, "calls in progress"))
     }
 }

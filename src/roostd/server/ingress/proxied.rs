@@ -9,7 +9,7 @@ use tonic::body::Body;
 
 use super::audit::{AuditLog, CallRequest};
 use super::checks::AuthContext;
-use super::dispatch::ActiveCall;
+use super::active_call::ActiveCall;
 use super::methods::MethodInfo;
 use super::unary::reject_body;
 use crate::budget::MemoryAccount;

@@ -11,7 +11,8 @@ use roost_platform::trace::Timeline;
 use tonic::body::Body;
 
 use super::audit::{AuditRedactor, is_rest_audited};
-use super::dispatch::{Ingress, ListenerKind};
+use super::state::Ingress;
+use super::active_call::ListenerKind;
 use super::methods::MethodInfo;
 use super::reply_status::{ReplyFormat, ReplyStatus, observe};
 use super::rest;

@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use http::{HeaderMap, StatusCode};
+use http::{HeaderMap, Response, StatusCode};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use prost::Message;
 use prost::encoding::{WireType, decode_key, decode_varint};
@@ -14,7 +14,6 @@ use roost_state_machine::pb::common;
 use tonic::Status;
 use tonic::body::Body;
 
-use super::dispatch::grpc_code;
 use super::methods::StatusLocation;
 
 /// A failure is little more than a status, so a reply that needs more bytes is a success.
@@ -77,8 +76,10 @@ struct ObservedBody<O> {
 
 impl<O: FnMut(ReplyStatus)> ObservedBody<O> {
     fn on_frame(&mut self, frame: &Frame<Bytes>) {
-        if let (false, Some(data), Some(reader)) = (self.has_reported, frame.data_ref(), &mut self.reader)
-            && let (Some(status), Some(observer)) = (reader.read(data), &mut self.observer)
+        if !self.has_reported
+            && let Some(data) = frame.data_ref()
+            && let Some(status) = self.reader.as_mut().and_then(|reader| reader.read(data))
+            && let Some(observer) = &mut self.observer
         {
             observer(status);
             self.has_reported = true;
@@ -200,6 +201,17 @@ fn is_rest_success(status: StatusCode, prefix: &[u8]) -> bool {
         _ => false,
     };
     !status.is_client_error() && !status.is_server_error() && prefix.strip_prefix(REST_PREFIX).is_none_or(is_success)
+}
+
+/// Returns the gRPC code of a reply that failed before its first message, or 0.
+pub(super) fn grpc_code(headers: &HeaderMap) -> i32 {
+    headers.get("grpc-status").and_then(|value| value.to_str().ok()?.parse().ok()).unwrap_or(0)
+}
+
+pub(super) fn empty_response(status: StatusCode) -> Response<Body> {
+    let mut response = Response::new(Body::empty());
+    *response.status_mut() = status;
+    response
 }
 
 #[cfg(test)]

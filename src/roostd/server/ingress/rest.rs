@@ -17,7 +17,8 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 
 use super::audit;
-use super::dispatch::{Ingress, empty_response};
+use super::state::Ingress;
+use super::reply_status::empty_response;
 use super::proxied::{REPLAY_BYTES_MAX, REQUEST_BYTES_MAX, read_with_timeout};
 use super::rest_checks::RestCheck;
 use crate::budget::body::{BodyError, over_budget, read_body_up_to, read_prefix};
@@ -30,9 +31,6 @@ const PATH_PREFIXES: [&str; 2] = ["/v1/", "/v2/vectordb/"];
 /// Last path segments of read-only requests, which are safe to retry.
 const READ_ACTIONS: [&str; 9] =
     ["get", "query", "search", "hybrid_search", "list", "describe", "has", "get_stats", "run_analyzer"];
-/// Maximum number of in-flight requests that only a proxy can authenticate: requests with an API key, which a proxy
-/// plugin may know, and CORS preflights. Their connections stay anonymous in the memory budget.
-pub(super) const UNVERIFIED_MAX: usize = 32;
 /// The code and message that a Milvus proxy returns for a missing or wrong password.
 const NOT_AUTHENTICATED: (i32, &str) = (1800, "user hasn't authenticated");
 const API_KEY_REFUSED: &str = "only a proxy knows the user of an API key, so at Roost's port it works only for rows; \

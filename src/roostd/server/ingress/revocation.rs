@@ -9,7 +9,8 @@ use roost_cluster::rpc::{AuthProof, Dispatch, HttpService, Middleware, call_loca
 use tonic::Status;
 use tonic::body::Body;
 
-use super::dispatch::{Ingress, grpc_code};
+use super::state::Ingress;
+use super::reply_status::grpc_code;
 use super::methods::MethodInfo;
 use super::until_shutdown::UntilShutdown;
 

@@ -10,8 +10,9 @@ use roost_state_machine::state::access::operator::Role;
 use tonic::Status;
 use tonic::body::Body;
 
+use super::active_call::new_call;
 use super::audit::CallRequest;
-use super::dispatch::Ingress;
+use super::state::Ingress;
 use super::methods::{MethodInfo, MethodRoute};
 use super::until_shutdown::UntilShutdown;
 use crate::server::admission::deduct_elapsed;
@@ -38,7 +39,7 @@ impl Ingress {
             let role = if request.uri().path().starts_with(GRPC_PREFIX) { Role::Viewer } else { Role::Admin };
             return operator.require_role(role, "a method that this node does not know").map(|()| request);
         };
-        let call = self.new_call(&request, method);
+        let call = new_call(&request, method);
         let (mut parts, body) = request.into_parts();
         let name = parts.uri.path().rsplit('/').next().unwrap_or_default();
         if let Err(error) = operator.require_role(method.role, name).and_then(|()| self.check_confirmable(method)) {

@@ -426,7 +426,7 @@ async fn requests_of_etcd_clients_are_bounded_in_bytes() {
         bytes.resize(5 + sent, 7);
         Body::new(http_body_util::Full::new(Bytes::from(bytes)))
     };
-    let code = |response: Response<Body>| dispatch::grpc_code(response.headers());
+    let code = |response: Response<Body>| reply_status::grpc_code(response.headers());
     let overloaded = tonic::Code::ResourceExhausted as i32;
     let send = async |path, length, sent| code(call_as(&caller, &ingress, inner, path, message(length, sent)).await);
     assert_eq!((send(PUT, 100_000, 100_000).await, send(PUT, MIB, MIB).await), (0, overloaded));

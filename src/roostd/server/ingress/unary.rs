@@ -24,7 +24,8 @@ use tonic::body::Body;
 
 use super::audit::{CallRequest, audit_response};
 use super::checks::{AuthContext, QuotaCheck};
-use super::dispatch::{ActiveCall, Ingress, ListenerKind};
+use super::active_call::{ActiveCall, ListenerKind};
+use super::state::Ingress;
 use super::forward::LeaderLocation;
 use super::methods::{MethodInfo, MethodRoute};
 use super::redirect::{failover_response, is_coordinator_call};

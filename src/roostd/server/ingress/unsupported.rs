@@ -7,7 +7,7 @@ use http::Response;
 use roost_state_machine::error::Rejection;
 use tonic::body::Body;
 
-use super::dispatch::ListenerKind;
+use super::active_call::ListenerKind;
 use super::methods::{StatusLocation, message_reply, rejection_reply};
 
 /// The methods of one feature, each with the location of the status in its reply, or `None` if it has no status.

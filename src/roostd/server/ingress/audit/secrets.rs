@@ -22,7 +22,11 @@ impl AuditRedactor {
         match value {
             Value::String(text) if is_json_with_secret(text) => self.hide(value),
             Value::String(text) => *text = printable(&redact_urls(text), text_bytes),
-            Value::Array(items) => items.iter_mut().for_each(|item| self.redact_json(item, text_bytes)),
+            Value::Array(items) => {
+                for item in items {
+                    self.redact_json(item, text_bytes);
+                }
+            }
             Value::Object(fields) => {
                 // An option is a pair of `key` and `value`.
                 let key = fields.get("key").and_then(Value::as_str);
@@ -62,16 +66,16 @@ impl AuditRedactor {
     fn mask_secrets(&self, text: &str) -> String {
         let mut is_hidden = vec![false; text.len()];
         for (start, secret) in self.secrets.iter().flat_map(|secret| text.match_indices(secret.as_str())) {
-            is_hidden.iter_mut().skip(start).take(secret.len()).for_each(|byte| *byte = true);
+            is_hidden[start..start + secret.len()].fill(true);
         }
         let mut output = String::new();
         let mut was_hidden = false;
         for (index, ch) in text.char_indices() {
             let is_masked = is_hidden.get(index) == Some(&true);
-            match (is_masked, was_hidden) {
-                (false, _) => output.push(ch),
-                (true, false) => output.push_str(REDACTED),
-                (true, true) => {}
+            if !is_masked {
+                output.push(ch);
+            } else if !was_hidden {
+                output.push_str(REDACTED);
             }
             was_hidden = is_masked;
         }

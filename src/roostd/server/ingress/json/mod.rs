@@ -25,7 +25,7 @@ use tonic::{Code, Status};
 use tower::ServiceExt;
 
 use super::anonymous::{LOGIN_PATHS, read_login};
-use super::dispatch::Ingress;
+use super::state::Ingress;
 use crate::budget::{CallerGroup, MemoryAccount, MemoryCharge};
 use crate::etcd::access::EtcdGuard;
 
