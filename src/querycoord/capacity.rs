@@ -14,8 +14,8 @@ pub(super) fn check(view: &View<'_>, groups: &[String], is_new: bool) -> Result<
     if enforce_node_counts {
         let streamers = view.workers()?;
         let streamers = streamers.iter().filter(|node| node.role() == WorkerRole::StreamingNode && !node.draining);
-        let replicas = to_u64(groups.len());
-        let nodes = to_u64(streamers.count());
+        let replicas = groups.len() as u64;
+        let nodes = streamers.count() as u64;
         if replicas > nodes {
             return Err(Rejection::TooFewStreamingNodes { replicas, nodes }.into());
         }
@@ -27,14 +27,10 @@ pub(super) fn check(view: &View<'_>, groups: &[String], is_new: bool) -> Result<
     }
     for (group, required) in required {
         let not_found = || Rejection::ResourceGroupNotFound { group: group.clone() };
-        let nodes = to_u64(existing.get(group).ok_or_else(not_found)?.nodes.len());
+        let nodes = existing.get(group).ok_or_else(not_found)?.nodes.len() as u64;
         if enforce_node_counts && required > nodes {
             return Err(Rejection::TooFewNodes { group: group.clone(), nodes, wanted: required }.into());
         }
     }
     Ok(())
-}
-
-fn to_u64(length: usize) -> u64 {
-    u64::try_from(length).unwrap_or(u64::MAX)
 }

@@ -42,10 +42,12 @@ impl QueryCoord {
         request: &CallContext<ListQueryNodeRequest>,
     ) -> Result<ListQueryNodeResponse, CallError> {
         let info = |worker: Worker| {
-            let state = match (worker.stopping, worker.draining || worker.frozen) {
-                (true, _) => "stopping",
-                (false, true) => "suspended",
-                (false, false) => "active",
+            let state = if worker.stopping {
+                "stopping"
+            } else if worker.draining || worker.frozen {
+                "suspended"
+            } else {
+                "active"
             };
             NodeInfo { id: worker.id, address: worker.address, state: state.to_owned() }
         };

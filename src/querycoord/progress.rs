@@ -17,7 +17,7 @@ use roost_state_machine::state::View;
 
 use super::QueryCoord;
 
-const COMPLETE: i64 = 100;
+pub(super) const COMPLETE: i64 = 100;
 
 pub struct LoadProgress {
     pub(super) load: store::Load,

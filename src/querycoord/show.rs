@@ -13,9 +13,8 @@ use roost_state_machine::pb::query::{
 use roost_state_machine::pb::schema::LongArray;
 use roost_state_machine::state::View;
 
+use super::progress::COMPLETE;
 use super::{LoadProgress, QueryCoord};
-
-const COMPLETE: i64 = 100;
 
 impl QueryCoord {
     /// Returns the requested collections, each of which must be loaded, or all loaded ones if the list is empty.

@@ -76,7 +76,7 @@ fn build_balancer(
     nodes: Arc<StreamingNodeClients>,
     assignments: Arc<AssignmentPublisher>,
 ) -> Arc<Balancer> {
-    let balancer = Balancer::new(BalancerDeps {
+    let deps = BalancerDeps {
         raft: services.raft.clone(),
         relay: services.relay.clone(),
         clock: Arc::new(SystemClock::default()),
@@ -86,13 +86,10 @@ fn build_balancer(
         assignments,
         config: services.config.clone(),
         channel_prefix: config.names().channel_prefix,
-        root: config.etcd.root_path.clone(),
+        root: config.etcd.root_path.as_str().into(),
         policies: extensions.policies.clone(),
-    });
-    for interceptor in &extensions.interceptors {
-        balancer.add_interceptor(interceptor.clone());
-    }
-    balancer
+    };
+    Balancer::new(deps, extensions.interceptors.clone())
 }
 
 fn broadcast_tasks(

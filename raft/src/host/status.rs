@@ -65,7 +65,6 @@ pub struct HostStatus {
     pub alarms: Vec<Alarm>,
     pub wal_sync_p99: Duration,
     pub uptime: Duration,
-    pub log_bytes_since_snapshot: u64,
 }
 
 impl<M: Machine> RaftNode<M> {
@@ -127,7 +126,6 @@ impl<M: Machine> RaftNode<M> {
             alarms: system::alarms(&view)?,
             wal_sync_p99: self.wal.sync_p99(),
             uptime: self.started.elapsed(),
-            log_bytes_since_snapshot: self.log.bytes_after(snapshot_index),
         })
     }
 }

@@ -18,6 +18,7 @@ use super::target::QueryTarget;
 const MESSAGES_MAX: usize = 1024;
 
 /// The state that the control loop publishes. Handlers can wait for it to change.
+#[derive(Default)]
 pub struct ServingCache {
     inner: Mutex<Inner>,
     changes: watch::Sender<u64>,
@@ -83,12 +84,6 @@ fn set_message(messages: &mut BTreeMap<i64, String>, collection: i64, message: O
         messages.pop_first();
     }
     changed
-}
-
-impl Default for ServingCache {
-    fn default() -> Self {
-        ServingCache { inner: Mutex::default(), changes: watch::Sender::new(0) }
-    }
 }
 
 impl ServingCache {

@@ -268,14 +268,9 @@ async fn timed<T>(
 }
 
 fn is_not_running(status: &Status) -> bool {
-    let mut cause = status.source();
-    while let Some(error) = cause {
-        if error.downcast_ref().map(io::Error::kind) == Some(io::ErrorKind::ConnectionRefused) {
-            return true;
-        }
-        cause = error.source();
-    }
-    status.message().contains(NODE_MISMATCH)
+    let mut causes = std::iter::successors(status.source(), |&cause| cause.source());
+    causes.any(|cause| cause.downcast_ref().map(io::Error::kind) == Some(io::ErrorKind::ConnectionRefused))
+        || status.message().contains(NODE_MISMATCH)
 }
 
 /// Converts a Milvus status to a result. Some Milvus code paths set only the legacy `error_code`.

@@ -3,19 +3,13 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use roost_datacoord::recovery::{self, RecoveryInfo, SuccessorDeletes};
+use roost_datacoord::recovery::SuccessorDeletes;
 use roost_datacoord::{builds, segments, to_index_info};
 use roost_platform::objects::files::{BinlogKind, SegmentPath, add_text_paths, with_paths};
 use roost_state_machine::pb::data::SegmentInfo;
 use roost_state_machine::pb::index;
 use roost_state_machine::state::View;
 use roost_state_machine::state::data::segment::V3;
-
-/// Returns all segments of a collection that must be loaded, and the WAL seek positions of its vchannels.
-/// The segments that were dropped after `since_ms` are listed as such.
-pub fn recovery_info(view: &View<'_>, collection_id: i64, since_ms: u64) -> io::Result<RecoveryInfo> {
-    recovery::recovery_info_since(view, collection_id, &[], since_ms)
-}
 
 /// Returns segment infos with full binlog paths under the object store's root path.
 pub fn segments(view: &View<'_>, ids: &[i64], root: &str) -> io::Result<Vec<SegmentInfo>> {

@@ -23,7 +23,9 @@ impl Monitor {
     pub(super) async fn check_nodes(&self, workers: &[Worker]) -> (CheckResult, Vec<CheckResult>) {
         let started = Instant::now();
         let mut processes = BTreeMap::<i64, Vec<Worker>>::new();
-        workers.iter().for_each(|worker| processes.entry(worker.id).or_default().push(worker.clone()));
+        for worker in workers {
+            processes.entry(worker.id).or_default().push(worker.clone());
+        }
         let checks: Vec<_> = processes.into_values().map(|roles| self.check_node(roles)).collect();
         let nodes: Vec<CheckResult> = join_all(checks).await.into_iter().flatten().collect();
         let (state, summary) = summarize(nodes.iter().map(|node| node.state), "nodes");

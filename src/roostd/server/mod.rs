@@ -50,7 +50,7 @@ use roost_config::ListenConfig;
 use roost_platform::process::metrics::Metrics;
 use roost_platform::process::series::on_scrape;
 use roost_platform::process::shutdown::{self, Shutdown};
-use roost_platform::process::supervisor::{self, NotifyState};
+use roost_platform::process::supervisor;
 use roost_platform::tls::TlsLinks;
 use roost_raft::network::AppendService;
 use tokio::runtime::Handle;
@@ -193,7 +193,7 @@ pub async fn run(
         () = stop_requested(shutdown) => Ok(()),
         reason = raft.wait_failed() => Err(ServerError::Fatal(reason)),
     };
-    supervisor::notify(NotifyState::Stopping);
+    supervisor::notify("STOPPING=1");
     node.services.health.set_stopping();
     if outcome.is_ok() {
         // Leadership is transferred first, so that remaining callers are sent to the next leader.
@@ -226,10 +226,9 @@ fn stopped(shutdown: &Shutdown) -> impl Future<Output = ()> + Send + 'static {
 }
 
 /// Waits a limited time for open calls to finish.
-async fn drain<E: std::fmt::Display>(listener: &'static str, mut task: JoinHandle<Result<(), E>>) {
+async fn drain(listener: &'static str, mut task: JoinHandle<()>) {
     match tokio::time::timeout(limits::DRAIN_TIMEOUT, &mut task).await {
-        Ok(Ok(Ok(()))) => {}
-        Ok(Ok(Err(error))) => tracing::warn!(listener, %error, "listener failed"),
+        Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::error!(listener, %error, "listener task failed"),
         Err(_) => {
             tracing::info!(listener, "some calls did not finish in time");

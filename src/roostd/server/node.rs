@@ -86,7 +86,9 @@ impl ServerNode {
         metrics.register(|registry| {
             let raft = raft.clone();
             on_scrape(registry, move || invariant_series(raft.as_ref()));
-            components.iter().for_each(|component| component.register_metrics(registry));
+            for component in &components {
+                component.register_metrics(registry);
+            }
         });
         let clients = ClientListenerDeps {
             guard: services.security.authorization_enabled.then(|| build_access_guard(&services)),

@@ -128,7 +128,9 @@ pub fn main_with(extensions: Extensions) -> ExitCode {
     if let Err(error) = telemetry::init(&config.log) {
         return fail(&error, EXIT_CONFIG);
     }
-    warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+    for warning in &warnings {
+        tracing::warn!("{warning}");
+    }
     abort_on_raft_panic();
     supervisor::raise_open_files_limit();
     let outcome = runtime.block_on(serve(&config, &base, ConfigReloader { args, hangups }));

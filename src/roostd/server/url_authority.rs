@@ -149,7 +149,8 @@ impl AuthorityRewriter {
             Protocol::Http2 => {}
             Protocol::Unknown if rest.len() < SNIFF_BYTES => return Step::Need(SNIFF_BYTES),
             Protocol::Unknown if rest.starts_with(&PREFACE[..SNIFF_BYTES]) => {
-                (self.protocol, self.passthrough) = (Protocol::Http2, PREFACE.len());
+                self.protocol = Protocol::Http2;
+                self.passthrough = PREFACE.len();
             }
             Protocol::Unknown => {
                 self.protocol = Protocol::Http1;
@@ -186,7 +187,9 @@ fn rewrite_authority(block: &mut [u8]) {
     let Some(start) = value.first_chunk_mut::<6>() else { return };
     let is_url = |url: &&UrlPrefix| (0..6).all(|pos| start[pos] & url.mask[pos] == url.code[pos]);
     if let Some(url) = URL_PREFIXES.iter().find(is_url) {
-        start.iter_mut().zip(url.flip_bits).for_each(|(byte, flip_bits)| *byte ^= flip_bits);
+        for (byte, flip_bits) in start.iter_mut().zip(url.flip_bits) {
+            *byte ^= flip_bits;
+        }
     }
 }
 

@@ -34,9 +34,9 @@ impl ExitMonitor {
         for worker in workers.into_iter().filter(|w| w.role() == WorkerRole::StreamingNode && !w.stopping) {
             let key = (worker.id, worker.address.clone());
             let node = store::StreamingNode { server_id: worker.id, address: worker.address };
-            let nodes = balancer.nodes.clone();
-            let raft = balancer.raft.clone();
-            let root = balancer.root.clone();
+            let nodes = balancer.deps.nodes.clone();
+            let raft = balancer.deps.raft.clone();
+            let root = balancer.deps.root.clone();
             let watcher = Watcher { nodes, raft, root, node, changed: self.changed.clone() };
             let start = || self.tasks.spawn(watcher.run());
             let task = previous.remove(&key).unwrap_or_else(start);

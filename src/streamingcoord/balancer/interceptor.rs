@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::{Mutex, RwLock};
+use parking_lot::Mutex;
 use roost_cluster::leader::clock::Clock;
 use roost_config::LiveConfig;
 
@@ -34,39 +34,21 @@ pub trait Interceptor: Send + Sync + 'static {
     fn after(&self, channel: &str, term: i64, node: i64, outcome: &Outcome, elapsed: Duration);
 }
 
-/// Runs the custom interceptors in order, then the built-in ones. An assignment that a custom interceptor rejects
-/// therefore consumes no rate limit token and is not audited as intended.
+/// Runs interceptors in order.
 #[derive(Default)]
-pub struct InterceptorChain {
-    custom: RwLock<Vec<Arc<dyn Interceptor>>>,
-    built_in: Vec<Arc<dyn Interceptor>>,
-}
+pub struct InterceptorChain(pub Vec<Arc<dyn Interceptor>>);
 
 impl InterceptorChain {
-    pub fn new(built_in: Vec<Arc<dyn Interceptor>>) -> Self {
-        InterceptorChain { custom: RwLock::default(), built_in }
-    }
-
-    pub fn add(&self, interceptor: Arc<dyn Interceptor>) {
-        self.custom.write().push(interceptor);
-    }
-
-    fn hooks(&self) -> Vec<Arc<dyn Interceptor>> {
-        self.custom.read().iter().chain(&self.built_in).cloned().collect()
-    }
-
     /// Returns the first rejection: the interceptor's name and its reason.
     pub fn before(&self, intended: &Intended, dry_run: bool) -> Result<(), String> {
-        let hooks = self.hooks();
-        let mut rejections = hooks.iter().filter_map(|hook| {
-            let reason = hook.before(intended, dry_run).err()?;
-            Some(format!("{}: {reason}", hook.name()))
-        });
-        rejections.next().map_or(Ok(()), Err)
+        for hook in &self.0 {
+            hook.before(intended, dry_run).map_err(|reason| format!("{}: {reason}", hook.name()))?;
+        }
+        Ok(())
     }
 
     pub fn after(&self, channel: &str, term: i64, node: i64, outcome: &Outcome, elapsed: Duration) {
-        for hook in self.hooks().iter() {
+        for hook in &self.0 {
             hook.after(channel, term, node, outcome, elapsed);
         }
     }
@@ -184,8 +166,7 @@ mod tests {
     #[test]
     fn the_first_rejection_counts() {
         let limit = RateLimitInterceptor::new(LiveConfig::new(config_with_rate(1.0)), FakeClock::at(0));
-        let chain = InterceptorChain::new(vec![Arc::new(limit), Arc::new(AuditInterceptor)]);
-        chain.add(Arc::new(Rejecter));
+        let chain = InterceptorChain(vec![Arc::new(Rejecter), Arc::new(limit), Arc::new(AuditInterceptor)]);
         assert_eq!(chain.before(&intended("kept", true), false), Err("no: it stays".into()));
         assert_eq!(chain.before(&intended("free", true), false), Ok(()), "the refused one took no token");
         assert!(chain.before(&intended("free", true), false).is_err_and(|reason| reason.starts_with("rate limit: ")));

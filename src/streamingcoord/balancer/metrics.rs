@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
@@ -35,26 +34,16 @@ pub enum PlanTrigger {
     Settings,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct TriggerLabels {
-    cause: &'static str,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct OutcomeLabels {
-    outcome: &'static str,
-}
-
 /// Counters and timings of plans and assignments.
 pub struct BalancerMetrics {
     /// Streaming nodes that did not respond to the last health check.
     pub(super) unresponsive_nodes: prometheus_client::metrics::gauge::Gauge,
-    triggers: Family<TriggerLabels, Counter>,
+    triggers: Family<[(&'static str, &'static str); 1], Counter>,
     plan_seconds: Histogram,
     rebalances: Counter,
     rebalance_seconds: Histogram,
     vetoed: Counter,
-    assignments: Family<OutcomeLabels, Counter>,
+    assignments: Family<[(&'static str, &'static str); 1], Counter>,
     assignment_seconds: Histogram,
 }
 
@@ -123,7 +112,7 @@ impl BalancerMetrics {
 
     pub(super) fn record_triggers(&self, causes: &BTreeSet<PlanTrigger>) {
         for cause in causes {
-            self.triggers.get_or_create(&TriggerLabels { cause: cause.name() }).inc();
+            self.triggers.get_or_create(&[("cause", cause.name())]).inc();
         }
     }
 
@@ -141,7 +130,7 @@ impl BalancerMetrics {
     }
 
     pub(super) fn record_assignment(&self, outcome: &'static str, elapsed: Duration) {
-        self.assignments.get_or_create(&OutcomeLabels { outcome }).inc();
+        self.assignments.get_or_create(&[("outcome", outcome)]).inc();
         self.assignment_seconds.observe(elapsed.as_secs_f64());
     }
 }

@@ -34,7 +34,8 @@ use std::io;
 use std::sync::Arc;
 
 use control_loop::{ControlLoop, PlanCommand};
-pub use interceptor::{AuditInterceptor, Intended, Interceptor, InterceptorChain, RateLimitInterceptor};
+use interceptor::{AuditInterceptor, InterceptorChain, RateLimitInterceptor};
+pub use interceptor::{Intended, Interceptor};
 pub use metrics::{BalancerMetrics, channel_series};
 pub use operation::Outcome;
 use parking_lot::Mutex;
@@ -55,7 +56,6 @@ use roost_milvus::proxies::ProxyRegistry;
 use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::roost_streaming::PlanResponse;
 use roost_state_machine::pb::store::PChannelState;
-use roost_state_machine::pb::streaming::PChannelInfo;
 use roost_state_machine::state::streaming::pchannel::MarkUnavailable;
 
 use super::discovery::{AssignmentPublisher, PublishedAssignments};
@@ -78,23 +78,13 @@ pub struct BalancerDeps {
     /// The name prefix for new channels.
     pub channel_prefix: String,
     /// Milvus' etcd.rootPath, below which streaming nodes keep their recovery state.
-    pub root: String,
+    pub root: Arc<str>,
     pub policies: PolicyRegistry,
 }
 
 /// The balancer's interface on every node, and its leader task.
 pub struct Balancer {
-    raft: Arc<dyn RaftNode>,
-    relay: Arc<Relay>,
-    clock: Arc<dyn Clock>,
-    nodes: Arc<StreamingNodeClients>,
-    proxies: Arc<ProxyRegistry>,
-    loads: Arc<WorkerLoads>,
-    assignments: Arc<AssignmentPublisher>,
-    config: LiveConfig,
-    channel_prefix: String,
-    root: Arc<str>,
-    policies: PolicyRegistry,
+    deps: BalancerDeps,
     interceptors: InterceptorChain,
     metrics: BalancerMetrics,
     wake: Notify,
@@ -104,45 +94,20 @@ pub struct Balancer {
 }
 
 impl Balancer {
-    pub fn new(deps: BalancerDeps) -> Arc<Self> {
-        let BalancerDeps {
-            raft,
-            relay,
-            clock,
-            nodes,
-            proxies,
-            loads,
-            assignments,
-            config,
-            channel_prefix,
-            root,
-            policies,
-        } = deps;
-        let rate_limit = RateLimitInterceptor::new(config.clone(), clock.clone());
-        let interceptors = InterceptorChain::new(vec![Arc::new(rate_limit), Arc::new(AuditInterceptor)]);
+    /// The custom `interceptors` run before the built-in ones.
+    pub fn new(deps: BalancerDeps, mut interceptors: Vec<Arc<dyn Interceptor>>) -> Arc<Self> {
+        let rate_limit = RateLimitInterceptor::new(deps.config.clone(), deps.clock.clone());
+        // What a custom interceptor rejects takes no token of the rate limit, and is not audited as intended.
+        interceptors.push(Arc::new(rate_limit));
+        interceptors.push(Arc::new(AuditInterceptor));
         Arc::new(Balancer {
-            raft,
-            relay,
-            clock,
-            nodes,
-            proxies,
-            loads,
-            assignments,
-            config,
-            channel_prefix,
-            root: root.into(),
-            policies,
-            interceptors,
+            deps,
+            interceptors: InterceptorChain(interceptors),
             metrics: BalancerMetrics::default(),
             wake: Notify::new(),
             requests: Mutex::default(),
             closed: watch::Sender::new(false),
         })
-    }
-
-    /// Adds an interceptor before the built-in ones.
-    pub fn add_interceptor(&self, interceptor: Arc<dyn Interceptor>) {
-        self.interceptors.add(interceptor);
     }
 
     pub fn metrics(&self) -> &BalancerMetrics {
@@ -151,7 +116,7 @@ impl Balancer {
 
     /// Calls `notifier` once a streaming node has been given a channel, or at once if one already has.
     pub fn register_streaming_enabled_notifier(&self, notifier: impl FnOnce() + Send + 'static) {
-        let mut published = self.assignments.watch();
+        let mut published = self.deps.assignments.watch();
         tokio::spawn(async move {
             // A dropped sender means that the node has stopped, so skip the notifier.
             if published.wait_for(|published| published.ever_enabled).await.is_ok() {
@@ -162,25 +127,24 @@ impl Balancer {
 
     /// Returns the channel's owner and term, according to this node's replicated state.
     pub fn latest_wal_located(&self, pchannel: &str) -> io::Result<Option<(i64, i64)>> {
-        let row = self.raft.view()?.pchannel(pchannel)?;
+        let row = self.deps.raft.view()?.pchannel(pchannel)?;
         let row = row.filter(|row| row.state() == PChannelState::Assigned);
         Ok(row.and_then(|row| Some((row.node?.server_id, row.term))))
     }
 
     /// Describes what the channel's new owner is waiting for. Empty if nothing blocks it.
     pub(crate) fn wait_reason(&self, pchannel: &str) -> io::Result<String> {
-        Ok(wal_kind::pending_release(self.raft.view()?.as_ref(), &self.root, pchannel)?.unwrap_or_default())
+        Ok(wal_kind::pending_release(self.deps.raft.view()?.as_ref(), &self.deps.root, pchannel)?.unwrap_or_default())
     }
 
     /// Returns the assignments that clients receive, and every later change. Slow receivers see only the latest.
     pub fn watch_channel_assignments(&self) -> watch::Receiver<Arc<PublishedAssignments>> {
-        self.assignments.watch()
+        self.deps.assignments.watch()
     }
 
     /// Reports that these channels are not served under these terms, so that they are reassigned. Works on any node.
-    pub async fn mark_as_unavailable(&self, call: &Call, channels: &[PChannelInfo]) -> Result<(), CallError> {
-        let lost = channels.iter().map(|channel| (channel.name.clone(), channel.term)).collect();
-        self.relay.submit(call, MarkUnavailable { lost }.into()).await?;
+    pub async fn mark_as_unavailable(&self, call: &Call, lost: Vec<(String, i64)>) -> Result<(), CallError> {
+        self.deps.relay.submit(call, MarkUnavailable { lost }.into()).await?;
         Ok(())
     }
 
@@ -212,7 +176,7 @@ impl Balancer {
             return Err(Rejection::TooManyRequests { detail: "too many requests to the balancer".into() }.into());
         }
         match tokio::time::timeout_at(call.deadline.into(), receiver).await {
-            Ok(Ok(result)) => result,
+            Ok(Ok(plan)) => Ok(plan),
             // The leader's term is over, or the balancer is restarting.
             Ok(Err(_)) => Err(RaftNodeError::NotLeader.into()),
             Err(_) => Err(Rejection::Unavailable { detail: "the balancer did not answer in time".into() }.into()),
@@ -246,7 +210,7 @@ impl LeaderTask for Balancer {
             *self.requests.lock() = None;
             self.metrics.unresponsive_nodes.set(0);
             // Only the leader needs connections to all streaming nodes.
-            self.nodes.retain(&BTreeSet::new());
+            self.deps.nodes.retain(&BTreeSet::new());
         });
         // The queue outlives a restart of the control loop, so that requests wait for the next run.
         let (sender, mut requests) = mpsc::channel(QUEUED_REQUESTS_MAX);
@@ -255,7 +219,7 @@ impl LeaderTask for Balancer {
             // Subscribe before the tables are read, so that no change is missed.
             let changes = leader.changes();
             let running = async {
-                let settings = self.config.subscribe();
+                let settings = self.deps.config.subscribe();
                 let mut control = ControlLoop::new(self, leader).await?;
                 control.run(changes, settings, &mut requests).await
             };

@@ -196,12 +196,11 @@ fn no_rebalance_reason(
     if !config.auto_balance {
         return Some("streaming.auto_balance is false".to_owned());
     }
-    let assigning = rows.iter().filter(|row| row.state() == PChannelState::Assigning).count();
-    match (streaming.rebalance_off, assigning) {
-        (true, _) => Some("an operator turned it off".to_owned()),
-        (false, 0) => None,
-        (false, count) => Some(format!("{count} channels are being assigned")),
+    if streaming.rebalance_off {
+        return Some("an operator turned it off".to_owned());
     }
+    let assigning = rows.iter().filter(|row| row.state() == PChannelState::Assigning).count();
+    (assigning > 0).then(|| format!("{assigning} channels are being assigned"))
 }
 
 /// Returns the capacity of each node relative to the average of the nodes that report it, averaged over the resources.

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
@@ -12,13 +11,8 @@ use roost_cluster::raft_node::RaftNode;
 use roost_platform::process::metrics::Metrics;
 use roost_platform::process::series::{Series, on_scrape};
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct OutcomeLabels {
-    outcome: &'static str,
-}
-
 pub struct BroadcastMetrics {
-    appends: Family<OutcomeLabels, Counter>,
+    appends: Family<[(&'static str, &'static str); 1], Counter>,
     append_seconds: Histogram,
     seconds: Histogram,
     waiting: Gauge,
@@ -49,7 +43,7 @@ impl BroadcastMetrics {
 
     pub(super) fn record_append(&self, succeeded: bool, elapsed: Duration) {
         let outcome = if succeeded { "ok" } else { "failed" };
-        self.appends.get_or_create(&OutcomeLabels { outcome }).inc();
+        self.appends.get_or_create(&[("outcome", outcome)]).inc();
         self.append_seconds.observe(elapsed.as_secs_f64());
     }
 

@@ -14,6 +14,7 @@ const FINISHED_MAX: usize = 1024;
 pub(super) type AppendResults = BTreeMap<String, ProduceMessageResponseResult>;
 
 /// The progress of all broadcasts that this leader has worked on.
+#[derive(Default)]
 pub struct BroadcastProgress {
     tasks: Mutex<Tasks>,
     /// Incremented with every change that a caller may wait for.
@@ -63,12 +64,6 @@ pub(super) enum BroadcastStatus {
     Abandoning(Option<String>),
     /// No vchannel has the message or will get it. Holds the reason.
     Abandoned(String),
-}
-
-impl Default for BroadcastProgress {
-    fn default() -> Self {
-        BroadcastProgress { tasks: Mutex::default(), changes: watch::Sender::new(0), notices: watch::Sender::new(0) }
-    }
 }
 
 impl BroadcastProgress {

@@ -11,7 +11,7 @@ use roost_cluster::call::Call;
 use roost_platform::process::backoff::Backoff;
 use roost_platform::process::shutdown::Shutdown;
 use roost_state_machine::limits;
-use roost_state_machine::pb::streaming::{PChannelInfo, ReportAssignmentErrorRequest};
+use roost_state_machine::pb::streaming::ReportAssignmentErrorRequest;
 use roost_state_machine::state::engine::limits::MAX_PCHANNEL_BATCH;
 use tokio::sync::Notify;
 
@@ -86,10 +86,7 @@ impl ErrorReportQueue {
                     source: "assignment listeners".to_owned(),
                     deadline: Instant::now() + limits::CALL_TIMEOUT_DEFAULT,
                 };
-                let info =
-                    |(name, term): &(String, i64)| PChannelInfo { name: name.clone(), term: *term, access_mode: 0 };
-                let channels: Vec<PChannelInfo> = lost.iter().map(info).collect();
-                match self.balancer.mark_as_unavailable(&call, &channels).await {
+                match self.balancer.mark_as_unavailable(&call, lost.clone()).await {
                     Ok(()) => backoff.reset(),
                     Err(failure) => {
                         let error = to_status(failure);

@@ -5,6 +5,7 @@ use std::io;
 use std::time::Duration;
 
 use litemap::LiteMap;
+use roost_datacoord::recovery::recovery_info_since;
 use roost_state_machine::pb::common::SegmentState;
 use roost_state_machine::pb::schema::{DataType, FieldSchema};
 use roost_state_machine::pb::store;
@@ -12,7 +13,6 @@ use roost_state_machine::state::catalog::vector::{vector_bytes, vector_fields};
 use roost_state_machine::state::{View, idle_timeout, physical_ms};
 
 use super::super::node_data::Distribution;
-use super::super::sources;
 use super::super::target::QueryTarget;
 
 pub(super) struct CollectionMeta {
@@ -69,7 +69,7 @@ impl CollectionMeta {
         let partitions = self.read_partitions(view)?;
         let now_ms = view.clock_ms()?;
         // The clock may have leapt past the drop tolerance, so it counts from the previous target.
-        let recovery = sources::recovery_info(view, id, old.map_or(now_ms, |old| old.read_ms.min(now_ms)))?;
+        let recovery = recovery_info_since(view, id, &[], old.map_or(now_ms, |old| old.read_ms.min(now_ms)))?;
         let Some(mut new) = QueryTarget::from_recovery(recovery, partitions, 0) else { return Ok(None) };
         new.read_ms = now_ms;
         let indexes = view.indexes(id)?;

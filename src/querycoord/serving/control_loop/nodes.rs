@@ -236,9 +236,10 @@ impl ControlLoop<'_> {
         node.cooldown_end = now + cooldown(1);
         node.poll_due =
             if self.tracker.needs_report(id) { node.cooldown_end } else { now + interval.max(cooldown(10)) };
-        match (node.worker.draining, was_replaced || self.recoveries.is_replacing(id)) {
-            (false, true) => self.cancel_recovery(id),
-            _ => self.recoveries.clear_suspicion(id),
+        if !node.worker.draining && (was_replaced || self.recoveries.is_replacing(id)) {
+            self.cancel_recovery(id);
+        } else {
+            self.recoveries.clear_suspicion(id);
         }
     }
 

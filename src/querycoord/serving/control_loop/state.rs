@@ -63,19 +63,18 @@ pub(super) struct CollectionState {
 impl CollectionState {
     pub fn new() -> Self {
         let now = Instant::now();
-        let (meta, target, load, cooldown, usage, pins, health) = Default::default();
         CollectionState {
-            meta,
-            target,
+            meta: None,
+            target: None,
             interim: None,
             sent: SentTargets::new(),
             changes: UnservedChanges::default(),
             stale: true,
             pacer: TargetPacer::default(),
             handoff: HandoffDelay::Idle,
-            load,
+            load: store::Load::default(),
             read_at: now,
-            cooldown,
+            cooldown: Duration::ZERO,
             timer: LoadTimer::start(),
             idle_timer: IdleTimer::Active(now),
             woken_at: None,
@@ -84,9 +83,9 @@ impl CollectionState {
             imports: BTreeMap::new(),
             awaited_version: 0,
             refresh_version: 0,
-            usage,
-            pins,
-            health,
+            usage: Vec::new(),
+            pins: None,
+            health: CollectionHealth::default(),
             old_delegators: IdList::new(),
             restarts: PendingRestarts::new(),
         }

@@ -82,7 +82,9 @@ impl<'s> Planner<'s> {
         candidates: &[&'s DelegatorDist],
         has_routes: bool,
     ) {
-        let (Some(loader), replica, mut synced) = (shard.loader, shard.nodes.replica, Vec::new()) else { return };
+        let Some(loader) = shard.loader else { return };
+        let replica = shard.nodes.replica;
+        let mut synced = Vec::new();
         for delegator in candidates {
             let DelegatorDist { node, shard: view, .. } = delegator;
             if self.node(*node).unresponsive {

@@ -3,6 +3,7 @@
 
 use bytes::{BufMut, Bytes};
 use http::{HeaderMap, header};
+use roost_cluster::rpc::fields::FRAME_HEADER_LEN;
 use roost_cluster::rpc::idempotency::{self, IMPORT_OPTION};
 use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::common::KeyValuePair;
@@ -14,8 +15,6 @@ const GRPC_PATH: &str = "/milvus.proto.milvus.MilvusService/Import";
 const REST_PATH: &str = "/v2/vectordb/jobs/import/create";
 /// `milvus.ImportRequest.options`.
 const OPTIONS_FIELD: u32 = 6;
-/// The compression flag and the length that precede a gRPC message.
-const FRAME_HEADER_BYTES: usize = 5;
 
 /// Leaves other requests unchanged, and also malformed ones, which the proxy rejects.
 pub(super) fn copy_to_options(call: &mut ForwardedRequest<'_>, headers: &mut HeaderMap) -> Result<(), Rejection> {
@@ -49,7 +48,7 @@ fn with_grpc_option(prefix: &[u8], key: String) -> Option<Bytes> {
     let mut changed = vec![*prefix.first()?];
     changed.put_u32(length);
     changed.extend(option);
-    changed.extend(prefix.get(FRAME_HEADER_BYTES..)?);
+    changed.extend(prefix.get(FRAME_HEADER_LEN..)?);
     Some(changed.into())
 }
 

@@ -1,6 +1,5 @@
 //! Forwards a request to a Milvus proxy, and fails over to another proxy when a retry is safe.
 
-use std::error::Error;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,6 +24,7 @@ use super::proxies::{ProxyGuard, ProxyPool, ProxyState};
 use crate::budget::body::over_budget;
 use crate::budget::{MemoryAccount, MemoryCharge, WriteGuard};
 use crate::limits;
+use crate::monitor::calls::error_chain;
 
 /// How long a proxy may take to connect, or to answer a probe, before another proxy is tried.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -303,15 +303,4 @@ where
 /// Reads the message length from a gRPC frame header, where it follows the compression flag.
 pub fn declared_length(prefix: &[u8]) -> Option<u32> {
     prefix.get(1..)?.first_chunk().copied().map(u32::from_be_bytes)
-}
-
-/// Joins an error with its sources, because hyper names the cause only there.
-fn error_chain(error: &dyn Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        text = format!("{text}: {cause}");
-        source = cause.source();
-    }
-    text
 }

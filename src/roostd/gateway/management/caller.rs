@@ -52,7 +52,7 @@ impl ManagementCaller {
     }
 
     async fn send(&self, method: &'static str, message: Vec<u8>) -> Result<Vec<u8>, Status> {
-        let mut request = self.build_request(method, message)?;
+        let mut request = self.build_request(method, &message)?;
         if let Some(operator) = &self.operator {
             request.extensions_mut().insert(operator.clone());
         }
@@ -66,12 +66,7 @@ impl ManagementCaller {
         fields::unframe(&frame).map(<[u8]>::to_vec).ok_or_else(|| Status::internal("the reply has no message"))
     }
 
-    fn build_request(&self, method: &'static str, message: Vec<u8>) -> Result<Request<Body>, Status> {
-        let length = u32::try_from(message.len()).map_err(|_| Status::internal("the request is too large"))?;
-        // The first byte says that the message is not compressed.
-        let mut frame = vec![0];
-        frame.extend(length.to_be_bytes());
-        frame.extend(message);
+    fn build_request(&self, method: &'static str, message: &[u8]) -> Result<Request<Body>, Status> {
         Request::builder()
             .method(Method::POST)
             .version(Version::HTTP_2)
@@ -80,7 +75,7 @@ impl ManagementCaller {
             .header(header::TE, "trailers")
             .extension(self.connection.clone())
             .extension(self.proof)
-            .body(Body::new(Full::new(bytes::Bytes::from(frame))))
+            .body(Body::new(Full::new(fields::frame(message))))
             .map_err(|error| Status::internal(error.to_string()))
     }
 }

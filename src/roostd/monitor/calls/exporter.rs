@@ -11,6 +11,7 @@ use hyper_util::rt::TokioExecutor;
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prost::Message;
+use roost_cluster::rpc::fields::{self, FRAME_HEADER_LEN};
 use roost_config::{PemFile, TraceConfig, TraceProtocol};
 use roost_platform::process::file_pool::{CONFIG_FILES, FILE_TIMEOUT};
 use roost_platform::tls::{CaBundle, ConnectService, Connector, open_socket};
@@ -31,7 +32,6 @@ const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
 const RESPONSE_BYTES_MAX: usize = 64 << 10;
 
 const GRPC_PATH: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/Export";
-const GRPC_PREFIX_BYTES: usize = 5;
 const HTTP_PATH: &str = "/v1/traces";
 const CA_SETTING: &str = "trace.authority";
 
@@ -132,12 +132,12 @@ fn encode_batch(spans: Vec<Span>, node: u64) -> Vec<u8> {
 
 /// Some collectors return a nonstandard body on success. An undecodable body therefore counts as full success.
 fn partial_success(body: &[u8], protocol: TraceProtocol) -> Option<ExportTracePartialSuccess> {
-    let message = if protocol == TraceProtocol::Grpc { body.get(GRPC_PREFIX_BYTES..)? } else { body };
+    let message = if protocol == TraceProtocol::Grpc { body.get(FRAME_HEADER_LEN..)? } else { body };
     ExportTraceServiceResponse::decode(message).ok()?.partial_success
 }
 
 /// Formats an error with its sources, because hyper reports the cause only there.
-fn error_chain(error: &dyn std::error::Error) -> String {
+pub(crate) fn error_chain(error: &dyn std::error::Error) -> String {
     let chain = std::iter::successors(Some(error), |error| error.source());
     chain.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }
@@ -179,14 +179,13 @@ impl Collector {
         let (path, content_type, body) = match self.settings.protocol {
             TraceProtocol::Grpc => {
                 headers.insert(header::TE, HeaderValue::from_static("trailers"));
-                let length = u32::try_from(message.len())?.to_be_bytes();
-                (GRPC_PATH, "application/grpc", [&[0][..], &length, &message].concat())
+                (GRPC_PATH, "application/grpc", fields::frame(&message))
             }
-            TraceProtocol::Http => (HTTP_PATH, "application/x-protobuf", message),
+            TraceProtocol::Http => (HTTP_PATH, "application/x-protobuf", message.into()),
         };
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
         let scheme = if self.settings.tls { "https" } else { "http" };
-        let mut request = Request::post(format!("{scheme}://{}{path}", self.address)).body(Full::from(body))?;
+        let mut request = Request::post(format!("{scheme}://{}{path}", self.address)).body(Full::new(body))?;
         *request.headers_mut() = headers;
         Ok(request)
     }
@@ -214,7 +213,9 @@ mod tests {
     #[test]
     fn a_full_queue_drops_spans_without_making_them() {
         let queue = SpanQueue::default();
-        (0..QUEUED_CALLS_MAX).for_each(|_| queue.try_push(1, Vec::new));
+        for _ in 0..QUEUED_CALLS_MAX {
+            queue.try_push(1, Vec::new);
+        }
         queue.try_push(3, || panic!("there is no room"));
         assert_eq!(queue.dropped.get(), 3);
     }

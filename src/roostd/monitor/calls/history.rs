@@ -80,7 +80,9 @@ mod tests {
     #[test]
     fn users_beyond_the_limit_are_folded_until_older_ones_have_left() {
         let mut history = CallHistory::default();
-        (0..100).for_each(|user| call(&mut history, 0, &format!("u{user}")));
+        for user in 0..100 {
+            call(&mut history, 0, &format!("u{user}"));
+        }
         call(&mut history, 0, "");
         history.advance(STEP_MS * (STEPS_MAX - 1));
         call(&mut history, 0, "u1");
@@ -95,7 +97,9 @@ mod tests {
     fn the_memory_is_bounded_whatever_callers_and_the_clock_do() {
         let mut history = CallHistory::default();
         for method in 0..20 {
-            (0..50).for_each(|user| call(&mut history, method, &format!("u{user}")));
+            for user in 0..50 {
+                call(&mut history, method, &format!("u{user}"));
+            }
         }
         assert!(history.steps[&0].len() <= STEP_KEYS_MAX + 20);
         assert_eq!(history.steps[&0].values().map(CallStats::calls).sum::<u64>(), 1000);

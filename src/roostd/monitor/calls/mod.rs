@@ -21,14 +21,13 @@ mod summary;
 mod user_name;
 
 pub use catalog::CallMethod;
+pub(crate) use exporter::error_chain;
 pub use forwarded::ForwardedRecord;
 pub use outcome::{CallOutcome, RecordedResult};
 pub use recorder::{CallRecord, CallRecorder, IncomingCall};
 pub use service::CallService;
 
-fn now_ms() -> u64 {
-    u64::try_from(std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
-}
+use super::finding::now_ms;
 
 fn us_to_ms(us: u32) -> f64 {
     f64::from(us) / 1e3

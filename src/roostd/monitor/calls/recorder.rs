@@ -118,7 +118,9 @@ impl CallRecorder {
         let mut history = self.history.lock();
         for shard in &self.shards {
             let finished = std::mem::take(&mut shard.state.lock().finished);
-            finished.iter().flatten().for_each(|(key, stats)| history.add(*key, stats));
+            for (key, stats) in finished.iter().flatten() {
+                history.add(*key, stats);
+            }
         }
         history.advance(super::now_ms());
         history

@@ -137,7 +137,9 @@ mod tests {
 
     fn stats_of(times_us: &[u32]) -> CallStats {
         let mut stats = CallStats::default();
-        times_us.iter().for_each(|us| stats.record(&RecordedResult::OK, Some(*us)));
+        for us in times_us {
+            stats.record(&RecordedResult::OK, Some(*us));
+        }
         stats
     }
 

@@ -64,7 +64,9 @@ pub(super) fn local(recorder: &CallRecorder, node: u64, request: &ListCallsReque
     }
     let mut slow = recorder.ctx.slow.calls(filter);
     slow.retain(|call| call.time_ms / STEP_MS >= first);
-    slow.iter_mut().for_each(|call| call.node = node);
+    for call in &mut slow {
+        call.node = node;
+    }
     let to_group =
         |(i, group): (usize, Group)| group.into_proto(&catalog[i].name, &catalog[i].service, CallStats::to_proto);
     ListCallsResponse {
@@ -93,7 +95,9 @@ pub(super) fn merge(request: &ListCallsRequest, parts: Vec<ListCallsResponse>) -
         total.nodes.extend(part.nodes);
         total.in_flight = total.in_flight.saturating_add(part.in_flight);
         total.slow.extend(part.slow);
-        steps.iter_mut().zip(part.steps).for_each(|(sum, step)| sum.add(&step.into()));
+        for (sum, step) in steps.iter_mut().zip(part.steps) {
+            sum.add(&step.into());
+        }
         methods.extend(part.methods);
         users.extend(part.users);
     }
@@ -110,7 +114,9 @@ fn merge_groups(groups: Vec<pb::Group>, steps: usize) -> Vec<pb::Group> {
     for pb::Group { name, service, tally: stats, series } in groups {
         let group = by_name.entry((name, service)).or_insert_with(|| Group::new(steps));
         group.stats.add(&stats.unwrap_or_default().into());
-        group.series.iter_mut().zip(series).for_each(|(sum, calls)| *sum = sum.saturating_add(calls));
+        for (sum, calls) in group.series.iter_mut().zip(series) {
+            *sum = sum.saturating_add(calls);
+        }
     }
     let mut groups = Vec::from_iter(by_name);
     groups.sort_by_key(|(_, group)| Reverse(group.stats.calls()));

@@ -30,7 +30,11 @@ impl DirtySet {
 
     pub fn record(&mut self, change: &StateChange) {
         match change {
-            StateChange::Events(events) => events.iter().for_each(|event| self.record_event(event)),
+            StateChange::Events(events) => {
+                for event in events.iter() {
+                    self.record_event(event);
+                }
+            }
             StateChange::Reset => self.everything = true,
         }
     }

@@ -53,7 +53,9 @@ impl InventorySummary {
             stored: by_collection(tracker),
             ..InventorySummary::default()
         };
-        tracker.entries.values().for_each(|entry| summary.add(entry));
+        for entry in tracker.entries.values() {
+            summary.add(entry);
+        }
         summary
     }
 
@@ -67,7 +69,9 @@ impl InventorySummary {
         self.failed_builds += failed_builds;
         self.loaded += u64::from(is_loaded);
         self.live.add(entry.live);
-        entry.counts.kinds.iter().for_each(|(kind, amount)| self.kinds.entry(*kind).or_default().add(*amount));
+        for (kind, amount) in &entry.counts.kinds {
+            self.kinds.entry(*kind).or_default().add(*amount);
+        }
         self.index_bytes = self.index_bytes.saturating_add(entry.counts.index_bytes);
         let garbage = entry.garbage();
         self.garbage_bytes = self.garbage_bytes.saturating_add(garbage.bytes);
@@ -101,7 +105,9 @@ fn by_collection(tracker: &InventoryTracker) -> Vec<StoredSegments> {
         }
         let Some(last) = stored.last_mut() else { continue };
         let live = entry.counts.kinds.iter().filter(|(kind, _)| kind.state != SegmentState::Dropped && !kind.importing);
-        live.for_each(|(kind, amount)| last.states.entry(kind.state).or_default().add(*amount));
+        for (kind, amount) in live {
+            last.states.entry(kind.state).or_default().add(*amount);
+        }
     }
     stored
 }

@@ -37,7 +37,9 @@ impl Fixture {
 
     fn run(&mut self, command: Command) {
         let (_, events) = self.world.apply(&entry(START_MS, None, command));
-        events.iter().for_each(|event| self.stale.record_event(event));
+        for event in events.iter() {
+            self.stale.record_event(event);
+        }
     }
 
     fn create(&mut self, name: &str) -> store::Collection {
@@ -136,7 +138,9 @@ fn a_large_collection_does_not_delay_a_small_one_and_the_time_says_so() {
     let small = site.create("small");
     site.add(&large, 1000, SegmentState::Dropped, 1);
     site.add(&small, 1, SegmentState::Dropped, 1);
-    (1..=2).for_each(|now_ms| site.round(now_ms, Duration::ZERO));
+    for now_ms in 1..=2 {
+        site.round(now_ms, Duration::ZERO);
+    }
     let garbage = |site: &Fixture| [large.id, small.id].map(|id| site.tracker.entries[&id].garbage().segments);
     assert_eq!((garbage(&site), site.tracker.counted_ms()), ([0, 1], None));
     site.round(3, Duration::MAX);

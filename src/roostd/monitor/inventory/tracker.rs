@@ -57,7 +57,9 @@ impl CollectionStats {
     fn rename(&mut self, database: String, name: String, aliases: Vec<String>) {
         let line = |name: &String| QualifiedName::new(&database, name).to_string().to_lowercase();
         self.search_key = Vec::from_iter([&name].into_iter().chain(&aliases).map(line)).join("\n");
-        (self.database, self.name, self.aliases) = (database, name, aliases);
+        self.database = database;
+        self.name = name;
+        self.aliases = aliases;
     }
 }
 
@@ -133,7 +135,9 @@ impl InventoryTracker {
             segments.extend(counted.map(|(id, _)| *id));
             self.gc_status = None;
         }
-        segments.iter().for_each(|id| self.queue_scan(*id, now_ms));
+        for id in &segments {
+            self.queue_scan(*id, now_ms);
+        }
         let ids: BTreeSet<i64> = names.into_iter().chain(catalog).chain(segments).collect();
         ids.into_iter().try_for_each(|id| self.reload(view, id))
     }

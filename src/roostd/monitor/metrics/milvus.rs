@@ -179,7 +179,9 @@ impl TaskLatency {
                 *max_ms = now_ms.saturating_sub(since_ms).max(*max_ms);
             }
         }
-        longest.iter().for_each(|(labels, took_ms)| self.0.get_or_create(labels).observe(*took_ms as f64));
+        for (labels, took_ms) in &longest {
+            self.0.get_or_create(labels).observe(*took_ms as f64);
+        }
     }
 }
 
@@ -199,10 +201,12 @@ pub(super) fn quotas(view: &View<'_>, loads: Option<Arc<LoadSnapshot>>) -> io::R
     let databases = full.databases.iter().map(|id| (disk, true, *id));
     let denied = snapshot.factors.iter().filter_map(|(id, factor)| Some((factor.denial()?.code, false, *id)));
     for (index, (reason, is_database, id)) in databases.chain(denied).enumerate() {
-        let name = match is_database {
-            _ if index >= SCOPES_MAX => OTHERS.to_owned(),
-            true => format!("db_{}", view.database_by_id(id)?.unwrap_or_default().name),
-            false => format!("collection_{}", COLLECTION_SUMMARIES.get_or_default(view.as_ref(), &id)?.name),
+        let name = if index >= SCOPES_MAX {
+            OTHERS.to_owned()
+        } else if is_database {
+            format!("db_{}", view.database_by_id(id)?.unwrap_or_default().name)
+        } else {
+            format!("collection_{}", COLLECTION_SUMMARIES.get_or_default(view.as_ref(), &id)?.name)
         };
         *exhausted.entry((reason, name)).or_default() += 1;
     }

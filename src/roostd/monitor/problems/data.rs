@@ -151,7 +151,9 @@ impl Diagnosis<'_> {
     /// Returns one problem for each index, and one for all other tasks of the collection.
     fn failing_tasks(&self, failures: &[TaskFailure]) -> Vec<ProblemDraft> {
         let mut by_index = BTreeMap::<i64, Vec<&TaskFailure>>::new();
-        failures.iter().for_each(|failure| by_index.entry(failure.index_id).or_default().push(failure));
+        for failure in failures {
+            by_index.entry(failure.index_id).or_default().push(failure);
+        }
         by_index.values().filter_map(|failures| self.retrying_task(failures)).collect()
     }
 

@@ -101,8 +101,11 @@ fn a_full_disk_explains_its_lag_and_is_fatal_without_a_majority() {
         let mut reports = vec![member(1, true), member(2, second_answers), member(3, true)];
         let leader = reports[0].status.as_mut().unwrap();
         leader.alarms.push(Alarm { kind: "NOSPACE".into(), node_id: 3, ..Default::default() });
-        (leader.committed_index, leader.applied_index) = (50_000, 50_000);
-        reports[1].status.iter_mut().for_each(|status| status.applied_index = 50_000);
+        leader.committed_index = 50_000;
+        leader.applied_index = 50_000;
+        if let Some(status) = &mut reports[1].status {
+            status.applied_index = 50_000;
+        }
         let disk =
             Disk { directory: "/data".into(), free_bytes: 5 << 20, min_free_bytes: 8 << 20, ample_bytes: 12 << 20 };
         reports[2].status.as_mut().unwrap().disk = Some(disk);

@@ -79,17 +79,20 @@ impl DataFrameCounter {
         let mut data = 0;
         loop {
             let skipped = self.remaining.min(bytes.len());
-            (self.remaining, bytes) = (self.remaining - skipped, &bytes[skipped..]);
+            self.remaining -= skipped;
+            bytes = &bytes[skipped..];
             data += if self.is_data { skipped } else { 0 };
             let (prefix, rest) = bytes.split_at(bytes.len().min(self.header.len() - self.header_len));
             self.header[self.header_len..][..prefix.len()].copy_from_slice(prefix);
-            (self.header_len, bytes) = (self.header_len + prefix.len(), rest);
+            self.header_len += prefix.len();
+            bytes = rest;
             if self.header_len < self.header.len() {
                 return data;
             }
             let [high, middle, low, kind, ..] = self.header;
-            (self.header_len, self.remaining, self.is_data) =
-                (0, u32::from_be_bytes([0, high, middle, low]) as usize, kind == DATA_FRAME);
+            self.header_len = 0;
+            self.remaining = u32::from_be_bytes([0, high, middle, low]) as usize;
+            self.is_data = kind == DATA_FRAME;
         }
     }
 }

@@ -12,7 +12,6 @@ mod meter;
 #[cfg(test)]
 mod tests;
 
-use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -133,7 +132,7 @@ impl PortListener {
         self,
         service: impl HttpService,
         stop: impl Future<Output = ()>,
-    ) -> Result<(), Infallible> {
+    ) {
         let (stopping, _) = watch::channel(());
         let mut stop = pin!(stop);
         loop {
@@ -153,7 +152,6 @@ impl PortListener {
         drop((self, service));
         stopping.send_replace(());
         stopping.closed().await;
-        Ok(())
     }
 }
 
@@ -185,7 +183,9 @@ async fn drive_connection(mut work: BoxFuture<'static, ()>, meter: Arc<Connectio
         deadline.take_if(|_| meter.has_had_call());
         deadline.as_mut().map_or(Poll::Pending, |deadline| deadline.poll_unpin(context).map(|()| false))
     });
-    if let (true, Some(raft)) = (is_peer.await, raft) {
+    if is_peer.await
+        && let Some(raft) = raft
+    {
         raft.spawn(work);
     }
 }

@@ -1,5 +1,7 @@
 //! Tests of a listener with a mock service behind it.
 
+use std::convert::Infallible;
+
 use std::time::Instant;
 
 use ::http::{Request, Response};

@@ -260,7 +260,8 @@ async fn members_are_listed_and_changed_by_the_leader() {
 
     let new = MemoryNode::new_leader();
     new.change(|status| {
-        (status.node_id, status.address) = (4, Some(roost_admin::testing::address(4)));
+        status.node_id = 4;
+        status.address = Some(roost_admin::testing::address(4));
         status.members.clear();
         status.cluster_id.clear();
     });

@@ -143,7 +143,9 @@ impl Descriptors {
 
     fn add_message(&mut self, scope: &str, message: &DescriptorProto) {
         let name = format!("{scope}.{}", message.name());
-        message.nested_type.iter().for_each(|nested| self.add_message(&name, nested));
+        for nested in &message.nested_type {
+            self.add_message(&name, nested);
+        }
         self.messages.insert(name, message.clone());
     }
 
@@ -216,7 +218,11 @@ fn corrupt(bytes: &mut Vec<u8>, random: &mut StdRng) {
         match random.random_range(0..3) {
             0 => bytes.insert(place, random.random()),
             1 => bytes.truncate(place),
-            _ => bytes.get_mut(place).into_iter().for_each(|byte| *byte = random.random()),
+            _ => {
+                if let Some(byte) = bytes.get_mut(place) {
+                    *byte = random.random();
+                }
+            }
         }
     }
 }

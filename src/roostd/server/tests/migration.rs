@@ -189,7 +189,9 @@ async fn an_import_outlives_a_leader_at_every_step() {
         assert_closed(&nodes[2], &format!("{} of 3 batches", number + 1)).await;
     }
     // The leader has committed the beginning of the verification, and no more.
-    nodes.iter().for_each(|node| node.raft.follow(5, None));
+    for node in &nodes {
+        node.raft.follow(5, None);
+    }
     nodes[0].raft.write(|txn| {
         let row = tables::MIGRATION.get(txn, &()).unwrap().unwrap();
         tables::MIGRATION.put(txn, &(), &Import { phase: Phase::Verifying.into(), ..row });

@@ -13,7 +13,7 @@ impl ControlLoop<'_> {
         if self.channels_configured {
             return Ok(());
         }
-        self.leader.propose(SetChannelPrefix { prefix: self.balancer.channel_prefix.clone() }).await?;
+        self.leader.propose(SetChannelPrefix { prefix: self.balancer.deps.channel_prefix.clone() }).await?;
         let change = self.config.streaming.channel_change(&self.leader.view()?.streaming()?);
         if let Some(change) = change {
             self.leader.propose(change).await?;
@@ -32,8 +32,8 @@ impl ControlLoop<'_> {
                 first = names.name(0),
                 "existing physical channels keep their names despite streaming.topics"
             );
-        } else if stored.topics.is_empty() && names.prefix() != self.balancer.channel_prefix {
-            let configured = &self.balancer.channel_prefix;
+        } else if stored.topics.is_empty() && names.prefix() != self.balancer.deps.channel_prefix {
+            let configured = &self.balancer.deps.channel_prefix;
             tracing::warn!(kept = names.prefix(), configured, "existing physical channels keep their names");
         }
         let configured = if config.topics.is_empty() { config.pchannels.into() } else { config.topics.len() };
@@ -49,7 +49,7 @@ impl ControlLoop<'_> {
         let names: Vec<String> = {
             let view = self.leader.view()?;
             let stored = view.streaming()?;
-            if stored.pchannels == 0 && streaming_nodes(&view, &self.balancer.nodes.exited())?.is_empty() {
+            if stored.pchannels == 0 && streaming_nodes(&view, &self.balancer.deps.nodes.exited())?.is_empty() {
                 return Ok(false);
             }
             let count = match stored.topics.len() {

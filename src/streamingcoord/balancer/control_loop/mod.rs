@@ -52,7 +52,7 @@ const QUARANTINE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub(super) struct PlanCommand {
     pub execute: bool,
     pub force: bool,
-    pub reply: oneshot::Sender<Result<PlanResponse, CallError>>,
+    pub reply: oneshot::Sender<PlanResponse>,
 }
 
 /// The state of one leader term. Dropping it aborts all operations in progress.
@@ -101,7 +101,7 @@ impl Drop for RunningOperation {
 
 impl<'b> ControlLoop<'b> {
     pub(super) async fn new(balancer: &'b Balancer, leader: &'b Leader) -> Result<Self, CallError> {
-        let config = balancer.config.get();
+        let config = balancer.deps.config.get();
         let mut state = ControlLoop {
             balancer,
             leader,
@@ -150,11 +150,11 @@ impl<'b> ControlLoop<'b> {
                 report = self.health.next_report() => self.handle_health_report(report).await?,
                 () = self.exits.changed() => { self.triggers.insert(PlanTrigger::Nodes); }
                 () = self.balancer.wake.notified() => { self.triggers.insert(PlanTrigger::Operator); }
-                () = sleep_until_some(retry_at), if retry_at.is_some() => {
+                () = sleep_until_some(retry_at) => {
                     self.retry_at = None;
                     self.triggers.insert(PlanTrigger::Retry);
                 }
-                () = sleep_until_some(vchannels_due_at), if vchannels_due_at.is_some() => {
+                () = sleep_until_some(vchannels_due_at) => {
                     self.vchannels_due_at = None;
                     self.triggers.insert(PlanTrigger::VChannels);
                 }
@@ -219,7 +219,7 @@ impl<'b> ControlLoop<'b> {
         self.balancer.metrics.record_plan(started.elapsed(), reviewed.vetoes.len(), !assignments.is_empty());
         for chunk in assignments.chunks(MAX_PCHANNEL_BATCH) {
             if injected_bug::is_active("assign-before-commit") {
-                assign_before_commit(&self.balancer.nodes, self.leader.raft().as_ref(), chunk).await?;
+                assign_before_commit(&self.balancer.deps.nodes, self.leader.raft().as_ref(), chunk).await?;
             }
             self.leader.propose(AssignPChannels { assignments: chunk.to_vec() }).await?;
         }
@@ -247,13 +247,13 @@ impl<'b> ControlLoop<'b> {
         let ctx = SnapshotContext {
             collections: &self.collections,
             failures: &self.failures,
-            exited: &self.balancer.nodes.exited(),
+            exited: &self.balancer.deps.nodes.exited(),
             prev_owners: &self.previous_owners,
             is_running: &running,
             lagging: self.health.lagging(),
-            loads: &self.balancer.loads,
+            loads: &self.balancer.deps.loads,
             config: &self.config.streaming,
-            now_ms: self.balancer.clock.wall_ms(),
+            now_ms: self.balancer.deps.clock.wall_ms(),
             now,
             force,
         };
@@ -267,7 +267,7 @@ impl<'b> ControlLoop<'b> {
             let view = self.leader.view()?;
             let watched = if self.config.streaming.fail_over_on_exit { view.workers()? } else { Vec::new() };
             self.exits.watch(self.balancer, watched);
-            (view.pchannels_assigning()?, streaming_nodes(&view, &self.balancer.nodes.exited())?)
+            (view.pchannels_assigning()?, streaming_nodes(&view, &self.balancer.deps.nodes.exited())?)
         };
         let has_live_node =
             |row: &store::PChannel| row.node.as_ref().is_some_and(|node| workers.contains_key(&node.server_id));
@@ -276,7 +276,7 @@ impl<'b> ControlLoop<'b> {
         self.running.retain(|name, running| desired.get(name.as_str()) == Some(&running.term));
         self.failed.retain(|name, term| desired.get(name.as_str()) == Some(&*term));
         self.failures.prune(|node| workers.contains_key(&node), Instant::now());
-        self.balancer.nodes.retain(&workers.keys().copied().collect());
+        self.balancer.deps.nodes.retain(&workers.keys().copied().collect());
         for row in rows.iter().filter(|row| has_live_node(row)) {
             if !self.running.contains_key(&row.name) && !self.failed.contains_key(&row.name) {
                 self.start_operation(row.clone());
@@ -295,11 +295,11 @@ impl<'b> ControlLoop<'b> {
         let node = row.node.as_ref().map_or(0, |node| node.server_id);
         let span = tracing::info_span!("assignment", pchannel = name, term, node);
         let operation = AssignOperation {
-            nodes: self.balancer.nodes.clone(),
+            nodes: self.balancer.deps.nodes.clone(),
             leader: self.leader.clone(),
-            proxies: self.balancer.proxies.clone(),
+            proxies: self.balancer.deps.proxies.clone(),
             exit_deadlines: self.exit_deadlines.clone(),
-            root: self.balancer.root.clone(),
+            root: self.balancer.deps.root.clone(),
             collections: self.collections.get(&name),
             timeout: Duration::from_millis(self.config.streaming.balancer_operation_timeout_ms),
             row,
@@ -362,7 +362,7 @@ impl<'b> ControlLoop<'b> {
         }
         let reviewed = self.run_round(request.force, request.execute).await?;
         // The operator may have stopped waiting.
-        let _ = request.reply.send(Ok(reviewed.map(|reviewed| report::to_proto(&reviewed)).unwrap_or_default()));
+        let _ = request.reply.send(reviewed.map(|reviewed| report::to_proto(&reviewed)).unwrap_or_default());
         Ok(())
     }
 }

@@ -21,7 +21,7 @@ impl ControlLoop<'_> {
         mut assignments: Vec<AssignPChannel>,
     ) -> io::Result<Vec<AssignPChannel>> {
         let targets = self.targets(&assignments)?;
-        let results = join_all(targets.iter().map(|node| self.balancer.nodes.status(node))).await;
+        let results = join_all(targets.iter().map(|node| self.balancer.deps.nodes.status(node))).await;
         let failed = targets.iter().zip(results).filter_map(|(node, result)| Some((node.server_id, result.err()?)));
         let unreachable: BTreeMap<i64, String> = failed.map(|(node, error)| (node, error.to_string())).collect();
         let now = Instant::now();

@@ -21,14 +21,14 @@ use crate::balancer::snapshot::streaming_nodes;
 impl ControlLoop<'_> {
     pub(super) fn start_health_checks(&mut self) -> io::Result<()> {
         let view = self.leader.view()?;
-        let workers = streaming_nodes(&view, &self.balancer.nodes.exited())?;
-        self.health.start_checks(&self.balancer.nodes, &workers, &view.pchannels()?);
+        let workers = streaming_nodes(&view, &self.balancer.deps.nodes.exited())?;
+        self.health.start_checks(&self.balancer.deps.nodes, &workers, &view.pchannels()?);
         // Milvus' streaming nodes do not report their load, so query their embedded query node, which has its own
         // address.
         for worker in workers.into_values().filter(|worker| worker.capacity.is_none()) {
             if let Some(query_node) = view.worker_with_role(worker.id, WorkerRole::QueryNode)? {
-                let nodes = self.balancer.nodes.clone();
-                let loads = self.balancer.loads.clone();
+                let nodes = self.balancer.deps.nodes.clone();
+                let loads = self.balancer.deps.loads.clone();
                 self.load_probes.spawn(async move { probe_load(&nodes, &loads, &query_node).await });
             }
         }
@@ -60,7 +60,7 @@ impl ControlLoop<'_> {
                 term = info.term,
                 "node holds a channel that is assigned to another node"
             );
-            let nodes = self.balancer.nodes.clone();
+            let nodes = self.balancer.deps.nodes.clone();
             let node = node.clone();
             // The next check finds the channel again if this fails.
             tokio::spawn(async move { nodes.remove(&node, info, limits::NODE_STATUS_TIMEOUT).await });

@@ -15,7 +15,7 @@ use crate::policy::{Policy, VChannelFair};
 /// accepted the setting, and channels must still be assigned.
 pub(super) fn policy(balancer: &Balancer, config: &Config) -> Arc<dyn Policy> {
     let name = &config.streaming.balancer_policy;
-    let Some(policy) = balancer.policies.get(name) else {
+    let Some(policy) = balancer.deps.policies.get(name) else {
         tracing::error!(policy = name, "streaming.balancer_policy names no policy of this program; using the default");
         return Arc::new(VChannelFair);
     };
@@ -31,7 +31,7 @@ impl ControlLoop<'_> {
     }
 
     pub(super) fn reload_settings(&mut self, ticker: &mut Interval) {
-        let previous = std::mem::replace(&mut self.config, self.balancer.config.get());
+        let previous = std::mem::replace(&mut self.config, self.balancer.deps.config.get());
         let old = &previous.streaming;
         let new = &self.config.streaming;
         if old == new {

@@ -25,7 +25,7 @@ impl ControlLoop<'_> {
         assignments: Vec<AssignPChannel>,
     ) -> io::Result<Vec<AssignPChannel>> {
         let instances = self.old_instances(&assignments)?;
-        let nodes = &self.balancer.nodes;
+        let nodes = &self.balancer.deps.nodes;
         let release = |instance: Option<WalInstance>| async move {
             let Some((node, channel)) = instance else { return Ok::<(), NodeError>(()) };
             nodes.remove(&node, channel, limits::NODE_STATUS_TIMEOUT).await

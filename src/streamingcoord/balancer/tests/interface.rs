@@ -13,7 +13,6 @@ use roost_cluster::relay::Relay;
 use roost_cluster::testing::{SoloRaftNode, call, eventually};
 use roost_milvus::nodes::streaming::StreamingNodeClients;
 use roost_platform::process::metrics::Metrics;
-use roost_state_machine::pb::streaming::PChannelInfo;
 use roost_state_machine::state::cluster::worker::RegisterWorker;
 use roost_state_machine::state::cluster::worker::SetWorkerPrefix;
 use roost_state_machine::state::streaming::pchannel::{AddPChannels, AssignPChannels, FinishAssignments};
@@ -48,7 +47,7 @@ impl Fixture {
         clock.mark_verified(1);
         raft.lead(1);
         let assignments = AssignmentPublisher::new(raft.clone());
-        let balancer = Balancer::new(BalancerDeps {
+        let deps = BalancerDeps {
             raft: raft.clone(),
             relay,
             clock: Arc::new(SystemClock::default()),
@@ -60,7 +59,8 @@ impl Fixture {
             channel_prefix: "by-dev-rootcoord-dml".into(),
             root: "by-dev".into(),
             policies: PolicyRegistry::default(),
-        });
+        };
+        let balancer = Balancer::new(deps, Vec::new());
         let leader = Fixture { raft, proposer, assignments, balancer };
         leader.propose(Command::Worker(WorkerCommand::SetPrefix(SetWorkerPrefix { root: "by-dev".into() }))).await;
         leader
@@ -140,10 +140,10 @@ async fn channels_are_located_and_marked_as_lost_under_their_term() {
     assert_eq!(leader.location(), Some((node, 2)));
     assert!(told.has_changed().unwrap());
     let version = told.borrow_and_update().version;
-    let lost = |term| PChannelInfo { name: pchannel_name(0), term, access_mode: 0 };
-    leader.balancer.mark_as_unavailable(&call(), &[lost(1)]).await.unwrap();
+    let lost = |term| (pchannel_name(0), term);
+    leader.balancer.mark_as_unavailable(&call(), vec![lost(1)]).await.unwrap();
     assert_eq!(leader.location(), Some((node, 2)), "that term is over");
-    leader.balancer.mark_as_unavailable(&call(), &[lost(2)]).await.unwrap();
+    leader.balancer.mark_as_unavailable(&call(), vec![lost(2)]).await.unwrap();
     assert_eq!(leader.location(), None);
     leader.assignments.refresh().unwrap();
     assert!(told.has_changed().unwrap() && told.borrow().version > version);
@@ -191,7 +191,7 @@ async fn the_running_balancer_follows_its_settings() {
     let leader = Fixture::new().await;
     let configure = |pchannels, policy: &str| {
         let streaming = config::StreamingConfig { pchannels, balancer_policy: policy.into(), ..Default::default() };
-        leader.balancer.config.replace(config::Config { streaming, ..Default::default() });
+        leader.balancer.deps.config.replace(config::Config { streaming, ..Default::default() });
     };
     let stored = || leader.raft.view().unwrap().streaming().unwrap();
     let tasks: Vec<Arc<dyn LeaderTask>> = vec![leader.balancer.clone()];

@@ -227,7 +227,7 @@ fn rejecting_nodes_are_avoided_and_vetoes_hold() {
     assert_eq!(waiting.plan.notes, ["1 channels wait before they are assigned again"]);
     cluster.now += limits::ASSIGN_RETRY_MIN;
     let plan = Plan { moves: vec![new_move("a", Some(1), 2), new_move("c", None, 1)], ..Plan::default() };
-    interceptors.add(std::sync::Arc::new(Veto));
+    let interceptors = InterceptorChain(vec![std::sync::Arc::new(Veto)]);
     let planned = review_plan("test", plan, cluster.snapshot(), &cluster.failures, &interceptors, cluster.now, false);
     assert_eq!(planned.plan.moves[1].to, 3, "node 2 will have two");
     assert!(planned.plan.moves[1].reason.contains("node 1 did not take it: no"));

@@ -72,7 +72,9 @@ async fn the_first_node_that_returns_does_not_open_all_channels() {
         killed.push(cluster.join(id).await);
     }
     cluster.wait_shared_by([1121, 1122, 1123]).await;
-    killed.iter().for_each(|node| node.rejects.store(true, Ordering::Relaxed));
+    for node in &killed {
+        node.rejects.store(true, Ordering::Relaxed);
+    }
     for node in &killed {
         cluster.expire_session(node.id).await;
     }
