@@ -83,13 +83,7 @@ impl ServerNode {
             etcd.clone(),
         ];
         components.extend(others);
-        metrics.register(|registry| {
-            let raft = raft.clone();
-            on_scrape(registry, move || invariant_series(raft.as_ref()));
-            for component in &components {
-                component.register_metrics(registry);
-            }
-        });
+        register_metrics(&services, &components);
         let clients = ClientListenerDeps {
             guard: services.security.authorization_enabled.then(|| build_access_guard(&services)),
             limiter: Some(gateway.limiter.clone()),
@@ -180,6 +174,16 @@ fn build_coordinators(
         Arc::new(MigrationService::new(services, config, datacoord)),
     ];
     Ok((components, gateway))
+}
+
+fn register_metrics(services: &NodeServices, components: &[Arc<dyn Component>]) {
+    services.metrics.register(|registry| {
+        let raft = services.raft.clone();
+        on_scrape(registry, move || invariant_series(raft.as_ref()));
+        for component in components {
+            component.register_metrics(registry);
+        }
+    });
 }
 
 pub(super) fn method_tables(components: &[Arc<dyn Component>]) -> Vec<MethodTable> {
