@@ -11,6 +11,7 @@ use std::time::Duration;
 use openraft::async_runtime::WatchReceiver;
 use tokio::time::Instant;
 
+use super::membership::Members;
 use super::node::RaftNode;
 use super::propose::Proposer;
 use super::read::Reader;
@@ -33,6 +34,7 @@ pub(super) struct VersionMonitor<M: Machine> {
     node: Arc<RaftNode<M>>,
     reader: Reader<M>,
     proposer: Proposer<M>,
+    members: Arc<Members<M>>,
 }
 
 /// Also records the lineage, which needs a served version.
@@ -58,8 +60,13 @@ pub(super) async fn run<M: Machine>(monitor: VersionMonitor<M>) {
 }
 
 impl<M: Machine> VersionMonitor<M> {
-    pub fn new(node: &Arc<RaftNode<M>>, reader: &Reader<M>, proposer: &Proposer<M>) -> Self {
-        VersionMonitor { node: node.clone(), reader: reader.clone(), proposer: proposer.clone() }
+    pub fn new(node: &Arc<RaftNode<M>>, reader: &Reader<M>, proposer: &Proposer<M>, members: &Arc<Members<M>>) -> Self {
+        VersionMonitor {
+            node: node.clone(),
+            reader: reader.clone(),
+            proposer: proposer.clone(),
+            members: members.clone(),
+        }
     }
 
     async fn raise_apply_version(&self, led_for: Duration) -> io::Result<()> {
@@ -85,7 +92,8 @@ impl<M: Machine> VersionMonitor<M> {
         let version = match lowest(&announced).min(lowest(&offered)) {
             Some(common) if common > current && common >= M::OLDEST_SERVED_VERSION => common,
             _ if self.node.has_served_version() => return Ok(()),
-            _ => self.check_majority(&offered).map(|()| M::OLDEST_SERVED_VERSION)?,
+            _ if self.is_majority_upgraded(&offered) => M::OLDEST_SERVED_VERSION,
+            _ => return self.yield_to_older_voters(&offered).await,
         };
         self.proposer.try_submit(&SystemCommand::RaiseApplyVersion { version }).await;
         Ok(())
@@ -109,16 +117,24 @@ impl<M: Machine> VersionMonitor<M> {
     }
 
     /// An older binary stops at the entry that raises the version, so the voters that remain must be a majority.
-    fn check_majority(&self, offered: &MemberVersions) -> io::Result<()> {
-        let needed = M::OLDEST_SERVED_VERSION;
-        let is_upgraded = |node: &&NodeId| offered.get(*node).copied().flatten() >= Some(needed);
+    fn is_majority_upgraded(&self, offered: &MemberVersions) -> bool {
+        let is_upgraded = |node: &&NodeId| offered.get(*node).copied().flatten() >= Some(M::OLDEST_SERVED_VERSION);
         let stored = self.node.raft.metrics().borrow_watched().membership_config.clone();
         let mut voter_sets = stored.membership().get_joint_config().iter();
-        if voter_sets.all(|voters| voters.iter().filter(is_upgraded).count() > voters.len() / 2) {
-            return Ok(());
+        voter_sets.all(|voters| voters.iter().filter(is_upgraded).count() > voters.len() / 2)
+    }
+
+    /// A majority with an older binary still serves its own version, but not while this node leads.
+    async fn yield_to_older_voters(&self, offered: &MemberVersions) -> io::Result<()> {
+        let needed = M::OLDEST_SERVED_VERSION;
+        let is_older = |node: &NodeId| offered.get(node).copied().flatten().is_some_and(|version| version < needed);
+        let voters = self.node.voters();
+        let older: Vec<NodeId> = voters.iter().copied().filter(is_older).collect();
+        if older.len() > voters.len() / 2 && !is_older(&self.node.node_id()) {
+            self.members.start_transfer(older.first().copied()).await.map_err(io::Error::other)?;
         }
         Err(io::Error::other(format!(
-            "the cluster serves nothing until most voters support apply version {needed}: upgrade the other nodes"
+            "this node serves nothing until most voters support apply version {needed}: upgrade the other nodes"
         )))
     }
 

@@ -71,6 +71,8 @@ fn purge_inherited_log(engine: &dyn Engine, log: &LogStore) -> io::Result<()> {
     }
     if let Some(applied) = AppliedPosition::read(engine)?.applied {
         log.purge_to(applied)?;
+        // Otherwise these files would stay until the log has grown to its full size again.
+        log.reclaim()?;
     }
     let mut batch = Batch::default();
     batch.put(Space::META, INHERITED_PURGED_KEY, Vec::new());

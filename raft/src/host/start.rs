@@ -185,7 +185,7 @@ impl<M: Machine> Host<M> {
         tokio::spawn(elections::enable_after_lease(elections.clone()));
         tokio::spawn(peer_check::run(PeerCheck::new(node, elections)));
         tokio::spawn(bootstrap::run(Bootstrap::new(node, disk, proposer)));
-        tokio::spawn(apply_versions::run(VersionMonitor::new(node, reader, proposer)));
+        tokio::spawn(apply_versions::run(VersionMonitor::new(node, reader, proposer, members)));
         tokio::spawn(housekeeping::run(Housekeeping::new(node, disk, proposer, members)));
         tokio::spawn(disk_pressure::run(disk.clone(), {
             let elections = elections.clone();

@@ -96,19 +96,19 @@ fn a_majority_replays_the_tail_and_serves_but_the_newest_version_waits_for_all()
 }
 
 #[test]
-fn an_upgraded_minority_neither_raises_the_version_nor_proposes() {
+fn an_upgraded_minority_neither_raises_the_version_nor_keeps_the_leadership() {
     let only_first_is_upgraded = |config: &mut HostConfig| config.apply_version_max = (config.node_id > 1).then_some(9);
     run_machine(CURRENT, disks_with_tail(Release::<8, 9, 9>, 3, "tail"), only_first_is_upgraded, async |cluster| {
         let upgraded = &cluster.hosts[&1];
         eventually(async || {
             let leader = cluster.leader().await;
             // A transfer is refused until the node has caught up.
-            let _ = leader.start_transfer(Some(1)).await;
-            (leader.node_id() == 1).then_some(())
+            leader.start_transfer(Some(1)).await.ok()
         })
         .await;
         sleep(IDLE_TIME).await;
         assert_eq!(version(upgraded), 9);
+        assert_ne!(cluster.leader().await.node_id(), 1);
         let refused = cluster.leader().await.propose(proposal(&put("later"))).await;
         assert_eq!(refused, Err(ProposeError::NotLeader { leader: None }));
     });
