@@ -62,12 +62,19 @@ pub fn unreadable_file(text: &str, data_dir: &Path) -> Option<PathBuf> {
     Some(data_dir.join(name.split_once(": ")?.0))
 }
 
-/// Reads the whole file. A missing file is not an error, because RocksDB deletes files after compacting them.
+/// Reads the whole file. RocksDB deletes a file after compacting it, and a new one that it cannot verify. Then another
+/// file of its kind shows whether the disk reads at all.
 pub fn verify_readable(path: &Path) -> io::Result<()> {
-    let file = match File::open(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        result => result?,
-    };
+    if path.try_exists()? {
+        return read_whole(path);
+    }
+    let siblings = path.parent().into_iter().flat_map(Path::read_dir).flatten().flatten();
+    let other = siblings.map(|entry| entry.path()).find(|other| other.extension() == path.extension());
+    other.map_or(Ok(()), |other| read_whole(&other))
+}
+
+fn read_whole(path: &Path) -> io::Result<()> {
+    let file = File::open(path)?;
     let mut buffer = vec![0; 1 << 20];
     let mut offset = 0;
     while let read @ 1.. = file.read_at(&mut buffer, offset)? {
@@ -105,12 +112,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_table_that_was_compacted_after_a_failed_read_is_not_lost() {
+    fn a_table_that_was_deleted_after_a_failed_read_is_judged_by_another() {
         let data = tempfile::tempdir().unwrap();
         let table = data.path().join("db/000012.sst");
         let text = format!("IO error: While pread offset 0 len 9: {}: Input/output error", table.display());
         assert_eq!(unreadable_file(&text, data.path()).as_ref(), Some(&table));
         assert!(verify_readable(&table).is_ok());
+        // A directory cannot be read, like a table on a disk that still fails.
+        std::fs::create_dir_all(data.path().join("db/000009.sst")).unwrap();
+        assert!(verify_readable(&table).is_err());
     }
 
     #[test]
