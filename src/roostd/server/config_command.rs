@@ -3,14 +3,15 @@
 
 use std::collections::BTreeMap;
 use std::io::Write;
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use roost_config::milvus_keys::{ChangedKey, KeyOutcome};
 use roost_config::{
-    ConfigCommand, ConfigError, ConfigOverrides, ConfigProblem, ConfigSources, ResolvedConfig, RoostdArgs, ValueOrigin,
-    is_secret,
+    Config, ConfigCommand, ConfigError, ConfigOverrides, ConfigProblem, ConfigSources, PemFile, ResolvedConfig,
+    RoostdArgs, ValueOrigin, is_secret,
 };
-use roost_platform::tls::{TlsError, TlsLinks};
+use roost_platform::tls::{CaBundle, TlsError, TlsLinks};
 use serde_json::{Map, Value};
 
 use super::Extensions;
@@ -103,7 +104,8 @@ fn build_report(
 fn check(base: &BaseConfig) -> Report {
     let milvus = base.sources.milvus();
     let (mut warnings, error) = match base.resolve(&ConfigOverrides::default()) {
-        Ok(resolved) => {
+        Ok(mut resolved) => {
+            resolved.warnings.extend(ca_file_warnings(&resolved.config));
             match TlsLinks::load_with_secrets(&resolved.config.tls, resolved.config.cluster.secret.as_slice()) {
                 Ok(links) => (Vec::from_iter(resolved.warnings.into_iter().chain(peer_tls_warning(&links))), None),
                 Err(error) => (resolved.warnings, Some(tls_config_error(error))),
@@ -135,6 +137,19 @@ fn check(base: &BaseConfig) -> Report {
 fn peer_tls_warning(links: &TlsLinks) -> Option<ConfigProblem> {
     let reason = format!("the other nodes will refuse this node: {}", links.peer.connector.own_cert_error()?);
     Some(ConfigProblem { key: "tls.peer".to_owned(), reason })
+}
+
+/// A node starts without these files, but then reaches no object store, or no collector of traces.
+fn ca_file_warnings(config: &Config) -> Vec<ConfigProblem> {
+    let files = [
+        ("object_storage.ssl_ca_cert", config.object_storage.ca_file().map(PathBuf::from)),
+        ("trace.authority", config.trace.authority.clone().filter(|_| config.trace.tls)),
+    ];
+    let warning = |(key, path): (&str, Option<PathBuf>)| {
+        let error = CaBundle::from_file(PemFile { path: path?, setting: key.to_owned() }).err()?;
+        Some(ConfigProblem { key: key.to_owned(), reason: error.to_string() })
+    };
+    files.into_iter().filter_map(warning).collect()
 }
 
 fn tls_config_error(error: TlsError) -> ConfigError {
@@ -207,7 +222,7 @@ mod tests {
     use std::path::Path;
 
     use clap::Parser;
-    use roost_config::{Config, RoostdCommand};
+    use roost_config::RoostdCommand;
 
     use super::*;
 
@@ -247,6 +262,15 @@ mod tests {
         let keys: Vec<&str> = lines.lines().filter_map(|line| line.split("  #").next()).collect();
         assert_eq!(keys, ["security.authorization_enabled: false", "tls.client.mode: off", "tls.internal.mode: off"]);
         assert!(check(&format!("{settings}{lines}")).error.is_none());
+    }
+
+    #[test]
+    fn the_check_names_a_store_certificate_that_cannot_be_read() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("store.pem");
+        fs::write(&file, "  -----BEGIN CERTIFICATE-----\n").unwrap();
+        let report = command(dir.path(), &format!("minio.ssl.tlsCACert: {}", file.display()), &["check"]);
+        assert!(report.text.contains("-----BEGIN"), "{}", report.text);
     }
 
     #[test]
