@@ -1,6 +1,12 @@
 //! A simulated Milvus proxy. It writes rows to the WALs, flushes them, and reads them from the shard leaders that the
 //! coordinator returns. Tests use it through the control API, with rows that have only a key. Milvus clients use it
-//! like a real proxy.
+//! like a real proxy. It refuses with code 10:
+//!
+//! - iterators, grouping, partial updates, and imports with VARCHAR keys;
+//! - partition keys, functions such as BM25, and struct fields;
+//! - in filters: arithmetic, comparisons of two fields or of whole arrays, `exists`, functions other than those of
+//!   arrays, and more than 100 levels of nesting;
+//! - range searches, and searches of other than float vectors by L2, IP or COSINE.
 
 mod caches;
 mod calls;
