@@ -143,7 +143,9 @@ pub fn evaluate(cluster: &ClusterStatusResponse) -> HealthResponse {
         reasons: findings.iter().map(ToString::to_string).collect(),
         alarms: active_alarms(cluster),
         leader: leader.map(|status| status.node_id),
-        term: leader.or_else(|| member_statuses(&cluster.reports).max_by_key(|status| status.term)).map_or(0, |status| status.term),
+        term: leader
+            .or_else(|| member_statuses(&cluster.reports).max_by_key(|status| status.term))
+            .map_or(0, |status| status.term),
         voters: u32::try_from(voters.len()).unwrap_or(u32::MAX),
         voters_reachable: u32::try_from(reachable).unwrap_or(u32::MAX),
     }

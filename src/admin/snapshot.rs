@@ -24,7 +24,10 @@ pub fn save(source: SnapshotSource, permit: OwnedSemaphorePermit) -> mpsc::Recei
             (source.write)(&mut out)?;
             let HashingWriter { out: chunks, hasher } = out;
             chunks.flush()?;
-            chunks.send(part(Part::End(SnapshotEnd { bytes: hasher.count(), blake3: hasher.finalize().as_bytes().to_vec() })))
+            chunks.send(part(Part::End(SnapshotEnd {
+                bytes: hasher.count(),
+                blake3: hasher.finalize().as_bytes().to_vec(),
+            })))
         },
     )
 }

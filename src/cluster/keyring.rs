@@ -128,8 +128,8 @@ impl Keyring {
     fn poll(&self) {
         let mut sources = self.sources.lock();
         for source in sources.iter_mut() {
-source.poll();
-}
+            source.poll();
+        }
         self.announce(&sources);
     }
 }

@@ -4,7 +4,7 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::str::FromStr;
 
-use serde::{Deserialize, Deserializer, Serialize , de};
+use serde::{Deserialize, Deserializer, Serialize, de};
 
 /// Longest host name that DNS allows, in bytes.
 const HOST_LENGTH_MAX: usize = 253;

@@ -139,7 +139,11 @@ impl CompactionConfig {
     pub(super) fn check(&self, errors: &mut ErrorList) {
         errors.check_range("compaction.interval_ms", self.interval_ms, INTERVAL_RANGE_MS);
         errors.check_range("compaction.level0_interval_ms", self.level0_interval_ms, INTERVAL_RANGE_MS);
-        errors.check_range("compaction.storage_upgrade_interval_ms", self.storage_upgrade_interval_ms, INTERVAL_RANGE_MS);
+        errors.check_range(
+            "compaction.storage_upgrade_interval_ms",
+            self.storage_upgrade_interval_ms,
+            INTERVAL_RANGE_MS,
+        );
         errors.check_range("compaction.segment_bytes", self.segment_bytes, SEGMENT_BYTES_RANGE);
         errors.check_range("compaction.disk_segment_bytes", self.disk_segment_bytes, SEGMENT_BYTES_RANGE);
         errors.check_at_least("compaction.expansion_ratio", self.expansion_ratio, 0.0);
@@ -148,7 +152,11 @@ impl CompactionConfig {
         errors.check_range("compaction.small_ratio", self.small_ratio, 0.0..=1.0);
         errors.check_range("compaction.full_ratio", self.full_ratio, 0.0..=1.0);
         errors.check_range("compaction.rewrite_ratio", self.rewrite_ratio, 0.0..=1.0);
-        errors.check_at_least("compaction.clustering_preferred_ratio", self.clustering_preferred_ratio, CLUSTERING_RATIO_MIN);
+        errors.check_at_least(
+            "compaction.clustering_preferred_ratio",
+            self.clustering_preferred_ratio,
+            CLUSTERING_RATIO_MIN,
+        );
         errors.check_at_least("compaction.clustering_max_ratio", self.clustering_max_ratio, CLUSTERING_RATIO_MIN);
     }
 }

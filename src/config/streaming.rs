@@ -98,7 +98,11 @@ impl StreamingConfig {
     pub(super) fn check(&self, errors: &mut ErrorList) {
         self.check_channels(errors);
         errors.check_range("streaming.balancer_check_interval_ms", self.balancer_check_interval_ms, CHECK_INTERVAL_MS);
-        errors.check_range("streaming.balancer_operation_timeout_ms", self.balancer_operation_timeout_ms, OP_TIMEOUT_MS);
+        errors.check_range(
+            "streaming.balancer_operation_timeout_ms",
+            self.balancer_operation_timeout_ms,
+            OP_TIMEOUT_MS,
+        );
         errors.check_at_least("streaming.balancer_rebalance_threshold", self.balancer_rebalance_threshold, 0.0);
         errors.check_at_least("streaming.balancer_moves_per_s", self.balancer_moves_per_s, 0.0);
         for (name, weight) in self.balancer_weights.named() {

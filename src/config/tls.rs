@@ -183,7 +183,13 @@ impl TlsConfig {
         let identity = certificate.zip(file("key", &section.key, &self.key)).map(<[PemFile; 2]>::from);
         let offers_tls = identity.is_some() && matches!(kind, LinkKind::Client | LinkKind::Internal);
         let verifies = section.verify_clients || !section.allowed_names.is_empty();
-        let default_mode = if verifies { TlsMode::Require } else if offers_tls { TlsMode::Allow } else { TlsMode::Off };
+        let default_mode = if verifies {
+            TlsMode::Require
+        } else if offers_tls {
+            TlsMode::Allow
+        } else {
+            TlsMode::Off
+        };
         let default_name = (!kind.has_listener()).then(|| MILVUS_SERVER_NAME.to_owned());
         LinkSettings {
             kind,

@@ -317,7 +317,9 @@ impl ErrorList {
     }
 
     pub(super) fn check_range<T: PartialOrd + Display>(&mut self, key: &str, value: T, range: RangeInclusive<T>) {
-        self.check(range.contains(&value), key, || format!("{value} must be from {} to {}", range.start(), range.end()));
+        self.check(range.contains(&value), key, || {
+            format!("{value} must be from {} to {}", range.start(), range.end())
+        });
     }
 
     /// Also rejects infinity and NaN.

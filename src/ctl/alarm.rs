@@ -1,14 +1,14 @@
 //! `roostctl alarm list|disarm`: lists and clears the cluster's alarms.
 
 use clap::Subcommand;
-use roost_state_machine::pb::admin::{AlarmDisarmRequest, AlarmListRequest, Alarm};
+use roost_state_machine::pb::admin::{Alarm, AlarmDisarmRequest, AlarmListRequest};
 use serde::Serialize;
 
 use super::confirm::confirm;
+use super::context::Context;
 use super::exit::CtlError;
 use super::output::{Report, warn};
 use super::view::alarm_table;
-use super::context::Context;
 
 const JSON_HELP: &str = "JSON: {\"alarms\": [{\"kind\", \"node_id\", \"message\"}]}";
 const KINDS: [&str; 3] = ["NOSPACE", "CORRUPT", "INVARIANT"];

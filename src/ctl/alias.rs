@@ -8,9 +8,9 @@ use roost_state_machine::state::DEFAULT_DATABASE;
 use serde::Serialize;
 
 use super::confirm::confirm;
+use super::context::Context;
 use super::exit::CtlError;
 use super::output::{DoneReport, Report, drop_outcome, format_pairs, warn};
-use super::context::Context;
 
 const LIST_JSON: &str = "JSON: {\"aliases\": [name]}";
 const DESCRIBE_JSON: &str = "JSON: {\"alias\", \"database\", \"collection\"}";

@@ -1,14 +1,17 @@
 //! `roostctl broadcast list|show|cancel`: inspects and cancels messages that are broadcast to the WAL.
 
 use clap::Subcommand;
-use roost_state_machine::pb::roost_streaming::{AbandonBroadcastRequest, Broadcast, BroadcastChannel, DescribeBroadcastRequest, DescribeBroadcastResponse, ListBroadcastsRequest, ListBroadcastsResponse};
+use roost_state_machine::pb::roost_streaming::{
+    AbandonBroadcastRequest, Broadcast, BroadcastChannel, DescribeBroadcastRequest, DescribeBroadcastResponse,
+    ListBroadcastsRequest, ListBroadcastsResponse,
+};
 use serde::Serialize;
 
 use super::channel::client;
+use super::context::Context;
+use super::data::{non_empty, non_zero};
 use super::exit::{CtlError, one_line};
 use super::output::{DoneReport, Report, format_pairs, or_dash, table};
-use super::data::{non_empty, non_zero};
-use super::context::Context;
 
 const LIST_JSON: &str = "JSON: {\"pending\", \"tombstones\", \"broadcasts\": [{\"id\", \"type\", \"state\", \"begun\", \
     \"own\", \"channels\", \"acked\", \"waits_for\", \"bytes\", \"created_ms\", \"finished_ms\"}]}; counts of all";
@@ -98,7 +101,15 @@ impl Report for BroadcastList {
             let id = broadcast.id.to_string();
             let bytes = broadcast.bytes.to_string();
             let stage = stage(broadcast).to_owned();
-            vec![id, broadcast.r#type.clone(), stage, acked, or_dash(non_zero(broadcast.waits_for)), origin(broadcast).to_owned(), bytes]
+            vec![
+                id,
+                broadcast.r#type.clone(),
+                stage,
+                acked,
+                or_dash(non_zero(broadcast.waits_for)),
+                origin(broadcast).to_owned(),
+                bytes,
+            ]
         };
         let header = ["ID", "TYPE", "STAGE", "ACKED", "WAITS FOR", "BY", "BYTES"];
         let counts = format!("{} pending, {} finished", self.pending, self.tombstones);
@@ -150,7 +161,12 @@ impl Report for BroadcastDetails {
         ]);
         let row = |channel: &BroadcastChannel| {
             let acked = if channel.acked { "yes" } else { "no" }.to_owned();
-            vec![channel.vchannel.clone(), channel.pchannel.clone(), acked, or_dash(non_empty(channel.message_id.clone()))]
+            vec![
+                channel.vchannel.clone(),
+                channel.pchannel.clone(),
+                acked,
+                or_dash(non_empty(channel.message_id.clone())),
+            ]
         };
         format!("{head}\n\n{}", table(&["VCHANNEL", "PCHANNEL", "ACKED", "MESSAGE"], self.vchannels.iter().map(row)))
     }

@@ -6,10 +6,10 @@ use roost_state_machine::pb::calls::calls_client::CallsClient;
 use roost_state_machine::pb::calls::{Group, ListCallsRequest, ListCallsResponse, SlowCall, Tally};
 use serde::Serialize;
 
+use super::context::Context;
 use super::data::{format_time, text_or_dash};
 use super::exit::{CtlError, one_line};
 use super::output::{Report, or_dash, table};
-use super::context::Context;
 
 const JSON_HELP: &str = "\
 JSON: {\"step_ms\", \"end_ms\": the end of the last step, which is still running, \"nodes\": [id], \"missing\": [id],
@@ -180,7 +180,10 @@ impl Report for CallStats {
                 stats.counts.row(format!("{service}/{}", stats.method))
             });
             parts.push(table(&header("METHOD"), methods));
-            parts.push(table(&header("USER"), self.users.iter().map(|stats| stats.counts.row(text_or_dash(&stats.user)))));
+            parts.push(table(
+                &header("USER"),
+                self.users.iter().map(|stats| stats.counts.row(text_or_dash(&stats.user))),
+            ));
         }
         if !self.slow.is_empty() {
             parts.push(table(&SLOW_HEADER, self.slow.iter().take(SLOW_CALLS_MAX).map(slow_row)));

@@ -14,12 +14,12 @@ use tonic::{Request, Response, Status};
 
 use super::alias::DatabaseArg;
 use super::confirm::confirm;
+use super::context::Context;
 use super::data::{ListArgs, format_time, text_or_dash, time_or_dash, with_page_hint};
 use super::exit::{CtlError, one_line};
 use super::output::{DoneReport, Report, format_pairs, table};
 use super::session::AuthChannel;
 use super::storage::format_size;
-use super::context::Context;
 
 const LIST_JSON: &str = "\
 JSON: {\"snapshots\": [{\"name\", \"id\", \"database\", \"collection\", \"collection_id\", \"state\", \"description\",

@@ -9,11 +9,11 @@ use roost_cluster::client::data::{
 use serde::Serialize;
 
 use super::alias::DatabaseArg;
+use super::context::Context;
 use super::data::{ListArgs, call_data, client, non_empty, non_zero, text_or_dash, time_or_dash, with_page_hint};
 use super::exit::CtlError;
-use super::output::{Report, format_pairs, or_dash, table};
 use super::option;
-use super::context::Context;
+use super::output::{Report, format_pairs, or_dash, table};
 
 const LIST_JSON: &str = "\
 JSON: {\"compactions\": [{\"id\", \"kind\": or null, \"state\", \"collection_id\", \"partition_id\": or null,
@@ -74,7 +74,13 @@ pub async fn run(ctx: &Context, command: Command) -> Result<(), CtlError> {
             ctx.output.print(&CompactionDetails::from(rpc.await?))
         }
         Command::Run { collection, scope, partition, deletes, cluster } => {
-            let kind = if deletes { "deletes" } else if cluster { "cluster" } else { "" };
+            let kind = if deletes {
+                "deletes"
+            } else if cluster {
+                "cluster"
+            } else {
+                ""
+            };
             let session = ctx.dialer.with_leader().await?;
             let partition = partition.unwrap_or_default();
             let request = RunCompactionRequest { db_name: scope.db, collection, partition, kind: kind.to_owned() };

@@ -12,11 +12,11 @@ use roost_state_machine::pb::settings::{
 };
 use serde::Serialize;
 
+use super::context::Context;
+use super::data::text_or_dash;
 use super::exit::{CtlError, one_line};
 use super::output::{self, Report, table};
 use super::session::{AuthChannel, CtlSession};
-use super::data::text_or_dash;
-use super::context::Context;
 
 const SHOW_JSON: &str = "\
 JSON: {\"node\", \"current\", \"settings\": [{\"key\", \"value\", \"default_value\", \"origin\",
@@ -163,7 +163,8 @@ async fn change(ctx: &Context, changes: Vec<Change>, milvus_names: bool) -> Resu
 
 fn settings_table(settings: &[Setting]) -> String {
     let row = |setting: &Setting| {
-        let pending = setting.pending.as_ref().map_or("-".to_owned(), |next| format!("restart: {}", text_or_dash(next)));
+        let pending =
+            setting.pending.as_ref().map_or("-".to_owned(), |next| format!("restart: {}", text_or_dash(next)));
         let key = one_line(display_name(&setting.key));
         vec![key, setting.scope.clone(), text_or_dash(&setting.value), one_line(&setting.origin), pending]
     };

@@ -9,11 +9,11 @@ use serde::Serialize;
 use tonic::{Request, Response, Status};
 
 use super::alias::DatabaseArg;
+use super::context::Context;
 use super::exit::{CtlError, one_line};
 use super::output::{Report, or_dash};
 use super::session::AuthChannel;
 use super::tso::format_ts;
-use super::context::Context;
 
 /// Which rows a list contains.
 #[derive(Debug, clap::Args)]

@@ -9,11 +9,11 @@ use roost_state_machine::pb::rootcoord::{AlterDatabaseRequest, DescribeDatabaseR
 use serde::Serialize;
 
 use super::confirm::confirm;
+use super::context::Context;
 use super::exit::CtlError;
 use super::output::{DoneReport, Report, drop_outcome, format_pairs, table};
-use super::tso::format_ts;
 use super::property;
-use super::context::Context;
+use super::tso::format_ts;
 
 const LIST_JSON: &str = "JSON: {\"databases\": [{\"name\", \"id\", \"created_timestamp\"}]}";
 const DESCRIBE_JSON: &str = "JSON: {\"name\", \"id\", \"created_timestamp\", \"properties\": {key: value}}";

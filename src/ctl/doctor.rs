@@ -3,9 +3,9 @@
 use roost_state_machine::pb::monitor::monitor_client::MonitorClient;
 use roost_state_machine::pb::monitor::{CheckTablesRequest, CheckTablesResponse, TableFinding};
 
+use super::context::Context;
 use super::exit::{CtlError, one_line};
 use super::output::{Report, table, warn};
-use super::context::Context;
 
 pub const JSON_HELP: &str = "\
 JSON: {\"node_id\", \"findings\": [{\"table\", \"key\", \"problem\"}], \"omitted\": further findings, \"complete\",

@@ -14,12 +14,12 @@ use roost_state_machine::state::catalog::name::QualifiedName;
 use roost_state_machine::state::cluster::journal::{COLLECTION, IMPORT, INDEX, KINDS, LOAD, RESTORE, SETTING};
 use serde::Serialize;
 
+use super::context::Context;
 use super::data::{self, format_time};
 use super::exit::{CtlError, one_line};
 use super::output::{Report, note, warn};
 use super::session::CtlSession;
 use super::{config, option};
-use super::context::Context;
 
 const JSON_HELP: &str = "\
 JSON: one object a line: {\"id\", \"time_ms\", \"kind\", \"action\", \"subject\", \"collection_id\", \"detail\",

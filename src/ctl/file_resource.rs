@@ -6,10 +6,10 @@ use roost_cluster::client::data::{
 };
 
 use super::confirm::confirm;
+use super::context::Context;
 use super::data::{call_data, client, text_or_dash};
 use super::exit::{CtlError, one_line};
 use super::output::{DoneReport, Report, table};
-use super::context::Context;
 
 const KIND: &str = "file resource";
 const LIST_JSON: &str = "\

@@ -13,13 +13,13 @@ use tokio::time::sleep;
 
 use super::alias::DatabaseArg;
 use super::confirm::confirm;
+use super::context::Context;
 use super::data::{call_data, client, format_time, non_zero, time_or_dash};
 use super::exit::{CtlError, one_line};
 use super::limits;
+use super::option;
 use super::output::{DoneReport, Report, format_pairs, table};
 use super::session::CtlSession;
-use super::option;
-use super::context::Context;
 
 const LIST_JSON: &str = "\
 JSON: {\"held\": reason or null, \"reviewed\": bool, \"pauses\": [{\"collection_id\": or null for all, \"ticket\",

@@ -13,10 +13,10 @@ use roost_state_machine::state::access::ROOT;
 use serde::Serialize;
 
 use super::confirm::confirm;
+use super::context::Context;
+use super::data::non_empty;
 use super::exit::CtlError;
 use super::output::{DoneReport, Report, or_dash, table, warn};
-use super::data::non_empty;
-use super::context::Context;
 
 const JSON_HELP: &str =
     "JSON: {\"grants\": [{\"role\", \"privilege\", \"database\", \"object\", \"type\", \"grantor\", \"condition\"}]}";

@@ -11,12 +11,12 @@ use roost_state_machine::pb::serving::{Group, ListGroupsRequest, ListGroupsRespo
 use roost_state_machine::state::catalog::name::check_resource_group;
 
 use super::confirm::confirm;
+use super::context::Context;
 use super::exit::{CtlError, one_line};
 use super::output::{DoneReport, Report, drop_outcome, table};
 use super::query::{DONE_JSON, call_querycoord, call_serving, join_list};
 use super::replica::TransferArgs;
 use super::{option, property};
-use super::context::Context;
 
 const LIST_JSON: &str = "\
 JSON: {\"groups\": [{\"name\", \"requests\", \"limits\", \"nodes\", \"replicas\", \"transfer_from\", \"transfer_to\",

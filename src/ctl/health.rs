@@ -4,9 +4,9 @@ use roost_state_machine::limits;
 use roost_state_machine::pb::monitor::monitor_client::MonitorClient;
 use roost_state_machine::pb::monitor::{Check, CheckHealthRequest, CheckHealthResponse};
 
+use super::context::Context;
 use super::exit::{CtlError, one_line};
 use super::output::{Report, table};
-use super::context::Context;
 
 pub const JSON_HELP: &str = "\
 JSON: {\"state\": Healthy|Degraded|Unhealthy,

@@ -9,11 +9,11 @@ use roost_state_machine::state::catalog::name::QualifiedName;
 use serde::Serialize;
 
 use super::confirm::confirm;
+use super::context::Context;
 use super::data::{ListArgs, call_data, client, format_time, text_or_dash, time_or_dash, with_page_hint};
 use super::exit::{CtlError, one_line};
-use super::output::{DoneReport, Report, format_pairs, table};
 use super::option;
-use super::context::Context;
+use super::output::{DoneReport, Report, format_pairs, table};
 
 const STATES: &[&str] =
     &["announced", "scanning", "writing", "building", "uncommitted", "committing", "loading", "completed", "failed"];

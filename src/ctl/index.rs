@@ -10,11 +10,11 @@ use roost_state_machine::state::catalog::name::QualifiedName;
 use serde::Serialize;
 
 use super::alias::DatabaseArg;
+use super::context::Context;
 use super::data::{ListArgs, call_data, text_or_dash, with_page_hint};
 use super::exit::{CtlError, one_line};
-use super::output::{Report, format_pairs, table};
 use super::option;
-use super::context::Context;
+use super::output::{Report, format_pairs, table};
 
 const LIST_JSON: &str = "\
 JSON: {\"indexes\": [{\"id\", \"name\", \"database\", \"collection\", \"collection_id\", \"field_id\", \"type\",

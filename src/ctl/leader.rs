@@ -3,9 +3,9 @@
 use clap::Subcommand;
 use roost_state_machine::pb::admin::{LeaderShowResponse, LeaderTransferRequest, LeaderTransferResponse};
 
+use super::context::Context;
 use super::exit::CtlError;
 use super::output::{Report, format_pairs, note, or_dash};
-use super::context::Context;
 
 const SHOW_JSON: &str = "\
 JSON: {\"leader\": id or null, \"term\": n, \"address\": {\"peer\", \"client\", \"internal\"} or null}

@@ -11,13 +11,13 @@ use roost_state_machine::pb::serving::*;
 use serde::Serialize;
 
 use super::confirm::confirm;
+use super::context::Context;
 use super::data::non_zero;
 use super::exit::{CtlError, one_line};
 use super::output::{Report, format_pairs, or_dash, table};
 use super::query::{CollectionArg, DONE_JSON, call_querycoord, call_serving, join_list};
 use super::replica::ReplicaArgs;
 use super::{option, partition};
-use super::context::Context;
 
 const LIST_JSON: &str = "\
 JSON: {\"loads\": [{\"collection_id\", \"database\", \"collection\", \"percent\", \"groups\", \"error\", \"replicas\",

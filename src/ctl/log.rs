@@ -7,10 +7,10 @@ use roost_state_machine::pb::admin::{LogEntry, LogTailRequest};
 use roost_state_machine::pb::settings::{SetLogLevelRequest, SetLogLevelResponse};
 
 use super::config::{client, format_confirmations};
+use super::context::Context;
 use super::exit::{CtlError, one_line};
 use super::option;
 use super::output::Report;
-use super::context::Context;
 
 const JSON_HELP: &str =
     "JSON: one object a line: {\"index\", \"term\", \"kind\": command|membership|blank|..., \"text\"}";

@@ -41,8 +41,8 @@ impl ConfigFiles {
             .resolve(&ConfigOverrides::default())
             .map_err(invalid)?;
         for warning in &resolved.warnings {
-        warn(&warning.to_string());
-    }
+            warn(&warning.to_string());
+        }
         Ok(resolved.config)
     }
 }

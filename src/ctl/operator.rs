@@ -8,11 +8,11 @@ use serde::Serialize;
 use tonic::{Request, Response, Status};
 
 use super::confirm::confirm;
+use super::context::Context;
 use super::exit::CtlError;
 use super::output::{DoneReport, Report, table};
 use super::session::AuthChannel;
 use super::user::{PasswordArgs, hash_password};
-use super::context::Context;
 
 const DONE_JSON: &str = "JSON: {\"kind\": \"operator\", \"name\", \"done\"}";
 

@@ -7,10 +7,10 @@ use serde::Serialize;
 
 use super::alias::DatabaseArg;
 use super::confirm::confirm;
+use super::context::Context;
 use super::exit::CtlError;
 use super::output::{DoneReport, Report, drop_outcome, format_pairs, table};
 use super::tso::format_ts;
-use super::context::Context;
 
 const LIST_JSON: &str = "JSON: {\"partitions\": [{\"name\", \"id\", \"created_timestamp\"}]}";
 const DESCRIBE_JSON: &str = "JSON: {\"name\", \"id\", \"created_timestamp\"}";

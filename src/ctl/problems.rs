@@ -3,11 +3,11 @@
 use roost_state_machine::pb::monitor::monitor_client::MonitorClient;
 use roost_state_machine::pb::monitor::{ListProblemsRequest, ListProblemsResponse, Problem};
 
+use super::context::Context;
 use super::data::format_time;
 use super::exit::{CtlError, one_line};
 use super::health::ensure_healthy;
 use super::output::Report;
-use super::context::Context;
 
 pub const JSON_HELP: &str = "\
 JSON: {\"state\": Healthy|Degraded|Unhealthy, \"node\": the member that answered,

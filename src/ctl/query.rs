@@ -4,15 +4,15 @@ use roost_state_machine::limits;
 use roost_state_machine::pb::catalog::{InspectCollectionRequest, InspectCollectionResponse};
 use roost_state_machine::pb::query::query_coord_client::QueryCoordClient;
 use roost_state_machine::pb::serving::serving_client::ServingClient;
+use roost_state_machine::replies::StatusResponse;
 use roost_state_machine::state::catalog::name::QualifiedName;
 use tonic::{Request, Response, Status};
-use roost_state_machine::replies::StatusResponse;
 
 use super::alias::DatabaseArg;
+use super::context::Context;
 use super::exit::CtlError;
 use super::output::DoneReport;
 use super::session::AuthChannel;
-use super::context::Context;
 
 pub const DONE_JSON: &str = "JSON: {\"kind\", \"name\", \"done\"}";
 

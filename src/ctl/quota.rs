@@ -7,9 +7,9 @@ use roost_milvus::quota::RateScope;
 use roost_milvus::quota::load::NodeLoadInfo;
 use roost_state_machine::pb::internal::GetQuotaMetricsRequest;
 
+use super::context::Context;
 use super::exit::{CtlError, one_line};
 use super::output::{Report, format_pairs, or_dash, table};
-use super::context::Context;
 
 const LIST_JSON: &str =
     "JSON: {\"counts\": [{\"what\", \"database\", \"used\", \"limit\"}]}; without a database: for the whole cluster";

@@ -7,11 +7,11 @@ use roost_state_machine::pb::milvus::{GetReplicasRequest, ReplicaInfo};
 use roost_state_machine::pb::query::{TransferReplicaRequest, UpdateLoadConfigRequest};
 use serde::Serialize;
 
+use super::context::Context;
 use super::exit::{CtlError, one_line};
+use super::option;
 use super::output::{Report, table};
 use super::query::{CollectionArg, DONE_JSON, call_querycoord, join_list};
-use super::option;
-use super::context::Context;
 
 const LIST_JSON: &str = "JSON: {\"replicas\": [{\"id\", \"group\", \"nodes\", \"delegators\": {channel: node}}]}";
 

@@ -8,9 +8,9 @@ use roost_state_machine::pb::milvus::{
 use serde::Serialize;
 
 use super::confirm::confirm;
+use super::context::Context;
 use super::exit::CtlError;
 use super::output::{DoneReport, Report, format_entities};
-use super::context::Context;
 
 const JSON_HELP: &str = "JSON: {\"roles\": [{\"name\", \"users\", \"description\"}]}; grants: roostctl grant list";
 const DONE_JSON: &str = "JSON: {\"kind\": \"role\", \"name\", \"done\"}";

@@ -6,11 +6,11 @@ use roost_cluster::client::data::{
 };
 use serde::Serialize;
 
+use super::context::Context;
 use super::data::{ListArgs, WaitCauses, call_data, non_empty, non_zero, text_or_dash, time_or_dash, with_page_hint};
 use super::exit::CtlError;
-use super::output::{Report, format_pairs, or_dash, table};
 use super::option;
-use super::context::Context;
+use super::output::{Report, format_pairs, or_dash, table};
 
 const LIST_JSON: &str = "\
 JSON: {\"segments\": [{\"id\", \"collection_id\", \"partition_id\", \"vchannel\", \"state\", \"level\", \"rows\",

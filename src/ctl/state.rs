@@ -7,12 +7,12 @@ use roost_state_machine::pb::admin::{MemberListRequest, StateHashRequest, StateH
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
+use super::context::Context;
 use super::exit::CtlError;
 use super::limits;
 use super::output::{Report, or_dash, table};
 use super::session::CtlSession;
 use super::view::hex;
-use super::context::Context;
 
 const JSON_HELP: &str = "\
 JSON: {\"index\", \"equal\": bool, \"nodes\": [{\"node_id\", \"hash\": hex or null, \"error\": text or null}]}

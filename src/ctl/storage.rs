@@ -4,11 +4,11 @@ use clap::{Subcommand, value_parser};
 use roost_state_machine::pb::inventory::inventory_client::InventoryClient;
 use roost_state_machine::pb::inventory::{CollectionStorage, ListStorageRequest, ListStorageResponse, Order};
 
+use super::context::Context;
 use super::data::format_time;
 use super::exit::{CtlError, one_line};
-use super::output::{Report, or_dash, table};
 use super::option;
-use super::context::Context;
+use super::output::{Report, or_dash, table};
 
 const LIST_JSON: &str = "\
 JSON: {\"counted_ms\": null while a new leader counts, \"matched\": count, \"total\": {\"collections\", \"rows\",

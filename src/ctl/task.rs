@@ -8,11 +8,11 @@ use roost_state_machine::state::catalog::name::QualifiedName;
 use serde::Serialize;
 
 use super::confirm::confirm;
+use super::context::Context;
 use super::data::{ListArgs, call_data, client, format_time, non_empty, non_zero, with_page_hint};
 use super::exit::{CtlError, one_line};
-use super::output::{DoneReport, Report, or_dash, table};
 use super::option;
-use super::context::Context;
+use super::output::{DoneReport, Report, or_dash, table};
 
 const LIST_JSON: &str = "\
 JSON: {\"tasks\": [{\"id\", \"kind\", \"database\": null if dropped, \"collection\": the same, \"collection_id\",

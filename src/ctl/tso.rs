@@ -7,9 +7,9 @@ use roost_cluster::leader::tso::LOGICAL_BITS;
 use roost_state_machine::pb::admin::TsoNowRequest;
 use serde::Serialize;
 
+use super::context::Context;
 use super::exit::CtlError;
 use super::output::{Report, format_pairs};
-use super::context::Context;
 
 const JSON_HELP: &str = "\
 JSON: {\"timestamp\": n, \"physical_ms\": n, \"logical\": n, \"utc\": \"2026-01-02T03:04:05.678Z\"}

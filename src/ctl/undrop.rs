@@ -5,10 +5,10 @@ use roost_state_machine::state::catalog::name::QualifiedName;
 use serde::Serialize;
 
 use super::alias::DatabaseArg;
+use super::context::Context;
 use super::data::{call_data, client, format_time, non_empty};
 use super::exit::{CtlError, one_line};
 use super::output::{Report, table};
-use super::context::Context;
 
 pub const LIST_JSON: &str = "\
 JSON: {\"collections\": [{\"name\", \"id\", \"state\", \"dropped_ms\", \"kept_until_ms\", \"segments\", \"rows\",

@@ -11,10 +11,10 @@ use roost_state_machine::pb::milvus::{DeleteCredentialRequest, SelectUserRequest
 use serde::Serialize;
 
 use super::confirm::confirm;
-use super::exit::CtlError;
-use super::output::{DoneReport, Report, drop_outcome, format_entities, format_pairs, note, or_dash};
 use super::context::Context;
+use super::exit::CtlError;
 use super::login::warn_about_password;
+use super::output::{DoneReport, Report, drop_outcome, format_entities, format_pairs, note, or_dash};
 
 const JSON_HELP: &str = "JSON: {\"users\": [{\"name\", \"roles\", \"description\"}]}";
 const DONE_JSON: &str = "JSON: {\"kind\": \"user\" or \"password\", \"name\", \"done\"}";

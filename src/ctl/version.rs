@@ -3,10 +3,10 @@
 use roost_state_machine::pb::admin::ClusterStatusRequest;
 use serde::Serialize;
 
-use super::exit::{CtlError, one_line};
-use super::output::{Report, table};
 use super::BUILD;
 use super::context::Context;
+use super::exit::{CtlError, one_line};
+use super::output::{Report, table};
 
 pub const JSON_HELP: &str = "\
 If no node answers, the command shows its own version and then fails. --version asks no node.

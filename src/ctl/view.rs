@@ -3,9 +3,9 @@
 use roost_state_machine::pb::admin;
 use serde::Serialize;
 
+use super::data::non_empty;
 use super::exit::one_line;
 use super::output::{or_dash, table};
-use super::data::non_empty;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct MemberView {

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use roost_state_machine::error::ok_status;
 use roost_cluster::call_error::CallError;
 use roost_cluster::rpc::handler::CallContext;
+use roost_state_machine::error::ok_status;
 use roost_state_machine::pb::common::KeyValuePair;
 use roost_state_machine::pb::data::{
     GetCollectionStatisticsRequest, GetCollectionStatisticsResponse, GetPartitionStatisticsRequest,

@@ -8,7 +8,7 @@ use tonic::{Request, Response, Status};
 
 use super::EtcdKeyspace;
 use super::access::EtcdGuard;
-use super::error::{ROLE_NOT_FOUND, USER_NOT_FOUND, RpcResult};
+use super::error::{ROLE_NOT_FOUND, RpcResult, USER_NOT_FOUND};
 
 /// The only user and the only role.
 const ROOT: &str = "root";

@@ -18,7 +18,9 @@ use tonic::{Request, Response, Status};
 
 use super::HeaderBuilder;
 use super::admin_client::{AdminStub, LeaderAdmin, is_lagging, to_etcd};
-use super::error::{self, MEMBER_BAD_URLS, MEMBER_EXISTS, MEMBER_NOT_FOUND, MEMBER_NOT_LEARNER, PEER_URL_EXISTS, RpcResult};
+use super::error::{
+    self, MEMBER_BAD_URLS, MEMBER_EXISTS, MEMBER_NOT_FOUND, MEMBER_NOT_LEARNER, PEER_URL_EXISTS, RpcResult,
+};
 
 #[derive(Clone)]
 pub struct ClusterService {

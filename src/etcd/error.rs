@@ -5,7 +5,7 @@ use roost_cluster::call_error::CallError;
 use roost_cluster::raft_node::RaftNodeError;
 use roost_state_machine::error::Rejection;
 use roost_state_machine::state::keyspace::{KeyspaceError, MvccError};
-use tonic::{Code, Status, Response};
+use tonic::{Code, Response, Status};
 
 pub(crate) type RpcResult<T> = Result<Response<T>, Status>;
 

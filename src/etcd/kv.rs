@@ -9,9 +9,9 @@ use roost_state_machine::pb::etcd::api::kv_server::Kv;
 use roost_state_machine::pb::etcd::api::*;
 use tonic::{Request, Response};
 
+use super::error::RpcResult;
 use super::keyspace::EtcdKeyspace;
 use super::setting_keys;
-use super::error::RpcResult;
 
 #[derive(Clone)]
 pub struct KvService {

@@ -19,7 +19,7 @@ use roost_state_machine::state::keyspace::{
 };
 use tonic::{Request, Response, Status, Streaming};
 
-use super::error::{self, LEASE_TTL_TOO_LARGE, keyspace_status, RpcResult};
+use super::error::{self, LEASE_TTL_TOO_LARGE, RpcResult, keyspace_status};
 use super::keyspace::{EtcdKeyspace, ReadCost};
 
 /// Maximum number of renewals that one keep-alive stream sends to the leader at once. Further ones wait.

@@ -23,8 +23,8 @@ use tonic::{Code, Status};
 use super::EtcdKeyspace;
 use super::error::{STOPPED, TIMEOUT, TOO_MANY_REQUESTS};
 use super::watch::{KeySubscription, SubscriptionError, WatchHub};
-use crate::limits;
 use crate::lease::random_id;
+use crate::limits;
 
 /// Maximum number of waiting Lock and Campaign calls. Half of [`limits::ETCD_CALLS_MAX`] stays free for quick calls.
 const LOCK_WAITERS_MAX: usize = limits::ETCD_CALLS_MAX / 2;

@@ -18,8 +18,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use super::admin_client::{AdminStub, LeaderAdmin, to_etcd};
-use super::error::{SECRET_REQUIRED, RpcResult};
 use super::error::{BAD_TRANSFEREE, NO_LEADER, NOT_LEADER, TOO_MANY_REQUESTS};
+use super::error::{RpcResult, SECRET_REQUIRED};
 use super::keyspace::{EtcdKeyspace, ReadCost};
 
 /// The etcd version that Roost emulates. Clients use it to decide which calls they may make.

@@ -21,9 +21,7 @@ use tonic::service::Routes;
 
 use crate::listing_layer::PolicyLayer;
 use crate::operator::CatalogService;
-use crate::{
-    Catalog, DroppedCollectionGc, ListingLayer, MetadataCache, RootCoordService, cache_series,
-};
+use crate::{Catalog, DroppedCollectionGc, ListingLayer, MetadataCache, RootCoordService, cache_series};
 
 impl RootCoordService {
     pub fn new(services: &NodeServices, config: &Config, datacoord: DataCoord, querycoord: QueryCoord) -> Self {

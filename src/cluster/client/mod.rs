@@ -29,8 +29,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
 use crate::peers::LEADER_KEY;
-use coordinators::EndpointPicker;
 pub use coordinators::Coordinators;
+use coordinators::EndpointPicker;
 pub use worker::{Death, Membership, Registration, Standing, WorkerSession};
 
 /// Maximum number of queued requests. Further callers wait.

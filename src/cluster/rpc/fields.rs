@@ -33,7 +33,10 @@ const OCCURRENCES_MAX: usize = 1 << 18;
 pub fn occurrences(message: &[u8], number: u32) -> Result<Vec<&[u8]>, MalformedMessage> {
     let mut values = Vec::new();
     scan(message, |field, value| {
-        if field == number && values.len() <= OCCURRENCES_MAX && let Value::Bytes(bytes) = value {
+        if field == number
+            && values.len() <= OCCURRENCES_MAX
+            && let Value::Bytes(bytes) = value
+        {
             values.push(bytes);
         }
     })?;
@@ -44,7 +47,9 @@ pub fn occurrences(message: &[u8], number: u32) -> Result<Vec<&[u8]>, MalformedM
 pub fn integer(message: &[u8], number: u32) -> Result<i64, MalformedMessage> {
     let mut last = 0;
     scan(message, |field, value| {
-        if field == number && let Value::Varint(varint) = value {
+        if field == number
+            && let Value::Varint(varint) = value
+        {
             last = varint.cast_signed();
         }
     })?;
@@ -90,7 +95,9 @@ pub fn field(message: &[u8], number: u32) -> Option<&[u8]> {
 fn last_occurrence(message: &[u8], number: u32) -> Result<Option<&[u8]>, MalformedMessage> {
     let mut last = None;
     scan(message, |field, value| {
-        if field == number && let Value::Bytes(bytes) = value {
+        if field == number
+            && let Value::Bytes(bytes) = value
+        {
             last = Some(bytes);
         }
     })?;

@@ -19,13 +19,13 @@ use tonic::{Request, Response, Status};
 
 use self::report::{BackupList, BackupView, RestoreReport};
 use super::confirm::confirm;
+use super::context::Context;
 use super::exit::{CtlError, one_line};
 use super::limits;
 use super::node_config::ConfigFiles;
 use super::output::{DoneReport, warn};
 use super::session::AuthChannel;
 use super::snapshot::restore::{NodeArgs, create_scratch_dir};
-use super::context::Context;
 
 const NOW_JSON: &str = "\
 Flushes all collections, and waits until the backup is verified.

@@ -12,9 +12,9 @@ use clap::Subcommand;
 use roost_config::{MILVUS_SERVER_NAME, NODE_SERVER_NAME};
 use serde::Serialize;
 
+use crate::context::Context;
 use crate::exit::CtlError;
 use crate::output::{self, Report};
-use crate::context::Context;
 
 /// Every server certificate has these names, to match Milvus' default settings and roostctl's default endpoint.
 const DEFAULT_SERVER_NAMES: [&str; 2] = [MILVUS_SERVER_NAME, "127.0.0.1"];

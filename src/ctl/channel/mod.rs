@@ -12,12 +12,12 @@ use serde::Serialize;
 use tokio::time::sleep;
 
 use self::plan::PlanView;
+use super::context::Context;
+use super::data::{non_empty, non_zero};
 use super::exit::CtlError;
 use super::limits;
 use super::output::{DoneReport, Report, format_pairs, or_dash, table};
 use super::session::{AuthChannel, CtlSession};
-use super::data::{non_empty, non_zero};
-use super::context::Context;
 
 const LIST_JSON: &str = "JSON: {\"channels\": [{\"name\", \"state\", \"term\", \"node\", \"address\", \
     \"access_mode\", \"vchannels\", \"pinned\", \"last_assigned_ms\", \"changed_ms\", \"removing\", \"waits_for\"}], \
@@ -221,8 +221,11 @@ impl From<Channel> for ChannelView {
 
 impl Report for ChannelView {
     fn table(&self) -> String {
-        let removing: Vec<String> =
-            self.removing.iter().map(|entry| format!("{} (term {})", or_dash(non_zero(entry.server_id)), entry.term)).collect();
+        let removing: Vec<String> = self
+            .removing
+            .iter()
+            .map(|entry| format!("{} (term {})", or_dash(non_zero(entry.server_id)), entry.term))
+            .collect();
         format_pairs(&[
             ("name", self.name.clone()),
             ("state", self.state.clone()),

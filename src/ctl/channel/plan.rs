@@ -3,9 +3,9 @@
 use roost_state_machine::pb::roost_streaming::{Move, PlanResponse, PlannedNode};
 use serde::Serialize;
 
+use crate::data::{non_empty, non_zero};
 use crate::exit::one_line;
 use crate::output::{Report, format_pairs, or_dash, table};
-use crate::data::{non_empty, non_zero};
 
 #[derive(Debug, Serialize)]
 pub struct PlanView {

@@ -1,12 +1,12 @@
 //! `roostctl cluster health`: reports the health of the Raft members and sets the exit code accordingly.
 
-use roost_state_machine::pb::admin::{HealthRequest, HealthResponse, Verdict, Alarm};
+use roost_state_machine::pb::admin::{Alarm, HealthRequest, HealthResponse, Verdict};
 use serde::Serialize;
 
+use crate::context::Context;
 use crate::exit::{CtlError, one_line};
 use crate::output::{Report, format_pairs, or_dash};
 use crate::view::alarm_table;
-use crate::context::Context;
 
 pub const HELP: &str = "\
 JSON: {\"verdict\": healthy|degraded|unhealthy, \"reasons\": [text], \"alarms\": [...], \"leader\": id or null,

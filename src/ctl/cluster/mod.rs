@@ -7,17 +7,19 @@ mod rollout;
 
 use clap::Subcommand;
 use roost_cluster::status::{find_leader, member_statuses};
-use roost_state_machine::pb::admin::{ClusterStatusRequest, ClusterStatusResponse, InitRequest, InitResponse, MemberReport, NodeStatus, Alarm};
+use roost_state_machine::pb::admin::{
+    Alarm, ClusterStatusRequest, ClusterStatusResponse, InitRequest, InitResponse, MemberReport, NodeStatus,
+};
 use serde::Serialize;
 
 use self::recover::RecoverArgs;
 use super::confirm::confirm;
+use super::context::Context;
+use super::data::non_empty;
 use super::exit::{CtlError, one_line};
 use super::member::MemberArg;
 use super::output::{Report, format_pairs, or_dash, table};
 use super::view::{MemberView, hex, state_name, to_views};
-use super::data::non_empty;
-use super::context::Context;
 
 pub const STATUS_JSON: &str = "\
 JSON: {\"cluster_id\", \"asked_node\", \"leader\": id or null, \"term\", \"nodes\": [{

@@ -8,9 +8,9 @@ use roost_state_machine::pb::admin::{
 };
 use serde::Serialize;
 
+use crate::context::Context;
 use crate::exit::CtlError;
 use crate::output::Report;
-use crate::context::Context;
 
 pub const HELP: &str = "\
 JSON: {\"node\", \"ok\": bool, \"reason\"}

@@ -7,10 +7,10 @@ use roost_cluster::recover::{RecoveredCluster, recover};
 use serde::Serialize;
 
 use crate::confirm::confirm;
+use crate::context::Context;
 use crate::exit::CtlError;
 use crate::node_config::{self, ConfigFiles};
 use crate::output::{Report, format_pairs};
-use crate::context::Context;
 
 pub const HELP: &str = "\
 Use it only if a majority of the voters is permanently lost, and only on one node: the survivor with the newest Raft

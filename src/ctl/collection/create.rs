@@ -9,10 +9,10 @@ use roost_state_machine::pb::common::{ConsistencyLevel, KeyValuePair};
 use roost_state_machine::state::DEFAULT_DATABASE;
 
 use super::RevisionArg;
+use crate::context::Context;
 use crate::exit::CtlError;
 use crate::schema_file::{self, CollectionSpec};
 use crate::{data, property};
-use crate::context::Context;
 
 #[derive(Debug, clap::Args)]
 pub struct CreateCollectionArgs {

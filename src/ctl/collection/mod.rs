@@ -14,11 +14,11 @@ use self::create::CreateCollectionArgs;
 use self::report::CollectionDetails;
 use super::alias::DatabaseArg;
 use super::confirm::confirm;
+use super::context::Context;
 use super::exit::CtlError;
 use super::output::{DoneReport, Report, drop_outcome, table};
 use super::tso::format_ts;
 use super::{property, schema_file, undrop};
-use super::context::Context;
 
 const LIST_JSON: &str = "JSON: {\"collections\": [{\"name\", \"id\", \"shards\", \"created_timestamp\"}]}";
 const DESCRIBE_JSON: &str = "\

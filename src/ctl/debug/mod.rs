@@ -17,11 +17,11 @@ use roost_state_machine::pb::monitor::ReadDiagnosticsRequest;
 use roost_state_machine::pb::monitor::monitor_client::MonitorClient;
 use serde::Serialize;
 
+use super::Cli;
+use super::context::Context;
 use super::exit::{CtlError, one_line};
 use super::login::CtlLogin;
 use super::output::{Printer, Report};
-use super::Cli;
-use super::context::Context;
 
 const JSON_HELP: &str = "JSON: {\"file\", \"bytes\", \"parts\": [name], \"missing\": [{\"part\", \"reason\"}]}";
 /// The top-level directory of the archive.

@@ -82,16 +82,7 @@ impl EtcdClient {
         tls: Connector,
         timeout: Duration,
     ) -> Self {
-        EtcdClient {
-            kind,
-            hint,
-            endpoints,
-            credentials,
-            tls,
-            timeout,
-            failovers: 0,
-            session: None,
-        }
+        EtcdClient { kind, hint, endpoints, credentials, tls, timeout, failovers: 0, session: None }
     }
 
     /// Returns the kind and the addresses, for messages.
@@ -251,7 +242,14 @@ mod tests {
 
     fn client(endpoints: &[&str]) -> EtcdClient {
         let endpoints = endpoints.iter().map(|endpoint| endpoint.parse().unwrap()).collect();
-        EtcdClient::new("etcd", "--user and --password", endpoints, None, Connector::default(), Duration::from_millis(300))
+        EtcdClient::new(
+            "etcd",
+            "--user and --password",
+            endpoints,
+            None,
+            Connector::default(),
+            Duration::from_millis(300),
+        )
     }
 
     #[tokio::test]

@@ -14,12 +14,12 @@ use clap::Subcommand;
 use serde::Serialize;
 
 use super::connect::Endpoint;
+use super::context::Context;
 use super::exit::CtlError;
 use super::login::parse_secret;
+use super::migration;
 use super::output::{Report, format_pairs, warn};
 use super::tls::EtcdTlsArgs;
-use super::migration;
-use super::context::Context;
 use client::{EtcdClient, EtcdCredentials};
 use copy::EtcdCopier;
 

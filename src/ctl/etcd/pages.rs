@@ -1,8 +1,8 @@
 //! Reads the keys under a prefix at one revision, in pages of bounded size, and hashes them.
 
+use roost_raft::kv::prefix_end;
 use roost_state_machine::pb::etcd::api::{RangeRequest, RangeResponse};
 use roost_state_machine::pb::etcd::kv::KeyValue;
-use roost_raft::kv::prefix_end;
 
 use super::client::{EtcdCallError, EtcdClient};
 

@@ -15,10 +15,10 @@ use serde::Serialize;
 use self::replace::replace;
 use super::confirm::confirm;
 use super::connect::Endpoint;
+use super::context::Context;
 use super::exit::CtlError;
 use super::output::{Report, format_pairs, note, or_dash};
 use super::view::{MemberView, member_table, to_views};
-use super::context::Context;
 
 const LIST_JSON: &str = "\
 JSON: {\"term\", \"leader\": id or null, \"members\": [{\"id\", \"name\", \"role\": voter|learner,

@@ -5,11 +5,11 @@ use tokio::time::{Instant, sleep};
 
 use super::{MemberList, fetch_members};
 use crate::confirm::confirm;
+use crate::context::Context;
 use crate::exit::{CtlError, one_line};
 use crate::limits;
 use crate::output::note;
 use crate::session::StreamError;
-use crate::context::Context;
 
 /// The latest report, and the time when a report last showed progress.
 struct Progress {

@@ -6,12 +6,12 @@ use roost_config::{read_password, unquote};
 use roost_state_machine::pb::etcd::api::{RangeRequest, ResponseHeader};
 
 use crate::connect::Endpoint;
+use crate::context::Context;
 use crate::etcd::client::{EtcdClient, EtcdCredentials};
 use crate::exit::CtlError;
+use crate::login::warn_about_password;
 use crate::output::warn;
 use crate::tls::EtcdTlsArgs;
-use crate::context::Context;
-use crate::login::warn_about_password;
 
 const PASSWORD_VARIABLE: &str = "ROOSTCTL_ETCD_PASSWORD";
 const LOGIN_HINT: &str = "--etcd-user, and --etcd-password-file or ROOSTCTL_ETCD_PASSWORD";

@@ -16,10 +16,10 @@ use super::summary::{MigrationResult, MigrationSummary};
 use super::target::{EtcdContent, ExportTarget};
 use crate::confirm::confirm;
 use crate::connect::Endpoint;
+use crate::context::Context;
 use crate::exit::{CtlError, one_line};
 use crate::output::{DoneReport, note, warn};
 use crate::{config, snapshot};
-use crate::context::Context;
 
 pub const ABOUT: &str = "\
 Write the cluster's metadata into an etcd, so that the coordinators of Milvus can go on with it.

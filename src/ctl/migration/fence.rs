@@ -6,11 +6,11 @@ use roost_state_machine::pb::migration::Phase;
 use super::api::{MigrationApi, MigrationRpc};
 use super::counter::ServerIdCounter;
 use crate::confirm::confirm;
+use crate::context::Context;
 use crate::etcd::client::EtcdClient;
 use crate::exit::CtlError;
 use crate::output::{DoneReport, note, warn};
 use crate::view::hex;
-use crate::context::Context;
 
 /// Milvus' processes log the value that they cannot parse, so it says what to do.
 const PREFIX: &str = "moved to Roost, see `roostctl import milvus --abandon`: ";

@@ -17,13 +17,13 @@ use super::preflight::Preflight;
 use super::source::ImportSource;
 use super::summary::{MigrationResult, MigrationSummary};
 use super::{fence, status};
+use crate::config;
 use crate::confirm::confirm;
 use crate::connect::Endpoint;
+use crate::context::Context;
 use crate::exit::{CtlError, one_line};
 use crate::output::{DoneReport, note, warn};
 use crate::view::hex;
-use crate::config;
-use crate::context::Context;
 
 /// Batches are pipelined, so that the next batch has arrived by the time the leader has applied the previous one.
 const BATCHES_IN_FLIGHT: usize = 4;

@@ -5,11 +5,11 @@ use serde::Serialize;
 
 use super::api::{MigrationApi, MigrationRpc};
 use crate::confirm::confirm;
+use crate::context::Context;
 use crate::data::{text_or_dash, time_or_dash};
 use crate::exit::{CtlError, one_line};
 use crate::output::{Report, format_pairs};
 use crate::view::hex;
-use crate::context::Context;
 
 pub const JSON_HELP: &str = "\
 With --status or --abort: {\"phase\": \"none\", \"receiving\", \"verifying\", \"failed\", \"aborting\" or \"done\",

@@ -7,9 +7,9 @@ use roost_migration::source::SortedKeys;
 use serde::Serialize;
 
 use super::preflight::{FileCheck, Preflight};
+use crate::context::Context;
 use crate::exit::{CtlError, one_line};
 use crate::output::{Report, format_pairs};
-use crate::context::Context;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]

@@ -17,12 +17,12 @@ use roost_state_machine::pb::store::WorkerRole;
 use roost_state_machine::state::cluster::worker::role_name;
 use serde::Serialize;
 
+use super::context::Context;
 use super::data::{format_time, non_empty};
 use super::exit::{CtlError, one_line};
 use super::output::{DoneReport, Report, format_pairs, or_dash, table, warn};
 use super::query::{call_serving, join_list};
 use super::session::AuthChannel;
-use super::context::Context;
 
 const LIST_JSON: &str = "\
 JSON: {\"revision\", \"stale\": no leader answered, \

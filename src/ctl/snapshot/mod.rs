@@ -19,11 +19,11 @@ use serde::Serialize;
 use self::expiry::complete_until_ms;
 use self::file::PartialFile;
 use self::restore::{NodeArgs, create_scratch_dir};
+use super::context::Context;
 use super::exit::{CtlError, one_line};
 use super::output::{Report, format_pairs, note, or_dash, warn};
 use super::session::{CtlSession, ResponseStream};
 use super::view::hex;
-use super::context::Context;
 
 const SAVE_JSON: &str = "\
 The data is written to FILE.partial, which is renamed to FILE once it is complete, verified and synced. --timeout limits

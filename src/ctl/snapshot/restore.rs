@@ -13,11 +13,11 @@ use roost_state_machine::pb::store::AccessRemoval;
 use serde::Serialize;
 
 use crate::confirm::confirm;
+use crate::context::Context;
 use crate::exit::CtlError;
 use crate::member::{MemberArg, check_distinct};
 use crate::node_config::{self, ConfigFiles};
 use crate::output::{Report, format_pairs, warn};
-use crate::context::Context;
 
 /// The node to restore. Options override its configuration.
 #[derive(clap::Args, Debug)]

@@ -19,8 +19,8 @@ use roost_state_machine::pb::store;
 use roost_state_machine::state::data::collection_snapshot::{ExportProgress, SnapshotView};
 use roost_state_machine::state::data::segment::ManifestPath;
 
-use super::by_id::{describe_collection, snapshot_info};
 use super::attempts::{CONCURRENT_FILES, JobSlot, commit, refused, retry_file};
+use super::by_id::{describe_collection, snapshot_info};
 use super::leader_copy::CopyPlan;
 use super::location;
 use crate::context::TermContext;

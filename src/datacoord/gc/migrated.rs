@@ -5,11 +5,11 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use roost_platform::process::backoff::Backoff;
 use roost_cluster::call_error::CallError;
 use roost_cluster::leader::{Leader, LeaderTask};
 use roost_config::LiveConfig;
 use roost_platform::objects::sample::{self, FileSample};
+use roost_platform::process::backoff::Backoff;
 use roost_state_machine::state::View;
 use roost_state_machine::state::cluster::migration;
 use tokio::sync::watch;

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use roost_state_machine::state::catalog::find_field;
 use roost_cluster::call_error::CallError;
 use roost_cluster::rpc::handler::CallContext;
 use roost_state_machine::error::Rejection;
@@ -16,6 +15,7 @@ use roost_state_machine::pb::index::{
 };
 use roost_state_machine::pb::schema::{DataType, FieldSchema};
 use roost_state_machine::pb::store;
+use roost_state_machine::state::catalog::find_field;
 use roost_state_machine::state::catalog::param_key::INDEX_TYPE;
 use roost_state_machine::state::engine::limits::MAX_INDEX_DEFINITION_BYTES;
 use roost_state_machine::state::{AlterIndex, CreateIndex, DropIndex, JSON_PATH, Properties, View, to_pairs};

@@ -1,7 +1,6 @@
 //! Index requests from clients, which identify the collection by name. Each request is validated as Milvus' proxy would
 //! validate it, and is then passed to the id-based handler that serves proxies.
 
-use roost_state_machine::state::catalog::find_field;
 use roost_cluster::call_error::CallError;
 use roost_cluster::lookup::require_collection;
 use roost_cluster::rpc::handler::CallContext;
@@ -16,6 +15,7 @@ use roost_state_machine::pb::milvus::{
 };
 use roost_state_machine::pb::schema::CollectionSchema;
 use roost_state_machine::pb::store;
+use roost_state_machine::state::catalog::find_field;
 use roost_state_machine::state::{JSON_PATH, Properties};
 
 use super::by_id::filter_by_name;

@@ -2,7 +2,6 @@
 
 use std::io;
 
-use roost_state_machine::state::data::task::is_compaction;
 use roost_cluster::call_error::CallError;
 use roost_cluster::client::data::{
     Compaction, DescribeCompactionResponse, ListCompactionsRequest, ListCompactionsResponse, RunCompactionRequest,
@@ -13,6 +12,7 @@ use roost_state_machine::pb::milvus::ManualCompactionRequest;
 use roost_state_machine::pb::store::{self, CompactionPlanState};
 use roost_state_machine::state::View;
 use roost_state_machine::state::catalog::name::truncate;
+use roost_state_machine::state::data::task::is_compaction;
 use roost_state_machine::state::engine::tables::COMPACTIONS;
 
 use super::page::{self, Cursor};

@@ -11,8 +11,8 @@ use roost_state_machine::pb::store::{self, ImportStage};
 use roost_state_machine::state::View;
 use roost_state_machine::state::data::import::ImportView;
 
-use crate::collection_snapshot::current_names;
 use super::page::{self, Cursor};
+use crate::collection_snapshot::current_names;
 
 const STATES: [&str; 9] =
     ["announced", "scanning", "writing", "building", "uncommitted", "committing", "loading", "completed", "failed"];

@@ -16,10 +16,10 @@ use roost_state_machine::state::catalog::name::truncate;
 use roost_state_machine::state::catalog::param_key::INDEX_TYPE;
 use roost_state_machine::state::engine::tables::{INDEXES, SEGMENTS};
 
-use crate::collection_snapshot::current_names;
 use super::causes::Explainer;
 use super::page::{self, Cursor};
 use super::segments;
+use crate::collection_snapshot::current_names;
 use crate::index::progress::IndexProgress;
 
 const STATES: [&str; 3] = ["building", "finished", "failed"];

@@ -9,11 +9,11 @@ use roost_state_machine::pb::store;
 use roost_state_machine::state::View;
 use roost_state_machine::state::data::task::{FailAttempt, TaskOutcome, is_compaction};
 
-use crate::collection_snapshot::current_names;
 use super::compactions::{RUNNING, TASK_STATES, WAITING, queue_cursors};
 use super::page::{self, Cursor};
 use super::tasks::{self, DataNodeList};
 use crate::DataCoord;
+use crate::collection_snapshot::current_names;
 
 const CANCELLED: &str = "cancelled by an operator";
 

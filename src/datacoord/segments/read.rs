@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use roost_state_machine::error::ok_status;
 use roost_cluster::call_error::CallError;
 use roost_cluster::rpc::handler::CallContext;
 use roost_state_machine::error::Rejection;
+use roost_state_machine::error::ok_status;
 use roost_state_machine::pb::common::SegmentState;
 use roost_state_machine::pb::data::{
     self, GetFlushedSegmentsRequest, GetFlushedSegmentsResponse, GetSegmentInfoRequest, GetSegmentInfoResponse,

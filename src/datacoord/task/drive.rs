@@ -11,10 +11,10 @@ use roost_state_machine::state::data::task::{
     AbandonTask, AssignOutcome, AssignTask, FailAttempt, FailTask, FinishOutcome, UseNewIndexVersion, is_compaction,
 };
 
-use super::{guard, request, time_limit};
 use super::input::TaskInput;
 use super::queue::{Outcome, Ticket};
 use super::response::{TaskStatus, parse_response};
+use super::{guard, request, time_limit};
 use crate::context::TermContext;
 use crate::data_nodes::QueueTicket;
 use crate::data_nodes::node::{DataNode, DataNodeError, NodeSession, TaskKey};

@@ -10,8 +10,8 @@ use roost_state_machine::pb::data::FieldBinlog;
 use roost_state_machine::pb::internal::FileResourceInfo;
 use roost_state_machine::pb::schema::{CollectionSchema, FieldSchema};
 use roost_state_machine::pb::store::{self, TaskKind, WorkerRole};
-use roost_state_machine::state::catalog::{file_resource, find_field};
 use roost_state_machine::state::catalog::vector::is_vector_field;
+use roost_state_machine::state::catalog::{file_resource, find_field};
 use roost_state_machine::state::cluster::worker::is_milvus3;
 use roost_state_machine::state::{View, to_pairs};
 

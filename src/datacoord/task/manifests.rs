@@ -4,10 +4,10 @@
 
 use std::io;
 
-use roost_cluster::leader::Leader;
-use roost_config::ObjectStoreConfig;
 use futures::{StreamExt, TryStreamExt, stream};
 use prost::Message;
+use roost_cluster::leader::Leader;
+use roost_config::ObjectStoreConfig;
 use roost_platform::objects::StorageClient;
 use roost_platform::objects::files::SegmentPath;
 use roost_platform::objects::manifest::{CONCURRENT_MANIFESTS, Manifest, ManifestError, ManifestFile};

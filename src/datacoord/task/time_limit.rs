@@ -15,7 +15,9 @@ pub(crate) fn check(settings: &CompactionConfig, attempt: i64, elapsed: Duration
     let factor = u32::try_from(attempt).unwrap_or(FACTOR_MAX).saturating_pow(2).clamp(1, FACTOR_MAX);
     let timeout = Duration::from_millis(settings.task_timeout_ms).saturating_mul(factor);
     if !timeout.is_zero() && elapsed >= timeout {
-        return Err(AttemptError::Retry(format!("it was still running after {timeout:?} (compaction.task_timeout_ms)")));
+        return Err(AttemptError::Retry(format!(
+            "it was still running after {timeout:?} (compaction.task_timeout_ms)"
+        )));
     }
     Ok(())
 }

@@ -23,8 +23,8 @@ use tower::Service;
 use super::deliver::WatchFrame;
 use super::hub::WatchHub;
 use super::stream::WatchStream;
-use crate::{HeaderBuilder, error};
 use crate::limits::ETCD_MESSAGE_BYTES_MAX;
+use crate::{HeaderBuilder, error};
 
 const METHOD: &str = "/etcdserverpb.Watch/Watch";
 const BUFFER_BYTES: usize = 8 << 10;

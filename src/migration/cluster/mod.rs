@@ -9,7 +9,7 @@ mod woodpecker;
 
 use roost_config::Config;
 use roost_state_machine::state::View;
-use roost_state_machine::state::cluster::worker::{PatchChange, is_milvus3, parse_version, Feature, first_uses};
+use roost_state_machine::state::cluster::worker::{Feature, PatchChange, first_uses, is_milvus3, parse_version};
 use roost_state_machine::state::keyspace::woodpecker::is_under_root;
 
 use crate::kinds::{Action, KeyKind};

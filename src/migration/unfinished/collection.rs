@@ -13,9 +13,9 @@ use roost_state_machine::pb::messages::{
 use roost_state_machine::pb::msg::{CreateCollectionRequest, CreatePartitionRequest, DropPartitionRequest};
 use roost_state_machine::pb::schema::CollectionSchema;
 
-use super::{access, catalog, serving};
 use super::overlay::Overlay;
 use super::task::{Outcome, Task};
+use super::{access, catalog, serving};
 use crate::catalog::path;
 use crate::{MigrationReport, Result};
 

@@ -14,8 +14,8 @@ use roost_state_machine::state::streaming::broadcast::ResourceKey;
 use roost_state_machine::state::streaming::broadcast::message::{self, HEADER, MessageTemplate, VCHANNEL};
 use roost_state_machine::state::{View, keyspace};
 
-use super::task::TASKS;
 use super::collection::MASK_SCHEMA;
+use super::task::TASKS;
 use crate::streaming::control_pchannel;
 use crate::{KvSink, MigrationReport, Result};
 

@@ -55,8 +55,11 @@ impl GrantService {
 
     async fn list(&self, call: &Call, role: String) -> Result<ListGrantsResponse, CallError> {
         let read = move |view: AccessView<'_>| {
-            let roles =
-                if role.is_empty() { view.roles(None, usize::MAX)?.into_iter().map(|(name, _)| name).collect() } else { vec![role] };
+            let roles = if role.is_empty() {
+                view.roles(None, usize::MAX)?.into_iter().map(|(name, _)| name).collect()
+            } else {
+                vec![role]
+            };
             let mut grants = Vec::new();
             for role in roles {
                 let rows = view.role_grants(&role)?.into_iter();

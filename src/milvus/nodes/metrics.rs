@@ -32,7 +32,13 @@ pub fn worker_series(raft: &dyn RaftNode, hub: &WorkerWatchHub) -> Vec<Series> {
     let mut counts = BTreeMap::<Labels, f64>::new();
     // If the tables cannot be read, the node stops, so these gauges are left out.
     for worker in raft.view().and_then(|view| view.workers()).unwrap_or_default() {
-        let state = if worker.draining { "draining" } else if worker.frozen { "frozen" } else { "serving" };
+        let state = if worker.draining {
+            "draining"
+        } else if worker.frozen {
+            "frozen"
+        } else {
+            "serving"
+        };
         let labels = vec![("role", worker::role_name(worker.role()).to_owned()), ("standing", state.to_owned())];
         *counts.entry(labels).or_default() += 1.0;
     }

@@ -45,15 +45,15 @@ fn assign_ids(schema: &mut CollectionSchema) {
         field.state = FieldState::FieldCreated.into();
     };
     for field in &mut schema.fields {
-assign(field);
-}
+        assign(field);
+    }
     for parent in &mut schema.struct_array_fields {
         let mut placeholder = FieldSchema::default();
         assign(&mut placeholder);
         parent.field_id = placeholder.field_id;
         for field in &mut parent.fields {
-assign(field);
-}
+            assign(field);
+        }
     }
     let id_of = |name: &String| schema.fields.iter().find(|field| field.name == *name).map(|field| field.field_id);
     for (function, id) in schema.functions.iter_mut().zip(FIRST_USER_ID..) {

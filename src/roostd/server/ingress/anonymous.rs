@@ -9,9 +9,9 @@ use roost_cluster::rpc::{HttpService, call_local, remote_addr};
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-use super::state::Ingress;
 use super::active_call::ListenerKind;
 use super::reply_status::{empty_response, grpc_code};
+use super::state::Ingress;
 use super::{decompress, etcd};
 use crate::budget::{CallerGroup, MemoryAccount};
 use crate::etcd::error::{NO_LEADER, REQUEST_TOO_LARGE, TIMEOUT, TOO_MANY_REQUESTS};

@@ -10,8 +10,8 @@ use roost_state_machine::error::Rejection;
 use tonic::Status;
 use tonic::body::Body;
 
-use super::state::Ingress;
 use super::methods::{MethodInfo, MethodRoute};
+use super::state::Ingress;
 use super::until_shutdown::UntilShutdown;
 use crate::etcd::error::STOPPED;
 

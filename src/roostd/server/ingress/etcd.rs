@@ -15,14 +15,14 @@ use roost_milvus::inspect::readiness::NodeHealth;
 use tonic::body::Body;
 use tonic::{Code, Status};
 
+use super::active_call::{ListenerKind, new_call};
 use super::anonymous::{self, LOGIN_PATHS};
 use super::audit::{CallRequest, audit_response};
-use super::state::Ingress;
-use super::active_call::{ListenerKind, new_call};
-use super::reply_status::grpc_code;
 use super::metered::MeteredBody;
 use super::methods::{EtcdCallKind, MethodInfo};
 use super::redirect::{QUORUM_TIMEOUT, can_etcd_call_fail_over};
+use super::reply_status::grpc_code;
+use super::state::Ingress;
 use super::until_shutdown::UntilShutdown;
 use crate::budget::body::{BodyError, read_body_up_to};
 use crate::budget::{CallerGroup, MemoryAccount, MemoryCharge};

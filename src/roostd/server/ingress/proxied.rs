@@ -7,9 +7,9 @@ use roost_state_machine::error::Rejection;
 use roost_state_machine::limits;
 use tonic::body::Body;
 
+use super::active_call::ActiveCall;
 use super::audit::{AuditLog, CallRequest};
 use super::checks::AuthContext;
-use super::active_call::ActiveCall;
 use super::methods::MethodInfo;
 use super::unary::reject_body;
 use crate::budget::MemoryAccount;

@@ -10,12 +10,12 @@ use roost_milvus::access::AuthenticatedOperator;
 use roost_platform::trace::Timeline;
 use tonic::body::Body;
 
-use super::audit::{AuditRedactor, is_rest_audited};
-use super::state::Ingress;
 use super::active_call::ListenerKind;
+use super::audit::{AuditRedactor, is_rest_audited};
 use super::methods::MethodInfo;
 use super::reply_status::{ReplyFormat, ReplyStatus, observe};
 use super::rest;
+use super::state::Ingress;
 use crate::monitor::calls::{CallOutcome, CallRecord, IncomingCall, RecordedResult};
 
 const REASON_BYTES_MAX: usize = 256;

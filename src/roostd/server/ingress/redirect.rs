@@ -15,8 +15,8 @@ use roost_raft::injected_bug;
 use tonic::Status;
 use tonic::body::Body;
 
-use super::state::Ingress;
 use super::active_call::ListenerKind;
+use super::state::Ingress;
 
 /// How long a call waits for a quorum. Clients retry immediately, and the etcd client stops after 100 attempts, so this
 /// delay also lets it survive 20 s without a quorum on any node.

@@ -17,10 +17,10 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 
 use super::audit;
-use super::state::Ingress;
-use super::reply_status::empty_response;
 use super::proxied::{REPLAY_BYTES_MAX, REQUEST_BYTES_MAX, read_with_timeout};
+use super::reply_status::empty_response;
 use super::rest_checks::RestCheck;
+use super::state::Ingress;
 use crate::budget::body::{BodyError, over_budget, read_body_up_to, read_prefix};
 use crate::budget::{CallerGroup, MemoryAccount};
 use crate::gateway::dataplane::{DataPlane, ForwardedRequest, NO_PROXY, ProxyProtocol};

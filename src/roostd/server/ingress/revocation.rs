@@ -9,9 +9,9 @@ use roost_cluster::rpc::{AuthProof, Dispatch, HttpService, Middleware, call_loca
 use tonic::Status;
 use tonic::body::Body;
 
-use super::state::Ingress;
-use super::reply_status::grpc_code;
 use super::methods::MethodInfo;
+use super::reply_status::grpc_code;
+use super::state::Ingress;
 use super::until_shutdown::UntilShutdown;
 
 /// Must run after the check of the secret, and before the ingress, which strips the secret from a request.

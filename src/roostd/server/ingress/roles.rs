@@ -12,8 +12,8 @@ use tonic::body::Body;
 
 use super::active_call::new_call;
 use super::audit::CallRequest;
-use super::state::Ingress;
 use super::methods::{MethodInfo, MethodRoute};
+use super::state::Ingress;
 use super::until_shutdown::UntilShutdown;
 use crate::server::admission::deduct_elapsed;
 

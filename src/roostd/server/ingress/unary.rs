@@ -22,13 +22,13 @@ use roost_state_machine::limits;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tonic::body::Body;
 
+use super::active_call::{ActiveCall, ListenerKind};
 use super::audit::{CallRequest, audit_response};
 use super::checks::{AuthContext, QuotaCheck};
-use super::active_call::{ActiveCall, ListenerKind};
-use super::state::Ingress;
 use super::forward::LeaderLocation;
 use super::methods::{MethodInfo, MethodRoute};
 use super::redirect::{failover_response, is_coordinator_call};
+use super::state::Ingress;
 use crate::budget::MemoryAccount;
 use crate::budget::body::{BodyError, over_budget, read_body};
 

@@ -128,11 +128,7 @@ impl PortListener {
     }
 
     /// Serves until `stop`, closes the socket, and waits for open calls. Dropping the future stops without the wait.
-    pub(super) async fn serve(
-        self,
-        service: impl HttpService,
-        stop: impl Future<Output = ()>,
-    ) {
+    pub(super) async fn serve(self, service: impl HttpService, stop: impl Future<Output = ()>) {
         let (stopping, _) = watch::channel(());
         let mut stop = pin!(stop);
         loop {

@@ -11,10 +11,10 @@ use super::grant_key::{GrantKey, ObjectType};
 use super::shift::{self, GrantStatus, ObjectName, ShiftCache, sweep_pending_error};
 use super::{grant_rows, origin, role, totals};
 use crate::pb::store;
-use crate::state::{ApplyError, CommandContext, Event};
 use crate::state::engine::limits::{BINDING_BATCH, GRANT_BATCH, MAX_GRANT_SHIFTS, MAX_GRANT_SOURCES, test_scaled};
 use crate::state::engine::table::KeyName;
 use crate::state::engine::tables::{GRANTS, OBJECT_GRANTS, ROLE_USERS, ROLES};
+use crate::state::{ApplyError, CommandContext, Event};
 
 /// Whether a role has visible grants. `stored_count` includes grants that are deleted but not yet swept.
 pub(super) fn has_grants(ctx: &CommandContext<'_, '_>, role: &str, stored_count: u64) -> Result<bool, ApplyError> {

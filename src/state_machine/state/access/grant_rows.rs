@@ -11,10 +11,10 @@ use super::names::ANY;
 use super::shift::{GrantStatus, ShiftCache, sweep_pending_error};
 use super::totals;
 use crate::pb::store;
-use crate::state::{ApplyError, CommandContext, Event};
 use crate::state::engine::limits::{GRANT_BATCH, test_scaled};
 use crate::state::engine::table::KeyName;
 use crate::state::engine::tables::{GRANTS, GROUP_GRANTS, OBJECT_GRANTS, ROLES};
+use crate::state::{ApplyError, CommandContext, Event};
 
 /// Writes a grant at `key`, unless a visible grant there has a higher rank. `rank` is the sequence number of the shift
 /// that moved the grant, or 0. If the overwritten row was itself waiting to be moved, it is moved now. Returns the

@@ -9,9 +9,9 @@ use super::event::AccessEvent;
 use super::names::check_name;
 use crate::error::Rejection;
 use crate::pb::store;
-use crate::state::{ApplyError, CommandContext, Event};
 use crate::state::engine::limits::{MAX_PRIVILEGE_GROUPS, test_scaled};
 use crate::state::engine::tables::PRIVILEGE_GROUPS;
+use crate::state::{ApplyError, CommandContext, Event};
 
 /// The scope of a privilege, stored by its number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

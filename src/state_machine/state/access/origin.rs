@@ -10,8 +10,8 @@ use super::grant_rows;
 use super::names::ANY;
 use super::shift::{GrantStatus, ShiftCache, StoredGrant};
 use crate::pb::store::GrantOrigin;
-use crate::state::cluster::migration;
 use crate::state::CommandContext;
+use crate::state::cluster::migration;
 use crate::state::engine::tables::{GRANTS, ROLES};
 
 impl GrantKey {

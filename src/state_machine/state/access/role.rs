@@ -8,8 +8,8 @@ use super::totals;
 use super::user::check_description;
 use crate::error::Rejection;
 use crate::pb::store;
-use crate::state::{ApplyError, CommandContext, Event};
 use crate::state::engine::tables::{ACCESS_TOTALS, ROLE_USERS, ROLES, USER_ROLES};
+use crate::state::{ApplyError, CommandContext, Event};
 
 pub fn role_not_found() -> Rejection {
     Rejection::invalid("not found the role, maybe the role isn't existed or internal system error")

@@ -28,10 +28,10 @@ use super::names::ANY;
 use super::totals;
 use crate::error::Rejection;
 use crate::pb::store;
-use crate::state::{CommandContext, Event};
 use crate::state::engine::limits::{MAX_GRANT_SOURCES, test_scaled};
 use crate::state::engine::table::KeyName;
 use crate::state::engine::tables::{GRANT_SHIFTS, GRANT_SOURCES, GRANTS, ROLE_CUTS};
+use crate::state::{CommandContext, Event};
 
 /// The rank of a grant that has not been moved. A moved grant's rank is its shift's sequence number. Higher wins.
 const UNMOVED_RANK: u64 = u64::MAX;

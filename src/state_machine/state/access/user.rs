@@ -5,9 +5,9 @@ use super::names::check_name;
 use super::totals;
 use crate::error::Rejection;
 use crate::pb::store;
-use crate::state::{ApplyError, CommandContext, Event};
 use crate::state::engine::limits::{MAX_DESCRIPTION_BYTES, MAX_HASH_BYTES};
 use crate::state::engine::tables::USERS;
+use crate::state::{ApplyError, CommandContext, Event};
 
 /// Writes a new user. The caller checked that the name is free.
 pub(crate) fn insert(

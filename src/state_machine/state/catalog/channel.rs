@@ -5,8 +5,8 @@ use std::io;
 use roost_machine::kv::{Read, Txn};
 
 use crate::pb::store;
-use crate::state::data::segment;
 use crate::state::CommandContext;
+use crate::state::data::segment;
 use crate::state::engine::limits::{MAX_CHANNEL_PREFIX_BYTES, MAX_PCHANNELS};
 use crate::state::engine::tables::{BROADCASTS, CHANNEL_ORDER, CHANNEL_USAGE, CHANNELS_BY_USAGE};
 use crate::state::streaming::{orphan, pchannel, quarantine};

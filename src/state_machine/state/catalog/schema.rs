@@ -11,10 +11,10 @@ use crate::error::Rejection;
 use crate::pb::common::KeyValuePair;
 use crate::pb::schema::{CollectionSchema, DataType, FieldSchema};
 use crate::pb::store;
+use crate::state::Rules;
 use crate::state::cluster::worker::{self, Feature};
 use crate::state::engine::limits::MAX_SCHEMA_BYTES;
 use crate::state::engine::tables::COLLECTIONS;
-use crate::state::Rules;
 
 /// Decodes a proposed schema and checks it.
 pub(crate) fn check(bytes: &[u8], collection: &str) -> Result<CollectionSchema, Rejection> {

@@ -13,10 +13,10 @@ use serde::{Deserialize, Serialize};
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::data::garbage;
-use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::limits::{FIRST_ID, MAX_IDS};
 use crate::state::engine::reply::IdsAllocated;
 use crate::state::engine::tables::ID_COUNTER;
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Lower ids come from older versions, whose counter started at [`FIRST_ID`], or from a clock that is near zero.
 pub(crate) const MIN_TIME_BASED: i64 = 1 << 50;

@@ -9,8 +9,8 @@ use super::backup;
 use crate::error::Rejection;
 use crate::state::data::garbage;
 use crate::state::engine::clock;
-use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::reply::ClockRewound;
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Rewinds the clock to a time that a majority of the voters has confirmed. Applying it a second time is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -7,10 +7,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::Rejection;
 use crate::pb::store;
-use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 use crate::state::engine::limits::{MAX_TSO_BOUND_MS, MAX_TSO_STEP_MS};
 use crate::state::engine::reply::TsoExtended;
 use crate::state::engine::tables::TSO_BOUND;
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 
 /// Raises the bound. Idempotent: a lower bound changes nothing, and the reply has the current bound.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,11 +4,11 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::invariant::ALARM;
 use crate::state::engine::reply::Disarmed;
 use crate::state::engine::tables::BROKEN_INVARIANTS;
 use crate::state::engine::wording;
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Clears the alarm for a command name. The next invariant violation by that command raises it again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

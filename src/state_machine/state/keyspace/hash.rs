@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use roost_machine::kv::{KeyRange, Read, Space};
 
 use super::error::{KeyspaceError, MvccError};
-use super::rows::{KeySpan, Revision, decode_change, key_space, version_prefix, walk_at, Revisions};
+use super::rows::{KeySpan, Revision, Revisions, decode_change, key_space, version_prefix, walk_at};
 use crate::pb::etcd::kv;
 
 /// The name of the bucket in which etcd keeps its history.

@@ -7,7 +7,7 @@ use roost_machine::kv::{KeyRange, Read, Space, Txn};
 
 use super::error::{KeyspaceError, MvccError};
 use super::rows::{
-    KeySpan, Revision, corrupt, decode_change, key_space, read_change, version_before, version_prefix, Revisions,
+    KeySpan, Revision, Revisions, corrupt, decode_change, key_space, read_change, version_before, version_prefix,
 };
 use crate::pb::etcd::kv;
 use crate::pb::etcd::kv::event::EventType;

@@ -7,7 +7,7 @@ use roost_machine::kv::{KeyRange, Read, Space, prefix_end};
 
 use super::budget::Budget;
 use super::error::MvccError;
-use super::rows::{self, KeySpan, key_space, Revisions};
+use super::rows::{self, KeySpan, Revisions, key_space};
 use super::{history, txn};
 use crate::pb::etcd::{api, kv};
 

@@ -8,7 +8,7 @@ use roost_machine::kv::Read;
 
 use super::budget::Budget;
 use super::error::{KeyspaceError, MvccError};
-use super::rows::{KeySpan, walk, walk_at, Revisions};
+use super::rows::{KeySpan, Revisions, walk, walk_at};
 use crate::pb::etcd::api::range_request::{SortOrder, SortTarget};
 use crate::pb::etcd::api::{RangeRequest, RangeResponse, ResponseHeader};
 use crate::pb::etcd::kv::KeyValue;

@@ -9,8 +9,8 @@ use roost_machine::kv::{KeyRange, Read, Space, Txn, prefix_end};
 
 use crate::pb::etcd::kv;
 use crate::pb::store;
-use crate::state::engine::violation::violation;
 use crate::state::engine::tables::KEY_SPACE;
+use crate::state::engine::violation::violation;
 
 /// The value of a deletion's row in `VERSIONS`. A put's row has an empty value.
 pub(super) const TOMBSTONE: &[u8] = &[1];

@@ -8,7 +8,7 @@ use roost_machine::kv::Read;
 
 use super::budget::Budget;
 use super::error::{KeyspaceError, MvccError};
-use super::rows::{self, KeySpan, walk, Revisions};
+use super::rows::{self, KeySpan, Revisions, walk};
 use super::write::Writer;
 use super::{lease, range};
 use crate::pb::etcd::api::compare::{CompareResult, CompareTarget, TargetUnion};

@@ -11,7 +11,7 @@ use super::budget::Budget;
 use super::error::{KeyspaceError, MvccError};
 use super::lease;
 use super::range::{KV_FRAMING_BYTES, header};
-use super::rows::{self, KeySpan, Revision, TOMBSTONE, key_space, key_value, version_key, walk, Revisions};
+use super::rows::{self, KeySpan, Revision, Revisions, TOMBSTONE, key_space, key_value, version_key, walk};
 use crate::pb::etcd::api::{DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse};
 use crate::pb::etcd::kv;
 use crate::pb::store;

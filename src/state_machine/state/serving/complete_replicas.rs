@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use super::Recorded;
 use super::load::row::is_load_current;
-use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::tables::SERVINGS;
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Proposed by the leader once the replicas added by a load can serve. `load_ts` is as in `RecordServing`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use super::Recorded;
 use super::load::row::is_load_current;
 use crate::pb::store;
-use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 use crate::state::engine::tables::SERVINGS;
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 
 /// Proposed by the leader once proxies have forgotten all delegators whose target is older than `min_version`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,8 +8,8 @@ use super::group_config::GroupConfig;
 use super::{Recorded, group};
 use crate::error::Rejection;
 use crate::pb::store::ResourceGroup;
-use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::limits::{MAX_NAME_BYTES, MAX_RESOURCE_GROUPS, test_scaled};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Creating the same group again succeeds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -9,8 +9,8 @@ use super::Recorded;
 use super::placement::{GroupMap, place_nodes};
 use crate::state::catalog::memory;
 use crate::state::cluster::worker;
-use crate::state::{ApplyError, CommandContext, Event};
 use crate::state::engine::tables::{LOADS, RESOURCE_GROUPS};
+use crate::state::{ApplyError, CommandContext, Event};
 
 const PAGE_SIZE: usize = 1024;
 

@@ -8,8 +8,8 @@ use super::Recorded;
 use super::load::row::is_load_current;
 use crate::pb::store;
 use crate::state::cluster::journal;
-use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 use crate::state::engine::tables::SERVINGS;
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 
 /// Fields that are `None` stay as they are.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

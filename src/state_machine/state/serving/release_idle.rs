@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use super::Recorded;
 use super::load::row::is_load_current;
 use crate::pb::store::Residency;
-use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 use crate::state::engine::tables::SERVINGS;
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 
 /// Makes a collection idle, unless a load request is pending. `load_ts` is as in `RecordServing`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

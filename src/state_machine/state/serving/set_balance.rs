@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use super::Recorded;
 use crate::pb::store;
-use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 use crate::state::engine::tables::BALANCE;
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 
 /// Sets the query node balancing options. Fields that are `None` stay as they are.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

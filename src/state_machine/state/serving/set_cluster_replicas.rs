@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use super::Recorded;
 use super::load::settings::ClusterReplicas;
 use crate::pb::store;
-use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::tables::BALANCE;
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Proposed by the leader once loaded collections match the settings. Automatic loads use them too.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

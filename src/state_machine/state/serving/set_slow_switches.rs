@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use super::Recorded;
 use crate::pb::store;
-use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::tables::{LOADS, SERVINGS};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Records whether delegators may be switching under the extended deadline, which a new leader must then wait out.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -10,8 +10,8 @@ use super::{Recorded, group};
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::catalog::collection;
-use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::tables::LOADS;
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// The replicas are chosen when the command is applied, so that concurrent changes do not undo each other.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

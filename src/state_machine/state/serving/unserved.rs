@@ -5,8 +5,8 @@ use std::io;
 
 use crate::error::Rejection;
 use crate::pb::store;
-use crate::state::{ApplyError, CommandContext};
 use crate::state::engine::tables::{LOADS, SERVINGS};
+use crate::state::{ApplyError, CommandContext};
 
 /// A collection that is idle, or that no leader has planned yet, has no delegators that could lack a change.
 fn record(

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use super::Recorded;
 use crate::pb::store;
 use crate::pb::store::Residency;
-use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 use crate::state::engine::tables::{LOADS, SERVINGS};
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 
 /// Begins to load an idle collection again. `ts` is later than the version of any data on query nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -18,9 +18,9 @@ use super::pchannel;
 use crate::pb::etcd::api::{DeleteRangeRequest, PutRequest};
 use crate::pb::store::WorkerRole;
 use crate::state::cluster::worker;
-use crate::state::{CommandContext, Rules, keyspace};
 use crate::state::keyspace::DeleteKeys;
 use crate::state::keyspace::woodpecker;
+use crate::state::{CommandContext, Rules, keyspace};
 
 /// The prefix of Woodpecker's keys. Milvus 2.6 does not put them below its root path.
 pub const WOODPECKER_PREFIX: &str = woodpecker::DEFAULT_PREFIX;

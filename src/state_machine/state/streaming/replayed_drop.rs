@@ -17,8 +17,8 @@ use crate::pb::etcd::api::{PutRequest, RangeRequest, RequestOp, TxnRequest};
 use crate::pb::etcd::kv::KeyValue;
 use crate::pb::store::Collection;
 use crate::state::data::segment::collection_of;
-use crate::state::{CommandContext, View, keyspace};
 use crate::state::keyspace::RunTxn;
+use crate::state::{CommandContext, View, keyspace};
 
 /// Followed by the name of a vchannel.
 const KEY_PREFIX: &str = "roost/closed/";

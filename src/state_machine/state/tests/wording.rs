@@ -6,9 +6,9 @@ use roost_machine::machine::{ApplyContext, Machine};
 use super::released_logs::state_hash;
 use crate::state::engine::disarm::DisarmAlarm;
 use crate::state::engine::invariant::{ApplyGuard, alarms};
-use crate::state::engine::violation::violation;
 use crate::state::engine::limits::{REPLY_GC_THRESHOLD, SESSION_IDLE_MS};
 use crate::state::engine::tables::REPLIES;
+use crate::state::engine::violation::violation;
 use crate::state::testing::*;
 use crate::state::*;
 

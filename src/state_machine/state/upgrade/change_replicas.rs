@@ -4,9 +4,9 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::serving::Recorded;
 use crate::state::serving::load::replicas;
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Gives a loaded collection one replica per entry of `groups`. Existing replicas are kept, and moved if necessary.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

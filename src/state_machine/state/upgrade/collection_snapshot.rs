@@ -3,8 +3,8 @@
 use roost_machine::kv::Read;
 
 use crate::error::Rejection;
-use crate::state::data::segment::SegmentView;
 use crate::state::ApplyError;
+use crate::state::data::segment::SegmentView;
 
 const MAX_SCANNED_SEGMENTS: usize = 256;
 

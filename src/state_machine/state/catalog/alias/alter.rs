@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use super::rows::{detach, resolve, set, validate_target};
 use crate::error::Rejection;
 use crate::state::catalog::name;
-use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 use crate::state::engine::reply::AliasSet;
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 
 /// Moves an existing alias to this collection.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 use super::rows::{resolve, set, validate_target};
 use crate::error::Rejection;
 use crate::state::catalog::{database, name};
-use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::reply::AliasSet;
 use crate::state::engine::tables::COLLECTIONS;
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Idempotent: creating an existing alias of the collection succeeds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

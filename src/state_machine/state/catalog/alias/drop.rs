@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use super::rows::{detach, resolve};
 use crate::state::catalog::{database, name};
-use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 use crate::state::engine::limits::MAX_NAME_BYTES;
 use crate::state::engine::reply::AliasDropped;
 use crate::state::engine::tables::ALIASES;
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 
 /// Idempotent: dropping a missing alias succeeds. The database must exist.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

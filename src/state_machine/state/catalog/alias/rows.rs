@@ -7,10 +7,10 @@ use roost_machine::kv::Read;
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::catalog::{collection, database, name};
-use crate::state::{ApplyError, CommandContext, Event};
 use crate::state::engine::limits::{MAX_ALIASES, test_scaled};
 use crate::state::engine::reply::AliasSet;
 use crate::state::engine::tables::{ALIASES, COLLECTION_ALIASES, COLLECTIONS};
+use crate::state::{ApplyError, CommandContext, Event};
 
 /// Returns the database and the collection, and checks that the alias is not the name of a collection.
 pub(super) fn validate_target(

@@ -11,8 +11,8 @@ use super::new_field::{FieldLimits, append_field, check_added_field, check_uniqu
 use crate::error::Rejection;
 use crate::pb::schema::FieldSchema;
 use crate::state::catalog::name;
-use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::reply::CollectionAltered;
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Not idempotent, as in Milvus: an existing field name is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -16,9 +16,9 @@ use crate::state::catalog::index::CreateIndex;
 use crate::state::catalog::param_key::BACKFILLING_FIELDS;
 use crate::state::catalog::{name, property};
 use crate::state::cluster::worker::{self, Feature};
-use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::reply::CollectionAltered;
 use crate::state::engine::tables::COLLECTIONS;
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Not idempotent, as in Milvus: an existing name is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

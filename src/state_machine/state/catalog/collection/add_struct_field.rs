@@ -13,8 +13,8 @@ use crate::pb::schema::{CollectionSchema, StructArrayFieldSchema};
 use crate::state::catalog::name;
 use crate::state::catalog::vector::{is_vector_field, vector_fields};
 use crate::state::cluster::worker::{self, Feature};
-use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::reply::CollectionAltered;
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Not idempotent, as in Milvus: an existing name is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

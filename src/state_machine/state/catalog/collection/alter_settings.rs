@@ -10,10 +10,10 @@ use crate::error::Rejection;
 use crate::pb::common::ConsistencyLevel;
 use crate::state::catalog::name;
 use crate::state::catalog::property::{self, Properties};
-use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::limits::MAX_PROPERTY_BYTES;
 use crate::state::engine::reply::CollectionAltered;
 use crate::state::serving::load;
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Sets properties, and settings that clients pass as properties. Idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

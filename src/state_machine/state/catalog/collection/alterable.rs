@@ -11,8 +11,8 @@ use crate::state::catalog::param_key::{ISOLATION, MMAP, WARMUP};
 use crate::state::catalog::property::{Properties, parse_bool, to_pairs};
 use crate::state::catalog::vector::is_vector_field;
 use crate::state::catalog::{index, schema};
-use crate::state::{ApplyError, CommandContext};
 use crate::state::engine::tables::LOADS;
+use crate::state::{ApplyError, CommandContext};
 
 pub(crate) fn check(
     ctx: &mut CommandContext<'_, '_>,

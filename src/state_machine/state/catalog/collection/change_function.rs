@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use super::edit::{self, EditTarget};
 use super::functions;
 use crate::state::catalog::name;
-use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::reply::CollectionAltered;
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeFunction {

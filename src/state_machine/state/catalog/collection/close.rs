@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use super::closing::{CLOSING, end, held_drop, term};
 use crate::pb::store;
-use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 use crate::state::engine::reply::CollectionErased;
 use crate::state::engine::tables::{BROADCASTS, COLLECTIONS};
 use crate::state::streaming::broadcast::{BroadcastView, outbox};
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 
 /// Proposed by the leader: releases the message of a drop. Does nothing if it is not held back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -14,11 +14,11 @@ use roost_machine::kv::Read;
 use super::{erase, undrop};
 use crate::pb::store::{self, CollectionState};
 use crate::state::catalog::channel;
-use crate::state::{ApplyError, CommandContext};
 use crate::state::engine::table::Table;
 use crate::state::engine::tables::{BROADCASTS, COLLECTIONS};
 use crate::state::streaming::broadcast::message::to_pchannel;
 use crate::state::streaming::pchannel;
+use crate::state::{ApplyError, CommandContext};
 
 /// Keyed by collection.
 pub(crate) const CLOSING: Table<i64, store::ClosingCollection> = Table::new(0x3d, "closing collection");

@@ -8,8 +8,8 @@ use super::{AlterSettings, CreateCollection, DropCollection, EnableDynamicField,
 use crate::error::Rejection;
 use crate::state::catalog::database;
 use crate::state::catalog::property::AlterCollectionProperties;
-use crate::state::{Apply, ApplyError, Command, CommandContext, Flags};
 use crate::state::engine::reply::Reply;
+use crate::state::{Apply, ApplyError, Command, CommandContext, Flags};
 
 /// Executes the change if the named collection is at this revision. An alias resolves to its collection.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -5,8 +5,8 @@ use std::io;
 use roost_machine::kv::Txn;
 
 use crate::error::Rejection;
-use crate::state::{ApplyError, CommandContext};
 use crate::state::engine::tables::{USER_USAGE, USERS};
+use crate::state::{ApplyError, CommandContext};
 
 /// Counts a new collection against the caller's limit. Returns the creator's name to store.
 pub(super) fn charge_caller(ctx: &mut CommandContext<'_, '_>, database: &str) -> Result<String, ApplyError> {

@@ -13,11 +13,11 @@ use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::catalog::{alias, channel, database, file_resource, name, totals};
 use crate::state::data::collection_snapshot;
-use crate::state::{Apply, ApplyError, CommandContext, Event, Flags, access};
 use crate::state::engine::reply::CollectionDropped;
 use crate::state::engine::tables::{COLLECTION_NAMES, COLLECTIONS, DATABASE_COLLECTIONS, DROPPING};
 use crate::state::serving::load;
 use crate::state::streaming::broadcast::outbox::{self, DropMessage};
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags, access};
 
 /// Idempotent: dropping a missing collection succeeds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -14,8 +14,8 @@ use crate::state::catalog::param_key::{MULTI_ANALYZER_PARAMS, TTL_FIELD};
 use crate::state::catalog::system_field::FIRST_USER_ID;
 use crate::state::catalog::vector::vector_fields;
 use crate::state::cluster::worker::{self, Feature};
-use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::reply::CollectionAltered;
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Not idempotent, as in Milvus: a missing field or function is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

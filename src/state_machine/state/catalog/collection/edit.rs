@@ -16,8 +16,8 @@ use crate::state::cluster::journal;
 use crate::state::engine::limits::MAX_SCHEMA_BYTES;
 use crate::state::engine::reply::CollectionAltered;
 use crate::state::engine::tables::LOADS;
-use crate::state::{ApplyError, CommandContext, Event, has_text_field};
 use crate::state::streaming::broadcast::outbox;
+use crate::state::{ApplyError, CommandContext, Event, has_text_field};
 
 pub(super) struct EditTarget<'a> {
     pub database: &'a str,

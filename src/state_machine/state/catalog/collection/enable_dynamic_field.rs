@@ -13,8 +13,8 @@ use crate::pb::schema::{DataType, FieldSchema, ValueField};
 use crate::state::catalog::name;
 use crate::state::catalog::system_field::DYNAMIC_FIELD;
 use crate::state::cluster::worker::{self, Feature};
-use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::reply::CollectionAltered;
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Adds or drops the dynamic field. Idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,11 +8,11 @@ use super::closing;
 use crate::pb::store;
 use crate::state::catalog::{channel, index, partition};
 use crate::state::data::segment;
-use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::limits::{ERASE_BATCH, test_scaled};
 use crate::state::engine::reply::CollectionErased;
 use crate::state::engine::tables::{COLLECTIONS, DROPPING};
 use crate::state::serving::load;
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Deletes the next batch of a dropped collection's metadata. Succeeds if the collection is already deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -36,9 +36,9 @@ use roost_machine::kv::Read;
 use super::{alias, database};
 use crate::error::Rejection;
 use crate::pb::store;
-use crate::state::{ApplyError, CommandContext};
 use crate::state::engine::registry::commands;
 use crate::state::engine::tables::{COLLECTION_NAMES, COLLECTIONS};
+use crate::state::{ApplyError, CommandContext};
 
 pub use add_field::AddField;
 pub use add_function_field::AddFunctionField;

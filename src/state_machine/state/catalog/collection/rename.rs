@@ -10,10 +10,10 @@ use super::{find, lookup, revision};
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::catalog::{alias, database, name};
-use crate::state::{Apply, ApplyError, CommandContext, Event, Flags, access};
 use crate::state::engine::limits::DdlLimits;
 use crate::state::engine::reply::CollectionAltered;
 use crate::state::engine::tables::{COLLECTION_NAMES, DATABASE_COLLECTIONS};
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags, access};
 
 /// Marks an encrypted database. Its collections cannot move elsewhere, because the key belongs to the database.
 const CIPHER_ENABLED: &str = "cipher.enabled";

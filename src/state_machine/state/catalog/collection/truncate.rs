@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use super::{find, revision};
 use crate::state::catalog::name;
 use crate::state::data::collection_snapshot;
-use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 use crate::state::engine::reply::CollectionAltered;
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 
 /// Marks all entities that were written before `ts` as deleted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,9 +8,9 @@ use super::find;
 use crate::error::Rejection;
 use crate::state::catalog::name;
 use crate::state::catalog::property::{self, Properties};
-use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 use crate::state::engine::reply::DatabaseAltered;
 use crate::state::engine::tables::DATABASES;
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 
 /// Sets or deletes properties of a database, not both at once.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

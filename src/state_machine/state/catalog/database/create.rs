@@ -9,10 +9,10 @@ use crate::pb::store;
 use crate::state::catalog::property::{self, Properties};
 use crate::state::catalog::{name, totals};
 use crate::state::cluster::id;
-use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 use crate::state::engine::limits::DdlLimits;
 use crate::state::engine::reply::DatabaseCreated;
 use crate::state::engine::tables::{DATABASE_NAMES, DATABASES};
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 
 /// Creates a database. As in Milvus, an existing name is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -12,8 +12,8 @@ use roost_machine::kv::Read;
 use super::name;
 use crate::error::Rejection;
 use crate::pb::store;
-use crate::state::{ApplyError, CommandContext};
 use crate::state::engine::tables::{DATABASE_NAMES, DATABASES};
+use crate::state::{ApplyError, CommandContext};
 
 pub use alter::AlterDatabase;
 pub use create::CreateDatabase;

@@ -7,9 +7,9 @@ use roost_machine::kv::Txn;
 
 use crate::error::Rejection;
 use crate::pb::store;
-use crate::state::{ApplyError, CommandContext};
 use crate::state::engine::limits::{DdlLimits, MAX_DATABASE_ALIASES, test_scaled};
 use crate::state::engine::tables::DATABASE_USAGE;
+use crate::state::{ApplyError, CommandContext};
 
 /// Overrides the maximum number of collections in one database.
 const MAX_COLLECTIONS_PROPERTY: &str = "database.max.collections";

@@ -8,8 +8,8 @@ use super::{FILE_RESOURCES, insert};
 use crate::pb::internal::FileResourceInfo;
 use crate::state::cluster::worker::{self, Feature};
 use crate::state::cluster::{id, journal};
-use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::reply::FileResourceSet;
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Succeeds if the resource already exists with this path. The proposer has checked that the file exists.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -13,10 +13,10 @@ use crate::error::Rejection;
 use crate::pb::internal::{FileResourceInfo, SyncFileResourceRequest};
 use crate::pb::store;
 use crate::state::cluster::id;
-use crate::state::{ApplyError, CommandContext, Event};
 use crate::state::engine::limits::MAX_NAME_BYTES;
 use crate::state::engine::registry::commands;
 use crate::state::engine::table::Table;
+use crate::state::{ApplyError, CommandContext, Event};
 
 pub use add::AddFileResource;
 pub use remove::RemoveFileResource;

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use super::{FILE_RESOURCE_META, FILE_RESOURCES, bump_version, collections_using, has_unconsumed_drop};
 use crate::error::Rejection;
 use crate::state::cluster::journal;
-use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::reply::FileResourceSet;
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Succeeds if there is no such resource.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

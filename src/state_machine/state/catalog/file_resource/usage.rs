@@ -17,8 +17,8 @@ use crate::state::catalog::name;
 use crate::state::catalog::param_key::ENABLE_ANALYZER;
 use crate::state::cluster::worker::{self, Feature};
 use crate::state::engine::limits::{MAX_SCANNED_BROADCASTS, test_scaled};
-use crate::state::{ApplyError, CommandContext, parse_bool};
 use crate::state::streaming::broadcast::BroadcastView;
+use crate::state::{ApplyError, CommandContext, parse_bool};
 
 /// The parameters of a field that hold analyzers, as JSON.
 const ANALYZER_KEYS: [&str; 2] = ["analyzer_params", "multi_analyzer_params"];

@@ -9,8 +9,8 @@ use crate::error::Rejection;
 use crate::state::catalog::property::{self, Properties};
 use crate::state::catalog::{collection, index_kind};
 use crate::state::cluster::worker;
-use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 use crate::state::engine::tables::{INDEXES, LOADS};
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 
 /// Either sets or deletes mutable parameters, not both.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -10,8 +10,8 @@ use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::catalog::vector::is_vector_field;
 use crate::state::catalog::{collection, schema};
-use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 use crate::state::engine::tables::LOADS;
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 
 /// Idempotent: dropping a missing index succeeds. The collection must exist.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

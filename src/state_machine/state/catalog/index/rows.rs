@@ -7,9 +7,9 @@ use roost_machine::kv::{Read, Txn};
 
 use crate::pb::store;
 use crate::state::catalog::collection;
-use crate::state::{CommandContext, Event};
 use crate::state::engine::limits::{MAX_INDEXES, test_scaled};
 use crate::state::engine::tables::{INDEX_BACKFILLS, INDEX_TOTALS, INDEXES};
+use crate::state::{CommandContext, Event};
 
 /// The parameter that distinguishes the indexes of one JSON field.
 pub const JSON_PATH: &str = "json_path";

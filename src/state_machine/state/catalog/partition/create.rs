@@ -8,10 +8,10 @@ use super::full_name;
 use super::rows::{insert, limit_error, lookup};
 use crate::error::Rejection;
 use crate::state::catalog::{collection, name, schema, totals};
-use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 use crate::state::engine::limits::DdlLimits;
 use crate::state::engine::reply::PartitionCreated;
 use crate::state::serving::load;
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 
 /// Idempotent: creating an existing partition succeeds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -9,10 +9,10 @@ use super::rows::{lookup, remove};
 use crate::error::Rejection;
 use crate::state::catalog::{collection, schema, totals};
 use crate::state::data::segment;
-use crate::state::{Apply, ApplyError, CommandContext, DEFAULT_PARTITION, Event, Flags};
 use crate::state::engine::reply::PartitionDropped;
 use crate::state::engine::tables::{COLLECTIONS, LOADS};
 use crate::state::serving::load;
+use crate::state::{Apply, ApplyError, CommandContext, DEFAULT_PARTITION, Event, Flags};
 
 /// Idempotent: dropping a missing partition succeeds. The collection must exist.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,9 +8,9 @@ use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::catalog::collection;
 use crate::state::cluster::id;
-use crate::state::{ApplyError, CommandContext};
 use crate::state::engine::limits::DdlLimits;
 use crate::state::engine::tables::{COLLECTIONS, PARTITION_NAMES, PARTITIONS};
+use crate::state::{ApplyError, CommandContext};
 
 /// Rejects a partition count above the per-collection limit.
 pub(crate) fn check_count(partitions: u64, collection: &str, limits: &DdlLimits) -> Result<(), Rejection> {

@@ -7,10 +7,10 @@ use serde::{Deserialize, Serialize};
 use super::{Properties, apply_changes, fmt_keys};
 use crate::error::Rejection;
 use crate::state::catalog::{collection, name};
-use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 use crate::state::engine::reply::CollectionAltered;
 use crate::state::serving::load;
 use crate::state::streaming::broadcast::outbox;
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 
 /// Either sets or deletes properties of a collection, not both.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

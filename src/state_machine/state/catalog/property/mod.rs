@@ -8,8 +8,8 @@ use std::fmt;
 use crate::error::Rejection;
 use crate::pb::common::KeyValuePair;
 use crate::pb::store;
-use crate::state::engine::limits::{MAX_PROPERTIES, MAX_PROPERTY_BYTES};
 use crate::state::Rules;
+use crate::state::engine::limits::{MAX_PROPERTIES, MAX_PROPERTY_BYTES};
 
 pub use alter::AlterCollectionProperties;
 

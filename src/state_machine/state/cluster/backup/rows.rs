@@ -10,8 +10,8 @@ use super::{BACKUP_REGISTRY, BACKUPS};
 use crate::error::Rejection;
 use crate::pb::common::SegmentState;
 use crate::pb::store;
-use crate::state::data::collection_snapshot::SnapshotView;
 use crate::state::ApplyError;
+use crate::state::data::collection_snapshot::SnapshotView;
 use crate::state::engine::limits::test_scaled;
 use crate::state::engine::tables::{CLUSTERINGS, PARTITION_STATS, SEGMENTS};
 

@@ -10,9 +10,9 @@ use crate::pb::migration::{self, AccessRecord, Membership};
 use crate::state::access::{
     AccessView, Grant, GrantKey, ObjectType, check_name, grant, group, origin, role, seed_built_in_roles, user,
 };
-use crate::state::{ApplyError, CommandContext};
 use crate::state::engine::limits::MAX_GROUP_PRIVILEGES;
 use crate::state::engine::tables::{PRIVILEGE_GROUPS, USER_ROLES};
+use crate::state::{ApplyError, CommandContext};
 
 pub(super) fn put(ctx: &mut CommandContext<'_, '_>, record: AccessRecord) -> Result<(), ApplyError> {
     record.validate()?;

@@ -16,10 +16,10 @@ use crate::state::cluster::worker::{Feature, record_use};
 use crate::state::data::import::tables::{IMPORT_INPUTS, IMPORT_JOBS, IMPORT_TASKS, OPEN_IMPORTS};
 use crate::state::data::import::{self, MAX_IMPORT_FILES, MAX_IMPORT_TASKS, MAX_IMPORTS};
 use crate::state::data::{segment, task};
-use crate::state::{ApplyError, CommandContext, LOGICAL_BITS};
 use crate::state::engine::limits::MAX_NAME_BYTES;
 use crate::state::engine::table::KeyName;
 use crate::state::engine::tables::{CHECKPOINTS, COLLECTIONS, PARTITION_STATS, PARTITIONS, SEGMENT_INDEXES, SEGMENTS};
+use crate::state::{ApplyError, CommandContext, LOGICAL_BITS};
 
 pub(super) fn put(ctx: &mut CommandContext<'_, '_>, record: DataRecord) -> Result<(), ApplyError> {
     match record.kind {

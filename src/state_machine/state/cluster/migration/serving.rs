@@ -6,9 +6,9 @@ use crate::pb::migration::{Load, ServingRecord};
 use crate::pb::store;
 use crate::state::catalog::collection;
 use crate::state::cluster::id;
-use crate::state::{ApplyError, CommandContext, DEFAULT_GROUP};
 use crate::state::engine::limits::{MAX_LOADED_PARTITIONS, MAX_NAME_BYTES, MAX_REPLICAS, MAX_RESOURCE_GROUPS};
 use crate::state::engine::tables::{LOADS, PARTITIONS, RESOURCE_GROUPS, SERVINGS};
+use crate::state::{ApplyError, CommandContext, DEFAULT_GROUP};
 
 /// Lower than any target version that a leader creates.
 const MIGRATED_TARGET: i64 = 1;

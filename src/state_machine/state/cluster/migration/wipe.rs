@@ -12,10 +12,10 @@ use crate::pb::migration::Import;
 use crate::pb::store::KeyRow;
 use crate::state::data::garbage::{GARBAGE, OWNERSHIP, PAUSES, RUNS};
 use crate::state::engine::clock;
-use crate::state::{ApplyError, CommandContext, access};
 use crate::state::engine::tables::{
     ACCESS_TOTALS, BALANCE, DATABASES, KEY_SPACE, LEASE_KEYS, LEASES, TASK_RULES, TOTALS, WORKER_CHANGES, WORKER_META,
 };
+use crate::state::{ApplyError, CommandContext, access};
 
 /// Tables with lower tags are preserved: the cluster's clock, counters, events, settings, backups and stored replies.
 const FIRST_TAG: u8 = DATABASES.tag();

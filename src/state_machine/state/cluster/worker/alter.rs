@@ -6,8 +6,8 @@ use super::rows::RegistryWriter;
 use super::{Altered, by_server_id};
 use crate::error::Rejection;
 use crate::pb::store;
-use crate::state::{ApplyError, CommandContext};
 use crate::state::engine::limits::{MAX_WORKERS, test_scaled};
+use crate::state::{ApplyError, CommandContext};
 
 /// Applies `edit` to every role of the given servers.
 pub(super) fn alter(

@@ -9,8 +9,8 @@ use super::{all, parse_version, role_name};
 use crate::error::Rejection;
 use crate::pb::store::{self, WorkerRole};
 use crate::state::cluster::journal;
-use crate::state::{ApplyError, CommandContext};
 use crate::state::engine::tables::{FIRST_USES, WORKERS};
+use crate::state::{ApplyError, CommandContext};
 
 /// The first Milvus version with these features.
 pub const MILVUS_3: [u32; 3] = [3, 0, 0];

@@ -16,9 +16,9 @@ use crate::pb::store::{self, CollectionSnapshotState};
 use crate::state::catalog::index;
 use crate::state::cluster::journal;
 use crate::state::data::task::TaskView;
-use crate::state::{ApplyError, CommandContext, View};
 use crate::state::engine::limits::test_scaled;
 use crate::state::engine::tables::{CHECKPOINTS, COLLECTION_SEGMENTS, DATABASES, PARTITIONS, SEGMENT_FILES, SEGMENTS};
+use crate::state::{ApplyError, CommandContext, View};
 
 /// The oldest JSON stats format that query nodes can read. Older stats are rebuilt after a restore.
 pub const JSON_FORMAT_MIN: i64 = 2;

@@ -14,8 +14,8 @@ use crate::pb::common::SegmentState;
 use crate::pb::store::{self, RestoreStage};
 use crate::state::data::task::TaskView;
 use crate::state::data::{segment, task};
-use crate::state::{ApplyError, CommandContext};
 use crate::state::engine::tables::{INDEXES, SEGMENT_INDEXES, SEGMENTS};
+use crate::state::{ApplyError, CommandContext};
 
 /// The `node` of a task that the leader copies.
 pub const LEADER_NODE: i64 = -1;

@@ -5,9 +5,9 @@ use std::io;
 use super::rows::JOB_RETENTION_MS;
 use super::{DUE, EXPORTS, SNAPSHOTS, lifecycle};
 use crate::pb::store::{self, ExportStage};
+use crate::state::CommandContext;
 use crate::state::cluster::journal;
 use crate::state::data::task;
-use crate::state::CommandContext;
 
 /// An export fails if it has not completed within this time, as in Milvus.
 const TIMEOUT_MS: u64 = 12 * 60 * 60 * 1000;

@@ -11,9 +11,9 @@ use crate::error::Rejection;
 use crate::pb::store::{self, CollectionSnapshotState, CollectionState};
 use crate::state::cluster::journal;
 use crate::state::data::garbage;
-use crate::state::{ApplyError, CommandContext};
 use crate::state::engine::limits::test_scaled;
 use crate::state::engine::tables::COLLECTIONS;
+use crate::state::{ApplyError, CommandContext};
 
 /// Maximum number of pins per snapshot. All pins are stored in the snapshot's row.
 pub(super) const MAX_PINS: usize = 1024;

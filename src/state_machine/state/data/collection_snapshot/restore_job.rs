@@ -9,10 +9,10 @@ use crate::pb::store::{self, RestoreStage};
 use crate::state::catalog::collection::{DropCollection, undrop};
 use crate::state::cluster::{id, journal};
 use crate::state::data::task;
-use crate::state::{Apply, ApplyError, CommandContext};
 use crate::state::engine::limits::test_scaled;
 use crate::state::engine::tables::{COLLECTIONS, DATABASES, SEGMENT_TOTALS};
 use crate::state::serving::load;
+use crate::state::{Apply, ApplyError, CommandContext};
 
 /// Bounded because a single Raft entry writes the file lists of all segments of a task.
 const MAX_TASK_SEGMENTS: usize = 64;

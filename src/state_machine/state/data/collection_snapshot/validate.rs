@@ -8,8 +8,8 @@ use super::DEFINITIONS;
 use crate::error::Rejection;
 use crate::pb::schema::CollectionSchema;
 use crate::pb::store;
-use crate::state::catalog::{memory, schema};
 use crate::state::CommandContext;
+use crate::state::catalog::{memory, schema};
 use crate::state::engine::limits::{MAX_INDEXES, MAX_NAME_BYTES};
 
 pub(super) fn require(condition: bool, problem: &str) -> Result<(), Rejection> {

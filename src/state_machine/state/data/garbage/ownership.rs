@@ -14,8 +14,8 @@ use super::{GARBAGE, OWNERSHIP};
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::cluster::id;
-use crate::state::{ApplyError, CommandContext, DEFAULT_DATABASE_ID};
 use crate::state::engine::tables::DATABASES;
+use crate::state::{ApplyError, CommandContext, DEFAULT_DATABASE_ID};
 
 /// The tolerated skew between the object store's clock and the cluster's.
 const CLOCK_SKEW_MS: u64 = 10 * 60 * 1000;

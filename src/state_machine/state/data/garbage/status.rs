@@ -10,8 +10,8 @@ use roost_machine::kv::Txn;
 use super::progress::truncate;
 use super::{GARBAGE, ownership, pause};
 use crate::pb::store;
-use crate::state::{CommandContext, DEFAULT_DATABASE_ID, Event};
 use crate::state::engine::tables::{CLOCK, DATABASES};
+use crate::state::{CommandContext, DEFAULT_DATABASE_ID, Event};
 
 /// A step is guaranteed to be over after this time, because the leader aborts it earlier.
 pub(super) const STEP_TIMEOUT_MS: u64 = 60_000;

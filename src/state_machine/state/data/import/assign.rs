@@ -13,8 +13,8 @@ use crate::pb::schema::CollectionSchema;
 use crate::pb::store;
 use crate::state::cluster::id;
 use crate::state::data::task::TaskRules;
-use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 use crate::state::engine::registry::outcomes;
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 
 /// The number of columns that Milvus adds to the user's columns when it reserves ids.
 const ADDED_COLUMNS: usize = 4;

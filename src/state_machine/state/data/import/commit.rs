@@ -14,8 +14,8 @@ use crate::pb::common::SegmentLevel;
 use crate::pb::store::{self, ImportStage};
 use crate::state::catalog::collection;
 use crate::state::data::{collection_snapshot, segment};
-use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 use crate::state::streaming::broadcast::outbox;
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 
 /// Broadcasts the commit message. Succeeds if the commit has already started.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -13,10 +13,10 @@ use super::{ImportReply, end};
 use crate::pb::messages::MessageType;
 use crate::pb::store::{self, ImportStage};
 use crate::state::data::segment;
-use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 use crate::state::engine::registry::outcomes;
 use crate::state::engine::tables::{COLLECTIONS, TRUNCATIONS};
 use crate::state::streaming::broadcast::BroadcastView;
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 
 /// Makes the imported rows visible, once the job's segments are ready.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

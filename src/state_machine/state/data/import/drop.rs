@@ -9,9 +9,9 @@ use super::{BatchOutcome, IMPORT_SEGMENT_BATCH};
 use crate::pb::common::SegmentState;
 use crate::pb::store::{self, ImportStage};
 use crate::state::data::segment;
-use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 use crate::state::engine::limits::test_scaled;
 use crate::state::engine::tables::SEGMENTS;
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 
 /// Drops the next batch of a failed job's segments.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,9 +8,9 @@ use roost_machine::kv::Read;
 use super::tables::{IMPORT_JOBS, OPEN_IMPORTS};
 use crate::pb::store::{self, CollectionState, ImportStage};
 use crate::state::data::collection_snapshot;
-use crate::state::{ApplyError, CommandContext, Event};
 use crate::state::engine::tables::{COLLECTIONS, PARTITIONS};
 use crate::state::serving::unserved;
+use crate::state::{ApplyError, CommandContext, Event};
 
 const MAX_REASON_CHARS: usize = 4096;
 pub(super) const SEGMENTS_LOST: &str = "segments of the import were dropped";

@@ -11,9 +11,9 @@ use crate::pb::common::SegmentState;
 use crate::pb::store::{self, ImportStage};
 use crate::state::data::segment;
 use crate::state::data::task::enqueue_next;
-use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 use crate::state::engine::limits::test_scaled;
 use crate::state::engine::tables::SEGMENTS;
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 
 /// Queues the next batch of a finished task's segments for sorting and indexing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

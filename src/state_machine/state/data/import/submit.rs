@@ -16,10 +16,10 @@ use crate::pb::store::{self, CollectionState, ImportStage};
 use crate::state::cluster::id;
 use crate::state::cluster::worker::{self, Feature};
 use crate::state::data::task::TaskRules;
-use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 use crate::state::engine::limits::{MAX_BROADCAST_BYTES, MAX_PROPERTIES, test_scaled};
 use crate::state::engine::tables::{BROADCAST_MESSAGES, COLLECTIONS, PARTITIONS, REPLICATION};
 use crate::state::streaming::broadcast::outbox;
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 
 /// The prefix of Milvus' error messages when an import cannot start right now.
 const ERROR_CONTEXT: &str = "failed to broadcast import: failed to validate import request";

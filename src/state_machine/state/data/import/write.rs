@@ -15,9 +15,9 @@ use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::msg::MsgPosition;
 use crate::pb::store;
 use crate::state::data::segment;
-use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::limits::test_scaled;
 use crate::state::engine::tables::SEGMENTS;
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// A node has written the rows of a task. Results with many segments are sent in several parts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -9,8 +9,8 @@ use super::{Done, format, rows};
 use crate::error::Rejection;
 use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::store;
-use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::tables::SEGMENTS;
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Idempotent: an existing segment stays as it is, whatever its state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -11,11 +11,11 @@ use crate::pb::store;
 use crate::state::catalog::collection::closing;
 use crate::state::cluster::backup::cuts::CUTS;
 use crate::state::data::task;
-use crate::state::{ApplyError, CommandContext};
 use crate::state::engine::limits::MAX_NAME_BYTES;
 use crate::state::engine::tables::{CHECKPOINTS, COLLECTIONS, PARTITIONS, TRUNCATIONS};
 use crate::state::streaming::broadcast::message::to_pchannel;
 use crate::state::streaming::{pchannel, quarantine};
+use crate::state::{ApplyError, CommandContext};
 
 /// The checkpoint timestamp that marks a vchannel as dropped, so that it is never consumed again.
 pub(super) const DROPPED_TS: u64 = u64::MAX;

@@ -9,10 +9,10 @@ use super::channel::{DROPPED_TS, LIVE_STATES, check_vchannel_name, collection_of
 use super::{BatchOutcome, DROP_BATCH_SIZE, rows, state_key};
 use crate::pb::msg::MsgPosition;
 use crate::state::catalog::collection::{closing, undrop};
-use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::limits::test_scaled;
 use crate::state::engine::table::KeyName;
 use crate::state::engine::tables::{CHANNEL_SEGMENTS, SEGMENTS};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Permanently drops the vchannel and all its segments.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

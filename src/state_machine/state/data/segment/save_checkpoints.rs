@@ -9,8 +9,8 @@ use super::channel::{
 };
 use super::position::{WalPosition, is_message_id};
 use super::{Done, sweep_channel};
-use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 use crate::state::engine::tables::CHECKPOINTS;
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 
 /// Sets vchannel checkpoints. Everything before a checkpoint is flushed, so the WAL may be truncated up to it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

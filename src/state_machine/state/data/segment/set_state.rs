@@ -10,9 +10,9 @@ use crate::error::Rejection;
 use crate::pb::common::SegmentState;
 use crate::pb::store;
 use crate::state::data::collection_snapshot::SnapshotView;
-use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::limits::test_scaled;
 use crate::state::engine::tables::{SEGMENT_INDEXES, SEGMENTS};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Sets the state of segments. Unknown ids are skipped.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

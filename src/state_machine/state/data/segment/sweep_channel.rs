@@ -9,10 +9,10 @@ use super::channel::{LIVE_STATES, collection_of};
 use super::{BatchOutcome, DROP_BATCH_SIZE, rows, state_key};
 use crate::pb::store;
 use crate::state::data::collection_snapshot;
-use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 use crate::state::engine::limits::test_scaled;
 use crate::state::engine::table::KeyName;
 use crate::state::engine::tables::{CHANNEL_SEGMENTS, CHECKPOINTS, SEGMENTS, TRUNCATIONS};
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 
 /// Drops the next batch of a truncated vchannel's segments.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

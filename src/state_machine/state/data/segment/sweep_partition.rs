@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 use super::{BatchOutcome, DROP_BATCH_SIZE, rows};
 use crate::pb::store;
 use crate::state::data::{collection_snapshot, task};
-use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::limits::test_scaled;
 use crate::state::engine::tables::{COLLECTION_SEGMENTS, SEGMENT_SWEEPS, SEGMENTS};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Drops the next batch of a dropped partition's segments.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

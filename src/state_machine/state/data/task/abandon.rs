@@ -9,8 +9,8 @@ use super::TaskOutcome;
 use super::end::end;
 use super::queue::{is_compaction, unassign};
 use crate::pb::store::{self, CompactionPlanState, TaskKind};
-use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::tables::TASKS;
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Aborts a compaction or sort that no node has finished in several attempts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

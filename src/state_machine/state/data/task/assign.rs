@@ -13,10 +13,10 @@ use crate::pb::common::IndexState;
 use crate::pb::store::{self, CompactionPlanState, TaskKind};
 use crate::state::cluster::id;
 use crate::state::data::garbage;
-use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::limits::MAX_BINLOG_IDS;
 use crate::state::engine::registry::outcomes;
 use crate::state::engine::tables::{SEGMENT_INDEXES, TASK_QUEUE, TASKS};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// The number of ids preallocated for the output segments of a compaction.
 const OUTPUT_IDS: u32 = 10_000;

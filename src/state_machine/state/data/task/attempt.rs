@@ -2,8 +2,8 @@
 
 use crate::pb::store::{self, TaskKind};
 use crate::state::cluster::worker;
-use crate::state::{ApplyError, CommandContext};
 use crate::state::engine::tables::COLLECTIONS;
+use crate::state::{ApplyError, CommandContext};
 
 /// Returns the expiry rule by which an attempt that starts now would discard rows.
 pub(super) fn expiry_rule(ctx: &CommandContext<'_, '_>, task: &store::Task) -> Result<String, ApplyError> {

@@ -10,8 +10,8 @@ use crate::error::Rejection;
 use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::store::{self, CollectionState, TaskKind};
 use crate::state::cluster::id;
-use crate::state::{ApplyError, CommandContext, Event};
 use crate::state::engine::tables::{COLLECTIONS, SEGMENTS};
+use crate::state::{ApplyError, CommandContext, Event};
 
 /// Maximum number of compactions in one command.
 const MAX_COMPACTIONS: usize = 256;

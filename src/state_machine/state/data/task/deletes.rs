@@ -5,12 +5,12 @@ use std::io;
 
 use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::store;
+use crate::state::CommandContext;
 use crate::state::cluster::migration;
 use crate::state::data::collection_snapshot::SnapshotView;
 use crate::state::data::import::ImportView;
 use crate::state::data::segment::SegmentView;
 use crate::state::engine::clock::LOGICAL_BITS;
-use crate::state::CommandContext;
 
 /// Whether rows deleted by `inputs`, the L0 segments of one partition, may not be flushed yet. The compaction must then
 /// wait, or the deletes would be lost.

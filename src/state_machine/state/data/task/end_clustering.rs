@@ -6,9 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use super::TaskOutcome;
 use crate::pb::store;
-use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 use crate::state::engine::table::KeyName;
 use crate::state::engine::tables::{CLUSTERINGS, PARTITION_STATS};
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 
 /// Completes a clustering compaction whose output segments are sorted and indexed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

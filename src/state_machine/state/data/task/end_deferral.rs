@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use super::TaskOutcome;
 use crate::pb::store;
-use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::tables::COMPACTIONS;
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// The leader has queued the tasks of this deferred compaction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -11,10 +11,10 @@ use roost_machine::kv::{Read, Txn};
 
 use super::queue::{RANK_ASSIGNED, kind_key};
 use crate::pb::store::{self, TaskKind};
+use crate::state::Rules;
 use crate::state::data::collection_snapshot::SnapshotView;
 use crate::state::engine::table::KeyName;
 use crate::state::engine::tables::{CHANNEL_COMPACTIONS, COLLECTIONS, SEGMENT_TASKS, TASK_QUEUE, TASKS, TRUNCATIONS};
-use crate::state::Rules;
 
 /// The kinds of tasks that replace their segments.
 const REPLACING_KINDS: [TaskKind; 4] = [TaskKind::Sort, TaskKind::L0Compaction, TaskKind::Merge, TaskKind::Cluster];

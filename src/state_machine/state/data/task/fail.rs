@@ -11,8 +11,8 @@ use super::queue::live_inputs;
 use super::{TaskOutcome, totals};
 use crate::pb::common::IndexState;
 use crate::pb::store::{self, CompactionPlanState, TaskKind};
-use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 use crate::state::engine::tables::{SEGMENT_INDEXES, TASKS};
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 
 /// The node reports that the task failed, or the task is no longer needed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use super::fail::FailTask;
 use super::{TaskOutcome, failure, queue};
 use crate::pb::store::{self, TaskKind};
-use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::tables::TASKS;
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailAttempt {

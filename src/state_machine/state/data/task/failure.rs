@@ -8,8 +8,8 @@ use roost_machine::kv::{Read, Txn};
 
 use super::queue::{inputs, kind_key};
 use crate::pb::store::{self, TaskKind};
-use crate::state::cluster::journal;
 use crate::state::CommandContext;
+use crate::state::cluster::journal;
 use crate::state::engine::tables::TASK_FAILURES;
 
 /// Maximum length of a stored reason. Nodes may return long ones.

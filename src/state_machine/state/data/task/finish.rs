@@ -15,9 +15,9 @@ use crate::error::Rejection;
 use crate::pb::common::{IndexState, SegmentState};
 use crate::pb::store::{self, CompactionPlanState, TaskKind};
 use crate::state::data::segment;
-use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 use crate::state::engine::registry::outcomes;
 use crate::state::engine::tables::{SEGMENT_FILES, SEGMENT_INDEXES, SEGMENTS, TASKS};
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 
 /// Reports that a node has finished a task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use super::output::TaskOutput;
 use crate::pb::common::SegmentState;
 use crate::pb::store;
-use crate::state::data::segment;
 use crate::state::CommandContext;
+use crate::state::data::segment;
 use crate::state::engine::tables::SEGMENTS;
 
 /// A compare-and-swap of a segment's manifest path.

@@ -9,8 +9,8 @@ use super::exclusion;
 use crate::pb::common::SegmentState;
 use crate::pb::store::{self, CollectionState, TaskKind};
 use crate::state::cluster::id;
-use crate::state::{ApplyError, CommandContext, Event};
 use crate::state::engine::tables::{COLLECTIONS, INDEXES, SEGMENT_TASKS, SEGMENTS, TASK_QUEUE, TASKS};
+use crate::state::{ApplyError, CommandContext, Event};
 
 /// The queue rank of tasks that are assigned to a node.
 pub const RANK_ASSIGNED: u8 = 0;

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use super::Done;
 use super::trigger::enqueue_next;
 use crate::error::Rejection;
-use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::tables::SEGMENTS;
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Maximum number of segments whose statistics one command queues.
 pub const STATISTICS_BATCH_SIZE: usize = 256;

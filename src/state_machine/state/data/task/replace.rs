@@ -10,8 +10,8 @@ use crate::pb::msg::MsgPosition;
 use crate::pb::store::{self, TaskKind};
 use crate::state::data::segment;
 use crate::state::engine::clock::LOGICAL_BITS;
-use crate::state::{ApplyError, CommandContext};
 use crate::state::engine::tables::SEGMENTS;
+use crate::state::{ApplyError, CommandContext};
 
 /// Replaces a segment with its sorted copy.
 pub(super) fn finish_sort(

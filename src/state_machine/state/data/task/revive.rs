@@ -9,8 +9,8 @@ use super::totals::{self, segment_indexes};
 use crate::pb::common::IndexState;
 use crate::pb::store::CompactionPlanState;
 use crate::state::catalog::collection::undrop;
-use crate::state::{ApplyError, CommandContext};
 use crate::state::engine::tables::{SEGMENT_INDEXES, SEGMENT_TASKS, TASKS};
+use crate::state::{ApplyError, CommandContext};
 
 /// Ends tasks left over from before the drop. They refer to the old vchannel, whose segments no query node loads.
 pub(crate) fn end_tasks(ctx: &mut CommandContext<'_, '_>, segment_id: i64) -> Result<(), ApplyError> {

@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use super::Done;
 use crate::pb::store;
-use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::limits::MIN_INDEXED_ROWS;
 use crate::state::engine::tables::TASK_RULES;
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// The rules for tasks that are queued from now on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

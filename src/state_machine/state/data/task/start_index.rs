@@ -12,10 +12,10 @@ use super::trigger::{ensure_index, has_flushed_rows};
 use crate::pb::common::SegmentState;
 use crate::pb::store;
 use crate::state::data::segment::state_key;
-use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 use crate::state::engine::limits::{INDEX_SCAN_BATCH, test_scaled};
 use crate::state::engine::table::KeyName;
 use crate::state::engine::tables::{CHANNEL_SEGMENTS, COLLECTIONS, INDEX_BACKFILLS, INDEXES, SEGMENT_FILES, SEGMENTS};
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 
 /// Backfills an index: queues builds for the next batch of segments that predate it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -12,8 +12,8 @@ use crate::state::catalog::index;
 use crate::state::catalog::param_key::{ENABLE_MATCH, INDEX_TYPE};
 use crate::state::cluster::id;
 use crate::state::engine::tables::{COLLECTIONS, INDEXES, SEGMENT_FILES, SEGMENT_INDEXES};
-use crate::state::{ApplyError, CommandContext, Event, parse_bool};
 use crate::state::upgrade::{OLDEST_SERVED_VERSION, Rules};
+use crate::state::{ApplyError, CommandContext, Event, parse_bool};
 
 /// The reason that Milvus reports for a skipped index build.
 const SKIP_REASON: &str = "fake finished index success";

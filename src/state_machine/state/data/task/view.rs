@@ -10,12 +10,12 @@ use super::rules::TaskRules;
 use super::totals::segment_indexes;
 use super::{exclusion, failure, queue};
 use crate::pb::store::{self, TaskKind};
+use crate::state::View;
 use crate::state::engine::table::KeyName;
 use crate::state::engine::tables::{
     CLUSTERINGS, COMPACTIONS, FLUSHED_TOTALS, INDEX_BACKFILLS, INDEX_TOTALS, PARTITION_STATS, SEGMENT_INDEXES,
     SEGMENT_TASKS, TASK_FAILURES, TASK_QUEUE, TASKS,
 };
-use crate::state::View;
 
 #[derive(Clone, Copy)]
 pub struct TaskView<'a> {

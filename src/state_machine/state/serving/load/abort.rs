@@ -10,8 +10,8 @@ use super::release_collection::ReleaseCollection;
 use super::release_partitions::ReleasePartitions;
 use crate::pb::store;
 use crate::state::cluster::journal;
-use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::tables::{LOADS, PARTITIONS, SERVINGS};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Proposed by the leader when a load stalls. A collection never served (`target_version` 0) is released entirely.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -9,8 +9,8 @@ use super::{Loaded, awaited};
 use crate::pb::store;
 use crate::pb::store::LoadType;
 use crate::state::catalog::collection;
-use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::tables::LOADS;
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Loads every partition, including those that are created later. Partitions that are loaded already change to the new
 /// fields and replicas.

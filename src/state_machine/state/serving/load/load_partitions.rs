@@ -12,8 +12,8 @@ use crate::error::Rejection;
 use crate::pb::store;
 use crate::pb::store::LoadType;
 use crate::state::catalog::collection;
-use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::tables::LOADS;
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Loads additional partitions. The replica number must match that of the partitions already loaded.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

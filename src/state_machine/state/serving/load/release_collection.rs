@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use super::Released;
 use super::row::remove;
 use crate::state::catalog::collection;
-use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 use crate::state::engine::tables::LOADS;
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 
 /// Idempotent: releasing a collection that is not loaded succeeds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

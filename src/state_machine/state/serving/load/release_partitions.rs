@@ -9,9 +9,9 @@ use super::row::{save_or_release, validate_partitions};
 use super::{Released, awaited};
 use crate::pb::store::LoadType;
 use crate::state::catalog::collection;
-use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::tables::LOADS;
 use crate::state::serving::unserved;
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Idempotent. Releasing the last partition releases the collection.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

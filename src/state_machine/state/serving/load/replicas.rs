@@ -3,11 +3,11 @@
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::cluster::id;
-use crate::state::{ApplyError, CommandContext, Event};
 use crate::state::engine::limits::MAX_REPLICAS;
 use crate::state::engine::tables::LOADS;
 use crate::state::serving::group;
 use crate::state::serving::placement::GroupMap;
+use crate::state::{ApplyError, CommandContext, Event};
 
 pub(super) fn check_count(count: usize) -> Result<(), Rejection> {
     if (1..=MAX_REPLICAS).contains(&count) {

@@ -8,9 +8,9 @@ use roost_machine::kv::Txn;
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::pb::store::LoadType;
-use crate::state::{ApplyError, CommandContext, Event};
 use crate::state::engine::limits::MAX_LOADED_PARTITIONS;
 use crate::state::engine::tables::{LOADS, PARTITIONS, SERVINGS};
+use crate::state::{ApplyError, CommandContext, Event};
 
 impl store::Load {
     pub fn includes(&self, partition_id: i64) -> bool {

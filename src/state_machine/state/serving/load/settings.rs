@@ -10,11 +10,11 @@ use crate::pb::store;
 use crate::state::catalog::property::{Properties, parse_bool};
 use crate::state::catalog::system_field::FIRST_USER_ID;
 use crate::state::engine::clock::LOGICAL_BITS;
-use crate::state::{Apply, ApplyError, CommandContext};
 use crate::state::engine::limits::MAX_NAME_BYTES;
 use crate::state::engine::tables::{BALANCE, COLLECTIONS, DATABASES, LOADS};
 use crate::state::serving::group;
 use crate::state::serving::placement::{DEFAULT_GROUP, GroupMap};
+use crate::state::{Apply, ApplyError, CommandContext};
 
 /// The property keys, first for a collection and then for its database.
 const REPLICA_KEYS: [&str; 2] = ["collection.replica.number", "database.replica.number"];

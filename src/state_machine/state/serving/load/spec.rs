@@ -7,9 +7,9 @@ use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::catalog::vector::is_vector_field;
 use crate::state::catalog::{index, schema};
-use crate::state::{ApplyError, CommandContext, Event};
 use crate::state::engine::limits::MAX_LOADED_PARTITIONS;
 use crate::state::engine::tables::LOADS;
+use crate::state::{ApplyError, CommandContext, Event};
 
 pub(super) struct LoadSpec<'a> {
     pub replicas: &'a [String],

@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{Acked, on_ack, task};
 use crate::error::Rejection;
-use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 use crate::state::engine::limits::MAX_CHECKPOINT_BYTES;
 use crate::state::engine::tables::BROADCASTS;
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 
 /// Acknowledges that some vchannels have the message. Idempotent: a vchannel's first checkpoint wins.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

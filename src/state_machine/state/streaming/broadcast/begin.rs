@@ -5,8 +5,8 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::{Begun, lock, task};
-use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 use crate::state::engine::tables::BROADCASTS;
+use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};
 
 /// Proposed by the leader before it appends any message of these tasks. Tasks that cannot start yet are skipped.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -18,8 +18,8 @@ use crate::pb::store;
 use crate::pb::streaming::AckedCheckpoint;
 use crate::state::cluster::worker;
 use crate::state::data::segment;
-use crate::state::{CommandContext, LOGICAL_BITS};
 use crate::state::streaming::pchannel;
+use crate::state::{CommandContext, LOGICAL_BITS};
 
 const MESSAGE_ID_RADIX: u32 = 36;
 

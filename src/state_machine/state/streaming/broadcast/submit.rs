@@ -14,13 +14,13 @@ use super::task::{TaskOrigin, message_size};
 use super::{Submitted, task};
 use crate::error::Rejection;
 use crate::state::catalog::channel::ChannelNames;
-use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::limits::{
     MAX_BROADCAST_BYTES, MAX_BROADCAST_CHANNELS, MAX_BROADCAST_NAME_BYTES, MAX_PROPERTIES, MAX_RESOURCE_KEYS,
     MAX_SYNC_UP_CHANNELS,
 };
 use crate::state::engine::tables::BROADCASTS;
 use crate::state::streaming::pchannel;
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Submits a message for broadcast to several vchannels.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{Swept, task};
 use crate::pb::store::BroadcastState;
-use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::tables::BROADCASTS;
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Proposed by the leader: deletes finished tasks. Unfinished tasks are skipped.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -12,13 +12,13 @@ use crate::error::Rejection;
 use crate::pb::store;
 use crate::pb::store::BroadcastState;
 use crate::state::cluster::id;
-use crate::state::{ApplyError, CommandContext, Event};
 use crate::state::engine::limits::{
     MAX_BROADCAST_BATCH, MAX_PENDING_BROADCASTS, MAX_PENDING_BYTES, MAX_TOMBSTONES, test_scaled,
 };
 use crate::state::engine::tables::{
     BROADCAST_MESSAGES, BROADCAST_STATES, BROADCAST_TOTALS, BROADCASTS, SUBJECT_BROADCASTS,
 };
+use crate::state::{ApplyError, CommandContext, Event};
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum TaskOrigin {

@@ -12,9 +12,9 @@ use crate::error::Rejection;
 use crate::pb::store;
 use crate::pb::store::PChannelState;
 use crate::state::catalog::channel::ChannelNames;
-use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::limits::MAX_PCHANNELS_ADDED;
 use crate::state::engine::tables::PCHANNEL_ROWS;
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// The term of a pchannel that was never assigned.
 pub const FIRST_TERM: i64 = 1;

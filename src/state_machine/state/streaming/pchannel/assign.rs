@@ -13,9 +13,9 @@ use super::validate::check_count;
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::pb::store::PChannelState;
-use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::limits::{MAX_PCHANNEL_BATCH, MAX_PCHANNEL_TERMS, test_scaled};
 use crate::state::engine::tables::{PCHANNEL_ROWS, PCHANNEL_TERMS, PCHANNELS_ASSIGNING};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AssignPChannel {

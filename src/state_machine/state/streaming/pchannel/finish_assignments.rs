@@ -8,9 +8,9 @@ use super::Marked;
 use super::transition::{transition, write_terms};
 use crate::pb::store::PChannelState;
 use crate::state::cluster::worker;
-use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::tables::{PCHANNEL_TERMS, PCHANNELS_ASSIGNING};
 use crate::state::keyspace::woodpecker;
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Nodes have opened these WALs, given as (pchannel, term). Stale terms are skipped.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -9,8 +9,8 @@ use super::restore::reset_last_assigned;
 use super::transition::{transition, write_terms};
 use super::validate::check_count;
 use crate::pb::store::PChannelState;
-use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::limits::MAX_PCHANNEL_BATCH;
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Nodes no longer serve `lost`, given as (pchannel, term). Skips stale terms and pchannels that are not ASSIGNED.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -9,8 +9,8 @@ use super::publish::publish;
 use super::read::{find, streaming_meta, streaming_node};
 use super::validate::display_name;
 use crate::error::Rejection;
-use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::tables::PCHANNEL_ROWS;
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Pins the pchannel to this node on an operator's request. `None` removes the pin.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

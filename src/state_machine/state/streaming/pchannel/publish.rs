@@ -4,8 +4,8 @@ use std::io;
 
 use super::read::streaming_meta;
 use crate::pb::store;
-use crate::state::{CommandContext, Event};
 use crate::state::engine::tables::STREAMING;
+use crate::state::{CommandContext, Event};
 
 /// The high half of the published assignment version. Milvus stores an etcd revision there, which is always lower, so a
 /// process that has cached a version from Milvus accepts every version from Roost.

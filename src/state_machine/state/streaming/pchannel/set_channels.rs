@@ -11,8 +11,8 @@ use super::validate::{check_count, display_name};
 use crate::error::Rejection;
 use crate::state::catalog::channel;
 use crate::state::catalog::channel::{ChannelNames, PCHANNELS};
-use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::limits::MAX_PCHANNELS_ADDED;
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Sets the initial pchannels: the pre-created message queue `topics`, or else `count` generated names. Once a
 /// pchannel is in use, this can only extend an existing topic list. Idempotent.

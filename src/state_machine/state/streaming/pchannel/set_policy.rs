@@ -10,8 +10,8 @@ use super::publish::publish;
 use super::read::{streaming_meta, streaming_node};
 use crate::error::Rejection;
 use crate::state::cluster::worker::FreezeWorkers;
-use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::limits::{MAX_WORKERS, test_scaled};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// A change to the WAL balance policy. Empty fields change nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

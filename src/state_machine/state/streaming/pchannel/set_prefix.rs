@@ -10,8 +10,8 @@ use super::read::streaming_meta;
 use super::validate::display_name;
 use crate::error::Rejection;
 use crate::state::catalog::channel;
-use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::limits::MAX_CHANNEL_PREFIX_BYTES;
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Sets the pchannel name prefix, once per cluster. Existing names do not change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -11,9 +11,9 @@ use super::validate::check_count;
 use crate::pb::store;
 use crate::pb::store::PChannelState;
 use crate::state::cluster::journal;
-use crate::state::{ApplyError, CommandContext};
 use crate::state::engine::limits::MAX_PCHANNEL_BATCH;
 use crate::state::engine::tables::PCHANNEL_ROWS;
+use crate::state::{ApplyError, CommandContext};
 
 /// Applies `change` to each listed pchannel that is still in state `from` and at the listed term.
 pub(super) fn transition(

@@ -1,8 +1,8 @@
 //! What the pchannel commands share to reject their input.
 
 use crate::error::Rejection;
-use crate::state::catalog::name;
 use crate::state::ApplyError;
+use crate::state::catalog::name;
 
 pub(super) fn check_count(count: usize, limit: usize) -> Result<(), ApplyError> {
     if count > limit {

@@ -6,8 +6,8 @@ use super::*;
 use crate::state::cluster::journal;
 use crate::state::cluster::worker::DeregisterWorker;
 use crate::state::cluster::worker::{self, Feature};
-use crate::state::{ApplyError, CommandContext};
 use crate::state::streaming::pchannel::FinishAssignments;
+use crate::state::{ApplyError, CommandContext};
 
 const OLD: &str = "2.6.20";
 const NEW: &str = "3.0.0";

@@ -13,12 +13,12 @@ use super::{
 use crate::error::Rejection;
 use crate::pb::store::{self, DroppedState};
 use crate::state::data::{segment, task};
-use crate::state::{Apply, ApplyError, CommandContext, Flags, closing};
 use crate::state::engine::limits::{DdlLimits, ERASE_BATCH, MAX_INDEXES, test_scaled};
 use crate::state::engine::reply::CollectionErased;
 use crate::state::engine::table::Table;
 use crate::state::engine::tables::{COLLECTION_SEGMENTS, INDEX_TOTALS, SEGMENTS};
 use crate::state::engine::wording;
+use crate::state::{Apply, ApplyError, CommandContext, Flags, closing};
 
 /// Proposed by the leader: runs the next step for a dropped collection in any state. Succeeds if there is none.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

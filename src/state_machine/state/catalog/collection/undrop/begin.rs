@@ -8,11 +8,11 @@ use super::{DEFINITIONS, DROPPED, UndropView, advance, publish, transition};
 use crate::error::Rejection;
 use crate::pb::store::{self, DroppedState};
 use crate::state::catalog::{channel, name};
-use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::limits::DdlLimits;
 use crate::state::engine::reply::CollectionCreated;
 use crate::state::engine::wording;
 use crate::state::streaming::orphan;
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Starts to undrop a collection. A collection with few segments is restored by this command alone.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,10 +8,10 @@ use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::catalog::collection::{creator, resolve, revision};
 use crate::state::catalog::{channel, database, file_resource, partition, totals};
-use crate::state::{ApplyError, CommandContext, Event};
 use crate::state::engine::limits::{DdlLimits, MAX_INDEXES, test_scaled};
 use crate::state::engine::tables::{COLLECTION_NAMES, DATABASE_COLLECTIONS, INDEXES, PARTITION_NAMES, PARTITIONS};
 use crate::state::streaming::{broadcast, quarantine};
+use crate::state::{ApplyError, CommandContext, Event};
 
 /// Checks that the name is unused, and counts the collection against all limits. Returns its database id.
 pub(super) fn reserve(

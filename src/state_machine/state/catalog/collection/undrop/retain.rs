@@ -9,8 +9,8 @@ use super::{DEFINITIONS, DROPPED, KEPT_INDEXES, KEPT_PARTITIONS, KEPT_SEGMENTS, 
 use crate::pb::common::{SegmentLevel, SegmentState};
 use crate::pb::messages::MessageType;
 use crate::pb::store::{self, DroppedState};
-use crate::state::data::segment::is_dropped;
 use crate::state::CommandContext;
+use crate::state::data::segment::is_dropped;
 use crate::state::engine::tables::{CHECKPOINTS, SEGMENT_SWEEPS, TRUNCATIONS};
 use crate::state::streaming::broadcast::BroadcastView;
 use crate::state::streaming::replayed_drop;

@@ -4,9 +4,9 @@ use super::super::threshold::IndexCandidate;
 use super::*;
 use crate::pb::common::KeyValuePair;
 use crate::pb::schema::{CollectionSchema, DataType, FieldSchema};
+use crate::state::Rules;
 use crate::state::data::task;
 use crate::state::data::task::StartIndex;
-use crate::state::Rules;
 
 const ADDED_FIELD_ID: i64 = 102;
 

@@ -22,10 +22,10 @@ use crate::pb::milvus::{
     UserInfo,
 };
 use crate::state::access::{Grant, GrantKey, GroupMember, RestoreRbac};
-use crate::state::{ApplyError, CommandContext};
 use crate::state::engine::limits::MAX_GROUP_PRIVILEGES;
 use crate::state::engine::tables::{PRIVILEGE_GROUPS, ROLES, USERS};
 use crate::state::streaming::broadcast::lock::ResourceKey;
+use crate::state::{ApplyError, CommandContext};
 
 /// The kinds of *subject*, the object that a message is about. They are hashed into the subject id.
 const USER: &str = "user";

@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 use super::collection;
 use super::outgoing::{control_channel, needs_backfill};
 use crate::pb::store;
-use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::tables::{COLLECTIONS, STREAMING};
 use crate::state::streaming::broadcast::{Announced, task};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Proposed by the leader: broadcasts CreateCollection for collections that predate the first streaming node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -24,8 +24,8 @@ use crate::state::catalog::collection::{dialect, field_ids};
 use crate::state::engine::tables::{COLLECTIONS, PARTITIONS};
 use crate::state::streaming::broadcast::lock::ResourceKey;
 use crate::state::streaming::replayed_drop;
-use crate::state::{ApplyError, CommandContext, to_pairs};
 use crate::state::upgrade::{OLDEST_SERVED_VERSION, Rules};
+use crate::state::{ApplyError, CommandContext, to_pairs};
 
 /// Paths in the update mask of Milvus' AlterCollection message.
 const MASK_DATABASE: &str = "db";

@@ -9,10 +9,10 @@ use crate::pb::common::MsgType;
 use crate::pb::messages::{DropCollectionMessageHeader, MessageType};
 use crate::pb::msg::DropCollectionRequest;
 use crate::pb::store;
-use crate::state::{ApplyError, CommandContext};
 use crate::state::engine::tables::{BROADCASTS, CHECKPOINTS};
 use crate::state::streaming::broadcast::{message, task};
 use crate::state::streaming::{pchannel, replayed_drop};
+use crate::state::{ApplyError, CommandContext};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DropMessage {

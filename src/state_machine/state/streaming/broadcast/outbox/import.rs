@@ -5,8 +5,8 @@ use super::outgoing::{Outgoing, control_channel, database_name};
 use crate::error::Rejection;
 use crate::pb::messages::{CommitImportMessageHeader, MessageType};
 use crate::pb::store;
-use crate::state::{ApplyError, CommandContext};
 use crate::state::streaming::broadcast::lock::ResourceKey;
+use crate::state::{ApplyError, CommandContext};
 
 pub(crate) fn import_submitted(
     ctx: &mut CommandContext<'_, '_>,

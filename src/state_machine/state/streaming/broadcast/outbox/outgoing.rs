@@ -8,12 +8,12 @@ use super::collection;
 use super::pending::has_pending_create;
 use crate::pb::messages::MessageType;
 use crate::pb::store;
-use crate::state::{ApplyError, CommandContext};
 use crate::state::engine::tables::{COLLECTIONS, DATABASES, STREAMING};
 use crate::state::streaming::broadcast::lock::ResourceKey;
 use crate::state::streaming::broadcast::message;
 use crate::state::streaming::broadcast::submit::SubmitBroadcast;
 use crate::state::streaming::broadcast::task::{self, TaskOrigin};
+use crate::state::{ApplyError, CommandContext};
 
 /// Returns the control channel, or `None` if there was never a streaming node.
 pub(super) fn control_channel(read: &dyn Read) -> io::Result<Option<String>> {

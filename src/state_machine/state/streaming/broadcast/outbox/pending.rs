@@ -4,10 +4,10 @@ use std::io;
 
 use crate::pb::messages::MessageType;
 use crate::pb::store;
-use crate::state::{ApplyError, CommandContext};
 use crate::state::engine::limits::{MAX_SCANNED_BROADCASTS, test_scaled};
 use crate::state::engine::tables::{BROADCASTS, SUBJECT_BROADCASTS};
 use crate::state::streaming::broadcast::{message, task};
+use crate::state::{ApplyError, CommandContext};
 
 /// A subject's pending tasks, oldest first.
 pub(super) struct PendingTasks {
@@ -20,7 +20,11 @@ fn unstarted_tasks(ctx: &CommandContext<'_, '_>, subject_id: i64) -> io::Result<
     pending_tasks(ctx, subject_id, false)
 }
 
-pub(super) fn pending_tasks(ctx: &CommandContext<'_, '_>, subject_id: i64, include_begun: bool) -> io::Result<PendingTasks> {
+pub(super) fn pending_tasks(
+    ctx: &CommandContext<'_, '_>,
+    subject_id: i64,
+    include_begun: bool,
+) -> io::Result<PendingTasks> {
     let page = SUBJECT_BROADCASTS.page(ctx.txn, &subject_id, None, test_scaled(MAX_SCANNED_BROADCASTS))?;
     let is_complete = page.len() < test_scaled(MAX_SCANNED_BROADCASTS);
     let mut rows = Vec::new();

@@ -10,10 +10,10 @@ use crate::error::Rejection;
 use crate::pb::common::ReplicateConfiguration;
 use crate::pb::store;
 use crate::state::catalog::channel::ChannelNames;
-use crate::state::{ApplyError, CommandContext, Event};
 use crate::state::engine::limits::MAX_REPLICATION_BYTES;
 use crate::state::engine::tables::REPLICATION;
 use crate::state::streaming::pchannel;
+use crate::state::{ApplyError, CommandContext, Event};
 
 pub(crate) fn validate(
     read: &dyn Read,

@@ -12,9 +12,9 @@ use super::config::{decode_config, pchannels, put};
 use crate::error::Rejection;
 use crate::pb::common::ReplicateConfiguration;
 use crate::pb::store;
-use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::tables::REPLICATION;
 use crate::state::streaming::broadcast::Replicated;
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Reports that one of this secondary cluster's WALs has delivered a configuration from the primary.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -11,12 +11,12 @@ use crate::error::Rejection;
 use crate::pb::common::{MilvusCluster, ReplicateConfiguration};
 use crate::pb::messages::{AlterReplicateConfigMessageBody, AlterReplicateConfigMessageHeader, MessageType};
 use crate::pb::store;
-use crate::state::{Apply, ApplyError, CommandContext, Flags};
 use crate::state::engine::tables::{REPLICATION, STREAMING};
 use crate::state::streaming::broadcast::lock::ResourceKey;
 use crate::state::streaming::broadcast::submit::SubmitBroadcast;
 use crate::state::streaming::broadcast::task::TaskOrigin;
 use crate::state::streaming::broadcast::{Replicated, message, task};
+use crate::state::{Apply, ApplyError, CommandContext, Flags};
 
 /// Replaces the configuration. Idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
