@@ -18,7 +18,9 @@ impl StateHash {
             return;
         }
         let row = digest(space, key, value);
-        self.0.iter_mut().zip(row).for_each(|(word, part)| *word = word.wrapping_add(part));
+        for (word, part) in self.0.iter_mut().zip(row) {
+            *word = word.wrapping_add(part);
+        }
     }
 
     /// Removes a row that was added before, if the hash covers its space.
@@ -27,7 +29,9 @@ impl StateHash {
             return;
         }
         let row = digest(space, key, value);
-        self.0.iter_mut().zip(row).for_each(|(word, part)| *word = word.wrapping_sub(part));
+        for (word, part) in self.0.iter_mut().zip(row) {
+            *word = word.wrapping_sub(part);
+        }
     }
 }
 
@@ -59,11 +63,17 @@ mod tests {
     fn order_does_not_matter_and_removal_undoes() {
         let rows = [(Space::STATE, &b"a"[..], &b"1"[..]), (Space::STATE, b"b", b"2"), (Space::SYSTEM, b"a", b"1")];
         let mut forward = StateHash::default();
-        rows.iter().for_each(|(space, key, value)| forward.add(*space, key, value));
+        for (space, key, value) in rows.iter() {
+            forward.add(*space, key, value);
+        }
         let mut backward = StateHash::default();
-        rows.iter().rev().for_each(|(space, key, value)| backward.add(*space, key, value));
+        for (space, key, value) in rows.iter().rev() {
+            backward.add(*space, key, value);
+        }
         assert_eq!(forward, backward);
-        rows.iter().for_each(|(space, key, value)| forward.remove(*space, key, value));
+        for (space, key, value) in rows.iter() {
+            forward.remove(*space, key, value);
+        }
         assert_eq!(forward, StateHash::default());
     }
 

@@ -173,7 +173,9 @@ pub(crate) fn delete_nodes(txn: &mut Txn<'_>) -> io::Result<()> {
             keys.push(key.to_vec());
             Ok(ControlFlow::Continue(()))
         })?;
-        keys.into_iter().for_each(|key| txn.delete(Space::SYSTEM, key));
+        for key in keys {
+            txn.delete(Space::SYSTEM, key);
+        }
     }
     Ok(())
 }

@@ -10,8 +10,8 @@
 //! | `POST /webui/api/visitor` | the caller's name and role |
 //! | `POST /webui/api/run` | the outcome of a command |
 //!
-//! `web/` has the pages as plain modules, which `files.rs` lists. `src/ctl/embedded.rs` lists the commands that they may
-//! run. `scripts/test monitoring` tests them in Chromium, and `scripts/screenshot` makes the picture in the guide.
+//! `web/` has the pages as plain modules, which `files.rs` lists. `src/ctl/embedded.rs` lists the commands that they
+//! may run. `scripts/test monitoring` tests them in Chromium, and `scripts/screenshot` makes the picture in the guide.
 #![cfg_attr(not(test), warn(clippy::too_many_lines))]
 
 mod auth;

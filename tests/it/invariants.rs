@@ -149,7 +149,9 @@ async fn a_cluster_that_a_release_stopped_starts_again_and_so_does_its_backup() 
     let has_failed = |cluster: &Cluster, id| cluster.log_of(id).contains("cannot be executed by this binary");
     soon("a node stops", async || (1..=3).any(|id| has_failed(&cluster, id)).then_some(())).await;
     cluster.kill_all();
-    (1..=3).for_each(|id| cluster.node(id).program = program("roostd"));
+    for id in 1..=3 {
+        cluster.node(id).program = program("roostd");
+    }
     cluster.start_all();
     assert_works(&mut cluster).await;
     assert_eq!(cluster.client(2).names().await.unwrap(), ["after", "before"]);

@@ -194,7 +194,9 @@ async fn restore_with_local_wal(has_files: bool) {
     let sim = start_streaming_nodes(&cluster, TTL_S).await;
     let file = cluster.home().join("backup.roost").display().to_string();
     cluster.ctl(&["snapshot", "save", &file]).await.ok();
-    (1..=2).for_each(|number| write_segment(store.path(), number));
+    for number in 1..=2 {
+        write_segment(store.path(), number);
+    }
     if !has_files {
         fs::remove_dir_all(store.path().join("wp")).unwrap();
     }

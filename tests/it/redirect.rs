@@ -191,10 +191,14 @@ async fn nodes_whose_disks_all_hang_wait_for_them() {
     cluster.start_all();
     cluster.ready().await;
     let leader = cluster.leader().await;
-    disks.iter().for_each(|disk| disk.set_hanging(true));
+    for disk in disks.iter() {
+        disk.set_hanging(true);
+    }
     let waits = async || cluster.log_of(leader).contains("the others have no majority either").then_some(());
     eventually("the leader decides to wait", DEADLINE, waits).await;
-    disks.iter().for_each(|disk| disk.set_hanging(false));
+    for disk in disks.iter() {
+        disk.set_hanging(false);
+    }
     for id in cluster.ids() {
         wait_until_serving(&cluster, id).await;
     }

@@ -103,7 +103,9 @@ fn collect(path: &Path, files: &mut Vec<PathBuf>) {
         let hidden_or_built =
             path.file_name().is_some_and(|name| name == "target" || name.as_encoded_bytes()[0] == b'.');
         if !hidden_or_built {
-            fs::read_dir(path).unwrap().for_each(|entry| collect(&entry.unwrap().path(), files));
+            for entry in fs::read_dir(path).unwrap() {
+                collect(&entry.unwrap().path(), files);
+            }
         }
     } else if path.extension().is_some_and(|extension| extension == "rs") {
         files.push(path.to_owned());

@@ -9,7 +9,7 @@ use roost_state_machine::pb::messages::Message;
 use roost_state_machine::pb::streaming::assignment_discover_response::Response as Discovered;
 use roost_state_machine::pb::streaming::produce_message_response::Response as Appended;
 use roost_state_machine::pb::streaming::produce_response::Response as Produced;
-use roost_state_machine::pb::streaming::streaming_coord_assignment_service_client::StreamingCoordAssignmentServiceClient;
+use roost_state_machine::pb::streaming::streaming_coord_assignment_service_client as assignment;
 use roost_state_machine::pb::streaming::streaming_node_handler_service_client::StreamingNodeHandlerServiceClient;
 use roost_state_machine::pb::streaming::{
     AssignmentDiscoverRequest, AssignmentDiscoverResponse, PChannelInfo, ProduceMessageRequest, ProduceRequest,
@@ -57,7 +57,7 @@ impl Discovery {
     /// Opens a stream over a connection that may be shared.
     pub async fn with_channel(channel: Channel) -> Result<Self, Status> {
         let (requests, rx) = mpsc::channel(8);
-        let mut client = StreamingCoordAssignmentServiceClient::new(channel);
+        let mut client = assignment::StreamingCoordAssignmentServiceClient::new(channel);
         let responses = timed(client.assignment_discover(ReceiverStream::new(rx))).await?.into_inner();
         Ok(Discovery { responses, _requests: requests })
     }

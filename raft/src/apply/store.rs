@@ -155,7 +155,9 @@ impl<M: Machine> StateStore<M> {
         self.position = next;
         shared.record_hash(&self.position);
         shared.publish(self.position.applied, entry_events);
-        replies.into_iter().for_each(|(responder, outcome)| responder.send(outcome));
+        for (responder, outcome) in replies {
+            responder.send(outcome);
+        }
         Ok(())
     }
 

@@ -106,7 +106,9 @@ impl<M: Machine> Members<M> {
         // The metrics may still contain the old address.
         let mut members = self.node.members();
         if result.is_ok() {
-            members.iter_mut().filter(|(other, _)| *other == id).for_each(|(_, existing)| *existing = member.clone());
+            for (_, existing) in members.iter_mut().filter(|(other, _)| *other == id) {
+                *existing = member.clone();
+            }
         }
         self.node.transport.update_members(&members);
         result

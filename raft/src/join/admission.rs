@@ -94,7 +94,9 @@ mod tests {
     impl MemberRegistry {
         fn three_voters() -> MemberRegistry {
             let mut registry = MemberRegistry { voters: [1, 2, 3].into(), ..MemberRegistry::default() };
-            (1..).zip(["a", "b", "c"]).for_each(|(id, name)| registry.add(id, name, &name.to_uppercase()));
+            for (id, name) in (1..).zip(["a", "b", "c"]) {
+                registry.add(id, name, &name.to_uppercase());
+            }
             registry
         }
 

@@ -40,7 +40,9 @@ impl World {
     fn new(seed: u64) -> World {
         let size = [2, 3, 3, 5][seed as usize % 4];
         let mut world = World { nodes: Vec::new(), listed: vec![0; size], random: StdRng::seed_from_u64(seed) };
-        (0..size).for_each(|position| world.wipe(position));
+        for position in 0..size {
+            world.wipe(position);
+        }
         world
     }
 
@@ -138,7 +140,9 @@ fn after_crashes_and_lost_calls_all_nodes_are_in_one_cluster() {
             world.listed.len(),
             "{seed}"
         );
-        (0..world.listed.len() - 1).for_each(|position| world.wipe(position));
+        for position in 0..world.listed.len() - 1 {
+            world.wipe(position);
+        }
         world.run(200, true, false);
         assert_eq!(world.identities().len(), world.listed.len(), "one survivor prevents a founding; seed {seed}");
     }

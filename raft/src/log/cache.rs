@@ -86,7 +86,9 @@ mod tests {
 
     fn cache_with(indexes: std::ops::RangeInclusive<u64>) -> LogCache {
         let mut cache = LogCache::default();
-        indexes.for_each(|index| cache.push(entry(index), 10));
+        for index in indexes {
+            cache.push(entry(index), 10);
+        }
         cache
     }
 

@@ -51,7 +51,9 @@ mod tests {
     #[test]
     fn the_purge_point_leaves_the_requested_bytes() {
         let mut growth = LogGrowth::new(0, 0);
-        (1..=10).for_each(|index| growth.record_append(index, SAMPLE_BYTES));
+        for index in 1..=10 {
+            growth.record_append(index, SAMPLE_BYTES);
+        }
         assert_eq!(growth.purge_point(3 * SAMPLE_BYTES), Some(7));
         assert_eq!(growth.bytes_after(7), 3 * SAMPLE_BYTES);
         assert_eq!(growth.purge_point(11 * SAMPLE_BYTES), None);

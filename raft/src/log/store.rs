@@ -364,7 +364,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let last = self.state.lock().last.map_or(0, |id| id.index());
         let mut batch = Batch::default();
         if last.saturating_sub(first) < POINT_DELETES_MAX {
-            (first..=last).for_each(|index| batch.delete(Space::LOG, log_key(index)));
+            for index in first..=last {
+                batch.delete(Space::LOG, log_key(index));
+            }
         } else {
             batch.delete_range(Space::LOG, log_key(first), log_key(u64::MAX));
         }

@@ -85,7 +85,9 @@ impl PeerTransport {
 
     /// Records the members' addresses, and drops the connections to nodes that are no longer members.
     pub fn update_members(&self, members: &[(NodeId, Member)]) {
-        members.iter().for_each(|(id, member)| self.addresses.record(*id, &member.peer));
+        for (id, member) in members.iter() {
+            self.addresses.record(*id, &member.peer);
+        }
         self.channels.retain(&self.addresses.retain(|node| members.iter().any(|(id, _)| *id == node)));
     }
 

@@ -125,7 +125,9 @@ impl DnsEntry {
         self.error = result.as_ref().err().map(ToString::to_string);
         if let Ok(addresses) = result {
             self.addresses = addresses;
-            std::mem::take(&mut self.provisional).iter().for_each(|socket| self.close_if_outdated(socket));
+            for socket in std::mem::take(&mut self.provisional).iter() {
+                self.close_if_outdated(socket);
+            }
         }
         self.provisional.retain(|socket| socket.peer_addr().is_ok());
         self.is_resolving = !self.provisional.is_empty();
@@ -201,7 +203,9 @@ mod tests {
     async fn a_failed_look_up_matters_only_without_an_earlier_answer() {
         let (resolver, dns) = scripted_resolver();
         let failure = || Err(io::Error::other("no such name"));
-        [failure(), Ok(addresses_of(1)), failure()].into_iter().for_each(|result| dns.send(result).unwrap());
+        for result in [failure(), Ok(addresses_of(1)), failure()] {
+            dns.send(result).unwrap();
+        }
         assert_eq!(resolver.resolve(NAME).await.unwrap_err().to_string(), "no such name");
         assert_eq!(resolver.resolve(NAME).await.unwrap(), addresses_of(1));
         assert_eq!(resolver.resolve(NAME).await.unwrap(), addresses_of(1));

@@ -62,7 +62,9 @@ pub fn resume_install(engine: &dyn Engine, dir: &Path) -> io::Result<()> {
 
 fn replace_rows(engine: &dyn Engine, file: &SnapshotFile) -> io::Result<()> {
     let mut batch = Batch::default();
-    SPACES.iter().filter(|space| **space != Space::SYSTEM).for_each(|space| batch.clear_all(*space));
+    for space in SPACES.iter().filter(|space| **space != Space::SYSTEM) {
+        batch.clear_all(*space);
+    }
     engine.write(batch)?;
     failpoint::point("install.cleared");
     // The few system rows identify the members and are read constantly, so the last batch replaces them atomically.

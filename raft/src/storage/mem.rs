@@ -33,7 +33,9 @@ impl Tables {
                 Some(to) if from >= to => {}
                 Some(to) => {
                     let keys: Vec<_> = rows.range(from.clone()..to.clone()).map(|(key, _)| key.clone()).collect();
-                    keys.iter().for_each(|key| _ = rows.remove(key));
+                    for key in &keys {
+                        rows.remove(key);
+                    }
                 }
                 None => _ = rows.split_off(from),
             }

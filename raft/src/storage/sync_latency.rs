@@ -61,7 +61,9 @@ mod tests {
     fn one_slow_sync_among_many_does_not_count() {
         let mut latency = SyncLatency::default();
         let start = Instant::now();
-        (0..200).for_each(|_| latency.record(start, QUICK));
+        for _ in 0..200 {
+            latency.record(start, QUICK);
+        }
         latency.record(start, SLOW);
         assert_eq!(latency.p99(start + SLOW), QUICK);
     }

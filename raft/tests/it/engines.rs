@@ -48,7 +48,7 @@ fn both_engines_return_the_same() {
     proptest!(config, |(changes in proptest::collection::vec(change(), 1..8), looks in looks)| {
         for space in Space::ALL {
             let mut wipe = Batch::default();
-            rows(real.as_ref(), space).into_iter().for_each(|(key, _)| wipe.delete(space, key));
+            for (key, _) in rows(real.as_ref(), space) { wipe.delete(space, key); }
             real.write(wipe).unwrap();
         }
         let model = MemEngine::default();

@@ -210,7 +210,9 @@ pub fn scan_rows(read: &dyn Read, space: Space, range: KeyRange<'_>, reverse: bo
 pub fn full_hash(view: &dyn Read) -> StateHash {
     let mut hash = StateHash::default();
     for space in Space::REPLICATED {
-        rows(view, space).iter().for_each(|(key, value)| hash.add(space, key, value));
+        for (key, value) in rows(view, space).iter() {
+            hash.add(space, key, value);
+        }
     }
     hash
 }

@@ -134,9 +134,16 @@ impl MemoryBudget {
             };
             Pool { reserved, connections_max: connections_max as isize, ..Pool::default() }
         });
-        let (write_reserve, accounts, evicting, last_crowded, last_interruption) = Default::default();
         let shared = 12 * share;
-        Arc::new(MemoryBudget { pools, shared, write_reserve, accounts, evicting, last_crowded, last_interruption })
+        Arc::new(MemoryBudget {
+            pools,
+            shared,
+            write_reserve: Default::default(),
+            accounts: Default::default(),
+            evicting: Default::default(),
+            last_crowded: Default::default(),
+            last_interruption: Default::default(),
+        })
     }
 
     fn pool(&self, group: CallerGroup) -> &Pool {

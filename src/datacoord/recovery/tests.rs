@@ -106,18 +106,17 @@ impl Cluster {
         let Reply::CollectionCreated { collection_id, .. } = reply else { panic!("{reply:?}") };
         world.run(Command::Index(IndexCommand::Create(index_command(collection_id, 101, "v"))));
         let collection = world.view().collection_by_id(collection_id).unwrap().unwrap();
-        let (live_rows, logs, growing, results, searched, retired) = Default::default();
         let mut cluster = Cluster {
             world,
             collection,
             partitions: [0; 2],
             ts: TS,
-            live_rows,
-            binlogs: logs,
-            growing,
-            results,
-            searched,
-            retired,
+            live_rows: Default::default(),
+            binlogs: Default::default(),
+            growing: Default::default(),
+            results: Default::default(),
+            searched: Default::default(),
+            retired: Default::default(),
         };
         cluster.partitions = [0, 1].map(|number| cluster.create_partition(number));
         cluster

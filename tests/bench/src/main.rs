@@ -168,14 +168,18 @@ async fn run_round(
     report: &mut Report,
 ) -> Result<()> {
     let baselines = workload.baselines(env).await?;
-    baselines.iter().for_each(|sample| eprintln!("    {sample}"));
+    for sample in baselines.iter() {
+        eprintln!("    {sample}");
+    }
     report.add_baselines(baselines);
     // The order alternates, because each side inherits the state of disk and machine from the previous one.
     let sides = if round % 2 == 1 { [Side::Etcd, Side::Roost] } else { [Side::Roost, Side::Etcd] };
     for side in sides.into_iter().filter(|side| only.is_none_or(|only| only == *side)) {
         eprintln!("==> {workload}, round {round}: {side}");
         let samples = workload.run(env, side).await.with_context(|| side.to_string())?;
-        samples.iter().for_each(|sample| eprintln!("    {sample}"));
+        for sample in samples.iter() {
+            eprintln!("    {sample}");
+        }
         report.add(round, side, samples);
     }
     Ok(())

@@ -161,7 +161,9 @@ async fn main() -> Result<ExitCode> {
         missed += usize::from(!is_detected);
         lines.push(line);
     }
-    lines.iter().for_each(|line| println!("{line}"));
+    for line in lines.iter() {
+        println!("{line}");
+    }
     println!("chaos: {} of {} mutations detected by their checker — seed {seed}", lines.len() - missed, lines.len());
     Ok(if missed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -146,7 +146,9 @@ pub async fn run(plan: RunPlan) -> Result<ChaosOutcome> {
         }
         violations.extend(verify::check_final_values(&cluster, &workload, &state).await);
         violations.extend(workload.take_violations());
-        violations.iter().take(VIOLATIONS_SHOWN).for_each(|violation| eprintln!("{violation}"));
+        for violation in violations.iter().take(VIOLATIONS_SHOWN) {
+            eprintln!("{violation}");
+        }
     }
     let work_stats = lock(&workload.ctx.work_stats).clone();
     workload.stop().await;

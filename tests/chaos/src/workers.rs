@@ -179,7 +179,9 @@ pub async fn stop_draining(cluster: &Cluster) -> Vec<Violation> {
 /// Returns the reason if the cluster has not converged.
 async fn check_converged(cluster: &Cluster, sim: &Sim) -> Result<(), String> {
     let mut nodes = sim.nodes().await.map_err(|status| status.to_string())?;
-    nodes.iter_mut().for_each(|node| node.address = cluster.registered_address(node));
+    for node in nodes.iter_mut() {
+        node.address = cluster.registered_address(node);
+    }
     let live: BTreeSet<(i64, String)> = nodes.iter().map(|node| (node.server_id, node.address.clone())).collect();
     let mut held = BTreeMap::new();
     for node in nodes {

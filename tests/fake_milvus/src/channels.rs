@@ -150,10 +150,9 @@ impl ChannelManager {
     pub fn close(&self) {
         let mut state = self.state.lock();
         state.closed = true;
-        std::mem::take(&mut state.by_name)
-            .into_values()
-            .filter_map(|assignment| assignment.open)
-            .for_each(|open| open.close());
+        for open in std::mem::take(&mut state.by_name).into_values().filter_map(|assignment| assignment.open) {
+            open.close();
+        }
     }
 
     fn lock_if_open(&self) -> Result<parking_lot::MutexGuard<'_, State>, WalError> {

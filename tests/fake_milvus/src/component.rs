@@ -56,7 +56,9 @@ impl NodeService {
         // Milvus masks the location of a remote object store from this version on.
         if roost_state_machine::state::cluster::worker::parse_version(&self.node.version()) >= Some([3, 0, 3]) {
             let store_settings = configuations.iter_mut().filter(|pair| pair.key.starts_with("minio"));
-            store_settings.for_each(|pair| "*****".clone_into(&mut pair.value));
+            for pair in store_settings {
+                "*****".clone_into(&mut pair.value);
+            }
         }
         Ok(Response::new(ShowConfigurationsResponse { status: Some(ok_status()), configuations }))
     }

@@ -39,7 +39,7 @@ macro_rules! call_datacoord {
     ($node:expr, $call:ident, $method:ident, $request:expr) => {{
         use roost_state_machine::pb::data::data_coord_client::DataCoordClient;
         let node: &$crate::node::Node = $node;
-        let request: _ = $request;
+        let request = $request;
         let attempt =
             move || $crate::coordinator::call!(node.world.coordinator, DataCoordClient, $method, request.clone());
         $crate::flusher_calls::retry(node, $crate::reactions::FlusherCall::$call, attempt)

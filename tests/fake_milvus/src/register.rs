@@ -100,10 +100,12 @@ async fn run_etcd_session(etcd: &EtcdSessionClient, registration: &Registration,
                 };
                 tokio::select! {
                     // A renewal may see the revoked lease before the revoke call returns.
-                    early = keep_alive(etcd, &membership, start, node) => match revoked.load(Ordering::Relaxed) {
-                        true => return,
-                        false => node.record_expiry(membership.server_id, early),
-                    },
+                    early = keep_alive(etcd, &membership, start, node) => {
+                        if revoked.load(Ordering::Relaxed) {
+                            return;
+                        }
+                        node.record_expiry(membership.server_id, early);
+                    }
                     () = stop => return,
                 }
                 node.end_incarnation();

@@ -34,7 +34,9 @@ impl Row {
 
 /// Raises the time ticks of imported rows to the commit timestamp of their import, if there is one.
 pub fn with_commit_ts(mut rows: Vec<Row>, commit_ts: u64) -> Vec<Row> {
-    rows.iter_mut().for_each(|row| row.time_tick = row.time_tick.max(commit_ts));
+    for row in rows.iter_mut() {
+        row.time_tick = row.time_tick.max(commit_ts);
+    }
     rows
 }
 

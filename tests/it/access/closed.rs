@@ -90,7 +90,9 @@ async fn nodes_use_tls_between_them_and_require_it_once_no_older_member_is_left(
     let mut cluster = Cluster::prepare(3, auth_settings());
     expose(&mut cluster);
     let current = cluster.ids().into_iter().map(|id| cluster.node(id).settings.clone()).collect::<Vec<_>>();
-    cluster.ids().into_iter().for_each(|id| cluster.node(id).settings.extend(older.clone()));
+    for id in cluster.ids() {
+        cluster.node(id).settings.extend(older.clone());
+    }
     cluster.start_all();
     wait_ready(&cluster).await;
     for (id, settings) in (1..).zip(current) {

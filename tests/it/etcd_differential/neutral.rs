@@ -107,22 +107,30 @@ impl Normalizer {
     }
 
     pub fn normalize_event(&self, event: &mut Event) {
-        event.kv.iter_mut().chain(&mut event.prev_kv).for_each(|kv| self.normalize_kv(kv));
+        for kv in event.kv.iter_mut().chain(&mut event.prev_kv) {
+            self.normalize_kv(kv);
+        }
     }
 
     pub fn normalize_range(&self, response: &mut RangeResponse) {
         self.normalize_header(&mut response.header);
-        response.kvs.iter_mut().for_each(|kv| self.normalize_kv(kv));
+        for kv in response.kvs.iter_mut() {
+            self.normalize_kv(kv);
+        }
     }
 
     pub fn normalize_put(&self, response: &mut PutResponse) {
         self.normalize_header(&mut response.header);
-        response.prev_kv.iter_mut().for_each(|kv| self.normalize_kv(kv));
+        for kv in response.prev_kv.iter_mut() {
+            self.normalize_kv(kv);
+        }
     }
 
     pub fn normalize_delete(&self, response: &mut DeleteRangeResponse) {
         self.normalize_header(&mut response.header);
-        response.prev_kvs.iter_mut().for_each(|kv| self.normalize_kv(kv));
+        for kv in response.prev_kvs.iter_mut() {
+            self.normalize_kv(kv);
+        }
     }
 
     pub fn normalize_txn(&self, txn: &mut TxnResponse) {

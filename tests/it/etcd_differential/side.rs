@@ -196,7 +196,9 @@ impl Side {
                 let mut node = self.synced_node().await?;
                 let mut response = timed(node.lease.lease_leases(LeaseLeasesRequest {})).await?;
                 self.normalizer.normalize_header(&mut response.header);
-                response.leases.iter_mut().for_each(|lease| self.normalizer.normalize_lease(&mut lease.id));
+                for lease in response.leases.iter_mut() {
+                    self.normalizer.normalize_lease(&mut lease.id);
+                }
                 // etcd sorts the leases by remaining time, which differs between the servers.
                 response.leases.sort_by_key(|lease| lease.id);
                 StepResult::Leases(response)

@@ -209,7 +209,9 @@ impl WatchStream {
         let history = |watcher: &Watcher| {
             let matching = messages.0.iter().filter(|message| message.watch_id == watcher.watch_id);
             let mut events: Vec<Event> = matching.flat_map(|message| message.events.clone()).collect();
-            events.iter_mut().for_each(|event| normalizer.normalize_event(event));
+            for event in events.iter_mut() {
+                normalizer.normalize_event(event);
+            }
             let ended = find_cancellation(&messages.0, watcher.watch_id).map(|message| {
                 let mut revision = message.compact_revision;
                 normalizer.normalize_revision(&mut revision);

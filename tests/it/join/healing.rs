@@ -66,7 +66,9 @@ async fn open_call(address: String) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_running_leader_that_meets_a_bad_sector_replaces_itself_and_waits_for_no_call() {
     let mut cluster = prepare_cluster();
-    ALL.into_iter().for_each(|node| cluster.node(node).settings.extend(enabled()));
+    for node in ALL {
+        cluster.node(node).settings.extend(enabled());
+    }
     let disk = FailingDisk::attach(cluster.node(1));
     cluster.start_all();
     wait_for_voters(&cluster, &ALL).await;

@@ -17,7 +17,9 @@ const ALL: [u64; 3] = [1, 2, 3];
 
 fn prepare_cluster() -> Cluster {
     let mut cluster = Cluster::prepare(0, Vec::new());
-    ALL.into_iter().for_each(|node| cluster.configure_join(node, &ALL));
+    for node in ALL {
+        cluster.configure_join(node, &ALL);
+    }
     cluster
 }
 

@@ -71,7 +71,9 @@ fn defaults() -> BTreeMap<String, Value> {
     fn collect(name: String, value: Value, into: &mut BTreeMap<String, Value>) {
         match value {
             Value::Object(keys) if !keys.is_empty() => {
-                keys.into_iter().for_each(|(key, value)| collect(format!("{name}.{key}"), value, into));
+                for (key, value) in keys {
+                    collect(format!("{name}.{key}"), value, into);
+                }
             }
             value => _ = into.insert(name, value),
         }
@@ -79,7 +81,9 @@ fn defaults() -> BTreeMap<String, Value> {
     let config = Config::default();
     let mut found = BTreeMap::new();
     let Value::Object(sections) = serde_json::to_value(&config).unwrap() else { panic!("no sections") };
-    sections.into_iter().for_each(|(section, keys)| collect(section, keys, &mut found));
+    for (section, keys) in sections {
+        collect(section, keys, &mut found);
+    }
     // Secrets are serialized without their values, which are inserted here.
     let security = &config.security;
     let storage = &config.object_storage;

@@ -79,8 +79,16 @@ impl TestEnv {
         })
         .await;
         let leader = Leader::connect(&mut cluster).await;
-        let (schema, keys, unknown) = Default::default();
-        let mut env = TestEnv { cluster, sim, store, leader, collection_id: 0, schema, keys, unknown };
+        let mut env = TestEnv {
+            cluster,
+            sim,
+            store,
+            leader,
+            collection_id: 0,
+            schema: Default::default(),
+            keys: Default::default(),
+            unknown: Default::default(),
+        };
         let mut request = new_collection(NAME).into_inner();
         request.shards_num = 2;
         call!(env, milvus.create_collection(request));

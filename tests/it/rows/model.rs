@@ -152,7 +152,6 @@ impl Model {
         let random = StdRng::seed_from_u64(seed);
         let started = Instant::now();
         let files = env.check_files("at the start").await;
-        let (temp_keys, delays) = Default::default();
         Model {
             env,
             seed,
@@ -161,9 +160,9 @@ impl Model {
             next_key: MANY_ROWS,
             default_partition,
             temp_partition,
-            temp_keys,
+            temp_keys: Default::default(),
             files,
-            delays,
+            delays: Default::default(),
         }
     }
 

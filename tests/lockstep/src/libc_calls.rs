@@ -256,7 +256,9 @@ fn signal_condition(condition: *mut pthread_cond_t, count_max: usize) -> c_int {
 }
 
 unsafe fn fill_randomly(buffer: *mut u8, length: usize) -> isize {
-    (0..length).for_each(|index| buffer.add(index).write(random() as u8));
+    for index in 0..length {
+        buffer.add(index).write(random() as u8);
+    }
     length as isize
 }
 

@@ -112,7 +112,9 @@ pub fn leave(exiting: [pid_t; 2]) {
 }
 
 pub fn remove_threads(process: u8) {
-    threads_of(process).for_each(|thread| thread.is_alive.set(false));
+    for thread in threads_of(process) {
+        thread.is_alive.set(false);
+    }
 }
 
 /// Removes the other threads of the current process. Returns the caller's slot.
@@ -123,12 +125,16 @@ pub fn remove_sibling_threads() -> usize {
 }
 
 pub fn set_stopped(process: u8, is_stopped: bool) {
-    threads_of(process).for_each(|thread| thread.is_stopped.set(is_stopped));
+    for thread in threads_of(process) {
+        thread.is_stopped.set(is_stopped);
+    }
 }
 
 /// Schedules one thread of the process, so that it handles the pending signals.
 pub fn interrupt(process: u8) {
-    threads_of(process).take(1).for_each(|thread| thread.due.set(now()));
+    for thread in threads_of(process).take(1) {
+        thread.due.set(now());
+    }
 }
 
 /// Blocks until woken or until `deadline`, and may wake spuriously. Returns whether [`wake`] ended the wait.

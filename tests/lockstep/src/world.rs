@@ -106,6 +106,10 @@ pub fn trace(word: u64) {
 
 pub fn trace_bytes(bytes: &[u8]) {
     let (words, rest) = bytes.as_chunks();
-    words.iter().for_each(|word| trace(u64::from_le_bytes(*word)));
-    rest.iter().for_each(|byte| trace(u64::from(*byte)));
+    for word in words.iter() {
+        trace(u64::from_le_bytes(*word));
+    }
+    for byte in rest.iter() {
+        trace(u64::from(*byte));
+    }
 }

@@ -369,7 +369,6 @@ impl Run {
         for slot in 0..self.slots.len() {
             for other in self.other_hosts(slot) {
                 let host = self.name(slot);
-                let other = other;
                 links.insert(if host < other { (host, other) } else { (other, host) });
             }
         }

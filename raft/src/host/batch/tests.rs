@@ -59,7 +59,9 @@ async fn an_entry_is_sent_as_soon_as_nearly_all_callers_are_back() {
     let producer = batcher.clone();
     tokio::spawn(async move {
         for _ in 0..4 {
-            (0..5).for_each(|_| enqueue(&producer, 1));
+            for _ in 0..5 {
+                enqueue(&producer, 1);
+            }
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     });
@@ -137,7 +139,9 @@ async fn returning_callers_are_waited_for_again_after_others_did_not_return() {
         let producer = batcher.clone();
         let rest = tokio::spawn(async move {
             tokio::time::sleep(LATENCY / 4).await;
-            (0..19).for_each(|_| enqueue(&producer, 1));
+            for _ in 0..19 {
+                enqueue(&producer, 1);
+            }
         });
         let first = queue.recv().await.unwrap();
         let (batch, wait, _) = batcher.collect_batch(first, &mut queue).await;
@@ -157,7 +161,9 @@ async fn settings_bound_the_wait_and_the_size() {
     let limits = BatchLimits { commands_max: 5, wait_max: Duration::ZERO };
     let (batcher, mut queue) = new_batcher(limits);
     send_entry(&batcher, 20).await;
-    (0..7).for_each(|_| enqueue(&batcher, 1));
+    for _ in 0..7 {
+        enqueue(&batcher, 1);
+    }
     assert_eq!(next_batch(&batcher, &mut queue).await.0, 5);
     let (size, elapsed) = next_batch(&batcher, &mut queue).await;
     assert_eq!(size, 2);
@@ -168,7 +174,9 @@ async fn settings_bound_the_wait_and_the_size() {
 #[tokio::test(start_paused = true)]
 async fn a_command_that_does_not_fit_begins_the_next_entry() {
     let (batcher, mut queue) = new_batcher(BatchLimits::default());
-    (0..3).for_each(|_| enqueue(&batcher, BATCH_BYTES_MAX / 2));
+    for _ in 0..3 {
+        enqueue(&batcher, BATCH_BYTES_MAX / 2);
+    }
     let first = queue.recv().await.unwrap();
     let (batch, _, overflow) = batcher.collect_batch(first, &mut queue).await;
     assert_eq!((batch.len(), overflow.is_some()), (2, true));

@@ -114,7 +114,9 @@ impl Journal {
         for file in files(data)? {
             if file.ends_with(MARK) {
                 let mut mark = [0; MARK_BYTES];
-                mark.iter_mut().zip(fs::read(&file)?).for_each(|(slot, byte)| *slot = byte);
+                for (slot, byte) in mark.iter_mut().zip(fs::read(&file)?) {
+                    *slot = byte;
+                }
                 journal.marks = vec![mark];
             }
             journal.sizes.insert(file.clone(), fs::metadata(&file)?.len());

@@ -17,7 +17,9 @@ fn the_leadership_is_not_handed_to_a_blocked_node() {
     with_three(async |cluster| {
         let leader = cluster.leader().await;
         let followers = cluster.followers().await;
-        followers.iter().for_each(|id| cluster.hosts[id].progress().set_blocked(true));
+        for id in followers.iter() {
+            cluster.hosts[id].progress().set_blocked(true);
+        }
         assert!(leader.start_transfer(None).await.is_err());
         assert!(leader.start_transfer(Some(followers[0])).await.is_err());
         cluster.hosts[&followers[0]].progress().set_blocked(false);

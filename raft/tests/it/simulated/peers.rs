@@ -35,7 +35,9 @@ fn a_leader_relies_on_three_quarters_of_its_lease() {
         async |cluster| {
             let leader = cluster.leader().await;
             let term = leader.leadership().borrow().term;
-            cluster.followers().await.into_iter().for_each(|id| cluster.network.isolate(id));
+            for id in cluster.followers().await {
+                cluster.network.isolate(id);
+            }
             let alone_since = Instant::now();
             let mut served = Duration::ZERO;
             while leader.confirm_leader(term).await.is_ok() {

@@ -57,8 +57,8 @@ bitflags::bitflags! {
         const IDEMPOTENT = 1 << 1;
         /// It is accepted even while the disks are full, usually because it helps to free space.
         const FREES_SPACE = 1 << 2;
-        /// The rows that it touches grow with the state, beyond a few dozen. It is applied off the Raft thread, where it
-        /// could delay heartbeats. Switching threads costs only microseconds, so when in doubt, a rare command has this.
+        /// The rows that it touches grow with the state, beyond a few dozen. It is applied off the Raft thread, where
+        /// it could delay heartbeats. Switching threads costs only microseconds, so when in doubt, set this.
         const LONG_RUNNING = 1 << 3;
         /// It is refused until all members know apply version 13.
         const SINCE_13 = 1 << 4;

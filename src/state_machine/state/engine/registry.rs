@@ -92,7 +92,7 @@ macro_rules! commands {
 }
 
 /// Declares the replies of a subject. A row `TAG => Name { field: Type },` or `TAG => Name,` is a variant of the enum,
-/// and also a struct of that name, for the commands that always give this reply. `TAG => Name(Type),` is only a variant.
+/// and also a struct of that name, for commands that always give this reply. `TAG => Name(Type),` is only a variant.
 macro_rules! replies {
     (
         $(#[$meta:meta])*

@@ -67,7 +67,7 @@ replies! {
         },
         12 => Keyspace(KeyspaceReply),
         13 => CollectionErased {
-            /// True if more of the dropped collection's metadata remains to be processed, so the command must be repeated.
+            /// True if more of the dropped collection's metadata remains, so the command must be repeated.
             more: bool,
         },
         14 => DatabaseAltered {

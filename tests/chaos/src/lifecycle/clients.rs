@@ -213,7 +213,9 @@ impl World<'_> {
         if may_lag && self.has_troubled_workers {
             self.refresh_load().await?;
         }
-        self.backup.iter_mut().for_each(|backup| backup.later_imports.extend(&keys));
+        for backup in self.backup.iter_mut() {
+            backup.later_imports.extend(&keys);
+        }
         self.model.rows.extend(keys);
         self.check_rows().await
     }

@@ -140,7 +140,9 @@ impl World<'_> {
         self.add_admin().await?;
         self.site.command(&format!("operator remove {ADMIN}")).await?;
         if !self.has_older_version() {
-            self.backup.iter_mut().for_each(|backup| backup.is_admin_removed_since = true);
+            for backup in self.backup.iter_mut() {
+                backup.is_admin_removed_since = true;
+            }
         }
         let is_checked =
             |node: &usize| self.site.impairments[*node] != Some(Impairment::ForeignDisk) && !self.older.contains(node);

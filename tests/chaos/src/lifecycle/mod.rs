@@ -147,7 +147,9 @@ async fn run_cases(options: &LifecycleOptions, runner: &Runner<'_>, first_seed: 
         let steps = step::parse(&text).with_context(|| format!("in {name}"))?;
         let outcome = runner.execute(seed, &steps, None).await?;
         println!("lifecycle: {name}: {outcome}");
-        outcome.failure.iter().for_each(|failure| println!("{}", runner.repro_command(seed, &failure.steps)));
+        for failure in outcome.failure.iter() {
+            println!("{}", runner.repro_command(seed, &failure.steps));
+        }
         Ok::<_, anyhow::Error>(usize::from(outcome.failure.is_some()))
     };
     let jobs = options.simulated_jobs().unwrap_or(if options.real_nodes { 1 } else { CONCURRENT_CASES });

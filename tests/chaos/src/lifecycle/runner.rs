@@ -96,7 +96,9 @@ impl Runner<'_> {
         };
         let trace = stderr.split_once("lockstep: trace ").and_then(|(_, rest)| rest.split(' ').next());
         let mut outcome = serde_json::from_slice(&output.stdout).unwrap_or_else(aborted);
-        stderr.lines().filter(|line| line.contains("may not repeat")).for_each(|line| eprintln!("{line}"));
+        for line in stderr.lines().filter(|line| line.contains("may not repeat")) {
+            eprintln!("{line}");
+        }
         // Move the logs away, because the next run of this seed reuses the directory.
         if let Some(kept) = outcome.failure.as_mut().and_then(|failure| failure.kept.as_mut()) {
             let new_dir = tempfile::Builder::new().prefix(&format!("roost-seed-{seed}-")).tempdir()?.keep();

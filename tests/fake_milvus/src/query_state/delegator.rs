@@ -109,7 +109,9 @@ impl Delegator {
         }
         let growing = &mut state.growing;
         let deletes = &state.deletes;
-        growing.values_mut().for_each(|growing| growing.rows.delete(deletes));
+        for growing in growing.values_mut() {
+            growing.rows.delete(deletes);
+        }
         let delegator = Arc::new(Delegator {
             collection_id: request.collection_id,
             version: request.version,
@@ -190,7 +192,9 @@ impl Delegator {
             }
             Some(MessageType::Delete) => {
                 let deletes = message::rows(record);
-                state.growing.values_mut().for_each(|growing| growing.rows.delete(&deletes));
+                for growing in state.growing.values_mut() {
+                    growing.rows.delete(&deletes);
+                }
                 for (id, route) in &mut state.routes {
                     match self.world.node(route.node) {
                         Some(node) => node.query_state().segments.delete(*id, &deletes),

@@ -61,7 +61,9 @@ impl QueryState {
     }
 
     pub fn clear(&self) {
-        std::mem::take(&mut *self.delegators.lock()).into_values().for_each(|delegator| delegator.close());
+        for delegator in std::mem::take(&mut *self.delegators.lock()).into_values() {
+            delegator.close();
+        }
         self.segments.clear();
     }
 }

@@ -182,7 +182,9 @@ impl RowSet {
     }
 
     pub fn insert(&mut self, rows: Vec<Row>) {
-        rows.into_iter().for_each(|row| _ = self.0.entry(row.key).or_default().insert(row));
+        for row in rows {
+            self.0.entry(row.key).or_default().insert(row);
+        }
     }
 
     /// Removes the rows that were written before their key was deleted.

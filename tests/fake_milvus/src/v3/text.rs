@@ -98,7 +98,9 @@ impl V3Segment<'_> {
         self.store.put_relative(&lob_name(&self.dir, &path), &long);
         let file_size_bytes = count * VALUE_BYTES;
         self.manifest.lob_files.push(LobFile { path, field_id, total_rows: count, valid_rows: count, file_size_bytes });
-        cells.iter_mut().filter(|row| row.id != INLINE).for_each(|row| row.id = number);
+        for row in cells.iter_mut().filter(|row| row.id != INLINE) {
+            row.id = number;
+        }
         cells
     }
 }

@@ -306,7 +306,9 @@ impl Task<'_> {
             return groups.to_vec();
         }
         let mut reported = with_paths(&self.root, kind, location, groups);
-        reported.iter_mut().flat_map(|group| &mut group.binlogs).for_each(|binlog| binlog.log_id = 0);
+        for binlog in reported.iter_mut().flat_map(|group| &mut group.binlogs) {
+            binlog.log_id = 0;
+        }
         reported
     }
 

@@ -17,7 +17,7 @@ use roost_state_machine::pb::roost_streaming::{
     BalanceRequest, Channel as ChannelLine, DescribeChannelRequest, ListChannelsRequest, MoveChannelRequest,
     PlanRequest,
 };
-use roost_state_machine::pb::streaming::streaming_coord_assignment_service_client::StreamingCoordAssignmentServiceClient;
+use roost_state_machine::pb::streaming::streaming_coord_assignment_service_client as assignment;
 use roost_state_machine::pb::streaming::streaming_node_manager_service_server::{
     StreamingNodeManagerService, StreamingNodeManagerServiceServer,
 };
@@ -228,7 +228,8 @@ impl TestCluster {
 
     async fn listen(&self, server: usize) -> AssignmentWatcher {
         let (requests, stream) = mpsc::unbounded_channel();
-        let mut client = StreamingCoordAssignmentServiceClient::new(dial(&self.nodes[server].internal).await);
+        let mut client =
+            assignment::StreamingCoordAssignmentServiceClient::new(dial(&self.nodes[server].internal).await);
         let told = client.assignment_discover(UnboundedReceiverStream::new(stream)).await.unwrap().into_inner();
         AssignmentWatcher { requests, told, version: 0 }
     }
@@ -495,7 +496,7 @@ async fn operators_see_plans_and_set_the_policy() {
     assert_eq!(done.moves, forced.moves);
     cluster.wait_assigned(&[951, 952]).await;
     // This is Milvus' own call, on a node that does not lead.
-    let mut milvus = StreamingCoordAssignmentServiceClient::new(dial(&cluster.nodes[1].internal).await);
+    let mut milvus = assignment::StreamingCoordAssignmentServiceClient::new(dial(&cluster.nodes[1].internal).await);
     let policy = |allow: bool, paths: &[&str], freeze: &[i64], defreeze: &[i64]| UpdateWalBalancePolicyRequest {
         config: Some(WalBalancePolicyConfig { allow_rebalance: allow }),
         nodes: Some(WalBalancePolicyNodes { freeze_node_ids: freeze.into(), defreeze_node_ids: defreeze.into() }),

@@ -107,11 +107,15 @@ impl SimState {
             }
             "LoadSegments" => {
                 let LoadSegmentsRequest { dst_node_id, infos, .. } = Message::decode(request)?;
-                infos.into_iter().for_each(|info| self.load(node, dst_node_id, info));
+                for info in infos {
+                    self.load(node, dst_node_id, info);
+                }
             }
             "ReleaseSegments" => {
                 let ReleaseSegmentsRequest { node_id, segment_i_ds, .. } = Message::decode(request)?;
-                segment_i_ds.iter().for_each(|id| _ = self.touch(node_id).segments.remove(id));
+                for id in &segment_i_ds {
+                    self.touch(node_id).segments.remove(id);
+                }
             }
             "SyncDistribution" => self.sync(node, Message::decode(request)?),
             "QuerySlot" => {
@@ -177,7 +181,9 @@ impl SimState {
         }
         let segment_id = plan.pre_allocated_segment_i_ds.unwrap_or_default().begin;
         let mut insert_logs = super::fixture::files(segment_id, 1).binlogs;
-        insert_logs.iter_mut().flat_map(|group| &mut group.binlogs).for_each(|log| log.entries_num = SORTED_ROWS);
+        for log in insert_logs.iter_mut().flat_map(|group| &mut group.binlogs) {
+            log.entries_num = SORTED_ROWS;
+        }
         let segments =
             vec![CompactionSegment { segment_id, num_of_rows: SORTED_ROWS, insert_logs, ..Default::default() }];
         let state = CompactionTaskState::Completed.into();
