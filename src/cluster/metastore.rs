@@ -238,3 +238,32 @@ impl Metastore {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::Ordering;
+
+    use roost_state_machine::state::cluster::backup::RecordVerification;
+
+    use super::*;
+    use crate::leader::clock::{GuardedClock, SystemClock};
+    use crate::testing::{SoloRaftNode, call, eventually};
+
+    #[tokio::test]
+    async fn a_call_waits_until_the_cluster_supports_its_command() {
+        let raft = SoloRaftNode::new();
+        raft.lead(1);
+        raft.apply_version_max.store(OLDEST_SERVED_VERSION, Ordering::Relaxed);
+        let clock = Arc::new(GuardedClock::new(Arc::new(SystemClock::default()), 60_000));
+        clock.mark_verified(1);
+        let oracle = TsoAllocator::new(raft.clone(), clock.clone(), 3000);
+        let config = LiveConfig::new(Config::default());
+        let metastore = Metastore::new(raft.clone(), Proposer::new(raft.clone(), clock), oracle, config);
+        let command = RecordVerification { name: "backup".into(), fault: String::new() };
+        let proposal = tokio::spawn(async move { metastore.commit(&call(), command).await });
+        assert!(eventually(async || raft.rejected_count.load(Ordering::Relaxed) >= 3).await);
+        assert!(!proposal.is_finished());
+        raft.apply_version_max.store(13, Ordering::Relaxed);
+        proposal.await.unwrap().unwrap();
+    }
+}

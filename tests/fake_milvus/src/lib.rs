@@ -49,6 +49,7 @@ pub mod reactions;
 mod register;
 mod replay;
 mod segment_writer;
+mod services;
 mod shards;
 mod store;
 #[cfg(test)]

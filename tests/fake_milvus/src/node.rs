@@ -8,35 +8,23 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use roost_platform::tls::MaybeTlsAcceptor;
-use roost_state_machine::pb::data::data_node_server::DataNodeServer;
-use roost_state_machine::pb::index::index_node_server::IndexNodeServer;
-use roost_state_machine::pb::query::query_node_server::QueryNodeServer;
 use roost_state_machine::pb::session::Role;
 use roost_state_machine::pb::sim::{self, Knobs, Metrics, Power};
-use roost_state_machine::pb::streaming::streaming_node_handler_service_server::StreamingNodeHandlerServiceServer;
-use roost_state_machine::pb::streaming::streaming_node_manager_service_server::StreamingNodeManagerServiceServer;
-use roost_state_machine::pb::streaming::streaming_node_state_service_server::StreamingNodeStateServiceServer;
 use roost_state_machine::state::cluster::worker::is_milvus3;
 use tokio::net::TcpListener;
 use tokio::sync::{Notify, watch};
-use tonic::transport::Server;
 
 use super::channels::ChannelManager;
-use super::component::NodeService;
 use super::data_node::TaskResults;
 use super::fault_watcher::FaultWatcher;
-use super::handler::HandlerService;
-use super::manager::ManagerService;
 use super::names::ConfiguredNames;
-use super::proxy;
 use super::query_state::QueryState;
 use super::register::{Registrar, role_name};
 use super::wire::{self, PowerState};
 use super::world::World;
+use super::{proxy, services};
 use crate::limits;
 
-/// The maximum size of a Produce or Consume request.
-const MESSAGE_BYTES_MAX: usize = 4 << 20;
 /// A session that expires less than this early is put down to rounding.
 const EARLY_EXPIRY_TOLERANCE: Duration = Duration::from_millis(20);
 
@@ -360,27 +348,8 @@ impl Node {
 
     /// Serves the gRPC services of the node's role. Most calls fail until the node is registered.
     pub async fn serve(self: Arc<Self>, listener: TcpListener) -> Result<(), tonic::transport::Error> {
-        let component = NodeService::new(self.clone());
-        let mut server = Server::builder();
-        let serving = match self.role() {
-            Role::DataNode => {
-                server.add_service(IndexNodeServer::new(component.clone())).add_service(DataNodeServer::new(component))
-            }
-            Role::StreamingNode => {
-                let handler = StreamingNodeHandlerServiceServer::new(HandlerService::new(self.clone()));
-                server
-                    .add_service(StreamingNodeManagerServiceServer::new(ManagerService::new(self.clone())))
-                    .add_service(StreamingNodeStateServiceServer::new(component.clone()))
-                    .add_service(handler.max_decoding_message_size(MESSAGE_BYTES_MAX))
-                    // A streaming node has an embedded query node.
-                    .add_service(QueryNodeServer::new(component))
-            }
-            // Proxies also receive requests for Milvus' REST API.
-            Role::Proxy => server.accept_http1(true).add_routes(proxy::routes(&self)),
-            _ => server.add_service(QueryNodeServer::new(component)),
-        };
         let connections = wire::incoming(listener, self.state.subscribe(), self.record_dir.clone(), self.tls.clone());
-        serving.serve_with_incoming(connections).await
+        services::router(&self).serve_with_incoming(connections).await
     }
 
     /// Called when the node has registered under `server_id`.

@@ -31,6 +31,20 @@ fn only_the_rules_know_apply_versions() {
 }
 
 #[test]
+fn a_new_command_pins_its_bytes() {
+    let sources = sources();
+    let golden = sources.iter().find(|source| source.path.ends_with("data_coord_golden/bytes.rs")).unwrap();
+    let is_unpinned = |source: &&Source| {
+        let name = source.text.split("const NAME: &'static str = ").nth(1).and_then(|rest| rest.split(';').next());
+        let is_new = source.text.contains("Flags::SINCE_");
+        is_new && name.is_some_and(|name| !golden.text.contains(name)) && !source.text.contains("assert_stored_as(")
+    };
+    let commands = sources.iter().filter(|source| source.is_product() && !source.path.contains("/engine/"));
+    let found = commands.filter(is_unpinned).map(|source| source.path.clone()).collect();
+    assert_none(found, "the bytes of a released command never change: call `assert_stored_as` in a test of its file");
+}
+
+#[test]
 fn the_state_machine_does_not_depend_on_its_host() {
     let mut found = Vec::new();
     for dir in ["src/state_machine", "raft/machine"] {
@@ -98,7 +112,8 @@ fn the_other_programs_do_not_wait_for_the_server() {
         // Their tests may run the admin service.
         let (product, tests) = manifest.split_once("[dev-dependencies]").unwrap_or((manifest.as_str(), ""));
         let lines = || product.lines().chain(tests.lines().filter(|line| !line.starts_with("roost-admin")));
-        let upper = CRATES[2..].iter().map(|name| format!("roost-{name}")).chain(["roostd".to_owned()]);
+        let upper =
+            CRATES[SHARED_CRATES.len()..].iter().map(|name| format!("roost-{name}")).chain(["roostd".to_owned()]);
         let used = upper.filter(|name| lines().any(|line| line.starts_with(name.as_str())));
         found.extend(used.map(|name| format!("{dir} uses {name}")));
     }

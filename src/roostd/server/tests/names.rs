@@ -461,22 +461,6 @@ async fn aliases_are_refused_in_milvus_words() {
     assert_eq!(dropped, refused(text));
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_call_waits_until_the_cluster_supports_its_command() {
-    let nodes = cluster().await;
-    let leader = &nodes[0].raft;
-    assert_eq!(outcome!(nodes[1].milvus().await.create_collection(new_collection("c"))), success());
-    leader.outdated.store(true, Ordering::Relaxed);
-    let mut client = nodes[1].milvus().await;
-    let asked = tokio::spawn(async move { outcome!(client.create_alias(new_alias("c", "x"))) });
-    while leader.rejected_count.load(Ordering::Relaxed) < 3 {
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
-    assert!(!asked.is_finished());
-    leader.outdated.store(false, Ordering::Relaxed);
-    assert_eq!(asked.await.unwrap(), success());
-}
-
 /// Some calls check a name, others only look it up.
 #[tokio::test(flavor = "multi_thread")]
 async fn names_that_cannot_exist_are_missing_or_refused() {

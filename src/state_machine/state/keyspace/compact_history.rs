@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Compacted;
 use super::error::{KeyspaceError, MvccError};
-use super::refusal::{Refusable, refusable};
+use super::refusable::{Refusable, refusable};
 use super::rows::key_space;
 use crate::state::engine::tables::KEY_SPACE;
 use crate::state::{Apply, ApplyError, CommandContext, Event, Flags};

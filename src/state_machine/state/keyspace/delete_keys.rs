@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::refusal::Refusable;
+use super::refusable::Refusable;
 use super::request::{Written, run_write};
 use crate::state::{Apply, ApplyError, CommandContext, Flags};
 

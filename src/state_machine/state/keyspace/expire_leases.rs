@@ -6,7 +6,7 @@ use roost_machine::kv::Txn;
 use serde::{Deserialize, Serialize};
 
 use super::error::MvccError;
-use super::refusal::{Refusable, refusable};
+use super::refusable::{Refusable, refusable};
 use super::{LeasesExpired, lease};
 use crate::pb::store;
 use crate::state::engine::limits::{MAX_EXPIRED_KEYS, test_scaled};

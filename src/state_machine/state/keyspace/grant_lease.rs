@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::refusal::{Refusable, refusable};
+use super::refusable::{Refusable, refusable};
 use super::{LeaseGranted, lease};
 use crate::state::{Apply, ApplyError, CommandContext, Flags};
 

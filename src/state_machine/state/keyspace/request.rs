@@ -6,7 +6,7 @@ use prost::Message;
 use super::KeyspaceReply;
 use super::budget::Budget;
 use super::error::{KeyspaceError, MvccError};
-use super::refusal::{Refusable, refusable};
+use super::refusable::{Refusable, refusable};
 use super::write::Writer;
 use crate::pb::etcd::api;
 use crate::state::cluster::worker;

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::refusal::Refusable;
+use super::refusable::Refusable;
 use super::request::{Written, decode, is_session, is_short, run_write};
 use super::txn;
 use crate::pb::etcd::api;

@@ -59,3 +59,22 @@ impl ConfirmChanges {
         self.imports.is_empty() && self.releases.is_empty() && self.truncation.is_none()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::testing::assert_stored_as;
+
+    #[test]
+    fn stored_bytes() {
+        let command = ConfirmChanges {
+            collection_id: 1,
+            load_ts: 2,
+            min_version: 3,
+            imports: vec![4],
+            releases: vec![5],
+            truncation: Some(6),
+        };
+        assert_stored_as(command, Recorded { changed: true }, ["01160f0202060108010a0106", "01190001"]);
+    }
+}

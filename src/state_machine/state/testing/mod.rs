@@ -131,6 +131,16 @@ pub fn entry(at_ms: u64, request: Option<RequestId>, command: Command) -> Entry 
     Entry { at_ms, request, principal: "root".into(), source: "127.0.0.1:40000".into(), command }
 }
 
+/// Pins the bytes of a command and of its reply, which no later release may change. Give all fields different values.
+#[track_caller]
+pub fn assert_stored_as<C: Apply + Into<Command>>(command: C, reply: C::Reply, pinned_hex: [&str; 2]) {
+    let command: Command = command.into();
+    let reply: Reply = reply.into();
+    let stored = [crate::state::engine::codec::encode(&command).unwrap(), reply.encode().unwrap()];
+    let hex = stored.map(|bytes| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>());
+    assert_eq!(hex, pinned_hex);
+}
+
 pub fn request(sequence: u64) -> RequestId {
     RequestId { node: 1, boot: 7, sequence, acked_below: 0 }
 }

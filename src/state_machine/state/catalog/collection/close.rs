@@ -59,3 +59,15 @@ impl fmt::Display for CloseCollection {
         write!(f, "close dropped collection id={} flushed={}", self.collection_id, self.is_flushed)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::testing::assert_stored_as;
+
+    #[test]
+    fn stored_bytes() {
+        let command = CloseCollection { collection_id: 1, is_flushed: true };
+        assert_stored_as(command, CollectionErased { more: false }, ["010a0d0201", "010d00"]);
+    }
+}

@@ -85,3 +85,15 @@ pub(crate) fn after_restored(read: &dyn Read, vchannel: &String) -> io::Result<O
 fn checkpoint_ts(read: &dyn Read, vchannel: &str) -> io::Result<Option<u64>> {
     Ok(View::new(read).segments().checkpoint(vchannel)?.map(|position| position.timestamp))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::testing::assert_stored_as;
+
+    #[test]
+    fn stored_bytes() {
+        let command = RecordCuts { cuts: vec![("v".into(), 5)] };
+        assert_stored_as(command, Done, ["011a0701017605", "011d00"]);
+    }
+}

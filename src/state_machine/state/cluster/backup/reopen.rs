@@ -186,3 +186,15 @@ fn move_segments(ctx: &mut CommandContext<'_, '_>, from: &String, to: &str) -> R
     segment::delete_channel(ctx.txn, from)?;
     moved.iter().try_for_each(|row| task::enqueue_next(ctx, row))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::testing::assert_stored_as;
+
+    #[test]
+    fn stored_bytes() {
+        let command = ReopenCollection { collection_id: 1, ts: 5 };
+        assert_stored_as(command, Done, ["011a080205", "011d00"]);
+    }
+}

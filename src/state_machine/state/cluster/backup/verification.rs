@@ -40,3 +40,15 @@ impl fmt::Display for RecordVerification {
         write!(f, "verified backup {}: {}", self.name.escape_debug(), self.fault.escape_debug())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::testing::assert_stored_as;
+
+    #[test]
+    fn stored_bytes() {
+        let command = RecordVerification { name: "n".into(), fault: "f".into() };
+        assert_stored_as(command, Done, ["011a06016e0166", "011d00"]);
+    }
+}

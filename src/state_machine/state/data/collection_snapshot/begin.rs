@@ -40,3 +40,17 @@ impl fmt::Display for BeginSnapshot {
         self.snapshot.fmt(f)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::testing::assert_stored_as;
+
+    #[test]
+    fn stored_bytes() {
+        let command = BeginSnapshot {
+            snapshot: CreateSnapshot { collection_id: 1, name: "s".into(), description: "d".into(), protection_ms: 5 },
+        };
+        assert_stored_as(command, Created { id: 1 }, ["011f0e020173016405", "01220202"]);
+    }
+}

@@ -82,3 +82,15 @@ pub(crate) fn on_rows_changed(txn: &mut Txn<'_>, collection_id: i64, ts: Option<
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::testing::assert_stored_as;
+
+    #[test]
+    fn stored_bytes() {
+        let command = CutSnapshot { id: 1, cut: [("v".into(), 5)].into() };
+        assert_stored_as(command, SnapshotOutcome::Done, ["011f0f0201017605", "012200"]);
+    }
+}

@@ -10,7 +10,6 @@ use crate::state::catalog::collection::CloseCollection;
 use crate::state::closing::CLOSING;
 use crate::state::data::segment::DropChannel;
 use crate::state::data::segment::{AllocSegment, FilesChange, SaveSegment, WalPosition};
-use crate::state::engine::codec;
 use crate::state::engine::tables::PCHANNEL_ROWS;
 use crate::state::testing::segments::flushed;
 use crate::state::tests::golden;
@@ -223,7 +222,5 @@ fn before_its_apply_version_a_drop_is_sent_at_once() {
 
 #[test]
 fn stored_bytes() {
-    let close = change(CollectionChange::Close(CloseCollection { collection_id: 1, is_flushed: true }));
-    let found = [("close", codec::encode(&close).unwrap()), ("closing", CLOSING.key(&1))];
-    golden::check(&found, &[("close", "010a0d0201"), ("closing", "3d8000000000000001")]);
+    golden::check(&[("closing", CLOSING.key(&1))], &[("closing", "3d8000000000000001")]);
 }

@@ -5,7 +5,6 @@ use crate::pb::common::SegmentLevel;
 use crate::state::data::collection_snapshot::{BeginSnapshot, CutSnapshot, FailSnapshotJob};
 use crate::state::data::task::CompactionSpec;
 use crate::state::data::task::PlanCompactions;
-use crate::state::engine::codec;
 use crate::state::tests::golden;
 
 /// Between the segments of the fixture and its checkpoints.
@@ -98,17 +97,5 @@ fn a_snapshot_without_a_flush_ends_and_leaves_nothing() {
 
 #[test]
 fn stored_bytes() {
-    let of = |command| codec::encode(&Command::CollectionSnapshot(command)).unwrap();
-    let create = CreateSnapshot { collection_id: 1, name: "s".into(), description: "d".into(), protection_ms: 5 };
-    let found = [
-        ("begin", of(SnapshotCommand::Begin(BeginSnapshot { snapshot: create }))),
-        ("cut", of(SnapshotCommand::Cut(CutSnapshot { id: 1, cut: [("v".into(), 5)].into() }))),
-        ("flushing", FLUSHING.key(&(1, 3))),
-    ];
-    let pinned = [
-        ("begin", "011f0e020173016405"),
-        ("cut", "011f0f0201017605"),
-        ("flushing", "3e80000000000000018000000000000003"),
-    ];
-    golden::check(&found, &pinned);
+    golden::check(&[("flushing", FLUSHING.key(&(1, 3)))], &[("flushing", "3e80000000000000018000000000000003")]);
 }

@@ -13,17 +13,23 @@ use crate::state::testing::entry;
 use crate::state::tests::golden::check;
 use crate::state::*;
 
-/// Checks that the examples cover all variants of their enum in order, so a new variant fails until it has an example.
+/// Checks that the examples follow the variants of their enum, and skip none. A new command is pinned in its file.
 #[track_caller]
-fn assert_exhaustive<T: serde::Serialize + DeserializeOwned>(examples: Vec<T>) -> Vec<T> {
+fn assert_in_order<T: serde::Serialize>(examples: Vec<T>) -> Vec<T> {
     let mut variants: Vec<u8> = examples.iter().map(|example| codec::encode(example).unwrap()[1]).collect();
     variants.dedup();
-    let count = u8::try_from(variants.len()).unwrap();
-    assert_eq!(variants, Vec::from_iter(0..count), "the examples skip a variant");
-    let further = codec::decode::<T>(&[codec::VERSION, count]).err().map(|error| error.to_string());
-    let is_unknown = further.is_some_and(|error| error.contains("variant index"));
-    assert!(is_unknown, "variant {count} of {} has no example", std::any::type_name::<T>());
+    assert!(variants.iter().copied().eq((0..).take(variants.len())), "the examples skip a variant: {variants:?}");
     examples
+}
+
+/// Also checks that the enum has no further variant, so that a new one fails until it has an example.
+#[track_caller]
+fn assert_all_variants<T: serde::Serialize + DeserializeOwned>(examples: Vec<T>) -> Vec<T> {
+    let next = codec::encode(examples.last().unwrap()).unwrap()[1] + 1;
+    let further = codec::decode::<T>(&[codec::VERSION, next]).err().map(|error| error.to_string());
+    let is_unknown = further.is_some_and(|error| error.contains("variant index"));
+    assert!(is_unknown, "variant {next} of {} has no example", std::any::type_name::<T>());
+    assert_in_order(examples)
 }
 
 fn check_entries(commands: impl IntoIterator<Item = Command>, golden: &[(&str, &str)]) {
@@ -41,19 +47,19 @@ fn check_entries(commands: impl IntoIterator<Item = Command>, golden: &[(&str, &
 #[test]
 fn segment_entries() {
     check_entries(
-        assert_exhaustive(commands::segment_commands()).into_iter().map(Command::Segment),
+        assert_in_order(commands::segment_commands()).into_iter().map(Command::Segment),
         bytes::SEGMENT_ENTRIES,
     );
 }
 
 #[test]
 fn task_entries() {
-    check_entries(assert_exhaustive(commands::task_commands()).into_iter().map(Command::Task), bytes::TASK_ENTRIES);
+    check_entries(assert_in_order(commands::task_commands()).into_iter().map(Command::Task), bytes::TASK_ENTRIES);
 }
 
 #[test]
 fn task_outputs() {
-    let outputs = assert_exhaustive(commands::outputs());
+    let outputs = assert_all_variants(commands::outputs());
     let actual: Vec<_> = outputs.iter().map(|output| ("output", codec::encode(output).unwrap())).collect();
     check(&actual, bytes::TASK_OUTPUTS);
 }
@@ -88,21 +94,18 @@ fn added_function_entry() {
 
 #[test]
 fn import_entries() {
-    check_entries(
-        assert_exhaustive(commands::import_commands()).into_iter().map(Command::Import),
-        bytes::IMPORT_ENTRIES,
-    );
+    check_entries(assert_in_order(commands::import_commands()).into_iter().map(Command::Import), bytes::IMPORT_ENTRIES);
 }
 
 #[test]
 fn garbage_entries() {
-    check_entries(assert_exhaustive(commands::gc_commands()).into_iter().map(Command::Garbage), bytes::GARBAGE_ENTRIES);
+    check_entries(assert_in_order(commands::gc_commands()).into_iter().map(Command::Garbage), bytes::GARBAGE_ENTRIES);
 }
 
 #[test]
 fn replies() {
-    let segments = assert_exhaustive(vec![SegmentReply::Done, SegmentReply::Conflict, SegmentReply::More]);
-    let tasks = assert_exhaustive(vec![
+    let segments = assert_in_order(vec![SegmentReply::Done, SegmentReply::Conflict, SegmentReply::More]);
+    let tasks = assert_in_order(vec![
         TaskReply::Assigned { attempt: 1 },
         TaskReply::Gone,
         TaskReply::Done,
@@ -112,7 +115,7 @@ fn replies() {
         TaskReply::Held,
         TaskReply::Outdated,
     ]);
-    let imports = assert_exhaustive(vec![
+    let imports = assert_in_order(vec![
         ImportReply::Done,
         ImportReply::Submitted { job: 1 },
         ImportReply::Assigned { attempt: 1 },
@@ -120,7 +123,7 @@ fn replies() {
         ImportReply::More,
         ImportReply::NotReady,
     ]);
-    let garbage = assert_exhaustive(vec![
+    let garbage = assert_in_order(vec![
         GarbageReply::Done,
         GarbageReply::Requested { run: 1 },
         GarbageReply::Begun { run: Some(1) },

@@ -434,9 +434,8 @@ fn an_undrop_waits_for_the_replay_and_takes_no_pchannel_of_an_orphan() {
         let assigning = PChannel { node: Some(store::StreamingNode::default()), ..ahead };
         PCHANNEL_ROWS.put(txn, &assigning.name, &assigning);
     });
-    assert!(orphan::may_have_unknown(&fixture.world.tables).unwrap());
+    assert!(!orphan::may_have_unknown(&fixture.world.tables).unwrap(), "it got its node after the restore");
     fixture.edit(|txn| PCHANNEL_ROWS.delete(txn, &"ahead".to_owned()));
-    assert!(!orphan::may_have_unknown(&fixture.world.tables).unwrap());
 
     assert_eq!(orphan::record_command(&fixture.world.tables, &fixture.old.vchannels[0]).unwrap(), None);
     let orphans: Vec<_> =
