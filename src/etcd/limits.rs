@@ -18,3 +18,5 @@ pub const ETCD_CALLS_MAX: usize = 16_384;
 pub const ETCD_STREAMS_MAX: usize = 65_536;
 /// Maximum number of requests that a watch stream handles before it delivers events again.
 pub const WATCH_REQUEST_BATCH: usize = 64;
+/// Number of a lease's keys read from the tables per page.
+pub const LEASE_PAGE_SIZE: usize = 1024;

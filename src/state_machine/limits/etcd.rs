@@ -6,6 +6,3 @@ pub const RELAY_IN_FLIGHT_MAX: usize = 32_768;
 pub const RELAY_BYTES_MAX: usize = 128 << 20;
 /// Maximum size of a relay message: a full batch plus the largest Raft log entry or reply.
 pub const RELAY_MESSAGE_BYTES_MAX: usize = 16 << 20;
-
-/// Number of leases or keys read from the tables per page.
-pub const LEASE_PAGE_SIZE: usize = 1024;

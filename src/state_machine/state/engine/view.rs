@@ -323,7 +323,7 @@ impl<'a> View<'a> {
 
     /// Returns how commands behave at the cluster's apply version.
     pub fn rules(&self) -> io::Result<Rules> {
-        self.apply_version().map(Rules::at)
+        Rules::stored_in(self.as_ref())
     }
 
     /// Returns the apply version: the cluster-wide feature version, which all members support.

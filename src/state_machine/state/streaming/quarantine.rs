@@ -116,7 +116,7 @@ pub fn end_marker(timestamp: u64) -> PutRequest {
 
 /// Whether commands must expect nodes to report replayed WAL messages that are unknown to the restored state.
 pub(crate) fn expects_replay(read: &dyn Read) -> io::Result<bool> {
-    Ok(is_restored(read)? && Rules::at(roost_machine::system::apply_version(read)?).expects_replayed_messages())
+    Ok(is_restored(read)? && Rules::stored_in(read)?.expects_replayed_messages())
 }
 
 /// Whether [`blocks_write`] can be true for this key. This cheap check saves most writes a state lookup.

@@ -1,5 +1,9 @@
 //! The changes in the results of commands, by the apply version that brought them.
 
+use std::io;
+
+use roost_machine::kv::Read;
+
 /// How commands behave at one apply version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rules {
@@ -9,6 +13,11 @@ pub struct Rules {
 impl Rules {
     pub fn at(version: u32) -> Rules {
         Rules { version }
+    }
+
+    /// Returns the rules of the version that the cluster has reached.
+    pub fn stored_in(read: &dyn Read) -> io::Result<Rules> {
+        roost_machine::system::apply_version(read).map(Rules::at)
     }
 }
 
