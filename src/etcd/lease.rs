@@ -11,7 +11,6 @@ use roost_cluster::lessor::all_leases;
 use roost_cluster::method_table::{ApiKind, MethodSpec, MethodTable};
 use roost_cluster::relay::{LeaseRenewal, Relay};
 use roost_raft::kv::Read;
-use roost_state_machine::limits;
 use roost_state_machine::pb::etcd::api::lease_server::Lease as LeaseApi;
 use roost_state_machine::pb::etcd::api::*;
 use roost_state_machine::state::keyspace::{

@@ -1,4 +1,4 @@
-//! Bulk import: turns users' files into segments. The state machine stores the jobs (`state/import`), and the leader
+//! Bulk import: turns users' files into segments. The state machine stores the jobs (`data::import`), and the leader
 //! executes them.
 //!
 //! - `calls`: proxy and client RPCs; `options`: request options; `progress`: progress reports;

@@ -1,6 +1,6 @@
 //! Schedules data node tasks (`store::Task`) on the leader. A waiting task goes to the node with the most free slots.
 //! The leader polls the node until the task ends, and commits the result. Everything that must survive a leader change
-//! is in the state machine (`state/task`). A new leader polls the nodes that have tasks, and restarts any lost tasks.
+//! is in the state machine (`data::task`). A new leader polls the nodes that have tasks, and restarts any lost tasks.
 //!
 //! - `schedule`, `queue`: decide which tasks run now; `drive`: runs one attempt of a task;
 //! - `time_limit`: attempt timeouts; `response`: interprets a node's responses; `manifests`: Storage V3 results;

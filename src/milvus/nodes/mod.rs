@@ -1,5 +1,5 @@
 //! Manages Milvus' worker processes. They register, send keep-alives and load reports, drain and leave through Roost's
-//! session API (`proto/roost/session.proto`). The state machine records which workers exist (`state/worker`). The
+//! session API (`proto/roost/session.proto`). The state machine records which workers exist. The
 //! leader's lessor expires their sessions like any other lease, so a keep-alive needs no Raft log entry.
 //!
 //! - `service` handles the RPCs, `watch` streams changes since a revision, and `wire` converts rows to API messages.
