@@ -20,6 +20,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::error::{self, LEASE_TTL_TOO_LARGE, RpcResult, keyspace_status};
 use super::keyspace::{EtcdKeyspace, ReadCost};
+use crate::limits;
 
 /// Maximum number of renewals that one keep-alive stream sends to the leader at once. Further ones wait.
 const LEASE_RENEWALS_PER_STREAM: usize = 256;

@@ -131,7 +131,11 @@ impl<M: Machine> VersionMonitor<M> {
         let voters = self.node.voters();
         let older: Vec<NodeId> = voters.iter().copied().filter(is_older).collect();
         if older.len() > voters.len() / 2 && !is_older(&self.node.node_id()) {
-            self.members.start_transfer(older.first().copied()).await.map_err(io::Error::other)?;
+            for node in older {
+                if self.members.start_transfer(Some(node)).await.is_ok() {
+                    break;
+                }
+            }
         }
         Err(io::Error::other(format!(
             "this node serves nothing until most voters support apply version {needed}: upgrade the other nodes"

@@ -68,9 +68,14 @@ pub fn verify_readable(path: &Path) -> io::Result<()> {
     if path.try_exists()? {
         return read_whole(path);
     }
-    let siblings = path.parent().into_iter().flat_map(Path::read_dir).flatten().flatten();
-    let other = siblings.map(|entry| entry.path()).find(|other| other.extension() == path.extension());
-    other.map_or(Ok(()), |other| read_whole(&other))
+    let Some(directory) = path.parent() else { return Ok(()) };
+    for entry in directory.read_dir()? {
+        let other = entry?.path();
+        if other.extension() == path.extension() {
+            return read_whole(&other);
+        }
+    }
+    Ok(())
 }
 
 fn read_whole(path: &Path) -> io::Result<()> {
@@ -114,12 +119,13 @@ mod tests {
     #[test]
     fn a_table_that_was_deleted_after_a_failed_read_is_judged_by_another() {
         let data = tempfile::tempdir().unwrap();
+        std::fs::create_dir(data.path().join("db")).unwrap();
         let table = data.path().join("db/000012.sst");
         let text = format!("IO error: While pread offset 0 len 9: {}: Input/output error", table.display());
         assert_eq!(unreadable_file(&text, data.path()).as_ref(), Some(&table));
         assert!(verify_readable(&table).is_ok());
         // A directory cannot be read, like a table on a disk that still fails.
-        std::fs::create_dir_all(data.path().join("db/000009.sst")).unwrap();
+        std::fs::create_dir(data.path().join("db/000009.sst")).unwrap();
         assert!(verify_readable(&table).is_err());
     }
 

@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use roost_config::milvus_keys::{ChangedKey, KeyOutcome};
 use roost_config::{
     Config, ConfigCommand, ConfigError, ConfigOverrides, ConfigProblem, ConfigSources, PemFile, ResolvedConfig,
-    RoostdArgs, ValueOrigin, is_secret,
+    RoostdArgs, StorageKind, ValueOrigin, is_secret,
 };
 use roost_platform::tls::{CaBundle, TlsError, TlsLinks};
 use serde_json::{Map, Value};
@@ -141,15 +141,18 @@ fn peer_tls_warning(links: &TlsLinks) -> Option<ConfigProblem> {
 
 /// A node starts without these files, but then reaches no object store, or no collector of traces.
 fn ca_file_warnings(config: &Config) -> Vec<ConfigProblem> {
-    let files = [
-        ("object_storage.ssl_ca_cert", config.object_storage.ca_file().map(PathBuf::from)),
-        ("trace.authority", config.trace.authority.clone().filter(|_| config.trace.tls)),
-    ];
-    let warning = |(key, path): (&str, Option<PathBuf>)| {
-        let error = CaBundle::from_file(PemFile { path: path?, setting: key.to_owned() }).err()?;
-        Some(ConfigProblem { key: key.to_owned(), reason: error.to_string() })
-    };
-    files.into_iter().filter_map(warning).collect()
+    let file = |setting: &str, path: PathBuf| PemFile { path, setting: setting.to_owned() };
+    let problem = |key: &str, error: TlsError| ConfigProblem { key: key.to_owned(), reason: error.to_string() };
+    let mut problems = Vec::new();
+    if let Some(path) = config.object_storage.ca_file().filter(|_| config.object_storage.kind != StorageKind::Local) {
+        let key = "object_storage.ssl_ca_cert";
+        problems.extend(CaBundle::from_system_and_file(file(key, path.into())).err().map(|error| problem(key, error)));
+    }
+    if let Some(path) = config.trace.authority.clone().filter(|_| config.trace.tls) {
+        let key = "trace.authority";
+        problems.extend(CaBundle::from_file(file(key, path)).err().map(|error| problem(key, error)));
+    }
+    problems
 }
 
 fn tls_config_error(error: TlsError) -> ConfigError {
@@ -269,7 +272,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("store.pem");
         fs::write(&file, "  -----BEGIN CERTIFICATE-----\n").unwrap();
-        let report = command(dir.path(), &format!("minio.ssl.tlsCACert: {}", file.display()), &["check"]);
+        let report = command(
+            dir.path(),
+            &format!("common.storageType: remote\nminio.ssl.tlsCACert: {}", file.display()),
+            &["check"],
+        );
         assert!(report.text.contains("-----BEGIN"), "{}", report.text);
     }
 
