@@ -1,5 +1,5 @@
-//! Deliberate bugs for mutation testing. `scripts/chaos --mutations` uses them to prove that its checkers work. Without
-//! the `mutations` feature they compile to nothing. `ROOST_MUTATION` selects the bug to inject.
+//! Deliberate bugs for mutation testing. `scripts/simulate --fault NAME` uses them to prove that its checks work.
+//! Without the `mutations` feature they compile to nothing. `ROOST_MUTATION` selects the bug to inject.
 
 /// Returns whether the named bug is injected into this process.
 #[cfg(feature = "mutations")]

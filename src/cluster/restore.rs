@@ -21,6 +21,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 
+use roost_raft::injected_bug;
 use roost_raft::kv::Txn;
 pub use roost_raft::restore::{RestoredCluster, is_in_use};
 use roost_raft::types::{Member, NodeId};
@@ -58,6 +59,7 @@ pub fn restore(options: &RestoreOptions) -> io::Result<RestoredCluster> {
 /// Like [`restore`], but also applies removals of access that are newer than the file.
 pub fn restore_without(options: &RestoreOptions, removals: &[AccessRemoval]) -> io::Result<RestoredCluster> {
     let RestoreOptions { file, data_dir, node_id, members } = options;
+    let removals: &[AccessRemoval] = if injected_bug::is_active("restore-revives-rights") { &[] } else { removals };
     let amendment: Vec<u8> = removals.iter().flat_map(prost::Message::encode_length_delimited_to_vec).collect();
     roost_raft::restore::restore_amended(file, data_dir, (*node_id, members), &amendment, |txn| {
         backup::removals::replay(txn, removals)?;

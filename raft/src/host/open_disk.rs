@@ -7,6 +7,7 @@ use super::config::HostConfig;
 use super::row_check::{CheckStatus, RowCheck};
 use crate::apply::{AppliedPosition, StateStore};
 use crate::error::HostStartError;
+use crate::injected_bug;
 use crate::kv::{Batch, Space};
 use crate::log::{LogOpenError, LogStore};
 use crate::machine::Machine;
@@ -47,6 +48,9 @@ impl<M: Machine> OpenedDisk<M> {
         let watermark_path = config.data_dir.join("synced.mark");
         // Checked before the syncer writes a new mark, which the next start would trust.
         if !has_mark(&watermark_path)? && !LogStore::is_empty(engine.as_ref())? {
+            if injected_bug::is_active("unread-mark-is-missing") {
+                drop(std::fs::remove_file(&watermark_path));
+            }
             return Err(LogOpenError::NoMark.into());
         }
         let wal = WalSyncer::start_with(sync_mode, engine.clone(), &watermark_path)?;

@@ -313,6 +313,7 @@ impl MarkFile {
             let mut bytes = [0; SLOT_BYTES];
             match mark.file.read_exact_at(&mut bytes, slot * SLOT_BYTES as u64) {
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => continue,
+                Err(_) if injected_bug::is_active("unread-mark-is-missing") => continue,
                 read => read.map_err(|error| read_error(path, error))?,
             }
             if let Some((sequence, value)) = parse_slot(&bytes)

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use roost_cluster::call::Call;
 use roost_cluster::call_error::CallError;
 use roost_cluster::leader::Leader;
+use roost_raft::injected_bug;
 use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::milvus::RestoreSnapshotState;
 use roost_state_machine::pb::store::{self, RestoreStage};
@@ -160,10 +161,12 @@ impl DataCoord {
             view.collection_by_id(collection_id)?.filter(|_| is_possible)
         };
         let Some(collection) = collection else { return Ok(Ok(())) };
-        match self.flusher(&Leader::current(self.metastore.proposer())?).flush(&collection, deadline).await {
-            Ok(_) => {}
-            Err(FlushError::Call(error)) => return Err(error),
-            Err(error) => return Ok(Err(Rejection::Unavailable { detail: error.to_string() })),
+        if !injected_bug::is_active("copy-without-flush") {
+            match self.flusher(&Leader::current(self.metastore.proposer())?).flush(&collection, deadline).await {
+                Ok(_) => {}
+                Err(FlushError::Call(error)) => return Err(error),
+                Err(error) => return Ok(Err(Rejection::Unavailable { detail: error.to_string() })),
+            }
         }
         // A collection can have only one snapshot in progress.
         while SnapshotView::new(self.metastore.local_view()?.as_ref()).is_creating(collection_id)?

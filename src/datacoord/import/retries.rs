@@ -4,6 +4,7 @@ use roost_cluster::call::Call;
 use roost_cluster::call_error::CallError;
 use roost_cluster::rpc::handler::CallContext;
 use roost_cluster::rpc::idempotency::IMPORT_OPTION;
+use roost_raft::injected_bug;
 use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::internal::ImportRequestInternal;
 use roost_state_machine::state::data::import::{
@@ -17,6 +18,7 @@ pub(super) fn key_of(ctx: &CallContext<ImportRequestInternal>) -> Result<Option<
     let request = &ctx.message;
     let option = request.options.iter().find(|option| option.key == IMPORT_OPTION && !option.value.is_empty());
     let key = ctx.idempotency_key.as_ref().or(option.map(|option| &option.value));
+    let key = key.filter(|_| !injected_bug::is_active("import-ignores-key"));
     let paths = request.files.iter().flat_map(|file| &file.paths);
     key.map(|key| IdempotencyKey::new(key, paths, &request.partition_i_ds)).transpose()
 }

@@ -28,6 +28,7 @@ use roost_cluster::leader::tso::TsoAllocator;
 use roost_cluster::rpc::handler::CallContext;
 use roost_config::{ObjectStoreConfig, StorageKind};
 use roost_platform::objects::StorageClient;
+use roost_raft::injected_bug;
 use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::etcd::api::request_op::Request;
 use roost_state_machine::pb::etcd::api::{PutRequest, RequestOp, TxnRequest};
@@ -169,6 +170,9 @@ impl QuarantineTask {
             return Ok(None);
         }
         self.watch.lock().check_all_stale(&markers).map_err(unavailable)?;
+        if injected_bug::is_active("restore-old-timestamps") {
+            return Ok(Some(leader.now_ms()));
+        }
         let floor_ms = markers.values().map(MarkerHeartbeat::final_bound_ms).max().unwrap_or_default();
         skip_timestamps(leader, &self.oracle, floor_ms).await?;
         Ok(Some(floor_ms.max(leader.now_ms())))

@@ -1,6 +1,7 @@
 //! The request to sort a segment: a compaction plan with one input.
 
 use roost_config::{Config, ObjectStoreConfig, StorageFormat};
+use roost_raft::injected_bug;
 use roost_state_machine::pb::data::{CompactionPlan, CompactionSegmentBinlogs, CompactionType, IdRange, SegmentLevel};
 use roost_state_machine::pb::index::StorageConfig;
 use roost_state_machine::pb::schema::{CollectionSchema, FunctionSchema};
@@ -44,6 +45,9 @@ pub(super) fn plan(input: &TaskInput, task: &store::Task, slots: i64, storage: &
 /// Leaves out each function that the node would compute from a column that a segment lacks, because it panics then. It
 /// writes that column instead, with nulls or defaults, and the next backfill computes the output.
 fn computable_schema(input: &TaskInput) -> CollectionSchema {
+    if injected_bug::is_active("backfill-without-input") {
+        return input.schema.clone();
+    }
     let is_computable = |function: &FunctionSchema| {
         let sources = function_inputs(&input.schema, function);
         let lacks_any = |files: &store::SegmentFiles, ids: &[i64]| ids.iter().any(|id| files.lacks_field(*id));

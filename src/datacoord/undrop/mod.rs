@@ -18,6 +18,7 @@ use roost_cluster::client::data::{
 };
 use roost_cluster::rpc::handler::CallContext;
 use roost_config::ObjectStoreConfig;
+use roost_raft::injected_bug;
 use roost_raft::kv::Read;
 use roost_state_machine::error::Rejection;
 use roost_state_machine::pb::store::{self, DroppedState};
@@ -77,7 +78,7 @@ fn to_proto(
 
 /// Whether an undrop may lack writes that were acknowledged. Without a WAL there were none.
 fn is_incomplete(read: &dyn Read, row: &store::DroppedCollection) -> io::Result<bool> {
-    Ok(!row.is_complete && View::new(read).streaming()?.ever_enabled)
+    Ok(!row.is_complete && !injected_bug::is_active("copy-without-flush") && View::new(read).streaming()?.ever_enabled)
 }
 
 /// Refuses an undrop that may lack writes.

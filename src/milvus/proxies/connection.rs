@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use roost_cluster::leader::Leader;
 use roost_cluster::leader::tso::TsoAllocator;
 use roost_platform::process::backoff::Backoff;
+use roost_raft::injected_bug;
 use roost_state_machine::limits;
 use roost_state_machine::pb::proxy::proxy_client::ProxyClient;
 use roost_state_machine::pb::proxy::{Limiter, LimiterNode, SetRatesRequest};
@@ -135,7 +136,7 @@ impl ProxyConnection {
         let mut state = self.state.lock();
         state.unresponsive_since.get_or_insert_with(Instant::now);
         state.unconfirmed_since.get_or_insert_with(Instant::now);
-        if urgency == Urgency::Removal {
+        if urgency == Urgency::Removal && !injected_bug::is_active("forward-to-stale-proxy") {
             state.removal_seq = Some(seq);
         }
         self.wake.notify_one();

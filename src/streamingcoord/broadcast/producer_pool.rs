@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use roost_cluster::leader::Leader;
 use roost_milvus::nodes::milvus_channel::{NodeChannel, dial_for_term};
 use roost_milvus::nodes::streaming::StreamingNodeClients;
+use roost_raft::injected_bug;
 use roost_state_machine::pb::messages::Message;
 use roost_state_machine::pb::store::{PChannelState, StreamingNode};
 use roost_state_machine::pb::streaming::ProduceMessageResponseResult;
@@ -70,11 +71,12 @@ impl ProducerPool {
 
     /// Returns the stream to the owner of the vchannel's pchannel.
     pub(super) async fn get(&self, vchannel: &str) -> Result<Arc<Producer>, ProduceError> {
-        let pchannel = self.owner(to_pchannel(vchannel))?.pchannel;
+        let first_owner = self.owner(to_pchannel(vchannel))?;
+        let pchannel = first_owner.pchannel.clone();
         let slot = self.slots.lock().entry(pchannel.clone()).or_default().clone();
         let mut slot = slot.lock().await;
         // The channel may have moved while earlier callers waited for a hung node.
-        let owner = self.owner(&pchannel)?;
+        let owner = if injected_bug::is_active("wait-for-former-owner") { first_owner } else { self.owner(&pchannel)? };
         if let Some(producer) = &slot.producer
             && producer.owner == owner
             && !producer.is_closed()
@@ -85,7 +87,7 @@ impl ProducerPool {
         slot.producer = None;
         let opened = tokio::select! {
             opened = Producer::open(self.connection(&owner)?, owner.clone()) => opened,
-            error = self.wait_for_loss(&owner) => Err(error),
+            error = self.wait_for_loss(&owner), if !injected_bug::is_active("wait-for-former-owner") => Err(error),
         };
         // `close_stale` has skipped the locked slot.
         match opened.and_then(|producer| self.check_owner(&owner).map(|()| producer)) {

@@ -17,6 +17,7 @@ use object_store::{
     CopyOptions, Error, GetOptions, GetResult, GetResultPayload, ListResult, MultipartUpload, ObjectMeta, ObjectStore,
     ObjectStoreExt, PutMultipartOptions, PutOptions, PutPayload, PutResult, Result, UploadPart,
 };
+use roost_raft::injected_bug;
 
 use crate::process::file_pool::FilePool;
 
@@ -32,6 +33,9 @@ impl LocalStore {
     /// Fails if `root` does not exist.
     pub async fn open(root: &str, pool: &'static FilePool, timeout: Duration) -> Result<Self, String> {
         let dir = PathBuf::from(root);
+        if injected_bug::is_active("store-on-server-thread") {
+            drop(dir.canonicalize());
+        }
         let resolve = move || {
             let root = dir.canonicalize()?;
             let files = LocalFileSystem::new_with_prefix(&root)?.with_fsync(true);

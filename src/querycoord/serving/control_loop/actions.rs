@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Instant;
 
 use roost_cluster::call_error::CallError;
+use roost_raft::injected_bug;
 use roost_state_machine::error::code::{INTERNAL, SEGMENT_NOT_FOUND};
 
 use super::super::LATE_LOAD_WINDOW;
@@ -242,7 +243,7 @@ impl ControlLoop<'_> {
             self.mark_abandoned(collection);
         }
         let is_refused = outcome.as_ref().is_err_and(QueryNodeError::is_out_of_resources) && !order.is_maintenance();
-        if is_refused && self.tracker.throttle(collection, order) {
+        if is_refused && !injected_bug::is_active("give-up-refused-wake") && self.tracker.throttle(collection, order) {
             tracing::debug!(collection, %order, "query node refused one of several loads; sending fewer at once");
             self.queue.changed.insert(collection);
             return;

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::{Duration, Instant};
 
+use roost_raft::injected_bug;
 use roost_state_machine::pb::store;
 use roost_state_machine::state::ConfirmChanges;
 
@@ -72,6 +73,9 @@ fn confirmation(
 impl UnservedChanges {
     /// A change that is known already keeps its version.
     pub fn add(&mut self, change: Change, version: i64) {
+        if injected_bug::is_active("publish-old-delegator") && matches!(change, Change::Import(_)) {
+            return;
+        }
         self.pending.entry(change).or_insert_with(|| Progress { version, since: Instant::now() });
     }
 
@@ -123,6 +127,9 @@ impl UnservedChanges {
     }
 
     pub fn min_versions(&self, recorded: &store::Serving) -> MinVersions {
+        if injected_bug::is_active("search-released-partition") {
+            return MinVersions::default();
+        }
         let is_overdue = |(change, progress): &(&Change, &Progress)| {
             !matches!(change, Change::Import(_) | Change::Backfill) && progress.since.elapsed() >= GRACE_PERIOD
         };

@@ -47,7 +47,7 @@ impl Faults {
 
     /// Whether a pause has not helped the node either. A single refusal may have a passing cause.
     pub fn keeps_refusing(&self, node: i64) -> bool {
-        self.refusals.get(&node).is_some_and(|count| *count > 1)
+        self.refusals.get(&node).is_some_and(|count| *count > 1) || injected_bug::is_active("give-up-refused-wake")
     }
 
     /// Returns the node views with this collection's exhausted nodes marked as avoided.

@@ -7,6 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use roost_raft::injected_bug;
+
 use super::super::plan::LoadPlan;
 use super::super::target::{QueryTarget, TargetChannel};
 use super::ControlLoop;
@@ -46,7 +48,8 @@ impl ControlLoop<'_> {
         let Some((next, base)) = state.target.clone().zip(state.sent.values().map(|sent| sent.version).min()) else {
             return;
         };
-        let interim = build_interim(&state.sent, &next, version);
+        let interim = build_interim(&state.sent, &next, version)
+            .filter(|_| !injected_bug::is_active("search-released-partition"));
         let Some(interim) = interim.filter(|_| state.changes.allows_interim(&meta.recorded, base)) else { return };
         state.changes.reassign(base, &interim, next.version);
         state.interim = Some(Arc::new(interim));

@@ -3,6 +3,8 @@
 
 use std::io;
 
+use roost_machine::injected_bug;
+
 use crate::error::Rejection;
 use crate::pb::store;
 use crate::state::engine::tables::{LOADS, SERVINGS};
@@ -24,13 +26,18 @@ fn record(
 }
 
 pub(crate) fn on_import(ctx: &mut CommandContext<'_, '_>, job: &store::ImportJob) -> io::Result<()> {
-    if !LOADS.get(ctx.txn, &job.collection_id)?.is_some_and(|load| load.includes_any(&job.partitions)) {
+    if !LOADS.get(ctx.txn, &job.collection_id)?.is_some_and(|load| load.includes_any(&job.partitions))
+        || injected_bug::is_active("publish-old-delegator")
+    {
         return Ok(());
     }
     record(ctx, job.collection_id, |row| row.unserved_imports.push(job.id))
 }
 
 pub(crate) fn on_release(ctx: &mut CommandContext<'_, '_>, collection_id: i64, partitions: Vec<i64>) -> io::Result<()> {
+    if injected_bug::is_active("search-released-partition") {
+        return Ok(());
+    }
     record(ctx, collection_id, |row| {
         row.unserved_releases.extend(partitions);
         row.unserved_releases.sort_unstable();

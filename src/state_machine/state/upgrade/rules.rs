@@ -2,6 +2,7 @@
 
 use std::io;
 
+use roost_machine::injected_bug;
 use roost_machine::kv::Read;
 
 /// How commands behave at one apply version.
@@ -21,13 +22,22 @@ impl Rules {
     }
 }
 
+/// Whether an injected bug brings back the behavior from before a rule.
+fn is_switched_off(rule: &str) -> bool {
+    match rule {
+        "snapshots_are_cuts" | "closes_dropped_collections" => injected_bug::is_active("copy-without-flush"),
+        "compactions_take_turns" => injected_bug::is_active("starve-sorts"),
+        _ => false,
+    }
+}
+
 /// Makes a method of each name, which is true from that version on.
 macro_rules! rules {
     ($($since:literal => { $($(#[$doc:meta])+ $rule:ident,)* })+) => {
         impl Rules {
             $($($(#[$doc])+
             pub fn $rule(self) -> bool {
-                self.version >= $since
+                self.version >= $since && !is_switched_off(stringify!($rule))
             })*)+
         }
     };
