@@ -45,6 +45,8 @@ jobs:
           rustup toolchain install "$oldest" --profile minimal
           echo "RUSTUP_TOOLCHAIN=$oldest" >>"$GITHUB_ENV"
       - run: scripts/quickstart
+      - run: scripts/cluster down --wipe
+      - run: scripts/test
 
   macos:
     runs-on: macos-15

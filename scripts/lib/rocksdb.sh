@@ -24,9 +24,8 @@ for name in ("librocksdb-sys", "lz4-sys"):
 # rocksdb_flags ROCKSDB LZ4: prints the definitions of the crate's build.rs for Linux, one per line.
 rocksdb_flags() {
     local define optimisation=(-O2)
-    # RocksDB's own releases use -O2. With GCC, -Og compiles as quickly as -O0, but cannot force inlining.
-    [[ ${ROOST_PROFILE:-} != dev ]] || optimisation=(-Og -DXXH_NO_INLINE_HINTS)
-    [[ -z ${BUILD_FOR_DEMO:-} ]] || optimisation=(-O0 -DXXH_NO_INLINE_HINTS)
+    # RocksDB's own releases use -O2. The quick start cannot wait for the optimiser, and the tests share its build.
+    [[ ${ROOST_PROFILE:-} != dev ]] || optimisation=(-O0 -DXXH_NO_INLINE_HINTS)
     printf '%s\n' -std=c++20 "${optimisation[@]}" -fPIC -ffunction-sections -fdata-sections -w -include cstdint \
         "-I$1/rocksdb/include" "-I$1/rocksdb" "-I$1/rocksdb/third-party/gtest-1.8.1/fused-src" "-I$1" "-I$2/liblz4/lib"
     for define in LZ4=1 NDEBUG=1 HAVE_ALIGNED_NEW HAVE_UINT128_EXTENSION OS_LINUX ROCKSDB_PLATFORM_POSIX \
@@ -40,7 +39,7 @@ rocksdb_flags() {
 
 # Without optimisation, clang takes half of GCC's time. It may be installed without C++'s headers.
 rocksdb_compiler() {
-    if [[ -n ${BUILD_FOR_DEMO:-} ]] && clang++ -std=c++20 -fsyntax-only -xc++ - <<<'#include <span>' 2>/dev/null; then
+    if [[ $ROOST_PROFILE == dev ]] && clang++ -std=c++20 -fsyntax-only -xc++ - <<<'#include <span>' 2>/dev/null; then
         echo clang++
     else
         echo c++

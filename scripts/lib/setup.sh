@@ -29,8 +29,8 @@ OLD_KUBERNETES_VERSION=1.29.4
 # A client of conda-forge that pip installs.
 RATTLER_VERSION=0.28.0
 
-# Prints the missing Debian packages. Each line checks for what its package provides. With SETUP_FOR=tests, includes the
-# packages that only tests need.
+# Prints the missing Debian packages. Each line checks for what its package provides. SETUP_FOR=first_tier adds the
+# packages of those tests, and SETUP_FOR=tests those of all tests.
 setup_missing_packages() {
     { command -v cc && command -v c++ && command -v make; } >/dev/null || echo build-essential
     # libclang generates RocksDB's bindings, and needs clang's own headers.
@@ -40,11 +40,12 @@ setup_missing_packages() {
     command -v python3 >/dev/null || echo python3
     python3 -c 'import ensurepip, venv' 2>/dev/null || echo python3-venv
     { command -v setsid && command -v flock; } >/dev/null || echo util-linux
-    [[ ${SETUP_FOR:-} == tests ]] || return 0
+    [[ -n ${SETUP_FOR:-} ]] || return 0
     # A real etcd, with which Roost's etcd API is compared, and etcdctl.
     command -v etcd >/dev/null || echo etcd-server
     command -v etcdctl >/dev/null || echo etcd-client
     command -v curl >/dev/null || echo curl
+    [[ $SETUP_FOR == tests ]] || return 0
     command -v shellcheck >/dev/null || echo shellcheck
     # For Azurite, and the SDK for Node.js.
     command -v node >/dev/null || echo nodejs
@@ -256,16 +257,16 @@ setup_milvus() {
 }
 
 # Builds the programs with the cargo features in BUILD_FEATURES, and those of the packages in BUILD_ALSO. With
-# BUILD_FOR_DEMO, build time takes priority over runtime speed.
+# BUILD_FOR_DEMO, roostd goes without jemalloc.
 setup_build() {
     local features=() packages=()
+    # scripts/test has built all programs, and other tests may be running them.
+    [[ -z ${BUILD_AS_TESTED:-} || ${BUILD_FEATURES:-} == *mutations* ]] || return 0
     # shellcheck disable=SC2086 # one word a package
     [[ -z ${BUILD_ALSO:-} ]] || mapfile -t packages < <(printf -- '--package=%s\n' roostd roostctl roost-sim $BUILD_ALSO)
     [[ ${BUILD_ALSO:-} != *roost-lockstep* ]] || packages+=(--lib)
-    # Build as cargo has built the tests: other features of the dependencies would compile Roost once more.
-    [[ -z ${BUILD_AS_TESTED:-} ]] || packages=(--workspace --all-targets)
     [[ -z ${BUILD_FEATURES:-} ]] || features=(--features "$BUILD_FEATURES")
-    [[ $ROOST_PROFILE != dev || -n ${BUILD_AS_TESTED:-} ]] || features+=(--features roostd/like-tests)
+    [[ $ROOST_PROFILE != dev ]] || features+=(--features roostd/like-tests)
     [[ -z ${BUILD_FOR_DEMO:-} ]] || features+=(--no-default-features)
     setup_rocksdb
     step 'Building roostd, roostctl and roost-sim'

@@ -5,9 +5,9 @@ use std::process::Command;
 
 use crate::manual::page::root;
 
-const FIRST_TIER: &str = "build_tests clients lint released_clusters rust setup_parts simulation";
-const SECOND_TIER: &str = "build_tests chaos documentation lifecycle monitoring packages recorded_answers setup_system \
-                           system_clients system_rust";
+const FIRST_TIER: &str = "build_tests clients released_clusters rust setup_nextest simulation";
+const SECOND_TIER: &str = "build_tests cases chaos documentation lint monitoring other_rust packages recorded_answers \
+                           setup_system system_clients system_rust";
 /// The line of the script at which all functions are defined.
 const AFTER_FUNCTIONS: &str = "\ncd \"$CHECKOUT\"\n";
 
@@ -29,7 +29,7 @@ impl ScriptRun {
         fs::write(&script, format!("{before}{stubs}\n{functions}\n{after}")).unwrap();
         let mut shell = Command::new("bash");
         shell.args(["-c", r#"bash "$@" 2>&1 & wait "$!""#, "shell"]).arg(script).args(arguments);
-        let output = shell.env_remove("BUILD_AS_TESTED").output().unwrap();
+        let output = shell.env_remove("BUILD_AS_TESTED").env_remove("CLIPPY_ARGS").output().unwrap();
         ScriptRun { code: output.status.code(), printed: String::from_utf8(output.stdout).unwrap() }
     }
 
@@ -62,6 +62,28 @@ fn a_part_ends_at_its_first_failure_and_all_others_run() {
             assert!(!run.printed.contains("went on"), "{}", run.printed);
         }
     }
+}
+
+#[test]
+fn both_tiers_share_one_build_with_clippy_and_the_first_alone_takes_that_of_the_quick_start() {
+    let build = r#"build_tests() { echo "built ${CLIPPY_ARGS:-plainly} with ${TESTED[*]}"; }"#;
+    let first = ScriptRun::start(build, &[]).printed;
+    assert!(first.contains("built plainly") && first.contains("--no-default-features"), "{first}");
+    let both = ScriptRun::start(build, &["--all"]);
+    assert_eq!(both.printed.matches("built -Dwarnings").count(), 1, "{}", both.printed);
+    assert!(!both.printed.contains("--exclude"), "{}", both.printed);
+    let passed = both.parts("passed");
+    assert!(FIRST_TIER.split(' ').chain(SECOND_TIER.split(' ')).all(|part| passed.contains(&part)), "{passed:?}");
+}
+
+#[test]
+fn the_cluster_tests_of_the_first_tier_exist() {
+    let output = Command::new(std::env::current_exe().unwrap()).arg("--list").output().unwrap();
+    let listed = String::from_utf8(output.stdout).unwrap();
+    let tests: Vec<&str> = listed.lines().filter_map(|line| line.strip_suffix(": test")).collect();
+    let chosen = fs::read_to_string(root().join(".config/first-tier.txt")).unwrap();
+    let missing: Vec<&str> = chosen.lines().filter(|line| !line.starts_with('#') && !tests.contains(line)).collect();
+    assert!(missing.is_empty(), ".config/first-tier.txt names no test with {missing:?}");
 }
 
 #[test]
