@@ -33,11 +33,16 @@ pub struct Sim {
 impl Sim {
     /// Starts the simulation. It logs to `home` and listens for control calls at `control`.
     pub fn start(program: &Path, home: &Path, control: &str, arguments: &[String]) -> io::Result<Self> {
+        Self::start_on(0, program, home, control, arguments)
+    }
+
+    /// Like [`Self::start`], but under `lockstep` on this host.
+    pub fn start_on(host: u8, program: &Path, home: &Path, control: &str, arguments: &[String]) -> io::Result<Self> {
         let path = home.join("roost-sim.log");
         let log = File::create(&path)?;
         let mut command = Command::new(program);
         command.env_remove("ROOST_CLUSTER_SECRET").args(["run", "--log-level", "info,roost=debug"]);
-        command.args(["--control", control]).args(arguments);
+        command.args(["--control", control]).args(arguments).env("LOCKSTEP_HOST", host.to_string());
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
         Ok(Sim { child: command.spawn()?, control: SimClient::new(channel(control)), log: File::open(path)? })
     }
@@ -63,6 +68,7 @@ impl Sim {
         Ok(reply.map_err(|_| Status::deadline_exceeded("roost-sim"))??.into_inner())
     }
 
+    /// A graceful stop that takes more than a second goes on in the background.
     pub async fn power(&self, number: u32, power: Power) -> Result<(), Status> {
         self.switch(SwitchRequest { number, power: power.into(), ..SwitchRequest::default() }).await
     }

@@ -184,6 +184,9 @@ pub struct RunArgs {
     /// The port of the first proxy, the others follow; 0 assigns ports as for other nodes
     #[arg(long, value_name = "PORT", default_value_t)]
     pub proxy_port: u16,
+    /// The proxies check passwords and privileges, like common.security.authorizationEnabled
+    #[arg(long)]
+    pub authorization: bool,
     /// An internal address of the coordinator; repeatable
     #[arg(long = "endpoint", value_name = "HOST:PORT", default_value = "127.0.0.1:22125")]
     pub endpoints: Vec<String>,
@@ -237,6 +240,9 @@ pub struct RunArgs {
     /// Of each node
     #[arg(long, default_value_t = 8 << 30)]
     pub memory_bytes: u64,
+    /// The size of a row in each of its binlogs, and so in a query node's memory
+    #[arg(long, default_value_t = crate::store::ROW_BYTES, value_parser = clap::value_parser!(i64).range(1..=1 << 30))]
+    pub row_bytes: i64,
     /// The address that a node registers instead of its own, as behind a forwarder; repeatable, from the first node on
     #[arg(long = "advertise", value_name = "IP:PORT")]
     pub advertised: Vec<SocketAddr>,
@@ -246,9 +252,6 @@ pub struct RunArgs {
     /// The WALs are Pulsar's instead of Woodpecker's: they accept appends under terms that are over
     #[arg(long)]
     pub unfenced: bool,
-    /// A deliberate error: the logs are Woodpecker's, but accept such appends
-    #[arg(long, conflicts_with = "unfenced")]
-    pub broken_fence: bool,
     /// error, warn, info, debug or trace, or tracing directives
     #[arg(long, default_value = "info")]
     pub log_level: String,

@@ -10,6 +10,7 @@ use roost_state_machine::pb::streaming::{PChannelAccessMode, PChannelInfo, Strea
 use tokio::sync::watch;
 
 use super::message::new_message;
+use super::ticks::Ticks;
 use super::wal::{Wal, WalError, Wals};
 use crate::limits;
 
@@ -50,10 +51,30 @@ impl OpenChannel {
         let _ = self.serving.subscribe().wait_for(|serving| !*serving).await;
     }
 
-    pub fn append_time_tick(&self) {
+    pub fn is_closed(&self) -> bool {
+        !*self.serving.borrow()
+    }
+
+    /// Repeats an append for as long as it lacks time ticks and the pchannel is open.
+    pub async fn with_ticks<T>(&self, append: impl Fn() -> Result<T, WalError>) -> Result<T, WalError> {
+        let mut grants = self.wal.ticks().grants();
+        loop {
+            match append() {
+                Err(error) if error == Ticks::exhausted() => {}
+                outcome => return outcome,
+            }
+            tokio::select! {
+                biased;
+                () = self.closed() => return Err(Ticks::exhausted()),
+                _ = grants.changed() => {}
+            }
+        }
+    }
+
+    pub async fn append_time_tick(&self) {
         let tick = new_message(MessageType::TimeTick, "", &(), Vec::new());
         // If the WAL is fenced, its new owner appends the next time tick.
-        let _ = self.wal.append(self.info.term, self.server_id, tick);
+        let _ = self.with_ticks(|| self.wal.append(self.info.term, self.server_id, tick.clone())).await;
     }
 
     pub fn is_read_only(&self) -> bool {
@@ -142,6 +163,12 @@ impl ChannelManager {
         state.by_name.values().filter_map(|assignment| Some(assignment.open.as_ref()?.info.clone())).collect()
     }
 
+    /// Whether the pchannel is open for appends, under any term.
+    pub fn writes(&self, name: &str) -> bool {
+        let state = self.state.lock();
+        state.by_name.get(name).and_then(|assignment| assignment.open.as_ref()).is_some_and(|open| !open.is_read_only())
+    }
+
     pub fn first_open(&self) -> Option<Arc<OpenChannel>> {
         self.state.lock().by_name.values().find_map(|assignment| assignment.open.clone())
     }
@@ -187,7 +214,7 @@ mod tests {
 
     #[test]
     fn higher_term_wins_and_older_terms_are_ignored() {
-        let wals = Wals::new(true);
+        let wals = Wals::with_ticks(true);
         let channels = ChannelManager::new(7);
         channels.assign(&wals, &info(2)).unwrap();
         assert_eq!(channels.assign(&wals, &info(2)).unwrap_err().code, StreamingCode::IgnoredOperation);
@@ -201,7 +228,7 @@ mod tests {
 
     #[test]
     fn removed_channel_is_not_reassigned_in_the_same_term() {
-        let wals = Wals::new(true);
+        let wals = Wals::with_ticks(true);
         let channels = ChannelManager::new(7);
         channels.assign(&wals, &info(2)).unwrap();
         channels.remove(&info(2)).unwrap();
@@ -217,7 +244,7 @@ mod tests {
 
     #[tokio::test]
     async fn closing_a_channel_notifies_its_users() {
-        let wals = Wals::new(true);
+        let wals = Wals::with_ticks(true);
         let channels = ChannelManager::new(7);
         channels.assign(&wals, &info(2)).unwrap();
         let first = channels.get(&info(2)).unwrap();
@@ -231,7 +258,7 @@ mod tests {
 
     #[test]
     fn read_only_assignment_does_not_fence() {
-        let wals = Wals::new(true);
+        let wals = Wals::with_ticks(true);
         let reader = ChannelManager::new(7);
         let writer = ChannelManager::new(8);
         writer.assign(&wals, &info(2)).unwrap();
@@ -243,7 +270,7 @@ mod tests {
 
     #[test]
     fn invalid_requests_are_rejected() {
-        let wals = Wals::new(true);
+        let wals = Wals::with_ticks(true);
         let channels = ChannelManager::new(7);
         for wrong in [info(0), info(-1), PChannelInfo { name: String::new(), ..info(1) }] {
             assert_eq!(channels.assign(&wals, &wrong).unwrap_err().code, StreamingCode::InvaildArgument);

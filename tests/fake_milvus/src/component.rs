@@ -16,6 +16,8 @@ use tonic::{Request, Response, Status};
 
 use super::manager::admit;
 use super::node::Node;
+use super::query_state::memory;
+use super::ticks::clock_tick;
 use super::wal::LOGICAL_BITS;
 
 pub(super) type RpcResult<T> = Result<Response<T>, Status>;
@@ -81,14 +83,11 @@ fn system_info(node: &Node, server_id: i64) -> Value {
     let memory = node.memory_bytes();
     let memory_share = |percent: u32| memory / 100 * u64::from(percent.min(100));
     let address = node.address().to_string();
-    let used = memory_share(memory_percent).max(node.query_state().segments.memory_bytes());
+    let used = memory_share(memory_percent).max(memory::used_bytes(node).min(memory));
     let hardware = json!({ "ip": address, "memory": memory, "memory_usage": used });
     // A node without channels reports the largest uint64 as its minimum time tick.
-    let time_tick = if collections.is_empty() {
-        u64::MAX
-    } else {
-        node.world.wals.tick().saturating_sub(u64::from(late_ms) << LOGICAL_BITS)
-    };
+    let time_tick =
+        if collections.is_empty() { u64::MAX } else { clock_tick().saturating_sub(u64::from(late_ms) << LOGICAL_BITS) };
     json!({
         "has_error": !error.is_empty(),
         "error_reason": error,

@@ -1,6 +1,7 @@
 //! The API by which tests, scripts and fault injection drive the simulation.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use roost_state_machine::pb::sim::sim_server::Sim;
 use roost_state_machine::pb::sim::{
@@ -15,6 +16,9 @@ use super::wal::Wals;
 
 /// The maximum number of collections in a node's injected metrics.
 const COLLECTIONS_MAX: usize = 65_536;
+
+/// How long Switch waits for a graceful stop. One that takes longer goes on in the background.
+const STOP_WAIT: Duration = Duration::from_secs(1);
 
 pub struct ControlService {
     /// Ordered by node number, which starts at 1.
@@ -46,9 +50,12 @@ impl Sim for ControlService {
             node.set_knobs(knobs);
         }
         match (request.milvus_version, power) {
-            (version, _) if version.is_empty() => node.set_power(power).await,
+            (version, _) if version.is_empty() => node.set_power(power),
             (version, Power::Crashed) => node.restart_with_version(Power::Crashed, version).await,
             (version, _) => node.restart_with_version(Power::Stopped, version).await,
+        }
+        if power == Power::Stopped {
+            let _ = tokio::time::timeout(STOP_WAIT, node.wait_for_power(|state| !state.stopping)).await;
         }
         tracing::info!(node = node.number(), ?power, knobs = ?request.knobs, "switched");
         Ok(Response::new(SwitchResponse {}))
@@ -57,7 +64,8 @@ impl Sim for ControlService {
     async fn wals(&self, request: Request<WalsRequest>) -> Result<Response<WalsResponse>, Status> {
         let WalsRequest { pchannel, after_broadcast } = request.into_inner();
         let wals = self.wals.describe(&pchannel, after_broadcast);
-        Ok(Response::new(WalsResponse { wals, violations: self.wals.violations() }))
+        let unfinished_broadcasts = self.wals.unfinished_broadcasts();
+        Ok(Response::new(WalsResponse { wals, violations: self.wals.violations(), unfinished_broadcasts }))
     }
 
     async fn write(&self, request: Request<WriteRequest>) -> Result<Response<WriteResponse>, Status> {

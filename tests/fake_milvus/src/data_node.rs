@@ -96,6 +96,9 @@ impl NodeService {
             }
             other => return Err(MilvusError(code::INTERNAL, with_advice(&format!("no simulated node does {other}")))),
         };
+        if result.reason.starts_with(work::PANIC) {
+            self.node.crash(&result.reason);
+        }
         if !result.reason.is_empty() {
             tracing::warn!(kind, id, reason = result.reason, "a task failed");
         }

@@ -162,7 +162,11 @@ impl EtcdSessionClient {
             let response = responses.into_inner().message().await?;
             response.map(Response::new).ok_or_else(|| Status::unavailable("the stream ended"))
         };
-        Ok(self.call(renew, renewal).await?.ttl > 0)
+        let renewed = self.call(renew, renewal).await;
+        if renewed.as_ref().is_err_and(|status| status.code() == Code::Unauthenticated) {
+            self.log_in().await?;
+        }
+        Ok(renewed?.ttl > 0)
     }
 
     pub async fn leave(&self, membership: &Membership) -> Result<(), Status> {

@@ -3,7 +3,7 @@
 use roost_state_machine::pb::sim::Knobs;
 use tokio::sync::watch;
 
-use super::wire::PowerState;
+use super::power::PowerState;
 
 pub struct FaultWatcher {
     pub power_state: watch::Receiver<PowerState>,

@@ -73,7 +73,9 @@ impl FieldStore {
     /// Stores the columns of rows with these ids. Returns false if they would exceed the maximum size.
     #[must_use]
     pub fn put(&self, collection_id: i64, ids: Range<i64>, columns: Vec<FieldData>) -> bool {
-        let bytes = columns.iter().map(Message::encoded_len).sum();
+        // The structures around the values outweigh them in small batches.
+        let overhead = size_of::<RowBatch>() + columns.capacity() * size_of::<FieldData>();
+        let bytes = overhead + columns.iter().map(Message::encoded_len).sum::<usize>();
         let mut state = self.state.lock();
         if state.bytes + bytes > FIELD_BYTES_MAX {
             state.free_dropped();
@@ -126,12 +128,12 @@ mod tests {
     #[test]
     fn drop_frees_capacity() {
         let fields = FieldStore::default();
-        assert!(fields.put(1, 0..1, column(FIELD_BYTES_MAX - 100)));
-        assert!(!fields.put(2, 1..2, column(100)) && fields.find(1).is_none());
+        assert!(fields.put(1, 0..1, column(FIELD_BYTES_MAX - 1000)));
+        assert!(!fields.put(2, 1..2, column(1000)) && fields.find(1).is_none());
         fields.mark_dropped(1);
         fields.unmark_dropped(1);
-        assert!(!fields.put(2, 1..2, column(100)));
+        assert!(!fields.put(2, 1..2, column(1000)));
         fields.mark_dropped(1);
-        assert!(fields.put(2, 1..2, column(100)) && fields.find(0).is_none());
+        assert!(fields.put(2, 1..2, column(1000)) && fields.find(0).is_none());
     }
 }

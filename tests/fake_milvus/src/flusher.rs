@@ -59,7 +59,7 @@ impl Flusher {
     /// Runs until the pchannel is closed.
     pub async fn run(node: Arc<Node>, pchannel: Arc<OpenChannel>) {
         let mut flusher = Flusher {
-            node,
+            node: node.clone(),
             pchannel: pchannel.clone(),
             channels: BTreeMap::new(),
             opened_at: 0,
@@ -68,10 +68,9 @@ impl Flusher {
             resend_at: Instant::now(),
         };
         tokio::select! {
+            biased;
             () = pchannel.closed() => {}
-            Err(status) = flusher.flush_loop() => {
-                tracing::warn!(pchannel = pchannel.wal.name(), %status, "nothing is flushed");
-            }
+            Err(status) = flusher.flush_loop() => node.exit(&format!("nothing is flushed: {status}")),
         }
     }
 
@@ -116,9 +115,9 @@ impl Flusher {
             }
             if synced_at.elapsed() >= sync_period {
                 synced_at = Instant::now();
-                self.pchannel.append_time_tick();
+                self.pchannel.append_time_tick().await;
             }
-            self.report_checkpoints().await?;
+            self.report_checkpoints().await;
             let is_large = self.channels.len() > FAST_REPORT_VCHANNELS_MAX;
             interval = if is_large { MILVUS_CHECKPOINT_INTERVAL } else { CHECKPOINT_INTERVAL };
             // Only a record changes a checkpoint, so sleep until the next resend or sync.
@@ -185,10 +184,10 @@ impl Flusher {
         // Milvus acknowledges a drop when it has saved the vchannel's buffers.
         if message::kind(properties) == Some(MessageType::DropCollection) {
             self.execute(record).await?;
-            self.node.world.acks.acknowledge(&record.message).await;
+            self.node.world.acknowledge(&record.message).await;
             return Ok(());
         }
-        self.node.world.acks.acknowledge(&record.message).await;
+        self.node.world.acknowledge(&record.message).await;
         self.execute(record).await
     }
 
@@ -212,7 +211,8 @@ impl Flusher {
                 self.save_buffers(&vchannel, 1).await?;
                 self.save_deletes(&vchannel, SaveMode::Flushed).await?;
             }
-            return self.report_checkpoints().await;
+            self.report_checkpoints().await;
+            return Ok(());
         }
         let prefers_v3 = self.node.knobs().storage_v3 && self.node.is_v3();
         let format = |id| self.pchannel.wal.shards().storage_version(&vchannel, id, record.time_tick, prefers_v3);
@@ -273,7 +273,7 @@ impl Flusher {
                 channel.last = position;
                 self.save_deletes(&vchannel, SaveMode::Flushed).await?;
                 let checkpoint = self.channels.get(&vchannel).map(VChannelState::checkpoint);
-                self.send_checkpoints(checkpoint.into_iter().collect()).await?;
+                self.send_checkpoints(checkpoint.into_iter().collect()).await;
             }
             _ => {}
         }
@@ -365,33 +365,35 @@ impl Flusher {
         Ok(())
     }
 
-    async fn report_checkpoints(&mut self) -> Result<(), Status> {
+    async fn report_checkpoints(&mut self) {
         let checkpoints = self.channels.values().map(VChannelState::checkpoint).collect::<Vec<_>>();
         if checkpoints != self.reported {
             self.reported.clone_from(&checkpoints);
             self.resend_backoff.reset();
         } else if Instant::now() < self.resend_at {
-            return Ok(());
+            return;
         }
         self.resend_at = Instant::now() + self.resend_backoff.next_delay();
-        self.send_checkpoints(checkpoints).await
+        self.send_checkpoints(checkpoints).await;
     }
 
-    async fn send_checkpoints(&self, checkpoints: Vec<MsgPosition>) -> Result<(), Status> {
+    async fn send_checkpoints(&self, checkpoints: Vec<MsgPosition>) {
         if checkpoints.is_empty() {
-            return Ok(());
+            return;
         }
         let request = UpdateChannelCheckpointRequest {
             base: self.base(),
             channel_checkpoints: checkpoints,
             ..UpdateChannelCheckpointRequest::default()
         };
-        // An error status is ignored, because the next report carries the checkpoints again.
+        // An error is ignored, because the next report carries the checkpoints again.
         let report = self.node.world.coordinator.call(move |link| {
             let mut request = tonic::Request::new(request.clone());
             request.set_timeout(CHECKPOINT_TIMEOUT);
             async move { DataCoordClient::new(link).update_channel_checkpoint(request).await }
         });
-        report.await.map(drop)
+        if let Err(status) = report.await {
+            tracing::debug!(%status, "checkpoints are not reported");
+        }
     }
 }

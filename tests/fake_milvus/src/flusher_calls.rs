@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use roost_platform::process::backoff::Backoff;
 use roost_state_machine::pb::{common, data};
 use tonic::Status;
 
 use super::node::Node;
-use crate::limits;
 use crate::reactions::{FAILURES_MAX, FlusherCall, FlusherReaction};
+use crate::retries::Retries;
 
 /// Milvus' mean backoff after an error that counts towards its retry limit.
 const ERROR_BACKOFF: Duration = Duration::from_secs(2);
@@ -53,26 +52,28 @@ where
     F: Future<Output = Result<R, Status>>,
 {
     let mut failures = 0;
-    let mut backoff = Backoff::new(limits::RETRY_MIN, limits::RETRY_MAX);
+    let mut retries = Retries::start();
     loop {
-        let reply = attempt().await?;
+        let Ok(reply) = attempt().await else {
+            retries.pause().await;
+            continue;
+        };
         let reaction = call.reaction_to(reply.status());
         if reaction != FlusherReaction::Proceed {
             tracing::info!(?call, ?reaction, status = ?reply.status(), "a call was refused");
         }
         failures += u32::from(reaction != FlusherReaction::RepeatForEver);
-        let delay = match reaction {
+        match reaction {
             FlusherReaction::Proceed => return Ok(Some(reply)),
             FlusherReaction::Skip => return Ok(None),
-            FlusherReaction::RepeatForEver => backoff.next_delay(),
-            _ if failures < FAILURES_MAX => ERROR_BACKOFF,
+            FlusherReaction::RepeatForEver => retries.pause().await,
+            _ if failures < FAILURES_MAX => tokio::time::sleep(ERROR_BACKOFF).await,
             FlusherReaction::RepeatThenSkip => return Ok(None),
             FlusherReaction::RepeatThenPanic => {
                 let reason = format!("{call:?} was refused too often: {:?}", reply.status());
                 node.crash(&reason);
                 return Err(Status::aborted(reason));
             }
-        };
-        tokio::time::sleep(delay).await;
+        }
     }
 }

@@ -170,7 +170,7 @@ impl Producer {
 
     async fn complete_append(&self, produce: ProduceMessageRequest) {
         self.node.wait_unpaused().await;
-        let response = Some(self.append(produce.message));
+        let response = Some(self.append(produce.message).await);
         if !self.node.knobs().mute {
             let reply = ProduceMessageResponse { request_id: produce.request_id, response };
             self.respond(produce_response::Response::Produce(reply)).await;
@@ -193,7 +193,7 @@ impl Producer {
         let _ = self.responses.send(Ok(frame)).await;
     }
 
-    fn append(&self, message: Option<messages::Message>) -> produce_message_response::Response {
+    async fn append(&self, message: Option<messages::Message>) -> produce_message_response::Response {
         let PChannelInfo { name, term, .. } = &self.pchannel.info;
         let is_misrouted = |message: &messages::Message| {
             message::vchannel(&message.properties).is_some_and(|vchannel| !message::belongs_to(vchannel, name))
@@ -204,7 +204,8 @@ impl Producer {
                 Err(WalError::new(StreamingCode::InvaildArgument, format!("its vchannel is not one of {name}")))
             }
             Some(message) => {
-                self.pchannel.wal.produce(WalOwner { term: *term, server_id: self.pchannel.server_id }, message)
+                let owner = WalOwner { term: *term, server_id: self.pchannel.server_id };
+                self.pchannel.with_ticks(|| self.pchannel.wal.produce(owner, message.clone())).await
             }
         };
         match appended {

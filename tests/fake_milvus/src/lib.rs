@@ -3,15 +3,14 @@
 //! streaming nodes share one in-memory WAL per pchannel, which is fenced by term.
 //!
 //! Each node can be crashed, paused, isolated, slowed down, or made to reject requests or report chosen metrics. The
-//! WALs record who appended what, so tests can check that each term had one owner, that no append used a stale term,
-//! and that broadcasts arrived everywhere in the same order. Nodes also record a session that expired early.
+//! simulation records as violations a term with two owners, two writers of a WAL without fencing, broadcasts out of
+//! order, timestamps that go back, a session that expired early, and whatever makes a real node panic.
 //!
 //! The nodes hold rows too. Rows are written to a WAL, flushed to an object store, sorted, loaded and read through
 //! shard leaders by Milvus' rules, so a coordinator bug that would lose, duplicate or resurrect rows in Milvus does so
 //! here. Tests write rows that have only a key. Milvus clients write and search complete rows through a simulated
 //! proxy, to which Roost's client port forwards their calls.
 
-mod acks;
 mod advice;
 mod analyzer;
 mod appends;
@@ -25,6 +24,7 @@ mod control;
 mod control_client;
 mod coordinator;
 mod data_node;
+mod early_expiry;
 mod engine;
 mod etcd;
 mod expiry;
@@ -42,18 +42,23 @@ mod manager;
 mod message;
 mod names;
 mod node;
+mod power;
 mod proxy;
 mod query_node;
 mod query_state;
 pub mod reactions;
 mod register;
 mod replay;
+mod retries;
 mod segment_writer;
 mod services;
 mod shards;
+mod single_writer;
 mod store;
+mod supervisor;
 #[cfg(test)]
 mod tests;
+mod ticks;
 mod v3;
 mod wal;
 mod wire;
@@ -86,6 +91,7 @@ use world::World;
 
 pub use handler::{CREATE_CONSUMER, CREATE_PRODUCER, producer_metadata};
 pub use message::offset as message_offset;
+pub use proxy::rows;
 pub use v3::manifest;
 
 /// Runs the command line of this process.
@@ -123,8 +129,8 @@ async fn simulate(args: RunArgs) -> io::Result<()> {
     if args.unfenced {
         message::use_pulsar();
     }
-    let wals = Arc::new(Wals::new(!args.unfenced && !args.broken_fence));
-    let store = SimStore::new(args.names.store_root.clone(), args.store.clone());
+    let wals = Arc::new(Wals::new(!args.unfenced));
+    let store = SimStore::new(args.names.store_root.clone(), args.store.clone(), args.row_bytes);
     let sync_period = args.sync_period.map(std::time::Duration::from_secs);
     let world = World::new(wals.clone(), store, args.endpoints.clone(), args.secret.as_deref(), sync_period);
     let clients = SessionClients::new(&args);
@@ -139,12 +145,14 @@ async fn simulate(args: RunArgs) -> io::Result<()> {
         node.record_dir.clone_from(&args.record);
         node.names.clone_from(&args.names);
         node.tls.clone_from(&tls);
+        node.access = (args.authorization && role == Role::Proxy).then(Arc::default);
         node.advertised = args.advertised.get(nodes.len()).copied();
         let node = Arc::new(node);
-        tokio::spawn(node.clone().run(listener));
+        tokio::spawn(supervisor::supervise(node.clone(), listener));
         nodes.push(node);
     }
     world.set_nodes(nodes.clone());
+    tokio::spawn(ticks::supply(world.clone()));
     let proxy = Proxy::batch(world);
     let control = TcpListener::bind(args.control).await?;
     // Print the address for callers that passed port 0.

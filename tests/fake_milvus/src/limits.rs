@@ -16,6 +16,8 @@ pub const STREAM_QUEUE_LEN: usize = 64;
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a stopping node waits for its pchannels to be moved away.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a graceful stop may take, with its calls before and after the drain.
+pub const STOP_TIMEOUT: Duration = Duration::from_secs(7);
 /// The interval at which a proxy retries a read or asks for the state of a flush.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The bounds of the exponential backoff after a failed call to the coordinator.

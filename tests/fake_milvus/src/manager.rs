@@ -18,6 +18,8 @@ use super::channels::ChannelManager;
 use super::flusher::Flusher;
 use super::node::Node;
 use super::replay::replay;
+use super::single_writer;
+use super::ticks::clock_tick;
 use super::wal::{LOGICAL_BITS, WalError};
 
 /// The service by which the coordinator assigns pchannels to a node.
@@ -33,6 +35,9 @@ impl ManagerService {
 
 /// Applies the injected faults, then returns the node's pchannels if the request is addressed to it.
 pub async fn admit(node: &Node, metadata: &MetadataMap) -> Result<Arc<ChannelManager>, Status> {
+    if node.knobs().closed_port {
+        return Err(Status::unavailable("connection refused"));
+    }
     node.wait_reachable().await;
     node.wait_callable().await;
     node.inject_delay().await;
@@ -67,6 +72,18 @@ pub fn check_injected_error(node: &Node) -> Result<(), Status> {
     }
 }
 
+/// A node that keeps its channels fails Remove under even terms, and leaves it unanswered under odd ones.
+async fn refuse_if_kept(node: &Node, term: i64) -> Result<(), Status> {
+    let mut faults = node.watcher();
+    while node.knobs().keeps_channels {
+        if term % 2 == 0 {
+            return Err(streaming_status(StreamingCode::Inner, "the simulated node was told to keep its channels"));
+        }
+        faults.changed().await;
+    }
+    Ok(())
+}
+
 fn require_pchannel(pchannel: Option<PChannelInfo>) -> Result<PChannelInfo, Status> {
     pchannel.ok_or_else(|| streaming_status(StreamingCode::InvaildArgument, "no pchannel"))
 }
@@ -88,6 +105,7 @@ impl StreamingNodeManagerService for ManagerService {
         self.node.world.owners.send_replace(());
         // A pchannel that was removed in the meantime needs no flusher.
         if let Some(open) = channels.get(&info).ok().filter(|open| !open.is_read_only()) {
+            single_writer::check(&self.node.world, &open);
             tokio::spawn(Flusher::run(self.node.clone(), open));
         }
         tracing::debug!(node = self.node.number(), pchannel = info.name, term = info.term, "assigned");
@@ -100,6 +118,7 @@ impl StreamingNodeManagerService for ManagerService {
     ) -> Result<Response<StreamingNodeManagerRemoveResponse>, Status> {
         let channels = admit(&self.node, request.metadata()).await?;
         let info = require_pchannel(request.into_inner().pchannel)?;
+        refuse_if_kept(&self.node, info.term).await?;
         channels.remove(&info)?;
         tracing::debug!(node = self.node.number(), pchannel = info.name, term = info.term, "removed");
         Ok(Response::new(StreamingNodeManagerRemoveResponse {}))
@@ -110,7 +129,7 @@ impl StreamingNodeManagerService for ManagerService {
         request: Request<StreamingNodeManagerCollectStatusRequest>,
     ) -> Result<Response<StreamingNodeManagerCollectStatusResponse>, Status> {
         let channels = admit(&self.node, request.metadata()).await?;
-        let mvcc_time_tick = self.node.world.wals.tick();
+        let mvcc_time_tick = clock_tick();
         let lag = u64::from(self.node.knobs().lag_ms) << LOGICAL_BITS;
         let recovery_time_tick = mvcc_time_tick.saturating_sub(lag);
         let metrics = |info: PChannelInfo| {

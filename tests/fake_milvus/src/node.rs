@@ -1,9 +1,10 @@
-//! One simulated node: its power state, its injected faults, and the loop that serves RPCs and keeps it registered
-//! while it is on. An incarnation is the period during which the node is registered under one server id.
+//! One simulated node: its power state, its injected faults, and the state of its process. An incarnation is the period
+//! during which the node is registered under one server id.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -12,31 +13,32 @@ use roost_state_machine::pb::session::Role;
 use roost_state_machine::pb::sim::{self, Knobs, Metrics, Power};
 use roost_state_machine::state::cluster::worker::is_milvus3;
 use tokio::net::TcpListener;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 
 use super::channels::ChannelManager;
 use super::data_node::TaskResults;
+use super::early_expiry::EarlyExpiry;
 use super::fault_watcher::FaultWatcher;
 use super::names::ConfiguredNames;
+use super::power::PowerState;
 use super::query_state::QueryState;
 use super::register::{Registrar, role_name};
-use super::wire::{self, PowerState};
 use super::world::World;
-use super::{proxy, services};
+use super::{proxy, services, wire};
 use crate::limits;
-
-/// A session that expires less than this early is put down to rounding.
-const EARLY_EXPIRY_TOLERANCE: Duration = Duration::from_millis(20);
 
 /// A Milvus process of any role. It keeps its number and address when it restarts.
 pub struct Node {
     number: u32,
     address: SocketAddr,
     pub world: Arc<World>,
-    registrar: Registrar,
+    pub registrar: Registrar,
     /// The Milvus version, which changes only while the node is off.
     version: Mutex<String>,
+    next_version: Mutex<Option<String>>,
     state: watch::Sender<PowerState>,
+    /// Orders the changes of `state`, whose own lock must not be held while the process ends.
+    power_change: Mutex<()>,
     knobs: watch::Sender<Knobs>,
     metrics: Mutex<Metrics>,
     /// The current incarnation's server id and, on a streaming node, its pchannels. `None` until registered.
@@ -44,7 +46,10 @@ pub struct Node {
     /// The query node state and data node tasks of the current incarnation.
     role_state: Mutex<(Arc<QueryState>, Arc<TaskResults>)>,
     pub caches: Arc<proxy::ProxyCaches>,
-    stop_signal: Notify,
+    /// `None` unless the node is a proxy that checks users.
+    pub access: Option<Arc<proxy::AccessCaches>>,
+    exits: AtomicU32,
+    pub early_expiry: EarlyExpiry,
     violations: Mutex<Vec<String>>,
     /// The directory in which the bytes received on each connection are recorded.
     pub record_dir: Option<PathBuf>,
@@ -56,10 +61,9 @@ pub struct Node {
 
 impl Node {
     pub fn new(number: u32, address: SocketAddr, world: Arc<World>, registrar: Registrar) -> Self {
-        let power_state = watch::Sender::new(PowerState { generation: 0, on: true, paused: false });
+        let power_state = watch::Sender::new(PowerState::running());
         let knobs = watch::Sender::default();
         let incarnation = watch::Sender::default();
-        let stop_signal = Notify::new();
         let metrics = Mutex::default();
         let violations = Mutex::default();
         let role_state = Mutex::default();
@@ -68,14 +72,18 @@ impl Node {
             address,
             world,
             version: Mutex::new(registrar.registration.version.clone()),
+            next_version: Mutex::default(),
             registrar,
             state: power_state,
+            power_change: Mutex::default(),
             knobs,
             metrics,
             incarnation,
             role_state,
             caches: Arc::default(),
-            stop_signal,
+            access: None,
+            exits: AtomicU32::new(0),
+            early_expiry: EarlyExpiry::default(),
             violations,
             record_dir: None,
             names: ConfiguredNames::default(),
@@ -111,9 +119,10 @@ impl Node {
 
     /// Stops or crashes the node, and starts it again with another Milvus version.
     pub async fn restart_with_version(&self, stop_mode: Power, version: String) {
-        self.set_power(stop_mode).await;
-        *self.version.lock() = version;
-        self.set_power(Power::Running).await;
+        *self.next_version.lock() = Some(version);
+        self.set_power(stop_mode);
+        self.set_power(Power::Running);
+        self.wait_for_power(|state| !state.stopping).await;
     }
 
     /// The memory capacity that the node registers.
@@ -135,15 +144,7 @@ impl Node {
         self.violations.lock().clone()
     }
 
-    /// Records a violation if the session expired before its TTL elapsed. `early` is the time that was left.
-    pub fn record_expiry(&self, server_id: i64, early: Duration) {
-        if early < EARLY_EXPIRY_TOLERANCE {
-            return;
-        }
-        self.record_violation(format!("node {server_id} was declared dead {early:?} before its time"));
-    }
-
-    fn record_violation(&self, violation: String) {
+    pub fn record_violation(&self, violation: String) {
         tracing::error!(violation, "an invariant was violated");
         let mut violations = self.violations.lock();
         if violations.len() < limits::VIOLATIONS_MAX {
@@ -151,14 +152,29 @@ impl Node {
         }
     }
 
-    /// Crashes the node and records a violation: the coordinator sent something that crashes a real Milvus node.
+    /// Exits and records a violation: the coordinator sent something that makes a real Milvus node panic.
     pub fn crash(&self, reason: &str) {
         self.record_violation(format!("{} {} ended: {reason}", self.role_name(), self.number));
-        self.state.send_modify(|state| {
-            state.generation += u64::from(state.on);
-            (state.on, state.paused) = (false, false);
+        self.exit(reason);
+    }
+
+    /// Ends the process, which its supervisor then starts again.
+    pub fn exit(&self, reason: &str) {
+        let state = *self.state.borrow();
+        if state.on {
+            tracing::warn!(node = self.number, reason, "exits");
+            self.exits.fetch_add(1, Ordering::Relaxed);
+            self.end_process(state.generation);
+        }
+    }
+
+    /// Does nothing if the process of this generation has ended already.
+    pub fn end_process(&self, generation: u64) {
+        self.change_power(|state| {
+            if state.generation == generation {
+                state.end_process();
+            }
         });
-        self.end_incarnation();
     }
 
     pub fn query_state(&self) -> Arc<QueryState> {
@@ -187,6 +203,8 @@ impl Node {
 
     pub fn set_knobs(&self, knobs: Knobs) {
         self.knobs.send_replace(knobs);
+        // A proxy has one port for the coordinator and for its clients.
+        self.change_power(|state| state.port_closed = knobs.closed_port && self.role() != Role::Proxy);
     }
 
     pub fn watcher(&self) -> FaultWatcher {
@@ -223,6 +241,16 @@ impl Node {
         let _ = self.knobs.subscribe().wait_for(|knobs| !knobs.unreachable).await;
     }
 
+    /// Waits while loads are stuck, but not beyond the end of the incarnation.
+    pub async fn wait_for_loads(&self) {
+        let mut knobs = self.knobs.subscribe();
+        let mut incarnation = self.incarnation.subscribe();
+        tokio::select! {
+            _ = knobs.wait_for(|knobs| !knobs.stuck_loads) => {}
+            _ = incarnation.changed() => {}
+        }
+    }
+
     pub fn latency(&self) -> Duration {
         Duration::from_millis(self.knobs().slow_ms.into())
     }
@@ -241,7 +269,7 @@ impl Node {
 
     /// Waits until a graceful stop is requested.
     pub async fn stop_requested(&self) {
-        self.stop_signal.notified().await;
+        self.wait_for_power(|state| state.stopping).await;
     }
 
     /// Waits, with a timeout, until the coordinator has moved all pchannels away.
@@ -256,41 +284,37 @@ impl Node {
         }
     }
 
-    pub async fn set_power(&self, power: Power) {
-        if power == Power::Stopped && self.channels().is_some() {
-            self.stop_signal.notify_one();
-            let mut incarnation = self.incarnation.subscribe();
-            let stopped = incarnation.wait_for(Option::is_none);
-            // If the graceful stop times out, the node stops as in a crash.
-            let _ = tokio::time::timeout(limits::DRAIN_TIMEOUT + limits::CALL_TIMEOUT * 2, stopped).await;
-        }
-        self.state.send_if_modified(|state| {
-            let before = *state;
-            match power {
-                Power::Unspecified => {}
-                Power::Running => (state.on, state.paused) = (true, false),
-                Power::Paused => state.paused = state.on,
-                Power::Crashed | Power::Stopped => {
-                    state.generation += u64::from(state.on);
-                    (state.on, state.paused) = (false, false);
-                }
-            }
-            *state != before
-        });
-        self.world.owners.send_replace(());
-        if matches!(power, Power::Crashed | Power::Stopped) {
+    /// A graceful stop goes on in the background.
+    pub fn set_power(&self, power: Power) {
+        self.change_power(|state| state.switch(power));
+    }
+
+    /// If the change ends the process, its state is lost before another one can start.
+    pub fn change_power(&self, change: impl FnOnce(&mut PowerState)) {
+        let _changing = self.power_change.lock();
+        let before = *self.state.borrow();
+        let mut state = before;
+        change(&mut state);
+        if !before.on || state.generation != before.generation {
             self.end_incarnation();
+            if let Some(version) = self.next_version.lock().take() {
+                *self.version.lock() = version;
+            }
+        }
+        if state != before {
+            self.state.send_replace(state);
+            self.world.owners.send_replace(());
         }
     }
 
+    pub async fn wait_for_power(&self, condition: impl Fn(&PowerState) -> bool) -> PowerState {
+        // The sender lives as long as the node.
+        self.state.subscribe().wait_for(condition).await.map(|state| *state).unwrap_or_default()
+    }
+
     pub fn describe(&self) -> sim::Node {
-        let state = *self.state.borrow();
+        let power = self.state.borrow().power();
         let channels = self.channels();
-        let power = match state {
-            PowerState { on: false, .. } => Power::Crashed,
-            PowerState { paused: true, .. } => Power::Paused,
-            _ => Power::Running,
-        };
         sim::Node {
             number: self.number,
             server_id: channels.as_ref().map_or(0, |channels| channels.server_id()),
@@ -301,49 +325,8 @@ impl Node {
             role: self.role_name().to_owned(),
             metrics: Some(self.metrics()),
             milvus_version: self.version(),
+            exits: self.exits.load(Ordering::Relaxed),
         }
-    }
-
-    /// Runs the node forever. After a crash and restart, it binds the same address again.
-    pub async fn run(self: Arc<Self>, listener: TcpListener) {
-        let mut listener = Some(listener);
-        let mut state = self.state.subscribe();
-        loop {
-            let generation = match state.wait_for(|state| state.on).await {
-                Ok(state) => state.generation,
-                // The sender lives as long as the node.
-                Err(_) => return,
-            };
-            let bound = match listener.take() {
-                Some(listener) => Ok(listener),
-                None => TcpListener::bind(self.address).await,
-            };
-            match bound {
-                Ok(bound) => self.clone().run_until_off(bound, &mut state, generation).await,
-                Err(error) => {
-                    tracing::warn!(node = self.number, address = %self.address, %error, "cannot listen");
-                    tokio::time::sleep(limits::RETRY_MIN).await;
-                }
-            }
-        }
-    }
-
-    async fn run_until_off(
-        self: Arc<Self>,
-        listener: TcpListener,
-        state: &mut watch::Receiver<PowerState>,
-        generation: u64,
-    ) {
-        // Discard a stop request that the previous run did not consume.
-        let _ = tokio::time::timeout(Duration::ZERO, self.stop_signal.notified()).await;
-        tokio::select! {
-            result = self.clone().serve(listener) => {
-                tracing::warn!(node = self.number, ?result, "a simulated node's server ended");
-            }
-            () = self.registrar.keep_registered(&self) => {}
-            _ = state.wait_for(|state| !state.on || state.generation != generation) => {}
-        }
-        self.end_incarnation();
     }
 
     /// Serves the gRPC services of the node's role. Most calls fail until the node is registered.
@@ -358,6 +341,9 @@ impl Node {
             return;
         }
         self.end_incarnation();
+        if let Some(violation) = self.early_expiry.judge(server_id) {
+            self.record_violation(violation);
+        }
         tracing::info!(node = self.number, server_id, address = %self.address, "registered");
         self.incarnation.send_replace(Some(Arc::new(ChannelManager::new(server_id))));
     }

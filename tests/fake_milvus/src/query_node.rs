@@ -13,12 +13,18 @@ use tonic::{Request, Response, Status};
 use super::advice::with_advice;
 use super::component::{NodeService, RpcResult};
 use super::manager::admit;
-use super::query_state::{Delegator, MilvusError, code, to_status};
+use super::query_state::{Delegator, MilvusError, code, memory, to_status};
 
 impl NodeService {
     /// Applies the injected faults and checks that the request is addressed to this node. Returns the server id.
     async fn admit<T>(&self, request: &Request<T>) -> Result<i64, Status> {
         Ok(admit(&self.node, request.metadata()).await?.server_id())
+    }
+
+    /// Waits while loads are stuck. Fails if the process that accepted the request has ended meanwhile.
+    async fn wait_for_loads(&self, server_id: i64) -> Result<(), Status> {
+        self.node.wait_for_loads().await;
+        if self.node.server_id() == Some(server_id) { Ok(()) } else { Err(Status::unavailable("the process ended")) }
     }
 
     /// Crashes the node if the request lacks a field that Milvus dereferences without a nil check.
@@ -102,11 +108,12 @@ impl QueryNode for NodeService {
     }
 
     async fn watch_dm_channels(&self, request: Request<query::WatchDmChannelsRequest>) -> RpcResult<common::Status> {
-        self.admit(&request).await?;
+        let server_id = self.admit(&request).await?;
         let request = request.into_inner();
         let position = request.infos.first().and_then(|info| info.seek_position.as_ref());
         let is_invalid = position.is_some_and(|position| super::message::offset_of(position).is_none());
         self.crash_if_missing("WatchDmChannels", request.base.is_none() || request.infos.is_empty() || is_invalid)?;
+        self.wait_for_loads(server_id).await?;
         Ok(Response::new(to_status(self.watch(&request))))
     }
 
@@ -117,13 +124,14 @@ impl QueryNode for NodeService {
     }
 
     async fn load_segments(&self, request: Request<query::LoadSegmentsRequest>) -> RpcResult<common::Status> {
-        self.admit(&request).await?;
+        let server_id = self.admit(&request).await?;
         let request = request.into_inner();
         self.crash_if_missing("LoadSegments", request.base.is_none() || request.infos.is_empty())?;
-        let downloaded = match self.node.world.node(request.dst_node_id) {
-            Some(worker) => worker.query_state().segments.download(worker).await,
+        let downloaded = match self.node.world.node(request.dst_node_id).zip(request.infos.first()) {
+            Some((worker, info)) => memory::download(worker, &request, info).await,
             None => Ok(()),
         };
+        self.wait_for_loads(server_id).await?;
         Ok(Response::new(to_status(downloaded.and_then(|()| self.load(&request)))))
     }
 

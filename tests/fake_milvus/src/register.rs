@@ -1,5 +1,5 @@
 //! Registers a simulated node and keeps its session alive, through Roost's session API or, like Milvus, through the
-//! etcd API. A node whose session expires registers again under a new server id.
+//! etcd API. A node whose session has ended exits.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,8 +12,10 @@ use roost_state_machine::pb::store::WorkerRole;
 use roost_state_machine::state::cluster::worker;
 use tokio::time::Instant;
 
+use super::early_expiry::exit_after_expiry;
 use super::etcd::EtcdSessionClient;
 use super::node::Node;
+use super::retries::Retries;
 use crate::limits;
 
 #[derive(Clone)]
@@ -36,16 +38,18 @@ pub fn role_name(role: Role) -> &'static str {
 }
 
 impl Registrar {
-    /// Keeps a node registered until it stops gracefully. Never returns.
-    pub async fn keep_registered(&self, node: &Node) {
+    /// Registers a node, and returns when it has stopped gracefully or its session has ended.
+    pub async fn hold_session(&self, node: &Node) {
+        node.wait_reachable().await;
+        if let Some(access) = &node.access {
+            access.start(node).await;
+        }
         let address = node.advertised.unwrap_or(node.address()).to_string();
         let registration = Registration { address, version: node.version(), ..self.registration.clone() };
         match &self.api {
             SessionApi::Sessions(coordinators) => run_roost_session(coordinators, registration, node).await,
             SessionApi::Etcd(etcd) => run_etcd_session(etcd, &registration, node).await,
         }
-        node.end_incarnation();
-        std::future::pending().await
     }
 }
 
@@ -54,14 +58,12 @@ async fn run_roost_session(coordinators: &Coordinators, registration: Registrati
     let mut status = session.watch();
     let mut faults = node.watcher();
     loop {
-        match &*status.borrow_and_update() {
-            Standing::Live(membership) => node.begin_incarnation(membership.server_id),
-            // The coordinator has not told the node that its session expired.
-            Standing::Lost(_) => {}
-            Standing::Joining { .. } | Standing::Left => node.end_incarnation(),
-        }
+        let standing = status.borrow_and_update().clone();
         if let Some(death) = session.take_death() {
-            node.record_expiry(death.server_id, death.early);
+            return exit_after_expiry(node, death.server_id, death.early);
+        }
+        if let Standing::Live(membership) = standing {
+            node.begin_incarnation(membership.server_id);
         }
         session.pause(!node.is_reachable());
         session.report(LoadReport { used: None, load: Some(node.load()) });
@@ -81,40 +83,39 @@ async fn run_roost_session(coordinators: &Coordinators, registration: Registrati
 }
 
 async fn run_etcd_session(etcd: &EtcdSessionClient, registration: &Registration, node: &Node) {
-    let mut backoff = Backoff::new(limits::RETRY_MIN, limits::RETRY_MAX);
+    let (membership, start) = register_in_etcd(etcd, registration, node).await;
+    node.begin_incarnation(membership.server_id);
+    let revoked = AtomicBool::new(false);
+    let stop = async {
+        node.stop_requested().await;
+        let marked = etcd.mark_stopping(registration, &membership).await;
+        node.wait_drained().await;
+        revoked.store(true, Ordering::Relaxed);
+        let left = etcd.leave(&membership).await;
+        tracing::debug!(node = node.number(), ?marked, ?left, "left");
+    };
+    tokio::select! {
+        early = keep_alive(etcd, &membership, start, node) => {
+            // A renewal may see the revoked lease before the revoke call returns.
+            if !revoked.load(Ordering::Relaxed) {
+                exit_after_expiry(node, membership.server_id, early);
+            }
+        }
+        () = stop => {}
+    }
+}
+
+/// Also returns when the successful attempt began.
+async fn register_in_etcd(etcd: &EtcdSessionClient, registration: &Registration, node: &Node) -> (Membership, Instant) {
+    let mut retries = Retries::start();
     loop {
         node.wait_reachable().await;
         let start = Instant::now();
         match etcd.register(registration).await {
-            Ok(membership) => {
-                backoff.reset();
-                node.begin_incarnation(membership.server_id);
-                let revoked = AtomicBool::new(false);
-                let stop = async {
-                    node.stop_requested().await;
-                    let marked = etcd.mark_stopping(registration, &membership).await;
-                    node.wait_drained().await;
-                    revoked.store(true, Ordering::Relaxed);
-                    let left = etcd.leave(&membership).await;
-                    tracing::debug!(node = node.number(), ?marked, ?left, "left");
-                };
-                tokio::select! {
-                    // A renewal may see the revoked lease before the revoke call returns.
-                    early = keep_alive(etcd, &membership, start, node) => {
-                        if revoked.load(Ordering::Relaxed) {
-                            return;
-                        }
-                        node.record_expiry(membership.server_id, early);
-                    }
-                    () = stop => return,
-                }
-                node.end_incarnation();
-            }
-            Err(error) => {
-                tracing::debug!(node = node.number(), %error, "cannot register");
-                tokio::time::sleep(backoff.next_delay()).await;
-            }
+            Ok(membership) => return (membership, start),
+            Err(error) => tracing::debug!(node = node.number(), %error, "cannot register"),
         }
+        retries.pause().await;
     }
 }
 
@@ -122,6 +123,7 @@ async fn run_etcd_session(etcd: &EtcdSessionClient, registration: &Registration,
 async fn keep_alive(etcd: &EtcdSessionClient, membership: &Membership, start: Instant, node: &Node) -> Duration {
     let mut delay = membership.ttl / 3;
     let mut renewed_at = start;
+    let mut backoff = Backoff::new(limits::RETRY_MIN, (membership.ttl / 10).min(limits::RETRY_MAX));
     loop {
         tokio::time::sleep(delay).await;
         node.wait_reachable().await;
@@ -129,6 +131,7 @@ async fn keep_alive(etcd: &EtcdSessionClient, membership: &Membership, start: In
         delay = match etcd.keep_alive(membership).await {
             Ok(true) => {
                 renewed_at = sent_at;
+                backoff.reset();
                 membership.ttl / 3
             }
             Ok(false) => {
@@ -136,7 +139,7 @@ async fn keep_alive(etcd: &EtcdSessionClient, membership: &Membership, start: In
             }
             Err(error) => {
                 tracing::debug!(node = node.number(), %error, "cannot show that it lives");
-                limits::RETRY_MIN
+                backoff.next_delay()
             }
         };
     }

@@ -12,7 +12,7 @@ use super::node::Node;
 use super::wal::Wal;
 
 /// A larger jump in the term can only come from a restore.
-const RESTORE_TERM_GAP: i64 = 1 << 19;
+pub const RESTORE_TERM_GAP: i64 = 1 << 19;
 
 /// How far the owners of a WAL have read it. Real nodes store this in etcd, so a restore rewinds it. The simulation
 /// rewinds it to the start of the WAL.
@@ -51,7 +51,7 @@ pub async fn replay(node: &Node, wal: &Wal, term: i64) -> Result<(), Status> {
     for record in wal.records(from, usize::MAX) {
         let properties = &record.message.properties;
         if message::broadcast(properties).is_some() {
-            node.world.acks.acknowledge(&record.message).await;
+            node.world.acknowledge(&record.message).await;
         }
         if message::kind(properties) == Some(MessageType::DropCollection) && !message::is_control(properties) {
             report_drop(node, wal, message::vchannel(properties).unwrap_or_default()).await?;

@@ -157,13 +157,12 @@ impl Shards {
         }
     }
 
-    /// Removes the growing segments of one vchannel, or of all. Returns (vchannel, collection, partition, segment).
-    fn take_growing(&mut self, vchannel: Option<&str>) -> Vec<(String, i64, i64, i64)> {
-        let selected =
-            self.by_vchannel.iter_mut().filter(|(name, _)| vchannel.is_none_or(|vchannel| vchannel == **name));
+    /// Lists the growing segments of one vchannel, or of all. Returns (vchannel, collection, partition, segment).
+    fn growing(&self, vchannel: Option<&str>) -> Vec<(String, i64, i64, i64)> {
+        let selected = self.by_vchannel.iter().filter(|(name, _)| vchannel.is_none_or(|vchannel| vchannel == **name));
         let segments = selected.flat_map(|(name, shard)| {
-            let growing = std::mem::take(&mut shard.growing).into_iter();
-            growing.map(|(partition, (segment, _))| (name.clone(), shard.collection_id, partition, segment))
+            let growing = shard.growing.iter();
+            growing.map(|(partition, (segment, _))| (name.clone(), shard.collection_id, *partition, *segment))
         });
         segments.collect()
     }
@@ -222,9 +221,13 @@ impl Wal {
             let is_flush_all = kind == MessageType::FlushAll;
             let target = shards.write_target(&vchannel).unwrap_or_else(|_| vchannel.clone());
             for (vchannel, collection_id, partition_id, segment_id) in
-                shards.take_growing((!is_flush_all).then_some(target.as_str()))
+                shards.growing((!is_flush_all).then_some(target.as_str()))
             {
                 self.seal_segment(owner, &vchannel, collection_id, partition_id, segment_id)?;
+                // Only now, because an append that fails is repeated.
+                if let Some(shard) = shards.by_vchannel.get_mut(&vchannel) {
+                    shard.growing.remove(&partition_id);
+                }
                 sealed.push(segment_id);
             }
         }

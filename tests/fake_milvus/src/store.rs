@@ -40,6 +40,8 @@ pub fn with_commit_ts(mut rows: Vec<Row>, commit_ts: u64) -> Vec<Row> {
     rows
 }
 
+/// The default size of a row in one binlog, and the size of a delete.
+pub const ROW_BYTES: i64 = 16;
 /// The ids of Milvus' RowID and Timestamp fields.
 const SYSTEM_FIELDS: [i64; 2] = [0, 1];
 /// The column group of the scalar fields other than the primary key and the system fields.
@@ -48,8 +50,9 @@ const SCALAR_GROUP: i64 = 1;
 const PREFIXES: [&str; 7] =
     ["insert_log/", "stats_log/", "delta_log/", "index_files/", "text_log/", "json_stats/", "part_stats/"];
 
-#[derive(Default)]
 pub struct SimStore {
+    /// The size that a row is said to have in each of its binlogs.
+    pub row_bytes: i64,
     /// The nodes' configured root path. If `None`, any root path is accepted.
     root: Option<String>,
     /// The directory that holds the files. If `None`, they are kept in memory.
@@ -64,9 +67,15 @@ pub struct SegmentFiles {
     pub stats: Vec<FieldBinlog>,
 }
 
+impl Default for SimStore {
+    fn default() -> Self {
+        SimStore::new(None, None, ROW_BYTES)
+    }
+}
+
 impl SimStore {
-    pub fn new(root: Option<String>, dir: Option<PathBuf>) -> Self {
-        SimStore { root, dir, memory: Mutex::default() }
+    pub fn new(root: Option<String>, dir: Option<PathBuf>, row_bytes: i64) -> Self {
+        SimStore { row_bytes, root, dir, memory: Mutex::default() }
     }
 
     /// Writes a file by its full path. A file outside the root path is discarded.
@@ -206,7 +215,8 @@ impl SimStore {
         rows: &[Row],
     ) -> FieldBinlog {
         self.put_relative(&binlog_path(kind, location, field_id, log_id), rows);
-        FieldBinlog { field_id, binlogs: vec![binlog(log_id, rows)], ..FieldBinlog::default() }
+        let row_bytes = if matches!(kind, BinlogKind::Insert) { self.row_bytes } else { ROW_BYTES };
+        FieldBinlog { field_id, binlogs: vec![binlog(log_id, rows, row_bytes)], ..FieldBinlog::default() }
     }
 }
 
@@ -225,15 +235,15 @@ fn create_parent(file: &Path) -> io::Result<()> {
     file.parent().map_or(Ok(()), fs::create_dir_all)
 }
 
-pub fn binlog(log_id: i64, rows: &[Row]) -> Binlog {
+pub fn binlog(log_id: i64, rows: &[Row], row_bytes: i64) -> Binlog {
     let count = i64::try_from(rows.len()).unwrap_or(i64::MAX);
     let ticks = || rows.iter().map(|row| row.time_tick);
     Binlog {
         entries_num: count,
         timestamp_from: ticks().min().unwrap_or_default(),
         timestamp_to: ticks().max().unwrap_or_default(),
-        log_size: count * 16,
-        memory_size: count * 16,
+        log_size: count * row_bytes,
+        memory_size: count * row_bytes,
         log_id,
         ..Binlog::default()
     }

@@ -9,7 +9,7 @@ use base64::prelude::BASE64_STANDARD;
 use roost_cluster::client::{Coordinators, Registration};
 use roost_milvus::nodes::streaming_error::streaming_code;
 use roost_state_machine::pb::messages::Message;
-use roost_state_machine::pb::session::Role;
+use roost_state_machine::pb::session::{Resources, Role};
 use roost_state_machine::pb::sim::{Knobs, Power};
 use roost_state_machine::pb::streaming::consume_response::Response as Consumed;
 use roost_state_machine::pb::streaming::create_v_channel_consumer_response::Response as Created;
@@ -32,6 +32,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status, Streaming};
 
 use super::node::Node;
+use super::query_state::memory;
 use super::register::{Registrar, SessionApi};
 use super::wal::Wals;
 use super::world::World;
@@ -45,7 +46,7 @@ struct Fixture {
 
 impl Fixture {
     fn new() -> Self {
-        Fixture { wals: Arc::new(Wals::new(true)) }
+        Fixture { wals: Arc::new(Wals::with_ticks(true)) }
     }
 
     /// Starts a node that acts as if registered under `server_id`.
@@ -53,7 +54,8 @@ impl Fixture {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let api = SessionApi::Sessions(Coordinators::new(Vec::new(), None));
-        let registration = Registration { role: Role::StreamingNode, ..Registration::default() };
+        let capacity = Some(Resources { memory_bytes: 1000, ..Resources::default() });
+        let registration = Registration { role: Role::StreamingNode, capacity, ..Registration::default() };
         let registrar = Registrar { registration, api };
         let world = World::new(self.wals.clone(), crate::store::SimStore::default(), Vec::new(), None, None);
         let node = Arc::new(Node::new(1, address, world, registrar));
@@ -170,7 +172,7 @@ impl Producer {
 #[test]
 fn concurrent_appends_get_distinct_offsets() {
     const PER_THREAD: u64 = 2_000;
-    let wal = Wals::new(true).open("dml_0", 1, 7).unwrap();
+    let wal = Wals::with_ticks(true).open("dml_0", 1, 7).unwrap();
     let append_all = || (0..PER_THREAD).map(|_| wal.append(1, 7, message("v")).unwrap().offset).collect::<Vec<u64>>();
     let mut offsets: Vec<u64> = std::thread::scope(|scope| {
         let threads: Vec<_> = (0..4).map(|_| scope.spawn(append_all)).collect();
@@ -224,12 +226,12 @@ async fn a_paused_owner_that_comes_back_appends_nothing() {
     first.assign(2).await.unwrap();
     let mut producer = first.produce(2).await.unwrap();
     producer.append("dml_0").await.unwrap();
-    old.set_power(Power::Paused).await;
+    old.set_power(Power::Paused);
     let hanging = tokio::spawn(async move { producer.append("dml_0").await });
     second.assign(3).await.unwrap();
     assert_eq!(second.produce(3).await.unwrap().append("dml_0").await.unwrap(), crate::message::id(1).id);
     assert!(!hanging.is_finished(), "a paused node answers nothing");
-    old.set_power(Power::Running).await;
+    old.set_power(Power::Running);
     assert_eq!(timed(hanging).await.unwrap(), Err(StreamingCode::ChannelFenced));
     let accepted: Vec<u64> = fixture.wals.describe("dml_0", 0)[0].epochs.iter().map(|epoch| epoch.accepted).collect();
     assert_eq!(accepted, [1, 1]);
@@ -241,11 +243,11 @@ async fn crash_drops_connections_and_state() {
     let (node, node_client) = fixture.node(7).await;
     node_client.assign(2).await.unwrap();
     let mut producer = node_client.produce(2).await.unwrap();
-    node.set_power(Power::Crashed).await;
+    node.set_power(Power::Crashed);
     assert!(producer.append("dml_0").await.is_err());
     assert!(node.describe().channels.is_empty());
     assert_eq!(node.describe().power(), Power::Crashed);
-    node.set_power(Power::Running).await;
+    node.set_power(Power::Running);
     node.begin_incarnation(9);
     let error = node_client.assign(3).await.unwrap_err();
     assert_eq!((error.code(), error.message()), (Code::Unknown, "node not match[expectedNodeID=7][actualNodeID=9]"));
@@ -276,6 +278,16 @@ async fn knobs_reject_isolate_and_lag() {
     assert!(!removal.is_finished(), "the coordinator is not answered, producers are");
     node.set_knobs(Knobs::default());
     timed(removal).await.unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn knobs_keep_channels_and_take_memory() {
+    let (node, node_client) = Fixture::new().node(7).await;
+    node_client.assign(2).await.unwrap();
+    node.set_knobs(Knobs { keeps_channels: true, taken_memory_percent: 80, ..Knobs::default() });
+    assert_eq!(streaming_code(&node_client.remove(2).await.unwrap_err()), Some(StreamingCode::Inner));
+    assert_eq!(node.describe().channels, [info(2)]);
+    assert!(memory::check(&node, 100).is_ok() && memory::check(&node, 101).is_err());
 }
 
 #[tokio::test]

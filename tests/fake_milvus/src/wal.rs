@@ -4,7 +4,6 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use parking_lot::{Mutex, MutexGuard};
 use roost_state_machine::pb::common::ImmutableMessage;
@@ -13,10 +12,11 @@ use roost_state_machine::pb::sim;
 use roost_state_machine::pb::streaming::StreamingCode;
 use tokio::sync::watch;
 
-use super::broadcast_history::BroadcastHistory;
+use super::broadcast_history::{BroadcastHistory, UnfinishedBroadcasts};
 use super::message;
-use super::replay::RecoveryCheckpoint;
+use super::replay::{RESTORE_TERM_GAP, RecoveryCheckpoint};
 use super::shards::Shards;
+use super::ticks::Ticks;
 use crate::limits;
 
 /// The number of messages that a WAL without rows retains, within `WAL_BYTES_MAX`. The last is always retained.
@@ -43,7 +43,7 @@ impl WalError {
     }
 }
 
-/// All WALs of the process, and the clock that assigns their time ticks.
+/// All WALs of the process, and their time ticks.
 #[derive(Debug)]
 pub struct Wals {
     by_name: Mutex<BTreeMap<String, Arc<Wal>>>,
@@ -51,9 +51,10 @@ pub struct Wals {
 }
 
 /// The state that all WALs share.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Shared {
-    last_tick: Mutex<u64>,
+    ticks: Ticks,
+    unfinished: Mutex<UnfinishedBroadcasts>,
     violations: Mutex<Vec<String>>,
     /// If false, appends under stale terms are accepted, as in Kafka and Pulsar.
     fenced: bool,
@@ -93,7 +94,7 @@ pub struct WalRecord {
 
 impl Wals {
     pub fn new(fenced: bool) -> Self {
-        let shared = Shared { last_tick: Mutex::default(), violations: Mutex::default(), fenced };
+        let shared = Shared { fenced, ..Shared::default() };
         Wals { by_name: Mutex::default(), shared: Arc::new(shared) }
     }
 
@@ -123,16 +124,16 @@ impl Wals {
     pub fn open(&self, name: &str, term: i64, server_id: i64) -> Result<Arc<Wal>, WalError> {
         let wal = self.get(name)?;
         let mut state = wal.state.lock();
-        if let Some(last) = state.epochs.back().filter(|_| self.shared.fenced) {
-            if last.term > term {
-                return Err(wal.fenced_error(last, term));
+        if let Some(other) = state.epochs.iter().find(|epoch| epoch.term == term && epoch.server_id != server_id) {
+            let other = other.server_id;
+            self.record_violation(format!("{name}: term {term} was given to node {server_id}, node {other} has it"));
+        }
+        if let Some(last) = state.epochs.back().copied() {
+            if self.is_fenced() && (last.term > term || last.term == term && last.server_id != server_id) {
+                return Err(wal.fenced_error(&last, term));
             }
-            if last.term == term && last.server_id != server_id {
-                let other = last.server_id;
-                self.shared.record_violation(format!(
-                    "{name}: term {term} was given to node {server_id}, node {other} has it"
-                ));
-                return Err(wal.fenced_error(last, term));
+            if term - last.term > RESTORE_TERM_GAP {
+                state.broadcasts.forget_order();
             }
         }
         wal.begin_epoch(&mut state, term, server_id);
@@ -156,22 +157,30 @@ impl Wals {
         self.shared.violations.lock().clone()
     }
 
-    /// Allocates a new time tick.
+    pub fn record_violation(&self, violation: String) {
+        self.shared.record_violation(violation);
+    }
+
+    /// Returns the ids of the broadcasts that some of their vchannels lack.
+    pub fn unfinished_broadcasts(&self) -> Vec<u64> {
+        self.shared.unfinished.lock().ids()
+    }
+
+    pub fn is_fenced(&self) -> bool {
+        self.shared.fenced
+    }
+
+    pub fn ticks(&self) -> &Ticks {
+        &self.shared.ticks
+    }
+
+    /// Returns the time tick of the last append to any WAL.
     pub fn tick(&self) -> u64 {
-        self.shared.tick(0)
+        self.ticks().last_taken()
     }
 }
 
 impl Shared {
-    /// Jumps ahead to `barrier` if necessary: a real node gets its ticks from the TSO, which may be ahead of the clock.
-    fn tick(&self, barrier: u64) -> u64 {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis());
-        let now = u64::try_from(now).unwrap_or(0) << LOGICAL_BITS;
-        let mut last = self.last_tick.lock();
-        *last = now.max(*last + 1).max(barrier);
-        *last
-    }
-
     fn record_violation(&self, violation: String) {
         tracing::error!(violation, "an invariant was violated");
         let mut violations = self.violations.lock();
@@ -184,6 +193,10 @@ impl Shared {
 impl Wal {
     pub fn name(&self) -> &str {
         &self.name
+    }
+
+    pub fn ticks(&self) -> &Ticks {
+        &self.shared.ticks
     }
 
     pub fn shards(&self) -> MutexGuard<'_, Shards> {
@@ -201,40 +214,43 @@ impl Wal {
         {
             self.shared.record_violation(format!("{}: {reason}", self.name));
         }
-        self.append_locked(&mut self.state.lock(), term, server_id, message)
+        let mut state = self.state.lock();
+        self.admit(&mut state, term, server_id)?;
+        // Ticks are taken under the lock, so that they are in offset order.
+        let time_tick = self.ticks().take(1, message::barrier(&message.properties))?;
+        Ok(self.push(&mut state, term, time_tick, message))
     }
 
     /// Appends two messages which readers see at the same time. Returns the record of the second one.
     pub fn append_pair(&self, term: i64, server_id: i64, pair: [Message; 2]) -> Result<WalRecord, WalError> {
         let mut state = self.state.lock();
+        self.admit(&mut state, term, server_id)?;
+        let time_tick = self.ticks().take(2, 0)?;
         let [first, second] = pair;
-        self.append_locked(&mut state, term, server_id, first)?;
-        self.append_locked(&mut state, term, server_id, second)
+        self.push(&mut state, term, time_tick, first);
+        Ok(self.push(&mut state, term, time_tick + 1, second))
     }
 
-    fn append_locked(
-        &self,
-        state: &mut State,
-        term: i64,
-        server_id: i64,
-        message: Message,
-    ) -> Result<WalRecord, WalError> {
-        let current = state.epochs.back();
-        if current.is_none_or(|last| last.term != term || last.server_id != server_id) {
-            if let Some(last) = current.filter(|_| self.shared.fenced) {
-                return Err(self.fenced_error(last, term));
-            }
-            self.begin_epoch(state, term, server_id);
+    /// Fails if the WAL is fenced against this writer.
+    fn admit(&self, state: &mut State, term: i64, server_id: i64) -> Result<(), WalError> {
+        let other = state.epochs.back().filter(|last| last.term != term || last.server_id != server_id);
+        if let Some(last) = other.filter(|_| self.shared.fenced) {
+            return Err(self.fenced_error(last, term));
         }
-        // Allocate the tick under the lock, so that ticks are in offset order.
+        self.begin_epoch(state, term, server_id);
+        Ok(())
+    }
+
+    fn push(&self, state: &mut State, term: i64, time_tick: u64, message: Message) -> WalRecord {
         let offset = *self.end_offset.borrow();
-        let time_tick = self.shared.tick(message::barrier(&message.properties));
         let message = Arc::new(message::into_immutable(message, offset, time_tick, term));
         let record = WalRecord { offset, time_tick, message };
         if let Some(epoch) = state.epochs.back_mut() {
             epoch.accepted += 1;
         }
-        state.broadcasts.record(&self.name, &record);
+        if let Some(violation) = state.broadcasts.record(&self.name, &record, &self.shared.unfinished) {
+            self.shared.record_violation(violation);
+        }
         state.has_rows |= message::kind(&record.message.properties) == Some(MessageType::CreateSegment);
         state.bytes += record.bytes();
         state.records.push_back(record.clone());
@@ -251,7 +267,7 @@ impl Wal {
         }
         // Publish the offset under the lock too, or the next append could reuse it.
         self.end_offset.send_replace(offset + 1);
-        Ok(record)
+        record
     }
 
     /// Returns at most `count` messages, starting at offset `from`. Evicted messages are skipped.
@@ -314,83 +330,4 @@ impl WalRecord {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn message() -> Message {
-        Message { payload: b"row".to_vec(), ..Message::default() }
-    }
-
-    fn epochs(wals: &Wals) -> Vec<(i64, i64, u64, u64)> {
-        let epochs = wals.describe("", 0).into_iter().flat_map(|wal| wal.epochs);
-        epochs.map(|epoch| (epoch.term, epoch.server_id, epoch.first_offset, epoch.accepted)).collect()
-    }
-
-    #[test]
-    fn a_tick_reaches_a_barrier_ahead_of_the_clock() {
-        let barrier = "zzzzzzzzzzzz";
-        let flush = Message { properties: [("_btt".to_owned(), barrier.to_owned())].into(), ..message() };
-        let record = Wals::new(true).open("dml_0", 2, 7).unwrap().append(2, 7, flush).unwrap();
-        assert!(record.time_tick >= u64::from_str_radix(barrier, 36).unwrap());
-    }
-
-    #[test]
-    fn a_newer_term_ends_the_older_ones() {
-        let wals = Wals::new(true);
-        let old = wals.open("dml_0", 2, 7).unwrap();
-        assert_eq!(old.append(2, 7, message()).unwrap().offset, 0);
-        assert_eq!(old.append(2, 7, message()).unwrap().offset, 1);
-        let new = wals.open("dml_0", 3, 8).unwrap();
-        assert_eq!(old.append(2, 7, message()).unwrap_err().code, StreamingCode::ChannelFenced);
-        assert_eq!(new.append(3, 8, message()).unwrap().offset, 2);
-        assert_eq!(wals.open("dml_0", 2, 7).unwrap_err().code, StreamingCode::ChannelFenced);
-        assert_eq!(epochs(&wals), [(2, 7, 0, 2), (3, 8, 2, 1)]);
-        assert!(wals.violations().is_empty(), "a late owner is nobody's fault");
-    }
-
-    #[test]
-    fn one_term_has_one_owner() {
-        let wals = Wals::new(true);
-        wals.open("dml_0", 2, 7).unwrap();
-        wals.open("dml_0", 2, 7).unwrap();
-        assert_eq!(wals.open("dml_0", 2, 8).unwrap_err().code, StreamingCode::ChannelFenced);
-        assert_eq!(wals.violations(), ["dml_0: term 2 was given to node 8, node 7 has it"]);
-        assert_eq!(epochs(&wals), [(2, 7, 0, 0)]);
-    }
-
-    #[test]
-    fn unfenced_wal_accepts_and_records_stale_terms() {
-        let wals = Wals::new(false);
-        let wal = wals.open("dml_0", 3, 8).unwrap();
-        wal.append(3, 8, message()).unwrap();
-        wal.append(2, 7, message()).unwrap();
-        assert_eq!(epochs(&wals), [(3, 8, 0, 1), (2, 7, 1, 1)]);
-    }
-
-    #[test]
-    fn time_ticks_increase_and_old_messages_are_evicted() {
-        let wals = Wals::new(true);
-        let wal = wals.open("dml_0", 1, 7).unwrap();
-        let count = WAL_MESSAGES_MAX + 10;
-        let ticks: Vec<u64> = (0..count).map(|_| wal.append(1, 7, message()).unwrap().time_tick).collect();
-        assert!(ticks.is_sorted_by(|a, b| a < b));
-        let read = wal.records(0, usize::MAX);
-        assert_eq!((read.len(), read[0].offset), (WAL_MESSAGES_MAX, 10));
-        let large = Message { payload: vec![0; WAL_BYTES_MAX + 1], ..Message::default() };
-        wal.append(1, 7, large).unwrap();
-        assert_eq!(wal.records(0, usize::MAX).len(), 1, "the last one is always kept");
-        assert_eq!(wal.records(count as u64 + 1, 5).len(), 0);
-    }
-
-    #[test]
-    fn names_and_their_number_are_bounded() {
-        let wals = Wals::new(true);
-        for name in [String::new(), "x".repeat(limits::NAME_BYTES_MAX + 1)] {
-            assert_eq!(wals.open(&name, 1, 1).unwrap_err().code, StreamingCode::InvaildArgument);
-        }
-        for number in 0..limits::WALS_MAX {
-            wals.get(&number.to_string()).unwrap();
-        }
-        assert_eq!(wals.get("one more").unwrap_err().code, StreamingCode::ResourceAcquired);
-    }
-}
+mod tests;

@@ -16,17 +16,10 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tonic::transport::server::{Connected, TcpConnectInfo};
 
+use super::power::PowerState;
+
 /// The maximum number of connections per node.
 const CONNECTIONS_MAX: usize = 4096;
-
-/// Whether a node is running, paused or off.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct PowerState {
-    /// Incremented on each crash or stop. Connections from an earlier generation are reset.
-    pub generation: u64,
-    pub on: bool,
-    pub paused: bool,
-}
 
 /// Accepts connections forever. With `record_dir`, each connection copies the bytes it receives to a file there.
 pub fn incoming(
@@ -98,7 +91,7 @@ impl Connection {
                 self.change = changed(self.power.clone());
                 continue;
             }
-            if !power.on || power.generation != self.generation {
+            if !power.on || power.port_closed || power.generation != self.generation {
                 return Poll::Ready(Err(io::Error::new(io::ErrorKind::ConnectionReset, "the node crashed")));
             }
             return if power.paused { Poll::Pending } else { Poll::Ready(Ok(())) };

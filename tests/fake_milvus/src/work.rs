@@ -10,6 +10,7 @@ mod statistics;
 
 use prost::Message;
 
+pub use compaction::PANIC;
 pub use copy::copy_segments;
 
 use roost_platform::objects::files::{BinlogKind, SegmentPath};

@@ -4,14 +4,15 @@ use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use roost_state_machine::pb::common::{MsgBase, MsgType};
+use roost_state_machine::pb::common::{ImmutableMessage, MsgBase, MsgType};
 use roost_state_machine::pb::rootcoord::AllocIdRequest;
 use roost_state_machine::pb::rootcoord::root_coord_client::RootCoordClient;
+use roost_state_machine::pb::streaming::BroadcastAckRequest;
+use roost_state_machine::pb::streaming::streaming_coord_broadcast_service_client::StreamingCoordBroadcastServiceClient;
 use tokio::sync::watch;
 use tonic::Status;
 
-use super::acks::BroadcastAcker;
-use super::coordinator::{CoordinatorClient, call};
+use super::coordinator::CoordinatorClient;
 use super::fields::FieldStore;
 use super::node::Node;
 use super::store::SimStore;
@@ -25,9 +26,8 @@ pub struct World {
     pub store: SimStore,
     pub fields: FieldStore,
     pub coordinator: CoordinatorClient,
-    pub acks: BroadcastAcker,
     pub sync_period: Option<Duration>,
-    /// Signals that a pchannel was assigned, or that a node may have resumed.
+    /// Signals that a pchannel was assigned, that a node may have resumed, or that there are new time ticks.
     pub owners: watch::Sender<()>,
     nodes: OnceLock<Vec<Arc<Node>>>,
     /// The half-open range of allocated ids that are still unused.
@@ -43,13 +43,12 @@ impl World {
         secret: Option<&str>,
         sync_period: Option<Duration>,
     ) -> Arc<Self> {
-        let acks = BroadcastAcker::new(endpoints.clone(), secret);
         let coordinator = CoordinatorClient::new(endpoints, secret);
         let nodes = OnceLock::new();
         let ids = tokio::sync::Mutex::new((0, 0));
         let fields = FieldStore::default();
         let owners = watch::Sender::new(());
-        Arc::new(World { wals, store, fields, coordinator, acks, sync_period, owners, nodes, ids })
+        Arc::new(World { wals, store, fields, coordinator, sync_period, owners, nodes, ids })
     }
 
     /// Lets the nodes find each other. Call it once.
@@ -67,6 +66,15 @@ impl World {
         self.nodes().iter().find(|node| node.server_id() == Some(server_id) && node.is_running())
     }
 
+    /// Acknowledges a broadcast that a node has read. As in Milvus, the node retries after any error.
+    pub async fn acknowledge(&self, message: &ImmutableMessage) {
+        let acknowledge = |link| async move {
+            let request = BroadcastAckRequest { message: Some(message.clone()), ..BroadcastAckRequest::default() };
+            StreamingCoordBroadcastServiceClient::new(link).ack(request).await
+        };
+        self.coordinator.insist(acknowledge).await;
+    }
+
     pub async fn alloc_id(&self) -> Result<i64, Status> {
         Ok(self.alloc_ids(1).await?.start)
     }
@@ -75,12 +83,13 @@ impl World {
     pub async fn alloc_ids(&self, count: u32) -> Result<Range<i64>, Status> {
         let mut ids = self.ids.lock().await;
         if ids.1 - ids.0 < i64::from(count) {
-            let base = Some(MsgBase { msg_type: MsgType::RequestId.into(), ..MsgBase::default() });
-            let request = AllocIdRequest { base, count: count.max(ID_BATCH_SIZE) };
-            let reply = call!(self.coordinator, RootCoordClient, alloc_id, request).await?;
-            if reply.count < count {
-                return Err(Status::unavailable("no ids"));
-            }
+            let allocate = |link| async move {
+                let base = Some(MsgBase { msg_type: MsgType::RequestId.into(), ..MsgBase::default() });
+                let request = AllocIdRequest { base, count: count.max(ID_BATCH_SIZE) };
+                let reply = RootCoordClient::new(link).alloc_id(request).await?.into_inner();
+                if reply.count < count { Err(Status::unavailable("no ids")) } else { Ok(reply) }
+            };
+            let reply = self.coordinator.insist(allocate).await;
             *ids = (reply.id, reply.id + i64::from(reply.count));
         }
         ids.0 += i64::from(count);

@@ -3,12 +3,13 @@
 mod delegator;
 mod distribution;
 mod indexes;
+pub mod memory;
 mod segments;
 mod sync;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
@@ -27,6 +28,8 @@ pub struct QueryState {
     delegators: Mutex<BTreeMap<String, Arc<Delegator>>>,
     pub segments: SealedSegments,
     pub file_resources: crate::file_resources::FileResources,
+    /// The memory that running loads hold.
+    reserved_bytes: AtomicU64,
     /// When a request last changed this state. GetDataDistribution reports it as `last_modify_ts`.
     modified_ns: AtomicI64,
 }

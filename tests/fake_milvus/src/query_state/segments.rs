@@ -1,8 +1,6 @@
 //! Sealed segments in a query node's memory, read from the object store.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use roost_state_machine::pb::data::FieldBinlog;
@@ -10,23 +8,17 @@ use roost_state_machine::pb::query::{LoadScope, LoadSegmentsRequest, SegmentLoad
 use roost_state_machine::pb::schema::CollectionSchema;
 
 use super::indexes::SegmentIndexes;
-use super::{MilvusError, code};
+use super::{MilvusError, code, memory};
 use crate::engine;
 use crate::node::Node;
 use crate::store::{Row, SimStore, primary_field_id, with_commit_ts};
 use crate::v3::{BLOOM_FILTER, JSON_STATS, TEXT_INDEX, V3Segment};
 
-/// Milvus: queryCoord.overloadedMemoryThresholdPercentage.
-const USABLE_MEMORY_PERCENT: u64 = 90;
-/// How long the load of a mapped segment holds its reservation.
-const MAPPED_LOAD_DURATION: Duration = Duration::from_millis(100);
-
 /// The sealed segments that one node has loaded.
 #[derive(Default)]
 pub struct SealedSegments {
     by_id: Mutex<BTreeMap<i64, LoadedSegment>>,
-    /// Each running load of a mapped segment holds a clone.
-    running_loads: Arc<()>,
+    ending_load: Mutex<()>,
 }
 
 struct LoadedSegment {
@@ -39,16 +31,8 @@ struct LoadedSegment {
 }
 
 impl SealedSegments {
-    /// Reserves memory for the duration of a load, as Milvus does even for mapped files. Other loads take no time.
-    pub async fn download(&self, node: &Node) -> Result<(), MilvusError> {
-        let bytes = node.knobs().mapped_load_bytes;
-        if bytes > 0 {
-            let _reservation = self.running_loads.clone();
-            let running = Arc::strong_count(&self.running_loads) as u64 - 1;
-            check_memory(node, self.memory_bytes() + running * bytes)?;
-            tokio::time::sleep(MAPPED_LOAD_DURATION).await;
-        }
-        Ok(())
+    pub fn contains(&self, segment_id: i64) -> bool {
+        self.by_id.lock().contains_key(&segment_id)
     }
 
     /// Loads a segment, or adds indexes or statistics to a loaded one. A partial load of a missing segment is ignored.
@@ -66,6 +50,11 @@ impl SealedSegments {
                 .unsupported_reason(is_v3);
             error.map_or(Ok(()), |error| Err(MilvusError(code::SEGCORE, error)))?;
         }
+        // Loads end one at a time, or two could take the same room.
+        let _ending = self.ending_load.lock();
+        let memory_bytes = memory::resident_bytes(node, request, info);
+        // Asked before the lock is taken, which the sum of all segments needs too.
+        let has_room = memory::check(node, memory_bytes);
         let mut by_id = self.by_id.lock();
         if let Some(loaded) = by_id.get_mut(&info.segment_id) {
             match request.load_scope() {
@@ -85,9 +74,7 @@ impl SealedSegments {
         if request.load_scope() != LoadScope::Full {
             return Ok(());
         }
-        let used: u64 = by_id.values().map(|loaded| loaded.memory_bytes).sum();
-        let memory_bytes = if node.knobs().mapped_load_bytes > 0 { 0 } else { memory_bytes(info) };
-        check_memory(node, used + memory_bytes)?;
+        has_room?;
         if !is_v3 && (!info.manifest_path.is_empty() || !info.child_manifest_paths.is_empty()) {
             return Err(MilvusError(code::SEGCORE, "Milvus 2.6 has no Storage V3".to_owned()));
         }
@@ -197,18 +184,6 @@ impl RowSet {
     pub fn iter(&self) -> impl Iterator<Item = Row> {
         self.0.values().flatten().copied()
     }
-}
-
-fn check_memory(node: &Node, needed: u64) -> Result<(), MilvusError> {
-    if node.metrics().memory_percent >= 100 || needed > node.memory_bytes() / 100 * USABLE_MEMORY_PERCENT {
-        let reason = "segment request resource failed[resourceType=Memory]";
-        return Err(MilvusError(code::SEGMENT_REQUEST_RESOURCE_FAILED, reason.to_owned()));
-    }
-    Ok(())
-}
-
-fn memory_bytes(info: &SegmentLoadInfo) -> u64 {
-    info.binlog_paths.iter().flat_map(|group| &group.binlogs).map(|log| log.memory_size.unsigned_abs()).sum()
 }
 
 fn unreadable(reason: String) -> MilvusError {

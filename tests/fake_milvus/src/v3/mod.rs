@@ -14,7 +14,7 @@ use roost_platform::objects::files::{SegmentPath, join_root};
 use roost_state_machine::pb::data::{Binlog, FieldBinlog};
 use roost_state_machine::pb::schema::CollectionSchema;
 
-use crate::store::{Row, SimStore, binlog, column_groups, primary_field_id};
+use crate::store::{ROW_BYTES, Row, SimStore, binlog, column_groups, primary_field_id};
 
 pub const V2: i64 = 2;
 pub const V3: i64 = 3;
@@ -140,7 +140,7 @@ impl<'s> V3Segment<'s> {
                 Some(group) => group.files.push(file),
                 None => groups.push(ColumnGroup { columns, files: vec![file], format: FORMAT.to_owned() }),
             }
-            let binlogs = vec![binlog(id, rows)];
+            let binlogs = vec![binlog(id, rows, self.store.row_bytes)];
             summaries.push(FieldBinlog { field_id, binlogs, child_fields, format: FORMAT.to_owned() });
         }
         summaries
@@ -159,6 +159,9 @@ impl<'s> V3Segment<'s> {
     pub fn write_deletes(&self, log_id: i64, deletes: &[Row]) -> FieldBinlog {
         self.store.put_relative(&format!("{}/_delta/{log_id}", self.dir), deletes);
         let log_path = format!("{}/_delta/{log_id}", self.pointer.base_path);
-        FieldBinlog { binlogs: vec![Binlog { log_path, ..binlog(log_id, deletes) }], ..FieldBinlog::default() }
+        FieldBinlog {
+            binlogs: vec![Binlog { log_path, ..binlog(log_id, deletes, ROW_BYTES) }],
+            ..FieldBinlog::default()
+        }
     }
 }

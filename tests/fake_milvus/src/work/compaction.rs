@@ -18,8 +18,8 @@ use crate::fields::FieldStore;
 use crate::store::{Row, SegmentFiles, SimStore, primary_field_id, with_commit_ts};
 use crate::v3::{BLOOM_FILTER, LongValues, TextSource, V2, V3, V3Segment, has_text};
 
-/// The nominal size of a row in one binlog.
-const ROW_BYTES: i64 = 16;
+/// Begins the reason of a plan that a real node does not survive.
+pub const PANIC: &str = "a real node panics";
 /// A merge of more segments than this produces unsorted output.
 const MERGE_SORT_INPUTS_MAX: usize = 30;
 
@@ -110,10 +110,7 @@ fn check_functions(
             return Err(format!("Milvus 2.6 cannot compute {} for segment {}", function.name, input.segment_id));
         }
         if !function_inputs(schema, function).iter().all(has_field) {
-            return Err(format!(
-                "a real node panics: segment {} lacks an input of {}",
-                input.segment_id, function.name
-            ));
+            return Err(format!("{PANIC}: segment {} lacks an input of {}", input.segment_id, function.name));
         }
     }
     Ok(())
@@ -172,7 +169,7 @@ impl Task<'_> {
         }
         let mut ids = id_range(self.plan.pre_allocated_segment_i_ds.as_ref(), "segments")?;
         let rows = self.live_rows()?;
-        let max_rows = usize::try_from(self.plan.max_size / ROW_BYTES).unwrap_or(usize::MAX).max(1);
+        let max_rows = usize::try_from(self.plan.max_size / self.store.row_bytes).unwrap_or(usize::MAX).max(1);
         // Without rows, there is still one segment in the result.
         let parts: Vec<&[Row]> = if rows.is_empty() { vec![&[]] } else { rows.chunks(max_rows).collect() };
         // Two outputs never share a LOB file.
