@@ -30,20 +30,29 @@ struct control {
     int64_t disk_hangs;
     /* While it is set, those reads fail as on a bad sector. */
     int64_t disk_is_unreadable;
-    /* Until the program starts again, those reads fail (1) or return a flipped bit (2). */
+    /* While it is set, those reads fail (1) or return a flipped bit (2). */
     int64_t spoiled_reads;
     /* While it is set, accesses to the folders "store", "backups" and "exports" do not return. */
     int64_t store_hangs;
     /* While it is set, reads of synced.mark fail as on a bad sector. */
     int64_t mark_is_unreadable;
+    /* While they are set, syncs fail with EIO, and writes to files with ENOSPC. */
+    int64_t syncs_fail;
+    int64_t writes_fail;
+    /* Unless it is 0, the process ends with POWER_LOSS in place of this write or sync, counted from when it is set. */
+    int64_t power_fails_at;
+    /* Unless it is 0, no disk seems to have more free bytes. */
+    int64_t free_bytes;
 };
 
 static volatile struct control *control;
-static void delay_sync(void);
+#define POWER_LOSS 77
+
+static int sync_fails(void);
 static const char *opened_for(const char *path);
 static int store_refuses(const char *path);
 
-#define BEFORE_SYNC() delay_sync()
+#define SYNC_FAILS() sync_fails()
 #define REFUSES(path) store_refuses(path)
 #define OPENED_FOR(path) opened_for(path)
 #include "../../raft/tests/it/sync_shim.c"
@@ -58,6 +67,7 @@ static int store_refuses(const char *path);
 #include <sys/mman.h>
 #include <sys/prctl.h>
 #include <sys/socket.h>
+#include <sys/statvfs.h>
 #include <sys/syscall.h>
 #include <time.h>
 
@@ -149,6 +159,21 @@ static void wait_for_disk(void) {
     while (control && control->disk_hangs) usleep(10000);
 }
 
+static void count_write(void) {
+    static int64_t count;
+    if (!control->power_fails_at) count = 0;
+    else if (__atomic_add_fetch(&count, 1, __ATOMIC_RELAXED) >= control->power_fails_at) _exit(POWER_LOSS);
+}
+
+int statvfs(const char *path, struct statvfs *disk) {
+    int (*real)(const char *, struct statvfs *) = dlsym(RTLD_NEXT, "statvfs");
+    int result = real(path, disk);
+    if (!result && control && control->free_bytes) disk->f_bfree = disk->f_bavail = control->free_bytes / disk->f_frsize;
+    return result;
+}
+
+int statvfs64(const char *path, struct statvfs64 *disk) { return statvfs(path, (struct statvfs *)disk); }
+
 static int is_mark(int fd) {
     char link[64], path[4096] = "";
     snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
@@ -175,8 +200,14 @@ ssize_t pread64(int fd, void *data, size_t length, off64_t offset) { return prea
 ssize_t write(int fd, const void *data, size_t length) {
     if (!real_syscall) find_real();
     struct stat file;
-    if (control && control->disk_hangs && fd > STDERR_FILENO && !fstat(fd, &file) && S_ISREG(file.st_mode)) {
+    int is_troubled = control && (control->disk_hangs || control->writes_fail || control->power_fails_at);
+    if (is_troubled && fd > STDERR_FILENO && fd != journal_fd() && !fstat(fd, &file) && S_ISREG(file.st_mode)) {
         wait_for_disk();
+        count_write();
+        if (control->writes_fail) {
+            errno = ENOSPC;
+            return -1;
+        }
     }
     ssize_t result = real_syscall(SYS_write, fd, data, length);
     if (length == sizeof(uint64_t)) stall();
@@ -229,7 +260,6 @@ __attribute__((constructor)) static void begin(void) {
     if (fd >= 0) {
         void *map = mmap(NULL, sizeof(struct control), PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
         if (map != MAP_FAILED) control = map;
-        if (control) control->spoiled_reads = 0;
         close(fd);
         bend_vdso();
     }
@@ -244,10 +274,14 @@ __attribute__((constructor)) static void begin(void) {
     }
 }
 
-static void delay_sync(void) {
+static int sync_fails(void) {
+    if (!control) return 0;
     wait_for_disk();
-    int64_t delay = control ? control->sync_delay_us : 0;
-    if (delay > 0) usleep((useconds_t)delay);
+    count_write();
+    if (control->sync_delay_us > 0) usleep((useconds_t)control->sync_delay_us);
+    if (!control->syncs_fail) return 0;
+    errno = EIO;
+    return 1;
 }
 
 static const char *opened_for(const char *path) {

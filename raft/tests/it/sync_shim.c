@@ -12,8 +12,8 @@
 #include <sys/types.h>
 #include <unistd.h>
 
-#ifndef BEFORE_SYNC
-#define BEFORE_SYNC()
+#ifndef SYNC_FAILS
+#define SYNC_FAILS() 0
 #endif
 
 /* Whether an access to `path` fails. */
@@ -45,7 +45,7 @@ static int synced(int fd, int (*real)(int)) {
     struct stat before;
     char link[64], path[4096], line[8300];
     int known = fstat(fd, &before) == 0;
-    BEFORE_SYNC();
+    if (SYNC_FAILS()) return -1;
     int result = real(fd);
     snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
     ssize_t length = readlink(link, path, sizeof path - 1);

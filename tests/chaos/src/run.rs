@@ -1,265 +1,154 @@
-//! The main loop of a chaos run: inject a fault, heal the cluster, run the checks, and repeat.
+//! One run: starts the site, lets the users and the troubles of a plan loose on it, and gives their history to the
+//! checks. It ends at the first violation.
 
-use std::path::PathBuf;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::{BufWriter, Write};
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
-use rand::SeedableRng;
-use rand::rngs::StdRng;
-use rand::seq::SliceRandom;
-use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until};
+use anyhow::Result;
+use futures::future::try_join_all;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
+use tokio::task::LocalSet;
+use tokio::time::{Instant, sleep};
 
-use crate::cluster::{Cluster, SLOTS, WalKind};
-use crate::fault::{Capabilities, Fault, UpgradeStage, WorkerFault};
-use crate::history::{Checker, Clock, Violation};
-use crate::nemesis::Nemesis;
-use crate::node::LaunchConfig;
-use crate::verify::{self, VerifyState};
-use crate::work::{self, WorkKind, WorkStats};
-use crate::workload::{Workload, lock, wait_closed};
-use crate::{storage, workers};
+use crate::checks::Checks;
+use crate::history::{Answer, Event, Fact, History, Time};
+use crate::plan::Plan;
+use crate::site::{Programs, Site, is_simulated};
+use crate::users::Crowd;
+use crate::{troubles, users};
 
-/// How long the workload runs undisturbed before each fault.
-const QUIET_PERIOD: Duration = Duration::from_millis(400);
-/// Number of faults before each stage of an upgrade.
-const FAULTS_PER_STAGE: usize = 4;
-/// How often timer lag is sampled, to detect CPU starvation.
-const TICK: Duration = Duration::from_millis(20);
-/// Number of violations shown for one round.
-const VIOLATIONS_SHOWN: usize = 6;
+/// After the troubles, users who still wait for something that the checks expect fail within this time. Others may wait
+/// for what the model knows nothing about.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(1200);
+/// In real time, this machine runs all nodes and whatever else.
+const REAL_TIME_SLACK: u32 = 3;
 
-pub struct RunPlan {
-    pub program: LaunchConfig,
-    /// The roostd of a released version, from which the run upgrades.
-    pub released: Option<PathBuf>,
-    /// `roost-sim`, if streaming nodes are used.
-    pub workers: Option<PathBuf>,
-    pub wal: WalKind,
-    /// Data directory of the nodes.
-    pub data: PathBuf,
-    pub seed: u64,
-    /// The run ends with the first round that finishes after this time.
-    pub duration: Duration,
-    /// The run ends after this many faults.
-    pub faults_max: u64,
-    /// Repeat these faults instead of random ones.
-    pub faults: Option<Vec<Fault>>,
+#[derive(Default, Serialize, Deserialize)]
+pub struct Outcome {
+    pub failure: Option<Failure>,
+    pub lasted: Duration,
+    /// The problems that were reported, and the warnings that were logged.
+    pub reached: BTreeSet<String>,
+    /// How often each goal was reached, and how many answers were checked.
+    pub done: BTreeMap<String, u64>,
+    pub trace: Option<String>,
 }
 
-pub struct ChaosOutcome {
-    pub faults: u64,
-    pub violations: Vec<Violation>,
-    pub state: VerifyState,
-    pub wal: WalKind,
-    pub work_stats: WorkStats,
-    pub elapsed: Duration,
-    /// The largest delay of a timer in this program. A machine that is too busy misses every time limit.
-    pub timer_lag: Duration,
-    /// The directory that is kept after a violation.
-    pub kept_dir: Option<PathBuf>,
+#[derive(Serialize, Deserialize)]
+pub struct Failure {
+    pub promise: String,
+    pub detail: String,
+    /// The directory with the plan, the history, the logs and the disks.
+    pub kept: Option<PathBuf>,
 }
 
-impl ChaosOutcome {
-    pub fn summary(&self, seed: u64) -> String {
-        let state = &self.state;
-        format!(
-            "chaos: {} — seed {seed}, {}, {} faults in {} s, {} operations answered, {} left open, \
-             {} watch events, {} appends, {} broadcasts, {} searches, {}, {} histories undecided, \
-             slowest recovery {:.1} s, timers up to {:.1} s late",
-            if self.violations.is_empty() {
-                "no violation".to_owned()
-            } else {
-                format!("{} VIOLATIONS", self.violations.len())
-            },
-            self.wal,
-            self.faults,
-            self.elapsed.as_secs(),
-            state.operations,
-            state.open,
-            state.events,
-            state.appends,
-            state.broadcasts,
-            state.searches,
-            self.work_stats,
-            state.undecided,
-            state.slowest_recovery.as_secs_f64(),
-            self.timer_lag.as_secs_f64(),
-        )
-    }
+/// Reads the history.
+struct Judge {
+    checks: Checks,
+    log: BufWriter<File>,
+    wanted: BTreeMap<u64, &'static str>,
+    outcome: Outcome,
+    has_failed: Rc<Notify>,
 }
 
-pub async fn run(plan: RunPlan) -> Result<ChaosOutcome> {
-    let started = Instant::now();
-    let timer_lag = Arc::new(AtomicU64::new(0));
-    let mut monitor = JoinSet::new();
-    monitor.spawn(measure_timer_lag(timer_lag.clone()));
-    let mut rng = StdRng::seed_from_u64(plan.seed);
-    let mut cluster = Cluster::start(plan.program, plan.released, plan.workers, plan.wal, &plan.data).await?;
-    if !cluster.can_fill_disk() {
-        eprintln!("    no small disk could be mounted: skipping faults of full disks");
+impl Judge {
+    fn read(&mut self, now: Time, event: Event) {
+        // What follows a failure is only the end of the run.
+        if self.outcome.failure.is_some() {
+            return;
+        }
+        if event != Event::Tick {
+            let _ = writeln!(self.log, "{:.6} {event:?}", now.as_secs_f64());
+        }
+        self.count(&event);
+        if let Err(violation) = self.checks.judge(now, event) {
+            self.fail(violation.promise, format!("at {now:.3?}, {}", violation.detail));
+        }
     }
-    let upgrades = cluster.released.is_some();
-    let mut stages = UpgradeStage::ALL.into_iter().filter(move |_| upgrades);
-    if !upgrades && plan.faults.is_none() {
-        eprintln!("    no released roostd was given (ROOST_RELEASED_PROGRAMS): skipping the rolling upgrade");
-    }
-    let addresses: Vec<_> = (0..SLOTS).map(|slot| cluster.addresses(slot)).collect();
-    let mut workload = Workload::start(Clock::start(), &addresses, cluster.slots());
-    workload.start_worker_clients(cluster.maybe_start_workers().await?, &cluster);
-    let mut state = VerifyState::default();
-    let mut violations = verify::check_liveness(&mut cluster, &workload, &mut state).await?;
-    violations.extend(workers::wait_for_channels(&cluster).await);
-    state.slowest_recovery = Duration::ZERO;
-    let mut pending = initial_faults(&cluster, &mut rng);
-    let mut faults = 0;
-    let mut rounds = 0;
-    while violations.is_empty() && started.elapsed() < plan.duration && faults < plan.faults_max {
-        rounds += 1;
-        let stage = if rounds % (FAULTS_PER_STAGE + 1) == 0 { stages.next() } else { None };
-        let fault = match (&plan.faults, stage) {
-            (Some(fixed), _) => {
-                let mut rotation = fixed.iter().cycle().skip(rounds - 1).take(fixed.len());
-                let possible = rotation.find(|fault| cluster.capabilities().allows(fault));
-                possible.cloned().context("none of these faults is possible")?
-            }
-            (None, Some(stage)) => Fault::Upgrade(stage),
-            (None, None) => next_fault(&mut pending, &mut rng, cluster.capabilities()),
+
+    fn count(&mut self, event: &Event) {
+        let done = match event {
+            Event::Wanted(id, goal) => self.wanted.insert(*id, goal.what),
+            Event::Settled(id) => self.wanted.remove(id),
+            Event::Answered(_, answer) => (![Answer::Unknown, Answer::NoEffect].contains(answer)).then_some("answers"),
+            Event::Learnt(Fact::Restored { .. }) => Some("a new cluster takes over"),
+            Event::Learnt(Fact::Problems { kinds, .. }) => return self.outcome.reached.extend(kinds.iter().cloned()),
+            _ => None,
         };
-        // Add background faults only in the random phase. A full-disk fault may still be pending for lack of its node.
-        let is_random = plan.faults.is_none() && pending.len() < 2;
-        let background = if is_random { Fault::random_background(&mut rng, cluster.capabilities()) } else { None };
-        faults += 1 + u64::from(background.is_some());
-        let suffix = background.as_ref().map(|background| format!("; meanwhile: {background}")).unwrap_or_default();
-        eprintln!("[{:6.1} s] {faults:3}: {fault}{suffix}", started.elapsed().as_secs_f64());
-        violations = run_round(&fault, background.as_ref(), &mut cluster, &workload, &mut rng, &mut state).await?;
-        workload.start_worker_clients(cluster.maybe_start_workers().await?, &cluster);
-        for violation in violations.iter().take(VIOLATIONS_SHOWN) {
-            eprintln!("{violation}");
+        if let Some(done) = done {
+            *self.outcome.done.entry(done.to_owned()).or_default() += 1;
         }
     }
-    if violations.is_empty() {
-        if cluster.workers().is_some() && plan.faults.is_none() {
-            violations.extend(check_work(&cluster, &workload, upgrades).await);
-        }
-        violations.extend(verify::check_final_values(&cluster, &workload, &state).await);
-        violations.extend(workload.take_violations());
-        for violation in violations.iter().take(VIOLATIONS_SHOWN) {
-            eprintln!("{violation}");
-        }
-    }
-    let work_stats = lock(&workload.ctx.work_stats).clone();
-    workload.stop().await;
-    let kept_dir = if violations.is_empty() { None } else { Some(cluster.keep_dir()) };
-    let timer_lag = Duration::from_millis(timer_lag.load(Ordering::Relaxed));
-    Ok(ChaosOutcome {
-        faults,
-        violations,
-        state,
-        wal: plan.wal,
-        work_stats,
-        elapsed: started.elapsed(),
-        timer_lag,
-        kept_dir,
-    })
-}
 
-/// Returns one fault of each kind, to be popped from the end. The two WAL kinds use opposite orders, so that two short
-/// runs together cover most faults. Both start with the forwarder fault, where their behavior differs.
-fn initial_faults(cluster: &Cluster, rng: &mut StdRng) -> Vec<Fault> {
-    let mut faults = Fault::faults(cluster.eventual_capabilities());
-    faults.shuffle(rng);
-    if !cluster.wal.has_fencing() {
-        faults.reverse();
-    }
-    faults.sort_by_key(|fault| *fault == Fault::Worker(WorkerFault::KillForwarder));
-    faults
-}
-
-/// Checks that each kind of work has succeeded. An upgraded cluster deletes no file until its operator allows that.
-async fn check_work(cluster: &Cluster, workload: &Workload, is_upgraded: bool) -> Vec<Violation> {
-    let mut required = vec![WorkKind::Flushes, WorkKind::Imports, WorkKind::Compactions, WorkKind::Backups];
-    required.extend((!is_upgraded).then_some(WorkKind::DeletedFiles));
-    let mut violations = work::wait_for_success(workload, &required).await;
-    violations.extend(storage::check(cluster, workload).await);
-    violations.extend(lock(&workload.ctx.work_stats).check_required(&[WorkKind::VerifiedBackups]));
-    violations
-}
-
-/// Records the largest delay of a timer in milliseconds.
-async fn measure_timer_lag(timer_lag: Arc<AtomicU64>) {
-    loop {
-        let due = Instant::now() + TICK;
-        sleep_until(due).await;
-        timer_lag.fetch_max(u64::try_from(due.elapsed().as_millis()).unwrap_or(u64::MAX), Ordering::Relaxed);
+    fn fail(&mut self, promise: &str, detail: String) {
+        self.outcome.failure.get_or_insert(Failure { promise: promise.to_owned(), detail, kept: None });
+        self.has_failed.notify_one();
     }
 }
 
-/// Returns the next pending fault that is possible, or else a random one. The small disk's node may have been replaced.
-fn next_fault(pending: &mut Vec<Fault>, rng: &mut StdRng, caps: Capabilities) -> Fault {
-    let index = pending.iter().rposition(|fault| caps.allows(fault));
-    index.map_or_else(|| Fault::random(rng, caps), |index| pending.remove(index))
-}
-
-/// Injects one fault, heals it, and checks what was observed.
-async fn run_round(
-    fault: &Fault,
-    background: Option<&Fault>,
-    cluster: &mut Cluster,
-    workload: &Workload,
-    rng: &mut StdRng,
-    state: &mut VerifyState,
-) -> Result<Vec<Violation>> {
-    sleep(QUIET_PERIOD).await;
-    let mut nemesis = Nemesis { cluster, workload, rng, may_exit: false };
-    let result = match background {
-        Some(background) => match nemesis.start(background).await {
-            Ok(()) => nemesis.run(fault).await,
-            err => err,
-        },
-        None => nemesis.run(fault).await,
-    };
-    let may_exit = nemesis.may_exit;
-    let mut violations = Vec::new();
+/// Its files are in a new directory below `data`.
+pub async fn run(plan: &Plan, programs: &Programs, data: &Path) -> Result<Outcome> {
+    let mut home = tempfile::Builder::new().prefix("roost-run-").tempdir_in(data)?;
+    std::fs::write(home.path().join("plan"), plan.to_string())?;
+    let has_failed = Rc::new(Notify::new());
+    let judge = Rc::new(RefCell::new(Judge {
+        checks: Checks::new(&plan.cluster, if is_simulated() { 1 } else { REAL_TIME_SLACK }),
+        log: BufWriter::new(File::create(home.path().join("history"))?),
+        wanted: BTreeMap::new(),
+        outcome: Outcome::default(),
+        has_failed: has_failed.clone(),
+    }));
+    let reader = judge.clone();
+    let history = History::new(Box::new(move |now, event| reader.borrow_mut().read(now, event)));
+    let site = Rc::new(Site::new(home.path(), programs, &plan.cluster, history.clone()).await?);
+    let result = LocalSet::new()
+        .run_until(async {
+            tokio::select! {
+                biased;
+                () = has_failed.notified() => Ok(()),
+                result = site.supervise() => result,
+                () = tick(&history) => Ok(()),
+                result = play(plan, &site) => result,
+            }
+        })
+        .await;
+    let mut judge = judge.borrow_mut();
     if let Err(error) = result {
-        // Injection fails if there is no leader or an operator command fails, which is a liveness violation.
-        violations.push(Checker::Liveness.violation(format!("while injecting `{fault}`: {error:#}")));
+        judge.fail("the run can go on", format!("{error:#}"));
     }
-    let exits = cluster.unexpected_exits()?;
-    if !may_exit {
-        violations.extend(exits.into_iter().map(|exit| Checker::Liveness.violation(exit)));
+    let warnings = site.stop()?;
+    if let Some(panic) = warnings.iter().find(|line| line.contains("panicked")) {
+        judge.fail("no node panics", panic.clone());
     }
-    if !violations.is_empty() {
-        return Ok(violations);
+    judge.log.flush()?;
+    let mut outcome = Outcome { lasted: history.now(), ..std::mem::take(&mut judge.outcome) };
+    outcome.reached.extend(warnings);
+    if let Some(failure) = &mut outcome.failure {
+        home.disable_cleanup(true);
+        failure.kept = Some(home.path().to_owned());
     }
-    cluster.heal()?;
-    cluster.heal_workers().await?;
-    violations.extend(workers::stop_draining(cluster).await);
-    violations.extend(verify::check_liveness(cluster, workload, state).await?);
-    violations.extend(cluster.unexpected_exits()?.into_iter().map(|exit| Checker::Liveness.violation(exit)));
-    if !violations.is_empty() {
-        return Ok(violations);
-    }
-    violations.extend(verify::check_hashes(cluster).await?);
-    let (storage, history) = tokio::join!(storage::check(cluster, workload), check_epoch(cluster, workload, state));
-    violations.extend(storage.into_iter().chain(history));
-    violations.extend(verify::check_alarms(cluster).await);
-    Ok(violations)
+    Ok(outcome)
 }
 
-/// Ends the epoch, and checks what its clients observed.
-async fn check_epoch(cluster: &Cluster, workload: &Workload, state: &mut VerifyState) -> Vec<Violation> {
-    let epoch = Arc::new(wait_closed(workload.next_epoch()).await);
-    let mut violations = workers::check_settled(cluster, &epoch, state).await;
-    violations.extend(workers::check_search(cluster, workload, state).await);
-    verify::read_final_values(cluster, workload, &epoch).await;
-    let (up_to, lagging) = verify::wait_for_watchers(cluster, workload, epoch.number).await;
-    violations.extend(lagging);
-    let events: Vec<_> = workload.watchers.iter().map(|watcher| (watcher.number, watcher.take_events(up_to))).collect();
-    violations.extend(verify::check_collections(cluster, workload, &epoch, state).await);
-    violations.extend(tokio::task::block_in_place(|| verify::check_history(&epoch, events, up_to, state)));
-    violations.extend(workload.take_violations());
-    violations
+async fn tick(history: &History) {
+    loop {
+        sleep(Duration::from_secs(1)).await;
+        history.record(Event::Tick);
+    }
+}
+
+async fn play(plan: &Plan, site: &Rc<Site>) -> Result<()> {
+    let start = Instant::now();
+    let end = start + plan.length();
+    let crowd = Crowd::new(site.clone(), start, end);
+    let users = try_join_all(plan.users.iter().map(|user| users::run(crowd.clone(), user.clone())));
+    let troubles = try_join_all(plan.troubles.iter().map(|trouble| troubles::run(site, trouble, start, end)));
+    let all = async { tokio::try_join!(users, troubles).map(drop) };
+    tokio::time::timeout_at(end + FINISH_TIMEOUT, all).await.unwrap_or(Ok(()))
 }

@@ -6,7 +6,7 @@
 //!
 //! - [`libc_calls`] lists the interposed functions, and [`world`] holds the memory that all processes share;
 //! - [`scheduler`] chooses the next thread to run, on behalf of [`threads`] and [`processes`];
-//! - [`descriptors`], [`epoll`] and [`tcp`] simulate the network, so no real packet is sent;
+//! - [`descriptors`], [`epoll`], [`tcp`] and [`links`] simulate the network, so no real packet is sent;
 //! - [`files`] are real, but their times, directory order and syncs are simulated.
 //!
 //! A thread is preempted only in a libc call, so races between two atomic operations are not explored.
@@ -17,6 +17,7 @@ mod descriptors;
 mod epoll;
 mod files;
 mod libc_calls;
+mod links;
 mod processes;
 mod scheduler;
 mod tcp;

@@ -9,6 +9,7 @@ use libc::{EPOLLERR, EPOLLHUP, EPOLLIN, EPOLLOUT, EPOLLRDHUP, c_int};
 
 use crate::descriptors::{Description, DescriptionKind};
 use crate::epoll::notify;
+use crate::links::{LinkRule, Links};
 use crate::processes::Process;
 use crate::scheduler::{self, WaitKey};
 use crate::world::{DESCRIPTIONS_MAX, now, random_in, trace_bytes, world};
@@ -23,8 +24,7 @@ const SYN_RETRY_DELAY: u64 = SECOND;
 
 pub struct Network {
     port_counter: Cell<u16>,
-    /// Whether packets are blocked, indexed by source host and destination host.
-    cuts: [[Cell<bool>; 256]; 256],
+    links: Links,
     /// The receive buffer of each socket: its unread bytes, including those still in flight.
     windows: [UnsafeCell<[u8; WINDOW_BYTES]>; DESCRIPTIONS_MAX],
 }
@@ -59,6 +59,8 @@ pub struct Socket {
     state: Cell<SocketState>,
     /// The local host and the remote host.
     hosts: Cell<[u8; 2]>,
+    /// The port of the listener that was called.
+    service_port: Cell<u16>,
     peer: Cell<usize>,
     /// A listener and its unaccepted connections form a linked list.
     next_in_backlog: Cell<usize>,
@@ -71,25 +73,31 @@ pub struct Socket {
     cut_since: Cell<u64>,
 }
 
-fn is_cut(from: u8, to: u8) -> bool {
-    world().network.cuts[usize::from(from)][usize::from(to)].get()
-}
-
 fn sockets() -> impl Iterator<Item = &'static Description> {
     Description::all().filter(|entry| entry.kind.get() == DescriptionKind::Socket)
 }
 
-/// Blocks or unblocks all packets from one `LOCKSTEP_HOST` to another. Called by the program that drives the run.
+/// Replaces the rules of all links between `LOCKSTEP_HOST`s. Called by the program that drives the run.
 #[unsafe(no_mangle)]
-extern "C" fn lockstep_cut(from: u8, to: u8, is_cut: bool) {
-    for entry in sockets().filter(|entry| [[from, to], [to, from]].contains(&entry.socket.hosts.get())) {
+unsafe extern "C" fn lockstep_set_links(rules: *const LinkRule, count: usize) {
+    for entry in sockets() {
         entry.advance();
         if !entry.socket.is_cut_either_way() {
             entry.socket.cut_since.set(now());
         }
         notify(entry, now());
     }
-    world().network.cuts[usize::from(from)][usize::from(to)].set(is_cut);
+    world().network.links.set(std::slice::from_raw_parts(rules, count));
+}
+
+/// Breaks the connections from one host to another: those to `port`, or all if it is 0.
+#[unsafe(no_mangle)]
+extern "C" fn lockstep_reset(from: u8, to: u8, port: u16) {
+    let is_hit = |socket: &Socket| socket.hosts.get() == [from, to] && [0, socket.service_port.get()].contains(&port);
+    for entry in sockets().filter(|entry| is_hit(&entry.socket) && entry.peer().is_some()) {
+        entry.disconnect(true);
+        entry.deliver(|end| end.has_reset = true);
+    }
 }
 
 /// As with `SO_REUSEADDR`, a TCP socket holds its port only once it listens.
@@ -113,12 +121,16 @@ fn ephemeral_port() -> u16 {
 impl Socket {
     fn is_cut_either_way(&self) -> bool {
         let [local, remote] = self.hosts.get();
-        is_cut(local, remote) || is_cut(remote, local)
+        self.inbound_delay() == NEVER || world().network.links.delay(local, remote, self.service_port.get()) == NEVER
+    }
+
+    fn inbound_delay(&self) -> u64 {
+        let [local, remote] = self.hosts.get();
+        world().network.links.delay(remote, local, self.service_port.get())
     }
 
     fn next_arrival(&self) -> u64 {
-        let [local, remote] = self.hosts.get();
-        if self.in_flight == self.arrived || is_cut(remote, local) { NEVER } else { self.arrival_time.get() }
+        if self.in_flight == self.arrived || self.inbound_delay() == NEVER { NEVER } else { self.arrival_time.get() }
     }
 
     fn timeout(&self) -> u64 {
@@ -159,6 +171,7 @@ impl Description {
             self.bind(SocketAddrV4::new(Ipv4Addr::LOCALHOST, 0))?;
         }
         socket.remote.set(address);
+        socket.service_port.set(address.port());
         socket.state.set(SocketState::Connecting);
         socket.arrival_time.set(now() + random_in(LATENCY));
         if socket.is_nonblocking.get() {
@@ -186,6 +199,7 @@ impl Description {
         let accepted = Description::create(DescriptionKind::Socket);
         accepted.socket.hosts.set([remote, local]);
         accepted.socket.local.set(socket.remote.get());
+        accepted.socket.service_port.set(socket.service_port.get());
         accepted.socket.remote.set(socket.local.get());
         for (end, peer) in [(self, accepted), (accepted, self)] {
             end.socket.peer.set(peer.id.get());
@@ -225,7 +239,8 @@ impl Description {
     fn deliver(&self, change: impl FnOnce(&mut StreamEnd)) {
         let mut end = self.socket.in_flight.get();
         if end == self.socket.arrived.get() {
-            self.socket.arrival_time.set(now() + random_in(LATENCY));
+            let delay = Some(self.socket.inbound_delay()).filter(|delay| *delay != NEVER).unwrap_or(0);
+            self.socket.arrival_time.set(now() + random_in(LATENCY.start..LATENCY.end + delay));
             notify(self, self.socket.arrival_time.get());
         }
         change(&mut end);

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Result, anyhow, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
@@ -27,7 +27,8 @@ use tonic::body::Body;
 use tonic::transport::Channel;
 use tower::ServiceExt;
 
-use crate::node::{LaunchConfig, Node, data_dir};
+use crate::site::Programs;
+use crate::site::node::{Node, data_dir};
 use crate::support::client::{channel, new_collection};
 use crate::support::config::{SECRET, yaml};
 use crate::support::ports::Ports;
@@ -47,13 +48,13 @@ const ROOT_CREDENTIALS: &str = "root:Milvus";
 /// Name and password. No generated request contains this name, so the user never gets a grant.
 const UNPRIVILEGED_USER: (&str, &str) = ("without_grants", "a password");
 
-pub async fn run(program: LaunchConfig, data: &Path, seed: u64, duration: Duration) -> Result<()> {
+pub async fn run(programs: &Programs, data: &Path, seed: u64, duration: Duration) -> Result<()> {
     let mut home = tempfile::Builder::new().prefix("roost-calls-").tempdir_in(data)?;
     let ports = Ports::claim();
     let addrs = ports.addrs(1);
     let config = yaml(1, &data_dir(home.path()), &addrs, &[(1, addrs.clone())]);
     let config = format!("{config}etcd: {{ enabled: true }}\nsecurity: {{ authorization_enabled: true }}\n");
-    let mut node = Node::new(1, home.path(), program, String::new(), &config, false)?;
+    let mut node = Node::new(1, home.path(), programs, &config)?;
     node.start()?;
     prepare(&channel(&addrs.client)).await?;
     let methods = methods()?;
@@ -168,16 +169,20 @@ async fn monitor_process(node: &mut Node) -> Result<()> {
 
 /// Checks that the node is running and within the memory limit. Returns its peak RSS in KiB.
 fn check_process(node: &mut Node) -> Result<u64> {
-    if let Some(exit) = node.exit_report()? {
-        bail!(exit);
+    if let Some(exit) = node.reap()? {
+        bail!("{exit:?}");
     }
-    let peak_kib = node.peak_kib()?;
+    let status = std::fs::read_to_string(format!("/proc/{}/status", node.pid().unwrap_or_default()))?;
+    let peak_kib =
+        status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.trim().strip_suffix(" kB")?.parse().ok());
+    let peak_kib: u64 = peak_kib.context("the process has no VmHWM")?;
     ensure!(peak_kib <= RESIDENT_KIB_MAX, "the node has taken {} MiB", peak_kib >> 10);
     Ok(peak_kib)
 }
 
 fn check_node(node: &mut Node) -> Result<u64> {
-    let panic = node.find_log_line("panicked at")?;
+    let log = node.log();
+    let panic = log.lines().find(|line| line.contains("panicked at"));
     ensure!(panic.is_none(), "the node has panicked: {panic:?}");
     check_process(node)
 }

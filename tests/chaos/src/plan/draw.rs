@@ -1,0 +1,211 @@
+//! Draws a plan from a seed. Each run takes only some kinds of actions and troubles, so that these meet often, and
+//! every number is drawn on a logarithmic scale, so that no size is the usual one.
+
+use std::collections::BTreeMap;
+
+use clap::ValueEnum;
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
+
+use super::Action::{self, *};
+use super::*;
+
+const SHORTEST_RUN_S: f64 = 40.0;
+const TROUBLES_MAX: f64 = 24.0;
+
+const TENANT_ACTIONS: [Action; 7] = [Delete, Flush, Create, Reload, Reindex, Compact, AddField];
+/// These have known faults at the last release's apply version.
+const NEWER_TENANT_ACTIONS: [Action; 8] = [Import, Drop, Undrop, Idle, AddPartition, DropPartition, Truncate, Alias];
+const MILVUS_3_ACTIONS: [Action; 6] = [TwoPhaseImport, DropField, AddFunction, AddText, Snapshot, ExportSnapshot];
+const OPERATOR_ACTIONS: [Action; 7] = [Routine, Lead, Balance, Withdraw, DenyWrites, Collect, Backup];
+const HANDOVERS: [Action; 6] = [Restore, Restore, Restore, Recover, Drill, Export];
+
+/// Each group makes something happen within a run that takes hours or gigabytes with the shipped settings.
+const TUNINGS: [&[(&str, &str)]; 8] = [
+    &[("raft.snapshot_log_bytes", "65536"), ("raft.keep_log_bytes", "131072")],
+    &[("object_storage.gc_interval_ms", "10000"), (DROP_TOLERANCE, "20000")],
+    &[("object_storage.gc_heartbeat_ms", "5000")],
+    &[("compaction.level0_min_logs", "2"), ("compaction.level0_interval_ms", "1000")],
+    &[("compaction.interval_ms", "5000"), ("compaction.storage_upgrade_interval_ms", "5000")],
+    &[("index.min_segment_rows", "1")],
+    &[("cluster.replace_after_ms", "5000")],
+    &[("query.load_timeout_ms", "60000"), ("streaming.balancer_operation_timeout_ms", "5000")],
+];
+
+pub struct Limits {
+    /// The longest run.
+    pub seconds: f64,
+    /// Real nodes have their own clocks and versions, and only their power can be switched.
+    pub has_real_nodes: bool,
+}
+
+struct Draw<'l> {
+    rng: StdRng,
+    limits: &'l Limits,
+    seconds: f64,
+}
+
+impl Plan {
+    pub fn draw(seed: u64, limits: &Limits) -> Plan {
+        let mut rng = StdRng::seed_from_u64(seed);
+        // A run costs as much as it lasts, so each doubling of the length is half as likely.
+        let seconds = (SHORTEST_RUN_S * 2.0 / rng.random_range(1e-4..2.0_f64)).min(limits.seconds).round();
+        let mut draw = Draw { rng, limits, seconds };
+        let cluster = draw.setup();
+        let users = draw.users(&cluster);
+        let troubles = draw.troubles(&cluster);
+        Plan { seconds, cluster, users, troubles }
+    }
+}
+
+impl Draw<'_> {
+    fn chance(&mut self, probability: f64) -> bool {
+        self.rng.random_bool(probability)
+    }
+
+    fn number(&mut self, least: f64, most: f64) -> f64 {
+        logarithmic(&mut self.rng, least, most)
+    }
+
+    /// Returns one, some or all.
+    fn some<T: Copy>(&mut self, all: &[T]) -> Vec<T> {
+        let count = self.number(1.0, all.len() as f64 + 1.0) as usize;
+        all.sample(&mut self.rng, count).copied().collect()
+    }
+
+    fn setup(&mut self) -> Setup {
+        let tunings = Vec::from_iter(TUNINGS.iter().filter(|_| self.rng.random()));
+        let pairs = tunings.into_iter().copied().flatten();
+        let settings = BTreeMap::from_iter(pairs.map(|(key, value)| (key.to_string(), value.to_string())));
+        if self.limits.has_real_nodes {
+            return Setup { milvus: MILVUS_2.into(), settings, ..Setup::default() };
+        }
+        let is_older = self.chance(0.08);
+        Setup {
+            nodes: if self.chance(0.1) { 5 } else { 3 },
+            milvus: if is_older || self.chance(0.3) { MILVUS_2 } else { MILVUS_3 }.into(),
+            is_unfenced: self.chance(0.3),
+            is_older,
+            maps_files: self.chance(0.2),
+            row_bytes: self.number(64.0, 65_536.0) as u64,
+            settings,
+        }
+    }
+
+    fn users(&mut self, cluster: &Setup) -> Vec<UserPlan> {
+        let mut users = vec![self.user(Role::Auditor, 2.0, 5.0), self.operator(cluster)];
+        for _ in 0..self.number(1.0, 5.0) as usize {
+            users.push(self.tenant(cluster));
+        }
+        for (role, actions) in [(Role::Keys, 60.0), (Role::Numbers, 60.0), (Role::Catalog, 15.0)] {
+            for _ in 0..self.rng.random_range(1..=2) {
+                users.push(self.user(role, actions / 5.0, actions));
+            }
+        }
+        users.extend([Role::Watcher, Role::Leases].map(|role| self.user(role, 3.0, 10.0)));
+        users.extend((!cluster.is_older).then(|| self.user(Role::Guest, 2.0, 15.0)));
+        users
+    }
+
+    /// The run is between `least` and `most` times as long as the user's longest pause.
+    fn user(&mut self, role: Role, least: f64, most: f64) -> UserPlan {
+        let pause = self.number(self.seconds / most, self.seconds / least);
+        UserPlan { role, at: 0.0, pause, does: Vec::new(), in_order: false }
+    }
+
+    fn tenant(&mut self, cluster: &Setup) -> UserPlan {
+        let mut actions = TENANT_ACTIONS.to_vec();
+        actions.extend(NEWER_TENANT_ACTIONS.iter().filter(|_| !cluster.is_older));
+        actions.extend(MILVUS_3_ACTIONS.iter().filter(|_| cluster.milvus == MILVUS_3));
+        let share = self.number(0.2, 1.0);
+        actions.retain(|_| self.rng.random_bool(share));
+        actions.extend([Delete, Flush]);
+        for (second, first) in [(Undrop, Drop), (DropPartition, AddPartition), (DropField, AddField)] {
+            actions.extend(actions.contains(&second).then_some(first));
+        }
+        UserPlan { does: actions, ..self.user(Role::Tenant, 3.0, 20.0) }
+    }
+
+    fn operator(&mut self, cluster: &Setup) -> UserPlan {
+        let mut does = self.some(&OPERATOR_ACTIONS);
+        if cluster.is_older {
+            does.extend([Upgrade; 3]);
+        } else if !self.limits.has_real_nodes {
+            does.push(if cluster.milvus == MILVUS_3 { SwitchStorage } else { UpgradeMilvus });
+        }
+        if self.chance(0.35) {
+            does.extend([Backup, Backup]);
+            does.extend(if cluster.is_older { Some(&Restore) } else { HANDOVERS.choose(&mut self.rng) });
+        }
+        UserPlan { does, ..self.user(Role::Operator, 1.5, 6.0) }
+    }
+
+    fn troubles(&mut self, cluster: &Setup) -> Vec<Trouble> {
+        let mut kinds =
+            Vec::from_iter(Kind::value_variants().iter().copied().filter(|kind| self.allows(*kind, cluster)));
+        // Most faults need a change of the leader too.
+        kinds.extend([Kind::Kill, Kind::Cut, Kind::Cut, Kind::CrashWorker]);
+        let count = self.number(2.0, 9.0) as usize;
+        let kinds = Vec::from_iter(kinds.sample(&mut self.rng, count).copied());
+        let victim = self.rng.random_range(1..=cluster.nodes);
+        let mut troubles: Vec<Trouble> = Vec::new();
+        for _ in 0..self.number(2.0, TROUBLES_MAX) as usize {
+            let kind = kinds[self.rng.random_range(0..kinds.len())];
+            // Half of them come while the cluster still copes with the previous one.
+            let at = match troubles.last() {
+                Some(previous) if self.rng.random() => previous.at + self.number(0.001, 60.0),
+                _ => self.rng.random_range(0.0..self.seconds),
+            };
+            troubles.push(self.trouble(kind, (at * 1e3).round() / 1e3, cluster.nodes, victim));
+        }
+        troubles.retain(|trouble| trouble.at < self.seconds);
+        troubles.sort_by(|one, other| one.at.total_cmp(&other.at));
+        troubles
+    }
+
+    fn allows(&self, kind: Kind, cluster: &Setup) -> bool {
+        use Kind::*;
+        match (kind, kind.scope()) {
+            (Withdrawn, _) | (_, Scope::Cluster) => false,
+            (CrashWorker | StopWorker | PauseWorker, _) => true,
+            (_, Scope::Workers(_)) => !self.limits.has_real_nodes,
+            (ClockAhead | ClockBehind | ClockDrift, _) => !self.limits.has_real_nodes && !cluster.is_older,
+            (_, Scope::Victim) => !cluster.is_older,
+            _ => true,
+        }
+    }
+
+    fn trouble(&mut self, kind: Kind, at: f64, nodes: u8, victim: u8) -> Trouble {
+        let nodes = Vec::from_iter(1..=nodes);
+        // Most timeouts are seconds, and only longer troubles reach them.
+        let shortest = if self.chance(0.3) { 0.001 } else { 3.0 };
+        let lasts = self.number(shortest, self.seconds);
+        let strength = kind.strengths().map_or(0.0, |(least, most)| self.number(least, most));
+        let hits = match kind.scope() {
+            Scope::Victim => vec![victim],
+            Scope::Workers(workers) => self.some(workers),
+            _ => self.some(&nodes),
+        };
+        let trouble = Trouble { at, lasts, strength, ..Trouble::of(kind, &hits) };
+        if kind.scope() == Scope::Links { self.links(trouble, &nodes) } else { trouble }
+    }
+
+    fn links(&mut self, mut trouble: Trouble, nodes: &[u8]) -> Trouble {
+        trouble.hits.truncate(nodes.len() - 1);
+        let peers = Vec::from_iter(nodes.iter().copied().filter(|node| !trouble.hits.contains(node)));
+        trouble.to = match self.rng.random_range(0..4) {
+            0 => peers,
+            1 => [peers, vec![USERS_HOST, WORKERS_HOST]].concat(),
+            _ => self.some(&[peers, vec![USERS_HOST, WORKERS_HOST]].concat()),
+        };
+        trouble.is_one_way = self.chance(0.3);
+        if self.chance(0.5) {
+            std::mem::swap(&mut trouble.hits, &mut trouble.to);
+        }
+        if self.chance(0.3) {
+            trouble.port = [Port::Client, Port::Internal, Port::Peer].choose(&mut self.rng).copied();
+        }
+        trouble
+    }
+}
