@@ -188,9 +188,8 @@ impl Proxy {
         }
         let output = OutputFields::new(&collection, &request.output_fields)?.with_key(&collection.primary);
         let mut rows = self.matching_rows(&collection, &filter, &request.partition_names).await?;
-        // Only the newest row of each key is returned.
-        rows.sort_by_cached_key(|row| (collection.keys().sort_key(row), Reverse(row.time_tick)));
-        rows.dedup_by_key(|row| row.key);
+        rows.sort_by_cached_key(|row| (collection.keys().sort_key(row), Reverse(row.time_tick), row.id));
+        drop_older_versions(&mut rows);
         if let Some(Page { offset, limit, .. }) = page {
             rows = rows.into_iter().skip(offset).take(limit).collect();
         }
@@ -270,6 +269,12 @@ impl Proxy {
         let fused = fusion.fuse(&searches, |row| collection.keys().sort_key(row));
         self.build_results(&collection, &[page.apply(fused)], limit, &request.output_fields)
     }
+}
+
+/// Keeps the first row of each key, like Milvus. But a row that is served twice shows twice: the coordinator has erred.
+fn drop_older_versions(rows: &mut Vec<Row>) {
+    let mut previous: Option<Row> = None;
+    rows.retain(|row| previous.replace(*row).is_none_or(|previous| previous.key != row.key || previous == *row));
 }
 
 /// Whether a retry may succeed, because a node or a channel is being replaced.

@@ -10,7 +10,7 @@ use roost_state_machine::pb::data::data_coord_client::DataCoordClient;
 use roost_state_machine::pb::index::DescribeIndexRequest;
 use roost_state_machine::pb::milvus::{DescribeCollectionRequest, ShowPartitionsRequest};
 use roost_state_machine::pb::rootcoord::root_coord_client::RootCoordClient;
-use roost_state_machine::pb::schema::{CollectionSchema, FieldSchema};
+use roost_state_machine::pb::schema::{CollectionSchema, FieldSchema, FunctionType};
 use roost_state_machine::state::DEFAULT_DATABASE;
 
 use super::caches::{ProxyCaches, QualifiedName};
@@ -82,8 +82,9 @@ impl CollectionInfo {
         check_status(reply.status.as_ref())?;
         let mut schema = reply.schema.unwrap_or_default();
         schema.fields.retain(|field| field.field_id >= FIRST_USER_FIELD_ID);
-        if !schema.functions.is_empty() || !schema.struct_array_fields.is_empty() {
-            return Err(unsupported("collections with functions or struct fields"));
+        let has_other_function = schema.functions.iter().any(|function| function.r#type() != FunctionType::Bm25);
+        if has_other_function || !schema.struct_array_fields.is_empty() {
+            return Err(unsupported("collections with struct fields, or with functions other than BM25"));
         }
         let primary = schema.fields.iter().find(|field| field.is_primary_key).cloned().unwrap_or_default();
         let request = ShowPartitionsRequest { collection_id: reply.collection_id, ..ShowPartitionsRequest::default() };

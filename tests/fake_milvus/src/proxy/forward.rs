@@ -1,6 +1,7 @@
 //! The RPCs that a proxy translates and forwards to the coordinator: RunAnalyzer and the legacy import API.
 
 use prost::Message;
+use roost_cluster::rpc::idempotency;
 use roost_state_machine::error::ok_status;
 use roost_state_machine::pb::common::{KeyValuePair, Status};
 use roost_state_machine::pb::data::data_coord_client::DataCoordClient;
@@ -11,12 +12,14 @@ use roost_state_machine::pb::milvus::{ListImportTasksRequest, RunAnalyzerRequest
 use roost_state_machine::pb::query;
 use roost_state_machine::pb::query::query_coord_client::QueryCoordClient;
 use roost_state_machine::pb::schema::DataType;
+use tonic::Request;
+use tonic::metadata::AsciiMetadataValue;
 
 use super::Proxy;
 use super::collection::{Collection, check_status, rpc_error, unsupported};
 use super::rows::{ImportFiles, ImportStarted, ImportTask, ImportTaskId, ImportTasks};
 use super::search::invalid;
-use crate::coordinator::call;
+use crate::coordinator::{AuthChannel, call};
 
 impl Proxy {
     /// Splits texts into words on a query node.
@@ -50,8 +53,14 @@ impl Proxy {
         Ok(ImportTasks { tasks: tasks.collect(), status: jobs.status.clone() })
     }
 
-    /// Starts an import through the legacy API. All its paths form a single ImportV2 file.
-    pub(super) async fn import(&self, database: &str, request: &ImportFiles) -> Result<ImportStarted, Status> {
+    /// Starts an import through the legacy API. All its paths form a single ImportV2 file. The idempotency `key` is
+    /// passed on as since Milvus 2.6.24, whatever the version.
+    pub(super) async fn import(
+        &self,
+        database: &str,
+        request: &ImportFiles,
+        key: Option<&AsciiMetadataValue>,
+    ) -> Result<ImportStarted, Status> {
         let collection = self.collection(&request.db_name, database, &request.collection_name).await?;
         // The simulated files of an import stand for ranges of integers.
         if collection.primary.data_type() != DataType::Int64 {
@@ -69,7 +78,14 @@ impl Proxy {
             options: request.options.clone(),
             ..Default::default()
         };
-        let reply = call!(self.world.coordinator, DataCoordClient, import_v2, forwarded).await.map_err(rpc_error)?;
+        let send = |channel: AuthChannel| {
+            let mut request = Request::new(forwarded.clone());
+            if let Some(key) = key {
+                request.metadata_mut().insert(idempotency::HEADER, key.clone());
+            }
+            async move { DataCoordClient::new(channel).import_v2(request).await }
+        };
+        let reply = self.world.coordinator.call(send).await.map_err(rpc_error)?;
         check_status(reply.status.as_ref())?;
         let job = reply.job_id.parse().map_err(|_| invalid("the id of the job is no number"))?;
         Ok(ImportStarted { status: reply.status, tasks: vec![job] })

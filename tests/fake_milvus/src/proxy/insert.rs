@@ -16,7 +16,7 @@ use crate::columns::{copy_value, empty_column, parameter, push_default, push_nul
 pub struct ValidatedRows {
     /// The keys in the form that the nodes store.
     pub keys: Vec<i64>,
-    /// One column for each field of the schema, with one value for each row.
+    /// One value for each row. Outputs of functions have no column, nor have nullable fields that the client left out.
     pub columns: Vec<FieldData>,
 }
 
@@ -36,7 +36,12 @@ pub fn validate_rows(
         let is_for_field =
             |column: &&FieldData| if field.is_dynamic { column.is_dynamic } else { column.field_name == field.name };
         let column = match request.fields_data.iter().find(is_for_field) {
+            Some(_) if field.is_function_output => {
+                return Err(invalid(format!("field {} is the output of a function", field.name)));
+            }
             Some(input) => copy_column(field, input, rows)?,
+            None if field.is_function_output => continue,
+            None if field.nullable && field.default_value.is_none() && !field.is_dynamic => continue,
             None if field.is_primary_key && field.auto_id => auto_id_column(field, ids)?,
             None => default_column(field, rows)?,
         };

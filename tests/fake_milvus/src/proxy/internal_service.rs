@@ -1,5 +1,4 @@
-//! Serves the coordinator's calls to proxies, which invalidate caches and set rates. The simulated proxy checks
-//! neither passwords nor grants, so it only confirms their invalidation.
+//! Serves the coordinator's calls to proxies, which invalidate caches and set rates.
 
 use std::sync::Arc;
 
@@ -36,47 +35,54 @@ impl ProxyService {
     }
 }
 
-/// Implements the service. The listed handlers only return success.
-macro_rules! impl_proxy_service {
-    ($($name:ident($request:ty);)*) => {
-        #[tonic::async_trait]
-        impl Proxy for ProxyService {
-            $( async fn $name(&self, request: Request<$request>) -> RpcResult<common::Status> {
-                self.acknowledge(request.metadata()).await
-            } )*
-
-            async fn invalidate_collection_meta_cache(
-                &self,
-                request: Request<InvalidateCollMetaCacheRequest>,
-            ) -> RpcResult<common::Status> {
-                let heard = self.acknowledge(request.metadata()).await?;
-                self.node.caches.evict(request.get_ref(), self.node.is_v3());
-                Ok(heard)
-            }
-
-            async fn invalidate_shard_leader_cache(
-                &self,
-                request: Request<InvalidateShardLeaderCacheRequest>,
-            ) -> RpcResult<common::Status> {
-                let heard = self.acknowledge(request.metadata()).await?;
-                self.node.caches.evict_leaders(&request.get_ref().collection_i_ds);
-                Ok(heard)
-            }
-
-            async fn set_rates(&self, request: Request<SetRatesRequest>) -> RpcResult<common::Status> {
-                let heard = self.acknowledge(request.metadata()).await?;
-                self.rates.set(request.into_inner().root_limiter.unwrap_or_default());
-                Ok(heard)
-            }
-
-            async fn get_proxy_metrics(&self, request: Request<GetMetricsRequest>) -> RpcResult<GetMetricsResponse> {
-                NodeService::new(self.node.clone()).metrics(request).await
-            }
+#[tonic::async_trait]
+impl Proxy for ProxyService {
+    async fn invalidate_credential_cache(
+        &self,
+        request: Request<InvalidateCredCacheRequest>,
+    ) -> RpcResult<common::Status> {
+        let heard = self.acknowledge(request.metadata()).await?;
+        if let Some(access) = &self.node.access {
+            access.evict_password(&request.get_ref().username);
         }
-    };
-}
+        Ok(heard)
+    }
 
-impl_proxy_service! {
-    invalidate_credential_cache(InvalidateCredCacheRequest);
-    refresh_policy_info_cache(RefreshPolicyInfoCacheRequest);
+    async fn refresh_policy_info_cache(
+        &self,
+        request: Request<RefreshPolicyInfoCacheRequest>,
+    ) -> RpcResult<common::Status> {
+        let heard = self.acknowledge(request.metadata()).await?;
+        let Some(access) = self.node.access.clone() else { return Ok(heard) };
+        let outcome = access.change_policy(self.node.clone(), request.into_inner()).await;
+        Ok(outcome.map_or_else(Response::new, |()| heard))
+    }
+
+    async fn invalidate_collection_meta_cache(
+        &self,
+        request: Request<InvalidateCollMetaCacheRequest>,
+    ) -> RpcResult<common::Status> {
+        let heard = self.acknowledge(request.metadata()).await?;
+        self.node.caches.evict(request.get_ref(), self.node.is_v3());
+        Ok(heard)
+    }
+
+    async fn invalidate_shard_leader_cache(
+        &self,
+        request: Request<InvalidateShardLeaderCacheRequest>,
+    ) -> RpcResult<common::Status> {
+        let heard = self.acknowledge(request.metadata()).await?;
+        self.node.caches.evict_leaders(&request.get_ref().collection_i_ds);
+        Ok(heard)
+    }
+
+    async fn set_rates(&self, request: Request<SetRatesRequest>) -> RpcResult<common::Status> {
+        let heard = self.acknowledge(request.metadata()).await?;
+        self.rates.set(request.into_inner().root_limiter.unwrap_or_default());
+        Ok(heard)
+    }
+
+    async fn get_proxy_metrics(&self, request: Request<GetMetricsRequest>) -> RpcResult<GetMetricsResponse> {
+        NodeService::new(self.node.clone()).metrics(request).await
+    }
 }

@@ -3,15 +3,17 @@
 //! like a real proxy. It refuses with code 10:
 //!
 //! - iterators, grouping, partial updates, and imports with VARCHAR keys;
-//! - partition keys, functions such as BM25, and struct fields;
+//! - partition keys, functions other than BM25, and struct fields;
 //! - in filters: arithmetic, comparisons of two fields or of whole arrays, `exists`, functions other than those of
 //!   arrays, and more than 100 levels of nesting;
 //! - range searches, and searches of other than float vectors by L2, IP or COSINE.
 
+mod access;
 mod caches;
 mod calls;
 mod collection;
 mod filter;
+mod flush;
 mod forward;
 mod fusion;
 mod insert;
@@ -19,9 +21,10 @@ mod internal_service;
 mod keys;
 mod leaders;
 mod output;
+mod policy;
 mod predicate;
 mod rates;
-mod rows;
+pub mod rows;
 mod search;
 mod server;
 
@@ -29,23 +32,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use roost_platform::process::backoff::sleep_until_change;
-use roost_state_machine::pb::data::data_coord_client::DataCoordClient;
-use roost_state_machine::pb::messages::{ManualFlushMessageHeader, MessageType};
 use roost_state_machine::pb::sim::{Rows, WriteRequest};
-use roost_state_machine::pb::{data, streaming};
+use roost_state_machine::pb::streaming;
 use tokio::time::Instant;
 use tonic::Status;
 
 use super::channels::OpenChannel;
-use super::coordinator::call;
-use super::message::new_message;
 use super::node::Node;
 use super::shards::{NewRows, WalOwner};
 use super::wal::WalError;
 use super::world::World;
-use crate::limits;
-use crate::reactions::{CallOutcome, Reaction, reaction_to};
 
+pub use access::AccessCaches;
 pub use caches::ProxyCaches;
 pub use server::routes;
 
@@ -187,41 +185,6 @@ impl Proxy {
             self.write_to(&vchannel, repeat).await?;
         }
         Ok(())
-    }
-
-    /// Seals the growing segments, and waits until the coordinator reports them as flushed.
-    pub async fn flush(&self, collection_id: i64) -> Result<Vec<i64>, Status> {
-        let mut sealed = Vec::new();
-        let flush_ts = self.world.wals.tick();
-        for vchannel in self.channels(collection_id)? {
-            let header = ManualFlushMessageHeader { collection_id, flush_ts, segment_ids: Vec::new() };
-            let message = new_message(MessageType::ManualFlush, &vchannel, &header, Vec::new());
-            let (_, segments) =
-                self.write_to(&vchannel, |pchannel, owner| pchannel.wal.produce(owner, message.clone())).await?;
-            sealed.extend(segments);
-        }
-        let request = data::FlushRequest { collection_id, ..data::FlushRequest::default() };
-        let response = call!(self.world.coordinator, DataCoordClient, flush, request).await?;
-        if let Reaction::Fail(code) = reaction_to(CallOutcome::Reply(response.status.as_ref())) {
-            return Err(Status::internal(format!("Flush: {code}")));
-        }
-        let start = Instant::now();
-        loop {
-            let request = data::GetFlushStateRequest {
-                segment_i_ds: sealed.clone(),
-                flush_ts,
-                collection_id,
-                ..data::GetFlushStateRequest::default()
-            };
-            let response = call!(self.world.coordinator, DataCoordClient, get_flush_state, request).await?;
-            if response.flushed && reaction_to(CallOutcome::Reply(response.status.as_ref())) == Reaction::Succeed {
-                return Ok(sealed);
-            }
-            if start.elapsed() > RETRY_TIMEOUT {
-                return Err(Status::deadline_exceeded(format!("not flushed: {:?}", response.status)));
-            }
-            tokio::time::sleep(limits::POLL_INTERVAL).await;
-        }
     }
 }
 

@@ -36,7 +36,10 @@ impl<'c> OutputFields<'c> {
             }
             let dynamic = || schema.fields.iter().find(|field| field.is_dynamic);
             let selected: Vec<&FieldSchema> = match collection.field(name).or_else(dynamic) {
-                _ if name == ALL => schema.fields.iter().collect(),
+                _ if name == ALL => schema.fields.iter().filter(|field| !field.is_function_output).collect(),
+                Some(field) if field.is_function_output => {
+                    return Err(invalid(format!("not allowed to retrieve raw data of field {name}")));
+                }
                 Some(field) => vec![field],
                 None => return Err(invalid(format!("field {name} not exist"))),
             };
@@ -92,7 +95,7 @@ fn push_cell(field: &FieldSchema, column: &mut FieldData, row: &Row, row_ref: Op
         Some(source) => {
             (source.valid_data.get(row_ref.index) != Some(&false), copy_value(column, source, row_ref.index))
         }
-        // The field was added after the row.
+        // The row left the field out, or is older.
         None => match &field.default_value {
             Some(value) => (true, push_default(column, value)),
             None => (false, field.nullable && push_null(column)),
