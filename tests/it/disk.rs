@@ -6,6 +6,7 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use roost::pb::admin::StatusRequest;
 use roost::pb::admin::admin_client::AdminClient;
@@ -19,9 +20,12 @@ use tonic::Code;
 
 use crate::http::get;
 use crate::support::client::{channel, check_status, new_index, with_timeout};
+use crate::support::config::Settings;
 use crate::support::etcd::{EtcdClient, enabled, timed};
+use crate::support::streaming::Discovery;
 use crate::support::writers::Writers;
-use crate::support::{Cluster, soon};
+use crate::support::{Cluster, ctl, soon};
+use crate::upgrade::{OFFER_VERSION_VAR, PREVIOUS_VERSION};
 
 const MIB: usize = 1 << 20;
 const DISK_MIB: usize = 256;
@@ -94,7 +98,10 @@ fn rerun_in_namespace(test: &str) {
 
 /// Starts three nodes. Node 2 is on a small disk. Returns `None` if the test has passed in another process.
 async fn start(test: &str) -> Option<(Cluster, SmallDisk)> {
-    let mut settings = enabled();
+    start_with(test, enabled()).await
+}
+
+async fn start_with(test: &str, mut settings: Settings) -> Option<(Cluster, SmallDisk)> {
     settings.push(("ROOST_STORAGE_MIN_FREE_BYTES", (WATERMARK_MIB * MIB).to_string()));
     let mut cluster = Cluster::prepare(3, settings);
     let Some(disk) = SmallDisk::mount(&cluster.node(2).data_dir()) else {
@@ -151,11 +158,16 @@ async fn one_full_disk_fails_no_call() {
     let mut watch = EtcdClient::new(&cluster.addrs(2).client).watch;
     let mut events = timed(watch.watch(requests.chain(tokio_stream::pending()))).await.unwrap();
     assert!(events.message().await.unwrap().unwrap().created);
+    let mut assignments = Discovery::open(&cluster.addrs(2).internal).await.unwrap();
     let writers = Writers::start(&cluster, &[3], 1);
     disk.fill_until(CRITICAL_MIB);
     wait_for_readyz(&cluster, "it has stopped following the Raft log").await;
     let ended = tokio::time::timeout(crate::support::etcd::CALL_TIMEOUT, events.message()).await.unwrap();
     assert_eq!(ended.unwrap_err().code(), Code::Unavailable);
+    let drained = async { while assignments.next().await.is_ok() {} };
+    tokio::time::timeout(Duration::from_secs(30), drained).await.expect("the stream of assignments ends");
+    let removal = cluster.ctl(&["--yes", "member", "remove", "3"]).await;
+    assert_ne!(removal.code, 0, "no sound majority would be left: {removal:?}");
     let paused_at = last_log_index(&cluster, 2).await;
     wait_for_progress(&writers).await;
     assert_eq!(last_log_index(&cluster, 2).await, paused_at);
@@ -265,5 +277,61 @@ async fn a_paused_node_without_its_peers_sends_milvus_away() {
     cluster.node(1).pause();
     cluster.node(3).pause();
     crate::redirect::wait_for_redirect(&cluster, 2).await;
+    cluster.kill_all();
+}
+
+/// The paused node cannot see that it has announced the newer binary.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_downgrade_on_a_full_disk_holds_the_version() {
+    /// The leader looks at the versions every second. A look without an effect cannot be awaited.
+    const SOME_VERSION_CHECKS: Duration = Duration::from_secs(3);
+    let older = vec![(OFFER_VERSION_VAR, PREVIOUS_VERSION.to_string())];
+    let test = "a_downgrade_on_a_full_disk_holds_the_version";
+    let Some((mut cluster, disk)) = start_with(test, older.clone()).await else { return };
+    let restart = async |cluster: &mut Cluster, id, offer: Settings| {
+        cluster.node(id).settings.retain(|(name, _)| *name != OFFER_VERSION_VAR);
+        cluster.node(id).settings.extend(offer);
+        cluster.restart(id);
+        tokio::time::sleep(SOME_VERSION_CHECKS).await;
+    };
+    disk.fill_until(CRITICAL_MIB);
+    wait_for_readyz(&cluster, "it has stopped following the Raft log").await;
+    restart(&mut cluster, 2, Settings::new()).await;
+    restart(&mut cluster, 2, older).await;
+    disk.clear();
+    wait_for_no_alarms(&cluster).await;
+    for id in [3, 1] {
+        restart(&mut cluster, id, Settings::new()).await;
+        cluster.ready().await;
+    }
+    // Node 2 would stop at an entry that raises the version.
+    cluster.client(1).create("later").await.unwrap();
+    cluster.client(2).describe("later").await.unwrap();
+    cluster.hash().await;
+    cluster.kill_all();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_paused_node_lets_no_removed_operator_in() {
+    let Some((mut cluster, disk)) = start("a_paused_node_lets_no_removed_operator_in").await else { return };
+    let file = cluster.home().join("password").display().to_string();
+    fs::write(&file, "a password").unwrap();
+    cluster.ctl(&["--yes", "operator", "add", "eve", "--role", "admin", "--password-file", &file]).await.ok();
+    let endpoints = [cluster.addrs(2).internal];
+    let is_let_in = async |words: &[&str]| {
+        let mut command = ctl::command(&endpoints, &[&["--timeout=3", "--operator", "eve"], words].concat());
+        command.env("ROOST_OPERATOR_PASSWORD", "a password").output().await.unwrap().status.success()
+    };
+    // The node runs the first of these itself, and forwards the second.
+    let commands = [&["log", "level", "info"][..], &["user", "list"]];
+    for words in commands {
+        soon("the operator is let in", async || is_let_in(words).await.then_some(())).await;
+    }
+    disk.fill_until(CRITICAL_MIB);
+    wait_for_readyz(&cluster, "it has stopped following the Raft log").await;
+    cluster.ctl(&["--yes", "operator", "remove", "eve"]).await.ok();
+    for words in commands {
+        assert!(!is_let_in(words).await, "{words:?}");
+    }
     cluster.kill_all();
 }

@@ -17,6 +17,7 @@ use crate::manual::page::root;
 use crate::support::client::channel;
 use crate::support::cluster::Cluster;
 use crate::support::ctl;
+use crate::support::failing_disk::FailingDisk;
 use crate::support::wait::{eventually, soon};
 
 /// The problem kind behind each alert. Alerts on a trend or a rate have none, because a node keeps no history.
@@ -142,12 +143,36 @@ async fn a_certificate_that_ends_and_an_open_import_are_problems() {
     ];
     let cluster = Cluster::start_with(1, settings).await;
     cluster.wait_for_problem("certificate_ends").await;
+    fs::create_dir(path("new")).unwrap();
+    ctl::run(&[], &["cert", "create", "--dir", &path("new"), "--days", "90", "node"]).await.ok();
+    for file in ["node/node.crt", "node/node.key", "node/ca.crt"] {
+        fs::rename(dir.path().join("new").join(file), path(file)).unwrap();
+    }
+    cluster.wait_for_end_of_problem("certificate_ends").await;
 
     let begin =
         BeginImportRequest { digest: vec![1; 32], batches: 1, root_path: "by-dev".into(), ..Default::default() };
     let mut migration = MigrationClient::new(channel(&cluster.addrs(1).internal));
     soon("the import begins", async || migration.begin_import(begin.clone()).await.ok()).await;
     cluster.wait_for_problem("migration_open").await;
+    cluster.ctl(&["--yes", "import", "milvus", "--abort"]).await.ok();
+    cluster.wait_for_end_of_problem("migration_open").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn slow_syncs_are_a_problem() {
+    let mut cluster = Cluster::prepare(1, Vec::new());
+    let disk = FailingDisk::attach(cluster.node(1));
+    cluster.start_all();
+    cluster.ready().await;
+    disk.set_sync_delay(Duration::from_millis(100));
+    // On a busy machine, the node blames the processor.
+    let names_problem = |report: &str| ["slow_disk", "starved_cpu"].iter().any(|kind| report.contains(kind));
+    soon("the syncs are reported", async || {
+        cluster.client(1).create(&format!("more_{}", rand::random::<u32>())).await.ok()?;
+        names_problem(&cluster.ctl(&["problems"]).await.stdout).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

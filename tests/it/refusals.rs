@@ -11,6 +11,7 @@ use tonic::{Code, Request};
 
 use crate::support::client::{channel, new_collection};
 use crate::support::config::SECRET;
+use crate::support::etcd::{EtcdClient, enabled};
 use crate::support::{Cluster, hostile, soon};
 
 const SECRET_KEY: &str = "roost-secret";
@@ -80,6 +81,27 @@ async fn a_wiped_disk_under_a_known_id_is_refused() {
         assert!(cluster.log_of(wiped).contains("member replace"), "the message contains the remedy");
     }
     assert_healthy(&mut cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_disk_that_has_lost_a_wal_file_in_the_middle_is_refused() {
+    let mut cluster = Cluster::start_with(1, enabled()).await;
+    let etcd = EtcdClient::new(&cluster.addrs(1).client);
+    let database = cluster.node(1).data_dir().join("db");
+    let middle = soon("RocksDB has three WAL files", async || {
+        etcd.put("key", vec![7; 1 << 20], 0).await.ok()?;
+        let mut files = Vec::from_iter(fs::read_dir(&database).unwrap().map(|entry| entry.unwrap().path()));
+        files.retain(|file| file.extension().is_some_and(|extension| extension == "log"));
+        files.sort();
+        (files.len() >= 3).then(|| files[files.len() - 2].clone())
+    })
+    .await;
+    etcd.put("key", "in the last file", 0).await.unwrap();
+    cluster.kill_all();
+    fs::File::options().write(true).truncate(true).open(middle).unwrap();
+    cluster.start_all();
+    assert!(!cluster.node(1).wait_exit(EXIT_TIMEOUT).success());
+    assert!(!cluster.log_of(1).contains("panicked"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

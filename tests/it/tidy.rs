@@ -324,7 +324,6 @@ fn every_file_is_compiled() {
             || path.starts_with("src/roostd/bin/")
             || path.starts_with("raft/tests/") && (path.matches('/').count() == 2 || path.ends_with("/main.rs"))
             || path.starts_with("tests/") && (path.ends_with("/src/lib.rs") || path.ends_with("/src/main.rs"))
-            || path == "tests/simulation/tests/seeds.rs"
     };
     let mut open: Vec<String> = sources.iter().map(|source| source.path.clone()).filter(|path| is_root(path)).collect();
     while let Some(path) = open.pop() {

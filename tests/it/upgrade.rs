@@ -17,9 +17,9 @@ use crate::support::writers::Writers;
 use crate::support::{Cluster, soon};
 
 /// The apply version of the last release.
-const PREVIOUS_VERSION: u64 = 12;
+pub const PREVIOUS_VERSION: u64 = 12;
 /// Makes a node announce this version to its cluster, like a binary of that version.
-const OFFER_VERSION_VAR: &str = "ROOST_OFFER_APPLY_VERSION";
+pub const OFFER_VERSION_VAR: &str = "ROOST_OFFER_APPLY_VERSION";
 
 async fn json(cluster: &Cluster, args: &[&str]) -> Option<Value> {
     let args: Vec<&str> = ["-o", "json"].iter().chain(args).copied().collect();

@@ -212,6 +212,17 @@ impl Cluster {
         soon(kind, async || problems().await.contains(&format!("[{kind}]")).then_some(())).await;
     }
 
+    /// Waits until a complete report lacks this kind.
+    pub async fn wait_for_end_of_problem(&self, kind: &str) {
+        soon(&format!("{kind} ends"), async || {
+            let stdout = self.ctl(&["--secret", config::SECRET, "-o", "json", "problems"]).await.stdout;
+            let report: serde_json::Value = serde_json::from_str(&stdout).ok()?;
+            let is_shown = report["problems"].as_array()?.iter().any(|problem| problem["kind"] == kind);
+            (report["complete"] == true && !is_shown).then_some(())
+        })
+        .await;
+    }
+
     pub async fn wait_for_log_line(&self, id: u64, text: &str) {
         soon(text, async || self.log_of(id).contains(text).then_some(())).await;
     }

@@ -1,13 +1,16 @@
-//! Makes the disk of a running node hang or fail, through the library that `scripts/chaos` preloads.
+//! Makes the disk or the clock of a running node fail, through the library that the random test preloads.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::process::Command;
+use std::time::Duration;
 
 use super::node::Node;
 
 const SOURCE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../chaos/shim.c");
 /// Field offsets in the shim's `struct control`.
+const CLOCK_STEP_NS: u64 = 0;
+const SYNC_DELAY_US: u64 = 8;
 const DISK_HANGS: u64 = 64;
 const DISK_IS_UNREADABLE: u64 = 72;
 const MARK_IS_UNREADABLE: u64 = 96;
@@ -42,7 +45,15 @@ impl FailingDisk {
         self.set(MARK_IS_UNREADABLE, is_unreadable);
     }
 
-    fn set(&self, offset: u64, flag: bool) {
-        self.control.write_all_at(&i64::from(flag).to_ne_bytes(), offset).unwrap();
+    pub fn set_sync_delay(&self, delay: Duration) {
+        self.set(SYNC_DELAY_US, i64::try_from(delay.as_micros()).unwrap());
+    }
+
+    pub fn set_clock_ahead(&self, step: Duration) {
+        self.set(CLOCK_STEP_NS, i64::try_from(step.as_nanos()).unwrap());
+    }
+
+    fn set(&self, offset: u64, value: impl Into<i64>) {
+        self.control.write_all_at(&value.into().to_ne_bytes(), offset).unwrap();
     }
 }

@@ -1,6 +1,7 @@
 //! Tests of `cluster.join`. A node's number in a test determines its name and ports, and may differ from its member id.
 
 mod healing;
+mod histories;
 mod operator;
 
 use std::fs;

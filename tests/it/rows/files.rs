@@ -5,7 +5,6 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use roost::client::data::Filter;
-use roost::pb::common::SegmentState;
 use roost::pb::data::{GetSegmentInfoRequest, SegmentInfo};
 use roost::pb::index::GetIndexInfoRequest;
 
@@ -38,10 +37,6 @@ impl Records {
         let indexes = indexed.into_values().flat_map(|segment| segment.index_infos);
         files.extend(indexes.flat_map(|index| index.index_file_paths).map(PathBuf::from));
         Ok(Records { segments, files })
-    }
-
-    pub fn state(&self, segment_id: i64) -> Option<SegmentState> {
-        self.segments.iter().find(|segment| segment.id == segment_id).map(SegmentInfo::state)
     }
 }
 

@@ -12,13 +12,13 @@ use crate::support::config::Settings;
 use crate::support::{eventually, soon};
 
 /// Turns off the limit of one flush in ten seconds.
-pub fn no_flush_limit() -> Settings {
+fn no_flush_limit() -> Settings {
     vec![("ROOST_QUOTA_FLUSH", "{enabled: false}".to_owned())]
 }
 
 impl TestEnv {
     /// Requests a flush once without retrying, like pymilvus.
-    pub async fn flush_as_client(&mut self) -> Result<(), ClientError> {
+    async fn flush_as_client(&mut self) -> Result<(), ClientError> {
         let request = FlushRequest { collection_names: vec![NAME.into()], ..FlushRequest::default() };
         let response = self.client().milvus.flush(request).await.map_err(ClientError::Grpc)?;
         check_status(response.into_inner().status)

@@ -2,14 +2,20 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
+use roost::pb::data::GcConfirmRequest;
+use roost_state_machine::state::physical_ms;
 use serde_json::Value;
 
 use super::TIMEOUT;
 use super::files::files_in;
+use super::leader::call;
 use super::life::{NAME, TestEnv};
+use super::storage_v3::{self, V2};
 use crate::http::get;
 use crate::support::config::Settings;
+use crate::support::failing_disk::FailingDisk;
 use crate::support::{Cluster, CmdOutput, ctl, eventually, soon};
 
 const DRY_RUN: &str = "gc run --dry-run --wait";
@@ -197,4 +203,58 @@ async fn the_schedule_changes_while_the_node_runs() {
     run(&cluster, "config set dataCoord.enableGarbageCollection=true").await.ok();
     let is_scan = |run: &Value| run["scan"] == true && run["state"] == "completed";
     soon("a scheduled scan is complete", async || runs().await.iter().any(is_scan).then_some(())).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_schedule_goes_on_after_the_clock_was_a_year_ahead() {
+    const DAY_MS: u64 = 86_400_000;
+    let store = tempfile::tempdir().unwrap();
+    let mut cluster = prepare_on(store.path(), &[("ROOST_OBJECT_STORAGE_GC_INTERVAL_MS", "1000")]);
+    let machine = FailingDisk::attach(cluster.node(1));
+    let cluster = start(cluster).await;
+    let timestamp_ms = async || cluster.client(1).timestamp().await.ok().map(physical_ms);
+    let last_run = async || {
+        let list = run(&cluster, "gc list").await.json();
+        list["runs"].as_array()?.iter().filter_map(|run| run["id"].as_u64()).max()
+    };
+    // One run may have been due already.
+    let wait_for_runs = async || {
+        let before = soon("a run", last_run).await;
+        soon("two more runs", async || last_run().await.filter(|id| *id > before + 1)).await;
+    };
+    let before_ms = soon("a timestamp", timestamp_ms).await;
+    machine.set_clock_ahead(Duration::from_millis(365 * DAY_MS));
+    soon("timestamps follow the clock", async || timestamp_ms().await.filter(|ms| *ms > before_ms + DAY_MS)).await;
+    wait_for_runs().await;
+    machine.set_clock_ahead(Duration::ZERO);
+    cluster.wait_for_problem("clock_ahead").await;
+    wait_for_runs().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_needed_files_stay_and_none_outlives_its_collection() {
+    let mut env = storage_v3::start(V2).await;
+    storage_v3::fill(&mut env, V2).await;
+    storage_v3::delete_and_compact(&mut env, 0..100).await;
+    storage_v3::rewrite(&mut env, V2).await;
+    // A lost worker leaves such a file.
+    let partition_id = env.partition_id("_default").await;
+    let orphan = env.store.path().join(format!("insert_log/{}/{partition_id}/1/0/2", env.collection_id));
+    fs::create_dir_all(orphan.parent().unwrap()).unwrap();
+    fs::write(&orphan, "").unwrap();
+    storage_v3::collect_all(&mut env).await;
+    assert!(!orphan.exists());
+    env.load().await;
+    env.check_rows("loaded from the files that are left").await;
+
+    env.ctl("config set object_storage.gc_drop_tolerance_ms=0 object_storage.gc_missing_tolerance_ms=0").await;
+    env.ctl(&format!("collection drop {NAME}")).await;
+    let request = GcConfirmRequest { collection_id: env.collection_id, partition_id: -1 };
+    eventually("no record and no file is left", TIMEOUT, async || {
+        run(&env.cluster, "gc run --wait").await.ok();
+        let is_confirmed = call!(env, datacoord.gc_confirm(request)).gc_finished;
+        (is_confirmed && files_in(env.store.path()).is_empty()).then_some(())
+    })
+    .await;
+    env.finish().await;
 }

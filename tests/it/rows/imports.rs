@@ -1,5 +1,6 @@
-//! Tests what newer proxies expect of bulk imports: idempotency keys, and the ids of the jobs' collections.
+//! Tests what newer proxies expect of bulk imports: idempotency keys, the ids of the jobs' collections, and commits.
 
+use roost::pb::common::KeyValuePair;
 use roost::pb::data::data_coord_client::DataCoordClient;
 use roost::pb::internal::{
     GetImportProgressRequest, ImportFile, ImportJobState, ImportRequestInternal, ImportResponse,
@@ -9,6 +10,7 @@ use roost::pb::internal::{
 use super::leader::call;
 use super::life::TestEnv;
 use super::operator::SESSION_S;
+use super::storage_v3::{self, V2, delete_and_compact, fill};
 use crate::support::client::{channel, with_timeout};
 use crate::support::{eventually, soon};
 
@@ -60,5 +62,39 @@ async fn a_retried_import_runs_once_across_elections_and_the_retention_of_jobs()
     env.create_index().await;
     env.load().await;
     env.check_rows("imported once").await;
+    env.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_deletes_after_its_commit_reach_the_rows_of_an_import() {
+    let mut env = storage_v3::start(V2).await;
+    fill(&mut env, V2).await;
+    env.load().await;
+    let request = ImportRequestInternal {
+        collection_id: env.collection_id,
+        partition_i_ds: vec![env.partition_id("_default").await],
+        schema: Some(env.schema.clone()),
+        files: vec![ImportFile { id: 0, paths: vec!["/import/5000-5099.json".into()] }],
+        options: vec![KeyValuePair { key: "auto_commit".into(), value: "false".into() }],
+        ..Default::default()
+    };
+    let job = call!(env, datacoord.import_v2(request), Ok).job_id;
+    env.wait_for_job(&job, "uncommitted").await;
+    // The waiting job does not hold up the compaction of deletes.
+    delete_and_compact(&mut env, [5000]).await;
+    // A later compaction writes this delete into the imported segments, where it must have no effect.
+    env.delete([5001]).await;
+    env.check_rows("uncommitted").await;
+
+    env.ctl(&format!("import-job commit {job}")).await;
+    env.keys.extend(5000..5100);
+    env.delete([5002]).await;
+    env.wait_for_job(&job, "completed").await;
+    env.check_rows("committed").await;
+    delete_and_compact(&mut env, [5003]).await;
+    storage_v3::rewrite(&mut env, V2).await;
+    env.release().await;
+    env.load().await;
+    env.check_rows("compacted").await;
     env.finish().await;
 }

@@ -7,7 +7,7 @@
 //! - `caches`: proxy cache invalidation; `idle`: collections that are released until their next search;
 //! - `slow_logs`: DDL on WALs that are slow, lose responses or receive a message twice;
 //! - `loaded`: changes that must reach the query nodes of a loaded collection; `outdated`: delegators that lack one;
-//! - `imports`: retried bulk imports; `isolation`: faults must not spread, and stalled work must be reported;
+//! - `imports`: retried and two-phase imports; `isolation`: faults must not spread, and stalled work must be reported;
 //! - `reactions`: responses that would make a streaming node hang or exit;
 //! - `garbage`: clusters that share an object store, and backups whose files are gone;
 //! - `root_path`: object paths in a bucket; `backup`: the files that backups retain;
@@ -15,7 +15,7 @@
 //! - `upgrade`: mixed Milvus 2.6 and 3.0 nodes; `way_back`: indexes that prevent a rollback to 2.6;
 //! - `storage_v3`: deletes, statistics and TEXT files of segments with manifests;
 //! - `tasks`: data node tasks that fail, or that added fields trigger; `backfill`: added functions;
-//! - `model`: random steps that also compact, import and collect garbage; `files`: object store consistency checks.
+//! - `files`: object store consistency checks.
 
 mod announced;
 mod backfill;
@@ -32,7 +32,6 @@ mod leader;
 mod life;
 mod loaded;
 mod manual;
-mod model;
 mod operator;
 mod outdated;
 mod partitions;
@@ -48,14 +47,10 @@ mod undrop;
 mod upgrade;
 mod way_back;
 
-use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use rand::rngs::StdRng;
-use rand::{RngExt, SeedableRng};
-use roost::config::SegmentPolicy;
 use roost::pb::milvus::TruncateCollectionRequest;
-use roost::pb::sim::{Power, WriteRequest};
+use roost::pb::sim::Power;
 
 use self::life::{NAME, TestEnv};
 use crate::support::client::{ClientError, check_status, with_timeout};
@@ -63,11 +58,6 @@ use crate::support::soon;
 
 /// A search or another call that is not answered within this time has failed.
 const TIMEOUT: Duration = Duration::from_secs(60);
-
-/// Returns the number in an environment variable.
-fn env_number(name: &str) -> Option<u64> {
-    std::env::var(name).ok().map(|text| text.parse().unwrap())
-}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_search_returns_every_row_once_through_a_collections_life() {
@@ -116,79 +106,6 @@ async fn a_search_returns_every_row_once_through_a_collections_life() {
         _ => None,
     })
     .await;
-    env.finish().await;
-}
-
-/// For `ROOST_ROWS_SECONDS` (20), nodes of every kind and the leader crash, pause, stop and return while rows are
-/// inserted and deleted, and replicas and policies change. `ROOST_ROWS_SEED` repeats the order of events.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rows_outlive_random_failures() {
-    let seconds = env_number("ROOST_ROWS_SECONDS").unwrap_or(20);
-    let seed = env_number("ROOST_ROWS_SEED").unwrap_or(7);
-    let mut random = StdRng::seed_from_u64(seed);
-    let mut env = TestEnv::start_with(flush::no_flush_limit(), 3).await;
-    env.create_index().await;
-    env.load().await;
-    let started = Instant::now();
-    let mut next = 0;
-    let mut events = 0;
-    let mut slowest = Duration::ZERO;
-    let mut away = BTreeMap::new();
-    while started.elapsed() < Duration::from_secs(seconds) {
-        let what = match random.random_range(0..10) {
-            0 => {
-                let leader = env.cluster.leader().await;
-                env.cluster.restart(leader);
-                format!("node {leader} of Roost was killed")
-            }
-            // One node of each kind may be down at the same time, and the other one must take over.
-            1..=4 => {
-                let role = ["querynode", "streamingnode", "datanode"][random.random_range(0..3)];
-                let fault = [Power::Crashed, Power::Stopped, Power::Paused][random.random_range(0..3)];
-                let (number, power) = match away.remove(role) {
-                    Some(number) => (number, Power::Running),
-                    None => (*away.entry(role).or_insert(env.pick_node(role).await), fault),
-                };
-                env.sim.power(number, power).await.unwrap();
-                format!("{role} {number} is {power:?}")
-            }
-            5 if events % 2 == 0 => format!("flushed by a client: {:?}", env.flush_as_client().await),
-            5 => {
-                let flushed = env.sim.flush(env.collection_id).await;
-                format!("flushed: {}", flushed.is_ok())
-            }
-            6 => {
-                let replicas = random.random_range(1..=2).to_string();
-                let policy = SegmentPolicy::ALL[random.random_range(0..SegmentPolicy::ALL.len())].name();
-                // Either command may be rejected if there are too few nodes or there is no leader.
-                let set = env.cluster.ctl(&["replica", "set", NAME, "--replicas", &replicas]).await.code;
-                let chosen = env.cluster.ctl(&["load", "balance", "--policy", policy]).await.code;
-                format!("{replicas} replicas: exit {set}, {policy}: exit {chosen}")
-            }
-            _ => "rows".to_owned(),
-        };
-        events += 1;
-        let inserts: Vec<i64> = (next..next + 50).collect();
-        let deletes: Vec<i64> = (0..5).map(|_| random.random_range(0..=next)).collect();
-        next += 50;
-        let touched: Vec<i64> = inserts.iter().chain(&deletes).copied().collect();
-        let collection_id = env.collection_id;
-        let gone = deletes.clone();
-        let insert = WriteRequest { collection_id, inserts: inserts.clone(), ..WriteRequest::default() };
-        let delete = WriteRequest { collection_id, deletes, ..WriteRequest::default() };
-        // The rows are inserted before the deletes, because one message has one timestamp.
-        match (env.sim.write(insert).await, env.sim.write(delete).await) {
-            (Ok(()), Ok(())) => {
-                env.keys.extend(&inserts);
-                env.keys.retain(|key| !gone.contains(key));
-            }
-            _ => env.unknown.extend(touched),
-        }
-        let sent_at = Instant::now();
-        env.check_rows(&format!("seed {seed}, event {events}: {what}")).await;
-        slowest = slowest.max(sent_at.elapsed());
-    }
-    println!("seed {seed}: {events} events, {next} rows, a search waited for {slowest:?} at most");
     env.finish().await;
 }
 

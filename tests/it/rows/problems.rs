@@ -1,6 +1,7 @@
 //! Tests that `roostctl problems` reports the faults of Milvus nodes.
 
 use std::fs;
+use std::path::Path;
 use std::time::Duration;
 
 use prost::Message;
@@ -13,6 +14,7 @@ use roost_state_machine::state::streaming::pchannel::RecoveryCheckpoint;
 
 use super::leader::call;
 use super::life::{NAME, TestEnv};
+use super::storage_v3::{self, V2, V3};
 use super::upgrade::{DATA, NEW, QUERY};
 use crate::support::etcd::EtcdClient;
 use crate::support::{eventually, soon};
@@ -91,6 +93,8 @@ async fn rows_that_do_not_reach_the_store_are_problems() {
     let etcd = EtcdClient::new(&env.cluster.addrs(1).client);
     etcd.put("by-dev/config/minio/bucketName", "other", 0).await.unwrap();
     env.cluster.wait_for_problem("setting_ignored").await;
+    env.ctl("config unset minio.bucketName").await;
+    env.cluster.wait_for_end_of_problem("setting_ignored").await;
     for (number, kind) in [(8, WalName::Kafka), (9, WalName::Pulsar)] {
         let message_id = Some(MessageId { id: "1".into(), wal_name: kind.into() });
         let key = format!("by-dev/meta/streamingnode-meta/wal/by-dev-rootcoord-dml_{number}/consume-checkpoint");
@@ -128,6 +132,9 @@ async fn a_file_that_cannot_be_deleted_and_a_node_that_does_not_report_are_probl
     })
     .await;
     env.cluster.wait_for_problem("gc_failing").await;
+    fs::remove_file(dir).unwrap();
+    env.ctl("--timeout 60s gc run --wait").await;
+    env.cluster.wait_for_end_of_problem("gc_failing").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -142,6 +149,8 @@ async fn slowly_files_that_nodes_cannot_load_are_problems() {
     fs::remove_file(words).unwrap();
     env.replace_nodes(&DATA, NEW).await;
     env.cluster.wait_for_problem("file_resources").await;
+    env.ctl("file-resource remove words").await;
+    env.cluster.wait_for_end_of_problem("file_resources").await;
 
     let workers = env.ctl("node list --role querynode").await;
     for worker in workers["nodes"].as_array().unwrap() {
@@ -152,4 +161,41 @@ async fn slowly_files_that_nodes_cannot_load_are_problems() {
     let is_stale = async || env.cluster.ctl(&["health"]).await.stdout.contains("outdated").then_some(());
     eventually("the searched segments are old", Duration::from_secs(180), is_stale).await;
     env.cluster.wait_for_problem("collection_stale").await;
+}
+
+async fn assert_problem_until_repaired(kind: &str, storage_version: i64, damage: fn(&Path)) {
+    let mut env = storage_v3::start(storage_version).await;
+    // Otherwise a sort could replace the segments.
+    env.set_role_power("datanode", Power::Stopped).await;
+    env.insert(0..100, 0).await;
+    env.flush().await;
+    let files = env.records().await.files;
+    let contents = Vec::from_iter(files.iter().map(|file| fs::read(file).unwrap()));
+    let scan = ["--timeout=60s", "gc", "run", "--dry-run", "--wait"];
+    for file in &files {
+        damage(file);
+    }
+    env.cluster.ctl(&scan).await;
+    env.cluster.wait_for_problem(kind).await;
+    for (file, content) in files.iter().zip(contents) {
+        fs::write(file, content).unwrap();
+    }
+    env.cluster.ctl(&scan).await.ok();
+    env.cluster.wait_for_end_of_problem(kind).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lost_file_is_a_problem_until_it_returns() {
+    assert_problem_until_repaired("files_missing", V2, |file| fs::remove_file(file).unwrap()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_damaged_manifest_is_a_problem_until_it_is_restored() {
+    let cut_manifest = |file: &Path| {
+        if file.extension().is_some_and(|extension| extension == "avro") {
+            let content = fs::read(file).unwrap();
+            fs::write(file, &content[..content.len() / 2]).unwrap();
+        }
+    };
+    assert_problem_until_repaired("storage_format", V3, cut_manifest).await;
 }

@@ -9,7 +9,7 @@ use super::leader::call;
 use super::life::{NAME, TestEnv};
 use crate::backup::settings;
 use crate::support::client::new_collection;
-use crate::support::{eventually, soon};
+use crate::support::{Cluster, etcd, eventually, soon};
 
 impl TestEnv {
     /// Starts with ten flushed rows. Also returns the backup directory.
@@ -59,6 +59,11 @@ async fn an_undrop_avoids_the_vchannels_of_an_undone_one_and_a_release_drops_the
     assert_eq!(env.check_rows("undropped").await.len(), 20);
 
     assert!(env.wal_accepts(later).await, "a later backup may still be restored");
+    let target =
+        Cluster::start_with(1, [etcd::enabled(), vec![("ROOST_ETCD_ROOT_PATH", "unused".into())]].concat()).await;
+    let export = ["export", "milvus", "--dry-run", "--etcd", &target.addrs(1).client];
+    let refused = env.cluster.ctl(&export).await.assert_code(1);
+    assert!(refused.stdout.contains("a restore has left"), "{refused:?}");
     eventually("garbage collection is released", TIMEOUT, async || {
         env.cluster.ctl(&["gc", "run", "--dry-run", "--wait"]).await;
         (env.cluster.ctl(&["--yes", "gc", "release", "--adopt"]).await.code == 0).then_some(())

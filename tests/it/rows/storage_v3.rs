@@ -18,13 +18,13 @@ use super::upgrade::{NEW, STREAMING};
 use crate::support::config::Settings;
 use crate::support::eventually;
 
-const V2: i64 = 2;
-const V3: i64 = 3;
+pub(super) const V2: i64 = 2;
+pub(super) const V3: i64 = 3;
 /// Enough for an index in each of two shards.
 const ROWS: i64 = 3000;
 
 /// Only the compactions that a test requests run.
-async fn start(version: i64) -> TestEnv {
+pub(super) async fn start(version: i64) -> TestEnv {
     let env = TestEnv::start_with_flags(Settings::new(), 10, None, &[format!("--milvus-version={NEW}")]).await;
     env.wait_all_registered().await;
     env.ctl("config set compaction.automatic=false compaction.storage_upgrade=false").await;
@@ -38,7 +38,7 @@ async fn set_storage(env: &TestEnv, version: i64) {
 }
 
 /// Returns the ids of the sorted and indexed segments.
-async fn fill(env: &mut TestEnv, version: i64) -> BTreeSet<i64> {
+pub(super) async fn fill(env: &mut TestEnv, version: i64) -> BTreeSet<i64> {
     env.create_index().await;
     env.insert(0..ROWS, 0).await;
     env.flush().await;
@@ -47,14 +47,14 @@ async fn fill(env: &mut TestEnv, version: i64) -> BTreeSet<i64> {
     sorted.iter().map(|segment| segment.id).collect()
 }
 
-async fn rewrite(env: &mut TestEnv, version: i64) {
+pub(super) async fn rewrite(env: &mut TestEnv, version: i64) {
     let old = Vec::from_iter(env.records().await.segments.iter().map(|segment| segment.id));
     env.ctl(&format!("compaction run {NAME}")).await;
     env.wait_for_segments("rewritten", |row| !old.contains(&row.id) && row.storage_version == version).await;
 }
 
 /// Afterwards only the files of the live segments have the deletes.
-async fn delete_and_compact(env: &mut TestEnv, keys: impl IntoIterator<Item = i64>) {
+pub(super) async fn delete_and_compact(env: &mut TestEnv, keys: impl IntoIterator<Item = i64>) {
     env.delete(keys).await;
     env.flush().await;
     eventually("level 0 is empty", TIMEOUT, async || {
@@ -91,9 +91,14 @@ async fn load_after_compaction(from: i64, to: i64) -> bool {
     env.load().await;
     env.check_rows("loaded again").await;
     let has_parents = loaded_segments(&env).await.unwrap().iter().any(|copy| parents.contains(&copy.id));
-    assert!(!env.can_roll_back().await);
+    assert!(![from, to].contains(&V3) || !env.can_roll_back().await);
     env.finish().await;
     has_parents
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_v2_parent_gets_the_deletes_of_its_v2_child() {
+    assert!(load_after_compaction(V2, V2).await);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -147,7 +152,7 @@ async fn a_new_owner_continues_the_manifest_of_a_growing_segment() {
 }
 
 /// The tolerances are off only while no task runs, because files that are not reported yet would be deleted.
-async fn collect_all(env: &mut TestEnv) {
+pub(super) async fn collect_all(env: &mut TestEnv) {
     let dropped = "object_storage.gc_drop_tolerance_ms";
     let missing = "object_storage.gc_missing_tolerance_ms";
     env.wait_indexed(i64::try_from(env.keys.len()).unwrap()).await;
