@@ -46,9 +46,10 @@ def request_type(method: str) -> Any:
         return message_type("unknown")
 
 
-def ask(port: int, method: str, seconds: float = PATIENCE_SECONDS, /, **fields: object) -> Any:
-    """Calls package.Service/Method at a port of this machine."""
+def ask(port: int, method: str, seconds: float = PATIENCE_SECONDS, token: str = "", /, **fields: object) -> Any:
+    """Calls package.Service/Method at a port of this machine. `token` is that of a login at the etcd API."""
     reply = message_type(pool().FindMethodByName(method.replace("/", ".")).output_type.full_name)
     request = request_type(method)(**fields).SerializeToString()
+    login = [("token", token)] if token else []
     with grpc.insecure_channel(f"127.0.0.1:{port}", [("grpc.enable_http_proxy", 0)]) as channel:
-        return reply.FromString(channel.unary_unary(f"/{method}")(request, timeout=seconds))
+        return reply.FromString(channel.unary_unary(f"/{method}")(request, timeout=seconds, metadata=login))
