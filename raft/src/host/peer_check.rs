@@ -25,6 +25,7 @@ struct LocalInfo {
     cluster: Ancestor,
     /// The disk was restored and has no epoch yet, so it is indistinguishable from earlier restores of its backup.
     awaits_lineage: bool,
+    lineage: Option<Lineage>,
     /// The random id of this node's disk.
     incarnation: u64,
     term: u64,
@@ -45,7 +46,7 @@ struct PeerReport {
 enum StopReason {
     /// A cluster that was restored or recovered from this one is running at the given member's address.
     Descendant(NodeId),
-    /// A majority of voters belongs to another restore of the same backup.
+    /// A majority of voters belongs to another restore.
     Sibling,
     /// A majority of voters has recorded a different disk for this node.
     OtherDisk,
@@ -72,6 +73,14 @@ impl PeerReport {
 
     fn is_sibling_of(&self, local: &LocalInfo) -> bool {
         self.ids_match(local) && lineage::epochs_differ(self.lineage().map(|remote| remote.epoch), local.cluster.epoch)
+    }
+
+    /// Restores have different ids if their backups or their removals of access differ.
+    fn is_other_restore(&self, local: &LocalInfo) -> bool {
+        let Some(own) = local.lineage.as_ref().filter(|own| own.is_restored) else { return false };
+        let is_ancestor = own.ancestors.iter().any(|ancestor| ancestor.cluster.to_string() == self.reply.cluster_id);
+        let has_other_id = self.reply.node_id == self.node && !self.ids_match(local) && !is_ancestor;
+        has_other_id && self.lineage().is_some_and(|remote| remote.is_restored)
     }
 
     fn descends_from(&self, local: &LocalInfo) -> bool {
@@ -105,7 +114,7 @@ fn find_stop_reason(local: &LocalInfo, reports: &[PeerReport], voters: usize) ->
     if let Some(descendant) = descendant.filter(|_| !local.awaits_lineage || majority(PeerReport::descends_from)) {
         return Some(StopReason::Descendant(descendant.node));
     }
-    if majority(PeerReport::is_sibling_of) {
+    if majority(|report, local| report.is_sibling_of(local) || report.is_other_restore(local)) {
         return Some(StopReason::Sibling);
     }
     if majority(PeerReport::expects_other_disk) {
@@ -162,7 +171,7 @@ impl<M: Machine> PeerCheck<M> {
             Some(StopReason::Descendant(node)) => self.node.fence(&format!(
                 "a cluster that was restored or recovered from this one runs at the address of node {node}"
             )),
-            Some(StopReason::Sibling) => self.node.fence("most voters belong to another restore of the same backup"),
+            Some(StopReason::Sibling) => self.node.fence("most voters belong to another restore"),
             Some(StopReason::Forked) => self.node.fence(
                 "most voters have executed other entries than this node. One of them has returned from an earlier copy \
                  of its disk, and only this one may have some acknowledged writes",
@@ -182,7 +191,8 @@ impl<M: Machine> PeerCheck<M> {
 
     fn local_info(&self) -> io::Result<Option<LocalInfo>> {
         let Some(cluster) = self.node.cluster_id() else { return Ok(None) };
-        let epoch = self.node.lineage()?.map(|local| local.epoch);
+        let lineage = self.node.lineage()?;
+        let epoch = lineage.as_ref().map(|local| local.epoch);
         let last = self.node.log.last().max(*self.node.shared.applied.borrow());
         // Read the term after the log, because a vote is stored before its leader truncates the log.
         let term = self.node.log.term();
@@ -192,6 +202,7 @@ impl<M: Machine> PeerCheck<M> {
         Ok(Some(LocalInfo {
             cluster,
             awaits_lineage,
+            lineage,
             incarnation: self.node.identity.incarnation,
             term,
             log_len: entries,
@@ -207,6 +218,7 @@ mod tests {
     const LOCAL: LocalInfo = LocalInfo {
         cluster: Ancestor { cluster: ClusterId(7), epoch: Some(1) },
         awaits_lineage: false,
+        lineage: None,
         incarnation: 5,
         term: 3,
         log_len: 100,
@@ -243,6 +255,16 @@ mod tests {
         let descendant = |node| report(node, 8, 2, &[LOCAL.cluster]);
         assert_eq!(find_stop_reason(&fresh, &[descendant(3)], 3), None);
         assert_eq!(find_stop_reason(&fresh, &[descendant(2), descendant(3)], 3), Some(StopReason::Descendant(2)));
+    }
+
+    #[test]
+    fn a_restore_yields_to_most_voters_of_another_one_unless_that_is_its_ancestor() {
+        let ancestors = vec![Ancestor { cluster: ClusterId(6), epoch: Some(2) }];
+        let restored = LocalInfo { lineage: Some(Lineage { epoch: 1, is_restored: true, ancestors }), ..LOCAL };
+        let voters_of = |cluster| [report(2, cluster, 2, &[]), report(3, cluster, 2, &[])];
+        assert_eq!(find_stop_reason(&restored, &voters_of(8), 3), Some(StopReason::Sibling));
+        assert_eq!(find_stop_reason(&restored, &voters_of(8), 5), None);
+        assert_eq!(find_stop_reason(&restored, &voters_of(6), 3), None);
     }
 
     #[test]
