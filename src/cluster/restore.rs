@@ -12,6 +12,7 @@
 //!   which may still be running, would be assigned channels and would fence out its own coordinator. Other leases are
 //!   kept.
 //! - Events are deleted and their ids skip ahead, so that subscribers detect the gap.
+//! - The first entry skips all of these further, by the time since the backup, to get past earlier restores of it.
 //! - Pchannels are unassigned until the end of a quarantine, which outlasts the old streaming nodes. Their terms resume
 //!   from a time-based value, beyond any that the old cluster or an earlier restore assigned.
 //! - No files are deleted until an operator resumes garbage collection, because the object store may have files that
@@ -224,6 +225,30 @@ mod tests {
             first
         };
         assert!(restored_at(CREATED_MS + 60_000).end < restored_at(CREATED_MS + 120_000).start);
+    }
+
+    #[test]
+    fn a_second_restore_of_an_early_backup_is_quarantined_and_compacts_the_revisions_of_the_first() {
+        let restored_at = |at_ms| {
+            let tables = MemTables::default();
+            let mut txn = Txn::new(&tables);
+            let raise = roost_raft::system::SystemCommand::RaiseApplyVersion { version: Roost::APPLY_VERSION };
+            roost_raft::system::apply(&raise, &mut txn).unwrap();
+            let set_prefix = |txn: &mut Txn<'_>, at_ms| {
+                let command = Command::Worker(WorkerCommand::SetPrefix(SetWorkerPrefix { root: "by-dev".into() }));
+                let entry = Entry { at_ms, request: None, principal: String::new(), source: String::new(), command };
+                let context = ApplyContext { index: 1, term: 1, leader: 1, apply_version: Roost::APPLY_VERSION };
+                Roost.apply(&context, &entry.encode().unwrap(), txn, &mut Vec::new()).unwrap();
+                keyspace::revisions(txn).unwrap()
+            };
+            set_prefix(&mut txn, 5000);
+            rewrite_state(&mut txn).unwrap();
+            assert!(quarantine::duration(&txn).unwrap().is_some());
+            let first = set_prefix(&mut txn, at_ms);
+            assert_eq!(set_prefix(&mut txn, at_ms + 1000).compacted, first.compacted);
+            first
+        };
+        assert!(restored_at(10_000).current + 1_000_000 < restored_at(20_000).compacted);
     }
 
     #[test]

@@ -16,12 +16,13 @@ use super::reply::Reply;
 use super::violation::violation;
 use super::{clock, reply_gc, tables};
 use crate::pb::store;
-use crate::state::cluster::{backup, journal, migration};
+use crate::state::cluster::{backup, journal, migration, restored};
 use crate::state::streaming::broadcast;
 use crate::state::upgrade::Rules;
 
 /// Step names, used in the alarm that a failed step raises.
 const DEDUPLICATION: &str = "deduplication";
+const RESTORE: &str = "restore";
 const CLOCK: &str = "clock";
 const ELECTION_EVENT: &str = "election_event";
 const REPLY_CLEANUP: &str = "reply_cleanup";
@@ -43,6 +44,9 @@ pub(crate) fn apply_entry(
         Ok(Some(Admission::Rejected(reply))) => return encode_reply(&reply),
         Err(rejection) => return encode_reply(&Reply::Rejected(rejection)),
     };
+    if guard.rules.revisions_skip_time_since_backup() {
+        let _ = guard.run(RESTORE, |guard| restored::skip_time_since_backup(guard.txn, guard.events, entry.at_ms))?;
+    }
     let clock_result = guard.run(CLOCK, |guard| clock::advance(guard.txn, entry.at_ms, guard.rules))?;
     let mut clock = clock_result.unwrap_or(store::Clock { now_ms: entry.at_ms, ..Default::default() });
     let result = guard.run(DEDUPLICATION, |guard| execute_and_record(guard, context, entry, pending, clock))?;

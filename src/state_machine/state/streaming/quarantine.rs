@@ -49,9 +49,15 @@ fn has_wals(read: &dyn Read) -> io::Result<bool> {
     Ok(is_below_root || keyspace::has_prefix(read, WOODPECKER_PREFIX.as_bytes())?)
 }
 
-/// Begins the quarantine if streaming nodes have ever used the cluster. Their sessions must still exist.
+/// Whether streaming nodes may have used the cluster. The first of them may have come only after the backup.
+fn may_have_streamed(read: &dyn Read) -> io::Result<bool> {
+    let expects_nodes = Rules::stored_in(read)?.quarantines_early_backups();
+    Ok(expects_nodes || !pchannel::all(read)?.is_empty() || has_wals(read)?)
+}
+
+/// Begins the quarantine if streaming nodes may have used the cluster. Their sessions must still exist.
 pub fn begin(txn: &mut Txn<'_>) -> io::Result<()> {
-    if pchannel::all(txn)?.is_empty() && !has_wals(txn)? {
+    if !may_have_streamed(txn)? {
         return Ok(());
     }
     // A node's keep-alives fail for one TTL, and it then queries its lease for another TTL before it exits.

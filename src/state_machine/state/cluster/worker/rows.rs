@@ -18,8 +18,8 @@ use crate::state::{Event, keyspace};
 
 /// Number of changes that are kept. Subscribers that missed more must read all workers.
 pub(super) const HISTORY_LEN: usize = MAX_WORKERS;
-/// Number of server ids that a restored cluster skips. Far more than can have been assigned since any backup.
-const ID_MARGIN: i64 = 1_000_000;
+/// A restored cluster skips one server id for this many revisions.
+const REVISIONS_PER_ID: u64 = 1000;
 
 /// Updates the worker rows for changed keys that may be session keys.
 pub(crate) fn sync_sessions(
@@ -243,7 +243,8 @@ pub fn skip_revisions(txn: &mut Txn<'_>, margin: u64) -> io::Result<()> {
     let counter = counter_key(&meta.session_prefix);
     WORKER_META.put(txn, &(), &meta);
     let Some(row) = keyspace::current_row(txn, &counter)? else { return Ok(()) };
-    let Some(next) = parse_counter(&row.value).and_then(|next| next.checked_add(ID_MARGIN)) else {
+    let id_margin = (margin / REVISIONS_PER_ID).cast_signed();
+    let Some(next) = parse_counter(&row.value).and_then(|next| next.checked_add(id_margin)) else {
         return Ok(());
     };
     let put = PutRequest { key: counter, value: next.to_string().into_bytes(), ..PutRequest::default() };
