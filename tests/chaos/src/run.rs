@@ -144,6 +144,10 @@ async fn tick(history: &History) {
 }
 
 async fn play(plan: &Plan, site: &Rc<Site>) -> Result<()> {
+    // Their start would take much of a short plan.
+    while site.programs.has_real_nodes && site.workers.nodes().await?.iter().any(|node| node.server_id == 0) {
+        sleep(Duration::from_secs(1)).await;
+    }
     let start = Instant::now();
     let end = start + plan.length();
     let crowd = Crowd::new(site.clone(), start, end);

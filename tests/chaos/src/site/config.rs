@@ -10,6 +10,8 @@ use crate::plan::Setup;
 use crate::support::config::SECRET;
 use crate::support::ports::Addresses;
 
+/// Real nodes log in with it: see tests/milvus/controlled_nodes.py. Simulated ones have the secret.
+const MILVUS_PASSWORD: &str = "the-password-of-milvus";
 const SLOW_ELECTIONS: &str =
     "raft: { heartbeat_ms: 150, election_min_ms: 700, election_max_ms: 1000, quorum_loss_probe_ms: 3000 }";
 
@@ -23,12 +25,12 @@ pub fn node(home: &Path, own: &Addresses, all: &[Addresses], proxies: &[String],
          node: {{ name: {name:?}, data_dir: {data:?} }}\n\
          listen: {{ client: {client:?}, internal: {internal:?}, peer: {peer:?}, http: {http:?} }}\n\
          advertise: {{ client: {client:?}, internal: {internal:?}, peer: {peer:?} }}\n\
-         cluster: {{ secret: {SECRET:?}, join: {peers:?} }}\n\
+         cluster: {{ secret: {SECRET:?}, join: {peers:?}, trusted_networks: [127.0.0.1] }}\n\
          security: {{ authorization_enabled: true, default_root_password: {ROOT_PASSWORD:?}, bcrypt_cost: 4,\n\
          \x20 super_users: [root] }}\n\
          limits: {{ max_users: 10000, max_roles: 10000 }}\n\
          quota: {{ flush: {{ enabled: false }} }}\n\
-         milvus: {{ proxy_addresses: {proxies:?} }}\n\
+         milvus: {{ proxy_addresses: {proxies:?}, password: {MILVUS_PASSWORD} }}\n\
          storage: {{ ballast_bytes: 0, block_cache_bytes: 8388608, write_buffer_bytes: 16777216 }}\n\
          backup: {{ url: {backups:?}, keep: 3 }}\n\
          object_storage: {{ kind: local, root_path: {store:?}, snapshot_locations: [{exports:?}] }}\n",

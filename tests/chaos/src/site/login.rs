@@ -11,16 +11,13 @@ pub const ROOT_PASSWORD: &str = "the-first-password";
 /// That of all other accounts. The site has it in the file `password`.
 pub const PASSWORD: &str = "a-password";
 
-/// A header.
+/// Headers.
 #[derive(Clone)]
-pub struct Login {
-    name: &'static str,
-    value: String,
-}
+pub struct Login(Vec<(&'static str, String)>);
 
 impl Login {
     pub fn user(name: &str, password: &str) -> Self {
-        Login { name: "authorization", value: BASE64_STANDARD.encode(format!("{name}:{password}")) }
+        Login(vec![("authorization", BASE64_STANDARD.encode(format!("{name}:{password}")))])
     }
 
     pub fn root() -> Self {
@@ -29,18 +26,24 @@ impl Login {
 
     /// For the etcd API.
     pub fn token(token: String) -> Self {
-        Login { name: "token", value: token }
+        Login(vec![("token", token)])
     }
 
     /// For the internal port.
     pub fn secret() -> Self {
-        Login { name: SECRET_KEY, value: secret_proof(SECRET) }
+        Login(vec![(SECRET_KEY, secret_proof(SECRET))])
+    }
+
+    /// Proxies check rights in the database of the connection.
+    pub fn in_database(mut self, name: &str) -> Self {
+        self.0.push(("dbname", name.to_owned()));
+        self
     }
 
     pub fn request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
-        if let Ok(value) = self.value.parse() {
-            request.metadata_mut().insert(self.name, value);
+        for (name, value) in self.0.iter().filter_map(|(name, value)| Some((*name, value.parse().ok()?))) {
+            request.metadata_mut().insert(name, value);
         }
         request
     }

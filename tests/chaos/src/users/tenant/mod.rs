@@ -104,7 +104,7 @@ impl Drop for Shift<'_> {
 pub async fn run(user: User) {
     let number = user.history.next_id();
     let database = format!("tenant{number}");
-    let login = Login::user(&database, PASSWORD);
+    let login = Login::user(&database, PASSWORD).in_database(&database);
     let tenant = Rc::new(Tenant {
         root: user.session(Login::root(), LONG_TIMEOUT),
         catalog: user.session(login.clone(), LONG_TIMEOUT),
