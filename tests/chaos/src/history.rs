@@ -210,6 +210,9 @@ pub enum Fact {
         is_complete: bool,
     },
     Defect(Defect, String),
+    ReplacedDisk {
+        node: u8,
+    },
     /// A node has ended without being told to. It has no code after a signal.
     Exited {
         node: u8,

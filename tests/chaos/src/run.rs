@@ -63,7 +63,7 @@ impl Judge {
         if self.outcome.failure.is_some() {
             return;
         }
-        if event != Event::Tick {
+        if !matches!(event, Event::Tick | Event::Learnt(Fact::ReplacedDisk { .. })) {
             let _ = writeln!(self.log, "{:.6} {event:?}", now.as_secs_f64());
         }
         self.count(&event);
@@ -113,6 +113,7 @@ pub async fn run(plan: &Plan, programs: &Programs, data: &Path) -> Result<Outcom
                 biased;
                 () = has_failed.notified() => Ok(()),
                 result = site.supervise() => result,
+                () = site.observe() => Ok(()),
                 () = tick(&history) => Ok(()),
                 result = play(plan, &site) => result,
             }

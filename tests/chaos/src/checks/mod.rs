@@ -37,7 +37,7 @@ const ROWS: &str = "queries and copies have exactly the acknowledged rows";
 const RIGHTS: &str = "no right outlasts its removal";
 const PROGRESS: &str = "what is possible gets done";
 const PROBLEMS: &str = "a lasting trouble is reported";
-const STAYS_UP: &str = "a sound node does not exit";
+const STAYS_UP: &str = "a sound node keeps running, and keeps its disk";
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Span {
@@ -222,6 +222,11 @@ impl Checks {
                 return keep(PROBLEMS, self.progress.check_report(self.now, &self.conditions, &kinds));
             }
             Fact::Defect(defect, detail) => return keep(promise_of(defect), Err(detail)),
+            Fact::ReplacedDisk { node } => {
+                return require(STAYS_UP, self.may_exit(node, Some(EXIT_DISK)), || {
+                    format!("node {node} left its disk")
+                });
+            }
             Fact::Exited { node, code, log } => {
                 let may_exit = self.may_exit(node, code) && !log.contains("panicked");
                 return require(STAYS_UP, may_exit, || format!("node {node} ended with {code:?}:\n{log}"));

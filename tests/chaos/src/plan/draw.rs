@@ -12,13 +12,13 @@ use super::Action::{self, *};
 use super::*;
 
 const SHORTEST_RUN_S: f64 = 40.0;
-const TROUBLES_MAX: f64 = 24.0;
+const TROUBLES_MAX: f64 = 32.0;
 
 const TENANT_ACTIONS: [Action; 7] = [Delete, Flush, Create, Reload, Reindex, Compact, AddField];
 /// These have known faults at the last release's apply version.
 const NEWER_TENANT_ACTIONS: [Action; 8] = [Import, Drop, Undrop, Idle, AddPartition, DropPartition, Truncate, Alias];
 const MILVUS_3_ACTIONS: [Action; 6] = [TwoPhaseImport, DropField, AddFunction, AddText, Snapshot, ExportSnapshot];
-const OPERATOR_ACTIONS: [Action; 7] = [Routine, Lead, Balance, Withdraw, DenyWrites, Collect, Backup];
+const OPERATOR_ACTIONS: [Action; 8] = [Routine, FlushAll, Lead, Balance, Withdraw, DenyWrites, Collect, Backup];
 const HANDOVERS: [Action; 6] = [Restore, Restore, Restore, Recover, Drill, Export];
 
 /// Each group makes something happen within a run that takes hours or gigabytes with the shipped settings.
@@ -144,13 +144,17 @@ impl Draw<'_> {
     fn troubles(&mut self, cluster: &Setup) -> Vec<Trouble> {
         let mut kinds =
             Vec::from_iter(Kind::value_variants().iter().copied().filter(|kind| self.allows(*kind, cluster)));
+        // While Roost has no quorum, nothing that happens to a worker is felt.
+        if self.chance(0.4) {
+            kinds.retain(|kind| matches!(kind.scope(), Scope::Workers(_)));
+        }
         // Most faults need a change of the leader too.
         kinds.extend([Kind::Kill, Kind::Cut, Kind::Cut, Kind::CrashWorker]);
-        let count = self.number(2.0, 9.0) as usize;
+        let count = self.number(2.0, 14.0) as usize;
         let kinds = Vec::from_iter(kinds.sample(&mut self.rng, count).copied());
         let victim = self.rng.random_range(1..=cluster.nodes);
         let mut troubles: Vec<Trouble> = Vec::new();
-        for _ in 0..self.number(2.0, TROUBLES_MAX) as usize {
+        for _ in 0..self.number(4.0, TROUBLES_MAX) as usize {
             let kind = kinds[self.rng.random_range(0..kinds.len())];
             // Half of them come while the cluster still copes with the previous one.
             let at = match troubles.last() {
@@ -179,12 +183,13 @@ impl Draw<'_> {
     fn trouble(&mut self, kind: Kind, at: f64, nodes: u8, victim: u8) -> Trouble {
         let nodes = Vec::from_iter(1..=nodes);
         // Most timeouts are seconds, and only longer troubles reach them.
-        let shortest = if self.chance(0.3) { 0.001 } else { 3.0 };
+        let shortest = if self.chance(0.25) { 0.001 } else { 4.0 };
         let lasts = self.number(shortest, self.seconds);
         let strength = kind.strengths().map_or(0.0, |(least, most)| self.number(least, most));
         let hits = match kind.scope() {
             Scope::Victim => vec![victim],
             Scope::Workers(workers) => self.some(workers),
+            _ if self.chance(0.3) => nodes.sample(&mut self.rng, 1).copied().collect(),
             _ => self.some(&nodes),
         };
         let trouble = Trouble { at, lasts, strength, ..Trouble::of(kind, &hits) };

@@ -134,6 +134,7 @@ pub enum Action {
     ExportSnapshot,
     // Of an operator.
     Routine,
+    FlushAll,
     Lead,
     Balance,
     Withdraw,

@@ -21,7 +21,7 @@ use roost_state_machine::pb::sim::{Power, SwitchRequest};
 use tokio::sync::{Mutex, Notify, watch};
 use tokio::time::{sleep, timeout};
 
-use crate::history::{History, Id};
+use crate::history::{Defect, Fact, History, Id};
 use crate::plan::{PROXIES, QUERY_NODES, Setup, WORKERS, WORKERS_HOST};
 use crate::support::config::{SECRET, Settings};
 use crate::support::ports::{Addresses, Ports};
@@ -32,6 +32,7 @@ use links::Links;
 use node::Node;
 
 const SUPERVISOR_INTERVAL: Duration = Duration::from_millis(250);
+const OBSERVER_INTERVAL: Duration = Duration::from_secs(3);
 const CONTROL_PORT_SLOT: u64 = 9;
 /// A simulated query node has room for two such loads at once.
 const MAPPED_LOAD_BYTES: u64 = 3 << 30;
@@ -184,6 +185,20 @@ impl Site {
         loop {
             self.enforce().await?;
             let _ = timeout(SUPERVISOR_INTERVAL, self.has_changed.notified()).await;
+        }
+    }
+
+    /// Reports the complaints of the simulated nodes, and each node that has set its disk aside. It does not end.
+    pub async fn observe(&self) {
+        loop {
+            sleep(OBSERVER_INTERVAL).await;
+            let of_wals = self.workers.wals_after(u64::MAX).await.unwrap_or_default().violations;
+            for violation in self.workers.violations().await.unwrap_or_default().into_iter().chain(of_wals) {
+                self.history.learn(Fact::Defect(Defect::Protocol, violation));
+            }
+            for node in self.numbers().into_iter().filter(|number| self.node(*number).has_replaced_disk()) {
+                self.history.learn(Fact::ReplacedDisk { node });
+            }
         }
     }
 

@@ -84,6 +84,11 @@ impl Node {
         String::from_utf8_lossy(&fs::read(self.home.join("log")).unwrap_or_default()).into_owned()
     }
 
+    pub fn has_replaced_disk(&self) -> bool {
+        let mut entries = fs::read_dir(self.data_dir()).into_iter().flatten().flatten();
+        entries.any(|entry| entry.file_name().to_string_lossy().starts_with("replaced-"))
+    }
+
     pub fn pid(&self) -> Option<u32> {
         self.child.as_ref().map(Child::id)
     }

@@ -1,5 +1,5 @@
-//! The auditor, who keeps looking at what no other user sees: problems, files, backups, tables, and the complaints of
-//! the simulated nodes. At the end it follows the remedies until no problem is left.
+//! The auditor, who keeps looking at what no other user sees: problems, files, backups, tables and terms.
+//! At the end it follows the remedies until no problem is left.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -57,7 +57,6 @@ impl Auditor<'_> {
 
     /// Fails if it could not look.
     async fn audit(&self, subject: u32) -> Outcome<()> {
-        self.ask_workers().await;
         match subject {
             0 => self.audit_files().await,
             1 => self.audit_backups().await,
@@ -90,14 +89,6 @@ impl Auditor<'_> {
             let _ = self.user.site.roostctl().run(line).await;
         }
         until(report["complete"] == true && problems.is_empty(), problems)
-    }
-
-    async fn ask_workers(&self) {
-        let workers = &self.user.site.workers;
-        let of_wals = workers.wals_after(u64::MAX).await.unwrap_or_default().violations;
-        for violation in workers.violations().await.unwrap_or_default().into_iter().chain(of_wals) {
-            self.report(Defect::Protocol, violation);
-        }
     }
 
     async fn audit_state(&self, line: &str) -> Outcome<()> {

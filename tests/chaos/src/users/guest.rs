@@ -6,7 +6,6 @@ use std::cell::RefCell;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use rand::seq::IndexedRandom;
 use roost_sim::rows::QueryRequest;
 use roost_sim::rows::milvus_service_client::MilvusServiceClient as RowsClient;
 use roost_state_machine::pb::milvus::milvus_service_client::MilvusServiceClient;
@@ -35,19 +34,17 @@ pub async fn run(user: &User) {
     let guests = RefCell::new(Vec::<Guest>::new());
     let come_and_go = async || {
         let earlier = guests.borrow().clone();
+        if !earlier.is_empty() {
+            let attempt = async || query(&root).await;
+            user.history.insist(goal("the new cluster answers", Work::Catalog, LONG_TIMEOUT), attempt).await;
+        }
         for guest in earlier.iter().rev().take(RECENT_GUESTS) {
-            let attempt = async || call!(root, MilvusServiceClient::alloc_timestamp, AllocTimestampRequest {});
-            user.history.insist(goal("the new cluster answers", Work::Metadata, LONG_TIMEOUT), attempt).await;
-            let _ = guest.try_right(user, &guest.session(user)).await;
+            guest.try_everywhere(user, &guest.session(user)).await;
         }
         while user.pause().await {
             let guest = Guest { right: user.history.next_id(), is_operator: rand::random_bool(OPERATOR_SHARE) };
             guests.borrow_mut().push(guest);
             guest.visit(user, &root).await;
-            let earlier = guests.borrow().choose(&mut rand::rng()).copied();
-            if let Some(earlier) = earlier {
-                let _ = earlier.try_right(user, &earlier.session(user)).await;
-            }
         }
     };
     user.in_each_cluster(come_and_go).await;
@@ -95,14 +92,7 @@ impl Guest {
                 roostctl.env = vec![("ROOST_OPERATOR", self.name()), ("ROOST_OPERATOR_PASSWORD", PASSWORD.into())];
                 return Ok(roostctl.run("user list").await.map(drop)?);
             }
-            match call!(
-                session,
-                RowsClient::query,
-                QueryRequest { collection_name: "absent".into(), expr: "id > 0".into() }
-            ) {
-                Err(failure) if !failure.is_missing_collection() => Err(failure),
-                _ => Ok(()),
-            }
+            query(session).await
         };
         user.record(request, attempt, |()| Answer::Done).await
     }
@@ -133,6 +123,13 @@ impl Guest {
             }
         }
         Ok(())
+    }
+}
+
+async fn query(session: &Session) -> Outcome<()> {
+    match call!(session, RowsClient::query, QueryRequest { collection_name: "absent".into(), expr: "id > 0".into() }) {
+        Err(failure) if !failure.is_missing_collection() => Err(failure),
+        _ => Ok(()),
     }
 }
 

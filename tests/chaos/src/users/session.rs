@@ -172,7 +172,7 @@ macro_rules! with_status {
 
 with_status! {
     milvus: AllocTimestampResponse AlterCollectionSchemaResponse BoolResponse DescribeCollectionResponse
-        DescribeIndexResponse DescribeSnapshotResponse ExportSnapshotResponse FlushResponse GetCollectionStatisticsResponse
+        DescribeIndexResponse DescribeSnapshotResponse ExportSnapshotResponse FlushAllResponse FlushResponse GetCollectionStatisticsResponse
         GetCompactionStateResponse GetExportSnapshotStateResponse GetFlushStateResponse GetLoadStateResponse
         GetPersistentSegmentInfoResponse ListRestoreSnapshotJobsResponse ManualCompactionResponse
         RestoreExternalSnapshotResponse RestoreSnapshotResponse ShowCollectionsResponse ShowPartitionsResponse

@@ -9,14 +9,18 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, Result};
 use rand::seq::IndexedRandom;
+use roost_state_machine::pb::milvus::FlushAllRequest;
+use roost_state_machine::pb::milvus::milvus_service_client::MilvusServiceClient;
+use roost_state_machine::pb::sim::Power;
 use serde_json::Value;
 
-use super::session::Outcome;
-use super::{User, goal};
+use super::session::{Outcome, call};
+use super::{LONG_TIMEOUT, User, goal};
 use crate::history::{Answer, Id, Request, Work};
 use crate::plan::{Action, Kind, MILVUS_3, STREAMING_NODES, Trouble, WORKERS};
 use crate::site::ctl::{COMMAND_TIMEOUT, items};
 use crate::site::faults::Process;
+use crate::site::login::Login;
 use crate::site::{Impairment, Site};
 
 const POLICIES: [&str; 5] = ["ChannelLevelScore", "MultipleTarget", "RowCountBased", "RoundRobin", "SizeBased"];
@@ -47,6 +51,7 @@ impl Operator<'_> {
     async fn act(&self, action: Action) -> Result<()> {
         match action {
             Action::Routine => return self.run_routine().await,
+            Action::FlushAll => self.flush_all().await,
             Action::Lead => drop(self.site.roostctl().run("leader transfer").await),
             Action::Balance => drop(self.balance().await),
             Action::Withdraw => self.withdraw_worker().await,
@@ -72,6 +77,12 @@ impl Operator<'_> {
     /// Repeats a command until it succeeds.
     async fn command(&self, work: Work, line: &str) -> Value {
         self.insist("a command succeeds", work, async || Ok(self.site.roostctl().run(line).await?)).await
+    }
+
+    async fn flush_all(&self) {
+        let root = self.user.session(Login::root(), LONG_TIMEOUT);
+        let attempt = async || call!(root, MilvusServiceClient::flush_all, FlushAllRequest {});
+        self.insist("all is flushed", Work::Catalog, attempt).await;
     }
 
     /// Each of these may be refused.
@@ -152,7 +163,7 @@ impl Operator<'_> {
         // Afterwards it has the power that the troubles leave it.
         let _stop = self.site.impair(move |faults| faults.worker(number).is_crashed = true).await?;
         self.site.workers.set_version(node.number, MILVUS_3).await?;
-        Ok(self.site.workers.power(node.number, roost_state_machine::pb::sim::Power::Crashed).await?)
+        Ok(self.site.workers.power(node.number, Power::Crashed).await?)
     }
 
     /// Upgrades a node, or downgrades it while another has the older version.

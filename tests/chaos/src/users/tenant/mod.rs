@@ -135,7 +135,10 @@ impl Tenant {
         while let Some(action) = self.user.next_action().await {
             self.look().await;
             match self.in_use().into_iter().choose(&mut rand::rng()) {
-                Some(collection) => self.act(action, &collection).await,
+                Some(collection) => {
+                    self.act(action, &collection).await;
+                    self.aside(&collection, "glance", async |tenant, it| tenant.glance_at(it).await);
+                }
                 None if action == Action::Undrop => self.undrop().await,
                 None => self.create().await,
             }
@@ -334,6 +337,7 @@ impl Tenant {
         // It first wakes an idle collection.
         if self.change(collection.goal("the alias is moved", Work::Serving), &changes, attempt).await {
             self.alias.set(Some(collection.number));
+            let _ = self.try_query(Object::Alias(self.number), self.db()).await;
         }
     }
 }

@@ -97,7 +97,14 @@ impl Tenant {
             };
             collection.keys.borrow_mut().extend(&keys.0);
             let change = Request::Change(collection.number, Change::Insert { partition, keys });
-            self.user.record(change, async { call!(self.data, Rows::insert, request) }, |_| Answer::Done).await
+            let insert = async {
+                if rand::random_bool(0.2) {
+                    call!(self.data, Rows::upsert, request)
+                } else {
+                    call!(self.data, Rows::insert, request)
+                }
+            };
+            self.user.record(change, insert, |_| Answer::Done).await
         };
         self.user.history.insist(collection.goal("rows are inserted", Work::Write), attempt).await;
     }
@@ -125,6 +132,11 @@ impl Tenant {
         }
     }
 
+    /// Queries once, at the moment at which a change has been answered.
+    pub(super) async fn glance_at(&self, collection: &Collection) {
+        let _ = self.try_query(Object::Collection(collection.number), collection.name()).await;
+    }
+
     pub(super) async fn query(&self, collection: &Collection) {
         let attempt = async || self.try_query(Object::Collection(collection.number), collection.name()).await;
         let answer = self.user.history.insist(collection.goal("rows are queried", Work::Query), attempt).await;
@@ -133,7 +145,7 @@ impl Tenant {
         }
     }
 
-    async fn try_query(&self, of: Object, collection_name: String) -> Outcome<Answer> {
+    pub(super) async fn try_query(&self, of: Object, collection_name: String) -> Outcome<Answer> {
         let output = if rand::random_bool(0.3) { COUNT } else { "id" };
         let request = QueryRequest {
             db_name: self.db(),
@@ -255,7 +267,10 @@ impl Tenant {
             outcome => until(false, outcome?).map(|()| None),
         };
         match self.user.history.insist(goal, attempt).await {
-            Some(task) if task.state == IMPORT_COMPLETED => import.answer(Answer::Done),
+            Some(task) if task.state == IMPORT_COMPLETED => {
+                import.answer(Answer::Done);
+                self.glance_at(collection).await;
+            }
             task => {
                 if !is_aborted {
                     self.user.history.learn(Fact::GaveUp { goal, since, reason: format!("{task:?}") });
