@@ -168,8 +168,9 @@ static void count_write(void) {
 int statvfs(const char *path, struct statvfs *disk) {
     int (*real)(const char *, struct statvfs *) = dlsym(RTLD_NEXT, "statvfs");
     int result = real(path, disk);
-    if (!result && control && control->free_bytes) disk->f_bfree = disk->f_bavail = control->free_bytes / disk->f_frsize;
-    return result;
+    if (result || !control || !control->free_bytes) return result;
+    disk->f_bfree = disk->f_bavail = control->free_bytes / disk->f_frsize;
+    return 0;
 }
 
 int statvfs64(const char *path, struct statvfs64 *disk) { return statvfs(path, (struct statvfs *)disk); }

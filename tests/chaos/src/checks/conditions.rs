@@ -5,26 +5,12 @@ use std::time::Duration;
 
 use crate::history::{Id, Time, Work};
 use crate::plan::Kind::{self, *};
-use crate::plan::{
-    DATA_NODES, PROXIES, Port, QUERY_NODES, STREAMING_NODES, Scope, Setup, Trouble, USERS_HOST, WORKERS_HOST,
-};
+use crate::plan::{DATA_NODES, PROXIES, Port, QUERY_NODES, STREAMING_NODES, Setup, Trouble, USERS_HOST, WORKERS_HOST};
 
 /// With a longer delay of its syncs or packets, a node may miss the shipped election timeouts.
 const TIMELY_DELAY: Duration = Duration::from_millis(50);
-const NODE_FAILURES: [Kind; 12] = [
-    Kill,
-    Stop,
-    PowerLoss,
-    PowerLossAtWrite,
-    Freeze,
-    Suspend,
-    FailSync,
-    FailWrites,
-    HangDisk,
-    FillDisk,
-    UnreadableMark,
-    OtherSetting,
-];
+const NODE_FAILURES: [Kind; 11] =
+    [Kill, Stop, PowerLoss, PowerLossAtWrite, Freeze, Suspend, FailSync, FailWrites, HangDisk, FillDisk, OtherSetting];
 /// Another worker can take over from one with these.
 const WORKER_LOSSES: [Kind; 8] =
     [CrashWorker, StopWorker, PauseWorker, IsolateWorker, RejectChannels, TakeMemory, FillWorkerDisk, Withdrawn];
@@ -86,16 +72,16 @@ impl Conditions {
 
     pub fn allow(&self, work: Work) -> bool {
         let has = |kinds: &[Kind]| self.active().any(|trouble| kinds.contains(&trouble.kind));
+        if work == Work::Join {
+            // A new cluster waits for all its nodes, and a returning node must reach the leader.
+            return self.active().all(|trouble| trouble.kind.may_cost_disk() || trouble.kind == Handover);
+        }
         if !self.have_quorum() || (needs_store(work) && has(&[FailStore, HangStore])) {
             return false;
         }
         let needed: &[&[u8]] = match work {
             Work::Metadata => return !has(&[Handover]),
-            Work::Calm => return self.active.is_empty(),
-            // A new cluster waits for all its nodes, and a returning node must reach the leader.
-            Work::Join => {
-                return self.active().all(|trouble| trouble.kind.scope() == Scope::Victim || trouble.kind == Handover);
-            }
+            Work::Calm | Work::Join => return self.active.is_empty(),
             Work::Catalog | Work::Rights | Work::Write => &[&STREAMING_NODES, &PROXIES],
             Work::Query | Work::Serving => &[&STREAMING_NODES, &PROXIES, &QUERY_NODES],
             Work::Task | Work::Copy => &[&STREAMING_NODES, &PROXIES, &QUERY_NODES, &DATA_NODES],
@@ -132,7 +118,7 @@ impl Conditions {
     fn is_sound(&self, node: u8) -> bool {
         !self.active().filter(|trouble| trouble.hits.contains(&node)).any(|trouble| {
             let is_late = trouble.kind == SlowSync && trouble.delay() > TIMELY_DELAY;
-            is_late || NODE_FAILURES.contains(&trouble.kind) || trouble.kind.scope() == Scope::Victim
+            is_late || NODE_FAILURES.contains(&trouble.kind) || trouble.kind.may_cost_disk()
         })
     }
 }

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::history::{Access, Answer, Defect, Event, Fact, Goal, Id, Object, Request, Sequence, Time, Work};
-use crate::plan::{DROP_TOLERANCE, Kind, Scope, Setup, Trouble};
+use crate::plan::{DROP_TOLERANCE, Kind, Setup, Trouble};
 use conditions::Conditions;
 use order::{Numbers, Watches};
 use progress::Progress;
@@ -152,7 +152,7 @@ impl Checks {
             }
             (Request::Query { is_direct: true, .. } | Request::UseRight { is_direct: true, .. }, _)
                 if may_be_stale() => {}
-            (Request::Query { of, .. }, _) => return self.queried(span, of, answer),
+            (Request::Query { of, .. }, Answer::Rows(_) | Answer::Count(_)) => return self.queried(span, of, answer),
             (Request::UseRight { right, .. }, Answer::Done) => {
                 let had_it = self.register(Object::Right(right)).during(span).contains(&Some(1));
                 return require(RIGHTS, had_it, || format!("call {id} has used right {right}"));
@@ -251,8 +251,8 @@ impl Checks {
         use Kind::*;
         let hits = |trouble: &&Trouble| trouble.hits.contains(&node);
         // Damage may be found long after it was done.
-        let may_be_lost = |trouble: &Trouble| trouble.kind.scope() == Scope::Victim || trouble.kind == Handover;
-        let ends = [PowerLossAtWrite, FailSync, FailWrites, HangDisk, FillDisk, UnreadableMark, SlowSync];
+        let may_be_lost = |trouble: &Trouble| trouble.kind.may_cost_disk() || trouble.kind == Handover;
+        let ends = [PowerLossAtWrite, FailSync, FailWrites, HangDisk, FillDisk, SlowSync];
         let mut recent = self.conditions.since(self.now.saturating_sub(AFTERMATH)).filter(hits);
         self.conditions.since(Time::ZERO).filter(hits).any(may_be_lost)
             || (code != Some(EXIT_DISK) && recent.any(|trouble| ends.contains(&trouble.kind)))

@@ -175,7 +175,7 @@ impl Draw<'_> {
             (CrashWorker | StopWorker | PauseWorker, _) => true,
             (_, Scope::Workers(_)) => !self.limits.has_real_nodes,
             (ClockAhead | ClockBehind | ClockDrift, _) => !self.limits.has_real_nodes && !cluster.is_older,
-            (_, Scope::Victim) => !cluster.is_older,
+            _ if kind.may_cost_disk() => !cluster.is_older,
             _ => true,
         }
     }

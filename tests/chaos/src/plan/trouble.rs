@@ -148,6 +148,11 @@ impl Kind {
         }
     }
 
+    /// Whether a node that it hits may have to replace itself.
+    pub fn may_cost_disk(self) -> bool {
+        self.scope() == Scope::Victim || self == Kind::UnreadableMark
+    }
+
     /// Returns the bounds of its strength, if it has one.
     pub fn strengths(self) -> Option<(f64, f64)> {
         use Kind::*;

@@ -104,8 +104,12 @@ impl Search<'_> {
         while (failures.is_empty() || self.options.keep_going || !self.options.case.is_empty())
             && let Some((outcome, name, seed, plan)) = runs.next().await
         {
-            let outcome = outcome?;
+            let mut outcome = outcome?;
             println!("{name}: {}", describe(&outcome));
+            if outcome.failure.is_some() && self.fails_without_fault(seed, &plan).await? {
+                println!("    it fails without the fault too, so it has not found that");
+                outcome.failure = None;
+            }
             lasted.push(outcome.lasted);
             coverage.add(&outcome.reached);
             for (what, count) in outcome.done {
@@ -138,6 +142,12 @@ impl Search<'_> {
             outcome.failure = Some(Failure { promise: "a seed repeats its run".to_owned(), detail, kept: None });
         }
         Ok(outcome)
+    }
+
+    async fn fails_without_fault(&self, seed: u64, plan: &Plan) -> Result<bool> {
+        let programs = Programs { fault: None, ..self.programs.clone() };
+        let control = Search { programs: &programs, ..*self };
+        Ok(self.programs.fault.is_some() && control.execute(seed, plan).await?.failure.is_some())
     }
 
     /// Omits one trouble or user after the other, as long as the same promise is broken.

@@ -20,14 +20,12 @@ use crate::site::{Site, port_of};
 use crate::support::client::channel;
 
 const STALLED_CALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// A read that fails for longer counts as a damaged disk.
-const UNREADABLE_MAX: Duration = Duration::from_secs(2);
 
 /// The run began at `start`. The trouble ends at `end` at the latest.
 pub async fn run(site: &Site, trouble: &Trouble, start: Instant, end: Instant) -> Result<()> {
     sleep_until(start + Duration::from_secs_f64(trouble.at)).await;
     let end = end.min(Instant::now() + Duration::from_secs_f64(trouble.lasts));
-    if trouble.kind.scope() == Scope::Victim {
+    if trouble.kind.may_cost_disk() {
         return victim::run(site, trouble, end).await;
     }
     let _open = site.history.trouble(trouble.clone());
@@ -39,7 +37,6 @@ pub async fn run(site: &Site, trouble: &Trouble, start: Instant, end: Instant) -
             StallCalls => {
                 drop(futures::future::join_all(trouble.hits.iter().map(|node| stall_calls(site, *node))).await)
             }
-            UnreadableMark => restart_briefly(site, &trouble.hits).await?,
             _ => std::future::pending().await,
         }
         Ok(())
@@ -81,7 +78,6 @@ fn impair_node(trouble: &Trouble, node: &mut NodeFaults) {
         FailWrites => control.writes_fail = true,
         HangDisk => control.disk_hangs = true,
         FillDisk => control.free_bytes = strength << 20,
-        UnreadableMark => control.mark_is_unreadable = true,
         ClockAhead => control.clock_step_ns += delay_us * 1000,
         ClockBehind => control.clock_step_ns -= delay_us * 1000,
         ClockDrift => control.drift_ppm = strength,
@@ -144,12 +140,6 @@ async fn reset_links(site: &Site, rules: &[LinkRule], interval: Duration) -> Res
         rules.iter().try_for_each(|rule| site.links.reset(rule.from, rule.to, rule.port))?;
         sleep(interval).await;
     }
-}
-
-async fn restart_briefly(site: &Site, nodes: &[u8]) -> Result<()> {
-    nodes.iter().try_for_each(|number| site.node(*number).kill())?;
-    sleep(UNREADABLE_MAX).await;
-    Ok(())
 }
 
 /// Keeps a call open whose message never comes.

@@ -1,4 +1,4 @@
-//! The troubles in which one node loses its disk or its membership. Each lasts until that node votes again.
+//! The troubles in which a node may lose its disk or its membership. Each lasts until all nodes vote again.
 
 use std::fs;
 use std::path::Path;
@@ -17,6 +17,8 @@ use crate::site::{Impairment, Site};
 
 /// A node reads all its records within this time after its start, and so finds damage.
 const SCRUB_TIME: Duration = Duration::from_secs(10);
+/// A read that fails for longer counts as a damaged disk.
+const UNREADABLE_MAX: Duration = Duration::from_secs(2);
 
 pub async fn run(site: &Site, trouble: &Trouble, end: Instant) -> Result<()> {
     let Ok(_disks) = site.disks.try_lock() else { return Ok(()) };
@@ -31,6 +33,7 @@ pub async fn run(site: &Site, trouble: &Trouble, end: Instant) -> Result<()> {
                 site.impair(move |faults| faults.node(victim).control.spoiled_reads = spoiled_reads).await?;
             sleep_until(end).await;
         }
+        Kind::UnreadableMark => restart_unreadable(site, trouble.hits.clone(), end).await?,
         Kind::RollBack => roll_back(site, victim, end).await?,
         Kind::RemoveMember => remove_and_add(site, victim, end).await?,
         kind => {
@@ -50,6 +53,19 @@ pub async fn run(site: &Site, trouble: &Trouble, end: Instant) -> Result<()> {
 
 async fn service(site: &Site, node: u8) -> Result<Impairment<'_>> {
     site.impair(move |faults| faults.node(node).is_serviced = true).await
+}
+
+async fn restart_unreadable(site: &Site, nodes: Vec<u8>, end: Instant) -> Result<()> {
+    nodes.iter().try_for_each(|number| site.node(*number).kill())?;
+    let _impairment = site
+        .impair(move |faults| {
+            for number in &nodes {
+                faults.node(*number).control.mark_is_unreadable = true;
+            }
+        })
+        .await?;
+    sleep_until(end.min(Instant::now() + UNREADABLE_MAX)).await;
+    Ok(())
 }
 
 fn damage_file(data: &Path) -> Result<()> {

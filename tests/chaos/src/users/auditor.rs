@@ -23,6 +23,8 @@ use crate::support::files::segment_files;
 const EXIT_UNHEALTHY: i32 = 6;
 /// These outlast their cause by design, or follow from a run's configuration.
 const LASTING_PROBLEMS: [&str; 4] = ["no_backups", "clock_ahead", "frequent_elections", "starved_cpu"];
+/// Only its owner can save the rows of such a collection.
+const UNFLUSHED_RESTORE: &str = "the backup has not flushed it";
 
 without_status!(ListSegmentsResponse, ListChannelsResponse);
 
@@ -79,7 +81,10 @@ impl Auditor<'_> {
 
     async fn remedy(&self) -> Outcome<()> {
         let report = self.problems().await;
-        let is_curable = |problem: &&Value| LASTING_PROBLEMS.iter().all(|kind| problem["kind"] != *kind);
+        let is_curable = |problem: &&Value| {
+            let cause = problem["cause"].as_str().unwrap_or_default();
+            LASTING_PROBLEMS.iter().all(|kind| problem["kind"] != *kind) && !cause.contains(UNFLUSHED_RESTORE)
+        };
         let problems = Vec::from_iter(items(&report["problems"]).iter().filter(is_curable));
         let lines = problems.iter().flat_map(|problem| items(&problem["commands"])).filter_map(Value::as_str);
         // A bundle would leave a file in the working directory.

@@ -3,6 +3,8 @@
 //! was let in.
 
 use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::time::Duration;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -20,6 +22,7 @@ use crate::site::login::{Login, PASSWORD};
 const OTHER_PASSWORD: &str = "another-password";
 /// The share of guests who are operators, whose right is to list the users.
 const OPERATOR_SHARE: f64 = 0.15;
+const GUESTS_AT_ONCE: usize = 2;
 /// This many guests try again in a new cluster.
 const RECENT_GUESTS: usize = 16;
 
@@ -41,10 +44,17 @@ pub async fn run(user: &User) {
         for guest in earlier.iter().rev().take(RECENT_GUESTS) {
             guest.try_everywhere(user, &guest.session(user)).await;
         }
-        while user.pause().await {
-            let guest = Guest { right: user.history.next_id(), is_operator: rand::random_bool(OPERATOR_SHARE) };
-            guests.borrow_mut().push(guest);
-            guest.visit(user, &root).await;
+        let mut admitted = VecDeque::new();
+        loop {
+            while admitted.len() < GUESTS_AT_ONCE {
+                let guest = Guest { right: user.history.next_id(), is_operator: rand::random_bool(OPERATOR_SHARE) };
+                guests.borrow_mut().push(guest);
+                guest.arrive(user, &root).await;
+                admitted.push_back(guest);
+            }
+            let has_time = user.pause().await;
+            let Some(guest) = admitted.pop_front().filter(|_| has_time) else { return };
+            guest.leave(user, &root).await;
         }
     };
     user.in_each_cluster(come_and_go).await;
@@ -59,28 +69,33 @@ impl Guest {
         user.session_with(&user.site.proxies, Login::user(&self.name(), PASSWORD), SHORT_TIMEOUT)
     }
 
-    async fn visit(self, user: &User, root: &Session) {
-        let right = Object::Right(self.right);
-        let timeout = if self.is_operator { COMMAND_TIMEOUT } else { LONG_TIMEOUT };
+    fn timeout(self) -> Duration {
+        if self.is_operator { COMMAND_TIMEOUT } else { LONG_TIMEOUT }
+    }
+
+    async fn arrive(self, user: &User, root: &Session) {
+        let changes = [write(Object::Right(self.right), Some(1))];
         let admit = async || self.admit(user, root).await.map(|()| true);
-        user.achieve(goal("a guest is admitted", Work::Rights, timeout), &[write(right, Some(1))], admit).await;
+        user.achieve(goal("a guest is admitted", Work::Rights, self.timeout()), &changes, admit).await;
         let session = self.session(user);
         let enter = async || self.try_right(user, &session).await;
-        user.history.insist(goal("a guest uses its right", Work::Catalog, timeout), enter).await;
+        user.history.insist(goal("a guest uses its right", Work::Catalog, self.timeout()), enter).await;
         self.try_everywhere(user, &session).await;
-        user.pause().await;
+    }
+
+    async fn leave(self, user: &User, root: &Session) {
+        let changes = [write(Object::Right(self.right), None)];
         let way = rand::random_range(0..4);
         let remove = async || self.remove(user, root, way).await.map(|()| true);
-        user.achieve(goal("a right is removed", Work::Rights, timeout), &[write(right, None)], remove).await;
-        self.try_everywhere(user, &session).await;
+        user.achieve(goal("a right is removed", Work::Rights, self.timeout()), &changes, remove).await;
+        self.try_everywhere(user, &self.session(user)).await;
     }
 
     async fn try_everywhere(self, user: &User, session: &Session) {
         let places = if self.is_operator { 1 } else { user.site.addresses.len() + user.site.proxies.len() };
-        for _ in 0..places {
-            if self.try_right(user, session).await.is_ok() {
-                session.move_on();
-            }
+        for place in 0..places {
+            session.move_to(place);
+            let _ = self.try_right(user, session).await;
         }
     }
 

@@ -103,6 +103,10 @@ impl Session {
         self.current.update(|current| (current + 1) % self.channels.len());
     }
 
+    pub fn move_to(&self, place: usize) {
+        self.current.set(place);
+    }
+
     pub async fn send<Q, R: Reply, F>(&self, message: Q, call: impl FnOnce(Channel, Request<Q>) -> F) -> Outcome<R>
     where
         F: Future<Output = Result<Response<R>, Status>>,
@@ -172,7 +176,8 @@ macro_rules! with_status {
 
 with_status! {
     milvus: AllocTimestampResponse AlterCollectionSchemaResponse BoolResponse DescribeCollectionResponse
-        DescribeIndexResponse DescribeSnapshotResponse ExportSnapshotResponse FlushAllResponse FlushResponse GetCollectionStatisticsResponse
+        DescribeIndexResponse DescribeSnapshotResponse ExportSnapshotResponse FlushAllResponse
+        FlushResponse GetCollectionStatisticsResponse
         GetCompactionStateResponse GetExportSnapshotStateResponse GetFlushStateResponse GetLoadStateResponse
         GetPersistentSegmentInfoResponse ListRestoreSnapshotJobsResponse ManualCompactionResponse
         RestoreExternalSnapshotResponse RestoreSnapshotResponse ShowCollectionsResponse ShowPartitionsResponse

@@ -1,4 +1,4 @@
-//! Checks that every `roostctl` command is read-only, used by the operator, or exempt, so that no new feature goes untested.
+//! Checks that every `roostctl` command is read-only, used or exempt, so that no new feature goes untested.
 
 use std::path::Path;
 

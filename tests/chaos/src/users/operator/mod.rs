@@ -39,6 +39,10 @@ pub(super) async fn run(user: &User) -> Result<()> {
         // Boxed, because the futures of the handovers are large.
         Box::pin(operator.act(action)).await.with_context(|| format!("the operator's {action:?}"))?;
     }
+    // Some problems last until an upgrade is finished.
+    while user.site.numbers().into_iter().any(|number| user.site.node(number).is_older) {
+        operator.change_version(false).await?;
+    }
     Ok(())
 }
 
@@ -59,7 +63,7 @@ impl Operator<'_> {
             Action::Collect => self.collect_garbage().await,
             Action::SwitchStorage => return self.switch_storage().await,
             Action::UpgradeMilvus => return self.upgrade_worker().await,
-            Action::Upgrade => return self.change_version().await,
+            Action::Upgrade => return self.change_version(rand::random()).await,
             Action::Backup => self.back_up().await,
             Action::Restore => return self.restore().await,
             Action::Recover => return self.recover().await,
@@ -167,10 +171,10 @@ impl Operator<'_> {
     }
 
     /// Upgrades a node, or downgrades it while another has the older version.
-    async fn change_version(&self) -> Result<()> {
+    async fn change_version(&self, may_downgrade: bool) -> Result<()> {
         let number = rand::random_range(1..=self.site.setup.nodes);
         let older = Vec::from_iter(self.site.numbers().into_iter().filter(|other| self.site.node(*other).is_older));
-        if older.is_empty() || (!older.contains(&number) && rand::random()) {
+        if older.is_empty() || !(older.contains(&number) || may_downgrade) {
             return Ok(());
         }
         let _open = self.site.history.trouble(Trouble::of(Kind::Stop, &[number]));
