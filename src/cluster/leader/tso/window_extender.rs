@@ -75,6 +75,7 @@ impl LeaderTask for WindowExtender {
         let interval = Duration::from_millis((self.oracle.window_ms / 8).max(1));
         let mut last_check: Option<Instant> = None;
         let mut last_rewind: Option<Instant> = None;
+        let mut last_extension = Instant::now();
         loop {
             // The timeout also extends an idle cluster's window, so that the next request need not wait for a commit.
             let _ = tokio::time::timeout(interval, self.oracle.window_low.notified()).await;
@@ -92,9 +93,13 @@ impl LeaderTask for WindowExtender {
                     tracing::warn!(%error, "the replicated clock is ahead, and cannot be rewound");
                 }
             }
-            if !window.is_half_used(self.oracle.clock.now_ms(), self.oracle.window_ms) {
+            // Timestamps that are ahead of the clock use no window. But the replicated clock, and so each schedule,
+            // advances only with entries, of which an idle cluster has no others.
+            let is_recent = last_extension.elapsed() < Duration::from_millis(self.oracle.window_ms);
+            if is_recent && !window.is_half_used(self.oracle.clock.now_ms(), self.oracle.window_ms) {
                 continue;
             }
+            last_extension = Instant::now();
             if let Err(error) = self.extend(leader, &window).await {
                 tracing::warn!(term = leader.term(), %error, "cannot extend the timestamp window; retrying");
                 tokio::time::sleep(RETRY_DELAY).await;
