@@ -127,6 +127,10 @@ impl AccessGuard {
         // Another node may have just created the user or changed its password.
         self.read_barrier(call).await?;
         let latest = self.policy()?.user(&credential.user).cloned();
+        if latest.is_none() && credential.user == ROOT {
+            // Clients retry this, whereas they give up after a wrong password.
+            return Err(Status::unavailable("the cluster is new, and has not created the user root yet"));
+        }
         let is_unchanged =
             latest.as_ref().map(|policy| policy.generation) == cached.as_ref().map(|policy| policy.generation);
         if is_unchanged {

@@ -630,3 +630,16 @@ fn an_overlong_database_name_is_replaced() {
     let headers = HeaderMap::new();
     assert!(AccessRequest::new(rule, &message, &headers).unwrap().database.len() < 100);
 }
+
+#[tokio::test]
+async fn root_is_told_to_retry_until_it_is_created() {
+    let raft = SoloRaftNode::new();
+    raft.lead(1);
+    let security = Arc::new(auth_enabled());
+    let policy_cache = PolicyCache::new(raft.clone(), security.privilege_groups.clone());
+    let guard = AccessGuard::new(raft, policy_cache, PasswordHasher::new(4), security);
+    for (user, code) in [("root", Code::Unavailable), ("alice", Code::Unauthenticated)] {
+        let error = guard.authenticate(&headers(user, "Milvus"), &call(user)).await.err().unwrap();
+        assert_eq!(error.code(), code, "{error:?}");
+    }
+}
