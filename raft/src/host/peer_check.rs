@@ -78,7 +78,10 @@ impl PeerReport {
     /// Restores have different ids if their backups or their removals of access differ.
     fn is_other_restore(&self, local: &LocalInfo) -> bool {
         let Some(own) = local.lineage.as_ref().filter(|own| own.is_restored) else { return false };
-        let is_ancestor = own.ancestors.iter().any(|ancestor| ancestor.cluster.to_string() == self.reply.cluster_id);
+        let epoch = self.lineage().map(|remote| remote.epoch);
+        let is_ancestor = own.ancestors.iter().any(|ancestor| {
+            ancestor.cluster.to_string() == self.reply.cluster_id && !lineage::epochs_differ(ancestor.epoch, epoch)
+        });
         let has_other_id = self.reply.node_id == self.node && !self.ids_match(local) && !is_ancestor;
         has_other_id && self.lineage().is_some_and(|remote| remote.is_restored)
     }
@@ -265,6 +268,8 @@ mod tests {
         assert_eq!(find_stop_reason(&restored, &voters_of(8), 3), Some(StopReason::Sibling));
         assert_eq!(find_stop_reason(&restored, &voters_of(8), 5), None);
         assert_eq!(find_stop_reason(&restored, &voters_of(6), 3), None);
+        let other_epoch = [report(2, 6, 9, &[]), report(3, 6, 9, &[])];
+        assert_eq!(find_stop_reason(&restored, &other_epoch, 3), Some(StopReason::Sibling));
     }
 
     #[test]
